@@ -15,7 +15,7 @@ use crate::backups::deletions::{Deletion, Listing, State};
 use crate::client::connect::{Connection, RequestInfo};
 use crate::client::failure::is_forbidden;
 use crate::client::kinds::Kind;
-use crate::client::patch::MergePatch;
+use crate::client::patch::{MergePatch, RequestMode};
 use crate::client::{arguments, objects};
 
 /// Everything that one value of the annotation approves.
@@ -161,7 +161,7 @@ pub async fn write(connection: &Connection, key: &RepositoryKey, value: &str) ->
         ..RequestInfo::get_repository(key)
     };
     let api = Kind::named(key.kind())?.api(connection, key.namespace());
-    let result = patch.send(&api, key.name(), false).await;
+    let result = patch.send(&api, key.name(), RequestMode::Persist).await;
     result.map(drop).map_err(|error| request.failed(error))
 }
 

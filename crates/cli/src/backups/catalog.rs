@@ -110,9 +110,15 @@ pub async fn with_central_movers(
     repositories.into_iter().cloned().collect()
 }
 
-/// The repositories that a namespace can use and that the user may list. For `None`, all repositories. Also returns
-/// whether the user was forbidden to list ClusterRepositories.
-pub async fn repositories_of(connection: &Connection, scope: Option<&str>) -> Result<(Vec<AnyObject>, bool)> {
+/// The repository objects that the user may list.
+pub struct VisibleRepositories {
+    pub repositories: Vec<AnyObject>,
+    /// Whether a list was forbidden, so that there may be further repositories.
+    pub is_forbidden: bool,
+}
+
+/// The repositories that a namespace can use and that the user may list. For `None`, all repositories.
+pub async fn repositories_of(connection: &Connection, scope: Option<&str>) -> Result<VisibleRepositories> {
     let namespaced = objects::list::<Repository>(connection, scope, None).await?;
     let mut all = namespaced
         .into_iter()
@@ -120,7 +126,12 @@ pub async fn repositories_of(connection: &Connection, scope: Option<&str>) -> Re
         .collect::<Result<Vec<_>>>()?;
     let shared = match connect::list(&Api::<ClusterRepository>::all(connection.client.clone())).await {
         Ok(shared) => shared,
-        Err(error) if scope.is_some() && RequestInfo::forbidden(&error) => return Ok((all, true)),
+        Err(error) if scope.is_some() && RequestInfo::forbidden(&error) => {
+            return Ok(VisibleRepositories {
+                repositories: all,
+                is_forbidden: true,
+            });
+        }
         Err(error) => return Err(objects::failed("list", "clusterrepositories", None, error)),
     };
     let namespace = match scope {
@@ -144,7 +155,10 @@ pub async fn repositories_of(connection: &Connection, scope: Option<&str>) -> Re
             all.push(repository.try_into()?);
         }
     }
-    Ok((all, false))
+    Ok(VisibleRepositories {
+        repositories: all,
+        is_forbidden: false,
+    })
 }
 
 /// A repository that has not listed all backups of a namespace.
@@ -170,8 +184,14 @@ impl fmt::Display for IncompleteList {
 /// If a request fails for another reason than a missing permission.
 pub async fn incomplete_lists(connection: &Connection) -> Result<Vec<IncompleteList>> {
     let namespace = connection.namespace.as_str();
-    let (mut readable, is_forbidden) = match repositories_of(connection, Some(namespace)).await {
-        Err(error) if failure::is_forbidden(&error) => (Vec::new(), true),
+    let VisibleRepositories {
+        repositories: mut readable,
+        is_forbidden,
+    } = match repositories_of(connection, Some(namespace)).await {
+        Err(error) if failure::is_forbidden(&error) => VisibleRepositories {
+            repositories: Vec::new(),
+            is_forbidden: true,
+        },
         result => result?,
     };
     readable.retain(|repository| {

@@ -105,7 +105,7 @@ pub async fn allows_root(connection: &Connection) -> bool {
 pub async fn allow_root(connection: &Connection, mode: RequestMode) -> Result<()> {
     let api = Api::<Namespace>::all(connection.client.clone());
     MergePatch::annotation(names::PRIVILEGED_MOVERS, true)
-        .send(&api, &connection.namespace, mode.is_dry_run())
+        .send(&api, &connection.namespace, mode)
         .await
         .map(drop)
         .map_err(|error| objects::failed("patch", "namespaces", None, error))

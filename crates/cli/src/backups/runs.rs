@@ -14,7 +14,15 @@ use crate::backups::progress::Progress;
 use crate::client::MANAGER;
 use crate::client::connect::{Connection, scoped};
 use crate::client::objects::{self, Object};
+use crate::client::patch::RequestMode;
 use crate::client::text::printable;
+
+/// How a run has ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Outcome {
+    Succeeded,
+    Failed,
+}
 
 /// An object that runs once.
 pub trait Run: Object + Serialize {
@@ -23,8 +31,8 @@ pub trait Run: Object + Serialize {
         true
     }
     fn conditions(&self) -> &[Condition];
-    /// Whether the run succeeded; `None` until it ends.
-    fn outcome(&self) -> Option<bool>;
+    /// `None` until the run ends.
+    fn outcome(&self) -> Option<Outcome>;
     /// The bytes processed so far; `None` until the run's mover reports them.
     fn progress(&self) -> Option<Progress> {
         None
@@ -57,12 +65,14 @@ impl Run for Snapshot {
         })
     }
 
-    fn outcome(&self) -> Option<bool> {
+    fn outcome(&self) -> Option<Outcome> {
         match self.status.as_ref()?.phase? {
-            SnapshotPhase::Succeeded | SnapshotPhase::Unchanged | SnapshotPhase::Discovered => Some(true),
-            SnapshotPhase::Failed | SnapshotPhase::Deleting | SnapshotPhase::Unknown => Some(false),
+            SnapshotPhase::Succeeded | SnapshotPhase::Unchanged | SnapshotPhase::Discovered => {
+                Some(Outcome::Succeeded)
+            }
+            SnapshotPhase::Failed | SnapshotPhase::Deleting | SnapshotPhase::Unknown => Some(Outcome::Failed),
             SnapshotPhase::Pending | SnapshotPhase::Running => {
-                conditions::is_true(self.conditions(), conditions::STALLED).then_some(false)
+                conditions::is_true(self.conditions(), conditions::STALLED).then_some(Outcome::Failed)
             }
         }
     }
@@ -82,10 +92,10 @@ impl Run for Restore {
         target.is_none_or(|target| target.pvc_prime.is_none())
     }
 
-    fn outcome(&self) -> Option<bool> {
+    fn outcome(&self) -> Option<Outcome> {
         match self.status.as_ref()?.phase? {
-            RestorePhase::Completed => Some(true),
-            RestorePhase::Failed | RestorePhase::Unknown => Some(false),
+            RestorePhase::Completed => Some(Outcome::Succeeded),
+            RestorePhase::Failed | RestorePhase::Unknown => Some(Outcome::Failed),
             RestorePhase::Pending | RestorePhase::Resolving | RestorePhase::Restoring => None,
         }
     }
@@ -137,11 +147,15 @@ pub fn message(object: &impl Run) -> String {
     printable(ready.map_or("Waiting for the operator.", |ready| ready.message.as_str()))
 }
 
-/// Creates the object in its namespace. With `dry_run`, the API server only checks the request.
-pub async fn create<K: Object + Serialize>(connection: &Connection, object: &K, dry_run: bool) -> Result<K> {
+/// Creates the object in its namespace.
+pub async fn create<K: Object + Serialize>(
+    connection: &Connection,
+    object: &K,
+    mode: RequestMode,
+) -> Result<K> {
     let namespace = object.meta().namespace.as_deref();
     let params = PostParams {
-        dry_run,
+        dry_run: mode.is_dry_run(),
         field_manager: Some(MANAGER.to_owned()),
     };
     scoped::<K>(connection, namespace)

@@ -9,7 +9,7 @@ use kube::{Api, Resource};
 
 use crate::client::connect::Connection;
 use crate::client::objects;
-use crate::client::patch::MergePatch;
+use crate::client::patch::{MergePatch, RequestMode};
 
 /// A custom resource kind.
 #[derive(Debug)]
@@ -79,7 +79,9 @@ impl Kind {
         name: &str,
         patch: &MergePatch,
     ) -> Result<DynamicObject> {
-        let patched = patch.send(&self.api(connection, namespace), name, false).await;
+        let patched = patch
+            .send(&self.api(connection, namespace), name, RequestMode::Persist)
+            .await;
         patched.map_err(|error| objects::failed("patch", &self.resource.plural, namespace, error))
     }
 

@@ -12,7 +12,7 @@ use kube::{Api, Resource, ResourceExt as _};
 use serde::de::DeserializeOwned;
 
 use crate::client::connect::{Connection, RequestInfo, list_matching, scoped};
-use crate::client::patch::MergePatch;
+use crate::client::patch::{MergePatch, RequestMode};
 
 /// The most names that an error offers instead of a missing one.
 const MAX_ALTERNATIVES: u32 = 8;
@@ -110,16 +110,16 @@ pub async fn get<K: Object>(connection: &Connection, name: &str) -> Result<K> {
     }
 }
 
-/// Patches an object in the selected namespace. With `dry_run`, the API server only checks the request.
+/// Patches an object in the selected namespace.
 pub async fn patch<K: Object>(
     connection: &Connection,
     name: &str,
     patch: &MergePatch,
-    dry_run: bool,
+    mode: RequestMode,
 ) -> Result<K> {
     let namespace = Some(connection.namespace.as_str());
     patch
-        .send(&scoped::<K>(connection, namespace), name, dry_run)
+        .send(&scoped::<K>(connection, namespace), name, mode)
         .await
         .map_err(|error| failed("patch", &K::plural(&()), namespace, error))
 }

@@ -114,13 +114,13 @@ impl MergePatch {
         json_patch::merge(object, &self.0);
     }
 
-    /// Patches the object `name` and returns the result. With `dry_run`, the API server only checks the request.
-    pub async fn send<K>(&self, api: &Api<K>, name: &str, dry_run: bool) -> Result<K, kube::Error>
+    /// Patches the object `name` and returns the result.
+    pub async fn send<K>(&self, api: &Api<K>, name: &str, mode: RequestMode) -> Result<K, kube::Error>
     where
         K: Clone + Debug + DeserializeOwned,
     {
         let params = PatchParams {
-            dry_run,
+            dry_run: mode.is_dry_run(),
             field_manager: Some(MANAGER.to_owned()),
             ..PatchParams::default()
         };

@@ -21,7 +21,7 @@ use crate::client::clock;
 use crate::client::connect::{Connection, list_matching};
 use crate::client::kinds::Kind;
 use crate::client::objects::{self, Scope};
-use crate::client::patch::MergePatch;
+use crate::client::patch::{MergePatch, RequestMode};
 use crate::diagnosis::health;
 use crate::diagnosis::index::Index;
 use crate::diagnosis::inventory::Inventory;
@@ -101,7 +101,7 @@ async fn accept_stop(connection: &Connection, name: &str) -> Result<String> {
         ));
     };
     let patch = MergePatch::annotation(names::STOP_ACCEPTED, since);
-    objects::patch::<SnapshotPolicy>(connection, name, &patch, false).await?;
+    objects::patch::<SnapshotPolicy>(connection, name, &patch, RequestMode::Persist).await?;
     wait_for("confirmed the acceptance", read, |policy| {
         stopped_pvcs(policy).all(|entry| entry.problem(Reason::BackupsStopped).is_none())
     })
@@ -298,12 +298,12 @@ async fn accept_loss(
         .filter_map(|health| health.last_good_backup.as_ref());
     let what = if let Some(pvc) = &observed.pvc {
         let patch = patch.if_uid(&pvc.uid().unwrap_or_default());
-        objects::patch::<PersistentVolumeClaim>(connection, name, &patch, false).await?;
+        objects::patch::<PersistentVolumeClaim>(connection, name, &patch, RequestMode::Persist).await?;
         "keeps its current data"
     } else {
         // The Snapshots are the only objects that remain and that a tenant may change.
         for backup in backups.clone() {
-            objects::patch::<Snapshot>(connection, &backup.snapshot, &patch, false).await?;
+            objects::patch::<Snapshot>(connection, &backup.snapshot, &patch, RequestMode::Persist).await?;
         }
         "is gone"
     };
@@ -333,7 +333,7 @@ async fn label(
         pvc.labels_mut().insert(key.to_owned(), "true".to_owned());
     });
     let patch = patch.if_uid(&pvc.uid().unwrap_or_default());
-    objects::patch::<PersistentVolumeClaim>(connection, &name, &patch, false).await?;
+    objects::patch::<PersistentVolumeClaim>(connection, &name, &patch, RequestMode::Persist).await?;
     Ok(format!(
         "PVC {name} {effect}. To undo this:\n    kubectl label pvc/{name} -n {namespace} {key}-\n"
     ))

@@ -17,7 +17,7 @@ use crate::client::text::printable;
 use crate::diagnosis::inventory::Inventory;
 use crate::diagnosis::operator::OperatorArgs;
 use crate::diagnosis::{Finding, Risk, Severity, Step, checks, manifests};
-use crate::terminal::findings::{affected, by_reason, count, headline, summary};
+use crate::terminal::findings::{MAX_NAMES, affected, by_reason, count, headline, summary};
 use crate::terminal::output::{Output, print};
 use crate::terminal::restore_test::last_pass;
 use crate::terminal::style::Style;
@@ -123,7 +123,8 @@ fn render(findings: &[Finding], notes: &[String], place: &str, is_complete: bool
     for finding in &full {
         lines.push(headline(finding, style));
         lines.push(format!("  {}", printable(&finding.message)));
-        lines.extend(affected(finding, is_complete));
+        let limit = if is_complete { usize::MAX } else { MAX_NAMES };
+        lines.extend(affected(finding, limit));
         lines.extend(finding.commands.iter().map(command));
         lines.push(String::new());
     }

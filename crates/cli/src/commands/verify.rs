@@ -16,7 +16,7 @@ use crate::backups::{policy_runs, snapshots};
 use crate::client::clock;
 use crate::client::connect::Connection;
 use crate::client::objects;
-use crate::client::patch::MergePatch;
+use crate::client::patch::{MergePatch, RequestMode};
 use crate::client::text::printable;
 use crate::terminal::restore_test::run_tests;
 use crate::terminal::transcript::tell;
@@ -52,7 +52,7 @@ async fn check_backups(
     let name = target.policy.name_any();
     let request = verification::request(clock::now(), target.pvcs.as_deref());
     let patch = MergePatch::annotation(names::RUN_REQUESTED, request);
-    objects::patch::<SnapshotPolicy>(connection, &name, &patch, false).await?;
+    objects::patch::<SnapshotPolicy>(connection, &name, &patch, RequestMode::Persist).await?;
     tell!("policy/{name}: Verifying the backups.");
     let report = wait(connection, target, deadline).await?;
     output::print(&report.lines)?;

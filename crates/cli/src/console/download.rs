@@ -15,7 +15,7 @@ use holdfast_protocol::browse::{Backup, File, Kind};
 use super::http::{Params, Reply};
 use super::render::is_deceptive;
 use super::{Console, files};
-use crate::backups::browse::protocol::{Client, Sink};
+use crate::backups::browse::protocol::{Client, Depth, Sink};
 use crate::terminal::output::note;
 
 /// Sends the regular file that the request names.
@@ -23,7 +23,7 @@ pub async fn respond(console: &Console, params: &Params) -> Result<Reply> {
     let mut opened = files::open(console, params).await?;
     let found = opened
         .client
-        .list(&opened.backup, &format!("/{}", params.path()), false)
+        .list(&opened.backup, &format!("/{}", params.path()), Depth::Children)
         .await?;
     ensure!(
         matches!(&found[..], [file] if file.kind == Kind::File && file.path.trim_matches('/') == params.path()),

@@ -15,7 +15,7 @@ use super::data::Readable;
 use super::http::Params;
 use super::render::{PAGE_SIZE, Page, paged};
 use super::task::Task;
-use crate::backups::browse::protocol::{Client, Sink, Versions, path_of};
+use crate::backups::browse::protocol::{Client, Depth, Sink, Versions, path_of};
 use crate::backups::browse::session::Sessions;
 use crate::backups::selection::Selection;
 use crate::commands::browse::render::{change_row, kind};
@@ -181,9 +181,12 @@ async fn list(client: &mut Client, backup: &Backup, heading: Value, params: &Par
         matches += usize::from(is_match);
         is_match && matches <= SEARCH_LIMIT
     };
-    let files = client
-        .list_filtered(backup, &path, search.is_some(), keep)
-        .await?;
+    let depth = if search.is_some() {
+        Depth::Recursive
+    } else {
+        Depth::Children
+    };
+    let files = client.list_filtered(backup, &path, depth, keep).await?;
     Ok(directory(
         heading,
         files,

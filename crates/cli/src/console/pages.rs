@@ -18,7 +18,7 @@ use super::{Console, actions, approval, plot};
 use crate::backups::choice;
 use crate::backups::deletions::{Deletion, State};
 use crate::backups::retention::{self, SAFETY_BACKUP_RETENTION};
-use crate::backups::runs::{self, Run as _};
+use crate::backups::runs::{self, Outcome, Run as _};
 use crate::backups::snapshots::{self, size};
 use crate::client::text::first_sentence;
 use crate::commands::protect;
@@ -56,7 +56,7 @@ impl<'a> Problem<'a> {
             rest,
             object: finding.object.arguments(),
             commands: finding.commands.iter().map(ToString::to_string).collect(),
-            affected: findings::affected(finding, false),
+            affected: findings::affected(finding, findings::MAX_NAMES),
             recover: if finding.reason.is(Reason::PvcMissing) {
                 finding.namespace()
             } else {
@@ -352,7 +352,8 @@ pub fn history(data: &Data, params: &Params) -> Result<Page> {
     deleted.retain(|deletion| name.is_some() && deletion.policy.as_deref() == name && can_undelete(deletion));
     let restores = data.restores.iter().filter(|restore| {
         let target = restore.spec.target.pvc_ref.as_ref();
-        restore.outcome() == Some(true) && target.is_some_and(|target| Some(target.name.as_str()) == pvc)
+        restore.outcome() == Some(Outcome::Succeeded)
+            && target.is_some_and(|target| Some(target.name.as_str()) == pvc)
     });
     let restores = restores.filter_map(|restore| {
         let backup = restore.status.as_ref()?.resolved.as_ref()?.start_time?;

@@ -402,7 +402,7 @@ async fn only_a_backup_limit_links_to_the_quota_page() {
         assert_eq!(text.contains("reached its backup quota"), expected, "{text}");
 
         let transcript = SharedTranscript::default();
-        let wait = submit::wait(&browser.console.connection, waiting, Some(Instant::now()), false);
+        let wait = submit::wait(&browser.console.connection, waiting, Some(Instant::now()));
         assert!(
             recording(transcript.clone(), wait)
                 .await

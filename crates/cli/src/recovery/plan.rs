@@ -13,7 +13,7 @@ use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 
 use super::namespace::NamespaceObjects;
 use super::protection::{self, LostPolicy};
-use crate::backups::choice::{self, Choice};
+use crate::backups::choice::{self, Choice, Destination};
 use crate::backups::history::{Candidate, Candidates, PvcHistory};
 use crate::backups::runs::Run as _;
 use crate::backups::snapshots;
@@ -50,6 +50,15 @@ impl Action<'_> {
     /// Whether the action replaces the files of an existing PVC, if the user agrees.
     pub fn overwrites(self) -> bool {
         matches!(self, Self::Overwrite | Self::AskToOverwrite)
+    }
+
+    /// Where the action restores the backup, if the user agrees.
+    pub fn destination(self) -> Destination {
+        if self.overwrites() {
+            Destination::ExistingPvc
+        } else {
+            Destination::NewPvc
+        }
     }
 }
 

@@ -42,24 +42,39 @@ pub enum Setting {
     Root,
 }
 
+/// The texts with which a command asks the user to confirm a [`Setting`].
+pub struct Confirmation {
+    pub heading: &'static str,
+    pub warning: String,
+    pub question: &'static str,
+}
+
 impl Setting {
     /// The heading, the warning and the question for a setting whose retention would delete `pruned` backups. `None` for
     /// root, which is a question about the namespace.
-    pub fn question(self, pruned: usize) -> Option<(&'static str, String, &'static str)> {
+    pub fn question(self, pruned: usize) -> Option<Confirmation> {
         let forgery = review::FORGERY_WARNING.to_owned();
         match self {
-            Self::Hooks => Some(("Hooks", forgery, "Run these hooks in your pods?")),
-            Self::Tests => Some(("Restore test", forgery, "Run this test on copies of the PVCs?")),
+            Self::Hooks => Some(Confirmation {
+                heading: "Hooks",
+                warning: forgery,
+                question: "Run these hooks in your pods?",
+            }),
+            Self::Tests => Some(Confirmation {
+                heading: "Restore test",
+                warning: forgery,
+                question: "Run this test on copies of the PVCs?",
+            }),
             Self::Pruning => {
                 let warning = format!(
                     "These rules would delete {}. Anyone who has the repository's keys can forge them.",
                     units::count(pruned, "existing backup")
                 );
-                Some((
-                    "Retention",
+                Some(Confirmation {
+                    heading: "Retention",
                     warning,
-                    "Apply these rules? Otherwise, every backup is kept.",
-                ))
+                    question: "Apply these rules? Otherwise, every backup is kept.",
+                })
             }
             Self::Root => None,
         }
@@ -300,7 +315,7 @@ impl<'a> LostPolicy<'a> {
             mover.privileged_mode = Some(false);
         }
         // The same username and paths continue the history of the backups.
-        let username = self.backups.values().next().map(|backup| owner(backup).0);
+        let username = self.backups.values().next().map(|backup| owner(backup).username);
         if username != Some(&record.policy) {
             spec.identity = Some(PolicyIdentity {
                 username: username.map(str::to_owned),

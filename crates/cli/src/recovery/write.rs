@@ -31,7 +31,7 @@ pub async fn write(
         runs::validate(schedule)?;
     }
     for schedule in &lost.schedules {
-        runs::create(connection, schedule, false).await?;
+        runs::create(connection, schedule, RequestMode::Persist).await?;
     }
     let stored = match is_ours {
         true => Some(write_policy(connection, lost, policy, RequestMode::Persist).await?),
@@ -60,10 +60,10 @@ async fn write_policy(
     mode: RequestMode,
 ) -> Result<SnapshotPolicy> {
     match lost.existing {
-        None => runs::create(connection, policy, mode.is_dry_run()).await,
+        None => runs::create(connection, policy, mode).await,
         Some(existing) => {
             let patch = MergePatch::between(existing, policy).if_uid(&existing.uid().unwrap_or_default());
-            objects::patch(connection, &policy.name_any(), &patch, mode.is_dry_run()).await
+            objects::patch(connection, &policy.name_any(), &patch, mode).await
         }
     }
 }

@@ -13,7 +13,7 @@ use kube::core::{Selector, SelectorExt as _};
 use kube::{Api, ResourceExt as _};
 
 use crate::client::connect::Connection;
-use crate::client::patch::MergePatch;
+use crate::client::patch::{MergePatch, RequestMode};
 use crate::client::{MANAGER, objects};
 use crate::rollbacks::rollback_state::{self, RollbackState};
 use crate::workloads::pods::has_volume;
@@ -152,21 +152,30 @@ impl Workload {
     }
 
     /// Scales to zero and records the state in one request, so that an interruption cannot lose the number of replicas.
-    pub async fn stop(&self, connection: &Connection, state: &RollbackState, dry_run: bool) -> Result<()> {
-        self.patch(connection, scale(0, serde_json::to_string(state)?), dry_run)
+    pub async fn stop(
+        &self,
+        connection: &Connection,
+        state: &RollbackState,
+        mode: RequestMode,
+    ) -> Result<()> {
+        self.patch(connection, scale(0, serde_json::to_string(state)?), mode)
             .await
     }
 
     /// Replaces the state that [`Self::stop`] recorded.
     pub async fn record(&self, connection: &Connection, state: &RollbackState) -> Result<()> {
         let patch = MergePatch::annotation(names::ROLLBACK, serde_json::to_string(state)?);
-        self.patch(connection, patch, false).await
+        self.patch(connection, patch, RequestMode::Persist).await
     }
 
     /// Reverts [`Self::stop`], and empties the [annotation](rollback_state::annotation).
     pub async fn start(&self, connection: &Connection) -> Result<()> {
-        self.patch(connection, scale(self.usual_replicas(), String::new()), false)
-            .await
+        self.patch(
+            connection,
+            scale(self.usual_replicas(), String::new()),
+            RequestMode::Persist,
+        )
+        .await
     }
 
     /// Reads `metadata.managedFields`, which the plugin's lists drop. `None` if they cannot be read.
@@ -179,9 +188,9 @@ impl Workload {
         Api::namespaced_with(connection.client.clone(), &connection.namespace, &self.resource)
     }
 
-    async fn patch(&self, connection: &Connection, patch: MergePatch, dry_run: bool) -> Result<()> {
+    async fn patch(&self, connection: &Connection, patch: MergePatch, mode: RequestMode) -> Result<()> {
         let namespace = connection.namespace.as_str();
-        let patched = patch.send(&self.api(connection), &self.name, dry_run).await;
+        let patched = patch.send(&self.api(connection), &self.name, mode).await;
         patched
             .map(drop)
             .map_err(|error| objects::failed("patch", &self.resource.plural, Some(namespace), error))

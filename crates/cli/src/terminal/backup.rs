@@ -19,6 +19,7 @@ use crate::client::clock;
 use crate::client::connect::{Connection, scoped};
 use crate::client::kinds::Kind;
 use crate::client::objects;
+use crate::client::patch::RequestMode;
 use crate::client::text::printable;
 use crate::terminal::output::{cell, print_stderr};
 use crate::terminal::submit::{self, Flags};
@@ -73,7 +74,7 @@ pub async fn back_up(
     };
     let mut created: Vec<Snapshot> = Vec::new();
     for manifest in &manifests {
-        created.push(runs::create(connection, manifest, false).await?);
+        created.push(runs::create(connection, manifest, RequestMode::Persist).await?);
     }
     if !flags.wait {
         return flags.report(&created);
@@ -112,7 +113,7 @@ pub async fn start(connection: &Connection, policy: &SnapshotPolicy, flags: &Fla
     runs::create(
         connection,
         &manifest(policy, &BackupOptions::default(), flags)?,
-        false,
+        RequestMode::Persist,
     )
     .await
 }
@@ -164,7 +165,7 @@ async fn wait(connection: &Connection, snapshot: Snapshot, deadline: Option<Inst
         }
     };
     tokio::select! {
-        finished = submit::wait(connection, snapshot, deadline, true) => finished,
+        finished = submit::wait(connection, snapshot, deadline) => finished,
         message = blocked => bail!("{message}"),
     }
 }

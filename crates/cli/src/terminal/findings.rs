@@ -11,7 +11,7 @@ use crate::diagnosis::{Finding, Severity};
 use crate::terminal::style::Style;
 
 /// Maximum objects that a line names.
-const NAMED: usize = 5;
+pub const MAX_NAMES: usize = 5;
 
 /// The severity, object and reason on one line.
 pub fn headline(finding: &Finding, style: Style) -> String {
@@ -38,9 +38,8 @@ pub fn headline(finding: &Finding, style: Style) -> String {
     )
 }
 
-/// The line that names the other objects which the finding's cause affects, if there are any.
-pub fn affected(finding: &Finding, is_complete: bool) -> Option<String> {
-    let limit = if is_complete { usize::MAX } else { NAMED };
+/// The line that names up to `limit` other objects which the finding's cause affects, if there are any.
+pub fn affected(finding: &Finding, limit: usize) -> Option<String> {
     let names = other_objects(finding, &finding.affected, limit)?;
     Some(format!("  Also affects: {names}"))
 }
@@ -68,9 +67,9 @@ pub fn summary(group: &[&Finding], style: Style) -> Vec<String> {
     if !sentence.is_empty() {
         lines.push(format!("  {}", printable(sentence)));
     }
-    lines.extend(affected(first, false));
+    lines.extend(affected(first, MAX_NAMES));
     lines.extend(
-        other_objects(first, others.iter().copied(), NAMED).map(|names| format!("  Also for: {names}")),
+        other_objects(first, others.iter().copied(), MAX_NAMES).map(|names| format!("  Also for: {names}")),
     );
     lines
 }

@@ -79,15 +79,14 @@ pub fn draw_target() -> ProgressDrawTarget {
 /// The display of one object's state. Dropping it erases the bar.
 pub struct ProgressDisplay {
     bar: ProgressBar,
-    verbose: bool,
     /// The last progress that was printed as a line, and when.
     logged: Option<(Progress, Instant)>,
     _pause: Option<spinner::Pause>,
 }
 
 impl ProgressDisplay {
-    /// Creates the display of the object `title`. With `verbose`, a log gets each new message besides the progress.
-    pub fn new(title: String, verbose: bool) -> Self {
+    /// Creates the display of the object `title`. A log gets each new message besides the progress.
+    pub fn new(title: String) -> Self {
         let bar = ProgressBar::with_draw_target(None, draw_target())
             .with_style(ProgressStyle::default_spinner())
             .with_prefix(title)
@@ -96,7 +95,6 @@ impl ProgressDisplay {
         bar.enable_steady_tick(spinner::FRAME);
         Self {
             bar,
-            verbose,
             logged: None,
             _pause: pause,
         }
@@ -115,7 +113,7 @@ impl ProgressDisplay {
         transcript::update(|transcript| transcript.progress = progress);
         let wrapped = wrap::for_stream(&format!("  {message}"), &Term::stderr());
         if self.bar.is_hidden() {
-            if self.verbose && self.bar.message() != wrapped {
+            if self.bar.message() != wrapped {
                 note!("{title}: {message}");
             }
             if let Some(progress) = progress.filter(|new| self.is_line_due(*new, Instant::now())) {
@@ -203,7 +201,7 @@ mod tests {
             (None, 0, " 1.0 KiB"),
         ] {
             let screen = Screen::default();
-            let mut display = ProgressDisplay::new("snapshot/x".to_owned(), true);
+            let mut display = ProgressDisplay::new("snapshot/x".to_owned());
             display.bar =
                 ProgressBar::with_draw_target(None, ProgressDrawTarget::term_like(Box::new(screen.clone())));
             display
@@ -224,7 +222,7 @@ mod tests {
     fn log_gets_a_line_only_for_new_progress_after_the_interval() {
         let done = |bytes| Progress::new(bytes, None).unwrap();
         let start = Instant::now();
-        let mut display = ProgressDisplay::new("snapshot/x".to_owned(), false);
+        let mut display = ProgressDisplay::new("snapshot/x".to_owned());
         assert!(display.is_line_due(done(1), start));
         display.logged = Some((done(1), start));
         assert!(!display.is_line_due(done(2), start + LOG_INTERVAL / 2));

@@ -9,10 +9,11 @@ use kube::ResourceExt as _;
 use kube::api::ObjectMeta;
 use tokio::time::Instant;
 
-use crate::backups::runs::{self, Run};
+use crate::backups::runs::{self, Outcome, Run};
 use crate::backups::selection::SelectedBackup;
 use crate::client::connect::{Connection, scoped};
 use crate::client::objects;
+use crate::client::patch::RequestMode;
 use crate::client::text::printable;
 use crate::terminal::progress::ProgressDisplay;
 use crate::terminal::submit::{self, PollErrors};
@@ -74,7 +75,7 @@ pub async fn wait_for_safety_backup(
     let mut blocked = BlockedTime::default();
     let gives_up =
         |snapshot: &Snapshot| blocked.needs_fix(snapshot) || runs::has_reason(snapshot, &NEEDS_USER);
-    submit::wait_unless(connection, snapshot, deadline, true, gives_up).await
+    submit::wait_unless(connection, snapshot, deadline, gives_up).await
 }
 
 /// The Restore that checks whether `restore` would work. Its name is generated, so the operator deletes it if this
@@ -101,7 +102,7 @@ pub async fn run(
     let mut checks = Vec::new();
     let waited = async {
         for request in &requests {
-            checks.push(runs::create(connection, request, false).await?);
+            checks.push(runs::create(connection, request, RequestMode::Persist).await?);
         }
         wait_for_all(connection, &mut checks, deadline).await
     }
@@ -123,7 +124,7 @@ async fn wait_for_all(
         .iter_mut()
         .map(|check| (check, BlockedTime::default()))
         .collect();
-    let mut display = ProgressDisplay::new("check".to_owned(), true);
+    let mut display = ProgressDisplay::new("check".to_owned());
     let mut errors = PollErrors::default();
     loop {
         pending.retain_mut(|(check, blocked)| {
@@ -174,7 +175,8 @@ pub fn warn_if_incomplete(source: &SelectedBackup) {
 
 /// Why a Restore into `pvc` did not succeed, in the operator's words.
 pub fn refusal(restore: &Restore, pvc: &str) -> Option<String> {
-    (restore.outcome() != Some(true)).then(|| format!("cannot restore PVC {pvc}: {}", runs::message(restore)))
+    (restore.outcome() != Some(Outcome::Succeeded))
+        .then(|| format!("cannot restore PVC {pvc}: {}", runs::message(restore)))
 }
 
 /// What the engine did not store in the backup or cannot reproduce, as a sentence.

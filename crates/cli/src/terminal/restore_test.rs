@@ -98,7 +98,7 @@ async fn wait(
     deadline: Option<Instant>,
 ) -> Result<TestResult> {
     let mut errors = PollErrors::default();
-    let mut display = ProgressDisplay::new(test.to_owned(), true);
+    let mut display = ProgressDisplay::new(test.to_owned());
     loop {
         tokio::time::sleep(Duration::from_secs(1)).await;
         let Some((exists, status)) = errors.tolerate(poll(connection, test, job).await)? else {

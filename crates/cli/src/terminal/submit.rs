@@ -12,11 +12,12 @@ use kube::api::ObjectMeta;
 use serde::Serialize;
 use tokio::time::Instant;
 
-use crate::backups::runs::{Run, create, message, needs_quota, title, validate};
+use crate::backups::runs::{Outcome, Run, create, message, needs_quota, title, validate};
 use crate::client::clock;
 use crate::client::connect::{Connection, scoped};
 use crate::client::manifest::Manifest;
 use crate::client::objects;
+use crate::client::patch::RequestMode;
 use crate::client::text::printable;
 use crate::terminal::output::{self, Output, print};
 use crate::terminal::progress::ProgressDisplay;
@@ -79,7 +80,7 @@ impl Flags {
         for object in objects {
             validate(object)?;
             if self.dry_run == Some(DryRun::Server) {
-                create(connection, object, true).await?;
+                create(connection, object, RequestMode::DryRun).await?;
             }
             lines.push_str(&format!("{} created (dry run)\n", title(object)));
             manifests.push(Manifest::of(object)?);
@@ -96,15 +97,17 @@ impl Flags {
             let message = message(object);
             match object.outcome() {
                 None => lines.push_str(&format!("{title} created\n")),
-                Some(true) => {
+                Some(Outcome::Succeeded) => {
                     lines.push_str(&format!("{title} succeeded. {message}\n"));
                     let hooks = conditions::get(object.conditions(), conditions::HOOKS_SUCCEEDED);
                     if let Some(failed) = hooks.filter(|hooks| hooks.status == "False") {
                         transcript::warn(&printable(&failed.message));
                     }
                 }
-                Some(false) if !object.keeps_log() => errors.push(format!("{title} failed: {message}")),
-                Some(false) => errors.push(format!(
+                Some(Outcome::Failed) if !object.keeps_log() => {
+                    errors.push(format!("{title} failed: {message}"))
+                }
+                Some(Outcome::Failed) => errors.push(format!(
                     "{title} failed: {message}\nSee the log: {}",
                     Command::new("logs")
                         .arg(&title)
@@ -218,17 +221,12 @@ impl fmt::Display for Deleted {
     }
 }
 
-/// Waits until the run ends, successfully or not. With `verbose`, changes are reported even without a terminal.
+/// Waits until the run ends, successfully or not.
 ///
 /// # Errors
 /// Returns [`TimedOut`] if `deadline` passes. Returns another error if the object is deleted or the API server stays unreachable.
-pub async fn wait<K: Run>(
-    connection: &Connection,
-    object: K,
-    deadline: Option<Instant>,
-    verbose: bool,
-) -> Result<K> {
-    wait_unless(connection, object, deadline, verbose, |_| false).await
+pub async fn wait<K: Run>(connection: &Connection, object: K, deadline: Option<Instant>) -> Result<K> {
+    wait_unless(connection, object, deadline, |_| false).await
 }
 
 /// Like [`wait`], but returns the unfinished object as soon as `gives_up` is true. It is asked at least once per second.
@@ -236,13 +234,12 @@ pub async fn wait_unless<K: Run>(
     connection: &Connection,
     mut object: K,
     deadline: Option<Instant>,
-    verbose: bool,
     mut gives_up: impl FnMut(&K) -> bool,
 ) -> Result<K> {
     let title = title(&object);
     let namespace = object.namespace();
     let api = scoped::<K>(connection, namespace.as_deref());
-    let mut display = ProgressDisplay::new(title.clone(), verbose);
+    let mut display = ProgressDisplay::new(title.clone());
     let mut errors = PollErrors::default();
     loop {
         transcript::update(|transcript| transcript.needs_quota = needs_quota(&object));

@@ -49,6 +49,13 @@ pub struct Versions {
     pub unreadable: Vec<(Backup, String)>,
 }
 
+/// Which entries of a directory are listed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Depth {
+    Children,
+    Recursive,
+}
+
 /// An authenticated connection. After any error but [`Missing`], it cannot be used again.
 pub struct Client(BufReader<DuplexStream>);
 
@@ -70,8 +77,8 @@ impl Client {
     }
 
     /// The entries of a directory, or a single other entry, sorted by path.
-    pub async fn list(&mut self, backup: &Backup, path: &str, recursive: bool) -> Result<Vec<File>> {
-        self.list_filtered(backup, path, recursive, |_| true).await
+    pub async fn list(&mut self, backup: &Backup, path: &str, depth: Depth) -> Result<Vec<File>> {
+        self.list_filtered(backup, path, depth, |_| true).await
     }
 
     /// Like [`Self::list`], but holds only the entries that `keep` accepts in memory.
@@ -79,7 +86,7 @@ impl Client {
         &mut self,
         backup: &Backup,
         path: &str,
-        recursive: bool,
+        depth: Depth,
         mut keep: impl FnMut(&File) -> bool,
     ) -> Result<Vec<File>> {
         let backup = backup.id.clone();
@@ -87,7 +94,7 @@ impl Client {
         self.request(&Request::List {
             backup,
             path,
-            recursive,
+            recursive: depth == Depth::Recursive,
         })
         .await?;
         let mut files = Vec::new();

@@ -64,8 +64,8 @@ impl<'a> Choice<'a> {
     }
 
     /// The commands that restore the PVC from the backups that the doubts name, or from the chosen one. Each starts
-    /// a new, indented line. A PVC that `exists` is rolled back.
-    pub fn commands(&self, namespace: &str, exists: bool) -> String {
+    /// a new, indented line.
+    pub fn commands(&self, namespace: &str, destination: Destination) -> String {
         let others = self.doubts.iter().filter_map(|doubt| match doubt {
             Doubt::OtherIdentity(other) => Some((*other, "the backup of the other policy or cluster")),
             Doubt::Retired | Doubt::Ended(_) | Doubt::OtherHostname(_) | Doubt::Unreachable(_) => None,
@@ -75,7 +75,7 @@ impl<'a> Choice<'a> {
             .into_iter()
             .chain(others)
         {
-            for command in restore_commands(&[snapshot], namespace, exists) {
+            for command in restore_commands(&[snapshot], namespace, destination) {
                 text += &format!("\n    {}", command.comment(label));
             }
         }
@@ -83,10 +83,17 @@ impl<'a> Choice<'a> {
     }
 }
 
-/// The commands that restore the PVCs of these backups. PVCs that `exist` are rolled back together.
-pub fn restore_commands(backups: &[&Snapshot], namespace: &str, exist: bool) -> Vec<Command> {
+/// Where a printed command restores a backup.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Destination {
+    NewPvc,
+    ExistingPvc,
+}
+
+/// The commands that restore the PVCs of these backups. Existing PVCs are rolled back together.
+pub fn restore_commands(backups: &[&Snapshot], namespace: &str, destination: Destination) -> Vec<Command> {
     let names = backups.iter().copied().map(snapshots::argument);
-    if exist {
+    if destination == Destination::ExistingPvc {
         return vec![Command::new("rollback").args(names).namespace(namespace)];
     }
     names
@@ -119,7 +126,7 @@ impl fmt::Display for Doubt<'_> {
                 "The PVC may have been retired: other PVCs were backed up until {others:.0}."
             ),
             Self::OtherIdentity(other) => {
-                let (username, hostname) = owner(other);
+                let Owner { username, hostname } = owner(other);
                 let cluster = cluster(other).map(|id| format!(" in cluster {id}"));
                 write!(
                     f,
@@ -190,7 +197,7 @@ fn of_policy<'a>(pvcs: &[Series<'a>], last: &Snapshot) -> Vec<Choice<'a>> {
                 false => (!is_current).then(|| Doubt::Ended(started(last))),
             },
             series.other_identity.map(Doubt::OtherIdentity),
-            has_other_hostname.then(|| Doubt::OtherHostname(owner(snapshot).1)),
+            has_other_hostname.then(|| Doubt::OtherHostname(owner(snapshot).hostname)),
         ];
         Some(Choice {
             pvc: series.pvc,
@@ -261,8 +268,18 @@ pub fn lags(newest: Timestamp, previous: Option<Timestamp>, last: Timestamp) -> 
 }
 
 /// The username and the hostname, which by default are the names of the policy and the namespace.
-pub fn owner(snapshot: &Snapshot) -> (&str, &str) {
-    snapshots::identity(snapshot).map_or(("", ""), |identity| (&identity.username, &identity.hostname))
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Owner<'a> {
+    pub username: &'a str,
+    pub hostname: &'a str,
+}
+
+/// The owner that the backup records. Both names are empty if the Snapshot has no identity.
+pub fn owner(snapshot: &Snapshot) -> Owner<'_> {
+    snapshots::identity(snapshot).map_or_else(Owner::default, |identity| Owner {
+        username: &identity.username,
+        hostname: &identity.hostname,
+    })
 }
 
 /// See [`holdfast_cache::views::SnapshotView::is_of_own_namespace`].

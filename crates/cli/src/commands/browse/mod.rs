@@ -17,7 +17,7 @@ use jiff::SignedDuration;
 use kube::ResourceExt as _;
 
 use crate::backups::browse::download::Download;
-use crate::backups::browse::protocol::{Client, Missing, Sink, Versions};
+use crate::backups::browse::protocol::{Client, Depth, Missing, Sink, Versions};
 use crate::backups::browse::session::{self, Sessions};
 use crate::backups::selected_policy::SelectedPolicy;
 use crate::backups::selection::{SelectedBackup, Selection, parse_at};
@@ -278,7 +278,12 @@ async fn explain<T>(connection: &Connection, backup: &Selection, path: &str, res
 pub async fn ls(connection: &Connection, args: &LsArgs) -> Result<String> {
     let mut opened = Opened::new(connection, &args.common).await?;
     let backup = opened.backup(connection).await?;
-    let files = opened.client.list(&backup, &args.path, args.recursive).await;
+    let depth = if args.recursive {
+        Depth::Recursive
+    } else {
+        Depth::Children
+    };
+    let files = opened.client.list(&backup, &args.path, depth).await;
     render::files(
         &explain(connection, &args.common.backup, &args.path, files).await?,
         args.output,

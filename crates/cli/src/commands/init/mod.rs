@@ -28,13 +28,13 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::ResourceExt as _;
 use kube::api::ObjectMeta;
 
-use crate::backups::runs::{self, Run};
+use crate::backups::runs::{self, Outcome, Run};
 use crate::client::clock;
 use crate::client::connect::Connection;
 use crate::client::manifest::Manifest;
 use crate::client::object_name::ObjectName;
 use crate::client::objects;
-use crate::client::patch::MergePatch;
+use crate::client::patch::{MergePatch, RequestMode};
 use crate::client::text::printable;
 use crate::diagnosis;
 use crate::protection::mover_resources;
@@ -108,12 +108,12 @@ enum EngineArg {
 impl Run for Repository {
     runs::conditions_from_status!();
 
-    fn outcome(&self) -> Option<bool> {
+    fn outcome(&self) -> Option<Outcome> {
         let ready = conditions::get(self.conditions(), conditions::READY)?;
         if ready.status == "True" && !conditions::is_suspended(ready) {
-            return Some(true);
+            return Some(Outcome::Succeeded);
         }
-        (self.spec.suspend || runs::obstacle(self.conditions()).is_some()).then_some(false)
+        (self.spec.suspend || runs::obstacle(self.conditions()).is_some()).then_some(Outcome::Failed)
     }
 }
 
@@ -157,7 +157,7 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
 
     if old.is_none() && flags.dry_run != Some(DryRun::Client) {
         // Admission checks the Repository first, so that a rejection leaves no Secret behind.
-        target.create(connection, &wanted, true).await?;
+        target.create(connection, &wanted, RequestMode::DryRun).await?;
     }
     if let Some(holders) = target.key_holders(&wanted, namespace) {
         flags.say(&format!("{holders}\n"))?;
@@ -188,13 +188,16 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
         return flags.preview_all(&all);
     }
     if let Some(password) = &password {
-        unused_password::record(&mut wanted, &runs::create(connection, password, false).await?);
+        unused_password::record(
+            &mut wanted,
+            &runs::create(connection, password, RequestMode::Persist).await?,
+        );
     }
     if let Some(keys) = &keys {
         store_credentials(connection, keys).await?;
     }
     let repository: Repository = match &old {
-        None => target.create(connection, &wanted, false).await?,
+        None => target.create(connection, &wanted, RequestMode::Persist).await?,
         Some(old) if is_ready => old.clone(),
         Some(old) => retry(connection, &target, old, &wanted, flags.wait).await?,
     };
@@ -224,7 +227,7 @@ async fn report(
         if args.existing && args.engine.is_none() {
             repository = Box::pin(try_other_engine(connection, target, repository, deadline)).await?;
         }
-        if repository.outcome() != Some(true) {
+        if repository.outcome() != Some(Outcome::Succeeded) {
             let quotas = objects::list(connection, Some(&connection.namespace), None).await;
             bail!(
                 "{}",
@@ -549,7 +552,9 @@ fn missing_credentials(needed: &BackendSecret<'_>) -> anyhow::Error {
 async fn store_credentials(connection: &Connection, secret: &Secret) -> Result<()> {
     let name = secret.name_any();
     if objects::find::<Secret>(connection, &name).await?.is_none() {
-        return runs::create(connection, secret, false).await.map(drop);
+        return runs::create(connection, secret, RequestMode::Persist)
+            .await
+            .map(drop);
     }
     // A token belongs to the keys that it came with, so the patch removes any old one. A new token is not removed,
     // because `stringData` takes precedence over `data`.
@@ -563,7 +568,7 @@ async fn store_credentials(connection: &Connection, secret: &Secret) -> Result<(
         stored.data = Some(BTreeMap::new());
         stored.string_data = secret.string_data.clone();
     });
-    objects::patch::<Secret>(connection, &name, &patch, false)
+    objects::patch::<Secret>(connection, &name, &patch, RequestMode::Persist)
         .await
         .map(drop)
 }
@@ -587,13 +592,13 @@ async fn retry(
     // Any change of a Secret ends the operator's backoff.
     let touch = MergePatch::annotation(names::REVERIFY_REQUESTED_AT, clock::now());
     let password = &current.spec.encryption.password_secret_ref.name;
-    objects::patch::<Secret>(connection, password, &touch, false).await?;
+    objects::patch::<Secret>(connection, password, &touch, RequestMode::Persist).await?;
     let attempt = |repository: &Repository| repository.status.as_ref()?.connection.as_ref()?.next_attempt_at;
     spinner::describe("Waiting for the operator to connect again.");
     for _ in 0..NOTICE_WAIT {
         let is_observed = conditions::get(current.conditions(), conditions::READY)
             .is_none_or(|ready| ready.observed_generation == current.metadata.generation);
-        let is_new = current.outcome() != Some(false) || attempt(&current) != attempt(old);
+        let is_new = current.outcome() != Some(Outcome::Failed) || attempt(&current) != attempt(old);
         if !wait || (is_observed && is_new) {
             break;
         }
@@ -696,7 +701,7 @@ fn next_step(repository: &Repository, missing: &[String]) -> String {
 
 fn summary(repository: &Repository) -> String {
     let name = repository.name_any();
-    let state = if repository.outcome() == Some(true) {
+    let state = if repository.outcome() == Some(Outcome::Succeeded) {
         "is ready"
     } else {
         "is connecting"

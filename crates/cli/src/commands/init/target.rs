@@ -20,7 +20,7 @@ use crate::client::any_object::AnyObject;
 use crate::client::connect::{self, Connection};
 use crate::client::manifest::Manifest;
 use crate::client::objects;
-use crate::client::patch::MergePatch;
+use crate::client::patch::{MergePatch, RequestMode};
 use crate::terminal::progress::ProgressDisplay;
 use crate::terminal::scan;
 use crate::terminal::submit::{self, PollErrors};
@@ -129,18 +129,18 @@ impl Target {
         }
     }
 
-    /// Creates the object. With `dry_run`, the API server only checks the request.
+    /// Creates the object.
     pub async fn create(
         &self,
         connection: &Connection,
         repository: &Repository,
-        dry_run: bool,
+        mode: RequestMode,
     ) -> Result<Repository> {
         let Some(shared) = self.shared(repository) else {
-            return runs::create(connection, repository, dry_run).await;
+            return runs::create(connection, repository, mode).await;
         };
         let params = PostParams {
-            dry_run,
+            dry_run: mode.is_dry_run(),
             field_manager: Some(MANAGER.to_owned()),
         };
         let created = api(connection).create(&params, &shared).await;
@@ -161,9 +161,9 @@ impl Target {
 
     pub async fn patch(&self, connection: &Connection, name: &str, patch: &MergePatch) -> Result<Repository> {
         match self {
-            Self::Namespaced => objects::patch(connection, name, patch, false).await,
+            Self::Namespaced => objects::patch(connection, name, patch, RequestMode::Persist).await,
             Self::Cluster(_) => {
-                let patched = patch.send(&api(connection), name, false).await;
+                let patched = patch.send(&api(connection), name, RequestMode::Persist).await;
                 patched.map(as_repository).map_err(failed("patch"))
             }
         }
@@ -188,10 +188,10 @@ impl Target {
         gives_up: impl Fn(&Repository) -> bool,
     ) -> Result<Repository> {
         if let Self::Namespaced = self {
-            return submit::wait_unless(connection, repository, deadline, true, gives_up).await;
+            return submit::wait_unless(connection, repository, deadline, gives_up).await;
         }
         let name = repository.name_any();
-        let mut display = ProgressDisplay::new(format!("clusterrepository/{name}"), true);
+        let mut display = ProgressDisplay::new(format!("clusterrepository/{name}"));
         let mut errors = PollErrors::default();
         while repository.outcome().is_none() && !gives_up(&repository) {
             let message = runs::message(&repository);

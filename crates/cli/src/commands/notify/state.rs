@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::check::ErrorKey;
 use crate::client::connect::{Connection, scoped};
-use crate::client::patch::MergePatch;
+use crate::client::patch::{MergePatch, RequestMode};
 
 const KEY: &str = "state";
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -50,7 +50,8 @@ async fn patch(connection: &Connection, data: Option<BTreeMap<String, String>>) 
     let namespace = &connection.namespace;
     let api = scoped::<ConfigMap>(connection, Some(namespace));
     let patch = MergePatch::of(&ConfigMap::default(), |map| map.data = data);
-    let response = tokio::time::timeout(TIMEOUT, patch.send(&api, NOTIFY_CONFIG_MAP, false)).await;
+    let response =
+        tokio::time::timeout(TIMEOUT, patch.send(&api, NOTIFY_CONFIG_MAP, RequestMode::Persist)).await;
     let advice = || {
         format!(
             "cannot update ConfigMap {namespace}/{NOTIFY_CONFIG_MAP}; check that the chart has created it and that \

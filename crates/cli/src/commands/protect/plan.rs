@@ -57,9 +57,9 @@ impl<K: Object + Serialize> PlannedObject<K> {
 
     async fn write(&self, connection: &Connection, mode: RequestMode) -> Result<K> {
         match &self.patch {
-            None => runs::create(connection, &self.object, mode.is_dry_run()).await,
+            None => runs::create(connection, &self.object, mode).await,
             Some(patch) if patch.is_empty() => objects::get(connection, self.name()).await,
-            Some(patch) => objects::patch(connection, self.name(), patch, mode.is_dry_run()).await,
+            Some(patch) => objects::patch(connection, self.name(), patch, mode).await,
         }
     }
 }

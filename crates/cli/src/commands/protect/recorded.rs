@@ -23,7 +23,7 @@ use crate::client::text::printable;
 use crate::diagnosis::index::Index;
 use crate::diagnosis::{health, stopped};
 use crate::protection::{persistent_cache, schedule};
-use crate::recovery::protection::{self, LostPolicy, Setting};
+use crate::recovery::protection::{self, Confirmation, LostPolicy, Setting};
 use crate::recovery::{review, write};
 use crate::terminal::output::print;
 use crate::terminal::prompt;
@@ -325,7 +325,11 @@ fn confirm_settings(state: &NamespaceState, args: &Args, lost: &LostPolicy<'_>) 
     for &setting in &lost.needs {
         if flags.can_ask(args.yes)
             && (setting != Setting::Tests || can_test)
-            && let Some((heading, warning, question)) = setting.question(lost.pruned)
+            && let Some(Confirmation {
+                heading,
+                warning,
+                question,
+            }) = setting.question(lost.pruned)
         {
             flags.say_verbatim(&format!(
                 "\n{heading}:\n{}",

@@ -21,6 +21,7 @@ use crate::backups::runs::{self, Run as _};
 use crate::backups::selection::{SelectedBackup, prefer_policy, prefer_snapshot};
 use crate::client::connect::Connection;
 use crate::client::objects;
+use crate::client::patch::RequestMode;
 use crate::terminal::choose::{self, Access};
 use crate::terminal::submit::{self, Deleted};
 use crate::terminal::{interrupt, restore_check};
@@ -81,7 +82,7 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
         let found = Box::pin(look_up(connection, args, &manifest, target)).await?;
         choose::review_lookup(&source, &found)?;
     }
-    let mut restore: Restore = runs::create(connection, &manifest, false).await?;
+    let mut restore: Restore = runs::create(connection, &manifest, RequestMode::Persist).await?;
     if args.flags.wait {
         restore = wait(connection, args, restore).await?;
         fail_if_refused(connection, &restore, target, existing.as_ref()).await?;
@@ -166,7 +167,6 @@ async fn wait(connection: &Connection, args: &Args, restore: Restore) -> Result<
         connection,
         restore,
         args.flags.deadline(),
-        true,
         restore_check::needs_user,
     )
     .await;

@@ -14,10 +14,11 @@ use super::conflicts;
 use super::leftovers::Leftovers;
 use super::lock::{Lock, Superseded};
 use super::plan::VolumePlan;
-use crate::backups::runs::{self, Run as _};
+use crate::backups::runs::{self, Outcome, Run as _};
 use crate::backups::{quota, snapshots};
 use crate::client::connect::Connection;
 use crate::client::objects;
+use crate::client::patch::RequestMode;
 use crate::rollbacks::rollback_state::{RollbackRun, RollbackState};
 use crate::rollbacks::workload::{self, Workload};
 use crate::terminal::restore_check::{self, may_have_written};
@@ -237,14 +238,14 @@ impl<'a> Rollback<'a> {
         self.lock.renew().await?;
         let mut created = Vec::new();
         for snapshot in self.plans.iter().flat_map(|plan| &plan.safety_backup) {
-            created.push(runs::create(self.connection, snapshot, false).await?);
+            created.push(runs::create(self.connection, snapshot, RequestMode::Persist).await?);
         }
         let mut finished = Vec::new();
         for snapshot in created {
             tell!("Waiting for the safety backup {}.", runs::title(&snapshot));
             let snapshot =
                 restore_check::wait_for_safety_backup(self.connection, snapshot, self.deadline).await?;
-            if snapshot.outcome() != Some(true) {
+            if snapshot.outcome() != Some(Outcome::Succeeded) {
                 return Err(Halt::Refused(format!(
                     "the safety backup failed: {}. To roll back without it, add --no-safety-backup.",
                     runs::message(&snapshot).trim_end_matches('.')
@@ -281,22 +282,16 @@ impl<'a> Rollback<'a> {
         let connection = self.connection;
         let mut restores = Vec::new();
         for plan in self.plans {
-            restores.push(runs::create(connection, &plan.restore, false).await?);
+            restores.push(runs::create(connection, &plan.restore, RequestMode::Persist).await?);
         }
         let mut errors = Vec::new();
         let mut is_unchanged = true;
         for (restore, pvc) in restores.into_iter().zip(pvcs(self.plans)) {
-            let restore = submit::wait_unless(
-                connection,
-                restore,
-                self.deadline,
-                true,
-                restore_check::needs_user,
-            )
-            .await?;
+            let restore =
+                submit::wait_unless(connection, restore, self.deadline, restore_check::needs_user).await?;
             match restore.outcome() {
-                Some(true) => tell!("{}", runs::message(&restore)),
-                Some(false) => {}
+                Some(Outcome::Succeeded) => tell!("{}", runs::message(&restore)),
+                Some(Outcome::Failed) => {}
                 // The Restore would start as soon as the namespace allows root.
                 None => objects::delete::<Restore>(connection, &restore.name_any()).await?,
             }
@@ -394,7 +389,7 @@ impl<'a> Rollback<'a> {
         for workload in &self.workloads {
             tell!("Stopping {}.", workload.title());
             workload
-                .stop(self.connection, &self.state(workload), false)
+                .stop(self.connection, &self.state(workload), RequestMode::Persist)
                 .await?;
         }
         Ok(())

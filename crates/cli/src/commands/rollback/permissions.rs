@@ -7,6 +7,7 @@ use k8s_openapi::api::authorization::v1::ResourceAttributes;
 use super::plan::VolumePlan;
 use crate::backups::runs;
 use crate::client::connect::Connection;
+use crate::client::patch::RequestMode;
 use crate::rollbacks::rollback_state::RollbackState;
 use crate::rollbacks::workload::Workload;
 
@@ -48,12 +49,14 @@ pub async fn check_admission(
 ) -> Result<()> {
     for plan in plans {
         if let Some(snapshot) = &plan.safety_backup {
-            runs::create(connection, snapshot, true).await?;
+            runs::create(connection, snapshot, RequestMode::DryRun).await?;
         }
-        runs::create(connection, &plan.restore, true).await?;
+        runs::create(connection, &plan.restore, RequestMode::DryRun).await?;
     }
     for workload in workloads {
-        workload.stop(connection, &RollbackState::default(), true).await?;
+        workload
+            .stop(connection, &RollbackState::default(), RequestMode::DryRun)
+            .await?;
     }
     Ok(())
 }

@@ -21,7 +21,7 @@ use crate::client::budget::Budget;
 use crate::client::connect::{Connection, scoped};
 use crate::client::objects;
 use crate::client::pages::Pages;
-use crate::client::patch::MergePatch;
+use crate::client::patch::{MergePatch, RequestMode};
 use crate::workloads::pods::pod_of_cron_job;
 
 /// The restore test of one pod of an application.
@@ -116,7 +116,8 @@ pub async fn note(
     };
     let patch = MergePatch::between(policy, &new);
     if !patch.is_empty() {
-        objects::patch::<SnapshotPolicy>(connection, &policy.name_any(), &patch, false).await?;
+        objects::patch::<SnapshotPolicy>(connection, &policy.name_any(), &patch, RequestMode::Persist)
+            .await?;
     }
     Ok(())
 }
@@ -134,5 +135,5 @@ pub async fn start(connection: &Connection, cron_job: &CronJob) -> Result<Job> {
         spec: template.spec,
         status: None,
     };
-    runs::create(connection, &job, false).await
+    runs::create(connection, &job, RequestMode::Persist).await
 }

@@ -21,7 +21,7 @@ use super::wait::Waiter;
 use super::{overwrite, restores};
 use crate::backups::choice::Choice;
 use crate::backups::restore_user::{allow_root, allow_root_command};
-use crate::backups::runs::{self, Run as _};
+use crate::backups::runs::{self, Outcome, Run as _};
 use crate::client::any_object::AnyObject;
 use crate::client::patch::RequestMode;
 use crate::client::{MANAGER, objects};
@@ -226,8 +226,8 @@ impl Execution<'_> {
             .context("Cannot follow the Restore")?;
         let message = runs::message(&restore);
         match restore.outcome() {
-            Some(true) => {}
-            Some(false) => bail!("The restore failed: {message}"),
+            Some(Outcome::Succeeded) => {}
+            Some(Outcome::Failed) => bail!("The restore failed: {message}"),
             None if restore_check::needs_user(&restore) => {
                 // A repeated command can then name another user.
                 objects::delete::<Restore>(&connection, &restore.name_any()).await?;

@@ -224,7 +224,7 @@ fn protect_commands(choices: &[&Choice<'_>], policies: &[SnapshotPolicy], namesp
     let mut lost = BTreeMap::<&str, Vec<&str>>::new();
     for choice in choices {
         // A policy with the same name continues the same history.
-        let (username, _) = choice::owner(choice.snapshot);
+        let username = choice::owner(choice.snapshot).username;
         let name = word(username).filter(|name| policies.iter().all(|policy| policy.name_any() != *name));
         lost.entry(name.unwrap_or(choice.pvc))
             .or_default()

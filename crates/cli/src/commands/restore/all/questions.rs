@@ -15,7 +15,7 @@ use super::tally::Subject;
 use crate::backups::{choice, snapshots};
 use crate::client::text::printable;
 use crate::recovery::plan::{Action, Plan};
-use crate::recovery::protection::Setting;
+use crate::recovery::protection::{Confirmation, Setting};
 use crate::terminal::{choose, namespaces, prompt};
 use crate::workloads::namespaces::is_system;
 
@@ -279,7 +279,7 @@ fn resolve_doubts(recovery: &Recovery<'_>, plans: &mut [Plan<'_>]) -> Result<()>
                 step.action = DECLINED;
                 recovery.say(&format!(
                     "To restore it later:{}",
-                    step.choice.commands(namespace, false)
+                    step.choice.commands(namespace, step.action.destination())
                 ))?;
             }
         }
@@ -335,7 +335,12 @@ pub fn confirm_settings(recovery: &mut Recovery<'_>, plans: &[Plan<'_>]) -> Resu
     }
     for ((setting, content), policies) in contents {
         let pruned = policies.iter().map(|(_, _, pruned)| pruned).sum();
-        let Some((heading, warning, question)) = setting.question(pruned) else {
+        let Some(Confirmation {
+            heading,
+            warning,
+            question,
+        }) = setting.question(pruned)
+        else {
             continue;
         };
         // The report then has the content, in the commands that apply it.

@@ -18,7 +18,9 @@ use kube::{Api, ResourceExt as _};
 use tokio::time::{Instant, sleep};
 
 use super::tally::{Subject, Tally};
-use crate::backups::catalog::{catalog, listing, repositories_of, unconfirmed, usable_repositories};
+use crate::backups::catalog::{
+    VisibleRepositories, catalog, listing, repositories_of, unconfirmed, usable_repositories,
+};
 use crate::backups::{runs, snapshots};
 use crate::client::any_object::AnyObject;
 use crate::client::connect::{Connection, RequestInfo};
@@ -100,7 +102,10 @@ impl Backups {
 
     async fn without_snapshots(connection: &Connection, args: &Args) -> Result<Self> {
         let scope = (!args.namespaces.all_namespaces).then_some(connection.namespace.as_str());
-        let (mut repositories, is_forbidden) = repositories_of(connection, scope).await?;
+        let VisibleRepositories {
+            mut repositories,
+            is_forbidden,
+        } = repositories_of(connection, scope).await?;
         let is_selected = |name: &str| {
             args.backup
                 .repository

@@ -22,7 +22,7 @@ pub fn count_left_out(recovery: &Recovery<'_>, plans: &[Plan<'_>]) {
             let subject = Subject::Pvc(namespace, choice.pvc);
             if let Some(candidates) = undecided.iter().find(|candidates| candidates.covers(choice.pvc)) {
                 let offer = candidates
-                    .offer(|backups| choice::restore_commands(backups, namespace, action.overwrites()));
+                    .offer(|backups| choice::restore_commands(backups, namespace, action.destination()));
                 let mut reason = format!("It needs your decision.\n{offer}");
                 if action.overwrites() {
                     let accept = Command::new("accept")
@@ -45,7 +45,7 @@ pub fn count_left_out(recovery: &Recovery<'_>, plans: &[Plan<'_>]) {
                 }
                 Action::AskToRestore | Action::AskToOverwrite => {
                     let remarks = printable(&choice.remarks().join(" "));
-                    let commands = choice.commands(namespace, action.overwrites());
+                    let commands = choice.commands(namespace, action.destination());
                     tally.fail(
                         subject,
                         format!("It needs your decision. {remarks} To restore it:{commands}"),

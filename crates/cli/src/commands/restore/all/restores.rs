@@ -13,6 +13,7 @@ use crate::backups::selection::SelectedBackup;
 use crate::backups::{runs, snapshots};
 use crate::client::connect::Connection;
 use crate::client::objects;
+use crate::client::patch::RequestMode;
 use crate::commands::restore::args::Args;
 use crate::recovery::plan::{Action, Plan};
 use crate::terminal::restore_check;
@@ -89,7 +90,7 @@ fn restore_name(pvc: &str, earlier: &[Restore]) -> String {
 
 /// Creates the Restore, or returns the one that another command has created for the same PVC since the plan was made.
 async fn create_or_join(connection: &Connection, restore: &Restore) -> Result<Restore> {
-    let error = match runs::create(connection, restore, false).await {
+    let error = match runs::create(connection, restore, RequestMode::Persist).await {
         Ok(created) => return Ok(created),
         Err(error) => error,
     };
