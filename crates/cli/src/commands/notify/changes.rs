@@ -17,10 +17,12 @@ pub struct Changes {
 impl Changes {
     /// Compares the `reported` errors with those of `check`. An error in a namespace that was not checked stays open.
     pub fn between(reported: &BTreeSet<ErrorKey>, check: &Check) -> Self {
-        let is_resolved = |key: &&ErrorKey| {
-            check.covers(&key.namespace) && !check.errors.contains_key(key) && !check.explained.contains(key)
-        };
-        let resolved: BTreeSet<_> = reported.iter().filter(is_resolved).cloned().collect();
+        let resolved: BTreeSet<_> = reported
+            .iter()
+            .filter(|key| check.is_resolved(key))
+            .cloned()
+            .collect();
+
         // An error that `apply` would not record must not be new, or every run would send it again.
         let open: BTreeSet<_> = reported
             .difference(&resolved)

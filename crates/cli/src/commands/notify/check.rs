@@ -72,6 +72,7 @@ impl ErrorKey {
         let Some(name) = finding.namespace() else {
             return Vec::new();
         };
+
         let namespace = ObjectName::new::<Namespace>(None, name);
         let of_namespace = Self::new(None, Reason::NamespaceMissing, &namespace);
         if finding.reason.is(Reason::PvcRecreated) {
@@ -85,6 +86,13 @@ impl ErrorKey {
     }
 }
 
+/// A loss whose error has changed, because its namespace or PVC was created again.
+#[derive(Debug)]
+struct LossTransition {
+    earlier: ErrorKey,
+    current: ErrorKey,
+}
+
 /// The result of one check.
 #[derive(Debug, Default)]
 pub struct Check {
@@ -94,8 +102,7 @@ pub struct Check {
     pub affected: BTreeMap<ErrorKey, usize>,
     /// The errors that another one explains. They are not sent, but are not resolved either.
     pub explained: BTreeSet<ErrorKey>,
-    /// Pairs of an earlier stage of a loss and its current error.
-    stages: Vec<(ErrorKey, ErrorKey)>,
+    transitions: Vec<LossTransition>,
     /// The namespaces that could not be checked. `None` stands for all.
     unchecked: BTreeSet<Option<String>>,
 }
@@ -118,11 +125,14 @@ impl Check {
             selector: None,
         };
         let mut compactor = Compactor::default();
-        let add = |inventory: &mut Inventory, object| compactor.add(inventory, object);
         let budget = Budget::per_namespace(NAMESPACE_LIMIT);
-        let mut inventory = Inventory::read_with(connection, &scope, budget, add).await?;
+        let mut inventory = Inventory::read_with(connection, &scope, budget, |inventory, object| {
+            compactor.add(inventory, object)
+        })
+        .await?;
         ensure!(inventory.notes.is_empty(), "{}", inventory.notes.join(" "));
         inventory.operator = Operator::read(connection, &connection.namespace).await?;
+
         for namespace in inventory.budget.exceeded() {
             self.fail(
                 namespace,
@@ -150,6 +160,7 @@ impl Check {
                 } else {
                     error_namespace.clone()
                 };
+
                 if let Some(cause) = sent.get(&namespace) {
                     *self.affected.entry(cause.clone()).or_default() += 1;
                     self.explained.insert(ErrorKey::of(error_namespace, error));
@@ -166,7 +177,10 @@ impl Check {
         if self.covers(&namespace) {
             let key = ErrorKey::of(namespace, error);
             for earlier in ErrorKey::earlier_stages(error) {
-                self.stages.push((earlier, key.clone()));
+                self.transitions.push(LossTransition {
+                    earlier,
+                    current: key.clone(),
+                });
             }
             self.errors.insert(key, line(&error.message));
         }
@@ -175,7 +189,11 @@ impl Check {
     /// Replaces each `reported` loss with its current errors, so that it is neither resolved nor new.
     pub fn follow_losses(&self, reported: &mut BTreeSet<ErrorKey>) {
         let before = reported.clone();
-        for (earlier, current) in self.stages.iter().filter(|(earlier, _)| before.contains(earlier)) {
+        for LossTransition { earlier, current } in &self.transitions {
+            if !before.contains(earlier) {
+                continue;
+            }
+
             reported.insert(current.clone());
             if !self.errors.contains_key(earlier) {
                 reported.remove(earlier);
@@ -193,6 +211,11 @@ impl Check {
     /// Whether the cluster was checked, even if some namespaces were skipped.
     pub fn has_completed(&self) -> bool {
         !self.unchecked.contains(&None)
+    }
+
+    /// Whether the check proves that a reported error is gone.
+    pub fn is_resolved(&self, key: &ErrorKey) -> bool {
+        self.covers(&key.namespace) && !self.errors.contains_key(key) && !self.explained.contains(key)
     }
 
     /// Whether the check found all errors of the namespace.

@@ -29,13 +29,17 @@ impl Compactor {
         if index.is_some_and(|index| objects[index].started() >= object.started()) {
             return;
         }
+
         let Some(object) = budget.admit(object) else {
             return;
         };
+
         if let Some(index) = index {
             budget.release(&std::mem::replace(&mut objects[index], object));
         } else {
-            self.indexes.extend(group.map(|group| (group, objects.len())));
+            if let Some(group) = group {
+                self.indexes.insert(group, objects.len());
+            }
             objects.push(object);
         }
     }
@@ -46,9 +50,11 @@ fn group(object: &AnyObject) -> Option<String> {
     if !object.kind.is::<Snapshot>() && !object.kind.is::<DeletedSnapshot>() {
         return None;
     }
+
     let snapshot = object.get::<Snapshot>();
     let entry = object.get::<DeletedSnapshot>().map(Deletion::of_entry);
     let conditions = object.conditions().iter();
+
     let key = json!([
         object.kind.name,
         object.meta().namespace,

@@ -44,11 +44,13 @@ impl Endpoints {
             "none of {WEBHOOK_URL}, {SLACK_WEBHOOK_URL} and {HEARTBEAT_URL} is set: create the Secret that the \
              Helm value notifications.secretName names, with at least one of these keys"
         );
+
         // A redirect, such as one to a login page, would drop the message and still end in success.
         let mut client = Client::builder()
             .redirect(redirect::Policy::none())
             .timeout(TIMEOUT)
             .user_agent(MANAGER);
+
         if let Some(pem) = setting(CA_BUNDLE) {
             let certificates = Certificate::from_pem_bundle(pem.as_bytes()).unwrap_or_default();
             ensure!(
@@ -57,6 +59,7 @@ impl Endpoints {
             );
             client = client.tls_certs_merge(certificates);
         }
+
         let client = client.build().context("cannot create an HTTP client")?;
         Ok(Self {
             client,
@@ -74,31 +77,30 @@ impl Endpoints {
     /// Posts the text to each webhook. Fails if neither of two attempts at one of them gets a 2xx status.
     pub async fn send(&self, text: &str) -> Result<()> {
         let mut result = Ok(());
-        for (name, url, content_type, body) in [
-            (
-                WEBHOOK_URL,
-                &self.webhook,
-                "text/plain; charset=utf-8",
-                text.to_owned(),
-            ),
-            (
-                SLACK_WEBHOOK_URL,
-                &self.slack,
-                "application/json",
-                slack_body(text),
-            ),
-        ] {
-            if let Some(url) = url {
-                let request = || {
-                    self.client
-                        .post(url.clone())
-                        .header(CONTENT_TYPE, content_type)
-                        .body(body.clone())
-                };
-                result = result.and(deliver(name, url, request).await);
-            }
+        if let Some(url) = &self.webhook {
+            result = deliver(WEBHOOK_URL, url, || {
+                self.post(url, "text/plain; charset=utf-8", text)
+            })
+            .await;
+        }
+
+        // A failure of the first webhook must not keep the message from the second.
+        if let Some(url) = &self.slack {
+            let body = slack_body(text);
+            let delivery = deliver(SLACK_WEBHOOK_URL, url, || {
+                self.post(url, "application/json", &body)
+            })
+            .await;
+            result = result.and(delivery);
         }
         result
+    }
+
+    fn post(&self, url: &Url, content_type: &'static str, body: &str) -> RequestBuilder {
+        self.client
+            .post(url.clone())
+            .header(CONTENT_TYPE, content_type)
+            .body(body.to_owned())
     }
 
     /// Gets the heartbeat URL, if there is one. Fails if neither of two attempts gets a 2xx status.
@@ -132,6 +134,7 @@ async fn deliver(name: &str, url: &Url, request: impl Fn() -> RequestBuilder) ->
     if attempt(request()).await.is_ok() {
         return Ok(());
     }
+
     tokio::time::sleep(RETRY_DELAY).await;
     attempt(request()).await.map_err(|error| {
         // A certificate error names the host, which is the secret part of some services' URLs.

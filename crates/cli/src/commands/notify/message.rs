@@ -31,9 +31,15 @@ pub fn compose(state: &State, changes: &Changes, check: &Check, now: Timestamp) 
         Some(_) => format!("Holdfast: the backups have {total}.\n"),
     };
 
-    let new = round_robin(&changes.new).map(|key| ("NEW", key));
-    let resolved = round_robin(&changes.resolved).map(|key| ("RESOLVED", key));
-    let ongoing = round_robin(state.errors.difference(&changes.new)).map(|key| ("ONGOING", key));
+    let new = round_robin(&changes.new).map(|key| Entry { label: "NEW", key });
+    let resolved = round_robin(&changes.resolved).map(|key| Entry {
+        label: "RESOLVED",
+        key,
+    });
+    let ongoing = round_robin(state.errors.difference(&changes.new)).map(|key| Entry {
+        label: "ONGOING",
+        key,
+    });
     let entries: Vec<_> = new.chain(resolved).chain(ongoing).collect();
     text += &list(&entries, unrecorded, changes, check);
 
@@ -46,30 +52,51 @@ pub fn compose(state: &State, changes: &Changes, check: &Check, now: Timestamp) 
     Some(text)
 }
 
+/// An error in the list of a message.
+struct Entry<'a> {
+    label: &'static str,
+    key: &'a ErrorKey,
+}
+
+impl Entry<'_> {
+    fn title(&self, check: &Check) -> String {
+        let mut line = format!("{} ", self.label);
+        if let Some(namespace) = &self.key.namespace {
+            line += &format!("[{namespace}] ");
+        }
+        line += &self.key.title;
+        if let Some(more) = check.affected.get(self.key) {
+            line += &format!(" (causes {more} more)");
+        }
+        line + "\n"
+    }
+}
+
 /// Lists as many labelled errors as fit, and uses the remaining space for the messages of the new ones.
-fn list(entries: &[(&str, &ErrorKey)], unrecorded: usize, changes: &Changes, check: &Check) -> String {
+fn list(entries: &[Entry<'_>], unrecorded: usize, changes: &Changes, check: &Check) -> String {
     let mut room = MAX_LIST_BYTES;
-    let mut fits = |line: &String| room.checked_sub(line.len()).map(|rest| room = rest).is_some();
-    let titles = entries.iter().map(|(label, key)| {
-        let namespace = key.namespace.as_ref().map(|name| format!("[{name}] "));
-        let affected = check
-            .affected
-            .get(key)
-            .map(|more| format!(" (causes {more} more)"));
-        let [namespace, affected] = [namespace, affected].map(Option::unwrap_or_default);
-        format!("{label} {namespace}{}{affected}\n", key.title)
-    });
-    let mut lines: Vec<_> = titles.take_while(&mut fits).collect();
-    for (line, (_, key)) in lines.iter_mut().zip(entries) {
-        if changes.new.contains(key)
-            && let Some(message) = check.errors.get(key)
+    let mut lines = Vec::new();
+    for entry in entries {
+        let title = entry.title(check);
+        if title.len() > room {
+            break;
+        }
+        room -= title.len();
+        lines.push(title);
+    }
+
+    for (line, entry) in lines.iter_mut().zip(entries) {
+        if changes.new.contains(entry.key)
+            && let Some(message) = check.errors.get(entry.key)
         {
             let quoted = format!("  > {message}\n");
-            if fits(&quoted) {
+            if quoted.len() <= room {
+                room -= quoted.len();
                 *line += &quoted;
             }
         }
     }
+
     let omitted = entries.len() - lines.len() + unrecorded;
     if omitted > 0 {
         lines.push(format!("Not shown: {}.\n", count(omitted)));

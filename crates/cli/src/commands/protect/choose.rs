@@ -21,14 +21,16 @@ pub fn may_need_root(pods: &[Pod], applications: &[Application], pvc: &str) -> O
         .iter()
         .filter_map(|pod| Some((pod.spec.as_ref()?, pod.status.as_ref())))
         .collect();
-    writers_may_need_root(&running, pvc).or_else(|| {
-        let templates: Vec<PodSpec> = applications
-            .iter()
-            .filter_map(|application| application.pod_with(pvc))
-            .collect();
-        let planned: Vec<_> = templates.iter().map(|spec| (spec, None)).collect();
-        writers_may_need_root(&planned, pvc)
-    })
+    if let Some(needs_root) = writers_may_need_root(&running, pvc) {
+        return Some(needs_root);
+    }
+
+    let templates: Vec<PodSpec> = applications
+        .iter()
+        .filter_map(|application| application.pod_with(pvc))
+        .collect();
+    let planned: Vec<_> = templates.iter().map(|spec| (spec, None)).collect();
+    writers_may_need_root(&planned, pvc)
 }
 
 fn writers_may_need_root(pods: &[(&PodSpec, Option<&PodStatus>)], pvc: &str) -> Option<bool> {
@@ -59,6 +61,7 @@ pub fn set_times(times: &mut ScheduleTimes, schedule: Option<&str>, timezone: Op
         cron::parse(schedule, "").context("--schedule is invalid")?;
         schedule.clone_into(&mut times.cron);
     }
+
     if let Some(zone) = timezone {
         ensure!(
             jiff::tz::TimeZone::get(zone).is_ok(),
@@ -83,19 +86,17 @@ pub fn retention(keep: &[String], schedule: &str, latest: Option<u32>) -> Result
         retention.keep_weekly = Some(8);
         retention.keep_monthly = Some(6);
     }
+
     for rule in keep {
-        let parsed = rule.split_once('=').and_then(|(period, count)| {
-            Some((
-                period,
-                count_of(&mut retention, period)?,
-                count.parse::<u32>().ok()?,
-            ))
-        });
-        let (period, field, count) = parsed.with_context(|| {
+        let invalid = || {
             format!("--keep {rule} is not PERIOD=COUNT with latest, hourly, daily, weekly, monthly or annual")
-        })?;
+        };
+        let (period, count) = rule.split_once('=').with_context(invalid)?;
+        let count: u32 = count.parse().ok().with_context(invalid)?;
+        let field = count_of(&mut retention, period).with_context(invalid)?;
         ensure!(field.replace(count).is_none(), "--keep lists {period} twice");
     }
+
     retention.keep_latest.get_or_insert(latest.unwrap_or(LATEST));
     Ok(retention)
 }

@@ -33,17 +33,19 @@ pub fn plan(
         !state.has::<SnapshotPolicy>(name) && !state.has::<SnapshotSchedule>(name),
         "a policy or schedule named {name} already exists: choose another name with --name"
     );
+
     let pvc_names: Vec<_> = pvcs.iter().map(|pvc| pvc.name_any()).collect();
     let schedule = schedule(state, args, name)?;
     let cron = args.schedule.as_deref().unwrap_or(NIGHTLY);
     let retention = choose::retention(&args.keep, cron, None)?;
     let keeps = choose::describe_retention(&retention);
     let gap = choose::gap_note(&retention, cron);
+
     let (method, reads) = match args.copy_method() {
         Some((method, reads)) => (method, reads.to_owned()),
         None => copy_method::choose(pvcs, state.classes.as_deref())?,
     };
-    let (reference, repository) = state.repository(args.repository.as_deref())?;
+    let reference = state.repository(args.repository.as_deref())?;
     check_central_movers(state, &reference, &pvc_names, method, &reads)?;
 
     let selector = group.labels.clone().map(|match_labels| LabelSelector {
@@ -57,21 +59,22 @@ pub fn plan(
         retention: Some(retention),
         ..fixed_settings()
     };
-    let (requests_root, user) = user(state, args, &pvc_names, &reference);
+
+    let BackupUser {
+        requests_root,
+        description: user,
+    } = choose_user(state, args, &pvc_names, &reference);
     if requests_root {
         spec.mover.get_or_insert_default().privileged_mode = Some(true);
     }
     let cache = cache_line(state, &mut spec, cron);
-    let default_zone = || {
-        repository?
-            .repository_spec()?
-            .schedule_defaults
-            .as_ref()?
-            .timezone
-            .as_deref()
-    };
-    let zone = args.timezone.as_deref().or_else(default_zone);
+
+    let zone = args
+        .timezone
+        .as_deref()
+        .or_else(|| default_timezone(state, &reference));
     let remarks = format!("{gap}{}", consistency_notes(method, pvcs.len()));
+
     Ok(PolicyPlan {
         summary: format!(
             "Policy {name} backs up PVC {} to repository {}.\n  Reads: {reads}\n  User: {user}\n  Schedule: {} ({})\n  \
@@ -94,6 +97,11 @@ pub fn plan(
         sources: SourceChanges::default(),
         takes_backup: true,
     })
+}
+
+fn default_timezone<'a>(state: &'a NamespaceState, repository: &RepositoryRef) -> Option<&'a str> {
+    let spec = state.find_repository(repository)?.repository_spec()?;
+    spec.schedule_defaults.as_ref()?.timezone.as_deref()
 }
 
 fn has_central_movers(state: &NamespaceState, repository: &RepositoryRef) -> bool {
@@ -134,22 +142,30 @@ pub fn cache_line(state: &NamespaceState, spec: &mut SnapshotPolicySpec, cron: &
         .unwrap_or_default()
 }
 
-/// Whether to back up as root, and the description of the user.
-fn user(
+/// The user that a new policy's backups run as.
+struct BackupUser {
+    requests_root: bool,
+    /// The text for the summary.
+    description: &'static str,
+}
+
+fn choose_user(
     state: &NamespaceState,
     args: &Args,
     pvcs: &[String],
     repository: &RepositoryRef,
-) -> (bool, &'static str) {
+) -> BackupUser {
     let needs: Vec<Option<bool>> = pvcs.iter().map(|pvc| state.may_need_root(pvc)).collect();
     let may_need_root = needs.contains(&Some(true));
     let is_unknown = needs.contains(&None);
+
     // Root can read the files of any application that is deployed later, but that alone is no reason to ask for it.
     let prefers_root = may_need_root || (is_unknown && state.allows_root);
     // A tenant's namespace alone cannot allow root for Jobs in the operator's namespace.
     let requests_root = args
         .privileged
         .unwrap_or(prefers_root && !has_central_movers(state, repository) && !state.avoids_root);
+
     let description = if requests_root {
         "root"
     } else if may_need_root {
@@ -159,7 +175,10 @@ fn user(
     } else {
         "the application's user"
     };
-    (requests_root, description)
+    BackupUser {
+        requests_root,
+        description,
+    }
 }
 
 /// A new schedule with the name of its policy.
@@ -202,6 +221,7 @@ pub fn adoption_warning(state: &NamespaceState, args: &Args, pvcs: &[String]) ->
         let restore = Command::new("restore --all").namespace(&state.namespace);
         format!(" If you are recovering from a disaster, restore first: `{restore}`.")
     };
+
     (earlier > 0).then(|| {
         format!(
             "PVC {} has backups that belong to no policy ({earlier}). The policy may take them over and prune \

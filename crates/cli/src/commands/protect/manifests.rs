@@ -33,6 +33,7 @@ pub async fn preview(
         }
     }
     tests.summaries().try_for_each(|summary| flags.say(&summary))?;
+
     if !flags.output.is_structured() {
         return Ok(NOTHING_CHANGED.to_owned());
     }
@@ -50,6 +51,7 @@ pub async fn render(
     let mut manifests = Vec::new();
     let mut instructions = String::new();
     let mut commands = String::new();
+
     for plan in plans {
         manifests.push(plan.policy.manifest(connection).await?);
         if let Some(schedule) = &plan.schedule {
@@ -57,14 +59,17 @@ pub async fn render(
         }
         manifests.push(Manifest::of(&populator(&plan.policy.object)?)?);
         instructions.extend(pvc_instructions(state, plan));
+
         let backup = Command::new("backup")
             .arg(plan.name())
             .namespace(&state.namespace);
         commands.push_str(&format!("\n    {backup}"));
     }
+
     flags.say(&format!(
         "{instructions}Applying the manifests takes no backup before the schedule's first run. To back up at once:{commands}"
     ))?;
+
     manifests.extend(tests.manifests()?);
     let mut text = flags.preview_all(&manifests)?;
     if matches!(flags.output, Output::Yaml) {
@@ -86,6 +91,7 @@ fn awaits_populator(pvc: &PersistentVolumeClaim) -> bool {
 pub fn pvc_instructions(state: &NamespaceState, plan: &PolicyPlan) -> Option<String> {
     let mut pvcs = plan.pvcs.clone();
     pvcs.retain(|name| !state.pvc(name).is_some_and(awaits_populator));
+
     (!pvcs.is_empty()).then(|| {
         format!(
             "A PVC that is pruned and created again is empty unless it names the Restore. In Git, add this to PVC {}:

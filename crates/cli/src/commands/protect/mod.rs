@@ -40,7 +40,7 @@ use crate::terminal::restore_test::run_tests;
 use crate::terminal::submit::{DryRun, Flags};
 use crate::terminal::{prompt, quota, scan};
 use crate::workloads::pvc_group::{self, Group};
-use plan::PolicyPlan;
+use plan::{Plan, PolicyPlan};
 use restore_test::TestPlan;
 use state::NamespaceState;
 
@@ -162,7 +162,10 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
         return Ok(output);
     }
 
-    let (mut plans, notes) = plan::for_groups(&state, args, &groups)?;
+    let Plan {
+        policies: mut plans,
+        notes,
+    } = plan::for_groups(&state, args, &groups)?;
     for note in &notes {
         flags.say(note)?;
     }
@@ -241,8 +244,7 @@ async fn check_admission(connection: &Connection, plans: &[PolicyPlan], tests: &
 
 fn plan_without_root(state: &mut NamespaceState, args: &Args, groups: &[Group]) -> Result<Vec<PolicyPlan>> {
     state.avoids_root = true;
-    let (plans, _printed_notes) = plan::for_groups(state, args, groups)?;
-    Ok(plans)
+    Ok(plan::for_groups(state, args, groups)?.policies)
 }
 
 /// Brings back the recorded settings of the groups' stopped PVCs, and updates `state`. Returns the command's output if
@@ -370,6 +372,7 @@ fn confirm_shared_schedules(plans: &[PolicyPlan], groups: &[Group], args: &Args)
             .any(|schedule| schedule.patch.is_some() && schedule.changes());
         let mut others = plan.pvcs.clone();
         others.retain(|pvc| groups.iter().all(|group| !group.pvcs.contains(pvc)));
+
         if changes && !others.is_empty() && args.flags.name.is_none() {
             args.flags.say(&format!(
                 "Policy {} also backs up PVC {}.",
@@ -391,6 +394,7 @@ fn confirm_pruning(state: &NamespaceState, plans: &[PolicyPlan], args: &Args) ->
     if warnings.is_empty() {
         return Ok(());
     }
+
     args.flags.say(&format!(
         "{}\nTo list the backups:\n    {}",
         warnings.join("\n"),
@@ -420,10 +424,9 @@ async fn take_backups(connection: &Connection, policies: &[SnapshotPolicy], flag
             root::restore_warning(&state, policies),
             loss_warning(&state, policies),
         ];
-        warnings
-            .iter()
-            .flatten()
-            .try_for_each(|warning| flags.say(warning))?;
+        for warning in warnings.iter().flatten() {
+            flags.say(warning)?;
+        }
     }
     result
 }
@@ -431,14 +434,18 @@ async fn take_backups(connection: &Connection, policies: &[SnapshotPolicy], flag
 /// Names the re-created PVCs of the `policies`, because their successful backup does not have the earlier data.
 fn loss_warning(state: &NamespaceState, policies: &[SnapshotPolicy]) -> Option<String> {
     let index = Index::new(&state.inventory);
-    let is_backed_up =
-        |policy: &SnapshotPolicy| policies.iter().any(|other| other.name_any() == policy.name_any());
+    let names: Vec<String> = policies.iter().map(|policy| policy.name_any()).collect();
     let pvcs: Vec<String> = health::volumes(&index, clock::now())
         .iter()
-        .filter(|volume| volume.policy.is_some_and(is_backed_up))
+        .filter(|volume| {
+            volume
+                .policy
+                .is_some_and(|policy| names.contains(&policy.name_any()))
+        })
         .filter(|volume| volume.health.problem(Reason::PvcRecreated).is_some())
         .map(|volume| volume.health.pvc.clone())
         .collect();
+
     (!pvcs.is_empty()).then(|| {
         format!(
             "PVC {} was re-created, and may lack the data of its earlier backups. To see how to check this:\n    {}",

@@ -49,6 +49,7 @@ impl<K: Object + Serialize> PlannedObject<K> {
         let Some(patch) = &self.patch else {
             return Manifest::of(&self.object);
         };
+
         let stored = Kind::named(&K::kind(&()))?
             .stored(connection, self.name())
             .await?;
@@ -115,15 +116,18 @@ impl PolicyPlan {
     }
 }
 
-/// Plans the policies for the groups of PVCs, and returns them with notes for the user.
+/// The policies to create or update for some groups of PVCs.
+pub struct Plan {
+    pub policies: Vec<PolicyPlan>,
+    /// Messages about the PVCs that are skipped, added or dropped.
+    pub notes: Vec<String>,
+}
+
+/// Plans the policies for the groups of PVCs.
 ///
 /// A group's unprotected PVCs join an existing policy: the one that `--name` names, or else that of their workload. If no
 /// such policy exists, they get a new one. If the whole group is already protected, the flags update its policies.
-pub fn for_groups(
-    state: &NamespaceState,
-    args: &Args,
-    groups: &[Group],
-) -> Result<(Vec<PolicyPlan>, Vec<String>)> {
+pub fn for_groups(state: &NamespaceState, args: &Args, groups: &[Group]) -> Result<Plan> {
     let mut plans = Vec::new();
     let mut notes = Vec::new();
     // A PVC that the user names is protected even if its namespace is labelled as unprotected.
@@ -134,6 +138,7 @@ pub fn for_groups(
         .map(|pvc| pvc.name_any())
         .collect();
     let mut updates = BTreeMap::<String, SourceChanges>::new();
+
     for group in groups {
         let pvcs = new_pvcs(state, args, group, &mut unprotected, &mut notes)?;
         let existing = if pvcs.is_empty() {
@@ -156,7 +161,7 @@ pub fn for_groups(
             updates
                 .entry(name)
                 .or_default()
-                .follow(state, args, policy, group, new);
+                .add_group(state, args, policy, group, new);
         }
     }
 
@@ -165,7 +170,10 @@ pub fn for_groups(
             plans.extend(for_existing_policy(state, args, policy, sources, &mut notes)?);
         }
     }
-    Ok((plans, notes))
+    Ok(Plan {
+        policies: plans,
+        notes,
+    })
 }
 
 /// Plans the update of a policy, and a second policy if the first cannot take the new PVCs.
@@ -219,8 +227,7 @@ pub fn repository_of_new_pvcs(
     {
         return policy.spec.repository_refs().next().cloned();
     }
-    let (reference, _) = state.repository(args.repository.as_deref()).ok()?;
-    Some(reference)
+    state.repository(args.repository.as_deref()).ok()
 }
 
 /// Takes the group's PVCs that can get a policy out of `unprotected`, and adds a note for each of the others.
@@ -235,16 +242,15 @@ fn new_pvcs<'a>(
     let mut pvcs = Vec::new();
     for name in &group.pvcs {
         let Some(pvc) = state.pvc(name) else {
+            let mut policies = state.inventory.iter::<SnapshotPolicy>();
+            let is_retired = policies.any(|policy| policy.is_retired(name));
             ensure!(
-                group.is_workload
-                    && state
-                        .inventory
-                        .iter::<SnapshotPolicy>()
-                        .any(|policy| policy.is_retired(name)),
+                group.is_workload && is_retired,
                 "there is no PVC {name} in namespace {namespace}: list them with `kubectl get pvc -n {namespace}`"
             );
             continue;
         };
+
         if let Some(policy) = policies_of(state, pvc).first() {
             notes.push(format!(
                 "Policy {} already backs up PVC {name}.",
@@ -309,6 +315,7 @@ fn policies_to_update<'a>(
             (None, [only]) => Some(only),
             (_, all) => all.iter().find(|policy| policy.metadata.name.as_ref() == wanted),
         };
+
         let policy = *policy.with_context(|| {
             let names: Vec<_> = policies.iter().map(|policy| policy.name_any()).collect();
             format!(

@@ -52,6 +52,7 @@ pub async fn wait_for_records(
     {
         return Ok(());
     }
+
     args.flags.say("Waiting for the list of earlier backups.")?;
     for _ in 0..LISTING_POLLS {
         tokio::time::sleep(LISTING_POLL_INTERVAL).await;
@@ -60,6 +61,7 @@ pub async fn wait_for_records(
             return Ok(());
         }
     }
+
     if args.yes {
         bail!(
             "the earlier backups are still being listed, and new settings could prune them. Repeat the command later"
@@ -79,16 +81,8 @@ pub fn find<'a>(
     let index = Index::new(&state.inventory);
     let mut by_name = BTreeMap::<_, (_, BTreeMap<_, _>)>::new();
     for volume in health::volumes(&index, clock::now()) {
-        let entry = &volume.health;
-        let is_reported = entry.problem(Reason::BackupsStopped).is_some();
-        let is_reinstalled = volume.policy.is_none() && entry.problem(Reason::PvcRecreated).is_some();
-        let applies = match (args.all, entry.stopped_since) {
-            (true, _) => is_reported,
-            (false, Some(_)) => args.schedule.is_none(),
-            (false, None) => (is_reported || is_reinstalled) && !args.has_settings(),
-        };
-        if applies
-            && wanted(&entry.pvc)
+        if should_resume(&volume, args)
+            && wanted(&volume.health.pvc)
             && let Some((backup, record)) = record(volume.policy, index.backups_of(&volume.pvc()))
             && let Some(pvc) = snapshots::pvc(backup)
         {
@@ -98,12 +92,27 @@ pub fn find<'a>(
             backups.insert(pvc, backup);
         }
     }
+
     let planned = by_name
         .into_values()
         .map(|(record, backups)| plan(state, record, backups));
     planned
         .filter(|lost| !lost.schedules.is_empty() || changes_policy(lost))
         .collect()
+}
+
+fn should_resume(volume: &health::Volume<'_>, args: &Args) -> bool {
+    let entry = &volume.health;
+    let is_reported = entry.problem(Reason::BackupsStopped).is_some();
+    if args.all {
+        return is_reported;
+    }
+    if entry.stopped_since.is_some() {
+        return args.schedule.is_none();
+    }
+
+    let is_reinstalled = volume.policy.is_none() && entry.problem(Reason::PvcRecreated).is_some();
+    (is_reported || is_reinstalled) && !args.has_settings()
 }
 
 /// The settings to bring back, and a backup of the PVC. An existing policy knows later edits of its schedules.
@@ -114,10 +123,12 @@ fn record<'a>(
     let Some(policy) = policy else {
         return stopped::record(backups);
     };
+
     let mut schedules = policy.status.as_ref()?.health.as_ref()?.schedules.clone();
     if schedules.is_empty() {
         schedules = stopped::record(backups)?.1.schedules;
     }
+
     let newest = backups
         .iter()
         .max_by_key(|backup| (snapshots::is_restore_point(backup), snapshots::started(backup)))?;
@@ -145,18 +156,15 @@ fn plan<'a>(
     if let Some(test) = &mut record.test {
         review::restrict(test, backups.keys().copied());
     }
+
     let pruned = protection::pruned_by(&record, &backups, inventory.iter());
-    let recorded = [
-        (Setting::Hooks, record.hooks.is_some()),
-        (Setting::Tests, record.test.is_some()),
-        (Setting::Pruning, pruned > 0),
-        (Setting::Root, record.needs_root()),
-    ];
-    let needs = recorded
-        .into_iter()
-        .filter(|(_, is_set)| *is_set && existing.is_none());
+    let needs = match existing {
+        Some(_) => BTreeSet::new(),
+        None => settings_to_confirm(&record, pruned),
+    };
+
     LostPolicy {
-        needs: needs.map(|(setting, _)| setting).collect(),
+        needs,
         schedules: schedules(state, &record, existing),
         record: RecordedProtection {
             managed_by: None,
@@ -168,24 +176,38 @@ fn plan<'a>(
     }
 }
 
+/// The recorded settings that need a confirmation. `pruned` is the number of backups that the retention would prune.
+fn settings_to_confirm(record: &RecordedProtection, pruned: usize) -> BTreeSet<Setting> {
+    let mut settings = BTreeSet::new();
+    if record.hooks.is_some() {
+        settings.insert(Setting::Hooks);
+    }
+    if record.test.is_some() {
+        settings.insert(Setting::Tests);
+    }
+    if pruned > 0 {
+        settings.insert(Setting::Pruning);
+    }
+    if record.needs_root() {
+        settings.insert(Setting::Root);
+    }
+    settings
+}
+
 /// The schedules to create, under names that are free. At least one of them is not suspended.
 fn schedules(
     state: &NamespaceState,
     record: &RecordedProtection,
     existing: Option<&SnapshotPolicy>,
 ) -> Vec<SnapshotSchedule> {
-    let runs_policy = |schedule: &SnapshotSchedule| {
-        schedule.metadata.deletion_timestamp.is_none()
-            && (schedule
-                .spec
-                .policy_ref
-                .iter()
-                .any(|policy| policy.name == record.policy)
-                || existing.is_some_and(|policy| schedule::schedules(schedule, policy)))
-    };
-    if state.inventory.iter().any(runs_policy) {
+    if state
+        .inventory
+        .iter()
+        .any(|schedule| runs_policy(schedule, &record.policy, existing))
+    {
         return Vec::new();
     }
+
     let has_active = record.schedules.iter().any(|recorded| !recorded.suspend);
     let names =
         protection::schedule_names(&record.policy).filter(|name| !state.has::<SnapshotSchedule>(name));
@@ -195,6 +217,13 @@ fn schedules(
         new
     });
     schedules.collect()
+}
+
+/// Whether the schedule will run the policy with this name, which may not exist yet.
+fn runs_policy(schedule: &SnapshotSchedule, name: &str, existing: Option<&SnapshotPolicy>) -> bool {
+    let names_policy = schedule.spec.policy_ref.iter().any(|policy| policy.name == name);
+    let selects_policy = existing.is_some_and(|policy| schedule::schedules(schedule, policy));
+    schedule.metadata.deletion_timestamp.is_none() && (names_policy || selects_policy)
 }
 
 fn changes_policy(lost: &LostPolicy<'_>) -> bool {
@@ -215,7 +244,9 @@ pub async fn apply(
     args: &Args,
     lost: &LostPolicy<'_>,
 ) -> Result<Option<SnapshotPolicy>> {
-    let (flags, name) = (&args.flags, &lost.record.policy);
+    let flags = &args.flags;
+    let name = &lost.record.policy;
+
     flags.say(describe(&state.namespace, lost).trim_end())?;
     if flags.dry_run.is_none() && (changes_policy(lost) || args.namespaces.all_namespaces) {
         if changes_policy(lost)
@@ -228,29 +259,42 @@ pub async fn apply(
         }
         prompt::confirm("Back up with these settings again?", args.yes)?;
     }
+
     let confirmed = confirm_settings(state, args, lost)?;
     let pvcs: Vec<_> = lost.backups.keys().filter_map(|pvc| state.pvc(pvc)).collect();
     let policy = policy(state, lost, &pvcs, &confirmed);
+
     if flags.dry_run.is_some() {
-        let manifests = changes_policy(lost)
-            .then(|| Manifest::of(&policy))
-            .into_iter()
-            .chain(lost.schedules.iter().map(Manifest::of));
-        print(&flags.preview_all(&manifests.collect::<Result<Vec<_>>>()?)?)?;
+        print(&flags.preview_all(&manifests(lost, &policy)?)?)?;
         return Ok(None);
     }
+
     if confirmed.contains(&Setting::Root) && !state.allows_root {
         allow_root(connection, RequestMode::Persist).await?;
     }
+
     let written = write::write(connection, lost, &policy, &pvcs, &confirmed).await;
     written.with_context(|| {
         format!("cannot bring back policy {name} (for new settings, name its PVCs and add --schedule)")
     })?;
+
     flags.say(&format!("Policy {name} has its PVCs and schedules again."))?;
     for setting in lost.needs.difference(&confirmed) {
         flags.say_verbatim(&describe_omission(&state.namespace, lost, *setting))?;
     }
     Ok((!policy.spec.suspend).then_some(policy))
+}
+
+/// The objects that [`apply`] would write.
+fn manifests(lost: &LostPolicy<'_>, policy: &SnapshotPolicy) -> Result<Vec<Manifest>> {
+    let mut manifests = Vec::new();
+    if changes_policy(lost) {
+        manifests.push(Manifest::of(policy)?);
+    }
+    for schedule in &lost.schedules {
+        manifests.push(Manifest::of(schedule)?);
+    }
+    Ok(manifests)
 }
 
 fn policy(
@@ -261,6 +305,7 @@ fn policy(
 ) -> SnapshotPolicy {
     let inventory = &state.inventory;
     let mut policy = lost.policy(&state.namespace, pvcs, &inventory.pvcs, confirmed);
+
     if lost.existing.is_none() {
         for recorded in &lost.record.schedules {
             persistent_cache::choose(
@@ -284,30 +329,29 @@ fn describe(namespace: &str, lost: &LostPolicy<'_>) -> String {
         pvcs.join(", "),
         record.policy
     );
-    record
-        .schedules
-        .iter_mut()
-        .for_each(|recorded| recorded.managed_by = None);
+
+    for recorded in &mut record.schedules {
+        recorded.managed_by = None;
+    }
     for (recorded, new) in record.schedules.iter_mut().zip(&lost.schedules) {
         recorded.suspend = new.spec.schedule.suspend;
     }
+
     if lost.existing.is_none() {
         text += &protection::describe(&record, record.copy_method);
         text += "The last backup recorded these settings. Repeat any change that you made after it.\n";
     } else {
-        text.extend(
-            record
-                .schedules
-                .iter()
-                .map(|recorded| format!("  {}\n", printable(&protection::describe_schedule(recorded)))),
-        );
+        for recorded in &record.schedules {
+            text += &format!("  {}\n", printable(&protection::describe_schedule(recorded)));
+        }
     }
-    text.extend(tool.map(|tool| {
-        format!(
+
+    if let Some(tool) = tool {
+        text += &format!(
             "{} managed these backups, so also correct its manifests.",
             tool.name()
-        )
-    }));
+        );
+    }
     text
 }
 
@@ -319,8 +363,11 @@ fn confirm_settings(state: &NamespaceState, args: &Args, lost: &LostPolicy<'_>) 
         let consent = args
             .namespaces
             .root_consent([state.namespace.as_str()], args.yes, flags)?;
-        confirmed.extend((!consent.allowed.is_empty()).then_some(Setting::Root));
+        if !consent.allowed.is_empty() {
+            confirmed.insert(Setting::Root);
+        }
     }
+
     let can_test = lost.can_create_test(state.allows_root || confirmed.contains(&Setting::Root));
     for &setting in &lost.needs {
         if flags.can_ask(args.yes)
@@ -336,7 +383,9 @@ fn confirm_settings(state: &NamespaceState, args: &Args, lost: &LostPolicy<'_>) 
                 lost.describe_setting(setting)?.trim_end()
             ))?;
             flags.say(&warning)?;
-            confirmed.extend(prompt::ask(question)?.then_some(setting));
+            if prompt::ask(question)? {
+                confirmed.insert(setting);
+            }
         }
     }
     Ok(confirmed)
@@ -350,6 +399,7 @@ fn describe_omission(namespace: &str, lost: &LostPolicy<'_>, setting: Setting) -
             review::FORGERY_WARNING
         )
     };
+
     match setting {
         Setting::Hooks => offer("hooks", review::hooks_command(&lost.record, namespace)),
         Setting::Tests => offer(

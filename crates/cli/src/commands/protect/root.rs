@@ -6,14 +6,14 @@ use holdfast_core::reasons::Reason;
 use kube::ResourceExt as _;
 
 use super::plan::PolicyPlan;
-use super::state::NamespaceState;
+use super::state::{NamespaceState, restore_needs_root};
 use super::{Args, update};
 use crate::backups::restore_user::{allow_root, allow_root_command};
 use crate::backups::snapshots;
 use crate::client::connect::Connection;
 use crate::client::failure;
 use crate::client::patch::RequestMode;
-use crate::diagnosis::{self, Step};
+use crate::diagnosis;
 use crate::terminal::namespaces::ROOT_CONSEQUENCES;
 use crate::terminal::prompt;
 
@@ -57,6 +57,7 @@ pub async fn obtain_consent(
     if pvcs.is_empty() || state.allows_root {
         return Ok(Consent::Sufficient);
     }
+
     let is_explicit = args.privileged.is_some();
     let mut problem = format!("namespace {namespace} does not allow backups as root");
     let mut alternative = "";
@@ -66,6 +67,7 @@ pub async fn obtain_consent(
         ));
         alternative = "\nIf one user other than root owns all files, as with PostgreSQL, add --privileged=false instead.";
     }
+
     if args.flags.dry_run.is_some() {
         let annotate = format!(
             "annotate the Namespace in Git with {}: \"true\"",
@@ -77,10 +79,12 @@ pub async fn obtain_consent(
         args.flags.say(&format!("Backups wait until you {annotate}.\n"))?;
         return Ok(Consent::Sufficient);
     }
+
     if args.namespaces.allow_root.contains(namespace) {
         allow_root(connection, RequestMode::Persist).await?;
         return Ok(Consent::Sufficient);
     }
+
     if is_forbidden(connection).await {
         if !is_explicit {
             args.flags.say(TRYING_WITHOUT_ROOT)?;
@@ -96,6 +100,7 @@ pub async fn obtain_consent(
             return Ok(Consent::Declined);
         }
     }
+
     bail!(
         "{problem}. Nothing was changed. Have an administrator allow root (also in Git, if you use GitOps), and \
          repeat the command:\n    {}{alternative}",
@@ -114,34 +119,39 @@ pub fn remedy_for_unreadable_files(state: &NamespaceState, policies: &[SnapshotP
             .and_then(|status| status.failure.as_ref());
         failure.is_some_and(|failure| failure.class == Reason::SourceUnreadable)
     });
-    let not_root = policies.iter().filter(|policy| !update::is_privileged(policy));
-    let (allow, mut steps): (Vec<Step>, Vec<Step>) = not_root
-        .filter_map(|policy| {
-            let name = policy.name_any();
-            let failed = unreadable
-                .iter()
-                .find(|s| snapshots::policy(s) == Some(name.as_str()))?;
-            let pvc = snapshots::pvc(failed)?;
-            Some(diagnosis::back_up_as_root(namespace, &name, pvc).into())
-        })
-        .unzip();
-    let allow = allow.first()?;
-    if !state.allows_root {
-        steps.insert(0, allow.clone());
+
+    let mut lines = Vec::new();
+    for policy in policies.iter().filter(|policy| !update::is_privileged(policy)) {
+        let name = policy.name_any();
+        let failed = unreadable
+            .iter()
+            .find(|snapshot| snapshots::policy(snapshot) == Some(name.as_str()));
+        let Some(pvc) = failed.and_then(|snapshot| snapshots::pvc(snapshot)) else {
+            continue;
+        };
+
+        let [allow, protect] = diagnosis::back_up_as_root(namespace, &name, pvc);
+        if lines.is_empty() && !state.allows_root {
+            lines.push(allow.to_string());
+        }
+        lines.push(protect.to_string());
     }
-    let lines: Vec<_> = steps.iter().map(ToString::to_string).collect();
+
+    if lines.is_empty() {
+        return None;
+    }
     Some(format!("To back up as root:\n    {}", lines.join("\n    ")))
 }
 
 /// A warning if a backup of the `policies` can only be restored as root, which the namespace does not allow.
 pub fn restore_warning(state: &NamespaceState, policies: &[SnapshotPolicy]) -> Option<String> {
     let needs_root = state.inventory.iter::<Snapshot>().any(|snapshot| {
-        let stats = snapshot.status.as_ref().and_then(|status| status.stats.as_ref());
-        stats.is_some_and(|stats| stats.restore_needs_root)
+        restore_needs_root(snapshot)
             && policies
                 .iter()
                 .any(|policy| policy.metadata.name.as_deref() == snapshots::policy(snapshot))
     });
+
     (needs_root && !state.allows_root).then(|| {
         format!(
             "Warning: only root can restore these files with their owners. An administrator can allow that:\n    {}",

@@ -23,7 +23,7 @@ pub struct SourceChanges {
     copy_method: Option<CopyMethod>,
 }
 
-/// Whether a workload or a pod that is not ending has the PVC.
+/// Whether a workload, or a pod that is not terminating, mounts the PVC.
 fn is_in_use(state: &NamespaceState, pvc: &str) -> bool {
     let mut applications = state.inventory.applications.iter();
     let mut remaining = state
@@ -37,7 +37,7 @@ fn is_in_use(state: &NamespaceState, pvc: &str) -> bool {
 impl SourceChanges {
     /// Adds the group's new PVCs. A workload also drops the retired PVCs and, unless `--yes` skips the confirmation,
     /// those that its new PVCs replace.
-    pub fn follow(
+    pub fn add_group(
         &mut self,
         state: &NamespaceState,
         args: &Args,
@@ -45,29 +45,29 @@ impl SourceChanges {
         group: &Group,
         new: Vec<String>,
     ) {
-        let is_used = |pvc: &String| group.pvcs.contains(pvc) || is_in_use(state, pvc);
-        if group.is_workload {
-            for pvc in policy
-                .spec
-                .sources
-                .iter()
-                .filter_map(|source| Some(&source.pvc.as_ref()?.name))
-            {
-                if policy.is_retired(pvc) && state.pvc(pvc).is_none() {
-                    self.dropped.push(pvc.clone());
-                } else if !new.is_empty() && !is_used(pvc) {
-                    let list = if args.yes {
-                        &mut self.unused
-                    } else {
-                        &mut self.dropped
-                    };
-                    list.push(pvc.clone());
-                } else if state.pvc(pvc).is_none() && !is_used(pvc) {
-                    self.unused.push(pvc.clone());
-                }
+        let adds_pvcs = !new.is_empty();
+        self.added.extend(new);
+        if !group.is_workload {
+            return;
+        }
+
+        for source in policy
+            .spec
+            .sources
+            .iter()
+            .filter_map(|source| source.pvc.as_ref())
+        {
+            let pvc = &source.name;
+            let is_deleted = state.pvc(pvc).is_none();
+            let is_unused = !group.pvcs.contains(pvc) && !is_in_use(state, pvc);
+            let is_replaced = is_unused && adds_pvcs;
+
+            if (is_deleted && policy.is_retired(pvc)) || (is_replaced && !args.yes) {
+                self.dropped.push(pvc.clone());
+            } else if is_replaced || (is_deleted && is_unused) {
+                self.unused.push(pvc.clone());
             }
         }
-        self.added.extend(new);
     }
 
     pub fn is_empty(&self) -> bool {
@@ -122,12 +122,11 @@ impl SourceChanges {
         policy: &SnapshotPolicy,
     ) -> Option<Self> {
         let method = self.copy_method?;
-        if !args.all
-            && !policy
-                .reported_pvcs()
-                .into_iter()
-                .any(|pvc| is_in_use(state, pvc))
-        {
+        let has_used_pvc = policy
+            .reported_pvcs()
+            .into_iter()
+            .any(|pvc| is_in_use(state, pvc));
+        if !args.all && !has_used_pvc {
             return None;
         }
 
@@ -161,31 +160,35 @@ impl SourceChanges {
     /// One line for each change, and for each PVC that stays although no workload uses it.
     pub fn describe(&self, policy: &SnapshotPolicy, namespace: &str) -> Vec<String> {
         let name = policy.name_any();
-        let advice = |pvc: &str| {
-            if policy.is_retired(pvc) {
-                return String::new();
-            }
-            let accept = Command::new("accept")
-                .arg(format!("pvc/{pvc}"))
-                .namespace(namespace);
-            format!(" Its deletion is reported as a loss until you run:\n    {accept}")
-        };
-        let added = self
-            .added
-            .iter()
-            .map(|pvc| format!("Policy {name} gains PVC {pvc}."));
-        let dropped = self.dropped.iter().map(|pvc| {
-            format!(
-                "Policy {name} drops PVC {pvc}, whose backups stay.{}",
-                advice(pvc)
-            )
-        });
-        let unused = self.unused.iter().map(|pvc| {
-            format!(
-                "Policy {name} keeps PVC {pvc}, which no workload uses.{}",
-                advice(pvc)
-            )
-        });
-        added.chain(dropped).chain(unused).collect()
+        let mut lines = Vec::new();
+
+        for pvc in &self.added {
+            lines.push(format!("Policy {name} gains PVC {pvc}."));
+        }
+        for pvc in &self.dropped {
+            let advice = retirement_advice(policy, namespace, pvc);
+            lines.push(format!(
+                "Policy {name} drops PVC {pvc}, whose backups stay.{advice}"
+            ));
+        }
+        for pvc in &self.unused {
+            let advice = retirement_advice(policy, namespace, pvc);
+            lines.push(format!(
+                "Policy {name} keeps PVC {pvc}, which no workload uses.{advice}"
+            ));
+        }
+        lines
     }
+}
+
+/// A sentence that says how to retire the PVC. Empty if it is already retired.
+fn retirement_advice(policy: &SnapshotPolicy, namespace: &str, pvc: &str) -> String {
+    if policy.is_retired(pvc) {
+        return String::new();
+    }
+
+    let accept = Command::new("accept")
+        .arg(format!("pvc/{pvc}"))
+        .namespace(namespace);
+    format!(" Its deletion is reported as a loss until you run:\n    {accept}")
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use anyhow::{Result, bail};
 use holdfast_api::policy::CopyMethod;
+use holdfast_api::repository::CatalogStatus;
 use holdfast_api::shared::{RepositoryKind, RepositoryRef};
 use holdfast_api::{ClusterRepository, Repository, Snapshot, SnapshotPolicy, SnapshotSchedule, names};
 use holdfast_core::command::Command;
@@ -27,7 +28,7 @@ use crate::workloads::pods::has_volume;
 pub struct NamespaceState {
     pub namespace: String,
     pub inventory: Inventory,
-    /// Without Holdfast's own.
+    /// The namespace's pods, except those of mover Jobs and restore tests.
     pub pods: Vec<Pod>,
     /// The VolumeSnapshotClasses; `None` if the user may not list them.
     pub classes: Option<Vec<DynamicObject>>,
@@ -48,6 +49,7 @@ impl NamespaceState {
             // The inventory only notes that PVCs may not be listed. Listing them again turns that into an error.
             inventory.pvcs = objects::list(connection, Some(namespace), None).await?;
         }
+
         let classes = copy_method::snapshot_classes(connection).await?;
         let applications = format!("!{},!{}", names::OP_LABEL, names::RESTORE_TEST_LABEL);
         Ok(Self {
@@ -60,6 +62,7 @@ impl NamespaceState {
         })
     }
 
+    /// The names of the PVCs that need a policy and have none.
     pub fn unprotected(&self) -> BTreeSet<String> {
         let all = self.inventory.uncovered_pvcs();
         all.iter()
@@ -71,50 +74,61 @@ impl NamespaceState {
     /// gone. The latter may be terminating, and a scan finds their data again.
     pub fn earlier_backups(&self, pvcs: &[String]) -> usize {
         let paths: BTreeSet<String> = pvcs.iter().map(|pvc| format!("/pvc/{pvc}")).collect();
-        let is_orphaned = |snapshot: &Snapshot| match snapshots::policy(snapshot) {
-            Some(policy) => !self.has::<SnapshotPolicy>(policy),
-            None => snapshots::is_restore_point(snapshot),
-        };
         let listed = self
             .inventory
             .iter::<Snapshot>()
-            .filter(|s| snapshots::path(s).is_some_and(|path| paths.contains(path)) && is_orphaned(s));
+            .filter(|snapshot| snapshots::path(snapshot).is_some_and(|path| paths.contains(path)))
+            .filter(|snapshot| self.is_orphaned(snapshot));
+
         // If the namespace is newer than the last scan, only the newest backup of each PVC is known.
         let shared = self.repositories(RepositoryKind::ClusterRepository);
         let catalogs = shared.filter_map(|repository| repository.repository_status()?.catalog.as_ref());
-        let unplaced = catalogs.map(|catalog| {
-            let unplaced_pvcs = || {
-                catalog
-                    .unplaced
-                    .iter()
-                    .filter(|unplaced| unplaced.namespace == self.namespace)
-            };
-            match catalog
-                .unplaced_namespaces
-                .iter()
-                .find(|unplaced| unplaced.name == self.namespace)
-            {
-                // The status has no room for the names, so any of the PVCs may have backups.
-                Some(namespace) if unplaced_pvcs().next().is_none() => {
-                    pvcs.len().min(namespace.pvc_count as usize)
-                }
-                Some(_) | None => unplaced_pvcs()
-                    .filter(|unplaced| pvcs.contains(&unplaced.pvc))
-                    .count(),
-            }
-        });
+        let unplaced = catalogs.map(|catalog| self.count_unplaced(catalog, pvcs));
+
         listed.count() + unplaced.sum::<usize>()
+    }
+
+    fn is_orphaned(&self, snapshot: &Snapshot) -> bool {
+        match snapshots::policy(snapshot) {
+            Some(policy) => !self.has::<SnapshotPolicy>(policy),
+            None => snapshots::is_restore_point(snapshot),
+        }
+    }
+
+    /// How many of the PVCs have backups that only the repository's status lists.
+    fn count_unplaced(&self, catalog: &CatalogStatus, pvcs: &[String]) -> usize {
+        let named: Vec<_> = catalog
+            .unplaced
+            .iter()
+            .filter(|unplaced| unplaced.namespace == self.namespace)
+            .collect();
+        if !named.is_empty() {
+            return named
+                .iter()
+                .filter(|unplaced| pvcs.contains(&unplaced.pvc))
+                .count();
+        }
+
+        // If the status has no room for the names, any of the PVCs may have backups.
+        catalog
+            .unplaced_namespaces
+            .iter()
+            .find(|unplaced| unplaced.name == self.namespace)
+            .map_or(0, |unplaced| pvcs.len().min(unplaced.pvc_count as usize))
     }
 
     /// Whether the PVC's files may need root, judged by its application or else by its backups. `None` if
     /// neither tells.
     pub fn may_need_root(&self, pvc: &str) -> Option<bool> {
-        let needed_root = |snapshot: &Snapshot| {
-            let stats = snapshot.status.as_ref().and_then(|status| status.stats.as_ref());
-            snapshots::pvc(snapshot) == Some(pvc) && stats.is_some_and(|stats| stats.restore_needs_root)
-        };
-        choose::may_need_root(&self.pods, &self.inventory.applications, pvc)
-            .or_else(|| self.inventory.iter().any(needed_root).then_some(true))
+        if let Some(needs_root) = choose::may_need_root(&self.pods, &self.inventory.applications, pvc) {
+            return Some(needs_root);
+        }
+
+        let mut backups = self
+            .inventory
+            .iter::<Snapshot>()
+            .filter(|snapshot| snapshots::pvc(snapshot) == Some(pvc));
+        backups.any(restore_needs_root).then_some(true)
     }
 
     /// Fails if a backup that reads the live volume could never start, because an application has a PVC to itself.
@@ -128,20 +142,11 @@ impl NamespaceState {
             if !modes.any(|mode| mode == "ReadWriteOncePod") {
                 continue;
             }
-            let mut applications = self.inventory.applications.iter();
-            let workload = applications.find(|application| application.pod_with(&name).is_some());
-            // The pod of a Job releases the PVC when it ends.
-            let pod = self.pods.iter().find(|pod| {
-                pod.spec.iter().any(|spec| {
-                    spec.restart_policy.as_deref() == Some("Always") && has_volume(spec, &[&name])
-                })
-            });
-            let Some(user) = workload
-                .map(|application| application.name.clone())
-                .or(pod.map(|pod| pod.name_any()))
-            else {
+
+            let Some(user) = self.long_running_user(&name) else {
                 continue;
             };
+
             let remedy = match copy_method::choose(&[pvc], self.classes.as_deref()) {
                 Ok((CopyMethod::Snapshot, _)) | Err(_) => "Use --copy-method snapshot",
                 Ok(_) => {
@@ -154,6 +159,21 @@ impl NamespaceState {
             );
         }
         Ok(())
+    }
+
+    /// The name of a workload or pod that keeps the PVC mounted. The pod of a Job releases the PVC when it ends.
+    fn long_running_user(&self, pvc: &str) -> Option<String> {
+        let mut applications = self.inventory.applications.iter();
+        if let Some(workload) = applications.find(|application| application.pod_with(pvc).is_some()) {
+            return Some(workload.name.clone());
+        }
+
+        let pod = self.pods.iter().find(|pod| {
+            pod.spec
+                .iter()
+                .any(|spec| spec.restart_policy.as_deref() == Some("Always") && has_volume(spec, &[pvc]))
+        })?;
+        Some(pod.name_any())
     }
 
     /// Whether the policy has a restore point.
@@ -187,20 +207,12 @@ impl NamespaceState {
         name
     }
 
-    /// The reference for the value of `--repository`, or to the only repository. Also returns the repository, if it
-    /// exists and the user may read it.
-    pub fn repository(&self, argument: Option<&str>) -> Result<(RepositoryRef, Option<&AnyObject>)> {
-        let (kind, name) = match argument {
-            Some(text) => parse_repository(text)?,
-            None => self.only_repository()?,
-        };
-        let reference = RepositoryRef {
-            kind,
-            name,
-            namespace: None,
-        };
-        let found = self.find_repository(&reference);
-        Ok((reference, found))
+    /// The reference for the value of `--repository`, or to the only repository. The repository may not exist.
+    pub fn repository(&self, argument: Option<&str>) -> Result<RepositoryRef> {
+        match argument {
+            Some(text) => parse_repository(text),
+            None => self.only_repository(),
+        }
     }
 
     /// The repository, if it exists and the user may read it.
@@ -211,39 +223,44 @@ impl NamespaceState {
 
     /// Whether the namespace has a Repository, or is known to have access to a ClusterRepository.
     pub fn has_repository(&self) -> bool {
-        !self.default_repositories().1.is_empty()
+        !self.default_repositories().names.is_empty()
     }
 
     /// The namespace's Repositories or, if it has none, the ClusterRepositories that it may use.
-    fn default_repositories(&self) -> (RepositoryKind, BTreeSet<String>) {
+    fn default_repositories(&self) -> Candidates {
         for kind in [RepositoryKind::Repository, RepositoryKind::ClusterRepository] {
             let names: BTreeSet<_> = self.repositories(kind).map(|object| object.name_any()).collect();
             if !names.is_empty() {
-                return (kind, names);
+                return Candidates { kind, names };
             }
         }
-        (
-            RepositoryKind::ClusterRepository,
-            self.inventory.offered_repositories(),
-        )
+
+        Candidates {
+            kind: RepositoryKind::ClusterRepository,
+            names: self.inventory.offered_repositories(),
+        }
+    }
+
+    fn is_used_by_policy(&self, kind: RepositoryKind, name: &str) -> bool {
+        self.inventory
+            .iter::<SnapshotPolicy>()
+            .flat_map(|policy| policy.spec.repository_refs())
+            .any(|used| used.kind == kind && used.name == name)
     }
 
     /// Of several ClusterRepositories, prefers those that the namespace's policies use.
-    fn only_repository(&self) -> Result<(RepositoryKind, String)> {
+    fn only_repository(&self) -> Result<RepositoryRef> {
         let namespace = &self.namespace;
-        let (kind, all) = self.default_repositories();
-        let is_used = |name: &String| {
-            let policies = self.inventory.iter::<SnapshotPolicy>();
-            policies
-                .flat_map(|policy| policy.spec.repository_refs())
-                .any(|used| used.kind == kind && used.name == *name)
-        };
-        let mut all: Vec<String> = all.into_iter().collect();
-        if kind == RepositoryKind::ClusterRepository && all.iter().any(is_used) {
-            all.retain(is_used);
+        let Candidates { kind, names } = self.default_repositories();
+        let mut all: Vec<String> = names.into_iter().collect();
+        if kind == RepositoryKind::ClusterRepository
+            && all.iter().any(|name| self.is_used_by_policy(kind, name))
+        {
+            all.retain(|name| self.is_used_by_policy(kind, name));
         }
+
         match all.as_slice() {
-            [only] => Ok((kind, only.clone())),
+            [only] => Ok(reference(kind, only)),
             [] => bail!(
                 "namespace {namespace} has no repository. Add --repository NAME for one that you will apply later \
                  (init names it backups), or --repository clusterrepository/NAME, or have an administrator create one:\n    {}",
@@ -267,13 +284,33 @@ impl NamespaceState {
     }
 }
 
-fn parse_repository(argument: &str) -> Result<(RepositoryKind, String)> {
+/// The repositories from which `protect` chooses if there is no `--repository`.
+struct Candidates {
+    kind: RepositoryKind,
+    names: BTreeSet<String>,
+}
+
+/// Whether only root can restore the backup's files with their owners.
+pub fn restore_needs_root(snapshot: &Snapshot) -> bool {
+    let stats = snapshot.status.as_ref().and_then(|status| status.stats.as_ref());
+    stats.is_some_and(|stats| stats.restore_needs_root)
+}
+
+fn reference(kind: RepositoryKind, name: &str) -> RepositoryRef {
+    RepositoryRef {
+        kind,
+        name: name.to_owned(),
+        namespace: None,
+    }
+}
+
+fn parse_repository(argument: &str) -> Result<RepositoryRef> {
     let (kind, name) = argument.split_once('/').unwrap_or(("repository", argument));
     let kind = Kind::named(kind)?;
     if kind.is::<Repository>() {
-        Ok((RepositoryKind::Repository, name.to_owned()))
+        Ok(reference(RepositoryKind::Repository, name))
     } else if kind.is::<ClusterRepository>() {
-        Ok((RepositoryKind::ClusterRepository, name.to_owned()))
+        Ok(reference(RepositoryKind::ClusterRepository, name))
     } else {
         bail!("--repository must be NAME or clusterrepository/NAME")
     }

@@ -34,7 +34,7 @@ pub fn state() -> NamespaceState {
     state
 }
 
-fn plan(state: &NamespaceState, line: &str, group: Group) -> Result<(Vec<PolicyPlan>, Vec<String>)> {
+fn plan(state: &NamespaceState, line: &str, group: Group) -> Result<Plan> {
     plan::for_groups(state, &Line::parse_from(line.split(' ')).args, &[group])
 }
 
@@ -68,12 +68,13 @@ fn live_read_of_a_mounted_read_write_once_pod_pvc_is_refused() {
 
 #[test]
 fn pvc_without_csi_gets_a_policy_that_can_run() {
-    let (plans, _) = plan(
+    let plans = plan(
         &state(),
         "protect photos --schedule @daily",
         Group::of_pvc("photos"),
     )
-    .unwrap();
+    .unwrap()
+    .policies;
     assert_eq!(
         spec(&plans[0].policy),
         json!({
@@ -101,7 +102,7 @@ fn stateful_set_is_selected_by_label_unless_a_replica_has_a_policy() {
         labels: Some([("app".to_owned(), "db".to_owned())].into()),
     };
     let mut state = state();
-    let (plans, _) = plan(&state, "protect sts/db", set()).unwrap();
+    let plans = plan(&state, "protect sts/db", set()).unwrap().policies;
     let selector =
         json!([{ "pvcSelector": { "labelSelector": { "matchLabels": { "app": "db" } } }, "readOnly": true }]);
     assert_eq!(spec(&plans[0].policy)["sources"], selector);
@@ -109,7 +110,10 @@ fn stateful_set_is_selected_by_label_unless_a_replica_has_a_policy() {
 
     let old = json!({ "repository": { "name": "backups" }, "sources": [{ "pvc": { "name": "db-0" } }] });
     state.inventory.insert("SnapshotPolicy", "old", 1, old, json!({}));
-    let (plans, notes) = plan(&state, "protect sts/db", set()).unwrap();
+    let Plan {
+        policies: plans,
+        notes,
+    } = plan(&state, "protect sts/db", set()).unwrap();
     assert_eq!(
         spec(&plans[0].policy)["sources"],
         json!([{ "pvc": { "name": "db-1" }, "readOnly": true }])
@@ -124,14 +128,16 @@ fn stateful_set_is_selected_by_label_unless_a_replica_has_a_policy() {
 #[test]
 fn several_arguments_share_a_named_policy() {
     let both = Group::of_pvc("photos").merge(Group::of_pvc("db-0"));
-    let (plans, _) = plan(&state(), "protect photos db-0 --name app", both).unwrap();
+    let plans = plan(&state(), "protect photos db-0 --name app", both)
+        .unwrap()
+        .policies;
     assert_eq!(plans[0].name(), "app");
     assert_eq!(plans[0].pvcs, ["photos", "db-0"]);
 }
 
 fn plan_photos(state: &NamespaceState, flags: &str) -> Result<PolicyPlan> {
     let line = format!("protect photos {flags}");
-    Ok(plan(state, &line, Group::of_pvc("photos"))?.0.remove(0))
+    Ok(plan(state, &line, Group::of_pvc("photos"))?.policies.remove(0))
 }
 
 /// The state after `protect photos --name app --schedule @daily`, before any backup.
@@ -376,11 +382,13 @@ fn mistakes_are_reported_before_anything_is_created() {
     assert!(
         plan(&state, "protect vault", Group::of_pvc("vault"))
             .unwrap()
-            .0
+            .policies
             .is_empty()
     );
     state.inventory.insert_discovered("photos", 2);
-    let (plans, _) = plan(&state, "protect photos", Group::of_pvc("photos")).unwrap();
+    let plans = plan(&state, "protect photos", Group::of_pvc("photos"))
+        .unwrap()
+        .policies;
     assert!(plans[0].pruning_warning.is_some());
 }
 

@@ -33,6 +33,7 @@ pub fn plan(
     let cron = schedule
         .as_ref()
         .map_or(NIGHTLY, |schedule| &schedule.object.spec.schedule.cron);
+
     let mut policy = with_flags(state, args, current)?;
     sources.apply(state, &mut policy.spec);
     let cache = if args.schedule.is_some() || args.repository.is_some() {
@@ -41,25 +42,17 @@ pub fn plan(
         String::new()
     };
     let policy = updated(args, current, policy)?;
+
     let pvcs: Vec<_> = policy
         .object
         .active_pvcs()
         .into_iter()
         .map(str::to_owned)
         .collect();
-    let (old, new) = (&current.spec, &policy.object.spec);
-    let changes_retention = old.retention != new.retention;
-    let changed: Vec<&str> = [
-        ("sources", !sources.is_empty()),
-        ("repository", old.repository != new.repository),
-        ("copyMethod", old.copy_method != new.copy_method),
-        ("retention", changes_retention),
-        ("mover", old.mover != new.mover),
-        ("schedule", schedule.iter().any(PlannedObject::changes)),
-    ]
-    .into_iter()
-    .filter_map(|(setting, changes)| changes.then_some(setting))
-    .collect();
+    let new = &policy.object.spec;
+    let changes_retention = current.spec.retention != new.retention;
+    let changed = changed_settings(&current.spec, new, &sources, schedule.as_ref());
+
     let mut summary = if changed.is_empty() {
         format!("The backup settings of policy {name} are unchanged.")
     } else {
@@ -83,28 +76,47 @@ pub fn plan(
         summary.push_str(format!("\n  Keeps: {keeps}\n{gap}").trim_end());
     }
     summary.push_str(&suspension_notes(state, current));
+
     let may_prune = changes_retention && !args.keep.is_empty() && state.has_backups(&name);
+    let mut warnings = Vec::new();
     if may_prune {
         summary.push_str("\nNo backup is taken now, because it could displace an earlier one.");
+        warnings.push(pruning_warning(state, &policy.object));
     }
-    let warnings = [
-        may_prune.then(|| pruning_warning(state, &policy.object)),
-        create::adoption_warning(state, args, &sources.added),
-    ];
+    warnings.extend(create::adoption_warning(state, args, &sources.added));
+
     Ok(PolicyPlan {
         takes_backup: !new.suspend && !may_prune && (policy.changes() || !state.has_backups(&name)),
         sources,
         summary,
         remarks: String::new(),
         requests_root: args.privileged == Some(true),
-        pruning_warning: warnings
-            .into_iter()
-            .flatten()
-            .reduce(|first, second| format!("{first}\n{second}")),
+        pruning_warning: (!warnings.is_empty()).then(|| warnings.join("\n")),
         policy,
         schedule,
         pvcs,
     })
+}
+
+/// The names of the settings that an update changes.
+fn changed_settings(
+    old: &SnapshotPolicySpec,
+    new: &SnapshotPolicySpec,
+    sources: &SourceChanges,
+    schedule: Option<&PlannedObject<SnapshotSchedule>>,
+) -> Vec<&'static str> {
+    let settings = [
+        ("sources", !sources.is_empty()),
+        ("repository", old.repository != new.repository),
+        ("copyMethod", old.copy_method != new.copy_method),
+        ("retention", old.retention != new.retention),
+        ("mover", old.mover != new.mover),
+        ("schedule", schedule.is_some_and(PlannedObject::changes)),
+    ];
+    settings
+        .into_iter()
+        .filter_map(|(setting, changes)| changes.then_some(setting))
+        .collect()
 }
 
 /// Plans a copy of the `first` policy and its schedule, for added PVCs that need another copy method.
@@ -149,20 +161,24 @@ pub fn plan_copy(
 
 /// Lines that name the policy and its schedules if they are suspended, which `protect` does not change.
 fn suspension_notes(state: &NamespaceState, policy: &SnapshotPolicy) -> String {
-    let suspended_policy = policy.spec.suspend.then(|| ("policy", policy.name_any()));
-    let schedules = state.inventory.iter::<SnapshotSchedule>();
-    let schedules =
-        schedules.filter(|schedule| schedule.spec.schedule.suspend && schedule::schedules(schedule, policy));
-    let suspended = suspended_policy
-        .into_iter()
-        .chain(schedules.map(|schedule| ("schedule", schedule.name_any())));
-    let notes = suspended.map(|(kind, name)| {
-        let resume = Command::new("resume")
-            .arg(format!("{kind}/{name}"))
-            .namespace(&state.namespace);
-        format!("\nThe {kind} {name} is suspended, so it takes no backups. To resume it:\n    {resume}")
-    });
-    notes.collect()
+    let mut notes = String::new();
+    if policy.spec.suspend {
+        notes += &suspension_note(&state.namespace, "policy", &policy.name_any());
+    }
+
+    for schedule in state.inventory.iter::<SnapshotSchedule>() {
+        if schedule.spec.schedule.suspend && schedule::schedules(schedule, policy) {
+            notes += &suspension_note(&state.namespace, "schedule", &schedule.name_any());
+        }
+    }
+    notes
+}
+
+fn suspension_note(namespace: &str, kind: &str, name: &str) -> String {
+    let resume = Command::new("resume")
+        .arg(format!("{kind}/{name}"))
+        .namespace(namespace);
+    format!("\nThe {kind} {name} is suspended, so it takes no backups. To resume it:\n    {resume}")
 }
 
 /// Says what the new retention rules of `policy` do to its backups.
@@ -186,6 +202,7 @@ fn with_flags(state: &NamespaceState, args: &Args, current: &SnapshotPolicy) -> 
     if let Some((method, _)) = args.copy_method() {
         set_copy_method(&mut policy.spec, method);
     }
+
     let rules = current.spec.retention.as_ref();
     if !args.keep.is_empty() {
         let latest = rules.and_then(|rules| rules.keep_latest);
@@ -196,6 +213,7 @@ fn with_flags(state: &NamespaceState, args: &Args, current: &SnapshotPolicy) -> 
         // The default rules follow the schedule. This only ever adds a rule, so it prunes nothing.
         policy.spec.retention = Some(choose::retention(&[], schedule, None)?);
     }
+
     if let Some(wanted) = args.privileged
         && wanted != is_privileged(current)
     {
@@ -213,7 +231,8 @@ pub fn is_privileged(policy: &SnapshotPolicy) -> bool {
 fn set_repository(state: &NamespaceState, argument: &str, policy: &mut SnapshotPolicy) -> Result<()> {
     let name = policy.name_any();
     let namespace = &state.namespace;
-    let (wanted, _) = state.repository(Some(argument))?;
+    let wanted = state.repository(Some(argument))?;
+
     let mut all: Vec<_> = policy.spec.repository_refs().cloned().collect();
     if all
         .iter()
@@ -221,11 +240,13 @@ fn set_repository(state: &NamespaceState, argument: &str, policy: &mut SnapshotP
     {
         return Ok(());
     }
+
     if policy.spec.repository.is_some() && !state.has_backups(&name) {
         policy.spec.repository = Some(wanted);
         policy.spec.credential_projection = None;
         return Ok(());
     }
+
     all.push(wanted);
     let remedy = if policy.spec.hooks.is_some() {
         format!(
@@ -252,6 +273,7 @@ fn schedule(
     let name = policy.name_any();
     let mut schedules = state.inventory.typed::<SnapshotSchedule>();
     schedules.retain(|schedule| schedule::schedules(schedule, policy));
+
     match schedules.as_slice() {
         [] => create::schedule(state, args, &name).map(Some),
         [only] if only.spec.policy_ref.is_some() => {
@@ -295,6 +317,7 @@ fn updated<K: Object + Serialize>(args: &Args, current: &K, new: K) -> Result<Pl
             current.name_any()
         );
     }
+
     Ok(PlannedObject {
         patch: Some(patch),
         ..PlannedObject::new(new)?

@@ -30,6 +30,7 @@ use crate::client::failure::{Code, code_of, failure};
 use crate::client::objects;
 use crate::client::patch::RequestMode;
 use crate::diagnosis::inventory;
+use crate::recovery::protection::LostPolicy;
 use crate::terminal::output::print;
 use crate::terminal::submit::{DryRun, Flags};
 use crate::terminal::{backup, namespaces, prompt, quota};
@@ -38,6 +39,9 @@ use plan::NamespacePlan;
 
 /// Maximum number of namespaces that are read at once.
 const CONCURRENT_READS: usize = 8;
+
+/// The errors of the namespaces that could not be read, by name.
+type UnreadableNamespaces = BTreeMap<String, Vec<String>>;
 
 /// Shows one plan, asks, writes the policies and their schedules, and takes the first backups.
 ///
@@ -48,24 +52,29 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     if let Some(settings) = &args.unattended {
         return unattended::run(connection, args, settings).await;
     }
+
     let flags = &args.flags;
     let settings = describe_settings(args)?;
-    let mut problems = Vec::new();
+
+    let mut unreadable = UnreadableNamespaces::new();
     let mut plans = if args.namespaces.all_namespaces {
-        read_cluster(connection, args, &mut problems).await?
+        read_cluster(connection, args, &mut unreadable).await?
     } else {
         vec![read(connection, args).await?]
     };
+
     for plan in &mut plans {
         if let Err(error) = check(&connection.in_namespace(plan.namespace()), args, plan).await {
             plan.policies.clear();
             plan.problems.push(format!("{error:#}"));
         }
     }
+
     let notes = by_message(plans.iter().map(|plan| (plan.namespace(), &plan.notes)));
     if !notes.is_empty() {
         flags.say(&format!("{notes}\n"))?;
     }
+
     let mut output = String::new();
     if count(&plans) > 0 {
         let table = plan::describe(&plans, flags.output);
@@ -78,56 +87,87 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
             Box::pin(apply(connection, &mut plans, &with_root, flags)).await?;
         }
     }
-    let (resumed, declined) = Box::pin(resume_stopped(connection, args, &mut plans)).await;
-    let failed = problems.len() + plans.iter().map(|plan| plan.problems.len()).sum::<usize>();
-    let planned = plans.iter().map(|plan| (plan.namespace(), &plan.problems));
-    let problems = by_message(planned.chain(problems.iter().map(|(name, all)| (name.as_str(), all))));
-    match (resumed + count(&plans), problems.is_empty()) {
-        (0, true) => flags.say("There is nothing more to protect.").map(|()| output),
-        (_, true) if flags.dry_run.is_some() => Ok(output),
-        (_, true) => {
-            let scope = (!args.namespaces.all_namespaces).then_some(connection.namespace.as_str());
-            let status = Command::new("status").scope(scope);
-            flags.say(&format!("\nTo see the last good backup of each PVC: {status}"))?;
-            Ok(output)
-        }
-        (_, false) if failed == declined => Err(failure(Code::NotConfirmed, problems)),
-        (0, false) => bail!("no PVC was protected.\n{problems}"),
-        (_, false) => {
-            print(&output)?;
-            let message = format!("some PVCs stay without a backup. You can repeat the command.\n{problems}");
-            Err(failure(Code::Partial, message))
-        }
+
+    let resumed = Box::pin(resume_stopped(connection, args, &mut plans)).await;
+    let protected = resumed.succeeded + count(&plans);
+
+    let mut problems = unreadable;
+    for plan in plans {
+        problems.insert(plan.state.namespace, plan.problems);
     }
+    let failed: usize = problems.values().map(Vec::len).sum();
+    if failed == 0 {
+        report_success(connection, args, protected)?;
+        return Ok(output);
+    }
+
+    let details = by_message(problems.iter().map(|(name, all)| (name.as_str(), all)));
+    if failed == resumed.declined {
+        return Err(failure(Code::NotConfirmed, details));
+    }
+    if protected == 0 {
+        bail!("no PVC was protected.\n{details}");
+    }
+    print(&output)?;
+    let message = format!("some PVCs stay without a backup. You can repeat the command.\n{details}");
+    Err(failure(Code::Partial, message))
 }
 
-/// Brings back the recorded settings of the stopped PVCs and starts their backups. Returns how many policies were
-/// resumed, and how many the user did not confirm.
-async fn resume_stopped(connection: &Connection, args: &Args, plans: &mut [NamespacePlan]) -> (usize, usize) {
-    let (mut count, mut declined) = (0, 0);
+/// Prints the last line of a run that has planned or resumed this number of `policies`.
+fn report_success(connection: &Connection, args: &Args, policies: usize) -> Result<()> {
+    if policies == 0 {
+        return args.flags.say("There is nothing more to protect.");
+    }
+    if args.flags.dry_run.is_some() {
+        return Ok(());
+    }
+
+    let scope = (!args.namespaces.all_namespaces).then_some(connection.namespace.as_str());
+    let status = Command::new("status").scope(scope);
+    args.flags
+        .say(&format!("\nTo see the last good backup of each PVC: {status}"))
+}
+
+/// The numbers of stopped policies that were resumed, and that the user did not confirm.
+#[derive(Default)]
+struct Resumed {
+    succeeded: usize,
+    declined: usize,
+}
+
+/// Brings back the recorded settings of the stopped PVCs and starts their backups.
+async fn resume_stopped(connection: &Connection, args: &Args, plans: &mut [NamespacePlan]) -> Resumed {
+    let mut resumed = Resumed::default();
     for plan in plans.iter_mut().filter(|plan| plan.has_stopped) {
         let connection = &connection.in_namespace(plan.namespace());
+
         for lost in recorded::find(&plan.state, args, |_| true) {
-            let result = async {
-                if let Some(policy) = recorded::apply(connection, &plan.state, args, &lost).await? {
-                    print(
-                        &args
-                            .flags
-                            .report(&[backup::start(connection, &policy, &args.flags).await?])?,
-                    )?;
-                }
-                anyhow::Ok(())
-            };
-            match result.await {
-                Ok(()) => count += 1,
+            match resume_policy(connection, &plan.state, args, &lost).await {
+                Ok(()) => resumed.succeeded += 1,
                 Err(error) => {
-                    declined += usize::from(code_of(&error) == Code::NotConfirmed.number());
+                    if code_of(&error) == Code::NotConfirmed.number() {
+                        resumed.declined += 1;
+                    }
                     plan.problems.push(format!("{error:#}"));
                 }
             }
         }
     }
-    (count, declined)
+    resumed
+}
+
+async fn resume_policy(
+    connection: &Connection,
+    state: &NamespaceState,
+    args: &Args,
+    lost: &LostPolicy<'_>,
+) -> Result<()> {
+    let Some(policy) = recorded::apply(connection, state, args, lost).await? else {
+        return Ok(());
+    };
+
+    let snapshot = backup::start(connection, &policy, &args.flags).await?;
+    print(&args.flags.report(&[snapshot])?)
 }
 
 /// The number of planned policies.
@@ -137,8 +177,10 @@ fn count(plans: &[NamespacePlan]) -> usize {
 
 /// The settings that all new policies share. Fails if a flag is invalid, so that no namespace has to report that.
 fn describe_settings(args: &Args) -> Result<String> {
-    let (schedule, zone) = (args.schedule.as_deref(), args.timezone.as_deref());
+    let schedule = args.schedule.as_deref();
+    let zone = args.timezone.as_deref();
     choose::set_times(&mut ScheduleTimes::default(), schedule, zone)?;
+
     let cron = schedule.unwrap_or(NIGHTLY);
     Ok(format!(
         "New policies get these settings:\n  Schedule: {} ({})\n  Keeps: {}\n  Verifies: weekly",
@@ -156,6 +198,7 @@ fn by_message<'a>(all: impl Iterator<Item = (&'a str, &'a Vec<String>)>) -> Stri
             messages.entry(message).or_default().insert(namespace.to_owned());
         }
     }
+
     let lines = messages
         .iter()
         .map(|(message, names)| format!("Namespace {}: {message}", namespaces::list(names)));
@@ -172,20 +215,22 @@ async fn read(connection: &Connection, args: &Args) -> Result<NamespacePlan> {
 }
 
 /// Plans each namespace that has something to protect, without the system namespaces that the user leaves out. Adds
-/// the namespaces that cannot be read to `problems`.
+/// the namespaces that cannot be read to `unreadable`.
 async fn read_cluster(
     connection: &Connection,
     args: &Args,
-    problems: &mut Vec<(String, Vec<String>)>,
+    unreadable: &mut UnreadableNamespaces,
 ) -> Result<Vec<NamespacePlan>> {
     let pvcs: Vec<PersistentVolumeClaim> = objects::list(connection, None, None).await?;
     let wanted = pvcs.iter().filter(|pvc| inventory::needs_backups(pvc));
     let names: BTreeSet<String> = wanted.filter_map(|pvc| pvc.namespace()).collect();
+
     let reads = names.into_iter().map(|name| async move {
         let plan = read(&connection.in_namespace(&name), args).await;
         (name, plan)
     });
     let mut reads = futures::stream::iter(reads).buffered(CONCURRENT_READS);
+
     let mut plans = Vec::new();
     let mut has_repository = false;
     while let Some((name, plan)) = reads.next().await {
@@ -193,30 +238,30 @@ async fn read_cluster(
             .as_ref()
             .is_ok_and(|plan| plan.missing_repository(args).is_none());
         match plan {
-            Ok(plan)
-                if !plan.has_stopped
-                    && plan.policies.is_empty()
-                    && plan.notes.is_empty()
-                    && plan.problems.is_empty() => {}
+            Ok(plan) if plan.is_empty() => {}
             Ok(plan) => plans.push(plan),
-            Err(error) => problems.push((name, vec![format!("{error:#}")])),
+            Err(error) => {
+                unreadable.insert(name, vec![format!("{error:#}")]);
+            }
         }
     }
+
     if !has_repository && let Some(name) = plans.first().and_then(|plan| plan.missing_repository(args)) {
         bail!(
             "no namespace with PVCs can use repository {name}. Write a ClusterRepository as clusterrepository/NAME"
         );
     }
+
     let affected = plans
         .iter()
-        .filter(|plan| !plan.policies.is_empty() || !plan.problems.is_empty());
-    let affected = affected.map(NamespacePlan::namespace);
-    let affected = affected.chain(problems.iter().map(|(name, _)| name.as_str()));
+        .filter(|plan| !plan.policies.is_empty() || !plan.problems.is_empty())
+        .map(NamespacePlan::namespace)
+        .chain(unreadable.keys().map(String::as_str));
     let excluded = args
         .namespaces
         .excluded_system_namespaces(affected, "Protect", args.yes, &args.flags)?;
     plans.retain(|plan| !excluded.contains(plan.namespace()));
-    problems.retain(|(name, _)| !excluded.contains(name));
+    unreadable.retain(|name, _| !excluded.contains(name));
     Ok(plans)
 }
 
@@ -234,6 +279,7 @@ async fn check(connection: &Connection, args: &Args, plan: &mut NamespacePlan) -
         plan.state = NamespaceState::read(connection).await?;
         plan.plan(args);
     }
+
     if plan.needs_root()
         && args.privileged.is_none()
         && args.flags.dry_run.is_none()
@@ -243,9 +289,11 @@ async fn check(connection: &Connection, args: &Args, plan: &mut NamespacePlan) -
         plan.plan(args);
         plan.notes.push(root::TRYING_WITHOUT_ROOT.to_owned());
     }
+
     if args.flags.dry_run == Some(DryRun::Client) {
         return Ok(());
     }
+
     let mut admitted = Vec::new();
     for policy in std::mem::take(&mut plan.policies) {
         match policy.write(connection, RequestMode::DryRun).await {
@@ -256,6 +304,7 @@ async fn check(connection: &Connection, args: &Args, plan: &mut NamespacePlan) -
             Err(error) => plan.problems.push(format!("{error:#}")),
         }
     }
+
     quota::warn_before_backups(connection, &admitted).await;
     Ok(())
 }
@@ -266,6 +315,7 @@ fn decide_root_access(args: &Args, plans: &mut [NamespacePlan]) -> Result<BTreeS
     let mut consent =
         args.namespaces
             .root_consent(needing.map(NamespacePlan::namespace), args.yes, &args.flags)?;
+
     if args.flags.dry_run.is_some() {
         consent.undecided.append(&mut consent.allowed);
         if !consent.undecided.is_empty() {
@@ -278,24 +328,25 @@ fn decide_root_access(args: &Args, plans: &mut [NamespacePlan]) -> Result<BTreeS
         }
         return Ok(BTreeSet::new());
     }
+
     for plan in plans.iter_mut() {
         if consent.declined.contains(plan.namespace()) {
             plan.state.avoids_root = true;
             plan.plan(args);
         }
     }
-    let is_open = |plan: &NamespacePlan| plan.needs_root() && !consent.allowed.contains(plan.namespace());
-    let open: Vec<_> = plans
-        .iter()
-        .filter(|plan| is_open(plan))
-        .map(NamespacePlan::namespace)
+
+    let mut refused: Vec<&mut NamespacePlan> = plans
+        .iter_mut()
+        .filter(|plan| plan.needs_root() && !consent.allowed.contains(plan.namespace()))
         .collect();
+    let refused_names: Vec<_> = refused.iter().map(|plan| plan.namespace()).collect();
     let problem = format!(
         "the policies that run as root are left out, because root is not allowed. To allow it, add --allow-root={}. \
          If one user other than root owns all files, as with PostgreSQL, add --privileged=false instead.",
-        open.join(",")
+        refused_names.join(",")
     );
-    for plan in plans.iter_mut().filter(|plan| is_open(plan)) {
+    for plan in &mut refused {
         plan.drop_root_policies(problem.clone());
     }
     Ok(consent.allowed)
@@ -309,10 +360,12 @@ fn confirm(args: &Args, plans: &[NamespacePlan]) -> Result<()> {
     if args.yes || !(may_prune || extends || args.namespaces.all_namespaces) {
         return Ok(());
     }
+
     let problems = by_message(plans.iter().map(|plan| (plan.namespace(), &plan.problems)));
     if !problems.is_empty() {
         args.flags.say(&format!("{problems}\n"))?;
     }
+
     let pvcs = plans
         .iter()
         .flat_map(|plan| &plan.policies)
@@ -331,6 +384,7 @@ async fn preview(connection: &Connection, plans: &[NamespacePlan], flags: &Flags
     if !flags.output.is_structured() {
         return Ok(manifests::NOTHING_CHANGED.to_owned());
     }
+
     let mut text = String::new();
     for plan in plans.iter().filter(|plan| !plan.policies.is_empty()) {
         let connection = connection.in_namespace(plan.namespace());
@@ -361,8 +415,9 @@ async fn apply(
         }
         started.push(start(&connection, plan, flags).await);
     }
+
     for (plan, started) in plans.iter_mut().zip(started) {
-        if started.is_empty() {
+        if started.snapshots.is_empty() {
             continue;
         }
         flags.say(&format!("Namespace {}:", plan.namespace()))?;
@@ -378,22 +433,30 @@ async fn apply(
     Ok(())
 }
 
-/// Writes the namespace's policies and schedules, and returns each policy with its new Snapshot.
-async fn start(
-    connection: &Connection,
-    plan: &mut NamespacePlan,
-    flags: &Flags,
-) -> Vec<(SnapshotPolicy, Snapshot)> {
-    let mut started = Vec::new();
+/// The policies of a namespace whose first backups have started, and the Snapshots of those backups.
+#[derive(Default)]
+struct Started {
+    policies: Vec<SnapshotPolicy>,
+    snapshots: Vec<Snapshot>,
+}
+
+impl Started {
+    async fn add(&mut self, connection: &Connection, planned: &PolicyPlan, flags: &Flags) -> Result<()> {
+        let policy = planned.write(connection, RequestMode::Persist).await?;
+        let snapshot = backup::start(connection, &policy, flags).await?;
+
+        self.policies.push(policy);
+        self.snapshots.push(snapshot);
+        Ok(())
+    }
+}
+
+/// Writes the namespace's policies and schedules, and starts their backups.
+async fn start(connection: &Connection, plan: &mut NamespacePlan, flags: &Flags) -> Started {
+    let mut started = Started::default();
     for planned in &plan.policies {
-        let result = async {
-            let policy = planned.write(connection, RequestMode::Persist).await?;
-            let snapshot = backup::start(connection, &policy, flags).await?;
-            anyhow::Ok((policy, snapshot))
-        };
-        match result.await {
-            Ok(both) => started.push(both),
-            Err(error) => plan.problems.push(format!("{error:#}")),
+        if let Err(error) = started.add(connection, planned, flags).await {
+            plan.problems.push(format!("{error:#}"));
         }
     }
     started
@@ -403,14 +466,15 @@ async fn start(
 async fn finish(
     connection: &Connection,
     plan: &mut NamespacePlan,
-    started: Vec<(SnapshotPolicy, Snapshot)>,
+    started: Started,
     deadline: Option<Instant>,
     flags: &Flags,
 ) -> Result<()> {
-    let (policies, snapshots): (Vec<_>, Vec<_>) = started.into_iter().unzip();
+    let Started { policies, snapshots } = started;
     if !flags.wait {
         return print(&flags.report(&snapshots)?);
     }
+
     for snapshot in snapshots {
         let finished = backup::wait_for_run(connection, snapshot, deadline).await;
         match finished.and_then(|run| flags.report(&run)) {
@@ -418,6 +482,7 @@ async fn finish(
             Err(error) => plan.problems.push(format!("{error:#}")),
         }
     }
+
     // The results of the backups matter more than an error from looking for a remedy.
     let Ok(state) = NamespaceState::read(connection).await else {
         return Ok(());
@@ -427,5 +492,8 @@ async fn finish(
     {
         last.push_str(&format!("\n{remedy}"));
     }
-    root::restore_warning(&state, &policies).map_or(Ok(()), |warning| flags.say(&warning))
+    if let Some(warning) = root::restore_warning(&state, &policies) {
+        flags.say(&warning)?;
+    }
+    Ok(())
 }

@@ -14,7 +14,7 @@ use crate::backups::runs::{self, Run as _};
 use crate::backups::snapshots;
 use crate::client::patch::MergePatch;
 use crate::client::text::printable;
-use crate::commands::protect::plan::{self, PlannedObject, PolicyPlan};
+use crate::commands::protect::plan::{self, Plan, PlannedObject, PolicyPlan};
 use crate::commands::protect::sources::SourceChanges;
 use crate::commands::protect::state::NamespaceState;
 use crate::commands::protect::{Args, create, recorded, update};
@@ -57,6 +57,11 @@ impl NamespacePlan {
         &self.state.namespace
     }
 
+    /// Whether there is nothing to do and nothing to report.
+    pub fn is_empty(&self) -> bool {
+        !self.has_stopped && self.policies.is_empty() && self.notes.is_empty() && self.problems.is_empty()
+    }
+
     /// Replaces the plan. A group of PVCs that cannot be protected does not affect the others.
     pub fn plan(&mut self, args: &Args) {
         let state = &self.state;
@@ -75,6 +80,7 @@ impl NamespacePlan {
             }
             return;
         }
+
         let mut taken: BTreeSet<_> = lost.iter().map(|lost| lost.record.policy.clone()).collect();
         for group in groups {
             let planned = match extend(state, args, &group, &mut taken) {
@@ -82,13 +88,20 @@ impl NamespacePlan {
                 None => new_policy(state, args, group, &mut taken),
             };
             match planned {
-                Ok((policies, notes)) => {
+                Ok(Plan { policies, notes }) => {
                     self.policies.extend(policies);
                     self.notes.extend(notes);
                 }
                 Err(error) => self.problems.push(format!("{error:#}")),
             }
         }
+
+        self.plan_first_backups(args);
+    }
+
+    /// Adds the existing policies that an earlier `protect` left without a backup.
+    fn plan_first_backups(&mut self, args: &Args) {
+        let state = &self.state;
         for policy in state
             .inventory
             .iter()
@@ -98,13 +111,12 @@ impl NamespacePlan {
             if self.policies.iter().any(|planned| planned.name() == name) {
                 continue;
             }
-            let is_running =
-                |run: &Snapshot| snapshots::policy(run) == Some(name.as_str()) && run.outcome().is_none();
-            if state.inventory.iter().any(is_running) {
+            if has_running_backup(state, &name) {
                 self.notes
                     .push(format!("The first backup of policy {name} has not finished yet."));
                 continue;
             }
+
             match resume(state, args, policy) {
                 Ok(planned) => self.policies.push(planned),
                 Err(error) => self.problems.push(format!("{error:#}")),
@@ -115,7 +127,8 @@ impl NamespacePlan {
     /// The value of `--repository`, if `-A` skips the namespace because it lacks that repository or may not use it.
     pub fn missing_repository<'a>(&self, args: &'a Args) -> Option<&'a str> {
         let name = args.repository.as_deref()?;
-        let is_missing = matches!(self.state.repository(Some(name)), Ok((_, None)));
+        let reference = self.state.repository(Some(name)).ok()?;
+        let is_missing = self.state.find_repository(&reference).is_none();
         (args.namespaces.all_namespaces && is_missing).then_some(name)
     }
 
@@ -131,6 +144,11 @@ impl NamespacePlan {
     }
 }
 
+fn has_running_backup(state: &NamespaceState, policy: &str) -> bool {
+    let mut backups = state.inventory.iter::<Snapshot>();
+    backups.any(|backup| snapshots::policy(backup) == Some(policy) && backup.outcome().is_none())
+}
+
 /// Fails if the backups would only wait for their repository. A dry run may be for one that is applied later.
 fn check_repository(state: &NamespaceState, args: &Args) -> Result<()> {
     if args.namespaces.all_namespaces && args.repository.is_none() && !state.has_repository() {
@@ -139,7 +157,9 @@ fn check_repository(state: &NamespaceState, args: &Args) -> Result<()> {
             Command::new("init s3://BUCKET/PREFIX --cluster")
         );
     }
-    let (reference, repository) = state.repository(args.repository.as_deref())?;
+
+    let reference = state.repository(args.repository.as_deref())?;
+    let repository = state.find_repository(&reference);
     match repository.and_then(|repository| runs::obstacle(repository.conditions())) {
         Some(ready) if args.flags.dry_run.is_none() => bail!(
             "repository {} is not ready: {}",
@@ -155,21 +175,15 @@ fn groups(state: &NamespaceState, workloads: &[Group], lost: &[LostPolicy<'_>]) 
     let mut unprotected = state.unprotected();
     unprotected.retain(|name| lost.iter().all(|lost| !lost.backups.contains_key(name.as_str())));
     // The status of a new policy does not report the selected PVCs yet.
-    unprotected.retain(|name| {
-        let selects = |policy: &SnapshotPolicy| {
-            let selector = state
-                .pvc(name)
-                .and_then(|pvc| policy.spec.selector_of(pvc.labels()));
-            selector.is_some()
-        };
-        !state.inventory.iter().any(selects)
-    });
+    unprotected.retain(|name| !is_selected_by_label(state, name));
+
     let mut users = BTreeMap::<&String, BTreeSet<usize>>::new();
     for (index, workload) in workloads.iter().enumerate() {
         for pvc in &workload.pvcs {
             users.entry(pvc).or_default().insert(index);
         }
     }
+
     let mut groups = workloads.to_vec();
     for group in &mut groups {
         group
@@ -181,14 +195,17 @@ fn groups(state: &NamespaceState, workloads: &[Group], lost: &[LostPolicy<'_>]) 
     groups
 }
 
+fn is_selected_by_label(state: &NamespaceState, name: &str) -> bool {
+    let Some(pvc) = state.pvc(name) else {
+        return false;
+    };
+    let mut policies = state.inventory.iter::<SnapshotPolicy>();
+    policies.any(|policy| policy.spec.selector_of(pvc.labels()).is_some())
+}
+
 /// Adds the group's PVCs to the policy of their workload, as `protect PVC --name POLICY` does. Returns `None` if that policy
 /// cannot include them, or if `taken` names it. `taken` lists the policies that this command already changes.
-fn extend(
-    state: &NamespaceState,
-    args: &Args,
-    group: &Group,
-    taken: &mut BTreeSet<String>,
-) -> Option<(Vec<PolicyPlan>, Vec<String>)> {
+fn extend(state: &NamespaceState, args: &Args, group: &Group, taken: &mut BTreeSet<String>) -> Option<Plan> {
     if !group.is_workload || args.unattended.is_some() {
         return None;
     }
@@ -196,6 +213,7 @@ fn extend(
         .inventory
         .policy_to_extend(&state.namespace, &group.name)?
         .name_any();
+
     // The flags describe only new policies.
     let mut args = Args {
         repository: None,
@@ -211,6 +229,7 @@ fn extend(
         is_workload: false,
         ..group.clone()
     };
+
     let planned = plan::for_groups(state, &args, &[pvcs]).ok()?;
     taken.insert(name).then_some(planned)
 }
@@ -221,13 +240,10 @@ fn new_policy(
     args: &Args,
     group: Group,
     taken: &mut BTreeSet<String>,
-) -> Result<(Vec<PolicyPlan>, Vec<String>)> {
-    let was_scheduled = |name: &String| {
-        state
-            .pvc(name)
-            .is_some_and(|pvc| ScheduledBackups::of(&pvc.metadata).is_some())
-    };
-    if (args.yes || args.unattended.is_some()) && group.pvcs.iter().any(was_scheduled) {
+) -> Result<Plan> {
+    let mut pvcs = group.pvcs.iter().filter_map(|name| state.pvc(name));
+    let was_scheduled = pvcs.any(|pvc| ScheduledBackups::of(&pvc.metadata).is_some());
+    if (args.yes || args.unattended.is_some()) && was_scheduled {
         bail!(
             "PVC {} has earlier backups, so it gets no default settings. If it has lost data, run `{}`. Otherwise run `{}`",
             group.pvcs.join(", "),
@@ -237,6 +253,7 @@ fn new_policy(
                 .namespace(&state.namespace)
         );
     }
+
     let mut args = args.clone();
     let mut remark = String::new();
     if group.is_workload
@@ -253,11 +270,12 @@ fn new_policy(
     let name = state.free_name(&group.name, taken);
     taken.insert(name.clone());
     args.flags.name = Some(name);
-    let (mut policies, notes) = plan::for_groups(state, &args, &[group])?;
-    for policy in &mut policies {
+
+    let mut planned = plan::for_groups(state, &args, &[group])?;
+    for policy in &mut planned.policies {
         policy.remarks.push_str(&remark);
     }
-    Ok((policies, notes))
+    Ok(planned)
 }
 
 /// Gives a workload's second policy the schedule and retention of the first. If that works without root, so may the second.
@@ -296,6 +314,7 @@ fn resume(state: &NamespaceState, args: &Args, policy: &SnapshotPolicy) -> Resul
     } else {
         Some(create::schedule(state, args, &name)?)
     };
+
     Ok(PolicyPlan {
         policy: PlannedObject {
             object: policy.clone(),
@@ -325,6 +344,7 @@ pub fn describe(namespaces: &[NamespacePlan], output: Output) -> String {
             }
         }
     }
+
     let headings = [
         "NAMESPACE",
         "POLICY",
@@ -356,12 +376,19 @@ fn row(state: &NamespaceState, plan: &PolicyPlan, pvc: &str) -> [String; 8] {
         .mover
         .as_ref()
         .and_then(|mover| mover.own.cache.as_ref()?.mode);
+
+    let user = if update::is_privileged(&plan.policy.object) {
+        "root"
+    } else {
+        "not root"
+    };
     let action = match (&plan.policy.patch, &plan.schedule) {
         (None, _) => "create",
         (Some(_), _) if !plan.sources.is_empty() => "add PVCs",
         (Some(_), Some(_)) => "schedule and back up",
         (Some(_), None) => "back up",
     };
+
     [
         state.namespace.clone(),
         plan.name().to_owned(),
@@ -369,12 +396,7 @@ fn row(state: &NamespaceState, plan: &PolicyPlan, pvc: &str) -> [String; 8] {
         pvc.to_owned(),
         repositories.join(","),
         format!("{:?}", spec.copy_method),
-        if update::is_privileged(&plan.policy.object) {
-            "root"
-        } else {
-            "not root"
-        }
-        .to_owned(),
+        user.to_owned(),
         cell((cache == Some(CacheMode::Persistent)).then(|| {
             format!(
                 "{} each",

@@ -50,9 +50,11 @@ pub async fn run(connection: &Connection, args: &Args, settings: &AutoProtect) -
         ..args.clone()
     };
     super::describe_settings(args).context("correct the Helm value autoProtect.schedule")?;
+
     let repository = AnyObject::named(connection, &settings.repository_argument())
         .await
         .context("cannot read the repository in the Helm value autoProtect.repository")?;
+
     let mut selected = namespaces::labels(connection).await?;
     selected.retain(|name, labels| settings.selects(name, labels) && !inventory::is_opted_out(labels));
     let is_allowed = selected.iter().any(|(name, labels)| {
@@ -66,6 +68,7 @@ pub async fn run(connection: &Connection, args: &Args, settings: &AutoProtect) -
          autoProtect.namespaceSelector",
         settings.repository
     );
+
     let mut attempts = Attempts::default();
     for name in selected.into_keys() {
         let connection = connection.in_namespace(&name);
@@ -80,6 +83,7 @@ pub async fn run(connection: &Connection, args: &Args, settings: &AutoProtect) -
             print(&format!("Namespace {name}: {}\n", printable(&line)))?;
         }
     }
+
     ensure!(
         attempts.any_succeeded || !attempts.any_failed,
         "every attempt to protect a PVC failed, for the reasons above"
@@ -104,11 +108,12 @@ async fn protect(
         attempts.any_succeeded = true;
         return Ok(Vec::new());
     }
+
     let plan = super::read(connection, args).await?;
     let mut lines = [plan.notes, plan.problems].concat();
     for mut planned in plan.policies {
-        let is_ours = planned.policy.patch.is_none() || may_lack_schedule(&planned.policy.object);
-        if !is_ours {
+        let is_automatic = planned.policy.patch.is_none() || may_lack_schedule(&planned.policy.object);
+        if !is_automatic {
             continue;
         }
         let Some(schedule) = &mut planned.schedule else {
@@ -122,17 +127,15 @@ async fn protect(
             .object
             .labels_mut()
             .insert(names::AUTO_PROTECTED_LABEL.to_owned(), "true".to_owned());
+
         let pvcs = planned.pvcs.join(", ");
         if let Err(reason) = check(&plan.state, &planned, settings, clock::now()) {
             lines.push(format!("Skipped PVC {pvcs}: {reason:#}"));
             continue;
         }
-        let created = async {
-            // A rejected schedule must not leave a policy that never runs.
-            planned.write(connection, RequestMode::DryRun).await?;
-            planned.write(connection, RequestMode::Persist).await
-        }
-        .await;
+
+        let created = create(connection, &planned).await;
+
         attempts.any_succeeded |= created.is_ok();
         attempts.any_failed |= created.is_err();
         lines.push(match created {
@@ -143,7 +146,14 @@ async fn protect(
     Ok(lines)
 }
 
-/// Spares a protected namespace the listing of its Snapshots and pods on every run.
+/// Writes the objects after a dry run, so that a rejected schedule cannot leave a policy that never runs.
+async fn create(connection: &Connection, planned: &PolicyPlan) -> Result<SnapshotPolicy> {
+    planned.write(connection, RequestMode::DryRun).await?;
+    planned.write(connection, RequestMode::Persist).await
+}
+
+/// Whether a PVC may lack a policy or schedule. This check avoids listing the Snapshots and pods of a protected
+/// namespace on every run.
 async fn may_have_work(connection: &Connection, pvcs: &[PersistentVolumeClaim]) -> Result<bool> {
     let namespace = Some(connection.namespace.as_str());
     let mut policies: Vec<SnapshotPolicy> = objects::list(connection, namespace, None).await?;
@@ -173,6 +183,7 @@ fn check(state: &NamespaceState, planned: &PolicyPlan, settings: &AutoProtect, n
         "the grace period of {:#} has not ended",
         settings.grace_period
     );
+
     for (repository, listing) in state.inventory.listings(&state.namespace) {
         ensure!(
             listing.is_complete(),

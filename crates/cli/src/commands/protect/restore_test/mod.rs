@@ -22,7 +22,7 @@ use crate::client::manifest::Manifest;
 use crate::client::objects;
 use crate::client::patch::RequestMode;
 use crate::protection::restore_test::manifests::{self, PlannedTest};
-use crate::protection::restore_test::{self, pod};
+use crate::protection::restore_test::{self, RestoreTest, pod};
 
 /// The flags of `protect` that concern restore tests.
 #[derive(Debug, Clone, clap::Args)]
@@ -72,6 +72,7 @@ impl TestPlan {
         if args.test.test.is_some() || (may_rebuild && !state.inventory.restore_tests.is_empty()) {
             accounts = objects::list(connection, Some(&state.namespace), None).await?;
         }
+
         let mut this = Self::default();
         for plan in plans {
             this.add(state, args, plan, &accounts)?;
@@ -79,6 +80,7 @@ impl TestPlan {
         Ok(this)
     }
 
+    /// Plans the changes to the tests of one policy.
     fn add(
         &mut self,
         state: &NamespaceState,
@@ -86,11 +88,7 @@ impl TestPlan {
         plan: &PolicyPlan,
         accounts: &[ServiceAccount],
     ) -> Result<()> {
-        let TestArgs {
-            test,
-            test_container,
-            no_test,
-        } = &args.test;
+        let TestArgs { test, no_test, .. } = &args.test;
         let policy = plan.name();
         let existing: Vec<_> = state
             .inventory
@@ -98,6 +96,7 @@ impl TestPlan {
             .iter()
             .filter(|test| test.policy() == policy)
             .collect();
+
         let is_dry_run = args.flags.dry_run.is_some();
         // The printed manifests replace those in Git, so they must include the existing tests.
         let prints_existing = is_dry_run && args.flags.output.is_structured() && !existing.is_empty();
@@ -105,6 +104,7 @@ impl TestPlan {
         if test.is_none() && !no_test && !prints_existing && !follows_sources {
             return Ok(());
         }
+
         if !is_dry_run
             && let Some(tool) = existing
                 .iter()
@@ -116,19 +116,37 @@ impl TestPlan {
                  print the manifests to commit, add --dry-run -o yaml"
             );
         }
+
         self.obsolete.extend(existing.iter().map(|test| test.name()));
         if *no_test {
             self.notes.insert(policy.to_owned(), None);
             return Ok(());
         }
+
+        self.build_tests(state, args, plan, &existing, accounts)
+    }
+
+    /// Plans a test for each pod that mounts the policy's PVCs. The `existing` tests supply what the flags omit.
+    fn build_tests(
+        &mut self,
+        state: &NamespaceState,
+        args: &Args,
+        plan: &PolicyPlan,
+        existing: &[&RestoreTest],
+        accounts: &[ServiceAccount],
+    ) -> Result<()> {
+        let TestArgs {
+            test, test_container, ..
+        } = &args.test;
+        let policy = plan.name();
         let previous = existing.iter().find_map(|test| test.container());
         let command = test
             .as_deref()
             .filter(|script| !script.trim().is_empty())
-            .map(pod::shell_command);
-        let command = command
+            .map(pod::shell_command)
             .or_else(|| previous?.command.clone())
             .with_context(|| format!("policy {policy} has no restore test yet: give --test a command"))?;
+
         let mut note = RecordedTest {
             script: pod::script(&command),
             ..RecordedTest::default()
@@ -141,6 +159,7 @@ impl TestPlan {
                 previous.map(|container| container.name.as_str()),
             )?;
             subject.inherit_pull_secrets(accounts);
+
             let pod = pod::build(&subject, &name, &command, current);
             self.tests
                 .push(PlannedTest::new(&plan.policy.object, &name, &pod, current)?);
@@ -150,6 +169,7 @@ impl TestPlan {
             }
             note.pods.push(pod::to_record(pod));
         }
+
         if serde_json::to_string(&note)?.len() > SIZE_LIMIT {
             note.pods.clear();
         }
@@ -196,11 +216,13 @@ impl TestPlan {
         if mode.is_dry_run() {
             return Ok(());
         }
+
         for name in &self.obsolete {
             objects::delete::<CronJob>(connection, name).await?;
             objects::delete::<NetworkPolicy>(connection, name).await?;
             objects::delete::<Restore>(connection, name).await?;
         }
+
         for policy in policies {
             if let Some(note) = self.notes.get(&policy.name_any()) {
                 restore_test::note(connection, policy, note.as_ref()).await?;

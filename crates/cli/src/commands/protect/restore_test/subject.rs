@@ -26,6 +26,7 @@ pub fn find<'a>(
             .iter()
             .any(|target| target.ends_with(&format!("/{}", application.name)))
     });
+
     let mut pvcs: Vec<_> = plan
         .pvcs
         .iter()
@@ -36,6 +37,7 @@ pub fn find<'a>(
         .collect();
     // Replicas come first and by ordinal, because they also cover the PVCs that they share.
     pvcs.sort_by_key(|(pvc, _, pod)| (pod.hostname.is_none(), pvc.len(), *pvc));
+
     let mut subjects: Vec<Subject<'a>> = Vec::new();
     let protected = |claim: &str| state.pvc(claim).filter(|pvc| plan.pvcs.contains(&pvc.name_any()));
     for (pvc, application, pod) in pvcs {
@@ -47,6 +49,7 @@ pub fn find<'a>(
             ));
         }
     }
+
     ensure!(
         !subjects.is_empty(),
         "--test needs the application's image, but no Deployment, StatefulSet or pod mounts PVC {}. Nothing was \

@@ -50,7 +50,7 @@ fn planned(state: &NamespaceState, pvcs: &[&str], flags: &str) -> Result<TestPla
     tests.add(
         state,
         &args,
-        &plan::for_groups(state, &args, &[group])?.0[0],
+        &plan::for_groups(state, &args, &[group])?.policies[0],
         &[from_value(account)?],
     )?;
     Ok(tests)
