@@ -221,8 +221,10 @@ async fn consider_earlier_backups(
         return Ok(Some(output));
     }
 
-    let repository = plan::repository_of_new_pvcs(state, args, groups);
-    if !wait_for_earlier_backups(connection, state, repository.as_ref(), args).await? {
+    // Planning fails if a flag or target is invalid, which the user should learn before the wait.
+    let provisional = plan::for_groups(state, args, groups)?;
+    let repository = provisional.policies.iter().find_map(PolicyPlan::adopts_from);
+    if !wait_for_earlier_backups(connection, state, repository, args).await? {
         return Ok(None);
     }
 

@@ -210,26 +210,6 @@ fn for_existing_policy(
     Ok(plans)
 }
 
-/// The repository that will get the backups of the groups' first unprotected PVC. `None` if there is no such PVC, or if
-/// the repository is undecided, which [`for_groups`] reports.
-pub fn repository_of_new_pvcs(
-    state: &NamespaceState,
-    args: &Args,
-    groups: &[Group],
-) -> Option<RepositoryRef> {
-    let unprotected = state.inventory.pvcs_without_policy();
-    let group = groups
-        .iter()
-        .find(|group| unprotected.iter().any(|pvc| group.pvcs.contains(&pvc.name_any())))?;
-
-    if args.repository.is_none()
-        && let Some(policy) = policy_to_join(state, args, group)
-    {
-        return policy.spec.repository_refs().next().cloned();
-    }
-    state.repository(args.repository.as_deref()).ok()
-}
-
 /// Takes the group's PVCs that can get a policy out of `unprotected`, and adds a note for each of the others.
 fn new_pvcs<'a>(
     state: &'a NamespaceState,
