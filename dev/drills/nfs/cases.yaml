@@ -209,3 +209,23 @@ cases:
       - apply: snapshotpolicies/app
         with: {spec: {mover: {privilegedMode: false, securityContext: {runAsUser: 1000}}}}
       - apply: snapshots/as-user
+
+  # The application stays root, and its files come from storage that does not squash it.
+  - name: another-user-does-not-take-the-files-of-squashed-root
+    engines: [Restic]
+    repository: local
+    volume: root_squash
+    steps:
+      - {apply: storageclasses/nfs, with: {provisioner: example.com/nfs}}
+      - apply: repositories/nas
+      - apply: snapshotpolicies/app
+      - run: write 0 644 file
+      - apply: snapshots/first
+      - apply: restores/refused
+        with: {spec: {target: {pvc: {name: refused, storageClassName: nfs}}, mover: {privilegedMode: false}}}
+        status: *refused
+        says: --privileged
+      - run: test -z "$(ls -A $new)"
+      - apply: restores/as-root
+        with: {spec: {target: {pvc: {name: new, storageClassName: nfs}}, mover: {privilegedMode: true}}}
+      - run: cmp file $new/file; can_write 0 $new file

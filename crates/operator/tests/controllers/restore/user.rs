@@ -169,6 +169,32 @@ async fn restore_of_several_owners_waits_until_root_is_allowed_or_a_user_is_name
 }
 
 #[tokio::test]
+async fn access_of_root_is_checked_if_another_user_restores_its_files_to_other_storage() {
+    let named = json!({ "mover": { "securityContext": { "runAsUser": 5 } } });
+    for (spec, owner, source_class, expected) in [
+        (json!({}), 0, "local", json!([0])),
+        (json!({}), 0, "nfs", Value::Null),
+        (json!({}), 1000, "local", Value::Null),
+        (named, 0, "local", Value::Null),
+    ] {
+        let fixture = Fixture::new(10);
+        fixture.restore_of(spec);
+        fixture
+            .server
+            .edit("/api/v1/namespaces/backup/persistentvolumeclaims/data", |pvc| {
+                pvc["spec"]["storageClassName"] = json!("nfs");
+            });
+
+        let recorded = json!({
+            "applicationAccess": "Root", "owners": [{ "uid": owner }], "volume": { "storageClassName": source_class },
+        });
+        let job = select(&fixture, recorded).await.unwrap();
+
+        assert_eq!(work(&job)["operation"]["restore"]["item"]["users"], expected);
+    }
+}
+
+#[tokio::test]
 async fn application_that_changed_its_user_gets_the_files_also_where_root_is_allowed() {
     // The application now runs as user 1000.
     for (former, owners, sidecar, expected) in [
