@@ -1,4 +1,4 @@
-//! Finds out whether other users can use the files that a root Job creates (`docs/design/backups.md#file-servers`).
+//! Finds out whether other users can use the files that a Job creates (`docs/design/backups.md#file-servers`).
 //!
 //! A file server may deny or ignore a change of owner, and may still give every user access. Only an access as that user
 //! tells these cases apart.
@@ -48,7 +48,11 @@ impl Probe {
     }
 
     pub(crate) fn is_usable_by(&self, user: u32) -> bool {
-        self.file.metadata().is_ok_and(|found| found.uid() == user) || can_use(user, &self.path.0)
+        self.belongs_to(user) || can_use(user, &self.path.0)
+    }
+
+    fn belongs_to(&self, user: u32) -> bool {
+        self.file.metadata().is_ok_and(|found| found.uid() == user)
     }
 }
 
@@ -77,6 +81,9 @@ pub(crate) fn check(directory: &Path, item: &RestoreItem) -> Result<(), Failed> 
     if item.users.is_empty() {
         return Ok(());
     }
+    if !credentials::started_as_root() {
+        return check_access_of_root(directory, item);
+    }
 
     match find_locked_out(directory, item) {
         Ok(Some(user)) => Err(locked_out(user)),
@@ -84,6 +91,35 @@ pub(crate) fn check(directory: &Path, item: &RestoreItem) -> Result<(), Failed> 
         // A full volume must still be rolled back.
         Err(_) => predict(item),
     }
+}
+
+/// Rejects a restore that gives root's files to the Job's user on NFS. A Job without root cannot try whether the server
+/// squashes root, so the restore needs other evidence that root loses nothing.
+fn check_access_of_root(directory: &Path, item: &RestoreItem) -> Result<(), Failed> {
+    let target = Path::new(&item.to);
+    if !access::is_on_nfs(target) {
+        return Ok(());
+    }
+
+    let user = rustix::process::geteuid().as_raw();
+    let squashes_all_users =
+        Probe::create(directory, &item.uid, 0o600).is_ok_and(|probe| !probe.belongs_to(user));
+    if squashes_all_users || has_file_of_root(target) {
+        return Ok(());
+    }
+
+    let message = format!(
+        "the application runs as root, so an NFS export with root_squash would deny it the files that user {user} \
+         restores. Nothing was written. If the export has no_root_squash, add --user {user} \
+         (spec.mover.securityContext.runAsUser)"
+    );
+    Err(rejected(Rejection::TargetDenied, message))
+}
+
+/// Root cannot create such a file if it is squashed. A directory proves nothing, because administrators create those on
+/// the server.
+fn has_file_of_root(volume: &Path) -> bool {
+    access::entries(volume).any(|(_, found)| found.is_file() && found.uid() == 0)
 }
 
 /// Like [`check`], as far as the existing files show the result without a write. A server that keeps the Job from

@@ -105,6 +105,9 @@ pub async fn apply(
             if mover.repository.storage().is_on_volume() && user.gid != Some(repository_group) {
                 item.repository_group = repository_group.try_into().ok();
             }
+            if inputs.takes_files_of_root(&users) && !keeps_storage_class(facts, snapshot) {
+                item.users = vec![0];
+            }
         }
     }
     Ok(user)
@@ -175,6 +178,18 @@ fn configured_backup_user(ctx: &Context, facts: &RestoreFacts, defaults: &MoverD
     }
 }
 
+/// Whether the target has the StorageClass of the backup's source, and so gives root the same rights.
+fn keeps_storage_class(facts: &RestoreFacts, snapshot: &ResolvedRestore) -> bool {
+    let target = facts.prime_pvc.as_ref().or(facts.target_pvc());
+    let target_class = target.and_then(|pvc| pvc.storage().storage_class_name);
+    let source_class = snapshot
+        .volume
+        .as_ref()
+        .and_then(|volume| volume.storage_class_name.as_ref());
+
+    target_class.is_some_and(|class| !class.is_empty() && Some(&class) == source_class)
+}
+
 fn keeps_owners(spec: &RestoreSpec) -> bool {
     write_options(spec.options.as_ref()).owners
 }
@@ -216,6 +231,18 @@ impl Inputs<'_> {
             .into_iter()
             .filter_map(|user| user.try_into().ok())
             .collect()
+    }
+
+    /// Whether a non-root user, whom the Restore does not name, may get files that the application uses as root.
+    fn takes_files_of_root(&self, users: &Users) -> bool {
+        let may_belong_to_root = if users.owners.is_empty() {
+            users.application.is_none()
+        } else {
+            users.owners.contains(&0)
+        };
+        let is_requested = self.named().is_some() || !keeps_owners(self.spec);
+
+        users.access == Some(FileAccess::Root) && may_belong_to_root && !is_requested
     }
 
     /// The value of [`Users::former`].
