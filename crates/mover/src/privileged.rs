@@ -1,4 +1,4 @@
-//! Decides whether a Job that started as root switches to the user of a repository on a volume
+//! Decides whether a Job that started as root switches to the UID that owns the repository's files
 //! (`docs/design/backups.md#file-servers`).
 //!
 //! The switch suits every repository, and costs nothing on a local volume, because the process keeps its capabilities. An
@@ -17,6 +17,7 @@ use holdfast_protocol::outcome::{Failure, FailureClass};
 use holdfast_protocol::restore::RestoreItem;
 use holdfast_protocol::work::{BackupItem, MoverJobSpec, Operation};
 use rustix::fs::Access;
+use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
@@ -138,14 +139,26 @@ fn target_needs_root(item: &RestoreItem, user: u32) -> bool {
 /// Whether root has the `needed` access to the first entry of `volume` for which `user` lacks it.
 fn root_has_more_access(volume: &Path, user: u32, needed: Access) -> bool {
     let denied = as_user(user, || {
-        // Each check is a request to the server. The bits of an access are those of the mode for other users.
-        let mut restricted = access::entries(volume).filter(|(_, found)| {
-            found.is_dir() || !Access::from_bits_truncate(found.mode() as _).contains(needed)
-        });
+        // The listing of a directory has the owners and modes, but each check is another request to the server.
+        let mut restricted =
+            access::entries(volume).filter(|(_, found)| found.is_dir() || !mode_allows(found, user, needed));
         restricted.find(|(path, _)| access::is_denied(path, needed))
     });
 
     denied
         .flatten()
         .is_some_and(|(path, _)| !access::is_denied(&path, needed))
+}
+
+/// Whether the mode of `file` gives `user` the `needed` access, without counting on a group.
+fn mode_allows(file: &Metadata, user: u32, needed: Access) -> bool {
+    /// The bits of an [`Access`] are those of the mode for other users. The owner's bits are this far to the left.
+    const OWNER_SHIFT: u32 = 6;
+
+    let bits = if file.uid() == user {
+        file.mode() >> OWNER_SHIFT
+    } else {
+        file.mode()
+    };
+    Access::from_bits_truncate(bits as _).contains(needed)
 }
