@@ -313,7 +313,7 @@ mod tests {
     #[test]
     fn malformed_names_are_not_listed() {
         for (name, is_listed) in [("data-0", true), ("a/b", false), ("-a", false), ("", false)] {
-            let mut tag = BackupMetadata::new(name, Default::default(), false);
+            let mut tag = BackupMetadata::new(name, Default::default());
             tag.run = Some(name.to_owned());
             tag.safety = true;
             let listed = ListedMetadata::from(tag);

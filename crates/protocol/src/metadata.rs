@@ -160,12 +160,12 @@ pub struct BackupMetadata {
 }
 
 impl BackupMetadata {
-    /// Metadata without the optional fields. `inherited` means that `user` was copied from a workload.
+    /// Metadata without the optional fields.
     #[must_use]
-    pub fn new(pvc: &str, user: BackupUser, inherited: bool) -> Self {
+    pub fn new(pvc: &str, user: BackupUser) -> Self {
         Self {
             schema: SCHEMA,
-            src: if inherited { "inherited" } else { "explicit" }.to_owned(),
+            src: "explicit".to_owned(),
             user,
             pvc: Some(pvc.to_owned()),
             application: None,
@@ -180,6 +180,11 @@ impl BackupMetadata {
             inconsistent: false,
             provenance: None,
         }
+    }
+
+    /// Records that the Job's user was copied from a workload.
+    pub fn mark_user_as_inherited(&mut self) {
+        "inherited".clone_into(&mut self.src);
     }
 
     /// Returns the tag's key and value.
@@ -218,7 +223,7 @@ mod tests {
         };
         for (value, expected) in [
             (
-                BackupMetadata::new("data", user.clone(), true).tag().1.as_str(),
+                BackupMetadata::new("data", user.clone()).tag().1.as_str(),
                 Some(user.clone()),
             ),
             (r#"{"schema":1,"uid":568,"fsGroup":5,"new":[]}"#, Some(user)),

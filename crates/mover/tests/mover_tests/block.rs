@@ -39,7 +39,7 @@ impl Fixture {
     }
 
     fn back_up_device(&self, uid: &str, device: &Path) -> Run {
-        let mut metadata = BackupMetadata::new("data", BackupUser::default(), false);
+        let mut metadata = BackupMetadata::new("data", BackupUser::default());
         metadata.volume = Some(SourceVolume {
             volume_mode: Some("Block".to_owned()),
             ..SourceVolume::default()

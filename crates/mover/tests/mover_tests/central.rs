@@ -67,7 +67,7 @@ fn link_to_the_password_does_not_confirm_a_guess() {
     .unwrap();
     let mut item = fixture.item("guess");
     item.tags
-        .extend([BackupMetadata::new("data", Default::default(), false).tag()]);
+        .extend([BackupMetadata::new("data", Default::default()).tag()]);
     let outputs = [PASSWORD, "wrong guess"].map(|guess| {
         let file = fixture.path("source").join(guess);
         fs::write(&file, "x").unwrap();

@@ -157,7 +157,7 @@ fn safety_backup_of_a_half_restored_volume_is_incomplete_and_never_the_newest_sn
     let fixture = Fixture::new();
     let regular = fixture.back_up(0..1).remove(0);
     fs::write(fixture.path("source/.holdfast-restore-x"), "").unwrap();
-    let mut metadata = holdfast_protocol::metadata::BackupMetadata::new("data", Default::default(), false);
+    let mut metadata = holdfast_protocol::metadata::BackupMetadata::new("data", Default::default());
     metadata.safety = true;
     let mut item = fixture.item("safety");
     item.tags.extend([metadata.tag()]);
@@ -169,7 +169,7 @@ fn safety_backup_of_a_half_restored_volume_is_incomplete_and_never_the_newest_sn
 fn backup_tagged_as_inconsistent_is_never_the_newest_snapshot() {
     let fixture = Fixture::new();
     let regular = fixture.back_up(0..1).remove(0);
-    let mut metadata = holdfast_protocol::metadata::BackupMetadata::new("data", Default::default(), false);
+    let mut metadata = holdfast_protocol::metadata::BackupMetadata::new("data", Default::default());
     metadata.inconsistent = true;
     let mut item = fixture.item("restarted");
     item.tags.extend([metadata.tag()]);
@@ -186,7 +186,7 @@ fn lookup_reports_the_owners_of_the_backup_or_of_the_selected_paths() {
     for name in ["source/a", "source/sub/b"] {
         chown(fixture.path(name), Some(999), Some(998)).unwrap();
     }
-    let metadata = holdfast_protocol::metadata::BackupMetadata::new("data", Default::default(), false);
+    let metadata = holdfast_protocol::metadata::BackupMetadata::new("data", Default::default());
     let mut item = fixture.item("owned");
     item.tags.extend([metadata.tag()]);
     fixture.run(Operation::Backup { items: vec![item] });

@@ -30,7 +30,7 @@ on_both_engines! {
 
 /// A backup with the tag that the operator adds.
 pub fn backup_item(fixture: &Fixture, uid: &str, is_safety: bool) -> BackupItem {
-    let mut metadata = BackupMetadata::new("data", BackupUser::default(), false);
+    let mut metadata = BackupMetadata::new("data", BackupUser::default());
     metadata.safety = is_safety;
     BackupItem {
         tags: [metadata.tag()].into(),

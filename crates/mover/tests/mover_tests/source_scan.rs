@@ -13,7 +13,7 @@ use std::time::{Duration, SystemTime};
 fn back_up(fixture: &Fixture, uid: &str, options: BackupOptions) -> TakenSnapshot {
     let mut item = fixture.item(uid);
     item.tags
-        .extend([BackupMetadata::new("data", Default::default(), false).tag()]);
+        .extend([BackupMetadata::new("data", Default::default()).tag()]);
     item.options = options;
     let run = fixture.run(Operation::Backup { items: vec![item] });
     assert_eq!(run.code, Some(0), "{}", run.message);

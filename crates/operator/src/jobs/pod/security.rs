@@ -228,7 +228,10 @@ pub fn metadata(
         supplemental_groups: Vec::new(),
     };
     let inherited = spec.inherit_security_context_from.is_some();
-    let mut metadata = BackupMetadata::new(pvc, user, inherited);
+    let mut metadata = BackupMetadata::new(pvc, user);
+    if inherited {
+        metadata.mark_user_as_inherited();
+    }
     metadata.application = application.cloned().map(to_tag);
     metadata
 }

@@ -149,7 +149,7 @@ mod tests {
         for n in 0..100 {
             pvc["metadata"]["labels"][format!("example.com/label-{n}")] = json!("x".repeat(63));
         }
-        let mut tag = BackupMetadata::new("data", BackupUser::default(), false);
+        let mut tag = BackupMetadata::new("data", BackupUser::default());
         tag.volume = Some(record(from_value(pvc).unwrap()));
         let read = BackupMetadata::from_tags(&[tag.tag()].into()).unwrap();
         assert_eq!(read.volume.unwrap().labels["tier"], "db");

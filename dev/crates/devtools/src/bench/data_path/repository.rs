@@ -125,7 +125,7 @@ impl<'a> Repository<'a> {
         let mut operation;
         match job {
             RollbackJob::SafetyBackup => {
-                let mut metadata = BackupMetadata::new("data", BackupUser::default(), false);
+                let mut metadata = BackupMetadata::new("data", BackupUser::default());
                 metadata.safety = true;
                 operation = self.mover_operation(Operation::Backup, &self.setup.source());
                 let item = &mut operation["backup"]["items"][0];
@@ -286,7 +286,7 @@ fn source() -> Value {
 
 /// A backup request for the mover. Like the operator's, it has the tag that makes the mover scan the files' owners.
 pub fn backup_item(uid: &str, read_from: &Path) -> Value {
-    let tags: Value = [BackupMetadata::new("data", BackupUser::default(), false).tag()]
+    let tags: Value = [BackupMetadata::new("data", BackupUser::default()).tag()]
         .into_iter()
         .collect();
     json!({ "uid": uid, "source": source(), "readFrom": read_from, "tags": tags })
