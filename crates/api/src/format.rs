@@ -89,10 +89,18 @@ pub struct Epoch {
     pub delete_parallelism: Option<u32>,
 }
 
+/// The S3 Object Lock settings of a repository.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ObjectLock {
+    /// `GOVERNANCE` or `COMPLIANCE`.
+    pub mode: &'static str,
+    pub period: SignedDuration,
+}
+
 impl Parameters {
     /// The S3 retention mode and period, if `blobRetention` enables locks.
     #[must_use]
-    pub fn object_lock(&self) -> Option<(&'static str, SignedDuration)> {
+    pub fn object_lock(&self) -> Option<ObjectLock> {
         let BlobRetention {
             governance,
             compliance,
@@ -102,7 +110,10 @@ impl Parameters {
             Some(lock) => ("COMPLIANCE", lock),
             None => ("GOVERNANCE", governance.as_ref()?),
         };
-        Some((mode, duration(period)?))
+        Some(ObjectLock {
+            mode,
+            period: duration(period)?,
+        })
     }
 
     /// `epoch.minDuration`, if set and valid.

@@ -55,6 +55,14 @@ pub enum Dirty {
     DeletionQueue(QueueKey),
 }
 
+/// A PVC that matches a `pvcSelector` of a policy.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SelectedPvc {
+    pub name: String,
+    /// The index of the matching entry in `spec.sources`.
+    pub source_index: usize,
+}
+
 /// The cached objects and their indexes. Readers hold the lock briefly and receive `Arc`s.
 #[derive(Default)]
 pub struct Cache {
@@ -281,9 +289,9 @@ impl Cache {
         self.read().selection.selector_of(policy, pvc).is_some()
     }
 
-    /// The first `limit` PVCs, by name, that the policy selects, each with the index of its entry in `spec.sources`.
+    /// The first `limit` PVCs, by name, that the policy selects.
     #[must_use]
-    pub fn selected_pvcs(&self, policy: &SnapshotPolicy, limit: usize) -> Vec<(usize, String)> {
+    pub fn selected_pvcs(&self, policy: &SnapshotPolicy, limit: usize) -> Vec<SelectedPvc> {
         let state = self.read();
         let names = state
             .selection
@@ -291,7 +299,12 @@ impl Cache {
             .into_iter()
             .flatten();
         names
-            .filter_map(|pvc| Some((state.selection.selector_of(policy, pvc)?, pvc.clone())))
+            .filter_map(|pvc| {
+                Some(SelectedPvc {
+                    name: pvc.clone(),
+                    source_index: state.selection.selector_of(policy, pvc)?,
+                })
+            })
             .take(limit)
             .collect()
     }

@@ -924,8 +924,8 @@ impl State {
             self.first_seen.entry(new.uid().to_owned()).or_insert(now);
             link(&mut self.pending, new.recorded_repository(), key.clone());
             link(&mut self.pending_by_namespace, key.namespace.clone(), key.clone());
-            if let Some((uid, _)) = new.schedule_owner() {
-                link(&mut self.pending_by_schedule, uid.to_owned(), key);
+            if let Some(owner) = new.schedule_owner() {
+                link(&mut self.pending_by_schedule, owner.uid.clone(), key);
             }
         }
         self.snapshot_changed(&new, dirty);
@@ -947,8 +947,8 @@ impl State {
         if let Some(policy) = old.policy() {
             unlink(&mut self.unfinished, &policy, &key);
         }
-        if let Some((uid, _)) = old.schedule_owner() {
-            unlink(&mut self.pending_by_schedule, &uid.to_owned(), &key);
+        if let Some(owner) = old.schedule_owner() {
+            unlink(&mut self.pending_by_schedule, &owner.uid, &key);
         }
         unlink(&mut self.pending, &old.recorded_repository(), &key);
         unlink(&mut self.pending_by_namespace, &key.namespace, &key);
@@ -964,8 +964,8 @@ impl State {
         if let Some(policy) = view.policy() {
             dirty.insert(Dirty::Policy(policy));
         }
-        if let Some((_, name)) = view.schedule_owner() {
-            dirty.insert(Dirty::Schedule(ObjectKey::new(view.key().namespace, name)));
+        if let Some(owner) = view.schedule_owner() {
+            dirty.insert(Dirty::Schedule(ObjectKey::new(view.key().namespace, &owner.name)));
         }
     }
 

@@ -70,7 +70,7 @@ fn terms(view: &SnapshotView) -> [Option<Term<'_>>; TERMS] {
         Some(Term::Uid(view.uid())),
         view.policy().map(Term::Policy),
         view.pvc().map(|pvc| Term::Pvc(namespace, pvc)),
-        view.schedule_owner().map(|(uid, _)| Term::Schedule(uid)),
+        view.schedule_owner().map(|owner| Term::Schedule(&owner.uid)),
         view.snapshot_id().map(Term::SnapshotId),
         start.map(|at| Term::StartSecond(at.as_second())),
         Some(Term::UniqueId(view.recorded_unique_id())),

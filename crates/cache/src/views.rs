@@ -24,7 +24,7 @@ use holdfast_core::identity::pvc_of_path;
 use holdfast_core::reasons::Reason;
 use holdfast_protocol::work::{CacheSizes, SourceId};
 use k8s_openapi::api::batch::v1::Job;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, ObjectMeta};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, ObjectMeta, OwnerReference};
 use kube::Resource;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -323,20 +323,15 @@ impl SnapshotView {
         (named == namespace).then(|| ObjectKey::new(namespace, &policy.name))
     }
 
-    /// UID and name of the SnapshotSchedule that owns the Snapshot. Owners of other kinds are ignored.
+    /// The SnapshotSchedule that owns the Snapshot. Owners of other kinds are ignored.
     #[must_use]
-    pub fn schedule_owner(&self) -> Option<(&str, &str)> {
-        self.metadata
-            .owner_references
-            .as_deref()
-            .unwrap_or_default()
-            .iter()
-            .find_map(|o| {
-                // Ignore the API version, so that cascade protection survives a version change.
-                let group = o.api_version.split_once('/').map(|(group, _)| group);
-                let ours = o.kind == SnapshotSchedule::kind(&()) && group == Some(names::GROUP);
-                ours.then_some((o.uid.as_str(), o.name.as_str()))
-            })
+    pub fn schedule_owner(&self) -> Option<&OwnerReference> {
+        let owners = self.metadata.owner_references.as_ref()?;
+        owners.iter().find(|owner| {
+            // Ignore the API version, so that cascade protection survives a version change.
+            let group = owner.api_version.split_once('/').map(|(group, _)| group);
+            owner.kind == SnapshotSchedule::kind(&()) && group == Some(names::GROUP)
+        })
     }
 
     /// The recorded snapshot id.
@@ -490,6 +485,22 @@ pub struct RepositoryView {
     pub status: RepositoryStatus,
 }
 
+/// A write through a read-only repository object.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ReadOnlyError(RepositoryKey);
+
+impl std::fmt::Display for ReadOnlyError {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(
+            f,
+            "Cannot write to {}: it is read-only. Use a repository with spec.mode: ReadWrite and no pointInTime.",
+            self.0
+        )
+    }
+}
+
+impl std::error::Error for ReadOnlyError {}
+
 impl RepositoryView {
     #[must_use]
     pub fn namespaced(object: Repository) -> Self {
@@ -639,13 +650,10 @@ impl RepositoryView {
     /// Checks that Jobs may write through this object.
     ///
     /// # Errors
-    /// A condition message, if the repository is read-only.
-    pub fn check_writable(&self) -> Result<(), String> {
+    /// If the repository is read-only.
+    pub fn check_writable(&self) -> Result<(), ReadOnlyError> {
         if self.is_read_only() {
-            return Err(format!(
-                "Cannot write to {}: it is read-only. Use a repository with spec.mode: ReadWrite and no pointInTime.",
-                self.key
-            ));
+            return Err(ReadOnlyError(self.key.clone()));
         }
         Ok(())
     }

@@ -231,7 +231,7 @@ pub(crate) fn restore_needs_root(tag: BackupMetadata) -> bool {
         access: tag.access.as_deref().and_then(FileAccess::parse),
         backup: tag.user.uid.unwrap_or(0).into(),
     };
-    users.choose(false).is_none()
+    users.choose_without_root().is_none()
 }
 
 /// Builds the engine's request.

@@ -21,7 +21,9 @@ use holdfast_api::policy::{PolicyIdentity, ResolvedIdentity};
 use holdfast_api::repository::IdentityDefaults;
 use holdfast_api::shared::Identity;
 use holdfast_api::snapshot::SnapshotPhase;
-use holdfast_core::identity::{self, Defaults, InForce, Overrides, PolicyContext, SourceIdentity};
+use holdfast_core::identity::{
+    self, Change, Defaults, InForce, InvalidIdentity, Overrides, PolicyContext, SourceIdentity,
+};
 use holdfast_core::reasons::Reason;
 use holdfast_protocol::work::SourceId;
 use std::sync::Arc;
@@ -156,8 +158,12 @@ pub fn of(cache: &Cache, key: &ObjectKey, policy: &SnapshotPolicy) -> Result<Res
     let changes = snapshot_identity.is_some()
         && requested.is_ok()
         && requested.as_ref().ok() != snapshot_identity.as_ref();
-    let in_force = identity::in_force(requested, snapshot_identity, allowed_by.is_some())
-        .map_err(IdentityError::Invalid)?;
+    let change = match allowed_by {
+        Some(_) => Change::Approved,
+        None => Change::NotApproved,
+    };
+    let in_force = identity::in_force(requested, snapshot_identity, change)
+        .map_err(|error| IdentityError::Invalid(error.to_string()))?;
     let wanted = Recorded {
         named: in_force.named().clone(),
         unique_id: view.and_then(RepositoryView::unique_id).map(str::to_owned),
@@ -219,7 +225,7 @@ fn requested(
     policy: &SnapshotPolicy,
     view: Option<&RepositoryView>,
     shared: bool,
-) -> Result<SourceIdentity, String> {
+) -> Result<SourceIdentity, InvalidIdentity> {
     let PolicyIdentity { username, hostname } = policy.spec.identity.clone().unwrap_or_default();
     let overrides = Overrides {
         username: username.as_deref(),
@@ -255,10 +261,10 @@ fn requested(
         match assigned_namespace(cache, view, &named) {
             Some(owner) if owner == key.namespace => return Ok(named),
             Some(owner) => {
-                return Err(format!(
+                return Err(InvalidIdentity(format!(
                     "spec.identityDefaults of {} assigns {}@{} to namespace {owner}: rename the policy or change its spec.identity",
                     view.key, named.username, named.hostname
-                ));
+                )));
             }
             None => {}
         }

@@ -127,10 +127,10 @@ fn start_backup(
     let detection = foreign::run(
         ctx.client.clone(),
         ctx.foreign.clone(),
-        (
-            ctx.settings.namespace.clone(),
-            ctx.settings.leader.lease_name.clone(),
-        ),
+        foreign::OwnLease {
+            namespace: ctx.settings.namespace.clone(),
+            name: ctx.settings.leader.lease_name.clone(),
+        },
         ctx.settings.trusted_lease_namespaces.clone(),
         ctx.clock.clone(),
         end.clone(),

@@ -6,7 +6,7 @@
 use crate::cache::keys::{self, ObjectKey, RepositoryKey};
 use crate::cache::retention;
 use crate::cache::views::SnapshotView;
-use crate::cache::{Cache, Term};
+use crate::cache::{Cache, SelectedPvc, Term};
 use holdfast_api::policy::PolicySource;
 use holdfast_api::shared::{LocalRef, RepositoryKind, RepositoryRef};
 use holdfast_api::{SnapshotPolicy, SnapshotSchedule, validate};
@@ -117,7 +117,11 @@ fn sources(cache: &Cache, policy: &SnapshotPolicy) -> Result<Vec<Entry>, (Reason
     let limit = MAX_TARGETS / spec.repositories.len().max(1);
     // Ask for more PVCs than the limit, because the loop skips named PVCs and repository volumes and must still notice
     // when too many remain.
-    for (index, pvc) in cache.selected_pvcs(policy, limit + all.len() + views.len() + 1) {
+    for SelectedPvc {
+        name: pvc,
+        source_index: index,
+    } in cache.selected_pvcs(policy, limit + all.len() + views.len() + 1)
+    {
         if is_named(policy, &pvc) || stores_repository(&pvc) {
             continue;
         }

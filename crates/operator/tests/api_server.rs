@@ -326,10 +326,10 @@ async fn trusted_foreign_lease_is_detected_until_released() {
         client.clone(),
         foreign.clone(),
         // Holdfast's own Lease, in case the operator runs in this cluster.
-        (
-            names::OPERATOR_NAMESPACE.to_owned(),
-            names::LEADER_LEASE.to_owned(),
-        ),
+        foreign::OwnLease {
+            namespace: names::OPERATOR_NAMESPACE.to_owned(),
+            name: names::LEADER_LEASE.to_owned(),
+        },
         vec![namespace.clone()],
         Clock::system(),
         end.clone(),

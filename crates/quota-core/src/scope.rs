@@ -45,8 +45,9 @@ mod tests {
             "layout": { "preset": "Cozystack" },
         });
         let store = BackupStore::new("shared", serde_json::from_value(spec).unwrap());
-        assert_eq!(store.spec.credential_keys(|_| false), ("accessKey", "secretKey"));
-        assert_eq!(store.spec.credential_keys(|_| true).0, "AWS_ACCESS_KEY_ID");
+        let keys = store.spec.credential_keys(|_| false);
+        assert_eq!((keys.id, keys.secret), ("accessKey", "secretKey"));
+        assert_eq!(store.spec.credential_keys(|_| true).id, "AWS_ACCESS_KEY_ID");
         let scope = scope(&store).unwrap();
         assert_eq!(
             scope.layout.namespace_of("velero/kopia/tenant-a/p0"),

@@ -201,12 +201,19 @@ fn is_renewed(lease: &Lease, unchanged_for: Duration, now: Timestamp) -> bool {
     held && !expired && unchanged_for < timeout
 }
 
-/// Polls the Leases until `end`. `own` is the namespace and name of this operator's Lease, and `trusted`
-/// lists the additional namespaces to consider. A failed poll keeps the previous state.
+/// This operator's leader election Lease.
+#[derive(Debug, Clone)]
+pub struct OwnLease {
+    pub namespace: String,
+    pub name: String,
+}
+
+/// Polls the Leases until `end`. `trusted` lists the namespaces to consider besides the operator's own.
+/// A failed poll keeps the previous state.
 pub async fn run(
     client: Client,
     foreign: Foreign,
-    own: (String, String),
+    own: OwnLease,
     trusted: Vec<String>,
     clock: Clock,
     end: CancellationToken,
@@ -228,19 +235,15 @@ pub async fn run(
     }
 }
 
-async fn leases(
-    client: &Client,
-    (namespace, name): &(String, String),
-    trusted: &[String],
-) -> Result<Vec<Lease>, kube::Error> {
+async fn leases(client: &Client, own: &OwnLease, trusted: &[String]) -> Result<Vec<Lease>, kube::Error> {
     let api: Api<Lease> = Api::all(client.clone());
     let mut found = Vec::new();
     for known in [names::FOREIGN_LEASE, names::LEADER_LEASE] {
         let by_name = ListParams::default().fields(&format!("metadata.name={known}"));
         for lease in super::read::list_decoded(&api, &by_name).await? {
             let location = lease.namespace().unwrap_or_default();
-            let counts = if location == *namespace {
-                lease.name_any() != *name
+            let counts = if location == own.namespace {
+                lease.name_any() != own.name
             } else {
                 trusted.contains(&location)
             };

@@ -12,6 +12,6 @@ pub use artifact::{
     ArtifactStrategy, ArtifactTimes, Capabilities, RecordedBackup, SizeSource,
 };
 pub use store::{
-    BackupStore, BackupStoreSpec, BackupStoreStatus, CompleteListing, LayoutPreset, ListingProgress,
-    StoreCaBundle, StoreCredentials, StoreLayout, UnaccountedBytes, UnaccountedOther,
+    BackupStore, BackupStoreSpec, BackupStoreStatus, CompleteListing, CredentialKeys, LayoutPreset,
+    ListingProgress, StoreCaBundle, StoreCredentials, StoreLayout, UnaccountedBytes, UnaccountedOther,
 };

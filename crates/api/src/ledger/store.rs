@@ -59,14 +59,29 @@ pub struct BackupStoreSpec {
     pub suspend: bool,
 }
 
+/// The keys of a Secret that hold S3 credentials.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct CredentialKeys<'a> {
+    /// The key of the access key ID.
+    pub id: &'a str,
+    /// The key of the secret access key.
+    pub secret: &'a str,
+}
+
 impl BackupStoreSpec {
-    /// The Secret keys of the access key ID and the secret access key. `exists` tells whether the Secret has a key.
-    pub fn credential_keys(&self, exists: impl Fn(&str) -> bool) -> (&str, &str) {
+    /// The keys to read from the credentials Secret. `exists` tells whether the Secret has a key.
+    pub fn credential_keys(&self, exists: impl Fn(&str) -> bool) -> CredentialKeys<'_> {
         let id = self.credentials.access_key_id_key.as_str();
         if self.layout.preset == Some(LayoutPreset::Cozystack) && id == access_key() && !exists(id) {
-            ("accessKey", "secretKey")
+            CredentialKeys {
+                id: "accessKey",
+                secret: "secretKey",
+            }
         } else {
-            (id, &self.credentials.secret_access_key_key)
+            CredentialKeys {
+                id,
+                secret: &self.credentials.secret_access_key_key,
+            }
         }
     }
 }

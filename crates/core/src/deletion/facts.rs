@@ -6,6 +6,7 @@
 
 use crate::purge::ExpiredEntry;
 use crate::purge::exclusive::Writers;
+use crate::restore::RepositoryScope;
 use jiff::{SignedDuration, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -76,6 +77,15 @@ pub enum RepositoryKey {
 }
 
 impl RepositoryKey {
+    /// The scope of the object's kind.
+    #[must_use]
+    pub fn scope(&self) -> RepositoryScope {
+        match self {
+            Self::Repository { .. } => RepositoryScope::Namespaced,
+            Self::ClusterRepository { .. } => RepositoryScope::Cluster,
+        }
+    }
+
     /// The object's `kind`.
     #[must_use]
     pub fn kind(&self) -> &'static str {

@@ -12,6 +12,8 @@ use std::collections::BTreeMap;
 
 /// Maximum length of a username or hostname in bytes.
 const MAX_BYTES: usize = 253;
+/// Maximum length of `spec.identityDefaults.cluster`.
+const MAX_CLUSTER_BYTES: usize = 32;
 
 /// The `username@hostname` part of a snapshot source.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -58,99 +60,135 @@ pub struct PolicyContext<'a> {
     pub shared: bool,
 }
 
+/// Why the specs give a policy no valid identity. The message starts with the path of the field to correct.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct InvalidIdentity(pub String);
+
 /// Resolves the identity that the policy and repository specs request.
 ///
 /// # Errors
-/// If an expression fails, a name is invalid or the hostname belongs to another namespace. The message starts
-/// with the field path.
+/// If an expression fails, a name is invalid or the hostname belongs to another namespace.
 pub fn resolve(
     overrides: Overrides<'_>,
     defaults: Defaults<'_>,
     context: &PolicyContext<'_>,
-) -> Result<SourceIdentity, String> {
-    let by_default = match context.cluster {
+) -> Result<SourceIdentity, InvalidIdentity> {
+    let username = NameSources {
+        field: "username",
+        explicit: overrides.username,
+        expression: defaults.username,
+        fallback: context.policy,
+    }
+    .resolve(context)?;
+
+    let default_hostname = match context.cluster {
         Some(cluster) => format!("{}.{cluster}", context.namespace),
         None => context.namespace.to_owned(),
     };
-    let username = resolve_field(
-        ("spec.identity.username", overrides.username),
-        ("spec.identityDefaults.usernameExpr", defaults.username),
-        context.policy,
-        context,
-    )?;
-    let hostname = resolve_field(
-        ("spec.identity.hostname", overrides.hostname),
-        ("spec.identityDefaults.hostnameExpr", defaults.hostname),
-        &by_default,
-        context,
-    )?;
+    let sources = NameSources {
+        field: "hostname",
+        explicit: overrides.hostname,
+        expression: defaults.hostname,
+        fallback: &default_hostname,
+    };
+    let hostname = sources.resolve(context)?;
+
     if context.shared && namespace_of(&hostname, context.cluster) != context.namespace {
-        let field = match overrides.hostname {
-            Some(_) => "spec.identity.hostname",
-            None => "spec.identityDefaults.hostnameExpr",
-        };
-        let or = context.cluster.map_or_else(String::new, |cluster| {
-            format!(" or {}.{cluster}", context.namespace)
-        });
-        return Err(format!(
-            "{field} resolves to {hostname} for namespace {}: in a ClusterRepository, or a Repository \
-             that shares its bucket, the hostname identifies the namespace that owns a backup, so it \
-             must be {}{or} (a cluster suffix needs spec.identityDefaults.cluster)",
-            context.namespace, context.namespace
-        ));
+        return Err(foreign_hostname(&sources.path(), &hostname, context));
     }
     Ok(SourceIdentity { username, hostname })
 }
 
-fn resolve_field(
-    (explicit_field, explicit): (&str, Option<&str>),
-    (default_field, default): (&str, Option<&str>),
-    fallback: &str,
-    context: &PolicyContext<'_>,
-) -> Result<String, String> {
-    if let Some(explicit) = explicit {
-        return check_name(explicit)
-            .map(|()| explicit.to_owned())
-            .map_err(|error| format!("{explicit_field} {error}"));
-    }
-    let Some(default) = default else {
-        return Ok(fallback.to_owned());
+fn foreign_hostname(field: &str, hostname: &str, context: &PolicyContext<'_>) -> InvalidIdentity {
+    let namespace = context.namespace;
+    let allowed = match context.cluster {
+        Some(cluster) => format!("{namespace} or {namespace}.{cluster}"),
+        None => namespace.to_owned(),
     };
-    let name = expression::evaluate(default, context).map_err(|error| format!("{default_field} {error}"))?;
-    match check_name(&name) {
-        Ok(()) => Ok(name),
-        Err(error) => Err(format!(
-            "{default_field}, evaluated for SnapshotPolicy {}/{}, {error}",
-            context.namespace, context.policy
-        )),
+
+    InvalidIdentity(format!(
+        "{field} resolves to {hostname} for namespace {namespace}: in a ClusterRepository, or a Repository \
+         that shares its bucket, the hostname identifies the namespace that owns a backup, so it \
+         must be {allowed} (a cluster suffix needs spec.identityDefaults.cluster)"
+    ))
+}
+
+/// Where a username or hostname can come from, in order of precedence.
+struct NameSources<'a> {
+    /// `username` or `hostname`.
+    field: &'static str,
+    explicit: Option<&'a str>,
+    expression: Option<&'a str>,
+    fallback: &'a str,
+}
+
+impl NameSources<'_> {
+    /// The path of the field that sets the name.
+    fn path(&self) -> String {
+        match self.explicit {
+            Some(_) => format!("spec.identity.{}", self.field),
+            None => format!("spec.identityDefaults.{}Expr", self.field),
+        }
     }
+
+    fn resolve(&self, context: &PolicyContext<'_>) -> Result<String, InvalidIdentity> {
+        if let Some(name) = self.explicit {
+            check_name(name).map_err(|error| InvalidIdentity(format!("{} {error}", self.path())))?;
+            return Ok(name.to_owned());
+        }
+        let Some(text) = self.expression else {
+            return Ok(self.fallback.to_owned());
+        };
+
+        let name = expression::evaluate(text, context)
+            .map_err(|error| InvalidIdentity(format!("{} {error}", self.path())))?;
+        check_name(&name).map_err(|error| {
+            InvalidIdentity(format!(
+                "{}, evaluated for SnapshotPolicy {}/{}, {error}",
+                self.path(),
+                context.namespace,
+                context.policy
+            ))
+        })?;
+        Ok(name)
+    }
+}
+
+/// Why a username or hostname is invalid. The caller prefixes the message with the field path.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum NameError {
+    #[error("is empty: set a name or remove the field")]
+    Empty,
+    #[error("has {0} bytes, at most {MAX_BYTES} are allowed")]
+    TooLong(usize),
+    #[error("contains a control character: remove it")]
+    ControlCharacter,
+    #[error(
+        "contains '@', ':' or '/', starts with '-', or has leading or trailing whitespace, which \
+         kopia or restic would misinterpret: use another name"
+    )]
+    ReservedCharacter,
 }
 
 /// Validates a username or hostname for both kopia and restic.
 ///
 /// # Errors
-/// If the name is empty, too long or has reserved characters. The caller prefixes the message with the field
-/// path.
-pub fn check_name(name: &str) -> Result<(), String> {
+/// If the name is empty, too long or has reserved characters.
+pub fn check_name(name: &str) -> Result<(), NameError> {
     if name.is_empty() {
-        return Err("is empty: set a name or remove the field".to_owned());
+        return Err(NameError::Empty);
     }
     if name.len() > MAX_BYTES {
-        return Err(format!(
-            "has {} bytes, at most {MAX_BYTES} are allowed",
-            name.len()
-        ));
+        return Err(NameError::TooLong(name.len()));
     }
+
     // Control characters are invisible, so users could not see the stored name.
     if name.chars().any(char::is_control) {
-        return Err("contains a control character: remove it".to_owned());
+        return Err(NameError::ControlCharacter);
     }
     if name.contains(['@', ':', '/']) || name.starts_with('-') || name.trim() != name {
-        return Err(
-            "contains '@', ':' or '/', starts with '-', or has leading or trailing whitespace, which \
-             kopia or restic would misinterpret: use another name"
-                .to_owned(),
-        );
+        return Err(NameError::ReservedCharacter);
     }
     Ok(())
 }
@@ -158,10 +196,11 @@ pub fn check_name(name: &str) -> Result<(), String> {
 /// Whether `name` is a valid `spec.identityDefaults.cluster`: a DNS label of at most 32 characters.
 #[must_use]
 pub fn is_cluster(name: &str) -> bool {
-    let inner = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
     !name.is_empty()
-        && name.len() <= 32
-        && name.chars().all(inner)
+        && name.len() <= MAX_CLUSTER_BYTES
+        && name
+            .chars()
+            .all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-')
         && !name.starts_with('-')
         && !name.ends_with('-')
 }
@@ -194,7 +233,7 @@ pub enum InForce {
         /// The effective identity.
         named: SourceIdentity,
         /// The requested identity, or why the specs are invalid.
-        requested: Result<SourceIdentity, String>,
+        requested: Result<SourceIdentity, InvalidIdentity>,
     },
 }
 
@@ -208,21 +247,30 @@ impl InForce {
     }
 }
 
-/// Chooses between the requested identity and that of `existing` snapshots. `allowed` means that a user
-/// approved the change. Invalid specs keep the existing identity.
+/// Whether a user has approved a change of identity.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Change {
+    Approved,
+    NotApproved,
+}
+
+/// Chooses between the requested identity and that of `existing` snapshots. Invalid specs keep the existing
+/// identity.
 ///
 /// # Errors
 /// If the specs are invalid and there are no existing snapshots.
 pub fn in_force(
-    requested: Result<SourceIdentity, String>,
+    requested: Result<SourceIdentity, InvalidIdentity>,
     existing: Option<SourceIdentity>,
-    allowed: bool,
-) -> Result<InForce, String> {
+    change: Change,
+) -> Result<InForce, InvalidIdentity> {
     match (requested, existing) {
-        (Ok(requested), Some(named)) if named != requested && !allowed => Ok(InForce::Kept {
-            named,
-            requested: Ok(requested),
-        }),
+        (Ok(requested), Some(named)) if named != requested && change == Change::NotApproved => {
+            Ok(InForce::Kept {
+                named,
+                requested: Ok(requested),
+            })
+        }
         (Ok(requested), Some(_) | None) => Ok(InForce::Requested(requested)),
         (Err(error), Some(named)) => Ok(InForce::Kept {
             named,

@@ -16,12 +16,26 @@ pub struct Passed<'a> {
     pub bytes: Option<u64>,
 }
 
+/// A run that does not satisfy `spec.verification.successExpr`.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "spec.verification.successExpr {problem} (tier: {tier}, stats.files: {}, stats.bytes: {}). Check the \
+     expression and the contents of the newest backup.",
+    count_text(self.files),
+    count_text(self.bytes)
+)]
+pub struct Rejected {
+    problem: String,
+    tier: &'static str,
+    files: Option<u64>,
+    bytes: Option<u64>,
+}
+
 /// Applies `spec.verification.successExpr`, with the variables of Kopiur's API.
 ///
 /// # Errors
-/// A message for the user if the expression is false, invalid or cannot be evaluated.
-pub fn check_success(text: &str, run: &Passed<'_>) -> Result<(), String> {
-    let int = |count: Option<u64>| count.and_then(|n| i64::try_from(n).ok()).map(Value::Int);
+/// If the expression is false, invalid or cannot be evaluated.
+pub fn check_success(text: &str, run: &Passed<'_>) -> Result<(), Rejected> {
     let tier = if run.deep { "deep" } else { "quick" };
     let stats = [
         ("files", int(run.files)),
@@ -39,18 +53,27 @@ pub fn check_success(text: &str, run: &Passed<'_>) -> Result<(), String> {
         ("restored", if run.deep { object(&restored) } else { object(&[]) }),
         ("tier", Value::from(tier)),
     ];
+
     let problem = match expression::evaluate_bool(text, &variables) {
         Ok(true) => return Ok(()),
         Ok(false) => "is false".to_owned(),
         Err(error) => error.to_string(),
     };
-    let show = |count: Option<u64>| count.map_or_else(|| "unknown".to_owned(), |n| n.to_string());
-    Err(format!(
-        "spec.verification.successExpr {problem} (tier: {tier}, stats.files: {}, stats.bytes: {}). Check the \
-         expression and the contents of the newest backup.",
-        show(run.files),
-        show(run.bytes)
-    ))
+    Err(Rejected {
+        problem,
+        tier,
+        files: run.files,
+        bytes: run.bytes,
+    })
+}
+
+fn count_text(count: Option<u64>) -> String {
+    count.map_or_else(|| "unknown".to_owned(), |count| count.to_string())
+}
+
+/// A CEL integer, if the count is known.
+fn int(count: Option<u64>) -> Option<Value> {
+    i64::try_from(count?).ok().map(Value::Int)
 }
 
 /// A CEL map of the known fields.

@@ -51,15 +51,24 @@ pub enum Due {
     Never,
 }
 
-/// Schedules the next probe. `last` is the time of the last result; `requested` marks an outstanding probe
-/// request.
+/// What starts the next probe.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Trigger {
+    /// Only the probe interval.
+    Interval,
+    /// An outstanding request, unless the interval ends first.
+    Request,
+}
+
+/// Schedules the next probe. `last` is the time of the last result.
 #[must_use]
-pub fn due(probe: Probe, last: Option<Timestamp>, requested: bool, now: Timestamp) -> Due {
+pub fn due(probe: Probe, last: Option<Timestamp>, trigger: Trigger, now: Timestamp) -> Due {
     // A future timestamp means that the clock was set back.
     let last = last.filter(|last| *last <= now);
     let after = |pause: SignedDuration| last.and_then(|last| last.checked_add(pause).ok()).unwrap_or(now);
     let periodic = probe.enabled.then(|| after(probe.interval));
-    let on_request = requested.then(|| after(MIN_PROBE_INTERVAL));
+    let on_request = (trigger == Trigger::Request).then(|| after(MIN_PROBE_INTERVAL));
+
     match periodic.into_iter().chain(on_request).min() {
         Some(at) if at <= now => Due::Now,
         Some(at) => Due::At(at),
@@ -80,6 +89,7 @@ pub fn next_attempt(probe: Probe, failures: u32, now: Timestamp) -> Timestamp {
     if !probe.enabled {
         return at;
     }
+
     let latest = now.checked_add(probe.interval).unwrap_or(at);
     at.min(Timestamp::from_second(latest.as_second()).unwrap_or(latest))
 }

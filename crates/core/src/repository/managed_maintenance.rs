@@ -50,41 +50,60 @@ pub enum ManagedAction {
     Remove,
 }
 
-/// Returns the change to the managed Maintenance and the reason for the `MaintenanceConfigured` condition.
+/// The result of [`decide`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ManagedDecision {
+    pub action: ManagedAction,
+    /// The reason of the `MaintenanceConfigured` condition.
+    pub reason: Reason,
+}
+
+impl ManagedDecision {
+    #[must_use]
+    pub fn new(action: ManagedAction, reason: Reason) -> Self {
+        Self { action, reason }
+    }
+
+    /// The repository should have no managed Maintenance.
+    fn unwanted(state: ManagedState, reason: Reason) -> Self {
+        let action = match state {
+            ManagedState::Absent => ManagedAction::Keep,
+            ManagedState::UpToDate | ManagedState::Differs => ManagedAction::Remove,
+        };
+        Self { action, reason }
+    }
+}
+
+/// Decides how the managed Maintenance changes.
 #[must_use]
-pub fn decide(facts: &ManagedMaintenanceFacts) -> (ManagedAction, Reason) {
-    let exists = facts.own != ManagedState::Absent;
-    let without = |reason| {
-        (
-            if exists {
-                ManagedAction::Remove
-            } else {
-                ManagedAction::Keep
-            },
-            reason,
-        )
-    };
+pub fn decide(facts: &ManagedMaintenanceFacts) -> ManagedDecision {
     if facts.other {
-        return without(Reason::MaintenanceConfigured);
+        return ManagedDecision::unwanted(facts.own, Reason::MaintenanceConfigured);
     }
     if facts.overlaps {
-        return without(Reason::OverlappingPrefix);
+        return ManagedDecision::unwanted(facts.own, Reason::OverlappingPrefix);
     }
-    if !facts.repository_ready && exists {
-        return (ManagedAction::Keep, Reason::MaintenanceConfigured);
+    if !facts.repository_ready && facts.own != ManagedState::Absent {
+        return ManagedDecision::new(ManagedAction::Keep, Reason::MaintenanceConfigured);
     }
+
     match facts.enabled {
-        Some(false) => return without(Reason::MaintenanceDisabled),
-        None if !facts.records_owner => return without(Reason::MaintenanceNotConfigured),
+        Some(false) => return ManagedDecision::unwanted(facts.own, Reason::MaintenanceDisabled),
+        None if !facts.records_owner => {
+            return ManagedDecision::unwanted(facts.own, Reason::MaintenanceNotConfigured);
+        }
         Some(true) | None => {}
     }
     if !facts.in_place {
-        return without(Reason::MaintenanceNamespaceUnresolved);
+        return ManagedDecision::unwanted(facts.own, Reason::MaintenanceNamespaceUnresolved);
     }
+
     match facts.own {
-        ManagedState::Absent if facts.repository_ready => (ManagedAction::Create, Reason::MaintenancePending),
-        ManagedState::Absent => (ManagedAction::Keep, Reason::MaintenancePending),
-        ManagedState::UpToDate => (ManagedAction::Keep, Reason::MaintenanceConfigured),
-        ManagedState::Differs => (ManagedAction::Update, Reason::MaintenanceConfigured),
+        ManagedState::Absent if facts.repository_ready => {
+            ManagedDecision::new(ManagedAction::Create, Reason::MaintenancePending)
+        }
+        ManagedState::Absent => ManagedDecision::new(ManagedAction::Keep, Reason::MaintenancePending),
+        ManagedState::UpToDate => ManagedDecision::new(ManagedAction::Keep, Reason::MaintenanceConfigured),
+        ManagedState::Differs => ManagedDecision::new(ManagedAction::Update, Reason::MaintenanceConfigured),
     }
 }

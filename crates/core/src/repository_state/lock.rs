@@ -35,19 +35,28 @@ pub enum Rule {
     WaitWithTimeout,
 }
 
-/// The lock table. `exclusive_deletes` is true for engines such as kopia, where a concurrent writer can
-/// bring deleted snapshots back.
+/// Whether an engine can delete snapshots while other Jobs write to the repository.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Deletes {
+    Concurrent,
+    /// A concurrent writer can bring deleted snapshots back, as in kopia.
+    Exclusive,
+}
+
+/// The lock table.
 #[must_use]
-pub fn rule(starting: Operation, other: Operation, exclusive_deletes: bool) -> Rule {
+pub fn rule(starting: Operation, other: Operation, deletes: Deletes) -> Rule {
+    use Deletes::{Concurrent, Exclusive};
     use Operation::{Backup, Delete, Maintenance, Pin};
-    match (starting, other, exclusive_deletes) {
+
+    match (starting, other, deletes) {
         (Delete, Delete | Maintenance, _) | (Maintenance, Maintenance, _) | (Pin, Pin, _) => Rule::Wait,
-        (Delete, Pin, true) | (Backup, Delete, true) => Rule::Wait,
-        (Delete, Pin, false) => Rule::WaitIfSameSnapshot,
-        (Delete, Backup, true) => Rule::WaitWithTimeout,
+        (Delete, Pin, Exclusive) | (Backup, Delete, Exclusive) => Rule::Wait,
+        (Delete, Pin, Concurrent) => Rule::WaitIfSameSnapshot,
+        (Delete, Backup, Exclusive) => Rule::WaitWithTimeout,
         (Maintenance | Pin, Delete, _) => Rule::Yield,
-        (Delete, Backup, false)
-        | (Backup, Delete, false)
+        (Delete, Backup, Concurrent)
+        | (Backup, Delete, Concurrent)
         | (Backup, Backup | Maintenance | Pin, _)
         | (Maintenance, Backup | Pin, _)
         | (Pin, Backup | Maintenance, _) => Rule::Overlap,
@@ -56,19 +65,21 @@ pub fn rule(starting: Operation, other: Operation, exclusive_deletes: bool) -> R
 
 /// Whether an operation can conflict with any other and must therefore take the repository lock.
 #[must_use]
-pub fn needs_lock(operation: Operation, exclusive_deletes: bool) -> bool {
-    let conflicts = |other| rule(operation, other, exclusive_deletes) != Rule::Overlap;
-    Operation::ALL.into_iter().any(conflicts)
+pub fn needs_lock(operation: Operation, deletes: Deletes) -> bool {
+    Operation::ALL
+        .into_iter()
+        .any(|other| rule(operation, other, deletes) != Rule::Overlap)
 }
 
 #[cfg(test)]
 mod tests {
+    use super::Deletes::*;
     use super::Rule::*;
     use super::*;
 
     /// Rows are the starting operation and columns the other: delete, maintenance, pin, backup.
-    fn table(exclusive: bool) -> [[Rule; 4]; 4] {
-        Operation::ALL.map(|starting| Operation::ALL.map(|other| rule(starting, other, exclusive)))
+    fn table(deletes: Deletes) -> [[Rule; 4]; 4] {
+        Operation::ALL.map(|starting| Operation::ALL.map(|other| rule(starting, other, deletes)))
     }
 
     #[test]
@@ -76,18 +87,18 @@ mod tests {
         let maintenance = [Yield, Wait, Overlap, Overlap];
         let pin = [Yield, Overlap, Wait, Overlap];
         let delete = [Wait, Wait, WaitIfSameSnapshot, Overlap];
-        assert_eq!(table(false), [delete, maintenance, pin, [Overlap; 4]]);
+        assert_eq!(table(Concurrent), [delete, maintenance, pin, [Overlap; 4]]);
         let delete = [Wait, Wait, Wait, WaitWithTimeout];
         let backup = [Wait, Overlap, Overlap, Overlap];
-        assert_eq!(table(true), [delete, maintenance, pin, backup]);
+        assert_eq!(table(Exclusive), [delete, maintenance, pin, backup]);
     }
 
     #[test]
     fn conflicts_are_symmetric_and_no_two_operations_yield_to_each_other() {
-        for exclusive in [false, true] {
+        for deletes in [Concurrent, Exclusive] {
             for a in Operation::ALL {
                 for b in Operation::ALL {
-                    let rules = (rule(a, b, exclusive), rule(b, a, exclusive));
+                    let rules = (rule(a, b, deletes), rule(b, a, deletes));
                     assert_eq!(rules.0 == Overlap, rules.1 == Overlap, "{a:?} {b:?}");
                     assert_ne!(rules, (Yield, Yield), "{a:?} {b:?}");
                 }
@@ -98,8 +109,8 @@ mod tests {
     #[test]
     fn only_backups_without_exclusive_deletes_skip_the_lock() {
         for operation in Operation::ALL {
-            assert!(needs_lock(operation, true));
-            assert_eq!(needs_lock(operation, false), operation != Operation::Backup);
+            assert!(needs_lock(operation, Exclusive));
+            assert_eq!(needs_lock(operation, Concurrent), operation != Operation::Backup);
         }
     }
 }

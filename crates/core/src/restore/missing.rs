@@ -22,23 +22,29 @@ pub enum Missing {
     HasData,
 }
 
-/// Chooses the action. `wait` counts from `since`, the creation of the Restore or of the PVC that it
-/// populates. `has_data` means that snapshots which do not match may be of this volume.
+/// A Restore for which no snapshot matches.
+#[derive(Debug, Clone, Copy)]
+pub struct MissingFacts {
+    pub on_missing: OnMissing,
+    /// The creation of the Restore, or of the PVC that it populates.
+    pub since: Timestamp,
+    /// How long after `since` a snapshot may still appear.
+    pub wait: SignedDuration,
+    /// Whether snapshots that do not match may be of this volume.
+    pub has_data: bool,
+}
+
+/// Chooses the action.
 #[must_use]
-pub fn missing(
-    on: OnMissing,
-    since: Timestamp,
-    wait: SignedDuration,
-    now: Timestamp,
-    has_data: bool,
-) -> Missing {
-    let until = since.checked_add(wait).unwrap_or(Timestamp::MAX);
+pub fn missing(facts: MissingFacts, now: Timestamp) -> Missing {
+    let until = facts.since.checked_add(facts.wait).unwrap_or(Timestamp::MAX);
     if now < until {
         return Missing::RetryUntil(until);
     }
-    match on {
+
+    match facts.on_missing {
         OnMissing::Fail => Missing::Fail,
-        OnMissing::Continue if has_data => Missing::HasData,
+        OnMissing::Continue if facts.has_data => Missing::HasData,
         OnMissing::Continue => Missing::Continue,
     }
 }

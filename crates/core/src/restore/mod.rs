@@ -12,18 +12,25 @@ mod search;
 mod user;
 
 pub use choose::{Backup, Chosen, PolicyRun, choose, group_into_runs};
-pub use missing::{Missing, OnMissing, missing};
+pub use missing::{Missing, MissingFacts, OnMissing, missing};
 pub use other_identities::{SearchScope, other_names};
 pub use reason::{ReasonClass, RestoreReason};
 pub use search::{Candidate, Choice, Wanted, search};
 pub use user::{FileAccess, Users};
 
+/// Whether a repository object is a Repository or a ClusterRepository.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RepositoryScope {
+    Namespaced,
+    Cluster,
+}
+
 /// Whether `namespace` may restore snapshots with this hostname. A Repository's namespace owns all its
 /// snapshots; in a ClusterRepository the hostname identifies the owner
 /// (`docs/design/backups.md#access-to-snapshots`).
 #[must_use]
-pub fn may_restore(cluster_scoped: bool, hostname: &str, namespace: &str) -> bool {
-    !cluster_scoped || hostname == namespace
+pub fn may_restore(scope: RepositoryScope, hostname: &str, namespace: &str) -> bool {
+    scope == RepositoryScope::Namespaced || hostname == namespace
 }
 
 /// Minimum size of an automatically sized PVC.

@@ -50,18 +50,25 @@ pub struct Users {
 }
 
 impl Users {
-    /// The UID to restore as, which is 0 for root. `None` if the restore needs root and root is not allowed, or
-    /// if [`Self::needs_new_owner`] and no one user can own all files.
+    /// The UID to restore as where root is allowed, which is 0 for root. `None` if [`Self::needs_new_owner`] and no
+    /// one user can own all files.
     #[must_use]
-    pub fn choose(&self, allows_root: bool) -> Option<i64> {
-        if self.needs_new_owner() {
-            // Root would keep the recorded owners, so the application's user restores also where root is allowed.
-            return self.new_owner();
-        }
-        if allows_root && self.may_need_root() {
+    pub fn choose(&self) -> Option<i64> {
+        // Root keeps the recorded owners, so it cannot restore files that need a new owner.
+        if self.may_need_root() && !self.needs_new_owner() {
             Some(0)
         } else {
-            self.without_root()
+            self.choose_without_root()
+        }
+    }
+
+    /// Like [`Self::choose`], where root is not allowed. Also `None` if the restore needs root.
+    #[must_use]
+    pub fn choose_without_root(&self) -> Option<i64> {
+        if self.needs_new_owner() {
+            self.new_owner()
+        } else {
+            self.non_root_owner()
         }
     }
 
@@ -74,23 +81,30 @@ impl Users {
         if self.access == Some(FileAccess::OneUser) {
             return self.owners.iter().any(|owner| *owner != user);
         }
+
         // An application that still runs as root also seems to have a new user when it gets a non-root sidecar.
         former > 0 && former != user && self.owners.contains(&former)
     }
 
     /// The application's user, unless another container could lose access to its files.
     fn new_owner(&self) -> Option<i64> {
-        let may_replace = |owner: &i64| {
-            [self.former, self.application].contains(&Some(*owner))
-                || matches!(
-                    (self.access, owner),
-                    (Some(FileAccess::OneUser), _) | (Some(FileAccess::Root), 0)
-                )
-        };
-        if self.owners.iter().all(may_replace) {
+        if self.owners.iter().all(|owner| self.may_replace(*owner)) {
             self.application
         } else {
             None
+        }
+    }
+
+    /// Whether the application's user can take over the files of `owner` without locking a container out.
+    fn may_replace(&self, owner: i64) -> bool {
+        if self.former == Some(owner) || self.application == Some(owner) {
+            return true;
+        }
+
+        match self.access {
+            Some(FileAccess::OneUser) => true,
+            Some(FileAccess::Root) => owner == 0,
+            Some(FileAccess::ByOwner) | None => false,
         }
     }
 
@@ -107,7 +121,7 @@ impl Users {
     }
 
     /// The non-root user who can own all restored files without locking the application out of any, if there is one.
-    fn without_root(&self) -> Option<i64> {
+    fn non_root_owner(&self) -> Option<i64> {
         let application = self.application.filter(|user| *user > 0);
         let backup = Some(self.backup).filter(|user| *user > 0);
         let Some(&first) = self.owners.first() else {
@@ -117,9 +131,11 @@ impl Users {
             }
             return application.or(backup);
         };
+
         if first > 0 && self.owners.iter().all(|owner| *owner == first) {
             return Some(first);
         }
+
         // The files belong to root or to several users, so the restore changes the owner of some.
         match self.access? {
             FileAccess::OneUser => application,

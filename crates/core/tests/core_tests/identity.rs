@@ -1,7 +1,7 @@
 //! Tests how snapshot usernames and hostnames are resolved, including CEL expressions and identity changes.
 use holdfast_core::identity::{
-    Defaults, InForce, Overrides, PolicyContext, SourceIdentity, check_name, expression, in_force,
-    is_cluster, namespace_of, recorded_namespace, resolve,
+    Change, Defaults, InForce, InvalidIdentity, Overrides, PolicyContext, SourceIdentity, check_name,
+    expression, in_force, is_cluster, namespace_of, recorded_namespace, resolve,
 };
 use proptest::prelude::*;
 use std::collections::BTreeMap;
@@ -87,7 +87,9 @@ fn invalid_name_error_starts_with_field() {
             username: Some(expression),
             hostname: None,
         };
-        let error = resolve(Overrides::default(), defaults, &context).unwrap_err();
+        let error = resolve(Overrides::default(), defaults, &context)
+            .unwrap_err()
+            .to_string();
         assert!(error.starts_with("spec.identityDefaults.usernameExpr"), "{error}");
         assert!(error.contains(part), "{expression}: {error}");
     }
@@ -96,7 +98,9 @@ fn invalid_name_error_starts_with_field() {
             username: None,
             hostname: Some(name),
         };
-        let error = resolve(overrides, Defaults::default(), &context).unwrap_err();
+        let error = resolve(overrides, Defaults::default(), &context)
+            .unwrap_err()
+            .to_string();
         assert!(error.starts_with("spec.identity.hostname"), "{error}");
     }
     assert_eq!(check_name("Ops Team"), Ok(()));
@@ -163,7 +167,10 @@ fn shared_repository_rejects_hostname_of_other_namespace() {
         ] {
             match result {
                 Ok(named) => assert!(allowed && named.hostname == hostname, "{hostname}"),
-                Err(error) => assert!(!allowed && error.starts_with(field), "{hostname}: {error}"),
+                Err(error) => assert!(
+                    !allowed && error.to_string().starts_with(field),
+                    "{hostname}: {error}"
+                ),
             }
         }
     }
@@ -180,24 +187,27 @@ fn identity_change_requires_approval() {
     let new = named("me", "shop");
     let requested = |named: &SourceIdentity| Ok(named.clone());
     assert_eq!(
-        in_force(requested(&new), None, false),
+        in_force(requested(&new), None, Change::NotApproved),
         Ok(InForce::Requested(new.clone()))
     );
     assert_eq!(
-        in_force(requested(&old), Some(old.clone()), false),
+        in_force(requested(&old), Some(old.clone()), Change::NotApproved),
         Ok(InForce::Requested(old.clone()))
     );
-    let kept = in_force(requested(&new), Some(old.clone()), false).unwrap();
+    let kept = in_force(requested(&new), Some(old.clone()), Change::NotApproved).unwrap();
     assert_eq!(kept.named(), &old);
     assert!(matches!(kept, InForce::Kept { .. }));
     // A failing expression does not stop a policy that already has snapshots.
-    for allowed in [false, true] {
-        let kept = in_force(Err("no".to_owned()), Some(old.clone()), allowed).unwrap();
+    for change in [Change::NotApproved, Change::Approved] {
+        let kept = in_force(Err(InvalidIdentity("no".to_owned())), Some(old.clone()), change).unwrap();
         assert_eq!(kept.named(), &old);
     }
-    assert_eq!(in_force(Err("no".to_owned()), None, true), Err("no".to_owned()));
     assert_eq!(
-        in_force(requested(&new), Some(old), true),
+        in_force(Err(InvalidIdentity("no".to_owned())), None, Change::Approved),
+        Err(InvalidIdentity("no".to_owned()))
+    );
+    assert_eq!(
+        in_force(requested(&new), Some(old), Change::Approved),
         Ok(InForce::Requested(new))
     );
 }

@@ -1,8 +1,8 @@
 //! Tests how a restore selects its snapshot and handles a missing one.
 
 use holdfast_core::restore::{
-    Backup, Candidate, Choice, Missing, OnMissing, SearchScope, Wanted, choose, may_restore, missing,
-    other_names, pvc_size_for, search,
+    Backup, Candidate, Choice, Missing, MissingFacts, OnMissing, RepositoryScope, SearchScope, Wanted,
+    choose, may_restore, missing, other_names, pvc_size_for, search,
 };
 use jiff::{SignedDuration, Timestamp};
 use proptest::collection::vec;
@@ -153,9 +153,9 @@ fn other_cluster_snapshots_are_only_a_fallback() {
 
 #[test]
 fn cluster_repository_restricts_restore_to_owning_namespace() {
-    assert!(may_restore(false, "anything", "n"));
-    assert!(may_restore(true, "n", "n"));
-    assert!(!may_restore(true, "other", "n"));
+    assert!(may_restore(RepositoryScope::Namespaced, "anything", "n"));
+    assert!(may_restore(RepositoryScope::Cluster, "n", "n"));
+    assert!(!may_restore(RepositoryScope::Cluster, "other", "n"));
 }
 
 prop_compose! {
@@ -355,7 +355,13 @@ proptest! {
             (OnMissing::Continue, false, Missing::Continue),
             (OnMissing::Continue, true, Missing::HasData),
         ] {
-            let decided = missing(on, at(since), SignedDuration::from_secs(wait), at(now), others);
+            let facts = MissingFacts {
+                on_missing: on,
+                since: at(since),
+                wait: SignedDuration::from_secs(wait),
+                has_data: others,
+            };
+            let decided = missing(facts, at(now));
             if now < since + wait {
                 prop_assert_eq!(decided, Missing::RetryUntil(at(since + wait)));
             } else {
@@ -400,9 +406,9 @@ fn user_keeps_the_applications_access_or_the_restore_waits_for_root() {
             access,
             backup: BACKUP,
         };
-        assert_eq!(users.choose(false), without_root, "{users:?}");
-        assert_eq!(users.choose(true), Some(with_root), "{users:?}");
+        assert_eq!(users.choose_without_root(), without_root, "{users:?}");
+        assert_eq!(users.choose(), Some(with_root), "{users:?}");
         users.backup = 0;
-        assert_ne!(users.choose(false), Some(0), "{users:?}");
+        assert_ne!(users.choose_without_root(), Some(0), "{users:?}");
     }
 }

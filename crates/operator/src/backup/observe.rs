@@ -104,11 +104,11 @@ fn pruned_at(ctx: &Context, view: &SnapshotView) -> Option<Timestamp> {
 }
 
 fn schedule_will_complete(ctx: &Context, view: &SnapshotView) -> bool {
-    let Some((uid, name)) = view.schedule_owner() else {
+    let Some(owner) = view.schedule_owner() else {
         return false;
     };
     let key = view.key();
-    let Some(schedule) = ctx.cache.schedule(&ObjectKey::new(&key.namespace, name)) else {
+    let Some(schedule) = ctx.cache.schedule(&ObjectKey::new(&key.namespace, &owner.name)) else {
         return false;
     };
     let slot = schedule.status.as_ref().and_then(|s| s.next_schedule.as_ref());
@@ -117,7 +117,7 @@ fn schedule_will_complete(ctx: &Context, view: &SnapshotView) -> bool {
     let targets = found
         .map(|policy| targets::of(&ctx.cache, &policy))
         .unwrap_or_default();
-    schedule.metadata.uid.as_deref() == Some(uid)
+    schedule.metadata.uid.as_ref() == Some(&owner.uid)
         && slot.is_some_and(|slot| {
             child_name(&schedule, policy, slot.at) == key.name
                 || targets
@@ -151,7 +151,7 @@ async fn inputs(ctx: &Context, view: &SnapshotView) -> Result<BackupInputs, Star
     let repository = policy_repository(ctx, &key, &policy)?;
     repository
         .check_writable()
-        .map_err(|message| blocked(Reason::RepositoryReadOnly, message))?;
+        .map_err(|error| blocked(Reason::RepositoryReadOnly, error.to_string()))?;
     let mover = jobs::pod::security::backup_settings(&workloads, view, &policy, &repository).await?;
     if mover.needs_consent() {
         privileged::check(ctx, "SnapshotPolicy", &key, Reason::PrivilegedMoverNotPermitted).await?;

@@ -136,7 +136,7 @@ async fn confirm_absent(ctx: &Context, pending: &[Pending]) -> Result<CacheMisse
         }
 
         let owner = snapshot.schedule_owner();
-        let owner = owner.map(|(_, name)| ObjectKey::new(snapshot.key().namespace, name));
+        let owner = owner.map(|owner| ObjectKey::new(snapshot.key().namespace, &owner.name));
         schedules.extend(owner.filter(|key| ctx.cache.schedule(key).is_none()));
 
         if let Some(key) = missing_job(&ctx.cache, snapshot) {

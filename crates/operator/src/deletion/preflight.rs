@@ -86,7 +86,7 @@ async fn read_related(
 
         let Some(view) = member.snapshot() else { continue };
         let owner = view.schedule_owner();
-        schedules.extend(owner.map(|(_, name)| ObjectKey::new(namespace, name)));
+        schedules.extend(owner.map(|owner| ObjectKey::new(namespace, &owner.name)));
         if !view.has_recorded_repository() {
             policies.extend(view.policy());
         }

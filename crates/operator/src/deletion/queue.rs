@@ -119,8 +119,8 @@ impl UnseenDeletion {
 impl Uncached {
     /// The schedule that has the name of a Snapshot's owner.
     fn schedule(&self, cache: &Cache, misses: &CacheMisses, view: &SnapshotView) -> Option<ScheduleView> {
-        let (_, name) = view.schedule_owner()?;
-        let key = ObjectKey::new(view.key().namespace, name);
+        let owner = view.schedule_owner()?;
+        let key = ObjectKey::new(view.key().namespace, &owner.name);
         if let Some(read) = self.schedules.get(&key) {
             return read.clone();
         }
@@ -452,7 +452,7 @@ impl Sources<'_> {
             None => Sharing::Alone,
         };
 
-        let owner_uid = view.schedule_owner().map(|(uid, _)| uid);
+        let owner_uid = view.schedule_owner().map(|owner| owner.uid.as_str());
         let schedule = self.uncached.schedule(cache, self.misses, view);
 
         let related = Related {

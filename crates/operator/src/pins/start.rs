@@ -59,7 +59,7 @@ fn usable_repository(ctx: &Context, view: &SnapshotView) -> Result<Arc<Repositor
     access::check_namespace(&ctx.cache, &repository, &view.key().namespace)?;
     repository
         .check_writable()
-        .map_err(|message| blocked(Reason::RepositoryReadOnly, message))?;
+        .map_err(|error| blocked(Reason::RepositoryReadOnly, error.to_string()))?;
     let key = &repository.key;
     if repository.spec.suspend {
         let message = format!("Cannot change the pin while {key} is suspended.");

@@ -18,7 +18,7 @@ use holdfast_api::repository::{Engine, MaintenanceOwner, ScheduleDefaults};
 use holdfast_api::shared::RepositoryRef;
 use holdfast_core::reasons::Reason;
 use holdfast_core::repository::managed_maintenance::{
-    self, ManagedAction, ManagedMaintenanceFacts, ManagedState,
+    self, ManagedAction, ManagedDecision, ManagedMaintenanceFacts, ManagedState,
 };
 use holdfast_protocol::work;
 use holdfast_runtime::write::WriteError;
@@ -86,7 +86,7 @@ pub async fn reconcile(
     let other = other(ctx, view, managed);
     let spec = view.spec.maintenance.as_ref();
     let namespace = spec.and_then(|s| s.namespace.as_deref());
-    let (action, mut reason) = managed_maintenance::decide(&ManagedMaintenanceFacts {
+    let ManagedDecision { action, mut reason } = managed_maintenance::decide(&ManagedMaintenanceFacts {
         enabled: if view.is_read_only() {
             Some(false)
         } else {

@@ -5,7 +5,7 @@
 
 use crate::cache::views::RepositoryView;
 use crate::context::Context;
-use holdfast_api::format::BlobRetentionStatus;
+use holdfast_api::format::{BlobRetentionStatus, ObjectLock};
 use holdfast_api::repository::RepositoryStatus;
 use holdfast_core::repository::health::Probe;
 use jiff::{SignedDuration, Timestamp};
@@ -15,7 +15,7 @@ pub const EXTENSION_SECONDS: u32 = 3_600;
 const MAX_PROBE_INTERVAL: SignedDuration = SignedDuration::from_hours(1);
 
 /// The lock mode and period, if the spec turns on Object Lock.
-pub fn configured(view: &RepositoryView) -> Option<(&'static str, SignedDuration)> {
+pub fn configured(view: &RepositoryView) -> Option<ObjectLock> {
     view.spec.parameters.as_ref()?.object_lock()
 }
 
@@ -24,18 +24,19 @@ pub fn retention(view: &RepositoryView) -> Option<(String, u64)> {
     if view.spec.parameters.as_ref()?.blob_retention.as_ref()?.disabled {
         return Some(("none".to_owned(), 0));
     }
-    configured(view).map(|(mode, period)| (mode.to_owned(), period.as_secs().unsigned_abs()))
+    configured(view).map(|ObjectLock { mode, period }| (mode.to_owned(), period.as_secs().unsigned_abs()))
 }
 
 /// Ignores a status from other settings: after the period is shortened, new data expires before the recorded time.
 fn protected_until(view: &RepositoryView) -> Option<Timestamp> {
-    let (status, (mode, period)) = (view.status.blob_retention.as_ref()?, configured(view)?);
+    let status = view.status.blob_retention.as_ref()?;
+    let ObjectLock { mode, period } = configured(view)?;
     (status.mode == mode && status.period_seconds == period.as_secs()).then_some(status.protected_until)
 }
 
 /// Whether less than three quarters of the period remain. Each extension costs one request per object.
 pub fn is_due(view: &RepositoryView, now: Timestamp) -> bool {
-    configured(view).is_some_and(|(_, period)| {
+    configured(view).is_some_and(|ObjectLock { period, .. }| {
         protected_until(view).is_none_or(|until| until.duration_since(now) < period / 4 * 3)
     })
 }
@@ -51,15 +52,17 @@ pub fn ensure_probes(view: &RepositoryView, mut probe: Probe) -> Probe {
 
 pub fn record(status: &mut RepositoryStatus, view: &RepositoryView, extended_until: Option<Timestamp>) {
     let lock = configured(view).zip(extended_until.or(protected_until(view)));
-    status.blob_retention = lock.map(|((mode, period), protected_until)| BlobRetentionStatus {
-        mode: mode.to_owned(),
-        period_seconds: period.as_secs(),
-        protected_until,
-    });
+    status.blob_retention = lock.map(
+        |(ObjectLock { mode, period }, protected_until)| BlobRetentionStatus {
+            mode: mode.to_owned(),
+            period_seconds: period.as_secs(),
+            protected_until,
+        },
+    );
 }
 
 pub fn export_metrics(ctx: &Context, view: &RepositoryView) {
-    let lock = configured(view).map(|(_, period)| {
+    let lock = configured(view).map(|ObjectLock { period, .. }| {
         (
             protected_until(view).map_or(0, Timestamp::as_second),
             period.as_secs(),

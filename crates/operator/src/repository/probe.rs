@@ -6,7 +6,7 @@ use super::observe::RepositoryFacts;
 use crate::cache::views::RepositoryView;
 use crate::repository_state::access;
 use holdfast_api::names;
-use holdfast_core::repository::health::{self, Due};
+use holdfast_core::repository::health::{self, Due, Trigger};
 use jiff::{SignedDuration, Timestamp};
 
 /// How often a full connection lists the snapshots without a cache, and refreshes the statistics and warnings. A backup
@@ -21,7 +21,12 @@ pub fn due(facts: &RepositoryFacts, now: Timestamp) -> Due {
     let can_postpone = !is_connection_due(view, now) && object_lock::configured(view).is_none();
     let last_success = facts.last_success.filter(|at| can_postpone && *at <= now);
     let settings = object_lock::ensure_probes(view, access::probe(view));
-    let probe = health::due(settings, last_probe.max(last_success), is_requested(view), now);
+    let trigger = if is_requested(view) {
+        Trigger::Request
+    } else {
+        Trigger::Interval
+    };
+    let probe = health::due(settings, last_probe.max(last_success), trigger, now);
     let connected_at = view.status.connection.as_ref().and_then(|c| c.connected_at);
     match (
         probe,

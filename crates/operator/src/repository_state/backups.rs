@@ -156,7 +156,14 @@ impl<'a> Backups<'a> {
         if !self.cached().iter().any(|job| job.is_suspended_for_batch()) {
             return Ok(true);
         }
-        match lock::acquire_by_id(self.ctx, self.unique_id, true, Operation::Backup).await? {
+        match lock::acquire_by_id(
+            self.ctx,
+            self.unique_id,
+            lock::Deletes::Exclusive,
+            Operation::Backup,
+        )
+        .await?
+        {
             Ok(_guard) => self.resume(false).await,
             Err(_) => Ok(false),
         }

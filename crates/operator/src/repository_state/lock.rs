@@ -12,7 +12,7 @@ use holdfast_api::decode::Undecodable;
 use holdfast_api::names;
 use holdfast_api::repository::Engine;
 use holdfast_core::purge::names::repository_label;
-pub use holdfast_core::repository_state::lock::Operation;
+pub use holdfast_core::repository_state::lock::{Deletes, Operation};
 use holdfast_core::repository_state::lock::{Rule, needs_lock, rule};
 use holdfast_runtime::read;
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
@@ -62,21 +62,26 @@ pub async fn acquire(
 ) -> Result<Result<Guard, Blocker>, Error> {
     let unique_id = repository.unique_id().unwrap_or_default();
     let exclusive = engine_is_exclusive(repository.spec.engine) || has_exclusive_deletes(ctx, unique_id);
-    acquire_by_id(ctx, unique_id, exclusive, operation).await
+    let deletes = if exclusive {
+        Deletes::Exclusive
+    } else {
+        Deletes::Concurrent
+    };
+    acquire_by_id(ctx, unique_id, deletes, operation).await
 }
 
 pub(super) async fn acquire_by_id(
     ctx: &Context,
     unique_id: &str,
-    exclusive: bool,
+    deletes: Deletes,
     starting: Operation,
 ) -> Result<Result<Guard, Blocker>, Error> {
-    if !needs_lock(starting, exclusive) {
+    if !needs_lock(starting, deletes) {
         return Ok(Ok(Guard { _mutex: None }));
     }
     let mutex = ctx.locks.lock(unique_id).await;
     for operation in Operation::ALL {
-        let holder = match rule(starting, operation, exclusive) {
+        let holder = match rule(starting, operation, deletes) {
             Rule::Overlap | Rule::WaitWithTimeout => None,
             Rule::Wait => running(ctx, unique_id, operation).await?,
             Rule::Yield => is_deleting(ctx, unique_id)

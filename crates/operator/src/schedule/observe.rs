@@ -55,7 +55,7 @@ pub fn observe(ctx: &Context, key: &ObjectKey, schedule: Arc<SnapshotSchedule>) 
     let mut children: Vec<Arc<SnapshotView>> = Vec::new();
     let mut by_policy: BTreeMap<Option<ObjectKey>, Vec<Arc<SnapshotView>>> = BTreeMap::new();
     for view in ctx.cache.snapshots_with(terms.chain([Term::Schedule(&uid)])) {
-        if view.schedule_owner().is_some_and(|(owner, _)| owner == uid) {
+        if view.schedule_owner().is_some_and(|owner| owner.uid == uid) {
             children.push(Arc::clone(&view));
         }
         by_policy.entry(view.policy()).or_default().push(view);

@@ -12,7 +12,8 @@ use holdfast_api::schedule::{Slot, SnapshotScheduleStatus};
 use holdfast_api::shared::LocalRef;
 use holdfast_api::snapshot::SnapshotPhase;
 use holdfast_core::reasons::Reason;
-use holdfast_core::schedule::{SchedulePlan, ScheduleWait, status::ready_condition};
+use holdfast_core::schedule::status::{Readiness, ready_condition};
+use holdfast_core::schedule::{SchedulePlan, ScheduleWait};
 use holdfast_runtime::queue::Next;
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
@@ -92,7 +93,11 @@ pub async fn report(
     let generation = observed.schedule.metadata.generation;
     let next_slot = slot_of(observed, plan.next_slot);
     let (failures, succeeded) = history(&observed.children);
-    let (mut ready, mut reason, mut message) = ready_condition(plan.wait, plan.missed);
+    let Readiness {
+        mut ready,
+        mut reason,
+        mut message,
+    } = ready_condition(plan.wait, plan.missed);
     if ready
         && !observed.facts.suspend
         && let Some((state, problem)) = problem(observed)

@@ -25,11 +25,10 @@ pub async fn credentials(ctx: &QuotaContext, spec: &BackupStoreSpec) -> Result<C
     };
     let object = secret.get(ctx).await?;
 
-    let (id_key, secret_key) =
-        spec.credential_keys(|key| object.data.as_ref().is_some_and(|data| data.contains_key(key)));
+    let keys = spec.credential_keys(|key| object.data.as_ref().is_some_and(|data| data.contains_key(key)));
     Ok(Credentials {
-        id: secret.text(&object, id_key)?,
-        secret: secret.text(&object, secret_key)?,
+        id: secret.text(&object, keys.id)?,
+        secret: secret.text(&object, keys.secret)?,
     })
 }
 

@@ -53,12 +53,20 @@ impl MaintenanceWait {
     }
 }
 
+/// What a maintenance run does with the data of deleted snapshots.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DeletedData {
+    Kept,
+    Removed,
+}
+
 /// Returns why a due run, scheduled or requested, must wait.
 ///
-/// Accidentally deleted data is recoverable until maintenance removes it, so a run that `frees_space` waits while
+/// Accidentally deleted data is recoverable until maintenance removes it, so a run that removes it waits while
 /// deletions are paused or held. A waiting delete Job goes before any run.
 #[must_use]
-pub fn wait(activity: RepositoryActivity, frees_space: bool) -> Option<MaintenanceWait> {
+pub fn wait(activity: RepositoryActivity, deleted_data: DeletedData) -> Option<MaintenanceWait> {
+    let frees_space = deleted_data == DeletedData::Removed;
     if frees_space && activity.deletions_paused {
         Some(MaintenanceWait::DeletionsPaused)
     } else if frees_space && activity.mass_deletion_held {

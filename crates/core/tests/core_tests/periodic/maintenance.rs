@@ -1,7 +1,7 @@
 //! Tests what repository maintenance waits for, and who owns it.
 
 use holdfast_core::periodic::maintenance::lease::{Found, Lease, Takeover, lease};
-use holdfast_core::periodic::maintenance::{MaintenanceWait, RepositoryActivity, wait};
+use holdfast_core::periodic::maintenance::{DeletedData, MaintenanceWait, RepositoryActivity, wait};
 
 #[test]
 fn every_run_waits_for_delete_jobs_but_only_one_that_frees_space_waits_for_a_hold() {
@@ -17,8 +17,8 @@ fn every_run_waits_for_delete_jobs_but_only_one_that_frees_space_waits_for_a_hol
             mass_deletion_held,
             deleting,
         };
-        assert_eq!(wait(activity, true), freeing, "{activity:?}");
-        assert_eq!(wait(activity, false), other, "{activity:?}");
+        assert_eq!(wait(activity, DeletedData::Removed), freeing, "{activity:?}");
+        assert_eq!(wait(activity, DeletedData::Kept), other, "{activity:?}");
     }
 }
 

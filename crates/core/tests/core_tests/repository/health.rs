@@ -1,6 +1,6 @@
 //! Tests the scheduling, failure threshold and deadlines of repository health probes.
 use holdfast_core::repository::health::{
-    Due, FIRST_DEADLINE, LONGEST_DEADLINE, Probe, due, extended_deadline, is_usable, next_attempt,
+    Due, FIRST_DEADLINE, LONGEST_DEADLINE, Probe, Trigger, due, extended_deadline, is_usable, next_attempt,
 };
 use jiff::{SignedDuration, Timestamp};
 
@@ -18,17 +18,24 @@ fn every(seconds: i64) -> Probe {
 #[test]
 fn probe_runs_each_interval_or_on_request() {
     let probe = every(600);
-    assert_eq!(due(probe, None, false, t(1_000)), Due::Now, "never probed");
-    assert_eq!(due(probe, Some(t(1_000)), false, t(1_000)), Due::At(t(1_600)));
-    assert_eq!(due(probe, Some(t(1_000)), false, t(1_600)), Due::Now);
     assert_eq!(
-        due(probe, Some(t(1_000)), true, t(1_010)),
+        due(probe, None, Trigger::Interval, t(1_000)),
+        Due::Now,
+        "never probed"
+    );
+    assert_eq!(
+        due(probe, Some(t(1_000)), Trigger::Interval, t(1_000)),
+        Due::At(t(1_600))
+    );
+    assert_eq!(due(probe, Some(t(1_000)), Trigger::Interval, t(1_600)), Due::Now);
+    assert_eq!(
+        due(probe, Some(t(1_000)), Trigger::Request, t(1_010)),
         Due::At(t(1_030)),
         "requests are rate limited"
     );
-    assert_eq!(due(probe, Some(t(1_000)), true, t(1_030)), Due::Now);
+    assert_eq!(due(probe, Some(t(1_000)), Trigger::Request, t(1_030)), Due::Now);
     assert_eq!(
-        due(probe, Some(t(9_000)), false, t(1_000)),
+        due(probe, Some(t(9_000)), Trigger::Interval, t(1_000)),
         Due::Now,
         "a clock set back"
     );
@@ -36,8 +43,8 @@ fn probe_runs_each_interval_or_on_request() {
         enabled: false,
         ..probe
     };
-    assert_eq!(due(off, None, false, t(1_000)), Due::Never);
-    assert_eq!(due(off, None, true, t(1_000)), Due::Now);
+    assert_eq!(due(off, None, Trigger::Interval, t(1_000)), Due::Never);
+    assert_eq!(due(off, None, Trigger::Request, t(1_000)), Due::Now);
 }
 
 #[test]

@@ -3,7 +3,7 @@
 
 use holdfast_core::reasons::Reason;
 use holdfast_core::repository::managed_maintenance::{
-    ManagedAction, ManagedMaintenanceFacts, ManagedState, decide,
+    ManagedAction, ManagedDecision, ManagedMaintenanceFacts, ManagedState, decide,
 };
 
 /// A connected kopia repository without `spec.maintenance`.
@@ -29,7 +29,7 @@ fn with(change: Change) -> ManagedMaintenanceFacts {
 fn maintenance_is_created_by_default_if_format_records_owner() {
     assert_eq!(
         decide(&BASELINE),
-        (ManagedAction::Create, Reason::MaintenancePending)
+        ManagedDecision::new(ManagedAction::Create, Reason::MaintenancePending)
     );
     let without: [(Change, Reason); 4] = [
         (|f| f.enabled = Some(false), Reason::MaintenanceDisabled),
@@ -39,18 +39,22 @@ fn maintenance_is_created_by_default_if_format_records_owner() {
     ];
     for (change, reason) in without {
         let mut facts = with(change);
-        assert_eq!(decide(&facts), (ManagedAction::Keep, reason));
+        assert_eq!(decide(&facts), ManagedDecision::new(ManagedAction::Keep, reason));
         for state in [ManagedState::UpToDate, ManagedState::Differs] {
             facts.own = state;
             assert_eq!(
                 decide(&facts),
-                (ManagedAction::Remove, reason),
+                ManagedDecision::new(ManagedAction::Remove, reason),
                 "the managed object is deleted"
             );
         }
     }
     let opted_in = with(|f| (f.records_owner, f.enabled) = (false, Some(true)));
-    assert_eq!(decide(&opted_in).0, ManagedAction::Create, "explicitly enabled");
+    assert_eq!(
+        decide(&opted_in).action,
+        ManagedAction::Create,
+        "explicitly enabled"
+    );
 }
 
 #[test]
@@ -58,19 +62,22 @@ fn managed_maintenance_is_updated_only_on_difference() {
     let same = with(|f| f.own = ManagedState::UpToDate);
     assert_eq!(
         decide(&same),
-        (ManagedAction::Keep, Reason::MaintenanceConfigured)
+        ManagedDecision::new(ManagedAction::Keep, Reason::MaintenanceConfigured)
     );
     let other = with(|f| f.own = ManagedState::Differs);
     assert_eq!(
         decide(&other),
-        (ManagedAction::Update, Reason::MaintenanceConfigured)
+        ManagedDecision::new(ManagedAction::Update, Reason::MaintenanceConfigured)
     );
 }
 
 #[test]
 fn suspended_or_unconnected_repository_changes_nothing() {
     let none = with(|f| f.repository_ready = false);
-    assert_eq!(decide(&none), (ManagedAction::Keep, Reason::MaintenancePending));
+    assert_eq!(
+        decide(&none),
+        ManagedDecision::new(ManagedAction::Keep, Reason::MaintenancePending)
+    );
     for enabled in [None, Some(true), Some(false)] {
         for state in [ManagedState::UpToDate, ManagedState::Differs] {
             let facts = ManagedMaintenanceFacts {
@@ -80,7 +87,7 @@ fn suspended_or_unconnected_repository_changes_nothing() {
             };
             assert_eq!(
                 decide(&facts),
-                (ManagedAction::Keep, Reason::MaintenanceConfigured)
+                ManagedDecision::new(ManagedAction::Keep, Reason::MaintenanceConfigured)
             );
         }
     }
@@ -107,7 +114,10 @@ fn overlapping_repository_has_no_managed_maintenance() {
                 } else {
                     ManagedAction::Remove
                 };
-                assert_eq!(decide(&facts), (act, Reason::OverlappingPrefix));
+                assert_eq!(
+                    decide(&facts),
+                    ManagedDecision::new(act, Reason::OverlappingPrefix)
+                );
             }
         }
     }

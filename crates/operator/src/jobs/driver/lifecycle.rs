@@ -148,7 +148,7 @@ async fn create(ctx: &Context, mover: &Mover) -> Result<String, StartError> {
         mover
             .repository
             .check_writable()
-            .map_err(|message| blocked(Reason::ApiRequestRejected, message))?;
+            .map_err(|error| blocked(Reason::ApiRequestRejected, error.to_string()))?;
     }
     let key = mover.key();
     let mut job = mover.job().map_err(|error| match error {

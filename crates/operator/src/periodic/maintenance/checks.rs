@@ -7,7 +7,7 @@ use crate::jobs::{self, Blocked, StartError, blocked};
 use crate::repository_state::{access, lock};
 use holdfast_api::repository::Engine;
 use holdfast_api::{Maintenance, conditions, validate};
-use holdfast_core::periodic::maintenance::{Effort, RepositoryActivity, wait};
+use holdfast_core::periodic::maintenance::{DeletedData, Effort, RepositoryActivity, wait};
 use holdfast_core::reasons::Reason;
 use jiff::Timestamp;
 use kube::ResourceExt;
@@ -89,11 +89,11 @@ pub async fn check_deletions(
         mass_deletion_held: objects.iter().any(|view| view.holds_mass_deletion()),
         deleting,
     };
-    let frees_space = match repository.spec.engine {
-        Engine::Kopia => effort == Effort::Full,
-        Engine::Restic | Engine::Unknown => true,
+    let deleted_data = match repository.spec.engine {
+        Engine::Kopia if effort == Effort::Quick => DeletedData::Kept,
+        Engine::Kopia | Engine::Restic | Engine::Unknown => DeletedData::Removed,
     };
-    match wait(activity, frees_space) {
+    match wait(activity, deleted_data) {
         Some(cause) => Err(blocked(cause.reason(), cause.message())),
         None => Ok(()),
     }

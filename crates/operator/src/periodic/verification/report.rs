@@ -168,7 +168,10 @@ fn apply_success_expr(policy: &SnapshotPolicy, result: &Verification, mode: Mode
         files,
         bytes,
     };
-    check_success(text, &run).map_or_else(VerificationVerdict::Rejected, |()| VerificationVerdict::Passed)
+    match check_success(text, &run) {
+        Ok(()) => VerificationVerdict::Passed,
+        Err(error) => VerificationVerdict::Rejected(error.to_string()),
+    }
 }
 
 fn describe_damage(ctx: &Context, policy: &SnapshotPolicy, result: &Verification, detail: &str) -> String {

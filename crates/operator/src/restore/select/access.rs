@@ -2,7 +2,7 @@
 //! (`docs/design/backups.md#access-to-snapshots`).
 
 use crate::cache::Cache;
-use crate::cache::keys::{ObjectKey, RepositoryKey};
+use crate::cache::keys::ObjectKey;
 use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};
 use crate::identity;
@@ -73,10 +73,9 @@ pub fn ownership_error(
     namespace: &str,
     recorded: bool,
 ) -> Option<String> {
-    let cluster_scoped = matches!(view.key, RepositoryKey::ClusterRepository { .. });
     let hostname = &named.hostname;
     let owning_namespace = &identity::owning_namespace(cache, view, named, recorded);
-    (!may_restore(cluster_scoped, owning_namespace, namespace)).then(|| {
+    (!may_restore(view.key.scope(), owning_namespace, namespace)).then(|| {
         // Namespace names cannot contain a dot.
         if owning_namespace.contains('.') {
             format!(

@@ -16,7 +16,7 @@ use crate::jobs::volumes::recorded;
 use holdfast_api::restore::{OnMissingSnapshot, Resolution, ResolvedRestore};
 use holdfast_api::shared::{Identity, duration};
 use holdfast_core::reasons::Reason;
-use holdfast_core::restore::{Missing, OnMissing, RestoreReason, missing};
+use holdfast_core::restore::{Missing, MissingFacts, OnMissing, RestoreReason, missing};
 use holdfast_protocol::restore::{ResolvedSnapshot, RestoreResult};
 use jiff::Timestamp;
 
@@ -201,7 +201,13 @@ fn no_snapshot(
         .map(|wait| wait.saturating_add(facts.queued_for(now)))
         .unwrap_or_default();
     let since = Target::of(&facts.restore).requested_at(facts);
-    match missing(on, since, wait, now, has_data) {
+    let unmatched = MissingFacts {
+        on_missing: on,
+        since,
+        wait,
+        has_data,
+    };
+    match missing(unmatched, now) {
         Missing::RetryUntil(until) => {
             let message = format!("{problem}. Retrying until {until}.");
             let pause = POLL_INTERVAL.min(until.duration_since(now));

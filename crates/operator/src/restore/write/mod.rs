@@ -8,7 +8,6 @@ use super::destination::Target;
 use super::facts::RestoreFacts;
 use super::step::{POLL_INTERVAL, RestoreStep, Written};
 use super::{job, record};
-use crate::cache::keys::RepositoryKey;
 use crate::cache::views::RepositoryView;
 use crate::jobs::driver::interruption::Interruption;
 use crate::jobs::{MoverJob, NoResult, Output};
@@ -170,9 +169,8 @@ fn start(facts: &RestoreFacts, snapshot: &ResolvedRestore, view: Arc<RepositoryV
 
 /// Checks again that the snapshot belongs to the source's namespace, because the status is not trusted.
 fn is_allowed(facts: &RestoreFacts, view: &RepositoryView) -> bool {
-    let cluster_scoped = matches!(view.key, RepositoryKey::ClusterRepository { .. });
     let owning_namespace = facts.owning_namespace.as_deref().unwrap_or_default();
-    may_restore(cluster_scoped, owning_namespace, facts.source_namespace())
+    may_restore(view.key.scope(), owning_namespace, facts.source_namespace())
 }
 
 fn rejected(

@@ -71,7 +71,12 @@ pub async fn apply(
         allows_root &= privileged::is_allowed(ctx, namespace).await?;
     }
     let users = inputs.users();
-    let Some(uid) = inputs.named().or_else(|| users.choose(allows_root)) else {
+    let chosen = if allows_root {
+        users.choose()
+    } else {
+        users.choose_without_root()
+    };
+    let Some(uid) = inputs.named().or(chosen) else {
         return Err(blocked(
             Reason::RestoreNeedsRoot,
             needs_root_message(facts, &users),

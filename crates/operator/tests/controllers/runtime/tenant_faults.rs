@@ -33,7 +33,10 @@ async fn lease_counts_only_in_a_trusted_namespace() {
         malformed["spec"]["renewTime"] = json!(OUT_OF_RANGE);
         fixture.server.put(&path("other"), malformed);
         let state = Foreign::unknown();
-        let lease_key = ("own".to_owned(), names::LEADER_LEASE.to_owned());
+        let lease_key = foreign::OwnLease {
+            namespace: "own".to_owned(),
+            name: names::LEADER_LEASE.to_owned(),
+        };
         let poll = foreign::run(
             fixture.server.client(),
             state.clone(),
