@@ -390,3 +390,44 @@ async fn write_all(ctx: &QuotaContext, writes: Vec<crate::ledger::cache::LedgerW
 
     outcome
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing;
+    use kube::Resource as _;
+    use serde_json::json;
+
+    #[tokio::test]
+    async fn reported_retry_is_capped_at_the_interval() {
+        for minutes in [5, 360] {
+            let object = json!({
+                "apiVersion": BackupStore::api_version(&()),
+                "kind": "BackupStore",
+                "metadata": { "name": "shared" },
+                "spec": {
+                    "bucket": "backups",
+                    "endpoint": "https://s3.example.org",
+                    "credentials": { "name": "s3" },
+                    "interval": format!("{minutes}m"),
+                    "layout": {},
+                },
+                "status": { "failures": 20 },
+            });
+            let store: BackupStore = serde_json::from_value(object.clone()).expect("a BackupStore");
+            let server = testing::api_server();
+            server.put(&format!("{}/shared", BackupStore::url_path(&(), None)), object);
+            let ctx = testing::context(server.client());
+
+            let failure = ListingError::new(Reason::InvalidSpec, "invalid endpoint".to_owned());
+            let written = record_failure(&ctx, &store, &failure).await.expect("a write");
+
+            let status = written.status.expect("a status");
+            let attempted = status.last_attempt_at.expect("an attempt");
+            assert_eq!(
+                status.next_listing_at,
+                Some(attempted + SignedDuration::from_mins(minutes))
+            );
+        }
+    }
+}
