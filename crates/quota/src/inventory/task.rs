@@ -202,6 +202,7 @@ fn interval(store: &BackupStore) -> SignedDuration {
     duration(&store.spec.interval).unwrap_or(SignedDuration::from_hours(6))
 }
 
+/// When the bucket is listed next. The task waits until then, and reports the time in `status.nextListingAt`.
 fn next_listing(store: &BackupStore, status: &BackupStoreStatus, now: Timestamp) -> Timestamp {
     // A spec change bypasses the interval and the backoff.
     if status.observed_generation != store.metadata.generation {
@@ -242,7 +243,7 @@ async fn record_success(
     let generation = store.metadata.generation;
     let written = status::update(ctx, name, |status, _| {
         status::complete(status, complete, versioned, generation, now);
-        status.next_listing_at = now.checked_add(interval(store)).ok();
+        status.next_listing_at = Some(next_listing(store, status, now));
     })
     .await?;
 
@@ -269,17 +270,7 @@ async fn record_failure(
     let now = ctx.clock.now();
     status::update(ctx, name, |status, _| {
         status::failed(status, failure, generation, now);
-        let history = listing_schedule::ListingHistory {
-            last_complete_start: None,
-            attempted: Some(now),
-            failures: status.failures,
-            requested: None,
-        };
-        status.next_listing_at = Some(listing_schedule::next(
-            &history,
-            SignedDuration::from_hours(1),
-            now,
-        ));
+        status.next_listing_at = Some(next_listing(store, status, now));
     })
     .await
 }
