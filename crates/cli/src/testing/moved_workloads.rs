@@ -98,13 +98,55 @@ async fn move_to_a_pvc_that_needs_no_backups_can_be_accepted() {
 
 #[tokio::test(start_paused = true)]
 async fn move_stays_an_error_when_the_old_pvc_is_retired() {
-    let env = TestEnv::protected().await;
+    let env = protected(&["data"]).await;
     move_first_volume(&env).await;
     env.delete("persistentvolumeclaims/data");
     env.settle().await;
 
     env.ok("accept pvc/data").await;
     assert_eq!(env.findings("").await, ERROR);
+}
+
+#[tokio::test(start_paused = true)]
+async fn move_has_an_alert_until_the_policy_follows() {
+    let series = r#"reason="PvcNotProtected",level="error""#;
+    let env = protected(&["data"]).await;
+    move_first_volume(&env).await;
+    env.advance("11m").await;
+    assert!(env.metrics().contains(series));
+
+    follow_doctor(&env, "").await;
+    env.settle().await;
+    assert!(!env.metrics().contains(series));
+}
+
+#[tokio::test(start_paused = true)]
+async fn move_of_a_renamed_workload_is_recognized_by_its_image() {
+    for (image, expected) in [("wiki:2", ERROR), ("unrelated:1", WARNING)] {
+        let env = protected(&["data"]).await;
+        move_first_volume(&env).await;
+
+        let mut spec = env.get("deployments/wiki")["spec"].take();
+        spec["template"]["spec"]["containers"][0]["image"] = json!(image);
+        env.delete("deployments/wiki");
+        env.put("deployments/renamed", json!({ "spec": spec }));
+        env.settle().await;
+
+        assert_eq!(env.findings("").await, expected);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn move_to_a_second_policy_says_how_to_test_it() {
+    let env = protected(&["data", "media"]).await;
+    env.ok("protect deployment/wiki --test true --wait=false --yes")
+        .await;
+    move_first_volume(&env).await;
+    use_snapshots_and_hooks(&env);
+
+    follow_doctor(&env, "--wait=false")
+        .await
+        .assert_has("protect moved --test COMMAND");
 }
 
 #[tokio::test(start_paused = true)]

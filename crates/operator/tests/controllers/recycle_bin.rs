@@ -362,6 +362,27 @@ async fn last_snapshot_stays_until_the_next_backup() {
 }
 
 #[tokio::test]
+async fn backup_of_a_recreated_pvc_does_not_release_the_last_snapshot() {
+    fn set_lineage(bin: &Bin, name: &str, began_at: &str) {
+        let record = json!({ "pvcUid": name, "lineage": { "id": name, "beganAt": began_at } });
+        bin.fixture.server.edit(&snapshot_path(name), |s| {
+            s["status"]["provenance"] = json!(record.to_string());
+        });
+    }
+
+    let mut bin = Bin::new(1, 10).await;
+    set_lineage(&bin, "s0", "2020-01-01T00:00:00Z");
+    bin.delete(&["s0"]).await;
+    bin.pass(80).await;
+
+    bin.backup("new", 0);
+    set_lineage(&bin, "new", "2021-01-01T00:00:00Z");
+    bin.pass(2).await;
+    assert_eq!(bin.holds(), ["LastSnapshot"]);
+    assert!(bin.destroyed.is_empty());
+}
+
+#[tokio::test]
 async fn restore_from_a_policy_waits_without_jobs_until_a_binned_snapshot_is_undeleted() {
     for on_missing in ["Continue", "Fail"] {
         let mut bin = Bin::new(1, 10).await;

@@ -228,6 +228,19 @@ fn patches_have_only_the_field_to_change() {
 }
 
 #[test]
+fn maintenance_remedies_inspect_first() {
+    for reason in [
+        Reason::MaintenanceDisabled,
+        Reason::MaintenanceNotConfigured,
+        Reason::TakeoverRequired,
+    ] {
+        let found = commands("Repository", reason, json!({}));
+        assert!(found[0].starts_with("kubectl holdfast snapshots "), "{found:?}");
+        assert!(found[1].starts_with("kubectl patch "), "{found:?}");
+    }
+}
+
+#[test]
 fn patches_are_neither_rejected_nor_reverted() {
     let staged = json!({ "staging": { "storageClassName": "fast" } });
     let found = commands("SnapshotPolicy", Reason::StagingFailed, staged);
