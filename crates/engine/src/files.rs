@@ -3,7 +3,9 @@
 use crate::{EngineError, ErrorClass, SnapshotInfo};
 use jiff::Timestamp;
 use std::ffi::OsString;
+use std::fs::Metadata;
 use std::io::Write;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 pub(crate) const CONTEXT: &str = "cannot read the backup's files";
@@ -27,12 +29,34 @@ pub enum FileKind {
     Special,
 }
 
+/// The owner, group and permissions of a directory entry.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct OwnerAndMode {
+    pub uid: u32,
+    pub gid: u32,
+    /// POSIX permission bits, including setuid, setgid and sticky.
+    pub mode: u32,
+}
+
+impl OwnerAndMode {
+    pub(crate) fn owned_by_root(mode: u32) -> Self {
+        Self { uid: 0, gid: 0, mode }
+    }
+
+    pub(crate) fn of(found: &Metadata) -> Self {
+        Self {
+            uid: found.uid(),
+            gid: found.gid(),
+            mode: found.mode() & 0o7777,
+        }
+    }
+}
+
 /// The recorded metadata of a directory entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FileInfo {
     pub kind: FileKind,
-    /// UID, GID and POSIX mode.
-    pub access: (u32, u32, u32),
+    pub access: OwnerAndMode,
     /// Modification time, if recorded.
     pub modified: Option<Timestamp>,
     /// The device and inode of a file whose names the engine restores as hard links.
@@ -74,7 +98,7 @@ impl Entry {
     pub fn root(object: &str) -> Self {
         let info = FileInfo {
             kind: FileKind::Directory,
-            access: (0, 0, 0o755),
+            access: OwnerAndMode::owned_by_root(0o755),
             modified: None,
             hard_link: None,
         };

@@ -220,6 +220,22 @@ pub struct Reclaimed {
     pub freed_bytes: u64,
 }
 
+/// What [`Repository::pin`] does with Holdfast's pin.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PinChange {
+    Add,
+    Remove,
+}
+
+/// The damage that [`Repository::repair_index`] looks for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RepairScope {
+    /// Data that the storage does not list.
+    Missing,
+    /// Also corrupt data. Finding it reads the whole repository.
+    MissingAndCorrupt,
+}
+
 /// An implementation of one repository format.
 pub trait Engine: Send + Sync {
     /// Opens an existing repository.
@@ -343,7 +359,7 @@ pub trait Repository: Send {
     ///
     /// # Errors
     /// [`ErrorClass::Failed`] if the snapshot does not exist.
-    fn pin(&self, id: &str, on: bool) -> Result<(), EngineError>;
+    fn pin(&self, id: &str, change: PinChange) -> Result<(), EngineError>;
 
     /// Works out, without changing anything, how to restore a snapshot that was just listed into the directory `to`,
     /// which need not exist. The plan reports its progress to `meter`.
@@ -430,13 +446,12 @@ pub trait Repository: Send {
         Ok(self.verify(std::slice::from_ref(snapshot), 100)?.pop())
     }
 
-    /// Removes missing data from the index, so that a backup that reads every file uploads it again. With `read_all`,
-    /// it reads the whole repository to find corrupt data too. Readable data is never removed. Returns false if the
-    /// engine cannot do that for the damage at hand.
+    /// Removes damaged data from the index, so that a backup that reads every file uploads it again. Readable data is
+    /// never removed. Returns false if the engine cannot repair this kind of damage.
     ///
     /// # Errors
     /// If the storage fails. A part of the index may have been updated.
-    fn repair_index(&self, _read_all: bool) -> Result<bool, EngineError> {
+    fn repair_index(&self, _scope: RepairScope) -> Result<bool, EngineError> {
         Ok(false)
     }
 

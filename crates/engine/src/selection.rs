@@ -3,6 +3,7 @@
 //! Every path is checked against the snapshot and the target before anything is written. Symlinks are never
 //! followed, and nothing outside the selected paths is overwritten or deleted.
 
+use crate::files::OwnerAndMode;
 use crate::{EngineError, ErrorClass, Existing, OnResumable, RestoreOptions, Restored};
 use std::collections::BTreeMap;
 use std::fs;
@@ -13,8 +14,7 @@ use std::path::{Component, Path, PathBuf};
 /// A snapshot entry, as far as selecting needs it.
 pub(crate) trait Selectable {
     fn is_directory(&self) -> bool;
-    /// UID, GID and POSIX mode.
-    fn access(&self) -> (u32, u32, u32);
+    fn access(&self) -> OwnerAndMode;
 }
 
 /// Normalized relative paths.
@@ -180,7 +180,7 @@ fn exists_as(to: &Path, path: &Path, is_directory: bool) -> Result<bool, EngineE
 
 /// Gives a directory the entry's mode and owner, where permitted.
 pub(crate) fn set_access(directory: &Path, entry: &impl Selectable, options: &RestoreOptions) {
-    let (uid, gid, mode) = entry.access();
+    let OwnerAndMode { uid, gid, mode } = entry.access();
     if !options.skip_permissions {
         let _ = fs::set_permissions(directory, fs::Permissions::from_mode(mode));
     }

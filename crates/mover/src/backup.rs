@@ -306,7 +306,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use crate::test_support::{snapshot, unexpected_calls};
-    use holdfast_engine::EngineError;
+    use holdfast_engine::{EngineError, PinChange};
     use jiff::Timestamp;
     use std::cell::RefCell;
 
@@ -355,8 +355,8 @@ mod tests {
             panic!("asked to delete {ids:?}");
         }
 
-        fn pin(&self, id: &str, on: bool) -> Result<(), EngineError> {
-            panic!("asked to pin {id}: {on}");
+        fn pin(&self, id: &str, change: PinChange) -> Result<(), EngineError> {
+            panic!("asked to pin {id}: {change:?}");
         }
 
         unexpected_calls!();

@@ -5,7 +5,9 @@
 
 use crate::log::log;
 use holdfast_engine::survey::Survey;
-use holdfast_engine::{BackupRequest, Damage, DataToRead, EngineError, ErrorClass, Repository, SnapshotInfo};
+use holdfast_engine::{
+    BackupRequest, Damage, DataToRead, EngineError, ErrorClass, RepairScope, Repository, SnapshotInfo,
+};
 use holdfast_protocol::metadata::BackupMetadata;
 use holdfast_protocol::work::BackupItem;
 
@@ -42,7 +44,7 @@ pub(crate) fn run(
         None => take(repository, request, prepare)?,
     };
     // Missing data is cheap to find and to repair, so it is dealt with before any file is downloaded.
-    for reads_data in [false, true] {
+    for scope in [RepairScope::Missing, RepairScope::MissingAndCorrupt] {
         let intact = match reading {
             Reading::AllExcept(intact) => intact,
             Reading::BeforeRollback(chosen) => {
@@ -53,10 +55,10 @@ pub(crate) fn run(
                 }
             }
         };
-        let Some(damage) = delete_if_damaged(repository, &snapshot, intact, reads_data)? else {
+        let Some(damage) = delete_if_damaged(repository, &snapshot, intact, scope)? else {
             continue;
         };
-        if !repository.repair_index(reads_data)? {
+        if !repository.repair_index(scope)? {
             return Err(beyond_repair(&damage));
         }
         log("backing up again, to upload the damaged data");
@@ -64,7 +66,7 @@ pub(crate) fn run(
             prepare(request, survey);
             request.options.force_hash_percent = Some(100);
         })?;
-        if let Some(damage) = delete_if_damaged(repository, &snapshot, intact, reads_data)? {
+        if let Some(damage) = delete_if_damaged(repository, &snapshot, intact, scope)? {
             return Err(beyond_repair(&damage));
         }
     }
@@ -117,13 +119,13 @@ fn delete_if_damaged(
     repository: &dyn Repository,
     snapshot: &SnapshotInfo,
     intact: Option<&SnapshotInfo>,
-    reads_data: bool,
+    scope: RepairScope,
 ) -> Result<Option<Damage>, EngineError> {
     let snapshots = std::slice::from_ref(snapshot);
-    let found = match (reads_data, intact) {
-        (false, _) => repository.verify(snapshots, 0).map(|mut all| all.pop()),
-        (true, None) => repository.verify(snapshots, 100).map(|mut all| all.pop()),
-        (true, Some(intact)) => repository.verify_changes(snapshot, intact),
+    let found = match (scope, intact) {
+        (RepairScope::Missing, _) => repository.verify(snapshots, 0).map(|mut all| all.pop()),
+        (RepairScope::MissingAndCorrupt, None) => repository.verify(snapshots, 100).map(|mut all| all.pop()),
+        (RepairScope::MissingAndCorrupt, Some(intact)) => repository.verify_changes(snapshot, intact),
     };
     let damage = match found {
         Err(error) if error.class() == ErrorClass::Damaged => Some(Damage {

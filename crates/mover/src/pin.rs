@@ -7,7 +7,7 @@
 use crate::failure::{Failed, failure};
 use crate::log::log;
 use crate::plan::{self, Action};
-use holdfast_engine::{Listing, Repository, SnapshotInfo};
+use holdfast_engine::{Listing, PinChange, Repository, SnapshotInfo};
 use holdfast_protocol::outcome::{FailureClass, OperationResult};
 use holdfast_protocol::result_codes::ResultCode;
 use holdfast_protocol::work::{BatchMember, PinItem};
@@ -26,7 +26,12 @@ pub(crate) fn run(
         ));
         return Ok(result(item, &found));
     }
-    repository.pin(&found.id, item.on)?;
+    let change = if item.on {
+        PinChange::Add
+    } else {
+        PinChange::Remove
+    };
+    repository.pin(&found.id, change)?;
     let now = read_back(&repository.list()?, &found, item)?;
     if !has_requested_state(&now, item) {
         return Err(failed(format!(
@@ -200,14 +205,15 @@ mod tests {
         fn delete(&self, ids: &[String]) -> Result<(), EngineError> {
             panic!("asked to delete {ids:?}");
         }
-        fn pin(&self, id: &str, on: bool) -> Result<(), EngineError> {
+        fn pin(&self, id: &str, change: PinChange) -> Result<(), EngineError> {
             self.writes.set(self.writes.get() + 1);
             if self.drops_writes {
                 return Ok(());
             }
             for info in self.stored.borrow_mut().iter_mut().filter(|info| info.id == id) {
                 info.id = format!("{id}-{}", self.writes.get());
-                (info.pinned, info.pin_is_ours) = (on, on);
+                info.pinned = change == PinChange::Add;
+                info.pin_is_ours = info.pinned;
             }
             Ok(())
         }

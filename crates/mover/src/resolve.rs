@@ -113,8 +113,7 @@ fn count_owners(
         let is_selected = !is_system_directory(path.as_os_str())
             && selection.iter().any(|selected| path.starts_with(selected));
         if is_selected && matches!(info.kind, FileKind::File(_) | FileKind::Directory) {
-            let (uid, gid, _) = info.access;
-            owners.add(uid, gid, info.kind == FileKind::Directory);
+            owners.add(info.access.uid, info.access.gid, info.kind == FileKind::Directory);
         }
         is_selected || selection.iter().any(|selected| selected.starts_with(path))
     })?;

@@ -4,7 +4,7 @@
 //! restored files. The comparison is bounded; if it cannot finish, the result is unknown rather than empty.
 
 use super::Connection;
-use crate::files::{FileInfo, FileKind, failed};
+use crate::files::{FileInfo, FileKind, OwnerAndMode, failed};
 use crate::restore::{posix_mode, whole_seconds};
 use crate::selection::Selectable;
 use crate::{Attribute, EngineError, Existing, Mismatch, RestoreOptions};
@@ -65,8 +65,12 @@ impl Selectable for Entry {
         self.kind == "d"
     }
 
-    fn access(&self) -> (u32, u32, u32) {
-        (self.uid, self.gid, self.mode())
+    fn access(&self) -> OwnerAndMode {
+        OwnerAndMode {
+            uid: self.uid,
+            gid: self.gid,
+            mode: self.mode(),
+        }
     }
 }
 

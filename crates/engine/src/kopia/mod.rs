@@ -50,8 +50,8 @@ mod verify;
 use crate::survey::Survey;
 use crate::{
     BackupRequest, Damage, Effort, Engine, EngineError, ErrorClass, Listing, Location, Maintainer, PIN,
-    Password, ProgressCounter, Reclaimed, Repository, RestoreOptions, RestorePlan, SnapshotInfo, SourceId,
-    TAG_CLUSTER, TAG_OMITTED, TAG_SNAPSHOT, request,
+    Password, PinChange, ProgressCounter, Reclaimed, RepairScope, Repository, RestoreOptions, RestorePlan,
+    SnapshotInfo, SourceId, TAG_CLUSTER, TAG_OMITTED, TAG_SNAPSHOT, request,
 };
 pub use cache::Cache;
 use classify::CommandPhase;
@@ -700,18 +700,21 @@ impl Repository for Connection {
         self.delete_manifests(CONTEXT, &present)
     }
 
-    fn pin(&self, id: &str, on: bool) -> Result<(), EngineError> {
+    fn pin(&self, id: &str, change: PinChange) -> Result<(), EngineError> {
         const CONTEXT: &str = "cannot pin or unpin the backup";
         let listing = self.list()?;
         // kopia would take anything but a full snapshot ID for an object ID.
         let Some(found) = listing.find(id).filter(|found| output::is_manifest_id(&found.id)) else {
             return Err(request::unknown_snapshot(CONTEXT, id));
         };
-        if found.pin_is_ours == on {
+        if found.pin_is_ours == (change == PinChange::Add) {
             return Ok(());
         }
         self.writable(CONTEXT)?;
-        let verb = if on { "--add" } else { "--remove" };
+        let verb = match change {
+            PinChange::Add => "--add",
+            PinChange::Remove => "--remove",
+        };
         let call = Call::new(CONTEXT, Access::ReadWrite, ["snapshot", "pin", id, verb, PIN]);
         self.session.run_checked(&call).map(drop)
     }
@@ -768,8 +771,8 @@ impl Repository for Connection {
         self.find_damage_in_changes(snapshot, intact)
     }
 
-    fn repair_index(&self, read_all: bool) -> Result<bool, EngineError> {
-        self.delete_unreadable_contents(read_all).map(|()| true)
+    fn repair_index(&self, scope: RepairScope) -> Result<bool, EngineError> {
+        self.delete_unreadable_contents(scope).map(|()| true)
     }
 
     fn reclaim(&mut self, effort: Effort, maintainer: Option<&str>) -> Result<Reclaimed, EngineError> {

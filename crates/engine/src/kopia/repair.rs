@@ -7,7 +7,7 @@
 use super::Connection;
 use super::classify::{self, CommandPhase, DAMAGE};
 use super::command::{Access, Call, FULL_STDERR_LIMIT};
-use crate::{EngineError, ErrorClass};
+use crate::{EngineError, ErrorClass, RepairScope};
 use std::collections::BTreeSet;
 use std::{fs, io};
 
@@ -18,8 +18,8 @@ const CONTENTS_PER_CALL: usize = 5_000;
 
 impl Connection {
     /// Implements [`crate::Repository::repair_index`]. Directories and lists of chunks are always read.
-    pub(super) fn delete_unreadable_contents(&self, read_all: bool) -> Result<(), EngineError> {
-        if read_all {
+    pub(super) fn delete_unreadable_contents(&self, scope: RepairScope) -> Result<(), EngineError> {
+        if scope == RepairScope::MissingAndCorrupt {
             self.delete_reported(&["--full"])?;
         } else {
             self.delete_reported(&[])?;

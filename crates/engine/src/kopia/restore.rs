@@ -13,7 +13,7 @@ use super::unchanged::{KnownFiles, is_system_directory};
 use super::{Connection, cache, check_manifest_ids, output};
 use crate::error::DAMAGED_ADVICE;
 use crate::extra::Extra;
-use crate::files::FileKind;
+use crate::files::{FileKind, OwnerAndMode};
 use crate::selection::{Selectable, SelectedEntries, Selection, make_writable, set_access};
 use crate::{
     Attempt, EngineError, ErrorClass, Existing, Mismatch, OnResumable, ProgressCounter, RestoreOptions,
@@ -370,7 +370,7 @@ impl Connection {
     fn is_stream(&self, root: Option<&str>) -> Result<bool, EngineError> {
         let mut entries = Vec::new();
         let walked = self.walk(root, |_, entry| {
-            entries.push(!entry.is_directory() && entry.access() == (0, 0, 0o777));
+            entries.push(!entry.is_directory() && entry.access() == OwnerAndMode::owned_by_root(0o777));
             Ok(false)
         });
         walked.map_err(|error| self.explain_walk_error(error))?;

@@ -2,8 +2,8 @@
 
 use super::bucket::class_of;
 use crate::{
-    BackupRequest, EngineError, ErrorClass, PIN, Sizes, SnapshotInfo, SourceId, TAG_CLUSTER, TAG_PIN,
-    TAG_SNAPSHOT, backend::auth, request,
+    BackupRequest, EngineError, ErrorClass, PIN, PinChange, Sizes, SnapshotInfo, SourceId, TAG_CLUSTER,
+    TAG_PIN, TAG_SNAPSHOT, backend::auth, request,
 };
 use jiff::{Timestamp, tz::TimeZone};
 use rustic_core::repofile::{DeleteOption, SnapshotFile, SnapshotId};
@@ -148,19 +148,20 @@ pub(super) fn info(id: String, file: &SnapshotFile) -> SnapshotInfo {
 
 /// The snapshot with Holdfast's pin added or removed; `None` if nothing changes. Delete protection without
 /// Holdfast's tag belongs to another client and is left alone.
-pub(super) fn with_pin(id: SnapshotId, file: &SnapshotFile, on: bool) -> Option<SnapshotFile> {
+pub(super) fn with_pin(id: SnapshotId, file: &SnapshotFile, change: PinChange) -> Option<SnapshotFile> {
     let mut file = file.clone();
-    let kept = file.delete == DeleteOption::Never;
+    let is_protected = file.delete == DeleteOption::Never;
     let tag = format!("{TAG_PIN}={PIN}");
-    let ours = file.tags.contains(&tag);
-    match (on, kept, ours) {
-        (true, true, _) | (false, _, false) => return None,
-        (true, false, _) => {
+
+    match change {
+        PinChange::Add if is_protected => return None,
+        PinChange::Add => {
             file.delete = DeleteOption::Never;
             file.tags.add(tag);
         }
-        (false, _, true) => {
-            if kept {
+        PinChange::Remove if !file.tags.contains(&tag) => return None,
+        PinChange::Remove => {
+            if is_protected {
                 file.delete = DeleteOption::NotSet;
             }
             file.tags.remove_all(&[tag.parse().unwrap_or_default()]);
@@ -177,20 +178,20 @@ mod tests {
     use super::*;
     use rustic_core::ErrorKind;
 
-    fn written(file: &SnapshotFile, on: bool) -> Option<SnapshotFile> {
-        with_pin(SnapshotId::default(), file, on)
+    fn written(file: &SnapshotFile, change: PinChange) -> Option<SnapshotFile> {
+        with_pin(SnapshotId::default(), file, change)
     }
 
     #[test]
     fn only_own_pin_is_removed() {
         let plain = SnapshotFile::default();
-        assert!(written(&plain, false).is_none());
-        let ours = written(&plain, true).unwrap();
+        assert!(written(&plain, PinChange::Remove).is_none());
+        let ours = written(&plain, PinChange::Add).unwrap();
         let snapshot = info("x".to_owned(), &ours);
         assert!(snapshot.pinned && snapshot.pin_is_ours);
         assert!(snapshot.tags.is_empty(), "the pin tag is not a user tag");
-        assert!(written(&ours, true).is_none());
-        let snapshot = info("x".to_owned(), &written(&ours, false).unwrap());
+        assert!(written(&ours, PinChange::Add).is_none());
+        let snapshot = info("x".to_owned(), &written(&ours, PinChange::Remove).unwrap());
         assert!(!snapshot.pinned && !snapshot.pin_is_ours);
 
         let theirs = SnapshotFile {
@@ -199,14 +200,14 @@ mod tests {
         };
         let snapshot = info("x".to_owned(), &theirs);
         assert!(snapshot.pinned && !snapshot.pin_is_ours);
-        assert!(written(&theirs, true).is_none() && written(&theirs, false).is_none());
+        assert!(written(&theirs, PinChange::Add).is_none() && written(&theirs, PinChange::Remove).is_none());
         // The restic CLI keeps tags but drops delete protection when it rewrites a snapshot.
         let lost = SnapshotFile {
             delete: DeleteOption::NotSet,
             ..ours
         };
         assert!(!info("x".to_owned(), &lost).pin_is_ours);
-        assert!(info("x".to_owned(), &written(&lost, true).unwrap()).pin_is_ours);
+        assert!(info("x".to_owned(), &written(&lost, PinChange::Add).unwrap()).pin_is_ours);
     }
 
     #[test]

@@ -29,8 +29,8 @@ mod writer;
 
 use crate::{
     BackupRequest, Damage, Effort, Engine, EngineError, ErrorClass, KnownSnapshots, Listing, Location,
-    Maintainer, Password, ProgressCounter, Reclaimed, Repository, RestoreOptions, RestorePlan, SnapshotInfo,
-    SourceId, request,
+    Maintainer, Password, PinChange, ProgressCounter, Reclaimed, RepairScope, Repository, RestoreOptions,
+    RestorePlan, SnapshotInfo, SourceId, request,
 };
 use convert::failed;
 use layout::Contents;
@@ -352,7 +352,13 @@ impl Connection {
     }
 
     /// Saves the changed snapshot under a new id, checks that it is listed, then deletes the old one.
-    fn set_pin(&self, context: &str, writable: &Opened, id: SnapshotId, on: bool) -> Result<(), EngineError> {
+    fn set_pin(
+        &self,
+        context: &str,
+        writable: &Opened,
+        id: SnapshotId,
+        change: PinChange,
+    ) -> Result<(), EngineError> {
         let Ok(old) = self.opened.get_file::<SnapshotFile>(&id) else {
             return match self.storage.may_exist(&hex(id)) {
                 true => Err(EngineError::new(
@@ -364,7 +370,7 @@ impl Connection {
                 false => Err(request::unknown_snapshot(context, &hex(id))),
             };
         };
-        let Some(new) = convert::with_pin(id, &old, on) else {
+        let Some(new) = convert::with_pin(id, &old, change) else {
             return Ok(());
         };
         let wanted = convert::info(String::new(), &new);
@@ -462,12 +468,12 @@ impl Repository for Connection {
         })
     }
 
-    fn pin(&self, id: &str, on: bool) -> Result<(), EngineError> {
+    fn pin(&self, id: &str, change: PinChange) -> Result<(), EngineError> {
         const CONTEXT: &str = "cannot pin or unpin the backup";
         let parsed = parse_id(CONTEXT, id)?;
         self.with_lock(CONTEXT, LockPurpose::Pin, |writer| {
             let writable = self.reopen(writer.clone()).map_err(|e| failed(CONTEXT, &e))?;
-            self.set_pin(CONTEXT, &writable, parsed, on)
+            self.set_pin(CONTEXT, &writable, parsed, change)
         })
     }
 
@@ -542,9 +548,9 @@ impl Repository for Connection {
             .pop())
     }
 
-    fn repair_index(&self, read_all: bool) -> Result<bool, EngineError> {
+    fn repair_index(&self, scope: RepairScope) -> Result<bool, EngineError> {
         // The index can omit only whole packs, and a corrupt pack also has readable data.
-        if read_all {
+        if scope == RepairScope::MissingAndCorrupt {
             return Ok(false);
         }
         self.remove_missing_packs_from_index()

@@ -12,6 +12,7 @@ use super::tree::{Indexed, Root, Walk};
 use super::{Connection, catch_panic, files, panic_text, parse_id, root_dir};
 use crate::error::DAMAGED_ADVICE;
 use crate::extra::{Extra, NeededRoom};
+use crate::files::OwnerAndMode;
 use crate::restore::{
     Attempt, Attribute, Existing, Mismatch, OnResumable, ProgressCounter, RestoreOptions, RestorePlan,
     Restored, Skipped, can_set_owner, posix_mode, whole_seconds,
@@ -206,13 +207,12 @@ impl Selectable for Node {
         self.is_dir()
     }
 
-    fn access(&self) -> (u32, u32, u32) {
-        let meta = &self.meta;
-        (
-            meta.uid.unwrap_or(0),
-            meta.gid.unwrap_or(0),
-            meta.mode.map_or(0o755, posix_mode),
-        )
+    fn access(&self) -> OwnerAndMode {
+        OwnerAndMode {
+            uid: self.meta.uid.unwrap_or(0),
+            gid: self.meta.gid.unwrap_or(0),
+            mode: self.meta.mode.map_or(0o755, posix_mode),
+        }
     }
 }
 
@@ -692,7 +692,7 @@ fn remove_conflicts(
         } else {
             // Only one name of a file stays, and rustic creates the links that the snapshot has. Linux can refuse a link
             // to another user's file (`fs.protected_hardlinks`).
-            let has_access = node.access() == (found.uid(), found.gid(), found.mode() & 0o7777);
+            let has_access = node.access() == OwnerAndMode::of(&found);
             let needs_no_change = has_time && has_access && node.meta.links <= 1;
             (needs_no_change || can_set_owner(found.uid(), found.gid()))
                 && has_contents(&node, &path)

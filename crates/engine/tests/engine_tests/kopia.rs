@@ -3,7 +3,7 @@
 use crate::cli::{KopiaCli, binary, kopia};
 use crate::conformance::{self, Fixture, InDirectory, back_up, password};
 use holdfast_engine::kopia::{Cache, Kopia};
-use holdfast_engine::{Effort, EngineError, ErrorClass, Repository, SnapshotInfo, SourceId};
+use holdfast_engine::{Effort, EngineError, ErrorClass, PinChange, Repository, SnapshotInfo, SourceId};
 use holdfast_protocol::work::{CacheSizes, KopiaFormat};
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -337,13 +337,13 @@ fn foreign_pin_is_listed_and_does_not_block_deletion() {
     cli.ok(&["snapshot", "pin", &taken[1].id, "--add", "keep"]);
     let theirs = pinned(repository.as_ref()).remove(0);
     assert!(!theirs.pin_is_ours);
-    repository.pin(&theirs.id, true).unwrap();
+    repository.pin(&theirs.id, PinChange::Add).unwrap();
     let both = pinned(repository.as_ref()).remove(0);
     assert!(both.pin_is_ours);
-    repository.pin(&both.id, false).unwrap();
+    repository.pin(&both.id, PinChange::Remove).unwrap();
     let theirs = pinned(repository.as_ref()).remove(0);
     assert!(!theirs.pin_is_ours);
-    repository.pin(&theirs.id, false).unwrap();
+    repository.pin(&theirs.id, PinChange::Remove).unwrap();
     assert_eq!(pinned(repository.as_ref()), [theirs]);
     let id = pinned(repository.as_ref()).remove(0).id;
     repository.delete(std::slice::from_ref(&id)).unwrap();

@@ -4,7 +4,7 @@
 use crate::conformance::InDirectory;
 use crate::fake::{FakeKopia, policy, recorded, success};
 use holdfast_engine::kopia::{Cache, FORMAT, Kopia};
-use holdfast_engine::{ErrorClass, Password, SourceId};
+use holdfast_engine::{ErrorClass, Password, PinChange, SourceId};
 use holdfast_protocol::work::CacheSizes;
 
 const FIRST: &str = "2538cfac0f51c8f3e9eb2251cabb1bb8";
@@ -168,12 +168,12 @@ fn pin_uses_holdfast_name_and_listed_id() {
     fake.responses("snapshot-pin", &[recorded("pin rewrites the id")]);
     let repository = fake.connect().unwrap();
     for invalid in [ABSENT, "latest", "", "k5f3a888bfa685b1232139a37c1dd5896"] {
-        assert!(repository.pin(invalid, true).is_err(), "{invalid}");
+        assert!(repository.pin(invalid, PinChange::Add).is_err(), "{invalid}");
     }
     // Not pinned by Holdfast, so there is nothing to remove.
-    repository.pin(FIRST, false).unwrap();
+    repository.pin(FIRST, PinChange::Remove).unwrap();
     assert!(fake.called("snapshot pin").is_empty());
-    repository.pin(FIRST, true).unwrap();
+    repository.pin(FIRST, PinChange::Add).unwrap();
     assert_eq!(
         fake.called("snapshot pin"),
         [format!("writing.config snapshot pin {FIRST} --add holdfast")]
@@ -185,7 +185,7 @@ fn failed_pin_is_an_error() {
     let fake = FakeKopia::new();
     fake.responses("snapshot-list", &[recorded("list")]);
     fake.responses("snapshot-pin", &[recorded("delete one absent id")]);
-    let error = fake.connect().unwrap().pin(FIRST, true).unwrap_err();
+    let error = fake.connect().unwrap().pin(FIRST, PinChange::Add).unwrap_err();
     assert_eq!(error.class(), ErrorClass::Failed);
 }
 

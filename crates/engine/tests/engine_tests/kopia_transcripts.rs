@@ -2,7 +2,7 @@
 //! fails the test.
 
 use crate::fake::{FakeKopia, Response, policy, recorded, runs, success};
-use holdfast_engine::{Effort, ErrorClass, Listing, ProgressCounter, Reclaimed, RestoreOptions};
+use holdfast_engine::{Effort, ErrorClass, Listing, PinChange, ProgressCounter, Reclaimed, RestoreOptions};
 
 /// Asserts how the engine handles a recorded run.
 type Replay = fn(Response);
@@ -74,7 +74,7 @@ const REPLAYS: [(&str, Replay); 35] = [
         let kopia = fake_with("snapshot-pin", run);
         kopia.responses("snapshot-list", &[recorded("list"), recorded("list after pin")]);
         let repository = kopia.connect().unwrap();
-        repository.pin(PINNED, true).unwrap();
+        repository.pin(PINNED, PinChange::Add).unwrap();
         let after = repository.list().unwrap();
         assert!(!after.contains(PINNED), "the id changed");
         assert_eq!(after.snapshots.iter().filter(|s| s.pinned).count(), 1);

@@ -3,7 +3,7 @@
 use super::search;
 use crate::resolve::resolve_in;
 use crate::tree;
-use holdfast_engine::files::{Entry, FileKind, Reader};
+use holdfast_engine::files::{Entry, FileKind, OwnerAndMode, Reader};
 use holdfast_engine::{EngineError, ErrorClass, Listing, SnapshotInfo};
 use holdfast_protocol::browse::{
     Backup, Change, FRAME_LIMIT, File, Kind, Request, Response, Wanted, digest, send,
@@ -287,7 +287,7 @@ fn backup(snapshot: &SnapshotInfo) -> Backup {
 }
 
 fn describe(path: &Path, entry: &Entry) -> File {
-    let (uid, gid, mode) = entry.info.access;
+    let OwnerAndMode { uid, gid, mode } = entry.info.access;
     let mut fingerprint = digest(entry.object.as_encoded_bytes());
     fingerprint.truncate(16);
     File {

@@ -2,7 +2,7 @@
 #![allow(clippy::unwrap_used)]
 use super::*;
 use crate::test_support::{snapshot, unexpected_calls};
-use holdfast_engine::{BackupRequest, Listing, SnapshotInfo};
+use holdfast_engine::{BackupRequest, Listing, PinChange, SnapshotInfo};
 use holdfast_protocol::result_codes::ResultCode;
 use holdfast_protocol::work::SourceId;
 use proptest::prelude::*;
@@ -95,8 +95,8 @@ impl Repository for Fake {
         Err(broken("no backups here"))
     }
 
-    fn pin(&self, id: &str, on: bool) -> Result<(), EngineError> {
-        panic!("asked to pin {id}: {on}");
+    fn pin(&self, id: &str, change: PinChange) -> Result<(), EngineError> {
+        panic!("asked to pin {id}: {change:?}");
     }
 
     unexpected_calls!();

@@ -5,7 +5,7 @@
 
 use holdfast_engine::{
     BackupOptions, BackupRequest, Effort, Engine, EngineError, ErrorClass, Existing, Listing, Maintainer,
-    Password, ProgressCounter, Repository, RestoreOptions, SnapshotInfo, SourceId,
+    Password, PinChange, ProgressCounter, Repository, RestoreOptions, SnapshotInfo, SourceId,
 };
 use jiff::Timestamp;
 use std::collections::BTreeMap;
@@ -386,28 +386,28 @@ pub fn pin_round_trips_and_does_not_block_delete(engine: &dyn Engine) {
         found
     };
     assert!(!now(repository.as_ref()).pinned);
-    repository.pin(&taken[0].id, false).unwrap();
+    repository.pin(&taken[0].id, PinChange::Remove).unwrap();
     assert_eq!(
         now(repository.as_ref()).id,
         taken[0].id,
         "unpinning an unpinned snapshot changes nothing"
     );
-    repository.pin(&taken[0].id, true).unwrap();
+    repository.pin(&taken[0].id, PinChange::Add).unwrap();
     let pinned = now(repository.as_ref());
     assert!(pinned.pinned && pinned.pin_is_ours);
     assert_ne!(pinned.id, taken[0].id);
     assert_eq!(
-        class(repository.pin(&taken[0].id, true)),
+        class(repository.pin(&taken[0].id, PinChange::Add)),
         ErrorClass::Failed,
         "the old id is gone"
     );
-    repository.pin(&pinned.id, true).unwrap();
+    repository.pin(&pinned.id, PinChange::Add).unwrap();
     assert_eq!(now(repository.as_ref()), pinned, "already pinned");
     assert_eq!(find_damage(repository.as_ref(), 0), []);
-    repository.pin(&pinned.id, false).unwrap();
+    repository.pin(&pinned.id, PinChange::Remove).unwrap();
     let unpinned = now(repository.as_ref());
     assert!(!unpinned.pinned && !unpinned.pin_is_ours);
-    repository.pin(&unpinned.id, true).unwrap();
+    repository.pin(&unpinned.id, PinChange::Add).unwrap();
     repository.delete(&[now(repository.as_ref()).id]).unwrap();
     assert_eq!(ids(&repository.list().unwrap()), [taken[1].id.as_str()]);
 }
