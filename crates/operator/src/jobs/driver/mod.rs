@@ -1,6 +1,7 @@
 //! Takes an existing Job to its end: keeps it up to date while it runs, then records its result and cleans up.
 
 pub mod completion;
+pub(super) mod events;
 pub(crate) mod first_mount;
 pub mod interruption;
 pub mod last_success;

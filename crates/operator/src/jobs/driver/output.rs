@@ -3,7 +3,7 @@
 //! Only a message that decodes completely counts as a result.
 
 use super::volume_wait::{self, MountFailure};
-use super::{first_mount, stuck};
+use super::{events, first_mount, stuck};
 use crate::cache::views::{JobState, JobView};
 use crate::context::{Context, Error};
 use crate::jobs::pod::application::phase;
@@ -11,11 +11,9 @@ pub use crate::repository_state::lock::pods;
 use holdfast_api::names;
 use holdfast_core::reasons::Reason;
 use holdfast_protocol::outcome::{FailureClass, Outcome};
-use holdfast_runtime::read::list;
 use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::api::core::v1::{Event, Pod};
+use k8s_openapi::api::core::v1::Pod;
 use kube::Client;
-use kube::api::ListParams;
 use std::sync::Arc;
 
 /// Message for a result that does not belong to the requested operation.
@@ -202,8 +200,8 @@ impl MoverJob {
         }
         let pods = pods(&ctx.client, &self.job).await?;
         for pod in &pods {
-            let uid = pod.metadata.uid.as_deref().unwrap_or_default();
-            if !events(ctx, &self.job, uid, "Pulling").await?.is_empty() {
+            let events = events::about(ctx, pod).await?;
+            if events.iter().any(|event| events::reason(event) == "Pulling") {
                 return Ok(false);
             }
         }
@@ -335,26 +333,16 @@ async fn next_attempt_obstacle(
     })
 }
 
-async fn events(ctx: &Context, job: &JobView, uid: &str, reason: &str) -> Result<Vec<Event>, Error> {
-    let params = ListParams::default().fields(&format!("involvedObject.uid={uid},reason={reason}"));
-    Ok(list(&ctx.api(&job.key().namespace), &params).await?)
-}
-
-/// When the event last occurred.
-pub(super) fn event_time(event: &Event) -> Option<Timestamp> {
-    let time = event.last_timestamp.as_ref().or(event.first_timestamp.as_ref())?;
-    Some(time.0)
-}
-
 /// The newest rejection of a pod, unless a pod was created since.
 async fn rejection_cause(
     ctx: &Context,
     job: &JobView,
     last_pod: Option<Timestamp>,
 ) -> Result<Option<String>, Error> {
-    let events = events(ctx, job, job.uid(), "FailedCreate").await?;
-    let newest = events.into_iter().max_by_key(event_time).filter(|event| {
-        last_pod.is_none_or(|created| event_time(event).is_some_and(|failed| failed > created))
+    let mut rejections = events::about(ctx, job).await?;
+    rejections.retain(|event| events::reason(event) == "FailedCreate");
+    let newest = rejections.pop().filter(|event| {
+        last_pod.is_none_or(|created| events::time(event).is_some_and(|failed| failed > created))
     });
     Ok(newest.and_then(|event| event.message).map(|text| {
         let cause = text.trim_start_matches("Error creating: ").trim_end_matches('.');

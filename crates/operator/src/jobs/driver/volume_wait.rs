@@ -1,7 +1,8 @@
 //! Finds out from events and PVCs whether a pending pod waits for a slow copy or cannot mount a volume
 //! (`docs/design/backups.md#slow-copies-and-failed-mounts`). The pod's own status shows neither.
 
-use super::output::{NoResult, event_time};
+use super::events::{self, message, reason};
+use super::output::NoResult;
 use crate::cache::keys::ObjectKey;
 use crate::cache::views::JobView;
 use crate::context::{Context, Error};
@@ -14,7 +15,7 @@ use holdfast_runtime::read;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Event, PersistentVolume, PersistentVolumeClaim, Pod};
 use kube::ResourceExt as _;
-use kube::api::{Api, ListParams};
+use kube::api::Api;
 use serde_json::json;
 
 /// Kubernetes sets this annotation on a PVC when it asks the driver for a volume.
@@ -110,13 +111,13 @@ impl Claim {
 /// Reads why the pending `pod` of a Job waits for its volumes. Changes nothing.
 pub(super) async fn observe(ctx: &Context, job: &JobView, pod: &Pod) -> Result<VolumeWait, Error> {
     let claim = Claim::of(ctx, job, pod).await?;
-    let events = events_about(ctx, job, pod.uid()).await?;
+    let events = events::about(ctx, pod).await?;
     let failure = current_failure(&events);
     let mut wait = VolumeWait::default();
 
     if let Some(copy) = claim.as_ref().filter(|claim| claim.is_copy()) {
         let Some(volume) = copy.volume() else {
-            wait.cause = provisioning(ctx, job, &copy.pvc).await?;
+            wait.cause = provisioning(ctx, &copy.pvc).await?;
             return Ok(wait);
         };
         if let Some(event) = failure.filter(|event| copy.is_postponed_by(event)) {
@@ -129,7 +130,7 @@ pub(super) async fn observe(ctx: &Context, job: &JobView, pod: &Pod) -> Result<V
             .and_then(|volume| volume.creation_timestamp())
             .map(|time| time.0);
         let last_postponed = events.iter().rfind(|event| copy.is_postponed_by(event));
-        wait.copied_at = provisioned_at.max(last_postponed.and_then(event_time));
+        wait.copied_at = provisioned_at.max(last_postponed.and_then(events::time));
     }
 
     if let Some(event) = failure {
@@ -141,16 +142,12 @@ pub(super) async fn observe(ctx: &Context, job: &JobView, pod: &Pod) -> Result<V
 }
 
 /// The state of a copy that has no volume. `None` if the driver has not been asked yet, as for an unschedulable pod.
-async fn provisioning(
-    ctx: &Context,
-    job: &JobView,
-    pvc: &PersistentVolumeClaim,
-) -> Result<Option<NoResult>, Error> {
+async fn provisioning(ctx: &Context, pvc: &PersistentVolumeClaim) -> Result<Option<NoResult>, Error> {
     if !pvc.annotations().contains_key(PROVISIONER) {
         return Ok(None);
     }
 
-    let mut errors = events_about(ctx, job, pvc.uid()).await?;
+    let mut errors = events::about(ctx, pvc).await?;
     errors.retain(|event| reason(event) == "ProvisioningFailed");
 
     // Any recent sign of progress counts, so that one temporary error does not discard hours of copying.
@@ -175,7 +172,8 @@ fn current_failure(events: &[Event]) -> Option<&Event> {
     events
         .iter()
         .filter(|event| matches!(reason(event), FAILED_MOUNT | FAILED_ATTACH | FAILED_MAP))
-        .max_by_key(|event| message(event).contains("for volume"))
+        .filter(|event| !events::is_resolved(event, events))
+        .max_by_key(|event| events::volume(event).is_some())
 }
 
 /// Adds the remedy to a failure. `subject` is set if the event is about the Job's source or target.
@@ -265,22 +263,6 @@ fn writable_source_command(ctx: &Context, job: &JobView, pvc: &str) -> Option<St
         names::CLI_FIELD_MANAGER,
         json!(patch)
     ))
-}
-
-/// The events about an object in the Job's namespace, oldest first.
-async fn events_about(ctx: &Context, job: &JobView, uid: Option<String>) -> Result<Vec<Event>, Error> {
-    let params = ListParams::default().fields(&format!("involvedObject.uid={}", uid.unwrap_or_default()));
-    let mut events: Vec<Event> = read::list(&ctx.api(&job.key().namespace), &params).await?;
-    events.sort_by_key(event_time);
-    Ok(events)
-}
-
-fn reason(event: &Event) -> &str {
-    event.reason.as_deref().unwrap_or_default()
-}
-
-fn message(event: &Event) -> &str {
-    event.message.as_deref().unwrap_or_default()
 }
 
 fn has_code(event: &Event, grpc_code: &str) -> bool {

@@ -3,18 +3,19 @@
 
 use super::cache_volume::{VOLUME, empty_dir, pvc_name, pvc_spec};
 use crate::context::{Context, Error};
+use crate::jobs::driver::events;
 use crate::jobs::driver::output::pods;
 use crate::jobs::pod::application::phase;
 use crate::jobs::pod::colocation::SELECTED_NODE;
 use crate::jobs::{Mover, MoverJob, managed_metadata};
 use holdfast_api::names;
-use holdfast_runtime::read::{find, list};
+use holdfast_runtime::read::find;
 use holdfast_runtime::write::WriteError;
 use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::api::core::v1::{Event, PersistentVolumeClaim, Pod, PodTemplateSpec, Volume};
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, PodTemplateSpec, Volume};
 use k8s_openapi::api::storage::v1::StorageClass;
 use kube::ResourceExt as _;
-use kube::api::{Api, ListParams, PropagationPolicy};
+use kube::api::{Api, PropagationPolicy};
 use parking_lot::Mutex;
 use std::collections::HashMap;
 
@@ -203,10 +204,12 @@ async fn follows_consumer(ctx: &Context, class: Option<&str>) -> Result<bool, Er
 
 /// A warning about the pod that names the PersistentVolume, such as that another node has it attached.
 async fn mount_failure(ctx: &Context, pod: &Pod, volume: &str) -> Result<Option<String>, Error> {
-    let uid = pod.uid().unwrap_or_default();
-    let params = ListParams::default().fields(&format!("involvedObject.uid={uid},type=Warning"));
-    let events: Vec<Event> = list(&ctx.api(&pod.namespace().unwrap_or_default()), &params).await?;
+    let all = events::about(ctx, pod).await?;
     let quoted = format!("\"{volume}\"");
-    let mut messages = events.into_iter().filter_map(|event| event.message);
-    Ok(messages.find(|message| message.contains(&quoted)))
+
+    Ok(all
+        .iter()
+        .filter(|event| event.type_.as_deref() == Some("Warning") && !events::is_resolved(event, &all))
+        .filter_map(|event| event.message.clone())
+        .find(|message| message.contains(&quoted)))
 }
