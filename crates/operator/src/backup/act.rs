@@ -402,7 +402,7 @@ async fn start(
     if metadata.volume.is_some_and(|volume| volume.is_block()) {
         jobs::volumes::block::read_device(&mut mover);
     }
-    inputs.source.protect(ctx, workloads, &mut mover).await?;
+    inputs.source.protect(workloads, &mut mover).await?;
 
     if let Some(hooks) = hooks::configured(ctx, view, policy)?
         && let Some(next) = Box::pin(hooks::before(ctx, view, hooks, &inputs.source, &mover, now)).await?

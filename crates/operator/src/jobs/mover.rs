@@ -19,7 +19,7 @@ use k8s_openapi::api::batch::v1::{
     Job, JobSpec, PodFailurePolicy, PodFailurePolicyOnPodConditionsPattern, PodFailurePolicyRule,
 };
 use k8s_openapi::api::core::v1::{
-    Container, EnvVar, PersistentVolumeClaim, PodTemplateSpec, SELinuxOptions, SecretKeySelector, Volume,
+    Container, EnvVar, PersistentVolumeClaim, PodTemplateSpec, SecretKeySelector, Volume,
 };
 use kube::api::ObjectMeta;
 use std::collections::BTreeMap;
@@ -54,8 +54,8 @@ pub struct Mover {
     pub(crate) source: Option<Source>,
     /// The `fsGroup` that the source has already. Set only for a temporary copy.
     pub(crate) application_fs_group: Option<i64>,
-    /// The application's SELinux options, which apply unless `settings` has others.
-    pub(crate) selinux_options: Option<Box<SELinuxOptions>>,
+    /// The SELinux level that keeps a live volume accessible to its application.
+    pub(crate) selinux_level: Option<String>,
     /// Whether the source or target is a block volume. Set by [`super::volumes::block`].
     pub(crate) block: bool,
     /// Further volumes.
@@ -163,7 +163,7 @@ impl Mover {
             scratch: None,
             source: None,
             application_fs_group: None,
-            selinux_options: None,
+            selinux_level: None,
             block: false,
             extra_mounts: Vec::new(),
             service_account: repository.storage().service_account().map(str::to_owned),

@@ -226,8 +226,7 @@ fn remedy_for_shared(ctx: &Context, job: &JobView, claim: &Claim) -> String {
             };
             format!(
                 "{use_copy}. If it refuses only a second, read-only mount, run `{command}`. Backups still cannot write \
-                 to the volume then, but on nodes with SELinux the mount can relabel the files and lock the application \
-                 out, unless the application sets seLinuxOptions"
+                 to the volume then, but on nodes with SELinux the mount relabels the files"
             )
         }
     }

@@ -6,6 +6,7 @@ pub mod colocation;
 mod openshift;
 pub mod privileged;
 pub mod security;
+pub(crate) mod selinux;
 pub(crate) mod source;
 
 use self::source::{MountMode, Source};
@@ -222,8 +223,8 @@ pub(crate) fn spec(mover: &Mover) -> Result<PodSpec, BuildError> {
     } = mover.settings.clone();
 
     let mut pod_context = pod_security_context(&mover.settings, groups);
-    if pod_context.se_linux_options.is_none() {
-        pod_context.se_linux_options = mover.selinux_options.as_deref().cloned();
+    if let Some(level) = &mover.selinux_level {
+        selinux::set_level(&mut pod_context, level);
     }
     let mut context = container_security_context(&mover.settings);
     if mover.privileged {

@@ -3,13 +3,13 @@
 //! `persistentVolumeClaim.readOnly` has two effects. The CSI driver mounts the file system read-only, which can skip its
 //! journal or fail, and the kubelet does not apply the pod's `fsGroup`. The container's own mount is always read-only.
 
-use super::{Groups, Mount, application, openshift, privileged, pvc};
-use crate::context::{Context, Error};
+use super::selinux::share_selinux_level;
+use super::{Groups, Mount, openshift, pvc};
+use crate::context::Error;
 use crate::jobs::volumes::cache_volume;
 use crate::jobs::volumes::staging::CsiCopy;
 use crate::jobs::{Mover, StartError, Workloads, blocked};
 use holdfast_core::reasons::Reason;
-use k8s_openapi::api::core::v1::{Pod, SELinuxOptions};
 use serde_json::Value;
 
 /// The name of the source's volume in the pod.
@@ -94,14 +94,12 @@ fn has_cache_pvc(mover: &Mover) -> bool {
     mover.cache().is_some_and(cache_volume::is_on_pvc)
 }
 
-/// Makes sure that a writable mount of the live `pvc` changes no file, and gives the mover the application's SELinux
-/// options. A repository on a PVC needs no `fsGroup` here, because the Job that connected to it has set its group.
+/// Makes sure that a writable mount of the live `pvc` leaves the files accessible, with their groups and modes. A
+/// repository on a PVC needs no `fsGroup` here, because the Job that connected to it has set its group.
 ///
 /// # Errors
-/// [`StartError::Blocked`] if the pod would need or get an `fsGroup`, or if the SELinux options are privileges that the
-/// namespace does not allow.
+/// [`StartError::Blocked`] if the pod would need or get an `fsGroup`.
 pub(crate) async fn protect_live_volume(
-    ctx: &Context,
     workloads: &Workloads,
     mover: &mut Mover,
     pvc: &str,
@@ -114,15 +112,7 @@ pub(crate) async fn protect_live_volume(
         return Err(blocked(Reason::PolicyNotReady, message));
     }
 
-    let options = match selinux_options(workloads.pods().await?, pvc) {
-        Some(options) => Some(options),
-        None => selinux_options(&workloads.planned_pods(pvc).await?, pvc),
-    };
-    if options.as_ref().is_some_and(grants_privileges) {
-        let owner = &mover.owner;
-        privileged::check(ctx, &owner.kind, &owner.key, Reason::PrivilegedMoverNotPermitted).await?;
-    }
-    mover.selinux_options = options.map(Box::new);
+    share_selinux_level(workloads, mover, pvc).await?;
     Ok(())
 }
 
@@ -142,40 +132,4 @@ fn unavoidable_fs_group(mover: &Mover) -> Option<&'static str> {
     } else {
         None
     }
-}
-
-/// Gives the mover the SELinux level of the pod that uses `pvc`, if that sets one. A writable mount with another level
-/// would relabel the files and lock that pod out. A level grants no privileges.
-pub(crate) async fn share_selinux_level(
-    workloads: &Workloads,
-    mover: &mut Mover,
-    pvc: &str,
-) -> Result<(), Error> {
-    let options = selinux_options(workloads.pods().await?, pvc);
-    if let Some(level) = options.and_then(|options| options.level) {
-        mover.selinux_options = Some(Box::new(SELinuxOptions {
-            level: Some(level),
-            ..SELinuxOptions::default()
-        }));
-    }
-    Ok(())
-}
-
-/// The SELinux options of the most likely application of `pvc` that has any.
-fn selinux_options(pods: &[Pod], pvc: &str) -> Option<SELinuxOptions> {
-    application::consumers(pods, pvc)
-        .into_iter()
-        .find_map(|consumer| {
-            let container = consumer.container.security_context.as_ref();
-            let pod = consumer.pod.spec.as_ref()?.security_context.as_ref();
-            container
-                .and_then(|context| context.se_linux_options.clone())
-                .or_else(|| pod?.se_linux_options.clone())
-        })
-}
-
-/// Whether the options choose more than the level of an ordinary container.
-fn grants_privileges(options: &SELinuxOptions) -> bool {
-    let has_other_type = options.type_.as_deref().is_some_and(|name| name != "container_t");
-    has_other_type || options.user.is_some() || options.role.is_some()
 }

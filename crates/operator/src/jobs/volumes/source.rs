@@ -122,14 +122,9 @@ impl BackupVolume {
 
     /// Adjusts the mover so that its pod cannot change a live volume, and blocks if that is impossible. Call it before
     /// hooks pause the application and before [`BackupVolume::prepare`].
-    pub async fn protect(
-        &self,
-        ctx: &Context,
-        workloads: &Workloads,
-        mover: &mut Mover,
-    ) -> Result<(), StartError> {
+    pub async fn protect(&self, workloads: &Workloads, mover: &mut Mover) -> Result<(), StartError> {
         if self.is_live_and_writable(mover) {
-            Box::pin(protect_live_volume(ctx, workloads, mover, self.pvc())).await?;
+            Box::pin(protect_live_volume(workloads, mover, self.pvc())).await?;
         }
         Ok(())
     }

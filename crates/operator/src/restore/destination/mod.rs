@@ -25,7 +25,7 @@ use super::step::RestoreStep;
 use crate::cache::views::JobView;
 use crate::context::{Context, Error};
 use crate::jobs::pod::colocation;
-use crate::jobs::pod::source::share_selinux_level;
+use crate::jobs::pod::selinux::share_selinux_level;
 use crate::jobs::{Mover, StartError, Workloads, blocked};
 use holdfast_api::restore::{NewPvc, PvcIdentity, PvcRef, RestoreTarget, TargetStatus};
 use holdfast_api::{Restore, names};

@@ -261,25 +261,15 @@ async fn writable_live_volume_gets_no_fs_group_and_keeps_its_selinux_label() {
 }
 
 #[tokio::test]
-async fn writable_live_volume_is_refused_if_the_pod_would_have_an_fs_group_or_privileges() {
+async fn writable_live_volume_is_refused_if_the_pod_would_have_an_fs_group() {
     let mut spec = writable_live_volume();
     spec["mover"] = json!({ "cache": { "mode": "Persistent" } });
     let mut openshift = on_nfs(writable_live_volume());
     openshift.ctx.settings.openshift = true;
-    let unconfined = on_nfs(writable_live_volume());
-    run_application(&unconfined, json!({ "seLinuxOptions": { "type": "spc_t" } }));
 
-    for (fixture, reason, text) in [
-        (on_nfs(spec), "PolicyNotReady", "cache"),
-        (openshift, "PolicyNotReady", "OpenShift"),
-        (
-            unconfined,
-            "PrivilegedMoverNotPermitted",
-            names::PRIVILEGED_MOVERS,
-        ),
-    ] {
+    for (fixture, text) in [(on_nfs(spec), "cache"), (openshift, "OpenShift")] {
         advance(&fixture).await;
-        fixture.assert_cause(&snapshot(&fixture), "Ready", reason, text);
+        fixture.assert_cause(&snapshot(&fixture), "Ready", "PolicyNotReady", text);
         assert_eq!(fixture.job_of("a"), None);
     }
 }
