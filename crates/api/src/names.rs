@@ -254,8 +254,9 @@ pub const CACHE_CREATED_FOR: &str = "kopiur.home-operations.com/created-for";
 pub const POD_STARTUP_SECONDS: &str = "kopiur.home-operations.com/pod-startup-seconds";
 /// Job annotation: seconds that the CSI driver may take to copy the source, before [`POD_STARTUP_SECONDS`] begin.
 pub const COPY_SECONDS: &str = "kopiur.home-operations.com/copy-seconds";
-/// Pod annotation: the admission policy `holdfast-mover-pods` rejects the pod if it has an `fsGroup`.
-pub const FORBID_FS_GROUP: &str = "kopiur.home-operations.com/forbid-fs-group";
+/// Annotation on a pod that mounts a backup's source writable, and on the backup Job: the only `fsGroup` that admission
+/// may add to that pod, because the volume has it already. Empty if there is none.
+pub const ALLOWED_FS_GROUP: &str = "kopiur.home-operations.com/allowed-fs-group";
 /// Name prefix of the Jobs with the label value [`OP_FIRST_MOUNT`].
 pub const FIRST_MOUNT_PREFIX: &str = "holdfast-mount-";
 /// Job annotation: hash of the pod settings that the Job was created with.

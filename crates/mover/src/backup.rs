@@ -37,6 +37,9 @@ pub(crate) fn run(
     client: Option<Result<ResultsClient, String>>,
 ) -> Result<OperationResult, Failed> {
     reject_duplicates(items)?;
+    for item in items.iter().filter(|item| item.check_journal_replay) {
+        crate::journal_replay::check(&item.read_from)?;
+    }
     let mut known: BTreeMap<String, SnapshotInfo> = BTreeMap::new();
     let only_source = items
         .first()
@@ -379,6 +382,7 @@ mod tests {
             default_user: None,
             check: None,
             known: None,
+            check_journal_replay: false,
         };
         let a = snapshot("a", "/data");
         let renamed = snapshot("b", "/data");
@@ -413,6 +417,7 @@ mod tests {
             default_user: None,
             check: None,
             known: None,
+            check_journal_replay: false,
         };
         let Ok(result) = run(
             &mut repository,

@@ -14,6 +14,7 @@ mod credentials;
 mod delete;
 mod failure;
 mod job;
+mod journal_replay;
 mod list;
 mod location;
 mod log;

@@ -65,6 +65,8 @@ pub struct Context {
     pub pack_checks: crate::repository_state::pack_checks::PackChecks,
     /// The persistent caches that kept a pod from starting.
     pub skipped_caches: crate::jobs::volumes::persistent_cache::SkippedCaches,
+    /// The PVCs whose copies cannot be mounted writable.
+    pub read_only_copies: crate::jobs::pod::fs_group::ReadOnlyCopies,
     /// Quota accounting, if it is enabled.
     pub quota: OnceLock<Arc<dyn SnapshotQuota>>,
     /// What earlier reconciles found in each recycle bin, by the repository's unique ID.
@@ -111,6 +113,7 @@ impl Context {
             last_success: Default::default(),
             pack_checks: Default::default(),
             skipped_caches: Default::default(),
+            read_only_copies: Default::default(),
             quota: OnceLock::new(),
             bin_reviews: Mutex::default(),
             health: Mutex::default(),

@@ -339,6 +339,9 @@ pub struct BackupItem {
     /// Set if the operator knows earlier snapshots of the source.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub known: Option<KnownSnapshots>,
+    /// Whether to fail if `read_from` was mounted without replaying its file system's journal.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub check_journal_replay: bool,
 }
 
 /// Lets a Restic backup skip the snapshot files of other sources (`docs/design/engines.md#performance`).

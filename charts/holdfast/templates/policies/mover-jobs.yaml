@@ -125,19 +125,19 @@ spec:
         request.userInfo.username + ' may not change Pod ' + request.namespace + '/' + object.metadata.name
         + ': its image, owner and Holdfast labels and annotations are immutable. To stop it, delete its Job.'
     # Validation follows mutation, so this rule sees an fsGroup that a webhook or OpenShift has added. A temporary
-    # copy has the application's fsGroup already, so the kubelet skips it.
+    # copy has the application's fsGroup already, so the kubelet skips it. The operator recognizes the words
+    # "admission added an fsGroup", and then mounts a copy read-only.
     - expression: >-
         oldObject != null || !object.spec.?securityContext.?fsGroup.hasValue()
-        || !object.metadata.?annotations[?'kopiur.home-operations.com/forbid-fs-group'].hasValue()
+        || !object.metadata.?annotations[?'kopiur.home-operations.com/allowed-fs-group'].hasValue()
         || (object.spec.securityContext.?fsGroupChangePolicy.orValue('') == 'OnRootMismatch'
         && string(object.spec.securityContext.fsGroup)
-        == object.metadata.annotations[?'kopiur.home-operations.com/application-fs-group'].orValue(''))
+        == object.metadata.annotations[?'kopiur.home-operations.com/allowed-fs-group'].orValue(''))
       reason: Forbidden
       message: admission added an fsGroup, which would change the files to back up
       messageExpression: >-
         request.userInfo.username + ' may not create Pod ' + request.namespace + '/' + object.metadata.name
         + ': admission added an fsGroup, which would change the groups and modes of the files to back up. Exempt pods'
-        + ' with the label kopiur.home-operations.com/op from the webhook or policy that adds it. With copyMethod Snapshot'
-        + ' or Clone, you can instead accept changed groups and modes in the backup: set readOnly: false in the source.'
+        + ' with the label kopiur.home-operations.com/op from the webhook or policy that adds it.'
 {{ include "holdfast.binding" (list . "holdfast-mover-pods") }}
 {{- end }}

@@ -310,6 +310,7 @@ impl Fixture {
             default_user: None,
             check: None,
             known: None,
+            check_journal_replay: false,
         }
     }
 

@@ -4,7 +4,7 @@ use super::decide::BackupStep;
 use super::observe::BackupInputs;
 use super::{hooks, progress, protection, provenance};
 use crate::cache::Dirty;
-use crate::cache::keys;
+use crate::cache::keys::{self, ObjectKey};
 use crate::cache::views::{SnapshotStatusView, SnapshotView};
 use crate::context::{Context, Error};
 use crate::identity;
@@ -144,6 +144,15 @@ pub async fn apply(
             next = delete_job(ctx, &job).await?;
         }
         BackupStep::Running(job) if provenance::is_outdated(ctx, view) => {
+            backup::cleanup(ctx, view).await?;
+            next = delete_job(ctx, &job).await?;
+        }
+        BackupStep::Running(job) if job.has_forbidden_fs_group() && BackupVolume::is_staged(view) => {
+            tracing::info!(job = %job.job.key(), "admission added an fsGroup; retrying with a read-only copy");
+            let pvc = view.recorded_pvc().unwrap_or_default();
+            ctx.read_only_copies
+                .add(ObjectKey::new(view.key().namespace, pvc));
+
             backup::cleanup(ctx, view).await?;
             next = delete_job(ctx, &job).await?;
         }
@@ -370,6 +379,7 @@ async fn start(
         read_from: holdfast_protocol::source_dir(&ctx.cluster),
         check: damage::backup_check(ctx, repository, view, &source),
         known: super::known::snapshots(ctx, repository, view, &source),
+        check_journal_replay: false,
         source,
         tags: spec.tags.clone().into_iter().chain(own_tags).collect(),
         description: spec.description.clone(),

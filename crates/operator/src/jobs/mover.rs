@@ -2,7 +2,7 @@
 
 use super::credentials::projection::{ProjectedSecret, ProjectionScope};
 use super::operation::{Cleanup, Profile};
-use super::pod::source::{APPLICATION_FS_GROUP, MountMode, Source};
+use super::pod::source::{MountMode, Source};
 use super::pod::{backend, privileged};
 use super::volumes::cache_volume;
 use super::{Mount, Owner, managed_metadata, pod};
@@ -278,6 +278,13 @@ impl Mover {
         self.source.as_ref().is_some_and(|source| source.mode == mode)
     }
 
+    /// The value of [`names::ALLOWED_FS_GROUP`].
+    fn allowed_fs_group(&self) -> String {
+        self.application_fs_group
+            .map(|group| group.to_string())
+            .unwrap_or_default()
+    }
+
     pub(crate) fn job(&self) -> Result<Job, BuildError> {
         let mut labels = self.labels.clone();
         labels.insert(names::MANAGED_BY_LABEL.into(), names::MANAGED_BY.into());
@@ -298,10 +305,7 @@ impl Mover {
         }
         pod_annotations.insert(JOB_SPEC_ANNOTATION.into(), self.input()?);
         if self.mounts_source(MountMode::Writable) {
-            pod_annotations.insert(names::FORBID_FS_GROUP.into(), "true".into());
-        }
-        if let Some(group) = self.application_fs_group {
-            pod_annotations.insert(APPLICATION_FS_GROUP.into(), group.to_string());
+            pod_annotations.insert(names::ALLOWED_FS_GROUP.into(), self.allowed_fs_group());
         }
 
         let template = PodTemplateSpec {
@@ -354,6 +358,9 @@ impl Mover {
     fn job_annotations(&self) -> BTreeMap<String, String> {
         let mut annotations = self.annotations.clone();
         annotations.insert(names::JOB_OWNER.into(), self.owner.works_for.clone());
+        if self.mounts_source(MountMode::Writable) || self.mounts_source(MountMode::ReadOnlyAfterFirstMount) {
+            annotations.insert(names::ALLOWED_FS_GROUP.into(), self.allowed_fs_group());
+        }
         if self.profile.cleanup == Cleanup::ConfiguredTtl
             && let Some(seconds) = self.settings.ttl_seconds_after_finished
         {

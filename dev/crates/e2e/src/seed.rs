@@ -233,6 +233,7 @@ fn job(lab: &Lab, set: &Set, repository: &Value, n: usize, members: &[Member]) -
                     default_user: None,
                     check: None,
                     known: None,
+                    check_journal_replay: false,
                 })
                 .collect(),
         },

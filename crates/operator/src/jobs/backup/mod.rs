@@ -14,6 +14,7 @@ use super::driver::first_mount;
 use super::driver::interruption::{self, Interruption};
 use super::volumes::recorded;
 use super::{BackupVolume, MoverJob, Output, Owner, UNEXPECTED_RESULT, job_name};
+use crate::cache::keys::ObjectKey;
 use crate::cache::views::{JobView, SnapshotStatusView, SnapshotView};
 use crate::context::{Context, Error};
 use crate::metrics::BackupResult;
@@ -214,6 +215,11 @@ pub async fn record(
     let mut outcome = parse_result(view.uid(), output);
     let mut retry = None;
     if let Err(failure) = &mut outcome {
+        if let Some(pvc) = view.recorded_pvc() {
+            // The read-only mount may be the cause, and a user may remove the need for it.
+            ctx.read_only_copies
+                .forget(&ObjectKey::new(view.key().namespace, pvc));
+        }
         if let Some(eviction) = Box::pin(eviction(ctx, view, job, output)).await? {
             *failure = eviction;
         }

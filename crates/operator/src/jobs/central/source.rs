@@ -8,7 +8,7 @@ use crate::cache::views::JobView;
 use crate::context::{Context, Error};
 use crate::jobs::owner::controller_reference;
 use crate::jobs::pod::colocation;
-use crate::jobs::pod::source::{Source, application_fs_group, mode_of_copy};
+use crate::jobs::pod::source::use_copy;
 use crate::jobs::volumes::staging;
 use crate::jobs::{BackupVolume, Mover, StartError, Workloads, blocked, managed_metadata};
 use holdfast_api::names;
@@ -102,13 +102,7 @@ pub(in crate::jobs) async fn prepare(
     mover.startup_seconds = Some(copy.startup_seconds(mover).min(MAX_STARTUP_SECONDS));
     mover.annotate(names::COPY_SECONDS, copy.copy_seconds().min(MAX_COPY_SECONDS));
 
-    mover.application_fs_group = application_fs_group(workloads, &copy.pvc).await?;
-    let mode = mode_of_copy(workloads, mover, copy, &claim).await?;
-    mover.source = Some(Source {
-        pvc: name,
-        path: holdfast_protocol::source_dir(&ctx.cluster),
-        mode,
-    });
+    use_copy(ctx, workloads, mover, copy, name, &claim).await?;
     Ok(())
 }
 

@@ -105,12 +105,19 @@ async fn create(ctx: &Context, backup: &JobView) -> Result<(), StartError> {
 /// Derives the Job from the backup Job's `spec`, so that its pod passes the same admission rules and fits the same nodes.
 fn build(backup: &JobView, spec: JobSpec) -> Job {
     let mut template = spec.template;
-    reduce_to_mount(template.spec.get_or_insert_default());
+    let pod_spec = template.spec.get_or_insert_default();
+    reduce_to_mount(pod_spec);
+    if backup.label(names::TENANT_LABEL).is_some() {
+        // On OpenShift, a fixed user selects a security context constraint that adds no `fsGroup` to a central pod.
+        let context = pod_spec.security_context.get_or_insert_default();
+        context.run_as_user.get_or_insert(MOVER_UID);
+    }
 
     let pod = template.metadata.get_or_insert_default();
     let annotations = pod.annotations.get_or_insert_default();
     annotations.remove(JOB_SPEC_ANNOTATION);
-    annotations.insert(names::FORBID_FS_GROUP.into(), "true".into());
+    let allowed_group = backup.annotation(names::ALLOWED_FS_GROUP).unwrap_or_default();
+    annotations.insert(names::ALLOWED_FS_GROUP.into(), allowed_group.into());
 
     let labels = pod.labels.get_or_insert_default();
     labels.retain(|label, _| !is_generated(label));
@@ -157,10 +164,7 @@ fn reduce_to_mount(pod: &mut PodSpec) {
         volume.persistent_volume_claim.get_or_insert_default().read_only = None;
     }
 
-    let context = pod.security_context.get_or_insert_default();
-    context.fs_group = None;
-    // On OpenShift, a fixed user selects a security context constraint that adds no `fsGroup`.
-    context.run_as_user.get_or_insert(MOVER_UID);
+    pod.security_context.get_or_insert_default().fs_group = None;
 
     for container in &mut pod.containers {
         container.args = Some(vec!["--version".into()]);

@@ -7,6 +7,7 @@ use super::{events, first_mount, stuck};
 use crate::cache::views::{JobState, JobView};
 use crate::context::{Context, Error};
 use crate::jobs::pod::application::phase;
+use crate::jobs::pod::fs_group;
 pub use crate::repository_state::lock::pods;
 use holdfast_api::names;
 use holdfast_core::reasons::Reason;
@@ -66,6 +67,12 @@ pub enum NoResult {
     /// Admission control rejected the pod.
     #[error("the API server rejected the pod: {0}")]
     PodRejected(String),
+    /// The pod has an `fsGroup` that [`names::ALLOWED_FS_GROUP`] forbids, so its result does not count.
+    #[error(
+        "admission added an fsGroup, which changes the groups and modes of the files to back up. Exempt Holdfast's \
+         pods from the webhook that adds it"
+    )]
+    FsGroupAdded,
     /// The kubelet is mounting volumes, setting up the network or pulling the image.
     #[error("the container has not started: ContainerCreating")]
     Creating,
@@ -183,6 +190,18 @@ impl MoverJob {
         matches!(self.output, Output::Missing(NoResult::Copying(_)))
     }
 
+    /// Whether admission has added a forbidden `fsGroup` to the pod that mounts the source writable.
+    #[must_use]
+    pub fn has_forbidden_fs_group(&self) -> bool {
+        let is_reported = match self.output.outcome() {
+            Err(NoResult::FsGroupAdded) => true,
+            Err(NoResult::PodRejected(cause)) => cause.contains(fs_group::REJECTION),
+            Ok(_) | Err(_) => false,
+        };
+
+        is_reported && self.job.annotation(names::ALLOWED_FS_GROUP).is_some()
+    }
+
     /// Describes an unfinished Job for a condition.
     #[must_use]
     pub fn progress_message(&self) -> String {
@@ -229,6 +248,15 @@ async fn observe_first_mount(ctx: &Context, job: Arc<JobView>) -> Result<MoverJo
         }
         Some(mount) => {
             waiting = pods(&ctx.client, &mount).await?;
+            if waiting.iter().any(fs_group::is_forbidden) {
+                let output = Output::Missing(NoResult::FsGroupAdded);
+                return Ok(MoverJob {
+                    state: job.state(),
+                    job,
+                    output,
+                });
+            }
+
             let obstacle = next_attempt_obstacle(ctx, &mount, &waiting).await?;
             waiting.retain(is_waiting);
             obstacle.unwrap_or(NoResult::Running)
@@ -295,6 +323,9 @@ pub async fn diagnose(ctx: &Context, job: Arc<JobView>, pods: Vec<Pod>) -> Resul
         observed.output = Output::Missing(cause);
     }
     detect_delays(ctx, &mut observed, &pods).await?;
+    if pods.iter().any(fs_group::is_forbidden) {
+        observed.output = Output::Missing(NoResult::FsGroupAdded);
+    }
 
     if observed.is_finished() {
         log_details(&observed.job, &observed.output);

@@ -3,6 +3,7 @@
 pub(crate) mod application;
 pub(super) mod backend;
 pub mod colocation;
+pub mod fs_group;
 mod openshift;
 pub mod privileged;
 pub mod security;

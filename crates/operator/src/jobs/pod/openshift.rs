@@ -2,7 +2,7 @@
 //! namespace and rejects all others (`docs/design/backups.md#mover-pods`).
 
 use crate::jobs::{MOVER_UID, Mover};
-use k8s_openapi::api::core::v1::{PodSecurityContext, PodSpec, SecurityContext};
+use k8s_openapi::api::core::v1::{PodSecurityContext, SecurityContext};
 use std::ops::Range;
 
 /// The IDs that OpenShift divides among namespaces.
@@ -29,23 +29,6 @@ pub(super) fn omit_ids(mover: &Mover, pod: &mut PodSecurityContext, container: &
     // OpenShift gives every pod an fsGroup, and the default policy would change the mode of every file.
     pod.fs_group_change_policy
         .get_or_insert_with(|| "OnRootMismatch".into());
-}
-
-/// Whether the mover gets the `fsGroup` that OpenShift has assigned to the `application`'s pods. The volume then has that
-/// group already, and `OnRootMismatch` keeps the kubelet from changing a file.
-pub(super) fn shares_fs_group(mover: &Mover, application: &[&PodSpec]) -> bool {
-    let settings = super::FsGroupSettings::of(&mover.settings);
-    let gets_assigned_group = settings.group.is_none_or(|group| ASSIGNED_IDS.contains(&group));
-
-    mover.central.is_none()
-        && gets_assigned_group
-        && settings.change_policy == "OnRootMismatch"
-        && application.iter().copied().all(has_assigned_fs_group)
-}
-
-fn has_assigned_fs_group(pod: &PodSpec) -> bool {
-    let group = pod.security_context.as_ref().and_then(|context| context.fs_group);
-    group.is_some_and(|group| ASSIGNED_IDS.contains(&group))
 }
 
 #[cfg(test)]

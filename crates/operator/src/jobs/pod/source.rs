@@ -4,18 +4,19 @@
 //! journal or fail, and the kubelet does not apply the pod's `fsGroup`. The container's own mount is always read-only.
 
 use super::selinux::share_selinux_level;
-use super::{Groups, Mount, openshift, pvc};
-use crate::context::Error;
+use super::{Groups, Mount, pvc};
+use crate::cache::keys::ObjectKey;
+use crate::context::{Context, Error};
 use crate::jobs::volumes::cache_volume;
 use crate::jobs::volumes::staging::CsiCopy;
 use crate::jobs::{Mover, StartError, Workloads, blocked};
 use holdfast_core::reasons::Reason;
+use holdfast_protocol::source_dir;
+use holdfast_protocol::work::Operation;
 use serde_json::Value;
 
 /// The name of the source's volume in the pod.
 pub(crate) const VOLUME: &str = "source-0";
-/// Pod annotation: the one `fsGroup` that admission may add despite [`holdfast_api::names::FORBID_FS_GROUP`].
-pub(crate) const APPLICATION_FS_GROUP: &str = "kopiur.home-operations.com/application-fs-group";
 
 /// The PVC that a backup reads.
 #[derive(Debug, Clone)]
@@ -30,6 +31,8 @@ pub(crate) struct Source {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum MountMode {
     ReadOnly,
+    /// A copy that cannot be writable, because admission adds an `fsGroup`. The mover checks that the journal was replayed.
+    ReadOnlyChecked,
     /// Another pod mounts the copy writable first, so that the backup pod can keep its `fsGroup`.
     ReadOnlyAfterFirstMount,
     /// The pod has no `fsGroup`, so the files keep their groups and modes.
@@ -41,7 +44,7 @@ pub(crate) enum MountMode {
 impl Source {
     pub(super) fn mount(&self) -> Mount {
         let read_only = match self.mode {
-            MountMode::ReadOnly | MountMode::ReadOnlyAfterFirstMount => true,
+            MountMode::ReadOnly | MountMode::ReadOnlyChecked | MountMode::ReadOnlyAfterFirstMount => true,
             MountMode::Writable | MountMode::WritableWithFsGroup => false,
         };
 
@@ -51,43 +54,58 @@ impl Source {
     }
 }
 
-/// Chooses the mode that replays the file system journal of a temporary copy. `claim` is the spec of the copy's PVC.
-pub(crate) async fn mode_of_copy(
+/// Makes the temporary PVC `name`, whose spec is `claim`, the source of the backup.
+pub(crate) async fn use_copy(
+    ctx: &Context,
     workloads: &Workloads,
-    mover: &Mover,
+    mover: &mut Mover,
     copy: &CsiCopy,
+    name: String,
     claim: &Value,
-) -> Result<MountMode, Error> {
-    if mover.block || claim["accessModes"] == serde_json::json!(["ReadOnlyMany"]) {
-        return Ok(MountMode::ReadOnly);
-    }
-    if !copy.read_only {
-        return Ok(MountMode::WritableWithFsGroup);
-    }
+) -> Result<(), Error> {
+    let application = workloads.using(&copy.pvc).await?;
+    mover.application_fs_group = application
+        .iter()
+        .find_map(|pod| pod.security_context.as_ref()?.fs_group);
 
-    if mover.openshift {
-        let application = workloads.using(&copy.pvc).await?;
-        if openshift::shares_fs_group(mover, &application) {
-            return Ok(MountMode::WritableWithFsGroup);
+    let mode = mode_of_copy(ctx, mover, copy, claim);
+    if let Operation::Backup { items } = &mut mover.document.operation {
+        for item in items {
+            item.check_journal_replay = mode == MountMode::ReadOnlyChecked;
         }
-        return Ok(MountMode::ReadOnlyAfterFirstMount);
     }
 
-    // Some drivers, such as those for SMB, derive a mount option from the `fsGroup`, so a repository keeps needing it.
-    let has_other_pvc = has_cache_pvc(mover) || mover.repository.storage().pvc_name().is_some();
-    if has_other_pvc && Groups::of(mover).fs_group.is_some() {
-        return Ok(MountMode::ReadOnlyAfterFirstMount);
-    }
-    Ok(MountMode::Writable)
+    mover.source = Some(Source {
+        pvc: name,
+        path: source_dir(&ctx.cluster),
+        mode,
+    });
+    Ok(())
 }
 
-/// The `fsGroup` of the pods that use `pvc`. A copy has that group already, so with `OnRootMismatch` it is harmless if a
-/// webhook gives the mover the same one.
-pub(crate) async fn application_fs_group(workloads: &Workloads, pvc: &str) -> Result<Option<i64>, Error> {
-    let application = workloads.using(pvc).await?;
-    Ok(application
-        .iter()
-        .find_map(|pod| pod.security_context.as_ref()?.fs_group))
+/// Chooses the mode that replays the file system journal of a temporary copy.
+fn mode_of_copy(ctx: &Context, mover: &Mover, copy: &CsiCopy, claim: &Value) -> MountMode {
+    if mover.block || claim["accessModes"] == serde_json::json!(["ReadOnlyMany"]) {
+        return MountMode::ReadOnly;
+    }
+    if !copy.read_only {
+        return MountMode::WritableWithFsGroup;
+    }
+
+    let original = ObjectKey::new(&mover.owner.key.namespace, &copy.pvc);
+    if ctx.read_only_copies.contains(&original) {
+        return MountMode::ReadOnlyChecked;
+    }
+
+    // Only a writable mount replaces the SELinux level of the tenant's namespace.
+    let needs_relabeling = mover.openshift && mover.central.is_some();
+    // Some drivers, such as those for SMB, derive a mount option from the `fsGroup`, so a repository keeps needing it.
+    let has_other_pvc = has_cache_pvc(mover) || mover.repository.storage().pvc_name().is_some();
+    if needs_relabeling || (has_other_pvc && Groups::of(mover).fs_group.is_some()) {
+        return MountMode::ReadOnlyAfterFirstMount;
+    }
+
+    MountMode::Writable
 }
 
 fn has_cache_pvc(mover: &Mover) -> bool {

@@ -8,7 +8,7 @@ use crate::cache::views::{JobView, SnapshotView};
 use crate::context::{Context, Error};
 use crate::jobs::credentials::prerequisites::require_pvc;
 use crate::jobs::pod::colocation;
-use crate::jobs::pod::source::{MountMode, Source, application_fs_group, mode_of_copy, protect_live_volume};
+use crate::jobs::pod::source::{MountMode, Source, protect_live_volume, use_copy};
 use crate::jobs::{Mover, Owner, StartError, Workloads, blocked};
 use holdfast_api::names;
 use holdfast_api::policy::{CopyMethod, SnapshotPolicySpec};
@@ -140,8 +140,7 @@ impl BackupVolume {
             return Box::pin(crate::jobs::central::source::prepare(ctx, self, workloads, mover)).await;
         }
 
-        let path = source_dir(&ctx.cluster);
-        let source = match self {
+        match self {
             Self::Direct { pvc, .. } => {
                 colocation::colocate(&ctx.client, workloads, mover, pvc).await?;
 
@@ -150,11 +149,11 @@ impl BackupVolume {
                 } else {
                     MountMode::ReadOnly
                 };
-                Source {
+                mover.source = Some(Source {
                     pvc: pvc.clone(),
-                    path,
+                    path: source_dir(&ctx.cluster),
                     mode,
-                }
+                });
             }
             Self::Copy(copy) => {
                 let claim = copy.stage(ctx, &mover.owner).await?;
@@ -165,16 +164,10 @@ impl BackupVolume {
                     mover.annotate(names::COPY_SECONDS, copy.copy_seconds());
                 }
 
-                mover.application_fs_group = application_fs_group(workloads, &copy.pvc).await?;
-                let mode = mode_of_copy(workloads, mover, copy, &claim).await?;
-                Source {
-                    pvc: staging::name(&mover.owner),
-                    path,
-                    mode,
-                }
+                let name = staging::name(&mover.owner);
+                use_copy(ctx, workloads, mover, copy, name, &claim).await?;
             }
-        };
-        mover.source = Some(source);
+        }
         Ok(())
     }
 

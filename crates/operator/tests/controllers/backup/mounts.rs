@@ -212,16 +212,15 @@ async fn read_only_many_copy_and_live_volume_stay_read_only() {
 }
 
 #[tokio::test]
-async fn openshift_may_assign_only_the_fs_group_that_the_application_has() {
-    for (fs_group, is_shared) in [(1_000_650_000, true), (999, false)] {
-        let mut fixture = on_nfs(json!({}));
+async fn openshift_assigns_the_user_of_the_pod_that_mounts_the_copy() {
+    for mut fixture in [on_nfs(json!({})), csi(json!({}))] {
         fixture.ctx.settings.openshift = true;
-        run_application(&fixture, json!({ "fsGroup": fs_group }));
         advance(&fixture).await;
 
-        assert_eq!(is_writable(&fixture.job_of("a").unwrap()), is_shared);
-        let fixed_user = replay_job(&fixture).map(|job| security_context(&job)["runAsUser"].clone());
-        assert_eq!(fixed_user, (!is_shared).then_some(json!(65_532)));
+        let job = replay_job(&fixture).or(fixture.job_of("a")).unwrap();
+        let annotations = &job["spec"]["template"]["metadata"]["annotations"];
+        assert_eq!(security_context(&job)["runAsUser"], Value::Null);
+        assert_eq!(annotations[names::ALLOWED_FS_GROUP], "");
     }
 }
 
@@ -230,18 +229,14 @@ async fn webhook_may_add_the_fs_group_of_the_application_only_for_a_copy() {
     for (fixture, allowed) in [
         (on_nfs(json!({})), json!("2000")),
         (csi(json!({})), json!("2000")),
-        (on_nfs(writable_live_volume()), Value::Null),
+        (on_nfs(writable_live_volume()), json!("")),
     ] {
         run_application(&fixture, json!({ "fsGroup": 2000 }));
         advance(&fixture).await;
 
         let job = replay_job(&fixture).or(fixture.job_of("a")).unwrap();
         let annotations = &job["spec"]["template"]["metadata"]["annotations"];
-        assert_eq!(annotations[names::FORBID_FS_GROUP], "true");
-        assert_eq!(
-            annotations["kopiur.home-operations.com/application-fs-group"],
-            allowed
-        );
+        assert_eq!(annotations[names::ALLOWED_FS_GROUP], allowed);
         assert_eq!(security_context(&job)["fsGroupChangePolicy"], "OnRootMismatch");
     }
 }
@@ -377,6 +372,7 @@ async fn copy_is_mounted_read_only_after_admission_has_added_an_fs_group() {
             let job = fixture.job_of("a").unwrap();
             assert!(!is_writable(&job));
             assert_ne!(job["spec"]["parallelism"], 0);
+            assert!(job.to_string().contains("checkJournalReplay"));
 
             // The kubelet may have changed the first copy.
             let copy = fixture.server.get(PVC).unwrap();

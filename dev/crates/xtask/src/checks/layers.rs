@@ -128,6 +128,7 @@ const MOVER_LAYERS: &[&str] = &[
     "log",
     "settings",
     "failure",
+    "journal_replay",
     "job",
     "post",
     "progress",
