@@ -61,6 +61,9 @@ const CHOOSE_BACKUP: Remedy = Run(&[
     "kubectl holdfast snapshots -n {namespace}  # choose an existing backup",
     "kubectl holdfast restore snapshot/NAME --to NEW-PVC -n {namespace}",
 ]);
+const FIND_OTHER_CLIENTS: Remedy = Run(&[
+    "kubectl holdfast snapshots {scope} -o wide  # first look for recent backups of another cluster or client",
+]);
 const FIND_SLOTS: Remedy = Run(&[
     "kubectl holdfast status -A  # lists the backups and restores that have the slots",
     "kubectl edit {repository}  # or raise the limit that the message names",
@@ -272,14 +275,14 @@ reasons! {
     "Maintenance and replication" {
         MaintenanceConfigured: Normal, NoCommand, "A Maintenance object exists for this repository.";
         MaintenancePending: Transient, CHECK_REPOSITORY, "The operator will create a Maintenance once the repository is connected and not suspended.";
-        MaintenanceDisabled: Warning, EnableMaintenance, "`spec.maintenance.enabled` is false and no Maintenance refers to this repository, so Holdfast never reclaims the space of deleted backups. Set it to true, or create a Maintenance. A read-only repository is never maintained, whatever these settings are.";
-        MaintenanceNotConfigured: Warning, EnableMaintenance, "No Maintenance refers to this repository, so the space of deleted backups is never reclaimed. Maintenance is opt-in because the repository format does not record a maintenance owner. If no other cluster or client prunes the repository, set `spec.maintenance.enabled` to true.";
+        MaintenanceDisabled: Warning, inspect_first(&FIND_OTHER_CLIENTS, &EnableMaintenance), "`spec.maintenance.enabled` is false and no Maintenance refers to this repository, so Holdfast never reclaims the space of deleted backups. Set it to true, or create a Maintenance. A read-only repository is never maintained, whatever these settings are.";
+        MaintenanceNotConfigured: Warning, inspect_first(&FIND_OTHER_CLIENTS, &EnableMaintenance), "No Maintenance refers to this repository, so the space of deleted backups is never reclaimed. Maintenance is opt-in because the repository format does not record a maintenance owner. If no other cluster or client prunes the repository, set `spec.maintenance.enabled` to true.";
         MaintenanceNamespaceUnresolved: Warning, Edit(This, "correct or remove spec.maintenance.namespace"),
             "`spec.maintenance.namespace` must be the namespace of the Repository. For a ClusterRepository, it must be the operator's namespace or an allowed namespace. Correct or remove the field.";
         MaintenanceApplyFailed: Warning, CHECK_NAMESPACE, "The API server rejected the operator-managed Maintenance. The operator retries.";
         DuplicateMaintenance: Error, RemoveMaintenance, "An older Maintenance targets the same physical repository, and only one is allowed. Delete one of them.";
         MaintainedElsewhere: Normal, NoCommand, "Another client owns maintenance and `ownership.takeoverPolicy` is Never, so Holdfast skips it. Ownership is checked again at each scheduled run.";
-        TakeoverRequired: Error, ForceTakeover,
+        TakeoverRequired: Error, inspect_first(&FIND_OTHER_CLIENTS, &ForceTakeover),
             "Another client owns maintenance, and either has not run it for two weeks or `takeoverPolicy` is PromptCondition. If that client is no longer in use, set `takeoverPolicy` to Force in the repository's `spec.maintenance`, or in your own Maintenance's `spec.ownership`.";
         MassDeletionHeld: Normal, NoCommand, "A mass deletion is awaiting approval on this repository. To keep accidentally deleted data recoverable, maintenance that reclaims space waits until the deletion is approved or rejected.";
         SourceSnapshotsMissing: Error, DecideReplication, "Replication is stopped, because the source lost backups that Holdfast did not delete. The destination still has them.";

@@ -257,7 +257,7 @@ fn patches_are_neither_rejected_nor_reverted() {
         .insert(names::MANAGED_BY_LABEL.to_owned(), names::MANAGED_BY.to_owned());
     let found = with_commands(&inventory, Reason::TakeoverRequired, "");
     let expected = r#"/vault -n shop --type=merge -p '{"spec":{"maintenance":{"takeoverPolicy":"Force"}}}'"#;
-    assert!(found[0].contains(expected), "{found:?}");
+    assert!(found[1].contains(expected), "{found:?}");
 }
 
 #[test]

@@ -154,7 +154,7 @@ END
     } = finding(&reader, "TakeoverRequired").await?;
     ensure!(message.contains("ann@laptop"), "{message}");
     ensure!(
-        output.contains("ann@laptop") && output.contains(&commands[0].line),
+        output.contains("ann@laptop") && output.contains(&commands[1].line),
         "{output}"
     );
     follow_doctor(&reader, "TakeoverRequired").await?;
