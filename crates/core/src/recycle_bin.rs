@@ -38,7 +38,8 @@ pub enum Class {
 pub enum Hold {
     /// Too many days would lose their last snapshot. Lasts until the entry is approved or undeleted.
     Threshold,
-    /// The source would have no snapshot left. Also ends with the next backup, unless the source shrank.
+    /// The source would have no snapshot left. Also ends with the next backup, unless the source shrank or was
+    /// re-created.
     LastSnapshot,
 }
 
@@ -51,6 +52,8 @@ pub struct Backup {
     pub partial: bool,
     /// Logical size, if known.
     pub bytes: Option<u64>,
+    /// When its [lineage](crate::history::Lineage) began, if known. The lineages of one source differ in this time.
+    pub lineage_began_at: Option<Timestamp>,
 }
 
 impl Backup {
@@ -60,7 +63,12 @@ impl Backup {
             .bytes
             .zip(self.bytes)
             .is_some_and(|(old, new)| shrank(old, new));
-        let lost_data = is_smaller && self.ended_at > held.ended_at;
+        let is_recreated = held
+            .lineage_began_at
+            .zip(self.lineage_began_at)
+            .is_some_and(|(old, new)| old != new);
+
+        let lost_data = (is_smaller || is_recreated) && self.ended_at > held.ended_at;
         (!self.partial || held.partial) && !lost_data
     }
 
@@ -183,7 +191,7 @@ impl Loss {
 /// let now = "2026-01-01T00:00:00Z".parse()?;
 /// let rules = Rules { threshold: 10, window: DEFAULT_WINDOW };
 /// let mut entries = [Entry {
-///     backup: Backup { ended_at: now, partial: false, bytes: None },
+///     backup: Backup { ended_at: now, partial: false, bytes: None, lineage_began_at: None },
 ///     class: Class::Unusual,
 ///     deleted_at: now,
 ///     expires_at: expiry(Class::Unusual, now, rules.window),
@@ -251,7 +259,7 @@ fn lost_days(entries: &[Entry], class: Class, remaining: &BTreeSet<i64>) -> BTre
 }
 
 /// If no kept snapshot can replace the newest entry: its index, and that of the newest entry from before the source
-/// shrank. A partial snapshot replaces no complete one.
+/// shrank or was re-created. A partial snapshot replaces no complete one.
 fn last_snapshots(entries: &[Entry], kept: &[Backup]) -> Vec<usize> {
     let all = entries.iter().map(|entry| entry.backup).enumerate();
     let Some((index, newest)) = all.clone().max_by_key(|(_, backup)| backup.rank()) else {

@@ -23,6 +23,7 @@ use holdfast_core::backoff;
 use holdfast_core::deletion::{
     AcknowledgementChange, OnNamespaceDelete, RecordedAcknowledgement, Settings, ack, breaker,
 };
+use holdfast_core::history::Provenance;
 use holdfast_core::purge::batch;
 use holdfast_core::recycle_bin::{self, Backup, Clock, Loss, Rules, Threshold};
 use holdfast_core::retention::justify;
@@ -759,6 +760,7 @@ fn backup(view: &SnapshotView) -> Option<Backup> {
     Some(Backup {
         ended_at: timing.end_time.or(timing.start_time)?,
         partial: view.is_partial() || view.is_safety_backup(),
+        lineage_began_at: lineage_began_at(status.provenance.as_deref()),
         bytes: status
             .stats
             .as_ref()
@@ -775,6 +777,10 @@ fn next_attempt(entry: &DeletedSnapshot) -> Option<Timestamp> {
     entry.status.as_ref()?.deletion.as_ref()?.next_attempt_at
 }
 
+fn lineage_began_at(provenance: Option<&str>) -> Option<Timestamp> {
+    Some(Provenance::parse(provenance?)?.lineage?.began_at)
+}
+
 fn to_core(entry: &DeletedSnapshot, repository: Option<&Repository>) -> recycle_bin::Entry {
     let acknowledgement = repository.and_then(|repository| repository.acknowledgement.as_ref());
     let acknowledged = entry
@@ -786,6 +792,7 @@ fn to_core(entry: &DeletedSnapshot, repository: Option<&Repository>) -> recycle_
         backup: Backup {
             ended_at: entry.ended_at(),
             partial: entry.spec.snapshot.partial || entry.spec.snapshot.safety_backup,
+            lineage_began_at: lineage_began_at(entry.spec.snapshot.provenance.as_deref()),
             bytes: entry
                 .spec
                 .snapshot

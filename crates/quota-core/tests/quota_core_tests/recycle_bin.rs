@@ -49,6 +49,7 @@ impl Backup {
         recycle_bin::Backup {
             ended_at: t(self.time),
             partial: false,
+            lineage_began_at: None,
             bytes: Some(self.blocks.len() as u64 * MI as u64),
         }
     }

@@ -25,6 +25,7 @@ fn backup(day: i64) -> Backup {
         ended_at: t(day * DAY),
         bytes: None,
         partial: false,
+        lineage_began_at: None,
     }
 }
 

@@ -53,6 +53,7 @@ fn backup(snapshot: &Completed) -> Backup {
         ended_at: snapshot.ended_at,
         bytes: None,
         partial: false,
+        lineage_began_at: None,
     }
 }
 
