@@ -6,6 +6,7 @@ use anyhow::{Context as _, Result, ensure};
 use holdfast_api::policy::CopyMethod;
 use holdfast_api::shared::RepositoryRef;
 use holdfast_api::{SnapshotPolicy, SnapshotSchedule, names};
+use holdfast_core::command::Command;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
 use serde::Serialize;
@@ -194,6 +195,7 @@ fn for_existing_policy(
             second.pvcs.join(", "),
             second.name()
         ));
+        notes.extend(missing_test_note(state, policy, &second));
         plans.push(second);
     }
 
@@ -208,6 +210,23 @@ fn for_existing_policy(
         }
     }
     Ok(plans)
+}
+
+/// Says how to test the `second` policy, if the `first` has a restore test. That test is not copied: a test restores the
+/// PVCs of one policy, and only the user knows which PVCs its command needs.
+fn missing_test_note(state: &NamespaceState, first: &SnapshotPolicy, second: &PolicyPlan) -> Option<String> {
+    let mut tests = state.inventory.restore_tests.iter();
+    let test = tests.find(|test| test.policy() == first.name_any())?;
+
+    let add = Command::new("protect")
+        .args(&second.pvcs)
+        .option("--test", "COMMAND")
+        .namespace(&state.namespace);
+    Some(format!(
+        "Restore test {} does not cover policy {}. To give that policy its own test:\n    {add}",
+        test.name(),
+        second.name()
+    ))
 }
 
 /// Takes the group's PVCs that can get a policy out of `unprotected`, and adds a note for each of the others.
