@@ -119,13 +119,13 @@
       description: A namespace whose PVCs have backups in a ClusterRepository no longer exists.
       runbook_url: docs/runbooks/data-lost.md
   - alert: BackupsStopped
-    expr: max by (namespace, pvc) (kopiur_pvc_problem{reason="BackupsStopped", level="error"})
+    expr: max by (namespace, pvc) (kopiur_pvc_problem{reason=~"BackupsStopped|PvcNotProtected", level="error"})
     for: 5m
     labels:
       severity: warning
     annotations:
       summary: Scheduled backups of PVC {{ $labels.namespace }}/{{ $labels.pvc }} have stopped
-      description: A PVC that is in use has had no schedule or policy for 15 minutes, or suspended backups for a week.
+      description: A PVC that is in use has had no schedule or policy for 15 minutes, or suspended backups for a week, or a workload has moved to an unprotected PVC.
       runbook_url: docs/runbooks/backups-stopped.md
   - alert: RestoreIncomplete
     expr: max by (namespace, pvc) (kopiur_pvc_problem{reason="RestoreIncomplete"})

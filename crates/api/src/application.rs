@@ -1,5 +1,6 @@
 //! Describes the pods that Deployments and StatefulSets create, also while they are scaled to zero.
 
+use crate::health::RecordedMount;
 use crate::workload::{is_from_claim_template, uses_pvc, volumes_of};
 use k8s_openapi::api::apps::v1::{Deployment, StatefulSet};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaimVolumeSource, Pod, PodSpec, PodTemplateSpec, Volume};
@@ -64,21 +65,33 @@ impl Application {
         Some(pod)
     }
 
-    /// The first path at which a container has `pvc`, as a directory or a device. Init containers do not count.
+    /// Where the first container that uses `pvc` has it, as a directory or a device. Init containers do not count.
     #[must_use]
-    pub fn path_of(&self, pvc: &str) -> Option<String> {
+    pub fn mount_of(&self, pvc: &str) -> Option<RecordedMount> {
         let pod = self.pod_with(pvc)?;
         let volume = &volumes_of(&pod, pvc).next()?.name;
 
         pod.containers.iter().find_map(|container| {
             let mut mounts = container.volume_mounts.iter().flatten();
             let mut devices = container.volume_devices.iter().flatten();
-            match mounts.find(|mount| mount.name == *volume) {
-                Some(mount) => Some(mount.mount_path.clone()),
-                None => Some(devices.find(|device| device.name == *volume)?.device_path.clone()),
-            }
+            let path = match mounts.find(|mount| mount.name == *volume) {
+                Some(mount) => &mount.mount_path,
+                None => &devices.find(|device| device.name == *volume)?.device_path,
+            };
+
+            Some(RecordedMount {
+                workload: self.name.clone(),
+                image: image_name(container.image.as_deref().unwrap_or_default()).to_owned(),
+                path: path.clone(),
+            })
         })
     }
+}
+
+/// The last component of an image reference, without its tag or digest.
+fn image_name(reference: &str) -> &str {
+    let last = reference.rsplit('/').next().unwrap_or(reference);
+    last.split([':', '@']).next().unwrap_or(last)
 }
 
 impl From<Deployment> for Application {

@@ -25,6 +25,9 @@ pub struct PolicyHealth {
     /// Settings of at most 8 schedules that run the policy or, if none does, that last ran it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub schedules: Vec<crate::protection::RecordedSchedule>,
+    /// Where a workload first used each PVC in `pvcs`, by the name of the PVC. An entry outlasts its PVC.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub mounts: BTreeMap<String, RecordedMount>,
     /// Generation of the policy that was evaluated.
     pub observed_generation: Option<i64>,
 }
@@ -215,11 +218,13 @@ pub struct ScheduledBackups {
 }
 
 /// Where a workload used a PVC.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RecordedMount {
     /// Name of the Deployment or StatefulSet.
     pub workload: String,
-    /// Path in its container.
+    /// Name of the container's image, without its registry, path or version.
+    pub image: String,
+    /// Path in the container.
     pub path: String,
 }
 

@@ -12,6 +12,7 @@ pub mod foreign_writes;
 pub mod health;
 pub mod history;
 pub mod keys;
+pub mod moves;
 pub mod recycle_bin;
 pub mod retention;
 mod selection;

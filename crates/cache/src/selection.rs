@@ -29,6 +29,13 @@ impl Index {
         self.pvcs.contains_key(key)
     }
 
+    /// The selectable PVCs of a namespace.
+    pub(crate) fn pvcs_in_namespace<'a>(&'a self, namespace: &'a str) -> impl Iterator<Item = &'a ObjectKey> {
+        let from = self.pvcs.range(ObjectKey::new(namespace, "")..);
+        from.map(|(key, _)| key)
+            .take_while(move |key| key.namespace == namespace)
+    }
+
     /// Stores or removes a PVC, and returns the policies that now treat it differently.
     pub(crate) fn set_pvc(&mut self, key: &ObjectKey, labels: Option<Labels>) -> Vec<ObjectKey> {
         let mut changed = Vec::new();

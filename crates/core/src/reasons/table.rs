@@ -171,7 +171,7 @@ reasons! {
         PvcMissing: Error, NoCommand, "A PVC does not exist, but it has backups. Restore it, or accept the loss. If no policy names the PVC, the error becomes a warning after a week.";
         NamespaceMissing: Error, NoCommand, "A namespace does not exist, but this cluster has backed up its PVCs. Restore them, or accept the loss. The error becomes a warning after a week.";
         RestoreIncomplete: Error, NoCommand, "A restore into the PVC failed, was deleted or is being retried, so files may be missing or partly written. Let the Restore finish, or roll the PVC back again.";
-        PvcNotProtected: Warning, Run(&["kubectl holdfast protect --all -n {namespace}"]), "No SnapshotPolicy backs up the PVC. Only `kubectl holdfast doctor` and `status` report this. It is an error if the PVC has replaced a workload's protected PVC, or after a day if `autoProtect` selects the PVC.";
+        PvcNotProtected: Warning, Run(&["kubectl holdfast protect --all -n {namespace}"]), "No SnapshotPolicy backs up the PVC. `kubectl holdfast doctor` and `status` report this. It is an error with an alert if the PVC has replaced a workload's protected PVC, and an error after a day if `autoProtect` selects the PVC.";
         PolicyRedundant: Warning, NoCommand, "Another scheduled policy backs up a PVC of a policy that `autoProtect` created. Remove the automatic policy, which keeps its backups. To keep both policies, remove its label `auto-protected`.";
         AutoProtectFailed: Error, NoCommand, "The CronJob that [protects new PVCs](../protect.md#protect-new-pvcs-automatically) has not succeeded for 15 minutes. Its log has the cause.";
         AdoptionScanRequested: Normal, NoCommand, "The policy requested a repository scan to find backups to adopt.";

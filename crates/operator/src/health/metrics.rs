@@ -23,6 +23,19 @@ pub fn export_pvc(ctx: &Context, key: &ObjectKey, entry: Option<&PvcHealth>) {
         .pvc_problems(Dirty::Pvc(key.clone()), series.collect());
 }
 
+/// Reports an unprotected PVC that a workload uses instead of a protected one.
+pub fn export_move(ctx: &Context, key: &ObjectKey) {
+    let problem = PvcProblem {
+        namespace: key.namespace.clone(),
+        pvc: key.name.clone(),
+        reason: Reason::PvcNotProtected.to_string(),
+        level: level(ProblemSeverity::Error),
+        ..PvcProblem::default()
+    };
+    ctx.metrics
+        .pvc_problems(Dirty::Pvc(key.clone()), [problem].into());
+}
+
 pub fn export_repository(
     ctx: &Context,
     key: &RepositoryKey,

@@ -9,7 +9,7 @@ use crate::cache::views::{RepositoryView, SnapshotView};
 use crate::context::{Context, Error};
 use crate::repository_state::scan;
 use crate::targets::{self, Target};
-use holdfast_api::health::{PolicyHealth, PvcHealth};
+use holdfast_api::health::{PolicyHealth, PvcHealth, RecordedMount};
 use holdfast_api::listing::Listing;
 use holdfast_api::{SnapshotPolicy, diff};
 use holdfast_core::health::{Backup, Health, Kind, evaluate};
@@ -18,7 +18,7 @@ use holdfast_runtime::read;
 use jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt as _;
 use serde_json::json;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// How often a PVC whose backups await a scan is evaluated. A scan that finds none causes no event.
@@ -84,6 +84,7 @@ pub async fn reconcile(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
             bounds::summary(entries, &[]).unwrap_or_else(|| "Healthy".to_owned())
         },
         schedules: stopped::schedules(&ctx.cache, policy, &pvcs),
+        mounts: mounts(ctx, policy, &pvcs),
         pvcs,
         omitted_pvcs,
         observed_generation: policy.metadata.generation,
@@ -91,6 +92,18 @@ pub async fn reconcile(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
     let recheck_at = all.filter_map(|target| target.health.recheck_at).min();
     publish(ctx, policy, Some(health)).await?;
     Ok(recheck_at.map_or(Next::AwaitChange, |at| at.duration_since(now).into()))
+}
+
+/// Copies each PVC's record of its workload, so that a move is still detected once the PVC is deleted.
+fn mounts(ctx: &Context, policy: &SnapshotPolicy, pvcs: &[PvcHealth]) -> BTreeMap<String, RecordedMount> {
+    let mounts = pvcs.iter().filter_map(|entry| {
+        let mount = match ctx.cache.pvc(&ObjectKey::new(&entry.namespace, &entry.pvc)) {
+            Some(pvc) => pvc.scheduled_backups.as_ref()?.mount.clone()?,
+            None => published(policy)?.mounts.get(&entry.pvc)?.clone(),
+        };
+        Some((entry.pvc.clone(), mount))
+    });
+    mounts.collect()
 }
 
 async fn publish(ctx: &Context, policy: &SnapshotPolicy, health: Option<PolicyHealth>) -> Result<(), Error> {

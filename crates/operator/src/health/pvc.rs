@@ -24,53 +24,115 @@ const WORKLOAD_LOOKUP_PERIOD: SignedDuration = SignedDuration::from_mins(2);
 
 /// Updates the PVC's annotation [`names::SCHEDULED_BACKUPS`] and its gauge, and returns when time alone can change them.
 pub async fn reconcile(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
-    let (cache, now) = (&*ctx.cache, ctx.clock.now());
-    if !cache.is_synced() {
+    if !ctx.cache.is_synced() {
         return Ok(Next::AwaitChange);
     }
-    let Some(state) = cache.pvc(key) else {
+    let Some(state) = ctx.cache.pvc(key) else {
         metrics::export_pvc(ctx, key, None);
         return Ok(Next::AwaitChange);
     };
-    let policies = cache.policies_of_pvc(key);
-    let (mut entry, mut recheck_at) = (None, None);
-    let mut record = state.scheduled_backups.clone();
-    if policies.is_empty() {
-        let pvc = Pvc::read(cache, key.clone());
-        record = record.or_else(|| from_snapshots(cache, &pvc, &state));
-        if let Some(record) = &mut record {
-            let (health, next) = check_stop(ctx, &pvc, record, now).await;
-            record.stop = health.problems.first().map(recorded_stop);
-            (entry, recheck_at) = (Some(health), next);
-        }
-    } else {
-        record = policies
-            .iter()
-            .filter_map(|policy| cache.policy(policy))
-            .find_map(|policy| from_policy(&policy, &key.name, &state))
-            .or(record.map(|record| ScheduledBackups { stop: None, ..record }));
 
-        if let Some(record) = &mut record
-            && record.mount.is_none()
-            && (state.scheduled_backups.is_none()
-                || policies.iter().any(|policy| has_just_run(cache, policy, now)))
-        {
-            record.mount = stopped::Checker::new(ctx, now).mount(key).await;
-        }
+    let policies = ctx.cache.policies_of_pvc(key);
+    if policies.is_empty() {
+        return reconcile_without_policy(ctx, key, &state).await;
     }
+
+    metrics::export_pvc(ctx, key, None);
+    let of_policy = policies
+        .iter()
+        .filter_map(|policy| ctx.cache.policy(policy))
+        .find_map(|policy| from_policy(&policy, &key.name, &state));
+    let resumed = state
+        .scheduled_backups
+        .clone()
+        .map(|record| ScheduledBackups { stop: None, ..record });
+    let Some(mut record) = of_policy.or(resumed) else {
+        return Ok(Next::AwaitChange);
+    };
+
+    let now = ctx.clock.now();
+    let is_lookup_due = state.scheduled_backups.is_none()
+        || policies
+            .iter()
+            .any(|policy| has_just_run(&ctx.cache, policy, now));
+    if record.mount.is_none() && is_lookup_due {
+        record.mount = stopped::Checker::new(ctx, now).mount(key).await;
+    }
+
+    annotate(ctx, key, &state, &record).await?;
+    Ok(Next::AwaitChange)
+}
+
+async fn reconcile_without_policy(ctx: &Context, key: &ObjectKey, state: &PvcState) -> Result<Next, Error> {
+    let now = ctx.clock.now();
+    let pvc = Pvc::read(&ctx.cache, key.clone());
+    let recorded = state.scheduled_backups.clone();
+    let Some(mut record) = recorded.or_else(|| from_snapshots(&ctx.cache, &pvc, state)) else {
+        return Ok(check_move(ctx, key, state, now).await);
+    };
+
+    let health = evaluate(&pvc.facts(&ctx.cache, None, |_| true, None, now), now);
+    let mut entry = PvcHealth::new(&key.namespace, &key.name, &record.repository.name, &health);
+    let stop = Stop {
+        cause: Cause::NoPolicy,
+        since: record.stop.map_or(now, |stop| stop.since.min(now)),
+    };
+    let next_check = stopped::Checker::new(ctx, now).report(stop, &mut entry).await;
+
+    // A former policy or a repository reports the PVC's other problems.
+    entry
+        .problems
+        .retain(|problem| problem.reason == Reason::BackupsStopped);
+    record.stop = entry.problems.first().map(recorded_stop);
 
     // The alert must not depend on the write.
-    metrics::export_pvc(ctx, key, entry.as_ref());
-    if record != state.scheduled_backups {
-        let value = serde_json::to_string(&record)?;
-        let patch =
-            json!({ "metadata": { "uid": state.uid, "annotations": { names::SCHEDULED_BACKUPS: value } } });
-        let api = ctx.api::<PersistentVolumeClaim>(&key.namespace);
-        ctx.writer
-            .patch_unversioned(&api, &key.name, &Patch::Merge(patch))
-            .await?;
-    }
+    metrics::export_pvc(ctx, key, Some(&entry));
+    annotate(ctx, key, state, &record).await?;
+
+    let recheck_at = next_check.or(health.recheck_at);
     Ok(recheck_at.map_or(Next::AwaitChange, |at| at.duration_since(now).into()))
+}
+
+/// Sets the gauge of a PVC that has never had scheduled backups (`docs/design/health.md#moved-workloads`).
+async fn check_move(ctx: &Context, key: &ObjectKey, state: &PvcState, now: Timestamp) -> Next {
+    if !state.is_bound || state.needs_no_backups || !ctx.cache.has_pvc(key) {
+        metrics::export_pvc(ctx, key, None);
+        return Next::AwaitChange;
+    }
+
+    // The policy of a new PVC may be about to follow.
+    let age = now.duration_since(state.volume.created_at);
+    if age < stopped::POLL_INTERVAL {
+        metrics::export_pvc(ctx, key, None);
+        return (stopped::POLL_INTERVAL - age).into();
+    }
+
+    match stopped::Checker::new(ctx, now).replaces_protected_pvc(key).await {
+        Some(true) => metrics::export_move(ctx, key),
+        Some(false) => metrics::export_pvc(ctx, key, None),
+        None => {}
+    }
+    stopped::POLL_INTERVAL.into()
+}
+
+async fn annotate(
+    ctx: &Context,
+    key: &ObjectKey,
+    state: &PvcState,
+    record: &ScheduledBackups,
+) -> Result<(), Error> {
+    if state.scheduled_backups.as_ref() == Some(record) {
+        return Ok(());
+    }
+
+    let value = serde_json::to_string(record)?;
+    let patch =
+        json!({ "metadata": { "uid": state.uid, "annotations": { names::SCHEDULED_BACKUPS: value } } });
+    let api = ctx.api::<PersistentVolumeClaim>(&key.namespace);
+    ctx.writer
+        .patch_unversioned(&api, &key.name, &Patch::Merge(patch))
+        .await?;
+    Ok(())
 }
 
 fn has_just_run(cache: &Cache, policy: &ObjectKey, now: Timestamp) -> bool {
@@ -122,31 +184,6 @@ fn from_snapshots(cache: &Cache, pvc: &Pvc, state: &PvcState) -> Option<Schedule
         stop: None,
         mount: None,
     })
-}
-
-/// Returns an entry with no problem other than the stop, and when to check again.
-async fn check_stop(
-    ctx: &Context,
-    pvc: &Pvc,
-    record: &ScheduledBackups,
-    now: Timestamp,
-) -> (PvcHealth, Option<Timestamp>) {
-    let health = evaluate(&pvc.facts(&ctx.cache, None, |_| true, None, now), now);
-    let mut entry = PvcHealth::new(
-        &pvc.key.namespace,
-        &pvc.key.name,
-        &record.repository.name,
-        &health,
-    );
-    let stop = Stop {
-        cause: Cause::NoPolicy,
-        since: record.stop.map_or(now, |stop| stop.since.min(now)),
-    };
-    let next = stopped::Checker::new(ctx, now).report(stop, &mut entry).await;
-    entry
-        .problems
-        .retain(|problem| problem.reason == Reason::BackupsStopped);
-    (entry, next.or(health.recheck_at))
 }
 
 fn recorded_stop(problem: &Problem) -> RecordedStop {

@@ -21,8 +21,8 @@ use kube::ResourceExt as _;
 use kube::api::ListParams;
 use std::sync::Arc;
 
-/// How often the workloads of a stopped PVC are listed. The operator does not watch them.
-const POLL_INTERVAL: SignedDuration = SignedDuration::from_mins(10);
+/// How often the workloads of a stopped or unprotected PVC are listed. The operator does not watch them.
+pub const POLL_INTERVAL: SignedDuration = SignedDuration::from_mins(10);
 /// How long other PVCs of the namespace reuse such a listing.
 const LISTING_LIFETIME: SignedDuration = SignedDuration::from_secs(30);
 
@@ -187,12 +187,19 @@ impl<'a> Checker<'a> {
             .as_ref()?
             .applications
             .iter()
-            .find_map(|application| {
-                Some(RecordedMount {
-                    path: application.path_of(&pvc.name)?,
-                    workload: application.name.clone(),
-                })
-            })
+            .find_map(|application| application.mount_of(&pvc.name))
+    }
+
+    /// Whether a workload uses this unprotected PVC instead of a protected one. `None` if the workloads cannot be listed.
+    pub async fn replaces_protected_pvc(&self, pvc: &ObjectKey) -> Option<bool> {
+        let protected = self.ctx.cache.protected_pvcs(&pvc.namespace);
+        if !protected.has_mounts() {
+            return Some(false);
+        }
+
+        let listing = self.listing(pvc).await;
+        let workloads: Vec<_> = listing.workloads.as_ref()?.applications.iter().collect();
+        Some(!protected.moves_to(&pvc.name, &workloads).is_empty())
     }
 
     async fn listing(&self, pvc: &ObjectKey) -> Arc<WorkloadListing> {

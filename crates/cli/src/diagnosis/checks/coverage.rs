@@ -2,14 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use holdfast_api::{SnapshotPolicy, provenance};
+use holdfast_api::SnapshotPolicy;
 use holdfast_core::command::Command;
 use holdfast_core::reasons::Reason;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Namespace, PersistentVolumeClaim};
 use kube::{Resource as _, ResourceExt as _};
 
-use super::{auto_protect, moves};
+use super::{auto_protect, moves, opt_out};
 use crate::client::object_name::ObjectName;
 use crate::client::text::some_of;
 use crate::diagnosis::Severity::{Error, Warning};
@@ -40,7 +40,7 @@ pub fn findings(index: &Index<'_>, volumes: &[Volume<'_>], now: Timestamp) -> Ve
     }
     troubled.extend(health::missing_namespaces(inventory).map(|(_, missing)| namespace(&missing.name)));
 
-    let mut findings = replacements(index);
+    let mut findings = moves::findings(index);
     findings.retain(|finding| !troubled.contains(&finding.object));
     troubled.extend(findings.iter().map(|finding| finding.object.clone()));
 
@@ -63,21 +63,6 @@ pub fn findings(index: &Index<'_>, volumes: &[Volume<'_>], now: Timestamp) -> Ve
         .chain(findings)
         .chain(unprotected(inventory, &others))
         .collect()
-}
-
-/// An error for each unprotected PVC that has replaced a protected one, even in a namespace that is labelled as unprotected.
-fn replacements(index: &Index<'_>) -> Vec<Finding> {
-    let former_pvcs = moves::former_pvcs(index);
-    let unprotected = index.inventory.pvcs_without_policy().into_iter();
-    let bound = unprotected.filter(|pvc| provenance::volume_name(pvc).is_some());
-
-    let findings = bound.map(ObjectName::of).filter_map(|pvc| {
-        let former = former_pvcs
-            .iter()
-            .find(|former| former.is_replaced_by(index, &pvc))?;
-        Some(former.finding(&pvc).with([accept(&pvc)]))
-    });
-    findings.collect()
 }
 
 fn no_schedule(policy: &SnapshotPolicy) -> Finding {
@@ -141,14 +126,7 @@ fn separate_finding(inventory: &Inventory, pvc: &PersistentVolumeClaim, now: Tim
         Finding::new(severity, &object, Reason::PvcNotProtected, &message)
             .explain(cause)
             .explain(hooks)
-            .with([step, accept(&object)]),
-    )
-}
-
-fn accept(pvc: &ObjectName) -> Step {
-    Step::new(
-        Command::new("accept").object(pvc),
-        "or, if this PVC needs no backups",
+            .with([step, opt_out(&object)]),
     )
 }
 
@@ -195,7 +173,7 @@ fn unprotected(inventory: &Inventory, pvcs: &[&PersistentVolumeClaim]) -> Option
     };
     let mut finding = Finding::new(Warning, &first, Reason::PvcNotProtected, &message)
         .with((!has_repository).then(|| Step::new(init, init_note)))
-        .with([protect.scope(scope).into(), accept(&first)]);
+        .with([protect.scope(scope).into(), opt_out(&first)]);
     if pvcs.len() > NAMED {
         let list = Command::new("status -o wide").scope(scope);
         finding = finding.with([Step::new(list, "names them all")]);

@@ -14,11 +14,13 @@ mod stopped;
 #[cfg(test)]
 mod tests;
 
+use holdfast_core::command::Command;
 use jiff::{SignedDuration, Timestamp};
 
 use super::index::Index;
 use super::inventory::Inventory;
-use super::{Finding, causes, health};
+use super::{Finding, Step, causes, health};
+use crate::client::object_name::ObjectName;
 
 /// How long the operator may take to reconcile an object, or a pod to start.
 const GRACE: SignedDuration = SignedDuration::from_mins(2);
@@ -45,4 +47,12 @@ pub fn all(inventory: &Inventory, now: Timestamp) -> Vec<Finding> {
     stopped::add(&index, &volumes, &mut findings);
     findings.sort_by_key(|finding| finding.severity);
     causes::merge(&index, findings)
+}
+
+/// The command that labels a PVC as unprotected.
+fn opt_out(pvc: &ObjectName) -> Step {
+    Step::new(
+        Command::new("accept").object(pvc),
+        "or, if this PVC needs no backups",
+    )
 }
