@@ -3,11 +3,13 @@
 //! Like kopia, this module writes a temporary file, flushes it, renames it, and sets its time last. kopia then skips the file.
 
 use super::data_check::BATCH_BYTES;
+use super::directories::parents;
 use super::metadata_diff::{Entry, set_time};
 use super::{Connection, reader};
 use crate::files::{self, FileKind, MAX_NAME_BYTES, MAX_PATH_BYTES, failed};
-use crate::{Attempt, EngineError, ErrorClass, Existing, RestoreOptions};
+use crate::{EngineError, ErrorClass, RestoreOptions, Skipped};
 use rustix::fs::{AtFlags, Mode, OFlags, mkdirat, openat, renameat, unlinkat};
+use std::collections::HashSet;
 use std::fs::{self, File};
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::io::{self, Read};
@@ -16,6 +18,8 @@ use std::path::{Component, Path, PathBuf};
 
 /// kopia's temporary name is the file's name followed by a random 32-bit number.
 const TEMPORARY_SUFFIX_BYTES: usize = 10;
+/// The end of kopia's message for `ENAMETOOLONG`.
+const NAME_TOO_LONG: &str = ": file name too long";
 
 /// An entry of a snapshot.
 pub(super) struct SnapshotFile {
@@ -47,53 +51,68 @@ pub(super) fn is_long_name(target: &Path, entry: &Entry) -> bool {
 }
 
 impl Connection {
-    /// Whether the restore of the directory `root` has to write files directly because of their [names](is_long_name).
+    /// Whether the restore of the directory `root` has to write files before kopia runs, because of their
+    /// [names](is_long_name).
     ///
     /// # Errors
-    /// If the directories cannot be read, or kopia would not skip such a file because its time cannot be set.
+    /// If the directories cannot be read.
     pub(super) fn has_long_names(
         &self,
         root: &str,
         to: &Path,
         options: &RestoreOptions,
     ) -> Result<bool, EngineError> {
-        // An existing entry may be the only intact copy, so none is prepared for skipping. kopia reports the long names.
-        let salvages_over_data = options.ignore_errors
-            && options.existing == Existing::Replace
-            && options.attempt == Attempt::Single;
-        if !uses_temporary_names(options) || salvages_over_data {
+        // With `ignore_errors`, an existing entry may be the only intact copy, so none is prepared for skipping.
+        if !uses_temporary_names(options) || options.ignore_errors {
             return Ok(false);
         }
 
         let mut has_any = false;
-        let walked = self.walk_entries(Some(root), |path, entry| {
-            if is_long_name(&to.join(path), entry) {
-                has_any = true;
-                if entry.time_before_overflow().is_some() && !options.ignore_errors {
-                    return Err(EngineError::explained(
-                        ErrorClass::Failed,
-                        "kopia cannot restore the backup over existing files",
-                        format!("{path:?} has both a very long name and a modification time outside the years 1902 to 2261"),
-                        "Nothing was written. Restore into a new PVC",
-                    ));
-                }
-            }
-            Ok(true)
-        });
-        match walked {
-            Err(error) if options.ignore_errors && error.class() == ErrorClass::Damaged => Ok(false),
-            walked => walked.map(|()| has_any),
-        }
+        self.walk_entries(Some(root), |path, entry| {
+            has_any |= is_long_name(&to.join(path), entry);
+            Ok(!has_any)
+        })?;
+        Ok(has_any)
     }
 
-    /// Fails, before the target is changed, if [`Self::has_long_names`] would.
-    pub(super) fn check_long_names(
+    /// Writes those `skipped` files of the directory `root` whose temporary name was too long for kopia, unless their data
+    /// is damaged. Returns the relative paths of the written files.
+    ///
+    /// # Errors
+    /// If the storage or the target fails.
+    pub(super) fn write_skipped_long_names(
         &self,
-        root: &str,
+        root: Option<&str>,
+        skipped: &[Skipped],
         to: &Path,
         options: &RestoreOptions,
-    ) -> Result<(), EngineError> {
-        self.has_long_names(root, to, options).map(drop)
+    ) -> Result<HashSet<PathBuf>, EngineError> {
+        let paths: HashSet<&Path> = skipped
+            .iter()
+            .filter(|entry| entry.reason.ends_with(NAME_TOO_LONG))
+            .map(|entry| entry.path.as_path())
+            .collect();
+        let mut written = HashSet::new();
+        if paths.is_empty() || root.is_none() {
+            return Ok(written);
+        }
+
+        // Other directories may be damaged.
+        let parents = parents(paths.iter().copied());
+        self.walk_entries(root, |path, entry| {
+            if paths.contains(path) && is_long_name(&to.join(path), entry) {
+                // Each file has its own process, because damage ends a process.
+                match self.write_directly(&[SnapshotFile::new(path, entry)], to, options) {
+                    Ok(()) => {
+                        written.insert(path.to_owned());
+                    }
+                    Err(error) if error.class() == ErrorClass::Damaged => {}
+                    Err(error) => return Err(error),
+                }
+            }
+            Ok(parents.contains(path))
+        })?;
+        Ok(written)
     }
 
     /// Downloads the regular `files` into the directory `to`, and creates their parents.

@@ -104,6 +104,11 @@ fn batch<'a>(
     ids
 }
 
+/// The directories that a walk has to enter to reach the relative `paths`, including the empty path of the root.
+pub(super) fn parents<'a>(paths: impl Iterator<Item = &'a Path>) -> HashSet<&'a Path> {
+    paths.flat_map(|path| path.ancestors().skip(1)).collect()
+}
+
 /// The state of one breadth-first walk.
 struct Walk<'a> {
     connection: &'a Connection,
@@ -189,6 +194,26 @@ impl Connection {
             }
         }
         Ok(())
+    }
+
+    /// The entry of the root directory of the snapshot `id`, which no walk visits.
+    pub(super) fn root_entry(&self, id: &str) -> Result<Entry, EngineError> {
+        #[derive(Deserialize)]
+        #[serde(rename_all = "camelCase")]
+        struct Manifest {
+            root_entry: Entry,
+        }
+
+        let call = Call::new(CONTEXT, Access::ReadOnly, ["manifest", "show", id]);
+        let output = self.session.run_checked(&call)?.stdout;
+
+        // kopia prints the manifest's labels as comments.
+        let json: String = String::from_utf8_lossy(&output)
+            .lines()
+            .filter(|line| !line.starts_with("//"))
+            .collect();
+        let manifest: Manifest = super::output::parse(CONTEXT, json.as_bytes())?;
+        Ok(manifest.root_entry)
     }
 
     /// Runs one process, and returns a listing for each ID.

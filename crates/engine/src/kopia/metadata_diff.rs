@@ -122,13 +122,13 @@ impl Entry {
     }
 
     /// The modification time that kopia sets.
-    fn restored_time(&self) -> Timestamp {
+    pub(super) fn restored_time(&self) -> Timestamp {
         let newest = self.summ.as_ref().and_then(|summary| summary.max_time);
         newest.unwrap_or(self.mtime)
     }
 
     /// The original time, if the stored one looks like the result of [`TIME_OVERFLOW`].
-    pub(super) fn time_before_overflow(&self) -> Option<Timestamp> {
+    fn time_before_overflow(&self) -> Option<Timestamp> {
         let stored = self.restored_time();
         (whole_seconds(stored) < EARLIEST_SECOND).then(|| stored + TIME_OVERFLOW)
     }

@@ -2,13 +2,14 @@
 //!
 //! Only an id from a listing is restored, because kopia treats any other string as an object id.
 
-use super::classify::{CommandPhase, DAMAGE, SNAPSHOT_READ};
+use super::classify::{self, CommandPhase, DAMAGE, SNAPSHOT_READ};
 use super::command::{Access, Call, FULL_STDERR_LIMIT};
 use super::direct_write::{SnapshotFile, is_long_name, uses_temporary_names};
-use super::metadata_diff::Entry;
+use super::directories::parents;
+use super::metadata_diff::{Entry, set_time};
 use super::prefetch::Prefetcher;
 use super::resume::{self, Finished, Prepared};
-use super::skip_rule::is_skipped;
+use super::skip_rule::is_skipped_at;
 use super::unchanged::{KnownFiles, is_system_directory};
 use super::{Connection, cache, check_manifest_ids, output};
 use crate::error::DAMAGED_ADVICE;
@@ -162,8 +163,12 @@ fn read_only_entries(to: &Path, files: bool) -> HashSet<PathBuf> {
     found
 }
 
-fn parents<'a>(paths: impl Iterator<Item = &'a PathBuf>) -> HashSet<&'a Path> {
-    paths.flat_map(|path| path.ancestors().skip(1)).collect()
+/// Gives a directory the metadata that kopia sets after the directory's last entry, where permitted.
+fn finish_directory(directory: &Path, entry: &Entry, options: &RestoreOptions) {
+    if !options.skip_times {
+        let _ = set_time(directory, entry.restored_time());
+    }
+    set_access(directory, entry, options);
 }
 
 /// The data that one `snapshot restore` command reads.
@@ -172,6 +177,8 @@ struct RestoreSource {
     name: String,
     /// The object ID, if the data is a directory.
     root: Option<String>,
+    /// The entry of a selected path. `None` for a whole snapshot.
+    selected: Option<Entry>,
     files: u64,
     bytes: u64,
     access: Access,
@@ -215,6 +222,7 @@ impl<'a> Plan<'a> {
         let mut source = RestoreSource {
             name: snapshot.id.clone(),
             root: root.map(str::to_owned),
+            selected: None,
             files: sizes.files_new.saturating_add(sizes.files_unchanged),
             bytes: sizes.size_bytes,
             access: Access::ReadOnly,
@@ -223,9 +231,6 @@ impl<'a> Plan<'a> {
         let changes = if options.paths.is_empty() {
             if !options.sparse {
                 connection.check_symlinks(root, &to, options)?;
-            }
-            if let Some(root) = root {
-                connection.check_long_names(root, &to, options)?;
             }
             if !connection.may_prefetch(source.files)
                 && cache::should_bypass(&connection.session.cache, sizes)
@@ -292,7 +297,7 @@ impl Connection {
         let mut conflict = links.iter().next().cloned();
         if conflict.is_some() && root.is_some() {
             conflict = None;
-            let parents = parents(links.iter());
+            let parents = parents(links.iter().map(PathBuf::as_path));
             self.walk_entries(root, |path, entry| {
                 if entry.info().kind != FileKind::Symlink && links.contains(path) {
                     conflict = Some(path.to_owned());
@@ -394,11 +399,7 @@ impl Connection {
         });
         walked.map_err(|error| self.explain_walk_error(error))?;
         for (path, entry) in found.iter().filter(|(path, _)| selection.contains(path)) {
-            if !entry.is_directory() {
-                continue;
-            }
-            self.check_long_names(&entry.obj, &to.join(path), options)?;
-            if to.join(path).is_dir() {
+            if entry.is_directory() && to.join(path).is_dir() {
                 self.check_symlinks(Some(&entry.obj), &to.join(path), options)?;
             }
         }
@@ -419,6 +420,7 @@ impl Connection {
         let source = RestoreSource {
             name: format!("{id}/{}", path.display()),
             root: entry.is_directory().then(|| entry.obj.clone()),
+            selected: Some(entry.clone()),
             files: entry.files(),
             bytes: entry.bytes(),
             access: Access::ReadOnly,
@@ -496,32 +498,80 @@ impl Connection {
             mut finished,
             long_names,
         } = prepared;
-        match self.write_directly(&long_names, to, options) {
-            Ok(()) => long_names.iter().for_each(|file| finished.add(&file.entry)),
-            // kopia fails on these files too, and reports them.
-            Err(error) if options.ignore_errors && error.class() == ErrorClass::Damaged => {}
-            Err(error) => return Err(error),
+        self.write_directly(&long_names, to, options)?;
+
+        // kopia skips a written file only if the filesystem can store its time. It fails on the others, which is harmless.
+        let mut expected_failures = HashSet::new();
+        for file in long_names {
+            if is_skipped_at(&to.join(&file.path), &file.entry) {
+                finished.add(&file.entry);
+            } else {
+                expected_failures.insert(file.path);
+            }
         }
+        let kopia_options = RestoreOptions {
+            ignore_errors: options.ignore_errors || !expected_failures.is_empty(),
+            ..options.clone()
+        };
 
         progress.add(finished.bytes);
         if finished.files > 0 {
             eprintln!("{} files need not be written", finished.files);
         }
-        let stderr = self.run_restore(source, finished, to, options, progress)?;
-        let skipped = skipped_entries(&stderr, to);
-        let mismatches = if skipped.is_empty() {
-            root.and_then(|_| self.metadata_mismatches(root, to, options))
+        let stderr = self.run_restore(source, finished, to, &kopia_options, progress)?;
+
+        let failures = skipped_entries(&stderr, to);
+        let written_directly = if options.ignore_errors {
+            self.write_skipped_long_names(root, &failures, to, options)?
         } else {
-            self.confirm_lost(root, &skipped)?;
-            self.finish_directories(root, to, &skipped, options);
+            expected_failures
+        };
+        let mut skipped = failures.clone();
+        skipped.retain(|entry| !written_directly.contains(&entry.path));
+        self.check_skipped(root, &skipped, options)?;
+
+        if let Err(why) = self.finish_directories(source, to, &failures, options) {
+            eprintln!("cannot set the modes of partly restored directories: {why}");
+        }
+        let mismatches = if skipped.is_empty() && root.is_some() {
+            self.metadata_mismatches(root, to, options)
+        } else {
             None
         };
+
+        let recovered_files = (failures.len() - skipped.len()) as u64;
         Ok(Restored {
-            files: finished.files + restored_files(&stderr).unwrap_or_default(),
+            files: finished.files + recovered_files + restored_files(&stderr).unwrap_or_default(),
             bytes: source.bytes,
             mismatches,
             skipped,
         })
+    }
+
+    /// Fails if entries of the directory `root` were `skipped`, unless the options allow that and they are really lost.
+    fn check_skipped(
+        &self,
+        root: Option<&str>,
+        skipped: &[Skipped],
+        options: &RestoreOptions,
+    ) -> Result<(), EngineError> {
+        let Some(first) = skipped.first() else {
+            return Ok(());
+        };
+        if options.ignore_errors {
+            return self.confirm_lost(root, skipped);
+        }
+
+        // Without `--ignore-errors`, kopia would have ended with this message.
+        let why = format!("restore error: {}", first.reason);
+        let class = classify::class(CommandPhase::Restoring, &why);
+        self.check_reachable()?;
+        Err(EngineError::new(
+            class,
+            CONTEXT,
+            classify::summary(&why),
+            classify::advice(class),
+        ))
     }
 
     /// Fails if an outage, which may be over by now, is the cause of `skipped` entries of the directory `root`.
@@ -573,16 +623,12 @@ impl Connection {
         if finished.files > 0 && options.existing != Existing::Keep {
             arguments.push("--skip-existing".into());
         }
-        let is_needed = |path: &Path, entry: &Entry| {
-            let exists = || {
-                to.join(path)
-                    .symlink_metadata()
-                    .is_ok_and(|found| is_skipped(&found, entry))
-            };
-            !((finished.files > 0 || options.existing == Existing::Keep) && exists())
-        };
+
+        let skips_existing = finished.files > 0 || options.existing == Existing::Keep;
         let prefetcher = match source.root.as_deref() {
-            Some(root) if self.may_prefetch(files) => self.prefetcher(root, is_needed),
+            Some(root) if self.may_prefetch(files) => self.prefetcher(root, |path, entry| {
+                !(skips_existing && is_skipped_at(&to.join(path), entry))
+            }),
             Some(_) | None => None,
         };
         let access = prefetcher.as_ref().map_or(source.access, Prefetcher::access);
@@ -630,7 +676,7 @@ impl Connection {
         if read_only.is_empty() {
             return;
         }
-        let parents = parents(read_only.iter());
+        let parents = parents(read_only.iter().map(PathBuf::as_path));
         let walked = self.walk(root, |path, _| {
             if read_only.contains(path) {
                 make_writable(&to.join(path));
@@ -642,26 +688,37 @@ impl Connection {
         }
     }
 
-    /// Sets the owner and mode of the directories above skipped entries, which kopia leaves at mode 0700.
+    /// Sets the owner, mode and time of the directories above kopia's `failures`, which kopia leaves at mode 0700.
     fn finish_directories(
         &self,
-        root: Option<&str>,
+        source: &RestoreSource,
         to: &Path,
-        skipped: &[Skipped],
+        failures: &[Skipped],
         options: &RestoreOptions,
-    ) {
-        let parents = parents(skipped.iter().map(|entry| &entry.path));
-        let walked = self.walk(root, |path, entry| {
-            let directory = to.join(path);
-            let is_parent = parents.contains(path) && !directory.is_symlink();
+    ) -> Result<(), EngineError> {
+        let parents = parents(failures.iter().map(|entry| entry.path.as_path()));
+        if parents.is_empty() {
+            return Ok(());
+        }
+
+        let mut unfinished = Vec::new();
+        self.walk(source.root.as_deref(), |path, entry| {
+            let is_parent = parents.contains(path) && !to.join(path).is_symlink();
             if is_parent {
-                set_access(&directory, entry, options);
+                unfinished.push(SnapshotFile::new(path, entry));
             }
             Ok(is_parent)
-        });
-        if let Err(why) = walked {
-            eprintln!("cannot set the modes of partly restored directories: {why}");
+        })?;
+
+        // Children come first, because the mode of a parent can exclude the Job's user.
+        for directory in unfinished.iter().rev() {
+            finish_directory(&to.join(&directory.path), &directory.entry, options);
         }
+        match &source.selected {
+            Some(entry) => finish_directory(to, entry, options),
+            None => finish_directory(to, &self.root_entry(&source.name)?, options),
+        }
+        Ok(())
     }
 }
 

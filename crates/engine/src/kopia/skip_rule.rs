@@ -6,6 +6,7 @@ use super::metadata_diff::Entry;
 use crate::files::FileKind;
 use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
 
 /// Nanoseconds.
 const SECOND: i128 = 1_000_000_000;
@@ -33,6 +34,13 @@ pub(super) fn is_skipped(found: &Metadata, entry: &Entry) -> bool {
     })
 }
 
+/// Whether kopia skips the regular file `entry` if it restores it to `target`.
+pub(super) fn is_skipped_at(target: &Path, entry: &Entry) -> bool {
+    target
+        .symlink_metadata()
+        .is_ok_and(|found| is_skipped(&found, entry))
+}
+
 /// Whether the file has the size of `entry`, and its time as exactly as the filesystem allows. kopia skips such a file.
 pub(super) fn has_size_and_time(found: &Metadata, entry: &Entry) -> bool {
     let rounding_errors = TIME_PRECISIONS.map(|unit| -entry.mtime.as_nanosecond().rem_euclid(unit));
@@ -47,7 +55,6 @@ mod tests {
     use super::*;
     use rustix::fs::Timespec;
     use std::fs;
-    use std::path::Path;
     use std::process::Command;
 
     fn kopia(home: &Path, arguments: &str) -> Vec<u8> {
