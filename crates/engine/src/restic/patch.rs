@@ -11,13 +11,15 @@ use rustic_core::repofile::{BlobType, Node};
 use rustic_core::{DataId, RusticError};
 use rustix::fs::{FallocateFlags, Mode, OFlags, fallocate};
 use std::collections::BTreeMap;
-use std::fs::File;
+use std::fs::{self, File, Metadata, Permissions};
 use std::io::{self, Seek as _, SeekFrom};
-use std::os::unix::fs::{FileExt as _, MetadataExt as _};
+use std::os::unix::fs::{FileExt as _, MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 /// The number of chunks that are downloaded at the same time. A chunk has at most 8 MiB.
 const DOWNLOADS: usize = 8;
+
+const OWNER_READ_WRITE: u32 = 0o600;
 
 /// A part of a file in the snapshot. The offset and the length are in bytes.
 struct Chunk {
@@ -179,6 +181,20 @@ impl<'a> Patches<'a> {
         }
         file.write_all_at(data, offset)
     }
+}
+
+/// Whether a file that differs from `node` can still have some of its chunks.
+pub(super) fn has_several_chunks(node: &Node) -> bool {
+    node.content.as_ref().is_some_and(|chunks| chunks.len() > 1)
+}
+
+/// Lets the owner read and write the regular file at `path`, until rustic restores its mode. Returns whether this process
+/// can then patch the file.
+pub(super) fn make_patchable(path: &Path, found: &Metadata) -> bool {
+    if found.mode() & OWNER_READ_WRITE != OWNER_READ_WRITE {
+        let _ = fs::set_permissions(path, Permissions::from_mode(found.mode() | OWNER_READ_WRITE));
+    }
+    File::options().read(true).write(true).open(path).is_ok()
 }
 
 /// Fails for a symlink or a file with hard links, through which a write could change a file outside the restore.

@@ -1,13 +1,13 @@
 //! Restores a Restic snapshot into a directory and checks the result.
 //!
-//! Symlinks, special files and changed hard-linked files in the target are removed before they are replaced, so
-//! nothing is written through them. Afterwards, a missing file or a wrong type or size is an error, and
-//! differing metadata is reported. No other process may write to the target meanwhile.
+//! Symlinks, special files and all but one name of a hard-linked file are removed from the target first, so nothing is
+//! written through them. Afterwards, a missing file or a wrong type or size is an error, and differing metadata is
+//! reported. No other process may write to the target meanwhile.
 
 use super::convert::{self, failed};
 use super::memory_limit::{MemoryBudget, Throttled};
 use super::outage::Outage;
-use super::patch::{PatchError, Patches};
+use super::patch::{PatchError, Patches, has_several_chunks, make_patchable};
 use super::tree::{Indexed, Root, Walk};
 use super::{Connection, catch_panic, files, panic_text, parse_id, root_dir};
 use crate::error::DAMAGED_ADVICE;
@@ -345,12 +345,11 @@ impl<'a> Reader<'a> {
             let target = to.join(&path);
             let is_file = extra.contains(&path) && existing(&target)?.is_some_and(|found| found.is_file());
             let is_unchanged = is_file && self.has_contents(&node, &target);
-            let has_several_chunks = node.content.as_ref().is_some_and(|chunks| chunks.len() > 1);
 
             if !is_unchanged {
                 needed.add(files::info(&node).kind);
             }
-            if is_unchanged || (is_file && has_several_chunks) {
+            if is_unchanged || (is_file && has_several_chunks(&node)) {
                 reusable.push(path);
             }
         }
@@ -681,28 +680,46 @@ fn remove_conflicts(
         let Some(found) = existing(&path)?.filter(|found| !found.is_dir()) else {
             continue;
         };
-        let has_time = node.meta.mtime.map(whole_seconds) == Some(found.mtime());
-        let is_written_in_place =
-            (node.meta.links <= 1 || attempt.is_resumed()) && found.nlink() == 1 && found.mode() & 0o200 != 0;
-        let is_kept = if !is_written || !found.is_file() {
-            false
-        } else if is_written_in_place {
-            // An unchanged file needs no write, so it keeps an owner that the mover could not set again.
-            fs::OpenOptions::new().write(true).open(&path).is_ok() || (has_time && has_contents(&node, &path))
+
+        // Only one name of a file stays, and rustic creates the links that the snapshot has.
+        let may_change = found.nlink() == 1 || unclaimed_inodes.contains(&found.ino());
+        if is_written
+            && found.is_file()
+            && may_change
+            && try_reuse(&path, &node, &found, attempt, &has_contents)
+        {
+            unclaimed_inodes.remove(&found.ino());
         } else {
-            // Only one name of a file stays, and rustic creates the links that the snapshot has. Linux can refuse a link
-            // to another user's file (`fs.protected_hardlinks`).
-            let has_access = node.access() == OwnerAndMode::of(&found);
-            let needs_no_change = has_time && has_access && node.meta.links <= 1;
-            (needs_no_change || can_set_owner(found.uid(), found.gid()))
-                && has_contents(&node, &path)
-                && (found.nlink() == 1 || unclaimed_inodes.remove(&found.ino()))
-        };
-        if !is_kept {
             fs::remove_file(&path).map_err(|cause| EngineError::target(&path, cause))?;
         }
     }
     Ok(())
+}
+
+/// Prepares the existing regular file at `path` to become `node`. Returns false if it has to be removed instead.
+fn try_reuse(
+    path: &Path,
+    node: &Node,
+    found: &Metadata,
+    attempt: Attempt,
+    has_contents: impl Fn(&Node, &Path) -> bool,
+) -> bool {
+    let has_time = node.meta.mtime.map(whole_seconds) == Some(found.mtime());
+    let needs_links = node.meta.links > 1;
+
+    let is_plain = (!needs_links || attempt.is_resumed()) && found.nlink() == 1 && found.mode() & 0o200 != 0;
+    if is_plain {
+        // An unchanged file needs no write, so it keeps an owner that the mover could not set again.
+        return fs::OpenOptions::new().write(true).open(path).is_ok()
+            || (has_time && has_contents(node, path));
+    }
+
+    if can_set_owner(found.uid(), found.gid()) {
+        return has_contents(node, path) || (has_several_chunks(node) && make_patchable(path, found));
+    }
+
+    // Another user's file must need no change. Linux can even refuse a link to it (`fs.protected_hardlinks`).
+    has_time && !needs_links && node.access() == OwnerAndMode::of(found) && has_contents(node, path)
 }
 
 /// The inodes of the existing files that have hard links, but none outside of `nodes`.
