@@ -51,10 +51,10 @@ impl WriteMode {
         options
     }
 
-    fn effect(self, is_block: bool) -> &'static str {
+    fn effect(self, pvc: &PersistentVolumeClaim) -> &'static str {
         match self {
             Self::SkipExisting => "Only missing files are written.",
-            Self::Overwrite | Self::DeleteExtra if is_block => "The whole block volume is OVERWRITTEN.",
+            Self::Overwrite | Self::DeleteExtra if is_block(pvc) => "The whole block volume is OVERWRITTEN.",
             Self::Overwrite => "Existing files with the same names are OVERWRITTEN, and other files stay.",
             Self::DeleteExtra => {
                 "Existing files are OVERWRITTEN, and files that are not in the backup are DELETED."
@@ -81,12 +81,7 @@ impl ExistingPvc<'_> {
     /// If the PVC is being deleted, the repository uses central movers, a pod uses a volume that is restored whole,
     /// the dry run fails, or the user declines.
     pub async fn prepare(&self, manifest: &mut Restore) -> Result<()> {
-        let Self {
-            connection,
-            args,
-            source,
-            ..
-        } = self;
+        let args = self.args;
         let name = self.pvc.name_any();
         ensure!(
             self.pvc.metadata.deletion_timestamp.is_none(),
@@ -100,6 +95,7 @@ impl ExistingPvc<'_> {
             !self.has_central_movers().await,
             "PVC {name} exists, but the repository's central movers restore only into a new PVC: add --to NEW-PVC"
         );
+
         let pods = self.pods().await;
         if args.path.is_empty()
             && args.flags.dry_run.is_none()
@@ -112,6 +108,7 @@ impl ExistingPvc<'_> {
                 self.alternatives()
             );
         }
+
         manifest.spec.target.pvc_ref = Some(PvcRef {
             name: name.clone(),
             namespace: None,
@@ -121,30 +118,40 @@ impl ExistingPvc<'_> {
         };
         manifest.spec.options = Some(mode.options());
         self.describe(mode, &pods);
+
         // The Restore itself repeats the checks of a dry run before it writes.
         if args.yes || args.flags.dry_run.is_some() {
             return Ok(());
         }
+
         // The answer about single files needs no Job, unless files that the backup lacks are deleted.
         if args.path.is_empty() || mode == WriteMode::DeleteExtra {
-            let request = restore_check::dry_run_of(connection, manifest);
-            for check in restore_check::run(connection, vec![request], args.flags.deadline()).await? {
-                if let Some(refusal) = restore_check::refusal(&check, &name) {
-                    bail!("{refusal}\nNothing was changed.");
-                }
-                for sentence in restore_check::differences(&check, source) {
-                    tell!("  {sentence}");
-                }
-                // A backup that is taken during the prompt must not replace the one that was checked.
-                if let Some(from) = &mut manifest.spec.source.from_policy {
-                    from.as_of = check
-                        .status
-                        .and_then(|status| status.resolved?.start_time)
-                        .or(from.as_of);
-                }
+            self.show_dry_run(manifest).await?;
+        }
+
+        prompt::confirm(&format!("Write to PVC {name}?"), args.yes)
+    }
+
+    /// Prints what the Restore would change, and pins `manifest` to the backup that was checked.
+    async fn show_dry_run(&self, manifest: &mut Restore) -> Result<()> {
+        let request = restore_check::dry_run_of(self.connection, manifest);
+        let checks = restore_check::run(self.connection, vec![request], self.args.flags.deadline()).await?;
+
+        for check in checks {
+            if let Some(refusal) = restore_check::refusal(&check, &self.pvc.name_any()) {
+                bail!("{refusal}\nNothing was changed.");
+            }
+            for sentence in restore_check::differences(&check, self.source) {
+                tell!("  {sentence}");
+            }
+
+            // A backup that is taken during the prompt must not replace the one that was checked.
+            if let Some(from) = &mut manifest.spec.source.from_policy {
+                let checked = check.status.and_then(|status| status.resolved?.start_time);
+                from.as_of = checked.or(from.as_of);
             }
         }
-        prompt::confirm(&format!("Write to PVC {name}?"), false)
+        Ok(())
     }
 
     /// Whether the backup's repository uses central movers. False if it is unknown, because the operator also checks.
@@ -155,6 +162,7 @@ impl ExistingPvc<'_> {
             }
             Some(_) | None => self.source.proposed.as_deref().cloned(),
         };
+
         let repositories = snapshot.iter().filter_map(snapshots::repository_ref).collect();
         !catalog::with_central_movers(self.connection, repositories)
             .await
@@ -175,12 +183,13 @@ impl ExistingPvc<'_> {
             [] => "all files".to_owned(),
             paths => paths.join(", "),
         };
+
         tell!(
             "This restores {part} from {} into the existing PVC {}/{name}.\n  {} To leave the PVC unchanged, use --to \
              NEW-PVC.",
             self.source.description,
             self.connection.namespace,
-            mode.effect(is_block(&self.pvc))
+            mode.effect(&self.pvc)
         );
         if let Some(pod) = pods.first() {
             tell!(
@@ -209,6 +218,7 @@ impl ExistingPvc<'_> {
             let Some(path) = restored_sub_path(&pod, &self.pvc.name_any(), &self.args.path) else {
                 continue;
             };
+
             let name = pod.name_any();
             let how = match pod.owner_references() {
                 [] => "Re-create the pod.".to_owned(),
@@ -229,22 +239,23 @@ impl ExistingPvc<'_> {
 /// A `subPath` of the PVC that the pod mounts, and that is one of `paths` or inside one.
 fn restored_sub_path<'a>(pod: &'a Pod, pvc: &str, paths: &[String]) -> Option<&'a str> {
     let spec = pod.spec.as_ref()?;
-    let is_pvc = |name: &str| volumes_of(spec, pvc).any(|volume| volume.name == name);
-    let relative = |path: &str| {
-        Path::new(path)
-            .components()
-            .filter(|part| matches!(part, Component::Normal(_)))
-            .collect::<PathBuf>()
-    };
     spec.containers
         .iter()
         .chain(spec.init_containers.iter().flatten())
         .flat_map(|container| container.volume_mounts.iter().flatten())
-        .filter(|mount| is_pvc(&mount.name))
+        .filter(|mount| volumes_of(spec, pvc).any(|volume| volume.name == mount.name))
         .filter_map(|mount| mount.sub_path.as_deref().or(mount.sub_path_expr.as_deref()))
         .find(|mounted| {
             paths
                 .iter()
                 .any(|path| relative(mounted).starts_with(relative(path)))
         })
+}
+
+/// The path without a leading `/` and without `.` or `..` components.
+fn relative(path: &str) -> PathBuf {
+    Path::new(path)
+        .components()
+        .filter(|part| matches!(part, Component::Normal(_)))
+        .collect()
 }

@@ -35,6 +35,7 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     if args.all {
         return Box::pin(all::run(connection, args)).await;
     }
+
     let source = choose_source(connection, args).await?;
     let target = args
         .to
@@ -47,22 +48,22 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     } else {
         None
     };
+
     let mut spec = spec_for_namespace(connection, &source, namespace).await?;
-    let connection = &Connection {
-        client: connection.client.clone(),
-        namespace: namespace.to_owned(),
-    };
+    let connection = &connection.in_namespace(namespace);
     if !args.path.is_empty() {
         spec.selection = Some(restore::Selection {
             paths: args.path.clone(),
         });
     }
     args.user.apply(&mut spec);
+
     let mut manifest = Restore {
         metadata: args.flags.metadata(namespace, target),
         spec,
         status: None,
     };
+
     let existing = objects::find(connection, target).await?.map(|pvc| ExistingPvc {
         connection,
         args,
@@ -74,19 +75,23 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
         Some(existing) => existing.prepare(&mut manifest).await?,
         None => manifest.spec.target.pvc = Some(new_pvc(connection, args, target, original).await?),
     }
+
     if args.flags.dry_run.is_some() {
         return args.flags.preview(connection, &[manifest]).await;
     }
+
     // If no Snapshot matches, only the repository can show a loss.
     if source.proposed.is_none() && !source.is_named() {
         let found = Box::pin(look_up(connection, args, &manifest, target)).await?;
         choose::review_lookup(&source, &found)?;
     }
+
     let mut restore: Restore = runs::create(connection, &manifest, RequestMode::Persist).await?;
     if args.flags.wait {
         restore = wait(connection, args, restore).await?;
         fail_if_refused(connection, &restore, target, existing.as_ref()).await?;
     }
+
     let text = report(args, restore, target)?;
     if let Some(existing) = existing {
         existing.warn_about_sub_paths().await;
@@ -94,8 +99,8 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     Ok(text)
 }
 
-/// Names the backup's Snapshot where that spares the operator a Job. A printed manifest keeps naming the policy, so that
-/// it stays valid after retention has pruned the Snapshot.
+/// Selects the backup, and names its Snapshot if that avoids a lookup Job. A printed manifest keeps naming the policy,
+/// so that it stays valid after retention has pruned the Snapshot.
 async fn choose_source(connection: &Connection, args: &Args) -> Result<SelectedBackup> {
     let mut source = args.backup.resolve(connection).await;
     if args.flags.dry_run.is_none()
@@ -110,6 +115,7 @@ async fn choose_source(connection: &Connection, args: &Args) -> Result<SelectedB
         source = args.backup.resolve(connection).await;
     }
     let mut source = source?;
+
     let command = &|backups: &[&Snapshot]| args.with_backups(backups).namespace(&connection.namespace);
     let access = match args.flags.dry_run {
         Some(_) => Access::Read,
@@ -126,6 +132,7 @@ async fn choose_source(connection: &Connection, args: &Args) -> Result<SelectedB
     )
     .await?;
     restore_check::warn_if_incomplete(&source);
+
     let namespace = args.to.as_ref().and_then(|to| Some(to.split_once('/')?.0));
     // Another namespace reaches the backups in a Repository only through the policy.
     let needs_policy = namespace.is_some_and(|namespace| namespace != connection.namespace)
@@ -148,6 +155,7 @@ async fn look_up(
     let request = restore_check::dry_run_of(connection, manifest);
     let mut checks = restore_check::run(connection, vec![request], args.flags.deadline()).await?;
     let check = checks.pop().context("the dry run has no result")?;
+
     let refusal = restore_check::refusal(&check, target).unwrap_or_default();
     let found = check.status.and_then(|status| status.resolved);
     found.with_context(|| format!("{refusal}\nNothing was changed."))
@@ -163,6 +171,7 @@ async fn wait(connection: &Connection, args: &Args, restore: Restore) -> Result<
         connection.namespace
     );
     let _notice = interrupt::Notice::new(&continues)?;
+
     let waited = submit::wait_unless(
         connection,
         restore,
@@ -196,6 +205,7 @@ async fn fail_if_refused(
     let Some(refusal) = restore_check::refusal(restore, target) else {
         return Ok(());
     };
+
     objects::delete::<Restore>(connection, &restore.name_any()).await?;
     match existing.filter(|existing| is_unusable && WriteMode::of(existing.args).is_none()) {
         Some(existing) => bail!(
@@ -211,6 +221,7 @@ fn report(args: &Args, restore: Restore, target: &str) -> Result<String> {
     let status = restore.status.as_ref();
     let taken = status.and_then(|status| status.resolved.as_ref()?.start_time);
     let omissions = restore_check::omissions(&restore);
+
     let mut text = args.flags.report(&[restore])?;
     if !args.flags.output.is_structured()
         && let Some(taken) = taken
@@ -238,12 +249,14 @@ async fn spec_for_namespace(
         "a backup in the recycle bin cannot be restored into another namespace: run `{}` first",
         Command::new("undelete NAME").namespace(&connection.namespace)
     );
+
     if let Some(snapshot) = &mut spec.source.snapshot_ref {
         snapshot.namespace = Some(connection.namespace.clone());
     }
     if let Some(policy) = &mut spec.source.from_policy {
         policy.namespace = Some(connection.namespace.clone());
     }
+
     if let Some(name) = namespaced_repository(&spec, source.policy.as_ref()) {
         ensure!(
             spec.source.from_policy.is_some(),
@@ -266,26 +279,36 @@ fn namespaced_repository(spec: &RestoreSpec, policy: Option<&SnapshotPolicy>) ->
         .map(|reference| reference.name)
 }
 
+/// The ID of the repository's storage. `None` until the repository has connected.
+fn unique_id(repository: &Repository) -> Option<&str> {
+    repository.status.as_ref()?.unique_id.as_deref()
+}
+
 /// The name of the Repository in namespace `to` that is connected to the same storage as Repository `name`.
 async fn same_repository(connection: &Connection, name: &str, to: &str) -> Result<String> {
-    let id = |repository: &Repository| repository.status.as_ref()?.unique_id.clone();
-    let wanted = id(&objects::get::<Repository>(connection, name).await?);
+    let source = objects::get::<Repository>(connection, name).await?;
+    let wanted = unique_id(&source);
     let all = objects::list::<Repository>(connection, Some(to), None).await?;
-    let found = all.iter().find(|other| wanted.is_some() && id(other) == wanted);
-    if let (None, Some(pending)) = (found, all.iter().find(|other| id(other).is_none())) {
+    if let Some(found) = all
+        .iter()
+        .find(|other| wanted.is_some() && unique_id(other) == wanted)
+    {
+        return Ok(found.name_any());
+    }
+
+    if let Some(pending) = all.iter().find(|other| unique_id(other).is_none()) {
         let pending = pending.name_any();
         bail!(
             "Repository {pending} in namespace {to} has not connected yet, so nothing was created. Wait for it, and try \
              again:\n    kubectl wait kopiarepo/{pending} -n {to} --for=condition=Ready --timeout=5m"
         );
     }
-    found.map(|other| other.name_any()).with_context(|| {
-        format!(
-            "Repository {name} serves only its own namespace, and {to} has no Repository that is connected to the \
-             same storage. Nothing was created. To connect it:\n    {}",
-            Command::init_existing(None, Some(to))
-        )
-    })
+
+    bail!(
+        "Repository {name} serves only its own namespace, and {to} has no Repository that is connected to the \
+         same storage. Nothing was created. To connect it:\n    {}",
+        Command::init_existing(None, Some(to))
+    )
 }
 
 async fn new_pvc(connection: &Connection, args: &Args, name: &str, original: Option<&str>) -> Result<NewPvc> {
@@ -293,6 +316,7 @@ async fn new_pvc(connection: &Connection, args: &Args, name: &str, original: Opt
         Some(name) => objects::find::<PersistentVolumeClaim>(connection, name).await?,
         None => None,
     };
+
     // Other tools' snapshots do not record the class. An empty class disables dynamic provisioning.
     let inherited = original
         .and_then(|pvc| pvc.spec?.storage_class_name)

@@ -6,8 +6,8 @@ use anyhow::{Result, ensure};
 use holdfast_api::{Restore, names};
 use k8s_openapi::api::autoscaling::v2::{HorizontalPodAutoscaler, HorizontalPodAutoscalerSpec};
 use k8s_openapi::api::batch::v1::{CronJob, Job, JobSpec};
-use kube::ResourceExt as _;
 use kube::api::ObjectMeta;
+use kube::{Resource as _, ResourceExt as _};
 
 use super::{gitops, leftovers};
 use crate::backups::runs::Run as _;
@@ -43,6 +43,7 @@ pub async fn check(connection: &Connection, workloads: &[Workload], pvcs: &[&str
     let namespace = connection.namespace.as_str();
     let mut found = other_users(connection, workloads, pvcs).await?;
     found.extend(other_restores(connection, pvcs).await?);
+
     let autoscalers = objects::list(connection, Some(namespace), None).await?;
     for workload in workloads {
         found.extend(owning_operator(workload, namespace));
@@ -53,6 +54,7 @@ pub async fn check(connection: &Connection, workloads: &[Workload], pvcs: &[&str
         );
         found.extend(gitops::conflicts(connection, workload).await);
     }
+
     refuse(&found)
 }
 
@@ -82,6 +84,7 @@ pub async fn other_users(
 pub async fn other_restores(connection: &Connection, pvcs: &[&str]) -> Result<Vec<Conflict>> {
     let namespace = connection.namespace.as_str();
     let no_rollbacks = format!("!{}", names::ROLLBACK);
+
     let mut found = Vec::new();
     for restore in objects::list::<Restore>(connection, Some(namespace), Some(&no_rollbacks)).await? {
         let name = restore.name_any();
@@ -109,45 +112,54 @@ fn controller(metadata: &ObjectMeta) -> Option<String> {
 /// The CronJobs and unfinished Jobs that mount one of the PVCs.
 async fn jobs(connection: &Connection, pvcs: &[&str]) -> Result<Vec<Conflict>> {
     let namespace = connection.namespace.as_str();
-    let mounts = |job: &JobSpec| job.template.spec.iter().any(|pod| has_volume(pod, pvcs));
     let mut titles = Vec::new();
     for cron in objects::list::<CronJob>(connection, Some(namespace), None).await? {
         let spec = cron.spec.as_ref().filter(|spec| spec.suspend != Some(true));
-        if spec.is_some_and(|spec| spec.job_template.spec.iter().any(mounts)) {
+        if spec.is_some_and(|spec| spec.job_template.spec.iter().any(|job| mounts(job, pvcs))) {
             titles.push(format!("cronjob/{}", cron.name_any()));
         }
     }
+
     let no_movers = format!("!{}", names::OP_LABEL);
     for job in objects::list::<Job>(connection, Some(namespace), Some(&no_movers)).await? {
-        let mut conditions = job
-            .status
+        let would_mount = job
+            .spec
             .iter()
-            .flat_map(|status| status.conditions.iter().flatten());
-        let has_ended = conditions.any(|condition| {
-            condition.status == "True" && ["Complete", "Failed"].contains(&condition.type_.as_str())
-        });
-        if !has_ended
-            && job
-                .spec
-                .iter()
-                .any(|spec| spec.suspend != Some(true) && mounts(spec))
-        {
+            .any(|spec| spec.suspend != Some(true) && mounts(spec, pvcs));
+        if would_mount && !has_ended(&job) {
             titles.push(format!("job/{}", job.name_any()));
         }
     }
-    let conflicts = titles.iter().map(|title| {
-        let suspend = |value: bool| {
-            // A CronJob has the same field.
-            let patch = MergePatch::of_spec(&JobSpec::default(), |spec| spec.suspend = Some(value));
-            patch_command(title, namespace, &patch)
-        };
-        Conflict {
-            cause: format!("The pods of {title} mount the volume."),
-            remedy: suspend(true),
-            afterwards: Some(suspend(false)),
-        }
-    });
-    Ok(conflicts.collect())
+
+    Ok(titles
+        .iter()
+        .map(|title| job_conflict(title, namespace))
+        .collect())
+}
+
+fn mounts(job: &JobSpec, pvcs: &[&str]) -> bool {
+    job.template.spec.iter().any(|pod| has_volume(pod, pvcs))
+}
+
+fn has_ended(job: &Job) -> bool {
+    let mut conditions = job
+        .status
+        .iter()
+        .flat_map(|status| status.conditions.iter().flatten());
+    conditions.any(|condition| {
+        condition.status == "True" && ["Complete", "Failed"].contains(&condition.type_.as_str())
+    })
+}
+
+/// The conflict with a Job or a CronJob, which both have the field `spec.suspend`.
+fn job_conflict(title: &str, namespace: &str) -> Conflict {
+    let suspend = MergePatch::of_spec(&JobSpec::default(), |spec| spec.suspend = Some(true));
+    let resume = MergePatch::of_spec(&JobSpec::default(), |spec| spec.suspend = Some(false));
+    Conflict {
+        cause: format!("The pods of {title} mount the volume."),
+        remedy: patch_command(title, namespace, &suspend),
+        afterwards: Some(patch_command(title, namespace, &resume)),
+    }
 }
 
 /// The pods that belong neither to the workloads nor to a Job, and that are not terminating.
@@ -156,8 +168,12 @@ async fn other_pods(connection: &Connection, workloads: &[Workload], pvcs: &[&st
     pods.retain(|pod| {
         pod.metadata.deletion_timestamp.is_none()
             && !workloads.iter().any(|workload| workload.selects(pod))
-            && !pod.owner_references().iter().any(|owner| owner.kind == "Job")
+            && !pod
+                .owner_references()
+                .iter()
+                .any(|owner| owner.kind == Job::kind(&()))
     });
+
     let conflicts = pods.iter().map(|pod| {
         let name = pod.name_any();
         let first =
@@ -179,6 +195,7 @@ fn owning_operator(workload: &Workload, namespace: &str) -> Option<Conflict> {
     if workload.replicas == 0 {
         return None;
     }
+
     let owner = controller(&workload.metadata)?;
     let title = workload.title();
     let cause = format!("The operator of {owner} would start {title} again. Pause that operator first.");
@@ -219,6 +236,7 @@ fn autoscaler(
     if title != format!("{}/{}", target.kind.to_lowercase(), target.name) {
         return None;
     }
+
     // Unlike an owner reference, a label cannot contain characters that a shell interprets.
     if let Some(name) = autoscaler.labels().get("scaledobject.keda.sh/name") {
         let annotate =
@@ -229,15 +247,17 @@ fn autoscaler(
             afterwards: Some(format!("{annotate}-")),
         });
     }
+
     let object = format!("hpa/{}", autoscaler.name_any());
-    let minimum = |replicas: i32| {
-        let empty = HorizontalPodAutoscalerSpec::default();
-        let patch = MergePatch::of_spec(&empty, |spec| spec.min_replicas = Some(replicas));
-        patch_command(&object, namespace, &patch)
-    };
     (spec.min_replicas == Some(0)).then(|| Conflict {
         cause: format!("The autoscaler {object} would start {title} again."),
-        remedy: minimum(1),
-        afterwards: Some(minimum(0)),
+        remedy: min_replicas_command(&object, namespace, 1),
+        afterwards: Some(min_replicas_command(&object, namespace, 0)),
     })
+}
+
+fn min_replicas_command(autoscaler: &str, namespace: &str, replicas: i32) -> String {
+    let empty = HorizontalPodAutoscalerSpec::default();
+    let patch = MergePatch::of_spec(&empty, |spec| spec.min_replicas = Some(replicas));
+    patch_command(autoscaler, namespace, &patch)
 }

@@ -28,6 +28,7 @@ use crate::workloads::pods::is_using;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
+/// A confirmed rollback that holds its lock.
 pub struct Rollback<'a> {
     connection: &'a Connection,
     lock: &'a Lock<'a>,
@@ -80,6 +81,7 @@ impl<'a> Rollback<'a> {
             "the workloads that use the volume have changed since the checks. Nothing was changed: run the command again"
         );
         conflicts::refuse(&conflicts::other_restores(connection, &pvcs).await?)?;
+
         Ok(Self {
             leftovers: Leftovers::find(connection, &workloads, &pvcs).await?,
             connection,
@@ -92,6 +94,7 @@ impl<'a> Rollback<'a> {
         })
     }
 
+    /// Carries out the rollback, and returns the command's output. An error says which state the workloads are in.
     pub async fn run(&self) -> Result<String> {
         let _notice = interrupt::Notice::new(&self.how_to_finish())?;
         if let Err(halt) = self.steps().await {
@@ -104,6 +107,11 @@ impl<'a> Rollback<'a> {
                 }
             });
         }
+
+        Ok(self.report_success().await)
+    }
+
+    async fn report_success(&self) -> String {
         let mut text = String::new();
         for VolumePlan {
             volume, backup_time, ..
@@ -121,16 +129,18 @@ impl<'a> Rollback<'a> {
                 self.connection.namespace
             );
         }
+
         let undo = self.offer_undo();
         if undo.is_empty() {
-            return Ok(text);
+            return text;
         }
         text += &undo;
+
         let limits = quota::limits(self.connection, Some(&self.connection.namespace)).await;
         if limits.iter().flatten().any(quota::Limit::is_reached) {
             text += "The backup quota is full, so the undo may need --no-safety-backup.\n";
         }
-        Ok(text)
+        text
     }
 
     async fn steps(&self) -> Result<(), Halt> {
@@ -144,10 +154,12 @@ impl<'a> Rollback<'a> {
         self.stop().await?;
         self.cancel_restores(writing).await?;
         self.cancel_safety_backups(&self.leftovers.safety_backups).await;
+
         let result = tokio::select! {
             result = self.while_stopped() => result,
             halt = self.watch_for_restart() => return Err(halt),
         };
+
         // Polling alone could miss a start just before the end.
         self.check_stopped().await?;
         result?;
@@ -158,8 +170,10 @@ impl<'a> Rollback<'a> {
         self.wait_until_unused().await?;
         self.check_exclusive_volumes().await?;
         let safety_backups = self.back_up().await?;
+
         self.check_stopped().await?;
         self.check_other_pods().await?;
+
         self.lock.renew().await?;
         let _ = self.safety_backups.set(safety_backups);
         for workload in &self.workloads {
@@ -171,20 +185,17 @@ impl<'a> Rollback<'a> {
     /// Waits for the pods of the workloads and of cancelled Restores, which write until they have ended.
     async fn wait_until_unused(&self) -> Result<(), Halt> {
         let pvcs = pvcs(self.plans);
-        let writes = |pod: &&Pod| {
-            let operation = pod.labels().get(names::OP_LABEL);
-            operation.is_none_or(|operation| operation == names::OP_RESTORE) && is_using(pod, &pvcs)
-        };
         let mut announced = String::new();
         loop {
             let pods = objects::list::<Pod>(self.connection, Some(&self.connection.namespace), None).await?;
             let Some(pod) = pods
                 .iter()
-                .filter(writes)
+                .filter(|pod| may_write(pod, &pvcs))
                 .min_by_key(|pod| self.is_own_check(pod))
             else {
                 return Ok(());
             };
+
             let name = pod.name_any();
             if self.deadline.is_some_and(|at| Instant::now() >= at) {
                 return Err(anyhow!("timed out waiting for pod {name} to stop").into());
@@ -193,6 +204,7 @@ impl<'a> Rollback<'a> {
                 tell!("Waiting for pod {name} to stop.");
                 announced = name;
             }
+
             self.check_other_pods().await?;
             tokio::time::sleep(POLL_INTERVAL).await;
         }
@@ -210,12 +222,14 @@ impl<'a> Rollback<'a> {
         if self.plans.len() == 1 {
             return Ok(());
         }
+
         let exclusive = self.plans.iter().filter(|plan| plan.volume.is_exclusive);
         let requests = exclusive
             .clone()
             .map(|plan| plan.dry_run(self.connection, self.plans))
             .collect();
         let checks = restore_check::run(self.connection, requests, self.deadline).await?;
+
         let mut checks = checks.iter().zip(exclusive);
         match checks.find_map(|(check, plan)| restore_check::refusal(check, &plan.volume.pvc)) {
             Some(refusal) => Err(Halt::Refused(refusal)),
@@ -240,6 +254,7 @@ impl<'a> Rollback<'a> {
         for snapshot in self.plans.iter().flat_map(|plan| &plan.safety_backup) {
             created.push(runs::create(self.connection, snapshot, RequestMode::Persist).await?);
         }
+
         let mut finished = Vec::new();
         for snapshot in created {
             tell!("Waiting for the safety backup {}.", runs::title(&snapshot));
@@ -284,6 +299,7 @@ impl<'a> Rollback<'a> {
         for plan in self.plans {
             restores.push(runs::create(connection, &plan.restore, RequestMode::Persist).await?);
         }
+
         let mut errors = Vec::new();
         let mut is_unchanged = true;
         for (restore, pvc) in restores.into_iter().zip(pvcs(self.plans)) {
@@ -295,9 +311,11 @@ impl<'a> Rollback<'a> {
                 // The Restore would start as soon as the namespace allows root.
                 None => objects::delete::<Restore>(connection, &restore.name_any()).await?,
             }
+
             is_unchanged &= !may_have_written(&restore);
             errors.extend(restore_check::refusal(&restore, pvc));
         }
+
         match errors.join("\n") {
             message if message.is_empty() => Ok(()),
             message if is_unchanged => Err(Halt::Refused(message)),
@@ -307,8 +325,10 @@ impl<'a> Rollback<'a> {
 
     async fn check_stopped(&self) -> Result<(), Halt> {
         let workloads = workload::find(self.connection, &pvcs(self.plans)).await?;
-        let started = workloads.iter().find(|workload| workload.replicas > 0);
-        started.map_or(Ok(()), |workload| Err(Halt::Restarted(workload.title())))
+        match workloads.iter().find(|workload| workload.replicas > 0) {
+            Some(started) => Err(Halt::Restarted(started.title())),
+            None => Ok(()),
+        }
     }
 
     async fn watch_for_restart(&self) -> Halt {
@@ -347,9 +367,15 @@ impl<'a> Rollback<'a> {
                 )
             }
         };
-        let planned = self.plans.iter().flat_map(|plan| &plan.safety_backup);
-        let planned: Vec<_> = planned.map(|snapshot| snapshot.name_any()).collect();
+
+        let planned: Vec<_> = self
+            .plans
+            .iter()
+            .flat_map(|plan| &plan.safety_backup)
+            .map(|snapshot| snapshot.name_any())
+            .collect();
         self.cancel_safety_backups(&planned).await;
+
         if is_written {
             return Ok(format!(
                 "{message}\nThe workload stays stopped, because its data may be partly restored. Roll back to \
@@ -358,6 +384,7 @@ impl<'a> Rollback<'a> {
                 self.offer_undo()
             ));
         }
+
         self.start()
             .await
             .map_err(|error| error.context(message.clone()))?;
@@ -373,6 +400,7 @@ impl<'a> Rollback<'a> {
         if taken.is_some() {
             written.extend(pvcs(self.plans).into_iter().map(str::to_owned));
         }
+
         let first = self.leftovers.first_safety_backup.as_ref();
         RollbackState {
             replicas: workload.usual_replicas(),
@@ -415,21 +443,31 @@ impl<'a> Rollback<'a> {
         )
     }
 
+    fn undo_command(&self, safety_backup: &Snapshot) -> Command {
+        Command::new("rollback")
+            .arg(snapshots::argument(safety_backup))
+            .namespace(&self.connection.namespace)
+    }
+
+    /// Whether this rollback restores the backup.
+    fn restores(&self, backup: &Snapshot) -> bool {
+        let mut sources = self
+            .plans
+            .iter()
+            .flat_map(|plan| &plan.restore.spec.source.snapshot_ref);
+        sources.any(|source| source.name == backup.name_any())
+    }
+
     /// Returns the commands that undo this run and the first unfinished one, and records one of them for the console.
     fn offer_undo(&self) -> String {
-        let command = |snapshot: &Snapshot| {
-            let rollback = Command::new("rollback").arg(snapshots::argument(snapshot));
-            rollback.namespace(&self.connection.namespace).to_string()
-        };
         let taken = self.safety_backups.get().map_or(&[][..], Vec::as_slice);
         let is_incomplete = taken.iter().any(snapshots::is_incomplete);
-        let first = self.leftovers.first_safety_backup.as_ref().filter(|first| {
-            let mut sources = self
-                .plans
-                .iter()
-                .flat_map(|plan| &plan.restore.spec.source.snapshot_ref);
-            sources.all(|source| source.name != first.name_any())
-        });
+        let first = self
+            .leftovers
+            .first_safety_backup
+            .as_ref()
+            .filter(|first| !self.restores(first));
+
         let mut text = String::new();
         if let Some(snapshot) = taken.first() {
             let result = if is_incomplete {
@@ -439,16 +477,17 @@ impl<'a> Rollback<'a> {
             };
             text += &format!(
                 "To undo the rollback within a week{result}: {}\n",
-                command(snapshot)
+                self.undo_command(snapshot)
             );
         }
         if let Some(snapshot) = first {
             text += &format!(
                 "To return to the files of {:.0}, from before the first unfinished rollback: {}\n",
                 snapshots::started(snapshot).unwrap_or_default(),
-                command(snapshot)
+                self.undo_command(snapshot)
             );
         }
+
         let preferred = if is_incomplete {
             first
         } else {
@@ -457,6 +496,12 @@ impl<'a> Rollback<'a> {
         transcript::update(|transcript| transcript.undo_snapshot = preferred.map(|backup| backup.name_any()));
         text
     }
+}
+
+/// Whether the pod uses one of the PVCs, and belongs to an application or a Restore.
+fn may_write(pod: &Pod, pvcs: &[&str]) -> bool {
+    let operation = pod.labels().get(names::OP_LABEL);
+    operation.is_none_or(|operation| operation == names::OP_RESTORE) && is_using(pod, pvcs)
 }
 
 pub fn pvcs(plans: &[VolumePlan]) -> Vec<&str> {

@@ -21,6 +21,7 @@ pub async fn conflicts(connection: &Connection, workload: &Workload) -> Vec<Conf
     if has_default_replicas(&managed) {
         return Vec::new();
     }
+
     let found = [
         kustomization(connection, workload).await,
         helm_release(connection, workload).await,
@@ -36,8 +37,7 @@ fn has_default_replicas(managed: &[ManagedFieldsEntry]) -> bool {
     !managed.is_empty() && fields.all(|fields| fields.0["f:spec"]["f:replicas"].is_null())
 }
 
-/// The value of an annotation or label.
-fn mark<'a>(workload: &'a Workload, key: &str) -> Option<&'a str> {
+fn annotation_or_label<'a>(workload: &'a Workload, key: &str) -> Option<&'a str> {
     let mut maps = workload
         .metadata
         .annotations
@@ -52,8 +52,8 @@ async fn flux_owner(
     workload: &Workload,
     kind: GroupVersionKind,
 ) -> Option<DynamicObject> {
-    let name = mark(workload, &format!("{}/name", kind.group))?;
-    let namespace = mark(workload, &format!("{}/namespace", kind.group))?;
+    let name = annotation_or_label(workload, &format!("{}/name", kind.group))?;
+    let namespace = annotation_or_label(workload, &format!("{}/namespace", kind.group))?;
     let api = Api::namespaced_with(
         connection.client.clone(),
         namespace,
@@ -63,11 +63,12 @@ async fn flux_owner(
 }
 
 async fn kustomization(connection: &Connection, workload: &Workload) -> Option<Conflict> {
-    mark(workload, &format!("{KUSTOMIZE}/name"))?;
+    annotation_or_label(workload, &format!("{KUSTOMIZE}/name"))?;
     let key = format!("{KUSTOMIZE}/reconcile");
-    if mark(workload, &key).is_some_and(|value| value.eq_ignore_ascii_case("disabled")) {
+    if annotation_or_label(workload, &key).is_some_and(|value| value.eq_ignore_ascii_case("disabled")) {
         return None;
     }
+
     let owner = flux_owner(
         connection,
         workload,
@@ -77,6 +78,7 @@ async fn kustomization(connection: &Connection, workload: &Workload) -> Option<C
     if owner.is_some_and(|owner| owner.data["spec"]["suspend"] == true) {
         return None;
     }
+
     // Unlike suspending the Kustomization, this needs no access to its namespace.
     let annotate = format!(
         "kubectl annotate {} -n {} {key}",
@@ -91,34 +93,41 @@ async fn kustomization(connection: &Connection, workload: &Workload) -> Option<C
 }
 
 async fn helm_release(connection: &Connection, workload: &Workload) -> Option<Conflict> {
-    mark(workload, &format!("{HELM}/name"))?;
+    annotation_or_label(workload, &format!("{HELM}/name"))?;
     let kind = GroupVersionKind::gvk(HELM, "v2", "HelmRelease");
     let Some(release) = flux_owner(connection, workload, kind).await else {
         warn_unreadable("HelmRelease", "drift detection", workload);
         return None;
     };
+
     let spec = &release.data["spec"];
+    if spec["driftDetection"]["mode"] != "enabled" || spec["suspend"] == true {
+        return None;
+    }
+
     let object = format!("helmrelease/{}", release.name_any());
     let namespace = release.namespace()?;
-    let suspend = |value: bool| patch_command(&object, &namespace, &json!({ "spec": { "suspend": value } }));
-    (spec["driftDetection"]["mode"] == "enabled" && spec["suspend"] != true).then(|| Conflict {
+    let suspend = json!({ "spec": { "suspend": true } });
+    let resume = json!({ "spec": { "suspend": false } });
+    Some(Conflict {
         cause: format!("Flux's drift detection would start {} again.", workload.title()),
-        remedy: suspend(true),
-        afterwards: Some(suspend(false)),
+        remedy: patch_command(&object, &namespace, &suspend),
+        afterwards: Some(patch_command(&object, &namespace, &resume)),
     })
 }
 
 /// The Argo CD Application that tracks the workload, as `NAME` or `NAMESPACE_NAME`.
 fn tracked_by<'a>(workload: &'a Workload, managed: &[ManagedFieldsEntry]) -> Option<&'a str> {
-    if let Some(id) = mark(workload, "argocd.argoproj.io/tracking-id") {
+    if let Some(id) = annotation_or_label(workload, "argocd.argoproj.io/tracking-id") {
         return id.split(':').next();
     }
+
     // Argo CD 2 tracks with a label that most Helm charts also set.
     let is_applied = managed
         .iter()
         .any(|entry| entry.manager.iter().any(|name| name.starts_with("argocd")));
-    match mark(workload, "argocd.argoproj.io/instance") {
-        None if is_applied => mark(workload, "app.kubernetes.io/instance"),
+    match annotation_or_label(workload, "argocd.argoproj.io/instance") {
+        None if is_applied => annotation_or_label(workload, "app.kubernetes.io/instance"),
         named => named,
     }
 }
@@ -133,6 +142,7 @@ async fn application(
         Some((namespace, name)) => format!("metadata.namespace={namespace},metadata.name={name}"),
         None => format!("metadata.name={tracked}"),
     };
+
     let resource = ApiResource::from_gvk(&GroupVersionKind::gvk("argoproj.io", "v1alpha1", "Application"));
     let api = Api::<DynamicObject>::all_with(connection.client.clone(), &resource);
     let listed = api.list(&ListParams::default().fields(&fields)).await;
@@ -140,23 +150,20 @@ async fn application(
     if applications.is_empty() {
         warn_unreadable("Argo CD Application", "self-healing", workload);
     }
+
     let application = applications.iter().find(|application| {
         let automated = &application.data["spec"]["syncPolicy"]["automated"];
         automated["selfHeal"] == true && automated["enabled"] != false
     })?;
+
     let object = format!("application.argoproj.io/{}", application.name_any());
     let namespace = application.namespace()?;
-    let self_heal = |value: bool| {
-        patch_command(
-            &object,
-            &namespace,
-            &json!({ "spec": { "syncPolicy": { "automated": { "selfHeal": value } } } }),
-        )
-    };
+    let disable = json!({ "spec": { "syncPolicy": { "automated": { "selfHeal": false } } } });
+    let enable = json!({ "spec": { "syncPolicy": { "automated": { "selfHeal": true } } } });
     Some(Conflict {
         cause: format!("Argo CD's self-healing would start {} again.", workload.title()),
-        remedy: self_heal(false),
-        afterwards: Some(self_heal(true)),
+        remedy: patch_command(&object, &namespace, &disable),
+        afterwards: Some(patch_command(&object, &namespace, &enable)),
     })
 }
 

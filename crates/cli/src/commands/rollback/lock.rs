@@ -8,6 +8,7 @@ use std::fmt;
 use std::time::Duration;
 
 use anyhow::{Result, anyhow, bail};
+use http::StatusCode;
 use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use kube::api::{DeleteParams, PostParams, Preconditions};
@@ -22,6 +23,8 @@ use crate::terminal::transcript::tell;
 
 const LEASE_DURATION: Duration = Duration::from_secs(15);
 const RENEW_INTERVAL: Duration = Duration::from_millis(LEASE_DURATION.as_millis() as u64 / 10);
+/// Kubernetes' limit for the name of an object.
+const MAX_NAME_LENGTH: usize = 253;
 
 /// The error of a rollback that was paused or disconnected for so long that another one has replaced it.
 #[derive(Debug)]
@@ -58,8 +61,8 @@ impl<'a> Lock<'a> {
         workloads: &[Workload],
         pvcs: &[&str],
     ) -> Result<Self> {
-        let titles = workloads.iter().map(Workload::title);
-        let titles = titles.chain(pvcs.iter().map(|pvc| format!("pvc/{pvc}")));
+        let pvc_titles = pvcs.iter().map(|pvc| format!("pvc/{pvc}"));
+        let titles = workloads.iter().map(Workload::title).chain(pvc_titles);
         let mut lock = Self {
             connection,
             holder: holder.to_owned(),
@@ -67,10 +70,12 @@ impl<'a> Lock<'a> {
             expired: BTreeMap::new(),
             acquired: Vec::new(),
         };
+
         lock.expired = lock.read().await?;
         if !lock.expired.is_empty() {
             tell!("Checking whether an earlier rollback is still running.");
         }
+
         let end = Instant::now() + LEASE_DURATION;
         while !lock.expired.is_empty() && Instant::now() < end {
             sleep(RENEW_INTERVAL).await;
@@ -98,9 +103,12 @@ impl<'a> Lock<'a> {
                     self.api().create(&post_params(), &lease).await
                 }
             };
+
             match written {
                 Ok(_) => self.acquired.push(name.clone()),
-                Err(kube::Error::Api(status)) if status.code == 409 => return Err(self.refusal(name)),
+                Err(kube::Error::Api(status)) if status.code == StatusCode::CONFLICT => {
+                    return Err(self.refusal(name));
+                }
                 Err(error) => return Err(self.failed("create", error)),
             }
         }
@@ -114,13 +122,13 @@ impl<'a> Lock<'a> {
     pub async fn renew(&self) -> Result<()> {
         for name in &self.acquired {
             loop {
-                let Some(lease) = self.own(name).await? else {
+                let Some(lease) = self.read_if_held(name).await? else {
                     bail!(Superseded);
                 };
                 match self.replace(lease).await {
                     Ok(_) => break,
-                    // `keep` renews at the same time.
-                    Err(kube::Error::Api(status)) if status.code == 409 => {}
+                    // `keep_alive` renews at the same time.
+                    Err(kube::Error::Api(status)) if status.code == StatusCode::CONFLICT => {}
                     Err(error) => return Err(self.failed("update", error)),
                 }
             }
@@ -129,7 +137,7 @@ impl<'a> Lock<'a> {
     }
 
     /// Renews the Leases, also through an outage of the API server. Returns only if the lock is lost.
-    pub async fn keep(&self) -> anyhow::Error {
+    pub async fn keep_alive(&self) -> anyhow::Error {
         loop {
             sleep(RENEW_INTERVAL).await;
             if let Ok(Err(error)) = timeout(LEASE_DURATION / 2, self.renew()).await
@@ -143,7 +151,7 @@ impl<'a> Lock<'a> {
     /// Deletes the Leases that this rollback still has. Errors are ignored, because a remaining Lease expires.
     pub async fn release(self) {
         for name in &self.acquired {
-            if let Ok(Some(lease)) = self.own(name).await {
+            if let Ok(Some(lease)) = self.read_if_held(name).await {
                 let params = DeleteParams::default().preconditions(Preconditions {
                     resource_version: lease.resource_version(),
                     uid: None,
@@ -163,7 +171,7 @@ impl<'a> Lock<'a> {
         Ok(found)
     }
 
-    async fn own(&self, name: &str) -> Result<Option<Lease>> {
+    async fn read_if_held(&self, name: &str) -> Result<Option<Lease>> {
         let lease = objects::find::<Lease>(self.connection, name).await?;
         Ok(lease.filter(|lease| {
             let holder = lease
@@ -217,6 +225,6 @@ fn post_params() -> PostParams {
 /// `title` is `kind/name`. Objects with very long names may share a Lease.
 fn lease_name(title: &str) -> String {
     let name = format!("holdfast-rollback-{}", title.replace('/', "-"));
-    let name: String = name.chars().take(253).collect();
+    let name: String = name.chars().take(MAX_NAME_LENGTH).collect();
     name.trim_end_matches(['-', '.']).to_owned()
 }

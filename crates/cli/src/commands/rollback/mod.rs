@@ -83,9 +83,11 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     };
     let volumes = select::volumes(connection, args).await?;
     let planned = plan(connection, &options, volumes).await?;
+
     if args.backup.at.is_none() {
         planned.check_newest_backup(&args.backup.source)?;
     }
+
     planned.describe();
     planned.suggest_single_files();
     let pvcs = execute::pvcs(&planned.plans).join(", ");
@@ -128,17 +130,21 @@ pub async fn plan<'a>(
     volumes: Vec<Volume>,
 ) -> Result<Planned<'a>> {
     let run = RollbackRun::new(options.user, options.no_safety_backup);
-    permissions::check_rbac(connection, !options.no_safety_backup).await?;
+    permissions::check_rbac(connection, options).await?;
+
     let pvcs: Vec<&str> = volumes.iter().map(|volume| volume.pvc.as_str()).collect();
     let workloads = workload::find(connection, &pvcs).await?;
     let lock = Lock::check(connection, &run.id, &workloads, &pvcs).await?;
     conflicts::check(connection, &workloads, &pvcs).await?;
     let leftovers = Leftovers::find(connection, &workloads, &pvcs).await?;
+
     if options.yes {
         volumes.iter().try_for_each(reject_dump)?;
     }
+
     let plans = plan::volumes(connection, options, &run.id, volumes, &workloads).await?;
     permissions::check_admission(connection, &workloads, &plans).await?;
+
     let policies = objects::list::<SnapshotPolicy>(connection, Some(&connection.namespace), None).await?;
     let chosen = plans.iter().map(|plan| &plan.volume.source.selection);
     Ok(Planned {
@@ -162,14 +168,15 @@ impl Planned<'_> {
             let chosen = &plan.volume.source.selection;
             chosen.at.is_none() && chosen.source.rsplit('/').next() == name
         });
+
         let stopped = self.workloads.iter().filter(|workload| workload.replicas == 0);
         for unfinished in stopped.flat_map(|workload| &workload.rollback) {
+            let predates_rollback = self
+                .plans
+                .iter()
+                .all(|plan| plan.backup_time <= unfinished.run.started_at);
             ensure!(
-                is_named
-                    || self
-                        .plans
-                        .iter()
-                        .all(|plan| plan.backup_time <= unfinished.run.started_at),
+                is_named || predates_rollback,
                 "the newest backup was taken during an unfinished rollback, so it has the data that the rollback was to \
                  replace. Nothing was changed. To finish that rollback, run:\n    {}\nTo use the newest backup anyway, \
                  run:\n    {}",
@@ -181,32 +188,33 @@ impl Planned<'_> {
     }
 
     /// Stops the workloads, takes the safety backups, restores the PVCs and starts the workloads. Fails as [`run`] does.
-    pub async fn execute(self) -> Result<String> {
-        let Self {
-            connection,
-            run,
-            mut lock,
-            plans,
-            workloads,
-            deadline,
-            ..
-        } = self;
-        // The lock is taken only now, because it cannot be renewed during a prompt.
-        let result = async {
-            lock.acquire().await?;
-            let work = async {
-                let rollback =
-                    Rollback::prepare(connection, &lock, &run, &plans, &workloads, deadline).await?;
-                rollback.run().await
-            };
-            tokio::select! {
-                result = Box::pin(work) => result,
-                error = lock.keep() => Err(error),
-            }
-        }
-        .await;
-        lock.release().await;
+    pub async fn execute(mut self) -> Result<String> {
+        let result = self.lock_and_run().await;
+        self.lock.release().await;
         result
+    }
+
+    /// Takes the lock only now, because it cannot be renewed during a prompt.
+    async fn lock_and_run(&mut self) -> Result<String> {
+        self.lock.acquire().await?;
+
+        tokio::select! {
+            result = Box::pin(self.run_locked()) => result,
+            error = self.lock.keep_alive() => Err(error),
+        }
+    }
+
+    async fn run_locked(&self) -> Result<String> {
+        let rollback = Rollback::prepare(
+            self.connection,
+            &self.lock,
+            &self.run,
+            &self.plans,
+            &self.workloads,
+            self.deadline,
+        )
+        .await?;
+        rollback.run().await
     }
 
     /// Prints what the rollback will do.
@@ -224,6 +232,7 @@ impl Planned<'_> {
                 self.other_pvcs.join(", ")
             ));
         }
+
         for VolumePlan {
             volume, backup_time, ..
         } in plans
@@ -239,26 +248,26 @@ impl Planned<'_> {
                 volume.pvc
             );
         }
+
         for workload in workloads {
             tell!("  All pods of {} are stopped meanwhile.", workload.title());
         }
-        match plans
-            .iter()
-            .map(|plan| plan.bytes_to_read.map(i128::from))
-            .sum::<Option<i128>>()
-        {
+        let total: Option<i128> = plans.iter().map(|plan| plan.bytes_to_read.map(i128::from)).sum();
+        match total {
             Some(bytes) => tell!(
                 "  The rollback reads all data, about {}, even if little has changed.",
                 units::bytes(bytes)
             ),
             None => tell!("  The rollback reads all data, even if little has changed."),
         }
+
         for restore in &leftovers.restores {
             tell!(
                 "  The {} of an interrupted rollback is cancelled first.",
                 runs::title(restore)
             );
         }
+
         if plans.iter().all(|plan| plan.safety_backup.is_some()) {
             tell!("  A safety backup keeps the current data for a week.");
         } else {
@@ -292,6 +301,7 @@ fn reject_dump(volume: &Volume) -> Result<()> {
     let Some(policy) = &volume.source.policy else {
         return Ok(());
     };
+
     let mut hooks = policy.spec.hooks.iter();
     let may_dump = hooks.any(|hooks| !hooks.before_snapshot.is_empty() && hooks.after_snapshot.is_empty());
     if !may_dump || volume.is_block {
@@ -300,6 +310,7 @@ fn reject_dump(volume: &Volume) -> Result<()> {
     let Some(rules) = restore_check::excluded_rules(&volume.source) else {
         return Ok(());
     };
+
     Err(failure(
         Code::NotConfirmed,
         format!(

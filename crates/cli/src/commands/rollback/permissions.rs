@@ -4,6 +4,7 @@ use anyhow::Result;
 use holdfast_api::names;
 use k8s_openapi::api::authorization::v1::ResourceAttributes;
 
+use super::Options;
 use super::plan::VolumePlan;
 use crate::backups::runs;
 use crate::client::connect::Connection;
@@ -11,18 +12,39 @@ use crate::client::patch::RequestMode;
 use crate::rollbacks::rollback_state::RollbackState;
 use crate::rollbacks::workload::Workload;
 
+/// The verbs that a rollback needs on one resource.
+struct Rule {
+    group: &'static str,
+    plural: &'static str,
+    verbs: &'static [&'static str],
+}
+
+const RESTORES: Rule = Rule {
+    group: names::GROUP,
+    plural: "restores",
+    verbs: &["create", "get", "delete"],
+};
+const LEASES: Rule = Rule {
+    group: "coordination.k8s.io",
+    plural: "leases",
+    verbs: &["create", "get", "update"],
+};
+const SNAPSHOTS: Rule = Rule {
+    group: names::GROUP,
+    plural: "snapshots",
+    verbs: &["create", "get"],
+};
+
 /// Fails with the first permission on Holdfast's kinds or on Leases that the user lacks.
-pub async fn check_rbac(connection: &Connection, takes_safety_backup: bool) -> Result<()> {
+pub async fn check_rbac(connection: &Connection, options: &Options<'_>) -> Result<()> {
     let namespace = &connection.namespace;
-    let mut needed = vec![
-        (names::GROUP, "restores", &["create", "get", "delete"][..]),
-        ("coordination.k8s.io", "leases", &["create", "get", "update"]),
-    ];
-    if takes_safety_backup {
-        needed.push((names::GROUP, "snapshots", &["create", "get"]));
+    let mut needed = vec![RESTORES, LEASES];
+    if !options.no_safety_backup {
+        needed.push(SNAPSHOTS);
     }
+
     let mut permissions = Vec::new();
-    for (group, plural, verbs) in needed {
+    for Rule { group, plural, verbs } in needed {
         for &verb in verbs {
             let attributes = ResourceAttributes {
                 group: Some(group.to_owned()),
@@ -53,6 +75,7 @@ pub async fn check_admission(
         }
         runs::create(connection, &plan.restore, RequestMode::DryRun).await?;
     }
+
     for workload in workloads {
         workload
             .stop(connection, &RollbackState::default(), RequestMode::DryRun)

@@ -22,6 +22,9 @@ use crate::rollbacks::workload::Workload;
 use crate::terminal::transcript::{self, tell};
 use crate::terminal::{choose, restore_check};
 
+/// How many characters of a PVC's name start the names of its Restore and safety backup.
+const PVC_NAME_LENGTH: usize = 22;
+
 /// What a rollback does with one PVC.
 pub struct VolumePlan {
     pub volume: Volume,
@@ -51,13 +54,14 @@ pub async fn volumes(
     for (index, volume) in volumes.into_iter().enumerate() {
         let Volume { pvc, source, .. } = &volume;
         // The index distinguishes PVCs whose names differ only at the end.
-        let base: String = pvc.chars().take(22).collect();
+        let base: String = pvc.chars().take(PVC_NAME_LENGTH).collect();
         let name = format!("{}-{run}-{index}", base.trim_end_matches(['-', '.']));
         let safety_backup = if options.no_safety_backup {
             None
         } else {
             Some(safety_backup(connection, &volume, &format!("{name}-safety"), run).await?)
         };
+
         let mut spec = source.spec.clone();
         options.user.apply(&mut spec);
         spec.target.pvc_ref = Some(PvcRef {
@@ -65,6 +69,7 @@ pub async fn volumes(
             namespace: None,
         });
         spec.options.get_or_insert_default().enable_file_deletion = true;
+
         tell!(
             "Checking that {} can be restored into PVC {pvc}.",
             source.description
@@ -87,13 +92,14 @@ pub async fn volumes(
             },
         });
     }
+
     let requests = plans
         .iter()
         .map(|plan| plan.dry_run(connection, &plans))
         .collect();
     let checks = restore_check::run(connection, requests, options.deadline).await?;
     for (plan, check) in plans.iter_mut().zip(checks) {
-        plan.accept(connection, check, workloads).await?;
+        plan.apply_dry_run(connection, check, workloads).await?;
     }
     Ok(plans)
 }
@@ -126,7 +132,7 @@ impl VolumePlan {
     }
 
     /// Makes the plan restore the snapshot that its dry run selected.
-    async fn accept(
+    async fn apply_dry_run(
         &mut self,
         connection: &Connection,
         check: Restore,
@@ -153,24 +159,31 @@ impl VolumePlan {
                 transcript::warn(&format!("PVC {pvc}: {sentence}"));
             }
         }
+
         let status = check.status.unwrap_or_default();
-        if let (Some(_), Some(user)) = (status.owner_change(), status.user) {
+        if status.owner_change().is_some()
+            && let Some(user) = status.user
+        {
             // The user confirms this owner, and a stopped application no longer shows the user that its image sets.
             let mover = self.restore.spec.mover.get_or_insert_default();
             let container = mover.own.security_context.get_or_insert_default();
             container.run_as_user = user.uid;
             container.run_as_group = user.gid;
         }
+
         let resolved = status.resolved.context("the Restore selected no backup")?;
         choose::review_lookup(source, &resolved)?;
         self.backup_time = resolved.start_time.context("the backup has no start time")?;
         self.bytes_to_read = self.bytes_to_read.max(resolved.size_bytes);
-        if let (Some(snapshot), Some(id)) = (&mut self.safety_backup, &resolved.kopia_snapshot_id) {
+        if let Some(snapshot) = &mut self.safety_backup
+            && let Some(id) = &resolved.kopia_snapshot_id
+        {
             // The safety backup reads back the data that this snapshot lacks.
             snapshot
                 .annotations_mut()
                 .insert(names::SAFETY_BACKUP.to_owned(), id.clone());
         }
+
         let source = &mut self.volume.source;
         source.keep_choice(connection, &resolved).await?;
         self.restore.spec.source = source.spec.source.clone();
@@ -187,17 +200,18 @@ fn metadata(connection: &Connection, name: &str, run: &str) -> ObjectMeta {
     }
 }
 
-/// The name of the policy and the repository of a safety backup. If no policy backs up the PVC, they are those of the
-/// backup to restore, and the operator uses default settings.
-async fn destination(connection: &Connection, volume: &Volume, run: &str) -> Result<(String, RepositoryRef)> {
+/// The name of the policy and the repository of a safety backup.
+struct Destination {
+    policy: String,
+    repository: RepositoryRef,
+}
+
+/// If no policy backs up the PVC, the destination is that of the backup to restore, and the operator uses default settings.
+async fn destination(connection: &Connection, volume: &Volume, run: &str) -> Result<Destination> {
     let Volume { pvc, source, .. } = volume;
     let policies = objects::list::<SnapshotPolicy>(connection, Some(&connection.namespace), None).await?;
-    if let Some(policy) = source
-        .policy
-        .iter()
-        .chain(&policies)
-        .find(|policy| policy.reported_pvcs().contains(&pvc.as_str()))
-    {
+    let mut candidates = source.policy.iter().chain(&policies);
+    if let Some(policy) = candidates.find(|policy| policy.reported_pvcs().contains(&pvc.as_str())) {
         ensure!(
             !policy.spec.suspend,
             "a suspended SnapshotPolicy takes no safety backup. Nothing was changed. Use --no-safety-backup, or run:\n    {}",
@@ -210,8 +224,12 @@ async fn destination(connection: &Connection, volume: &Volume, run: &str) -> Res
             .repository_refs()
             .next()
             .context("the SnapshotPolicy has no repository")?;
-        return Ok((policy.name_any(), repository.clone()));
+        return Ok(Destination {
+            policy: policy.name_any(),
+            repository: repository.clone(),
+        });
     }
+
     let snapshot = match &source.spec.source.snapshot_ref {
         Some(named) => Some(objects::get::<Snapshot>(connection, &named.name).await?),
         None => None,
@@ -223,24 +241,26 @@ async fn destination(connection: &Connection, volume: &Volume, run: &str) -> Res
     let repository = repository.with_context(|| {
         format!("no policy backs up PVC {pvc}, so the safety backup has no repository. Nothing was changed: name the backup as pvc/{pvc}")
     })?;
+
     // The username is the name of the lost policy, which prunes the safety backup once it exists again.
     let lost = snapshot
         .as_ref()
         .and_then(snapshots::identity)
-        .map(|identity| identity.username.as_str());
-    let lost = lost.filter(|name| is_name(name) && policies.iter().all(|policy| policy.name_any() != *name));
-    Ok((
-        lost.unwrap_or(run).to_owned(),
-        RepositoryRef {
+        .map(|identity| identity.username.as_str())
+        .filter(|name| is_name(name) && policies.iter().all(|policy| policy.name_any() != *name));
+    Ok(Destination {
+        policy: lost.unwrap_or(run).to_owned(),
+        repository: RepositoryRef {
             namespace: None,
             ..repository.clone()
         },
-    ))
+    })
 }
 
 async fn safety_backup(connection: &Connection, volume: &Volume, name: &str, run: &str) -> Result<Snapshot> {
-    let (policy, repository) = destination(connection, volume, run).await?;
+    let Destination { policy, repository } = destination(connection, volume, run).await?;
     check_writable(connection, &repository).await?;
+
     let spec = SnapshotSpec {
         policy_ref: Some(PolicyRef {
             name: policy,
@@ -259,6 +279,7 @@ async fn safety_backup(connection: &Connection, volume: &Volume, name: &str, run
         repository: Some(repository),
         ..SnapshotSpec::default()
     };
+
     let mut snapshot = Snapshot {
         metadata: metadata(connection, name, run),
         spec,
@@ -276,23 +297,19 @@ async fn safety_backup(connection: &Connection, volume: &Volume, name: &str, run
 /// Fails if the repository serves restores but takes no backups. Tenants may not read a ClusterRepository.
 async fn check_writable(connection: &Connection, reference: &RepositoryRef) -> Result<()> {
     let name = &reference.name;
-    let settings = if reference.kind == RepositoryKind::Repository {
+    let spec = if reference.kind == RepositoryKind::Repository {
         let found = objects::find::<Repository>(connection, name).await.ok().flatten();
-        found.map(|repository| (repository.spec.suspend, repository.spec.mode))
+        found.map(|repository| repository.spec)
     } else {
         let found = Api::<ClusterRepository>::all(connection.client.clone())
             .get(name)
             .await
             .ok();
-        found.map(|repository| {
-            (
-                repository.spec.repository.suspend,
-                repository.spec.repository.mode,
-            )
-        })
+        found.map(|repository| repository.spec.repository)
     };
+
     ensure!(
-        settings.is_none_or(|(suspend, mode)| !suspend && mode != Mode::ReadOnly),
+        spec.is_none_or(|spec| !spec.suspend && spec.mode != Mode::ReadOnly),
         "repository {name} is suspended or read-only, so it takes no safety backup. Nothing was changed: change its \
          spec.suspend or spec.mode, or add --no-safety-backup"
     );

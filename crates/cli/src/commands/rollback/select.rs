@@ -46,41 +46,26 @@ pub async fn volumes(connection: &Connection, args: &Args) -> Result<Vec<Volume>
         others,
         ..
     } = args;
-    let mut sources = backups(connection, selection).await;
-    let is_named = sources
-        .as_ref()
-        .is_ok_and(|sources| sources.iter().all(SelectedBackup::is_named));
-    if !is_named
-        && wait_for_scan(
-            connection,
-            selection.repository.as_deref(),
-            args.timeout.and_then(submit::deadline),
-        )
-        .await
-    {
-        sources = backups(connection, selection).await;
-    }
-    let mut sources = sources?;
+    let mut sources = backups_after_scan(connection, args).await?;
+
     for name in others {
         sources.extend(backups(connection, &Selection::named(name)).await?);
     }
-    let named = sources.iter().filter(|source| source.proposed.is_none());
-    let named: Vec<_> = named.map(|source| source.selection.source.clone()).collect();
-    let command = &|backups: &[&Snapshot]| {
-        let command = Command::new("rollback")
-            .args(backups.iter().copied().map(snapshots::argument))
-            .args(&named)
-            .flag_if("--no-safety-backup", args.no_safety_backup)
-            .flag_if("--yes", args.yes);
-        args.user.add_to(command).namespace(&connection.namespace)
-    };
+
+    let named: Vec<_> = sources
+        .iter()
+        .filter(|source| source.proposed.is_none())
+        .map(|source| source.selection.source.clone())
+        .collect();
     review(
         connection,
         &mut sources,
         selection.at,
         Access::Write {
             yes: args.yes,
-            command,
+            command: &|backups: &[&Snapshot]| {
+                command_for(args, backups, &named).namespace(&connection.namespace)
+            },
         },
     )
     .await?;
@@ -91,6 +76,40 @@ pub async fn volumes(connection: &Connection, args: &Args) -> Result<Vec<Volume>
                 .all(|source| source.spec.source.from_policy.is_none()),
         "to roll back to several backups, name each as snapshot/NAME. Nothing was changed"
     );
+
+    distinct_volumes(connection, sources).await
+}
+
+/// The backups of the first argument. Unless it names them, a pending scan can change the choice.
+async fn backups_after_scan(connection: &Connection, args: &Args) -> Result<Vec<SelectedBackup>> {
+    let selection = &args.backup;
+    let sources = backups(connection, selection).await;
+    if sources
+        .as_ref()
+        .is_ok_and(|sources| sources.iter().all(SelectedBackup::is_named))
+    {
+        return sources;
+    }
+
+    let deadline = args.timeout.and_then(submit::deadline);
+    if wait_for_scan(connection, selection.repository.as_deref(), deadline).await {
+        return backups(connection, selection).await;
+    }
+    sources
+}
+
+/// The command that rolls back to these `backups`, and to those that the user has already `named`.
+fn command_for(args: &Args, backups: &[&Snapshot], named: &[String]) -> Command {
+    let command = Command::new("rollback")
+        .args(backups.iter().copied().map(snapshots::argument))
+        .args(named)
+        .flag_if("--no-safety-backup", args.no_safety_backup)
+        .flag_if("--yes", args.yes);
+    args.user.add_to(command)
+}
+
+/// Looks up the PVC of each backup. Fails if two different backups are of the same PVC.
+async fn distinct_volumes(connection: &Connection, sources: Vec<SelectedBackup>) -> Result<Vec<Volume>> {
     let mut volumes: Vec<Volume> = Vec::new();
     for source in sources {
         let volume = volume(connection, source).await?;
@@ -109,8 +128,11 @@ pub async fn volumes(connection: &Connection, args: &Args) -> Result<Vec<Volume>
 
 /// Looks up the PVC that the backup is of. Fails if it is missing or being deleted.
 pub async fn volume(connection: &Connection, source: SelectedBackup) -> Result<Volume> {
-    let pvc = source.pvc.clone();
-    let pvc = pvc.context("the Snapshot does not record its PVC: use `restore --to PVC`")?;
+    let pvc = source
+        .pvc
+        .clone()
+        .context("the Snapshot does not record its PVC: use `restore --to PVC`")?;
+
     let claim = objects::find::<PersistentVolumeClaim>(connection, &pvc).await?;
     let Some(claim) = claim.filter(|claim| claim.metadata.deletion_timestamp.is_none()) else {
         bail!(
@@ -124,6 +146,7 @@ pub async fn volume(connection: &Connection, source: SelectedBackup) -> Result<V
                 .namespace(&connection.namespace)
         );
     };
+
     let mut modes = claim
         .spec
         .iter()
@@ -150,6 +173,7 @@ async fn backups(connection: &Connection, selection: &Selection) -> Result<Vec<S
         }
         return Ok(sources);
     }
+
     let selection = &selection.without_workload(policies)?;
     let policy = match arguments::policy(&selection.source) {
         Ok(name) if selection.pvc.is_none() => objects::find::<SnapshotPolicy>(connection, &name).await?,
@@ -158,6 +182,7 @@ async fn backups(connection: &Connection, selection: &Selection) -> Result<Vec<S
     if let Some(policy) = policy.filter(|policy| policy.active_pvcs().len() > 1) {
         return of_one_run(connection, &policy, selection).await;
     }
+
     let mut source = selection.resolve(connection).await?;
     prefer_snapshot(&mut source);
     with_other_safety_backups(connection, source).await
@@ -185,6 +210,7 @@ async fn of_one_run(
     let newest = runs.first().with_context(|| {
         format!("no run of SnapshotPolicy {name}{by} has a backup of its PVCs. Nothing was changed")
     })?;
+
     let use_newest = format!(
         "The run of {:.0} has only {}. To roll back to it and keep the current data of the other PVCs, run:\n    {}",
         newest.start,
@@ -198,6 +224,7 @@ async fn of_one_run(
             )
             .namespace(&connection.namespace)
     );
+
     let Some(run) = choose(&backups, &pvcs, selection.at, 0) else {
         bail!(
             "no run of SnapshotPolicy {name}{by} has a backup of all its PVCs ({}). Nothing was changed. {use_newest}",
@@ -207,6 +234,7 @@ async fn of_one_run(
     if run.iter().any(|chosen| chosen.newer.is_some()) {
         transcript::warn(&format!("a later run does not have all PVCs. {use_newest}"));
     }
+
     let mut sources = Vec::new();
     for chosen in &run {
         let snapshot = chosen.backup.item;
@@ -238,13 +266,15 @@ async fn pvcs_with_data<'a>(
 
 /// A member of a run can have been delayed past the loss that the user wants to undo, or have missed its hooks.
 fn warn_about_member(pvc: &str, snapshot: &Snapshot, at: Option<Timestamp>) {
-    if let Some((started, at)) = snapshots::started(snapshot).zip(at)
+    if let Some(at) = at
+        && let Some(started) = snapshots::started(snapshot)
         && started > at
     {
         transcript::warn(&format!(
             "the run began by {at:.0}, but its backup of PVC {pvc} started only at {started:.0}."
         ));
     }
+
     if let Some(hooks) = conditions::get(snapshot.conditions(), HOOKS_SUCCEEDED)
         && hooks.status == "False"
     {
@@ -260,6 +290,7 @@ async fn with_other_safety_backups(
     if !source.is_safety_backup {
         return Ok(vec![source]);
     }
+
     let all = objects::list::<Snapshot>(connection, Some(&connection.namespace), None).await?;
     let name = source.spec.source.snapshot_ref.as_ref().map(|named| &named.name);
     let run = all
@@ -269,6 +300,7 @@ async fn with_other_safety_backups(
     let others = all
         .iter()
         .filter(|other| run.is_some() && snapshots::run(other) == run && snapshots::is_restore_point(other));
+
     let mut by_pvc = BTreeMap::new();
     for other in others {
         let other = SelectedBackup::read(connection, other).await?;

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Result;
 use futures::{StreamExt as _, stream};
+use holdfast_api::Snapshot;
 use holdfast_core::command::Command;
 
 use super::describe::{Layout, ShownRows};
@@ -28,6 +29,13 @@ pub struct Recovery<'a> {
     pub tally: Tally,
 }
 
+/// How a printed command differs from the running one.
+struct Repetition<'a> {
+    /// `None` keeps the scope.
+    namespace: Option<&'a str>,
+    is_original_gone: bool,
+}
+
 impl Recovery<'_> {
     /// Prints a paragraph, unless it is empty.
     pub fn say(&self, text: &str) -> Result<()> {
@@ -47,9 +55,37 @@ impl Recovery<'_> {
         self.args.overwrite_pvc.iter().find(|name| titles.contains(name))
     }
 
-    /// The command that continues this one in `namespace`, or else in the same scope. It chooses the same backups even if
-    /// newer ones appear. It has the user's flags, and none that a backup asks for.
-    pub fn repeat(&self, namespace: Option<&str>, is_original_gone: bool) -> Command {
+    /// The command that continues this one, with the user's answer about the original.
+    pub fn repeat(&self) -> Command {
+        self.command(Repetition {
+            namespace: None,
+            is_original_gone: self.consent.is_original_gone,
+        })
+    }
+
+    /// The command that continues this one, and confirms that the original is gone.
+    pub fn repeat_with_original_gone(&self) -> Command {
+        self.command(Repetition {
+            namespace: None,
+            is_original_gone: true,
+        })
+    }
+
+    /// The command that repeats this one for a single namespace.
+    pub fn repeat_in(&self, namespace: &str) -> Command {
+        self.command(Repetition {
+            namespace: Some(namespace),
+            is_original_gone: self.args.original_gone,
+        })
+    }
+
+    /// The command chooses the same backups even if newer ones appear. It has the user's flags, and none that a backup
+    /// asks for.
+    fn command(&self, repetition: Repetition<'_>) -> Command {
+        let Repetition {
+            namespace,
+            is_original_gone,
+        } = repetition;
         let Args {
             backup,
             namespaces,
@@ -62,6 +98,7 @@ impl Recovery<'_> {
         } else {
             None
         };
+
         let command = Command::new("restore --all")
             .flag_if("--yes", self.args.yes)
             .flag_if("--original-gone", is_original_gone)
@@ -80,31 +117,41 @@ impl Recovery<'_> {
     /// Reads the namespaces that have Snapshots. With `-A`, one that cannot be read is left out.
     pub async fn read_namespaces(&mut self) -> Result<Vec<NamespaceObjects>> {
         let connection = self.connection;
-        let reads =
-            stream::iter(std::mem::take(&mut self.backups.snapshots)).map(|(name, backups)| async move {
-                let pvcs = backups
-                    .iter()
-                    .filter_map(snapshots::pvc)
-                    .collect::<BTreeSet<_>>()
-                    .len();
-                (
-                    NamespaceObjects::read(&connection.in_namespace(&name), backups).await,
-                    name,
-                    pvcs,
-                )
-            });
+        let by_namespace = std::mem::take(&mut self.backups.snapshots);
+        let pvc_counts: BTreeMap<String, usize> = by_namespace
+            .iter()
+            .map(|(name, backups)| (name.clone(), count_pvcs(backups)))
+            .collect();
+        let results = read_objects(connection, by_namespace).await;
+
         let mut all = Vec::new();
-        for (result, name, pvcs) in reads.buffered(PARALLEL_NAMESPACES).collect::<Vec<_>>().await {
+        for ((name, pvcs), result) in pvc_counts.into_iter().zip(results) {
             match result {
                 Err(error) if self.args.namespaces.all_namespaces && self.args.flags.dry_run.is_none() => {
                     self.tally
-                        .fail(Subject::Namespace(&name, pvcs), format!("{error:#}"));
+                        .fail(Subject::Namespace { name: &name, pvcs }, format!("{error:#}"));
                 }
                 result => all.push(result?),
             }
         }
         Ok(all)
     }
+}
+
+/// Reads the other objects of each namespace that has these Snapshots. The results are in the order of the map.
+pub async fn read_objects(
+    connection: &Connection,
+    by_namespace: BTreeMap<String, Vec<Snapshot>>,
+) -> Vec<Result<NamespaceObjects>> {
+    let reads = stream::iter(by_namespace).map(|(name, backups)| async move {
+        NamespaceObjects::read(&connection.in_namespace(&name), backups).await
+    });
+    reads.buffered(PARALLEL_NAMESPACES).collect().await
+}
+
+fn count_pvcs(backups: &[Snapshot]) -> usize {
+    let pvcs: BTreeSet<_> = backups.iter().filter_map(snapshots::pvc).collect();
+    pvcs.len()
 }
 
 /// What the user has confirmed.

@@ -55,27 +55,39 @@ impl Layout {
     /// The sorted names, separated by commas.
     pub fn names(self, names: impl IntoIterator<Item: ToString>) -> String {
         let sorted: BTreeSet<_> = names.into_iter().map(|name| name.to_string()).collect();
-        match self.shorten(sorted.into_iter()) {
-            (names, 0) => names.join(", "),
-            (names, more) => format!("{} and {more} more", names.join(", ")),
+        let Shortened { shown, omitted } = self.shorten(sorted.into_iter());
+        if omitted == 0 {
+            return shown.join(", ");
         }
+        format!("{} and {omitted} more", shown.join(", "))
     }
 
     /// Joins paragraphs that each end with a newline.
     pub fn paragraphs(self, paragraphs: impl Iterator<Item = String>) -> String {
-        match self.shorten(paragraphs) {
-            (shown, 0) => shown.concat(),
-            (shown, more) => format!(
-                "{}... and {more} more. To see all, add -o wide.\n",
-                shown.concat()
-            ),
+        let Shortened { shown, omitted } = self.shorten(paragraphs);
+        if omitted == 0 {
+            return shown.concat();
         }
+        format!(
+            "{}... and {omitted} more. To see all, add -o wide.\n",
+            shown.concat()
+        )
     }
 
-    fn shorten(self, mut items: impl Iterator<Item = String>) -> (Vec<String>, usize) {
+    fn shorten(self, mut items: impl Iterator<Item = String>) -> Shortened {
         let limit = if self.is_wide { usize::MAX } else { MAX_ITEMS };
-        (items.by_ref().take(limit).collect(), items.count())
+        let shown = items.by_ref().take(limit).collect();
+        Shortened {
+            shown,
+            omitted: items.count(),
+        }
     }
+}
+
+/// The first items of a list, and the number of the others.
+struct Shortened {
+    shown: Vec<String>,
+    omitted: usize,
 }
 
 /// What the plan says about one PVC.
@@ -108,7 +120,8 @@ impl ShownRows {
     }
 
     fn key(row: &Row<'_>) -> String {
-        let (started, remarks) = (time(row.started), row.remarks.concat());
+        let started = time(row.started);
+        let remarks = row.remarks.concat();
         format!("{}/{} {} {started} {remarks}", row.namespace, row.pvc, row.action)
     }
 }
@@ -134,6 +147,7 @@ impl<'a> Row<'a> {
             action: label(*action),
             ..Self::default()
         };
+
         if let Action::Skip(reason) | Action::Blocked(reason) = action {
             row.remarks.push((*reason).to_owned());
         }
@@ -143,6 +157,7 @@ impl<'a> Row<'a> {
             row.bytes = snapshots::size(choice.snapshot);
             row.remarks = step.remarks();
         }
+
         if action.creates() {
             let recorded = snapshots::volume(choice.snapshot);
             row.new = storage.predict(recorded, row.bytes);
@@ -166,11 +181,13 @@ impl<'a> Row<'a> {
             action: label(Action::Restore),
             ..Self::default()
         };
+
         if backups.is_retired(pvc) {
             row.action = label(Action::Skip(LOSS_ACCEPTED));
             row.remarks.push(LOSS_ACCEPTED.to_owned());
             return row;
         }
+
         row.new = storage.predict(pvc.volume.as_deref(), pvc.size_bytes);
         row.differences = storage.differences(pvc.volume.as_deref(), &row.new);
         if at.is_some_and(|at| at < pvc.start_time) {
@@ -178,7 +195,9 @@ impl<'a> Row<'a> {
                 .push("The backup for --at is known only once the namespace exists.".to_owned());
             return row;
         }
-        (row.started, row.bytes) = (Some(pvc.start_time), pvc.size_bytes);
+
+        row.started = Some(pvc.start_time);
+        row.bytes = pvc.size_bytes;
         if let Some(earlier) = pvc
             .earlier_data_time
             .filter(|time| !backups.is_accepted_since(pvc, *time))
@@ -218,6 +237,7 @@ pub fn rows<'a>(plan: &Plan<'a>, storage: &Storage) -> Vec<Row<'a>> {
         remarks: vec![no_choice(plan, pvc)],
         ..Row::default()
     });
+
     plan.steps
         .iter()
         .map(|step| Row::new(plan, step, storage))
@@ -241,11 +261,8 @@ pub fn no_choice(plan: &Plan<'_>, pvc: &str) -> String {
 /// Omits the rows that were `shown` already.
 pub fn plans(plans: &[Plan<'_>], shown: &ShownRows, storage: &Storage, layout: Layout) -> String {
     let (plans, complete): (Vec<_>, Vec<_>) = plans.iter().partition(|plan| plan.has_work());
-    let others = match complete
-        .iter()
-        .map(|plan| plan.present() + plan.absent())
-        .sum::<usize>()
-    {
+    let unaffected: usize = complete.iter().map(|plan| plan.present() + plan.absent()).sum();
+    let others = match unaffected {
         0 => String::new(),
         count => format!(
             "No restore is needed for {} in {}.\n",
@@ -253,6 +270,7 @@ pub fn plans(plans: &[Plan<'_>], shown: &ShownRows, storage: &Storage, layout: L
             units::count(complete.len(), "namespace")
         ),
     };
+
     let mut rows: Vec<_> = plans.iter().flat_map(|plan| rows(plan, storage)).collect();
     let mut heading = "";
     if !shown.0.is_empty() {
@@ -262,6 +280,7 @@ pub fn plans(plans: &[Plan<'_>], shown: &ShownRows, storage: &Storage, layout: L
             heading = "The full list of backups updates the plan for these PVCs:\n";
         }
     }
+
     format!(
         "{heading}{}{others}{}{}",
         pvcs(&rows, layout),
@@ -273,48 +292,39 @@ pub fn plans(plans: &[Plan<'_>], shown: &ShownRows, storage: &Storage, layout: L
 /// A table of the PVCs, without empty columns. Many PVCs get one line for each action.
 pub fn pvcs(rows: &[Row<'_>], layout: Layout) -> String {
     if rows.is_empty() {
-        return String::new();
+        String::new()
+    } else if layout.lists(rows.len()) {
+        table_of_pvcs(rows, layout)
+    } else {
+        table_of_actions(rows)
     }
-    if layout.lists(rows.len()) {
-        let has = |value: fn(&Row<'_>) -> bool| rows.iter().any(value);
-        let columns = [
-            ("NAMESPACE", layout.has_namespaces),
-            ("PVC", true),
-            ("ACTION", true),
-            ("SNAPSHOT", layout.is_wide && has(|row| row.snapshot.is_some())),
-            ("BACKUP", has(|row| row.started.is_some())),
-            ("SIZE", has(|row| row.bytes.is_some())),
-            ("CAPACITY", has(|row| row.new.capacity.is_some())),
-            ("STORAGECLASS", has(|row| row.new.storage_class_name.is_some())),
-        ];
-        return fitted_table(
-            columns,
-            &["CAPACITY", "STORAGECLASS"],
-            layout.is_wide,
-            rows.iter().map(Row::cells),
-        );
-    }
+}
+
+fn table_of_pvcs(rows: &[Row<'_>], layout: Layout) -> String {
+    let has = |value: fn(&Row<'_>) -> bool| rows.iter().any(value);
+    let columns = [
+        ("NAMESPACE", layout.has_namespaces),
+        ("PVC", true),
+        ("ACTION", true),
+        ("SNAPSHOT", layout.is_wide && has(|row| row.snapshot.is_some())),
+        ("BACKUP", has(|row| row.started.is_some())),
+        ("SIZE", has(|row| row.bytes.is_some())),
+        ("CAPACITY", has(|row| row.new.capacity.is_some())),
+        ("STORAGECLASS", has(|row| row.new.storage_class_name.is_some())),
+    ];
+
+    fitted_table(
+        columns,
+        &["CAPACITY", "STORAGECLASS"],
+        layout.is_wide,
+        rows.iter().map(Row::cells),
+    )
+}
+
+fn table_of_actions(rows: &[Row<'_>]) -> String {
     let actions: BTreeSet<_> = rows.iter().map(|row| row.action).collect();
-    let lines = actions.into_iter().map(|action| {
-        let matching_rows = || rows.iter().filter(move |row| row.action == action);
-        [
-            action.to_owned(),
-            matching_rows().count().to_string(),
-            matching_rows()
-                .map(|row| row.namespace)
-                .collect::<BTreeSet<_>>()
-                .len()
-                .to_string(),
-            cell(
-                matching_rows()
-                    .filter_map(|row| row.bytes)
-                    .reduce(i64::saturating_add)
-                    .map(units::bytes),
-            ),
-            time(matching_rows().filter_map(|row| row.started).min()),
-            time(matching_rows().filter_map(|row| row.started).max()),
-        ]
-    });
+    let lines = actions.into_iter().map(|action| summarize_action(rows, action));
+
     let columns = [
         "ACTION",
         "PVCS",
@@ -326,24 +336,52 @@ pub fn pvcs(rows: &[Row<'_>], layout: Layout) -> String {
     table(columns.map(|heading| (heading, true)), lines) + "To list every PVC, add -o wide.\n"
 }
 
+fn summarize_action(rows: &[Row<'_>], action: &str) -> [String; 6] {
+    let rows: Vec<_> = rows.iter().filter(|row| row.action == action).collect();
+    let namespaces: BTreeSet<_> = rows.iter().map(|row| row.namespace).collect();
+    let bytes = rows
+        .iter()
+        .filter_map(|row| row.bytes)
+        .reduce(i64::saturating_add);
+    let starts: BTreeSet<_> = rows.iter().filter_map(|row| row.started).collect();
+
+    [
+        action.to_owned(),
+        rows.len().to_string(),
+        namespaces.len().to_string(),
+        cell(bytes.map(units::bytes)),
+        time(starts.first().copied()),
+        time(starts.last().copied()),
+    ]
+}
+
 /// One line for each difference from the original and each remark, with the PVCs that it applies to.
 pub fn remarks(rows: &[Row<'_>], layout: Layout) -> String {
-    let (mut differences, mut remarks) = (BTreeMap::<_, Vec<_>>::new(), BTreeMap::new());
+    let differences = group_by_text(rows, layout, |row| &row.differences);
+    let remarks = group_by_text(rows, layout, |row| &row.remarks);
+    differences + &remarks
+}
+
+/// One line for each distinct text of the rows, which starts with the PVCs that have it.
+fn group_by_text<'a>(
+    rows: &'a [Row<'a>],
+    layout: Layout,
+    texts_of: impl Fn(&'a Row<'a>) -> &'a Vec<String>,
+) -> String {
+    let mut groups = BTreeMap::<_, Vec<_>>::new();
     for row in rows {
-        for (groups, texts) in [(&mut differences, &row.differences), (&mut remarks, &row.remarks)] {
-            for text in texts {
-                groups
-                    .entry(text)
-                    .or_default()
-                    .push(layout.title(row.namespace, row.pvc));
-            }
+        for text in texts_of(row) {
+            groups
+                .entry(text)
+                .or_default()
+                .push(layout.title(row.namespace, row.pvc));
         }
     }
-    let line =
-        |(text, pvcs): (&String, Vec<String>)| format!("PVC {}: {}\n", layout.names(pvcs), printable(text));
-    [differences, remarks]
-        .map(|groups| layout.paragraphs(groups.into_iter().map(line)))
-        .concat()
+
+    let lines = groups
+        .into_iter()
+        .map(|(text, pvcs)| format!("PVC {}: {}\n", layout.names(pvcs), printable(text)));
+    layout.paragraphs(lines)
 }
 
 /// One paragraph for all policies with the same settings.
@@ -351,25 +389,30 @@ fn policies(plans: &[&Plan<'_>], storage: &Storage, layout: Layout) -> String {
     let mut groups = BTreeMap::<_, Vec<_>>::new();
     for plan in plans {
         for lost in plan.lost_policies() {
-            let pvcs = lost.backups.iter().filter_map(|(name, backup)| {
-                let planned = || storage.planned_pvc(&storage.predict(snapshots::volume(backup), None));
-                plan.objects.pvc(name).cloned().or_else(planned)
-            });
-            let pvcs: Vec<_> = pvcs.collect();
+            let pvcs: Vec<_> = lost
+                .backups
+                .iter()
+                .filter_map(|(name, backup)| match plan.objects.pvc(name) {
+                    Some(existing) => Some(existing.clone()),
+                    None => storage.planned_pvc(&storage.predict(snapshots::volume(backup), None)),
+                })
+                .collect();
             let method = storage.copy_method(lost.record.copy_method, &pvcs.iter().collect::<Vec<_>>());
+
             let titles = groups
                 .entry(protection::describe(&lost.record, method))
                 .or_default();
             titles.push(layout.title(plan.name(), &lost.record.policy));
         }
     }
-    let paragraph = |(settings, titles)| {
+
+    let paragraphs = groups.into_iter().map(|(settings, titles)| {
         format!(
             "\nRecorded settings of policy {}:\n{settings}",
             layout.names(titles)
         )
-    };
-    layout.paragraphs(groups.into_iter().map(paragraph))
+    });
+    layout.paragraphs(paragraphs)
 }
 
 /// Explains `--allow-root`. No printed command adds that flag, because a forged backup can ask for root.

@@ -63,19 +63,22 @@ pub async fn run(recovery: &Recovery<'_>, plans: &[Plan<'_>]) -> Result<Report> 
         finished: RefCell::default(),
         report: RefCell::default(),
     };
-    let repeat = recovery.repeat(None, recovery.consent.is_original_gone);
+
+    let repeat = recovery.repeat();
     let _notice = interrupt::Notice::new(&format!(
         "The Restores continue. To finish the recovery:\n    {repeat}"
     ))?;
+
     let before = recovery.tally.handled();
     let work = async {
         tokio::select! {
-            _ = join_all(plans.iter().map(|plan| Box::pin(execution.namespace(plan)))) => {}
+            _ = join_all(plans.iter().map(|plan| Box::pin(execution.recover_namespace(plan)))) => {}
             () = execution.waiter.poll(recovery, execution.deadline) => {}
         }
     };
     let state = || (recovery.tally.handled() - before, execution.waiter.message());
     progress::overall("Restoring", total, state, work).await?;
+
     if flags.output.is_structured() {
         output::print(&flags.report(&execution.finished.take())?)?;
     }
@@ -95,13 +98,14 @@ pub async fn take_over(recovery: &Recovery<'_>, plans: &[Plan<'_>], report: &Rep
     if !consent.is_original_gone && report.is_waiting() {
         return Ok(());
     }
-    for Takeover {
-        repository,
-        patch,
-        effect,
-        follows_from_answer,
-    } in takeover::plan(recovery, plans)
-    {
+
+    for takeover in takeover::plan(recovery, plans) {
+        let Takeover {
+            repository,
+            patch,
+            effect,
+            follows_from_answer,
+        } = takeover;
         if consent.is_original_gone && follows_from_answer {
             let namespace = repository.namespace();
             match repository
@@ -117,6 +121,7 @@ pub async fn take_over(recovery: &Recovery<'_>, plans: &[Plan<'_>], report: &Rep
                 Err(error) => transcript::warn(&format!("{error:#}")),
             }
         }
+
         recovery.say(&format!(
             "\nIf the original is permanently gone, let this cluster {effect}:\n    kubectl patch {} --type=merge -p {} \
              --field-manager={MANAGER}",
@@ -124,6 +129,7 @@ pub async fn take_over(recovery: &Recovery<'_>, plans: &[Plan<'_>], report: &Rep
             quote(&patch.to_string())
         ))?;
     }
+
     let is_used = |repository: &AnyObject| !takeover::restored_from(repository, plans).is_empty();
     if report.has_written()
         && args.flags.wait
@@ -135,7 +141,7 @@ pub async fn take_over(recovery: &Recovery<'_>, plans: &[Plan<'_>], report: &Rep
 }
 
 impl Execution<'_> {
-    async fn namespace(&self, plan: &Plan<'_>) {
+    async fn recover_namespace(&self, plan: &Plan<'_>) {
         let Recovery {
             connection,
             consent,
@@ -144,6 +150,7 @@ impl Execution<'_> {
         } = self.recovery;
         let name = plan.name();
         let connection = connection.in_namespace(name);
+
         let permit = self.requests.acquire().await;
         // Nothing is restored without root, because a repeated command could not correct the owners of the files.
         if consent.root.contains(name)
@@ -154,16 +161,24 @@ impl Execution<'_> {
                 "Cannot allow root: {error:#}. Have an administrator run:\n    {}",
                 allow_root_command(name)
             );
-            return tally.fail(Subject::Namespace(name, plan.choices(is_active).len()), reason);
+            return tally.fail(
+                Subject::Namespace {
+                    name,
+                    pvcs: plan.choices(is_active).len(),
+                },
+                reason,
+            );
         }
         let applications = overwrite::applications(&connection, plan).await;
         drop(permit);
+
         // A namespace gets one Job above the repository's limits, so a second stopped application would have to wait.
         let rollbacks = stream::iter(&applications).then(|choices| Box::pin(self.overwrite(plan, choices)));
         let (created, overwritten) = tokio::join!(
             join_all(plan.steps.iter().map(|step| Box::pin(self.create(plan, step)))),
             rollbacks.concat(),
         );
+
         let mut ready: Vec<_> = created.into_iter().flatten().chain(overwritten).collect();
         // A PVC that got its newer data needs backups, although the loss of its earlier data is still open.
         let existing = plan.choices(|action| matches!(action, Action::Keep | Action::AskToOverwrite));
@@ -178,7 +193,7 @@ impl Execution<'_> {
         overwrite::report_stopped(self.recovery, plan).await;
         if let Err(error) = Box::pin(protect::run(self.recovery, plan, &ready, &self.report)).await {
             tally.fail(
-                Subject::Namespace(name, 0),
+                Subject::Namespace { name, pvcs: 0 },
                 format!("The policies were not recovered: {error:#}"),
             );
         }
@@ -189,12 +204,23 @@ impl Execution<'_> {
         if !matches!(step.action, Action::Restore | Action::Wait(_)) {
             return None;
         }
+
         let tally = &self.recovery.tally;
         let pvc = step.choice.pvc;
-        let result = self.restore(plan, step).await;
-        let restore = result
-            .map_err(|error| tally.fail(Subject::Pvc(plan.name(), pvc), format!("{error:#}")))
-            .ok()?;
+        let restore = match self.restore(plan, step).await {
+            Ok(restore) => restore,
+            Err(error) => {
+                tally.fail(
+                    Subject::Pvc {
+                        namespace: plan.name(),
+                        name: pvc,
+                    },
+                    format!("{error:#}"),
+                );
+                return None;
+            }
+        };
+
         let is_done = restore.outcome().is_some();
         let counter = if is_done { &tally.restored } else { &tally.started };
         counter.update(|count| count + 1);
@@ -210,6 +236,7 @@ impl Execution<'_> {
             ..
         } = self.recovery;
         let connection = connection.in_namespace(plan.name());
+
         let restore = if let Action::Wait(running) = step.action {
             running.clone()
         } else {
@@ -219,6 +246,7 @@ impl Execution<'_> {
         if !args.flags.wait && restore.outcome().is_none() {
             return Ok(restore);
         }
+
         let restore = self
             .waiter
             .wait(restore)
@@ -235,6 +263,7 @@ impl Execution<'_> {
             }
             None => bail!("The Restore has not finished, and continues: {message}"),
         }
+
         let title = layout.title(plan.name(), step.choice.pvc);
         if self.is_verbose {
             self.recovery
@@ -249,13 +278,23 @@ impl Execution<'_> {
         let recovery = self.recovery;
         let _permit = self.rollbacks.acquire().await;
         let result = overwrite::roll_back(recovery, plan, choices, self.deadline).await;
+
         let pvcs = choices.iter().map(|choice| choice.pvc);
         // The output has the command that undoes the rollback, so it is printed for any number of PVCs.
         if let Err(error) = result.and_then(|text| recovery.say(&text)) {
             let reason = overwrite::explain(&error, plan.name(), choices);
-            pvcs.for_each(|pvc| recovery.tally.fail(Subject::Pvc(plan.name(), pvc), &reason));
+            for pvc in pvcs {
+                recovery.tally.fail(
+                    Subject::Pvc {
+                        namespace: plan.name(),
+                        name: pvc,
+                    },
+                    &reason,
+                );
+            }
             return Vec::new();
         }
+
         recovery.tally.restored.update(|count| count + choices.len());
         pvcs.collect()
     }

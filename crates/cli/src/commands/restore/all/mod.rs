@@ -58,25 +58,30 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
         tally: Tally::default(),
     };
     recovery.say(&recovery.backups.describe_other_clusters())?;
+
     // Backups get their Snapshots only in a namespace that exists, and the Restores need the Snapshots.
     Box::pin(namespaces::create_missing(&mut recovery)).await?;
     let has_created = !recovery.consent.namespaces.is_empty();
+
     let objects = recovery.read_namespaces().await?;
-    let plans = objects
+    let mut plans: Vec<_> = objects
         .iter()
-        .map(|objects| Plan::new(objects, args.backup.at, clock::now()));
-    let mut plans: Vec<_> = plans.collect();
+        .map(|objects| Plan::new(objects, args.backup.at, clock::now()))
+        .collect();
     questions::apply_overwrite_flag(&recovery, &mut plans)?;
+
     recovery.say(&describe::plans(
         &plans,
         &recovery.shown,
         &recovery.storage,
         recovery.layout,
     ))?;
+
     if args.flags.dry_run.is_some() {
         questions::confirm_settings(&mut recovery, &plans)?;
         return restores::preview(&recovery, &plans).await;
     }
+
     match questions::ask_all(&mut recovery, &mut plans) {
         Err(error) if has_created && code_of(&error) == Code::NotConfirmed.number() => {
             let message = "not confirmed: nothing was restored, but the new namespaces remain";
@@ -89,6 +94,7 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     let report = Box::pin(execute::run(&recovery, &plans)).await?;
     execute::take_over(&recovery, &plans, &report).await?;
     report.print(&recovery).await?;
+
     report::count_left_out(&recovery, &plans);
     let Recovery {
         backups,
@@ -100,10 +106,16 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     Box::pin(backups.check_completeness(connection, args, started, tally))
         .await
         .context("the restores have ended, but the list of backups cannot be checked. Repeat the command")?;
+
     let has_acted = report.has_written()
         || plans
             .iter()
             .any(|plan| !plan.choices(execute::is_active).is_empty());
-    recovery.say(&tally.finish(*layout, consent.has_declined && !has_acted)?)?;
+    if consent.has_declined && !has_acted {
+        let message = format!("not confirmed: nothing was restored.{}", tally.summary(*layout));
+        return Err(failure(Code::NotConfirmed, message));
+    }
+
+    recovery.say(&tally.finish(*layout)?)?;
     Ok(String::new())
 }

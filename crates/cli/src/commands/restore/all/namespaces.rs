@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use anyhow::Result;
-use futures::{StreamExt as _, stream};
 use holdfast_api::catalog::UnplacedNamespace;
 use holdfast_api::{health, names};
 use holdfast_core::command::Command;
@@ -12,16 +11,14 @@ use k8s_openapi::api::core::v1::Namespace;
 use kube::Api;
 use kube::api::{ObjectMeta, PostParams};
 
-use super::context::Recovery;
+use super::context::{Recovery, read_objects};
 use super::describe::{self, Row};
 use super::questions;
-use super::read::{self, Backups, PARALLEL_NAMESPACES};
+use super::read::{self, Backups};
 use super::tally::Subject;
 use crate::backups::catalog::catalog;
 use crate::backups::choice;
-use crate::client::connect::Connection;
 use crate::client::{MANAGER, clock, objects};
-use crate::recovery::namespace::NamespaceObjects;
 use crate::recovery::plan::{LOSS_ACCEPTED, Plan};
 use crate::terminal::prompt;
 
@@ -30,7 +27,7 @@ const POD_SECURITY_LABEL: &str = "pod-security.kubernetes.io/enforce";
 /// Shows the plan, creates the missing namespaces once it is confirmed, and reads the backups again. With `--yes`, the
 /// caller shows the plan afterwards. A dry run creates nothing.
 pub async fn create_missing(recovery: &mut Recovery<'_>) -> Result<()> {
-    let Recovery { connection, args, .. } = *recovery;
+    let args = recovery.args;
     let mut seen = BTreeSet::new();
     // A status lists a limited number of namespaces, so each scan can reveal more.
     loop {
@@ -39,6 +36,7 @@ pub async fn create_missing(recovery: &mut Recovery<'_>) -> Result<()> {
         if missing.is_empty() {
             return Ok(());
         }
+
         recovery.say(&describe(recovery, &missing))?;
         if !args.yes || args.flags.dry_run.is_some() {
             show_plan(recovery, &missing).await?;
@@ -46,15 +44,13 @@ pub async fn create_missing(recovery: &mut Recovery<'_>) -> Result<()> {
         if args.flags.dry_run.is_some() {
             return recovery.say("The policies of a missing namespace are known only once it exists.");
         }
+
         let mut created = BTreeSet::new();
         for namespace in choose(recovery, missing)? {
-            match create(
-                &connection.in_namespace(&namespace.name),
-                recovery.consent.root.contains(&namespace.name),
-            )
-            .await
-            {
-                Ok(()) => drop(created.insert(namespace.name)),
+            match create(recovery, &namespace.name).await {
+                Ok(()) => {
+                    created.insert(namespace.name);
+                }
                 Err(error) => recovery.tally.fail(subject(&namespace), format!("{error:#}")),
             }
         }
@@ -62,26 +58,35 @@ pub async fn create_missing(recovery: &mut Recovery<'_>) -> Result<()> {
             return Ok(());
         }
         recovery.say(&format!("Created namespace {}.", recovery.layout.names(&created)))?;
-        let has_backups = |repository: &_| {
-            catalog(repository)
-                .unplaced_namespaces
-                .iter()
-                .any(|namespace| created.contains(&namespace.name))
-        };
-        recovery.backups.scan(connection, args, has_backups).await?;
-        recovery.backups = Backups::list(connection, args).await?;
-        for namespace in recovery
-            .backups
-            .missing()
-            .iter()
-            .filter(|namespace| created.contains(&namespace.name))
-        {
-            let doctor = Command::new("doctor").all_namespaces();
-            let reason = format!("The repository has not listed the backups. To find out why:\n    {doctor}");
-            recovery.tally.fail(subject(namespace), reason);
-        }
+
+        list_backups_of(recovery, &created).await?;
         recovery.consent.namespaces.extend(created);
     }
+}
+
+/// Scans the repositories that have backups of the `created` namespaces, and reads the backups again.
+async fn list_backups_of(recovery: &mut Recovery<'_>, created: &BTreeSet<String>) -> Result<()> {
+    let Recovery { connection, args, .. } = *recovery;
+    recovery
+        .backups
+        .scan(connection, args, |repository| {
+            let unplaced = catalog(repository).unplaced_namespaces;
+            unplaced.iter().any(|namespace| created.contains(&namespace.name))
+        })
+        .await?;
+    recovery.backups = Backups::list(connection, args).await?;
+
+    for namespace in recovery
+        .backups
+        .missing()
+        .iter()
+        .filter(|namespace| created.contains(&namespace.name))
+    {
+        let doctor = Command::new("doctor").all_namespaces();
+        let reason = format!("The repository has not listed the backups. To find out why:\n    {doctor}");
+        recovery.tally.fail(subject(namespace), reason);
+    }
+    Ok(())
 }
 
 /// Shows the PVCs of the existing namespaces, and those of the `missing` ones as the repositories report them.
@@ -92,16 +97,14 @@ async fn show_plan(recovery: &mut Recovery<'_>, missing: &[UnplacedNamespace]) -
         layout,
         ..
     } = *recovery;
-    let reads = stream::iter(recovery.backups.snapshots.clone()).map(|(name, backups)| async move {
-        NamespaceObjects::read(&connection.in_namespace(&name), backups).await
-    });
-    let existing: Vec<_> = reads.buffered(PARALLEL_NAMESPACES).collect().await;
+    let existing = read_objects(connection, recovery.backups.snapshots.clone()).await;
+
     // The final plan reports the namespaces that cannot be read.
-    let plans = existing
+    let mut plans: Vec<_> = existing
         .iter()
         .flatten()
-        .map(|objects| Plan::new(objects, args.backup.at, clock::now()));
-    let mut plans: Vec<_> = plans.collect();
+        .map(|objects| Plan::new(objects, args.backup.at, clock::now()))
+        .collect();
     questions::apply_overwrite_flag(recovery, &mut plans)?;
     let mut unplaced = recovery.backups.unplaced_pvcs();
     unplaced.retain(|pvc| missing.iter().any(|namespace| namespace.name == pvc.namespace));
@@ -112,13 +115,17 @@ async fn show_plan(recovery: &mut Recovery<'_>, missing: &[UnplacedNamespace]) -
     for pvc in &unplaced {
         rows.push(Row::of_unplaced(pvc, &recovery.backups, args.backup.at, storage));
     }
+
     rows.retain(|row| !recovery.shown.contains(row));
     recovery.shown.add(&rows);
     recovery.say(&(describe::pvcs(&rows, layout) + &describe::remarks(&rows, layout)))
 }
 
 fn subject(namespace: &UnplacedNamespace) -> Subject<'_> {
-    Subject::Namespace(&namespace.name, namespace.pvc_count as usize)
+    Subject::Namespace {
+        name: &namespace.name,
+        pvcs: namespace.pvc_count as usize,
+    }
 }
 
 /// Asks which of the `missing` namespaces to create, and counts the others as left out.
@@ -129,6 +136,7 @@ fn choose(recovery: &mut Recovery<'_>, missing: Vec<UnplacedNamespace>) -> Resul
         let ended_at = choice::lags(namespace.start_time, namespace.previous_start_time, last)
             .then_some(namespace.start_time);
         let accepted_in = recovery.backups.accepted_in(&namespace);
+
         if !accepted_in.is_empty() && recovery.args.namespaces.all_namespaces {
             recovery.tally.skip(subject(&namespace), LOSS_ACCEPTED);
         } else if !accepted_in.is_empty() {
@@ -148,6 +156,7 @@ fn choose(recovery: &mut Recovery<'_>, missing: Vec<UnplacedNamespace>) -> Resul
             chosen.push(namespace);
         }
     }
+
     let needing = chosen
         .iter()
         .filter(|namespace| namespace.needs_root)
@@ -161,6 +170,7 @@ fn choose(recovery: &mut Recovery<'_>, missing: Vec<UnplacedNamespace>) -> Resul
         );
         recovery.tally.fail(subject(&namespace), reason);
     }
+
     if !chosen.is_empty() {
         questions::ask_about_original(
             recovery,
@@ -187,11 +197,13 @@ fn describe(recovery: &Recovery<'_>, missing: &[UnplacedNamespace]) -> String {
         .filter_map(|pvc| pvc.size_bytes)
         .map(i128::from)
         .sum();
+
     let pvcs: usize = missing.iter().map(|namespace| namespace.pvc_count as usize).sum();
     let bytes: i128 = missing
         .iter()
         .map(|namespace| i128::from(namespace.size_bytes))
         .sum();
+
     let mut text = format!(
         "Missing namespaces: {}. They have backups of {} ({}){}.\n",
         layout.names(missing.iter().map(|namespace| &namespace.name)),
@@ -210,10 +222,12 @@ fn describe(recovery: &Recovery<'_>, missing: &[UnplacedNamespace]) -> String {
         );
     }
     text += "Backups do not record the labels, annotations or quotas of a namespace.\n";
-    let with_root = missing
+
+    let with_root: Vec<_> = missing
         .iter()
-        .filter(|namespace| namespace.needs_root || recovery.consent.root.contains(&namespace.name));
-    let with_root: Vec<_> = with_root.map(|namespace| namespace.name.as_str()).collect();
+        .filter(|namespace| namespace.needs_root || recovery.consent.root.contains(&namespace.name))
+        .map(|namespace| namespace.name.as_str())
+        .collect();
     if !with_root.is_empty() {
         text += &format!(
             "If you allow root, namespace {} gets the label {POD_SECURITY_LABEL}=baseline, which rejects privileged \
@@ -226,25 +240,29 @@ fn describe(recovery: &Recovery<'_>, missing: &[UnplacedNamespace]) -> String {
     text
 }
 
-/// Creates the connection's namespace, unless it exists.
+/// Creates the namespace, unless it exists.
 ///
-/// If `allows_root` is set, the namespace gets the annotation that lets Jobs run as root. That annotation would also let
-/// its users request a privileged pod, so the namespace also enforces the `baseline` Pod Security Standard.
-async fn create(connection: &Connection, allows_root: bool) -> Result<()> {
-    let name = &connection.namespace;
+/// If the user has allowed root, the namespace gets the annotation that lets Jobs run as root. That annotation would also
+/// let its users request a privileged pod, so the namespace also enforces the `baseline` Pod Security Standard.
+async fn create(recovery: &Recovery<'_>, name: &str) -> Result<()> {
+    let connection = recovery.connection;
     if read::exists(connection, name).await? {
         return Ok(());
     }
-    let entry = |key: &str, value: &str| allows_root.then(|| [(key.to_owned(), value.to_owned())].into());
+
+    let mut metadata = ObjectMeta {
+        name: Some(name.to_owned()),
+        ..ObjectMeta::default()
+    };
+    if recovery.consent.root.contains(name) {
+        metadata.labels = Some([(POD_SECURITY_LABEL.to_owned(), "baseline".to_owned())].into());
+        metadata.annotations = Some([(names::PRIVILEGED_MOVERS.to_owned(), "true".to_owned())].into());
+    }
     let namespace = Namespace {
-        metadata: ObjectMeta {
-            name: Some(name.clone()),
-            labels: entry(POD_SECURITY_LABEL, "baseline"),
-            annotations: entry(names::PRIVILEGED_MOVERS, "true"),
-            ..ObjectMeta::default()
-        },
+        metadata,
         ..Namespace::default()
     };
+
     let params = PostParams {
         dry_run: false,
         field_manager: Some(MANAGER.to_owned()),

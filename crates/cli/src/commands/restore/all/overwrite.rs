@@ -19,25 +19,38 @@ use crate::recovery::plan::{Action, Plan};
 use crate::recovery::protection;
 use crate::rollbacks::workload::{self, Workload};
 
+/// PVCs that share workloads, and the titles of those workloads.
+#[derive(Default)]
+struct Application<'p, 'a> {
+    workloads: BTreeSet<String>,
+    choices: Vec<&'p Choice<'a>>,
+}
+
 /// Groups the PVCs to overwrite so that each workload stops once, and never starts with a mix of old and new volumes.
 pub async fn applications<'p, 'a>(connection: &Connection, plan: &'p Plan<'a>) -> Vec<Vec<&'p Choice<'a>>> {
     let all = plan.choices(|action| action == Action::Overwrite);
-    let mut groups = Vec::<(BTreeSet<String>, Vec<&Choice<'a>>)>::new();
+    let mut applications = Vec::<Application<'p, 'a>>::new();
     for &choice in &all {
         // One group is always correct, and its rollback reports an error that lasts.
         let Ok(workloads) = workload::find(connection, &[choice.pvc]).await else {
             return vec![all];
         };
-        let workload_titles: BTreeSet<_> = workloads.iter().map(Workload::title).collect();
-        let (titles, choices): (Vec<_>, Vec<_>) = groups
-            .extract_if(.., |(other, _)| !other.is_disjoint(&workload_titles))
-            .unzip();
-        groups.push((
-            titles.into_iter().flatten().chain(workload_titles).collect(),
-            [choices.concat(), vec![choice]].concat(),
-        ));
+        let titles: BTreeSet<_> = workloads.iter().map(Workload::title).collect();
+
+        let mut merged = Application::default();
+        for other in applications.extract_if(.., |other| !other.workloads.is_disjoint(&titles)) {
+            merged.workloads.extend(other.workloads);
+            merged.choices.extend(other.choices);
+        }
+        merged.workloads.extend(titles);
+        merged.choices.push(choice);
+        applications.push(merged);
     }
-    groups.into_iter().map(|(_, choices)| choices).collect()
+
+    applications
+        .into_iter()
+        .map(|application| application.choices)
+        .collect()
 }
 
 /// Rolls back the PVCs of one application, with all checks and refusals of `rollback`. Returns that command's output.
@@ -52,10 +65,9 @@ pub async fn roll_back(
     for choice in choices {
         let mut source = SelectedBackup::read(connection, choice.snapshot).await?;
         // Whether a backup may contain only a dump follows from the hooks and exclusions of its policy.
-        if let (None, Some(record)) = (
-            &source.policy,
-            protection::record_of(choice, &plan.objects.snapshots),
-        ) {
+        if source.policy.is_none()
+            && let Some(record) = protection::record_of(choice, &plan.objects.snapshots)
+        {
             let spec = SnapshotPolicySpec {
                 hooks: record.hooks,
                 files: record.files,
@@ -67,6 +79,7 @@ pub async fn roll_back(
         }
         volumes.push(rollback::select::volume(connection, source).await?);
     }
+
     let options = rollback::Options {
         no_safety_backup: false,
         user: &recovery.args.user,
@@ -91,20 +104,18 @@ pub fn explain(error: &anyhow::Error, namespace: &str, choices: &[&Choice<'_>]) 
 
 /// Reports the workloads that an interrupted rollback has left stopped although their PVCs have their data.
 pub async fn report_stopped(recovery: &Recovery<'_>, plan: &Plan<'_>) {
-    if !plan
-        .objects
-        .restores
-        .iter()
-        .any(|restore| restore.labels().contains_key(names::ROLLBACK))
-    {
+    let mut restores = plan.objects.restores.iter();
+    if !restores.any(|restore| restore.labels().contains_key(names::ROLLBACK)) {
         return;
     }
+
     let pvcs: Vec<_> = plan
         .choices(|action| action == Action::Keep)
         .iter()
         .map(|choice| choice.pvc)
         .collect();
     let workloads = workload::find(&recovery.connection.in_namespace(plan.name()), &pvcs).await;
+
     for workload in workloads.unwrap_or_default() {
         if let Some(state) = &workload.rollback {
             let command = state.run.command(plan.name());
@@ -112,7 +123,13 @@ pub async fn report_stopped(recovery: &Recovery<'_>, plan: &Plan<'_>) {
                 "The rollback of {} is unfinished. To finish it:\n    {command}",
                 workload.title()
             );
-            recovery.tally.fail(Subject::Namespace(plan.name(), 0), reason);
+            recovery.tally.fail(
+                Subject::Namespace {
+                    name: plan.name(),
+                    pvcs: 0,
+                },
+                reason,
+            );
         }
     }
 }

@@ -67,7 +67,7 @@ impl State {
             ),
             Self::Waiting => format!(
                 "No backup is scheduled. Once the PVCs are restored, and unless the namespace that took the backups still runs elsewhere, run:\n    {}",
-                recovery.repeat(None, true)
+                recovery.repeat_with_original_gone()
             ),
         }
     }
@@ -99,11 +99,13 @@ pub async fn run(
     if others.is_empty() {
         return Ok(());
     }
+
     let connection = &recovery.connection.in_namespace(namespace);
     let current = NamespaceObjects::read(connection, Vec::new()).await?;
     let quotas = objects::list(connection, Some(namespace), None)
         .await
         .unwrap_or_default();
+
     // The records are those that the user has seen, even if a scan has found others since.
     let policies = plan.lost_policies();
     others.retain(|choice| {
@@ -111,71 +113,110 @@ pub async fn run(
             && !current.is_protected(choice.pvc)
             && policies.iter().all(|lost| !lost.backups.contains_key(choice.pvc))
     });
-    // Holdfast records both the volume and the settings, but a scan has limited room for settings.
-    let is_omitted = |choice: &&Choice<'_>| {
-        snapshots::discovered(choice.snapshot).is_some_and(|recorded| recorded.volume.is_some())
-            && protection::record_of(choice, &plan.objects.snapshots).is_none()
-    };
-    if recovery.consent.is_original_gone && others.iter().any(is_omitted) {
+
+    if recovery.consent.is_original_gone && others.iter().any(|choice| scan_omitted_settings(choice, plan)) {
         let reason = "The scan lacks the settings of a policy, so restored PVCs get no backups. Run the protect commands above.";
-        recovery.tally.fail(Subject::Namespace(namespace, 0), reason);
+        recovery.tally.fail(
+            Subject::Namespace {
+                name: namespace,
+                pvcs: 0,
+            },
+            reason,
+        );
     }
     report
         .borrow_mut()
         .unrecorded
         .extend(protect_commands(&others, &current.policies, namespace));
+
     for lost in &policies {
-        let name = &lost.record.policy;
-        let note = |state| {
+        let pvcs: Vec<_> = lost
+            .backups
+            .keys()
+            .filter(|pvc| ready.contains(pvc))
+            .filter_map(|pvc| current.pvc(pvc))
+            .collect();
+        let states = recover_policy(recovery, lost, &pvcs, &current, &quotas, report).await;
+
+        let title = recovery.layout.title(namespace, &lost.record.policy);
+        for state in states {
             report
                 .borrow_mut()
                 .policies
                 .entry(state)
                 .or_default()
-                .push(recovery.layout.title(namespace, name))
-        };
-        let pvcs = lost.backups.keys().filter(|pvc| ready.contains(pvc));
-        let pvcs: Vec<_> = pvcs.filter_map(|pvc| current.pvc(pvc)).collect();
-        if pvcs.is_empty() && recovery.args.flags.wait {
-            continue;
-        } else if !lost.has_work() {
-            note(schedule_state(lost, namespace));
-            continue;
-        } else if pvcs.is_empty() || !recovery.consent.is_original_gone {
-            note(State::Waiting);
-            continue;
+                .push(title.clone());
         }
-        let names: Vec<_> = pvcs.iter().map(|pvc| pvc.name_any()).collect();
-        let confirmed = recovery.consent.settings_of(namespace, name);
-        let mut policy = lost.policy(namespace, &pvcs, &current.pvcs, &confirmed);
-        if lost.existing.is_none() {
-            add_local_settings(recovery, lost, &pvcs, &quotas, &mut policy);
-        }
-        if let Err(error) = write(connection, lost, &policy, &pvcs, &confirmed).await {
-            let default = Command::new("protect").args(names).namespace(namespace);
-            let reason = format!(
-                "Policy {name} was not recovered: {error:#}\nTo use the default settings instead:\n    {default}"
-            );
-            recovery.tally.fail(Subject::Namespace(namespace, 0), reason);
-            continue;
-        }
-        if lost.existing.is_none() || !lost.schedules.is_empty() {
-            note(schedule_state(lost, namespace));
-        }
-        if lost.existing.is_none()
-            && lost.record.managed_by.is_none()
-            && policy.spec.copy_method != lost.record.copy_method
-        {
-            note(State::ReadsLiveVolume);
-        }
-        lost.needs
-            .difference(&confirmed)
-            .for_each(|setting| note(State::Lacks(*setting)));
-        report
-            .borrow_mut()
-            .add_written(lost, namespace, &names, &confirmed);
     }
     Ok(())
+}
+
+/// Holdfast records both the volume and the settings in a backup, but a scan has limited room for settings.
+fn scan_omitted_settings(choice: &Choice<'_>, plan: &Plan<'_>) -> bool {
+    snapshots::discovered(choice.snapshot).is_some_and(|recorded| recorded.volume.is_some())
+        && protection::record_of(choice, &plan.objects.snapshots).is_none()
+}
+
+/// Writes a lost policy for those of its `pvcs` that have their data, and returns the states to report. A failure is
+/// added to the tally instead.
+async fn recover_policy(
+    recovery: &Recovery<'_>,
+    lost: &LostPolicy<'_>,
+    pvcs: &[&PersistentVolumeClaim],
+    current: &NamespaceObjects,
+    quotas: &[ResourceQuota],
+    report: &RefCell<Report>,
+) -> Vec<State> {
+    let namespace = current.namespace.as_str();
+    let name = &lost.record.policy;
+    if pvcs.is_empty() && recovery.args.flags.wait {
+        return Vec::new();
+    }
+    if !lost.has_work() {
+        return vec![schedule_state(lost, namespace)];
+    }
+    if pvcs.is_empty() || !recovery.consent.is_original_gone {
+        return vec![State::Waiting];
+    }
+
+    let names: Vec<_> = pvcs.iter().map(|pvc| pvc.name_any()).collect();
+    let confirmed = recovery.consent.settings_of(namespace, name);
+    let mut policy = lost.policy(namespace, pvcs, &current.pvcs, &confirmed);
+    if lost.existing.is_none() {
+        add_local_settings(recovery, lost, pvcs, quotas, &mut policy);
+    }
+
+    let connection = &recovery.connection.in_namespace(namespace);
+    if let Err(error) = write(connection, lost, &policy, pvcs, &confirmed).await {
+        let default = Command::new("protect").args(names).namespace(namespace);
+        let reason = format!(
+            "Policy {name} was not recovered: {error:#}\nTo use the default settings instead:\n    {default}"
+        );
+        recovery.tally.fail(
+            Subject::Namespace {
+                name: namespace,
+                pvcs: 0,
+            },
+            reason,
+        );
+        return Vec::new();
+    }
+    report
+        .borrow_mut()
+        .add_written(lost, namespace, &names, &confirmed);
+
+    let mut states = Vec::new();
+    if lost.existing.is_none() || !lost.schedules.is_empty() {
+        states.push(schedule_state(lost, namespace));
+    }
+    if lost.existing.is_none()
+        && lost.record.managed_by.is_none()
+        && policy.spec.copy_method != lost.record.copy_method
+    {
+        states.push(State::ReadsLiveVolume);
+    }
+    states.extend(lost.needs.difference(&confirmed).copied().map(State::Lacks));
+    states
 }
 
 fn schedule_state(lost: &LostPolicy<'_>, namespace: &str) -> State {
@@ -185,6 +226,7 @@ fn schedule_state(lost: &LostPolicy<'_>, namespace: &str) -> State {
     } else {
         None
     };
+
     match tool.or(record.schedules.iter().find_map(|schedule| schedule.managed_by)) {
         Some(tool) => State::LeftTo(tool.name()),
         None if record.schedules.is_empty() => State::Unscheduled,
@@ -211,6 +253,7 @@ fn add_local_settings(
         .values()
         .next()
         .and_then(|backup| recovery.backups.repository_of(backup));
+
     let spec = &mut policy.spec;
     spec.copy_method = recovery.storage.copy_method(spec.copy_method, pvcs);
     let pvcs: Vec<_> = pvcs.iter().copied().cloned().collect();
@@ -230,6 +273,7 @@ fn protect_commands(choices: &[&Choice<'_>], policies: &[SnapshotPolicy], namesp
             .or_default()
             .push(choice.pvc);
     }
+
     let commands = lost.iter().map(|(policy, pvcs)| protect(policy, pvcs));
     commands
         .map(|command| command.flag("--yes").namespace(namespace))
@@ -260,6 +304,7 @@ impl Report {
         if lost.needs.contains(&Setting::Hooks) {
             self.with_hooks.insert(namespace.to_owned());
         }
+
         self.offers.extend(
             lost.needs
                 .difference(confirmed)
@@ -290,6 +335,7 @@ impl Report {
                 state.describe(recovery)
             ))?;
         }
+
         if !self.offers.is_empty() {
             recovery.say(&format!(
                 "\n{} To add them, deploy the applications, and then read and run these commands:",
@@ -299,12 +345,11 @@ impl Report {
         for command in &self.offers {
             recovery.args.flags.say_verbatim(&format!("    {command}"))?;
         }
-        recovery.say(
-            &self
-                .describe_disabled_hooks(recovery.connection)
-                .await
-                .unwrap_or_default(),
-        )?;
+
+        if let Some(warning) = self.describe_disabled_hooks(recovery.connection).await {
+            recovery.say(&warning)?;
+        }
+
         if self.unrecorded.is_empty() {
             return Ok(());
         }

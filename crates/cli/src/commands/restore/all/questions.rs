@@ -22,7 +22,7 @@ use crate::workloads::namespaces::is_system;
 /// The action for a PVC about which the user has answered no.
 const DECLINED: Action<'_> = Action::Skip("You chose to leave it out.");
 
-/// Asks all questions about the plans, and records the answers in them and in the recovery's [`Consent`].
+/// Asks all questions about the plans, and records the answers in them and in [`Recovery::consent`].
 pub fn ask_all(recovery: &mut Recovery<'_>, plans: &mut Vec<Plan<'_>>) -> Result<()> {
     let last = recovery.backups.last_plausible(recovery.args);
     for plan in std::mem::take(plans) {
@@ -31,22 +31,30 @@ pub fn ask_all(recovery: &mut Recovery<'_>, plans: &mut Vec<Plan<'_>>) -> Result
             plans.push(plan);
         }
     }
+
     choose_candidates(recovery, plans)?;
     resolve_doubts(recovery, plans)?;
-    let writes = |plan: &Plan<'_>| plan.lacks_protection() || !plan.choices(Action::overwrites).is_empty();
-    if plans.iter().any(writes) {
+
+    if plans.iter().any(leads_to_backups) {
         let effects = takeover::describe(recovery, plans);
         ask_about_original(recovery, &effects)?;
     }
     ask_to_overwrite(recovery, plans)?;
+
     let is_rehearsal = recovery.consent.is_rehearsal;
     recovery.consent.has_declined |= plans
         .iter()
         .flat_map(|plan| &plan.steps)
         .any(|step| step.action == DECLINED || (is_rehearsal && step.action == Action::AskToOverwrite));
+
     ask_about_root(recovery, plans)?;
     confirm_settings(recovery, plans)?;
     confirm_plan(recovery, plans)
+}
+
+/// Whether this cluster would write to the repository, through a new policy or a safety backup.
+fn leads_to_backups(plan: &Plan<'_>) -> bool {
+    plan.lacks_protection() || !plan.choices(Action::overwrites).is_empty()
 }
 
 /// Asks whether the original is gone, unless that has an answer. `effects` are sentences that each start with a space.
@@ -54,6 +62,7 @@ pub fn ask_about_original(recovery: &mut Recovery<'_>, effects: &str) -> Result<
     if recovery.consent.is_original_gone || recovery.consent.is_rehearsal || !recovery.can_ask() {
         return Ok(());
     }
+
     recovery.say(&format!(
         "\nBackups start only if the original is permanently gone. In a rehearsal or for a copy, answer no.{effects}"
     ))?;
@@ -75,35 +84,36 @@ pub fn includes(
     if !flags.all_namespaces || recovery.consent.namespaces.contains(name) {
         return Ok(true);
     }
-    let (doubt, mut answer) = if is_system(name) && flags.system_namespaces != Some(true) {
-        ("It is a system namespace.".to_owned(), flags.system_namespaces)
+
+    let mut answer = None;
+    let doubt = if is_system(name) && flags.system_namespaces != Some(true) {
+        answer = flags.system_namespaces;
+        "It is a system namespace.".to_owned()
     } else if recovery.backups.is_fallback(name) {
-        (
-            "It also shows the backups of missing namespaces.".to_owned(),
-            None,
-        )
+        "It also shows the backups of missing namespaces.".to_owned()
     } else if let Some(time) = ended_at {
-        (
-            format!("It may have been retired, because its backups ended at {time:.0}."),
-            None,
-        )
+        format!("It may have been retired, because its backups ended at {time:.0}.")
     } else {
         return Ok(true);
     };
+
     if answer.is_none() && recovery.can_ask() {
         answer = Some(prompt::ask(&format!(
             "Namespace {name}: {doubt} Restore it anyway?"
         ))?);
         recovery.consent.has_declined |= answer == Some(false);
     }
-    let subject = Subject::Namespace(name, pvcs);
+
+    let subject = Subject::Namespace { name, pvcs };
     match answer {
-        Some(true) => drop(recovery.consent.namespaces.insert(name.to_owned())),
+        Some(true) => {
+            recovery.consent.namespaces.insert(name.to_owned());
+        }
         Some(false) => recovery
             .tally
             .skip(subject, format!("{doubt} You chose to leave it out.")),
         None => {
-            let command = recovery.repeat(Some(name), recovery.args.original_gone);
+            let command = recovery.repeat_in(name);
             recovery
                 .tally
                 .fail(subject, format!("{doubt} To restore it:\n    {command}"));
@@ -112,27 +122,33 @@ pub fn includes(
     Ok(answer == Some(true))
 }
 
+fn restores_need_root(plan: &Plan<'_>) -> bool {
+    !plan.objects.allows_root && plan.has_files_of_root()
+}
+
+fn backups_need_root(plan: &Plan<'_>) -> bool {
+    plan.lost_policies()
+        .iter()
+        .any(|lost| lost.needs.contains(&Setting::Root))
+}
+
 fn ask_about_root(recovery: &mut Recovery<'_>, plans: &[Plan<'_>]) -> Result<()> {
     let is_original_gone = recovery.consent.is_original_gone;
-    let to_restore = |plan: &&Plan<'_>| !plan.objects.allows_root && plan.has_files_of_root();
-    let to_back_up = |plan: &Plan<'_>| {
-        plan.lost_policies()
-            .iter()
-            .any(|lost| lost.needs.contains(&Setting::Root))
-    };
     let needing = plans
         .iter()
-        .filter(|plan| to_restore(plan) || (is_original_gone && to_back_up(plan)));
+        .filter(|plan| restores_need_root(plan) || (is_original_gone && backups_need_root(plan)));
     let undecided = allow_root(recovery, needing.map(Plan::name))?;
+
     let without: Vec<_> = plans
         .iter()
-        .filter(to_restore)
+        .filter(|plan| restores_need_root(plan))
         .map(Plan::name)
         .filter(|name| undecided.contains(*name))
         .collect();
     if without.is_empty() {
         return Ok(());
     }
+
     recovery.say(&format!(
         "\nThe backups of namespace {} ask for root, which is not allowed. {}",
         recovery.layout.names(without),
@@ -158,11 +174,13 @@ fn choose_candidates(recovery: &Recovery<'_>, plans: &mut [Plan<'_>]) -> Result<
     if !recovery.can_ask() {
         return Ok(());
     }
+
     for plan in plans {
         for candidates in plan.candidates() {
             if recovery.layout.has_namespaces {
                 recovery.say(&format!("\nNamespace {}:", plan.name()))?;
             }
+
             let answer = choose::ask(&candidates)?;
             for step in plan
                 .steps
@@ -190,6 +208,7 @@ pub fn apply_overwrite_flag(recovery: &Recovery<'_>, plans: &mut [Plan<'_>]) -> 
                 step.request_overwrite(plan.objects);
             }
         }
+
         let candidates = plan.candidates();
         for step in &mut plan.steps {
             let pvc = step.choice.pvc;
@@ -204,6 +223,7 @@ pub fn apply_overwrite_flag(recovery: &Recovery<'_>, plans: &mut [Plan<'_>]) -> 
             }
         }
     }
+
     ensure!(
         unused.is_empty(),
         "--overwrite-pvc names {}, which this recovery does not cover. No PVC was changed. With -A, write NAMESPACE/PVC",
@@ -218,6 +238,7 @@ fn ask_to_overwrite(recovery: &Recovery<'_>, plans: &mut [Plan<'_>]) -> Result<(
     if !recovery.consent.is_original_gone || !recovery.can_ask() {
         return Ok(());
     }
+
     for plan in plans {
         let namespace = plan.name();
         let mut open = BTreeMap::<_, Vec<_>>::new();
@@ -230,6 +251,7 @@ fn ask_to_overwrite(recovery: &Recovery<'_>, plans: &mut [Plan<'_>]) -> Result<(
                 .or_default()
                 .push(step);
         }
+
         for steps in open.into_values() {
             recovery.say(&format!("\n{OVERWRITE_EFFECT}"))?;
             let mut titles = Vec::new();
@@ -243,6 +265,7 @@ fn ask_to_overwrite(recovery: &Recovery<'_>, plans: &mut [Plan<'_>]) -> Result<(
                 ))?;
                 titles.push(title);
             }
+
             let is_confirmed = prompt::ask(&format!("Overwrite PVC {}?", titles.join(", ")))?;
             for step in steps {
                 step.action = if is_confirmed { Action::Overwrite } else { DECLINED };
@@ -257,6 +280,7 @@ fn resolve_doubts(recovery: &Recovery<'_>, plans: &mut [Plan<'_>]) -> Result<()>
     if !recovery.can_ask() {
         return Ok(());
     }
+
     for plan in plans {
         let namespace = plan.name();
         for step in plan
@@ -270,6 +294,7 @@ fn resolve_doubts(recovery: &Recovery<'_>, plans: &mut [Plan<'_>]) -> Result<()>
                 "\nPVC {pvc}: {}",
                 printable(&step.choice.remarks().join(" "))
             ))?;
+
             if prompt::ask(&format!(
                 "Restore PVC {pvc} from {}?",
                 snapshots::describe(step.choice.snapshot)
@@ -287,21 +312,21 @@ fn resolve_doubts(recovery: &Recovery<'_>, plans: &mut [Plan<'_>]) -> Result<()>
     Ok(())
 }
 
+fn count_steps<'a>(plans: &[Plan<'a>], action: Action<'a>) -> usize {
+    let steps = plans.iter().flat_map(|plan| &plan.steps);
+    steps.filter(|step| step.action == action).count()
+}
+
 fn confirm_plan(recovery: &Recovery<'_>, plans: &[Plan<'_>]) -> Result<()> {
-    let count = |wanted| {
-        plans
-            .iter()
-            .flat_map(|plan| &plan.steps)
-            .filter(|step| step.action == wanted)
-            .count()
-    };
-    let [new, existing] = [Action::Restore, Action::Overwrite].map(count);
+    let new = count_steps(plans, Action::Restore);
+    let existing = count_steps(plans, Action::Overwrite);
     let question = match (new, existing) {
         (0, 0) => return Ok(()),
         (_, 0) => format!("Create {}?", units::count(new, "PVC")),
         (0, _) => format!("Overwrite {}?", units::count(existing, "PVC")),
         _ => format!("Create {} and overwrite {existing}?", units::count(new, "PVC")),
     };
+
     let is_as_shown = plans.iter().all(|plan| {
         plan.steps
             .iter()
@@ -312,6 +337,14 @@ fn confirm_plan(recovery: &Recovery<'_>, plans: &[Plan<'_>]) -> Result<()> {
         &question,
         recovery.args.yes || (recovery.consent.has_confirmed_plan && is_as_shown),
     )
+}
+
+/// A policy that a question about a recorded setting covers.
+struct AffectedPolicy<'a> {
+    namespace: &'a str,
+    name: String,
+    /// The number of backups that its recorded retention would prune.
+    pruned: usize,
 }
 
 /// Asks about each recorded hook, restore test and retention that prunes. Policies with exactly the same content share a
@@ -328,13 +361,18 @@ pub fn confirm_settings(recovery: &mut Recovery<'_>, plans: &[Plan<'_>]) -> Resu
                     let policies = contents
                         .entry((setting, lost.describe_setting(setting)?))
                         .or_default();
-                    policies.push((plan.name(), lost.record.policy.clone(), lost.pruned));
+                    policies.push(AffectedPolicy {
+                        namespace: plan.name(),
+                        name: lost.record.policy.clone(),
+                        pruned: lost.pruned,
+                    });
                 }
             }
         }
     }
+
     for ((setting, content), policies) in contents {
-        let pruned = policies.iter().map(|(_, _, pruned)| pruned).sum();
+        let pruned = policies.iter().map(|policy| policy.pruned).sum();
         let Some(Confirmation {
             heading,
             warning,
@@ -347,18 +385,20 @@ pub fn confirm_settings(recovery: &mut Recovery<'_>, plans: &[Plan<'_>]) -> Resu
         if setting != Setting::Pruning && applies && !recovery.can_ask() {
             continue;
         }
+
         // This list is never shortened, because the answer covers each policy.
         let titles = policies
             .iter()
-            .map(|(namespace, name, _)| recovery.layout.title(namespace, name));
+            .map(|policy| recovery.layout.title(policy.namespace, &policy.name));
         recovery.say(&format!(
             "\n{heading} of policy {}:",
             namespaces::list(&titles.collect())
         ))?;
         args.flags.say_verbatim(content.trim_end())?;
         recovery.say(&warning)?;
+
         if args.confirm.contains(&setting) || (applies && recovery.can_ask() && prompt::ask(question)?) {
-            for (namespace, name, _) in policies {
+            for AffectedPolicy { namespace, name, .. } in policies {
                 recovery
                     .consent
                     .settings

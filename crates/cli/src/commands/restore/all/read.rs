@@ -40,6 +40,15 @@ const MAX_SCAN_AGE: SignedDuration = SignedDuration::from_mins(5);
 const MAX_WAIT: Duration = Duration::from_mins(5);
 /// The time within which the operator normally tells a namespace of a change.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// The most names of other clusters in a message.
+const MAX_CLUSTER_NAMES: usize = 8;
+
+/// The state of a repository's list of backups.
+#[derive(PartialEq)]
+struct RepositoryListing {
+    name: String,
+    listing: Listing,
+}
 
 /// The backups that the command covers.
 pub struct Backups {
@@ -66,30 +75,23 @@ impl Backups {
         if before.has_both_kinds() {
             before.read_snapshots(connection, args).await?;
         }
+
         let scope = before.scope.as_deref();
         // The last scan may predate a namespace.
         let mut is_stale = false;
         for namespace in before.missing() {
             is_stale = is_stale || exists(connection, &namespace.name).await?;
         }
-        let needs_scan = |repository: &AnyObject| {
-            let catalog = catalog(repository);
-            let is_old = catalog
-                .last_refresh_at
-                .is_some_and(|at| clock::now().duration_since(at) > MAX_SCAN_AGE);
-            let is_renamed = cluster_name(repository)
-                .is_some_and(|name| pvcs_by_suffix(repository, None).contains_key(name));
-            let may_be_omitted = scope.is_some() && catalog.unplaced_omitted.is_some();
-            is_old
-                || is_renamed
-                || may_be_omitted
-                || catalog.scan_due.is_some()
-                || (is_stale && !catalog.unplaced_namespaces.is_empty())
-        };
-        before.scan(connection, args, needs_scan).await?;
+        before
+            .scan(connection, args, |repository| {
+                needs_scan(repository, scope)
+                    || (is_stale && !catalog(repository).unplaced_namespaces.is_empty())
+            })
+            .await?;
+
         let this = Self::list(connection, args).await?;
         if this.snapshots.is_empty() && this.missing().is_empty() {
-            if let Some((name, listing)) = this.incomplete().first() {
+            if let Some(RepositoryListing { name, listing }) = this.incomplete().first() {
                 let cause = listing.cause().unwrap_or_default();
                 let message =
                     format!("repository {name} has not listed its backups, so nothing was restored. {cause}");
@@ -106,21 +108,17 @@ impl Backups {
             mut repositories,
             is_forbidden,
         } = repositories_of(connection, scope).await?;
-        let is_selected = |name: &str| {
-            args.backup
-                .repository
-                .as_ref()
-                .is_none_or(|selected| selected == name)
-        };
-        repositories.retain(|repository| is_selected(&repository.name_any()));
+        repositories.retain(|repository| is_selected(args, &repository.name_any()));
+
         let mut hidden = Some(Vec::new());
         if is_forbidden && (args.backup.repository.is_none() || repositories.is_empty()) {
             sleep(POLL_INTERVAL).await;
             hidden = usable_repositories(connection).await?;
         }
         if let Some(hidden) = &mut hidden {
-            hidden.retain(|repository| is_selected(&repository.name));
+            hidden.retain(|repository| is_selected(args, &repository.name));
         }
+
         Ok(Self {
             scope: scope.map(str::to_owned),
             repositories,
@@ -133,7 +131,8 @@ impl Backups {
 
     /// Whether the one selected namespace has its own Repository, and may also use a ClusterRepository.
     fn has_both_kinds(&self) -> bool {
-        self.scope.is_some() && (1..self.repositories.len()).contains(&self.shared().count())
+        let shared = self.shared().count();
+        self.scope.is_some() && shared > 0 && shared < self.repositories.len()
     }
 
     /// Lists the selected Snapshots. If the namespace has its own Repository, also drops the ClusterRepositories that are
@@ -148,6 +147,7 @@ impl Backups {
                     .push(snapshot);
             }
         }
+
         if self.has_both_kinds() {
             self.repositories.retain(|repository| {
                 repository.kind.namespaced
@@ -162,27 +162,36 @@ impl Backups {
         Ok(())
     }
 
-    /// The lists that are incomplete, each with the name of its repository. [`Self::missing`] reports the namespaces
-    /// that have yet to be created or allowed.
-    fn incomplete(&self) -> Vec<(String, Listing)> {
+    /// The lists that are incomplete. [`Self::missing`] reports the namespaces that have yet to be created or allowed.
+    fn incomplete(&self) -> Vec<RepositoryListing> {
         let hidden = self.hidden.iter().flatten();
         let mut all: Vec<_> = hidden
-            .map(|repository| (repository.name.clone(), repository.listing.clone()))
+            .map(|repository| RepositoryListing {
+                name: repository.name.clone(),
+                listing: repository.listing.clone(),
+            })
             .collect();
+
         for repository in &self.repositories {
             let mut namespaces: Vec<_> = catalog(repository).incomplete_namespaces.into_keys().collect();
             namespaces.retain(|name| self.scope.as_ref().is_none_or(|scope| scope == name));
             namespaces.push(ALL_NAMESPACES.to_owned());
-            all.extend(
-                namespaces
-                    .iter()
-                    .map(|name| (repository.name_any(), listing(repository, name))),
-            );
+            for namespace in &namespaces {
+                all.push(RepositoryListing {
+                    name: repository.name_any(),
+                    listing: listing(repository, namespace),
+                });
+            }
+
             if let Some(obstacle) = runs::obstacle(repository.conditions()) {
-                all.push((repository.name_any(), Listing::Failed(obstacle.message.clone())));
+                all.push(RepositoryListing {
+                    name: repository.name_any(),
+                    listing: Listing::Failed(obstacle.message.clone()),
+                });
             }
         }
-        all.retain(|(_, listing)| !listing.is_complete());
+
+        all.retain(|repository| !repository.listing.is_complete());
         all.dedup();
         all
     }
@@ -190,7 +199,7 @@ impl Backups {
     fn is_pending(&self) -> bool {
         self.incomplete()
             .iter()
-            .any(|(_, listing)| *listing == Listing::Pending)
+            .any(|repository| repository.listing == Listing::Pending)
     }
 
     /// Like [`Self::read`], but requests no scan.
@@ -200,6 +209,7 @@ impl Backups {
             .flags
             .deadline()
             .map_or(limit, |deadline| deadline.min(limit));
+
         let mut this = Self::without_snapshots(connection, args).await?;
         if this.is_pending() {
             tell!("Waiting for the repository to list the backups.");
@@ -208,15 +218,24 @@ impl Backups {
             sleep(POLL_INTERVAL).await;
             this = Self::without_snapshots(connection, args).await?;
         }
+
         this.read_snapshots(connection, args).await?;
-        let unlisted = this.missing().into_iter().map(|namespace| namespace.start_time);
-        this.newest = unlisted.max().unwrap_or_default();
-        for (namespace, backups) in &this.snapshots {
+        this.record_start_times();
+        Ok(this)
+    }
+
+    /// Sets [`Self::newest`] and [`Self::pvcs`] from the listed backups.
+    fn record_start_times(&mut self) {
+        let unlisted = self.missing().into_iter().map(|namespace| namespace.start_time);
+        self.newest = unlisted.max().unwrap_or_default();
+
+        for (namespace, backups) in &self.snapshots {
             for backup in backups.iter().filter(|backup| snapshots::is_usable(backup)) {
                 let start = snapshots::started(backup).unwrap_or_default();
-                this.newest = this.newest.max(start);
+                self.newest = self.newest.max(start);
+
                 if let Some(pvc) = snapshots::pvc(backup) {
-                    let oldest = this
+                    let oldest = self
                         .pvcs
                         .entry((namespace.clone(), pvc.to_owned()))
                         .or_insert(start);
@@ -224,7 +243,6 @@ impl Backups {
                 }
             }
         }
-        Ok(this)
     }
 
     /// The repository of a backup, if the user may read it.
@@ -251,6 +269,7 @@ impl Backups {
         all.retain(|namespace| {
             !namespace.name.contains('.') && self.scope.iter().all(|name| *name == namespace.name)
         });
+
         // Several repositories usually have backups of the same PVCs.
         all.sort_by_key(|namespace| {
             (
@@ -333,34 +352,10 @@ impl Backups {
 
     /// Explains which backups are left out because of their hostname's suffix. Empty if there are none.
     pub fn describe_other_clusters(&self) -> String {
-        let paragraphs = self.shared().filter_map(|repository| {
-            let pvcs = pvcs_by_suffix(repository, self.scope.as_deref());
-            let suffixes: Vec<_> = pvcs.keys().cloned().collect();
-            let suffix = match &suffixes[..] {
-                [] => return None,
-                [only] => only.as_str(),
-                _ => "NAME",
-            };
-            let patch = serde_json::json!({ "spec": { "identityDefaults": { "cluster": suffix } } });
-            Some(format!(
-                "The backups of {} in repository {} are left out, because their hostnames end in the name of \
-                 another cluster: {}. Only if this cluster replaces that one, give it the same name, and repeat the \
-                 command:\n    kubectl patch {} --type=merge -p '{patch}'",
-                units::count(pvcs.values().sum::<usize>(), "PVC"),
-                repository.name_any(),
-                some_of(&suffixes, 8),
-                repository.object_name()
-            ))
-        });
-        let ignored = self.repositories.iter().filter_map(|repository| {
-            let cluster = cluster_name(repository)?;
-            let mode = repository.repository_spec()?.catalog.as_ref()?.foreign_snapshots?;
-            (mode == ForeignSnapshots::Ignore).then(|| format!(
-                "Repository {} has spec.catalog.foreignSnapshots: Ignore, so any backups of a cluster with another \
-                 name than {cluster} are left out.",
-                repository.name_any()
-            ))
-        });
+        let paragraphs = self
+            .shared()
+            .filter_map(|repository| describe_other_suffixes(repository, self.scope.as_deref()));
+        let ignored = self.repositories.iter().filter_map(describe_ignored_clusters);
         paragraphs.chain(ignored).collect::<Vec<_>>().join("\n")
     }
 
@@ -372,20 +367,15 @@ impl Backups {
             .flatten()
             .filter(|backup| is_in(backup, repository));
         let starts: Vec<_> = backups.filter_map(snapshots::started).collect();
-        let overlaps = |named: &UnplacedNamespace| {
-            let interval = named.previous_start_time.unwrap_or(named.start_time)..named.start_time;
-            repository
-                .creation_timestamp()
-                .is_some_and(|created| created.0 < named.start_time)
-                || starts.iter().any(|start| interval.contains(start))
-        };
+
         let namespaces = catalog(repository).unplaced_namespaces;
         pvcs_by_suffix(repository, self.scope.as_deref())
             .keys()
             .all(|suffix| {
-                namespaces
-                    .iter()
-                    .any(|named| named.name.ends_with(&format!(".{suffix}")) && overlaps(named))
+                namespaces.iter().any(|named| {
+                    named.name.ends_with(&format!(".{suffix}"))
+                        && wrote_concurrently(named, repository, &starts)
+                })
             })
     }
 
@@ -402,11 +392,12 @@ impl Backups {
             self.report_gaps(tally);
             return Ok(());
         }
+
         let current = Self::list(connection, args).await?;
         for (key @ (namespace, pvc), oldest) in &current.pvcs {
             if *oldest < started && !self.pvcs.contains_key(key) {
                 tally.fail(
-                    Subject::Pvc(namespace, pvc),
+                    Subject::Pvc { namespace, name: pvc },
                     "Its backups were listed only after the plan was made.",
                 );
             }
@@ -422,8 +413,15 @@ impl Backups {
                 "{} more namespaces are listed only once the others exist.",
                 more.namespaces
             );
-            tally.fail(Subject::Repository(&name, more.pvcs as usize), reason);
+            tally.fail(
+                Subject::Repository {
+                    name: &name,
+                    pvcs: more.pvcs as usize,
+                },
+                reason,
+            );
         }
+
         // A cluster that has its own name shares the repository on purpose. One without may have lost its name.
         for repository in self
             .shared()
@@ -434,25 +432,46 @@ impl Backups {
                 let reason = "It has backups of a named cluster, and this cluster has no name. Set \
                               spec.identityDefaults.cluster to the same name to restore them, or to another name if \
                               that cluster still runs.";
-                tally.fail(Subject::Repository(&repository.name_any(), pvcs), reason);
+                tally.fail(
+                    Subject::Repository {
+                        name: &repository.name_any(),
+                        pvcs,
+                    },
+                    reason,
+                );
             }
         }
         self.report_incomplete(tally);
     }
 
     fn report_incomplete(&self, tally: &Tally) {
-        for (name, listing) in self.incomplete() {
+        for RepositoryListing { name, listing } in self.incomplete() {
             let reason = format!(
                 "Not all its backups are listed, so PVCs or newer backups may be missing. {}\nChoose another one with \
                  --repository, or check again:\n    {}",
                 printable(listing.cause().unwrap_or_default()),
                 Command::new("doctor").scope(self.scope.as_deref())
             );
-            tally.fail(Subject::Repository(&printable(&name), 0), reason);
+            tally.fail(
+                Subject::Repository {
+                    name: &printable(&name),
+                    pvcs: 0,
+                },
+                reason,
+            );
         }
-        if let (None, Some(namespace)) = (&self.hidden, &self.scope) {
+
+        if self.hidden.is_none()
+            && let Some(namespace) = &self.scope
+        {
             let reason = format!("More PVCs may have backups. {}", unconfirmed());
-            tally.fail(Subject::Namespace(namespace, 0), reason);
+            tally.fail(
+                Subject::Namespace {
+                    name: namespace,
+                    pvcs: 0,
+                },
+                reason,
+            );
         }
     }
 
@@ -480,14 +499,13 @@ impl Backups {
 
     async fn explain_absence(&self, connection: &Connection, args: &Args) -> String {
         let namespace = &connection.namespace;
-        let (place, init) = if args.namespaces.all_namespaces {
-            ("the cluster".to_owned(), Command::init_existing(None, None))
+        let init = Command::init_existing(None, self.scope.as_deref());
+        let place = if args.namespaces.all_namespaces {
+            "the cluster".to_owned()
         } else {
-            (
-                format!("namespace {namespace}"),
-                Command::init_existing(None, Some(namespace)),
-            )
+            format!("namespace {namespace}")
         };
+
         let namespaced = self
             .repositories
             .iter()
@@ -496,6 +514,7 @@ impl Backups {
             .flat_map(|repository| catalog(repository).unplaced)
             .collect();
         let other_clusters = self.describe_other_clusters();
+
         let advice = match elsewhere::describe(connection, &unplaced).await {
             Some(owners) => owners,
             None if !other_clusters.is_empty() => other_clusters,
@@ -520,6 +539,78 @@ impl Backups {
         };
         format!("found no backup of {place}. {advice}")
     }
+}
+
+/// Whether `--repository` is absent or names this repository.
+fn is_selected(args: &Args, repository: &str) -> bool {
+    args.backup
+        .repository
+        .as_ref()
+        .is_none_or(|selected| selected == repository)
+}
+
+/// Whether the repository's last scan may lack backups of one namespace or (`None`) of any.
+fn needs_scan(repository: &AnyObject, scope: Option<&str>) -> bool {
+    let catalog = catalog(repository);
+    let is_old = catalog
+        .last_refresh_at
+        .is_some_and(|at| clock::now().duration_since(at) > MAX_SCAN_AGE);
+    let is_renamed =
+        cluster_name(repository).is_some_and(|name| pvcs_by_suffix(repository, None).contains_key(name));
+    let may_be_omitted = scope.is_some() && catalog.unplaced_omitted.is_some();
+
+    is_old || is_renamed || may_be_omitted || catalog.scan_due.is_some()
+}
+
+/// Whether a namespace of a named cluster took a backup after this cluster connected to the repository, or both before
+/// and after one of the backups without a cluster name, which began at `starts`.
+fn wrote_concurrently(named: &UnplacedNamespace, repository: &AnyObject, starts: &[Timestamp]) -> bool {
+    let wrote_since_connection = repository
+        .creation_timestamp()
+        .is_some_and(|created| created.0 < named.start_time);
+    let interval = named.previous_start_time.unwrap_or(named.start_time)..named.start_time;
+    wrote_since_connection || starts.iter().any(|start| interval.contains(start))
+}
+
+/// Says how to restore the backups that have another cluster's suffix, if there are any.
+fn describe_other_suffixes(repository: &AnyObject, scope: Option<&str>) -> Option<String> {
+    let pvcs = pvcs_by_suffix(repository, scope);
+    let suffixes: Vec<_> = pvcs.keys().cloned().collect();
+    let suffix = match &suffixes[..] {
+        [] => return None,
+        [only] => only.as_str(),
+        _ => "NAME",
+    };
+
+    let patch = serde_json::json!({ "spec": { "identityDefaults": { "cluster": suffix } } });
+    Some(format!(
+        "The backups of {} in repository {} are left out, because their hostnames end in the name of \
+         another cluster: {}. Only if this cluster replaces that one, give it the same name, and repeat the \
+         command:\n    kubectl patch {} --type=merge -p '{patch}'",
+        units::count(pvcs.values().sum::<usize>(), "PVC"),
+        repository.name_any(),
+        some_of(&suffixes, MAX_CLUSTER_NAMES),
+        repository.object_name()
+    ))
+}
+
+/// A note if the repository's scans ignore the backups of other clusters.
+fn describe_ignored_clusters(repository: &AnyObject) -> Option<String> {
+    let cluster = cluster_name(repository)?;
+    let mode = repository
+        .repository_spec()?
+        .catalog
+        .as_ref()?
+        .foreign_snapshots?;
+    if mode != ForeignSnapshots::Ignore {
+        return None;
+    }
+
+    Some(format!(
+        "Repository {} has spec.catalog.foreignSnapshots: Ignore, so any backups of a cluster with another \
+         name than {cluster} are left out.",
+        repository.name_any()
+    ))
 }
 
 /// When a user accepted the loss of the whole namespace.
@@ -556,11 +647,15 @@ fn pvcs_by_suffix(repository: &AnyObject, scope: Option<&str>) -> BTreeMap<Strin
 
 /// Whether the backup is in the repository.
 pub fn is_in(backup: &Snapshot, repository: &AnyObject) -> bool {
-    snapshots::repository_ref(backup).is_some_and(|reference| {
-        reference.kind.as_str() == repository.kind.name && reference.name == repository.name_any()
-    }) && repository
+    let Some(reference) = snapshots::repository_ref(backup) else {
+        return false;
+    };
+    let serves_namespace = repository
         .namespace()
-        .is_none_or(|namespace| Some(namespace) == backup.namespace())
+        .is_none_or(|namespace| Some(namespace) == backup.namespace());
+    reference.kind.as_str() == repository.kind.name
+        && reference.name == repository.name_any()
+        && serves_namespace
 }
 
 /// Whether the namespace exists. A user who may not read it cannot create it either, so it then counts as existing.

@@ -1,7 +1,5 @@
 //! Says why a recovery has left out PVCs, and prints the commands that restore them.
 
-use std::collections::BTreeMap;
-
 use holdfast_core::command::Command;
 
 use super::context::Recovery;
@@ -11,15 +9,24 @@ use crate::backups::choice;
 use crate::client::text::printable;
 use crate::recovery::plan::{Action, Plan, Step};
 
+/// An existing PVC that lacks its data, and that was not overwritten.
+struct ExistingPvc<'a> {
+    namespace: &'a str,
+    name: &'a str,
+}
+
 /// Adds the PVCs on which the recovery has not worked to its tally.
 pub fn count_left_out(recovery: &Recovery<'_>, plans: &[Plan<'_>]) {
     let tally = &recovery.tally;
-    let mut to_overwrite = BTreeMap::<_, Vec<_>>::new();
+    let mut existing = Vec::new();
     for plan in plans {
         let namespace = plan.name();
         let undecided = plan.candidates();
         for Step { choice, action, .. } in &plan.steps {
-            let subject = Subject::Pvc(namespace, choice.pvc);
+            let subject = Subject::Pvc {
+                namespace,
+                name: choice.pvc,
+            };
             if let Some(candidates) = undecided.iter().find(|candidates| candidates.covers(choice.pvc)) {
                 let offer = candidates
                     .offer(|backups| choice::restore_commands(backups, namespace, action.destination()));
@@ -33,15 +40,15 @@ pub fn count_left_out(recovery: &Recovery<'_>, plans: &[Plan<'_>]) {
                 tally.fail(subject, reason);
                 continue;
             }
+
             match *action {
                 Action::Skip(reason) => tally.skip(subject, reason),
                 Action::Blocked(reason) => tally.fail(subject, reason),
                 Action::AskToOverwrite if choice.doubts.is_empty() => {
-                    let is_named = recovery.overwrite_flag(namespace, choice.pvc).is_some();
-                    to_overwrite
-                        .entry(is_named)
-                        .or_default()
-                        .push((namespace, choice.pvc));
+                    existing.push(ExistingPvc {
+                        namespace,
+                        name: choice.pvc,
+                    });
                 }
                 Action::AskToRestore | Action::AskToOverwrite => {
                     let remarks = printable(&choice.remarks().join(" "));
@@ -54,51 +61,87 @@ pub fn count_left_out(recovery: &Recovery<'_>, plans: &[Plan<'_>]) {
                 Action::Keep | Action::Restore | Action::Overwrite | Action::Wait(_) => {}
             }
         }
+
         for pvc in &plan.without_choice {
-            tally.fail(Subject::Pvc(namespace, pvc), describe::no_choice(plan, pvc));
-        }
-        if !plan.other_paths.is_empty() {
-            let reason = format!(
-                "The backups of {} name no PVC. To restore one:\n    {}",
-                printable(&recovery.layout.names(&plan.other_paths)),
-                Command::new("restore snapshot/NAME --to PVC").namespace(namespace)
+            tally.fail(
+                Subject::Pvc { namespace, name: pvc },
+                describe::no_choice(plan, pvc),
             );
-            // Next to the backups of PVCs, they are the history from before a migration, or of another machine.
-            if plan.steps.is_empty() {
-                tally.fail(Subject::Namespace(namespace, 0), reason);
-            } else {
-                tally.skip(Subject::Namespace(namespace, 0), reason);
-            }
         }
+
+        count_other_paths(recovery, plan);
     }
-    for (is_named, pvcs) in to_overwrite {
-        let remedy = how_to_overwrite(recovery, &pvcs, is_named);
-        for (namespace, pvc) in pvcs {
-            tally.fail(Subject::Pvc(namespace, pvc), &remedy);
-        }
+
+    count_not_overwritten(recovery, existing);
+}
+
+/// Reports the backups whose source is not a PVC.
+fn count_other_paths(recovery: &Recovery<'_>, plan: &Plan<'_>) {
+    if plan.other_paths.is_empty() {
+        return;
+    }
+
+    let namespace = plan.name();
+    let reason = format!(
+        "The backups of {} name no PVC. To restore one:\n    {}",
+        printable(&recovery.layout.names(&plan.other_paths)),
+        Command::new("restore snapshot/NAME --to PVC").namespace(namespace)
+    );
+    let subject = Subject::Namespace {
+        name: namespace,
+        pvcs: 0,
+    };
+
+    // Next to the backups of PVCs, they are the history from before a migration, or of another machine.
+    if plan.steps.is_empty() {
+        recovery.tally.fail(subject, reason);
+    } else {
+        recovery.tally.skip(subject, reason);
     }
 }
 
-/// The ways to decide about existing PVCs, which are given with their namespaces. `is_named` is set if the user has
-/// already named them.
-fn how_to_overwrite(recovery: &Recovery<'_>, pvcs: &[(&str, &str)], is_named: bool) -> String {
+/// Reports the PVCs with a remedy that depends on whether `--overwrite-pvc` already names them.
+fn count_not_overwritten(recovery: &Recovery<'_>, pvcs: Vec<ExistingPvc<'_>>) {
+    let (named, unnamed): (Vec<_>, Vec<_>) = pvcs
+        .into_iter()
+        .partition(|pvc| recovery.overwrite_flag(pvc.namespace, pvc.name).is_some());
+
+    let decide = how_to_decide(recovery, &unnamed);
+    for ExistingPvc { namespace, name } in unnamed {
+        recovery.tally.fail(Subject::Pvc { namespace, name }, &decide);
+    }
+
+    let confirm = format!(
+        "Overwriting takes a safety backup, so confirm that the original is permanently gone:\n    {}",
+        overwrite_command(recovery, &named)
+    );
+    for ExistingPvc { namespace, name } in named {
+        recovery.tally.fail(Subject::Pvc { namespace, name }, &confirm);
+    }
+}
+
+fn overwrite_command(recovery: &Recovery<'_>, pvcs: &[ExistingPvc<'_>]) -> Command {
     let titles: Vec<_> = pvcs
         .iter()
-        .map(|(namespace, pvc)| recovery.layout.title(namespace, pvc))
+        .map(|pvc| recovery.layout.title(pvc.namespace, pvc.name))
         .collect();
-    let overwrite = recovery
-        .repeat(None, true)
-        .option("--overwrite-pvc", titles.join(","));
-    if is_named {
-        return format!(
-            "Overwriting takes a safety backup, so confirm that the original is permanently gone:\n    {overwrite}"
-        );
-    }
-    let (namespace, pvc) = match *pvcs {
-        [only] => only,
-        [(first, _), ..] if pvcs.iter().all(|(namespace, _)| *namespace == first) => (first, "NAME"),
-        _ => ("NAMESPACE", "NAME"),
+    recovery
+        .repeat_with_original_gone()
+        .option("--overwrite-pvc", titles.join(","))
+}
+
+/// The commands that overwrite the PVCs, and that keep their current data.
+fn how_to_decide(recovery: &Recovery<'_>, pvcs: &[ExistingPvc<'_>]) -> String {
+    let overwrite = overwrite_command(recovery, pvcs);
+    let namespace = match pvcs {
+        [first, others @ ..] if others.iter().all(|pvc| pvc.namespace == first.namespace) => first.namespace,
+        _ => "NAMESPACE",
     };
+    let pvc = match pvcs {
+        [only] => only.name,
+        _ => "NAME",
+    };
+
     format!(
         "{LACKS_DATA} {OVERWRITE_EFFECT} To overwrite, if data is missing and the original is permanently gone:\n    {overwrite}\n\
          To keep the current data instead:\n    {}",

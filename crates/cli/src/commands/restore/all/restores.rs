@@ -19,6 +19,10 @@ use crate::recovery::plan::{Action, Plan};
 use crate::terminal::restore_check;
 use crate::terminal::transcript::{self, tell};
 
+/// The name of a Restore has this many characters of its PVC's name, and this many of a hash.
+const PVC_NAME_LENGTH: usize = 40;
+const HASH_LENGTH: usize = 8;
+
 /// The output of `--dry-run`, after the plan.
 pub async fn preview(recovery: &Recovery<'_>, plans: &[Plan<'_>]) -> Result<String> {
     let Recovery { connection, args, .. } = recovery;
@@ -28,6 +32,7 @@ pub async fn preview(recovery: &Recovery<'_>, plans: &[Plan<'_>]) -> Result<Stri
             manifests.push(manifest(&connection.in_namespace(plan.name()), args, choice).await?);
         }
     }
+
     let text = args.flags.preview(connection, &manifests).await?;
     Ok(if args.flags.output.is_structured() {
         text
@@ -55,6 +60,7 @@ async fn manifest(connection: &Connection, args: &Args, choice: &Choice<'_>) -> 
         args.storage
             .request(choice.pvc, snapshots::volume(choice.snapshot)),
     );
+
     Ok(Restore {
         metadata: args.flags.metadata(&connection.namespace, choice.pvc),
         spec,
@@ -76,11 +82,11 @@ pub async fn start(
 
 /// The first of a fixed sequence of names for the PVC's Restore that none of the `earlier` Restores has.
 fn restore_name(pvc: &str, earlier: &[Restore]) -> String {
-    let base: String = pvc.chars().take(40).collect();
+    let base: String = pvc.chars().take(PVC_NAME_LENGTH).collect();
     let mut number = 0;
     loop {
         let hash = digest(format!("{pvc} {number}").as_bytes());
-        let name = format!("{}-{}", base.trim_end_matches(['-', '.']), &hash[..8]);
+        let name = format!("{}-{}", base.trim_end_matches(['-', '.']), &hash[..HASH_LENGTH]);
         if earlier.iter().all(|restore| restore.name_any() != name) {
             return name;
         }
@@ -94,9 +100,9 @@ async fn create_or_join(connection: &Connection, restore: &Restore) -> Result<Re
         Ok(created) => return Ok(created),
         Err(error) => error,
     };
-    let pvc = |restore: &Restore| restore.spec.target.pvc.as_ref().map(|pvc| pvc.name.clone());
+
     match objects::find::<Restore>(connection, &restore.name_any()).await {
-        Ok(Some(other)) if pvc(&other) == pvc(restore) => {
+        Ok(Some(other)) if new_pvc_name(&other) == new_pvc_name(restore) => {
             tell!(
                 "Waiting for {}, which another command has started.",
                 runs::title(&other)
@@ -105,4 +111,8 @@ async fn create_or_join(connection: &Connection, restore: &Restore) -> Result<Re
         }
         Ok(_) | Err(_) => Err(error),
     }
+}
+
+fn new_pvc_name(restore: &Restore) -> Option<&str> {
+    Some(&restore.spec.target.pvc.as_ref()?.name)
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use holdfast_api::maintenance::RepositoryMaintenance;
 use holdfast_api::repository::Engine;
-use holdfast_api::{RepositorySpec, Snapshot, names};
+use holdfast_api::{Snapshot, names};
 use kube::ResourceExt as _;
 
 use super::context::Recovery;
@@ -43,8 +43,9 @@ pub fn plan<'a>(recovery: &'a Recovery<'_>, plans: &[Plan<'_>]) -> Vec<Takeover<
     for repository in &recovery.backups.repositories {
         let name = repository.name_any();
         let backups = restored_from(repository, plans);
-        // One namespace does not speak for all that share the repository.
+        // The answer about one namespace does not apply to the others that share the repository.
         let is_covered = recovery.args.namespaces.all_namespaces || repository.kind.namespaced;
+
         let replaced = replaced(repository);
         let clusters: BTreeSet<_> = backups
             .iter()
@@ -65,14 +66,17 @@ pub fn plan<'a>(recovery: &'a Recovery<'_>, plans: &[Plan<'_>]) -> Vec<Takeover<
                 ),
             });
         }
+
         // A Restic repository records no owner, so `init --existing` leaves maintenance to whoever created it. Recorded
         // settings show that this was Holdfast, and not a tool that still runs.
-        let is_ours = backups.iter().any(|backup| {
+        let is_from_holdfast = backups.iter().any(|backup| {
             snapshots::discovered(backup).is_some_and(|discovered| discovered.protection.is_some())
         });
-        let is_unmaintained =
-            |spec: &&RepositorySpec| spec.engine == Engine::Restic && spec.maintenance.is_none();
-        if is_ours && let Some(spec) = repository.repository_spec().filter(is_unmaintained) {
+        if is_from_holdfast
+            && let Some(spec) = repository.repository_spec()
+            && spec.engine == Engine::Restic
+            && spec.maintenance.is_none()
+        {
             let maintenance = RepositoryMaintenance {
                 enabled: true,
                 ..RepositoryMaintenance::default()
@@ -98,6 +102,7 @@ pub fn restored_from<'a>(repository: &AnyObject, plans: &[Plan<'a>]) -> Vec<&'a 
     backups.filter(|backup| is_in(backup, repository)).collect()
 }
 
+/// The IDs of the clusters whose backups this cluster already manages.
 fn replaced(repository: &AnyObject) -> Vec<&str> {
     let list = repository.annotations().get(names::REPLACES_CLUSTERS);
     let ids = list.into_iter().flat_map(|list| list.split(',')).map(str::trim);

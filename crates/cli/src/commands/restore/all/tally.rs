@@ -12,25 +12,87 @@ use crate::client::failure::{Code, failure};
 /// What was left out.
 #[derive(Clone, Copy)]
 pub enum Subject<'a> {
-    /// The namespace and the name of a PVC.
-    Pvc(&'a str, &'a str),
+    Pvc {
+        namespace: &'a str,
+        name: &'a str,
+    },
     /// A namespace, and the number of its PVCs that are affected.
-    Namespace(&'a str, usize),
+    Namespace {
+        name: &'a str,
+        pvcs: usize,
+    },
     /// A repository, and the number of its PVCs that are known to be affected.
-    Repository(&'a str, usize),
+    Repository {
+        name: &'a str,
+        pvcs: usize,
+    },
+}
+
+impl Subject<'_> {
+    fn kind(self) -> &'static str {
+        match self {
+            Self::Pvc { .. } => "PVC",
+            Self::Namespace { .. } => "Namespace",
+            Self::Repository { .. } => "Repository",
+        }
+    }
+
+    fn name(self) -> Name {
+        match self {
+            Self::Pvc { namespace, name } => Name {
+                namespace: Some(namespace.to_owned()),
+                name: name.to_owned(),
+            },
+            Self::Namespace { name, .. } | Self::Repository { name, .. } => Name {
+                namespace: None,
+                name: name.to_owned(),
+            },
+        }
+    }
+
+    fn pvcs(self) -> usize {
+        match self {
+            Self::Pvc { .. } => 1,
+            Self::Namespace { pvcs, .. } | Self::Repository { pvcs, .. } => pvcs,
+        }
+    }
+}
+
+/// Why a subject was left out.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Cause {
+    Failure,
+    UserChoice,
 }
 
 /// The subjects of one kind that were left out for the same reason.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Group {
     /// First, so that failures are listed before what the user chose.
-    is_chosen: bool,
+    cause: Cause,
     kind: &'static str,
     reason: String,
 }
 
-/// The namespace, if any, and the name of a subject.
-type Name = (Option<String>, String);
+impl Group {
+    fn describe(&self, names: &[Name], layout: Layout) -> String {
+        let titles = names.iter().map(|Name { namespace, name }| match namespace {
+            Some(namespace) => layout.title(namespace, name),
+            None => name.clone(),
+        });
+        let note = match self.cause {
+            Cause::Failure => "",
+            Cause::UserChoice => " (left out on purpose)",
+        };
+        format!("{} {}{note}: {}\n", self.kind, layout.names(titles), self.reason)
+    }
+}
+
+/// The name of a subject. Only a PVC has a namespace.
+struct Name {
+    namespace: Option<String>,
+    name: String,
+}
 
 /// The results so far. The recoveries of all namespaces share it.
 #[derive(Default)]
@@ -46,31 +108,27 @@ pub struct Tally {
 impl Tally {
     /// Records something that the user chose to leave out.
     pub fn skip(&self, subject: Subject<'_>, reason: impl Into<String>) {
-        self.add(subject, reason.into(), true);
+        self.add(subject, reason.into(), Cause::UserChoice);
     }
 
     /// Records something that makes the recovery incomplete. `reason` includes the remedy.
     pub fn fail(&self, subject: Subject<'_>, reason: impl Into<String>) {
-        self.add(subject, reason.into(), false);
+        self.add(subject, reason.into(), Cause::Failure);
     }
 
-    fn add(&self, subject: Subject<'_>, reason: String, is_chosen: bool) {
-        let (kind, namespace, name, pvcs) = match subject {
-            Subject::Pvc(namespace, name) => ("PVC", Some(namespace.to_owned()), name, 1),
-            Subject::Namespace(name, pvcs) => ("Namespace", None, name, pvcs),
-            Subject::Repository(name, pvcs) => ("Repository", None, name, pvcs),
-        };
-        self.left_out.update(|count| count + pvcs);
+    fn add(&self, subject: Subject<'_>, reason: String, cause: Cause) {
+        self.left_out.update(|count| count + subject.pvcs());
+
         let group = Group {
-            is_chosen,
-            kind,
+            cause,
+            kind: subject.kind(),
             reason,
         };
         self.groups
             .borrow_mut()
             .entry(group)
             .or_default()
-            .push((namespace, name.to_owned()));
+            .push(subject.name());
     }
 
     /// The number of PVCs that were restored, started or left out.
@@ -78,42 +136,34 @@ impl Tally {
         self.restored.get() + self.started.get() + self.left_out.get()
     }
 
-    /// Returns the reasons, followed by the count. They are an error unless the user chose all that was left out.
-    /// `is_declined` is set if the user's answers left nothing to do, which is an error too.
-    pub fn finish(&self, layout: Layout, is_declined: bool) -> Result<String> {
+    /// The reasons, followed by the count.
+    pub fn summary(&self, layout: Layout) -> String {
         let groups = self.groups.borrow();
-        let reasons = groups.iter().map(|(group, names)| {
-            let Group { kind, reason, .. } = group;
-            let titles = names.iter().map(|(namespace, name)| match namespace {
-                Some(namespace) => layout.title(namespace, name),
-                None => name.clone(),
-            });
-            let note = if group.is_chosen {
-                " (left out on purpose)"
-            } else {
-                ""
-            };
-            format!("{kind} {}{note}: {reason}\n", layout.names(titles))
-        });
+        let reasons = groups.iter().map(|(group, names)| group.describe(names, layout));
         let started = match self.started.get() {
             0 => String::new(),
             count => format!(" {count} being restored,"),
         };
-        let text = format!(
+
+        format!(
             "\n{}{}: {} restored,{started} {} already present, {} left out.",
             layout.paragraphs(reasons),
             units::count(self.handled() + self.present.get(), "PVC"),
             self.restored.get(),
             self.present.get(),
             self.left_out.get()
-        );
-        if is_declined {
-            return Err(failure(
-                Code::NotConfirmed,
-                format!("not confirmed: nothing was restored.{text}"),
-            ));
-        }
-        if groups.keys().all(|group| group.is_chosen) {
+        )
+    }
+
+    /// Returns the summary, which is an error unless the user chose all that was left out.
+    pub fn finish(&self, layout: Layout) -> Result<String> {
+        let text = self.summary(layout);
+        if self
+            .groups
+            .borrow()
+            .keys()
+            .all(|group| group.cause == Cause::UserChoice)
+        {
             return Ok(text);
         }
         Err(failure(

@@ -24,6 +24,7 @@ const MAX_STARTUP: Duration = Duration::from_mins(5);
 const MIN_PAUSE: Duration = Duration::from_millis(500);
 const PAUSE_PER_RESTORE: Duration = Duration::from_millis(5);
 
+/// A Restore that the command waits for.
 struct Pending {
     restore: Restore,
     blocked: BlockedTime,
@@ -36,7 +37,9 @@ struct Pending {
 impl Pending {
     /// Records the Restore's state, and returns whether it stays blocked until a user acts.
     fn is_stuck(&mut self) -> bool {
-        let elapsed = std::mem::replace(&mut self.checked, Instant::now()).elapsed();
+        let elapsed = self.checked.elapsed();
+        self.checked = Instant::now();
+
         if runs::has_reason(&self.restore, &[Reason::WaitingForVolume, Reason::PodNotStarted]) {
             self.startup_time += elapsed;
         }
@@ -72,12 +75,15 @@ impl Waiter {
                 restore.progress().is_none(),
             )
         });
-        first.map_or_else(String::new, |restore| {
-            let state = restore
-                .progress()
-                .map_or_else(|| runs::message(restore), |bytes| bytes.to_string());
-            format!("{}: {state}", runs::title(restore))
-        })
+
+        let Some(restore) = first else {
+            return String::new();
+        };
+        let state = match restore.progress() {
+            Some(progress) => progress.to_string(),
+            None => runs::message(restore),
+        };
+        format!("{}: {state}", runs::title(restore))
     }
 
     /// Follows the Restores. Never returns.
@@ -87,6 +93,7 @@ impl Waiter {
         let mut errors = PollErrors::default();
         let mut reported = HashSet::new();
         let mut length = 0;
+
         loop {
             tokio::time::sleep(MIN_PAUSE + PAUSE_PER_RESTORE * length).await;
             // A Restore that is added during the request may be missing from the response.
@@ -94,6 +101,7 @@ impl Waiter {
             if known == 0 {
                 continue;
             }
+
             let listed = objects::list::<Restore>(recovery.connection, scope, None).await;
             let mut current: HashMap<_, _> = match errors.tolerate(listed) {
                 Ok(Some(all)) => all.into_iter().map(|restore| (restore.uid(), restore)).collect(),
@@ -106,6 +114,7 @@ impl Waiter {
                 }
             };
             length = current.len().try_into().unwrap_or(u32::MAX);
+
             let is_late = deadline.is_some_and(|at| Instant::now() >= at);
             let mut all = self.0.borrow_mut();
             for mut pending in all.drain(..known).collect::<Vec<_>>() {
@@ -115,6 +124,7 @@ impl Waiter {
                         .send(Err(anyhow!("it was deleted before it finished")));
                     continue;
                 };
+
                 let has_ended = restore.outcome().is_some() || restore_check::needs_user(&restore);
                 // An outage blocks every Restore, and is reported once.
                 if !has_ended
@@ -126,6 +136,7 @@ impl Waiter {
                         .title(&restore.namespace().unwrap_or_default(), &restore.name_any());
                     tell!("Restore {title}: {}", runs::message(&restore));
                 }
+
                 pending.restore = restore;
                 if has_ended || is_late || (is_cluster && pending.is_stuck()) {
                     let _ = pending.result.send(Ok(pending.restore));
