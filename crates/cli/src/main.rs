@@ -115,12 +115,15 @@ fn main() -> Result<ExitCode> {
         Ok(matches) => matches,
         Err(error) => return help::print(&error),
     };
+
     if is_structured(&matches) {
         output::set_structured();
     }
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+
     client::set_warning_handler(transcript::warn);
     client::tls::install_provider();
+
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
@@ -139,10 +142,9 @@ fn is_structured(matches: &ArgMatches) -> bool {
 
 /// Runs a command, prints its output or error, and returns the exit code.
 async fn run(cli: &Cli) -> u8 {
-    match spinner::during(Box::pin(dispatch(cli)))
-        .await
-        .and_then(|text| output::print(&text))
-    {
+    let result = spinner::during(Box::pin(dispatch(cli))).await;
+
+    match result.and_then(|text| output::print(&text)) {
         Ok(()) => 0,
         Err(error) => {
             let style = Style::of(&std::io::stderr());
@@ -150,6 +152,7 @@ async fn run(cli: &Cli) -> u8 {
             if let Some(namespace) = &cli.connection.namespace {
                 message = failure::with_namespace(&message, namespace);
             }
+
             output::note!("{message}");
             failure::code_of(&error)
         }
@@ -159,6 +162,7 @@ async fn run(cli: &Cli) -> u8 {
 async fn dispatch(cli: &Cli) -> Result<String> {
     let style = Style::of(&std::io::stdout());
     let connect = || cli.connection.connect();
+
     match &cli.command {
         Command::Init(args) if init::offline::applies(&cli.connection, args) => {
             init::offline::preview(&cli.connection, args)

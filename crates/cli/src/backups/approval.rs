@@ -4,6 +4,7 @@
 
 use anyhow::{Result, ensure};
 use holdfast_api::approval::{Approval, time_value};
+use holdfast_api::bin::Cause;
 use holdfast_api::{ClusterRepository, DeletedSnapshot, Repository, names};
 use holdfast_cache::views::RepositoryView;
 use holdfast_core::deletion::RepositoryKey;
@@ -21,6 +22,7 @@ use crate::client::{arguments, objects};
 /// Everything that one value of the annotation approves.
 #[derive(Debug)]
 pub struct Review {
+    /// The value of the annotation: the time of the newest hold.
     pub value: String,
     /// Terminating Snapshots, whose data is deleted at once.
     pub wave: Vec<Deletion>,
@@ -37,18 +39,15 @@ impl Review {
     ) -> Option<Self> {
         let mut deletions = listing.deletions();
         deletions.retain(|deletion| deletion.repository.as_ref() == Some(key));
+
         let held = deletions.iter().filter(|deletion| deletion.state.is_held());
         let newest = held
             .filter_map(|deletion| deletion.held_since.or(deletion.deleted_at))
             .chain(latest_held_deletion_at)
             .max()?;
-        let is_external = |deletion: &Deletion| deletion.cause == holdfast_api::bin::Cause::External.as_str();
-        deletions.retain(|deletion| {
-            deletion.state.is_held()
-                || (deletion.state == State::Pending
-                    && is_external(deletion)
-                    && deletion.deleted_at.is_none_or(|deleted_at| deleted_at <= newest))
-        });
+
+        deletions.retain(|deletion| is_approved_by(deletion, newest));
+
         let (binned, wave): (Vec<_>, Vec<_>) = deletions
             .into_iter()
             .partition(|deletion| deletion.state == State::ExpiryHeld);
@@ -60,11 +59,20 @@ impl Review {
     }
 }
 
+/// Whether an approval up to `time` covers the deletion. A pending one may only lack its condition so far.
+fn is_approved_by(deletion: &Deletion, time: Timestamp) -> bool {
+    let is_external = deletion.cause == Cause::External.as_str();
+    let is_in_time = deletion.deleted_at.is_none_or(|deleted_at| deleted_at <= time);
+
+    deletion.state.is_held() || (deletion.state == State::Pending && is_external && is_in_time)
+}
+
 /// Gets `repository/NAME` or `clusterrepository/NAME`, if it exists.
 pub async fn find_repository(connection: &Connection, object: &str) -> Result<Option<RepositoryView>> {
     let key = arguments::repository(object, &connection.namespace)?;
     let client = connection.client.clone();
     let failed = |error| RequestInfo::get_repository(&key).failed(error);
+
     Ok(match &key {
         RepositoryKey::Repository { namespace, name } => {
             let api: Api<Repository> = Api::namespaced(client, namespace);
@@ -91,6 +99,7 @@ pub async fn read_affected(
 ) -> Result<Listing> {
     let key = &view.key;
     let mut listing = Listing::read(connection, key.namespace()).await?;
+
     // The operator's namespace has the entries that their own namespace rejected.
     if key
         .namespace()
@@ -104,6 +113,7 @@ pub async fn read_affected(
             result => listing.entries.extend(result?),
         }
     }
+
     Ok(listing)
 }
 
@@ -119,6 +129,7 @@ fn ensure_complete(
     let hidden = usize::try_from(held)
         .unwrap_or_default()
         .saturating_sub(shown.count());
+
     ensure!(
         hidden == 0,
         "cannot show {hidden} of the {held} held backups in the recycle bin of {key}: you may not list \
@@ -134,6 +145,7 @@ pub async fn require(connection: &Connection, key: &RepositoryKey, verbs: &[&str
         Some(namespace) => format!("kubectl -n {namespace} create rolebinding"),
         None => "kubectl create clusterrolebinding".to_owned(),
     };
+
     let permissions = verbs.iter().map(|verb| {
         let attributes = ResourceAttributes {
             group: Some(names::GROUP.to_owned()),
@@ -150,6 +162,7 @@ pub async fn require(connection: &Connection, key: &RepositoryKey, verbs: &[&str
         );
         (attributes, message)
     });
+
     connection.require_permissions(permissions).await
 }
 
@@ -160,6 +173,7 @@ pub async fn write(connection: &Connection, key: &RepositoryKey, value: &str) ->
         verb: "patch",
         ..RequestInfo::get_repository(key)
     };
+
     let api = Kind::named(key.kind())?.api(connection, key.namespace());
     let result = patch.send(&api, key.name(), RequestMode::Persist).await;
     result.map(drop).map_err(|error| request.failed(error))

@@ -96,16 +96,20 @@ pub async fn with_central_movers(
     if repositories.is_empty() {
         return Vec::new();
     }
+
     let api = Api::<ClusterRepository>::all(connection.client.clone());
-    let (listed, recorded) = match connect::list(&api).await {
-        Err(error) if RequestInfo::forbidden(&error) => (
-            Vec::new(),
-            usable_repositories(connection).await.unwrap_or_default(),
-        ),
-        result => (result.unwrap_or_default(), None),
+    let central = match connect::list(&api).await {
+        Ok(listed) => {
+            let objects: Vec<AnyObject> = listed.into_iter().flat_map(AnyObject::try_from).collect();
+            central_repositories(&objects, None)
+        }
+        Err(error) if RequestInfo::forbidden(&error) => {
+            let recorded = usable_repositories(connection).await.unwrap_or_default();
+            central_repositories([], recorded.as_deref())
+        }
+        Err(_) => BTreeSet::new(),
     };
-    let listed: Vec<AnyObject> = listed.into_iter().flat_map(AnyObject::try_from).collect();
-    let central = central_repositories(&listed, recorded.as_deref());
+
     repositories.retain(|repository| central.contains(&repository.name));
     repositories.into_iter().cloned().collect()
 }
@@ -124,6 +128,7 @@ pub async fn repositories_of(connection: &Connection, scope: Option<&str>) -> Re
         .into_iter()
         .map(AnyObject::try_from)
         .collect::<Result<Vec<_>>>()?;
+
     let shared = match connect::list(&Api::<ClusterRepository>::all(connection.client.clone())).await {
         Ok(shared) => shared,
         Err(error) if scope.is_some() && RequestInfo::forbidden(&error) => {
@@ -134,6 +139,7 @@ pub async fn repositories_of(connection: &Connection, scope: Option<&str>) -> Re
         }
         Err(error) => return Err(objects::failed("list", "clusterrepositories", None, error)),
     };
+
     let namespace = match scope {
         Some(name) => Api::<Namespace>::all(connection.client.clone())
             .get(name)
@@ -142,23 +148,32 @@ pub async fn repositories_of(connection: &Connection, scope: Option<&str>) -> Re
         None => None,
     };
     let labels = namespace.as_ref().map(|namespace| namespace.labels());
+
     for repository in shared {
-        // A re-created namespace may lack the label that gave it access to its backups.
-        let has_backups = |name: &str| {
-            repository
-                .status
-                .iter()
-                .any(|status| awaiting_scan(status).contains_key(name))
-        };
-        if scope.is_none_or(|name| may_use(&repository, name, if has_backups(name) { None } else { labels }))
-        {
+        if scope.is_none_or(|name| may_have_backups_of(&repository, name, labels)) {
             all.push(repository.try_into()?);
         }
     }
+
     Ok(VisibleRepositories {
         repositories: all,
         is_forbidden: false,
     })
+}
+
+/// Like [`may_use`], but ignores the labels of a namespace whose backups await a scan. A re-created namespace may lack
+/// the label that gave it access to them.
+fn may_have_backups_of(
+    repository: &ClusterRepository,
+    namespace: &str,
+    labels: Option<&BTreeMap<String, String>>,
+) -> bool {
+    let awaits_scan = repository
+        .status
+        .as_ref()
+        .is_some_and(|status| awaiting_scan(status).contains_key(namespace));
+
+    may_use(repository, namespace, if awaits_scan { None } else { labels })
 }
 
 /// A repository that has not listed all backups of a namespace.
@@ -194,31 +209,35 @@ pub async fn incomplete_lists(connection: &Connection) -> Result<Vec<IncompleteL
         },
         result => result?,
     };
-    readable.retain(|repository| {
-        // No scan completes the list of a namespace that stays excluded.
-        let catalog = catalog(repository);
-        catalog.scan_due.is_some()
-            || !catalog
-                .unplaced_namespaces
-                .iter()
-                .any(|entry| entry.name == namespace && entry.not_allowed)
-    });
+    readable.retain(|repository| !stays_excluded(repository, namespace));
+
     let mut all: Vec<_> = readable
         .iter()
-        .map(|repository| (repository.name_any(), listing(repository, namespace)))
+        .map(|repository| IncompleteList {
+            repository: repository.name_any(),
+            listing: listing(repository, namespace),
+        })
         .collect();
     if is_forbidden && let Some(hidden) = usable_repositories(connection).await? {
-        all.extend(
-            hidden
-                .into_iter()
-                .map(|repository| (repository.name, repository.listing)),
-        );
+        all.extend(hidden.into_iter().map(|repository| IncompleteList {
+            repository: repository.name,
+            listing: repository.listing,
+        }));
     }
-    Ok(all
-        .into_iter()
-        .filter(|(_, listing)| !listing.is_complete())
-        .map(|(repository, listing)| IncompleteList { repository, listing })
-        .collect())
+
+    all.retain(|list| !list.listing.is_complete());
+    Ok(all)
+}
+
+/// Whether the last scan excluded the namespace and no other is due, so that its list will not become complete.
+fn stays_excluded(repository: &AnyObject, namespace: &str) -> bool {
+    let catalog = catalog(repository);
+    let was_excluded = catalog
+        .unplaced_namespaces
+        .iter()
+        .any(|entry| entry.name == namespace && entry.not_allowed);
+
+    was_excluded && catalog.scan_due.is_none()
 }
 
 /// Explains a `None` from [`usable_repositories`].

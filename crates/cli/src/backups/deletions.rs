@@ -2,6 +2,8 @@
 //!
 //! [`Deletion`] is one view of a terminating Snapshot and of an entry in the recycle bin.
 
+use std::collections::BTreeSet;
+
 use anyhow::{Result, bail};
 use holdfast_api::bin::Cause;
 use holdfast_api::reference::is_name;
@@ -20,6 +22,10 @@ use crate::client::connect::Connection;
 use crate::client::kinds::Kind;
 use crate::client::objects;
 use crate::client::patch::MergePatch;
+
+/// The values of [`Deletion::kind`].
+const SNAPSHOT: &str = "Snapshot";
+const DELETED_SNAPSHOT: &str = "DeletedSnapshot";
 
 /// How far a deletion has progressed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -92,6 +98,7 @@ impl Deletion {
         let status = snapshot.status.as_ref();
         let annotations = snapshot.annotations();
         let namespace = snapshot.namespace().unwrap_or_default();
+
         let deletion = status.and_then(|status| status.deletion.as_ref());
         let state = if deletion.is_some_and(|d| d.job.is_some() && d.outcome.is_none()) {
             State::Deleting
@@ -102,9 +109,10 @@ impl Deletion {
         } else {
             State::Pending
         };
+
         let cause = annotations.get(names::PRUNE_CAUSE).map(String::as_str);
         Self {
-            kind: "Snapshot",
+            kind: SNAPSHOT,
             name: snapshot.name_any(),
             snapshot: snapshot.name_any(),
             snapshot_namespace: namespace.clone(),
@@ -131,6 +139,7 @@ impl Deletion {
     /// Describes an entry of the bin.
     pub fn of_entry(entry: &DeletedSnapshot) -> Self {
         let binned = &entry.spec.snapshot;
+
         let deletion = entry.status.as_ref().and_then(|status| status.deletion.as_ref());
         let state = if deletion.is_some_and(|d| d.job.is_some() && d.outcome.is_none()) {
             State::Deleting
@@ -143,8 +152,9 @@ impl Deletion {
         } else {
             State::Recoverable
         };
+
         Self {
-            kind: "DeletedSnapshot",
+            kind: DELETED_SNAPSHOT,
             namespace: entry.namespace().unwrap_or_default(),
             name: entry.name_any(),
             snapshot_namespace: binned.namespace.clone(),
@@ -164,6 +174,11 @@ impl Deletion {
         }
     }
 
+    /// Whether the object is an entry of the recycle bin, as opposed to a Snapshot.
+    pub fn is_in_bin(&self) -> bool {
+        self.kind == DELETED_SNAPSHOT
+    }
+
     /// Whether retention pruned the snapshot in the ordinary course.
     pub fn is_routine(&self) -> bool {
         self.cause == Cause::Routine.as_str()
@@ -178,9 +193,10 @@ impl Deletion {
     /// Sets a request annotation on the object. Fails if the object was replaced by another of the same name.
     pub async fn annotate(&self, connection: &Connection, key: &str) -> Result<()> {
         let mut patch = MergePatch::annotation(key, true);
-        if self.kind == "Snapshot" {
+        if !self.is_in_bin() {
             patch = patch.if_uid(&self.uid);
         }
+
         let kind = Kind::named(self.kind)?;
         kind.patch(connection, Some(&self.namespace), &self.name, &patch)
             .await?;
@@ -218,14 +234,15 @@ impl Listing {
     /// The deletions that would destroy data, oldest backup first.
     pub fn deletions(&self) -> Vec<Deletion> {
         let mut all: Vec<Deletion> = self.entries.iter().map(Deletion::of_entry).collect();
-        let binned: std::collections::BTreeSet<String> =
-            all.iter().map(|deletion| deletion.uid.clone()).collect();
+        let binned: BTreeSet<String> = all.iter().map(|deletion| deletion.uid.clone()).collect();
+
         let terminating = self.snapshots.iter().filter(|snapshot| destroys_data(snapshot));
         all.extend(
             terminating
                 .map(Deletion::of_snapshot)
                 .filter(|deletion| !binned.contains(&deletion.uid)),
         );
+
         all.sort_by_key(|deletion| deletion.started_at);
         all
     }
@@ -233,21 +250,18 @@ impl Listing {
 
 /// Whether the Snapshot is being deleted together with its data.
 pub fn destroys_data(snapshot: &Snapshot) -> bool {
-    let keeps = matches!(
-        snapshot.spec.deletion_policy,
-        Some(DeletionPolicy::Retain | DeletionPolicy::Orphan)
-    );
-    snapshot.metadata.deletion_timestamp.is_some()
-        && snapshot
-            .status
-            .as_ref()
-            .is_some_and(|status| status.snapshot.is_some())
-        && snapshot
-            .finalizers()
-            .iter()
-            .any(|finalizer| finalizer == names::FINALIZER)
-        && !snapshot.annotations().contains_key(names::SKIP_SNAPSHOT_CLEANUP)
-        && !keeps
+    let has_data = snapshots::id(snapshot).is_some();
+    let has_finalizer = snapshot
+        .finalizers()
+        .iter()
+        .any(|finalizer| finalizer == names::FINALIZER);
+    let keeps_data = snapshot.annotations().contains_key(names::SKIP_SNAPSHOT_CLEANUP)
+        || matches!(
+            snapshot.spec.deletion_policy,
+            Some(DeletionPolicy::Retain | DeletionPolicy::Orphan)
+        );
+
+    snapshot.metadata.deletion_timestamp.is_some() && has_data && has_finalizer && !keeps_data
 }
 
 /// Finds a DeletedSnapshot in the selected namespace by its own name, or by the name that its Snapshot had.
@@ -268,6 +282,7 @@ pub fn by_former_name<'a>(entries: &'a [DeletedSnapshot], name: &str) -> Result<
         .iter()
         .filter(|entry| entry.spec.snapshot.name == name)
         .collect();
+
     if all.len() > 1 {
         let names: Vec<String> = all.iter().map(|entry| entry.name_any()).collect();
         bail!(

@@ -8,7 +8,7 @@ use holdfast_api::shared::RepositoryRef;
 use holdfast_api::{Snapshot, SnapshotPolicy};
 use holdfast_cache::health::PvcState;
 use holdfast_core::command::Command;
-use holdfast_core::history::{Backup, Choice, Facts, History, LossKind};
+use holdfast_core::history::{Backup, Choice, Facts, History, Loss, LossKind};
 use holdfast_core::units;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
@@ -50,10 +50,12 @@ impl<'a> PvcHistory<'a> {
             .flat_map(snapshots::view_of)
             .map(Arc::new)
             .collect();
+
         let evaluate = |existing| holdfast_cache::history::of_pvc(existing, &views, policies, clock::now());
         let existing = pvcs.iter().find(|existing| existing.name_any() == pvc);
         let history = evaluate(existing);
         let is_of_other_volume = existing.is_some() && history.last_good().is_none();
+
         Self {
             pvc,
             history: if is_of_other_volume {
@@ -72,6 +74,7 @@ impl<'a> PvcHistory<'a> {
         for record in backups.iter_mut().flat_map(|backup| &mut backup.provenance) {
             record.accepted_before = None;
         }
+
         let facts = Facts {
             volume: Some(pvc.volume.clone()),
             backups,
@@ -84,16 +87,19 @@ impl<'a> PvcHistory<'a> {
         self.by_name.get(&backup.name).copied()
     }
 
+    fn lost(&self, loss: &Loss) -> Option<Lost<'a>> {
+        Some(Lost {
+            kind: loss.kind,
+            snapshot: self.snapshot(&loss.backup)?,
+        })
+    }
+
     /// The open losses, oldest first.
     pub fn losses(&self) -> Vec<Lost<'a>> {
-        let losses = self.history.losses().iter();
-        losses
-            .filter_map(|loss| {
-                Some(Lost {
-                    kind: loss.kind,
-                    snapshot: self.snapshot(&loss.backup)?,
-                })
-            })
+        self.history
+            .losses()
+            .iter()
+            .filter_map(|loss| self.lost(loss))
             .collect()
     }
 
@@ -104,10 +110,7 @@ impl<'a> PvcHistory<'a> {
             .losses()
             .iter()
             .rfind(|loss| !self.history.is_passed_over(loss))?;
-        Some(Lost {
-            kind: loss.kind,
-            snapshot: self.snapshot(&loss.backup)?,
-        })
+        self.lost(loss)
     }
 
     /// The open losses whose data `backup` lacks, oldest first.
@@ -129,6 +132,7 @@ impl<'a> PvcHistory<'a> {
         if at.is_some() || given_up.iter().all(|backup| backup.name != newest.name_any()) {
             return None;
         }
+
         self.snapshot(candidates.last()?)
     }
 
@@ -152,10 +156,12 @@ impl<'a> PvcHistory<'a> {
         let backups = self.history.backups();
         let position = backups.iter().position(|backup| backup.name == lost.name_any())?;
         let previous = self.snapshot(backups[..position].last()?)?;
+
         let is_interrupted = peer.in_run_of(lost).is_none() && self.lost_before(lost).is_empty();
         (is_interrupted && is_same_run(previous, peer_lost)).then_some(previous)
     }
 
+    /// The PVC's backup in the same run as `other`.
     fn in_run_of(&self, other: &Snapshot) -> Option<&'a Snapshot> {
         let mut all = self
             .history
@@ -263,7 +269,8 @@ impl<'a> Candidates<'a> {
     /// `proposed` has the backup that a command would take of each PVC. Returns `None` if none lacks earlier data.
     /// `central` lists the repositories with central movers.
     pub fn find(proposed: &[(&PvcHistory<'a>, &'a Snapshot)], central: &[RepositoryRef]) -> Option<Self> {
-        let (mut lines, mut earlier) = (Vec::new(), Vec::new());
+        let mut lines = Vec::new();
+        let mut earlier = Vec::new();
         for (history, newest) in proposed {
             let losses = history.lost_before(newest);
             if let Some(first) = losses.first() {
@@ -273,13 +280,14 @@ impl<'a> Candidates<'a> {
             earlier.extend(losses.iter().map(|lost| lost.snapshot));
         }
         earlier.sort_by_key(|snapshot| started(snapshot));
-        let with = |lost| {
-            proposed
+
+        let mut all: Vec<Candidate<'a>> = Vec::new();
+        for lost in earlier {
+            let counterparts = proposed
                 .iter()
-                .map(|(history, newest)| (history.pvc, history.counterpart(lost, newest)))
-                .collect()
-        };
-        let mut all: Vec<Candidate<'a>> = earlier.into_iter().map(with).collect();
+                .map(|(history, newest)| (history.pvc, history.counterpart(lost, newest)));
+            all.push(counterparts.collect());
+        }
         all.push(
             proposed
                 .iter()
@@ -287,6 +295,7 @@ impl<'a> Candidates<'a> {
                 .collect(),
         );
         all.dedup();
+
         (all.len() > 1).then(|| Self {
             explanation: lines.join("\n"),
             all,
@@ -326,6 +335,7 @@ impl<'a> Candidates<'a> {
                     .map(|(pvc, backup)| format!("{label} of PVC {pvc}, {}", summary(&[*backup])))
                     .collect(),
             };
+
             for (command, comment) in commands.into_iter().zip(comments) {
                 text += &format!("\n    {}", command.comment(comment));
             }
@@ -347,6 +357,7 @@ pub fn summary(backups: &[&Snapshot]) -> String {
         .filter_map(started)
         .min()
         .unwrap_or_default();
+
     format!(
         "{} of {start:.0}",
         bytes.map_or_else(|| "backup".to_owned(), units::bytes)

@@ -32,6 +32,7 @@ impl fmt::Display for Progress {
         let Some(total) = self.bytes_total else {
             return f.write_str(&done);
         };
+
         let percent = u128::from(self.bytes_done) * 100 / u128::from(total);
         write!(f, "{done} of {} ({percent}%)", units::bytes(total))
     }

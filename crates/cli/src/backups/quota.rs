@@ -31,38 +31,46 @@ pub struct Limit {
 }
 
 impl Limit {
+    /// The size and count limits that the ResourceQuota sets.
     pub fn all_of(quota: &ResourceQuota) -> Vec<Self> {
         let breakdown = quota.annotations().get(names::BREAKDOWN);
         let breakdown: Value = breakdown.and_then(|text| text.parse().ok()).unwrap_or_default();
-        let limit = |(resource, binned): (&'static str, &str)| {
-            let hard = quota.spec.as_ref()?.hard.as_ref()?;
-            // Cozystack's tenant chart adds the prefix.
-            let (key, hard) = hard
-                .iter()
-                .find(|(key, _)| key.trim_start_matches("limits.") == resource)?;
-            let used = quota
-                .status
-                .as_ref()
-                .and_then(|status| status.used.as_ref()?.get(key));
-            Some(Self {
-                namespace: quota.namespace().unwrap_or_default(),
-                name: quota.name_any(),
-                resource,
-                used: used.and_then(|used| amount::units(&used.0).ok()),
-                binned: breakdown[binned].as_i64().unwrap_or(0).max(0),
-                hard: amount::limit(&hard.0).ok()?,
-            })
-        };
-        [(names::QUOTA_SIZE, "binned"), (names::QUOTA_COUNT, "binnedCount")]
-            .into_iter()
-            .filter_map(limit)
-            .collect()
+
+        let size = Self::of(quota, names::QUOTA_SIZE, &breakdown["binned"]);
+        let count = Self::of(quota, names::QUOTA_COUNT, &breakdown["binnedCount"]);
+        size.into_iter().chain(count).collect()
+    }
+
+    /// The limit on `resource`, if it is set and valid. `binned` is the recycle bin's field in the published breakdown.
+    fn of(quota: &ResourceQuota, resource: &'static str, binned: &Value) -> Option<Self> {
+        let limits = quota.spec.as_ref()?.hard.as_ref()?;
+        // Cozystack's tenant chart adds the prefix.
+        let (key, hard) = limits
+            .iter()
+            .find(|(key, _)| key.trim_start_matches("limits.") == resource)?;
+        let used = quota
+            .status
+            .as_ref()
+            .and_then(|status| status.used.as_ref()?.get(key));
+
+        Some(Self {
+            namespace: quota.namespace().unwrap_or_default(),
+            name: quota.name_any(),
+            resource,
+            used: used.and_then(|used| amount::units(&used.0).ok()),
+            binned: binned.as_i64().unwrap_or(0).max(0),
+            hard: amount::limit(&hard.0).ok()?,
+        })
+    }
+
+    /// The usage that is compared with the limit. It excludes the recycle bin, up to the amount of the limit.
+    fn enforced_usage(&self) -> Option<i64> {
+        Some(self.used? - self.binned.min(self.hard))
     }
 
     /// Whether a backup that replaces no other has to wait (`docs/quota.md#at-the-limit`).
     pub fn is_reached(&self) -> bool {
-        self.used
-            .is_some_and(|used| used - self.binned.min(self.hard) >= self.hard)
+        self.enforced_usage().is_some_and(|used| used >= self.hard)
     }
 
     /// Whether the backups outside the recycle bin can exceed the limit once backups of these logical sizes leave it.
@@ -76,6 +84,7 @@ impl Limit {
         } else {
             i64::try_from(sizes.len()).unwrap_or(0)
         };
+
         returned > 0
             && self
                 .used
@@ -84,8 +93,10 @@ impl Limit {
 
     /// Whether the limit is reached, or `added` more bytes or backups exceed it.
     pub fn is_exceeded_by(&self, added: i64) -> bool {
-        let checked = self.used.map(|used| used - self.binned.min(self.hard));
-        self.is_reached() || checked.is_some_and(|checked| checked.saturating_add(added) > self.hard)
+        self.is_reached()
+            || self
+                .enforced_usage()
+                .is_some_and(|used| used.saturating_add(added) > self.hard)
     }
 
     /// Formats a number of bytes or backups.

@@ -1,5 +1,7 @@
 //! The flags that name the user of a restore. Without them, the operator chooses the user.
 
+use std::fmt;
+
 use anyhow::{Context as _, Result};
 use holdfast_api::{RestoreSpec, names};
 use holdfast_core::command::Command;
@@ -29,15 +31,32 @@ struct Ids {
     gid: Option<i32>,
 }
 
+impl fmt::Display for Ids {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.gid {
+            Some(gid) => write!(f, "{}:{gid}", self.uid),
+            None => write!(f, "{}", self.uid),
+        }
+    }
+}
+
+/// Parses `UID` or `UID:GID`.
 fn parse_ids(text: &str) -> Result<Ids> {
-    let mut ids = text.splitn(2, ':').map(|id| {
-        let id = id.parse::<i32>().ok().filter(|id| *id >= 0);
-        id.context("use numeric IDs, such as 1000 or 1000:1000")
-    });
-    Ok(Ids {
-        uid: ids.next().context("the user ID is missing")??,
-        gid: ids.next().transpose()?,
+    Ok(match text.split_once(':') {
+        Some((uid, gid)) => Ids {
+            uid: parse_id(uid)?,
+            gid: Some(parse_id(gid)?),
+        },
+        None => Ids {
+            uid: parse_id(text)?,
+            gid: None,
+        },
     })
+}
+
+fn parse_id(text: &str) -> Result<i32> {
+    let id = text.parse::<i32>().ok().filter(|id| *id >= 0);
+    id.context("use numeric IDs, such as 1000 or 1000:1000")
 }
 
 impl RestoreUser {
@@ -61,6 +80,7 @@ impl RestoreUser {
                 pod.fs_group = None;
             }
         }
+
         if self.privileged {
             spec.mover.get_or_insert_default().privileged_mode = Some(true);
         }
@@ -74,19 +94,15 @@ impl RestoreUser {
 
     /// Adds the flag that was given to a command.
     pub fn add_to(&self, command: Command) -> Command {
-        let ids = self
-            .user
-            .map(|Ids { uid, gid }| gid.map_or(uid.to_string(), |gid| format!("{uid}:{gid}")));
         command
-            .options("--user", ids)
+            .options("--user", self.user.map(|ids| ids.to_string()))
             .flag_if("--privileged", self.privileged)
     }
 
     /// The flag that was given, as one argument.
     pub fn argument(&self) -> Option<String> {
         match self.user {
-            Some(Ids { uid, gid: Some(gid) }) => Some(format!("--user={uid}:{gid}")),
-            Some(Ids { uid, gid: None }) => Some(format!("--user={uid}")),
+            Some(ids) => Some(format!("--user={ids}")),
             None => self.privileged.then(|| "--privileged".to_owned()),
         }
     }

@@ -50,19 +50,22 @@ pub fn preview<'a>(
     now: Timestamp,
 ) -> Vec<RetentionOutcome> {
     let key = Some(ObjectKey::of(policy));
-    let views = snapshots
+    let views: Vec<_> = snapshots
         .into_iter()
         .filter(|snapshot| snapshot.metadata.namespace == policy.metadata.namespace)
         .filter_map(|snapshot| view_of(snapshot).ok())
-        .filter(|view| view.policy() == key);
-    let views: Vec<_> = views.map(Arc::new).collect();
+        .filter(|view| view.policy() == key)
+        .map(Arc::new)
+        .collect();
     let by_uid: BTreeMap<_, _> = views.iter().map(|view| (view.uid(), view)).collect();
+
     let status = policy.status.iter().flat_map(|status| &status.retention);
     let exempt: BTreeSet<_> = status.flat_map(|status| &status.exempt_backups).collect();
 
     let mut backups = counted(&views, now);
     backups.sort_by(|a, b| a.group.cmp(&b.group).then(b.ended_at.cmp(&a.ended_at)));
     let mut retained = retain(&backups, policy.spec.retention.as_ref().map(keep).as_ref());
+
     let outcomes = backups.iter().map(|backup| {
         let view = by_uid[backup.uid.as_str()];
         let mut reasons = retained.why.remove(&backup.uid).unwrap_or_default();
@@ -72,6 +75,7 @@ pub fn preview<'a>(
         if exempt.contains(&backup.id) {
             reasons.insert(KeepReason::EarlierData);
         }
+
         RetentionOutcome {
             snapshot: view.key().name,
             pvc: view.recorded_pvc().map(str::to_owned),

@@ -27,20 +27,28 @@ pub struct Running {
 impl Running {
     /// Selects the running backups and restores. Browse sessions and dry runs copy no data, and are left out.
     pub fn list(snapshots: &[Snapshot], restores: &[Restore]) -> Vec<Self> {
-        let backups = snapshots.iter().filter_map(|snapshot| {
-            let is_running = snapshot.status.as_ref()?.phase? == SnapshotPhase::Running;
-            is_running.then(|| Self::new(snapshot, snapshots::pvc(snapshot), snapshots::started(snapshot)))
-        });
-        let restores = restores.iter().filter_map(|restore| {
-            let status = restore.status.as_ref()?;
-            let target = status.target.as_ref().and_then(|target| target.pvc_ref.as_ref());
-            let pvc = if restore.is_test() { None } else { target };
-            let started = status.timing.as_ref().and_then(|timing| timing.start_time);
-            let copies_data = restore.spec.target.browse.is_none() && !restore.spec.dry_run;
-            (copies_data && status.phase? == RestorePhase::Restoring)
-                .then(|| Self::new(restore, pvc.map(|pvc| pvc.name.as_str()), started))
-        });
-        backups.chain(restores).collect()
+        let backups = snapshots.iter().filter_map(Self::of_snapshot);
+        backups
+            .chain(restores.iter().filter_map(Self::of_restore))
+            .collect()
+    }
+
+    fn of_snapshot(snapshot: &Snapshot) -> Option<Self> {
+        let is_running = snapshot.status.as_ref()?.phase? == SnapshotPhase::Running;
+        is_running.then(|| Self::new(snapshot, snapshots::pvc(snapshot), snapshots::started(snapshot)))
+    }
+
+    fn of_restore(restore: &Restore) -> Option<Self> {
+        let status = restore.status.as_ref()?;
+        let copies_data = restore.spec.target.browse.is_none() && !restore.spec.dry_run;
+        if !copies_data || status.phase? != RestorePhase::Restoring {
+            return None;
+        }
+
+        let target = status.target.as_ref().and_then(|target| target.pvc_ref.as_ref());
+        let pvc = if restore.is_test() { None } else { target };
+        let started = status.timing.as_ref().and_then(|timing| timing.start_time);
+        Some(Self::new(restore, pvc.map(|pvc| pvc.name.as_str()), started))
     }
 
     fn new(object: &impl Run, pvc: Option<&str>, started: Option<Timestamp>) -> Self {

@@ -30,9 +30,13 @@ pub trait Run: Object + Serialize {
     fn keeps_log(&self) -> bool {
         true
     }
+
+    /// The conditions in the status.
     fn conditions(&self) -> &[Condition];
+
     /// `None` until the run ends.
     fn outcome(&self) -> Option<Outcome>;
+
     /// The bytes processed so far; `None` until the run's mover reports them.
     fn progress(&self) -> Option<Progress> {
         None
@@ -112,9 +116,10 @@ impl Run for Restore {
 
 /// The `Ready` condition, if it reports an error that a user has to fix.
 pub fn obstacle(list: &[Condition]) -> Option<&Condition> {
-    let is_error = |reason: Reason| reason.severity() == Severity::Error;
-    conditions::get(list, conditions::READY)
-        .filter(|ready| ready.status == "False" && Reason::parse(&ready.reason).is_some_and(is_error))
+    let ready = conditions::get(list, conditions::READY)?;
+    let is_error = Reason::parse(&ready.reason)?.severity() == Severity::Error;
+
+    (ready.status == "False" && is_error).then_some(ready)
 }
 
 /// Whether a backup limit of the namespace blocks the object.
@@ -158,6 +163,7 @@ pub async fn create<K: Object + Serialize>(
         dry_run: mode.is_dry_run(),
         field_manager: Some(MANAGER.to_owned()),
     };
+
     scoped::<K>(connection, namespace)
         .create(&params, object)
         .await

@@ -35,6 +35,7 @@ impl SelectedPolicy {
         if let Some(found) = Self::through_pvcs(connection, argument).await? {
             return Ok(found);
         }
+
         // This fails with a message that lists the alternatives.
         let policy = objects::get(connection, &arguments::policy(argument)?).await?;
         Ok(Self { policy, pvcs: None })
@@ -64,6 +65,7 @@ impl SelectedPolicy {
                 group.pvcs
             }
         };
+
         let policies = objects::list(connection, Some(namespace), None).await?;
         let found = Self::matching(&pvcs, policies);
         ensure!(
@@ -93,6 +95,7 @@ impl SelectedPolicy {
         names.join(", ")
     }
 
+    /// The policies that back up any of the `pvcs`. A retired PVC counts only if it is among them.
     fn matching(pvcs: &[String], policies: Vec<SnapshotPolicy>) -> Vec<Self> {
         let is_named = |pvc: &str| pvcs.iter().any(|named| named == pvc);
         let mut found = Vec::new();
@@ -107,6 +110,7 @@ impl SelectedPolicy {
                 .filter(|pvc| is_named(pvc))
                 .map(|pvc| (*pvc).to_owned())
                 .collect();
+
             if !selected.is_empty() {
                 let pvcs = (selected.len() < policy_pvcs.len()).then_some(selected);
                 found.push(Self { policy, pvcs });
@@ -164,6 +168,7 @@ impl BackupFilter {
         {
             return Ok(found.into());
         }
+
         Ok(Self {
             policy: arguments::policy(argument)?,
             pvcs: None,

@@ -24,6 +24,9 @@ use crate::client::connect::Connection;
 use crate::client::text::printable;
 use crate::client::{arguments, objects};
 
+/// The last nanosecond of a second.
+const END_OF_SECOND: i32 = 999_999_999;
+
 /// Flags that select a backup.
 #[derive(Debug, Clone, clap::Args)]
 pub struct Selection {
@@ -85,16 +88,14 @@ impl SelectedBackup {
         if snapshots::unreachable(snapshot).is_some() {
             bail!("{}", snapshots::explain_unreachable(snapshot));
         }
+
         let policy = find_policy(connection, snapshots::policy(snapshot)).await?;
-        let stored = snapshot
-            .status
-            .as_ref()
-            .and_then(|status| status.snapshot.as_ref());
+
         Ok(Self {
-            spec: spec(with_name(snapshot), policy.as_ref()),
+            spec: spec(source_by_name(snapshot), policy.as_ref()),
             selection: Selection::of_snapshot(snapshot),
             pvc: snapshots::pvc(snapshot).map(str::to_owned),
-            id: stored.map(|stored| stored.kopia_snapshot_id.clone()),
+            id: snapshots::id(snapshot).map(str::to_owned),
             proposed: None,
             description: format!("Snapshot {}", snapshot.name_any()),
             is_safety_backup: snapshots::is_safety_backup(snapshot),
@@ -108,28 +109,40 @@ impl SelectedBackup {
         if self.spec.source.from_policy.is_none() {
             return Ok(());
         }
+
         let id = chosen
             .kopia_snapshot_id
             .as_deref()
             .context("the Restore selected no backup")?;
         let identity = chosen.identity.as_ref().context("the backup has no identity")?;
         self.spec.repository.clone_from(&chosen.repository);
+
         let all = objects::list::<Snapshot>(connection, Some(&connection.namespace), None).await?;
-        // A pin can change the ID at any time, and only the Snapshot follows that change.
-        let has_same_start = |snapshot: &&Snapshot| {
-            snapshots::identity(snapshot) == Some(identity)
-                && snapshots::started(snapshot) == chosen.start_time
-        };
-        let by_id = all.iter().find(|snapshot| snapshots::id(snapshot) == Some(id));
-        if let Some(snapshot) = by_id.or_else(|| all.iter().find(has_same_start)) {
-            self.spec.source = with_name(snapshot);
+        if let Some(snapshot) = find_stored(&all, id, identity, chosen.start_time) {
+            self.spec.source = source_by_name(snapshot);
             self.selection = Selection::of_snapshot(snapshot);
         } else {
-            self.spec.source = with_id(identity, id);
+            self.spec.source = source_by_id(identity, id);
             self.selection.at = chosen.start_time;
         }
         Ok(())
     }
+}
+
+/// The Snapshot of a backup in the repository. A pin can change the ID at any time, so the identity and the start also
+/// identify the backup.
+fn find_stored<'a>(
+    all: &'a [Snapshot],
+    id: &str,
+    identity: &Identity,
+    start: Option<Timestamp>,
+) -> Option<&'a Snapshot> {
+    let by_id = all.iter().find(|snapshot| snapshots::id(snapshot) == Some(id));
+    by_id.or_else(|| {
+        all.iter().find(|snapshot| {
+            snapshots::identity(snapshot) == Some(identity) && snapshots::started(snapshot) == start
+        })
+    })
 }
 
 impl Selection {
@@ -155,6 +168,7 @@ impl Selection {
         if !self.source.contains('/') || self.source.starts_with("pvc/") {
             return Ok(Vec::new());
         }
+
         let all = SelectedPolicy::all_through_pvcs(connection, &self.source).await?;
         match &self.pvc {
             Some(pvc) if all.len() > 1 => {
@@ -170,12 +184,14 @@ impl Selection {
         let Some(target) = SelectedPolicy::only(&self.source, policies)? else {
             return Ok(self.clone());
         };
+
         let pvc = self.pvc.clone().or(target.single_pvc().map(str::to_owned));
         let policy = if pvc.is_some() {
             target.policy
         } else {
             target.whole()?
         };
+
         Ok(Self {
             source: format!("policy/{}", policy.name_any()),
             pvc,
@@ -197,6 +213,7 @@ impl Selection {
         if let Some(pvc) = name.strip_prefix("pvc/") {
             return self.of_pvc(connection, pvc).await;
         }
+
         if name.contains('/') {
             if let Ok(name) = arguments::policy(name) {
                 return self
@@ -206,6 +223,7 @@ impl Selection {
         } else if let Some(policy) = objects::find(connection, name).await? {
             return self.in_history(connection, &policy).await;
         }
+
         let name = &arguments::any_snapshot(name)?;
         let source = if let Some(snapshot) = objects::find::<Snapshot>(connection, name).await? {
             SelectedBackup::read(connection, &snapshot).await?
@@ -219,6 +237,7 @@ impl Selection {
         } else {
             return self.of_pvc(connection, name).await;
         };
+
         ensure!(
             self.at.is_none() && self.pvc.is_none() && self.repository.is_none(),
             "--at, --pvc and --repository choose among the backups of a policy or a PVC, but {name} is one backup"
@@ -231,16 +250,19 @@ impl Selection {
     async fn of_pvc(&self, connection: &Connection, name: &str) -> Result<SelectedBackup> {
         let mut all = objects::list::<Snapshot>(connection, Some(&connection.namespace), None).await?;
         let is_pvc = self.pvc.is_none() && all.iter().any(|s| snapshots::pvc(s) == Some(name));
-        all.retain(|s| match is_pvc {
-            true => snapshots::pvc(s) == Some(name),
-            false => snapshots::identity(s).is_some_and(|identity| identity.username == name),
-        });
+        if is_pvc {
+            all.retain(|s| snapshots::pvc(s) == Some(name));
+        } else {
+            all.retain(|s| snapshots::identity(s).is_some_and(|identity| identity.username == name));
+        }
         all.retain(|s| self.matches(s));
+
         let policies: BTreeSet<_> = all.iter().filter_map(snapshots::policy).collect();
         if is_pvc && policies.len() > 1 {
             // Fails if several policies still back up the PVC, because they can store different files.
             SelectedPolicy::through_pvcs(connection, name).await?;
         }
+
         let pvcs: BTreeSet<_> = all.iter().filter_map(snapshots::pvc).collect();
         let pvcs: Vec<_> = pvcs.into_iter().collect();
         let pvc = match pvcs.as_slice() {
@@ -251,18 +273,17 @@ impl Selection {
                 printable(&several.join(", "))
             ),
         };
-        let choice = choice::choose(&all, self.at).pop();
-        if choice.is_none() {
+
+        let Some(choice) = choice::choose(&all, self.at).pop() else {
             self.explain_absence(connection, &all, &[pvc]).await?;
-        }
-        let choice = choice.with_context(|| {
-            format!(
+            bail!(
                 "PVC {pvc} has no backup{}, other than safety backups and inconsistent ones. To list its backups, run \
                  `{}`",
                 self.at.map(|at| format!(" as of {at:.0}")).unwrap_or_default(),
                 Command::new("snapshots").namespace(&connection.namespace)
-            )
-        })?;
+            );
+        };
+
         let mut source = SelectedBackup::propose(connection, choice.snapshot).await?;
         source.description = format!("the backup of {:.0} ({})", choice.started, source.description);
         for remark in choice.remarks() {
@@ -297,14 +318,16 @@ impl Selection {
             .map_or_else(|| policy.active_pvcs(), |pvc| vec![pvc]);
         // A user who may not list Snapshots can still restore from the policy.
         let all = self.history(connection, policy).await.unwrap_or_default();
-        let run = choose(&policy_runs::candidates(&all), &pvcs, self.at, 0);
-        let ([pvc], chosen) = (&pvcs[..], run.iter().flatten().next()) else {
+
+        let [pvc] = &pvcs[..] else {
             return current;
         };
-        let Some(snapshot) = chosen.map(|chosen| chosen.backup.item) else {
+        let run = choose(&policy_runs::candidates(&all), &pvcs, self.at, 0);
+        let Some(snapshot) = run.iter().flatten().next().map(|chosen| chosen.backup.item) else {
             self.explain_absence(connection, &all, &[pvc]).await?;
             return current;
         };
+
         match current {
             Ok(source) if policy_runs::former_repository(snapshot, policy).is_none() => Ok(SelectedBackup {
                 proposed: Some(Box::new(snapshot.clone())),
@@ -325,20 +348,21 @@ impl Selection {
         pvcs: &[&str],
     ) -> Result<()> {
         let entries = objects::list::<DeletedSnapshot>(connection, Some(&connection.namespace), None).await;
+
         for pvc in pvcs {
             if let Some(backup) = snapshots::newer_unreachable(all, pvc, None, self.at) {
                 bail!("{}", snapshots::explain_unreachable(backup));
             }
+
             let of_pvc = entries
                 .iter()
                 .flatten()
                 .filter(|entry| deletions::pvc_of(entry) == Some(*pvc) && !entry.spec.snapshot.safety_backup);
-            let dated =
-                of_pvc.filter_map(|entry| Some((entry.spec.snapshot.timing.start_time?, entry.name_any())));
-            if let Some((start, name)) = dated
+            let newest = of_pvc
+                .filter_map(|entry| Some((entry.spec.snapshot.timing.start_time?, entry.name_any())))
                 .filter(|(start, _)| self.at.is_none_or(|at| *start <= at))
-                .max()
-            {
+                .max();
+            if let Some((start, name)) = newest {
                 crate::client::warn(&format!(
                     "the backup of PVC {pvc} of {start:.0} is in the recycle bin. To bring it back:\n    {}",
                     Command::new("undelete")
@@ -350,10 +374,12 @@ impl Selection {
         Ok(())
     }
 
+    /// Selects a backup through `source.fromPolicy`, so that the operator looks it up in the repository.
     fn of_policy(&self, policy: &SnapshotPolicy) -> Result<SelectedBackup> {
         let name = policy.name_any();
         let pvcs = policy.active_pvcs();
         let namespace = policy.namespace().unwrap_or_default();
+
         // With a selector, --pvc may name a PVC that no longer exists.
         let only = if pvcs.len() == 1 { Some(pvcs[0]) } else { None };
         let pvc = self.pvc.as_deref().or(only);
@@ -365,10 +391,12 @@ impl Selection {
             };
             bail!("SnapshotPolicy {name} backs up {names}: choose one with --pvc");
         };
+
         let mut description = format!("the newest backup of SnapshotPolicy {name}");
         if let Some(at) = self.at {
             description.push_str(&format!(" as of {at:.0}"));
         }
+
         let source = RestoreSource {
             from_policy: Some(FromPolicy {
                 name: name.clone(),
@@ -379,6 +407,7 @@ impl Selection {
             ..RestoreSource::default()
         };
         let mut spec = spec(source, Some(policy));
+
         let repositories: Vec<_> = policy.spec.repository_refs().collect();
         let repository = repositories
             .iter()
@@ -391,6 +420,7 @@ impl Selection {
         if repositories.len() > 1 {
             spec.repository = Some((*repository).clone());
         }
+
         Ok(SelectedBackup {
             spec,
             selection: self.clone(),
@@ -431,7 +461,7 @@ async fn not_found(connection: &Connection, name: &str) -> anyhow::Error {
     )
 }
 
-fn with_name(snapshot: &Snapshot) -> RestoreSource {
+fn source_by_name(snapshot: &Snapshot) -> RestoreSource {
     RestoreSource {
         snapshot_ref: Some(SnapshotRef {
             name: snapshot.name_any(),
@@ -441,7 +471,7 @@ fn with_name(snapshot: &Snapshot) -> RestoreSource {
     }
 }
 
-fn with_id(identity: &Identity, id: &str) -> RestoreSource {
+fn source_by_id(identity: &Identity, id: &str) -> RestoreSource {
     RestoreSource {
         identity: Some(FromIdentity {
             username: identity.username.clone(),
@@ -457,7 +487,7 @@ fn with_id(identity: &Identity, id: &str) -> RestoreSource {
 /// Selects a snapshot in the recycle bin by its ID, because it has no Snapshot object.
 fn of_entry(entry: &DeletedSnapshot, policy: Option<&SnapshotPolicy>) -> SelectedBackup {
     let binned = &entry.spec.snapshot;
-    let mut spec = spec(with_id(&binned.identity, &binned.id), policy);
+    let mut spec = spec(source_by_id(&binned.identity, &binned.id), policy);
     spec.repository = Some(entry.repository().clone());
     SelectedBackup {
         spec,
@@ -485,37 +515,47 @@ fn spec(source: RestoreSource, policy: Option<&SnapshotPolicy>) -> RestoreSpec {
         ..RestoreSpec::default()
     };
     let Some(policy) = policy else { return spec };
+
     // A request for copies would block a restore from the policy's other repositories, and the default covers it.
     spec.credential_projection = policy
         .spec
         .credential_projection
         .clone()
         .filter(|setting| !setting.enabled);
-    if let Some(mut mover) = policy.spec.mover.clone() {
-        // The workload may be stopped, so inherit the user that the backup recorded.
-        if let Some(from) = &mut mover.inherit_security_context_from {
-            *from = InheritSecurityContext {
-                snapshot: Some(Default::default()),
-                ..Default::default()
-            };
-        }
-        // In a backup, `fsGroup` only adds a group. In a restore, the kubelet would also change the files' group.
-        if let Some(pod) = &mut mover.own.pod_security_context
-            && let Some(group) = pod.fs_group.take()
-        {
-            pod.supplemental_groups.get_or_insert_default().push(group);
-        }
-        // A Restore has neither a source volume nor a persistent cache, and rejects these settings.
-        mover.own.source_colocation = None;
-        if let Some(cache) = &mut mover.own.cache {
-            cache.mode = None;
-        }
-        mover.own.cache.take_if(|cache| *cache == MoverCache::default());
-        if mover != MoverSpec::default() {
-            spec.mover = Some(mover);
-        }
+
+    if let Some(mover) = policy.spec.mover.clone().map(mover_for_restore)
+        && mover != MoverSpec::default()
+    {
+        spec.mover = Some(mover);
     }
     spec
+}
+
+/// Adapts the mover settings of a policy to a Restore.
+fn mover_for_restore(mut mover: MoverSpec) -> MoverSpec {
+    // The workload may be stopped, so inherit the user that the backup recorded.
+    if let Some(from) = &mut mover.inherit_security_context_from {
+        *from = InheritSecurityContext {
+            snapshot: Some(Default::default()),
+            ..Default::default()
+        };
+    }
+
+    // In a backup, `fsGroup` only adds a group. In a restore, the kubelet would also change the files' group.
+    if let Some(pod) = &mut mover.own.pod_security_context
+        && let Some(group) = pod.fs_group.take()
+    {
+        pod.supplemental_groups.get_or_insert_default().push(group);
+    }
+
+    // A Restore has neither a source volume nor a persistent cache, and rejects these settings.
+    mover.own.source_colocation = None;
+    if let Some(cache) = &mut mover.own.cache {
+        cache.mode = None;
+    }
+    mover.own.cache.take_if(|cache| *cache == MoverCache::default());
+
+    mover
 }
 
 /// Parses the value of `--at`.
@@ -526,17 +566,19 @@ pub fn parse_at(text: &str) -> Result<Timestamp> {
 fn parse_time(text: &str, now: Timestamp) -> Result<Timestamp> {
     if let Ok(time) = text.parse::<Timestamp>() {
         // Listed times are in whole seconds, and must select the backup that they are shown for.
-        let rest = if time.subsec_nanosecond() == 0 {
-            999_999_999
+        let nanoseconds = if time.subsec_nanosecond() == 0 {
+            END_OF_SECOND
         } else {
             time.subsec_nanosecond()
         };
-        return Ok(Timestamp::new(time.as_second(), rest)?);
+        return Ok(Timestamp::new(time.as_second(), nanoseconds)?);
     }
+
     // `Date::from_str` would ignore a time after the date.
     if let Ok(date) = Date::strptime("%Y-%m-%d", text) {
         return Ok(date.to_datetime(Time::MAX).to_zoned(TimeZone::UTC)?.timestamp());
     }
+
     let age: Span = text.parse().ok().context(
         "use a time such as 2026-03-01T12:00:00Z, a date such as 2026-03-01, or an age such as 3h or 2d",
     )?;
@@ -549,12 +591,14 @@ pub fn prefer_snapshot(source: &mut SelectedBackup) {
     let (Some(from), Some(snapshot)) = (&source.spec.source.from_policy, &source.proposed) else {
         return;
     };
+
     let origin = snapshot.status.as_ref().and_then(|status| status.origin);
     // A run can start before the time, and this PVC's backup after it.
     let is_in_time = from.as_of.is_none_or(|at| choice::started(snapshot) <= at);
     if !is_in_time || !matches!(origin, Some(Origin::Scheduled | Origin::Manual)) {
         return;
     }
+
     source.spec.source = RestoreSource {
         snapshot_ref: Some(SnapshotRef {
             name: snapshot.name_any(),
@@ -571,6 +615,7 @@ pub async fn prefer_policy(connection: &Connection, source: &mut SelectedBackup)
     let (Some(named), Some(policy)) = (&source.spec.source.snapshot_ref, &source.policy) else {
         return Ok(());
     };
+
     let snapshot: Snapshot = objects::get(connection, &named.name).await?;
     if snapshots::is_usable(&snapshot) {
         let selection = Selection {

@@ -130,10 +130,14 @@ pub fn newer_unreachable<'a>(
         })
         .filter(|backup| started(backup).zip(at).is_none_or(|(start, at)| start <= at))
         .max_by_key(|backup| started(backup))?;
-    let is_newer = |chosen: &Snapshot| {
-        started(newest) > started(chosen) && (run(chosen).is_none() || run(chosen) != run(newest))
-    };
-    chosen.is_none_or(is_newer).then_some(newest)
+
+    chosen
+        .is_none_or(|chosen| is_of_later_run(newest, chosen))
+        .then_some(newest)
+}
+
+fn is_of_later_run(backup: &Snapshot, other: &Snapshot) -> bool {
+    started(backup) > started(other) && (run(other).is_none() || run(other) != run(backup))
 }
 
 /// Names an unreachable backup, and says how to reconnect its storage.

@@ -11,14 +11,22 @@ use jiff::{SignedDuration, Timestamp};
 /// How long a measurement is usable. The estimate drifts, because it omits purged backups whose data is still stored.
 const MAX_AGE: SignedDuration = SignedDuration::from_hours(7 * 24);
 
-/// The end time and the new stored bytes, if known, of each backup, by the repository's unique ID and then by snapshot ID.
+/// What each backup added, by the repository's unique ID and then by snapshot ID.
 #[derive(Default)]
-pub struct Growth(BTreeMap<String, BTreeMap<String, (Timestamp, Option<i64>)>>);
+pub struct Growth(BTreeMap<String, BTreeMap<String, Addition>>);
+
+/// The data that one backup added to its repository.
+struct Addition {
+    ended_at: Timestamp,
+    /// The new stored bytes, if known.
+    bytes: Option<i64>,
+}
 
 impl Growth {
     /// Collects the backups whose data exists, including those in the recycle bin.
     pub fn new(snapshots: &[Snapshot], binned: &[DeletedSnapshot]) -> Self {
         let mut this = Self::default();
+
         for status in snapshots.iter().flat_map(|snapshot| &snapshot.status) {
             if let Some(unique_id) = status.resolved.as_ref().and_then(|r| r.unique_id.as_ref())
                 && let Some(stored) = &status.snapshot
@@ -32,6 +40,7 @@ impl Growth {
                 );
             }
         }
+
         for stored in binned.iter().map(|entry| &entry.spec.snapshot) {
             this.add(
                 &stored.unique_id,
@@ -40,15 +49,21 @@ impl Growth {
                 stored.stats.as_ref(),
             );
         }
+
         this
     }
 
     fn add(&mut self, unique_id: &str, snapshot_id: &str, timing: &Timing, stats: Option<&Stats>) {
-        if let Some(ended) = timing.end_time {
-            let backups = self.0.entry(unique_id.to_owned()).or_default();
-            let known = backups.entry(snapshot_id.to_owned()).or_insert((ended, None));
-            known.1 = known.1.or(stats.and_then(|stats| stats.bytes_new));
-        }
+        let Some(ended_at) = timing.end_time else {
+            return;
+        };
+
+        let backups = self.0.entry(unique_id.to_owned()).or_default();
+        let addition = backups.entry(snapshot_id.to_owned()).or_insert(Addition {
+            ended_at,
+            bytes: None,
+        });
+        addition.bytes = addition.bytes.or(stats.and_then(|stats| stats.bytes_new));
     }
 
     /// The estimated bytes in the repository that has this unique ID. `None` if its measurement is over a week old, or if
@@ -57,14 +72,16 @@ impl Growth {
         let since = measured
             .measured_at
             .filter(|at| now.duration_since(*at) <= MAX_AGE)?;
+
         let backups = self.0.get(unique_id).into_iter().flat_map(BTreeMap::values);
-        let mut added = backups
-            .filter(|(ended, _)| *ended >= since)
-            .map(|(_, bytes)| *bytes);
-        added.try_fold(measured.bytes, |sum, bytes| match bytes {
-            None if measured.bytes == 0 => None,
-            _ => Some(sum.saturating_add(bytes.unwrap_or(0))),
-        })
+        let mut total = measured.bytes;
+        for addition in backups.filter(|addition| addition.ended_at >= since) {
+            if addition.bytes.is_none() && measured.bytes == 0 {
+                return None;
+            }
+            total = total.saturating_add(addition.bytes.unwrap_or(0));
+        }
+        Some(total)
     }
 }
 

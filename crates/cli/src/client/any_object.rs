@@ -7,7 +7,7 @@ use std::borrow::Cow;
 use holdfast_api::repository::{ExecutionMode, RepositoryPhase, RepositoryStatus};
 use holdfast_api::restore::RestorePhase;
 use holdfast_api::shared::RepositoryRef;
-use holdfast_api::snapshot::{JobStatus, RunFailure, SnapshotPhase};
+use holdfast_api::snapshot::{JobStatus, RunFailure, SnapshotPhase, Timing};
 use holdfast_api::{
     BackupStore, ClusterRepository, DeletedSnapshot, Maintenance, Repository, RepositoryReplication,
     RepositorySpec, Restore, Snapshot, SnapshotPolicy, SnapshotSchedule,
@@ -235,33 +235,41 @@ impl AnyObject {
 
     /// The start of a backup or restore, or else the creation of the object.
     pub fn started(&self) -> Option<Timestamp> {
-        let of_backup = || self.get::<Snapshot>()?.status.as_ref()?.timing.as_ref();
-        let of_restore = || self.get::<Restore>()?.status.as_ref()?.timing.as_ref();
-        let recorded = of_backup()
-            .or_else(of_restore)
-            .and_then(|timing| timing.start_time);
+        let recorded = self.timing().and_then(|timing| timing.start_time);
         recorded.or(self.creation_timestamp().map(|time| time.0))
+    }
+
+    fn timing(&self) -> Option<&Timing> {
+        match self.get::<Snapshot>() {
+            Some(snapshot) => snapshot.status.as_ref()?.timing.as_ref(),
+            None => self.get::<Restore>()?.status.as_ref()?.timing.as_ref(),
+        }
     }
 
     /// The Job of a backup or restore.
     pub fn job(&self) -> Option<&JobStatus> {
-        let of_backup = || self.get::<Snapshot>()?.status.as_ref()?.job.as_ref();
-        of_backup().or_else(|| self.get::<Restore>()?.status.as_ref()?.job.as_ref())
+        match self.get::<Snapshot>() {
+            Some(snapshot) => snapshot.status.as_ref()?.job.as_ref(),
+            None => self.get::<Restore>()?.status.as_ref()?.job.as_ref(),
+        }
     }
 
     /// Why the Job of a backup or restore failed, also while it is being retried.
     pub fn failure(&self) -> Option<&RunFailure> {
-        let of_backup = || self.get::<Snapshot>()?.status.as_ref()?.reported_failure();
-        of_backup().or_else(|| {
-            let status = self.get::<Restore>()?.status.as_ref()?;
-            status.failure.as_ref().or(status.retried_failure.as_ref())
-        })
+        if let Some(snapshot) = self.get::<Snapshot>() {
+            return snapshot.status.as_ref()?.reported_failure();
+        }
+
+        let status = self.get::<Restore>()?.status.as_ref()?;
+        status.failure.as_ref().or(status.retried_failure.as_ref())
     }
 
     /// The name of the SnapshotPolicy that a Snapshot or a SnapshotSchedule belongs to.
     pub fn policy_name(&self) -> Option<&str> {
-        let of_backup = || self.get::<Snapshot>()?.spec.policy_ref.as_ref();
-        let reference = of_backup().or_else(|| self.get::<SnapshotSchedule>()?.spec.policy_ref.as_ref());
+        let reference = match self.get::<Snapshot>() {
+            Some(snapshot) => snapshot.spec.policy_ref.as_ref(),
+            None => self.get::<SnapshotSchedule>()?.spec.policy_ref.as_ref(),
+        };
         Some(&reference?.name)
     }
 
@@ -272,12 +280,18 @@ impl AnyObject {
             Content::Maintenance(object) => Some(&object.spec.repository),
             Content::RepositoryReplication(object) => Some(&object.spec.source_ref),
             Content::Restore(object) => {
-                let resolved = || object.status.as_ref()?.resolved.as_ref()?.repository.as_ref();
-                resolved().or(object.spec.repository.as_ref())
+                let resolved = object
+                    .status
+                    .as_ref()
+                    .and_then(|status| status.resolved.as_ref()?.repository.as_ref());
+                resolved.or(object.spec.repository.as_ref())
             }
             Content::Snapshot(object) => {
-                let resolved = || object.status.as_ref()?.resolved.as_ref()?.repository.as_ref();
-                resolved().or(object.spec.repository.as_ref())
+                let resolved = object
+                    .status
+                    .as_ref()
+                    .and_then(|status| status.resolved.as_ref()?.repository.as_ref());
+                resolved.or(object.spec.repository.as_ref())
             }
             Content::SnapshotPolicy(object) => object.spec.repository.as_ref(),
             Content::BackupStore(_)
@@ -301,8 +315,10 @@ impl AnyObject {
 
     /// The status of a Repository or ClusterRepository.
     pub fn repository_status(&self) -> Option<&RepositoryStatus> {
-        let namespaced = || self.get::<Repository>()?.status.as_ref();
-        namespaced().or_else(|| self.get::<ClusterRepository>()?.status.as_ref())
+        match self.get::<Repository>() {
+            Some(repository) => repository.status.as_ref(),
+            None => self.get::<ClusterRepository>()?.status.as_ref(),
+        }
     }
 
     /// Whether the object is a repository that has connected at least once.

@@ -1,18 +1,21 @@
 //! Parses `KIND/NAME` command-line arguments. As in kubectl, a kind can be singular, plural or a short name.
 
 use anyhow::{Context as _, Result, ensure};
+use holdfast_api::{ClusterRepository, DeletedSnapshot, Repository, Snapshot, SnapshotPolicy};
 use holdfast_core::deletion::RepositoryKey;
+use kube::Resource;
 
 use crate::client::kinds::Kind;
 
-/// Returns the name in `KIND/NAME` or `KIND.GROUP/NAME`, if the argument names an object of `kind`.
-pub fn name_of<'a>(kind: &str, text: &'a str) -> Option<&'a str> {
+/// Returns the name in `KIND/NAME` or `KIND.GROUP/NAME`, if the argument names an object of the kind `K`.
+fn name_of<K: Resource<DynamicType = ()>>(text: &str) -> Option<&str> {
     let (prefix, name) = text.split_once('/')?;
     let found = Kind::named(prefix).ok()?;
     let is_in_group = prefix
         .split_once('.')
         .is_none_or(|(_, group)| group == found.resource.group);
-    (found.name == kind && is_in_group && !name.is_empty() && !name.contains('/')).then_some(name)
+
+    (found.is::<K>() && is_in_group && !name.is_empty() && !name.contains('/')).then_some(name)
 }
 
 /// Whether `kind` is one of kubectl's names for a PersistentVolumeClaim.
@@ -30,12 +33,14 @@ pub fn repository(text: &str, namespace: &str) -> Result<RepositoryKey> {
         text.contains('/'),
         "{text:?} has no kind: use repository/{text} or clusterrepository/{text}"
     );
-    if let Some(name) = name_of("ClusterRepository", text) {
+
+    if let Some(name) = name_of::<ClusterRepository>(text) {
         return Ok(RepositoryKey::ClusterRepository {
             name: name.to_owned(),
         });
     }
-    let name = name_of("Repository", text).with_context(|| {
+
+    let name = name_of::<Repository>(text).with_context(|| {
         format!("{text:?} is not a repository: use repository/NAME or clusterrepository/NAME")
     })?;
     Ok(RepositoryKey::Repository {
@@ -46,16 +51,17 @@ pub fn repository(text: &str, namespace: &str) -> Result<RepositoryKey> {
 
 /// Reads `NAME`, `snapshot/NAME` or `deletedsnapshot/NAME`.
 pub fn any_snapshot(text: &str) -> Result<String> {
-    with_optional_kind("Snapshot", name_of("DeletedSnapshot", text).unwrap_or(text))
+    with_optional_kind::<Snapshot>(name_of::<DeletedSnapshot>(text).unwrap_or(text))
 }
 
 /// Reads `NAME` or `snapshotpolicy/NAME`.
 pub fn policy(text: &str) -> Result<String> {
-    with_optional_kind("SnapshotPolicy", text)
+    with_optional_kind::<SnapshotPolicy>(text)
 }
 
-fn with_optional_kind(kind: &str, text: &str) -> Result<String> {
-    let name = name_of(kind, text).unwrap_or(text);
+fn with_optional_kind<K: Resource<DynamicType = ()>>(text: &str) -> Result<String> {
+    let kind = K::kind(&());
+    let name = name_of::<K>(text).unwrap_or(text);
     ensure!(
         !name.contains('/'),
         "{text:?} is not a {kind}: use NAME or {}/NAME",

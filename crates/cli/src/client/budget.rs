@@ -18,6 +18,12 @@ pub struct Cost {
     pub time: Duration,
 }
 
+impl Cost {
+    fn exceeds(self, limit: Self) -> bool {
+        self.bytes > limit.bytes || self.time > limit.time
+    }
+}
+
 /// A limit on the cost of each namespace. The default has no limit.
 #[derive(Debug, Default)]
 pub struct Budget {
@@ -26,6 +32,7 @@ pub struct Budget {
 }
 
 impl Budget {
+    /// A budget in which each namespace may cost up to `limit`.
     pub fn per_namespace(limit: Cost) -> Self {
         Self {
             limit: Some(limit),
@@ -46,8 +53,10 @@ impl Budget {
         if !terms.is_empty() {
             pages.params.field_selector = Some(terms.join(","));
         }
+
         let started = Instant::now();
         let page = pages.next().await?;
+
         if let Some(objects) = &page {
             let share = started.elapsed().div_f64(objects.len().max(1) as f64);
             for object in objects {
@@ -79,6 +88,7 @@ impl Budget {
         let Some(limit) = self.limit else {
             return Some(object);
         };
+
         object.meta_mut().managed_fields = None;
         let used = self.used.entry(object.meta().namespace.clone()).or_default();
         used.bytes += size(&object);
@@ -96,12 +106,10 @@ impl Budget {
 
     /// The namespaces that exceeded the limit, and whose objects are therefore incomplete.
     pub fn exceeded(&self) -> impl Iterator<Item = Option<String>> {
-        let exceeds = |used: &Cost| {
-            self.limit
-                .is_some_and(|limit| used.bytes > limit.bytes || used.time > limit.time)
-        };
-        let exceeded = self.used.iter().filter(move |(_, used)| exceeds(used));
-        exceeded.map(|(namespace, _)| namespace.clone())
+        self.used
+            .iter()
+            .filter(|(_, used)| self.limit.is_some_and(|limit| used.exceeds(limit)))
+            .map(|(namespace, _)| namespace.clone())
     }
 }
 

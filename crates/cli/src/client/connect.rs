@@ -1,6 +1,9 @@
 //! Connects to the cluster with the user's kubeconfig and turns API errors into actionable messages.
 
+use std::path::PathBuf;
+
 use anyhow::{Context as _, Result, anyhow};
+use holdfast_api::names::{API_VERSION, LEDGER_GROUP};
 use holdfast_core::deletion::RepositoryKey;
 use k8s_openapi::api::authorization::v1::{
     ResourceAttributes, SelfSubjectAccessReview, SelfSubjectAccessReviewSpec,
@@ -9,12 +12,18 @@ use kube::api::{ListParams, PostParams};
 use kube::core::NamespaceResourceScope;
 use kube::{Api, Client, Resource};
 use serde::de::DeserializeOwned;
-use std::error::Error as _;
-use std::path::PathBuf;
 
 use crate::client::failure::{Code, failure};
 use crate::client::pages::Pages;
 use crate::client::{MANAGER, kubeconfig, proxy};
+
+/// Parts of the messages with which admission, as opposed to RBAC, answers 403 Forbidden.
+const ADMISSION_DENIALS: [&str; 4] = [
+    "ValidatingAdmissionPolicy",
+    "admission webhook",
+    "exceeded quota",
+    "being terminated",
+];
 
 /// Connection flags.
 #[derive(Debug, clap::Args)]
@@ -42,6 +51,7 @@ pub struct Args {
 pub struct Connection {
     /// Client with the user's credentials.
     pub client: Client,
+    /// The namespace that `-n` or the kubeconfig selects.
     pub namespace: String,
 }
 
@@ -72,6 +82,7 @@ impl Connection {
                 },
                 ..SelfSubjectAccessReview::default()
             };
+
             match api.create(&PostParams::default(), &review).await {
                 Ok(response) if response.status.as_ref().is_some_and(|status| !status.allowed) => {
                     return Err(failure(Code::Forbidden, missing));
@@ -118,10 +129,12 @@ impl Args {
         if let Some(simulated) = crate::testing::connection(self.namespace.as_deref()) {
             return Ok(simulated);
         }
+
         let mut config = kubeconfig::load(self.kubeconfig.as_deref(), self.context.as_deref())?;
         // The API server derives the field manager from this header if a write names none.
         let agent = format!("{MANAGER}/{}", env!("CARGO_PKG_VERSION"));
         config.headers.push((http::header::USER_AGENT, agent.parse()?));
+
         if let Some(user) = &self.impersonate {
             config.auth_info.impersonate = Some(user.clone());
         }
@@ -129,6 +142,7 @@ impl Args {
             anyhow::ensure!(self.impersonate.is_some(), "--as-group requires --as");
             config.auth_info.impersonate_groups = Some(self.as_group.clone());
         }
+
         let namespace = self
             .namespace
             .clone()
@@ -172,7 +186,7 @@ where
 /// Describes an API request for use in error messages.
 #[derive(Debug, Clone, Copy)]
 pub struct RequestInfo<'a> {
-    /// `get`, `list` or `patch`.
+    /// The RBAC verb, such as `get`.
     pub verb: &'a str,
     /// Plural of the kind.
     pub plural: &'a str,
@@ -211,18 +225,10 @@ impl<'a> RequestInfo<'a> {
     /// Names the missing permission and a role that grants it. Admission policy denials are passed through.
     fn forbidden_message(&self, message: &str) -> String {
         let Self { verb, plural, .. } = self;
-        let role = match (*verb, self.namespace) {
-            _ if [
-                "ValidatingAdmissionPolicy",
-                "admission webhook",
-                "exceeded quota",
-                "being terminated",
-            ]
-            .iter()
-            .any(|cause| message.contains(cause)) =>
-            {
-                message
-            }
+        let is_admission_denial = ADMISSION_DENIALS.iter().any(|cause| message.contains(cause));
+
+        let remedy = match (*verb, self.namespace) {
+            _ if is_admission_denial => message,
             _ if self.is_ledger_resource() => "ask an administrator for the ClusterRole holdfast-accountant",
             ("get" | "list", Some(_)) => {
                 "ask an administrator for the ClusterRole view, or choose another namespace with -n"
@@ -236,68 +242,75 @@ impl<'a> RequestInfo<'a> {
             }
             _ => "ask an administrator for the ClusterRole edit",
         };
-        format!("you may not {verb} {plural} {}: {role}", self.scope())
+        format!("you may not {verb} {plural} {}: {remedy}", self.scope())
     }
 
     /// Converts `error` into a message with a suggested fix.
     pub fn failed(&self, error: kube::Error) -> anyhow::Error {
         let Self { verb, plural, .. } = self;
-        if let (kube::Error::Api(status), Some(namespace)) = (&error, self.namespace)
-            && status.message == format!("namespaces \"{namespace}\" not found")
+        let kube::Error::Api(status) = &error else {
+            return anyhow!(
+                "cannot {verb} {plural}: {}; check that the API server is reachable and that \
+                 --kubeconfig, --context and the proxy settings (HTTPS_PROXY, NO_PROXY) are correct",
+                root_cause(&error)
+            );
+        };
+        let message = &status.message;
+
+        if let Some(namespace) = self.namespace
+            && *message == format!("namespaces \"{namespace}\" not found")
         {
             return anyhow!(
                 "there is no namespace {namespace}: choose another with -n, or run `kubectl create namespace {namespace}`"
             );
         }
-        match (&error, self.name) {
-            (kube::Error::Api(status), _) if status.code == 401 => anyhow!(
-                "the API server rejected your credentials: {}; log in again or choose another context \
-                 with --context",
-                status.message
+
+        match status.code {
+            401 => anyhow!(
+                "the API server rejected your credentials: {message}; log in again or choose another context \
+                 with --context"
             ),
-            (kube::Error::Api(status), _) if status.code == 403 => {
-                failure(Code::Forbidden, self.forbidden_message(&status.message))
-            }
-            (kube::Error::Api(status), Some(name))
-                if status.code == 404 && status.message.contains(name) && self.is_ledger_resource() =>
-            {
-                anyhow!(
-                    "there is no {} {name}: list them with `kubectl get {plural}.{}`",
-                    plural.trim_end_matches('s'),
-                    holdfast_api::names::LEDGER_GROUP,
-                )
-            }
-            (kube::Error::Api(status), Some(name)) if status.code == 404 && status.message.contains(name) => {
-                anyhow!(
-                    "there is no {} {name} {}: choose another namespace with -n, or check `kubectl \
-                     get events` if it was already deleted",
-                    plural.trim_end_matches('s'),
-                    self.scope()
-                )
-            }
-            (kube::Error::Api(status), _) if status.code == 404 && self.is_ledger_resource() => anyhow!(
-                "the cluster has no resource {plural} in {}: Holdfast is not installed, or is installed \
-                 without the quota; install the chart with quota.enabled=true or choose another cluster \
-                 with --context",
-                holdfast_api::names::LEDGER_GROUP
+            403 => failure(Code::Forbidden, self.forbidden_message(message)),
+            404 => match self.name {
+                Some(name) if message.contains(name) => self.missing_object(name),
+                Some(_) | None => self.missing_crd(),
+            },
+            _ => anyhow!(
+                "the API server rejected the request to {verb} {plural} {}: {message}",
+                self.scope()
             ),
-            (kube::Error::Api(status), _) if status.code == 404 => anyhow!(
-                "the cluster has no resource {plural} in {}: Holdfast is not installed; install the \
-                 chart or choose another cluster with --context",
-                holdfast_api::names::API_VERSION
-            ),
-            (kube::Error::Api(status), _) => {
-                anyhow!(
-                    "the API server rejected the request to {verb} {plural} {}: {}",
-                    self.scope(),
-                    status.message
-                )
-            }
-            (error, _) => anyhow!(
-                "cannot {verb} {plural}: {}; check that the API server is reachable and that \
-                 --kubeconfig, --context and the proxy settings (HTTPS_PROXY, NO_PROXY) are correct",
-                root_cause(error)
-            ),
+        }
+    }
+
+    fn missing_object(&self, name: &str) -> anyhow::Error {
+        let plural = self.plural;
+        let singular = plural.trim_end_matches('s');
+
+        if self.is_ledger_resource() {
+            anyhow!("there is no {singular} {name}: list them with `kubectl get {plural}.{LEDGER_GROUP}`")
+        } else {
+            anyhow!(
+                "there is no {singular} {name} {}: choose another namespace with -n, or check `kubectl \
+                 get events` if it was already deleted",
+                self.scope()
+            )
+        }
+    }
+
+    fn missing_crd(&self) -> anyhow::Error {
+        let plural = self.plural;
+
+        if self.is_ledger_resource() {
+            anyhow!(
+                "the cluster has no resource {plural} in {LEDGER_GROUP}: Holdfast is not installed, or is \
+                 installed without the quota; install the chart with quota.enabled=true or choose another \
+                 cluster with --context"
+            )
+        } else {
+            anyhow!(
+                "the cluster has no resource {plural} in {API_VERSION}: Holdfast is not installed; install \
+                 the chart or choose another cluster with --context"
+            )
         }
     }
 
@@ -309,10 +322,8 @@ impl<'a> RequestInfo<'a> {
 
 fn root_cause(error: &kube::Error) -> String {
     let mut cause: &dyn std::error::Error = error;
-    let mut boxed = error.source();
-    while let Some(next) = boxed {
-        cause = next;
-        boxed = next.source();
+    while let Some(source) = cause.source() {
+        cause = source;
     }
     cause.to_string()
 }

@@ -3,7 +3,8 @@
 use std::sync::LazyLock;
 
 use anyhow::{Context as _, Result};
-use holdfast_api::{crd, names};
+use holdfast_api::{Artifact, crd, names};
+use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinitionSpec;
 use kube::api::{ApiResource, DynamicObject, GroupVersionKind};
 use kube::{Api, Resource};
 
@@ -26,25 +27,31 @@ pub struct Kind {
 
 /// Every kind that has a CRD in the chart, except the quota's Artifact records.
 pub static KINDS: LazyLock<Vec<Kind>> = LazyLock::new(|| {
-    let specs = crd::all().into_iter().map(|crd| crd.spec);
-    let kinds = specs.filter(|spec| spec.names.kind != "Artifact").map(|spec| {
+    crd::all()
+        .into_iter()
+        .map(|crd| Kind::of_crd(crd.spec))
+        .filter(|kind| !kind.is::<Artifact>())
+        .collect()
+});
+
+impl Kind {
+    fn of_crd(spec: CustomResourceDefinitionSpec) -> Self {
         let gvk = GroupVersionKind::gvk(&spec.group, names::VERSION, &spec.names.kind);
+
         let singular = spec.names.kind.to_lowercase();
         let mut aliases = spec.names.short_names.unwrap_or_default();
         // SnapshotPolicy and SnapshotSchedule can also be written as `policy` and `schedule`.
         aliases.extend(singular.strip_prefix("snapshot").map(str::to_owned));
         aliases.extend([singular, spec.names.plural.clone()]);
-        Kind {
+
+        Self {
             resource: ApiResource::from_gvk_with_plural(&gvk, &spec.names.plural),
             name: spec.names.kind,
             namespaced: spec.scope == "Namespaced",
             aliases,
         }
-    });
-    kinds.collect()
-});
+    }
 
-impl Kind {
     /// Finds a kind by its singular, plural or short name. A group suffix, as in `kubectl get -o name`, is ignored.
     pub fn named(name: &str) -> Result<&'static Self> {
         let name = name.split('.').next().unwrap_or_default().to_lowercase();

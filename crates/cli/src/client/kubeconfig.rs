@@ -26,6 +26,7 @@ pub fn load(path: Option<&Path>, context: Option<&str>) -> Result<Config> {
         }
         None => return Err(anyhow!("no kubeconfig file exists").context(ADVICE)),
     };
+
     if config.proxy_url.is_none() {
         config.proxy_url = proxy::from_environment(&config.cluster_url, |name| std::env::var(name).ok())?;
     }
@@ -47,6 +48,7 @@ fn read(path: Option<&Path>) -> Result<Option<Kubeconfig>> {
     if let Some(path) = path {
         return Ok(Some(Kubeconfig::read_from(path)?));
     }
+
     let paths = match std::env::var_os("KUBECONFIG").filter(|list| !list.is_empty()) {
         Some(list) => std::env::split_paths(&list).collect::<Vec<_>>(),
         None => std::env::home_dir()
@@ -54,6 +56,7 @@ fn read(path: Option<&Path>) -> Result<Option<Kubeconfig>> {
             .map(|home| home.join(".kube/config"))
             .collect(),
     };
+
     let mut merged: Option<Kubeconfig> = None;
     for path in paths.iter().filter(|path| path.try_exists().unwrap_or(true)) {
         merged = Some(merged.unwrap_or_default().merge(Kubeconfig::read_from(path)?)?);
@@ -67,15 +70,17 @@ fn select(file: Kubeconfig, context: Option<&str>) -> Result<Config> {
     let name = context
         .or(file.current_context.as_deref())
         .context("the kubeconfig has no current context")?;
-    let context = file.contexts.into_iter().find(|entry| entry.name == name);
-    let context = context
+    let context = file
+        .contexts
+        .into_iter()
+        .find(|entry| entry.name == name)
         .and_then(|entry| entry.context)
         .with_context(|| format!("the kubeconfig has no context {name}"))?;
-    let cluster = file
+
+    let cluster_entry = file
         .clusters
         .into_iter()
-        .find(|entry| entry.name == context.cluster);
-    let cluster = cluster
+        .find(|entry| entry.name == context.cluster)
         .and_then(|entry| entry.cluster)
         .with_context(|| format!("the kubeconfig has no cluster {}", context.cluster))?;
     let user = file
@@ -83,21 +88,24 @@ fn select(file: Kubeconfig, context: Option<&str>) -> Result<Config> {
         .into_iter()
         .find(|entry| Some(&entry.name) == context.user.as_ref());
     // The conversion reads the certificate authority from its file or from the inline data.
-    let cluster = ExecAuthCluster::try_from(&cluster)?;
+    let cluster = ExecAuthCluster::try_from(&cluster_entry)?;
 
     let server = cluster.server.as_deref().unwrap_or_default();
     let mut config = Config::new(server.parse().context("the cluster's server is not a URL")?);
     config.default_namespace = context.namespace.unwrap_or(config.default_namespace);
     config.accept_invalid_certs = cluster.insecure_skip_tls_verify == Some(true);
     config.tls_server_name.clone_from(&cluster.tls_server_name);
+
     if let Some(pem) = &cluster.certificate_authority_data {
-        let certificates = CertificateDer::pem_slice_iter(pem).map(|der| der.map(|der| der.to_vec()));
-        let certificates = certificates.collect::<Result<_, _>>();
+        let certificates = CertificateDer::pem_slice_iter(pem)
+            .map(|der| der.map(|der| der.to_vec()))
+            .collect::<Result<_, _>>();
         config.root_cert = Some(certificates.context("the cluster's certificate authority is invalid")?);
     }
     if let Some(url) = cluster.proxy_url.as_deref().filter(|url| !url.is_empty()) {
         config.proxy_url = Some(proxy::parse("proxy-url", url)?);
     }
+
     config.auth_info = user.and_then(|entry| entry.auth_info).unwrap_or_default();
     if let Some(exec) = &mut config.auth_info.exec
         && exec.provide_cluster_info

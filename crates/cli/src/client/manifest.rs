@@ -40,22 +40,25 @@ impl Manifest {
     pub fn with_defaults<K: Serialize + DeserializeOwned>(object: &K, explicit: &[&str]) -> Result<Self> {
         let complete = serde_json::to_value(object)?;
         let mut manifest = complete.clone();
-        for (parent, field) in scalar_fields(&complete, "") {
-            let path = format!("{parent}/{field}");
+
+        for Field { parent, name } in scalar_fields(&complete, "") {
+            let path = format!("{parent}/{name}");
             let is_explicit = EXPLICIT.iter().chain(explicit).any(|end| path.ends_with(end));
             if is_explicit || !path.starts_with("/spec/") {
                 continue;
             }
+
             // The field has its default value if the object decodes to the same without it.
             let mut shorter = manifest.clone();
             if let Some(Value::Object(fields)) = shorter.pointer_mut(&parent) {
-                fields.remove(field);
+                fields.remove(name);
             }
             let decoded = K::deserialize(&shorter).and_then(serde_json::to_value);
             if decoded.is_ok_and(|decoded| decoded == complete) {
                 manifest = shorter;
             }
         }
+
         Ok(Self(manifest))
     }
 
@@ -70,6 +73,7 @@ impl Manifest {
         if let Value::Object(fields) = &mut stored.data {
             fields.remove("status");
         }
+
         let mut manifest = serde_json::to_value(stored)?;
         patch.apply_to(&mut manifest);
         Ok(Self(manifest))
@@ -77,8 +81,9 @@ impl Manifest {
 
     /// The kind and the name, such as `Secret backups-password`.
     pub fn title(&self) -> String {
-        let [kind, name] = [&self.0["kind"], &self.0["metadata"]["name"]].map(Value::as_str);
-        format!("{} {}", kind.unwrap_or_default(), name.unwrap_or_default())
+        let kind = self.0["kind"].as_str().unwrap_or_default();
+        let name = self.0["metadata"]["name"].as_str().unwrap_or_default();
+        format!("{kind} {name}")
     }
 }
 
@@ -88,14 +93,24 @@ impl fmt::Display for Manifest {
     }
 }
 
-/// Each field below `value` that is neither an object nor a list, as the JSON pointer of its parent and its name.
-fn scalar_fields<'a>(value: &'a Value, pointer: &str) -> Vec<(String, &'a str)> {
+/// The position of a field in a JSON document.
+struct Field<'a> {
+    /// The JSON pointer of the object that has the field.
+    parent: String,
+    name: &'a str,
+}
+
+/// Each field below `value` that is neither an object nor a list. `pointer` is the position of `value`.
+fn scalar_fields<'a>(value: &'a Value, pointer: &str) -> Vec<Field<'a>> {
     let mut found = Vec::new();
     for (name, field) in value.as_object().into_iter().flatten() {
         if field.is_object() || field.is_array() {
             found.extend(scalar_fields(field, &format!("{pointer}/{name}")));
         } else {
-            found.push((pointer.to_owned(), name.as_str()));
+            found.push(Field {
+                parent: pointer.to_owned(),
+                name,
+            });
         }
     }
     for (index, item) in value.as_array().into_iter().flatten().enumerate() {

@@ -5,6 +5,7 @@ use std::fmt;
 use holdfast_api::shared::{RepositoryKind, RepositoryRef};
 use holdfast_api::{ClusterRepository, Repository};
 use holdfast_core::command::Operand;
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::{Resource, ResourceExt as _};
 use serde::Serialize;
 
@@ -74,7 +75,7 @@ impl Operand for ObjectName {
     fn kind_and_name(&self) -> String {
         match self.kind.as_str() {
             FILE => self.name.clone(),
-            "PersistentVolumeClaim" => format!("pvc/{}", self.name),
+            _ if self.is::<PersistentVolumeClaim>() => format!("pvc/{}", self.name),
             kind => format!("{}/{}", kind.to_lowercase(), self.name),
         }
     }
@@ -90,6 +91,7 @@ impl fmt::Display for ObjectName {
         if !self.group.contains('.') {
             return f.write_str(&self.arguments());
         }
+
         write!(f, "{}.{}/{}", self.kind.to_lowercase(), self.group, self.name)?;
         self.namespace.iter().try_for_each(|name| write!(f, " -n {name}"))
     }

@@ -152,7 +152,11 @@ where
             }
         }
     };
-    let paced = async { tokio::join!(event, tokio::time::sleep(MIN_WAIT)).0 };
+
+    let paced = async {
+        let (changed, ()) = tokio::join!(event, tokio::time::sleep(MIN_WAIT));
+        changed
+    };
     tokio::select! {
         Some(()) = paced => {}
         () = tokio::time::sleep(limit) => {}
@@ -173,30 +177,20 @@ pub async fn delete<K: Object>(connection: &Connection, name: &str) -> Result<()
 
 /// Advice for a name that does not exist, which is usually a typo or a forgotten `-n`. Failed requests are ignored.
 pub async fn alternatives<K: Object>(connection: &Connection, name: &str) -> String {
-    let named = first::<K>(
-        connection,
-        None,
-        ListParams::default().fields(&format!("metadata.name={name}")),
-    )
-    .await;
-    let named = named
+    let by_name = ListParams::default().fields(&format!("metadata.name={name}"));
+    let elsewhere: Vec<_> = first::<K>(connection, None, by_name)
+        .await
         .into_iter()
-        .filter(|meta| meta.name.as_deref() == Some(name));
-    let in_namespace = first::<K>(
-        connection,
-        Some(connection.namespace.as_str()),
-        ListParams::default(),
-    )
-    .await;
-    advise(
-        &in_namespace
-            .into_iter()
-            .filter_map(|meta| meta.name)
-            .collect::<Vec<_>>(),
-        &named.filter_map(|meta| meta.namespace).collect::<Vec<_>>(),
-        format!("{}.{}", K::plural(&()), K::group(&())).trim_end_matches('.'),
-        &connection.namespace,
-    )
+        .filter(|meta| meta.name.as_deref() == Some(name))
+        .filter_map(|meta| meta.namespace)
+        .collect();
+
+    let namespace = connection.namespace.as_str();
+    let in_namespace = first::<K>(connection, Some(namespace), ListParams::default()).await;
+    let names: Vec<_> = in_namespace.into_iter().filter_map(|meta| meta.name).collect();
+
+    let resource = format!("{}.{}", K::plural(&()), K::group(&()));
+    advise(&names, &elsewhere, resource.trim_end_matches('.'), namespace)
 }
 
 /// The metadata of the first few matching objects, or none if they cannot be listed.

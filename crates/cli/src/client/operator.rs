@@ -39,10 +39,11 @@ fn is_enabled(deployment: &Deployment, name: &str) -> bool {
     value(deployment, name) == Some("true")
 }
 
+/// The value of an environment variable of the operator.
 fn value<'a>(deployment: &'a Deployment, name: &str) -> Option<&'a str> {
-    let pod = deployment.spec.as_ref().and_then(|s| s.template.spec.as_ref());
-    pod.into_iter()
-        .flat_map(|pod| &pod.containers)
+    let pod = deployment.spec.as_ref()?.template.spec.as_ref()?;
+    pod.containers
+        .iter()
         .flat_map(|container| container.env.iter().flatten())
         .find(|variable| variable.name == name)?
         .value

@@ -95,6 +95,7 @@ impl MergePatch {
             .map(|field| (field.to_owned(), Value::Null))
             .collect();
         metadata.insert("name".to_owned(), name.into());
+
         self.0["metadata"] = metadata.into();
         self
     }

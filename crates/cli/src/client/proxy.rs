@@ -22,17 +22,16 @@ use tower::{BoxError, ServiceBuilder};
 /// # Errors
 /// If the selected proxy is not a supported URL.
 pub fn from_environment(server: &Uri, variable: impl Fn(&str) -> Option<String>) -> Result<Option<Uri>> {
-    let setting = |name: &str| {
-        let values = [variable(name), variable(&name.to_lowercase())];
-        values.into_iter().flatten().find(|value| !value.is_empty())
-    };
     let (name, default_port) = match server.scheme_str() {
         Some("http") => ("HTTP_PROXY", 80),
         _ => ("HTTPS_PROXY", 443),
     };
     let host = server.host().unwrap_or_default().to_lowercase();
     let port = server.port_u16().unwrap_or(default_port);
-    let no_proxy = setting("NO_PROXY").unwrap_or_default().to_lowercase();
+
+    let no_proxy = read_setting("NO_PROXY", &variable)
+        .unwrap_or_default()
+        .to_lowercase();
     let is_direct = host == "localhost"
         || address(&host).is_some_and(|address| address.is_loopback())
         || no_proxy
@@ -41,7 +40,16 @@ pub fn from_environment(server: &Uri, variable: impl Fn(&str) -> Option<String>)
     if is_direct {
         return Ok(None);
     }
-    setting(name).map(|url| parse(name, &url)).transpose()
+
+    read_setting(name, &variable)
+        .map(|url| parse(name, &url))
+        .transpose()
+}
+
+/// The value of the variable `name` or, if that is unset or empty, of its lowercase form.
+fn read_setting(name: &str, variable: &impl Fn(&str) -> Option<String>) -> Option<String> {
+    let values = [variable(name), variable(&name.to_lowercase())];
+    values.into_iter().flatten().find(|value| !value.is_empty())
 }
 
 /// Whether one entry of `NO_PROXY` matches the server. A malformed entry matches nothing.
@@ -49,6 +57,7 @@ fn excludes(entry: &str, host: &str, port: u16) -> bool {
     if entry == "*" {
         return true;
     }
+
     // A bare IPv6 address can end in what looks like a port.
     let entry = match address(entry) {
         Some(_) => entry,
@@ -58,6 +67,7 @@ fn excludes(entry: &str, host: &str, port: u16) -> bool {
         return address(entry) == Some(server)
             || entry.parse::<IpNet>().is_ok_and(|net| net.contains(&server));
     }
+
     let domain = entry
         .strip_prefix("*.")
         .or(entry.strip_prefix('.'))
@@ -89,12 +99,14 @@ fn normalize(url: &str) -> Option<Uri> {
         "socks5" | "socks5h" => ("socks5", 1080),
         _ => return None,
     };
+
     let authority: Authority = rest.trim_end_matches('/').parse().ok()?;
     // kube ends the credentials at the first `@`, but a user name is often an email address.
     let credentials = authority
         .as_str()
         .rsplit_once('@')
         .map_or_else(String::new, |(text, _)| text.replace('@', "%40") + "@");
+
     let port = authority.port_u16().unwrap_or(default_port);
     format!("{scheme}://{credentials}{}:{port}", authority.host())
         .parse()
@@ -111,6 +123,7 @@ pub fn client(config: Config) -> Result<Client> {
     let Some((url, credentials)) = socks.zip(credentials) else {
         return Ok(Client::try_from(config)?);
     };
+
     // kube's own connector does not authenticate to a SOCKS proxy.
     let (user, password) = credentials.split_once(':').unwrap_or((credentials, ""));
     let decode = |text| percent_decode_str(text).decode_utf8_lossy().into_owned();
@@ -119,6 +132,7 @@ pub fn client(config: Config) -> Result<Client> {
     tcp.set_connect_timeout(config.connect_timeout);
     let tunnel = SocksV5::new(url.clone(), tcp).with_auth(decode(user), decode(password));
     let connector = config.rustls_https_connector_with_connector(tunnel)?;
+
     let service = ServiceBuilder::new()
         .layer(config.base_uri_layer())
         .option_layer(config.auth_layer()?)

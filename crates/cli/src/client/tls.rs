@@ -20,6 +20,16 @@ pub fn install_provider() {
     let _ = provider.install_default();
 }
 
+/// 256 bits from the provider's secure random number generator. Returns `None` if the generator fails.
+pub fn random_secret() -> Option<[u8; 32]> {
+    let mut secret = [0; 32];
+    aws_lc_rs::default_provider()
+        .secure_random
+        .fill(&mut secret)
+        .ok()?;
+    Some(secret)
+}
+
 #[derive(Debug)]
 struct OpaqueKeyProvider;
 

@@ -35,22 +35,28 @@ pub async fn newest_pod(
             .get(names::OWNER_UID_LABEL)
             .is_some_and(|uid| uids.contains(uid))
     });
-    let Some(job) = jobs.iter().max_by_key(|job| {
-        // A Restore's two Jobs can be created within the same second.
-        let resolves = job
-            .labels()
-            .get(names::OP_LABEL)
-            .is_some_and(|op| op == names::OP_RESOLVE);
-        (job.creation_timestamp(), !resolves)
-    }) else {
+
+    // A Restore's two Jobs can be created within the same second, and the lookup comes first.
+    let Some(job) = jobs
+        .iter()
+        .max_by_key(|job| (job.creation_timestamp(), !is_lookup(job)))
+    else {
         return Ok(None);
     };
+
     let labels = format!(
         "batch.kubernetes.io/controller-uid={}",
         job.uid().unwrap_or_default()
     );
     let pods = objects::list::<Pod>(connection, job.namespace().as_deref(), Some(&labels)).await?;
     Ok(pods.into_iter().max_by_key(|pod| pod.creation_timestamp()))
+}
+
+/// Whether the Job looks up the snapshot of a Restore.
+fn is_lookup(job: &Job) -> bool {
+    job.labels()
+        .get(names::OP_LABEL)
+        .is_some_and(|op| op == names::OP_RESOLVE)
 }
 
 /// Calls `on_line` with each line of the pod's log, including the newline.
@@ -68,6 +74,7 @@ pub async fn read_log(
         .log_stream(&name, &params)
         .await
         .map_err(|error| objects::failed("get", "pods/log", namespace, error))?;
+
     let mut lines = std::pin::pin!(stream.lines());
     while let Some(line) = lines.try_next().await.context("cannot read the pod's log")? {
         on_line(&format!("{line}\n"))?;

@@ -40,6 +40,7 @@ pub struct Group {
 }
 
 impl Group {
+    /// The group of a single PVC.
     pub fn of_pvc(name: &str) -> Self {
         Self {
             name: name.to_owned(),
@@ -72,11 +73,12 @@ impl Group {
         let name = set.name_any();
         let spec = set.spec.unwrap_or_default();
         let mut group = Self::of_pod(&name, spec.template.spec);
+
         for template in spec.volume_claim_templates.unwrap_or_default() {
-            let is_own = |pvc: &String| is_from_claim_template(pvc, &template.name_any(), &name);
+            let names = all.iter().map(|pvc| pvc.name_any());
             group
                 .pvcs
-                .extend(all.iter().map(|pvc| pvc.name_any()).filter(is_own));
+                .extend(names.filter(|pvc| is_from_claim_template(pvc, &template.name_any(), &name)));
             group.labels = spec
                 .selector
                 .match_labels
@@ -91,6 +93,7 @@ impl Group {
 pub async fn of_workloads(connection: &Connection, all: &[PersistentVolumeClaim]) -> Result<Vec<Group>> {
     let namespace = Some(connection.namespace.as_str());
     let mut groups = Vec::new();
+
     for set in list(connection, namespace, None).await? {
         groups.push(Group::of_stateful_set(set, all));
     }
@@ -105,6 +108,7 @@ pub async fn of_workloads(connection: &Connection, all: &[PersistentVolumeClaim]
         let name = set.name_any();
         groups.push(Group::of_pod(&name, set.spec.and_then(|spec| spec.template.spec)));
     }
+
     Ok(groups)
 }
 
@@ -115,18 +119,23 @@ pub async fn resolve(
     all: &[PersistentVolumeClaim],
 ) -> Result<Group> {
     if !argument.contains('/') && all.iter().all(|pvc| pvc.name_any() != argument) {
-        let deployment = find::<Deployment>(connection, argument)
+        let is_deployment = find::<Deployment>(connection, argument)
             .await
             .is_ok_and(|found| found.is_some());
-        let set = find::<StatefulSet>(connection, argument)
+        let is_stateful_set = find::<StatefulSet>(connection, argument)
             .await
             .is_ok_and(|found| found.is_some());
         ensure!(
-            !deployment && !set,
+            !is_deployment && !is_stateful_set,
             "there is no PVC {argument}: to protect the workload of that name, write {}/{argument}",
-            if deployment { "deployment" } else { "statefulset" }
+            if is_deployment {
+                "deployment"
+            } else {
+                "statefulset"
+            }
         );
     }
+
     let (kind, name) = argument.split_once('/').unwrap_or(("pvc", argument));
     find_group(connection, kind, name, all).await?.with_context(|| {
         format!("cannot protect a {kind}: name a pvc, deployment, statefulset, daemonset or pod")
@@ -157,6 +166,7 @@ pub async fn find_group(
         "po" | "pod" | "pods" => Group::of_pod(name, get::<Pod>(connection, name).await?.spec),
         _ => return Ok(None),
     };
+
     ensure!(
         !group.pvcs.is_empty(),
         "{kind}/{name} has no PVC, so there is nothing to back up"

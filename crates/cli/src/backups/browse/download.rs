@@ -19,6 +19,9 @@ use super::protocol::Sink;
 
 /// Maximum bytes of a link's target.
 const LINK_LIMIT: u64 = 4096;
+/// The mode bits that are copied from a backup.
+#[cfg(unix)]
+const KEPT_MODE_BITS: u32 = 0o755;
 
 /// A download in progress. Dropping it removes an incomplete file.
 pub struct Download {
@@ -27,15 +30,17 @@ pub struct Download {
     top: Option<PathBuf>,
     /// The directories that this download created, by local path.
     directories: BTreeMap<PathBuf, File>,
-    current: Option<Current>,
+    current: Option<OpenEntry>,
     summary: Summary,
 }
 
-struct Current {
+/// The file or symlink whose contents are being received.
+struct OpenEntry {
     path: PathBuf,
     file: File,
     /// `None` for a symlink.
     handle: Option<fs::File>,
+    /// The part of a symlink's target that has arrived.
     link: Vec<u8>,
 }
 
@@ -65,15 +70,18 @@ impl Download {
     /// Finishes writing the last file, then sets each directory's mode and modification time.
     pub fn finish(mut self) -> Result<Summary> {
         self.complete_file()?;
+
         for (path, directory) in self.directories.iter().rev() {
             // Not every platform can open a directory.
             if let Ok(handle) = fs::File::open(path) {
                 set_metadata(&handle, directory);
             }
         }
+
         Ok(self.summary)
     }
 
+    /// Where an entry is written. Fails if that could be outside the destination.
     fn local_path(&mut self, file: &File) -> Result<PathBuf> {
         let remote = file
             .raw_path
@@ -83,18 +91,11 @@ impl Download {
             self.top = Some(remote);
             return Ok(self.destination.clone());
         };
-        let relative = remote.strip_prefix(top).ok();
-        relative
-            .filter(|relative| {
-                relative
-                    .components()
-                    .all(|part| matches!(part, Component::Normal(_)))
-            })
-            .map(|relative| self.destination.join(relative))
-            .filter(|path| {
-                path.parent()
-                    .is_some_and(|parent| self.directories.contains_key(parent))
-            })
+
+        remote
+            .strip_prefix(top)
+            .ok()
+            .and_then(|relative| self.inside_destination(relative))
             .with_context(|| {
                 format!(
                     "the backup has the unsafe path {:?}, so the download stops",
@@ -103,8 +104,21 @@ impl Download {
             })
     }
 
+    /// The local path for `relative`, if it is directly inside a directory that this download created.
+    fn inside_destination(&self, relative: &Path) -> Option<PathBuf> {
+        let has_only_names = relative
+            .components()
+            .all(|part| matches!(part, Component::Normal(_)));
+        if !has_only_names {
+            return None;
+        }
+
+        let path = self.destination.join(relative);
+        self.directories.contains_key(path.parent()?).then_some(path)
+    }
+
     fn complete_file(&mut self) -> Result<()> {
-        let Some(Current {
+        let Some(OpenEntry {
             path,
             file,
             handle,
@@ -113,10 +127,12 @@ impl Download {
         else {
             return Ok(());
         };
+
         match handle {
             Some(handle) => set_metadata(&handle, &file),
             None => symlink(path_from(&link), &path).with_context(|| format!("cannot create {path:?}"))?,
         }
+
         self.summary.files += 1;
         self.summary.bytes += file.size;
         Ok(())
@@ -126,6 +142,7 @@ impl Download {
 impl Sink for Download {
     fn begin(&mut self, file: &File) -> Result<()> {
         self.complete_file()?;
+
         let path = self.local_path(file)?;
         let failed = || format!("cannot create {path:?}");
         let handle = match file.kind {
@@ -147,7 +164,8 @@ impl Sink for Download {
                 return Ok(());
             }
         };
-        self.current = Some(Current {
+
+        self.current = Some(OpenEntry {
             path,
             file: file.clone(),
             handle,
@@ -157,12 +175,13 @@ impl Sink for Download {
     }
 
     fn write(&mut self, bytes: &[u8]) -> Result<()> {
-        let Current {
+        let OpenEntry {
             path, handle, link, ..
         } = self
             .current
             .as_mut()
             .context("the session sent unexpected data")?;
+
         match handle {
             Some(handle) => handle
                 .write_all(bytes)
@@ -202,7 +221,9 @@ fn set_metadata(handle: &fs::File, file: &File) {
         let _ = handle.set_modified(time.into());
     }
     #[cfg(unix)]
-    let _ = handle.set_permissions(std::os::unix::fs::PermissionsExt::from_mode(file.mode & 0o755));
+    let _ = handle.set_permissions(std::os::unix::fs::PermissionsExt::from_mode(
+        file.mode & KEPT_MODE_BITS,
+    ));
 }
 
 #[cfg(unix)]

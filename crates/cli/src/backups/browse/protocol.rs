@@ -97,6 +97,7 @@ impl Client {
             recursive: depth == Depth::Recursive,
         })
         .await?;
+
         let mut files = Vec::new();
         while let Some(response) = self.next_response().await? {
             if let Response::File(file) = response
@@ -105,6 +106,7 @@ impl Client {
                 files.push(file);
             }
         }
+
         files.sort_by(|a, b| a.path.split('/').cmp(b.path.split('/')));
         Ok(files)
     }
@@ -121,6 +123,7 @@ impl Client {
         if pattern.contains('/') && !pattern.contains(['*', '?', '[', '{']) {
             return self.find(pattern).await;
         }
+
         let pattern = pattern.to_owned();
         let mut versions = self.versions(Request::Search { pattern }).await?;
         versions
@@ -146,12 +149,14 @@ impl Client {
         let from = from.id.clone();
         let to = to.id.clone();
         let path = path.to_owned();
+
         let mut changes = Vec::new();
         for response in self.collect(Request::Diff { from, to, path }).await? {
             if let Response::Change(change) = response {
                 changes.push(*change);
             }
         }
+
         changes.sort_by(|a, b| path_of(a).split('/').cmp(path_of(b).split('/')));
         Ok(changes)
     }
@@ -159,9 +164,11 @@ impl Client {
     /// Streams a path and everything below it, parents first. The last entry is complete only on success.
     pub async fn read(&mut self, backup: &Backup, path: &str, sink: &mut impl Sink) -> Result<()> {
         const WRONG_SIZE: &str = "the session sent a file whose size differs from the backup's";
+
         let backup = backup.id.clone();
         let path = path.to_owned();
         self.request(&Request::Read { backup, path }).await?;
+
         let mut left = 0_u64;
         let mut buffer = Vec::new();
         while let Some(response) = self.next_response().await? {
@@ -177,6 +184,7 @@ impl Client {
                 sink.write(&buffer)?;
             }
         }
+
         ensure!(left == 0, WRONG_SIZE);
         Ok(())
     }
@@ -204,9 +212,12 @@ impl Client {
         if !line.ends_with(b"\n") {
             return Err(Disconnected.into());
         }
-        let response: Response = serde_json::from_slice(&line)
-            .ok()
-            .context("cannot decode the session's answer: check that the plugin and the operator have the same version")?;
+
+        let response: Response = serde_json::from_slice(&line).ok().context(
+            "cannot decode the session's answer: check that the plugin and the operator have the same \
+             version",
+        )?;
+
         if let Response::Error(message) = &response {
             bail!("{}", printable(message));
         }

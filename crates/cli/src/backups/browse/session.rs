@@ -4,10 +4,10 @@
 //! command finds the sessions of earlier commands, and no other user can connect to them.
 
 use std::io::Write as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Context as _, Result, bail};
 use holdfast_api::restore::Browse;
 use holdfast_api::{DeletedSnapshot, Restore, RestoreSpec};
 use holdfast_core::command::Command;
@@ -15,19 +15,23 @@ use holdfast_protocol::browse::{Backup, LIFETIME_SECONDS, PORT, Wanted, digest};
 use holdfast_protocol::work::short_id;
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt as _;
-use kube::api::{DeleteParams, PostParams};
+use kube::api::PostParams;
 
 use super::protocol::{Client, Disconnected};
 use crate::backups::runs::{self, Run as _};
 use crate::backups::selection::SelectedBackup;
 use crate::client::clock;
 use crate::client::connect::{Connection, RequestInfo, scoped};
-use crate::client::{MANAGER, objects};
+use crate::client::{MANAGER, objects, tls};
 use crate::workloads::pods;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The names that are tried for one source. A session that is old or has failed keeps its name for a while.
 const NAMES_PER_SOURCE: u32 = 8;
+/// The number of hexadecimal digits in a [`Key`], which is a SHA-256 digest.
+const KEY_LENGTH: usize = 64;
+/// The number of hexadecimal digits at the end of a session's name.
+const NAME_SUFFIX_LENGTH: usize = 10;
 
 /// The secret from which the user's tokens derive.
 struct Key(String);
@@ -35,25 +39,33 @@ struct Key(String);
 impl Key {
     /// Reads or creates the key in kubectl's cache directory. If that is not writable, no session is reused.
     fn load() -> Result<Self> {
-        let cache = std::env::var_os("KUBECACHEDIR").map(PathBuf::from);
-        let cache = cache.or_else(|| Some(std::env::home_dir()?.join(".kube/cache")));
-        let path = cache.map(|cache| cache.join("holdfast-session-key"));
+        let path = Self::path();
         let stored = path.as_ref().and_then(|path| std::fs::read_to_string(path).ok());
-        if let Some(key) = stored.filter(|key| key.len() == 64) {
+        if let Some(key) = stored.filter(|key| key.len() == KEY_LENGTH) {
             return Ok(Self(key));
         }
-        let mut random = [0_u8; 32];
-        let source = rustls::crypto::aws_lc_rs::default_provider().secure_random;
-        source
-            .fill(&mut random)
-            .map_err(|_| anyhow!("cannot generate a random key"))?;
-        let key = digest(&random);
+
+        let random = tls::random_secret().context("cannot generate a random key")?;
+        let key = Self(digest(&random));
         if let Some(path) = path {
-            let _ = path.parent().map(std::fs::create_dir_all);
-            let _ =
-                super::download::create_private(&path).and_then(|mut file| file.write_all(key.as_bytes()));
+            let _ = key.store(&path);
         }
-        Ok(Self(key))
+        Ok(key)
+    }
+
+    fn path() -> Option<PathBuf> {
+        let cache = match std::env::var_os("KUBECACHEDIR") {
+            Some(directory) => PathBuf::from(directory),
+            None => std::env::home_dir()?.join(".kube/cache"),
+        };
+        Some(cache.join("holdfast-session-key"))
+    }
+
+    fn store(&self, path: &Path) -> std::io::Result<()> {
+        if let Some(directory) = path.parent() {
+            std::fs::create_dir_all(directory)?;
+        }
+        super::download::create_private(path)?.write_all(self.0.as_bytes())
     }
 
     fn derive(&self, purpose: &str) -> String {
@@ -83,10 +95,11 @@ impl<'a> Sessions<'a> {
     pub async fn open(&self, source: &SelectedBackup) -> Result<(Client, Option<Backup>)> {
         let wanted = wanted(self.connection, source).await?;
         if wanted.id.is_some()
-            && let Some((client, backup)) = self.any_with(&wanted).await
+            && let Some((client, backup)) = self.find_serving(&wanted).await
         {
             return Ok((client, Some(backup)));
         }
+
         let mut client = self.start(&source.spec).await?;
         let backup = client.select(wanted).await?;
         Ok((client, backup))
@@ -108,13 +121,14 @@ impl<'a> Sessions<'a> {
         let age = restore
             .creation_timestamp()
             .map(|time| clock::now().duration_since(time.0));
+
         hash == Some(digest(self.token(&restore.name_any()).as_bytes()))
             && restore.outcome().is_none()
             && age.is_some_and(|age| age.as_secs() < LIFETIME_SECONDS / 2)
     }
 
     /// A running session that serves the snapshot, such as the one in which `find` showed it.
-    async fn any_with(&self, wanted: &Wanted) -> Option<(Client, Backup)> {
+    async fn find_serving(&self, wanted: &Wanted) -> Option<(Client, Backup)> {
         let all = objects::list::<Restore>(self.connection, Some(&self.connection.namespace), None).await;
         for restore in all.ok()? {
             if self.is_reusable(&restore)
@@ -127,6 +141,7 @@ impl<'a> Sessions<'a> {
         None
     }
 
+    /// Connects to the first of the source's sessions that can be created or reused.
     async fn start(&self, spec: &RestoreSpec) -> Result<Client> {
         let namespace = Some(self.connection.namespace.as_str());
         let api = scoped::<Restore>(self.connection, namespace);
@@ -134,6 +149,7 @@ impl<'a> Sessions<'a> {
             dry_run: false,
             field_manager: Some(MANAGER.to_owned()),
         };
+
         for number in 0..NAMES_PER_SOURCE {
             let new = self.manifest(spec, number)?;
             let existing = match api.create(&params, &new).await {
@@ -147,6 +163,7 @@ impl<'a> Sessions<'a> {
                 }
                 Err(error) => return Err(objects::failed("create", "restores", namespace, error)),
             };
+
             if let Some(existing) = existing
                 && self.is_reusable(&existing)
                 && existing.spec.source == new.spec.source
@@ -156,6 +173,7 @@ impl<'a> Sessions<'a> {
                 return Ok(client);
             }
         }
+
         bail!(
             "too many sessions of this source have failed: delete the Restores named browse-*, and try again"
         )
@@ -167,11 +185,13 @@ impl<'a> Sessions<'a> {
         if let Some(from) = &mut spec.source.from_policy {
             from.as_of = None;
         }
+
         let purpose = format!("name {number} {}", serde_json::to_string(&spec)?);
-        let name = format!("browse-{}", &self.key.derive(&purpose)[..10]);
+        let name = format!("browse-{}", &self.key.derive(&purpose)[..NAME_SUFFIX_LENGTH]);
         spec.target.browse = Some(Browse {
             token_hash: digest(self.token(&name).as_bytes()),
         });
+
         Ok(Restore {
             metadata: objects::metadata(&self.connection.namespace, &name),
             spec,
@@ -179,7 +199,7 @@ impl<'a> Sessions<'a> {
         })
     }
 
-    /// `None` if the session ends first.
+    /// Waits for the session's pod, and connects to it. Returns `None` if the session is deleted first.
     async fn wait(&self, session: &Restore) -> Result<Option<Client>> {
         let name = session.name_any();
         loop {
@@ -187,22 +207,26 @@ impl<'a> Sessions<'a> {
             let Some(restore) = found.filter(|found| found.uid() == session.uid()) else {
                 return Ok(None);
             };
+
             if restore.outcome().is_some() {
-                let api = scoped::<Restore>(self.connection, Some(&self.connection.namespace));
-                // A failure to delete the Restore is harmless, because the operator deletes it later.
-                let _ = api.delete(&name, &DeleteParams::background()).await;
+                self.discard(&name).await;
                 bail!("cannot open the backup: {}", runs::message(&restore));
             }
+
             (self.report)(runs::message(&restore));
             let dialed = self.dial(&restore).await;
-            if let (Err(_), Some(central)) = (&dialed, central_namespace(&restore)) {
-                let api = scoped::<Restore>(self.connection, Some(&self.connection.namespace));
-                let _ = api.delete(&name, &DeleteParams::background()).await;
+            if dialed.is_err()
+                && let Some(central) = central_namespace(&restore)
+            {
+                self.discard(&name).await;
+                let command = Command::new("restore POLICY --to NEW-PVC --path PATH")
+                    .namespace(&self.connection.namespace);
                 return dialed.context(format!(
-                    "the repository uses central movers, so browsing needs access to namespace {central}. To get \
-                     files without it, run `{}`",Command::new("restore POLICY --to NEW-PVC --path PATH").namespace(&self.connection.namespace)
+                    "the repository uses central movers, so browsing needs access to namespace {central}. \
+                     To get files without it, run `{command}`"
                 ));
             }
+
             if let Some(client) = dialed? {
                 return Ok(Some(client));
             }
@@ -210,18 +234,19 @@ impl<'a> Sessions<'a> {
         }
     }
 
-    /// `None` unless the pod is listening.
+    /// Deletes a session's Restore. A failure is harmless, because the operator deletes the Restore later.
+    async fn discard(&self, name: &str) {
+        let _ = objects::delete::<Restore>(self.connection, name).await;
+    }
+
+    /// Connects to the session's pod. Returns `None` unless the pod is listening.
     async fn dial(&self, restore: &Restore) -> Result<Option<Client>> {
         let namespace = central_namespace(restore).or(Some(self.connection.namespace.as_str()));
         let pod = pods::newest_pod(self.connection, namespace, &[restore.uid().unwrap_or_default()]).await?;
-        let is_running = |pod: &Pod| {
-            pod.status
-                .iter()
-                .any(|status| status.phase.as_deref() == Some("Running"))
-        };
         let Some(name) = pod.filter(is_running).map(|pod| pod.name_any()) else {
             return Ok(None);
         };
+
         let pods = scoped::<Pod>(self.connection, namespace);
         let mut forwarder = match pods.portforward(&name, &[PORT]).await {
             Ok(forwarder) => forwarder,
@@ -233,6 +258,7 @@ impl<'a> Sessions<'a> {
                 return Ok(None);
             }
         };
+
         // The forwarding task runs until the stream is dropped.
         let stream = forwarder
             .take_stream(PORT)
@@ -242,6 +268,12 @@ impl<'a> Sessions<'a> {
             opened => opened.map(Some),
         }
     }
+}
+
+fn is_running(pod: &Pod) -> bool {
+    pod.status
+        .as_ref()
+        .is_some_and(|status| status.phase.as_deref() == Some("Running"))
 }
 
 /// The namespace of the session's pod, if the repository uses central movers.
@@ -261,6 +293,7 @@ pub async fn newest(connection: &Connection) -> Result<Wanted> {
     })
 }
 
+/// The request for the selected backup.
 async fn wanted(connection: &Connection, source: &SelectedBackup) -> Result<Wanted> {
     if let Some(from) = &source.spec.source.from_policy {
         return Ok(Wanted {
@@ -268,6 +301,7 @@ async fn wanted(connection: &Connection, source: &SelectedBackup) -> Result<Want
             ..newest(connection).await?
         });
     }
+
     let id = source
         .id
         .clone()

@@ -70,6 +70,7 @@ impl<'a> Choice<'a> {
             Doubt::OtherIdentity(other) => Some((*other, "the backup of the other policy or cluster")),
             Doubt::Retired | Doubt::Ended(_) | Doubt::OtherHostname(_) | Doubt::Unreachable(_) => None,
         });
+
         let mut text = String::new();
         for (snapshot, label) in [(self.snapshot, "the backup in the plan")]
             .into_iter()
@@ -96,6 +97,7 @@ pub fn restore_commands(backups: &[&Snapshot], namespace: &str, destination: Des
     if destination == Destination::ExistingPvc {
         return vec![Command::new("rollback").args(names).namespace(namespace)];
     }
+
     names
         .map(|name| Command::new("restore").arg(name).namespace(namespace))
         .collect()
@@ -151,19 +153,23 @@ pub fn choose(all: &[Snapshot], at: Option<Timestamp>) -> Vec<Choice<'_>> {
     for (pvc, backup) in runs.iter().flat_map(|run| &run.backups) {
         by_pvc.entry(pvc).or_default().push(backup.item);
     }
+
     let mut policies = BTreeMap::<_, Vec<Series<'_>>>::new();
     for series in by_pvc.iter().filter_map(|(pvc, found)| Series::new(pvc, found)) {
         policies.entry(owner(series.newest)).or_default().push(series);
     }
+
     let newest = policies.values().flatten().map(|series| series.newest);
     let Some(last) = newest.max_by_key(|s| (has_own_hostname(s), started(s))) else {
         return Vec::new();
     };
+
     let mut choices: Vec<_> = policies.values().flat_map(|pvcs| of_policy(pvcs, last)).collect();
     for choice in &mut choices {
         let newer = snapshots::newer_unreachable(all, choice.pvc, Some(choice.snapshot), at);
         choice.doubts.extend(newer.map(Doubt::Unreachable));
     }
+
     choices.sort_by_key(|choice| choice.pvc);
     choices
 }
@@ -172,33 +178,39 @@ pub fn choose(all: &[Snapshot], at: Option<Timestamp>) -> Vec<Choice<'_>> {
 fn of_policy<'a>(pvcs: &[Series<'a>], last: &Snapshot) -> Vec<Choice<'a>> {
     let backups = policy_runs::candidates(pvcs.iter().flat_map(|series| series.backups.iter().copied()));
     let runs = group_into_runs(&backups, None);
+
     // A retired PVC must not take the others back to its last run.
-    let current = pvcs
+    let current: Vec<&str> = pvcs
         .iter()
-        .filter(|series| !series.has_ended(&runs, started(last)));
-    let current: Vec<&str> = current.map(|series| series.pvc).collect();
+        .filter(|series| !series.has_ended(&runs, started(last)))
+        .map(|series| series.pvc)
+        .collect();
     let common = restore::choose(&backups, &current, None, 0);
+
     let choices = pvcs.iter().filter_map(|series| {
         let in_run = common
             .iter()
             .flatten()
             .find(|chosen| chosen.backup.volume == series.pvc);
-        // A whole run lacks the PVCs that the policy no longer had.
+        // A complete run lacks only the PVCs that the policy no longer had.
         let is_current = current.contains(&series.pvc) && (in_run.is_some() || common.is_none());
         let chosen = match in_run {
             Some(chosen) => *chosen,
             None => restore::choose(&backups, &[series.pvc], None, 0)?.pop()?,
         };
         let snapshot = chosen.backup.item;
-        let has_other_hostname = has_own_hostname(last) && !has_own_hostname(snapshot);
-        let doubts = [
-            match snapshots::is_retired(snapshot) {
-                true => Some(Doubt::Retired),
-                false => (!is_current).then(|| Doubt::Ended(started(last))),
-            },
-            series.other_identity.map(Doubt::OtherIdentity),
-            has_other_hostname.then(|| Doubt::OtherHostname(owner(snapshot).hostname)),
-        ];
+
+        let mut doubts = Vec::new();
+        if snapshots::is_retired(snapshot) {
+            doubts.push(Doubt::Retired);
+        } else if !is_current {
+            doubts.push(Doubt::Ended(started(last)));
+        }
+        doubts.extend(series.other_identity.map(Doubt::OtherIdentity));
+        if has_own_hostname(last) && !has_own_hostname(snapshot) {
+            doubts.push(Doubt::OtherHostname(owner(snapshot).hostname));
+        }
+
         Some(Choice {
             pvc: series.pvc,
             snapshot,
@@ -206,7 +218,7 @@ fn of_policy<'a>(pvcs: &[Series<'a>], last: &Snapshot) -> Vec<Choice<'a>> {
             previous: series.previous(),
             newer: chosen.newer.map(|newer| newer.item),
             lacks_common_run: is_current && common.is_none(),
-            doubts: doubts.into_iter().flatten().collect(),
+            doubts,
         })
     });
     choices.collect()
@@ -229,11 +241,13 @@ impl<'a> Series<'a> {
         let newest = all
             .clone()
             .min_by_key(|s| (snapshots::policy(s).is_none(), !has_own_hostname(s)))?;
+
         // Two lost clusters can have written at the same time. Both are foreign here, so only their IDs tell them apart.
         let is_same_cluster = |s: &&Snapshot| cluster(s) == cluster(newest);
         let first = all.clone().filter(is_same_cluster).map(started).min()?;
         let (backups, others): (Vec<_>, Vec<_>) =
             all.partition(|s| owner(s) == owner(newest) && (is_same_cluster(s) || started(s) < first));
+
         Some(Self {
             pvc,
             newest: backups.first()?,
@@ -242,12 +256,15 @@ impl<'a> Series<'a> {
         })
     }
 
-    /// `runs` are those of the PVC's policy, and `last` is the start of the namespace's newest backup.
+    /// Whether the PVC is no longer backed up. `runs` are those of its policy, and `last` is the start of the
+    /// namespace's newest backup.
     fn has_ended(&self, runs: &[PolicyRun<'_, &Snapshot>], last: Timestamp) -> bool {
-        let missed = runs.iter().take_while(|run| !run.backups.contains_key(self.pvc));
-        let missed: BTreeSet<_> = missed
+        let missed: BTreeSet<_> = runs
+            .iter()
+            .take_while(|run| !run.backups.contains_key(self.pvc))
             .flat_map(|run| run.backups.values().filter_map(|backup| backup.run))
             .collect();
+
         snapshots::is_retired(self.newest)
             || missed.len() >= ENDED_AFTER_RUNS
             || lags(started(self.newest), self.previous(), last)
