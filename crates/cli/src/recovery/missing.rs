@@ -13,7 +13,7 @@ use crate::client::clock;
 use crate::client::text::some_of;
 
 /// Maximum names in one sentence.
-const NAMED: usize = 8;
+const MAX_NAMES: usize = 8;
 
 /// The names of the missing PVCs whose loss no user has accepted, sorted by namespace and name.
 pub fn find(all: &[Snapshot], existing: &[PersistentVolumeClaim]) -> Vec<String> {
@@ -24,12 +24,14 @@ pub fn find(all: &[Snapshot], existing: &[PersistentVolumeClaim]) -> Vec<String>
             history.push(snapshot);
         }
     }
+
     for pvc in existing {
         histories.remove(&ObjectKey::new(
             pvc.namespace().unwrap_or_default(),
             pvc.name_any(),
         ));
     }
+
     histories.retain(|key, backups| {
         snapshots::health(key, None, backups.iter().copied(), clock::now())
             .problem(Reason::PvcMissing)
@@ -40,7 +42,7 @@ pub fn find(all: &[Snapshot], existing: &[PersistentVolumeClaim]) -> Vec<String>
 
 /// A sentence that names the missing PVCs of one namespace.
 pub fn describe(missing: &[String]) -> String {
-    let names = some_of(missing, NAMED);
+    let names = some_of(missing, MAX_NAMES);
     match missing.len() {
         1 => format!("PVC {names} does not exist, but it has backups."),
         count => format!("{count} PVCs do not exist, but they have backups: {names}."),

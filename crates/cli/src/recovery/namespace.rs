@@ -13,6 +13,7 @@ use crate::backups::snapshots::repository_ref;
 use crate::client::connect::Connection;
 use crate::client::objects;
 
+/// The objects of one namespace that a recovery considers.
 #[derive(Debug)]
 pub struct NamespaceObjects {
     pub namespace: String,
@@ -21,6 +22,7 @@ pub struct NamespaceObjects {
     pub restores: Vec<Restore>,
     pub policies: Vec<SnapshotPolicy>,
     pub schedules: Vec<SnapshotSchedule>,
+    /// Whether the namespace allows Jobs to run as root.
     pub allows_root: bool,
     /// The repositories of the Snapshots that have central movers.
     pub central_repositories: Vec<RepositoryRef>,
@@ -32,6 +34,7 @@ impl NamespaceObjects {
         let namespace = Some(connection.namespace.as_str());
         let repositories = snapshots.iter().filter_map(repository_ref).collect();
         let central_repositories = with_central_movers(connection, repositories).await;
+
         Ok(Self {
             namespace: connection.namespace.clone(),
             snapshots,
@@ -45,6 +48,7 @@ impl NamespaceObjects {
         })
     }
 
+    /// The PVC with this name, if it exists.
     pub fn pvc(&self, name: &str) -> Option<&PersistentVolumeClaim> {
         self.pvcs
             .iter()

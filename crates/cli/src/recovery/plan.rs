@@ -62,6 +62,7 @@ impl Action<'_> {
     }
 }
 
+/// The backup and the action for one PVC.
 pub struct Step<'a> {
     pub choice: Choice<'a>,
     pub action: Action<'a>,
@@ -86,6 +87,7 @@ impl<'a> Step<'a> {
         if let Some(earlier) = replacement {
             choice.replace(earlier);
         }
+
         let mut step = Self {
             choice,
             action,
@@ -94,7 +96,10 @@ impl<'a> Step<'a> {
             is_chosen: false,
             replacement,
         };
-        if let (Action::Keep | Action::AskToOverwrite, Some(pvc)) = (action, objects.pvc(step.choice.pvc)) {
+
+        if matches!(action, Action::Keep | Action::AskToOverwrite)
+            && let Some(pvc) = objects.pvc(step.choice.pvc)
+        {
             let state = PvcState::of(pvc);
             let is_accepted =
                 state.needs_no_backups || (step.history.is_of_other_volume && state.has_acceptance());
@@ -102,6 +107,7 @@ impl<'a> Step<'a> {
                 step.offer_lost_data(&state);
             }
         }
+
         let is_central = snapshots::repository_ref(step.choice.snapshot)
             .is_some_and(|repository| objects.central_repositories.contains(repository));
         if is_central && step.action.overwrites() {
@@ -110,6 +116,7 @@ impl<'a> Step<'a> {
                  with --to NEW-PVC or, if you do not need the current files, delete the PVC and repeat this command.",
             );
         }
+
         step
     }
 
@@ -133,9 +140,13 @@ impl<'a> Step<'a> {
     /// Lets a PVC that the user has named get its data back although the loss was accepted. A repeated command overwrites
     /// nothing that was written after the restore.
     pub fn request_overwrite(&mut self, objects: &NamespaceObjects) {
-        let (Action::Keep, Some(pvc)) = (self.action, objects.pvc(self.choice.pvc)) else {
+        if self.action != Action::Keep {
+            return;
+        }
+        let Some(pvc) = objects.pvc(self.choice.pvc) else {
             return;
         };
+
         let state = PvcState::of(pvc);
         self.history.reopen_accepted_losses(&state);
         match (state.volume.provenance.restored, self.history.last_earlier_loss()) {
@@ -143,6 +154,7 @@ impl<'a> Step<'a> {
             (Some(restored), Some(lost)) if restored.at > choice::started(lost.snapshot) => {}
             (Some(_), Some(_)) | (None, _) => self.offer_lost_data(&state),
         }
+
         if self.action == Action::Keep {
             self.action = Action::Blocked(
                 "It has lost no data since it was created or restored, so --overwrite-pvc does not apply. To return it to \
@@ -198,6 +210,7 @@ impl<'a> Plan<'a> {
             other_present: 0,
             other_paths: BTreeSet::new(),
         };
+
         let mut by_pvc = BTreeMap::<_, Vec<_>>::new();
         for snapshot in objects
             .snapshots
@@ -209,8 +222,11 @@ impl<'a> Plan<'a> {
                 None => plan.other_paths.extend(snapshots::path(snapshot)),
             }
         }
-        let choices = choice::choose(&objects.snapshots, at).into_iter();
-        let mut choices: BTreeMap<_, _> = choices.map(|choice| (choice.pvc, choice)).collect();
+
+        let mut choices: BTreeMap<_, _> = choice::choose(&objects.snapshots, at)
+            .into_iter()
+            .map(|choice| (choice.pvc, choice))
+            .collect();
         for (name, backups) in by_pvc {
             let pvc = objects.pvc(name);
             let key = ObjectKey::new(&objects.namespace, name);
@@ -219,25 +235,34 @@ impl<'a> Plan<'a> {
             match choices.remove(name) {
                 Some(choice) => plan.steps.push(Step::new(objects, choice, action, at)),
                 None if action == Action::Keep => plan.other_present += 1,
-                None => plan.without_choice.extend((!health.retired).then_some(name)),
+                None if health.retired => {}
+                None => {
+                    plan.without_choice.insert(name);
+                }
             }
         }
+
         plan.align_runs();
-        let undecided = plan.candidates();
-        for step in plan
+        plan.ask_if_in_doubt();
+        plan
+    }
+
+    /// Leaves a restore to the user if its backup is in doubt, or if the PVC has both earlier and newer data.
+    fn ask_if_in_doubt(&mut self) {
+        let undecided = self.candidates();
+
+        for step in self
             .steps
             .iter_mut()
             .filter(|step| step.action == Action::Restore)
         {
-            if !step.choice.doubts.is_empty()
-                || undecided
-                    .iter()
-                    .any(|candidates| candidates.covers(step.choice.pvc))
-            {
+            let is_undecided = undecided
+                .iter()
+                .any(|candidates| candidates.covers(step.choice.pvc));
+            if is_undecided || !step.choice.doubts.is_empty() {
                 step.action = Action::AskToRestore;
             }
         }
-        plan
     }
 
     /// Keeps the PVCs of a policy in one run, after the history of each has changed its backup.
@@ -247,21 +272,25 @@ impl<'a> Plan<'a> {
             let step = &self.steps[index];
             if let Some(restored) = step.history.restored_with(&replacements) {
                 self.steps[index].choice.replace(restored);
-            } else if step.action.overwrites() {
-                let earlier = self.steps.iter().find_map(|peer| {
-                    let backup = if peer.action.overwrites() {
-                        peer.choice.snapshot
-                    } else {
-                        peer.replacement?
-                    };
-                    step.history
-                        .before_interrupted_run(step.choice.snapshot, &peer.history, backup)
-                });
-                if let Some(earlier) = earlier {
-                    self.steps[index].choice.return_to_run(earlier);
-                }
+            } else if step.action.overwrites()
+                && let Some(earlier) = self.before_interrupted_run(step)
+            {
+                self.steps[index].choice.return_to_run(earlier);
             }
         }
+    }
+
+    /// The step's backup in the run to which another PVC returns, if the step's own run lacks that PVC.
+    fn before_interrupted_run(&self, step: &Step<'a>) -> Option<&'a Snapshot> {
+        self.steps.iter().find_map(|peer| {
+            let backup = if peer.action.overwrites() {
+                peer.choice.snapshot
+            } else {
+                peer.replacement?
+            };
+            step.history
+                .before_interrupted_run(step.choice.snapshot, &peer.history, backup)
+        })
     }
 
     /// The choices that the user has yet to make. The PVCs of a policy share one, so that they return to the same run.
@@ -282,12 +311,14 @@ impl<'a> Plan<'a> {
                 groups.entry(key).or_default().push((history, choice.snapshot));
             }
         }
+
         groups
             .values()
             .filter_map(|proposed| Candidates::find(proposed, &self.objects.central_repositories))
             .collect()
     }
 
+    /// The name of the namespace.
     pub fn name(&self) -> &'a str {
         &self.objects.namespace
     }
@@ -312,6 +343,7 @@ impl<'a> Plan<'a> {
         steps.map(|step| &step.choice).collect()
     }
 
+    /// The recorded policies of the restored PVCs of which something is missing.
     pub fn lost_policies(&self) -> Vec<LostPolicy<'a>> {
         protection::find(&self.restored(), self.objects)
     }
@@ -345,34 +377,43 @@ impl<'a> Plan<'a> {
     pub fn has_files_of_root(&self) -> bool {
         self.choices(|action| action.creates() || action.overwrites())
             .iter()
-            .any(|choice| {
-                let stats = choice
-                    .snapshot
-                    .status
-                    .as_ref()
-                    .and_then(|status| status.stats.as_ref());
-                stats.is_some_and(|stats| stats.restore_needs_root)
-                    || protection::record_of(choice, &self.objects.snapshots)
-                        .is_some_and(|record| record.needs_root())
-            })
+            .any(|choice| self.needs_root(choice))
+    }
+
+    fn needs_root(&self, choice: &Choice<'_>) -> bool {
+        let stats = choice
+            .snapshot
+            .status
+            .as_ref()
+            .and_then(|status| status.stats.as_ref());
+
+        stats.is_some_and(|stats| stats.restore_needs_root)
+            || protection::record_of(choice, &self.objects.snapshots)
+                .is_some_and(|record| record.needs_root())
     }
 
     /// The start of the newest backup, if no PVC is left and the backups of all ended long before `last`.
     pub fn ended_at(&self, last: Timestamp) -> Option<Timestamp> {
         let choices = self.choices(|_| true);
-        let has_ended = |choice: &&Choice<'_>| {
-            // After a loss, the backups went on although an earlier one was chosen.
-            let backups = self.objects.snapshots.iter().filter(|snapshot| {
-                snapshots::pvc(snapshot) == Some(choice.pvc) && snapshots::is_usable(snapshot)
-            });
-            let latest = backups
-                .filter_map(snapshots::started)
-                .filter(|at| *at <= last)
-                .fold(choice.started, Timestamp::max);
-            self.objects.pvc(choice.pvc).is_none() && choice::lags(latest, choice.previous, last)
-        };
         let newest = choices.iter().map(|choice| choice.started).max()?;
-        choices.iter().all(has_ended).then_some(newest)
+        choices
+            .iter()
+            .all(|choice| self.has_ended(choice, last))
+            .then_some(newest)
+    }
+
+    /// Whether the PVC is missing, and its backups ended long before `last`.
+    fn has_ended(&self, choice: &Choice<'_>, last: Timestamp) -> bool {
+        // After a loss, the backups went on although an earlier one was chosen.
+        let backups = self.objects.snapshots.iter().filter(|snapshot| {
+            snapshots::pvc(snapshot) == Some(choice.pvc) && snapshots::is_usable(snapshot)
+        });
+        let latest = backups
+            .filter_map(snapshots::started)
+            .filter(|at| *at <= last)
+            .fold(choice.started, Timestamp::max);
+
+        self.objects.pvc(choice.pvc).is_none() && choice::lags(latest, choice.previous, last)
     }
 }
 
@@ -385,6 +426,7 @@ fn action<'a>(objects: &'a NamespaceObjects, health: &PvcHealth) -> Action<'a> {
             && restore.metadata.deletion_timestamp.is_none()
     });
     let is_half_restored = health.problem(Reason::RestoreIncomplete).is_some();
+
     match (running, objects.pvc(&health.pvc)) {
         (Some(restore), _) => Action::Wait(restore),
         (None, None) if health.retired => Action::Skip(LOSS_ACCEPTED),
@@ -395,11 +437,13 @@ fn action<'a>(objects: &'a NamespaceObjects, health: &PvcHealth) -> Action<'a> {
     }
 }
 
+/// Why the existing PVC can be neither used nor restored, with the remedy.
 fn obstacle(pvc: &PersistentVolumeClaim) -> Option<&'static str> {
     let has_source = pvc
         .spec
         .as_ref()
         .is_some_and(|spec| spec.data_source_ref.is_some());
+
     match pvc.status.as_ref().and_then(|status| status.phase.as_deref()) {
         _ if pvc.metadata.deletion_timestamp.is_some() => {
             Some("The PVC is being deleted. Stop the pods that use it.")

@@ -109,6 +109,7 @@ pub fn record_of(choice: &Choice<'_>, all: &[Snapshot]) -> Option<RecordedProtec
         let distance = started(s).duration_since(choice.started).abs();
         (cluster(s) != cluster(choice.snapshot), distance)
     });
+
     let mut texts = same
         .iter()
         .filter_map(|s| snapshots::discovered(s)?.protection.as_deref());
@@ -119,6 +120,7 @@ pub fn record_of(choice: &Choice<'_>, all: &[Snapshot]) -> Option<RecordedProtec
 pub fn find<'a>(restored: &[&Choice<'a>], objects: &'a NamespaceObjects) -> Vec<LostPolicy<'a>> {
     let mut newest_first = restored.to_vec();
     newest_first.sort_by_key(|choice| std::cmp::Reverse(choice.started));
+
     let mut by_name = BTreeMap::<String, (RecordedProtection, BTreeMap<_, _>)>::new();
     for choice in newest_first {
         let Some(record) = record_of(choice, &objects.snapshots) else {
@@ -133,6 +135,7 @@ pub fn find<'a>(restored: &[&Choice<'a>], objects: &'a NamespaceObjects) -> Vec<
             backups.insert(choice.pvc, choice.snapshot);
         }
     }
+
     let lost = by_name.into_values();
     lost.filter_map(|(record, backups)| LostPolicy::new(record, backups, objects))
         .collect()
@@ -140,10 +143,9 @@ pub fn find<'a>(restored: &[&Choice<'a>], objects: &'a NamespaceObjects) -> Vec<
 
 /// The number of `backups` that the rules do not keep.
 pub fn count_pruned<'a>(rules: Option<&Retention>, backups: impl Iterator<Item = &'a Snapshot>) -> usize {
-    let is_exempt = |s| {
-        snapshots::is_safety_backup(s) && clock::now().duration_since(started(s)) < SAFETY_BACKUP_RETENTION
-    };
-    let usable = backups.filter(|&s| snapshots::is_restore_point(s) && has_own_hostname(s) && !is_exempt(s));
+    let usable = backups.filter(|&backup| {
+        snapshots::is_restore_point(backup) && has_own_hostname(backup) && !is_recent_safety_backup(backup)
+    });
     let completed = usable.map(|snapshot| Completed {
         uid: snapshot.name_any(),
         id: snapshot.name_any(),
@@ -156,9 +158,16 @@ pub fn count_pruned<'a>(rules: Option<&Retention>, backups: impl Iterator<Item =
         supplementary: snapshots::is_safety_backup(snapshot),
         vanished: false,
     });
+
     retain(&completed.collect::<Vec<_>>(), rules.map(keep).as_ref())
         .prune
         .len()
+}
+
+/// Whether the backup is a safety backup that retention still exempts.
+fn is_recent_safety_backup(backup: &Snapshot) -> bool {
+    snapshots::is_safety_backup(backup)
+        && clock::now().duration_since(started(backup)) < SAFETY_BACKUP_RETENTION
 }
 
 /// The number of `all` backups of a namespace that the recorded policy of the `backups` would prune.
@@ -170,6 +179,7 @@ pub fn pruned_by<'a>(
     // All PVCs of the policy count, because a repeated command or a selector can add the others.
     let owners: BTreeSet<_> = backups.values().map(|backup| owner(backup)).collect();
     let history = all.filter(|s| owners.contains(&owner(s)));
+
     match record.deletion_policy {
         Some(DeletionPolicy::Retain | DeletionPolicy::Orphan) => 0,
         Some(DeletionPolicy::Delete | DeletionPolicy::Unknown) | None => {
@@ -189,43 +199,26 @@ impl<'a> LostPolicy<'a> {
             .policies
             .iter()
             .find(|policy| policy.name_any() == record.policy);
-        let is_ours = record.managed_by.is_none();
-        if is_ours && existing.is_some_and(|policy| !policy.annotations().contains_key(names::RECOVERED)) {
+        let is_unmanaged = record.managed_by.is_none();
+        if is_unmanaged && existing.is_some_and(|policy| !policy.annotations().contains_key(names::RECOVERED))
+        {
             return None;
         }
+
         if let Some(test) = &mut record.test {
             review::restrict(test, backups.keys().copied());
         }
         let pruned = pruned_by(&record, &backups, objects.snapshots.iter());
-        let spec = existing.map(|policy| policy.spec.clone()).unwrap_or_default();
-        let has_test = objects.restores.iter().any(|restore| {
-            let source = restore.spec.source.from_policy.as_ref();
-            restore.is_test() && source.is_some_and(|source| source.name == record.policy)
-        });
-        let has_root = spec.mover.as_ref().is_some_and(MoverSpec::needs_consent);
-        let needs = [
-            (
-                Setting::Hooks,
-                is_ours && record.hooks.is_some() && spec.hooks.is_none(),
-            ),
-            (
-                Setting::Pruning,
-                is_ours && pruned > 0 && spec.retention.is_none(),
-            ),
-            (Setting::Root, is_ours && record.needs_root() && !has_root),
-            (Setting::Tests, record.test.is_some() && !has_test),
-        ];
-        let needs = needs
-            .into_iter()
-            .filter_map(|(setting, lacks)| lacks.then_some(setting));
+
         let lost = Self {
             schedules: missing_schedules(&record, existing, objects),
-            needs: needs.collect(),
+            needs: missing_settings(&record, existing, objects, pruned),
             record,
             backups,
             existing,
             pruned,
         };
+
         let lacks_pvc = lost.backups.keys().any(|pvc| !objects.is_protected(pvc));
         (lacks_pvc || !lost.needs.is_empty() || !lost.schedules.is_empty()).then_some(lost)
     }
@@ -257,11 +250,13 @@ impl<'a> LostPolicy<'a> {
             .existing
             .cloned()
             .unwrap_or_else(|| self.new_policy(namespace));
+
         let mut added = pvcs.to_vec();
         added.retain(|pvc| {
             !policy.reported_pvcs().contains(&pvc.name_any().as_str())
                 && policy.spec.selector_of(pvc.labels()).is_none()
         });
+
         let spec = &mut policy.spec;
         let has_default_paths = self.backups.keys().all(|pvc| self.path_override(pvc).is_none());
         let selector = if has_default_paths {
@@ -273,6 +268,7 @@ impl<'a> LostPolicy<'a> {
             source.source_path_override = source.pvc.as_ref().and_then(|pvc| self.path_override(&pvc.name));
             spec.sources.push(source);
         }
+
         for setting in self.needs.intersection(confirmed) {
             match setting {
                 Setting::Hooks => spec.hooks.clone_from(&record.hooks),
@@ -302,18 +298,21 @@ impl<'a> LostPolicy<'a> {
             files: record.files.clone(),
             ..new_policy::fixed_settings()
         };
+
         if self.pruned == 0 {
             spec.retention.clone_from(&record.retention);
         }
         if !record.needs_root() {
             spec.mover.clone_from(&record.user);
         }
+
         // The inherited user could be root.
         if let Some(mover) = &mut spec.mover
             && mover.inherit_security_context_from.is_some()
         {
             mover.privileged_mode = Some(false);
         }
+
         // The same username and paths continue the history of the backups.
         let username = self.backups.values().next().map(|backup| owner(backup).username);
         if username != Some(&record.policy) {
@@ -322,6 +321,7 @@ impl<'a> LostPolicy<'a> {
                 hostname: None,
             });
         }
+
         let mut metadata = objects::metadata(namespace, &record.policy);
         metadata.annotations = Some([(names::RECOVERED.to_owned(), "true".to_owned())].into());
         SnapshotPolicy {
@@ -331,6 +331,7 @@ impl<'a> LostPolicy<'a> {
         }
     }
 
+    /// The source path of the PVC's backup, unless it is the default one.
     fn path_override(&self, pvc: &str) -> Option<String> {
         let path = snapshots::path(self.backups.get(pvc)?)?;
         (path != format!("/pvc/{pvc}")).then(|| path.to_owned())
@@ -350,6 +351,7 @@ impl<'a> LostPolicy<'a> {
             .pods
             .iter()
             .filter_map(|pod| Subject::new(pod.clone(), None, protected));
+
         let command = pod::shell_command(&test.script);
         let tests = subjects.enumerate().map(|(index, subject)| {
             let name = manifests::name(&self.record.policy, index);
@@ -377,35 +379,72 @@ impl<'a> LostPolicy<'a> {
     }
 }
 
+/// The recorded settings that are missing and need their own confirmation. `pruned` is as in [`LostPolicy`].
+fn missing_settings(
+    record: &RecordedProtection,
+    existing: Option<&SnapshotPolicy>,
+    objects: &NamespaceObjects,
+    pruned: usize,
+) -> BTreeSet<Setting> {
+    let mut missing = BTreeSet::new();
+
+    let has_test = objects.restores.iter().any(|restore| {
+        let source = restore.spec.source.from_policy.as_ref();
+        restore.is_test() && source.is_some_and(|source| source.name == record.policy)
+    });
+    if record.test.is_some() && !has_test {
+        missing.insert(Setting::Tests);
+    }
+
+    // The other settings are part of the policy, which a deployment tool may manage.
+    if record.managed_by.is_some() {
+        return missing;
+    }
+
+    let spec = existing.map(|policy| policy.spec.clone()).unwrap_or_default();
+    let has_root = spec.mover.as_ref().is_some_and(MoverSpec::needs_consent);
+    if record.hooks.is_some() && spec.hooks.is_none() {
+        missing.insert(Setting::Hooks);
+    }
+    if pruned > 0 && spec.retention.is_none() {
+        missing.insert(Setting::Pruning);
+    }
+    if record.needs_root() && !has_root {
+        missing.insert(Setting::Root);
+    }
+    missing
+}
+
 /// The recorded schedules that no deployment tool manages, unless the policy already has a schedule.
 fn missing_schedules(
     record: &RecordedProtection,
     existing: Option<&SnapshotPolicy>,
     objects: &NamespaceObjects,
 ) -> Vec<SnapshotSchedule> {
-    let is_scheduled = |policy| {
-        objects
+    if let Some(policy) = existing
+        && objects
             .schedules
             .iter()
             .any(|schedule| schedule::schedules(schedule, policy))
-    };
-    if existing.is_some_and(is_scheduled) {
+    {
         return Vec::new();
     }
+
     let unmanaged = record
         .schedules
         .iter()
         .filter(|schedule| schedule.managed_by.is_none());
-    let schedules = unmanaged
+    unmanaged
         .zip(schedule_names(&record.policy))
-        .map(|(recorded, name)| new_schedule(&objects.namespace, &record.policy, name, recorded));
-    let exists = |new: &SnapshotSchedule| {
-        let mut all = objects.schedules.iter();
-        all.any(|schedule| {
-            schedule.metadata.name == new.metadata.name && schedule.spec.policy_ref == new.spec.policy_ref
-        })
-    };
-    schedules.filter(|new| !exists(new)).collect()
+        .map(|(recorded, name)| new_schedule(&objects.namespace, &record.policy, name, recorded))
+        .filter(|new| !schedule_exists(new, objects))
+        .collect()
+}
+
+fn schedule_exists(new: &SnapshotSchedule, objects: &NamespaceObjects) -> bool {
+    objects.schedules.iter().any(|schedule| {
+        schedule.metadata.name == new.metadata.name && schedule.spec.policy_ref == new.spec.policy_ref
+    })
 }
 
 /// The endless sequence `POLICY`, `POLICY-2`, `POLICY-3`.
@@ -427,6 +466,7 @@ pub fn new_schedule(
         suspend,
         managed_by: _, // Read by the callers.
     } = recorded.clone();
+
     let mut new = schedule::nightly(namespace, policy);
     new.metadata.name = Some(name);
     let times = &mut new.spec.schedule;
@@ -444,47 +484,60 @@ pub fn describe(record: &RecordedProtection, method: CopyMethod) -> String {
     if lines.is_empty() {
         lines.push("Schedule: none".to_owned());
     }
+
     if let Some(tool) = record.managed_by {
         lines.push(format!("The policy is left to {}.", tool.name()));
     } else {
-        lines.push(describe_retention(record));
-        let rules = record
-            .files
-            .as_ref()
-            .and_then(|files| files.ignore_rules.as_ref());
-        let mut reset = record.unrecorded.clone();
-        reset.extend(
-            record
-                .truncated
-                .then(|| "a large restore test, hooks, exclusions or further schedules".to_owned()),
-        );
-        let optional = [
-            record
-                .deletion_policy
-                .map(|policy| format!("Deletion policy: {policy:?}")),
-            record.adoption.map(|adoption| format!("Adoption: {adoption:?}")),
-            rules.map(|rules| format!("Excludes: {}", rules.join(", "))),
-            (method != CopyMethod::default()).then(|| format!("Copy method: {method:?}")),
-            (method != record.copy_method).then(|| LIVE_VOLUME.to_owned()),
-            describe_user(record),
-            record
-                .hooks
-                .as_ref()
-                .map(|_| "Hooks: only if you confirm them".to_owned()),
-            (!reset.is_empty()).then(|| format!("Not recorded, so set these again: {}", reset.join(", "))),
-        ];
-        lines.extend(optional.into_iter().flatten());
+        lines.extend(describe_policy(record, method));
     }
-    lines.extend(
-        record
-            .test
-            .as_ref()
-            .map(|_| "Restore test: only if you confirm it".to_owned()),
-    );
+    if record.test.is_some() {
+        lines.push("Restore test: only if you confirm it".to_owned());
+    }
+
     lines
         .iter()
         .map(|line| format!("  {}\n", printable(line)))
         .collect()
+}
+
+/// The lines of [`describe`] about the SnapshotPolicy itself.
+fn describe_policy(record: &RecordedProtection, method: CopyMethod) -> Vec<String> {
+    let mut lines = vec![describe_retention(record)];
+    if let Some(policy) = record.deletion_policy {
+        lines.push(format!("Deletion policy: {policy:?}"));
+    }
+    if let Some(adoption) = record.adoption {
+        lines.push(format!("Adoption: {adoption:?}"));
+    }
+
+    if let Some(files) = &record.files
+        && let Some(rules) = &files.ignore_rules
+    {
+        lines.push(format!("Excludes: {}", rules.join(", ")));
+    }
+    if method != CopyMethod::default() {
+        lines.push(format!("Copy method: {method:?}"));
+    }
+    if method != record.copy_method {
+        lines.push(LIVE_VOLUME.to_owned());
+    }
+
+    lines.extend(describe_user(record));
+    if record.hooks.is_some() {
+        lines.push("Hooks: only if you confirm them".to_owned());
+    }
+
+    let mut unrecorded = record.unrecorded.clone();
+    if record.truncated {
+        unrecorded.push("a large restore test, hooks, exclusions or further schedules".to_owned());
+    }
+    if !unrecorded.is_empty() {
+        lines.push(format!(
+            "Not recorded, so set these again: {}",
+            unrecorded.join(", ")
+        ));
+    }
+    lines
 }
 
 /// Formats a schedule as one line. The text is untrusted.

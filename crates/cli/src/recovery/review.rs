@@ -23,11 +23,13 @@ pub const FORGERY_WARNING: &str = "Anyone who has the repository's keys can forg
 /// application's pod.
 pub fn restrict<'a>(test: &mut RecordedTest, names: impl Iterator<Item = &'a str>) {
     // The PVCs may not exist yet, and a recorded pod has only their names.
-    let named = |name| PersistentVolumeClaim {
-        metadata: objects::metadata("", name),
-        ..PersistentVolumeClaim::default()
-    };
-    let pvcs: Vec<_> = names.map(named).collect();
+    let pvcs: Vec<_> = names
+        .map(|name| PersistentVolumeClaim {
+            metadata: objects::metadata("", name),
+            ..PersistentVolumeClaim::default()
+        })
+        .collect();
+
     let find = |name: &str| pvcs.iter().find(|pvc| pvc.metadata.name.as_deref() == Some(name));
     let subjects = test
         .pods
@@ -49,6 +51,7 @@ pub fn hooks_command(record: &RecordedProtection, namespace: &str) -> String {
     let patch = MergePatch::of_spec(&SnapshotPolicySpec::default(), |spec| {
         spec.hooks.clone_from(&record.hooks)
     });
+
     format!(
         "kubectl patch kopiasp/{} -n {namespace} --type=merge --field-manager={MANAGER} -p {}",
         record.policy,

@@ -51,12 +51,14 @@ pub struct Storage {
 }
 
 impl Storage {
+    /// Lists the StorageClasses and VolumeSnapshotClasses. A missing permission is not an error.
     pub async fn read(connection: &Connection, flags: StorageFlags) -> Result<Self> {
         let classes = match connect::list(&Api::<StorageClass>::all(connection.client.clone())).await {
             Ok(classes) => Some(classes),
             Err(error) if RequestInfo::forbidden(&error) => None,
             Err(error) => return Err(objects::failed("list", "storageclasses", None, error)),
         };
+
         Ok(Self {
             flags,
             classes,
@@ -82,30 +84,34 @@ impl Storage {
         let mut new = request.with_defaults(&recorded, class, bytes.unwrap_or(0), |size| {
             amount::units(size).ok()
         });
-        // Kubernetes uses the newest of several default classes.
-        let is_default = |class: &&StorageClass| {
-            class
-                .annotations()
-                .get(DEFAULT_CLASS)
-                .is_some_and(|v| v == "true")
-        };
-        let default = self
-            .classes
-            .iter()
-            .flatten()
-            .filter(is_default)
-            .max_by_key(|class| class.creation_timestamp());
-        new.storage_class_name = new.storage_class_name.or(default.map(|class| class.name_any()));
+
+        new.storage_class_name = new.storage_class_name.or_else(|| self.default_class());
         new
     }
 
-    /// A sentence for each way in which the `new` PVC differs from the original, with the way to override it.
-    pub fn differences(&self, recorded: Option<&RecordedVolume>, new: &NewPvc) -> Vec<String> {
+    /// The name of the default StorageClass. Kubernetes uses the newest of several.
+    fn default_class(&self) -> Option<String> {
+        self.classes
+            .iter()
+            .flatten()
+            .filter(|class| {
+                class
+                    .annotations()
+                    .get(DEFAULT_CLASS)
+                    .is_some_and(|value| value == "true")
+            })
+            .max_by_key(|class| class.creation_timestamp())
+            .map(|class| class.name_any())
+    }
+
+    /// Says how the StorageClass of the `new` PVC differs from the original's, or why it is in doubt.
+    fn class_difference(&self, recorded: Option<&RecordedVolume>, new: &NewPvc) -> Option<String> {
         let old_class = recorded
             .and_then(|volume| volume.storage_class_name.as_deref())
             .filter(|name| !name.is_empty());
         let class = new.storage_class_name.as_deref();
-        let change = match class {
+
+        match class {
             _ if self.classes.is_none() && self.flags.storage_class.is_none() => Some(
                 "You may not list StorageClasses. If the original class is gone, the default class is used"
                     .to_owned(),
@@ -122,12 +128,19 @@ impl Storage {
                     old_class.unwrap_or("none")
                 )
             }),
-        };
-        let change = change.map(|text| format!("{text}. To choose one, use --storage-class."));
-        let mut sentences: Vec<_> = change.into_iter().collect();
+        }
+    }
+
+    /// A sentence for each way in which the `new` PVC differs from the original, with the way to override it.
+    pub fn differences(&self, recorded: Option<&RecordedVolume>, new: &NewPvc) -> Vec<String> {
+        let mut sentences = Vec::new();
+        if let Some(difference) = self.class_difference(recorded, new) {
+            sentences.push(format!("{difference}. To choose one, use --storage-class."));
+        }
         let Some(recorded) = recorded else {
             return sentences;
         };
+
         if !recorded.access_modes.is_empty() && recorded.access_modes != new.access_modes {
             sentences.push(format!(
                 "The access mode changes from {} to {}. If the class supports the original, add --keep-access-modes.",
@@ -135,11 +148,10 @@ impl Storage {
                 new.access_modes.join(", ")
             ));
         }
-        if let Some((old, new)) = recorded
-            .capacity
-            .as_ref()
-            .zip(capacity(new))
-            .filter(|(old, _)| Some(*old) != new.capacity.as_ref())
+
+        if recorded.capacity != new.capacity
+            && let Some(old) = &recorded.capacity
+            && let Some(new) = capacity(new)
         {
             sentences.push(format!(
                 "The capacity changes from {old} to {new}, because the volume was static or its data does not fit. To \

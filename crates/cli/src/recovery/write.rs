@@ -14,7 +14,8 @@ use crate::client::objects;
 use crate::client::patch::{MergePatch, RequestMode};
 use crate::protection::restore_test;
 
-/// Writes the schedules first, so that an interruption never leaves a policy that does not run.
+/// Checks and writes the schedules, the policy and the confirmed restore tests. The schedules come first, so that an
+/// interruption never leaves a policy that does not run.
 pub async fn write(
     connection: &Connection,
     lost: &LostPolicy<'_>,
@@ -22,25 +23,29 @@ pub async fn write(
     pvcs: &[&PersistentVolumeClaim],
     confirmed: &BTreeSet<Setting>,
 ) -> Result<()> {
-    let is_ours = lost.record.managed_by.is_none();
-    if is_ours {
+    let is_unmanaged = lost.record.managed_by.is_none();
+    if is_unmanaged {
         runs::validate(policy)?;
         write_policy(connection, lost, policy, RequestMode::DryRun).await?;
     }
     for schedule in &lost.schedules {
         runs::validate(schedule)?;
     }
+
     for schedule in &lost.schedules {
         runs::create(connection, schedule, RequestMode::Persist).await?;
     }
-    let stored = match is_ours {
-        true => Some(write_policy(connection, lost, policy, RequestMode::Persist).await?),
-        false => lost.existing.cloned(),
+    let stored = if is_unmanaged {
+        Some(write_policy(connection, lost, policy, RequestMode::Persist).await?)
+    } else {
+        lost.existing.cloned()
     };
+
     if !confirmed.contains(&Setting::Tests) {
         return Ok(());
     }
-    // The note comes first, because an existing test ends the attempts to recover it.
+
+    // The test is recorded on the policy first, because a repeated recovery skips a test that exists.
     if let Some(stored) = &stored {
         restore_test::note(connection, stored, lost.record.test.as_ref()).await?;
     }

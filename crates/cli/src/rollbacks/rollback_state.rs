@@ -59,6 +59,7 @@ impl RollbackRun {
             no_safety_backup.then(|| "--no-safety-backup".to_owned()),
         ];
         let now = clock::now();
+
         Self {
             id: format!("rollback-{}", now.strftime("%y%m%d-%H%M%S%3f")),
             started_at: now,
@@ -84,21 +85,27 @@ impl RollbackRun {
 
     /// The command that repeats the run. It is safe to paste into a shell, even if the annotation was forged.
     pub fn command(&self, namespace: &str) -> String {
-        let values = |name: &'static str| {
-            let flags = self.flags.iter();
-            flags.filter_map(move |flag| flag.strip_prefix(name)?.strip_prefix('='))
-        };
-        let has = |name: &str| self.flags.iter().any(|flag| flag == name);
         Command::new("rollback")
             .args(&self.sources)
-            .options("--pvc", values("--pvc"))
-            .options("--repository", values("--repository"))
-            .options("--at", values("--at"))
-            .options("--user", values("--user"))
-            .flag_if("--privileged", has("--privileged"))
-            .flag_if("--no-safety-backup", has("--no-safety-backup"))
+            .options("--pvc", self.flag_values("--pvc"))
+            .options("--repository", self.flag_values("--repository"))
+            .options("--at", self.flag_values("--at"))
+            .options("--user", self.flag_values("--user"))
+            .flag_if("--privileged", self.has_flag("--privileged"))
+            .flag_if("--no-safety-backup", self.has_flag("--no-safety-backup"))
             .namespace(namespace)
             .into()
+    }
+
+    /// The values of the flags `NAME=VALUE`.
+    fn flag_values(&self, name: &'static str) -> impl Iterator<Item = &str> {
+        self.flags
+            .iter()
+            .filter_map(move |flag| flag.strip_prefix(name)?.strip_prefix('='))
+    }
+
+    fn has_flag(&self, name: &str) -> bool {
+        self.flags.iter().any(|flag| flag == name)
     }
 }
 
@@ -117,6 +124,7 @@ impl Unfinished {
         let RollbackState { run, .. } = serde_json::from_str(annotation(metadata)?).ok()?;
         let name = metadata.name.as_ref()?;
         let namespace = metadata.namespace.as_ref()?;
+
         Some(Self {
             workload: ObjectName::with_kind(kind, "apps", Some(namespace), name),
             is_running: replicas != Some(0),

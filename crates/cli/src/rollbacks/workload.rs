@@ -2,7 +2,7 @@
 
 use std::fmt::Display;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail};
 use holdfast_api::names;
 use holdfast_api::workload::is_from_claim_template;
 use k8s_openapi::api::apps::v1::{Deployment, DeploymentSpec, StatefulSet, StatefulSetSpec};
@@ -40,42 +40,47 @@ pub struct Workload {
 /// If stopping one would delete its PVCs, or if its rollback annotation is unreadable.
 pub async fn find(connection: &Connection, pvcs: &[&str]) -> Result<Vec<Workload>> {
     let namespace = Some(connection.namespace.as_str());
-    let is_wanted = |workload: &Workload| pvcs.iter().any(|pvc| workload.uses(pvc));
+
     let mut found = Vec::new();
     for deployment in objects::list(connection, namespace, None).await? {
         found.push(Workload::of_deployment(deployment)?);
     }
-    found.retain(is_wanted);
+    found.retain(|workload| workload.uses_any(pvcs));
+
     for set in objects::list::<StatefulSet>(connection, namespace, None).await? {
         let spec = set.spec.clone().unwrap_or_default();
         let workload = Workload::of_stateful_set(set)?;
-        if !is_wanted(&workload) {
-            continue;
+        if workload.uses_any(pvcs) {
+            ensure_keeps_pvcs(&workload, &spec, &connection.namespace)?;
+            found.push(workload);
         }
-        let keep_pvcs = |spec: &mut StatefulSetSpec| {
-            let policy = spec
-                .persistent_volume_claim_retention_policy
-                .get_or_insert_default();
-            policy.when_scaled = Some("Retain".to_owned());
-        };
-        let policy = spec.persistent_volume_claim_retention_policy.as_ref();
-        let when_scaled = policy.and_then(|policy| policy.when_scaled.as_deref());
-        ensure!(
-            workload.claim_templates.is_empty() || when_scaled != Some("Delete"),
-            "stopping StatefulSet {} would delete its PVCs. Nothing was changed. Make it keep them:\n    {}",
-            workload.name,
-            patch_command(
-                &workload.title(),
-                &connection.namespace,
-                &MergePatch::of_spec(&spec, keep_pvcs)
-            )
-        );
-        found.push(workload);
     }
+
     for workload in &mut found {
         workload.rollback = workload.read_rollback()?;
     }
     Ok(found)
+}
+
+/// Fails if scaling the StatefulSet to zero would delete its PVCs.
+fn ensure_keeps_pvcs(workload: &Workload, spec: &StatefulSetSpec, namespace: &str) -> Result<()> {
+    let policy = spec.persistent_volume_claim_retention_policy.as_ref();
+    let when_scaled = policy.and_then(|policy| policy.when_scaled.as_deref());
+    if workload.claim_templates.is_empty() || when_scaled != Some("Delete") {
+        return Ok(());
+    }
+
+    let keep_pvcs = MergePatch::of_spec(spec, |spec| {
+        let policy = spec
+            .persistent_volume_claim_retention_policy
+            .get_or_insert_default();
+        policy.when_scaled = Some("Retain".to_owned());
+    });
+    bail!(
+        "stopping StatefulSet {} would delete its PVCs. Nothing was changed. Make it keep them:\n    {}",
+        workload.name,
+        patch_command(&workload.title(), namespace, &keep_pvcs)
+    )
 }
 
 /// The kubectl command that applies a JSON merge patch to `object`, which is `kind/name`.
@@ -131,6 +136,10 @@ impl Workload {
         let mut templates = self.claim_templates.iter();
         has_volume(&self.pod, &[pvc])
             || templates.any(|template| is_from_claim_template(pvc, template, &self.name))
+    }
+
+    fn uses_any(&self, pvcs: &[&str]) -> bool {
+        pvcs.iter().any(|pvc| self.uses(pvc))
     }
 
     /// The workload as `kind/name`.

@@ -60,18 +60,13 @@ pub async fn back_up(
     if flags.dry_run.is_some() {
         return flags.preview(connection, &manifests).await;
     }
-    // Only for the report, so a failed list does not stop the backup.
-    let earlier: Vec<Snapshot> = if flags.wait {
-        let here = Some(connection.namespace.as_str());
-        let is_local = policies
-            .iter()
-            .all(|policy| policy.metadata.namespace.as_deref() == here);
-        objects::list(connection, if is_local { here } else { None }, None)
-            .await
-            .unwrap_or_default()
+
+    let earlier = if flags.wait {
+        list_earlier(connection, policies).await
     } else {
         Vec::new()
     };
+
     let mut created: Vec<Snapshot> = Vec::new();
     for manifest in &manifests {
         created.push(runs::create(connection, manifest, RequestMode::Persist).await?);
@@ -79,26 +74,19 @@ pub async fn back_up(
     if !flags.wait {
         return flags.report(&created);
     }
+
     let deadline = flags.deadline();
     let mut finished = Vec::new();
     for snapshot in created {
         finished.extend(wait_for_run(connection, snapshot, deadline).await?);
     }
+
     let mut text = flags.report(&finished)?;
     let candidates = policies
         .iter()
         .flat_map(|policy| displaced(policy, &earlier, &finished, clock::now()));
     for snapshot in pruned(connection, candidates.collect()).await {
-        let name = snapshot.name_any();
-        let namespace = snapshot.namespace().unwrap_or_default();
-        let line = format!(
-            "Retention pruned snapshot/{name} of {}, which this backup displaces. While it is in the recycle bin, you \
-             can get it back:\n    {}\n",
-            cell(snapshots::started(snapshot).map(|time| format!("{time:.0}"))),
-            Command::new("undelete")
-                .arg(format!("snapshot/{name}"))
-                .namespace(&namespace)
-        );
+        let line = pruned_message(snapshot);
         if flags.output.is_structured() {
             print_stderr(&line);
         } else {
@@ -108,14 +96,36 @@ pub async fn back_up(
     Ok(text)
 }
 
+/// The Snapshots that exist before the backups. Only the report needs them, so an error gives an empty list.
+async fn list_earlier(connection: &Connection, policies: &[SnapshotPolicy]) -> Vec<Snapshot> {
+    let here = Some(connection.namespace.as_str());
+    let is_local = policies
+        .iter()
+        .all(|policy| policy.metadata.namespace.as_deref() == here);
+
+    objects::list(connection, if is_local { here } else { None }, None)
+        .await
+        .unwrap_or_default()
+}
+
+fn pruned_message(snapshot: &Snapshot) -> String {
+    let name = snapshot.name_any();
+    let namespace = snapshot.namespace().unwrap_or_default();
+
+    format!(
+        "Retention pruned snapshot/{name} of {}, which this backup displaces. While it is in the recycle bin, you \
+         can get it back:\n    {}\n",
+        cell(snapshots::started(snapshot).map(|time| format!("{time:.0}"))),
+        Command::new("undelete")
+            .arg(format!("snapshot/{name}"))
+            .namespace(&namespace)
+    )
+}
+
 /// Creates a Snapshot for the policy, with the default options.
 pub async fn start(connection: &Connection, policy: &SnapshotPolicy, flags: &Flags) -> Result<Snapshot> {
-    runs::create(
-        connection,
-        &manifest(policy, &BackupOptions::default(), flags)?,
-        RequestMode::Persist,
-    )
-    .await
+    let snapshot = manifest(policy, &BackupOptions::default(), flags)?;
+    runs::create(connection, &snapshot, RequestMode::Persist).await
 }
 
 /// Waits for the Snapshot, and for those that the operator adds for further sources and repositories of its policy.
@@ -131,6 +141,7 @@ pub async fn wait_for_run(
     let uid = snapshot.uid();
     let run = format!("{}={}", names::RUN_LABEL, snapshot.uid().unwrap_or_default());
     let mut finished = vec![wait(connection, snapshot, deadline).await?];
+
     let members: Vec<Snapshot> = objects::list(connection, namespace.as_deref(), Some(&run)).await?;
     for sibling in members.into_iter().filter(|member| member.uid() != uid) {
         finished.push(wait(connection, sibling, deadline).await?);
@@ -140,33 +151,36 @@ pub async fn wait_for_run(
 
 /// Waits for the backup to finish. Returns an error if the backup stays blocked by a problem that a user must fix.
 async fn wait(connection: &Connection, snapshot: Snapshot, deadline: Option<Instant>) -> Result<Snapshot> {
-    let title = runs::title(&snapshot);
-    let name = snapshot.name_any();
-    let namespace = snapshot.namespace();
-    let api = scoped::<Snapshot>(connection, namespace.as_deref());
-    let blocked = async {
-        let mut checks = 0;
-        loop {
-            tokio::time::sleep(BLOCKED_INTERVAL).await;
-            let (cause, progress) = match api.get(&name).await {
-                Ok(current) => (blocker(connection, &current).await, runs::message(&current)),
-                Err(_) => (None, String::new()),
-            };
-            checks = if cause.is_some() { checks + 1 } else { 0 };
-            if checks >= BLOCKED_CHECKS
-                && let Some(cause) = cause
-            {
-                // A progress bar is erased, but the progress lines that replace it without a terminal remain.
-                // The console shows the error above the progress lines.
-                let is_printed = super::progress::draw_target().is_hidden() && !transcript::is_recording();
-                let printed = is_printed.then_some(progress.as_str());
-                return blocked_message(&title, &printable(&cause), printed);
-            }
-        }
-    };
     tokio::select! {
-        finished = submit::wait(connection, snapshot, deadline) => finished,
-        message = blocked => bail!("{message}"),
+        finished = submit::wait(connection, snapshot.clone(), deadline) => finished,
+        message = wait_until_blocked(connection, &snapshot) => bail!("{message}"),
+    }
+}
+
+/// Returns an error message once [`BLOCKED_CHECKS`] consecutive checks have found the backup blocked.
+async fn wait_until_blocked(connection: &Connection, snapshot: &Snapshot) -> String {
+    let api = scoped::<Snapshot>(connection, snapshot.metadata.namespace.as_deref());
+    let mut checks = 0;
+
+    loop {
+        tokio::time::sleep(BLOCKED_INTERVAL).await;
+        let Ok(current) = api.get(&snapshot.name_any()).await else {
+            checks = 0;
+            continue;
+        };
+        let Some(cause) = blocker(connection, &current).await else {
+            checks = 0;
+            continue;
+        };
+
+        checks += 1;
+        if checks >= BLOCKED_CHECKS {
+            // A progress bar is erased, but the progress lines that replace it without a terminal remain.
+            // The console shows the error above the progress lines.
+            let is_printed = super::progress::draw_target().is_hidden() && !transcript::is_recording();
+            let printed = is_printed.then(|| runs::message(&current));
+            return blocked_message(&runs::title(snapshot), &printable(&cause), printed.as_deref());
+        }
     }
 }
 
@@ -186,6 +200,7 @@ async fn blocker(connection: &Connection, snapshot: &Snapshot) -> Option<String>
     if ready.reason != Reason::RepositoryNotReady {
         return runs::obstacle(snapshot.conditions()).map(|condition| condition.message.clone());
     }
+
     let namespace = snapshot.metadata.namespace.as_deref();
     let policies = scoped::<SnapshotPolicy>(connection, namespace);
     let policy = policies.get(snapshots::policy(snapshot)?).await.ok()?;
@@ -194,6 +209,7 @@ async fn blocker(connection: &Connection, snapshot: &Snapshot) -> Option<String>
         .spec
         .repository_refs()
         .find(|reference| wanted.is_none_or(|name| *name == reference.name))?;
+
     let kind = Kind::named(reference.kind.as_str()).ok()?;
     let Ok(repository) = kind.api(connection, namespace).get(&reference.name).await else {
         // Tenants may not read a ClusterRepository.
@@ -213,6 +229,7 @@ fn displaced<'a>(
     let outcomes = retention::preview(policy, earlier.iter().chain(new), now);
     let pruned = outcomes.iter().filter(|outcome| outcome.kept_by.is_empty());
     let names: BTreeSet<_> = pruned.map(|outcome| outcome.snapshot.as_str()).collect();
+
     earlier
         .iter()
         .filter(|s| s.namespace() == policy.namespace() && names.contains(s.name_any().as_str()))
@@ -221,7 +238,7 @@ fn displaced<'a>(
 
 /// Returns the candidates that the operator deletes. It may keep one, for example because the source shrank.
 async fn pruned<'a>(connection: &Connection, candidates: Vec<&'a Snapshot>) -> Vec<&'a Snapshot> {
-    let started = tokio::time::Instant::now();
+    let started = Instant::now();
     let mut pruned = Vec::new();
     for snapshot in candidates {
         let api = scoped::<Snapshot>(connection, snapshot.metadata.namespace.as_deref());
@@ -233,7 +250,7 @@ async fn pruned<'a>(connection: &Connection, candidates: Vec<&'a Snapshot>) -> V
             if started.elapsed() >= PRUNE_WAIT {
                 break;
             }
-            objects::changed(&api, &kept, Duration::from_secs(1)).await;
+            objects::changed(&api, &kept, submit::POLL_INTERVAL).await;
         }
     }
     pruned
@@ -247,6 +264,7 @@ fn manifest(policy: &SnapshotPolicy, options: &BackupOptions<'_>, flags: &Flags)
         "SnapshotPolicy {name} is suspended: run `{}` first",
         Command::new("resume").arg(&name).namespace(&namespace)
     );
+
     Ok(Snapshot {
         metadata: flags.metadata(&namespace, &name),
         spec: SnapshotSpec {

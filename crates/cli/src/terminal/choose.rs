@@ -12,7 +12,7 @@ use jiff::Timestamp;
 use kube::ResourceExt as _;
 use tokio::time::{Instant, sleep};
 
-use crate::backups::catalog::{incomplete_lists, with_central_movers};
+use crate::backups::catalog::{IncompleteList, incomplete_lists, with_central_movers};
 use crate::backups::history::{Candidate, Candidates, PvcHistory, summary};
 use crate::backups::selection::SelectedBackup;
 use crate::backups::snapshots::{self, argument, describe};
@@ -24,6 +24,7 @@ use crate::terminal::transcript::{self, tell};
 
 /// How long a command waits for a scan. It then offers the newest backup that is listed.
 const MAX_WAIT: Duration = Duration::from_mins(5);
+const SCAN_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Waits for the scans that may reveal a backup or a loss, and warns about the lists that stay incomplete. Returns whether
 /// it has waited, in which case the caller selects its backups again. `repository` is the value of `--repository`.
@@ -35,6 +36,7 @@ pub async fn wait_for_scan(
     let limit = Instant::now() + MAX_WAIT;
     let deadline = deadline.map_or(limit, |deadline| deadline.min(limit));
     let mut has_waited = false;
+
     loop {
         // An error ends only the wait, because `review` reads the lists again.
         let mut lists = incomplete_lists(connection).await.unwrap_or_default();
@@ -45,11 +47,12 @@ pub async fn wait_for_scan(
             }
             return has_waited;
         }
+
         if !has_waited {
             tell!("Waiting for the repository to list the backups. To start at once, name a Snapshot.");
             has_waited = true;
         }
-        sleep(Duration::from_secs(2)).await;
+        sleep(SCAN_POLL_INTERVAL).await;
     }
 }
 
@@ -78,9 +81,9 @@ pub async fn review(
     if sources.iter().all(|source| source.proposed.is_none()) {
         return Ok(());
     }
+
     // Before the Snapshots are read, because a scan can end at any time.
     let lists = incomplete_lists(connection).await?;
-    let mut is_in_doubt = false;
     let namespace = Some(connection.namespace.as_str());
     let all = objects::list::<Snapshot>(connection, namespace, None).await?;
     // Without these objects, the backups alone still show a loss.
@@ -90,27 +93,25 @@ pub async fn review(
     let policies = objects::list(connection, namespace, None)
         .await
         .unwrap_or_default();
+
     let newest: Vec<_> = sources
         .iter()
         .filter_map(|source| source.proposed.clone())
         .collect();
-    let (mut histories, mut chosen) = (Vec::new(), Candidate::new());
+    let mut histories = Vec::new();
+    let mut chosen = Candidate::new();
+    let mut is_in_doubt = false;
     for (pvc, newest) in newest
         .iter()
         .filter_map(|newest| Some((snapshots::pvc(newest)?, &**newest)))
     {
         let history = PvcHistory::new(pvc, &all, &pvcs, &policies);
-        let is_listed = lists
-            .iter()
-            .all(|list| snapshots::repository(newest) != Some(list.repository.as_str()));
-        is_in_doubt |= matches!(
-            history.history.choose(snapshots::started(newest), is_listed),
-            Choice::ListIncomplete(_)
-        );
+        is_in_doubt |= may_have_unlisted_backup(&history, newest, &lists);
         if let Some(newer) = snapshots::newer_unreachable(&all, pvc, Some(newest), at) {
             transcript::warn(&format!("the newer {}", snapshots::explain_unreachable(newer)));
             is_in_doubt = true;
         }
+
         let replacement = history.replacement(newest, at);
         if let Some(earlier) = replacement {
             tell!(
@@ -122,6 +123,8 @@ pub async fn review(
         }
         histories.push((history, replacement.unwrap_or(newest)));
     }
+
+    // The PVCs that were restored together stay in one run.
     let replacements: Vec<_> = chosen.values().copied().collect();
     for (history, backup) in &mut histories {
         if let Some(restored) = history.restored_with(&replacements) {
@@ -133,18 +136,21 @@ pub async fn review(
         .iter()
         .map(|(history, backup)| (history, *backup))
         .collect();
+
     // A command that writes has warned at the end of its wait.
     if matches!(access, Access::Read) {
         for list in lists {
             transcript::warn(&list.to_string());
         }
     }
+
     let with_losses = histories
         .iter()
         .flat_map(|(history, _)| history.losses())
         .filter_map(|lost| snapshots::repository_ref(lost.snapshot))
         .collect();
     let central = with_central_movers(connection, with_losses).await;
+
     match (access, Candidates::find(&proposed, &central)) {
         (Access::Write { yes, command }, None) if is_in_doubt => {
             chosen.extend(proposed.iter().map(|(history, backup)| (history.pvc, *backup)));
@@ -161,21 +167,10 @@ pub async fn review(
             }
         }
         (Access::Write { yes, command }, Some(candidates)) => {
-            let answer = if !yes && prompt::is_possible() {
-                ask(&candidates)?
-            } else {
-                None
-            };
-            let Some(answer) = answer else {
-                let offer = candidates.offer(|backups| vec![command(backups)]);
-                return Err(failure(
-                    Code::NotConfirmed,
-                    format!("nothing was changed. {offer}"),
-                ));
-            };
-            chosen.extend(answer);
+            chosen.extend(require_choice(&candidates, yes, command)?);
         }
     }
+
     for source in sources.iter_mut().filter(|source| source.proposed.is_some()) {
         if let Some(snapshot) = source.pvc.as_deref().and_then(|pvc| chosen.get(pvc)) {
             *source = SelectedBackup::read(connection, snapshot).await?;
@@ -184,22 +179,54 @@ pub async fn review(
     Ok(())
 }
 
+/// Whether one of the incomplete `lists` may hide a backup that would be chosen instead of `newest`.
+fn may_have_unlisted_backup(history: &PvcHistory<'_>, newest: &Snapshot, lists: &[IncompleteList]) -> bool {
+    let is_listed = lists
+        .iter()
+        .all(|list| snapshots::repository(newest) != Some(list.repository.as_str()));
+
+    matches!(
+        history.history.choose(snapshots::started(newest), is_listed),
+        Choice::ListIncomplete(_)
+    )
+}
+
+/// Asks for one of the candidates. Without an answer, fails with the `command` for each of them.
+fn require_choice<'c, 'a>(
+    candidates: &'c Candidates<'a>,
+    yes: bool,
+    command: &dyn Fn(&[&Snapshot]) -> Command,
+) -> Result<&'c Candidate<'a>> {
+    if !yes
+        && prompt::is_possible()
+        && let Some(answer) = ask(candidates)?
+    {
+        return Ok(answer);
+    }
+
+    let offer = candidates.offer(|backups| vec![command(backups)]);
+    Err(failure(
+        Code::NotConfirmed,
+        format!("nothing was changed. {offer}"),
+    ))
+}
+
 /// Checks the backup that a dry run has `found` for the `source`, because a repository can show a loss before a scan has
 /// created its Snapshots. A user names a backup that has no Snapshot by its exact start.
 ///
 /// # Errors
 /// With [`Code::NotConfirmed`] and both start times, if the backup lacks earlier data and the user has not named it.
 pub fn review_lookup(source: &SelectedBackup, found: &ResolvedRestore) -> Result<()> {
-    let (Some(from), Some(earlier), Some(newer)) = (
-        &source.spec.source.from_policy,
-        found.earlier_data_time,
-        found.start_time,
-    ) else {
+    let Some(from) = &source.spec.source.from_policy else {
+        return Ok(());
+    };
+    let Some((earlier, newer)) = found.earlier_data_time.zip(found.start_time) else {
         return Ok(());
     };
     if from.as_of.is_some_and(|at| at.as_second() == newer.as_second()) {
         return Ok(());
     }
+
     let message = format!(
         "nothing was changed, because {} may lack earlier data. Repeat the command with one of these flags:\n    \
          --at {earlier:.0}  # the earlier data\n    --at {newer:.0}  # the newer data",
@@ -215,6 +242,7 @@ fn confirm_newest_listed(backups: &[&Snapshot], yes: bool, command: Command) -> 
     if !yes && prompt::is_possible() && prompt::ask(&format!("Use {description}?"))? {
         return Ok(());
     }
+
     let message = format!(
         "nothing was changed, because another backup may be the right one. To restore now, name the backup:\n    {}",
         command.comment(description)
@@ -235,6 +263,7 @@ pub fn ask<'c, 'a>(candidates: &'c Candidates<'a>) -> Result<Option<&'c Candidat
             );
         }
     }
+
     let index = prompt::choose("Which data do you want?", candidates.all.len())?;
     Ok(index.and_then(|index| candidates.all.get(index)))
 }

@@ -24,6 +24,7 @@ pub fn headline(finding: &Finding, style: Style) -> String {
     } else {
         format!(" (and {} more)", finding.similar)
     };
+
     // The reason of a PVC's problem does not say why its backups fail or wait.
     let cause = match finding.cause {
         Some(cause) if finding.object.is::<PersistentVolumeClaim>() && !finding.reason.is(cause) => {
@@ -31,6 +32,7 @@ pub fn headline(finding: &Finding, style: Style) -> String {
         }
         Some(_) | None => String::new(),
     };
+
     format!(
         "{label} {}{more}: {}{cause}",
         printable(&finding.object.arguments()),
@@ -46,10 +48,9 @@ pub fn affected(finding: &Finding, limit: usize) -> Option<String> {
 
 /// Groups findings by their reason, cause and severity, in the order of each group's first finding.
 pub fn by_reason<'a>(findings: impl IntoIterator<Item = &'a Finding>) -> Vec<Vec<&'a Finding>> {
-    let key = |finding: &Finding| (finding.reason.clone(), finding.cause, finding.severity);
     let mut groups = Vec::<Vec<&Finding>>::new();
     for finding in findings {
-        match groups.iter_mut().find(|group| key(group[0]) == key(finding)) {
+        match groups.iter_mut().find(|group| has_same_reason(group[0], finding)) {
             Some(group) => group.push(finding),
             None => groups.push(vec![finding]),
         }
@@ -57,16 +58,22 @@ pub fn by_reason<'a>(findings: impl IntoIterator<Item = &'a Finding>) -> Vec<Vec
     groups
 }
 
+fn has_same_reason(a: &Finding, b: &Finding) -> bool {
+    a.reason == b.reason && a.cause == b.cause && a.severity == b.severity
+}
+
 /// The headline and the first sentence of the first finding, and the objects of the others.
 pub fn summary(group: &[&Finding], style: Style) -> Vec<String> {
     let Some((first, others)) = group.split_first() else {
         return Vec::new();
     };
+
     let mut lines = vec![headline(first, style)];
     let (sentence, _) = first_sentence(&first.message);
     if !sentence.is_empty() {
         lines.push(format!("  {}", printable(sentence)));
     }
+
     lines.extend(affected(first, MAX_NAMES));
     lines.extend(
         other_objects(first, others.iter().copied(), MAX_NAMES).map(|names| format!("  Also for: {names}")),
@@ -81,18 +88,18 @@ fn other_objects<'a>(
     limit: usize,
 ) -> Option<String> {
     let mut seen = BTreeSet::from([&first.object]);
-    let others: Vec<_> = others
+    let names: Vec<_> = others
         .into_iter()
         .filter(|other| seen.insert(&other.object))
+        .map(|other| {
+            if other.namespace() == first.namespace() {
+                other.object.kind_and_name()
+            } else {
+                other.object.arguments()
+            }
+        })
         .collect();
-    let name = |other: &&Finding| {
-        if other.namespace() == first.namespace() {
-            other.object.kind_and_name()
-        } else {
-            other.object.arguments()
-        }
-    };
-    let names: Vec<_> = others.iter().map(name).collect();
+
     (!names.is_empty()).then(|| printable(&some_of(&names, limit)))
 }
 

@@ -30,12 +30,14 @@ const GROUPS: [(&str, &[&str]); 6] = [
 /// Replaces the list of commands in the help of `root`.
 pub fn with_groups(root: Command) -> Command {
     let styles = root.get_styles();
-    let (header, literal) = (styles.get_header(), styles.get_literal());
+    let header = styles.get_header();
+    let literal = styles.get_literal();
     let width = root
         .get_subcommands()
         .map(|command| command.get_name().len())
         .max()
         .unwrap_or(0);
+
     let mut template = "{about-with-newline}\n{usage-heading} {usage}\n\n".to_owned();
     for (heading, names) in GROUPS {
         template.push_str(&format!("{header}{heading}:{header:#}\n"));
@@ -48,6 +50,7 @@ pub fn with_groups(root: Command) -> Command {
         }
         template.push('\n');
     }
+
     template.push_str(&format!("{header}Options:{header:#}\n{{options}}{{after-help}}"));
     root.help_template(template)
 }

@@ -1,14 +1,18 @@
 //! Tells the user what an interrupted command leaves behind.
 
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use anyhow::{Context as _, Result};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::terminal::output::note;
 
-/// The console can run several commands at once.
+/// The messages of all notices. There can be several, because the console runs commands concurrently.
 static NOTICES: Mutex<Vec<Weak<str>>> = Mutex::new(Vec::new());
+
+fn notices() -> MutexGuard<'static, Vec<Weak<str>>> {
+    NOTICES.lock().unwrap_or_else(PoisonError::into_inner)
+}
 
 /// While this value exists, its message is printed if SIGINT or SIGTERM ends the plugin.
 pub struct Notice {
@@ -20,9 +24,10 @@ impl Notice {
     pub fn new(message: &str) -> Result<Self> {
         let mut interrupt = signal(SignalKind::interrupt()).context("cannot handle SIGINT")?;
         let mut terminate = signal(SignalKind::terminate()).context("cannot handle SIGTERM")?;
-        let notices = || NOTICES.lock().unwrap_or_else(PoisonError::into_inner);
+
         let message = Arc::from(message);
         notices().push(Arc::downgrade(&message));
+
         // The default action of a signal cannot be restored, so the task outlives the notice.
         tokio::spawn(async move {
             tokio::select! {
@@ -34,6 +39,7 @@ impl Notice {
             }
             std::process::exit(1);
         });
+
         Ok(Self { _message: message })
     }
 }

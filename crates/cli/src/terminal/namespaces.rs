@@ -53,8 +53,12 @@ impl NamespaceFlags {
         yes: bool,
         flags: &Flags,
     ) -> Result<BTreeSet<String>> {
-        let system = namespaces.into_iter().filter(|name| is_system(name));
-        let system: BTreeSet<String> = system.map(str::to_owned).collect();
+        let system: BTreeSet<String> = namespaces
+            .into_iter()
+            .filter(|name| is_system(name))
+            .map(str::to_owned)
+            .collect();
+
         let is_included = match self.system_namespaces {
             _ if system.is_empty() => true,
             Some(answer) => answer,
@@ -69,6 +73,7 @@ impl NamespaceFlags {
                 false
             }
         };
+
         Ok(if is_included { BTreeSet::new() } else { system })
     }
 
@@ -94,6 +99,7 @@ impl NamespaceFlags {
             consent.undecided = open;
             return Ok(consent);
         }
+
         flags.say(&format!(
             "Namespaces that may have files of root or of several users: {}. {ROOT_CONSEQUENCES}",
             list(&open)

@@ -18,6 +18,8 @@ use crate::testing::terminal::stdout;
 
 /// Maximum width of a table without `-o wide`.
 const WIDTH: usize = 100;
+/// The spaces between two columns, as in kubectl.
+const COLUMN_GAP: u16 = 3;
 
 static IS_STRUCTURED: AtomicBool = AtomicBool::new(false);
 
@@ -58,12 +60,14 @@ pub fn table<const N: usize>(
 ) -> String {
     let mut table = Table::new();
     table.load_style(presets::NOTHING);
+
     for row in std::iter::once(columns.map(|(heading, _)| heading.to_owned())).chain(rows) {
         let shown = row.iter().zip(columns).filter(|(_, (_, shown))| *shown);
         table.add_row(shown.map(|(cell, _)| printable(cell)).collect::<Vec<_>>());
     }
+
     for column in table.column_iter_mut() {
-        column.set_padding((0, 3));
+        column.set_padding((0, COLUMN_GAP));
     }
     format!("{}\n", table.trim_fmt())
 }
@@ -77,6 +81,7 @@ pub fn fitted_table<const N: usize>(
 ) -> String {
     let rows: Vec<_> = rows.into_iter().collect();
     let mut text = table(columns, rows.clone());
+
     for hidden in optional {
         if wide || fits(&text) {
             break;

@@ -18,6 +18,8 @@ use crate::terminal::{spinner, transcript, wrap};
 
 /// Minimum time between two lines of progress in a log.
 const LOG_INTERVAL: Duration = Duration::from_secs(30);
+/// The time between two updates of the bar of [`overall`].
+const REDRAW_INTERVAL: Duration = Duration::from_millis(250);
 
 tokio::task_local! {
     /// Within [`overall`], the latest message of any [`ProgressDisplay`].
@@ -35,33 +37,40 @@ pub async fn overall<T>(
     if total == 0 {
         return Ok(work.await);
     }
+
     let template =
         format!("{{spinner}} {verb} {{bar:24}} {{pos}} of {{len}} PVCs, {{elapsed}}\n  {{wide_msg}}");
     let bar = ProgressBar::with_draw_target(Some(total as u64), draw_target())
         .with_style(ProgressStyle::with_template(&template)?)
         .with_finish(ProgressFinish::AndClear);
     let _pause = (!bar.is_hidden()).then(spinner::pause);
+
     let latest = Rc::<RefCell<String>>::default();
     let mut work = pin!(LATEST.scope(Rc::clone(&latest), work));
-    let (mut logged, mut logged_at) = (String::new(), Instant::now());
+    let mut logged = String::new();
+    let mut logged_at = Instant::now();
     loop {
         // The bar is erased while the work runs, so that the work can print.
         let step = poll_fn(|context| bar.suspend(|| work.as_mut().poll(context)));
-        if let Ok(result) = tokio::time::timeout(Duration::from_millis(250), step).await {
+        if let Ok(result) = tokio::time::timeout(REDRAW_INTERVAL, step).await {
             return Ok(result);
         }
+
         let (done, mut message) = state();
         if message.is_empty() {
             message.clone_from(&latest.borrow());
         }
+
         let line = format!("{verb}: {done} of {total} PVCs. {message}");
         if line != logged && logged_at.elapsed() >= LOG_INTERVAL {
             if bar.is_hidden() {
                 note!("{line}");
             }
             transcript::record(line.clone());
-            (logged, logged_at) = (line, Instant::now());
+            logged = line;
+            logged_at = Instant::now();
         }
+
         bar.set_position(done as u64);
         bar.set_message(message);
     }
@@ -93,6 +102,7 @@ impl ProgressDisplay {
             .with_finish(ProgressFinish::AndClear);
         let pause = (!bar.is_hidden()).then(spinner::pause);
         bar.enable_steady_tick(spinner::FRAME);
+
         Self {
             bar,
             logged: None,
@@ -103,14 +113,16 @@ impl ProgressDisplay {
     /// Shows the object's current status message and progress.
     pub fn show(&mut self, message: String, progress: Option<Progress>) -> Result<()> {
         let title = self.bar.prefix();
-        if LATEST
+        let has_overall_bar = LATEST
             .try_with(|latest| latest.replace(format!("{title}: {message}")))
-            .is_ok()
-        {
+            .is_ok();
+        if has_overall_bar {
             return Ok(());
         }
+
         transcript::record(format!("{title}: {message}"));
         transcript::update(|transcript| transcript.progress = progress);
+
         let wrapped = wrap::for_stream(&format!("  {message}"), &Term::stderr());
         if self.bar.is_hidden() {
             if self.bar.message() != wrapped {
@@ -122,6 +134,11 @@ impl ProgressDisplay {
             }
             spinner::describe(format!("{title}: {message}"));
         }
+
+        self.draw(wrapped, progress)
+    }
+
+    fn draw(&self, message: String, progress: Option<Progress>) -> Result<()> {
         let amount = match progress {
             Some(progress) if let Some(total) = progress.bytes_total => {
                 self.bar.set_length(total);
@@ -131,9 +148,10 @@ impl ProgressDisplay {
             Some(progress) => format!("\n  {progress}"),
             None => String::new(),
         };
+
         let template = format!("{{spinner}} {{prefix}} {{elapsed}}\n{{msg}}{amount}");
         self.bar.set_style(ProgressStyle::with_template(&template)?);
-        self.bar.set_message(wrapped);
+        self.bar.set_message(message);
         Ok(())
     }
 

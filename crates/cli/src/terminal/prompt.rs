@@ -25,6 +25,7 @@ pub fn confirm(question: &str, yes: bool) -> Result<()> {
     if yes {
         return Ok(());
     }
+
     if crate::terminal::transcript::is_recording() {
         return Err(failure(
             Code::NotConfirmed,
@@ -41,6 +42,7 @@ pub fn confirm(question: &str, yes: bool) -> Result<()> {
                 .to_owned(),
         ));
     }
+
     if is_yes(&read_answer(&format!("{question} Type yes to continue: "))?) {
         return Ok(());
     }
@@ -83,6 +85,7 @@ fn ask_until<T>(prompt: &str, parse: impl Fn(&str) -> Option<T>) -> Result<Optio
                 "no answer: nothing was changed".to_owned(),
             ));
         }
+
         let parsed = parse(answer.trim());
         if parsed.is_some() || answer.trim().eq_ignore_ascii_case("no") {
             return Ok(parsed);
@@ -96,6 +99,7 @@ fn read_answer(prompt: &str) -> Result<String> {
     stdin()
         .read_line(&mut answer)
         .context("cannot read the answer from stdin")?;
+
     // The time that the user took is not a wait.
     spinner::clear();
     Ok(answer)

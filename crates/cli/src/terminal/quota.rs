@@ -39,6 +39,7 @@ async fn warnings(
     if limits.is_empty() {
         return Ok(Vec::new());
     }
+
     let pvcs: Vec<PersistentVolumeClaim> = objects::list(connection, namespace, None).await?;
     let earlier: Vec<Snapshot> = objects::list(connection, namespace, None).await?;
     let mut growth = Growth::default();
@@ -50,6 +51,7 @@ async fn warnings(
             growth.add(policy, pvc, &earlier);
         }
     }
+
     Ok(limits.iter().filter_map(|limit| growth.warning(limit)).collect())
 }
 
@@ -70,6 +72,7 @@ impl Growth {
                 snapshots::is_restore_point(backup) && snapshots::pvc(backup) == pvc.metadata.name.as_deref()
             })
             .max_by_key(|backup| snapshots::started(backup));
+
         let rules = policy
             .spec
             .retention
@@ -85,6 +88,7 @@ impl Growth {
         let bytes = previous
             .map_or_else(|| requested_bytes(pvc), changed_bytes)
             .unwrap_or(0);
+
         for _ in policy.spec.repository_refs() {
             self.bytes = self.bytes.saturating_add(bytes);
             self.count += count;
@@ -100,6 +104,7 @@ impl Growth {
         if !limit.is_exceeded_by(added) {
             return None;
         }
+
         let estimate = if limit.is_reached() {
             String::new()
         } else {

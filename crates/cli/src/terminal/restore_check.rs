@@ -22,6 +22,7 @@ use crate::terminal::transcript;
 /// How long an error may block a check or a safety backup before a command gives up. The operator retries meanwhile.
 const MAX_BLOCKED: Duration = Duration::from_secs(25);
 
+/// The reasons that last until someone names a user or allows root.
 const NEEDS_USER: [Reason; 2] = [Reason::RestoreNeedsRoot, Reason::PrivilegedMoverNotPermitted];
 
 /// Whether the Restore cannot start until someone names a user or allows root. A command waits through every other
@@ -100,17 +101,49 @@ pub async fn run(
     deadline: Option<Instant>,
 ) -> Result<Vec<Restore>> {
     let mut checks = Vec::new();
-    let waited = async {
-        for request in &requests {
-            checks.push(runs::create(connection, request, RequestMode::Persist).await?);
-        }
-        wait_for_all(connection, &mut checks, deadline).await
-    }
-    .await;
+    let waited = create_and_wait(connection, &requests, &mut checks, deadline).await;
+
     for check in &checks {
         objects::delete::<Restore>(connection, &check.name_any()).await?;
     }
     waited.map(|()| checks)
+}
+
+/// Adds each created Restore to `checks`, so that the caller can delete it also after an error.
+async fn create_and_wait(
+    connection: &Connection,
+    requests: &[Restore],
+    checks: &mut Vec<Restore>,
+    deadline: Option<Instant>,
+) -> Result<()> {
+    for request in requests {
+        checks.push(runs::create(connection, request, RequestMode::Persist).await?);
+    }
+    wait_for_all(connection, checks, deadline).await
+}
+
+/// A dry run that the command waits for.
+struct PendingCheck<'a> {
+    restore: &'a mut Restore,
+    blocked: BlockedTime,
+}
+
+impl PendingCheck<'_> {
+    /// Records the check's current state, and returns whether it can still end without a user's help.
+    fn keep_waiting(&mut self) -> bool {
+        let is_blocked = runs::obstacle(self.restore.conditions()).is_some();
+        self.restore.outcome().is_none() && !needs_user(self.restore) && !self.blocked.is_exceeded(is_blocked)
+    }
+
+    /// Takes the check's state from `all` Restores of the namespace. Fails if the check was deleted.
+    fn refresh(&mut self, all: &[Restore]) -> Result<()> {
+        let current = all
+            .iter()
+            .find(|other| other.metadata.name == self.restore.metadata.name)
+            .with_context(|| format!("{} was deleted before it finished", runs::title(self.restore)))?;
+        self.restore.clone_from(current);
+        Ok(())
+    }
 }
 
 /// Follows all checks at once, because the operator may delete one that has ended while another is still running.
@@ -122,42 +155,39 @@ async fn wait_for_all(
     let namespace = Some(connection.namespace.as_str());
     let mut pending: Vec<_> = checks
         .iter_mut()
-        .map(|check| (check, BlockedTime::default()))
+        .map(|restore| PendingCheck {
+            restore,
+            blocked: BlockedTime::default(),
+        })
         .collect();
     let mut display = ProgressDisplay::new("check".to_owned());
     let mut errors = PollErrors::default();
+
     loop {
-        pending.retain_mut(|(check, blocked)| {
-            let is_blocked = runs::obstacle(check.conditions()).is_some();
-            check.outcome().is_none() && !needs_user(check) && !blocked.is_exceeded(is_blocked)
-        });
-        let Some((first, _)) = pending.first() else {
+        pending.retain_mut(PendingCheck::keep_waiting);
+        let Some(first) = pending.first().map(|check| &*check.restore) else {
             return Ok(());
         };
-        let message = runs::message(&**first);
+
+        let message = runs::message(first);
         ensure!(
             deadline.is_none_or(|at| Instant::now() < at),
             "timed out waiting for {}: {message}",
-            runs::title(&**first)
+            runs::title(first)
         );
         display.show(message, None)?;
         objects::changed(
             &scoped::<Restore>(connection, namespace),
-            &**first,
-            Duration::from_secs(1),
+            first,
+            submit::POLL_INTERVAL,
         )
         .await;
+
         let Some(all) = errors.tolerate(objects::list::<Restore>(connection, namespace, None).await)? else {
             continue;
         };
-        for (check, _) in &mut pending {
-            let current = all
-                .iter()
-                .find(|other| other.metadata.name == check.metadata.name);
-            let title = runs::title(&**check);
-            **check = current
-                .with_context(|| format!("{title} was deleted before it finished"))?
-                .clone();
+        for check in &mut pending {
+            check.refresh(&all)?;
         }
     }
 }
@@ -203,6 +233,7 @@ pub fn differences(check: &Restore, source: &SelectedBackup) -> Vec<String> {
             "The policy excludes {rules} from backups, so those files are {effect}."
         ));
     }
+
     sentences.extend(owner_change(check));
     sentences
 }
@@ -217,6 +248,7 @@ pub fn excluded_rules(source: &SelectedBackup) -> Option<String> {
     if source.is_safety_backup {
         return None;
     }
+
     let policy = source.policy.as_ref()?;
     let mut rules = policy.spec.files.as_ref()?.ignore_rules.clone()?;
     rules.retain(|rule| rule != "/lost+found");

@@ -1,7 +1,5 @@
 //! Runs a policy's restore tests now, and reports their progress and results.
 
-use std::time::Duration;
-
 use anyhow::{Context as _, Result, bail, ensure};
 use holdfast_api::restore_test::{TestResult, TestStatus};
 use holdfast_api::{Restore, SnapshotPolicy, names};
@@ -19,7 +17,7 @@ use crate::client::text::printable;
 use crate::protection::restore_test::{self, RestoreTest};
 use crate::terminal::progress::ProgressDisplay;
 use crate::terminal::style::ago;
-use crate::terminal::submit::PollErrors;
+use crate::terminal::submit::{POLL_INTERVAL, PollErrors};
 
 /// Says when the test last passed, and how long that took.
 pub fn last_pass(test: &RestoreTest, now: Timestamp) -> String {
@@ -57,15 +55,13 @@ pub async fn run_tests(
     if let Some(policy) = objects::find::<SnapshotPolicy>(connection, policy).await? {
         tests.retain(|test| !test.is_retired(&policy));
     }
+
     let mut report = String::new();
     for test in tests.iter().filter(|test| test.policy() == policy) {
-        let copies = test.copies();
-        // A test without its CronJob has no copies, and is reported below.
-        if !copies.is_empty()
-            && pvcs.is_some_and(|pvcs| !pvcs.iter().any(|pvc| copies.contains_key(pvc.as_str())))
-        {
+        if !is_selected(test, pvcs) {
             continue;
         }
+
         let name = test.name();
         let cron_job = test.cron_job.as_ref().with_context(|| {
             format!(
@@ -74,6 +70,7 @@ pub async fn run_tests(
         })?;
         let job = restore_test::start(connection, cron_job).await?;
         let result = wait(connection, &name, &job, deadline).await?;
+
         if let Some(cause) = &result.failure {
             let lines = result.output.iter().flat_map(|output| output.lines());
             bail!(
@@ -85,12 +82,21 @@ pub async fn run_tests(
                 Command::new("verify").arg(policy).namespace(namespace),
             );
         }
+
         let took = units::duration(result.duration_seconds);
         report.push_str(&format!("Restore test {name} passed in {took}.\n"));
     }
     Ok(report)
 }
 
+/// Whether the test restores one of the `pvcs`. A test without its CronJob has no copies, and is selected so that it
+/// is reported.
+fn is_selected(test: &RestoreTest, pvcs: Option<&[String]>) -> bool {
+    let copies = test.copies();
+    copies.is_empty() || pvcs.is_none_or(|pvcs| pvcs.iter().any(|pvc| copies.contains_key(pvc.as_str())))
+}
+
+/// Waits until the operator has recorded the result of the test's `job`.
 async fn wait(
     connection: &Connection,
     test: &str,
@@ -99,11 +105,14 @@ async fn wait(
 ) -> Result<TestResult> {
     let mut errors = PollErrors::default();
     let mut display = ProgressDisplay::new(test.to_owned());
+
     loop {
-        tokio::time::sleep(Duration::from_secs(1)).await;
-        let Some((exists, status)) = errors.tolerate(poll(connection, test, job).await)? else {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let Some(TestState { job_exists, status }) = errors.tolerate(poll(connection, test, job).await)?
+        else {
             continue;
         };
+
         if let Some(result) = status
             .last_run
             .filter(|result| job.metadata.uid.as_ref() == Some(&result.job_uid))
@@ -111,9 +120,10 @@ async fn wait(
             return Ok(result);
         }
         ensure!(
-            exists,
+            job_exists,
             "the Job of restore test {test} was deleted before it finished"
         );
+
         let message = printable(status.message.as_deref().unwrap_or("Waiting for the operator."));
         ensure!(
             deadline.is_none_or(|deadline| Instant::now() < deadline),
@@ -123,10 +133,15 @@ async fn wait(
     }
 }
 
-/// Returns whether the Job exists, and the test's status.
-async fn poll(connection: &Connection, test: &str, job: &Job) -> Result<(bool, TestStatus)> {
+/// The state of a running restore test.
+struct TestState {
+    job_exists: bool,
+    status: TestStatus,
+}
+
+async fn poll(connection: &Connection, test: &str, job: &Job) -> Result<TestState> {
     // The Job is read first, because the operator deletes it after recording the result.
-    let exists = objects::find::<Job>(connection, &job.name_any()).await?.is_some();
+    let job_exists = objects::find::<Job>(connection, &job.name_any()).await?.is_some();
     let status = objects::get::<Restore>(connection, test).await?.test_status();
-    Ok((exists, status))
+    Ok(TestState { job_exists, status })
 }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use holdfast_api::Snapshot;
+use holdfast_core::deletion::RepositoryKey;
 use jiff::Timestamp;
 use serde::Serialize;
 
@@ -20,15 +21,26 @@ pub struct Loss {
     pub warning: Option<String>,
 }
 
+/// One PVC in one repository.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Source {
+    namespace: String,
+    pvc: Option<String>,
+    repository: Option<RepositoryKey>,
+}
+
+impl Source {
+    fn of(deletion: &Deletion) -> Self {
+        Self {
+            namespace: deletion.snapshot_namespace.clone(),
+            pvc: deletion.pvc.clone(),
+            repository: deletion.repository.clone(),
+        }
+    }
+}
+
 /// Finds for each PVC which snapshots will be deleted, and which of `snapshots` remain in the same repository.
 pub fn loss(deleted: &[Deletion], snapshots: &[Snapshot]) -> Loss {
-    let source = |deletion: &Deletion| {
-        (
-            deletion.snapshot_namespace.clone(),
-            deletion.pvc.clone(),
-            deletion.repository.clone(),
-        )
-    };
     let uids: BTreeSet<&str> = deleted.iter().map(|deletion| deletion.uid.as_str()).collect();
     let mut remaining: BTreeMap<_, Vec<Deletion>> = BTreeMap::new();
     for snapshot in snapshots
@@ -37,22 +49,24 @@ pub fn loss(deleted: &[Deletion], snapshots: &[Snapshot]) -> Loss {
         .map(Deletion::of_snapshot)
     {
         if !uids.contains(snapshot.uid.as_str()) {
-            remaining.entry(source(&snapshot)).or_default().push(snapshot);
+            remaining.entry(Source::of(&snapshot)).or_default().push(snapshot);
         }
     }
+
     let mut groups: BTreeMap<_, Vec<&Deletion>> = BTreeMap::new();
     for deletion in deleted {
         groups
-            .entry((source(deletion), &deletion.policy))
+            .entry((Source::of(deletion), &deletion.policy))
             .or_default()
             .push(deletion);
     }
+
     let rows = groups.iter().map(|((source, policy), group)| {
         let left = remaining.get(source).map_or(&[][..], Vec::as_slice);
         [
-            source.0.clone(),
+            source.namespace.clone(),
             cell(policy.as_ref()),
-            cell(source.1.as_ref()),
+            cell(source.pvc.as_ref()),
             group.len().to_string(),
             dates(group.iter().copied()),
             size(group),
@@ -60,19 +74,23 @@ pub fn loss(deleted: &[Deletion], snapshots: &[Snapshot]) -> Loss {
             dates(left.iter()),
         ]
     });
+
     let sources: BTreeSet<_> = groups.keys().map(|(source, _)| source).collect();
     let emptied = sources
         .iter()
         .filter(|source| !remaining.contains_key(**source))
         .count();
+    let warning = (emptied > 0).then(|| {
+        format!(
+            "No backup remains for {emptied} of {} PVCs. This does not count other backups in the recycle \
+             bin, or those that the next repository scan will discover.",
+            sources.len()
+        )
+    });
+
     Loss {
         rows: rows.collect(),
-        warning: (emptied > 0)
-            .then(|| format!(
-                "No backup remains for {emptied} of {} PVCs. This does not count other backups in the recycle bin, \
-                 or those that the next repository scan will discover.",
-                sources.len()
-            )),
+        warning,
     }
 }
 
@@ -90,6 +108,7 @@ pub fn render(deleted: &[Deletion], snapshots: &[Snapshot], wide: bool, style: S
         "REMAINING TAKEN",
     ];
     let columns = headings.map(|heading| (heading, wide || heading != "POLICY"));
+
     let mut text = fitted_table(columns, &["SIZE", "REMAINING TAKEN"], wide, rows);
     if let Some(warning) = warning {
         text.push_str(&format!("{}\n", style.bad(&warning)));
@@ -97,6 +116,7 @@ pub fn render(deleted: &[Deletion], snapshots: &[Snapshot], wide: bool, style: S
     text + "Backups share stored data, so a deletion usually frees less than their size.\n"
 }
 
+/// The total logical size of the backups, such as `2.0 GiB`.
 pub fn size(group: &[&Deletion]) -> String {
     bytes(
         group
@@ -108,7 +128,6 @@ pub fn size(group: &[&Deletion]) -> String {
 /// The time of one backup, or the first and last of several, in UTC.
 pub fn dates<'a>(group: impl Iterator<Item = &'a Deletion>) -> String {
     let times: BTreeSet<Timestamp> = group.filter_map(|deletion| deletion.started_at).collect();
-    let day = |time: Timestamp| time.strftime("%Y-%m-%d").to_string();
     match (times.first().copied(), times.last().copied()) {
         (Some(first), Some(last)) if day(first) != day(last) => format!("{} to {}", day(first), day(last)),
         (Some(first), Some(last)) if minute(first) != minute(last) => {
@@ -118,6 +137,11 @@ pub fn dates<'a>(group: impl Iterator<Item = &'a Deletion>) -> String {
     }
 }
 
+fn day(time: Timestamp) -> String {
+    time.strftime("%Y-%m-%d").to_string()
+}
+
+/// The time in UTC, to the minute.
 pub fn minute(time: Timestamp) -> String {
     time.strftime("%Y-%m-%d %H:%MZ").to_string()
 }

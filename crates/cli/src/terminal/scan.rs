@@ -2,8 +2,6 @@
 //!
 //! A backup has no object before the first scan, and from the deletion of its policy or schedule until the next scan.
 
-use std::time::Duration;
-
 use anyhow::{Result, ensure};
 use holdfast_api::names;
 use holdfast_api::repository::CatalogStatus;
@@ -19,6 +17,7 @@ use crate::client::connect::Connection;
 use crate::client::failure::is_forbidden;
 use crate::client::patch::MergePatch;
 use crate::client::text::printable;
+use crate::terminal::submit::POLL_INTERVAL;
 use crate::terminal::transcript::{self, tell};
 
 /// Waits until the first scan and any imminent one have ended or cannot start. Warns if backups may still lack their
@@ -60,6 +59,7 @@ pub async fn request(
         }
         patched => AnyObject::decode(kind, patched?),
     };
+
     let failures = catalog(&patched).failures;
     let has_ended = |current: &AnyObject, catalog: &CatalogStatus| {
         // Another command may have replaced the request with a later one.
@@ -80,14 +80,13 @@ async fn wait_until(
     let kind = repository.kind;
     let name = repository.name_any();
     let mut has_waited = false;
+
     loop {
         let catalog = catalog(&repository);
         let obstacle = runs::obstacle(repository.conditions()).map(|ready| &ready.message);
-        if has_ended(&repository, &catalog)
-            || obstacle.is_some()
-            || repository.is_suspended()
-            || repository.decoding_error().is_some()
-        {
+        let cannot_start =
+            obstacle.is_some() || repository.is_suspended() || repository.decoding_error().is_some();
+        if has_ended(&repository, &catalog) || cannot_start {
             if let Some(cause) = catalog.last_error.as_ref().or(obstacle) {
                 transcript::warn(&format!(
                     "the list of backups in {} {name} may be incomplete: {}",
@@ -97,6 +96,7 @@ async fn wait_until(
             }
             return Ok(has_waited);
         }
+
         ensure!(
             deadline.is_none_or(|deadline| Instant::now() < deadline),
             "timed out waiting for the list of backups in {} {name}: run the command again",
@@ -106,7 +106,8 @@ async fn wait_until(
             tell!("{}/{name}: Listing the backups.", kind.name.to_lowercase());
             has_waited = true;
         }
-        tokio::time::sleep(Duration::from_secs(1)).await;
+
+        tokio::time::sleep(POLL_INTERVAL).await;
         repository = AnyObject::read(connection, kind, &name).await?;
     }
 }
@@ -114,13 +115,14 @@ async fn wait_until(
 /// Whether a scan has completed, and one that was requested at `requested_at` is no longer needed. Later requests do not
 /// count, because a shared repository may always have one.
 fn is_listed(catalog: &CatalogStatus, requested_at: Option<Timestamp>, now: Timestamp) -> bool {
-    let has_scanned_since = |time: Timestamp| {
+    let has_scanned_since_request = requested_at.is_none_or(|time| {
         catalog
             .last_scan_started_at
             .is_some_and(|started| started >= time)
-    };
+    });
+
     catalog.last_refresh_at.is_some()
-        && (imminent_request(catalog, now).is_none() || requested_at.is_none_or(has_scanned_since))
+        && (imminent_request(catalog, now).is_none() || has_scanned_since_request)
 }
 
 #[cfg(test)]

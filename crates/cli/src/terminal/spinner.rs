@@ -42,7 +42,9 @@ impl Silence {
     fn show(&mut self, is_terminal: bool) {
         let elapsed = self.start.elapsed();
         let message = self.message.as_deref().unwrap_or("Waiting for the cluster.");
-        if Arc::strong_count(&self.pauses) > 1 {
+        let is_paused = Arc::strong_count(&self.pauses) > 1;
+
+        if is_paused {
             self.start = Instant::now();
         } else if is_terminal && elapsed >= DELAY {
             let bar = self.bar.get_or_insert_with(|| {
@@ -65,6 +67,7 @@ impl Silence {
 pub async fn during<T>(command: impl Future<Output = T>) -> T {
     let is_terminal = std::io::stderr().is_terminal() && !cfg!(test);
     let interval = if is_terminal { FRAME } else { LOG_DELAY / 4 };
+
     let watched = async {
         let mut command = pin!(command);
         loop {
@@ -74,6 +77,7 @@ pub async fn during<T>(command: impl Future<Output = T>) -> T {
             CURRENT.with(|silence| silence.borrow_mut().show(is_terminal));
         }
     };
+
     let silence = Silence::new(Arc::default());
     CURRENT.scope(RefCell::new(silence), watched).await
 }

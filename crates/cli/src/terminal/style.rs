@@ -7,10 +7,15 @@ use std::io::IsTerminal;
 pub use holdfast_core::units::bytes;
 use jiff::{SignedDuration, Timestamp};
 
-/// Whether to colour.
+// Units of time, in seconds.
+const MINUTE: i64 = 60;
+const HOUR: i64 = 60 * MINUTE;
+const DAY: i64 = 24 * HOUR;
+
+/// Colors text, if its stream supports that.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Style {
-    colour: bool,
+    color: bool,
 }
 
 impl Style {
@@ -19,12 +24,12 @@ impl Style {
         let disabled = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty())
             || std::env::var_os("TERM").is_some_and(|value| value == "dumb");
         Self {
-            colour: stream.is_terminal() && !disabled && !cfg!(test),
+            color: stream.is_terminal() && !disabled && !cfg!(test),
         }
     }
 
     #[cfg(test)]
-    pub const PLAIN: Self = Self { colour: false };
+    pub const PLAIN: Self = Self { color: false };
 
     /// Red, for errors and data deletion.
     pub fn bad(self, text: &str) -> String {
@@ -48,15 +53,16 @@ impl Style {
 
     /// Help or a usage error, with clap's colors.
     pub fn help(self, text: &clap::builder::StyledStr) -> String {
-        if self.colour {
+        if self.color {
             text.ansi().to_string()
         } else {
             text.to_string()
         }
     }
 
+    /// `code` has the parameters of an ANSI Select Graphic Rendition sequence.
     fn paint(self, code: &str, text: &str) -> String {
-        if self.colour {
+        if self.color {
             format!("\x1b[{code}m{text}\x1b[0m")
         } else {
             text.to_owned()
@@ -74,13 +80,13 @@ pub fn ago(then: Timestamp, now: Timestamp) -> String {
     }
 }
 
-/// The largest unit that fits: `90 s`, `5 min`, `3 h`, `12 d`.
+/// The largest unit that fits twice: `90 s`, `5 min`, `3 h`, `12 d`.
 pub fn span(time: SignedDuration) -> String {
     match time.as_secs() {
-        seconds @ ..120 => format!("{seconds} s"),
-        seconds @ 120..7_200 => format!("{} min", seconds / 60),
-        seconds @ 7_200..172_800 => format!("{} h", seconds / 3_600),
-        seconds => format!("{} d", seconds / 86_400),
+        seconds if seconds < 2 * MINUTE => format!("{seconds} s"),
+        seconds if seconds < 2 * HOUR => format!("{} min", seconds / MINUTE),
+        seconds if seconds < 2 * DAY => format!("{} h", seconds / HOUR),
+        seconds => format!("{} d", seconds / DAY),
     }
 }
 
@@ -104,6 +110,6 @@ mod tests {
     #[test]
     fn plain_style_has_no_escape_sequences() {
         assert_eq!(Style::PLAIN.bad("held"), "held");
-        assert_eq!(Style { colour: true }.bad("held"), "\x1b[1;31mheld\x1b[0m");
+        assert_eq!(Style { color: true }.bad("held"), "\x1b[1;31mheld\x1b[0m");
     }
 }

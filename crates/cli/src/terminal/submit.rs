@@ -23,8 +23,12 @@ use crate::terminal::output::{self, Output, print};
 use crate::terminal::progress::ProgressDisplay;
 use crate::terminal::transcript;
 
-/// Consecutive failed polls, one per second, after which waiting stops.
+/// The longest time between two reads of an object that a command waits for.
+pub const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Consecutive failed polls after which waiting stops.
 const MAX_POLL_ERRORS: u32 = 30;
+/// The most characters of a default name before its random or time suffix.
+const MAX_NAME_PREFIX: usize = 40;
 
 /// Flags of the commands that create an object.
 #[derive(Debug, Clone, clap::Args)]
@@ -56,8 +60,9 @@ pub enum DryRun {
 impl Flags {
     /// The metadata of a new object whose default name starts with `base`.
     pub fn metadata(&self, namespace: &str, base: &str) -> ObjectMeta {
-        let base: String = base.chars().take(40).collect();
+        let base: String = base.chars().take(MAX_NAME_PREFIX).collect();
         let base = base.trim_end_matches(['-', '.']);
+
         match (&self.name, &self.dry_run) {
             (Some(name), _) => objects::metadata(namespace, name),
             // `kubectl apply` rejects `generateName`.
@@ -85,6 +90,7 @@ impl Flags {
             lines.push_str(&format!("{} created (dry run)\n", title(object)));
             manifests.push(Manifest::of(object)?);
         }
+
         self.render(&manifests, lines)
     }
 
@@ -115,6 +121,7 @@ impl Flags {
                 )),
             }
         }
+
         let text = self.render(objects, lines)?;
         if errors.is_empty() {
             return Ok(text);
@@ -133,13 +140,16 @@ impl Flags {
 
     /// The output of `--dry-run` for manifests of different kinds: YAML documents, a JSON List, or one line for each.
     pub fn preview_all(&self, manifests: &[Manifest]) -> Result<String> {
-        let line = |manifest: &Manifest| format!("{} created (dry run)\n", manifest.title());
-        let document =
-            |manifest: &Manifest| self.output.serialize(manifest).map(|text| format!("---\n{text}"));
         match self.output {
-            Output::Yaml => manifests.iter().map(document).collect(),
+            Output::Yaml => manifests
+                .iter()
+                .map(|manifest| Ok(format!("---\n{}", self.output.serialize(manifest)?)))
+                .collect(),
             Output::Json => self.output.serialize(&output::list(manifests)),
-            Output::Table | Output::Wide => Ok(manifests.iter().map(line).collect()),
+            Output::Table | Output::Wide => Ok(manifests
+                .iter()
+                .map(|manifest| format!("{} created (dry run)\n", manifest.title()))
+                .collect()),
         }
     }
 
@@ -241,17 +251,20 @@ pub async fn wait_unless<K: Run>(
     let api = scoped::<K>(connection, namespace.as_deref());
     let mut display = ProgressDisplay::new(title.clone());
     let mut errors = PollErrors::default();
+
     loop {
         transcript::update(|transcript| transcript.needs_quota = needs_quota(&object));
         if object.outcome().is_some() || gives_up(&object) {
             return Ok(object);
         }
+
         let message = message(&object);
         if deadline.is_some_and(|deadline| Instant::now() >= deadline) {
             bail!(TimedOut { title, message });
         }
         display.show(message, object.progress())?;
-        objects::changed(&api, &object, Duration::from_secs(1)).await;
+
+        objects::changed(&api, &object, POLL_INTERVAL).await;
         let polled = errors
             .tolerate(api.get_opt(&object.name_any()).await)
             .map_err(|error| objects::failed("get", &K::plural(&()), namespace.as_deref(), error))?;

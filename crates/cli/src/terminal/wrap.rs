@@ -31,6 +31,7 @@ fn wrap_line(line: &str, width: usize) -> String {
     if display_width(line) <= width {
         return line.to_owned();
     }
+
     let text = line.trim_start();
     let indent = &line[..line.len() - text.len()];
     if indent == COMMAND_INDENT || is_command(text) {
@@ -42,6 +43,7 @@ fn wrap_line(line: &str, width: usize) -> String {
         let comment = fill(comment, &margin, &margin, width);
         return format!("{indent}{}\n{comment}", command.trim_end());
     }
+
     match text.split_once(GAP) {
         None => fill(text, indent, indent, width),
         // Lists of flags are indented, and tables are not.
@@ -61,6 +63,7 @@ fn fill(text: &str, first_margin: &str, margin: &str, width: usize) -> String {
         .word_separator(WordSeparator::Custom(words))
         .word_splitter(WordSplitter::NoHyphenation)
         .break_words(false);
+
     // A prompt ends with a space.
     let (text, spaces) = text.split_at(text.trim_end().len());
     textwrap::fill(text, options) + spaces
@@ -75,6 +78,7 @@ fn words(mut rest: &str) -> Box<dyn Iterator<Item = Word<'_>> + '_> {
             None if is_command(first) => command_length(rest),
             None => 0,
         };
+
         let space = rest[unbroken..].find(' ');
         let (word, after) = rest.split_at(space.map_or(rest.len(), |at| unbroken + at + 1));
         rest = after;
@@ -89,10 +93,6 @@ fn is_command(text: &str) -> bool {
 
 /// The length in bytes of the command at the start of `text`. Outside quotes, a comment or a new sentence ends it.
 fn command_length(text: &str) -> usize {
-    let is_end = |rest: &str| {
-        let sentence = rest.strip_prefix(". ");
-        rest.starts_with(COMMENT) || sentence.is_some_and(|next| next.starts_with(char::is_uppercase))
-    };
     let mut quote = None;
     let mut characters = text.char_indices();
     while let Some((at, character)) = characters.next() {
@@ -100,11 +100,16 @@ fn command_length(text: &str) -> usize {
             (None | Some('"'), '\\') => _ = characters.next(),
             (None, '\'' | '"') => quote = Some(character),
             (Some(open), _) if open == character => quote = None,
-            (None, _) if is_end(&text[at..]) => return at,
+            (None, _) if starts_comment_or_sentence(&text[at..]) => return at,
             _ => {}
         }
     }
     text.len()
+}
+
+fn starts_comment_or_sentence(rest: &str) -> bool {
+    let sentence = rest.strip_prefix(". ");
+    rest.starts_with(COMMENT) || sentence.is_some_and(|next| next.starts_with(char::is_uppercase))
 }
 
 #[cfg(test)]
