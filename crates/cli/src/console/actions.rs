@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Result, bail, ensure};
 use clap::Parser as _;
 use holdfast_api::Snapshot;
 use holdfast_api::workload::is_block;
@@ -11,7 +11,7 @@ use holdfast_protocol::browse::digest;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::Console;
 use super::http::{Params, Reply};
@@ -76,6 +76,15 @@ pub async fn run(connection: &Connection, words: &[String]) -> Result<String> {
 /// Starts the action that a form requests.
 pub async fn start(console: &Console, params: &Params) -> Result<Reply> {
     let connection = console.within(params.namespace()?);
+    let words = command_line(&connection, params).await?;
+
+    let arguments = words.clone();
+    let work = async move { run(&connection, &arguments).await };
+    launch(console, params, words, work).await
+}
+
+/// The arguments of the command that a form requests. Fails if a field is invalid or a confirmation is missing.
+async fn command_line(connection: &Connection, params: &Params) -> Result<Vec<String>> {
     let mut words = vec![params.page.clone()];
     let is_for_all = ["undelete", "restore"].contains(&params.page.as_str()) && params.get("all").is_some();
     if is_for_all {
@@ -84,6 +93,7 @@ pub async fn start(console: &Console, params: &Params) -> Result<Reply> {
     } else {
         words.push(params.object("source")?.to_owned());
     }
+
     match params.page.as_str() {
         "backup" | "undelete" => {}
         "protect" => words.extend(params.get("policy").map(|policy| format!("--name={policy}"))),
@@ -102,10 +112,9 @@ pub async fn start(console: &Console, params: &Params) -> Result<Reply> {
             } else {
                 let name = params.object("to")?;
                 ensure!(!name.contains('/'), "the name of a PVC cannot contain a slash");
+                let existing = objects::find::<PersistentVolumeClaim>(connection, name).await?;
                 ensure!(
-                    objects::find::<PersistentVolumeClaim>(&connection, name)
-                        .await?
-                        .is_none(),
+                    existing.is_none(),
                     "PVC {name} already exists: go back and choose an unused name"
                 );
                 words.push(format!("--to={name}"));
@@ -113,14 +122,8 @@ pub async fn start(console: &Console, params: &Params) -> Result<Reply> {
         }
         _ => bail!("there is no such action"),
     }
-    let line = words.clone();
-    launch(
-        console,
-        params,
-        words,
-        async move { run(&connection, &line).await },
-    )
-    .await
+
+    Ok(words)
 }
 
 /// Starts `work`, which does what the command `words` does, and redirects to its progress.
@@ -132,6 +135,7 @@ pub async fn launch(
 ) -> Result<Reply> {
     let namespace = params.namespace()?.map(str::to_owned);
     let url = format!("activity?ns={}", namespace.as_deref().unwrap_or_default());
+
     // A double click must not start a second restore.
     let is_running = console.actions.borrow().iter().any(|action| {
         action.words == words && action.namespace == namespace && action.task.result().is_none()
@@ -148,54 +152,75 @@ pub async fn launch(
         });
         task.wait(QUICK).await;
     }
+
     Ok(Reply::redirect(url))
 }
 
 /// The actions of this run, newest first.
 pub async fn activity(console: &Console, params: &Params) -> Page {
+    if params.get("update") == Some("wait") {
+        wait_for_change(console, params.get("shown")).await;
+    }
+
+    // The actions change the objects.
+    console.cache.take();
+
+    let actions = console.actions.borrow();
+    let newest_first: Vec<_> = actions.iter().rev().collect();
+    let rows = paged(&newest_first, params, |action| action_row(action));
+    let running = actions.iter().any(|action| action.task.result().is_none());
+    Page::new(
+        "activity.html",
+        json!({ "actions": rows, "running": running, "progress": progress(console) }),
+    )
+}
+
+/// Waits until the newest running action ends, or the [`progress`] differs from the one that the browser has `shown`.
+async fn wait_for_change(console: &Console, shown: Option<&str>) {
     let unfinished = console
         .actions
         .borrow()
         .iter()
         .map(|action| action.task.clone())
         .rfind(|task| task.result().is_none());
-    if params.get("update") == Some("wait")
-        && let Some(task) = unfinished
-    {
-        for _ in 0..MAX_INTERVALS {
-            let has_ended = task.wait(UPDATE_INTERVAL).await.is_some();
-            if has_ended || params.get("shown") != Some(progress(console).as_str()) {
-                break;
-            }
+    let Some(task) = unfinished else {
+        return;
+    };
+
+    for _ in 0..MAX_INTERVALS {
+        let has_ended = task.wait(UPDATE_INTERVAL).await.is_some();
+        if has_ended || shown != Some(progress(console).as_str()) {
+            break;
         }
     }
-    // The actions change the objects.
-    console.cache.take();
-    let actions = console.actions.borrow();
-    let newest_first: Vec<_> = actions.iter().rev().collect();
-    let rows = paged(&newest_first, params, |action| {
-        let transcript = action.task.transcript();
-        let result = action.task.result();
-        let (state, output) = match (result, &action.namespace) {
-            (None, _) => ("Running", String::new()),
-            (Some(Ok(output)), _) => ("Succeeded", output),
-            (Some(Err(error)), None) => ("Failed", error.to_string()),
-            (Some(Err(error)), Some(namespace)) => {
-                ("Failed", failure::with_namespace(&error.to_string(), namespace))
-            }
-        };
-        json!({
-            "policy": action.policy, "pvc": action.pvc, "undo": transcript.undo_snapshot,
-            "needs_quota": transcript.needs_quota, "warnings": transcript.warnings,
-            "words": action.words, "namespace": action.namespace, "started": action.started,
-            "state": state, "output": output, "lines": transcript.lines, "progress": transcript.progress,
-        })
-    });
-    let running = actions.iter().any(|action| action.task.result().is_none());
-    Page::new(
-        "activity.html",
-        json!({ "actions": rows, "running": running, "progress": progress(console) }),
-    )
+}
+
+fn action_row(action: &Action) -> Value {
+    let transcript = action.task.transcript();
+    let result = action.task.result();
+    let (state, output) = match (result, &action.namespace) {
+        (None, _) => ("Running", String::new()),
+        (Some(Ok(output)), _) => ("Succeeded", output),
+        (Some(Err(error)), None) => ("Failed", error.to_string()),
+        (Some(Err(error)), Some(namespace)) => {
+            ("Failed", failure::with_namespace(&error.to_string(), namespace))
+        }
+    };
+
+    json!({
+        "policy": action.policy,
+        "pvc": action.pvc,
+        "undo": transcript.undo_snapshot,
+        "needs_quota": transcript.needs_quota,
+        "warnings": transcript.warnings,
+        "words": action.words,
+        "namespace": action.namespace,
+        "started": action.started,
+        "state": state,
+        "output": output,
+        "lines": transcript.lines,
+        "progress": transcript.progress,
+    })
 }
 
 /// A digest that changes when an action starts, reports a step or progress, or ends.
@@ -217,7 +242,7 @@ fn progress(console: &Console) -> String {
 
 /// The choices for restoring a backup or one of its paths.
 pub async fn restore_form(console: &Console, params: &Params) -> Result<Page> {
-    let connection = console.within(Some(params.namespace()?.context("choose a namespace first")?));
+    let connection = console.within(Some(params.required_namespace()?));
     let name = params.object("source")?;
     let source = Selection::named(name).resolve(&connection).await?;
     let data = console.data(params).await?;
@@ -226,6 +251,7 @@ pub async fn restore_form(console: &Console, params: &Params) -> Result<Page> {
         .into_iter()
         .find(|backup| backup.source == name)
         .and_then(|backup| backup.started);
+
     // These only inform the user. The commands check again, and report what they cannot read.
     let mut pods = Vec::new();
     let mut workloads = Vec::new();
@@ -237,22 +263,31 @@ pub async fn restore_form(console: &Console, params: &Params) -> Result<Page> {
         workloads = workload::find(&connection, &[pvc]).await.unwrap_or_default();
     }
     let workloads: Vec<_> = workloads.iter().map(Workload::title).collect();
+
     let snapshot = match &source.spec.source.snapshot_ref {
         Some(named) => objects::find::<Snapshot>(&connection, &named.name).await?,
         None => None,
     };
+
     let backup = snapshot.as_ref().map(Deletion::of_snapshot);
     let policy = source.policy.as_ref();
     Ok(Page::new(
         "restore.html",
         json!({
-            "pod": pods.first().map(|pod| pod.name_any()), "workloads": workloads, "block": block,
-            "source": name, "path": params.path(), "pvc": source.pvc, "started": started,
+            "pod": pods.first().map(|pod| pod.name_any()),
+            "workloads": workloads,
+            "block": block,
+            "source": name,
+            "path": params.path(),
+            "pvc": source.pvc,
+            "started": started,
             "size": snapshot.as_ref().and_then(snapshots::size),
             "policy": policy.map(|policy| policy.name_any()),
             "has_several_pvcs": policy.is_some_and(|policy| policy.active_pvcs().len() > 1),
-            "is_safety_backup": source.is_safety_backup, "excluded": restore_check::excluded_rules(&source),
-            "loss": data.loss_before(name), "contents": snapshot.as_ref().map(runs::message),
+            "is_safety_backup": source.is_safety_backup,
+            "excluded": restore_check::excluded_rules(&source),
+            "loss": data.loss_before(name),
+            "contents": snapshot.as_ref().map(runs::message),
             "central": backup.as_ref().is_some_and(|backup| data.has_central_movers(backup)),
             "can_browse": backup.as_ref().is_none_or(|backup| data.can_browse(backup)),
         }),

@@ -16,15 +16,20 @@ use crate::backups::deletions::{Deletion, Listing};
 use crate::client::connect::Connection;
 use crate::terminal::review;
 
+/// The RBAC verbs that an approver needs on the repository.
 const VERBS: [&str; 2] = ["acknowledge", "patch"];
 
 /// What deleting `group` takes from each PVC, in at most `limit` rows.
 pub fn loss(group: &[Deletion], listing: &Listing, limit: usize) -> Value {
     let loss = review::loss(group, &listing.snapshots);
     let expiries: BTreeSet<_> = group.iter().filter_map(|deletion| deletion.expires_at).collect();
+
     json!({
-        "first_expiry": expiries.first(), "last_expiry": expiries.last(),
-        "count": group.len(), "warning": loss.warning, "more": loss.rows.len().saturating_sub(limit),
+        "first_expiry": expiries.first(),
+        "last_expiry": expiries.last(),
+        "count": group.len(),
+        "warning": loss.warning,
+        "more": loss.rows.len().saturating_sub(limit),
         "rows": loss.rows.iter().take(limit).collect::<Vec<_>>(),
     })
 }
@@ -38,11 +43,13 @@ struct Current {
 
 impl Current {
     async fn read(connection: &Connection, object: &str) -> Result<Self> {
-        let view = approval::find_repository(connection, object).await?;
-        let view = view.with_context(|| format!("there is no {object}"))?;
+        let view = approval::find_repository(connection, object)
+            .await?
+            .with_context(|| format!("there is no {object}"))?;
         let listing = approval::read_affected(connection, &view, names::OPERATOR_NAMESPACE).await?;
         let review = Review::new(&view.key, view.protection().latest_held_deletion_at, &listing)
             .with_context(|| format!("{} has no held deletions", view.key))?;
+
         Ok(Self {
             key: view.key.clone(),
             review,
@@ -73,12 +80,18 @@ pub async fn review(console: &Console, params: &Params) -> Result<Page> {
     let object = params.object("source")?;
     let current = Current::read(&connection, object).await?;
     let denied = approval::require(&connection, &current.key, &VERBS).await.err();
+
     let [wave, binned] = current.losses();
     Ok(Page::new(
         "approve.html",
         json!({
-            "source": object, "repository": current.key.to_string(), "value": current.review.value, "wave": wave,
-            "binned": binned, "shown": current.fingerprint(), "denied": denied.map(|error| format!("{error:#}")),
+            "source": object,
+            "repository": current.key.to_string(),
+            "value": current.review.value,
+            "wave": wave,
+            "binned": binned,
+            "shown": current.fingerprint(),
+            "denied": denied.map(|error| format!("{error:#}")),
         }),
     ))
 }
@@ -86,6 +99,7 @@ pub async fn review(console: &Console, params: &Params) -> Result<Page> {
 /// Approves the review that the form's field `shown` identifies.
 pub async fn approve(console: &Console, params: &Params) -> Result<Reply> {
     params.confirmed()?;
+
     let connection = console.within(params.namespace()?);
     let object = params.object("source")?;
     let current = Current::read(&connection, object).await?;
@@ -95,6 +109,7 @@ pub async fn approve(console: &Console, params: &Params) -> Result<Reply> {
          review them again"
     );
     approval::require(&connection, &current.key, &VERBS).await?;
+
     let Current { key, review, .. } = current;
     let work = async move {
         approval::write(&connection, &key, &review.value).await?;
@@ -103,6 +118,7 @@ pub async fn approve(console: &Console, params: &Params) -> Result<Reply> {
             review.value
         ))
     };
+
     actions::launch(
         console,
         params,

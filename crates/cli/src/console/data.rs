@@ -62,6 +62,7 @@ impl Console {
         {
             return Ok(data);
         }
+
         let connection = self.within(namespace);
         let scope = Scope {
             all_namespaces: namespace.is_none(),
@@ -69,22 +70,28 @@ impl Console {
         };
         let inventory = Inventory::read_for_report(&connection, &scope, &self.operator_namespace).await?;
         let is_large = inventory.objects.len() > LARGE;
+
         let mut data = Data::new(&inventory, namespace);
         if !data.central.is_empty() {
-            let sessions = ResourceAttributes {
-                namespace: Some(self.operator_namespace.clone()),
-                resource: Some("pods".to_owned()),
-                verb: Some("list".to_owned()),
-                ..ResourceAttributes::default()
-            };
-            data.can_reach_central_movers = connection
-                .require_permissions([(sessions, String::new())])
-                .await
-                .is_ok();
+            data.can_reach_central_movers = self.may_list_operator_pods().await;
         }
+
         let data = Rc::new(data);
         self.cache.replace(is_large.then(|| Rc::clone(&data)));
         Ok(data)
+    }
+
+    async fn may_list_operator_pods(&self) -> bool {
+        let permission = ResourceAttributes {
+            namespace: Some(self.operator_namespace.clone()),
+            resource: Some("pods".to_owned()),
+            verb: Some("list".to_owned()),
+            ..ResourceAttributes::default()
+        };
+        self.connection
+            .require_permissions([(permission, String::new())])
+            .await
+            .is_ok()
     }
 }
 
@@ -97,55 +104,57 @@ impl Data {
         listing
             .snapshots
             .sort_by_cached_key(|snapshot| std::cmp::Reverse(snapshots::started(snapshot)));
-        let capacities = inventory.pvcs.iter().filter_map(|pvc| {
-            let size = pvc
-                .spec
-                .as_ref()?
-                .resources
-                .as_ref()?
-                .requests
-                .as_ref()?
-                .get("storage")?;
-            Some((format!("{}/{}", pvc.namespace()?, pvc.name_any()), size.0.clone()))
-        });
-        let locations = inventory.objects.iter().filter_map(|object| {
-            let (url, _) = init::storage_url(object.repository_spec()?.backend.storage());
-            let key = format!(
-                "{}/{}/{}",
-                object.kind.name,
-                object.namespace().unwrap_or_default(),
-                object.name_any()
-            );
-            Some((key, url))
-        });
-        let policies_to_join = inventory.unprotected_pvcs().into_iter().filter_map(|pvc| {
-            let (namespace, name) = (pvc.namespace()?, pvc.name_any());
-            let workload = inventory.workload_of(&namespace, &name)?;
-            let policy = inventory.policy_to_extend(&namespace, &workload.name)?;
-            Some((format!("{namespace}/{name}"), policy.name_any()))
-        });
-        let locations = locations.collect();
-        let capacities = capacities.collect();
-        let policies = inventory.typed();
-        let schedules = inventory.typed();
-        let restores = inventory.typed();
-        let status = Report::new(inventory, clock::now());
+
         Self {
-            locations,
-            restores,
-            pvcs: inventory.pvcs.clone(),
             namespace: namespace.map(str::to_owned),
+            status: Report::new(inventory, clock::now()),
             listing,
-            capacities,
-            policies_to_join: policies_to_join.collect(),
+            policies: inventory.typed(),
+            schedules: inventory.typed(),
+            restores: inventory.typed(),
+            pvcs: inventory.pvcs.clone(),
+            locations: locations(inventory),
+            capacities: capacities(inventory),
+            policies_to_join: policies_to_join(inventory),
             central: inventory.central_repositories(),
             can_reach_central_movers: false,
-            policies,
-            schedules,
-            status,
             read_at: clock::now(),
         }
     }
+}
+
+fn capacities(inventory: &Inventory) -> BTreeMap<String, String> {
+    let entries = inventory.pvcs.iter().filter_map(|pvc| {
+        let requests = pvc.spec.as_ref()?.resources.as_ref()?.requests.as_ref()?;
+        let size = requests.get("storage")?;
+        Some((format!("{}/{}", pvc.namespace()?, pvc.name_any()), size.0.clone()))
+    });
+    entries.collect()
+}
+
+fn locations(inventory: &Inventory) -> BTreeMap<String, String> {
+    let entries = inventory.objects.iter().filter_map(|object| {
+        let (url, _) = init::storage_url(object.repository_spec()?.backend.storage());
+        let key = format!(
+            "{}/{}/{}",
+            object.kind.name,
+            object.namespace().unwrap_or_default(),
+            object.name_any()
+        );
+        Some((key, url))
+    });
+    entries.collect()
+}
+
+fn policies_to_join(inventory: &Inventory) -> BTreeMap<String, String> {
+    let entries = inventory.unprotected_pvcs().into_iter().filter_map(|pvc| {
+        let namespace = pvc.namespace()?;
+        let name = pvc.name_any();
+        let workload = inventory.workload_of(&namespace, &name)?;
+        let policy = inventory.policy_to_extend(&namespace, &workload.name)?;
+        Some((format!("{namespace}/{name}"), policy.name_any()))
+    });
+    entries.collect()
 }
 
 /// A Snapshot or DeletedSnapshot whose files can be read.
@@ -176,6 +185,7 @@ impl Data {
             .find(|backup| snapshots::argument(backup) == source)?;
         let history = self.history(snapshots::pvc(backup)?);
         let earlier = history.lost_before(backup).first()?.snapshot;
+
         Some(json!({ "note": history.note(backup), "source": snapshots::argument(earlier) }))
     }
 
@@ -204,6 +214,7 @@ impl Data {
                 ),
             })
         });
+
         let binned = self.listing.entries.iter().map(|entry| {
             let stored = &entry.spec.snapshot;
             Readable {
@@ -213,6 +224,7 @@ impl Data {
                 series: format!("{} {:?}", stored.repository.name, stored.identity),
             }
         });
+
         let mut all: Vec<_> = live.chain(binned).collect();
         all.sort_by_key(|backup| std::cmp::Reverse(backup.started));
         all

@@ -29,6 +29,7 @@ pub async fn respond(console: &Console, params: &Params) -> Result<Reply> {
         matches!(&found[..], [file] if file.kind == Kind::File && file.path.trim_matches('/') == params.path()),
         "only regular files can be downloaded here: a directory's page shows the command that downloads it"
     );
+
     Ok(stream(opened.client, opened.backup, params.path()))
 }
 
@@ -48,39 +49,16 @@ impl Sink for Queue<'_> {
 }
 
 /// Streams the file. A failure aborts the response, so that the browser does not report a partial file as complete.
-pub fn stream(mut client: Client, backup: Backup, path: &str) -> Reply {
+pub fn stream(client: Client, backup: Backup, path: &str) -> Reply {
+    let (sender, receiver) = mpsc::channel(1);
+    tokio::task::spawn_local(send_contents(client, backup, format!("/{path}"), sender));
+
     let name = path
         .rsplit('/')
         .next()
         .unwrap_or_default()
         .replace(is_deceptive, "_");
     let encoded: String = name.bytes().map(|byte| format!("%{byte:02X}")).collect();
-    let (mut sender, receiver) = mpsc::channel::<io::Result<Vec<u8>>>(1);
-    let path = format!("/{path}");
-    tokio::task::spawn_local(async move {
-        let buffer = RefCell::new(Vec::new());
-        let mut queue = Queue(&buffer);
-        let mut read = Box::pin(client.read(&backup, &path, &mut queue));
-        loop {
-            // Reading pauses while the browser takes the data, which bounds the memory.
-            let ended = std::future::poll_fn(|context| match read.as_mut().poll(context) {
-                Poll::Ready(result) => Poll::Ready(Some(result)),
-                Poll::Pending if buffer.borrow().is_empty() => Poll::Pending,
-                Poll::Pending => Poll::Ready(None),
-            })
-            .await;
-            let part = match &ended {
-                Some(Err(error)) => {
-                    note!("warning: a download failed: {error:#}");
-                    Err(io::Error::other(error.to_string()))
-                }
-                Some(Ok(())) | None => Ok(buffer.take()),
-            };
-            if sender.send(part).await.is_err() || ended.is_some() {
-                break;
-            }
-        }
-    });
     let headers = [
         (header::CONTENT_TYPE, "application/octet-stream".to_owned()),
         (
@@ -93,4 +71,37 @@ pub fn stream(mut client: Client, backup: Backup, path: &str) -> Reply {
         ),
     ];
     Reply::Other(Box::new((headers, Body::from_stream(receiver)).into_response()))
+}
+
+/// Sends the file in parts, until it ends, reading fails or the browser disconnects.
+async fn send_contents(
+    mut client: Client,
+    backup: Backup,
+    path: String,
+    mut sender: mpsc::Sender<io::Result<Vec<u8>>>,
+) {
+    let buffer = RefCell::new(Vec::new());
+    let mut queue = Queue(&buffer);
+    let mut read = Box::pin(client.read(&backup, &path, &mut queue));
+
+    loop {
+        // Reading pauses while the browser takes the data, which bounds the memory.
+        let ended = std::future::poll_fn(|context| match read.as_mut().poll(context) {
+            Poll::Ready(result) => Poll::Ready(Some(result)),
+            Poll::Pending if buffer.borrow().is_empty() => Poll::Pending,
+            Poll::Pending => Poll::Ready(None),
+        })
+        .await;
+
+        let part = match &ended {
+            Some(Err(error)) => {
+                note!("warning: a download failed: {error:#}");
+                Err(io::Error::other(error.to_string()))
+            }
+            Some(Ok(())) | None => Ok(buffer.take()),
+        };
+        if sender.send(part).await.is_err() || ended.is_some() {
+            break;
+        }
+    }
 }

@@ -23,6 +23,8 @@ use crate::terminal::transcript;
 
 /// How long a request waits for the browse pod before the console returns a progress page.
 const PROGRESS_DELAY: Duration = Duration::from_secs(3);
+/// How long a page is kept if no request fetches it. A later visit must not show outdated files.
+const UNFETCHED_LIFETIME: Duration = Duration::from_secs(15);
 /// How long a session may take to start.
 const START_LIMIT: Duration = Duration::from_secs(600);
 /// Maximum bytes of a file that is shown as text.
@@ -36,32 +38,36 @@ const DIFF_LIMIT: Duration = Duration::from_secs(1);
 pub async fn load(console: &Rc<Console>, params: &Params) -> Result<Page> {
     let key = format!("{} {:?}", params.page, params.values);
     let existing = console.loading.borrow().get(&key).cloned();
-    let task = existing.unwrap_or_else(|| {
-        let console = Rc::clone(console);
-        let params = params.clone();
-        let key = key.clone();
-        Task::start(async move {
-            let page = build(&console, &params).await;
-            // Discard a result that no request has fetched, so that a later visit does not show outdated files.
-            tokio::task::spawn_local(async move {
-                tokio::time::sleep(PROGRESS_DELAY * 5).await;
-                let mut loading = console.loading.borrow_mut();
-                if loading.get(&key).is_some_and(|task| task.result().is_some()) {
-                    loading.remove(&key);
-                }
-            });
-            page
-        })
-    });
+    let task = existing.unwrap_or_else(|| start_loading(Rc::clone(console), params.clone(), key.clone()));
     console.loading.borrow_mut().insert(key.clone(), task.clone());
+
     let Some(result) = task.wait(PROGRESS_DELAY).await else {
         return Ok(Page::new(
             "waiting.html",
             json!({ "message": task.transcript().lines.last() }),
         ));
     };
+
     console.loading.borrow_mut().remove(&key);
     result.map_err(anyhow::Error::msg)
+}
+
+/// Builds a page in the background. `key` is the task's entry in [`Console::loading`].
+fn start_loading(console: Rc<Console>, params: Params, key: String) -> Task<Page> {
+    Task::start(async move {
+        let page = build(&console, &params).await;
+        tokio::task::spawn_local(discard_if_unfetched(console, key));
+        page
+    })
+}
+
+async fn discard_if_unfetched(console: Rc<Console>, key: String) {
+    tokio::time::sleep(UNFETCHED_LIFETIME).await;
+
+    let mut loading = console.loading.borrow_mut();
+    if loading.get(&key).is_some_and(|task| task.result().is_some()) {
+        loading.remove(&key);
+    }
 }
 
 /// A connection to the session of the request's backup.
@@ -74,20 +80,28 @@ pub struct Opened {
 
 /// Starts or reuses the session for the field `source`.
 pub async fn open(console: &Console, params: &Params) -> Result<Opened> {
-    let connection = console.within(Some(params.namespace()?.context("choose a namespace first")?));
+    let connection = console.within(Some(params.required_namespace()?));
     let name = params.object("source")?;
     let source = Selection::named(name).resolve(&connection).await?;
+
     let report = transcript::record;
     let sessions = Sessions::new(&connection, &report)?;
     let (client, backup) = tokio::time::timeout(START_LIMIT, Box::pin(sessions.open(&source)))
         .await
         .map_err(|_| anyhow!("timed out waiting for the session's pod"))??;
     let backup = backup.with_context(|| format!("cannot find {} in the repository", source.description))?;
+
     let policy = source
         .policy
         .as_ref()
         .and_then(|policy| policy.metadata.name.as_ref());
-    let heading = json!({ "source": name, "started": backup.started, "pvc": source.pvc, "policy": policy, "path": params.path() });
+    let heading = json!({
+        "source": name,
+        "started": backup.started,
+        "pvc": source.pvc,
+        "policy": policy,
+        "path": params.path(),
+    });
     Ok(Opened {
         client,
         backup,
@@ -102,7 +116,7 @@ async fn build(console: &Console, params: &Params) -> Result<Page> {
         mut heading,
     } = open(console, params).await?;
     heading["loss"] = json!(console.data(params).await?.loss_before(params.object("source")?));
-    let path = format!("/{}", params.path());
+
     let pattern = params
         .get("q")
         .filter(|text| params.page == "find" || text.contains(['*', '?']));
@@ -111,36 +125,69 @@ async fn build(console: &Console, params: &Params) -> Result<Page> {
         let known = console.data(params).await?.backups();
         return Ok(matches(heading, &versions, &known, params));
     }
+
     if params.page == "files" || params.page == "find" {
         return list(&mut client, &backup, heading, params).await;
     }
-    let mut known = console.data(params).await?.backups();
+
+    let known = console.data(params).await?.backups();
     if params.page == "file" {
-        let versions = client.find(&path).await?;
-        let current = versions.found.iter().find(|(version, _)| *version == backup);
-        let contents = preview(&mut client, current, &path).await?;
-        // The version in the backup that the Changes page compared with, or else the previous version.
-        let other = known
-            .iter()
-            .find(|version| params.get("other") == Some(version.source.as_str()));
-        let earlier = versions.found.iter().rfind(|(version, file)| {
-            contents.is_some()
-                && version.started < backup.started
-                && other.is_none_or(|other| other.id == version.id)
-                && current.is_some_and(|(_, current)| current.fingerprint != file.fingerprint)
-        });
-        // A damaged older backup must not hide the selected one.
-        let old = preview(&mut client, earlier, &path).await.unwrap_or_default();
-        let earlier = earlier.map(|(version, _)| version.started).zip(old);
-        return Ok(file(
-            heading, &versions, &backup, &known, contents, earlier, params,
-        ));
+        read_file(&mut client, &backup, heading, &known, params).await
+    } else {
+        compare(&mut client, &backup, heading, known, params).await
     }
+}
+
+/// Finds the versions of a file, and reads the one in `backup` and an earlier one for a preview.
+async fn read_file(
+    client: &mut Client,
+    backup: &Backup,
+    heading: Value,
+    known: &[Readable],
+    params: &Params,
+) -> Result<Page> {
+    let path = format!("/{}", params.path());
+    let versions = client.find(&path).await?;
+    let current = versions.found.iter().find(|(version, _)| version == backup);
+    let contents = preview(client, current, &path).await?;
+
+    // The version in the backup that the Changes page compared with, or else the previous version.
+    let other = known
+        .iter()
+        .find(|version| params.get("other") == Some(version.source.as_str()));
+    let earlier = versions.found.iter().rfind(|(version, file)| {
+        contents.is_some()
+            && version.started < backup.started
+            && other.is_none_or(|other| other.id == version.id)
+            && current.is_some_and(|(_, current)| current.fingerprint != file.fingerprint)
+    });
+
+    // A damaged older backup must not hide the selected one.
+    let old = preview(client, earlier, &path).await.unwrap_or_default();
+    let baseline = earlier.zip(old).map(|((version, _), contents)| EarlierVersion {
+        started: version.started,
+        contents,
+    });
+
+    Ok(file(
+        heading, &versions, backup, known, contents, baseline, params,
+    ))
+}
+
+/// Compares `backup` with the one that the field `other` names, or else with the previous or the next one.
+async fn compare(
+    client: &mut Client,
+    backup: &Backup,
+    heading: Value,
+    mut known: Vec<Readable>,
+    params: &Params,
+) -> Result<Page> {
     let series = known
         .iter()
         .find(|version| version.id == backup.id)
         .map(|version| version.series.clone());
     known.retain(|version| Some(&version.series) == series.as_ref() && version.id != backup.id);
+
     let newer =
         known.partition_point(|version| version.started.is_some_and(|started| started > backup.started));
     let other = match params.get("other") {
@@ -148,6 +195,7 @@ async fn build(console: &Console, params: &Params) -> Result<Page> {
         None => known.get(newer).or(known.last()),
     };
     let other = other.context("there is no other backup of the same PVC to compare with")?;
+
     let wanted = Wanted {
         id: Some(other.id.clone()),
         ..Wanted::default()
@@ -156,12 +204,14 @@ async fn build(console: &Console, params: &Params) -> Result<Page> {
         .select(wanted)
         .await?
         .context("the other backup is not in the repository")?;
+
     let (from, to) = if found.started < backup.started {
-        (&found, &backup)
+        (&found, backup)
     } else {
-        (&backup, &found)
+        (backup, &found)
     };
-    let changes = client.diff(from, to, &path).await?;
+    let changes = client.diff(from, to, &format!("/{}", params.path())).await?;
+
     let nearest = &known[newer.saturating_sub(PAGE_SIZE)..known.len().min(newer + PAGE_SIZE)];
     Ok(diff(heading, &changes, [from, to], other, nearest, params))
 }
@@ -170,17 +220,17 @@ async fn build(console: &Console, params: &Params) -> Result<Page> {
 async fn list(client: &mut Client, backup: &Backup, heading: Value, params: &Params) -> Result<Page> {
     let path = format!("/{}", params.path());
     let search = params.get("q").map(str::to_lowercase);
+
     let mut matches = 0_usize;
     let keep = |file: &File| {
         let Some(search) = search.as_deref() else {
             return true;
         };
-        let name = file.path.rsplit('/').next().unwrap_or_default();
-        let searched = if search.contains('/') { &file.path } else { name };
-        let is_match = searched.to_lowercase().contains(search.trim_matches('/'));
+        let is_match = name_contains(file, search);
         matches += usize::from(is_match);
         is_match && matches <= SEARCH_LIMIT
     };
+
     let depth = if search.is_some() {
         Depth::Recursive
     } else {
@@ -193,6 +243,13 @@ async fn list(client: &mut Client, backup: &Backup, heading: Value, params: &Par
         matches.saturating_sub(SEARCH_LIMIT),
         params,
     ))
+}
+
+/// Whether the file's name contains the lowercase text `search`. Text with a slash is looked for in the whole path.
+fn name_contains(file: &File, search: &str) -> bool {
+    let name = file.path.rsplit('/').next().unwrap_or_default();
+    let searched = if search.contains('/') { &file.path } else { name };
+    searched.to_lowercase().contains(search.trim_matches('/'))
 }
 
 /// Collects a small file.
@@ -235,8 +292,13 @@ fn as_text(contents: Vec<u8>) -> Option<String> {
 
 fn file_row(file: &File) -> Value {
     json!({
-        "path": file.path, "name": file.path.rsplit('/').next(), "kind": kind(file), "size": file.size,
-        "modified": file.modified, "target": file.target, "exact": file.raw_path.is_none(),
+        "path": file.path,
+        "name": file.path.rsplit('/').next(),
+        "kind": kind(file),
+        "size": file.size,
+        "modified": file.modified,
+        "target": file.target,
+        "exact": file.raw_path.is_none(),
         "permissions": format!("{:04o} {}:{}", file.mode, file.uid, file.gid),
     })
 }
@@ -259,32 +321,57 @@ pub fn matches(heading: Value, versions: &Versions, known: &[Readable], params: 
         .found
         .chunk_by(|(_, a), (_, b)| a.path == b.path)
         .collect();
+
     let rows = paged(&paths, params, |found| {
         json!(found.last().map(|(backup, file)| json!({
-            "source": names.get(&backup.id), "started": backup.started, "count": found.len(), "file": file_row(file),
+            "source": names.get(&backup.id),
+            "started": backup.started,
+            "count": found.len(),
+            "file": file_row(file),
         })))
     });
+
     Page::new(
         "find.html",
         json!({ "backup": heading, "matches": rows, "unreadable": versions.unreadable.len() }),
     )
 }
 
-/// Renders the versions of a file, newest first. `contents` is the file in `backup`. `earlier` is the start time and
-/// contents of an older version; if both are text, the page shows a line diff.
+/// The contents of a file in an older backup.
+pub struct EarlierVersion {
+    /// The start of that backup.
+    pub started: Timestamp,
+    pub contents: Vec<u8>,
+}
+
+/// The unified diff from an earlier version to the text `new`. Returns `None` if that version is not text.
+fn line_diff(earlier: EarlierVersion, new: &str) -> Option<Value> {
+    let old = as_text(earlier.contents)?;
+    let diff = TextDiff::configure()
+        .timeout(DIFF_LIMIT)
+        .diff_lines(old.as_str(), new);
+    let unified = diff.unified_diff().missing_newline_hint(false).to_string();
+
+    Some(json!({ "since": earlier.started, "lines": unified.lines().collect::<Vec<_>>() }))
+}
+
+/// Renders the versions of a file, newest first. `contents` is the file in `backup`. If it and the `earlier` version are
+/// text, the page shows a line diff.
 pub fn file(
     heading: Value,
     versions: &Versions,
     backup: &Backup,
     known: &[Readable],
     contents: Option<Vec<u8>>,
-    earlier: Option<(Timestamp, Vec<u8>)>,
+    earlier: Option<EarlierVersion>,
     params: &Params,
 ) -> Page {
     let names: BTreeMap<_, _> = known
         .iter()
         .map(|version| (&version.id, &version.source))
         .collect();
+
+    // Consecutive backups with the same contents share a row.
     let runs = versions
         .found
         .chunk_by(|(_, a), (_, b)| a.kind == b.kind && a.fingerprint == b.fingerprint);
@@ -294,25 +381,29 @@ pub fn file(
             .rfind(|(version, _)| names.contains_key(&version.id))
             .or(run.last());
         json!(named.map(|(version, file)| json!({
-            "source": names.get(&version.id), "started": version.started, "count": run.len(), "file": file_row(file),
+            "source": names.get(&version.id),
+            "started": version.started,
+            "count": run.len(),
+            "file": file_row(file),
             "current": run.iter().any(|(version, _)| version == backup),
         })))
     });
+
     let current = versions.found.iter().find(|(version, _)| version == backup);
     let text = contents.and_then(as_text);
-    let changes = earlier.zip(text.as_deref()).and_then(|((since, old), new)| {
-        let old = as_text(old)?;
-        let diff = TextDiff::configure()
-            .timeout(DIFF_LIMIT)
-            .diff_lines(old.as_str(), new);
-        let unified = diff.unified_diff().missing_newline_hint(false).to_string();
-        Some(json!({ "since": since, "lines": unified.lines().collect::<Vec<_>>() }))
-    });
+    let changes = earlier
+        .zip(text.as_deref())
+        .and_then(|(old, new)| line_diff(old, new));
+
     Page::new(
         "file.html",
         json!({
-            "backup": heading, "versions": rows, "unreadable": versions.unreadable.len(),
-            "file": current.map(|(_, file)| file_row(file)), "text": text, "changes": changes,
+            "backup": heading,
+            "versions": rows,
+            "unreadable": versions.unreadable.len(),
+            "file": current.map(|(_, file)| file_row(file)),
+            "text": text,
+            "changes": changes,
         }),
     )
 }
@@ -335,10 +426,16 @@ pub fn diff(
         }
         json!({ "cells": change_row(change), "path": path_of(change), "source": sources[0], "other": sources[1] })
     });
+
     Page::new(
         "diff.html",
         json!({
-            "backup": heading, "changes": rows, "older": from.started, "newer": to.started, "other": other.source, "choices": choices,
+            "backup": heading,
+            "changes": rows,
+            "older": from.started,
+            "newer": to.started,
+            "other": other.source,
+            "choices": choices,
         }),
     )
 }

@@ -3,10 +3,12 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context as _, Result, ensure};
+use axum::body::Body;
 use axum::extract::{Query, Request};
 use axum::http::header::{self, HeaderValue};
+use axum::http::request::Parts;
 use axum::http::{Method, StatusCode, Uri};
-use axum::response::{IntoResponse as _, Response};
+use axum::response::{IntoResponse, Response};
 use holdfast_api::reference::is_name;
 use holdfast_protocol::browse::digest;
 
@@ -83,6 +85,11 @@ impl Params {
         Ok(namespace)
     }
 
+    /// The selected namespace, for a page that cannot show all.
+    pub fn required_namespace(&self) -> Result<&str> {
+        self.namespace()?.context("choose a namespace first")
+    }
+
     /// The path inside a backup, without slashes at its ends.
     pub fn path(&self) -> &str {
         self.get("path").unwrap_or_default().trim_matches('/')
@@ -104,53 +111,93 @@ fn is_loopback(host: &str) -> bool {
     authority.is_ok_and(|authority| matches!(authority.host(), "localhost" | "127.0.0.1" | "[::1]"))
 }
 
-/// Checks the Host, the Origin and the token, and reads the fields. The error is the text of the refusal.
-pub async fn admit(request: Request, token: &str) -> Result<Params, &'static str> {
+/// Why the console does not answer a request.
+#[derive(Debug, Clone, Copy)]
+pub enum Refusal {
+    ForeignHost,
+    ForeignOrigin,
+    WrongToken,
+    Malformed,
+}
+
+impl IntoResponse for Refusal {
+    fn into_response(self) -> Response {
+        let text = match self {
+            Self::ForeignHost => "The console answers only as localhost, 127.0.0.1 or [::1].",
+            Self::ForeignOrigin => "The console accepts requests only from its own pages.",
+            Self::WrongToken => "Open the link that the plugin printed. Each run has a new link.",
+            Self::Malformed => "The request is malformed.",
+        };
+        (StatusCode::FORBIDDEN, text).into_response()
+    }
+}
+
+/// Checks the Host, the Origin and the token, and reads the fields.
+pub async fn admit(request: Request, token: &str) -> Result<Params, Refusal> {
     let (head, body) = request.into_parts();
-    let text = |name: &str| {
-        head.headers
-            .get(name)
-            .map(|value| value.to_str().unwrap_or_default())
-    };
+
     // Any other name may be an attacker's that resolves to loopback. The port differs behind an SSH tunnel.
-    let host = text("host").unwrap_or_default();
+    let host = header_text(&head, "host").unwrap_or_default();
     if !is_loopback(host) {
-        return Err("The console answers only as localhost, 127.0.0.1 or [::1].");
+        return Err(Refusal::ForeignHost);
     }
-    let is_allowed = match text("origin") {
-        Some(origin) => origin.strip_prefix("http://") == Some(host),
-        None => head.method == Method::GET,
-    };
-    if !is_allowed || (head.method != Method::GET && head.method != Method::POST) {
-        return Err("The console accepts requests only from its own pages.");
+    if !is_allowed_origin(&head, host) {
+        return Err(Refusal::ForeignOrigin);
     }
+
     let path = head.uri.path().strip_prefix('/').unwrap_or_default();
     // Comparing digests does not reveal how much of the token is right.
     let (_, page) = path
         .split_once('/')
         .filter(|(given, _)| digest(given.as_bytes()) == digest(token.as_bytes()))
-        .ok_or("Open the link that the plugin printed. Each run has a new link.")?;
+        .ok_or(Refusal::WrongToken)?;
 
-    const MALFORMED: &str = "The request is malformed.";
-    let form = axum::body::to_bytes(body, FORM_LIMIT)
-        .await
-        .map_err(|_| MALFORMED)?;
     let query = head.uri.query().unwrap_or_default();
-    let all: Uri = format!("/?{query}&{}", String::from_utf8_lossy(&form))
-        .parse()
-        .map_err(|_| MALFORMED)?;
-    let Query(mut values) = Query::<BTreeMap<String, String>>::try_from_uri(&all).map_err(|_| MALFORMED)?;
-    values.retain(|_, value| !value.is_empty());
-    let back = text("referer").and_then(|url| url.strip_prefix(&format!("http://{host}/{token}/")));
+    let values = read_fields(query, body).await.ok_or(Refusal::Malformed)?;
+
     // A page that reloads itself is its own referrer.
-    let back = back.filter(|back| head.method == Method::POST || *back != format!("{page}?{query}"));
+    let back = header_text(&head, "referer")
+        .and_then(|url| url.strip_prefix(&format!("http://{host}/{token}/")))
+        .filter(|back| head.method == Method::POST || *back != format!("{page}?{query}"));
+
     Ok(Params {
         back: back.map(str::to_owned),
         method: head.method.clone(),
         page: page.to_owned(),
         values,
-        reload: matches!(text("cache-control"), Some("max-age=0" | "no-cache")),
+        reload: matches!(
+            header_text(&head, "cache-control"),
+            Some("max-age=0" | "no-cache")
+        ),
     })
+}
+
+/// The value of a header, if it is present. A value that is not ASCII becomes empty.
+fn header_text<'a>(head: &'a Parts, name: &str) -> Option<&'a str> {
+    Some(head.headers.get(name)?.to_str().unwrap_or_default())
+}
+
+/// Whether the request is a GET without an Origin, or a GET or POST from the console's own pages.
+fn is_allowed_origin(head: &Parts, host: &str) -> bool {
+    match header_text(head, "origin") {
+        Some(origin) => {
+            origin.strip_prefix("http://") == Some(host)
+                && (head.method == Method::GET || head.method == Method::POST)
+        }
+        None => head.method == Method::GET,
+    }
+}
+
+/// The non-empty fields of the query and the form. Returns `None` if they are malformed or the form is too large.
+async fn read_fields(query: &str, body: Body) -> Option<BTreeMap<String, String>> {
+    let form = axum::body::to_bytes(body, FORM_LIMIT).await.ok()?;
+    let all: Uri = format!("/?{query}&{}", String::from_utf8_lossy(&form))
+        .parse()
+        .ok()?;
+
+    let Query(mut values) = Query::<BTreeMap<String, String>>::try_from_uri(&all).ok()?;
+    values.retain(|_, value| !value.is_empty());
+    Some(values)
 }
 
 /// Adds the security headers that the response does not set itself.
@@ -169,5 +216,6 @@ pub fn secure(mut response: Response) -> Response {
             .entry(name)
             .or_insert(HeaderValue::from_static(value));
     }
+
     response
 }

@@ -34,13 +34,16 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::{LocalSet, spawn_local};
 
 use crate::client::connect::{self, Connection, RequestInfo, scoped};
-use crate::client::{failure, objects};
+use crate::client::{failure, objects, tls};
 use crate::diagnosis::operator::OperatorArgs;
 use crate::terminal::output::print;
 use crate::terminal::spinner;
 use http::{Params, Reply};
 use render::Page;
 use task::Task;
+
+/// The number of hexadecimal digits in the token.
+const TOKEN_LENGTH: usize = 32;
 
 const EXAMPLES: &str = "Prints a link, and serves the console until you press Ctrl-C. The console listens only on 127.0.0.1 and acts with \
 your permissions. It opens on all namespaces if you may list them, unless you pass -n.
@@ -85,6 +88,7 @@ pub async fn run(flags: &connect::Args, args: &Args) -> Result<String> {
     let listener = tokio::net::TcpListener::bind((Ipv4Addr::LOCALHOST, args.port))
         .await
         .with_context(|| format!("cannot listen on port {}: choose another with --port", args.port))?;
+
     let query = flags.namespace.as_ref().map(|name| format!("?ns={name}"));
     print(&format!(
         "Open http://{}/{}/{}\nAnyone on this computer who has the link can act as you. Press Ctrl-C to stop.\n",
@@ -94,6 +98,12 @@ pub async fn run(flags: &connect::Args, args: &Args) -> Result<String> {
     ))?;
     let _pause = spinner::pause();
 
+    serve(console, listener).await.context("the console stopped")?;
+    Ok(String::new())
+}
+
+/// Answers the listener's requests.
+async fn serve(console: Rc<Console>, listener: tokio::net::TcpListener) -> std::io::Result<()> {
     // The futures of the commands are not `Send`, which axum requires, so requests are passed to local tasks.
     let (sender, mut requests) = mpsc::unbounded_channel::<(Request, oneshot::Sender<Response>)>();
     let router = axum::Router::new().fallback(move |request: Request| {
@@ -105,6 +115,7 @@ pub async fn run(flags: &connect::Args, args: &Args) -> Result<String> {
                 .unwrap_or_else(|_| StatusCode::INTERNAL_SERVER_ERROR.into_response())
         }
     });
+
     let local = LocalSet::new();
     local.spawn_local(async move {
         while let Some((request, reply)) = requests.recv().await {
@@ -114,9 +125,8 @@ pub async fn run(flags: &connect::Args, args: &Args) -> Result<String> {
             });
         }
     });
-    let served = local.run_until(axum::serve(listener, router).into_future()).await;
-    served.context("the console stopped")?;
-    Ok(String::new())
+
+    local.run_until(axum::serve(listener, router).into_future()).await
 }
 
 impl Console {
@@ -130,16 +140,13 @@ impl Console {
             Err(kube::Error::Api(status)) if status.code == 404 => true,
             Err(error) => return Err(objects::failed("list", "snapshotpolicies", None, error)),
         };
-        let mut random = [0_u8; 32];
-        let source = rustls::crypto::aws_lc_rs::default_provider().secure_random;
-        source
-            .fill(&mut random)
-            .map_err(|_| anyhow!("cannot generate a random token"))?;
+
+        let random = tls::random_secret().context("cannot generate a random token")?;
         Ok(Self {
             connection,
             operator_namespace: holdfast_api::names::OPERATOR_NAMESPACE.to_owned(),
             cluster_wide,
-            token: digest(&random)[..32].to_owned(),
+            token: digest(&random)[..TOKEN_LENGTH].to_owned(),
             templates: render::environment(flags)?,
             cache: RefCell::default(),
             actions: RefCell::default(),
@@ -149,18 +156,17 @@ impl Console {
 
     /// The connection for commands in one namespace or, for `None`, in the default one.
     fn within(&self, namespace: Option<&str>) -> Connection {
-        Connection {
-            client: self.connection.client.clone(),
-            namespace: namespace.unwrap_or(&self.connection.namespace).to_owned(),
-        }
+        self.connection
+            .in_namespace(namespace.unwrap_or(&self.connection.namespace))
     }
 
     /// Answers one request. Must run in a [`LocalSet`].
     async fn respond(self: Rc<Self>, request: Request) -> Response {
         let mut params = match http::admit(request, &self.token).await {
             Ok(params) => params,
-            Err(reason) => return http::secure((StatusCode::FORBIDDEN, reason).into_response()),
+            Err(refusal) => return http::secure(refusal.into_response()),
         };
+
         if !self.cluster_wide && params.get("ns").is_none() {
             params
                 .values
@@ -169,25 +175,16 @@ impl Console {
         if params.reload {
             self.cache.take();
         }
+
         let (status, page) = match Box::pin(self.route(&params)).await {
             Ok(Reply::Page(page)) => (StatusCode::OK, page),
             Ok(Reply::Other(response)) => return http::secure(*response),
-            Err(error) => {
-                let status = if failure::is_forbidden(&error) {
-                    StatusCode::FORBIDDEN
-                } else {
-                    StatusCode::BAD_REQUEST
-                };
-                let mut message = format!("{error:#}");
-                if let Ok(Some(namespace)) = params.namespace() {
-                    message = failure::with_namespace(&message, namespace);
-                }
-                (
-                    status,
-                    Page::new("error.html", json!({ "error": message, "back": params.back })),
-                )
+            Err(error) if failure::is_forbidden(&error) => {
+                (StatusCode::FORBIDDEN, error_page(&error, &params))
             }
+            Err(error) => (StatusCode::BAD_REQUEST, error_page(&error, &params)),
         };
+
         let shared = json!({
             "ns": params.namespace().unwrap_or_default(),
             "cluster_wide": self.cluster_wide,
@@ -199,23 +196,37 @@ impl Console {
     }
 
     async fn route(self: &Rc<Self>, params: &Params) -> Result<Reply> {
-        let page = match (params.method == Method::POST, params.page.as_str()) {
-            (false, "console.css") => return Ok(Reply::asset("text/css", include_str!("console.css"))),
-            (false, "icon.svg") => return Ok(Reply::asset("image/svg+xml", include_str!("icon.svg"))),
-            (false, "") => pages::overview(&*self.data(params).await?, params),
-            (false, "history") => pages::history(&*self.data(params).await?, params)?,
-            (false, "deletions") => pages::deletions(&*self.data(params).await?, params),
-            (false, "quota") => pages::quota(self, params).await?,
-            (false, "files" | "file" | "find" | "diff") => files::load(self, params).await?,
-            (false, "download") => return download::respond(self, params).await,
-            (false, "restore") => actions::restore_form(self, params).await?,
-            (false, "recovery") => recovery::review(self, params).await?,
-            (false, "activity") => actions::activity(self, params).await,
-            (false, "approve") => approval::review(self, params).await?,
-            (true, "approve") => return approval::approve(self, params).await,
-            (true, _) => return actions::start(self, params).await,
-            (false, _) => return Err(anyhow!("there is no such page")),
+        if params.method == Method::POST {
+            return match params.page.as_str() {
+                "approve" => approval::approve(self, params).await,
+                _ => actions::start(self, params).await,
+            };
+        }
+
+        let page = match params.page.as_str() {
+            "console.css" => return Ok(Reply::asset("text/css", include_str!("console.css"))),
+            "icon.svg" => return Ok(Reply::asset("image/svg+xml", include_str!("icon.svg"))),
+            "" => pages::overview(&*self.data(params).await?, params),
+            "history" => pages::history(&*self.data(params).await?, params)?,
+            "deletions" => pages::deletions(&*self.data(params).await?, params),
+            "quota" => pages::quota(self, params).await?,
+            "files" | "file" | "find" | "diff" => files::load(self, params).await?,
+            "download" => return download::respond(self, params).await,
+            "restore" => actions::restore_form(self, params).await?,
+            "recovery" => recovery::review(self, params).await?,
+            "activity" => actions::activity(self, params).await,
+            "approve" => approval::review(self, params).await?,
+            _ => return Err(anyhow!("there is no such page")),
         };
         Ok(Reply::Page(page))
     }
+}
+
+fn error_page(error: &anyhow::Error, params: &Params) -> Page {
+    let mut message = format!("{error:#}");
+    if let Ok(Some(namespace)) = params.namespace() {
+        message = failure::with_namespace(&message, namespace);
+    }
+
+    Page::new("error.html", json!({ "error": message, "back": params.back }))
 }

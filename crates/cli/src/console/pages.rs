@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context as _, Result};
 use holdfast_api::snapshot::SnapshotPhase;
-use holdfast_api::{Snapshot, conditions};
+use holdfast_api::{Snapshot, SnapshotPolicy, SnapshotSchedule, conditions};
+use holdfast_cache::keys::ObjectKey;
 use holdfast_core::command::Operand as _;
 use holdfast_core::reasons::{Reason, Remedy};
 use kube::ResourceExt as _;
@@ -29,7 +30,7 @@ use crate::protection::schedule;
 use crate::terminal::findings;
 
 /// Maximum problems on a page.
-const PROBLEMS: usize = 20;
+const MAX_PROBLEMS: usize = 20;
 
 /// A finding of `doctor`, as the templates show it.
 #[derive(Serialize)]
@@ -74,26 +75,31 @@ fn findings_of<'a>(
     policy: Option<&str>,
     pvc: Option<&str>,
 ) -> Vec<&'a Finding> {
-    let concerns = |finding: &Finding| {
-        finding.namespace() == Some(namespace)
-            && match (&finding.related.pvc, &finding.related.policy) {
-                (Some(named), _) => Some(named.name.as_str()) == pvc,
-                (None, Some(named)) => Some(named.name.as_str()) == policy,
-                (None, None) => false,
-            }
-    };
     data.status
         .problems
         .iter()
-        .filter(|finding| finding.with_affected().any(concerns))
+        .filter(|finding| {
+            finding
+                .with_affected()
+                .any(|affected| concerns(affected, namespace, policy, pvc))
+        })
         .collect()
+}
+
+fn concerns(finding: &Finding, namespace: &str, policy: Option<&str>, pvc: Option<&str>) -> bool {
+    finding.namespace() == Some(namespace)
+        && match (&finding.related.pvc, &finding.related.policy) {
+            (Some(named), _) => Some(named.name.as_str()) == pvc,
+            (None, Some(named)) => Some(named.name.as_str()) == policy,
+            (None, None) => false,
+        }
 }
 
 fn first_problems<'a>(findings: &[&'a Finding]) -> Vec<Problem<'a>> {
     findings
         .iter()
         .copied()
-        .take(PROBLEMS)
+        .take(MAX_PROBLEMS)
         .map(Problem::new)
         .collect()
 }
@@ -124,6 +130,7 @@ fn volumes(data: &Data) -> Vec<Volume<'_>> {
     });
     let mut all: Vec<_> = reported.collect();
     all.sort_by_key(|volume| volume.state.tone);
+
     let shown: BTreeSet<_> = all.iter().map(|volume| (volume.namespace, volume.pvc)).collect();
     let unprotected = data
         .status
@@ -155,10 +162,17 @@ fn volume_row(data: &Data, volume: &Volume<'_>) -> Value {
     let (good, failed) = row
         .map(|row| (&row.backups[..], &row.failures[..]))
         .unwrap_or_default();
+
     json!({
-        "namespace": namespace, "pvc": pvc, "policy": policy, "state": volume.state, "count": good.len(),
-        "last": row.and_then(|row| row.last_good), "size": row.and_then(|row| row.size_bytes),
-        "next": row.and_then(|row| row.next), "test": row.and_then(|row| row.test.as_ref()),
+        "namespace": namespace,
+        "pvc": pvc,
+        "policy": policy,
+        "state": volume.state,
+        "count": good.len(),
+        "last": row.and_then(|row| row.last_good),
+        "size": row.and_then(|row| row.size_bytes),
+        "next": row.and_then(|row| row.next),
+        "test": row.and_then(|row| row.test.as_ref()),
         "copy_method": row.and_then(|row| row.copy_method),
         "capacity": data.capacities.get(&format!("{namespace}/{pvc}")),
         "joins": data.policies_to_join.get(&format!("{namespace}/{pvc}")),
@@ -187,6 +201,7 @@ fn repository_rows(data: &Data) -> Vec<Value> {
             contents.entry(key).or_default().push(snapshot);
         }
     }
+
     let rows = data.status.repositories.iter().take(PAGE_SIZE).map(|row| {
         let key = [&row.kind, row.namespace.as_deref().unwrap_or_default(), &row.name].join("/");
         let backups = contents.remove(&key).unwrap_or_default();
@@ -196,7 +211,9 @@ fn repository_rows(data: &Data) -> Vec<Value> {
             .copied()
             .filter(|&s| !snapshots::is_safety_backup(s) && seen.insert((s.namespace(), snapshots::pvc(s))));
         json!({
-            "status": row, "location": data.locations.get(&key), "backups": backups.len(),
+            "status": row,
+            "location": data.locations.get(&key),
+            "backups": backups.len(),
             "size": newest.filter_map(size).reduce(i64::saturating_add),
         })
     });
@@ -205,20 +222,21 @@ fn repository_rows(data: &Data) -> Vec<Value> {
 
 /// The number of PVCs in each state. A PVC with several policies or repositories counts once, with its worst state.
 fn totals(status: &Report) -> Value {
-    let pvcs_where = |matches: fn(&PvcRow) -> bool| {
-        let rows = status.pvcs.iter().filter(|row| matches(row));
-        rows.map(|row| (&row.namespace, &row.pvc))
-            .collect::<BTreeSet<_>>()
-    };
-    let healthy = pvcs_where(|row| row.state.tone == Tone::Good);
-    let failing = pvcs_where(|row| matches!(row.state.tone, Tone::Bad | Tone::Warn));
+    let healthy = pvcs_where(status, |row| row.state.tone == Tone::Good);
+    let failing = pvcs_where(status, |row| matches!(row.state.tone, Tone::Bad | Tone::Warn));
 
     json!({
         "healthy": healthy.difference(&failing).count(),
         "failing": failing.len(),
-        "missing": pvcs_where(is_missing).len(),
+        "missing": pvcs_where(status, is_missing).len(),
         "unprotected": status.uncovered_pvcs.len(),
     })
+}
+
+/// The distinct PVCs that have a matching row.
+fn pvcs_where(status: &Report, matches: fn(&PvcRow) -> bool) -> BTreeSet<ObjectKey> {
+    let rows = status.pvcs.iter().filter(|row| matches(row));
+    rows.map(|row| ObjectKey::new(&row.namespace, &row.pvc)).collect()
 }
 
 /// Every PVC with its timeline, those that need attention first.
@@ -226,41 +244,52 @@ pub fn overview(data: &Data, params: &Params) -> Page {
     let status = &data.status;
     let mut rows = volumes(data);
     let counts = totals(status);
+
     let search = params.get("q").unwrap_or_default().to_lowercase();
     rows.retain(|row| {
         [row.namespace, row.pvc, row.policy.unwrap_or_default()]
             .iter()
             .any(|name| name.contains(&search))
     });
-    let mut problems: Vec<_> = status.problems.iter().collect();
-    // The table offers to protect each PVC.
-    problems
-        .retain(|finding| !finding.reason.is(Reason::PvcNotProtected) || finding.severity == Severity::Error);
     let volumes = paged(&rows, params, |row| volume_row(data, row));
+
     let deletions = data.listing.deletions();
     let held = deletions
         .iter()
         .filter(|deletion| deletion.state.is_held())
         .count();
+
+    let mut problems: Vec<_> = status.problems.iter().collect();
+    // The table offers to protect each PVC.
+    problems
+        .retain(|finding| !finding.reason.is(Reason::PvcNotProtected) || finding.severity == Severity::Error);
     // The banner about held deletions leads to a page that explains them.
     problems
         .retain(|finding| held == 0 || finding.cause.map(Reason::remedy) != Some(Remedy::DecideDeletions));
-    let unmanaged = data
+
+    let unmanaged: BTreeSet<_> = data
         .listing
         .snapshots
         .iter()
-        .filter(|s| snapshots::policy(s).is_none());
-    let unmanaged: BTreeSet<_> = unmanaged.filter_map(|s| s.namespace()).collect();
+        .filter(|snapshot| snapshots::policy(snapshot).is_none())
+        .filter_map(|snapshot| snapshot.namespace())
+        .collect();
+
     Page::new(
         "overview.html",
         json!({
-            "volumes": volumes, "counts": counts, "read_at": data.read_at, "notes": status.notes,
-            "problems": first_problems(&problems), "problem_count": problems.len(),
+            "volumes": volumes,
+            "counts": counts,
+            "read_at": data.read_at,
+            "notes": status.notes,
+            "problems": first_problems(&problems),
+            "problem_count": problems.len(),
             "repositories": repository_rows(data),
             "repository_count": status.repositories.len(),
             "running": status.running.iter().take(PAGE_SIZE).collect::<Vec<_>>(),
-            "held": held, "deleted": deletions.iter().filter(|deletion| can_undelete(deletion)).count(),
-            "binned": deletions.iter().filter(|deletion| deletion.kind == "DeletedSnapshot").count(),
+            "held": held,
+            "deleted": deletions.iter().filter(|deletion| can_undelete(deletion)).count(),
+            "binned": deletions.iter().filter(|deletion| deletion.is_in_bin()).count(),
             "unmanaged": unmanaged.iter().take(PAGE_SIZE).collect::<Vec<_>>(),
         }),
     )
@@ -275,6 +304,7 @@ pub fn history(data: &Data, params: &Params) -> Result<Page> {
         .policies
         .iter()
         .find(|policy| policy.metadata.name.as_deref() == name);
+
     let of_policy = data
         .listing
         .snapshots
@@ -283,103 +313,155 @@ pub fn history(data: &Data, params: &Params) -> Result<Page> {
     let mut pvcs: BTreeSet<_> = of_policy.filter_map(snapshots::pvc).collect();
     pvcs.extend(policy.iter().flat_map(|policy| policy.reported_pvcs()));
     let pvc = params.get("pvc").or(pvcs.first().copied());
-    let of_pvc = data.listing.snapshots.iter().filter(|s| match snapshots::pvc(s) {
-        Some(source) if Some(source) != pvc => false,
-        Some(_) if snapshots::policy(s).is_none() && choice::has_own_hostname(s) => true,
-        // A backup that has not started has no PVC yet.
-        Some(_) | None => snapshots::policy(s) == name,
-    });
-    let of_pvc: Vec<_> = of_pvc.collect();
-    let mut rows = data.status.pvcs.iter();
-    let row = rows.find(|row| row.policy.as_deref() == name && Some(row.pvc.as_str()) == pvc);
+
+    let of_pvc: Vec<_> = data
+        .listing
+        .snapshots
+        .iter()
+        .filter(|snapshot| is_in_history(snapshot, name, pvc))
+        .collect();
+    let row = data
+        .status
+        .pvcs
+        .iter()
+        .find(|row| row.policy.as_deref() == name && Some(row.pvc.as_str()) == pvc);
+
     let good: Vec<_> = of_pvc
         .iter()
         .copied()
         .filter(|s| snapshots::is_restore_point(s))
         .collect();
-    let chart = |value: fn(&Snapshot) -> Option<i64>| {
-        plot::chart(
-            &good
-                .iter()
-                .filter(|s| !snapshots::is_safety_backup(s))
-                .filter_map(|&s| snapshots::started(s).zip(value(s)))
-                .collect::<Vec<_>>(),
-        )
-    };
-    let newest = good.iter().copied().find(|backup| snapshots::is_usable(backup));
-    let newest = pvc
-        .and_then(|pvc| data.history(pvc).replacement(newest?, None))
-        .or(newest);
+    let newest = default_backup(data, pvc, &good);
+
     let problems = findings_of(data, namespace, name, pvc);
-    let details = policy.map(|policy| {
-        let schedules = data
-            .schedules
-            .iter()
-            .filter(|schedule| schedule::schedules(schedule, policy));
-        let schedules = schedules.map(|schedule| {
-            let next = schedule
-                .status
-                .as_ref()
-                .and_then(|status| status.next_schedule.as_ref());
-            let zone = schedule
-                .spec
-                .schedule
-                .timezone
-                .as_deref()
-                .or(next.and_then(|slot| slot.timezone.as_deref()));
-            format!(
-                "{} ({})",
-                protect::describe_schedule(&schedule.spec.schedule.cron),
-                zone.unwrap_or("UTC")
-            )
-        });
-        let verified = conditions::get(
-            policy.status.as_ref().map_or(&[], |status| &status.conditions),
-            conditions::VERIFIED,
-        );
-        json!({
-            "repositories": policy.spec.repository_refs().map(|reference| &reference.name).collect::<Vec<_>>(),
-            "schedules": schedules.collect::<Vec<_>>(),
-            "copy_method": policy.spec.copy_method,
-            "keep": policy.spec.retention.as_ref().map(retention::describe),
-            "next": row.and_then(|row| row.next),
-            "last_good": row.and_then(|row| row.last_good), "size": row.and_then(|row| row.size_bytes),
-            "verified": row.and_then(|row| row.last_verified), "test": row.and_then(|row| row.test.as_ref()),
-            "verification_failed": verified.is_some_and(|condition| condition.status == "False"),
-        })
-    });
+    let details = policy.map(|policy| policy_details(data, policy, row));
+    let restored = last_restore(data, pvc);
     let mut deleted = data.listing.deletions();
     deleted.retain(|deletion| name.is_some() && deletion.policy.as_deref() == name && can_undelete(deletion));
-    let restores = data.restores.iter().filter(|restore| {
-        let target = restore.spec.target.pvc_ref.as_ref();
-        restore.outcome() == Some(Outcome::Succeeded)
-            && target.is_some_and(|target| Some(target.name.as_str()) == pvc)
-    });
-    let restores = restores.filter_map(|restore| {
-        let backup = restore.status.as_ref()?.resolved.as_ref()?.start_time?;
-        Some((
-            restore.creation_timestamp()?.0,
-            backup,
-            restore.spec.selection.is_some(),
-        ))
-    });
-    let restored = restores
-        .max()
-        .map(|(at, backup, partial)| json!({ "at": at, "backup": backup, "partial": partial }));
+
     Ok(Page::new(
         "history.html",
         json!({
-            "deleted": deleted.len(), "restored": restored,
-            "state": row.map(|row| &row.state), "missing": row.is_some_and(is_missing),
+            "deleted": deleted.len(),
+            "restored": restored,
+            "state": row.map(|row| &row.state),
+            "missing": row.is_some_and(is_missing),
             "running": data.status.running.iter().filter(|run| run.pvc.as_deref() == pvc).collect::<Vec<_>>(),
-            "policy": name, "details": details, "pvc": pvc, "pvcs": pvcs, "read_at": data.read_at,
+            "policy": name,
+            "details": details,
+            "pvc": pvc,
+            "pvcs": pvcs,
+            "read_at": data.read_at,
             "problems": first_problems(&problems),
-            "size": chart(size), "duration": chart(duration), "restore_points": good.len(),
+            "size": chart(&good, size),
+            "duration": chart(&good, duration),
+            "restore_points": good.len(),
             "newest": newest.map(|backup| backup.name_any()),
             "can_browse": good.first().is_some_and(|newest| data.can_browse(&Deletion::of_snapshot(newest))),
             "backups": paged(&of_pvc, params, |snapshot| backup_row(data, snapshot)),
         }),
     ))
+}
+
+/// Whether the history page of this policy and PVC lists the Snapshot.
+fn is_in_history(snapshot: &Snapshot, policy: Option<&str>, pvc: Option<&str>) -> bool {
+    match snapshots::pvc(snapshot) {
+        Some(source) if Some(source) != pvc => false,
+        Some(_) if snapshots::policy(snapshot).is_none() && choice::has_own_hostname(snapshot) => true,
+        // A backup that has not started has no PVC yet.
+        Some(_) | None => snapshots::policy(snapshot) == policy,
+    }
+}
+
+/// The backup that a restore of the PVC takes unless the user names one. `restore_points` are sorted newest first.
+fn default_backup<'a>(
+    data: &'a Data,
+    pvc: Option<&'a str>,
+    restore_points: &[&'a Snapshot],
+) -> Option<&'a Snapshot> {
+    let newest = restore_points
+        .iter()
+        .copied()
+        .find(|backup| snapshots::is_usable(backup))?;
+    let replacement = pvc.and_then(|pvc| data.history(pvc).replacement(newest, None));
+
+    Some(replacement.unwrap_or(newest))
+}
+
+/// A chart of one `value` of the backups, except safety backups.
+fn chart(backups: &[&Snapshot], value: fn(&Snapshot) -> Option<i64>) -> Value {
+    let values: Vec<_> = backups
+        .iter()
+        .filter(|backup| !snapshots::is_safety_backup(backup))
+        .filter_map(|&backup| snapshots::started(backup).zip(value(backup)))
+        .collect();
+    plot::chart(&values)
+}
+
+/// The settings of a policy, and its results for the PVC of `row`.
+fn policy_details(data: &Data, policy: &SnapshotPolicy, row: Option<&PvcRow>) -> Value {
+    let schedules = data
+        .schedules
+        .iter()
+        .filter(|schedule| schedule::schedules(schedule, policy))
+        .map(schedule_with_zone);
+    let verified = conditions::get(
+        policy.status.as_ref().map_or(&[], |status| &status.conditions),
+        conditions::VERIFIED,
+    );
+
+    json!({
+        "repositories": policy.spec.repository_refs().map(|reference| &reference.name).collect::<Vec<_>>(),
+        "schedules": schedules.collect::<Vec<_>>(),
+        "copy_method": policy.spec.copy_method,
+        "keep": policy.spec.retention.as_ref().map(retention::describe),
+        "next": row.and_then(|row| row.next),
+        "last_good": row.and_then(|row| row.last_good),
+        "size": row.and_then(|row| row.size_bytes),
+        "verified": row.and_then(|row| row.last_verified),
+        "test": row.and_then(|row| row.test.as_ref()),
+        "verification_failed": verified.is_some_and(|condition| condition.status == "False"),
+    })
+}
+
+fn schedule_with_zone(schedule: &SnapshotSchedule) -> String {
+    let next = schedule
+        .status
+        .as_ref()
+        .and_then(|status| status.next_schedule.as_ref());
+    let zone = schedule
+        .spec
+        .schedule
+        .timezone
+        .as_deref()
+        .or(next.and_then(|slot| slot.timezone.as_deref()));
+
+    format!(
+        "{} ({})",
+        protect::describe_schedule(&schedule.spec.schedule.cron),
+        zone.unwrap_or("UTC")
+    )
+}
+
+/// The newest successful Restore into the existing PVC.
+fn last_restore(data: &Data, pvc: Option<&str>) -> Option<Value> {
+    let restores = data.restores.iter().filter(|restore| {
+        let target = restore.spec.target.pvc_ref.as_ref();
+        restore.outcome() == Some(Outcome::Succeeded)
+            && target.is_some_and(|target| Some(target.name.as_str()) == pvc)
+    });
+
+    let (at, backup, partial) = restores
+        .filter_map(|restore| {
+            let backup = restore.status.as_ref()?.resolved.as_ref()?.start_time?;
+            Some((
+                restore.creation_timestamp()?.0,
+                backup,
+                restore.spec.selection.is_some(),
+            ))
+        })
+        .max()?;
+    Some(json!({ "at": at, "backup": backup, "partial": partial }))
 }
 
 fn duration(snapshot: &Snapshot) -> Option<i64> {
@@ -399,6 +481,7 @@ fn backup_row(data: &Data, snapshot: &Snapshot) -> Value {
     } else {
         None
     };
+
     let needs_quota = runs::needs_quota(snapshot);
     let state = if is_deleted {
         format!("{:?}", deletion.state).replace("Pending", "Deleting")
@@ -409,11 +492,20 @@ fn backup_row(data: &Data, snapshot: &Snapshot) -> Value {
     } else {
         format!("{phase:?}")
     };
+
     json!({
-        "name": snapshot.name_any(), "started": snapshots::started(snapshot), "state": state, "usable": usable,
-        "size": size(snapshot), "duration": duration(snapshot), "pinned": deletion.pinned,
-        "cause": is_deleted.then_some(&deletion.cause), "kept_until": kept_until, "needs_quota": needs_quota,
-        "can_browse": data.can_browse(&deletion), "central": data.has_central_movers(&deletion),
+        "name": snapshot.name_any(),
+        "started": snapshots::started(snapshot),
+        "state": state,
+        "usable": usable,
+        "size": size(snapshot),
+        "duration": duration(snapshot),
+        "pinned": deletion.pinned,
+        "cause": is_deleted.then_some(&deletion.cause),
+        "kept_until": kept_until,
+        "needs_quota": needs_quota,
+        "can_browse": data.can_browse(&deletion),
+        "central": data.has_central_movers(&deletion),
         "added": status.and_then(|status| status.stats.as_ref()?.bytes_new),
         "note": if usable { snapshot.spec.description.clone() } else { Some(runs::message(snapshot)) },
     })
@@ -423,6 +515,7 @@ fn backup_row(data: &Data, snapshot: &Snapshot) -> Value {
 pub fn deletions(data: &Data, params: &Params) -> Page {
     let mut all = data.listing.deletions();
     all.reverse();
+
     let mut held = BTreeMap::<_, Vec<Deletion>>::new();
     let mut policies = BTreeMap::<_, usize>::new();
     for deletion in &all {
@@ -437,31 +530,48 @@ pub fn deletions(data: &Data, params: &Params) -> Page {
             *policies.entry((&deletion.namespace, policy)).or_default() += 1;
         }
     }
-    let holds = held.iter().take(PROBLEMS).map(|(key, group)| {
+
+    let holds = held.iter().take(MAX_PROBLEMS).map(|(key, group)| {
         json!({
-            "object": format!("{}/{}", key.kind().to_lowercase(), key.name()), "name": key.name(),
+            "object": format!("{}/{}", key.kind().to_lowercase(), key.name()),
+            "name": key.name(),
             "namespace": key.namespace().or(data.namespace.as_deref()),
             "reasons": group.iter().map(|deletion| deletion.state).collect::<BTreeSet<_>>(),
-            "count": group.len(), "empties_pvc": !approval::loss(group, &data.listing, 0)["warning"].is_null(),
+            "count": group.len(),
+            "empties_pvc": !approval::loss(group, &data.listing, 0)["warning"].is_null(),
         })
     });
-    let groups = policies.iter().take(PROBLEMS).map(
+
+    let groups = policies.iter().take(MAX_PROBLEMS).map(
         |((namespace, policy), count)| json!({ "namespace": namespace, "policy": policy, "count": count }),
     );
+
     let rows = paged(&all, params, |deletion| {
         json!({
-            "namespace": deletion.namespace, "object": format!("{}/{}", deletion.kind.to_lowercase(), deletion.name),
-            "name": deletion.snapshot, "pvc": deletion.pvc, "started": deletion.started_at, "size": deletion.size_bytes,
-            "state": deletion.state, "cause": deletion.cause, "expires": deletion.expires_at, "can_browse": data.can_browse(deletion),
+            "namespace": deletion.namespace,
+            "object": format!("{}/{}", deletion.kind.to_lowercase(), deletion.name),
+            "name": deletion.snapshot,
+            "pvc": deletion.pvc,
+            "started": deletion.started_at,
+            "size": deletion.size_bytes,
+            "state": deletion.state,
+            "cause": deletion.cause,
+            "expires": deletion.expires_at,
+            "can_browse": data.can_browse(deletion),
         })
     });
+
     Page::new(
         "deletions.html",
         json!({
-            "holds": holds.collect::<Vec<_>>(), "hold_count": held.len(), "groups": groups.collect::<Vec<_>>(),
-            "undeletable": all.iter().filter(|deletion| can_undelete(deletion)).count(), "group_count": policies.len(),
+            "holds": holds.collect::<Vec<_>>(),
+            "hold_count": held.len(),
+            "groups": groups.collect::<Vec<_>>(),
+            "undeletable": all.iter().filter(|deletion| can_undelete(deletion)).count(),
+            "group_count": policies.len(),
             "routine": all.iter().filter(|deletion| deletion.is_routine() && deletion.state == State::Recoverable).count(),
-            "deleted": rows, "read_at": data.read_at,
+            "deleted": rows,
+            "read_at": data.read_at,
         }),
     )
 }
@@ -471,11 +581,15 @@ pub async fn quota(console: &Console, params: &Params) -> Result<Page> {
     let namespace = params.namespace()?;
     let mut words = Vec::from(["quota", "--output=json"].map(str::to_owned));
     words.extend(namespace.is_none().then(|| "-A".to_owned()));
+
     let report: Value = serde_json::from_str(&actions::run(&console.within(namespace), &words).await?)?;
     let all = report["namespaces"].as_array().cloned().unwrap_or_default();
     Ok(Page::new(
         "quota.html",
-        json!({ "namespaces": paged(&all, params, Value::clone), "notes": report["notes"],
-            "enforced": report["enforced"] }),
+        json!({
+            "namespaces": paged(&all, params, Value::clone),
+            "notes": report["notes"],
+            "enforced": report["enforced"],
+        }),
     ))
 }

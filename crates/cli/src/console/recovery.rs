@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Context as _, Result};
+use anyhow::Result;
 use serde_json::json;
 use tokio::time::Instant;
 
@@ -23,8 +23,9 @@ const SCAN_LIMIT: Duration = Duration::from_secs(120);
 
 /// Renders the recovery plan of the request's namespace. Changes nothing in the cluster.
 pub async fn review(console: &Console, params: &Params) -> Result<Page> {
-    let namespace = params.namespace()?.context("choose a namespace first")?;
+    let namespace = params.required_namespace()?;
     let connection = console.within(Some(namespace));
+
     let deadline = Instant::now().checked_add(SCAN_LIMIT);
     let transcript = SharedTranscript::default();
     recording(
@@ -32,9 +33,11 @@ pub async fn review(console: &Console, params: &Params) -> Result<Page> {
         choose::wait_for_scan(&connection, None, deadline),
     )
     .await;
+
     let snapshots = objects::list(&connection, Some(namespace), None).await?;
     let objects = NamespaceObjects::read(&connection, snapshots).await?;
     let plan = Plan::new(&objects, None, clock::now());
+
     let rows = describe::rows(&plan, &Storage::read(&connection, StorageFlags::default()).await?);
     let remarks = describe::remarks(
         &rows,
@@ -48,12 +51,14 @@ pub async fn review(console: &Console, params: &Params) -> Result<Page> {
         .iter()
         .any(|step| matches!(step.action, Action::AskToRestore | Action::AskToOverwrite))
         || (plan.has_files_of_root() && !objects.allows_root);
+
     Ok(Page::new(
         "recovery.html",
         json!({
             "steps": rows.iter().map(Row::cells).collect::<Vec<_>>(),
             "count": plan.steps.iter().filter(|step| step.action == Action::Restore).count(),
-            "remarks": remarks, "has_questions": has_questions,
+            "remarks": remarks,
+            "has_questions": has_questions,
             "warnings": transcript.take().warnings,
         }),
     ))

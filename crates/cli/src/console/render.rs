@@ -71,6 +71,7 @@ pub fn environment(flags: Vec<String>) -> Result<Environment<'static>> {
         ),
         Some(_) | None => escape_formatter(out, state, value),
     });
+
     environment.add_filter("bytes", |number: i128| style::bytes(number));
     environment.add_filter("duration", holdfast_core::units::duration);
     environment.add_filter("shell", shell);
@@ -83,6 +84,7 @@ pub fn environment(flags: Vec<String>) -> Result<Environment<'static>> {
             .map_or(text, |time| style::ago(time, clock::now()))
     });
     environment.add_global("flags", Serde(flags));
+
     for &(name, source) in TEMPLATES {
         environment.add_template(name, source)?;
     }
@@ -104,6 +106,7 @@ pub fn shell(word: String) -> String {
     {
         return word;
     }
+
     format!(
         "'{}'",
         crate::client::text::printable(&word).replace('\'', r"'\''")
@@ -115,6 +118,7 @@ pub fn respond(templates: &Environment<'_>, status: StatusCode, page: Page, mut 
     if let (Some(all), Value::Object(page_data)) = (shared.as_object_mut(), page.data) {
         all.extend(page_data);
     }
+
     match templates
         .get_template(page.template)
         .and_then(|template| template.render(Serde(&shared)))
@@ -131,8 +135,9 @@ pub fn respond(templates: &Environment<'_>, status: StatusCode, page: Page, mut 
 /// The page of `all` that the field `p` selects: `rows`, `number`, `pages` and `total`.
 pub fn paged<T>(all: &[T], params: &Params, row: impl FnMut(&T) -> Value) -> Value {
     let pages = all.len().div_ceil(PAGE_SIZE).max(1);
-    let number = params.get("p").and_then(|text| text.parse::<usize>().ok());
-    let number = number.unwrap_or(1).clamp(1, pages);
+    let requested = params.get("p").and_then(|text| text.parse::<usize>().ok());
+    let number = requested.unwrap_or(1).clamp(1, pages);
+
     let rows: Vec<_> = all
         .iter()
         .skip((number - 1) * PAGE_SIZE)

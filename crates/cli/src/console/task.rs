@@ -40,6 +40,7 @@ impl<T: Clone + 'static> Task<T> {
         let transcript = SharedTranscript::default();
         let (sender, result) = watch::channel(None);
         let work = recording(transcript.clone(), Box::pin(work));
+
         tokio::task::spawn_local(async move {
             sender.send_replace(Some(work.await.map_err(TaskError::new)));
         });
@@ -55,13 +56,12 @@ impl<T: Clone + 'static> Task<T> {
     pub fn result(&self) -> Option<Result<T, TaskError>> {
         let result = self.result.borrow().clone();
         let has_panicked = self.result.has_changed().is_err();
-        result.or_else(|| {
-            has_panicked.then(|| {
-                Err(TaskError::new(anyhow!(
-                    "internal error: see the plugin's terminal"
-                )))
-            })
-        })
+        if result.is_none() && has_panicked {
+            let error = anyhow!("internal error: see the plugin's terminal");
+            return Some(Err(TaskError::new(error)));
+        }
+
+        result
     }
 
     /// Waits up to `limit` for the result.

@@ -524,7 +524,10 @@ async fn hostile_names_and_contents_are_escaped() {
             &backup,
             &known,
             Some(HOSTILE.into()),
-            Some((backup.started, b"old\n".to_vec())),
+            Some(files::EarlierVersion {
+                started: backup.started,
+                contents: b"old\n".to_vec(),
+            }),
             &params,
         ),
         files::matches(heading.clone(), &versions, &known, &params),
