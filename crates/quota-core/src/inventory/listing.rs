@@ -8,7 +8,7 @@ use crate::{Ledger, Record, SizeSource, State};
 use jiff::{SignedDuration, Timestamp};
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
-/// Bounds the unknown namespaces tracked per listing, because any bucket writer can invent keys.
+/// Bounds the unknown namespaces tracked per bucket listing, because any bucket writer can invent keys.
 const MAX_NAMESPACES: usize = 10_000;
 /// Bounds the charged directories of a namespace, for the same reason.
 const MAX_DIRECTORIES: usize = 1_000;
@@ -46,7 +46,7 @@ pub struct Directory {
     pub recent_bytes: i64,
 }
 
-/// A record that claims an object or a directory.
+/// An Artifact that claims an object or a directory.
 #[derive(Debug, Clone)]
 struct KeyOwner {
     record: String,
@@ -58,12 +58,12 @@ struct KeyOwner {
     released: bool,
 }
 
-/// What the listing has found, and still expects, in a namespace that can be charged.
+/// What the bucket listing has found, and still expects, in a namespace that can be charged.
 #[derive(Debug, Clone)]
 struct Tenant {
     /// Directories by path, with a trailing slash.
     directories: BTreeMap<String, Directory>,
-    /// The backup times and names of the records without a known key that no object has matched yet, by application.
+    /// The backup times and names of the Artifacts without a known key that no object has matched yet, by application.
     keyless: HashMap<String, BTreeSet<(Timestamp, String)>>,
     /// Objects written from this time on count as recent.
     recent_from: Timestamp,
@@ -71,7 +71,7 @@ struct Tenant {
     recent_until: Timestamp,
 }
 
-/// A listing in progress.
+/// A bucket listing in progress.
 #[derive(Debug, Clone)]
 pub struct ListingAccumulator {
     keys: HashMap<String, Vec<KeyOwner>>,
@@ -81,7 +81,7 @@ pub struct ListingAccumulator {
 }
 
 impl ListingAccumulator {
-    /// Starts a listing, which looks for the data of the records that `scope` covers.
+    /// Starts a bucket listing, which looks for the data of the Artifacts that `scope` covers.
     #[must_use]
     pub fn begin(ledger: &Ledger, scope: Scope, started_at: Timestamp) -> Self {
         let mut keys: HashMap<String, Vec<KeyOwner>> = HashMap::new();
@@ -228,7 +228,7 @@ impl ListingAccumulator {
         self.result.all
     }
 
-    /// Completes the listing. Call only after the last page.
+    /// Completes the bucket listing. Call only after the last page.
     #[must_use]
     pub fn finish(self, completed_at: Timestamp) -> CompletedListing {
         let recent_from = self
@@ -377,22 +377,22 @@ fn truncated(text: &str, characters: usize) -> &str {
         .map_or(text, |(end, _)| &text[..end])
 }
 
-/// The result of a complete listing.
+/// The result of a complete bucket listing.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CompletedListing {
     /// The part of the bucket that was listed.
     pub scope: Scope,
     pub started_at: Timestamp,
     pub completed_at: Timestamp,
-    /// By namespace, the time from which unnamed objects are left for the next listing to charge.
+    /// By namespace, the time from which unnamed objects are left for the next bucket listing to charge.
     pub recent_from: BTreeMap<String, Timestamp>,
-    /// Totals of the objects that each record names.
+    /// Totals of the objects that each Artifact names.
     pub found: BTreeMap<String, Sum>,
-    /// The records whose application directory has an unnamed object from the time of their backup.
+    /// The Artifacts whose application directory has an unnamed object from the time of their backup.
     pub found_by_time: BTreeSet<String>,
-    /// The records that are charged for an object for which another namespace is charged too.
+    /// The Artifacts that are charged for an object for which another namespace is charged too.
     pub shared: BTreeSet<String>,
-    /// The backups and runs that the store covered when the listing started.
+    /// The backups and runs that the store covered when the bucket listing started.
     pub covered: HashSet<String>,
     /// Tenant directories by namespace and path. The bucket's root is `/`.
     pub directories: BTreeMap<String, BTreeMap<String, Directory>>,

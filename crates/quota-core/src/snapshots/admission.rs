@@ -30,7 +30,7 @@ pub struct Limits<'a> {
 }
 
 impl Limits<'_> {
-    /// Adds the usage and the runs that the ledger does not show.
+    /// Adds the finished and running backups that no Artifact records yet.
     fn add_pending(&mut self, unrecorded: Usage, running: &[InFlight]) {
         for state in &mut self.states {
             state.in_flight.extend_from_slice(running);
@@ -92,7 +92,7 @@ impl Runs {
         self.running.values().map(|run| &run.snapshot.name)
     }
 
-    /// The runs as admission input.
+    /// The running backups, in the form in which admission counts them.
     #[must_use]
     pub fn in_flight(&self, ledger: &Ledger, namespace: &str) -> Vec<InFlight> {
         self.running
@@ -103,7 +103,7 @@ impl Runs {
 
     /// Decides whether `run` may start, and counts it from now on if so.
     ///
-    /// 1. Snapshots that are not recorded yet are added to the usage.
+    /// 1. Snapshots that no Artifact records yet are added to the usage.
     /// 2. The recycle bin, recent safety backups and the snapshots that the run replaces are subtracted, up to the limit,
     ///    and [`decide_all`] decides. A backup that is admitted here therefore starts below twice the size limit. For a
     ///    safety backup, the other backups are subtracted instead, up to twice the limit and the largest of them.
@@ -212,11 +212,11 @@ impl Runs {
     }
 }
 
-/// The snapshot records of a namespace, including the changes that are not in the ledger yet.
+/// The Artifacts of a namespace's Snapshots, including the changes that are not written yet.
 struct Records<'a> {
     ledger: &'a Ledger,
     namespace: &'a str,
-    /// The records as the next sync will write them.
+    /// The Artifacts as the next sync will write them.
     desired: BTreeMap<Location, Record>,
 }
 
@@ -235,7 +235,7 @@ impl<'a> Records<'a> {
             .or_else(|| record_at(self.ledger, self.namespace, at))
     }
 
-    /// The stored records, followed by the desired ones. A record can therefore appear twice.
+    /// The stored Artifacts, followed by the desired ones. An Artifact can therefore appear twice.
     fn versions(&self) -> impl Iterator<Item = &Record> {
         self.ledger
             .of_namespace(self.namespace)

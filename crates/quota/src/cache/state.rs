@@ -180,9 +180,9 @@ pub(super) struct State {
     cnpg_backups: HashMap<Key, DriverView>,
     /// Outcomes of deletion requests, kept after Velero removes the requests.
     requests: HashMap<Location, Request>,
-    /// The driver objects that were observed and then deleted.
+    /// The data locations of the Velero Backups that were observed and then deleted.
     gone: HashSet<Location>,
-    /// The state of each driver object of a BackupJob, by the object's UID.
+    /// The phase of each object that runs a BackupJob, by the object's UID.
     runs: HashMap<JobName, BTreeMap<String, RunState>>,
     interner: Interner,
 }
@@ -701,7 +701,8 @@ impl State {
         }
     }
 
-    /// Records the phase of a driver object, which is `None` once the object is gone.
+    /// Records the phase of an object that runs a BackupJob, such as a Velero or CloudNativePG Backup, and requeues the
+    /// BackupJob if the phase changed. `phase` is `None` once the object is deleted.
     fn run_changed(&mut self, view: &DriverView, phase: Option<RunState>, dirty: &mut BTreeSet<Dirty>) {
         let Some(job) = &view.job else { return };
 
@@ -719,7 +720,7 @@ impl State {
         }
     }
 
-    /// May miss a job that was deleted and immediately recreated.
+    /// Whether a BackupJob with this name exists. May miss one that was deleted and immediately recreated.
     pub(super) fn has_job_named(&self, namespace: &str, name: &str) -> bool {
         self.job_names.contains(&(namespace.into(), name.into()))
     }
