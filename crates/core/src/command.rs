@@ -78,7 +78,10 @@ impl Command {
     /// Adds an object as `KIND/NAME`, and selects its namespace if it has one.
     pub fn object(self, object: &impl Operand) -> Self {
         let command = self.arg(object.kind_and_name());
-        object.namespace().into_iter().fold(command, Self::namespace)
+        match object.namespace() {
+            Some(namespace) => command.namespace(namespace),
+            None => command,
+        }
     }
 
     /// Adds a flag without a value, such as `--yes`.
@@ -160,10 +163,14 @@ impl From<Command> for String {
 /// a terminal acts on them even inside quotes.
 pub fn quote(text: &str) -> String {
     let text = text.replace(|c: char| c.is_control() && c != '\n', " ");
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_./:@=,+".contains(c);
     if text.chars().all(is_plain) && !text.is_empty() && !text.starts_with('=') {
         text
     } else {
         format!("'{}'", text.replace('\'', r"'\''"))
     }
+}
+
+/// Whether a character needs no quoting inside a shell word.
+fn is_plain(c: char) -> bool {
+    c.is_ascii_alphanumeric() || "-_./:@=,+".contains(c)
 }

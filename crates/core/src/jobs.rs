@@ -1,22 +1,29 @@
 //! Builds the names of Jobs.
 
+/// Maximum length of a Job's name and of a label value.
+pub(crate) const MAX_NAME: usize = 63;
+
 /// Shortens a name to 63 characters, the limit for Job names and label values, by replacing its end with a hash.
 #[must_use]
 pub fn job_name(name: &str) -> String {
-    if name.len() <= 63 {
+    if name.len() <= MAX_NAME {
         return name.to_owned();
     }
-    let hash = short_hash(name);
-    format!("{}-{hash}", name[..54].trim_end_matches(['-', '.']))
+    with_hash(name, &short_hash(name))
 }
 
 /// The name in the operator's namespace of the Job that would otherwise be `namespace/name`. The hash covers the
 /// owner's UID, so that a tenant cannot take the name of another tenant's Job.
 #[must_use]
 pub fn central_job_name(namespace: &str, name: &str, owner_uid: &str) -> String {
-    let readable: String = format!("{namespace}-{name}").chars().take(46).collect();
     let hash = crate::hash::hex_digest_of([owner_uid, name], 8);
-    format!("{}-{hash}", readable.trim_end_matches(['-', '.']))
+    with_hash(&format!("{namespace}-{name}"), &hash)
+}
+
+/// `<prefix>-<hash>`, with the prefix truncated so that the name fits.
+fn with_hash(prefix: &str, hash: &str) -> String {
+    let prefix: String = prefix.chars().take(MAX_NAME - 1 - hash.len()).collect();
+    format!("{}-{hash}", prefix.trim_end_matches(['-', '.']))
 }
 
 /// Eight hex digits of SHA-256.

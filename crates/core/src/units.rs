@@ -19,6 +19,7 @@ pub fn bytes(number: impl Into<i128>) -> String {
         (20, "MiB"),
         (10, "KiB"),
     ];
+
     match units.into_iter().find(|(shift, _)| (number >> *shift) > 0) {
         Some((shift, unit)) => {
             let tenths = number.saturating_mul(10) >> shift;

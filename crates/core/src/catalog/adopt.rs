@@ -172,6 +172,7 @@ fn check_conflicts(found: &Found<'_>, adopter: &Adopter<'_>) -> Option<SkipReaso
     if found.retained {
         return Some(SkipReason::RetainedUnderPolicy);
     }
+
     match found.tagged {
         Tagged::Untagged => found.taken_since.then_some(SkipReason::CreatedByOtherClient),
         Tagged::ThisCluster | Tagged::ReplacedCluster | Tagged::OtherCluster => None,

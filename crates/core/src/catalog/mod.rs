@@ -6,17 +6,21 @@ use crate::hash::hex_digest;
 
 /// Maximum size of the policy settings that a backup records, in bytes of JSON.
 pub const PROTECTION_LIMIT: usize = 16 * 1024;
+/// How much of the repository's name and of the snapshot ID fit a 63-character name.
+const REPOSITORY_PREFIX_CHARS: usize = 40;
+const ID_PREFIX_CHARS: usize = 8;
 
 /// The name of the discovered Snapshot for the snapshot `id`: `<repository>-<ID prefix>-<hash>`.
 #[must_use]
 pub fn discovered_name(repository: &str, repository_uid: &str, id: &str) -> String {
-    let hash = hex_digest(format!("{repository_uid}/{id}"), 6);
-    let prefix: String = repository.chars().take(40).collect();
+    let prefix: String = repository.chars().take(REPOSITORY_PREFIX_CHARS).collect();
+    let prefix = prefix.trim_end_matches(['-', '.']);
     let id_prefix: String = id
         .chars()
         .filter(|c| c.is_ascii_lowercase() || c.is_ascii_digit())
-        .take(8)
+        .take(ID_PREFIX_CHARS)
         .collect();
-    let prefix = prefix.trim_end_matches(['-', '.']);
+
+    let hash = hex_digest(format!("{repository_uid}/{id}"), 6);
     format!("{prefix}-{id_prefix}-{hash}")
 }

@@ -17,11 +17,14 @@ pub const MAX_BYTES: usize = 1024;
 pub const MAX_OPERATORS: usize = 24;
 /// Maximum nesting of brackets and conditionals. The parser recurses on the caller's stack.
 pub const MAX_DEPTH: usize = 8;
+/// Maximum length of a quoted error of the CEL library.
+const MAX_ERROR_CHARS: usize = 200;
 
 /// Variables available to identity expressions.
-pub const VARIABLES: [&str; 5] = ["namespace", "policyName", "labels", "annotations", "cluster"];
+pub const VARIABLES: [&str; 5] = [NAMESPACE, "policyName", "labels", "annotations", "cluster"];
 
-/// Internal alias for the variable `namespace`, which is a reserved word in CEL.
+const NAMESPACE: &str = "namespace";
+/// Internal alias for [`NAMESPACE`], which is a reserved word in CEL.
 const NAMESPACE_ALIAS: &str = "__namespace__";
 
 /// Why an expression was rejected. The caller prefixes the message with the field path.
@@ -81,14 +84,14 @@ pub enum ExpressionError {
 /// # Errors
 /// If the expression is invalid or exceeds a limit.
 pub fn check(text: &str) -> Result<(), ExpressionError> {
-    catch_panic(|| read(text, &Arc::new(Env::stdlib()), &VARIABLES).map(drop))
+    catch_panic(|| compile(text, &Arc::new(Env::stdlib()), &VARIABLES).map(drop))
 }
 
 /// Whether the expression uses `variable`; false for an invalid expression.
 #[must_use]
 pub fn references_variable(text: &str, variable: &str) -> bool {
-    let read = catch_panic(|| read(text, &Arc::new(Env::stdlib()), &VARIABLES));
-    read.is_ok_and(|program| program.references().variables().contains(&variable))
+    let compiled = catch_panic(|| compile(text, &Arc::new(Env::stdlib()), &VARIABLES));
+    compiled.is_ok_and(|program| program.references().variables().contains(&variable))
 }
 
 /// Evaluates the expression for a policy.
@@ -98,13 +101,15 @@ pub fn references_variable(text: &str, variable: &str) -> bool {
 pub fn evaluate(text: &str, policy: &PolicyContext<'_>) -> Result<String, ExpressionError> {
     catch_panic(|| {
         let env = Arc::new(Env::stdlib());
-        let program = read(text, &env, &VARIABLES)?;
+        let program = compile(text, &env, &VARIABLES)?;
+
         let mut context = Context::with_env(env);
         context.add_variable_from_value(NAMESPACE_ALIAS, policy.namespace);
         context.add_variable_from_value("policyName", policy.policy);
         context.add_variable_from_value("cluster", policy.cluster.unwrap_or_default());
         context.add_variable_from_value("labels", map(policy.labels));
         context.add_variable_from_value("annotations", map(policy.annotations));
+
         match program.execute(&context) {
             Ok(Value::String(value)) => Ok(value.as_str().to_owned()),
             Ok(other) => Err(ExpressionError::WrongType {
@@ -124,11 +129,13 @@ pub(crate) fn evaluate_bool(
     catch_panic(|| {
         let env = Arc::new(Env::stdlib());
         let names: Vec<&str> = variables.iter().map(|(name, _)| *name).collect();
-        let program = read(text, &env, &names)?;
+        let program = compile(text, &env, &names)?;
+
         let mut context = Context::with_env(env);
         for (name, value) in variables {
             context.add_variable_from_value(*name, value.clone());
         }
+
         match program.execute(&context) {
             Ok(Value::Bool(value)) => Ok(value),
             Ok(other) => Err(ExpressionError::WrongType {
@@ -153,13 +160,15 @@ fn catch_panic<T>(operation: impl FnOnce() -> Result<T, ExpressionError>) -> Res
     catch_unwind(AssertUnwindSafe(operation)).unwrap_or(Err(ExpressionError::Panicked))
 }
 
-fn read(text: &str, env: &Arc<Env>, variables: &[&str]) -> Result<Program, ExpressionError> {
+/// Applies the limits that must hold before the parser sees the text.
+fn check_limits(text: &str) -> Result<(), ExpressionError> {
     if text.trim().is_empty() {
         return Err(ExpressionError::Empty);
     }
     if text.len() > MAX_BYTES {
         return Err(ExpressionError::TooLong(text.len()));
     }
+
     let signs = text.chars().filter(|c| ".+-*/%<>=!&|?:[]{}(),".contains(*c));
     let operators = signs.count() + count_in_operators(text);
     if operators > MAX_OPERATORS {
@@ -171,29 +180,30 @@ fn read(text: &str, env: &Arc<Env>, variables: &[&str]) -> Result<Program, Expre
     if text.contains("'''") || text.contains("\"\"\"") || text.contains(NAMESPACE_ALIAS) {
         return Err(ExpressionError::ReservedText);
     }
+    Ok(())
+}
+
+/// Compiles an expression that may use only `variables`.
+fn compile(text: &str, env: &Arc<Env>, variables: &[&str]) -> Result<Program, ExpressionError> {
+    check_limits(text)?;
+
     let program = env
         .compile(&alias_namespace(text))
         .map_err(|error| ExpressionError::Syntax(one_line(&error.to_string())))?;
     if has_loop(program.expression()) {
         return Err(ExpressionError::Loop);
     }
+
     let references = program.references();
-    let mut unknown: Vec<&str> = references
+    let unknown = references
         .variables()
         .into_iter()
-        .map(|name| {
-            if name == NAMESPACE_ALIAS {
-                VARIABLES[0]
-            } else {
-                name
-            }
-        })
+        .map(|name| if name == NAMESPACE_ALIAS { NAMESPACE } else { name })
         .filter(|name| !variables.contains(name))
-        .collect();
-    unknown.sort_unstable();
-    if let Some(unknown) = unknown.first() {
+        .min();
+    if let Some(unknown) = unknown {
         return Err(ExpressionError::UnknownVariable {
-            name: (*unknown).to_owned(),
+            name: unknown.to_owned(),
             available: variables.join(", "),
         });
     }
@@ -208,17 +218,22 @@ fn alias_namespace(text: &str) -> String {
     let mut before = ' ';
     while let Some(c) = rest.chars().next() {
         let length = if c.is_ascii_alphabetic() || c == '_' {
-            rest.find(|c: char| !c.is_ascii_alphanumeric() && c != '_')
-                .unwrap_or(rest.len())
+            rest.find(|c: char| !is_word_char(c)).unwrap_or(rest.len())
         } else if c == '\'' || c == '"' {
-            string_length(rest, c, before.eq_ignore_ascii_case(&'r'))
+            let kind = if before.eq_ignore_ascii_case(&'r') {
+                Literal::Raw
+            } else {
+                Literal::Escaped
+            };
+            string_length(rest, c, kind)
         } else if rest.starts_with("//") {
             rest.find('\n').unwrap_or(rest.len())
         } else {
             c.len_utf8()
         };
+
         let (token, after) = rest.split_at(length);
-        out.push_str(if token == VARIABLES[0] && before != '.' {
+        out.push_str(if token == NAMESPACE && before != '.' {
             NAMESPACE_ALIAS
         } else {
             token
@@ -230,17 +245,25 @@ fn alias_namespace(text: &str) -> String {
             .unwrap_or(before);
         rest = after;
     }
+
     out
 }
 
+/// Whether a backslash escapes the next character of a string literal.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Literal {
+    Escaped,
+    Raw,
+}
+
 /// Byte length of the string literal at the start of `text`, or of all of `text` if unterminated.
-fn string_length(text: &str, quote: char, raw: bool) -> usize {
+fn string_length(text: &str, quote: char, kind: Literal) -> usize {
     let mut escaped = false;
     for (at, c) in text.char_indices().skip(1) {
         if c == quote && !escaped {
             return at + c.len_utf8();
         }
-        escaped = c == '\\' && !escaped && !raw;
+        escaped = c == '\\' && !escaped && kind == Literal::Escaped;
     }
     text.len()
 }
@@ -248,10 +271,13 @@ fn string_length(text: &str, quote: char, raw: bool) -> usize {
 /// Upper bound on the number of `in` operators. Counts every word ending in `in`, because CEL also finds the
 /// operator in `0x1in` and `1uin`.
 fn count_in_operators(text: &str) -> usize {
-    let continues_word = |rest: &str| rest.starts_with(|c: char| c.is_ascii_alphanumeric() || c == '_');
-    let all = text.match_indices("in");
-    all.filter(|(at, word)| !continues_word(&text[at + word.len()..]))
+    text.match_indices("in")
+        .filter(|(at, word)| !text[at + word.len()..].starts_with(is_word_char))
         .count()
+}
+
+fn is_word_char(c: char) -> bool {
+    c.is_ascii_alphanumeric() || c == '_'
 }
 
 /// Upper bound on the nesting depth; brackets in string literals count too.
@@ -259,6 +285,7 @@ fn depth(text: &str) -> usize {
     let mut open = 0usize;
     let mut conditionals = 0usize;
     let mut deepest = 0usize;
+
     for c in text.chars() {
         match c {
             '(' | '[' | '{' => open += 1,
@@ -274,9 +301,9 @@ fn depth(text: &str) -> usize {
 fn one_line(text: &str) -> String {
     let line = text.lines().next().unwrap_or_default();
     let line = line.trim_start_matches("ERROR: <input>:");
-    line.replace(NAMESPACE_ALIAS, VARIABLES[0])
+    line.replace(NAMESPACE_ALIAS, NAMESPACE)
         .chars()
-        .take(200)
+        .take(MAX_ERROR_CHARS)
         .collect()
 }
 

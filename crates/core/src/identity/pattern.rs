@@ -5,7 +5,10 @@
 
 use super::{PolicyContext, SourceIdentity, expression};
 
-// Valid names contain no control characters.
+/// Maximum length of a namespace's name.
+const MAX_NAMESPACE_BYTES: usize = 63;
+
+// The placeholders are control characters, which no valid name contains.
 const NAMESPACE: &str = "\u{1}";
 const POLICY: &str = "\u{2}";
 
@@ -27,6 +30,7 @@ impl Pattern {
         };
         let username = expression::evaluate(username_expr.unwrap_or("policyName"), &context).ok()?;
         let hostname = expression::evaluate(hostname_expr, &context).ok()?;
+
         let text = format!("{username}@{hostname}");
         (text.contains(NAMESPACE) && super::namespace_of(&hostname, cluster) != NAMESPACE)
             .then_some(Self(text))
@@ -36,19 +40,23 @@ impl Pattern {
     /// policy `b-c` in namespace `a` cannot claim the snapshots of policy `c` in namespace `a-b`.
     pub fn namespace_of(&self, identity: &SourceIdentity, exists: impl Fn(&str) -> bool) -> Option<String> {
         let text = format!("{}@{}", identity.username, identity.hostname);
-        let before = self.0.split(NAMESPACE).next()?;
-        let after = self.0.rsplit(NAMESPACE).next()?;
-        let candidate = |length: usize| match text.strip_prefix(before) {
-            Some(rest) => rest.get(..length),
-            None => {
-                let rest = text.strip_suffix(after)?;
-                rest.get(rest.len().checked_sub(length)?..)
-            }
-        };
-        let mut candidates = (1..=63).rev().filter_map(candidate);
-        candidates
+        (1..=MAX_NAMESPACE_BYTES)
+            .rev()
+            .filter_map(|length| self.candidate(&text, length))
             .find(|namespace| self.matches(&text, namespace) && exists(namespace))
             .map(str::to_owned)
+    }
+
+    /// The `length` bytes of `text` that follow the pattern's fixed prefix, or else precede its fixed suffix.
+    fn candidate<'a>(&self, text: &'a str, length: usize) -> Option<&'a str> {
+        let prefix = self.0.split(NAMESPACE).next()?;
+        if let Some(rest) = text.strip_prefix(prefix) {
+            return rest.get(..length);
+        }
+
+        let suffix = self.0.rsplit(NAMESPACE).next()?;
+        let rest = text.strip_suffix(suffix)?;
+        rest.get(rest.len().checked_sub(length)?..)
     }
 
     fn matches(&self, text: &str, namespace: &str) -> bool {

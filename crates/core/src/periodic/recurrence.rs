@@ -47,12 +47,12 @@ impl Recurrence {
     /// The time of the next scheduled run or retry, ignoring requests. It is in the past while the run is overdue.
     #[must_use]
     pub fn next_at(&self, now: Timestamp) -> Option<Timestamp> {
-        let is_plausible = |at: &Timestamp| at.duration_since(now) <= MAX_CLOCK_SKEW;
         let since = self
             .last
             .finished_at
-            .filter(is_plausible)
+            .filter(|at| at.duration_since(now) <= MAX_CLOCK_SKEW)
             .unwrap_or(self.created_at);
+
         let scheduled = self
             .timetable
             .as_ref()
@@ -77,12 +77,18 @@ pub fn due_runs<T>(tasks: Vec<(T, Recurrence)>, now: Timestamp) -> DueRuns<T> {
     let mut due = Vec::new();
     let mut later = Vec::new();
     for (task, recurrence) in tasks {
-        match recurrence.next_at(now) {
-            _ if recurrence.is_requested() => due.push((Timestamp::MIN, (task, recurrence))),
+        let due_at = if recurrence.is_requested() {
+            Some(Timestamp::MIN)
+        } else {
+            recurrence.next_at(now)
+        };
+        match due_at {
             Some(at) if at <= now => due.push((at, (task, recurrence))),
-            at => later.extend(at),
+            Some(at) => later.push(at),
+            None => {}
         }
     }
+
     due.sort_by_key(|(at, _)| *at);
     DueRuns {
         due: due.into_iter().map(|(_, run)| run).collect(),

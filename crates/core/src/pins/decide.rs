@@ -36,6 +36,7 @@ pub struct PinFacts {
     pub next_attempt_at: Option<Timestamp>,
 }
 
+/// The result of [`decide`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PinStep {
     /// No Job is needed or possible; report this reason.
@@ -85,10 +86,12 @@ pub fn decide(facts: &PinFacts, now: Timestamp) -> PinStep {
         hold,
         next_attempt_at,
     } = *facts;
+
     match hold {
         Some(Hold::NothingRecorded | Hold::Vanished) => return PinStep::Nothing,
         Some(Hold::Shared) | None => {}
     }
+
     let matches_spec = if wanted {
         seen.pinned
     } else {
@@ -97,12 +100,13 @@ pub fn decide(facts: &PinFacts, now: Timestamp) -> PinStep {
     if matches_spec {
         return PinStep::Report(PinReason::of(seen));
     }
-    match hold {
-        Some(Hold::Shared) => PinStep::Report(PinReason::SharedSnapshot),
-        Some(Hold::NothingRecorded | Hold::Vanished) | None => match next_attempt_at {
-            Some(at) if at > now => PinStep::Wait(at),
-            Some(_) | None => PinStep::Job { on: wanted },
-        },
+    if hold == Some(Hold::Shared) {
+        return PinStep::Report(PinReason::SharedSnapshot);
+    }
+
+    match next_attempt_at {
+        Some(at) if at > now => PinStep::Wait(at),
+        Some(_) | None => PinStep::Job { on: wanted },
     }
 }
 

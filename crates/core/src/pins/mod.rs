@@ -7,4 +7,4 @@ mod decide;
 mod resolve_id;
 
 pub use decide::{Hold, PinFacts, PinReason, PinStep, Seen, decide};
-pub use resolve_id::{Found, Recorded, resolve_id};
+pub use resolve_id::{Found, Recorded, TaggedObject, resolve_id};

@@ -26,10 +26,16 @@ pub struct Found<'a> {
     pub start: Timestamp,
     /// Value of the cluster tag.
     pub cluster: Option<&'a str>,
-    /// UID in the object tag, and whether that object exists.
-    pub of: Option<(&'a str, bool)>,
+    pub object: Option<TaggedObject<'a>>,
     /// Some Snapshot object records this ID.
     pub recorded: bool,
+}
+
+/// The Snapshot object that a snapshot's tag names.
+#[derive(Debug, Clone, Copy)]
+pub struct TaggedObject<'a> {
+    pub uid: &'a str,
+    pub exists: bool,
 }
 
 /// Returns the current ID, or `None` if `same_source` has no unambiguous match.
@@ -41,24 +47,27 @@ pub fn resolve_id<'a>(
     if let Some(found) = same_source.clone().find(|found| found.id == recorded.id) {
         return Some(found.id);
     }
+
     let start = recorded.start?;
-    let coarse = start.subsec_nanosecond() == 0;
-    let is_match = |found: &Found<'_>| {
-        let same_backup = if coarse {
-            let is_same_snapshot = found.of.is_some_and(|(uid, _)| uid == recorded.uid);
-            is_same_snapshot && found.start.as_second() == start.as_second()
-        } else {
-            // This object may have adopted a snapshot tagged for a deleted object.
-            found.start == start
-                && found
-                    .of
-                    .is_none_or(|(uid, exists)| uid == recorded.uid || !exists)
-        };
-        same_backup && found.cluster.is_none_or(|tagged| tagged == recorded.cluster)
-    };
-    let mut candidates = same_source.filter(is_match);
+    let mut candidates = same_source.filter(|found| is_same_backup(recorded, start, found));
     let only = candidates.next()?;
     (candidates.next().is_none() && !only.recorded).then_some(only.id)
+}
+
+/// Whether `found` can be a rewritten copy of the recorded snapshot, which started at `start`.
+fn is_same_backup(recorded: &Recorded<'_>, start: Timestamp, found: &Found<'_>) -> bool {
+    if found.cluster.is_some_and(|tagged| tagged != recorded.cluster) {
+        return false;
+    }
+
+    let is_own = found.object.is_some_and(|object| object.uid == recorded.uid);
+    if start.subsec_nanosecond() == 0 {
+        return is_own && found.start.as_second() == start.as_second();
+    }
+
+    // This object may have adopted a snapshot tagged for a deleted object.
+    let is_unowned = found.object.is_none_or(|object| !object.exists);
+    found.start == start && (is_own || is_unowned)
 }
 
 #[cfg(test)]
@@ -73,7 +82,10 @@ mod tests {
         id: "new",
         start: Timestamp::UNIX_EPOCH,
         cluster: Some("here"),
-        of: Some(("u", true)),
+        object: Some(TaggedObject {
+            uid: "u",
+            exists: true,
+        }),
         recorded: false,
     };
 
@@ -106,7 +118,10 @@ mod tests {
         };
         assert_eq!(resolve(Some(start()), &[new]), Some("new"));
         let adopted = Found {
-            of: Some(("gone", false)),
+            object: Some(TaggedObject {
+                uid: "gone",
+                exists: false,
+            }),
             ..new
         };
         assert_eq!(resolve(Some(start()), &[adopted]), Some("new"));
@@ -118,7 +133,10 @@ mod tests {
                 ..new
             }],
             vec![Found {
-                of: Some(("other", true)),
+                object: Some(TaggedObject {
+                    uid: "other",
+                    exists: true,
+                }),
                 ..new
             }],
             vec![Found {
@@ -144,9 +162,12 @@ mod tests {
             ..NEW
         };
         assert_eq!(resolve(Some(coarse), &[new]), Some("new"));
-        assert_eq!(resolve(Some(coarse), &[Found { of: None, ..new }]), None);
+        assert_eq!(resolve(Some(coarse), &[Found { object: None, ..new }]), None);
         let adopted = Found {
-            of: Some(("gone", false)),
+            object: Some(TaggedObject {
+                uid: "gone",
+                exists: false,
+            }),
             ..new
         };
         assert_eq!(resolve(Some(coarse), &[adopted]), None);

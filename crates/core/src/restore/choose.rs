@@ -34,14 +34,18 @@ impl<T> PolicyRun<'_, T> {
     /// Whether the run has a backup of each of `volumes` that the policy had at that time, and of at least one.
     #[must_use]
     pub fn covers(&self, volumes: &[&str]) -> bool {
-        let has_backup = |volume: &&str| self.backups.contains_key(*volume);
         let expected = self
             .backups
             .values()
             .filter_map(|backup| backup.policy_pvcs)
             .max();
         let is_whole = expected.is_some_and(|count| self.backups.len() >= count);
-        volumes.iter().all(has_backup) || (is_whole && volumes.iter().any(has_backup))
+
+        let present = volumes
+            .iter()
+            .filter(|volume| self.backups.contains_key(**volume))
+            .count();
+        present == volumes.len() || (is_whole && present > 0)
     }
 
     /// Whether the run has a backup of each of `volumes` that `other` has.
@@ -91,10 +95,11 @@ pub fn choose<'a, T: Copy>(
 
     let chosen = volumes.iter().filter_map(|&volume| {
         let backup = *run.backups.get(volume)?;
-        let of_volume = |run: &PolicyRun<'a, T>| run.backups.get(volume).copied();
         // The same run can also be in another repository.
-        let is_other_run = |other: &Backup<'a, T>| other.run.is_none() || other.run != backup.run;
-        let newer = runs[..index].iter().filter_map(of_volume).find(is_other_run);
+        let newer = runs[..index]
+            .iter()
+            .filter_map(|later| later.backups.get(volume).copied())
+            .find(|other| other.run.is_none() || other.run != backup.run);
         Some(Chosen { backup, newer })
     });
     Some(chosen.collect())
@@ -108,6 +113,7 @@ pub fn group_into_runs<'a, T: Copy>(
 ) -> Vec<PolicyRun<'a, T>> {
     let mut oldest_first = backups.to_vec();
     oldest_first.sort_by_key(|backup| (backup.start, backup.id));
+
     let mut runs = Vec::new();
     let mut positions = BTreeMap::new();
     for backup in oldest_first {
@@ -124,6 +130,7 @@ pub fn group_into_runs<'a, T: Copy>(
         // A Job that was retried can have stored two snapshots. The later one counts.
         runs[position].backups.insert(backup.volume, backup);
     }
+
     runs.retain(|run| as_of.is_none_or(|as_of| run.start <= as_of));
     runs.reverse();
     runs

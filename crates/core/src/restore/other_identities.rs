@@ -19,6 +19,42 @@ pub struct SearchScope {
     pub pvc: Option<String>,
 }
 
+/// The `username@hostname:path` of a snapshot.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Source<'a> {
+    username: &'a str,
+    hostname: &'a str,
+    path: &'a str,
+}
+
+impl Source<'_> {
+    /// Whether the names alone suggest that this source is the `requested` one, whose PVC has one of these names.
+    fn resembles(self, requested: Source<'_>, pvcs: &BTreeSet<&str>) -> bool {
+        let directory = self.path.rsplit('/').next();
+        let names_pvc = pvcs
+            .iter()
+            .any(|&pvc| self.username == pvc || directory == Some(pvc));
+
+        names_pvc
+            || self.path == requested.path
+            || self.username == requested.username
+            || self.hostname == VOLSYNC_HOST
+    }
+
+    fn name(self, wanted_path: &str) -> String {
+        let Self {
+            username,
+            hostname,
+            path,
+        } = self;
+        if path == wanted_path {
+            format!("{username}@{hostname}")
+        } else {
+            format!("{username}@{hostname}:{path}")
+        }
+    }
+}
+
 /// Returns the sources that may hold the requested volume's data, as `user@host`, followed by `:path` if the path differs.
 /// Empty if no path is requested or the requested source has snapshots.
 #[must_use]
@@ -26,38 +62,48 @@ pub fn other_names(candidates: &[Candidate], wanted: &Wanted, scope: &SearchScop
     let Some(wanted_path) = wanted.path.as_deref() else {
         return BTreeSet::new();
     };
-    let mut sources: BTreeMap<(&str, &str, &str), BTreeSet<&str>> = BTreeMap::new();
-    for c in candidates.iter().filter(|c| in_scope(c, wanted, scope)) {
-        let pvcs = sources.entry((&c.username, &c.hostname, &c.path)).or_default();
-        pvcs.extend(c.pvc.as_deref().into_iter().chain(pvc_of_path(&c.path)));
+
+    // The names of the PVCs that each source is known to have backed up.
+    let mut sources: BTreeMap<Source<'_>, BTreeSet<&str>> = BTreeMap::new();
+    for candidate in candidates.iter().filter(|c| in_scope(c, wanted, scope)) {
+        let source = Source {
+            username: &candidate.username,
+            hostname: &candidate.hostname,
+            path: &candidate.path,
+        };
+        let pvcs = sources.entry(source).or_default();
+        pvcs.extend(candidate.pvc.as_deref());
+        pvcs.extend(pvc_of_path(&candidate.path));
     }
-    if sources.contains_key(&(wanted.username.as_str(), wanted.hostname.as_str(), wanted_path)) {
+
+    let requested = Source {
+        username: &wanted.username,
+        hostname: &wanted.hostname,
+        path: wanted_path,
+    };
+    if sources.contains_key(&requested) {
         return BTreeSet::new();
     }
+
     let wanted_pvcs: BTreeSet<&str> = scope
         .pvc
         .as_deref()
         .into_iter()
         .chain(pvc_of_path(wanted_path))
         .collect();
-    sources.retain(|&(username, hostname, path), pvcs| {
+    sources.retain(|source, pvcs| {
         // Unrelated policies often share a path such as `/data`, so a known PVC takes precedence.
-        if !pvcs.is_empty() {
-            return !pvcs.is_disjoint(&wanted_pvcs);
-        }
-        let names_pvc = wanted_pvcs
-            .iter()
-            .any(|&pvc| username == pvc || path.rsplit('/').next() == Some(pvc));
-        names_pvc || path == wanted_path || username == wanted.username || hostname == VOLSYNC_HOST
-    });
-    let name = |(username, hostname, path): (&str, &str, &str)| {
-        if path == wanted_path {
-            format!("{username}@{hostname}")
+        if pvcs.is_empty() {
+            source.resembles(requested, &wanted_pvcs)
         } else {
-            format!("{username}@{hostname}:{path}")
+            !pvcs.is_disjoint(&wanted_pvcs)
         }
-    };
-    sources.into_keys().map(name).collect()
+    });
+
+    sources
+        .into_keys()
+        .map(|source| source.name(wanted_path))
+        .collect()
 }
 
 /// Hostnames recorded by this cluster keep their namespace when the repository's cluster suffix changes.
@@ -65,12 +111,14 @@ fn in_scope(candidate: &Candidate, wanted: &Wanted, scope: &SearchScope) -> bool
     let Some(namespace) = &scope.namespace else {
         return true;
     };
+
     // The requested hostname belongs to this namespace, whatever the username.
     if candidate.hostname == wanted.hostname
         || (candidate.hostname == VOLSYNC_HOST && candidate.cluster.is_none())
     {
         return true;
     }
+
     let local = candidate.cluster.as_deref() == Some(wanted.cluster.as_str());
     let owner = if local {
         recorded_namespace(&candidate.hostname)

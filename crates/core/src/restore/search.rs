@@ -59,7 +59,7 @@ pub enum Choice<'a> {
 }
 
 /// Selects the matching snapshot `offset` positions before the newest. On equal start times the greater ID is
-/// newer. A Restore cannot ask, so it takes the newer of two candidates.
+/// newer. After a data loss, the plugin lets the user choose between two backups, but a Restore takes the newer one.
 #[must_use]
 pub fn search<'a>(candidates: &'a [Candidate], wanted: &Wanted) -> Choice<'a> {
     let of_identity: Vec<&Candidate> = candidates
@@ -67,21 +67,8 @@ pub fn search<'a>(candidates: &'a [Candidate], wanted: &Wanted) -> Choice<'a> {
         .filter(|c| c.username == wanted.username && c.hostname == wanted.hostname)
         .filter(|c| wanted.path.as_ref().is_none_or(|path| *path == c.path))
         .collect();
-    let backups = of_identity
-        .iter()
-        .enumerate()
-        .map(|(position, candidate)| Backup {
-            // A listing has no Snapshots.
-            name: position.to_string(),
-            id: candidate.id.clone(),
-            series: candidate.path.clone(),
-            started_at: candidate.start,
-            ended_at: candidate.start,
-            bytes: candidate.size_bytes,
-            is_foreign: candidate.cluster.as_ref() != Some(&wanted.cluster),
-            provenance: candidate.provenance.clone(),
-        });
-    let history = History::of_listing(backups.collect());
+    let history = history_of(&of_identity, &wanted.cluster);
+
     let paths: BTreeSet<&str> = history
         .backups()
         .iter()
@@ -90,6 +77,7 @@ pub fn search<'a>(candidates: &'a [Candidate], wanted: &Wanted) -> Choice<'a> {
     if paths.len() > 1 {
         return Choice::Ambiguous(paths.into_iter().map(str::to_owned).collect());
     }
+
     let newest_first = history.backups().iter().rev();
     let selected = newest_first
         .filter(|backup| wanted.as_of.is_none_or(|time| backup.started_at <= time))
@@ -106,4 +94,19 @@ pub fn search<'a>(candidates: &'a [Candidate], wanted: &Wanted) -> Choice<'a> {
         history::Choice::One(_) | history::Choice::None | history::Choice::ListIncomplete(_) => None,
     };
     Choice::Found { snapshot, earlier }
+}
+
+/// A listing has no Snapshot names, so each backup is named after its position in `candidates`.
+fn history_of(candidates: &[&Candidate], cluster: &str) -> History {
+    let backups = candidates.iter().enumerate().map(|(position, candidate)| Backup {
+        name: position.to_string(),
+        id: candidate.id.clone(),
+        series: candidate.path.clone(),
+        started_at: candidate.start,
+        ended_at: candidate.start,
+        bytes: candidate.size_bytes,
+        is_foreign: candidate.cluster.as_deref() != Some(cluster),
+        provenance: candidate.provenance.clone(),
+    });
+    History::of_listing(backups.collect())
 }

@@ -158,6 +158,7 @@ pub fn retain(snapshots: &[Completed], policy: Option<&Keep>) -> Retained {
             .then(a.id.cmp(&b.id))
             .then(a.uid.cmp(&b.uid))
     });
+
     let Some(policy) = policy.filter(|policy| !policy.is_empty()) else {
         return Retained {
             keep: present.iter().map(|s| s.uid.clone()).collect(),
@@ -168,36 +169,14 @@ pub fn retain(snapshots: &[Completed], policy: Option<&Keep>) -> Retained {
             ..Retained::default()
         };
     };
+
     let mut groups: BTreeMap<&str, Vec<&Completed>> = BTreeMap::new();
     for snapshot in &present {
         groups.entry(&snapshot.group).or_default().push(snapshot);
     }
-    let mut kept: BTreeMap<&str, BTreeSet<KeepReason>> = BTreeMap::new();
+    let mut kept = Kept::new();
     for group in groups.values() {
-        let mut chosen = choose(group, policy);
-        let complete: Vec<&Completed> = group.iter().copied().filter(|s| !s.supplementary).collect();
-        if complete.len() < group.len() {
-            for (uid, why) in choose(&complete, policy) {
-                chosen.entry(uid).or_default().extend(why);
-            }
-        }
-        let ids: BTreeSet<&str> = group
-            .iter()
-            .filter(|s| chosen.contains_key(s.uid.as_str()))
-            .map(|s| s.id.as_str())
-            .collect();
-        for snapshot in group {
-            match chosen.get(snapshot.uid.as_str()) {
-                Some(why) => {
-                    kept.insert(&snapshot.uid, why.clone());
-                }
-                // If one Snapshot is kept, keep every Snapshot that records the same ID.
-                None if ids.contains(snapshot.id.as_str()) => {
-                    kept.insert(&snapshot.uid, BTreeSet::from([KeepReason::SameSnapshot]));
-                }
-                None => {}
-            }
-        }
+        kept.extend(keep_in_group(group, policy));
     }
 
     let mut retained = Retained::default();
@@ -209,6 +188,7 @@ pub fn retain(snapshots: &[Completed], policy: Option<&Keep>) -> Retained {
         }
     }
     retained.prune.reverse();
+
     for (group, members) in groups {
         if members.iter().any(|s| !kept.contains_key(s.uid.as_str())) {
             let ids: BTreeSet<&str> = members
@@ -221,12 +201,41 @@ pub fn retain(snapshots: &[Completed], policy: Option<&Keep>) -> Retained {
                 .insert(group.to_owned(), ids.into_iter().map(str::to_owned).collect());
         }
     }
+
     retained.why = kept.into_iter().map(|(uid, why)| (uid.to_owned(), why)).collect();
     retained
 }
 
-/// Returns the kept UIDs and their reasons. `group` must be sorted newest first.
-fn choose<'a>(group: &[&'a Completed], policy: &Keep) -> BTreeMap<&'a str, BTreeSet<KeepReason>> {
+/// The reasons to keep each Snapshot, by UID.
+type Kept<'a> = BTreeMap<&'a str, BTreeSet<KeepReason>>;
+
+/// Selects the Snapshots to keep in a group, which must be sorted newest first.
+fn keep_in_group<'a>(group: &[&'a Completed], policy: &Keep) -> Kept<'a> {
+    let mut kept = apply_rules(group, policy);
+
+    let complete: Vec<&Completed> = group.iter().copied().filter(|s| !s.supplementary).collect();
+    if complete.len() < group.len() {
+        for (uid, why) in apply_rules(&complete, policy) {
+            kept.entry(uid).or_default().extend(why);
+        }
+    }
+
+    // If one Snapshot is kept, keep every Snapshot that records the same ID.
+    let ids: BTreeSet<&str> = group
+        .iter()
+        .filter(|s| kept.contains_key(s.uid.as_str()))
+        .map(|s| s.id.as_str())
+        .collect();
+    for snapshot in group.iter().filter(|s| ids.contains(s.id.as_str())) {
+        kept.entry(&snapshot.uid)
+            .or_insert_with(|| BTreeSet::from([KeepReason::SameSnapshot]));
+    }
+
+    kept
+}
+
+/// Applies pins and each count of the policy. `group` must be sorted newest first.
+fn apply_rules<'a>(group: &[&'a Completed], policy: &Keep) -> Kept<'a> {
     let Keep {
         latest,
         hourly,
@@ -234,45 +243,56 @@ fn choose<'a>(group: &[&'a Completed], policy: &Keep) -> BTreeMap<&'a str, BTree
         weekly,
         monthly,
         annual,
-    } = policy;
-    let mut chosen: BTreeMap<&str, BTreeSet<KeepReason>> = BTreeMap::new();
-    let mut choose = |snapshot: &'a Completed, why| {
-        chosen.entry(&snapshot.uid).or_default().insert(why);
-    };
-    for snapshot in group.iter().filter(|s| s.pinned) {
-        choose(snapshot, KeepReason::Pinned);
-    }
-    for snapshot in group.iter().take(count(*latest)) {
-        choose(snapshot, KeepReason::Latest);
-    }
-    type Period = fn(DateTime) -> (i16, i16, i8);
-    let periods: [(KeepReason, Option<u32>, Period); 5] = [
-        (KeepReason::Hourly, *hourly, |t| {
-            (t.year(), t.day_of_year(), t.hour())
-        }),
-        (KeepReason::Daily, *daily, |t| (t.year(), t.day_of_year(), 0)),
-        (KeepReason::Weekly, *weekly, |t| {
-            (
-                t.date().iso_week_date().year(),
-                t.date().iso_week_date().week().into(),
-                0,
-            )
-        }),
-        (KeepReason::Monthly, *monthly, |t| (t.year(), t.month().into(), 0)),
-        (KeepReason::Annual, *annual, |t| (t.year(), 0, 0)),
+    } = *policy;
+    let pinned: Vec<&Completed> = group.iter().copied().filter(|s| s.pinned).collect();
+    let newest = group.iter().copied().take(count(latest)).collect();
+    let selections = [
+        (KeepReason::Pinned, pinned),
+        (KeepReason::Latest, newest),
+        (
+            KeepReason::Hourly,
+            newest_per_period(group, hourly, |t| (t.date(), t.hour())),
+        ),
+        (KeepReason::Daily, newest_per_period(group, daily, DateTime::date)),
+        (KeepReason::Weekly, newest_per_period(group, weekly, iso_week)),
+        (
+            KeepReason::Monthly,
+            newest_per_period(group, monthly, |t| t.date().first_of_month()),
+        ),
+        (
+            KeepReason::Annual,
+            newest_per_period(group, annual, DateTime::year),
+        ),
     ];
-    for (why, wanted, period) in periods {
-        let mut seen = BTreeSet::new();
-        for snapshot in group {
-            if seen.len() >= count(wanted) {
-                break;
-            }
-            if seen.insert(period(TimeZone::UTC.to_datetime(snapshot.ended_at))) {
-                choose(snapshot, why);
-            }
+
+    let mut kept = Kept::new();
+    for (why, snapshots) in selections {
+        for snapshot in snapshots {
+            kept.entry(&snapshot.uid).or_default().insert(why);
         }
     }
-    chosen
+    kept
+}
+
+/// The newest snapshot of each of the `wanted` newest periods. `period_of` identifies the period of a UTC time.
+fn newest_per_period<'a, P: Ord>(
+    group: &[&'a Completed],
+    wanted: Option<u32>,
+    period_of: impl Fn(DateTime) -> P,
+) -> Vec<&'a Completed> {
+    let mut seen = BTreeSet::new();
+    group
+        .iter()
+        .copied()
+        .filter(|snapshot| seen.insert(period_of(TimeZone::UTC.to_datetime(snapshot.ended_at))))
+        .take(count(wanted))
+        .collect()
+}
+
+/// Identifies the ISO 8601 week of a time.
+fn iso_week(time: DateTime) -> impl Ord {
+    let date = time.date().iso_week_date();
+    (date.year(), date.week())
 }
 
 fn count(wanted: Option<u32>) -> usize {

@@ -50,9 +50,11 @@ pub fn justify(annotated: &[&str], state_of: impl Fn(&str) -> KeptState, kept_no
             KeptState::InDoubt => in_doubt.push((*id).to_owned()),
         }
     }
+
     if !vanished.is_empty() {
         return Justified::Void(vanished);
     }
+
     if kept.is_empty() && in_doubt.is_empty() {
         in_doubt.extend(
             kept_now
@@ -65,6 +67,7 @@ pub fn justify(annotated: &[&str], state_of: impl Fn(&str) -> KeptState, kept_no
     if !in_doubt.is_empty() {
         return Justified::Later(in_doubt);
     }
+
     kept.truncate(LIMIT);
     if kept.is_empty() {
         Justified::Void(Vec::new())
@@ -88,6 +91,7 @@ pub fn kept_ids(snapshots: &[Completed], retained: &Retained) -> BTreeMap<String
         .filter(|s| !s.supplementary)
         .map(|s| s.group.as_str())
         .collect();
+
     let mut seen = BTreeSet::new();
     let mut groups: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for kept in kept
@@ -99,6 +103,7 @@ pub fn kept_ids(snapshots: &[Completed], retained: &Retained) -> BTreeMap<String
             ids.push(kept.id.clone());
         }
     }
+
     groups
 }
 

@@ -13,6 +13,10 @@ pub const RECORD_TTL: SignedDuration = SignedDuration::from_hours(24);
 /// Maximum number of recorded names.
 pub const MAX_RECORDS: usize = 200;
 
+/// How long before its prune a recreated object can seem to have been created. `creationTimestamp` is truncated and
+/// comes from another clock.
+const MAX_CLOCK_SKEW: SignedDuration = SignedDuration::from_mins(10);
+
 /// A name that retention pruned.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Pruned {
@@ -27,30 +31,31 @@ pub struct Pruned {
 pub fn pruned_at(records: &[Pruned], name: &str, created_at: Timestamp) -> Option<Timestamp> {
     let matching = records.iter().filter(|record| record.name == name);
     let at = matching.map(|record| record.at).max()?;
-    // `creationTimestamp` is truncated and comes from another clock, so allow for skew.
+
     let age = created_at.duration_since(at);
-    (age < RECORD_TTL && age > -SignedDuration::from_mins(10)).then_some(at)
+    (age < RECORD_TTL && age > -MAX_CLOCK_SKEW).then_some(at)
 }
 
 /// Returns the unexpired records plus the names in `pruning`, newest last.
 #[must_use]
 pub fn record_prunes(known: &[Pruned], pruning: &[String], now: Timestamp) -> Vec<Pruned> {
-    let is_new = |name: &String| {
-        !known
-            .iter()
-            .any(|record| record.name == *name && is_fresh(record, now))
-    };
     let mut all: Vec<Pruned> = known
         .iter()
         .filter(|record| is_fresh(record, now))
         .cloned()
         .collect();
+
     let skip = pruning.len().saturating_sub(MAX_RECORDS);
-    let new = pruning.iter().skip(skip).filter(|name| is_new(name));
-    all.extend(new.map(|name| Pruned {
+    let new: Vec<&String> = pruning
+        .iter()
+        .skip(skip)
+        .filter(|name| all.iter().all(|record| record.name != **name))
+        .collect();
+    all.extend(new.into_iter().map(|name| Pruned {
         name: name.clone(),
         at: now,
     }));
+
     // Evict the oldest records, but never a name that is being pruned.
     let mut surplus = all.len().saturating_sub(MAX_RECORDS);
     all.retain(|record| {
@@ -58,6 +63,7 @@ pub fn record_prunes(known: &[Pruned], pruning: &[String], now: Timestamp) -> Ve
         surplus -= usize::from(evict);
         !evict
     });
+
     all
 }
 

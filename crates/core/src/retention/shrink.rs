@@ -30,6 +30,26 @@ pub struct Backup {
     pub bytes: u64,
 }
 
+impl Backup {
+    fn is_among(&self, backups: &[Self]) -> bool {
+        backups.iter().any(|other| other.id == self.id)
+    }
+
+    /// Takes the backup's current ID from `existing`, because pinning changes it.
+    fn update_id(&mut self, existing: &[Self]) {
+        if self.is_among(existing) {
+            return;
+        }
+
+        let renamed = existing
+            .iter()
+            .rfind(|other| other.ended_at == self.ended_at && other.bytes == self.bytes);
+        if let Some(renamed) = renamed {
+            self.id.clone_from(&renamed.id);
+        }
+    }
+}
+
 /// A backup that retention keeps.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Exemption {
@@ -52,26 +72,21 @@ impl SizeHistory {
     /// Processes the backups in `existing` that are new since the last call.
     pub fn update(&mut self, mut existing: Vec<Backup>, now: Timestamp) {
         existing.sort_by(|a, b| (a.ended_at, &a.id).cmp(&(b.ended_at, &b.id)));
+
         let exempt = self.exempt.iter_mut().map(|exemption| &mut exemption.backup);
         for known in self.recent.iter_mut().chain(exempt) {
-            // Pinning changes the ID.
-            let mut same = existing
-                .iter()
-                .filter(|b| (b.ended_at, b.bytes) == (known.ended_at, known.bytes));
-            if let (false, Some(renamed)) = (existing.iter().any(|b| b.id == known.id), same.next_back()) {
-                known.id.clone_from(&renamed.id);
-            }
+            known.update_id(&existing);
             // After the clock is set back, new backups must still count as newer.
             known.ended_at = known.ended_at.min(now);
         }
+
         let oldest = self.recent.iter().map(|backup| backup.ended_at).min();
         for backup in &existing {
-            if oldest.is_none_or(|oldest| oldest < backup.ended_at)
-                && self.recent.iter().all(|known| known.id != backup.id)
-            {
+            if oldest.is_none_or(|oldest| oldest < backup.ended_at) && !backup.is_among(&self.recent) {
                 self.add(backup, &existing);
             }
         }
+
         self.expire(now);
         if !existing.iter().any(|backup| self.is_exempt(&backup.id)) {
             self.exempt_returned(&existing);
@@ -80,13 +95,16 @@ impl SizeHistory {
 
     /// Exempts `backup` if it exists and is newer than those that are exempt. Returns whether it did.
     fn exempt_if_newer(&mut self, backup: Backup, existing: &[Backup]) -> bool {
-        let exists = |backup: &Backup| existing.iter().any(|other| other.id == backup.id);
-        let is_later = |e: &Exemption| exists(&e.backup) && e.backup.ended_at >= backup.ended_at;
-        if !exists(&backup) || self.exempt.iter().any(is_later) {
+        let has_later = self
+            .exempt
+            .iter()
+            .any(|e| e.backup.is_among(existing) && e.backup.ended_at >= backup.ended_at);
+        if has_later || !backup.is_among(existing) {
             return false;
         }
+
         // Keep only the largest earlier exemption, so that a source whose size alternates cannot disable retention.
-        let earlier = self.exempt.drain(..).filter(|e| exists(&e.backup));
+        let earlier = self.exempt.drain(..).filter(|e| e.backup.is_among(existing));
         let largest = earlier.max_by_key(|e| e.backup.bytes);
         self.exempt.extend(largest);
         self.exempt.push(Exemption {
@@ -101,18 +119,21 @@ impl SizeHistory {
         let Some((newest, earlier)) = existing.split_last() else {
             return;
         };
-        // Until the window is full, it reaches back to the first backup.
-        let is_recent =
-            |old: &Backup| self.recent.len() != LOOKBACK || self.recent[0].ended_at <= old.ended_at;
+
         let larger = earlier[earlier.len().saturating_sub(LOOKBACK)..]
             .iter()
-            .filter(|old| is_recent(old) && shrank(old.bytes, newest.bytes));
+            .filter(|old| self.is_recent(old) && shrank(old.bytes, newest.bytes));
         if let Some(backup) = larger.max_by_key(|old| old.bytes).cloned() {
             self.exempt = vec![Exemption {
                 backup,
                 recovered_at: None,
             }];
         }
+    }
+
+    /// Whether a backup lies in the window of [`Self::recent`], which reaches back to the first backup until it is full.
+    fn is_recent(&self, backup: &Backup) -> bool {
+        self.recent.len() != LOOKBACK || self.recent[0].ended_at <= backup.ended_at
     }
 
     /// Whether retention must keep the snapshot with this ID.
@@ -129,17 +150,19 @@ impl SizeHistory {
             *recovered_at = recovered.then(|| recovered_at.unwrap_or(new.ended_at));
         }
         self.expire(new.ended_at);
-        let exists = |backup: &Backup| existing.iter().any(|other| other.id == backup.id);
-        let mut larger = self
-            .recent
-            .iter()
-            .filter(|old| old.ended_at <= new.ended_at && shrank(old.bytes, new.bytes) && exists(old));
+
+        let mut larger = self.recent.iter().filter(|old| {
+            old.ended_at <= new.ended_at && shrank(old.bytes, new.bytes) && old.is_among(existing)
+        });
         let largest = larger.clone().max_by_key(|old| old.bytes).cloned();
-        if let Some((largest, newest)) = largest.zip(larger.next_back().cloned())
+        let newest = larger.next_back().cloned();
+        if let Some(largest) = largest
+            && let Some(newest) = newest
             && !self.exempt_if_newer(largest, existing)
         {
             self.exempt_if_newer(newest, existing);
         }
+
         self.recent.push(new.clone());
         self.recent.sort_by_key(|backup| backup.ended_at);
         if self.recent.len() > LOOKBACK {

@@ -7,6 +7,7 @@ use crate::hash::fnv1a;
 use croner::Cron;
 use croner::parser::{CronParser, Seconds, Year};
 use std::fmt;
+use std::ops::RangeInclusive;
 
 /// Why a schedule cannot be used. The message starts with the field's name within the schedule.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -80,14 +81,14 @@ impl Field {
         Self::DayOfWeek,
     ];
 
-    /// Inclusive range of `H`.
-    fn range(self) -> (u32, u32) {
+    /// The values that `H` can resolve to.
+    fn range(self) -> RangeInclusive<u32> {
         match self {
-            Self::Minute => (0, 59),
-            Self::Hour => (0, 23),
-            Self::DayOfMonth => (1, 28),
-            Self::Month => (1, 12),
-            Self::DayOfWeek => (0, 6),
+            Self::Minute => 0..=59,
+            Self::Hour => 0..=23,
+            Self::DayOfMonth => 1..=28,
+            Self::Month => 1..=12,
+            Self::DayOfWeek => 0..=6,
         }
     }
 
@@ -147,10 +148,12 @@ pub fn substitute(pattern: &str, uid: &str) -> Result<String, ScheduleError> {
         "@yearly" | "@annually" => "0 0 1 1 *",
         fields => fields,
     };
+
     let fields: Vec<&str> = pattern.split_whitespace().collect();
     if fields.len() != Field::ALL.len() {
         return Err(ScheduleError::Fields(fields.len()));
     }
+
     let seed = fnv1a(uid.bytes());
     let mut plain = Vec::with_capacity(fields.len());
     for (field, text) in Field::ALL.into_iter().zip(fields) {
@@ -167,48 +170,62 @@ fn substitute_token(token: &str, field: Field, seed: u64) -> Result<String, Sche
     let Some(rest) = token.strip_prefix('H') else {
         return Ok(token.to_owned());
     };
-    let (min, max) = field.range();
-    let invalid = || ScheduleError::Hash {
+
+    let hashed = HashToken::parse(rest, field).ok_or_else(|| ScheduleError::Hash {
         field,
         token: token.to_owned(),
-        min,
-        max,
-    };
-    let (range, step) = match rest.split_once('/') {
-        Some((range, step)) => (
-            range,
-            Some(step.parse::<u32>().ok().filter(|n| *n > 0).ok_or_else(invalid)?),
-        ),
-        None => (rest, None),
-    };
-    let (from, to) = if range.is_empty() {
-        (min, max)
-    } else {
-        let inner = range
-            .strip_prefix('(')
-            .and_then(|r| r.strip_suffix(')'))
-            .ok_or_else(invalid)?;
-        let (from, to) = inner.split_once('-').ok_or_else(invalid)?;
-        let number = |text: &str| {
-            text.parse::<u32>()
-                .ok()
-                .filter(|n| (min..=max).contains(n))
-                .ok_or_else(invalid)
+        min: *field.range().start(),
+        max: *field.range().end(),
+    })?;
+    Ok(hashed.resolve(seed.rotate_right(field.rotation())))
+}
+
+/// A token of the form `H(from-to)/step`.
+struct HashToken {
+    from: u32,
+    to: u32,
+    step: Option<u32>,
+}
+
+impl HashToken {
+    /// Parses the text after the `H`. `None` if it is malformed or outside the field's range.
+    fn parse(mut text: &str, field: Field) -> Option<Self> {
+        let allowed = field.range();
+        let mut token = Self {
+            from: *allowed.start(),
+            to: *allowed.end(),
+            step: None,
         };
-        (number(from)?, number(to)?)
-    };
-    if from > to {
-        return Err(invalid());
+
+        if let Some((range, step)) = text.split_once('/') {
+            token.step = Some(step.parse().ok()?);
+            text = range;
+        }
+        if !text.is_empty() {
+            let (from, to) = text.strip_prefix('(')?.strip_suffix(')')?.split_once('-')?;
+            token.from = from.parse().ok()?;
+            token.to = to.parse().ok()?;
+        }
+
+        let is_valid = allowed.contains(&token.from)
+            && allowed.contains(&token.to)
+            && token.from <= token.to
+            && token.step != Some(0);
+        is_valid.then_some(token)
     }
-    let size = to - from + 1;
-    let draw = |among: u32| {
-        let drawn = seed.rotate_right(field.rotation()) % u64::from(among);
-        u32::try_from(drawn).unwrap_or(0)
-    };
-    Ok(match step {
-        None => (from + draw(size)).to_string(),
-        // A step longer than the range leaves one value.
-        Some(step) if step >= size => (from + draw(size)).to_string(),
-        Some(step) => format!("{}-{to}/{step}", from + draw(step)),
-    })
+
+    /// The token in standard cron syntax.
+    fn resolve(&self, hash: u64) -> String {
+        let size = self.to - self.from + 1;
+        match self.step {
+            Some(step) if step < size => format!("{}-{}/{step}", self.pick(hash, step), self.to),
+            // A step that spans the range leaves one value.
+            Some(_) | None => self.pick(hash, size).to_string(),
+        }
+    }
+
+    /// One of the first `count` values of the range.
+    fn pick(&self, hash: u64, count: u32) -> u32 {
+        self.from + u32::try_from(hash % u64::from(count)).unwrap_or(0)
+    }
 }

@@ -61,6 +61,24 @@ pub struct ScheduleFacts {
     pub timetable_changed: bool,
 }
 
+impl ScheduleFacts {
+    /// The slot that runs next, or `None` if it must be computed from the timetable.
+    fn pending_slot(&self) -> Option<Timestamp> {
+        if self.timetable_changed {
+            return None;
+        }
+
+        let is_first_run = self.run_on_create && self.last.is_none();
+        self.recorded_slot.or(is_first_run.then_some(self.created_at))
+    }
+
+    /// The first second at which `slot` has missed its starting deadline.
+    fn expiry_of(&self, slot: Timestamp) -> Option<Timestamp> {
+        let deadline = slot.checked_add(self.starting_deadline?).ok()?;
+        deadline.checked_add(SignedDuration::from_secs(1)).ok()
+    }
+}
+
 /// The actions for one schedule reconcile.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SchedulePlan {
@@ -76,6 +94,28 @@ pub struct SchedulePlan {
     pub next_slot: Timestamp,
     /// When to requeue; `None` if a watch event ends the wait.
     pub wake_at: Option<Timestamp>,
+}
+
+impl SchedulePlan {
+    /// A plan that does nothing until `next_slot`.
+    fn idle(wait: Option<ScheduleWait>, next_slot: Timestamp) -> Self {
+        Self {
+            run: None,
+            turns: Vec::new(),
+            missed: None,
+            wait,
+            next_slot,
+            wake_at: Some(next_slot),
+        }
+    }
+
+    /// A plan that skips the due `slot`.
+    fn skip(slot: Timestamp, wait: Option<ScheduleWait>, next_slot: Timestamp) -> Self {
+        Self {
+            missed: Some(slot),
+            ..Self::idle(wait, next_slot)
+        }
+    }
 }
 
 /// The action for one policy when a slot runs.
@@ -128,56 +168,38 @@ pub fn decide(
     timetable: &Timetable,
     now: Timestamp,
 ) -> Result<SchedulePlan, ScheduleError> {
-    let next = |after: Timestamp| timetable.next_after(after.max(now));
-    let idle = |missed, wait, next_slot: Timestamp| SchedulePlan {
-        run: None,
-        turns: Vec::new(),
-        missed,
-        wait,
-        next_slot,
-        wake_at: Some(next_slot),
-    };
     let suspended = facts.suspend.then_some(ScheduleWait::Suspended);
 
-    let slot = match facts.recorded_slot {
-        Some(recorded_slot) if !facts.timetable_changed => recorded_slot,
-        None if facts.run_on_create && facts.last.is_none() && !facts.timetable_changed => facts.created_at,
-        Some(_) | None => return Ok(idle(None, suspended, next(now)?)),
+    let Some(slot) = facts.pending_slot() else {
+        return Ok(SchedulePlan::idle(suspended, timetable.next_after(now)?));
     };
     if slot > now {
-        return Ok(idle(None, suspended, slot));
+        return Ok(SchedulePlan::idle(suspended, slot));
     }
     if facts.last.is_some_and(|last| last >= slot) {
         // The slot already ran, but `nextSchedule` was not advanced.
-        return Ok(idle(None, suspended, next(slot)?));
+        return Ok(SchedulePlan::idle(suspended, timetable.next_after(now)?));
     }
-    if suspended.is_some() {
-        return Ok(idle(Some(slot), suspended, next(slot)?));
-    }
-    if facts
+
+    let is_too_late = facts
         .starting_deadline
-        .is_some_and(|deadline| now.duration_since(slot) > deadline)
-    {
-        return Ok(idle(Some(slot), None, next(slot)?));
+        .is_some_and(|deadline| now.duration_since(slot) > deadline);
+    if facts.suspend || is_too_late {
+        return Ok(SchedulePlan::skip(slot, suspended, timetable.next_after(now)?));
     }
-    match turns(facts) {
-        Ok(turns) => Ok(SchedulePlan {
+
+    Ok(match turns(facts) {
+        Ok(turns) => SchedulePlan {
             run: Some(slot),
             turns,
-            ..idle(None, None, next(slot)?)
-        }),
-        Err(wait) if wait.skips_slot() => Ok(idle(Some(slot), Some(wait), next(slot)?)),
-        Err(wait) => {
-            let expires_at = facts
-                .starting_deadline
-                .and_then(|deadline| slot.checked_add(deadline).ok());
-            let wake_at = expires_at.and_then(|at| at.checked_add(SignedDuration::from_secs(1)).ok());
-            Ok(SchedulePlan {
-                wake_at,
-                ..idle(None, Some(wait), slot)
-            })
-        }
-    }
+            ..SchedulePlan::idle(None, timetable.next_after(now)?)
+        },
+        Err(wait) if wait.skips_slot() => SchedulePlan::skip(slot, Some(wait), timetable.next_after(now)?),
+        Err(wait) => SchedulePlan {
+            wake_at: facts.expiry_of(slot),
+            ..SchedulePlan::idle(Some(wait), slot)
+        },
+    })
 }
 
 /// Returns each policy's action. If all are blocked, returns a wait, preferring one that keeps the slot.
@@ -185,6 +207,7 @@ fn turns(facts: &ScheduleFacts) -> Result<Vec<Turn>, ScheduleWait> {
     if facts.policies.len() > MAX_POLICIES {
         return Err(ScheduleWait::FanoutTooLarge);
     }
+
     let turns: Vec<Turn> = facts
         .policies
         .iter()
@@ -200,6 +223,7 @@ fn turns(facts: &ScheduleFacts) -> Result<Vec<Turn>, ScheduleWait> {
     if waits.len() < turns.len() {
         return Ok(turns);
     }
+
     let keeps = waits.iter().find(|wait| !wait.skips_slot());
     Err(keeps
         .or(waits.first())

@@ -8,6 +8,7 @@ use jiff::Timestamp;
 /// The limit if the schedule sets none.
 pub const DEFAULT_LIMIT: u32 = 10;
 
+/// A failed Snapshot of the schedule.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FailedRun {
     /// UID of the Snapshot.
@@ -22,6 +23,7 @@ pub fn beyond_limit(runs: &[FailedRun], limit: Option<u32>) -> Vec<String> {
     let limit = usize::try_from(limit.unwrap_or(DEFAULT_LIMIT)).unwrap_or(usize::MAX);
     let mut sorted: Vec<&FailedRun> = runs.iter().collect();
     sorted.sort_by(|a, b| b.at.cmp(&a.at).then(b.uid.cmp(&a.uid)));
+
     let mut beyond: Vec<String> = sorted
         .into_iter()
         .skip(limit)

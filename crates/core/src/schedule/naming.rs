@@ -4,9 +4,8 @@
 //! Job uses them too.
 
 use crate::hash::fnv1a;
+use crate::jobs::MAX_NAME;
 use jiff::{Timestamp, tz::TimeZone};
-
-const MAX_NAME: usize = 63;
 
 /// `<schedule>-<YYYYmmddHHMMSS>` in UTC. A long schedule name is truncated and given a hash suffix to stay
 /// unique.

@@ -8,6 +8,7 @@ use crate::hash::fnv1a;
 use croner::Cron;
 use jiff::{SignedDuration, Timestamp, tz::TimeZone, tz::TimeZoneDatabase};
 
+/// The longest `jitter` that a schedule may have.
 pub const MAX_JITTER: SignedDuration = SignedDuration::from_hours(24);
 
 /// A parsed schedule.
@@ -47,12 +48,14 @@ impl Timetable {
         if jitter.is_negative() || jitter > MAX_JITTER {
             return Err(ScheduleError::Jitter);
         }
+
         let timezone = match timezone {
             None => TimeZone::UTC,
             Some(name) => TimeZoneDatabase::bundled()
                 .get(name)
                 .map_err(|_| ScheduleError::TimeZone(name.to_owned()))?,
         };
+
         Ok(Self {
             cron: cron::parse(pattern, uid)?,
             pattern: pattern.to_owned(),
@@ -67,29 +70,32 @@ impl Timetable {
     /// # Errors
     /// [`ScheduleError::Never`] when there is none.
     pub fn next_after(&self, after: Timestamp) -> Result<Timestamp, ScheduleError> {
-        let never = || ScheduleError::Never(self.pattern.clone());
+        self.find_next(after)
+            .ok_or_else(|| ScheduleError::Never(self.pattern.clone()))
+    }
+
+    fn find_next(&self, after: Timestamp) -> Option<Timestamp> {
         // Jitter can move an earlier cron time past `after`, so start the search that much earlier.
         let back = SignedDuration::from_secs(i64::try_from(self.jitter_seconds).unwrap_or(0));
-        let mut moment = after
-            .checked_sub(back)
-            .map_err(|_| never())?
-            .to_zoned(self.timezone.clone());
+        let mut moment = after.checked_sub(back).ok()?.to_zoned(self.timezone.clone());
+
         let mut best: Option<Timestamp> = None;
         loop {
             moment = match self.cron.find_next_occurrence(&moment, false) {
                 Ok(moment) => moment,
-                Err(_) => return best.ok_or_else(never),
+                Err(_) => return best,
             };
             let at = moment.timestamp();
             if best.is_some_and(|best| at >= best) {
-                return best.ok_or_else(never);
+                return best;
             }
-            let slot = at.checked_add(self.offset(at)).map_err(|_| never())?;
+
+            let slot = at.checked_add(self.offset(at)).ok()?;
             if slot > after {
                 best = Some(best.map_or(slot, |best| best.min(slot)));
             }
             if self.jitter_seconds == 0 {
-                return best.ok_or_else(never);
+                return best;
             }
         }
     }

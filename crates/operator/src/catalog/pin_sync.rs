@@ -13,7 +13,7 @@ use crate::repository_state::snapshot_status::{
     self, listed_again, observed_pin, pin_is_older_than, pin_result_lost_at, record_pin,
 };
 use holdfast_api::snapshot::SnapshotPhase;
-use holdfast_core::pins::{Found, Recorded, Seen, resolve_id};
+use holdfast_core::pins::{Found, Recorded, Seen, TaggedObject, resolve_id};
 use holdfast_protocol::chunks::ListedSnapshot;
 use holdfast_protocol::work::SourceId;
 use jiff::Timestamp;
@@ -64,7 +64,10 @@ pub fn changes<'a>(scan: &Scan<'a>) -> Vec<(Arc<SnapshotView>, &'a ListedSnapsho
                         id: &entry.snapshot_id,
                         start: entry.start_time,
                         cluster: entry.cluster.as_deref(),
-                        of: entry.snapshot_uid.as_deref().map(|uid| (uid, uids.contains(uid))),
+                        object: entry.snapshot_uid.as_deref().map(|uid| TaggedObject {
+                            uid,
+                            exists: uids.contains(uid),
+                        }),
                         recorded: recorded.contains(entry.snapshot_id.as_str()),
                     });
                     by_id.get(resolve_id(&identity, same)?)?

@@ -65,10 +65,8 @@ pub fn kopiur_owner(name: &str) -> String {
         .split('/')
         .map(|part| part.replace(|c: char| !c.is_ascii_alphanumeric(), "-"))
         .collect();
-    let separator = if parts.len() == 4 && parts[0] == "kopiur" {
-        "."
-    } else {
-        "-"
-    };
+
+    let includes_cluster = parts.len() == 4 && parts[0] == "kopiur";
+    let separator = if includes_cluster { "." } else { "-" };
     format!("kopiur@{}", parts.join(separator))
 }
