@@ -2,11 +2,12 @@
 
 use crate::views::{RepositoryView, SnapshotView};
 use holdfast_api::events::{Subject, reference};
+use holdfast_api::names;
 use k8s_openapi::api::core::v1::ObjectReference;
 
 impl Subject for SnapshotView {
     fn reference(&self) -> ObjectReference {
-        reference("Snapshot", &self.metadata)
+        reference(names::SNAPSHOT_KIND, &self.metadata)
     }
 }
 

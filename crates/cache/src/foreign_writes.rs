@@ -17,11 +17,17 @@ fn is_foreign(entry: &ManagedFieldsEntry) -> bool {
     manager.starts_with(MANAGER_PREFIX)
 }
 
+fn written_at(entry: &ManagedFieldsEntry) -> Option<Timestamp> {
+    entry.time.as_ref().map(|Time(at)| *at)
+}
+
 /// Drops all `managedFields` entries except Kopiur's, to save memory in the cache. Also drops future-dated entries.
 pub fn trim_managed_fields(metadata: &mut ObjectMeta, now: Timestamp) {
-    let plausible = |entry: &ManagedFieldsEntry| entry.time.as_ref().is_some_and(|at| at.0 <= now + RECENT);
     let entries = metadata.managed_fields.take().into_iter().flatten();
-    let kept: Vec<_> = entries.filter(is_foreign).filter(plausible).collect();
+    let kept: Vec<_> = entries
+        .filter(is_foreign)
+        .filter(|entry| written_at(entry).is_some_and(|at| at <= now + RECENT))
+        .collect();
     metadata.managed_fields = (!kept.is_empty()).then_some(kept);
 }
 
@@ -34,12 +40,12 @@ pub fn has_written(metadata: &ObjectMeta) -> bool {
 /// The Kopiur field manager that wrote the object within two minutes of `now`, if any.
 #[must_use]
 pub fn recent_writer(metadata: &ObjectMeta, now: Timestamp) -> Option<&str> {
-    let is_recent = |time: &Time| now.duration_since(time.0).abs() <= RECENT;
     metadata
         .managed_fields
         .iter()
         .flatten()
-        .filter(|entry| entry.time.as_ref().is_some_and(is_recent) && is_foreign(entry))
+        .filter(|entry| is_foreign(entry))
+        .filter(|entry| written_at(entry).is_some_and(|at| now.duration_since(at).abs() <= RECENT))
         .find_map(|entry| entry.manager.as_deref())
 }
 
@@ -55,7 +61,7 @@ pub fn paused_message(manager: &str) -> String {
 #[must_use]
 pub fn paused_until(metadata: &ObjectMeta) -> Option<Timestamp> {
     let entries = metadata.managed_fields.iter().flatten().filter(|e| is_foreign(e));
-    let last = entries.filter_map(|entry| Some(entry.time.as_ref()?.0)).max()?;
+    let last = entries.filter_map(written_at).max()?;
     last.checked_add(RECENT).ok()
 }
 

@@ -39,7 +39,6 @@ pub struct PvcState {
 impl PvcState {
     #[must_use]
     pub fn of(pvc: &PersistentVolumeClaim) -> Self {
-        let has_label = |key| pvc.labels().get(key).is_some_and(|value| value == "true");
         Self {
             uid: pvc.uid().unwrap_or_default(),
             is_bound: pvc
@@ -48,11 +47,11 @@ impl PvcState {
                 .is_some_and(|status| status.phase.as_deref() == Some("Bound")),
             volume: Volume {
                 created_at: pvc.creation_timestamp().map(|time| time.0).unwrap_or_default(),
-                size_varies: has_label(names::SIZE_VARIES_LABEL),
+                size_varies: has_flag(pvc, names::SIZE_VARIES_LABEL),
                 provenance: provenance::of(pvc, None),
             },
             accepted_before: accepted_before(&pvc.metadata),
-            needs_no_backups: has_label(names::UNPROTECTED_LABEL),
+            needs_no_backups: has_flag(pvc, names::UNPROTECTED_LABEL),
             unfinished_restore: UnfinishedRestore::of(&pvc.metadata),
             scheduled_backups: ScheduledBackups::of(&pvc.metadata),
         }
@@ -63,6 +62,11 @@ impl PvcState {
     pub fn has_acceptance(&self) -> bool {
         self.accepted_before.is_some() || self.needs_no_backups
     }
+}
+
+/// Whether the PVC has the label with the value `true`.
+fn has_flag(pvc: &PersistentVolumeClaim, label: &str) -> bool {
+    pvc.labels().get(label).is_some_and(|value| value == "true")
 }
 
 /// Evaluates a PVC as if it had no policy. `snapshots` are those whose [`SnapshotView::pvc`] is `key`. A restore that is
@@ -80,6 +84,7 @@ pub fn of_pvc(
     let mut facts = facts(state.as_ref(), snapshots, now);
     accept_if_retired(&mut facts, state.as_ref());
     let health = evaluate(&facts, now);
+
     let good = health.last_good.as_ref().map(|backup| &backup.name);
     let view = snapshots
         .iter()
@@ -101,20 +106,16 @@ pub fn facts(pvc: Option<&PvcState>, snapshots: &[Arc<SnapshotView>], now: Times
         .filter_map(|view| Some((history::backup(view, now)?, view)))
         .collect();
     backups.sort_by_key(|(backup, _)| backup.started_at);
+    // The newest local backup, or else the newest foreign one.
     let newest = backups.iter().max_by_key(|(backup, _)| !backup.is_foreign);
-    let held = snapshots.iter().filter_map(|view| {
-        let since = view.metadata.deletion_timestamp.as_ref()?.0;
-        conditions::is_true(view.conditions(), conditions::DELETION_HELD).then(|| Evidence {
-            snapshot: view.metadata.name.clone(),
-            ..Evidence::since(since)
-        })
-    });
+
     // A backup fails on a half-restored volume. It can copy the volume before it starts, but not before it is requested.
     let intact_at =
         newest.and_then(|(backup, view)| Some(view.creation_timestamp()?.0.min(backup.started_at)));
     let unfinished = pvc
         .and_then(|pvc| pvc.unfinished_restore.clone())
         .filter(|restore| intact_at.is_none_or(|intact_at| intact_at <= restore.time));
+
     Facts {
         volume: pvc.map(|pvc| pvc.volume.clone()),
         accepted_before: acceptance(pvc, snapshots, now),
@@ -122,7 +123,10 @@ pub fn facts(pvc: Option<&PvcState>, snapshots: &[Arc<SnapshotView>], now: Times
         missing_since: newest
             .filter(|(_, view)| view.is_discovered())
             .and_then(|(_, view)| Some(view.creation_timestamp()?.0)),
-        held: held.min_by_key(|evidence| evidence.since),
+        held: snapshots
+            .iter()
+            .filter_map(|view| held_deletion(view))
+            .min_by_key(|evidence| evidence.since),
         unfinished_restore: unfinished.map(|record| Evidence {
             restore: Some(record.restore),
             ..Evidence::since(record.time)
@@ -130,6 +134,15 @@ pub fn facts(pvc: Option<&PvcState>, snapshots: &[Arc<SnapshotView>], now: Times
         backups: backups.into_iter().map(|(backup, _)| backup).collect(),
         ..Facts::default()
     }
+}
+
+/// The evidence that the Snapshot's deletion is held, if it is.
+fn held_deletion(view: &SnapshotView) -> Option<Evidence> {
+    let since = view.metadata.deletion_timestamp.as_ref()?.0;
+    conditions::is_true(view.conditions(), conditions::DELETION_HELD).then(|| Evidence {
+        snapshot: view.metadata.name.clone(),
+        ..Evidence::since(since)
+    })
 }
 
 /// Reduces a PVC's Snapshots, which are sorted by name, to the few from which [`facts`] gets the same acceptance and the
@@ -143,6 +156,7 @@ pub fn newest_and_accepting(snapshots: impl Iterator<Item = Arc<SnapshotView>>) 
             kept.push(view);
             continue;
         }
+
         let is_foreign = view.is_usable().then(|| view.is_foreign());
         let group = (view.recorded_repository(), is_foreign, view.is_of_own_namespace());
         let entry = newest.entry(group).or_insert_with(|| Arc::clone(&view));
@@ -150,6 +164,7 @@ pub fn newest_and_accepting(snapshots: impl Iterator<Item = Arc<SnapshotView>>) 
             *entry = view;
         }
     }
+
     kept.extend(newest.into_values());
     kept.sort_by(|a, b| a.metadata.name.cmp(&b.metadata.name));
     kept
@@ -166,11 +181,13 @@ pub fn acceptance(
         .iter()
         .map(|view| view.started_at())
         .fold(now, Timestamp::max);
-    let values = snapshots
+
+    snapshots
         .iter()
-        .filter_map(|view| accepted_before(&view.metadata));
-    let values = values.chain(pvc.and_then(|pvc| pvc.accepted_before));
-    values.filter(|time| time.duration_since(latest) < MAX_SKEW).max()
+        .filter_map(|view| accepted_before(&view.metadata))
+        .chain(pvc.and_then(|pvc| pvc.accepted_before))
+        .filter(|time| time.duration_since(latest) < MAX_SKEW)
+        .max()
 }
 
 /// Accepts every loss of a PVC that is labelled as needing no backups, and returns whether it is. Call this only if no

@@ -59,6 +59,7 @@ pub fn backup(view: &SnapshotView, now: Timestamp) -> Option<Backup> {
     let series = view
         .source()
         .map(|source| format!("{}:{}", source.username, source.path));
+
     Some(Backup {
         name: view.name_any(),
         id: view.snapshot_id()?.to_owned(),
@@ -129,6 +130,7 @@ impl SnapshotView {
         let is_shared = self
             .recorded_repository()
             .is_some_and(|key| key.namespace().is_none());
+
         self.policy().is_some()
             || self.source().is_some_and(|source| {
                 source.hostname.split('.').next() == Some(namespace)

@@ -4,6 +4,8 @@ use holdfast_api::SnapshotPolicy;
 use holdfast_api::shared::{RepositoryKind, RepositoryRef};
 use std::fmt;
 
+pub use holdfast_core::deletion::RepositoryKey;
+
 /// Namespace and name of an object.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ObjectKey {
@@ -35,8 +37,6 @@ impl fmt::Display for ObjectKey {
         write!(f, "{}/{}", self.namespace, self.name)
     }
 }
-
-pub use holdfast_core::deletion::RepositoryKey;
 
 /// Resolves a reference made in `namespace`. Returns `None` for an unknown repository kind.
 #[must_use]
@@ -122,6 +122,7 @@ pub fn parse_repository(text: &str) -> Option<RepositoryKey> {
     let kind = parts.next()?;
     let namespace = parts.next()?;
     let name = parts.next()?;
+
     match kind {
         "Repository" => Some(RepositoryKey::Repository {
             namespace: namespace.to_owned(),

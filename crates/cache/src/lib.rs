@@ -24,9 +24,10 @@ mod tests;
 pub mod views;
 
 use holdfast_api::shared::LabelSelector;
-use holdfast_api::{Maintenance, RepositoryReplication, Restore, SnapshotPolicy, SnapshotSchedule};
+use holdfast_api::{Maintenance, RepositoryReplication, Restore, SnapshotPolicy, SnapshotSchedule, names};
 use jiff::Timestamp;
 use keys::{ObjectKey, QueueKey, RepositoryKey};
+use kube::ResourceExt as _;
 use parking_lot::{RwLock, RwLockReadGuard};
 use state::State;
 pub use state::{Change, Kind, NamespaceView, Observed, PvcView, is_excluded};
@@ -163,9 +164,12 @@ impl Cache {
 
     /// The repository objects that match a predicate, sorted by key.
     #[must_use]
-    pub fn repositories_matching(&self, is: impl Fn(&RepositoryView) -> bool) -> Vec<Arc<RepositoryView>> {
+    pub fn repositories_matching(
+        &self,
+        wanted: impl Fn(&RepositoryView) -> bool,
+    ) -> Vec<Arc<RepositoryView>> {
         let state = self.read();
-        let matching = state.repositories.values().filter(|view| is(view));
+        let matching = state.repositories.values().filter(|view| wanted(view));
         matching.cloned().collect()
     }
 
@@ -201,18 +205,11 @@ impl Cache {
     #[must_use]
     pub fn policies_selected(&self, namespace: &str, selector: &LabelSelector) -> Vec<Arc<SnapshotPolicy>> {
         let state = self.read();
-        let in_namespace = state
+        state
             .policies
-            .iter()
-            .filter(|(key, _)| key.namespace == namespace);
-        let mut selected: Vec<_> = in_namespace
-            .filter(|(_, policy)| {
-                selector.selects(policy.metadata.labels.as_ref().unwrap_or(&BTreeMap::new()))
-            })
-            .collect();
-        selected.sort_by_key(|(key, _)| *key);
-        selected
-            .into_iter()
+            .range(ObjectKey::new(namespace, "")..)
+            .take_while(|(key, _)| key.namespace == namespace)
+            .filter(|(_, policy)| selector.selects(policy.labels()))
             .map(|(_, policy)| Arc::clone(policy))
             .collect()
     }
@@ -234,13 +231,12 @@ impl Cache {
     #[must_use]
     pub fn schedules_of(&self, policy: &SnapshotPolicy) -> Vec<Arc<SnapshotSchedule>> {
         let state = self.read();
-        let labels = policy.metadata.labels.clone().unwrap_or_default();
         let keys = state.schedule_keys_of(&ObjectKey::of(policy));
         let schedules = keys.filter_map(|key| state.schedules.get(key));
         let running = schedules.filter(|schedule| {
             let selector = schedule.spec.policy_selector.as_ref();
             schedule.metadata.deletion_timestamp.is_none()
-                && selector.is_none_or(|selector| selector.selects(&labels))
+                && selector.is_none_or(|selector| selector.selects(policy.labels()))
         });
         running.cloned().collect()
     }
@@ -410,7 +406,7 @@ impl Cache {
         let recorded = view.status.as_ref().and_then(|status| status.job.as_ref());
         let central = recorded.and_then(|job| job.namespace.as_deref());
         jobs.retain(|job| {
-            job.is_of("Snapshot", &view.key(), view.uid())
+            job.is_of(names::SNAPSHOT_KIND, &view.key(), view.uid())
                 || central.is_some_and(|namespace| job.tenant(namespace).is_some())
         });
         jobs
@@ -455,11 +451,7 @@ impl Cache {
     #[must_use]
     pub fn batch_jobs(&self) -> Vec<Arc<JobView>> {
         let state = self.read();
-        state
-            .batch_jobs
-            .iter()
-            .filter_map(|k| state.jobs.get(k).cloned())
-            .collect()
+        lookup(Some(&state.batch_jobs), &state.jobs)
     }
 
     #[must_use]
@@ -570,6 +562,7 @@ impl Cache {
                 .collect();
             by_key.into_values().cloned().collect()
         };
+
         let views = candidates.into_iter().map(|stored| stored.view());
         views.filter(move |view| store::has_term(view, |term| terms.contains(term)))
     }

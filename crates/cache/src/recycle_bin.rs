@@ -61,9 +61,12 @@ impl Index {
         let source = sources.or_default().entry(Arc::new(SourceKey::of(&entry)));
         source.or_default().keys.insert(Arc::clone(&key));
         self.touch(&entry.spec.snapshot.unique_id, &SourceKey::of(&entry));
-        let compress = self.entries.len() >= COMPRESS_FROM;
-        let compressed = compress.then(|| Stored::<DeletedSnapshot>::compress(&entry));
-        let stored = compressed.flatten().unwrap_or(Stored::Decoded(entry));
+
+        let stored = if self.entries.len() >= COMPRESS_FROM {
+            Stored::compact(entry)
+        } else {
+            Stored::Decoded(entry)
+        };
         self.entries.insert(key, stored);
     }
 
@@ -72,6 +75,7 @@ impl Index {
         let unique_id = &entry.spec.snapshot.unique_id;
         let source = SourceKey::of(&entry);
         self.touch(unique_id, &source);
+
         let sources = self.by_unique_id.get_mut(unique_id)?;
         let keys = &mut sources.get_mut(&source)?.keys;
         keys.remove(key);
@@ -81,6 +85,7 @@ impl Index {
         if sources.is_empty() {
             self.by_unique_id.remove(unique_id);
         }
+
         Some(entry)
     }
 
@@ -88,15 +93,23 @@ impl Index {
     fn touch(&mut self, unique_id: &str, source: &SourceKey) -> bool {
         self.version += 1;
         let sources = self.by_unique_id.get_mut(unique_id);
-        let found = sources.and_then(|sources| sources.get_mut(source));
-        found.map(|entries| entries.version = self.version).is_some()
+        let Some(entries) = sources.and_then(|sources| sources.get_mut(source)) else {
+            return false;
+        };
+
+        entries.version = self.version;
+        true
     }
 
     /// Marks the source of a Snapshot in repository `unique_id` as changed. Returns whether it has entries.
     pub(crate) fn touch_source_of(&mut self, unique_id: &str, view: &SnapshotView) -> bool {
-        let Some(source) = self.has(unique_id).then(|| view.source()).flatten() else {
+        if !self.has(unique_id) {
+            return false;
+        }
+        let Some(source) = view.source() else {
             return false;
         };
+
         let namespace = view.key().namespace;
         self.touch(unique_id, &SourceKey { namespace, source })
     }

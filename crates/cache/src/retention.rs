@@ -68,6 +68,7 @@ pub fn counts(view: &SnapshotView) -> bool {
         && !view.is_vanished()
 }
 
+/// Whether the Snapshot's origin makes it subject to its policy's retention.
 #[must_use]
 pub fn is_policy_managed(view: &SnapshotView) -> bool {
     let origin = view
@@ -97,6 +98,7 @@ pub fn group(view: &SnapshotView) -> Option<String> {
     // A re-created repository object may point to different storage.
     let unique_id = status.resolved.as_ref().and_then(|r| r.unique_id.clone());
     let unique_id = unique_id.unwrap_or_default();
+
     Some(format!("{repository}|{unique_id}|{}", source.unwrap_or_default()))
 }
 
@@ -126,6 +128,7 @@ pub fn stored_sizes(policy: &SnapshotPolicy, group: &str) -> Sizes {
         .flat_map(|retention| &retention.sizes)
         .filter(|sizes| sizes.source.split('|').skip(1).eq(group.split('|').skip(1)))
         .collect();
+
     // While both names exist, a lineage has two entries, of which the last counts.
     stored.sort_by_key(|sizes| (!sizes.exempt.is_empty(), sizes.source == group));
     stored
@@ -135,17 +138,20 @@ pub fn stored_sizes(policy: &SnapshotPolicy, group: &str) -> Sizes {
 }
 
 fn size_history(stored: &SourceSizes) -> SizeHistory {
-    let backup = |size: &BackupSize| Backup {
+    let exempt = stored.exempt.iter().map(|size| Exemption {
+        backup: backup(size),
+        recovered_at: size.recovered_at,
+    });
+    SizeHistory {
+        recent: stored.recent.iter().map(backup).collect(),
+        exempt: exempt.collect(),
+    }
+}
+
+fn backup(size: &BackupSize) -> Backup {
+    Backup {
         id: size.id.clone(),
         ended_at: size.ended_at,
         bytes: size.bytes.try_into().unwrap_or_default(),
-    };
-    let exemption = |size: &BackupSize| Exemption {
-        backup: backup(size),
-        recovered_at: size.recovered_at,
-    };
-    SizeHistory {
-        recent: stored.recent.iter().map(backup).collect(),
-        exempt: stored.exempt.iter().map(exemption).collect(),
     }
 }

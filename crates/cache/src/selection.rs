@@ -17,11 +17,17 @@ pub(crate) fn named(policy: &SnapshotPolicy) -> impl Iterator<Item = ObjectKey> 
     sources.filter_map(move |source| Some(ObjectKey::new(namespace, &source.pvc.as_ref()?.name)))
 }
 
+/// A policy that has a selector.
+struct Selection {
+    policy: Arc<SnapshotPolicy>,
+    /// The names of the matching PVCs.
+    matching: BTreeSet<String>,
+}
+
 #[derive(Default)]
 pub(crate) struct Index {
     pvcs: BTreeMap<ObjectKey, Labels>,
-    /// The policies that have a selector, each with the names of the matching PVCs.
-    policies: BTreeMap<ObjectKey, (Arc<SnapshotPolicy>, BTreeSet<String>)>,
+    policies: BTreeMap<ObjectKey, Selection>,
 }
 
 impl Index {
@@ -43,8 +49,9 @@ impl Index {
         if old == labels.as_ref() {
             return changed;
         }
+
         let from = self.policies.range_mut(ObjectKey::new(&key.namespace, "")..);
-        for (policy_key, (policy, matching)) in
+        for (policy_key, Selection { policy, matching }) in
             from.take_while(|(policy_key, _)| policy_key.namespace == key.namespace)
         {
             let before = old.and_then(|labels| policy.spec.selector_of(labels));
@@ -58,6 +65,7 @@ impl Index {
                 changed.push(policy_key.clone());
             }
         }
+
         match labels {
             Some(labels) => _ = self.pvcs.insert(key.clone(), labels),
             None => _ = self.pvcs.remove(key),
@@ -71,8 +79,9 @@ impl Index {
         if !policy.spec.has_selector() {
             return;
         }
+
         let matching = match old {
-            Some((old, matching)) if old.spec.sources == policy.spec.sources => matching,
+            Some(old) if old.policy.spec.sources == policy.spec.sources => old.matching,
             Some(_) | None => self
                 .pvcs
                 .range(ObjectKey::new(&key.namespace, "")..)
@@ -81,7 +90,8 @@ impl Index {
                 .map(|(pvc, _)| pvc.name.clone())
                 .collect(),
         };
-        self.policies.insert(key.clone(), (Arc::clone(policy), matching));
+        let policy = Arc::clone(policy);
+        self.policies.insert(key.clone(), Selection { policy, matching });
     }
 
     pub(crate) fn remove_policy(&mut self, key: &ObjectKey) {
@@ -92,7 +102,7 @@ impl Index {
     pub(crate) fn selecting<'a>(&'a self, pvc: &'a ObjectKey) -> impl Iterator<Item = &'a ObjectKey> {
         let from = self.policies.range(ObjectKey::new(&pvc.namespace, "")..);
         from.take_while(|(key, _)| key.namespace == pvc.namespace)
-            .filter(|(_, (_, matching))| matching.contains(&pvc.name))
+            .filter(|(_, selection)| selection.matching.contains(&pvc.name))
             .map(|(key, _)| key)
     }
 
@@ -106,6 +116,6 @@ impl Index {
 
     /// The names of the PVCs that the cached version of a policy matches, in order.
     pub(crate) fn matching(&self, policy: &ObjectKey) -> Option<&BTreeSet<String>> {
-        self.policies.get(policy).map(|(_, matching)| matching)
+        self.policies.get(policy).map(|selection| &selection.matching)
     }
 }

@@ -17,7 +17,10 @@ use zstd::bulk::{Compressor, Decompressor};
 
 /// Below this number of Snapshots, the memory saved is not worth the decoding.
 pub(crate) const COMPRESS_FROM: usize = 5_000;
+/// The number of variants of [`Term`].
 const TERMS: usize = 9;
+/// zstd's default level.
+const LEVEL: i32 = 3;
 /// The compression dictionary. Its contents affect only the compression ratio.
 const TYPICAL: &str = include_str!("store/typical.json");
 /// The part of the dictionary for the entries of a recycle bin.
@@ -34,7 +37,7 @@ static DICTIONARY: LazyLock<Vec<u8>> = LazyLock::new(|| {
 });
 
 thread_local! {
-    static COMPRESSOR: RefCell<Option<Compressor<'static>>> = RefCell::new(Compressor::with_dictionary(3, &DICTIONARY).ok());
+    static COMPRESSOR: RefCell<Option<Compressor<'static>>> = RefCell::new(Compressor::with_dictionary(LEVEL, &DICTIONARY).ok());
     static DECOMPRESSOR: RefCell<Option<Decompressor<'static>>> = RefCell::new(Decompressor::with_dictionary(&DICTIONARY).ok());
 }
 
@@ -65,6 +68,7 @@ fn terms(view: &SnapshotView) -> [Option<Term<'_>>; TERMS] {
         .as_ref()
         .and_then(|s| s.snapshot.as_ref()?.identity.as_ref());
     let namespace = view.metadata.namespace.as_deref().unwrap_or_default();
+
     [
         view.metadata.namespace.as_deref().map(Term::Namespace),
         Some(Term::Uid(view.uid())),
@@ -99,7 +103,12 @@ pub(crate) enum Stored<T = SnapshotView> {
 }
 
 impl<T: Serialize + DeserializeOwned> Stored<T> {
-    pub(crate) fn compress(view: &T) -> Option<Self> {
+    /// Stores the object compressed if that is possible, and otherwise decoded.
+    pub(crate) fn compact(view: Arc<T>) -> Self {
+        Self::compress(&view).unwrap_or(Self::Decoded(view))
+    }
+
+    fn compress(view: &T) -> Option<Self> {
         let json = serde_json::to_vec(view).ok()?;
         // A tenant can write values, such as extreme timestamps, that do not survive serialization.
         serde_json::from_slice::<T>(&json).ok()?;
@@ -144,13 +153,18 @@ impl Store {
     pub(crate) fn insert(&mut self, view: &Arc<SnapshotView>) -> Option<Arc<SnapshotView>> {
         let compress =
             self.len() >= COMPRESS_FROM && is_finished(view) && view.metadata.deletion_timestamp.is_none();
-        let compressed = compress.then(|| Stored::<SnapshotView>::compress(view)).flatten();
+        let stored = if compress {
+            Stored::compact(Arc::clone(view))
+        } else {
+            Stored::Decoded(Arc::clone(view))
+        };
         let entry = Entry {
-            stored: compressed.unwrap_or_else(|| Stored::Decoded(Arc::clone(view))),
+            stored,
             hashes: terms(view).map(|term| term.map_or(0, |term| self.hash(&term))),
             version: self.version(view),
             has_acceptance: view.annotation(names::LOSS_ACCEPTED).is_some(),
         };
+
         let key = Arc::new(view.key());
         if let Some(old) = self
             .entries
@@ -162,6 +176,7 @@ impl Store {
                 Stored::Compressed(..) => None,
             };
         }
+
         let old = self.remove(&key);
         let hashes = entry.hashes.into_iter().filter(|hash| *hash != 0);
         self.index.extend(hashes.map(|hash| (hash, Arc::clone(&key))));
@@ -179,10 +194,12 @@ impl Store {
 
     /// Whether this version of the Snapshot is already stored in compressed form.
     pub(crate) fn has_compressed(&self, view: &SnapshotView) -> bool {
-        let same = |entry: &Entry| {
-            matches!(entry.stored, Stored::Compressed(..)) && entry.version == self.version(view)
+        let Some(entry) = self.entries.get(&view.key()) else {
+            return false;
         };
-        view.metadata.resource_version.is_some() && self.entries.get(&view.key()).is_some_and(same)
+        view.metadata.resource_version.is_some()
+            && matches!(entry.stored, Stored::Compressed(..))
+            && entry.version == self.version(view)
     }
 
     pub(crate) fn get(&self, key: &ObjectKey) -> Option<Arc<SnapshotView>> {
@@ -207,6 +224,7 @@ impl Store {
             .iter()
             .map(|key| self.hash(&Term::Policy(key.clone())))
             .collect();
+
         self.candidates(&Term::Pvc(&pvc.namespace, &pvc.name))
             .filter_map(|(key, _)| self.entries.get(key))
             .filter(|entry| entry.has_acceptance || !entry.hashes.iter().any(|hash| skipped.contains(hash)))

@@ -3,20 +3,23 @@
 
 use super::keys::{self, ObjectKey, RepositoryKey};
 use holdfast_api::backend::Storage;
+use holdfast_api::conditions::{self, HasConditions};
 use holdfast_api::mover::{MoverCache, MoverDefaults};
-use holdfast_api::policy::SnapshotPolicySpec;
+use holdfast_api::policy::{CopyMethod, SnapshotPolicySpec};
 use holdfast_api::repository::{
-    AllowedNamespaces, ClusterRepository, DeletionProtectionStatus, Engine, ExecutionMode, Mode, Repository,
-    RepositorySpec, RepositoryStatus,
+    AllowedNamespaces, ClusterRepository, ClusterRepositorySpec, DeletionProtectionStatus, Engine, Execution,
+    ExecutionMode, Mode, ProjectionGrant, Repository, RepositorySpec, RepositoryStatus,
 };
 use holdfast_api::schedule::ScheduleDeletion;
-use holdfast_api::shared::{CascadePolicy, DeletionPolicy, LocalRef, Origin, PolicyRef, RepositoryRef};
+use holdfast_api::shared::{
+    CascadePolicy, DeletionPolicy, Identity, LocalRef, Origin, PolicyRef, RepositoryRef,
+};
 use holdfast_api::snapshot::{
     DeletionStatus, Interrupted, JobStatus, PinStatus, RecordedSnapshot, Resolved, RunFailure, Snapshot,
     SnapshotPhase, Stats, Timing,
 };
 use holdfast_api::source_options;
-use holdfast_api::{SnapshotSchedule, conditions, names};
+use holdfast_api::{SnapshotSchedule, names};
 use holdfast_core::catalog::discovered_name;
 use holdfast_core::deletion::{Policy, guard};
 use holdfast_core::identity::pattern::Pattern;
@@ -159,7 +162,7 @@ impl From<&SnapshotSchedule> for ScheduleView {
     }
 }
 
-impl conditions::HasConditions for SnapshotView {
+impl HasConditions for SnapshotView {
     fn conditions(&self) -> &[Condition] {
         self.status.as_ref().map_or(&[], |status| &status.conditions)
     }
@@ -179,15 +182,18 @@ impl SnapshotView {
     /// printed commands may still have the former one.
     #[must_use]
     pub fn was_discovered_as(&self, name: &str) -> bool {
-        let former = || {
-            let uid = self.label(names::REPOSITORY_UID_LABEL)?;
-            Some(discovered_name(
-                self.recorded_repository()?.name(),
-                uid,
-                self.snapshot_id()?,
-            ))
-        };
-        former().as_deref() == Some(name)
+        self.name_if_discovered().as_deref() == Some(name)
+    }
+
+    /// The name that a scan gives the discovered Snapshot of this backup.
+    fn name_if_discovered(&self) -> Option<String> {
+        let repository = self.recorded_repository()?;
+        let repository_uid = self.label(names::REPOSITORY_UID_LABEL)?;
+        Some(discovered_name(
+            repository.name(),
+            repository_uid,
+            self.snapshot_id()?,
+        ))
     }
 
     #[must_use]
@@ -200,10 +206,14 @@ impl SnapshotView {
         self.metadata.uid.as_deref().unwrap_or_default()
     }
 
+    fn identity(&self) -> Option<&Identity> {
+        self.status.as_ref()?.snapshot.as_ref()?.identity.as_ref()
+    }
+
     /// The username, hostname and path of the recorded snapshot.
     #[must_use]
     pub fn source(&self) -> Option<SourceId> {
-        let identity = self.status.as_ref()?.snapshot.as_ref()?.identity.as_ref()?;
+        let identity = self.identity()?;
         Some(SourceId {
             username: identity.username.clone(),
             hostname: identity.hostname.clone(),
@@ -263,26 +273,15 @@ impl SnapshotView {
     /// The name of the PVC recorded when the backup started, without any namespace prefix.
     #[must_use]
     pub fn recorded_pvc(&self) -> Option<&str> {
-        self.status
-            .as_ref()?
-            .resolved
-            .as_ref()?
-            .sources
-            .first()?
-            .pvc
-            .rsplit('/')
-            .next()
+        let resolved = self.status.as_ref()?.resolved.as_ref()?;
+        resolved.sources.first()?.pvc.rsplit('/').next()
     }
 
     /// The PVC that was backed up. For a snapshot that another tool took, the name comes from the recorded path.
     #[must_use]
     pub fn pvc(&self) -> Option<&str> {
-        let from_path = || {
-            let identity = self.status.as_ref()?.snapshot.as_ref()?.identity.as_ref()?;
-            pvc_of_path(&identity.source_path)
-        };
         self.recorded_pvc()
-            .or_else(from_path)
+            .or_else(|| pvc_of_path(&self.identity()?.source_path))
             .filter(|name| holdfast_api::reference::is_name(name))
     }
 
@@ -337,14 +336,8 @@ impl SnapshotView {
     /// The recorded snapshot id.
     #[must_use]
     pub fn snapshot_id(&self) -> Option<&str> {
-        Some(
-            self.status
-                .as_ref()?
-                .snapshot
-                .as_ref()?
-                .kopia_snapshot_id
-                .as_str(),
-        )
+        let recorded = self.status.as_ref()?.snapshot.as_ref()?;
+        Some(&recorded.kopia_snapshot_id)
     }
 
     /// The phase, when the object has a status with one.
@@ -440,8 +433,7 @@ impl SnapshotView {
     /// Whether the backup skipped unreadable files.
     #[must_use]
     pub fn is_partial(&self) -> bool {
-        let list = self.status.as_ref().map(|s| s.conditions.as_slice());
-        conditions::get(list.unwrap_or_default(), conditions::SECURITY_CONTEXT_COMPATIBLE)
+        conditions::get(self.conditions(), conditions::SECURITY_CONTEXT_COMPATIBLE)
             .is_some_and(|c| c.status == "False")
     }
 
@@ -449,17 +441,13 @@ impl SnapshotView {
     /// (`docs/design/retention.md#vanished-snapshots`).
     #[must_use]
     pub fn is_vanished(&self) -> bool {
-        let list = self.status.as_ref().map(|s| s.conditions.as_slice());
-        conditions::is_true(list.unwrap_or_default(), conditions::VANISHED)
+        conditions::is_true(self.conditions(), conditions::VANISHED)
     }
 
     /// Whether no repository object can read the backup (`docs/design/history.md#storage`).
     #[must_use]
     pub fn is_unreachable(&self) -> bool {
-        conditions::is_true(
-            conditions::HasConditions::conditions(self),
-            conditions::UNREACHABLE,
-        )
+        conditions::is_true(self.conditions(), conditions::UNREACHABLE)
     }
 }
 
@@ -502,12 +490,14 @@ impl std::fmt::Display for ReadOnlyError {
 impl std::error::Error for ReadOnlyError {}
 
 impl RepositoryView {
+    /// The view of a Repository.
     #[must_use]
     pub fn namespaced(object: Repository) -> Self {
         let spec_errors = holdfast_api::validate::repository(&object.spec)
             .iter()
             .map(ToString::to_string)
             .collect();
+
         Self {
             key: RepositoryKey::Repository {
                 namespace: object.metadata.namespace.clone().unwrap_or_default(),
@@ -524,18 +514,20 @@ impl RepositoryView {
         }
     }
 
+    /// The view of a ClusterRepository.
     #[must_use]
     pub fn cluster(object: ClusterRepository) -> Self {
         let spec_errors = holdfast_api::validate::cluster_repository(&object.spec)
             .iter()
             .map(ToString::to_string)
             .collect();
-        let holdfast_api::repository::ClusterRepositorySpec {
+        let ClusterRepositorySpec {
             repository,
             allowed_namespaces,
             credential_projection,
             execution,
         } = object.spec;
+
         Self {
             key: RepositoryKey::ClusterRepository {
                 name: object.metadata.name.clone().unwrap_or_default(),
@@ -551,11 +543,10 @@ impl RepositoryView {
             spec: repository,
             allowed: Some(allowed_namespaces),
             // A mode from a newer version must not put the keys into a tenant's namespace either.
-            central: execution.is_some_and(|holdfast_api::repository::Execution { mode }| {
+            central: execution.is_some_and(|Execution { mode }| {
                 mode.is_some_and(|mode| mode != ExecutionMode::InNamespace)
             }),
-            allows_projection: credential_projection
-                .is_some_and(|holdfast_api::repository::ProjectionGrant { allowed }| allowed),
+            allows_projection: credential_projection.is_some_and(|ProjectionGrant { allowed }| allowed),
             spec_errors,
             status: object.status.unwrap_or_default(),
         }
@@ -666,15 +657,17 @@ impl RepositoryView {
             // An unknown engine already fails the repository's own validation.
             Engine::Restic | Engine::Unknown => source_options::restic_violations(policy),
         };
+
         if self.central {
-            messages.extend(
-                (policy.copy_method != holdfast_api::policy::CopyMethod::Snapshot).then_some(
+            if policy.copy_method != CopyMethod::Snapshot {
+                messages.push(
                     "spec.copyMethod Direct and Clone are not available with central movers: use copyMethod: \
                      Snapshot, or a Repository in this namespace",
-                ),
-            );
+                );
+            }
             messages.extend(policy.mover.as_ref().and_then(|mover| mover.central_violation()));
         }
+
         messages
     }
 }
@@ -806,10 +799,10 @@ impl JobView {
         let Some(status) = &self.status else {
             return JobState::Waiting;
         };
-        let has = |kind: &str| status.has(kind);
-        if has("Complete") {
+
+        if status.has("Complete") {
             JobState::Succeeded
-        } else if has("Failed") {
+        } else if status.has("Failed") {
             JobState::Failed
         } else if status.active > 0 || status.failed > 0 || status.succeeded > 0 {
             JobState::Active

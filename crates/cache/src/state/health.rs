@@ -21,10 +21,12 @@ impl State {
     /// Requeues the PVC, its present and former policies, and the repositories that its namespace can use.
     pub(super) fn pvc_health_changed(&mut self, pvc: &ObjectKey, dirty: &mut BTreeSet<Dirty>) {
         dirty.extend(self.policies_of_pvc(pvc).cloned().map(Dirty::Policy));
+
         // Everything is evaluated once the initial lists are complete.
         if self.synced.len() < Kind::ALL.len() {
             return;
         }
+
         dirty.insert(Dirty::Pvc(pvc.clone()));
         let snapshots = self.snapshots.candidates(&Term::Pvc(&pvc.namespace, &pvc.name));
         dirty.extend(
@@ -32,6 +34,7 @@ impl State {
                 .filter_map(|(_, stored)| stored.view().policy())
                 .map(Dirty::Policy),
         );
+
         // Until the next scan, a repository can have backups that no Snapshot shows.
         for repository in self.repositories.keys() {
             if repository
@@ -46,7 +49,8 @@ impl State {
 
     pub(super) fn backup_health_changed(&mut self, view: &SnapshotView, dirty: &mut BTreeSet<Dirty>) {
         if is_finished(view)
-            && let Some((name, repository)) = view.pvc().zip(view.recorded_repository())
+            && let Some(name) = view.pvc()
+            && let Some(repository) = view.recorded_repository()
         {
             let pvc = ObjectKey::new(view.key().namespace, name);
             dirty.extend(self.policies_of_pvc(&pvc).cloned().map(Dirty::Policy));
@@ -54,6 +58,7 @@ impl State {
             if view.annotation(names::LOSS_ACCEPTED).is_some() {
                 self.pvc_health_changed(&pvc, dirty);
             }
+
             dirty.insert(Dirty::Pvc(pvc.clone()));
             link(&mut self.changed_pvcs, repository.clone(), pvc);
             dirty.insert(Dirty::Health(repository));
@@ -76,20 +81,10 @@ impl State {
         new: Option<&Restore>,
         dirty: &mut BTreeSet<Dirty>,
     ) {
-        // Most updates only report progress.
-        let relevant = |restore: &Restore| {
-            let status = restore.status.as_ref()?;
-            let is_deleted = restore.metadata.deletion_timestamp.is_some();
-            Some((
-                status.phase,
-                status.retried_failure.clone(),
-                restore.test_status().last_run,
-                is_deleted,
-            ))
-        };
-        if old.and_then(relevant) == new.and_then(relevant) {
+        if old.and_then(restore_outcome) == new.and_then(restore_outcome) {
             return;
         }
+
         for restore in old.into_iter().chain(new) {
             let namespace = restore.namespace().unwrap_or_default();
             if let Some(pvc) = restore.filled_pvc() {
@@ -106,12 +101,7 @@ impl State {
         new: &SnapshotSchedule,
         dirty: &mut BTreeSet<Dirty>,
     ) {
-        let relevant = |schedule: &SnapshotSchedule| {
-            let status = schedule.status.as_ref();
-            let times = status.map(|status| (status.next_schedule.clone(), status.active_since));
-            (schedule.metadata.generation, times)
-        };
-        if old.map(relevant) != Some(relevant(new)) {
+        if old.map(schedule_times) != Some(schedule_times(new)) {
             for schedule in old.into_iter().chain([new]) {
                 self.requeue_scheduled_policies(schedule, dirty);
             }
@@ -125,6 +115,7 @@ impl State {
     ) {
         let key = ObjectKey::of(schedule);
         dirty.extend(Self::schedule_policy(&key, schedule).map(Dirty::Policy));
+
         if let Some(selector) = &schedule.spec.policy_selector {
             let from = self.policies.range(ObjectKey::new(&key.namespace, "")..);
             let local = from.take_while(|(policy, _)| policy.namespace == key.namespace);
@@ -132,4 +123,23 @@ impl State {
             dirty.extend(selected.map(|(policy, _)| Dirty::Policy(policy.clone())));
         }
     }
+}
+
+/// The fields of a Restore that affect health. Most updates only report progress.
+fn restore_outcome(restore: &Restore) -> Option<impl PartialEq + use<>> {
+    let status = restore.status.as_ref()?;
+    let is_deleted = restore.metadata.deletion_timestamp.is_some();
+    Some((
+        status.phase,
+        status.retried_failure.clone(),
+        restore.test_status().last_run,
+        is_deleted,
+    ))
+}
+
+/// The fields of a schedule that affect health.
+fn schedule_times(schedule: &SnapshotSchedule) -> impl PartialEq + use<> {
+    let status = schedule.status.as_ref();
+    let times = status.map(|status| (status.next_schedule.clone(), status.active_since));
+    (schedule.metadata.generation, times)
 }

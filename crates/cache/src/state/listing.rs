@@ -18,6 +18,7 @@ impl State {
             name: String::new(),
         };
         let first_shared = RepositoryKey::ClusterRepository { name: String::new() };
+
         let local = self
             .repositories
             .range(first_local..)
@@ -42,16 +43,11 @@ impl State {
             }
             return;
         }
-        let common = |view: &RepositoryView| {
-            (
-                view.metadata.uid.clone(),
-                view.metadata.generation,
-                Listing::of(&view.status, ALL_NAMESPACES),
-            )
-        };
+
         match old.zip(self.repositories.get(key)) {
-            Some((old, new)) if common(old) == common(new) => {
-                let (before, after) = (awaiting_scan(&old.status), awaiting_scan(&new.status));
+            Some((old, new)) if seen_by_all_namespaces(old) == seen_by_all_namespaces(new) => {
+                let before = awaiting_scan(&old.status);
+                let after = awaiting_scan(&new.status);
                 let affects_all = can_scan(&old.status) != can_scan(&new.status);
                 let names = before.keys().chain(after.keys());
                 let changed = names.filter(|name| affects_all || before.get(*name) != after.get(*name));
@@ -66,6 +62,7 @@ impl State {
         dirty.insert(Dirty::Namespace(namespace.to_owned()));
         let snapshots = self.snapshots.candidates(&Term::Namespace(namespace));
         dirty.extend(snapshots.map(|(key, _)| Dirty::Snapshot(key.clone())));
+
         for repository in self.usable_repositories(namespace) {
             // The status has no room to say whether this namespace has backups.
             if repository
@@ -83,14 +80,17 @@ impl State {
     /// whose repository object is gone.
     pub(super) fn snapshot_removed(&mut self, view: &SnapshotView, dirty: &mut BTreeSet<Dirty>) {
         let is_expected = self.expected_removals.remove(view.uid());
-        let Some((id, unique_id)) = view.snapshot_id().zip(view.recorded_unique_id()) else {
+        let Some(id) = view.snapshot_id() else { return };
+        let Some(unique_id) = view.recorded_unique_id() else {
             return;
         };
+
         let queue = QueueKey::Physical(unique_id.to_owned());
         let was_reported = !view.is_discovered() && self.queue_of_snapshot(view) == queue;
         if is_expected || was_reported || self.other_reference(&queue, id, None).is_some() {
             return;
         }
+
         let namespace = view.key().namespace;
         for repository in self.usable_repositories(&namespace) {
             if repository.unique_id() == Some(unique_id) {
@@ -108,6 +108,15 @@ impl State {
             }
         }
     }
+}
+
+/// The fields of a ClusterRepository that the ConfigMap of every namespace depends on.
+fn seen_by_all_namespaces(view: &RepositoryView) -> impl PartialEq + use<> {
+    (
+        view.metadata.uid.clone(),
+        view.metadata.generation,
+        Listing::of(&view.status, ALL_NAMESPACES),
+    )
 }
 
 impl Cache {
