@@ -4,6 +4,7 @@
 
 use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};
+use crate::identity::IdentityOrigin;
 use crate::repository_state::access;
 use crate::restore::{self, Query, RestoreFacts, RestoreStep, Stage};
 use holdfast_api::Restore;
@@ -110,8 +111,14 @@ async fn start(
         port: PORT,
         idle_seconds: if on_pvc { IDLE_SECONDS_ON_PVC } else { IDLE_SECONDS },
         // Only a Restore with `source.identity` can read every snapshot of an identity.
-        other_clusters: restore::ownership_error(&ctx.cache, repository, &named, facts.namespace(), false)
-            .is_none(),
+        other_clusters: restore::ownership_error(
+            &ctx.cache,
+            repository,
+            &named,
+            facts.namespace(),
+            IdentityOrigin::UserSupplied,
+        )
+        .is_none(),
     };
     let mut mover = restore::mover(ctx, facts, repository, Operation::Browse { wanted, session });
     mover.active_deadline_seconds = Some(LIFETIME_SECONDS);

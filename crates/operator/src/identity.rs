@@ -118,18 +118,26 @@ pub fn recorded_namespace_of<'a>(view: &'a RepositoryView, hostname: &'a str) ->
     }
 }
 
-/// The namespace that owns the snapshots with this identity. `recorded` means that no user supplied the identity.
+/// Where an identity comes from, which decides how far its hostname is trusted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum IdentityOrigin {
+    /// The operator recorded the identity with a backup.
+    Recorded,
+    /// A user wrote the identity in a spec.
+    UserSupplied,
+}
+
+/// The namespace that owns the snapshots with this identity.
 #[must_use]
 pub fn owning_namespace(
     cache: &Cache,
     view: &RepositoryView,
     named: &SourceIdentity,
-    recorded: bool,
+    origin: IdentityOrigin,
 ) -> String {
-    let by_hostname = if recorded {
-        recorded_namespace_of(view, &named.hostname)
-    } else {
-        namespace_of(view, &named.hostname)
+    let by_hostname = match origin {
+        IdentityOrigin::Recorded => recorded_namespace_of(view, &named.hostname),
+        IdentityOrigin::UserSupplied => namespace_of(view, &named.hostname),
     };
     assigned_namespace(cache, view, named).unwrap_or_else(|| by_hostname.to_owned())
 }
@@ -138,21 +146,27 @@ pub fn owning_namespace(
 /// forge this.
 #[must_use]
 pub fn is_in_use(cache: &Cache, key: &ObjectKey, view: &RepositoryView, named: &SourceIdentity) -> bool {
-    used_identities(cache, key, view).any(|(_, snapshot_identity)| snapshot_identity == *named)
+    used_identities(cache, key, view).any(|used| used.named == *named)
 }
 
 fn cluster(view: &RepositoryView) -> Option<&str> {
     view.spec.identity_defaults.as_ref()?.cluster.as_deref()
 }
 
+fn repository_key(key: &ObjectKey, policy: &SnapshotPolicy) -> Option<RepositoryKey> {
+    keys::resolve(policy.spec.repository.as_ref()?, &key.namespace)
+}
+
 /// Resolves the identity for a policy's new snapshots.
+///
+/// # Errors
+/// Fails if the specs yield no valid identity and the policy has no earlier one, or if another policy uses the identity.
 pub fn of(cache: &Cache, key: &ObjectKey, policy: &SnapshotPolicy) -> Result<Resolved, IdentityError> {
-    let repository = policy.spec.repository.as_ref();
-    let repository = repository.and_then(|reference| keys::resolve(reference, &key.namespace));
+    let repository = repository_key(key, policy);
     let view = repository.as_ref().and_then(|key| cache.repository(key));
     let view = view.as_deref();
-    let shared = view.is_some_and(|view| is_shared(cache, view));
-    let requested = requested(cache, key, policy, view, shared);
+
+    let requested = requested(cache, key, policy, view);
     let snapshot_identity = existing_identity(cache, key, policy, view);
     let allowed_by = allowed_by(policy, view);
     let changes = snapshot_identity.is_some()
@@ -164,6 +178,7 @@ pub fn of(cache: &Cache, key: &ObjectKey, policy: &SnapshotPolicy) -> Result<Res
     };
     let in_force = identity::in_force(requested, snapshot_identity, change)
         .map_err(|error| IdentityError::Invalid(error.to_string()))?;
+
     let wanted = Recorded {
         named: in_force.named().clone(),
         unique_id: view.and_then(RepositoryView::unique_id).map(str::to_owned),
@@ -172,11 +187,12 @@ pub fn of(cache: &Cache, key: &ObjectKey, policy: &SnapshotPolicy) -> Result<Res
     // A namespace that may not use the repository must not learn which identities other policies have.
     if let Some(repository) = &repository
         && !cache.excludes(repository, &key.namespace)
-        && let Some(by) = conflicting_policy(cache, (key, policy), (repository, view), &wanted, shared)
+        && let Some(by) = conflicting_policy(cache, key, policy, repository, view, &wanted)
     {
         let named = wanted.named;
         return Err(IdentityError::Taken { by, named });
     }
+
     Ok(Resolved {
         in_force,
         unique_id: wanted.unique_id,
@@ -190,13 +206,16 @@ pub fn of(cache: &Cache, key: &ObjectKey, policy: &SnapshotPolicy) -> Result<Res
 
 /// Whether any ClusterRepository points to the same physical repository.
 fn is_shared(cache: &Cache, view: &RepositoryView) -> bool {
-    let of_cluster = |key: &RepositoryKey| matches!(key, RepositoryKey::ClusterRepository { .. });
     let queue = cache.queue_of(&view.key);
-    of_cluster(&view.key)
+    is_cluster_scoped(view)
         || cache
             .repositories_of(&queue)
             .iter()
-            .any(|other| of_cluster(&other.key))
+            .any(|other| is_cluster_scoped(other))
+}
+
+fn is_cluster_scoped(view: &RepositoryView) -> bool {
+    matches!(view.key, RepositoryKey::ClusterRepository { .. })
 }
 
 /// Resolves the identity to restore from. Falls back to the identity of existing snapshots, and fails only if
@@ -206,31 +225,31 @@ pub fn for_restore(
     key: &ObjectKey,
     policy: &SnapshotPolicy,
 ) -> Result<SourceIdentity, IdentityError> {
-    of(cache, key, policy)
-        .map(|resolved| resolved.in_force.named().clone())
-        .or_else(|error| {
-            let repository = policy.spec.repository.as_ref();
-            let repository = repository.and_then(|reference| keys::resolve(reference, &key.namespace));
-            let view = repository.and_then(|key| cache.repository(&key));
-            let view = view.as_deref();
-            existing_identity(cache, key, policy, view)
-                .or_else(|| Some(recorded_for(cache, policy, key, view)?.named))
-                .ok_or(error)
-        })
+    let error = match of(cache, key, policy) {
+        Ok(resolved) => return Ok(resolved.in_force.named().clone()),
+        Err(error) => error,
+    };
+
+    let view = repository_key(key, policy).and_then(|key| cache.repository(&key));
+    let view = view.as_deref();
+    existing_identity(cache, key, policy, view)
+        .or_else(|| Some(recorded_for(cache, policy, key, view)?.named))
+        .ok_or(error)
 }
 
+/// The identity that the specs of the policy and the repository ask for.
 fn requested(
     cache: &Cache,
     key: &ObjectKey,
     policy: &SnapshotPolicy,
     view: Option<&RepositoryView>,
-    shared: bool,
 ) -> Result<SourceIdentity, InvalidIdentity> {
     let PolicyIdentity { username, hostname } = policy.spec.identity.clone().unwrap_or_default();
     let overrides = Overrides {
         username: username.as_deref(),
         hostname: hostname.as_deref(),
     };
+
     let configured = view.and_then(|view| view.spec.identity_defaults.clone());
     let IdentityDefaults {
         username_expr,
@@ -241,14 +260,16 @@ fn requested(
         username: username_expr.as_deref(),
         hostname: hostname_expr.as_deref(),
     };
+
     let about = PolicyContext {
         namespace: &key.namespace,
         policy: &key.name,
         labels: policy.metadata.labels.as_ref(),
         annotations: policy.metadata.annotations.as_ref(),
         cluster: view.and_then(cluster),
-        shared,
+        shared: view.is_some_and(|view| is_shared(cache, view)),
     };
+
     if let Some(view) = view.filter(|view| view.identity_pattern.is_some()) {
         let named = identity::resolve(
             overrides,
@@ -300,7 +321,8 @@ fn has_reserved(policy: &SnapshotPolicy, wanted: &Recorded) -> bool {
     let resolved = policy.status.as_ref().and_then(|s| s.resolved_in(unique_id));
     let mut other_paths = resolved.into_iter().flat_map(|r| &r.other_source_paths);
     recorded(policy, unique_id).is_some_and(|identity| {
-        (&identity.named, &identity.unique_id) == (&wanted.named, &wanted.unique_id)
+        identity.named == wanted.named
+            && identity.unique_id == wanted.unique_id
             && (identity.source_path == wanted.source_path
                 || other_paths.any(|path| Some(path) == wanted.source_path.as_ref()))
     })
@@ -338,8 +360,9 @@ fn existing_identity(
     policy: &SnapshotPolicy,
     view: Option<&RepositoryView>,
 ) -> Option<SourceIdentity> {
-    let mut used = used_identities(cache, key, view?).filter(|(_, named)| may_keep(cache, key, view, named));
+    let mut used = used_identities(cache, key, view?).filter(|used| may_keep(cache, key, view, &used.named));
     let first = used.next()?;
+
     let recorded = recorded_for(cache, policy, key, view).or_else(|| {
         // Kopiur records no unique ID, so look for a snapshot with the recorded identity.
         let recorded = recorded(policy, None).filter(|recorded| recorded.unique_id.is_none())?;
@@ -347,22 +370,36 @@ fn existing_identity(
             may_keep(cache, key, view, &recorded.named) && is_in_use(cache, key, view?, &recorded.named);
         is_in_use.then_some(recorded)
     });
+
     recorded.map(|recorded| recorded.named).or_else(|| {
-        let newest = std::iter::once(first).chain(used).max_by_key(|(start, _)| *start);
-        newest.map(|(_, named)| named)
+        let newest = std::iter::once(first)
+            .chain(used)
+            .max_by_key(|used| used.started_at);
+        newest.map(|used| used.named)
     })
 }
 
-/// Start time and identity of each of the policy's snapshots in a repository.
+/// The identity with which a backup was taken.
+struct UsedIdentity {
+    named: SourceIdentity,
+    started_at: Option<jiff::Timestamp>,
+}
+
+/// The identity of each of the policy's snapshots in a repository.
 fn used_identities(
     cache: &Cache,
     key: &ObjectKey,
     view: &RepositoryView,
-) -> impl Iterator<Item = (Option<jiff::Timestamp>, SourceIdentity)> {
+) -> impl Iterator<Item = UsedIdentity> {
     let policy_snapshots = cache.iter_snapshots([Term::Policy(key.clone())].into());
     policy_snapshots
         .filter(|snapshot| is_policy_managed(snapshot) && is_in(snapshot, view))
-        .filter_map(|snapshot| Some((start_time(&snapshot), snapshot_name(&snapshot)?)))
+        .filter_map(|snapshot| {
+            Some(UsedIdentity {
+                named: snapshot_name(&snapshot)?,
+                started_at: start_time(&snapshot),
+            })
+        })
 }
 
 /// Compares unique IDs, or repository objects for Snapshots created by Kopiur, which records no unique ID.
@@ -404,19 +441,25 @@ fn allowed_by(policy: &SnapshotPolicy, view: Option<&RepositoryView>) -> Option<
     let used = policy
         .status
         .as_ref()
-        .and_then(|s| s.resolved_in(view.and_then(RepositoryView::unique_id)).cloned());
-    let used = used.unwrap_or_default();
+        .and_then(|status| {
+            status
+                .resolved_in(view.and_then(RepositoryView::unique_id))
+                .cloned()
+        })
+        .unwrap_or_default();
+
     let on_policy = Approval::IdentityChange
         .value(&policy.metadata)
         .map(str::to_owned);
-    let of_repository = view.and_then(|view| Approval::IdentityChange.value(&view.metadata));
-    let of_repository = of_repository.map(str::to_owned);
-    let is_new = |value: &Option<String>, used: &Option<String>| value.is_some() && value != used;
-    let any = is_new(&on_policy, &used.last_policy_approval)
-        || is_new(&of_repository, &used.last_repository_approval);
-    any.then_some(Allowed {
+    let on_repository = view
+        .and_then(|view| Approval::IdentityChange.value(&view.metadata))
+        .map(str::to_owned);
+
+    let is_new_on_policy = on_policy.is_some() && on_policy != used.last_policy_approval;
+    let is_new_on_repository = on_repository.is_some() && on_repository != used.last_repository_approval;
+    (is_new_on_policy || is_new_on_repository).then_some(Allowed {
         policy: on_policy,
-        repository: of_repository,
+        repository: on_repository,
     })
 }
 
@@ -431,27 +474,36 @@ pub fn path(policy: &SnapshotPolicy) -> Option<String> {
 /// that owns the hostname always has priority.
 fn conflicting_policy(
     cache: &Cache,
-    (key, policy): (&ObjectKey, &SnapshotPolicy),
-    (repository, view): (&RepositoryKey, Option<&RepositoryView>),
+    key: &ObjectKey,
+    policy: &SnapshotPolicy,
+    repository: &RepositoryKey,
+    view: Option<&RepositoryView>,
     wanted: &Recorded,
-    shared: bool,
 ) -> Option<ObjectKey> {
-    let age = |policy: &SnapshotPolicy| policy.metadata.creation_timestamp.as_ref().map(|t| t.0);
-    let has = has_reserved(policy, wanted) || has_snapshots_at(cache, key, view, wanted);
-    let namespace = identity::recorded_namespace(&wanted.named.hostname);
-    let is_own = |key: &ObjectKey| !shared || key.namespace == namespace;
-    let others = cache.policies_of(&cache.queue_of(repository));
-    others
-        .into_iter()
-        .map(|other| (ObjectKey::of(other.as_ref()), other))
-        .filter(|(of, other)| of != key && other.metadata.deletion_timestamp.is_none())
-        .filter(|(_, other)| has_reserved(other, wanted))
-        .find(|(of, other)| match (is_own(key), is_own(of)) {
-            (true, false) => false,
-            (false, true) => true,
-            (true, true) | (false, false) => !has || (age(other), of) < (age(policy), key),
-        })
-        .map(|(of, _)| of)
+    let shared = view.is_some_and(|view| is_shared(cache, view));
+    let is_established = has_reserved(policy, wanted) || has_snapshots_at(cache, key, view, wanted);
+    let owning_namespace = identity::recorded_namespace(&wanted.named.hostname);
+    let owns_hostname = key.namespace == owning_namespace;
+
+    for other in cache.policies_of(&cache.queue_of(repository)) {
+        let other_key = ObjectKey::of(other.as_ref());
+        if other_key == *key || other.metadata.deletion_timestamp.is_some() || !has_reserved(&other, wanted) {
+            continue;
+        }
+
+        let other_owns_hostname = other_key.namespace == owning_namespace;
+        let is_older =
+            (&other.metadata.creation_timestamp, &other_key) < (&policy.metadata.creation_timestamp, key);
+        let has_priority = if shared && other_owns_hostname != owns_hostname {
+            other_owns_hostname
+        } else {
+            !is_established || is_older
+        };
+        if has_priority {
+            return Some(other_key);
+        }
+    }
+    None
 }
 
 /// Whether the policy has snapshots with this identity and path in the repository.
@@ -464,12 +516,14 @@ fn has_snapshots_at(
     let Some(view) = view else {
         return false;
     };
+
     let policy_snapshots = cache.iter_snapshots([Term::Policy(key.clone())].into());
     policy_snapshots
         .filter(|snapshot| is_policy_managed(snapshot) && is_in(snapshot, view))
         .filter_map(|snapshot| snapshot_identity(&snapshot))
         .any(|identity| {
-            (&identity.username, &identity.hostname) == (&wanted.named.username, &wanted.named.hostname)
+            identity.username == wanted.named.username
+                && identity.hostname == wanted.named.hostname
                 && Some(&identity.source_path) == wanted.source_path.as_ref()
         })
 }
@@ -511,6 +565,7 @@ pub fn backs_up(
         Some(pvc) => targets::of_pvc(policy, pvc),
         None => targets::of(cache, policy),
     };
+
     candidates.iter().any(|target| {
         source(cache, &key, &target.reduced()).map_or_else(if_invalid, |resolved| resolved == *wanted)
     })

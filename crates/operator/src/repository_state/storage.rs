@@ -6,7 +6,7 @@ use super::binned::storage_id;
 use crate::cache::Cache;
 use crate::cache::keys::{self, RepositoryKey};
 use crate::cache::views::{RepositoryView, SnapshotView};
-use crate::identity::owning_namespace;
+use crate::identity::{IdentityOrigin, owning_namespace};
 use holdfast_api::DeletedSnapshot;
 use holdfast_api::shared::Identity;
 use holdfast_core::command::Command;
@@ -120,7 +120,7 @@ impl<'a> Address<'a> {
                 view.unique_id() == Some(self.unique_id)
                     && !view.has_lost_storage()
                     && check_namespace(cache, view, self.namespace).is_ok()
-                    && owning_namespace(cache, view, &named, true) == self.namespace
+                    && owning_namespace(cache, view, &named, IdentityOrigin::Recorded) == self.namespace
             })
     }
 }

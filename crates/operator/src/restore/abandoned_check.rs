@@ -14,6 +14,7 @@ pub fn expires_at(restore: &Restore) -> Option<Timestamp> {
     if !restore.spec.dry_run || restore.metadata.generate_name.is_none() {
         return None;
     }
+
     let status = restore.status.as_ref()?;
     let ready = conditions::get(&status.conditions, conditions::READY)?;
     let is_idle = match status.phase? {
@@ -24,6 +25,7 @@ pub fn expires_at(restore: &Restore) -> Option<Timestamp> {
     if !is_idle {
         return None;
     }
+
     let changes = status
         .conditions
         .iter()

@@ -12,7 +12,7 @@ use super::{finish, job, record, start, status};
 use crate::cache::keys::ObjectKey;
 use crate::context::{Context, Error};
 use crate::jobs::pod::colocation;
-use crate::jobs::{self, MoverJob, Owner, StartError, Workloads};
+use crate::jobs::{self, Blocked, MoverJob, Owner, StartError, Workloads};
 use crate::provenance;
 use crate::repository_state::damage;
 use holdfast_api::restore::{PvcIdentity, ResolvedRestore, RestoreProgress, RestoreStatus, TargetStatus};
@@ -26,6 +26,11 @@ use jiff::Timestamp;
 use kube::runtime::events::EventType;
 use std::time::Duration;
 
+/// How long to wait before checking whether deleted Jobs are gone.
+const JOB_DELETION_DELAY: Duration = Duration::from_secs(2);
+/// How long to wait before replacing a deleted reservation.
+const PVC_DELETION_DELAY: Duration = Duration::from_secs(1);
+
 /// Carries out `step`, and returns when to reconcile again. Returns a conflict if the Restore has changed since it was read.
 pub async fn apply(
     ctx: &Context,
@@ -34,12 +39,14 @@ pub async fn apply(
     now: Timestamp,
 ) -> Result<Next, Error> {
     tracing::debug_span!("restore", stage = %log::variant_name(&facts.stage())).in_scope(|| log::step(&step));
+
     if matches!(step, RestoreStep::Fail(..) | RestoreStep::Salvaged(_))
         && facts.job.as_ref().is_some_and(|job| job.output.reports_damage())
         && let Some(repository) = facts.repository_key()
     {
         damage::record(ctx, &repository).await?;
     }
+
     let target = Target::of(&facts.restore);
     match step {
         RestoreStep::Idle(delay) => {
@@ -60,7 +67,7 @@ pub async fn apply(
         RestoreStep::AwaitPvc => await_pvc(ctx, facts, now).await,
         RestoreStep::DeleteJobs(jobs) => {
             delete_jobs(ctx, &jobs).await?;
-            Ok(Next::After(Duration::from_secs(2)))
+            Ok(Next::After(JOB_DELETION_DELAY))
         }
         RestoreStep::Restart => restart(ctx, facts, now).await,
         RestoreStep::StartLookup(query, repository) => {
@@ -74,16 +81,10 @@ pub async fn apply(
         RestoreStep::Monitor(job) => monitor(ctx, facts, &job, now).await,
         RestoreStep::Retry(reason, cause, at) => retry(ctx, facts, reason, &cause, at, now, |_| {}).await,
         RestoreStep::RetryAfterCrash(crashes, cause) => {
-            let count = |status: &mut RestoreStatus| status.crashes = Some(crashes);
-            retry(
-                ctx,
-                facts,
-                RestoreReason::JobInterrupted,
-                &cause,
-                None,
-                now,
-                count,
-            )
+            let reason = RestoreReason::JobInterrupted;
+            retry(ctx, facts, reason, &cause, None, now, |status| {
+                status.crashes = Some(crashes)
+            })
             .await
         }
         RestoreStep::RetryWithGroup(gid) => Box::pin(retry_with_group(ctx, facts, gid, now)).await,
@@ -94,21 +95,15 @@ pub async fn apply(
         RestoreStep::CreatePvc => create_pvc(ctx, facts, Box::pin(target.create_pvc(ctx, facts)), now).await,
         RestoreStep::DeleteReservation => {
             new_pvc::delete_reservation(ctx, facts).await?;
-            Ok(Next::After(Duration::from_secs(1)))
+            Ok(Next::After(PVC_DELETION_DELAY))
         }
         RestoreStep::Written(written) => finish::written(ctx, facts, &written, now).await,
         RestoreStep::Salvaged(cause) => finish::salvaged(ctx, facts, cause, now).await,
         RestoreStep::Rebind(volume, pvc) => match prime::rebind(ctx, facts, &volume, &pvc, now).await? {
             Rebind::Pending(next) => Ok(next),
             Rebind::Failed(reason, cause) => {
-                finish::end(
-                    ctx,
-                    facts,
-                    reason,
-                    &format!("{cause} {}", target.how_to_retry()),
-                    now,
-                )
-                .await
+                let message = format!("{cause} {}", target.how_to_retry());
+                finish::end(ctx, facts, reason, &message, now).await
             }
         },
     }
@@ -117,6 +112,7 @@ pub async fn apply(
 async fn await_pvc(ctx: &Context, facts: &RestoreFacts, now: Timestamp) -> Result<Next, Error> {
     release_job(ctx, facts).await?;
     delete_jobs(ctx, &Owner::of(&*facts.restore).jobs(ctx)).await?;
+
     let message = "Ready to populate a PVC whose spec.dataSourceRef names this Restore.";
     status::update(ctx, facts, |status| {
         status::reset(status, facts);
@@ -128,6 +124,7 @@ async fn await_pvc(ctx: &Context, facts: &RestoreFacts, now: Timestamp) -> Resul
 
 async fn restart(ctx: &Context, facts: &RestoreFacts, now: Timestamp) -> Result<Next, Error> {
     release_job(ctx, facts).await?;
+
     status::update(ctx, facts, |status| {
         let target = status.target.take();
         status::reset(status, facts);
@@ -145,6 +142,7 @@ async fn restart(ctx: &Context, facts: &RestoreFacts, now: Timestamp) -> Result<
 /// Starts populating a PVC. The snapshot is selected again for each PVC.
 async fn begin(ctx: &Context, facts: &RestoreFacts, pvc: &Pvc, now: Timestamp) -> Result<Next, Error> {
     release_job(ctx, facts).await?;
+
     let message = format!("Populating PVC {}.", pvc.name);
     status::update(ctx, facts, |status| {
         status::reset(status, facts);
@@ -159,6 +157,7 @@ async fn begin(ctx: &Context, facts: &RestoreFacts, pvc: &Pvc, now: Timestamp) -
         status::set_phase(status, facts, RestoreReason::Resolving, &message, now);
     })
     .await?;
+
     if facts.populating_uid().is_some() && !facts.is_background {
         let note = format!(
             "PVC {} is new or was re-created, so the restore runs again.",
@@ -191,14 +190,17 @@ async fn select(
     {
         snapshot.earlier_data_time = None;
     }
+
     release_job(ctx, facts).await?;
+
     let message = match &snapshot.kopia_snapshot_id {
         Some(id) => format!("Selected backup {id}."),
         None => "No backup was found, so the target stays unchanged.".to_owned(),
     };
     status::update(ctx, facts, |status| {
         status.resolved = Some(snapshot);
-        (status.queued_since, status.queued_seconds) = (None, None);
+        status.queued_since = None;
+        status.queued_seconds = None;
         status.job = None;
         status.attempts = None;
         status.retried_failure = None;
@@ -213,6 +215,7 @@ async fn select(
         status::set_phase(status, facts, RestoreReason::Restoring, &message, now);
     })
     .await?;
+
     if let Some(job) = &facts.job {
         jobs::set_ttl(ctx, &job.job).await?;
     }
@@ -223,6 +226,7 @@ async fn select(
 async fn monitor(ctx: &Context, facts: &RestoreFacts, job: &MoverJob, now: Timestamp) -> Result<Next, Error> {
     let repository = facts.repository_key().and_then(|key| ctx.cache.repository(&key));
     let state = jobs::monitor(ctx, job, repository.as_deref(), facts.restore.spec.mover.as_ref()).await?;
+
     let has_moved = match Target::of(&facts.restore).pvc_name(facts) {
         Some(pvc) if job.is_slow_to_start(now) => {
             colocation::is_misplaced(&ctx.client, &job.job, pvc).await?
@@ -238,9 +242,11 @@ async fn monitor(ctx: &Context, facts: &RestoreFacts, job: &MoverJob, now: Times
         status::update(ctx, facts, |status| status.job_uid = None).await?;
         return Ok(PROGRESS_INTERVAL.into());
     }
+
     let revoked = cleanup::sync_credentials(ctx, facts, &job.job).await?;
     let id = job::progress_id(facts);
     ctx.results.progress().expect(&id, &job.job.key().namespace);
+
     let writes = facts.stage() != Stage::Selecting;
     let reason = if let jobs::Progress::Blocked(blocked) = state {
         blocked.reason.into()
@@ -252,10 +258,17 @@ async fn monitor(ctx: &Context, facts: &RestoreFacts, job: &MoverJob, now: Times
         RestoreReason::Resolving
     };
     let is_slow = job.output.outcome().is_err() && job.is_past_startup(now);
+    let message = if is_slow {
+        Some(job.progress_message())
+    } else {
+        revoked
+    };
+
     status::update(ctx, facts, |status| {
         if writes && job.job.metadata.deletion_timestamp.is_none() {
             status.job_uid = Some(job.job.uid().to_owned());
         }
+
         // A new attempt counts the files of the earlier ones again, so only more than their total is progress.
         let reached = status
             .progress
@@ -271,7 +284,8 @@ async fn monitor(ctx: &Context, facts: &RestoreFacts, job: &MoverJob, now: Times
                 files_restored: 0,
             });
         }
-        if let Some(message) = is_slow.then(|| job.progress_message()).or(revoked) {
+
+        if let Some(message) = message {
             status::set_phase(status, facts, reason, &message, now);
         }
     })
@@ -301,11 +315,13 @@ async fn retry(
     if let Some((requeue, job)) = facts.requeue.as_ref().zip(job) {
         requeue.record(ctx, job);
     }
+
     // With `backoffLimit`, an earlier pod of the Job may have run.
     let has_failed_pod = job
         .and_then(|job| job.status.as_ref())
         .is_some_and(|status| status.failed > 0);
     let never_ran = facts.requeue.is_some() && !has_failed_pod;
+
     let attempts = facts.status().attempts.unwrap_or(0).saturating_add(1);
     let backoff = if facts.stage().is_under_way() {
         backoff::RESTORE
@@ -317,6 +333,7 @@ async fn retry(
         Some(_) => cause.to_owned(),
         None => format!("{}. Retrying at {next}.", cause.trim_end_matches('.')),
     };
+
     status::update(ctx, facts, |status| {
         status.attempts = Some(attempts);
         if !never_ran {
@@ -333,6 +350,7 @@ async fn retry(
         status::set_phase(status, facts, reason, &message, now);
     })
     .await?;
+
     if let Some(job) = job
         && !keeps_job
     {
@@ -355,8 +373,6 @@ async fn retry_with_group(
 
     let cause =
         format!("The repository's file server ignores supplemental groups. Starting a Job with group {gid}.");
-    let record_group =
-        |status: &mut RestoreStatus| set_primary_group(status.user.get_or_insert_default(), gid.into());
     retry(
         ctx,
         facts,
@@ -364,7 +380,9 @@ async fn retry_with_group(
         &cause,
         Some(now),
         now,
-        record_group,
+        |status| {
+            set_primary_group(status.user.get_or_insert_default(), gid.into());
+        },
     )
     .await
 }
@@ -377,38 +395,44 @@ async fn create_pvc(
     now: Timestamp,
 ) -> Result<Next, Error> {
     cleanup::sync_credentials_while_waiting(ctx, facts).await?;
-    let result = async {
-        let blocked = match create.await {
-            Err(StartError::Blocked(blocked)) if facts.target_pvc().is_none() => blocked,
-            result => return result.map(|()| PROGRESS_INTERVAL.into()),
-        };
-        // Restores that start together can fill a quota with their prime PVCs, and would then wait for each other.
-        let workloads = Workloads::of(&ctx.client, facts.namespace());
-        let switches = facts.prime_pvc.is_some() && in_place::is_needed(ctx, facts, &workloads).await?;
-        // No ResourceQuota covers the volume of a central Job until the tenant's PVC exists, so it is given up too.
-        if !switches && facts.central.is_none() {
-            return Err(StartError::Blocked(blocked));
+
+    let result = match create.await {
+        Ok(()) => Ok(PROGRESS_INTERVAL.into()),
+        Err(StartError::Blocked(blocked)) if facts.target_pvc().is_none() => {
+            Box::pin(release_volume(ctx, facts, blocked, now)).await
         }
-        let give_up = |status: &mut RestoreStatus| {
-            forget_volume(status);
-            if switches {
-                in_place::record(status);
-            }
-        };
-        let next = retry(
-            ctx,
-            facts,
-            blocked.reason.into(),
-            &blocked.message,
-            None,
-            now,
-            give_up,
-        )
-        .await?;
-        delete_jobs(ctx, &Owner::of(&*facts.restore).jobs(ctx)).await?;
-        Ok(next)
+        Err(error) => Err(error),
     };
-    start::report_if_blocked(ctx, facts, Box::pin(result).await, now).await
+    start::report_if_blocked(ctx, facts, result, now).await
+}
+
+/// Gives up the volume of a Restore whose PVC was rejected, and schedules another attempt. Returns `blocked` if the
+/// Restore should keep its volume and wait.
+async fn release_volume(
+    ctx: &Context,
+    facts: &RestoreFacts,
+    blocked: Blocked,
+    now: Timestamp,
+) -> Result<Next, StartError> {
+    // Restores that start together can fill a quota with their prime PVCs, and would then wait for each other.
+    let workloads = Workloads::of(&ctx.client, facts.namespace());
+    let switches_to_in_place =
+        facts.prime_pvc.is_some() && in_place::is_needed(ctx, facts, &workloads).await?;
+    // No ResourceQuota covers the volume of a central Job until the tenant's PVC exists, so it is given up too.
+    if !switches_to_in_place && facts.central.is_none() {
+        return Err(StartError::Blocked(blocked));
+    }
+
+    let reason = blocked.reason.into();
+    let next = retry(ctx, facts, reason, &blocked.message, None, now, |status| {
+        forget_volume(status);
+        if switches_to_in_place {
+            in_place::record(status);
+        }
+    })
+    .await?;
+    delete_jobs(ctx, &Owner::of(&*facts.restore).jobs(ctx)).await?;
+    Ok(next)
 }
 
 /// Makes the next attempt start on a new volume.
@@ -418,6 +442,7 @@ fn forget_volume(status: &mut RestoreStatus) {
     if let Some(timing) = &mut status.timing {
         timing.end_time = None;
     }
+
     if let Some(target) = &mut status.target {
         target.pvc_prime = None;
         target.volume = None;

@@ -25,6 +25,7 @@ use std::time::Duration;
 const MAX_AGE: SignedDuration = SignedDuration::from_secs(15);
 /// How often the pods of a deleted Restore are listed. A finalizer or an unreachable node can keep a pod forever.
 const MAX_POLLS: u32 = 120;
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The Restores that have marked their PVC, but whose pod has not started.
 #[derive(Default)]
@@ -57,6 +58,7 @@ impl Observation {
         if !is_unstarted || facts.stage().snapshot_to_write().is_none() || !record::is_first_writer(facts) {
             return None;
         }
+
         let pvc = facts.target_pvc()?;
         Some(Self {
             restore_uid: facts.restore.uid()?,
@@ -84,6 +86,7 @@ pub async fn reconcile_deleted(ctx: &Context, key: &ObjectKey) -> Result<Next, E
     let Some(mut last) = last.filter(|last| now.duration_since(last.time) <= MAX_AGE) else {
         return Ok(Next::AwaitChange);
     };
+
     // The Job can start a pod until garbage collection has deleted it.
     let has_job = ctx
         .cache
@@ -101,6 +104,7 @@ pub async fn reconcile_deleted(ctx: &Context, key: &ObjectKey) -> Result<Next, E
         &ListParams::default().labels(&selector),
     )
     .await?;
+
     last.polls += 1;
     if pods.iter().any(has_started) || last.polls >= MAX_POLLS {
         return Ok(Next::AwaitChange);
@@ -108,8 +112,15 @@ pub async fn reconcile_deleted(ctx: &Context, key: &ObjectKey) -> Result<Next, E
     if has_job || !pods.is_empty() {
         last.time = now;
         ctx.unstarted_restores.0.lock().insert(key.clone(), last);
-        return Ok(Next::After(Duration::from_secs(1)));
+        return Ok(Next::After(POLL_INTERVAL));
     }
+
+    remove_record(ctx, key, last).await?;
+    Ok(Next::AwaitChange)
+}
+
+/// Removes the PVC's record, provided that it still describes only the deleted Restore `key`.
+async fn remove_record(ctx: &Context, key: &ObjectKey, last: Observation) -> Result<(), Error> {
     // Another Restore that has begun to write relies on the existing record.
     let others = ctx
         .cache
@@ -121,6 +132,7 @@ pub async fn reconcile_deleted(ctx: &Context, key: &ObjectKey) -> Result<Next, E
             .and_then(|status| status.timing.as_ref()?.start_time);
         other.name_any() != key.name && start.is_some_and(|start| start >= last.record.time)
     });
+
     let api = ctx.api::<PersistentVolumeClaim>(&key.namespace);
     let pvc = read::find(&api, &last.pvc).await?;
     if let Some(pvc) = pvc
@@ -133,7 +145,7 @@ pub async fn reconcile_deleted(ctx: &Context, key: &ObjectKey) -> Result<Next, E
             .patch_unversioned(&api, &last.pvc, &Patch::Merge(patch))
             .await?;
     }
-    Ok(Next::AwaitChange)
+    Ok(())
 }
 
 /// The kubelet also reports a deleted pod as failed if it never ran, but its containers then have no ID.

@@ -45,18 +45,21 @@ fn precondition(facts: &RestoreFacts, target: Target<'_>) -> Option<RestoreStep>
         );
         return Some(RestoreStep::Fail(RestoreReason::Copied, message));
     }
+
     if !facts.spec_errors.is_empty() {
         return Some(RestoreStep::Fail(
             RestoreReason::InvalidSpec,
             facts.spec_errors.join("; "),
         ));
     }
+
     if let Some(step) = delete_obsolete_jobs(facts) {
         return Some(step);
     }
     if facts.is_outdated() {
         return Some(RestoreStep::Restart);
     }
+
     if let Some(message) = &facts.quota_refusal {
         return Some(RestoreStep::Fail(RestoreReason::RestoreFailed, message.clone()));
     }
@@ -76,6 +79,7 @@ fn requeue(facts: &RestoreFacts) -> Option<RestoreStep> {
         let message = requeue.message.clone();
         return Some(RestoreStep::Retry(Reason::PodNotStarted.into(), message, None));
     }
+
     // The step stops the Job with a deadline before it writes the status. If that write failed, the deadline must not
     // be taken for the user's.
     let configured = facts

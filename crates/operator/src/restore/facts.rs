@@ -203,8 +203,10 @@ impl RestoreFacts {
     /// The PVC that ends up with the data, if it exists.
     #[must_use]
     pub fn target_pvc(&self) -> Option<&Pvc> {
-        let is_populated = |pvc: &&Pvc| self.populating_uid() == Some(&pvc.uid);
-        self.named_pvc.as_ref().or(self.claims.iter().find(is_populated))
+        self.named_pvc.as_ref().or_else(|| {
+            let uid = self.populating_uid()?;
+            self.claims.iter().find(|pvc| pvc.uid == uid)
+        })
     }
 
     /// Whether `pvc` claims to have been created by this Restore.
@@ -225,6 +227,19 @@ impl RestoreFacts {
     pub fn targets_block_volume(&self) -> bool {
         self.target_pvc()
             .map_or_else(|| self.reads_block_volume(), |pvc| is_block(&pvc.object))
+    }
+
+    /// When the first restore Job was recorded.
+    #[must_use]
+    pub fn started_at(&self) -> Option<Timestamp> {
+        self.status().timing.as_ref()?.start_time
+    }
+
+    /// Whether `spec.options.skipExisting` is set.
+    #[must_use]
+    pub fn skips_existing(&self) -> bool {
+        let options = self.restore.spec.options.as_ref();
+        options.is_some_and(|options| options.skip_existing == Some(true))
     }
 
     /// Whether a Job of the current stage exists or has existed.

@@ -26,6 +26,7 @@ pub async fn written(
 ) -> Result<Next, Error> {
     let mut after = facts.status().clone();
     set_statistics(&mut after, written, now);
+
     if let Some(cause) = &written.failed {
         return end_with(ctx, facts, after, RestoreReason::MetadataNotRestored, cause, now).await;
     }
@@ -33,6 +34,7 @@ pub async fn written(
         let message = summary(facts, &after);
         return end_with(ctx, facts, after, RestoreReason::RestoreSucceeded, &message, now).await;
     }
+
     // The Job gets no TTL, because it may own the prime PVC.
     release_job(ctx, facts).await?;
     let message = "The data is restored. Waiting for the volume to be bound.";
@@ -49,6 +51,7 @@ fn set_statistics(status: &mut RestoreStatus, written: &Written, now: Timestamp)
     });
     status.retried_failure = None;
     status.not_restored = written.not_set.as_ref().map(not_restored);
+
     let timing = status.timing.get_or_insert_default();
     timing.end_time = Some(now);
     timing.duration_seconds = Some(now.duration_since(timing.start_time.unwrap_or(now)).as_secs());
@@ -110,11 +113,13 @@ async fn end_with(
 ) -> Result<Next, Error> {
     let failed = reason.class() == ReasonClass::Failed;
     release_job(ctx, facts).await?;
+
     if failed {
         new_pvc::delete_reservation(ctx, facts).await?;
     } else if let Some(target) = &mut after.target {
         target.pvc_prime = None;
     }
+
     after.failure = failed.then(|| RunFailure {
         class: reason.reason().to_string(),
         message: message.to_owned(),
@@ -122,12 +127,14 @@ async fn end_with(
     after.target_unchanged = failed && write::is_target_unchanged(facts);
     after.next_attempt_at = None;
     after.retried_failure = None;
+
     Box::pin(record::ended(ctx, facts, &after, reason, now)).await?;
     status::mark_attempted(&mut after, facts);
     status::set_phase(&mut after, facts, reason, message, now);
     if status::update(ctx, facts, |status| *status = after).await? {
         publish_result(ctx, facts, reason, message, now).await;
     }
+
     // If the operator stops here, the next reconcile deletes or expires the Jobs.
     match &facts.job {
         _ if !failed && Target::of(&facts.restore).uses_prime() => {
@@ -151,19 +158,16 @@ async fn publish_result(
     if !Target::of(&facts.restore).has_volume() || facts.restore.spec.dry_run {
         return;
     }
+
     let failed = reason.class() == ReasonClass::Failed;
     let (kind, action, result) = if failed {
         (EventType::Warning, "ReadConditions", BackupResult::Failed)
     } else {
         (EventType::Normal, "Restore", BackupResult::Succeeded)
     };
-    let start = facts
-        .status()
-        .timing
-        .as_ref()
-        .and_then(|timing| timing.start_time);
-    let took = start.map_or(0.0, |start| now.duration_since(start).as_secs_f64());
-    ctx.metrics.restored(result, took);
+
+    let duration = now.duration_since(facts.started_at().unwrap_or(now));
+    ctx.metrics.restored(result, duration.as_secs_f64());
     ctx.events
         .publish(&facts.restore, kind, reason.reason(), message, action)
         .await;
@@ -178,6 +182,7 @@ pub fn summary(facts: &RestoreFacts, status: &RestoreStatus) -> String {
     } else {
         units::count(progress.files_restored, "file")
     };
+
     // The engines also count the files that a rollback did not need to write.
     let options = facts.restore.spec.options.as_ref();
     let is_rollback = options.is_some_and(|options| options.enable_file_deletion);
@@ -186,6 +191,7 @@ pub fn summary(facts: &RestoreFacts, status: &RestoreStatus) -> String {
     } else {
         ""
     };
+
     let earlier = status
         .resolved
         .as_ref()
@@ -198,6 +204,7 @@ pub fn summary(facts: &RestoreFacts, status: &RestoreStatus) -> String {
         .owner_change()
         .map_or_else(String::new, |sentence| format!(" {sentence}"));
     let caveat = metadata_caveat(facts, status.not_restored.as_ref());
+
     format!(
         "Restored {restored} ({}){unchanged}.{loss}{owners}{caveat}",
         units::bytes(progress.bytes_restored)
@@ -212,6 +219,7 @@ fn metadata_caveat(facts: &RestoreFacts, missing: Option<&NotRestored>) -> Strin
         return " Owners, modes and times were not verified. Unless skipExisting is set, see the Job's log."
             .into();
     };
+
     let subject = match missing.owners + missing.modes + missing.xattrs + missing.special_files {
         0 => return String::new(),
         1 => "1 file attribute or special file was".to_owned(),
@@ -222,13 +230,7 @@ fn metadata_caveat(facts: &RestoreFacts, missing: Option<&NotRestored>) -> Strin
         .first()
         .map_or_else(String::new, |first| format!(" (first: {first})"));
 
-    if facts
-        .restore
-        .spec
-        .options
-        .iter()
-        .any(|options| options.skip_existing == Some(true))
-    {
+    if facts.skips_existing() {
         format!(
             " At least {subject} not restored{example}; see status.notRestored. skipExisting prevents a full check."
         )

@@ -22,6 +22,7 @@ pub fn name(facts: &RestoreFacts) -> String {
     if let (Stage::HandingOver, Some(job)) = (facts.stage(), &facts.status().job) {
         return job.name.clone();
     }
+
     let mut name = format!("{}-restore", facts.key().name);
     if let Some(uid) = facts.populating_uid() {
         name.push_str(&format!("-{}", short_hash(uid)));
@@ -90,6 +91,7 @@ pub fn mover(
         options: _,
         dry_run: _,
     } = &facts.restore.spec;
+
     let mut mover = Mover::new(
         ctx,
         repository,
@@ -113,12 +115,18 @@ pub fn is_privileged(restore: &Restore) -> bool {
     restore.spec.mover.as_ref().is_some_and(MoverSpec::needs_consent)
 }
 
-/// The result of a Job, and the error message that accompanies it.
+/// The result that a Job has reported.
 #[must_use]
-pub fn result(job: &MoverJob) -> Option<(RestoreResult, Option<String>)> {
-    let outcome = job.output.outcome().ok()?.clone();
-    let OperationResult::Restore(result) = outcome.result else {
+pub fn result(job: &MoverJob) -> Option<RestoreResult> {
+    let OperationResult::Restore(result) = &job.output.outcome().ok()?.result else {
         return None;
     };
-    Some((result, outcome.error.map(|failure| failure.message)))
+    Some(result.clone())
+}
+
+/// The error message that accompanies a Job's [`result`].
+#[must_use]
+pub fn error_message(job: &MoverJob) -> Option<String> {
+    let failure = job.output.outcome().ok()?.error.as_ref()?;
+    Some(failure.message.clone())
 }

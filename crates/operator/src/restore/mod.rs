@@ -63,6 +63,7 @@ pub(crate) async fn reconcile(ctx: &Context, restore: Arc<Restore>) -> Result<Ne
         ctx.writer.delete_unchanged(&*restore).await?;
         return Ok(Next::AwaitChange);
     }
+
     let facts = Box::pin(observe(ctx, restore)).await?;
     cancel::remember(ctx, &facts, now);
     let step = decide(&facts, now);
@@ -76,6 +77,7 @@ pub(crate) async fn record_uid(ctx: &Context, restore: Arc<Restore>) -> Result<A
     if Target::of(&restore).repeats() || Start::of(&restore.metadata) != Start::NotRecorded {
         return Ok(restore);
     }
+
     let uid = restore.metadata.uid.as_deref().unwrap_or_default();
     let patch = json!({ "metadata": { "annotations": { names::STARTED_UID: uid } } });
     Ok(Arc::new(ctx.writer.update(&*restore, patch).await?))

@@ -32,7 +32,7 @@ use crate::repository_state::{self, storage::Address};
 use holdfast_api::{Restore, names};
 use holdfast_core::identity::SourceIdentity;
 use holdfast_core::reasons::Reason;
-use kube::ResourceExt as _;
+use kube::{Resource as _, ResourceExt as _};
 use std::sync::Arc;
 
 /// Reads the facts from the cache and the API server. Changes nothing.
@@ -160,14 +160,17 @@ async fn observe_repository(ctx: &Context, facts: &mut RestoreFacts) -> Result<(
         Err(StartError::Blocked(blocked)) => Err(blocked),
         Err(StartError::Failed(error)) => return Err(error),
     };
-    if let (Ok(view), Some(identity)) = (&repository, facts.resolved().and_then(|r| r.identity.clone())) {
+
+    if let Ok(view) = &repository
+        && let Some(identity) = facts.resolved().and_then(|resolved| resolved.identity.clone())
+    {
         let named = SourceIdentity {
             username: identity.username,
             hostname: identity.hostname,
         };
-        let recorded = access::is_recorded(&ctx.cache, facts, view, &named);
+        let origin = access::identity_origin(&ctx.cache, facts, view, &named);
         facts.owning_namespace = Some(crate::identity::owning_namespace(
-            &ctx.cache, view, &named, recorded,
+            &ctx.cache, view, &named, origin,
         ));
     }
     facts.repository = Some(repository);
@@ -196,6 +199,7 @@ async fn usable_repository(
     if let Some(message) = access::missing_consent(ctx, facts).await? {
         return Err(blocked(Reason::RestoreNotAllowed, message));
     }
+
     let view = match reader(ctx, facts) {
         Some(view) => view,
         None => repository_state::access::find(&ctx.cache, facts.repository_key().as_ref())?,
@@ -208,6 +212,7 @@ async fn usable_repository(
         );
         return Err(blocked(Reason::RepositoryNotReady, message));
     }
+
     facts.project_credentials = jobs::check_with_projection(
         ctx,
         &view,
@@ -216,7 +221,13 @@ async fn usable_repository(
     )
     .await?;
     if job::is_privileged(&facts.restore) {
-        privileged::check(ctx, "Restore", &key, Reason::PrivilegedMoverNotPermitted).await?;
+        privileged::check(
+            ctx,
+            &Restore::kind(&()),
+            &key,
+            Reason::PrivilegedMoverNotPermitted,
+        )
+        .await?;
     }
     Ok(view)
 }
@@ -247,10 +258,12 @@ async fn is_obsolete(ctx: &Context, facts: &RestoreFacts, job: &JobView) -> Resu
     if is_current || (prime::is_owned_by(facts, job) && !facts.is_outdated()) {
         return Ok(false);
     }
+
     if job.metadata.deletion_timestamp.is_some() {
         // Its pod may still write, so the next Job has to wait.
         return Ok(!is_finished && !job.is_terminal());
     }
+
     let holds_slot = central::is_central(ctx, job) && job.spec.ttl_seconds_after_finished.is_none();
     let holds_volume = Target::of(&facts.restore).may_hold_prime(facts, job);
     Ok(holds_slot || holds_volume || (!job.is_terminal() && !is_completing(ctx, job).await?))

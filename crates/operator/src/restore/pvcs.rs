@@ -158,23 +158,24 @@ pub fn stores_repository(view: &RepositoryView, namespace: &str, pvc: &str) -> b
     in_scope && view.storage().pvc_name() == Some(pvc)
 }
 
+/// Whether the PVC gets no volume until a pod that uses it is scheduled.
 pub async fn waits_for_consumer(ctx: &Context, pvc: &Pvc) -> Result<bool, Error> {
     Ok(!pvc.object.annotations().contains_key(SELECTED_NODE) && follows_consumer(ctx, pvc).await?)
 }
 
 /// Whether the PVC's StorageClass uses `WaitForFirstConsumer`.
 pub async fn follows_consumer(ctx: &Context, pvc: &Pvc) -> Result<bool, Error> {
-    let class = pvc
-        .object
-        .spec
-        .as_ref()
-        .and_then(|s| s.storage_class_name.as_deref());
-    let Some(class) = class.filter(|c| !c.is_empty()) else {
+    let spec = pvc.object.spec.as_ref();
+    let class_name = spec
+        .and_then(|spec| spec.storage_class_name.as_deref())
+        .unwrap_or_default();
+    if class_name.is_empty() {
         return Ok(false);
-    };
+    }
+
     let api: Api<StorageClass> = Api::all(ctx.client.clone());
-    let class = find(&api, class).await?;
-    Ok(class.is_some_and(|c| c.volume_binding_mode.as_deref() == Some("WaitForFirstConsumer")))
+    let class = find(&api, class_name).await?;
+    Ok(class.is_some_and(|class| class.volume_binding_mode.as_deref() == Some("WaitForFirstConsumer")))
 }
 
 #[cfg(test)]

@@ -28,15 +28,15 @@ pub async fn started(ctx: &Context, facts: &RestoreFacts, now: Timestamp) -> Res
     let Some(pvc) = filled_pvc(facts) else {
         return Ok(());
     };
+
     let snapshots = ctx
         .cache
         .snapshots_with([Term::Pvc(facts.namespace(), &pvc.name_any())]);
-    if health::facts(Some(&PvcState::of(pvc)), &snapshots, now)
-        .unfinished_restore
-        .is_some()
-    {
+    let health = health::facts(Some(&PvcState::of(pvc)), &snapshots, now);
+    if health.unfinished_restore.is_some() {
         return Ok(());
     }
+
     let record = UnfinishedRestore {
         pvc_uid: pvc.uid().unwrap_or_default(),
         restore: facts.restore.name_any(),
@@ -63,6 +63,7 @@ pub async fn ended(
     let Some((pvc, backup)) = filled_pvc(facts).zip(facts.resolved()) else {
         return Ok(());
     };
+
     let overwrites = facts.restore.spec.target.pvc_ref.is_some();
     let is_left_empty = reason == RestoreReason::NoSnapshot && !overwrites;
     if reason != RestoreReason::RestoreSucceeded && !is_left_empty {
@@ -72,11 +73,11 @@ pub async fn ended(
             Ok(())
         };
     }
+
     let volume = provenance::read_volume(ctx, pvc).await?;
-    let mut options = facts.restore.spec.options.iter();
     let record = if is_left_empty {
         Some(holdfast_api::provenance::of_empty(pvc, volume.as_ref()))
-    } else if overwrites && options.any(|options| options.skip_existing == Some(true)) {
+    } else if overwrites && facts.skips_existing() {
         // The files of a fresh installation stay, so the volume may still lack the backup's data.
         None
     } else {
@@ -95,6 +96,7 @@ pub async fn ended(
             )
         })
     };
+
     let mut annotations = json!({ names::RESTORE_UNFINISHED: null });
     if let Some(record) = record {
         if let Some(volume) = &volume {
@@ -119,11 +121,7 @@ pub async fn wrote_nothing(ctx: &Context, facts: &RestoreFacts) -> Result<(), Er
 pub fn is_first_writer(facts: &RestoreFacts) -> bool {
     let record = filled_pvc(facts).and_then(|pvc| UnfinishedRestore::of(&pvc.metadata));
     // An earlier Restore can have had the same name.
-    let started = facts
-        .status()
-        .timing
-        .as_ref()
-        .and_then(|timing| timing.start_time);
+    let started = facts.started_at();
     record
         .zip(started)
         .is_some_and(|(record, started)| record.job == job::name(facts) && started <= record.time)
@@ -142,12 +140,9 @@ async fn annotate(
 ) -> Result<(), Error> {
     let api = ctx.api::<PersistentVolumeClaim>(facts.namespace());
     let patch = Patch::Merge(json!({ "metadata": { "uid": pvc.uid(), "annotations": annotations } }));
-    match ctx
-        .writer
-        .patch_unversioned(&api, &pvc.name_any(), &patch)
-        .await
-        .map_err(Error::from)
-    {
+
+    let result = ctx.writer.patch_unversioned(&api, &pvc.name_any(), &patch).await;
+    match result.map_err(Error::from) {
         // Another admission policy must not keep a stopped application from its data. The volume has its own marker.
         Err(error) if error.is_rejection() => {
             let note = format!(

@@ -48,6 +48,7 @@ impl<'a> Stage<'a> {
             Some(RestorePhase::Unknown) => return Self::Unknown,
             Some(RestorePhase::Pending | RestorePhase::Resolving | RestorePhase::Restoring) | None => {}
         }
+
         let Some(snapshot) = &status.resolved else {
             return Self::Selecting;
         };

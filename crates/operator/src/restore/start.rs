@@ -33,6 +33,7 @@ pub async fn lookup(
         Some(selection) => selection.paths.clone(),
         None => vec!["/".to_owned()],
     };
+
     let mover = job::mover(ctx, facts, repository, Operation::Resolve { wanted });
     let message = format!("Job {} is searching the repository for the backup.", mover.key());
     lookup_job(ctx, facts, mover, &message, now).await
@@ -46,9 +47,10 @@ pub async fn lookup_job(
     message: &str,
     now: Timestamp,
 ) -> Result<Next, Error> {
-    let record =
-        |status: &mut RestoreStatus| status::set_phase(status, facts, RestoreReason::Resolving, message, now);
-    let result = Box::pin(record_or_create(ctx, facts, mover, record)).await;
+    let start = record_or_create(ctx, facts, mover, |status| {
+        status::set_phase(status, facts, RestoreReason::Resolving, message, now);
+    });
+    let result = Box::pin(start).await;
     report_if_blocked(ctx, facts, result, now).await
 }
 
@@ -64,6 +66,7 @@ pub async fn writing(
     let mut mover = request::mover(ctx, facts, snapshot, repository);
     let workloads = Workloads::of(&ctx.client, facts.namespace());
     let user = Box::pin(user::apply(ctx, facts, snapshot, &workloads, &mut mover)).await?;
+
     if facts.status().timing.is_none()
         && Box::pin(in_place::is_needed(ctx, facts, &workloads)).await?
         && !facts.restore.spec.dry_run
@@ -71,35 +74,33 @@ pub async fn writing(
         status::update(ctx, facts, in_place::record).await?;
         return Ok(Next::AwaitChange);
     }
+
     Box::pin(target.schedule(ctx, facts, &workloads, &mut mover)).await?;
     if !target.runs_job(facts) {
         if status::update(ctx, facts, |status| status.user = Some(user)).await? {
             return Ok(Next::AwaitChange);
         }
-        return Ok(Box::pin(finish::end(
-            ctx,
-            facts,
-            RestoreReason::RestoreSucceeded,
-            TARGET_SKIPPED,
-            now,
-        ))
-        .await?);
+        let end = finish::end(ctx, facts, RestoreReason::RestoreSucceeded, TARGET_SKIPPED, now);
+        return Ok(Box::pin(end).await?);
     }
+
+    let action = if facts.restore.spec.dry_run {
+        "checking"
+    } else {
+        "restoring to"
+    };
     let message = format!(
-        "Job {} is {} PVC {} as user {}.",
+        "Job {} is {action} PVC {} as user {}.",
         mover.key(),
-        if facts.restore.spec.dry_run {
-            "checking"
-        } else {
-            "restoring to"
-        },
         target.pvc_name(facts).unwrap_or_default(),
         user.uid.unwrap_or_default()
     );
+
     // The Job is created only after the status names it.
     if facts.status().job.is_some() {
         super::record::started(ctx, facts, now).await?;
     }
+
     let record = |status: &mut RestoreStatus| {
         // From the first start until the Restore ends, an admission policy keeps new pods off an existing volume.
         status
@@ -143,10 +144,12 @@ async fn record_or_create(
         limits::keep_after(ctx, &Dirty::Restore(facts.key()), recorded)?;
         return Ok(Next::AwaitChange);
     }
+
     ctx.results
         .progress()
         .expect(&job::progress_id(facts), &key.namespace);
     jobs::start(ctx, mover).await?;
+
     // A recorded Job can have waited too, for example after a restart of the operator.
     if facts.status().queued_since.is_some() {
         status::update(ctx, facts, record).await?;

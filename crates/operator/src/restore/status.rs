@@ -38,6 +38,7 @@ pub async fn update(
     let mut status = before.clone();
     change(&mut status);
     status.source_kind = Some(source_kind(facts).to_owned());
+
     let Some(patch) = diff::merge_patch(before, &status) else {
         return Ok(false);
     };
@@ -67,6 +68,7 @@ pub fn set_phase(
         ReasonClass::Done => (RestorePhase::Completed, State::Ready),
         ReasonClass::Failed => (RestorePhase::Failed, State::Stalled),
     };
+
     status.observed_generation = facts.restore.metadata.generation;
     status.phase = Some(phase);
     if reason.reason() == Reason::ConcurrencyLimitReached {
@@ -74,11 +76,13 @@ pub fn set_phase(
     } else if status.queued_since.take().is_some() {
         status.queued_seconds = facts.queued_for(now).as_secs().try_into().ok();
     }
+
     let mut list = ConditionSet::new(&mut status.conditions, &facts.restore.metadata, now);
     if facts.is_background && reason != RestoreReason::InvalidSpec {
         return list.set_state(State::Ready, reason.reason(), message);
     }
     list.set_state(state, reason.reason(), message);
+
     if reason == RestoreReason::Blocked(Reason::PrivilegedMoverNotPermitted) {
         list.set(MOVER_PERMITTED, ConditionStatus::False, reason.reason(), message);
     } else if !job::is_privileged(&facts.restore) {
@@ -86,6 +90,7 @@ pub fn set_phase(
     } else if status.job.is_some() {
         privileged::set_permitted(&mut list);
     }
+
     if MISSING_REFERENT.contains(&reason) {
         list.set(
             RESTORE_REFERENT_AVAILABLE,
@@ -121,13 +126,14 @@ fn source_kind(facts: &RestoreFacts) -> &'static str {
 /// Returns to the stage `Selecting`. Keeps what outlasts one PVC, including the PVCs already attempted in this generation.
 pub fn reset(status: &mut RestoreStatus, facts: &RestoreFacts) {
     let conditions = std::mem::take(&mut status.conditions);
-    let mut ended = std::mem::take(&mut status.finished_pvc_uids);
+    let mut finished_pvc_uids = std::mem::take(&mut status.finished_pvc_uids);
     if facts.is_edited() {
-        ended.clear();
+        finished_pvc_uids.clear();
     }
+
     *status = RestoreStatus {
         conditions,
-        finished_pvc_uids: ended,
+        finished_pvc_uids,
         source_kind: status.source_kind.take(),
         test: status.test.take(),
         ..RestoreStatus::default()
@@ -139,13 +145,13 @@ pub fn mark_attempted(status: &mut RestoreStatus, facts: &RestoreFacts) {
     let Some(uid) = facts.populating_uid() else {
         return;
     };
+
     if facts.is_edited() {
         status.finished_pvc_uids.clear();
     }
-    let exists = |uid: &str| facts.claims.iter().any(|pvc| pvc.uid == uid);
     status
         .finished_pvc_uids
-        .retain(|other| other != uid && exists(other));
+        .retain(|other| other != uid && facts.claims.iter().any(|pvc| pvc.uid == *other));
     status.finished_pvc_uids.push(uid.to_owned());
 }
 
@@ -161,6 +167,7 @@ pub async fn report_wait(
         set_phase(status, facts, reason, message, now)
     })
     .await?;
+
     let previous = conditions::get(&facts.status().conditions, conditions::READY);
     let needs_consent = matches!(
         reason,

@@ -103,6 +103,7 @@ impl RestoreStep {
                 return Self::Fail(RestoreReason::RestoreFailed, message);
             }
         };
+
         let message = failure.message;
         match failure.class {
             FailureClass::BackendUnreachable => Self::Retry(RestoreReason::BackendUnreachable, message, None),

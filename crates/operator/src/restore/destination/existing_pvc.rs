@@ -53,22 +53,22 @@ pub async fn conflicting_pod(ctx: &Context, facts: &RestoreFacts) -> Result<Opti
     let Some(pvc) = exclusive_pvc(&facts.restore) else {
         return Ok(None);
     };
-    let start = facts
-        .status()
-        .timing
-        .as_ref()
-        .and_then(|timing| timing.start_time);
-    let ran_meanwhile = |pod: &Pod| {
-        let created = pod.creation_timestamp().map(|time| time.0);
-        facts.has_had_job() && created.zip(start).is_some_and(|(created, start)| created > start)
-    };
+
     let no_movers = ListParams::default().labels(&format!("!{}", names::OP_LABEL));
     let pods = read::list(&ctx.api::<Pod>(facts.namespace()), &no_movers).await?;
     let found = pods.iter().find(|pod| {
         let has_ended = matches!(phase(pod), "Succeeded" | "Failed");
-        (!has_ended || ran_meanwhile(pod)) && pod.spec.iter().any(|spec| uses_pvc(spec, pvc))
+        (!has_ended || was_created_during_restore(facts, pod))
+            && pod.spec.iter().any(|spec| uses_pvc(spec, pvc))
     });
     Ok(found.map(|pod| pod.name_any()))
+}
+
+fn was_created_during_restore(facts: &RestoreFacts, pod: &Pod) -> bool {
+    let Some(start) = facts.started_at() else {
+        return false;
+    };
+    facts.has_had_job() && pod.creation_timestamp().is_some_and(|created| created.0 > start)
 }
 
 /// Waits for the PVC to exist, and for at most [`MAX_WAIT`] for a conflicting pod to stop. Once a Job may have written,
@@ -82,12 +82,14 @@ pub fn check(facts: &RestoreFacts, now: Timestamp) -> Option<RestoreStep> {
             POLL_INTERVAL,
         ));
     };
+
     if facts.recorded_pvc_uid().is_some_and(|recorded| recorded != uid) {
         let message = format!(
             "PVC {pvc} was replaced during the restore. The new PVC was not changed. To fill it, create a new Restore."
         );
         return Some(RestoreStep::Fail(RestoreReason::RestoreFailed, message));
     }
+
     let pod = facts.conflicting_pod.as_ref()?;
     // Without a time, the command would restore the newest backup instead of the one that the user chose.
     let rollback = Command::new("rollback")
@@ -101,6 +103,7 @@ pub fn check(facts: &RestoreFacts, now: Timestamp) -> Option<RestoreStep> {
         );
         return Some(RestoreStep::Fail(RestoreReason::RestoreFailed, message));
     }
+
     let until = facts
         .resolved()?
         .pinned_at
@@ -113,6 +116,7 @@ pub fn check(facts: &RestoreFacts, now: Timestamp) -> Option<RestoreStep> {
         );
         return Some(RestoreStep::Fail(RestoreReason::TargetUnsuitable, message));
     }
+
     let message = format!(
         "Waiting for pod {pod} to stop using PVC {pvc}, because a volume that is restored while in use can be \
          corrupted. The Restore fails at {until:.0}. Stop the pod's workload, or delete this Restore and run `{rollback}`."
@@ -129,12 +133,14 @@ pub fn check_other_jobs(ctx: &Context, facts: &RestoreFacts) -> Result<(), Block
     let Some(pvc) = exclusive_pvc(&facts.restore) else {
         return Ok(());
     };
+
     if let Some(snapshot) = running_backup(ctx, facts, pvc) {
         let message = format!(
             "Waiting for Snapshot {snapshot} to finish reading the target PVC, because it would store a half-restored volume."
         );
         return Err(Blocked::new(Reason::WaitingForBackup, message));
     }
+
     if let Some(other) = first_writer(ctx, facts, pvc).filter(|first| *first != facts.restore.name_any()) {
         let message = format!("Waiting for Restore {other} to finish writing to the target PVC.");
         return Err(Blocked::new(Reason::WaitingForRestore, message));
@@ -167,6 +173,7 @@ fn running_backup(ctx: &Context, facts: &RestoreFacts, pvc: &str) -> Option<Stri
             && job.label(names::OP_LABEL) == Some(names::OP_BACKUP)
             && !job.is_terminal()
     });
+
     running.iter().find_map(|job| {
         let name = job.annotation(names::JOB_OWNER)?;
         let snapshot = ctx.cache.snapshot(&ObjectKey::new(namespace, name))?;

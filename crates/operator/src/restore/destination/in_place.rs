@@ -26,12 +26,13 @@ pub async fn is_needed(
     facts: &RestoreFacts,
     workloads: &Workloads,
 ) -> Result<bool, StartError> {
-    let (Some(new), None, None) = (&facts.restore.spec.target.pvc, &facts.central, &facts.named_pvc) else {
+    let Some(new) = &facts.restore.spec.target.pvc else {
         return Ok(false);
     };
-    if existing_pvc::is_in_place(&facts.restore) {
+    if facts.central.is_some() || facts.named_pvc.is_some() || existing_pvc::is_in_place(&facts.restore) {
         return Ok(false);
     }
+
     let api = ctx.api::<ResourceQuota>(facts.namespace());
     let quotas = read::list(&api, &ListParams::default())
         .await
@@ -39,16 +40,21 @@ pub async fn is_needed(
     if quotas.is_empty() {
         return Ok(false);
     }
-    let (pvc, count) = match &facts.prime_pvc {
-        Some(prime) => (prime.clone(), 1),
-        None => (new_pvc::dry_run(ctx, facts, new).await?, 2),
+
+    let pvc = match &facts.prime_pvc {
+        Some(prime) => prime.clone(),
+        None => new_pvc::dry_run(ctx, facts, new).await?,
     };
-    let Some(quota) = quotas.iter().find(|quota| is_exceeded(quota, &pvc, count)) else {
+    // The quota needs room for the target PVC, and for the prime PVC unless that is already charged.
+    let missing_pvcs = if facts.prime_pvc.is_some() { 1 } else { 2 };
+    let Some(quota) = quotas.iter().find(|quota| is_exceeded(quota, &pvc, missing_pvcs)) else {
         return Ok(false);
     };
+
     if workloads.using(&new.name).await.map_err(Error::from)?.is_empty() {
         return Ok(true);
     }
+
     let message = format!(
         "ResourceQuota {} has no room for both PVC {} and the temporary PVC that keeps its pods from starting on \
          incomplete data. Raise the quota, or scale the PVC's workload to zero until the restore ends.",
@@ -74,7 +80,7 @@ fn is_exceeded(quota: &ResourceQuota, pvc: &Pvc, count: i64) -> bool {
         .resources
         .and_then(|resources| resources.requests?.remove("storage"));
     let bytes = size.and_then(|size| amount::units(&size.0).ok()).unwrap_or(0);
-    let used = |key: &str| amount::units(&quota.status.as_ref()?.used.as_ref()?.get(key)?.0).ok();
+
     let mut limits = quota.spec.iter().flat_map(|spec| spec.hard.iter().flatten());
     limits.any(|(key, hard)| {
         let added = match key.strip_prefix(&class_prefix).unwrap_or(key) {
@@ -82,8 +88,13 @@ fn is_exceeded(quota: &ResourceQuota, pvc: &Pvc, count: i64) -> bool {
             "requests.storage" => bytes.saturating_mul(count),
             _ => return false,
         };
-        amount::units(&hard.0).is_ok_and(|hard| used(key).unwrap_or(0).saturating_add(added) > hard)
+        amount::units(&hard.0).is_ok_and(|hard| usage(quota, key).unwrap_or(0).saturating_add(added) > hard)
     })
+}
+
+fn usage(quota: &ResourceQuota, resource: &str) -> Option<i64> {
+    let used = quota.status.as_ref()?.used.as_ref()?.get(resource)?;
+    amount::units(&used.0).ok()
 }
 
 /// Applies the checks of both a new and an existing PVC, and creates the PVC once the start is recorded. From then on,
@@ -92,10 +103,12 @@ pub(super) fn check(facts: &RestoreFacts, now: Timestamp) -> Option<RestoreStep>
     if facts.named_pvc.is_some() {
         return new_pvc::check(facts).or_else(|| existing_pvc::check(facts, now));
     }
+
     if facts.recorded_pvc_uid().is_some() {
         let message = "The target PVC was deleted during the restore. Create a new Restore.";
         return Some(RestoreStep::Fail(RestoreReason::RestoreFailed, message.into()));
     }
+
     if let Some(pod) = &facts.conflicting_pod {
         let message =
             format!("Waiting for pod {pod} to be deleted, because it would start on the empty PVC.");
@@ -105,5 +118,6 @@ pub(super) fn check(facts: &RestoreFacts, now: Timestamp) -> Option<RestoreStep>
             POLL_INTERVAL,
         ));
     }
+
     facts.status().job.is_some().then_some(RestoreStep::CreatePvc)
 }

@@ -157,17 +157,12 @@ impl<'a> Target<'a> {
     pub fn requested_at(self, facts: &RestoreFacts) -> Timestamp {
         let created = facts.restore.metadata.creation_timestamp.as_ref();
         let created = created.map_or(Timestamp::UNIX_EPOCH, |time| time.0);
-        match (self, facts.target_pvc()) {
-            (Self::Populator, Some(pvc)) => pvc.created.max(created),
-            (
-                Self::Populator
-                | Self::NewPvc(_)
-                | Self::NewPvcInPlace(_)
-                | Self::ExistingPvc(_)
-                | Self::None,
-                _,
-            ) => created,
+        if let Self::Populator = self
+            && let Some(pvc) = facts.target_pvc()
+        {
+            return pvc.created.max(created);
         }
+        created
     }
 
     /// Tells the user how to repeat a failed restore.
@@ -225,8 +220,15 @@ impl Target<'_> {
             );
             return Some(RestoreStep::Fail(RestoreReason::TargetIsRepository, message));
         }
-        // The other limits are those of central movers (`docs/design/central-movers.md#restores`).
-        facts.central.as_ref()?;
+
+        if facts.central.is_some() {
+            return self.reject_for_central_mover(facts);
+        }
+        None
+    }
+
+    /// Applies the limits of central movers (`docs/design/central-movers.md#restores`).
+    fn reject_for_central_mover(self, facts: &RestoreFacts) -> Option<RestoreStep> {
         if let Self::ExistingPvc(existing) = self {
             let message = format!(
                 "spec.target.pvcRef is not available with central movers, which cannot mount the existing PVC {}. \
@@ -236,10 +238,12 @@ impl Target<'_> {
             );
             return Some(RestoreStep::Fail(RestoreReason::TargetUnsuitable, message));
         }
+
         let settings = facts.restore.spec.mover.as_ref();
         if let Some(message) = settings.and_then(|mover| mover.central_violation()) {
             return Some(RestoreStep::Fail(RestoreReason::InvalidSpec, message.to_owned()));
         }
+
         let message = "Central movers cannot restore block volumes (volumeMode: Block). Nothing was written. Ask an \
             administrator to restore it through a repository without spec.execution.";
         (facts.reads_block_volume() || facts.targets_block_volume())
@@ -271,13 +275,13 @@ impl Target<'_> {
     /// Moves the written volume to the target PVC. `None` once that PVC is bound to it.
     #[must_use]
     pub fn hand_over(self, facts: &RestoreFacts, now: Timestamp) -> Option<RestoreStep> {
-        let rebind = || prime::hand_over(facts, self.how_to_retry());
+        let remedy = self.how_to_retry();
         match self {
             Self::NewPvc(_) => self
                 .check(facts, now)
                 .or_else(|| new_pvc::reserve(facts))
-                .or_else(rebind),
-            Self::Populator => self.check(facts, now).or_else(rebind),
+                .or_else(|| prime::hand_over(facts, remedy)),
+            Self::Populator => self.check(facts, now).or_else(|| prime::hand_over(facts, remedy)),
             Self::NewPvcInPlace(_) | Self::ExistingPvc(_) | Self::None => None,
         }
     }
@@ -295,6 +299,7 @@ impl Target<'_> {
             Self::Populator => self.hand_over(facts, now),
             Self::NewPvcInPlace(_) | Self::ExistingPvc(_) | Self::None => None,
         };
+
         let result = if self.uses_prime() && !is_dry_run {
             "the volume is empty"
         } else {
@@ -381,6 +386,7 @@ impl Target<'_> {
         {
             mover.owned_pvc = Some(Box::new(prime::manifest(facts, &pvc)));
         }
+
         match self {
             Self::NewPvc(_) | Self::NewPvcInPlace(_) => {
                 placement::apply(ctx, &facts.restore, workloads, mover, &pvc).await?

@@ -83,6 +83,7 @@ pub(super) async fn create(ctx: &Context, facts: &RestoreFacts, new: &NewPvc) ->
         }
         pvc.owner_references_mut().extend(facts.restore.owner_ref(&()));
     }
+
     let api = ctx.api(&pvc.namespace().unwrap_or_default());
     let result = ctx.writer.create(&api, &pvc).await;
     result.map(drop).map_err(|error| not_created(&pvc, error))
@@ -123,6 +124,7 @@ pub(super) async fn disown(ctx: &Context, facts: &RestoreFacts) -> Result<(), Er
     };
     let mut owners = pvc.owner_references().to_vec();
     owners.retain(|owner| Some(&owner.uid) != facts.restore.metadata.uid.as_ref());
+
     // If no entry were left, the first apply would assign all fields to the manager `before-first-apply`.
     let kept =
         json!({ "f:metadata": { "f:annotations": { format!("f:{}", names::CREATED_BY_RESTORE): {} } } });
@@ -130,6 +132,7 @@ pub(super) async fn disown(ctx: &Context, facts: &RestoreFacts) -> Result<(), Er
         "manager": names::FIELD_MANAGER, "operation": "Update", "apiVersion": "v1",
         "fieldsType": "FieldsV1", "fieldsV1": kept,
     }]);
+
     let patch = json!({ "metadata": { "ownerReferences": owners, "managedFields": managers } });
     ctx.writer.update(pvc, patch).await?;
     Ok(())
@@ -152,6 +155,7 @@ async fn manifest(ctx: &Context, facts: &RestoreFacts, new: &NewPvc) -> Result<P
         spec: Some(spec(ctx, new, facts.resolved()).await?),
         status: None,
     };
+
     let uid = facts.restore.uid().unwrap_or_default();
     pvc.annotations_mut()
         .insert(names::CREATED_BY_RESTORE.into(), uid);
@@ -167,22 +171,24 @@ async fn spec(
     let recorded = resolved
         .and_then(|resolved| resolved.volume.clone())
         .unwrap_or_default();
+
     // The name is untrusted and becomes part of a request path.
-    let found = match recorded
+    let class_name = recorded
         .storage_class_name
         .as_deref()
-        .filter(|name| is_name(name))
-    {
+        .filter(|name| is_name(name));
+    let class = match class_name {
         Some(name) => find(&Api::<StorageClass>::all(ctx.client.clone()), name).await?,
         None => None,
     };
+
     let bytes = resolved.and_then(|resolved| resolved.size_bytes).unwrap_or(0);
     let NewPvc {
         storage_class_name,
         capacity,
         access_modes,
         name: _, // Part of the metadata.
-    } = new.with_defaults(&recorded, found.as_ref(), bytes, |size| amount::units(size).ok());
+    } = new.with_defaults(&recorded, class.as_ref(), bytes, |size| amount::units(size).ok());
     Ok(PersistentVolumeClaimSpec {
         storage_class_name,
         access_modes: Some(access_modes),

@@ -13,6 +13,8 @@ use serde_json::{Value, json};
 
 const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
 const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecution";
+/// The highest weight that Kubernetes allows for a preferred term.
+const MAX_WEIGHT: u8 = 100;
 
 /// Adds the scheduling constraints for `pvc`, which may not exist yet.
 pub async fn apply(
@@ -25,6 +27,7 @@ pub async fn apply(
     if !colocation::is_enabled(mover) || !pvcs::follows_consumer(ctx, pvc).await? {
         return Ok(());
     }
+
     if let Some(pod) = workloads.consumer(&pvc.name, mover).await? {
         follow_pod(mover, &pod);
         let claims = pod
@@ -46,12 +49,14 @@ pub async fn apply(
     }
 }
 
+/// Copies the pod's tolerations and its required scheduling constraints to the Job.
 fn follow_pod(mover: &mut Mover, pod: &PodSpec) {
     let settings = &mut mover.settings;
     settings
         .tolerations
         .get_or_insert_default()
         .extend(pod.tolerations.iter().flatten().cloned());
+
     for (key, value) in pod.node_selector.iter().flatten() {
         let label = json!({ "key": key, "operator": "In", "values": [value] });
         colocation::require(settings, &json!([{ "matchExpressions": [label] }]));
@@ -59,10 +64,12 @@ fn follow_pod(mover: &mut Mover, pod: &PodSpec) {
     if let Some(node) = &pod.node_name {
         colocation::require(settings, &json!([colocation::node_term(node)]));
     }
+
     let affinity = json!(pod.affinity);
     if let Some(terms) = affinity["nodeAffinity"][REQUIRED].get("nodeSelectorTerms") {
         colocation::require(settings, terms);
     }
+
     // In the operator's namespace, a tenant's terms would repel other tenants' Jobs.
     if mover.central.is_none() {
         for term in affinity["podAntiAffinity"][REQUIRED]
@@ -92,8 +99,9 @@ async fn keep_together(ctx: &Context, mover: &mut Mover, pvc: &str, node: &str) 
         mover,
         "nodeAffinity",
         PREFERRED,
-        json!({ "weight": 100, "preference": preferred }),
+        json!({ "weight": MAX_WEIGHT, "preference": preferred }),
     );
+
     // Restores that start at the same time have no volumes to follow yet.
     let group = short_hash(&format!("{namespace}/{node}"));
     let term = json!({
@@ -104,7 +112,7 @@ async fn keep_together(ctx: &Context, mover: &mut Mover, pvc: &str, node: &str) 
         mover,
         "podAffinity",
         PREFERRED,
-        json!({ "weight": 100, "podAffinityTerm": term }),
+        json!({ "weight": MAX_WEIGHT, "podAffinityTerm": term }),
     );
     mover.labels.insert(names::PLACEMENT_GROUP_LABEL.into(), group);
     Ok(())
@@ -121,6 +129,7 @@ async fn nodes_of(ctx: &Context, namespace: &str, pvc: &str) -> Result<Option<Ve
     if !is_name(pvc) {
         return Ok(None);
     }
+
     let Some(pvc) = pvcs::get(ctx, namespace, pvc).await? else {
         return Ok(None);
     };

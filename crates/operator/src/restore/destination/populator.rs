@@ -57,9 +57,11 @@ pub fn choose_pvc(facts: &RestoreFacts) -> Option<RestoreStep> {
     let Some(pvc) = facts.target_pvc() else {
         return Some(RestoreStep::AwaitPvc);
     };
+
     if pvc.volume.is_some() && facts.stage() == Stage::Selecting {
         return Some(bound_elsewhere(pvc));
     }
+
     if pvc.is_blocked() && facts.job.is_none() && facts.stage() != Stage::HandingOver {
         return begin(unpopulated(facts).filter(|other| !other.is_blocked() && !was_attempted(facts, other)));
     }
@@ -72,6 +74,7 @@ pub fn check(facts: &RestoreFacts) -> Option<RestoreStep> {
     if pvc.volume.is_some() && pvc.volume.as_deref() != prime::volume(facts) {
         return Some(bound_elsewhere(pvc));
     }
+
     (pvc.waits_for_consumer && facts.stage() != Stage::HandingOver).then(|| {
         let message = format!(
             "Waiting for a pod to use PVC {}, because its StorageClass uses WaitForFirstConsumer.",
@@ -89,6 +92,7 @@ pub fn next_pvc(facts: &RestoreFacts) -> Option<RestoreStep> {
     if let Some(step) = begin(unpopulated(facts).filter(|pvc| retries_all || !was_attempted(facts, pvc))) {
         return Some(step);
     }
+
     // A failure no longer matters once other Restores, such as those of a rollback, have filled every PVC.
     let pvc = facts.target_pvc()?;
     (has_failed && pvc.was_restored && unpopulated(facts).next().is_none()).then(|| {

@@ -51,26 +51,29 @@ pub(super) fn check(facts: &RestoreFacts, remedy: &str) -> Option<RestoreStep> {
 
 /// Returns the next step of the hand-over, or `None` once the target PVC is bound to the volume.
 pub(super) fn hand_over(facts: &RestoreFacts, remedy: &str) -> Option<RestoreStep> {
-    match (facts.target_pvc().zip(volume(facts)), &facts.prime_pvc) {
-        (Some((pvc, volume)), _) if pvc.volume.iter().any(|bound| bound != volume) => {
-            Some(new_pvc::already_exists(pvc))
+    if let Some(pvc) = facts.target_pvc()
+        && let Some(volume) = volume(facts)
+    {
+        if pvc.volume.iter().any(|bound| bound != volume) {
+            return Some(new_pvc::already_exists(pvc));
         }
-        (Some((pvc, _)), _) if pvc.bound => None,
+        if pvc.bound {
+            return None;
+        }
         // If the prime PVC is gone, the volume's claimRef shows whether it was rebound in time.
-        (Some((pvc, volume)), _) => Some(RestoreStep::Rebind(volume.to_owned(), Box::new(pvc.clone()))),
-        (None, Some(prime)) => {
-            let message = format!("Waiting for the temporary PVC {} to be bound.", prime.name);
-            Some(RestoreStep::Wait(
-                RestoreReason::WaitingForVolume,
-                message,
-                POLL_INTERVAL,
-            ))
-        }
-        (None, None) => {
-            let message = format!("The temporary PVC was deleted before its volume was rebound. {remedy}");
-            Some(RestoreStep::Fail(RestoreReason::RestoreFailed, message))
-        }
+        return Some(RestoreStep::Rebind(volume.to_owned(), Box::new(pvc.clone())));
     }
+
+    let Some(prime) = &facts.prime_pvc else {
+        let message = format!("The temporary PVC was deleted before its volume was rebound. {remedy}");
+        return Some(RestoreStep::Fail(RestoreReason::RestoreFailed, message));
+    };
+    let message = format!("Waiting for the temporary PVC {} to be bound.", prime.name);
+    Some(RestoreStep::Wait(
+        RestoreReason::WaitingForVolume,
+        message,
+        POLL_INTERVAL,
+    ))
 }
 
 /// Creates a prime PVC like `target`, after recording its name. Garbage collection deletes it with its Job, or with the
@@ -84,6 +87,7 @@ pub async fn create(ctx: &Context, facts: &RestoreFacts, target: &Pvc) -> Result
         .await?;
         return Ok(());
     }
+
     let namespace = facts.job_namespace();
     let mut prime = manifest(facts, target);
     let job = facts
@@ -94,6 +98,7 @@ pub async fn create(ctx: &Context, facts: &RestoreFacts, target: &Pvc) -> Result
     prime
         .owner_references_mut()
         .extend(owner.or_else(|| facts.restore.owner_ref(&())));
+
     let result = ctx.writer.create(&ctx.api(namespace), &prime).await;
     result
         .map(drop)
@@ -107,10 +112,12 @@ pub(super) fn manifest(facts: &RestoreFacts, target: &Pvc) -> PersistentVolumeCl
         spec: Some(target.storage()),
         status: None,
     };
+
     let uid = facts.restore.uid().unwrap_or_default();
     prime
         .annotations_mut()
         .insert(names::CREATED_BY_RESTORE.into(), uid);
+
     // The node of a reservation belongs to an earlier prime PVC.
     if !facts.created(target) {
         target.share_node_with(&mut prime);
@@ -141,11 +148,13 @@ pub async fn rebind(
         .await?;
         return Ok(Rebind::Pending(Next::AwaitChange));
     }
+
     let api: Api<PersistentVolume> = Api::all(ctx.client.clone());
     let Some(found) = find(&api, volume).await? else {
         let message = format!("The restored PersistentVolume {volume} was deleted.");
         return Ok(Rebind::Failed(RestoreReason::RestoreFailed, message));
     };
+
     let reference = found
         .spec
         .as_ref()
@@ -155,6 +164,7 @@ pub async fn rebind(
         new_pvc::mark_restored(ctx, facts, now).await?;
         return Ok(Rebind::Pending(POLL_INTERVAL.into()));
     }
+
     let Some(prime) = &facts.prime_pvc else {
         let message = format!("The temporary PVC was deleted before volume {volume} was rebound.");
         return Ok(Rebind::Failed(RestoreReason::RestoreFailed, message));
@@ -163,6 +173,7 @@ pub async fn rebind(
         let message = format!("The restored PersistentVolume {volume} is now bound to an unrelated PVC.");
         return Ok(Rebind::Failed(RestoreReason::PopulateHijacked, message));
     }
+
     new_pvc::disown(ctx, facts).await?;
     let mut patch = json!({ "spec": { "claimRef": {
         "apiVersion": "v1",
@@ -176,6 +187,7 @@ pub async fn rebind(
     if pvc.name.ends_with(names::TEST_COPY_SUFFIX) && volume.ends_with(&format!("-{}", prime.uid)) {
         patch["spec"]["persistentVolumeReclaimPolicy"] = json!("Delete");
     }
+
     let version = found.metadata.resource_version.unwrap_or_default();
     ctx.writer.patch(&api, volume, &version, patch).await?;
     Ok(Rebind::Pending(Next::After(Duration::from_secs(1))))

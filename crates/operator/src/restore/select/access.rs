@@ -5,7 +5,7 @@ use crate::cache::Cache;
 use crate::cache::keys::ObjectKey;
 use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};
-use crate::identity;
+use crate::identity::{self, IdentityOrigin};
 use crate::restore::facts::RestoreFacts;
 use holdfast_api::names;
 use holdfast_api::reference::name_or_placeholder;
@@ -24,57 +24,67 @@ pub async fn missing_consent(ctx: &Context, facts: &RestoreFacts) -> Result<Opti
     if from == to {
         return Ok(None);
     }
+
     let api: Api<PartialObjectMeta<Namespace>> = Api::all(ctx.client.clone());
     // The name is untrusted and becomes part of a request path.
     let found = match ctx.cache.namespace_view(from) {
         Some(_) => find(&api, from).await?,
         None => None,
     };
+
     let annotation = names::ALLOW_RESTORES_TO;
     let allowed = found
         .and_then(|found| found.metadata.annotations?.remove(annotation))
         .unwrap_or_default();
-    Ok((!allowed.split(',').any(|name| name.trim() == to)).then(|| {
-        // The Restore's author chooses the namespace, so the message has no command that an administrator might paste.
-        let from = name_or_placeholder(from);
-        format!(
-            "Namespace {from} does not allow restores into namespace {to}. Delete this Restore, unless every user of \
-             {to} may read all backups of {from}. In that case, an administrator can add {to} to the annotation \
-             {annotation} of namespace {from}."
-        )
-    }))
+    if allowed.split(',').any(|name| name.trim() == to) {
+        return Ok(None);
+    }
+
+    // The Restore's author chooses the namespace, so the message has no command that an administrator might paste.
+    let from = name_or_placeholder(from);
+    Ok(Some(format!(
+        "Namespace {from} does not allow restores into namespace {to}. Delete this Restore, unless every user of \
+         {to} may read all backups of {from}. In that case, an administrator can add {to} to the annotation \
+         {annotation} of namespace {from}."
+    )))
 }
 
 /// Whether the operator recorded this identity in the repository, as opposed to a user supplying it.
 #[must_use]
-pub fn is_recorded(
+pub fn identity_origin(
     cache: &Cache,
     facts: &RestoreFacts,
     view: &RepositoryView,
     named: &SourceIdentity,
-) -> bool {
+) -> IdentityOrigin {
     let source = &facts.restore.spec.source;
-    match (&source.snapshot_ref, &source.from_policy) {
+    let is_recorded = match (&source.snapshot_ref, &source.from_policy) {
         (Some(_), _) => true,
         (None, Some(policy)) => {
             let key = ObjectKey::new(facts.source_namespace(), &policy.name);
             identity::is_in_use(cache, &key, view, named)
         }
         (None, None) => false,
+    };
+
+    if is_recorded {
+        IdentityOrigin::Recorded
+    } else {
+        IdentityOrigin::UserSupplied
     }
 }
 
-/// Explains why `namespace` may not restore the snapshots with this identity. `recorded` is the result of [`is_recorded`].
+/// Explains why `namespace` may not restore the snapshots with this identity.
 #[must_use]
 pub fn ownership_error(
     cache: &Cache,
     view: &RepositoryView,
     named: &SourceIdentity,
     namespace: &str,
-    recorded: bool,
+    origin: IdentityOrigin,
 ) -> Option<String> {
     let hostname = &named.hostname;
-    let owning_namespace = &identity::owning_namespace(cache, view, named, recorded);
+    let owning_namespace = &identity::owning_namespace(cache, view, named, origin);
     (!may_restore(view.key.scope(), owning_namespace, namespace)).then(|| {
         // Namespace names cannot contain a dot.
         if owning_namespace.contains('.') {

@@ -28,6 +28,7 @@ pub fn decide(facts: &RestoreFacts, now: Timestamp) -> RestoreStep {
     {
         return RestoreStep::Idle(Some(delay.min(POLL_INTERVAL)));
     }
+
     match facts.source.clone() {
         None => RestoreStep::Idle(Some(POLL_INTERVAL)),
         Some(SourceLookup::Pending(reason, message)) => RestoreStep::Wait(reason, message, POLL_INTERVAL),
@@ -45,7 +46,7 @@ pub fn decide(facts: &RestoreFacts, now: Timestamp) -> RestoreStep {
 }
 
 fn after_lookup(facts: &RestoreFacts, query: &Query, job: &MoverJob, now: Timestamp) -> RestoreStep {
-    let result = job::result(job).map(|(result, _)| result);
+    let result = job::result(job);
     if result == Some(RestoreResult::OnlyBinned) {
         if approval::allows_empty(facts) {
             let problem = "All backups of the source are in the recycle bin";
@@ -57,6 +58,7 @@ fn after_lookup(facts: &RestoreFacts, query: &Query, job: &MoverJob, now: Timest
             None,
         );
     }
+
     let Some(RestoreResult::Resolved {
         found,
         of_identity,
@@ -67,15 +69,13 @@ fn after_lookup(facts: &RestoreFacts, query: &Query, job: &MoverJob, now: Timest
     else {
         return RestoreStep::after_failure(job);
     };
-    let searched = job
-        .output
-        .outcome()
-        .ok()
-        .and_then(|outcome| outcome.unique_id.clone());
+
+    let searched = searched_unique_id(job);
     if searched.is_some() && query.unique_id.is_some() && searched != query.unique_id {
         let message = "The backup is in another repository than the one that was searched.".to_owned();
         return RestoreStep::Retry(RestoreReason::SnapshotNotFound, message, Some(now));
     }
+
     match (query.known.clone(), found) {
         (Some(known), Some(found)) => {
             return RestoreStep::Select(known.with_source(recorded::source(&found)).into());
@@ -89,6 +89,7 @@ fn after_lookup(facts: &RestoreFacts, query: &Query, job: &MoverJob, now: Timest
         }
         (None, None) => {}
     }
+
     if !paths.is_empty() {
         let paths = paths.join(", ");
         let message = format!(
@@ -97,6 +98,7 @@ fn after_lookup(facts: &RestoreFacts, query: &Query, job: &MoverJob, now: Timest
         );
         return RestoreStep::Fail(RestoreReason::AmbiguousIdentity, message);
     }
+
     let user = &query.wanted.username;
     let host = &query.wanted.hostname;
     let path = query.wanted.path.as_deref().unwrap_or("any path");
@@ -107,8 +109,10 @@ fn after_lookup(facts: &RestoreFacts, query: &Query, job: &MoverJob, now: Timest
             format!("The repository has {of_identity} backups of {user}@{host} {path}, and none matches")
         }
     };
+
     let step = no_snapshot(facts, &problem, of_identity, &others, now);
-    if let (RestoreStep::Select(_), Some(cause)) = (&step, &query.unlisted_elsewhere)
+    if matches!(step, RestoreStep::Select(_))
+        && let Some(cause) = &query.unlisted_elsewhere
         && !approval::allows_empty(facts)
     {
         let message = format!(
@@ -120,16 +124,17 @@ fn after_lookup(facts: &RestoreFacts, query: &Query, job: &MoverJob, now: Timest
     step
 }
 
+/// The unique ID of the repository that a lookup Job has opened.
+fn searched_unique_id(job: &MoverJob) -> Option<String> {
+    job.output.outcome().ok()?.unique_id.clone()
+}
+
 /// Converts the snapshot that a Job found into `status.resolved`.
 fn resolved(found: &ResolvedSnapshot, query: &Query, job: &MoverJob, now: Timestamp) -> ResolvedRestore {
     let snapshot = ResolvedRestore {
         kopia_snapshot_id: Some(found.snapshot_id.clone()),
         repository: query.repository.as_ref().map(keys::reference_to),
-        unique_id: job
-            .output
-            .outcome()
-            .ok()
-            .and_then(|outcome| outcome.unique_id.clone()),
+        unique_id: searched_unique_id(job),
         identity: Some(Identity {
             username: found.source.username.clone(),
             hostname: found.source.hostname.clone(),
@@ -157,6 +162,7 @@ fn reject_empty_snapshot(
     if !wants_newest || found.size_bytes != Some(0) || approval::allows_empty(facts) {
         return None;
     }
+
     let time = found.earlier_data_time?;
     let problem = format!(
         "The newest backup is empty, but the backup of {time} has data. Nothing was written. To restore \
@@ -186,9 +192,10 @@ fn no_snapshot(
         _ => format!("; backups exist for {}", others.join(", ")),
     };
     let problem = format!("{problem}{suffix}");
+
     let policy = facts.restore.spec.policy.clone().unwrap_or_default();
     let from_policy = facts.restore.spec.source.from_policy.is_some();
-    let on = match policy.on_missing_snapshot {
+    let on_missing = match policy.on_missing_snapshot {
         Some(OnMissingSnapshot::Fail | OnMissingSnapshot::Unknown) => OnMissing::Fail,
         Some(OnMissingSnapshot::Continue) => OnMissing::Continue,
         None if from_policy => OnMissing::Continue,
@@ -201,8 +208,9 @@ fn no_snapshot(
         .map(|wait| wait.saturating_add(facts.queued_for(now)))
         .unwrap_or_default();
     let since = Target::of(&facts.restore).requested_at(facts);
+
     let unmatched = MissingFacts {
-        on_missing: on,
+        on_missing,
         since,
         wait,
         has_data,
@@ -246,6 +254,7 @@ fn prevent_empty_volume(facts: &RestoreFacts, problem: &str, backup_count: u64) 
         );
         return RestoreStep::Fail(RestoreReason::SnapshotMissing, message);
     }
+
     let message = format!(
         "{problem}. They may be backups of this volume, so the Restore does not proceed with an empty \
          volume. To restore one of them, use a Restore with spec.source.identity or snapshotRef. To proceed without \

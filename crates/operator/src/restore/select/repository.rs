@@ -47,8 +47,13 @@ pub fn unreachable_message(view: &SnapshotView) -> String {
 
 /// What a Restore does instead of searching its policy's current repository.
 pub enum Former {
-    /// Search this repository for this source, with this offset.
-    Search(Arc<RepositoryView>, SourceId, u32),
+    /// Search a repository that the policy used before.
+    Search {
+        repository: Arc<RepositoryView>,
+        source: SourceId,
+        /// The Restore's offset, counting only the backups in this repository.
+        offset: u32,
+    },
     Wait(Reason, String),
 }
 
@@ -64,18 +69,15 @@ pub fn former(
     if facts.restore.spec.repository.is_some() {
         return None;
     }
+
     let namespace = facts.source_namespace();
     let mut backups = cache.snapshots_in(namespace);
     backups.retain(|view| is_candidate(view, spec, source));
     backups.sort_by_key(|view| Reverse(view.started_at()));
-    let is_current = |view: &SnapshotView| {
-        view.recorded_unique_id()
-            .is_none_or(|id| current.unique_id() == Some(id))
-    };
-    let reader = |view: &SnapshotView| Address::of(view)?.reader(cache);
     let (reachable, unreachable): (Vec<_>, Vec<_>) = backups
         .iter()
-        .partition(|view| is_current(view) || reader(view).is_some());
+        .partition(|view| may_be_in(view, current) || reader(cache, view).is_some());
+
     // Unreachable backups must prevent an empty volume, but need not delay a Restore that would fail instead.
     let on_missing = facts
         .restore
@@ -91,6 +93,7 @@ pub fn former(
         );
         return Some(Former::Wait(Reason::RepositoryNotFound, message));
     }
+
     // An offset beyond the oldest backup is applied to that backup's repository, which then reports the mismatch.
     let offset = usize::try_from(spec.offset).ok()?;
     let chosen = reachable.get(offset).or(reachable.last())?;
@@ -99,11 +102,16 @@ pub fn former(
         .take(offset)
         .filter(|view| view.recorded_unique_id() != chosen.recorded_unique_id());
     let offset = u32::try_from(offset - elsewhere.count()).ok()?;
-    if is_current(chosen) {
+    if may_be_in(chosen, current) {
         return None;
     }
+
     Some(match Listing::of(&current.status, namespace).cause() {
-        None => Former::Search(reader(chosen)?, chosen.source()?, offset),
+        None => Former::Search {
+            repository: reader(cache, chosen)?,
+            source: chosen.source()?,
+            offset,
+        },
         Some(cause) => Former::Wait(
             Reason::RepositoryNotReady,
             format!(
@@ -113,6 +121,16 @@ pub fn former(
             ),
         ),
     })
+}
+
+/// Whether the Snapshot records the unique ID of `repository`, or none.
+fn may_be_in(view: &SnapshotView, repository: &RepositoryView) -> bool {
+    view.recorded_unique_id()
+        .is_none_or(|id| repository.unique_id() == Some(id))
+}
+
+fn reader(cache: &Cache, view: &SnapshotView) -> Option<Arc<RepositoryView>> {
+    Address::of(view)?.reader(cache)
 }
 
 /// The start of the last backup before the source's oldest open loss, if a lookup in `searched` cannot see that backup.
@@ -125,6 +143,7 @@ pub fn loss_elsewhere(
 ) -> Option<Timestamp> {
     let mut backups = ctx.cache.snapshots_in(namespace);
     backups.retain(|view| is_candidate(view, spec, source));
+
     let history = history::of_pvc(None, &backups, std::iter::empty(), ctx.clock.now());
     let lost = &history.losses().first()?.backup;
     let view = backups.iter().find(|view| view.key().name == lost.name)?;
@@ -138,6 +157,7 @@ pub fn unlisted_elsewhere(cache: &Cache, facts: &RestoreFacts, searched: &Reposi
     if spec.source.from_policy.is_none() || spec.repository.is_some() {
         return None;
     }
+
     let namespace = facts.source_namespace();
     let mut others = cache.usable_repositories(namespace);
     others.retain(|other| other.unique_id() != searched.unique_id());

@@ -6,7 +6,7 @@ use crate::cache::Cache;
 use crate::cache::keys::{self, ObjectKey, RepositoryKey};
 use crate::cache::views::SnapshotView;
 use crate::context::{Context, Error};
-use crate::identity;
+use crate::identity::{self, IdentityOrigin};
 use crate::repository_state::binned;
 use crate::repository_state::storage::Address;
 use crate::restore::destination::Target;
@@ -35,6 +35,7 @@ pub async fn observe(ctx: &Context, facts: &RestoreFacts) -> Result<SourceLookup
     if let Some(message) = access::missing_consent(ctx, facts).await? {
         return Ok(SourceLookup::Pending(Reason::RestoreNotAllowed.into(), message));
     }
+
     let source = &facts.restore.spec.source;
     Ok(
         match (&source.snapshot_ref, &source.from_policy, &source.identity) {
@@ -49,15 +50,20 @@ pub async fn observe(ctx: &Context, facts: &RestoreFacts) -> Result<SourceLookup
     )
 }
 
+/// Finds a Snapshot by its name, or by the name that it had before it was adopted.
+fn find_snapshot(cache: &Cache, key: &ObjectKey) -> Option<Arc<SnapshotView>> {
+    cache.snapshot(key).or_else(|| {
+        let mut all = cache.snapshots_in(&key.namespace).into_iter();
+        all.find(|view| view.was_discovered_as(&key.name))
+    })
+}
+
 async fn from_snapshot(ctx: &Context, facts: &RestoreFacts, name: &str) -> Result<SourceLookup, Error> {
     let key = ObjectKey::new(facts.source_namespace(), name);
-    let adopted = || {
-        let mut all = ctx.cache.snapshots_in(&key.namespace).into_iter();
-        all.find(|view| view.was_discovered_as(name))
-    };
-    let Some(view) = ctx.cache.snapshot(&key).or_else(adopted) else {
+    let Some(view) = find_snapshot(&ctx.cache, &key) else {
         return Ok(SourceLookup::Missing(format!("Snapshot {key} does not exist")));
     };
+
     let key = view.key();
     let Some(id) = view.snapshot_id() else {
         return Ok(match view.phase() {
@@ -68,38 +74,43 @@ async fn from_snapshot(ctx: &Context, facts: &RestoreFacts, name: &str) -> Resul
             Some(_) => SourceLookup::Missing(format!("Snapshot {key} has no data in a repository")),
         });
     };
+
     let Some(repository) = repository::of_snapshot(&ctx.cache, &view, named_repository(facts)) else {
         let message = repository::unreachable_message(&view);
         return Ok(SourceLookup::Pending(Reason::RepositoryNotFound.into(), message));
     };
+
     let identity = identity(&view);
     let repository_view = ctx.cache.repository(&repository);
-    if let (
-        Some(Identity {
-            username, hostname, ..
-        }),
-        Some(repository_view),
-    ) = (identity.clone(), &repository_view)
+    if let Some(identity) = &identity
+        && let Some(repository_view) = &repository_view
     {
-        let named = SourceIdentity { username, hostname };
+        let named = SourceIdentity {
+            username: identity.username.clone(),
+            hostname: identity.hostname.clone(),
+        };
+        let origin = IdentityOrigin::Recorded;
         if let Some(message) =
-            access::ownership_error(&ctx.cache, repository_view, &named, &key.namespace, true)
+            access::ownership_error(&ctx.cache, repository_view, &named, &key.namespace, origin)
         {
             return Ok(SourceLookup::Rejected(RestoreReason::IdentityNotAllowed, message));
         }
     }
+
     if let Some(named) = named_repository(facts).filter(|named| *named != repository) {
         let message = format!(
             "spec.repository names {named}, but the Snapshot is in {repository}. Use a Restore without that field."
         );
         return Ok(SourceLookup::Rejected(RestoreReason::InvalidSpec, message));
     }
+
     // The cache does not hold `status.source`.
     let full_object = find(&ctx.api::<Snapshot>(&key.namespace), &key.name).await?;
-    let full_object = full_object.filter(|snapshot| snapshot.metadata.uid == view.metadata.uid);
     let status = full_object
+        .filter(|snapshot| snapshot.metadata.uid == view.metadata.uid)
         .and_then(|snapshot| snapshot.status)
         .unwrap_or_default();
+
     let unique_id = view
         .recorded_unique_id()
         .or(repository_view.as_ref().and_then(|view| view.unique_id()));
@@ -131,6 +142,7 @@ fn complete_or_look_up(
 ) -> SourceLookup {
     let spec = &facts.restore.spec;
     let target = Target::of(&facts.restore);
+
     // Without a restore Job, only a lookup shows that the repository can be read.
     if target.runs_job(facts) {
         // The recorded owners are those of the whole volume. If there are several, the selected paths may have fewer.
@@ -146,6 +158,7 @@ fn complete_or_look_up(
             return SourceLookup::Known(Box::new(snapshot));
         }
     }
+
     let Some(identity) = snapshot.identity.clone() else {
         return SourceLookup::Known(Box::new(snapshot));
     };
@@ -185,6 +198,7 @@ fn from_identity(ctx: &Context, facts: &RestoreFacts, spec: &FromIdentity) -> So
         as_of,
         ..newest(username, hostname, source_path)
     };
+
     let mut repository = named_repository(facts);
     // A bin entry keeps the name of a deleted repository object until a writable one replaces that object.
     let entries = ctx.cache.bin_entries_in(facts.namespace());
@@ -203,6 +217,7 @@ fn from_identity(ctx: &Context, facts: &RestoreFacts, spec: &FromIdentity) -> So
         };
         repository = Some(reader.key.clone());
     }
+
     authorize(ctx, facts, repository, wanted, None)
 }
 
@@ -215,36 +230,28 @@ fn from_policy(ctx: &Context, facts: &RestoreFacts, spec: &FromPolicy) -> Source
         source_path: _, // Read by `select_target`.
         namespace: _,   // Read by `source_namespace`.
     } = spec;
+
     let key = ObjectKey::new(namespace, name);
     let Some(policy) = ctx.cache.policy(&key) else {
         let message = format!("SnapshotPolicy {key} does not exist. Create it.");
         return SourceLookup::Pending(RestoreReason::PolicyNotFound, message);
     };
-    let invalid = |cause| {
-        SourceLookup::Pending(
-            RestoreReason::PolicyInvalid,
-            format!("SnapshotPolicy {key}: {cause}"),
-        )
-    };
     let errors = holdfast_api::validate::policy(&policy.spec);
     if !errors.is_empty() {
-        return invalid(
-            errors
-                .iter()
-                .map(ToString::to_string)
-                .collect::<Vec<_>>()
-                .join("; "),
-        );
+        let errors: Vec<_> = errors.iter().map(ToString::to_string).collect();
+        return invalid_policy(&key, &errors.join("; "));
     }
+
     let policy = match select_target(&ctx.cache, &policy, facts, spec) {
         Ok(target) => target.reduced(),
-        Err(cause) => return invalid(cause),
+        Err(error) => return invalid_policy(&key, &error.to_string()),
     };
     let path = identity::path(&policy).unwrap_or_default();
     let SourceIdentity { username, hostname } = match identity::for_restore(&ctx.cache, &key, &policy) {
         Ok(identity) => identity,
-        Err(error) => return invalid(error.message()),
+        Err(error) => return invalid_policy(&key, &error.message()),
     };
+
     let mut repository = match &facts.restore.spec.repository {
         Some(_) => named_repository(facts),
         None => policy
@@ -258,25 +265,34 @@ fn from_policy(ctx: &Context, facts: &RestoreFacts, spec: &FromPolicy) -> Source
         hostname,
         path,
     };
+
     let mut view = repository.as_ref().and_then(|key| ctx.cache.repository(key));
     let mut offset = *offset;
-    match view
+    let former = view
         .as_ref()
-        .and_then(|view| repository::former(&ctx.cache, facts, spec, view, &source))
-    {
+        .and_then(|view| repository::former(&ctx.cache, facts, spec, view, &source));
+    match former {
         Some(Former::Wait(reason, message)) => return SourceLookup::Pending(reason.into(), message),
-        Some(Former::Search(former, former_source, former_offset)) => {
-            repository = Some(former.key.clone());
-            (view, source, offset) = (Some(former), former_source, former_offset);
+        Some(Former::Search {
+            repository: former_view,
+            source: former_source,
+            offset: former_offset,
+        }) => {
+            repository = Some(former_view.key.clone());
+            view = Some(former_view);
+            source = former_source;
+            offset = former_offset;
         }
         None => {}
     }
+
     let loss_elsewhere = view
         .as_ref()
         .and_then(|view| repository::loss_elsewhere(ctx, namespace, spec, view, &source));
     let binned = view.as_ref().map_or_else(Vec::new, |view| {
         binned::ids_of(&ctx.cache, view, namespace, source.clone())
     });
+
     // The cache shows an undelete at once, so the wait needs no Jobs. Without a volume, nothing is left empty.
     let waits = !binned.is_empty()
         && Target::of(&facts.restore).has_volume()
@@ -286,6 +302,7 @@ fn from_policy(ctx: &Context, facts: &RestoreFacts, spec: &FromPolicy) -> Source
     if waits {
         return SourceLookup::Pending(RestoreReason::OnlyBinned, approval::only_binned_message(facts));
     }
+
     let binned = binned
         .iter()
         .take(MAX_BINNED)
@@ -300,6 +317,13 @@ fn from_policy(ctx: &Context, facts: &RestoreFacts, spec: &FromPolicy) -> Source
         ..newest(source.username, source.hostname, Some(source.path))
     };
     authorize(ctx, facts, repository, wanted, loss_elsewhere)
+}
+
+fn invalid_policy(key: &ObjectKey, cause: &str) -> SourceLookup {
+    SourceLookup::Pending(
+        RestoreReason::PolicyInvalid,
+        format!("SnapshotPolicy {key}: {cause}"),
+    )
 }
 
 /// The query for the newest snapshot of a source.
@@ -333,13 +357,24 @@ fn failed_ids(cache: &Cache, policy: &ObjectKey) -> Vec<String> {
     ids.take(MAX_FAILED).collect()
 }
 
+/// Why a Restore does not identify one target of its policy. The message follows the policy's name.
+#[derive(Debug, thiserror::Error)]
+enum TargetError {
+    #[error(
+        "no source matches this Restore. Use a Restore whose spec.source.fromPolicy.sourcePath is one of: {paths}"
+    )]
+    NoSource { paths: String },
+    #[error("it has several repositories. Use a Restore that sets spec.repository.")]
+    SeveralRepositories,
+}
+
 /// Chooses among a policy's sources and repositories, or explains what the Restore has to specify.
 fn select_target(
     cache: &Cache,
     policy: &Arc<SnapshotPolicy>,
     facts: &RestoreFacts,
     spec: &FromPolicy,
-) -> Result<targets::Target, String> {
+) -> Result<targets::Target, TargetError> {
     let namespace = policy.metadata.namespace.as_deref().unwrap_or_default();
     let mut all = match &spec.source_path {
         Some(path) => {
@@ -355,21 +390,22 @@ fn select_target(
         }
         None => targets::of(cache, policy),
     };
+
     if all.is_empty() {
-        let paths = policy
+        let paths: BTreeSet<_> = policy
             .spec
             .sources
             .iter()
-            .filter_map(|source| source.for_pvc(namespace, "<PVC name>").path());
-        let paths: BTreeSet<_> = paths.collect();
-        let paths = paths.into_iter().collect::<Vec<_>>().join(", ");
-        return Err(format!(
-            "no source matches this Restore. Use a Restore whose spec.source.fromPolicy.sourcePath is one of: {paths}"
-        ));
+            .filter_map(|source| source.for_pvc(namespace, "<PVC name>").path())
+            .collect();
+        return Err(TargetError::NoSource {
+            paths: paths.into_iter().collect::<Vec<_>>().join(", "),
+        });
     }
     if facts.restore.spec.repository.is_none() && all.len() > 1 {
-        return Err("it has several repositories. Use a Restore that sets spec.repository.".into());
+        return Err(TargetError::SeveralRepositories);
     }
+
     let wanted = named_repository(facts);
     // A repository that the policy does not list is taken for a replica of the first.
     let index = all.iter().position(|target| target.repository_key() == wanted);
@@ -389,9 +425,9 @@ fn authorize(
             username: wanted.username.clone(),
             hostname: wanted.hostname.clone(),
         };
-        let recorded = access::is_recorded(&ctx.cache, facts, &view, &named);
+        let origin = access::identity_origin(&ctx.cache, facts, &view, &named);
         if let Some(message) =
-            access::ownership_error(&ctx.cache, &view, &named, facts.source_namespace(), recorded)
+            access::ownership_error(&ctx.cache, &view, &named, facts.source_namespace(), origin)
         {
             return SourceLookup::Rejected(RestoreReason::IdentityNotAllowed, message);
         }
@@ -400,6 +436,7 @@ fn authorize(
         let message = format!("{key} does not exist. Create it.");
         return SourceLookup::Pending(Reason::RepositoryNotFound.into(), message);
     }
+
     let searched = repository.as_ref().and_then(|key| ctx.cache.repository(key));
     SourceLookup::Query(Box::new(Query {
         unique_id: searched

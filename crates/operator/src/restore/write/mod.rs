@@ -32,33 +32,30 @@ pub fn decide(facts: &RestoreFacts, snapshot: &ResolvedRestore, now: Timestamp) 
     let Some(job) = &facts.job else {
         return next_attempt(facts, snapshot, now);
     };
+
+    let error = job::error_message(job);
     match job::result(job) {
         // A rejection is final, so the Job's retries are not awaited.
-        Some((RestoreResult::Rejected { why }, error)) => {
-            rejected(facts, why, error.unwrap_or_default(), snapshot)
-        }
+        Some(RestoreResult::Rejected { why }) => rejected(facts, why, error.unwrap_or_default(), snapshot),
         _ if !job.is_finished() => target
             .provision(facts)
             .unwrap_or_else(|| RestoreStep::Monitor(Box::new(job.clone()))),
-        Some((
-            RestoreResult::Restored {
-                files,
-                bytes,
-                not_set,
-                ..
-            },
-            failed,
-        )) => RestoreStep::Written(Box::new(Written {
+        Some(RestoreResult::Restored {
             files,
             bytes,
             not_set,
-            failed,
+            ..
+        }) => RestoreStep::Written(Box::new(Written {
+            files,
+            bytes,
+            not_set,
+            failed: error,
         })),
-        Some((RestoreResult::Checked, _)) => {
+        Some(RestoreResult::Checked) => {
             let message = "The checks passed. Nothing was written, because spec.dryRun is set.";
             RestoreStep::Finish(RestoreReason::RestoreSucceeded, message.into())
         }
-        Some((RestoreResult::NeedsGroup { gid }, _)) => RestoreStep::RetryWithGroup(gid),
+        Some(RestoreResult::NeedsGroup { gid }) => RestoreStep::RetryWithGroup(gid),
         _ if let Output::Missing(NoResult::StartupTimeout(seconds, cause)) = &job.output
             && facts.restore.spec.dry_run =>
         {
@@ -69,13 +66,13 @@ pub fn decide(facts: &RestoreFacts, snapshot: &ResolvedRestore, now: Timestamp) 
         {
             resume(facts, job, interruption)
         }
-        Some((RestoreResult::Incomplete, error)) if target.accepts_incomplete(&facts.restore) => {
+        Some(RestoreResult::Incomplete) if target.accepts_incomplete(&facts.restore) => {
             RestoreStep::Salvaged(error.unwrap_or_default())
         }
-        Some((RestoreResult::Incomplete, error)) => {
+        Some(RestoreResult::Incomplete) => {
             RestoreStep::Fail(RestoreReason::RestoreFailed, error.unwrap_or_default())
         }
-        Some((RestoreResult::Resolved { .. } | RestoreResult::OnlyBinned, _)) | None => {
+        Some(RestoreResult::Resolved { .. } | RestoreResult::OnlyBinned) | None => {
             RestoreStep::after_failure(job)
         }
     }
@@ -129,6 +126,7 @@ fn next_attempt(facts: &RestoreFacts, snapshot: &ResolvedRestore, now: Timestamp
             not repeated, because that could overwrite newer data. Create a new Restore.";
         return RestoreStep::Fail(RestoreReason::RestoreFailed, message.into());
     }
+
     if let Some(delay) = facts.remaining_backoff(now) {
         // The conditions already explain the wait.
         return RestoreStep::Idle(Some(delay.min(POLL_INTERVAL)));
@@ -137,6 +135,7 @@ fn next_attempt(facts: &RestoreFacts, snapshot: &ResolvedRestore, now: Timestamp
         let message = format!("Waiting for pod {pod} of the previous attempt to stop.");
         return RestoreStep::Wait(RestoreReason::JobInterrupted, message, POLL_INTERVAL);
     }
+
     RestoreStep::with_repository(facts, |repository| start(facts, snapshot, repository))
 }
 
@@ -152,11 +151,13 @@ fn start(facts: &RestoreFacts, snapshot: &ResolvedRestore, view: Arc<RepositoryV
         );
         return RestoreStep::Fail(RestoreReason::RepositoryReplaced, message);
     }
+
     if !is_allowed(facts, &view) {
         let message = "The backup in status.resolved belongs to another namespace. Nothing was written. \
          Create a new Restore.";
         return RestoreStep::Fail(RestoreReason::IdentityNotAllowed, message.into());
     }
+
     if view.spec.engine != Engine::Kopia
         && let Some(options) = &facts.restore.spec.options
         && let Some(field) = options.kopia_only_field()
@@ -164,6 +165,7 @@ fn start(facts: &RestoreFacts, snapshot: &ResolvedRestore, view: Arc<RepositoryV
         let message = format!("spec.options.{field} requires a Kopia repository: remove the field.");
         return RestoreStep::Fail(RestoreReason::InvalidSpec, message);
     }
+
     RestoreStep::StartWriting(Box::new(snapshot.clone()), view)
 }
 
@@ -214,6 +216,7 @@ pub fn is_target_unchanged(facts: &RestoreFacts) -> bool {
     if facts.status().attempts.is_some() && !record::is_first_writer(facts) {
         return false;
     }
+
     let failed_before_writing = match &job.output {
         Output::Missing(cause) => matches!(cause, NoResult::StartupTimeout(..)),
         Output::Reported { outcome, .. } => {
@@ -231,6 +234,7 @@ pub fn is_target_unchanged(facts: &RestoreFacts) -> bool {
                 )
         }
     };
-    matches!(job::result(job), Some((RestoreResult::Rejected { .. }, _)))
+
+    matches!(job::result(job), Some(RestoreResult::Rejected { .. }))
         || (failed_before_writing && request::has_one_pod(&facts.restore))
 }

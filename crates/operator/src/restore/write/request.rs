@@ -36,6 +36,7 @@ pub fn mover(
     if damage::was_found_in(ctx, &repository.key, facts.source_namespace(), &item.snapshot_id) {
         item.data_check = Some(DataCheck::ReadAll);
     }
+
     let mut mover = job::mover(ctx, facts, repository, Operation::Restore { item });
     mover.target = target.pvc_to_write(facts);
     if facts.restore.spec.dry_run {
@@ -62,6 +63,7 @@ fn safety_backup(
     let snapshots = ctx
         .cache
         .snapshots_with([Term::Pvc(facts.namespace(), &pvc.name)]);
+
     let safety = snapshots.iter().find(|snapshot| {
         snapshot.label(names::ROLLBACK) == Some(run)
             && snapshot.recorded_unique_id() == repository.unique_id()
@@ -95,6 +97,7 @@ pub fn item(facts: &RestoreFacts, resolved: &ResolvedRestore) -> RestoreItem {
     let snapshot_id = resolved.kopia_snapshot_id.clone().unwrap_or_default();
     // A partial restore can only be resumed from the same snapshot.
     let resume_key = format!("{} {snapshot_id}", facts.populating_uid().unwrap_or_default());
+
     RestoreItem {
         uid: format!("{uid}-{}", short_hash(&resume_key)),
         snapshot_id,
@@ -141,6 +144,7 @@ pub fn write_options(options: Option<&RestoreOptions>) -> WriteOptions {
             atomic: false,
         };
     };
+
     let RestoreOptions {
         enable_file_deletion,
         overwrite_files,
@@ -164,6 +168,7 @@ pub fn write_options(options: Option<&RestoreOptions>) -> WriteOptions {
     } else {
         Existing::Reject
     };
+
     WriteOptions {
         existing,
         delete_extra: enable_file_deletion,

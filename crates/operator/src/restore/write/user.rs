@@ -12,12 +12,14 @@ use crate::jobs::pod::security::{groups_of, non_root, restore_settings};
 use crate::jobs::{MOVER_UID, Mover, StartError, Workloads, blocked};
 use crate::restore::destination::Target;
 use crate::restore::facts::RestoreFacts;
+use holdfast_api::Restore;
 use holdfast_api::mover::{MoverDefaults, MoverSpec};
 use holdfast_api::restore::{RecordedUser, ResolvedRestore, RestoreSpec};
 use holdfast_core::reasons::Reason;
 use holdfast_core::restore::{FileAccess, Users};
 use holdfast_protocol::restore::Existing;
 use holdfast_protocol::work::Operation;
+use kube::Resource as _;
 use std::collections::BTreeSet;
 
 /// What is known about the users of a restore. An unknown user has no IDs.
@@ -26,7 +28,7 @@ struct Inputs<'a> {
     /// Whether the volume is provisioned for this restore.
     is_new_volume: bool,
     /// `spec.mover` with `inheritSecurityContextFrom` resolved.
-    own: MoverSpec,
+    mover: MoverSpec,
     /// The repository's `moverDefaults`.
     defaults: MoverDefaults,
     /// The user of the workload that has the target PVC.
@@ -53,9 +55,16 @@ pub async fn apply(
 ) -> Result<RecordedUser, StartError> {
     let settings = restore_settings(workloads, &facts.restore).await?;
     if settings.needs_consent() {
-        privileged::check(ctx, "Restore", &facts.key(), Reason::PrivilegedMoverNotPermitted).await?;
+        privileged::check(
+            ctx,
+            &Restore::kind(&()),
+            &facts.key(),
+            Reason::PrivilegedMoverNotPermitted,
+        )
+        .await?;
     }
     mover.apply_inherited(&settings);
+
     let inputs = observe(
         ctx,
         facts,
@@ -65,8 +74,9 @@ pub async fn apply(
         mover.repository.mover_defaults(),
     )
     .await?;
+
     // With `skipOwners`, root would become the owner of all files.
-    let mut allows_root = inputs.own.privileged_mode != Some(false) && keeps_owners(inputs.spec);
+    let mut allows_root = inputs.mover.privileged_mode != Some(false) && keeps_owners(inputs.spec);
     for namespace in consenting_namespaces(facts) {
         allows_root &= privileged::is_allowed(ctx, namespace).await?;
     }
@@ -143,6 +153,7 @@ async fn observe<'a>(
         Some(_) => current_access.or(recorded_access),
         None => recorded_access.or(current_access),
     };
+
     Ok(Inputs {
         spec: &facts.restore.spec,
         is_new_volume: target.is_new_volume(),
@@ -150,7 +161,7 @@ async fn observe<'a>(
             .backup_user
             .clone()
             .unwrap_or_else(|| configured_backup_user(ctx, facts, &defaults)),
-        own: settings,
+        mover: settings,
         defaults,
         workload,
         recorded: resolved.application_user.clone().unwrap_or_default(),
@@ -171,12 +182,17 @@ fn configured_backup_user(ctx: &Context, facts: &RestoreFacts, defaults: &MoverD
         ctx.cache
             .policy(&ObjectKey::new(facts.source_namespace(), &from.name))
     });
+
     let mover = policy
         .and_then(|policy| policy.spec.mover.clone())
         .unwrap_or_default();
     let settings = mover.over(defaults);
     RecordedUser {
-        uid: mover.requests_privileges().then_some(0).or(settings.user()),
+        uid: if mover.requests_privileges() {
+            Some(0)
+        } else {
+            settings.user()
+        },
         gid: settings.group(),
         fs_group: fs_group(&settings),
         supplemental_groups: Vec::new(),
@@ -203,22 +219,28 @@ fn fs_group(settings: &MoverDefaults) -> Option<i64> {
     settings.pod_security_context.as_ref()?.fs_group
 }
 
+/// No pod can run as an ID that is out of range, so only root can keep it.
+fn valid_or_root(uid: Option<i64>) -> i64 {
+    non_root(uid).unwrap_or(0)
+}
+
 impl Inputs<'_> {
     /// The UID that the Restore names, which is 0 for root.
     fn named(&self) -> Option<i64> {
-        let root = self.own.requests_privileges().then_some(0);
-        root.or(non_root(self.own.own.user()))
+        if self.mover.requests_privileges() {
+            Some(0)
+        } else {
+            non_root(self.mover.own.user())
+        }
     }
 
     fn users(&self) -> Users {
-        // No pod can run as an ID that is out of range, so only root can keep it.
-        let valid = |uid| non_root(uid).unwrap_or(0);
         Users {
-            owners: self.owners.iter().map(|owner| valid(owner.uid)).collect(),
+            owners: self.owners.iter().map(|owner| valid_or_root(owner.uid)).collect(),
             application: non_root(self.workload.uid.or(self.recorded.uid)),
             former: self.former_user(),
             access: self.access,
-            backup: valid(self.backup.uid.or(Some(MOVER_UID))),
+            backup: valid_or_root(self.backup.uid.or(Some(MOVER_UID))),
         }
     }
 
@@ -262,12 +284,14 @@ impl Inputs<'_> {
             }
             return self.owners.iter().find_map(|owner| non_root(owner.uid));
         }
-        let ids = |user: &RecordedUser| (user.uid, user.fs_group);
-        let has_changed = ids(&self.workload) != ids(&self.recorded);
+
+        let has_changed =
+            self.workload.uid != self.recorded.uid || self.workload.fs_group != self.recorded.fs_group;
         // A container that names no user usually runs as root.
         has_changed.then_some(self.recorded.uid.unwrap_or(0))
     }
 
+    /// All known users, in order of precedence.
     fn known(&self) -> impl Iterator<Item = &RecordedUser> {
         [&self.workload, &self.recorded]
             .into_iter()
@@ -275,41 +299,46 @@ impl Inputs<'_> {
             .chain([&self.backup])
     }
 
+    /// The known users with this UID. Root has none, because the groups of root are not inherited.
+    fn known_with_uid(&self, uid: i64) -> impl Iterator<Item = &RecordedUser> {
+        self.known().filter(move |user| uid != 0 && user.uid == Some(uid))
+    }
+
+    /// The first group of a known user. A known user without a group gets the GID that equals its UID.
+    fn known_group(&self, uid: i64) -> Option<i64> {
+        self.known_with_uid(uid).next()?;
+        Some(self.known_with_uid(uid).flat_map(groups_of).next().unwrap_or(uid))
+    }
+
     /// The Job joins every known group, because a user can give a file only to its own groups.
     fn with_groups(&self, uid: i64) -> RecordedUser {
-        let same = || self.known().filter(|user| uid != 0 && user.uid == Some(uid));
-        let known_group = same().flat_map(groups_of).next().or(same().next().map(|_| uid));
-        let group = self.own.own.group().or(known_group);
+        let group = self.mover.own.group().or(self.known_group(uid));
         let gid = group.or(self.defaults.group()).unwrap_or(MOVER_UID);
         let pod_fs_group = if self.spec.dry_run {
             None
-        } else if !self.is_new_volume {
-            self.fs_group_for_data(uid)
-        } else if uid == 0 {
-            fs_group(&self.own.own).or(fs_group(&self.defaults))
+        } else if self.is_new_volume {
+            self.fs_group_for_new_volume(uid, gid)
         } else {
-            // With the application's fsGroup on the root directory, `OnRootMismatch` leaves the restored modes alone.
-            let mut users = [&self.workload, &self.recorded].into_iter().chain(same());
-            let preferred = fs_group(&self.own.own).or(users.find_map(|user| non_root(user.fs_group)));
-            let group = preferred.or(known_group).or(fs_group(&self.defaults));
-            group.or(non_root(Some(gid))).or(Some(MOVER_UID))
+            self.fs_group_for_existing_volume(uid)
         };
-        let configured = self.own.over(&self.defaults).pod_security_context;
+
+        let configured = self.mover.over(&self.defaults).pod_security_context;
         let mut supplemental_groups = configured
             .and_then(|pod| pod.supplemental_groups)
             .unwrap_or_default();
         let of_repository =
             [self.defaults.group(), fs_group(&self.defaults)].map(|group| group.unwrap_or(MOVER_UID));
-        for group in self
+        let groups = self
             .known()
             .flat_map(groups_of)
-            .chain(fs_group(&self.own.own))
-            .chain(of_repository)
-        {
+            .chain(fs_group(&self.mover.own))
+            .chain(of_repository);
+        for group in groups {
             if group != gid && Some(group) != pod_fs_group && !supplemental_groups.contains(&group) {
                 supplemental_groups.push(group);
             }
         }
+
         RecordedUser {
             uid: Some(uid),
             gid: Some(gid),
@@ -318,9 +347,28 @@ impl Inputs<'_> {
         }
     }
 
+    fn fs_group_for_new_volume(&self, uid: i64, gid: i64) -> Option<i64> {
+        let explicit = fs_group(&self.mover.own);
+        if uid == 0 {
+            return explicit.or(fs_group(&self.defaults));
+        }
+
+        // With the application's fsGroup on the root directory, `OnRootMismatch` leaves the restored modes alone.
+        let of_application = [&self.workload, &self.recorded]
+            .into_iter()
+            .chain(self.known_with_uid(uid))
+            .find_map(|user| non_root(user.fs_group));
+        explicit
+            .or(of_application)
+            .or(self.known_group(uid))
+            .or(fs_group(&self.defaults))
+            .or(non_root(Some(gid)))
+            .or(Some(MOVER_UID))
+    }
+
     /// The kubelet applies an `fsGroup` to every file, so an existing PVC gets only the one that the Restore sets. A
     /// restore that requires an empty volume also takes that of the PVC's workload, which may not have mounted it yet.
-    fn fs_group_for_data(&self, uid: i64) -> Option<i64> {
+    fn fs_group_for_existing_volume(&self, uid: i64) -> Option<i64> {
         let existing = write_options(self.spec.options.as_ref()).existing;
         let fills = existing == Existing::Reject && self.spec.selection.is_none();
         let explicit = self.spec.mover.as_ref().and_then(|mover| fs_group(&mover.own));
@@ -346,8 +394,10 @@ fn needs_root_message(facts: &RestoreFacts, users: &Users) -> String {
     } else {
         owners.join(", ")
     };
+
     let mut candidates = users.application.iter().chain(&users.owners).copied();
     let example = candidates.find(|uid| *uid > 0).unwrap_or(MOVER_UID);
+
     if users.needs_new_owner() {
         return format!(
             "The application's user has changed to {example} since the backup, whose files have several owners ({owners}). \
