@@ -20,7 +20,6 @@ use holdfast_runtime::store::{Record, Store};
 use holdfast_runtime::watch;
 use holdfast_runtime::write::{Namespaced, Object, Writer};
 use kube::runtime::{WatchStreamExt as _, watcher};
-
 use parking_lot::{Mutex, RwLock};
 use std::collections::{BTreeSet, HashMap};
 use std::net::SocketAddr;
@@ -201,19 +200,23 @@ pub struct Queues {
 impl Queues {
     /// Enqueues keys. Expensive reconciles are delayed briefly to coalesce bursts of events.
     pub fn add(&self, dirty: BTreeSet<Dirty>) {
+        const SHORT_DELAY: Duration = Duration::from_millis(200);
+        const MEDIUM_DELAY: Duration = Duration::from_millis(500);
+        const LONG_DELAY: Duration = Duration::from_secs(1);
+
         for key in dirty {
             match key {
                 Dirty::Repository(key) => self.repositories.add(key),
-                Dirty::Health(key) => self.health.add_after(key, Duration::from_millis(500)),
-                Dirty::Policy(key) => self.policies.add_after(key, Duration::from_secs(1)),
-                Dirty::Schedule(key) => self.schedules.add_after(key, Duration::from_millis(500)),
+                Dirty::Health(key) => self.health.add_after(key, MEDIUM_DELAY),
+                Dirty::Policy(key) => self.policies.add_after(key, LONG_DELAY),
+                Dirty::Schedule(key) => self.schedules.add_after(key, MEDIUM_DELAY),
                 Dirty::Namespace(name) => self.namespaces.add(name),
-                Dirty::Pvc(key) => self.pvcs.add_after(key, Duration::from_millis(500)),
+                Dirty::Pvc(key) => self.pvcs.add_after(key, MEDIUM_DELAY),
                 Dirty::Snapshot(key) => self.snapshots.add(key),
                 Dirty::Replication(key) => self.replications.add(key),
                 Dirty::Restore(key) => self.restores.add(key),
-                Dirty::Maintenance(key) => self.maintenances.add_after(key, Duration::from_millis(200)),
-                Dirty::DeletionQueue(key) => self.deletions.add_after(key, Duration::from_millis(200)),
+                Dirty::Maintenance(key) => self.maintenances.add_after(key, SHORT_DELAY),
+                Dirty::DeletionQueue(key) => self.deletions.add_after(key, SHORT_DELAY),
             }
         }
     }

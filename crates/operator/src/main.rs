@@ -21,7 +21,7 @@ use kube::core::PartialObjectMeta;
 use kube::{Api, Client};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::runtime::{Builder, Handle};
+use tokio::runtime::{Builder, Handle, Runtime};
 use tokio_util::sync::CancellationToken;
 
 #[global_allocator]
@@ -29,10 +29,16 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// How long shutdown waits for admitted backups to be recorded against their quota.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(8);
+/// How soon to repeat a read that the operator needs before it can work.
+const STARTUP_RETRY: Duration = Duration::from_secs(2);
+const ENDPOINT_REFRESH: Duration = Duration::from_secs(60);
+const READINESS_POLL: Duration = Duration::from_millis(200);
+const THREADS_PER_RUNTIME: usize = 2;
 
 fn main() -> anyhow::Result<()> {
     let settings = Settings::parse();
     init_logging(settings.log_format);
+
     // With huge pages, every partly used 2 MiB of the heap counts fully against the pod's memory limit.
     if let Err(error) = rustix::thread::disable_transparent_huge_pages(true) {
         tracing::debug!(%error, "cannot disable transparent huge pages");
@@ -42,10 +48,18 @@ fn main() -> anyhow::Result<()> {
         .map_err(|_| {
             anyhow::anyhow!("another TLS provider was installed before ours; this is a bug in Holdfast")
         })?;
+
     // Busy reconcilers must not delay the Lease or the probes (`docs/design/runtime.md#task-supervision`).
-    let runtime = || Builder::new_multi_thread().worker_threads(2).enable_all().build();
-    let (services, reconcilers) = (runtime()?, runtime()?);
+    let services = new_runtime()?;
+    let reconcilers = new_runtime()?;
     services.block_on(run(settings, reconcilers.handle()))
+}
+
+fn new_runtime() -> std::io::Result<Runtime> {
+    Builder::new_multi_thread()
+        .worker_threads(THREADS_PER_RUNTIME)
+        .enable_all()
+        .build()
 }
 
 /// Runs the operator until a signal arrives or a task ends. The backup controllers run on `reconcilers`.
@@ -54,6 +68,7 @@ async fn run(settings: Settings, reconcilers: &Handle) -> anyhow::Result<()> {
     let signalled = shutdown::on_signal(&mut tasks).context("cannot install the signal handlers")?;
     // Cancelled only after the admission webhook has drained.
     let end = CancellationToken::new();
+
     let client = connect().await?;
     let cluster = cluster_uid(&client).await?;
     let election = settings.leader.settings()?;
@@ -74,6 +89,7 @@ async fn run(settings: Settings, reconcilers: &Handle) -> anyhow::Result<()> {
         election,
         ctx.leadership.clone(),
     );
+
     let quota_ctx = ctx.settings.quota.is_on().then(|| {
         QuotaContext::new(
             client.clone(),
@@ -90,6 +106,7 @@ async fn run(settings: Settings, reconcilers: &Handle) -> anyhow::Result<()> {
         }
         _ => None,
     };
+
     serve(&mut tasks, &ctx, admission.as_ref(), &end)?;
     if ctx.settings.backup_enabled {
         start_backup(&mut tasks, &ctx, quota_ctx.clone(), reconcilers, &end);
@@ -97,6 +114,7 @@ async fn run(settings: Settings, reconcilers: &Handle) -> anyhow::Result<()> {
     if let Some(quota_ctx) = &quota_ctx {
         tasks.append(holdfast_quota::start(quota_ctx, &end));
     }
+
     let drain = async {
         match admission {
             Some(admission) => admission.close(DRAIN_TIMEOUT).await,
@@ -124,6 +142,7 @@ fn start_backup(
     if let Some(quota) = quota {
         holdfast_operator::repository_state::usage::connect(ctx, quota);
     }
+
     let detection = foreign::run(
         ctx.client.clone(),
         ctx.foreign.clone(),
@@ -136,9 +155,11 @@ fn start_backup(
         end.clone(),
     );
     tasks.service("detection of other operators", detection);
+
     tasks.append(controllers::watch::start(ctx, |ctx, dirty| ctx.queues.add(dirty)));
     let pods = holdfast_operator::jobs::driver::completion::watch_pods(Arc::clone(ctx));
     tasks.service("mover pod watch", pods);
+
     let _runtime = reconcilers.enter();
     tasks.append(controllers::start(ctx, end));
 }
@@ -169,7 +190,7 @@ async fn cluster_uid(client: &Client) -> anyhow::Result<String> {
             }
             Err(error) => {
                 tracing::warn!(%error, "the namespace kube-system cannot be read; trying again in 2 s");
-                tokio::time::sleep(Duration::from_secs(2)).await;
+                tokio::time::sleep(STARTUP_RETRY).await;
             }
         }
     }
@@ -190,6 +211,7 @@ fn start_webhook(
         quota_ctx.metrics.clone(),
         plans,
     );
+
     tasks.service(
         "quota takeover",
         admission::take_over(Arc::clone(&admission), ctx.client.clone(), end.clone()),
@@ -230,6 +252,7 @@ fn serve(
             ),
         ),
     }
+
     serve_probes(tasks, ctx, end)?;
     serve_https(tasks, ctx, admission, certs, end)
 }
@@ -240,13 +263,14 @@ fn serve_probes(tasks: &mut Tasks, ctx: &Context, end: &CancellationToken) -> an
     let backup_enabled = ctx.settings.backup_enabled;
     tasks.service("readiness", async move {
         while backup_enabled && !cache.is_synced() {
-            tokio::time::sleep(Duration::from_millis(200)).await;
+            tokio::time::sleep(READINESS_POLL).await;
         }
         tracing::info!(snapshots = cache.snapshot_count(), "the cache is synced");
         ready.send_replace(true);
         // The supervisor treats a task that returns as a failure.
         std::future::pending::<()>().await;
     });
+
     let addresses = &ctx.settings.server;
     let plain =
         server::bind(addresses.http_addr).context("the port for health and metrics cannot be opened")?;
@@ -286,6 +310,7 @@ fn serve_https(
             ),
         );
     }
+
     let leadership = ctx.leadership.clone();
     let until = end.clone();
     let served = certs.clone();
@@ -293,6 +318,7 @@ fn serve_https(
         let tls = served.ready().await;
         server::serve_https(https, tls, router, leadership, until).await
     });
+
     if ctx.settings.pod_ips.is_empty() {
         tracing::warn!("POD_IPS is not set, so Jobs cannot upload backup listings to this replica");
     } else {
@@ -322,7 +348,9 @@ async fn find_endpoint(ctx: Arc<Context>, certs: Certs) {
                 None
             }
         };
-        if let (Some(address), Some(ca)) = (address, certs.bundle()) {
+        if let Some(address) = address
+            && let Some(ca) = certs.bundle()
+        {
             let server_name = certs::names(&ctx.settings.namespace).swap_remove(0);
             let endpoint = Endpoint {
                 address,
@@ -331,7 +359,8 @@ async fn find_endpoint(ctx: Arc<Context>, certs: Certs) {
             };
             *ctx.endpoint.write() = Some(endpoint);
         }
+
         let known = ctx.endpoint.read().is_some();
-        tokio::time::sleep(Duration::from_secs(if known { 60 } else { 2 })).await;
+        tokio::time::sleep(if known { ENDPOINT_REFRESH } else { STARTUP_RETRY }).await;
     }
 }

@@ -22,12 +22,15 @@ pub async fn read_volume(
     let Some(name) = provenance::volume_name(pvc) else {
         return Ok(None);
     };
+
     let found = read::find::<PersistentVolume>(&Api::all(ctx.client.clone()), name).await;
+    let volume = unless_rejected(found)?.flatten();
     // A tenant can name any volume in a PVC.
-    let claim_uid = |volume: &PersistentVolume| volume.spec.as_ref()?.claim_ref.as_ref()?.uid.clone();
-    Ok(unless_rejected(found)?
-        .flatten()
-        .filter(|volume| claim_uid(volume) == pvc.uid()))
+    Ok(volume.filter(|volume| claim_uid(volume) == pvc.uid()))
+}
+
+fn claim_uid(volume: &PersistentVolume) -> Option<String> {
+    volume.spec.as_ref()?.claim_ref.as_ref()?.uid.clone()
 }
 
 /// The PVC's history according to the cached Snapshots. With a `policy`, those of its other policies are left out.
@@ -38,13 +41,16 @@ pub fn history(
     volume: Option<&PersistentVolume>,
     policy: Option<&SnapshotPolicy>,
 ) -> History {
-    let (key, now) = (ObjectKey::of(pvc), ctx.clock.now());
+    let key = ObjectKey::of(pvc);
+    let now = ctx.clock.now();
+
     let mut other_policies = BTreeSet::new();
     if let Some(policy) = policy {
         other_policies = ctx.cache.policies_of_pvc(&key);
         other_policies.remove(&ObjectKey::of(policy));
     }
     let snapshots = ctx.cache.snapshots_of_pvc(&key, &other_policies);
+
     let mut state = PvcState::of(pvc);
     state.volume.provenance = provenance::of(pvc, volume);
     let mut facts = facts(Some(&state), &snapshots, now);
@@ -68,12 +74,11 @@ pub async fn annotate_volume(
 ) -> Result<(), Error> {
     let api = Api::<PersistentVolume>::all(ctx.client.clone());
     let patch = Patch::Merge(annotation_patch(record));
-    unless_rejected(
-        ctx.writer
-            .patch_unversioned(&api, &volume.name_any(), &patch)
-            .await,
-    )
-    .map(drop)
+    let result = ctx
+        .writer
+        .patch_unversioned(&api, &volume.name_any(), &patch)
+        .await;
+    unless_rejected(result).map(drop)
 }
 
 /// Copies the provenance of an existing volume to a new PVC that was bound to it, because neither the cache nor a tenant
@@ -90,6 +95,7 @@ pub async fn identify_volume(ctx: &Context, key: &ObjectKey, newest: Option<&Bac
     if !state.is_bound || !known.is_preexisting || known.volume_uid.is_some() || is_backed_up {
         return Ok(());
     }
+
     if let Some(pvc) = read::find::<PersistentVolumeClaim>(&ctx.api(&key.namespace), &key.name).await?
         && let Some(volume) = read_volume(ctx, &pvc).await?
     {

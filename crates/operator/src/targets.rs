@@ -56,7 +56,10 @@ pub fn selection_problem(cache: &Cache, policy: &SnapshotPolicy) -> Option<(Reas
 #[must_use]
 pub fn of_pvc(policy: &Arc<SnapshotPolicy>, pvc: &str) -> Vec<Target> {
     let index = policy.spec.source_index_of(pvc);
-    let source = index.map(|index| (index, Some(pvc.to_owned())));
+    let source = index.map(|index| Source {
+        index,
+        pvc: Some(pvc.to_owned()),
+    });
     combine(policy, source.as_slice())
 }
 
@@ -67,18 +70,20 @@ pub(crate) fn placeholders(policy: &Arc<SnapshotPolicy>) -> Vec<Target> {
         .sources
         .iter()
         .position(|source| source.pvc_selector.is_some());
-    combine(policy, index.map(|index| (index, None)).as_slice())
+    combine(policy, index.map(|index| Source { index, pvc: None }).as_slice())
 }
 
 /// Whether the policy names the PVC, selects it, or has Snapshots of it.
 #[must_use]
 pub fn knows_pvc(cache: &Cache, policy: &SnapshotPolicy, pvc: &str) -> bool {
-    let has_snapshots = || {
-        let snapshots = cache.snapshots_of_policy(&ObjectKey::of(policy));
-        snapshots.iter().any(|view| view.recorded_pvc() == Some(pvc))
-    };
-    let is_selected = cache.is_selected(policy, pvc);
-    is_named(policy, pvc) || is_selected || (policy.spec.has_selector() && has_snapshots())
+    is_named(policy, pvc)
+        || cache.is_selected(policy, pvc)
+        || (policy.spec.has_selector() && has_snapshots_of(cache, policy, pvc))
+}
+
+fn has_snapshots_of(cache: &Cache, policy: &SnapshotPolicy, pvc: &str) -> bool {
+    let snapshots = cache.snapshots_of_policy(&ObjectKey::of(policy));
+    snapshots.iter().any(|view| view.recorded_pvc() == Some(pvc))
 }
 
 fn is_named(policy: &SnapshotPolicy, pvc: &str) -> bool {
@@ -90,10 +95,15 @@ fn is_named(policy: &SnapshotPolicy, pvc: &str) -> bool {
     named.any(|source| source.name == pvc)
 }
 
-/// An index into `spec.sources` and the name of a PVC.
-type Entry = (usize, Option<String>);
+/// A PVC that a policy names or selects.
+struct Source {
+    /// The index into `spec.sources`.
+    index: usize,
+    /// `None` for a placeholder or an invalid source.
+    pvc: Option<String>,
+}
 
-fn sources(cache: &Cache, policy: &SnapshotPolicy) -> Result<Vec<Entry>, (Reason, String)> {
+fn sources(cache: &Cache, policy: &SnapshotPolicy) -> Result<Vec<Source>, (Reason, String)> {
     let spec = &policy.spec;
     let key = ObjectKey::of(policy);
     let named = spec
@@ -101,8 +111,11 @@ fn sources(cache: &Cache, policy: &SnapshotPolicy) -> Result<Vec<Entry>, (Reason
         .iter()
         .enumerate()
         .filter(|(_, source)| source.pvc_selector.is_none());
-    let mut all: Vec<Entry> = named
-        .map(|(index, source)| (index, source.pvc.as_ref().map(|pvc| pvc.name.clone())))
+    let mut all: Vec<Source> = named
+        .map(|(index, source)| Source {
+            index,
+            pvc: source.pvc.as_ref().map(|pvc| pvc.name.clone()),
+        })
         .collect();
     if !spec.has_selector() {
         return Ok(all);
@@ -110,10 +123,10 @@ fn sources(cache: &Cache, policy: &SnapshotPolicy) -> Result<Vec<Entry>, (Reason
     if let Some(violation) = validate::selected_namespaces(spec, &key.namespace) {
         return Err((Reason::InvalidSpec, violation.0));
     }
+
     let views: Vec<_> = keys::repositories(policy)
         .filter_map(|key| cache.repository(&key))
         .collect();
-    let stores_repository = |pvc: &str| views.iter().any(|view| view.storage().pvc_name() == Some(pvc));
     let limit = MAX_TARGETS / spec.repositories.len().max(1);
     // Ask for more PVCs than the limit, because the loop skips named PVCs and repository volumes and must still notice
     // when too many remain.
@@ -122,10 +135,17 @@ fn sources(cache: &Cache, policy: &SnapshotPolicy) -> Result<Vec<Entry>, (Reason
         source_index: index,
     } in cache.selected_pvcs(policy, limit + all.len() + views.len() + 1)
     {
-        if is_named(policy, &pvc) || stores_repository(&pvc) {
+        let stores_repository = views
+            .iter()
+            .any(|view| view.storage().pvc_name() == Some(pvc.as_str()));
+        if is_named(policy, &pvc) || stores_repository {
             continue;
         }
-        all.push((index, Some(pvc)));
+
+        all.push(Source {
+            index,
+            pvc: Some(pvc),
+        });
         if all.len() > limit {
             let message = format!(
                 "No backups run, because spec.sources matches more than {limit} PVCs. Narrow pvcSelector, and \
@@ -134,6 +154,7 @@ fn sources(cache: &Cache, policy: &SnapshotPolicy) -> Result<Vec<Entry>, (Reason
             return Err((Reason::FanoutTooLarge, message));
         }
     }
+
     if all.is_empty() {
         let message =
             "spec.sources[].pvcSelector matches no PVC. Create or label a PVC, or correct the selector.";
@@ -142,15 +163,15 @@ fn sources(cache: &Cache, policy: &SnapshotPolicy) -> Result<Vec<Entry>, (Reason
     Ok(all)
 }
 
-fn combine(policy: &Arc<SnapshotPolicy>, sources: &[Entry]) -> Vec<Target> {
+fn combine(policy: &Arc<SnapshotPolicy>, sources: &[Source]) -> Vec<Target> {
     let spec = &policy.spec;
     let mut targets = Vec::new();
     let has_several = spec.has_several_sources();
     for repository_index in 0..spec.repositories.len().max(1) {
-        for (source_index, pvc) in sources {
+        for Source { index, pvc } in sources {
             targets.push(Target {
                 policy: Arc::clone(policy),
-                source_index: *source_index,
+                source_index: *index,
                 repository_index,
                 pvc: match pvc {
                     Some(name) if has_several => Some(LocalRef { name: name.clone() }),
@@ -183,6 +204,7 @@ impl Target {
         if self.is_whole_policy() && self.policy.spec.sources.len() == 1 {
             return Arc::clone(&self.policy);
         }
+
         let mut copy = SnapshotPolicy::clone(&self.policy);
         copy.spec.sources = vec![match &self.pvc {
             Some(pvc) => self.source().for_pvc(self.namespace(), &pvc.name),
@@ -263,15 +285,11 @@ impl Target {
 
     fn is_requested_by(&self, view: &SnapshotView) -> bool {
         let namespace = view.metadata.namespace.as_deref().unwrap_or_default();
-        view.spec
-            .pvc
-            .as_ref()
-            .is_none_or(|pvc| pvc.name == self.pvc_name())
-            && view
-                .spec
-                .repository
-                .as_deref()
-                .is_none_or(|r| keys::resolve(r, namespace) == self.repository_key())
+        let pvc = view.spec.pvc.as_ref();
+        let repository = view.spec.repository.as_deref();
+
+        pvc.is_none_or(|pvc| pvc.name == self.pvc_name())
+            && repository.is_none_or(|named| keys::resolve(named, namespace) == self.repository_key())
     }
 
     /// Whether a Snapshot of the policy belongs to this target: by its status once it has started, else by its spec.
@@ -339,6 +357,7 @@ pub fn scheduled_name(schedule: &SnapshotSchedule, target: &Target, slot: Timest
     if target.is_whole_policy() {
         return child_name(schedule, policy, slot);
     }
+
     let name = schedule.metadata.name.as_deref().unwrap_or_default();
     let id = format!("{name}/{policy}/{}", target.id());
     target_name(&format!("{name}{}", target.name_suffix()), &id, slot)

@@ -53,13 +53,16 @@ impl AdoptingPolicy {
 #[must_use]
 pub fn adopters(cache: &Cache, repository: &RepositoryView) -> Vec<AdoptingPolicy> {
     let queue = cache.queue_of(&repository.key);
-    let policies = cache.policies_naming(&repository.key).into_iter();
-    let policies = policies.filter(|p| !cache.is_outsider(&queue, &ObjectKey::of(&**p).namespace));
-    let selected = policies.filter(|policy| {
-        policy.metadata.deletion_timestamp.is_none()
-            && holdfast_api::validate::policy(&policy.spec).is_empty()
-            && adoption::mode(policy, repository) == AdoptionMode::Adopt
-    });
+    let selected = cache
+        .policies_naming(&repository.key)
+        .into_iter()
+        .filter(|policy| !cache.is_outsider(&queue, &ObjectKey::of(&**policy).namespace))
+        .filter(|policy| {
+            policy.metadata.deletion_timestamp.is_none()
+                && holdfast_api::validate::policy(&policy.spec).is_empty()
+                && adoption::mode(policy, repository) == AdoptionMode::Adopt
+        });
+
     selected
         .flat_map(|policy| targets::of(cache, &policy))
         .filter(|target| target.repository_key().as_ref() == Some(&repository.key))
@@ -106,9 +109,10 @@ pub struct PolicyReport {
 pub enum PauseReason {
     /// The journal of retained snapshots is missing entries.
     JournalIncomplete,
-    /// This Snapshot has no status, so any listed snapshot could belong to it. True if the status is lost
-    /// rather than not yet written.
-    NoStatus(ObjectKey, bool),
+    /// This Snapshot has no status yet, so any listed snapshot could belong to it.
+    StatusPending(ObjectKey),
+    /// This Snapshot has lost its status, so any listed snapshot could belong to it.
+    StatusLost(ObjectKey),
     /// This Snapshot has an unlisted ID and no start time, so it may be listed under a new ID.
     Renamed(ObjectKey),
 }
@@ -117,7 +121,7 @@ impl PauseReason {
     /// Whether the pause will end without user action, so that another scan is worthwhile.
     #[must_use]
     pub fn is_transient(&self) -> bool {
-        matches!(self, Self::NoStatus(_, false))
+        matches!(self, Self::StatusPending(_))
     }
 }
 
@@ -134,6 +138,12 @@ pub struct Inputs<'a> {
     pub now: Timestamp,
 }
 
+/// The result of [`decide`].
+pub struct Decision<'a> {
+    pub adoptees: Vec<Adoptee<'a>>,
+    pub reports: Vec<PolicyReport>,
+}
+
 /// Selects the snapshots to adopt and returns a report for every policy. `protection_of` returns the
 /// protection that users set on the discovered Snapshot with a given ID.
 #[must_use]
@@ -142,7 +152,7 @@ pub fn decide<'a>(
     unowned: &[&'a ListedSnapshot],
     protection_of: impl Fn(&str) -> Protection,
     ambiguities: &Ambiguities,
-) -> (Vec<Adoptee<'a>>, Vec<PolicyReport>) {
+) -> Decision<'a> {
     let mut by_source: HashMap<&SourceId, Vec<&ListedSnapshot>> = HashMap::new();
     for listed in unowned {
         by_source.entry(&listed.source).or_default().push(listed);
@@ -151,21 +161,21 @@ pub fn decide<'a>(
     for adopter in inputs.adopters {
         policies.entry(&adopter.source).or_default().push(adopter.key());
     }
+
     let mut adoptees = Vec::new();
     let mut reports = Vec::new();
     for adopter in inputs.adopters {
         let key = adopter.key();
         let matching = &policies[&adopter.source];
         let ambiguity = ambiguities.about(&key, &adopter.source);
+
         let mut selected = Vec::new();
         let mut contested = false;
         let mut paused = None;
-        for listed in candidates(
-            inputs,
-            by_source.get(&adopter.source).cloned().unwrap_or_default(),
-        ) {
+        let of_source = by_source.get(&adopter.source).cloned().unwrap_or_default();
+        for listed in candidates(inputs, of_source) {
             let protection = protection_of(&listed.snapshot_id);
-            match evaluate(inputs, adopter, listed, matching.len() > 1, ambiguity.is_some()) {
+            match evaluate(inputs, adopter, listed, matching, ambiguity) {
                 Adoption::Adopt { policy, pinned } => selected.push(Adoptee {
                     listed,
                     policy: Arc::clone(&adopter.policy),
@@ -179,6 +189,7 @@ pub fn decide<'a>(
                 Adoption::Leave(_) => {}
             }
         }
+
         let pruned = pruned_immediately(inputs, adopter, &selected);
         selected.retain(|adoptee| !pruned.contains(&adoptee.listed.snapshot_id));
         let rivals = matching.iter().filter(|other| contested && **other != key);
@@ -191,8 +202,9 @@ pub fn decide<'a>(
         });
         adoptees.extend(selected);
     }
+
     reports.dedup_by(merge_reports);
-    (adoptees, reports)
+    Decision { adoptees, reports }
 }
 
 /// Adds `next` to `report` and returns true if both are about sources of the same policy.
@@ -222,12 +234,13 @@ fn candidates<'a>(inputs: &Inputs<'_>, mut of_source: Vec<&'a ListedSnapshot>) -
     of_source
 }
 
+/// Applies the adoption rule to one snapshot. `matching` are all policies with its source, including the adopter.
 fn evaluate(
     inputs: &Inputs<'_>,
     adopter: &AdoptingPolicy,
     listed: &ListedSnapshot,
-    contested: bool,
-    ambiguous: bool,
+    matching: &[ObjectKey],
+    ambiguity: Option<&PauseReason>,
 ) -> Adoption {
     let tagged = tagged(inputs, listed);
     let entry = inputs.journal.get(listed);
@@ -241,9 +254,10 @@ fn evaluate(
                 pinned: entry.pinned,
             })
     };
+
     let found = Found {
         tagged,
-        recorded: if ambiguous {
+        recorded: if ambiguity.is_some() {
             Recorded::Unknown
         } else {
             Recorded::Free
@@ -260,6 +274,7 @@ fn evaluate(
                 entry.as_ref().and_then(|entry| entry.policy_uid.as_deref()),
             ),
     };
+
     let key = adopter.key();
     let rules = Adopter {
         namespace: &key.namespace,
@@ -268,7 +283,7 @@ fn evaluate(
         // Resolving the policy's identity has checked that the pattern assigns it to this namespace.
         grants_hostname: inputs.repository.identity_pattern.is_some(),
         policy: to_core_policy(adopter.policy.spec.default_deletion_policy),
-        contested,
+        contested: matching.len() > 1,
     };
     adopt(&found, &rules)
 }
@@ -278,16 +293,18 @@ fn evaluate(
 /// policy adopts from the source, so that no second scan is needed.
 #[must_use]
 pub fn cascade_was_scanned(inputs: &Inputs<'_>, listed: &ListedSnapshot) -> Option<bool> {
-    let has_adopter = || {
-        inputs
-            .adopters
-            .iter()
-            .any(|adopter| adopter.source == listed.source)
-    };
     let entry = inputs
         .journal
         .get(listed)
-        .filter(|entry| entry.cascade && entry.at.is_some() && has_adopter())?;
+        .filter(|entry| entry.cascade && entry.at.is_some())?;
+    let has_adopter = inputs
+        .adopters
+        .iter()
+        .any(|adopter| adopter.source == listed.source);
+    if !has_adopter {
+        return None;
+    }
+
     let catalog = inputs.repository.status.catalog.as_ref();
     let last_scan = catalog.and_then(|catalog| catalog.last_scan_started_at);
     Some(last_scan.is_some_and(|started| entry.is_older(started)))
@@ -320,6 +337,7 @@ fn pruned_immediately(
     if selected.is_empty() {
         return BTreeSet::new();
     }
+
     let keep = adopter.policy.spec.retention.as_ref().map(retention::keep);
     let mut all = retention::counted(&adopter.snapshots, inputs.now);
     for entry in selected {
@@ -329,26 +347,33 @@ fn pruned_immediately(
         ));
     }
     let pruned: BTreeSet<String> = retain(&all, keep.as_ref()).prune.into_iter().collect();
-    // Adopt a snapshot that retention would prune at once only if a user has agreed, and the prune deletes the data. A
-    // prune that keeps the data would lead to another adoption.
-    let is_recovered = adopter.policy.annotations().contains_key(names::RECOVERED);
-    let may_prune = |entry: &Adoptee<'_>| {
-        entry.deletion_policy == DeletionPolicy::Delete
-            && match tagged(inputs, entry.listed) {
-                Tagged::ReplacedCluster => true,
-                Tagged::ThisCluster => is_recovered && !taken_since(adopter, entry.listed),
-                Tagged::OtherCluster | Tagged::Untagged => false,
-            }
-    };
-    let is_exempt = |entry: &Adoptee<'_>| {
-        entry.listed.metadata.safety
-            && inputs.now.duration_since(entry.listed.start_time) < retention::SAFETY_BACKUP_RETENTION
-    };
-    let ids = selected
+
+    selected
         .iter()
-        .filter(|entry| !may_prune(entry) && !is_exempt(entry))
-        .map(|entry| entry.listed.snapshot_id.clone());
-    ids.filter(|id| pruned.contains(&adopted::uid(id))).collect()
+        .filter(|adoptee| !may_prune_at_once(inputs, adopter, adoptee))
+        .filter(|adoptee| !is_recent_safety_backup(adoptee.listed, inputs.now))
+        .map(|adoptee| adoptee.listed.snapshot_id.clone())
+        .filter(|id| pruned.contains(&adopted::uid(id)))
+        .collect()
+}
+
+/// Whether to adopt a snapshot even if retention prunes it at once. A user must have agreed, and the prune must delete
+/// the data, because a prune that keeps the data would lead to another adoption.
+fn may_prune_at_once(inputs: &Inputs<'_>, adopter: &AdoptingPolicy, adoptee: &Adoptee<'_>) -> bool {
+    if adoptee.deletion_policy != DeletionPolicy::Delete {
+        return false;
+    }
+
+    let is_recovered = adopter.policy.annotations().contains_key(names::RECOVERED);
+    match tagged(inputs, adoptee.listed) {
+        Tagged::ReplacedCluster => true,
+        Tagged::ThisCluster => is_recovered && !taken_since(adopter, adoptee.listed),
+        Tagged::OtherCluster | Tagged::Untagged => false,
+    }
+}
+
+fn is_recent_safety_backup(listed: &ListedSnapshot, now: Timestamp) -> bool {
+    listed.metadata.safety && now.duration_since(listed.start_time) < retention::SAFETY_BACKUP_RETENTION
 }
 
 fn tagged(inputs: &Inputs<'_>, listed: &ListedSnapshot) -> Tagged {

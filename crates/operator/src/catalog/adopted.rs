@@ -11,21 +11,24 @@ use holdfast_api::conditions::ConditionStatus;
 use holdfast_api::shared::{Origin, PolicyRef};
 use holdfast_api::snapshot::{PinStatus, Snapshot, SnapshotPhase, SnapshotSpec};
 use holdfast_api::{conditions, names};
+use holdfast_core::hash::hex_digest;
 use holdfast_core::jobs::job_name;
 use holdfast_core::reasons::Reason;
-
-use holdfast_core::hash::hex_digest;
 use jiff::Timestamp;
 use kube::api::ObjectMeta;
 use serde_json::Value;
+
+/// The lengths of two parts of a name. With the time, the name fits in a label value.
+const MAX_PREFIX_CHARS: usize = 32;
+const HASH_BYTES: usize = 6;
 
 /// Returns the key `<policy>-<start time>-<hash>` in the policy's namespace.
 #[must_use]
 pub fn key(repository: &RepositoryView, adoptee: &Adoptee<'_>) -> ObjectKey {
     let policy = ObjectKey::of(adoptee.policy.as_ref());
     let text = format!("{}/adopted/{}", repository.uid(), adoptee.listed.snapshot_id);
-    let hash = hex_digest(text, 6);
-    let prefix: String = policy.name.chars().take(32).collect();
+    let hash = hex_digest(text, HASH_BYTES);
+    let prefix: String = policy.name.chars().take(MAX_PREFIX_CHARS).collect();
     let prefix = prefix.trim_end_matches(['-', '.']);
     let when = adoptee.listed.start_time.strftime("%Y%m%d%H%M%S");
     ObjectKey::new(policy.namespace, format!("{prefix}-{when}-{hash}"))
@@ -39,6 +42,7 @@ pub fn object(repository: &RepositoryView, adoptee: &Adoptee<'_>) -> Snapshot {
     let labels = metadata.labels.get_or_insert_default();
     labels.insert(names::CONFIG_LABEL.to_owned(), job_name(&policy));
     metadata.finalizers = Some(vec![names::FINALIZER.to_owned()]);
+
     Snapshot {
         metadata,
         spec: SnapshotSpec {
@@ -91,6 +95,7 @@ fn recorded(
     let pvc = adoptee.policy.spec.pvc_at(namespace, &listed.source.path);
     let mut status = discovered::listed_status(repository, listed, pvc);
     status.timing.get_or_insert_default().end_time = Some(listed.start_time);
+
     let mut list = Vec::new();
     if adoptee.listed.partial {
         let message = "The backup is incomplete: some files could not be read.";
@@ -105,6 +110,7 @@ fn recorded(
             now,
         );
     }
+
     SnapshotStatusView {
         phase: Some(SnapshotPhase::Succeeded),
         origin: Some(Origin::Adopted),

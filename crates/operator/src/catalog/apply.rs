@@ -14,6 +14,7 @@ use crate::repository_state::journal::Journal;
 use crate::repository_state::prune::is_adopting;
 use crate::repository_state::scan::ScanSummary;
 use crate::repository_state::{status, storage};
+use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, stream};
 use holdfast_api::repository::ScanProgress;
 use holdfast_protocol::chunks::ListedSnapshot;
@@ -24,6 +25,8 @@ use std::sync::Arc;
 
 /// Number of objects between progress updates.
 const PROGRESS_INTERVAL: usize = 500;
+/// How long to wait for adopted Snapshots to appear in the cache.
+const CACHE_WAIT_SECONDS: u32 = 10;
 
 #[derive(Default)]
 struct Progress {
@@ -48,6 +51,39 @@ struct PolicyProgress {
     inheritance_pending: bool,
 }
 
+/// A write of one Snapshot object that has not started.
+struct PendingWrite<'a> {
+    /// The snapshot that gets an object. `None` for a deletion.
+    listed: Option<&'a ListedSnapshot>,
+    future: BoxFuture<'a, FinishedWrite>,
+}
+
+struct FinishedWrite {
+    adopting_policy: Option<ObjectKey>,
+    snapshot_id: Option<String>,
+    result: Result<Change, Error>,
+}
+
+impl<'a> PendingWrite<'a> {
+    fn new(
+        listed: Option<&'a ListedSnapshot>,
+        adopting_policy: Option<ObjectKey>,
+        write: impl Future<Output = Result<Change, Error>> + Send + 'a,
+    ) -> Self {
+        let snapshot_id = listed.map(|listed| listed.snapshot_id.clone());
+        let future = write.map(|result| FinishedWrite {
+            adopting_policy,
+            snapshot_id,
+            result,
+        });
+        Self {
+            listed,
+            future: future.boxed(),
+        }
+    }
+}
+
+/// Carries out the plan. Failed writes of Snapshots and policies are reported in the summary.
 pub async fn apply(
     ctx: &Context,
     scan: &Scan<'_>,
@@ -59,17 +95,20 @@ pub async fn apply(
         rescan: plan.uncertain > 0,
         ..Progress::default()
     };
+
     // Adoption triggers retention, which must already see new pins and vanished snapshots.
     progress.update_existing(ctx, scan, plan).await?;
     progress.pause_retention(ctx, scan.repository, plan).await?;
     progress.write_objects(ctx, scan.repository, plan).await?;
     progress.resume_retention(ctx, scan.repository, plan).await?;
+
     for report in &plan.reports {
         progress.rescan |= report.paused.as_ref().is_some_and(|pause| pause.is_transient());
         let policy = progress.policies.get(&ObjectKey::of(&*report.policy));
         let adopted = policy.map_or(0, |policy| policy.adopted.len());
         progress.tolerate(policy_status::publish(ctx, report, adopted).await)?;
     }
+
     let mut managed: Vec<_> = scan.snapshots.iter().map(Arc::as_ref).collect();
     managed.retain(|view| {
         view.recorded_unique_id() == scan.repository.unique_id()
@@ -77,6 +116,7 @@ pub async fn apply(
             && !is_discovered(view)
     });
     progress.tolerate(journal.expire(ctx, scan.started, scan.listing, &managed).await)?;
+
     let failed = progress.errors.len();
     let skipped = progress.not_attempted;
     Ok(ScanSummary {
@@ -96,13 +136,14 @@ pub async fn apply(
 
 /// Orders writes so that an interrupted scan has created the most useful Snapshots: the newest of each source, then the
 /// second newest, and so on. Writes that create no Snapshot have no listing entry, and go first.
-fn newest_first<T>(mut writes: Vec<(Option<&ListedSnapshot>, T)>) -> Vec<T> {
-    writes.sort_by_key(|(listed, _)| Reverse(listed.map(|listed| listed.start_time)));
+fn newest_first(mut writes: Vec<PendingWrite<'_>>) -> Vec<BoxFuture<'_, FinishedWrite>> {
+    writes.sort_by_key(|write| Reverse(write.listed.map(|listed| listed.start_time)));
+
     let mut counts = HashMap::<_, usize>::new();
-    let mut rounds = BTreeMap::<_, Vec<T>>::new();
-    for (listed, write) in writes {
+    let mut rounds = BTreeMap::<_, Vec<_>>::new();
+    for PendingWrite { listed, future } in writes {
         let round = listed.map(|listed| *counts.entry(&listed.source).and_modify(|n| *n += 1).or_default());
-        rounds.entry(round).or_default().push(write);
+        rounds.entry(round).or_default().push(future);
     }
     rounds.into_values().flatten().collect()
 }
@@ -160,6 +201,7 @@ impl Progress {
         for view in migrated::listed(scan) {
             results.push(migrated::record(ctx, view, scan.repository).await);
         }
+
         // A replica has the same unique ID, but can lag behind the original.
         let is_here = |view: &SnapshotView| !storage::is_read_elsewhere(&ctx.cache, view, scan.repository);
         let mut missing = vanished::missing(scan);
@@ -174,12 +216,14 @@ impl Progress {
                 results.push(pin_sync::record(ctx, view, listed, scan.started).await);
             }
         }
+
         for result in results {
             match result {
                 Err(Error::Conflict) => self.rescan = true,
                 result => _ = self.tolerate(result)?,
             }
         }
+
         let conflicts = vanished::mark(ctx, scan.repository, &missing).await;
         self.rescan |= self.tolerate(conflicts)?.is_some_and(|count| count > 0);
         Ok(())
@@ -196,6 +240,7 @@ impl Progress {
             .iter()
             .map(|a| (a.policy(), &a.adoptee.policy))
             .collect();
+
         for (key, policy) in policies {
             let result = adoption::begin(ctx, policy, &view.key).await;
             self.note_error(&key.namespace, &result);
@@ -207,57 +252,72 @@ impl Progress {
         Ok(())
     }
 
+    /// The writes of the plan by namespace. A policy whose retention is not paused adopts nothing.
+    fn pending_writes<'a>(
+        &self,
+        ctx: &'a Context,
+        view: &'a RepositoryView,
+        plan: &'a CatalogPlan<'a>,
+    ) -> BTreeMap<String, Vec<PendingWrite<'a>>> {
+        let mut namespaces = BTreeMap::<String, Vec<_>>::new();
+        for removal in &plan.remove {
+            let write = PendingWrite::new(None, None, write::remove(ctx, removal));
+            namespaces
+                .entry(removal.discovered.key().namespace)
+                .or_default()
+                .push(write);
+        }
+
+        for planned in &plan.adopt {
+            let policy = planned.policy();
+            if self.policies.contains_key(&policy) {
+                let listed = planned.adoptee.listed;
+                let write = PendingWrite::new(Some(listed), Some(policy), write::adopt(ctx, view, planned));
+                namespaces
+                    .entry(planned.key.namespace.clone())
+                    .or_default()
+                    .push(write);
+            }
+        }
+
+        for (object, listed) in &plan.complete {
+            let write = PendingWrite::new(Some(*listed), None, write::complete(ctx, view, &**object, listed));
+            namespaces.entry(object.key().namespace).or_default().push(write);
+        }
+        for (key, listed) in &plan.create {
+            let write = PendingWrite::new(Some(*listed), None, write::create(ctx, view, key, listed));
+            namespaces.entry(key.namespace.clone()).or_default().push(write);
+        }
+        namespaces
+    }
+
     async fn write_objects(
         &mut self,
         ctx: &Context,
         view: &RepositoryView,
         plan: &CatalogPlan<'_>,
     ) -> Result<(), Error> {
-        let mut namespaces = BTreeMap::<String, Vec<_>>::new();
-        let mut add =
-            |namespace, listed, write| namespaces.entry(namespace).or_default().push((listed, write));
-        for removal in &plan.remove {
-            let write = write::remove(ctx, removal).map(|r| (None, None, r));
-            add(removal.discovered.key().namespace, None, write.boxed());
-        }
-        for planned in &plan.adopt {
-            let policy = planned.policy();
-            if self.policies.contains_key(&policy) {
-                let write = write::adopt(ctx, view, planned)
-                    .map(|r| (Some(policy), Some(planned.adoptee.listed.snapshot_id.clone()), r));
-                add(
-                    planned.key.namespace.clone(),
-                    Some(planned.adoptee.listed),
-                    write.boxed(),
-                );
-            }
-        }
-        for (object, listed) in &plan.complete {
-            let write = write::complete(ctx, view, &**object, listed)
-                .map(|r| (None, Some(listed.snapshot_id.clone()), r));
-            add(object.key().namespace, Some(*listed), write.boxed());
-        }
-        for (key, listed) in &plan.create {
-            let write =
-                write::create(ctx, view, key, listed).map(|r| (None, Some(listed.snapshot_id.clone()), r));
-            add(key.namespace.clone(), Some(*listed), write.boxed());
-        }
+        let namespaces = self.pending_writes(ctx, view, plan);
         let total: usize = namespaces.values().map(Vec::len).sum();
         let mut done = 0;
+
         // One namespace at a time, so that its list is incomplete only briefly, and its rejections stop no other.
         for (namespace, writes) in namespaces {
             let earlier_errors = self.errors.len();
             let mut results = stream::iter(newest_first(writes)).buffer_unordered(CONCURRENCY);
-            while let Some((policy, id, result)) = results.next().await {
-                if let Ok(Change::Discovered | Change::Adopted { .. }) = result {
-                    self.created.extend(id);
+            while let Some(write) = results.next().await {
+                if let Ok(Change::Discovered | Change::Adopted { .. }) = write.result {
+                    self.created.extend(write.snapshot_id);
                 }
-                self.note_error(&namespace, &result);
+                self.note_error(&namespace, &write.result);
                 done += 1;
-                self.count(policy, result)?;
+                self.count(write.adopting_policy, write.result)?;
+
                 if self.errors.len() - earlier_errors >= MAX_FAILURES {
                     // Requests in flight may still succeed.
-                    self.policies.values_mut().for_each(|p| p.may_have_created = true);
+                    for policy in self.policies.values_mut() {
+                        policy.may_have_created = true;
+                    }
                     break;
                 }
                 if total > PROGRESS_INTERVAL && done % PROGRESS_INTERVAL == 0 {
@@ -282,6 +342,7 @@ impl Progress {
                 policy.inheritance_pending |= !replaced;
             }
         }
+
         match self.tolerate(result)? {
             Some(Change::Discovered) => self.discovered += 1,
             Some(Change::Removed) => self.discovered -= 1,
@@ -300,8 +361,11 @@ impl Progress {
     ) -> Result<(), Error> {
         let mut keys: BTreeSet<_> = self.policies.keys().cloned().collect();
         for policy in ctx.cache.policies_naming(&view.key) {
-            keys.extend(is_adopting(&policy).then(|| ObjectKey::of(&*policy)));
+            if is_adopting(&policy) {
+                keys.insert(ObjectKey::of(&*policy));
+            }
         }
+
         for key in keys {
             let progress = self.policies.get(&key).cloned().unwrap_or_default();
             let planned = plan.adopt.iter().filter(|a| a.policy() == key).count();
@@ -314,15 +378,25 @@ impl Progress {
                 let overdue = policy.is_some_and(|p| adoption::is_overdue(&p, ctx.clock.now()));
                 overdue.then_some(Outcome::Created)
             };
+
             // Retention reads the cache, so the cache must have every adopted Snapshot first.
-            let cached = |key: &ObjectKey| ctx.cache.snapshot(key).is_some_and(|s| s.snapshot_id().is_some());
-            match outcome {
-                Some(outcome) if wait_until(10, || progress.adopted.iter().all(cached)).await => {
-                    self.tolerate(adoption::finish(ctx, &key, Some(&view.key), outcome).await)?;
-                }
-                _ => self.rescan = true,
+            if let Some(outcome) = outcome
+                && wait_until(CACHE_WAIT_SECONDS, || are_cached(ctx, &progress.adopted)).await
+            {
+                self.tolerate(adoption::finish(ctx, &key, Some(&view.key), outcome).await)?;
+            } else {
+                self.rescan = true;
             }
         }
         Ok(())
     }
+}
+
+/// Whether the cache has each of these Snapshots with its status.
+fn are_cached(ctx: &Context, snapshots: &[ObjectKey]) -> bool {
+    snapshots.iter().all(|key| {
+        ctx.cache
+            .snapshot(key)
+            .is_some_and(|view| view.snapshot_id().is_some())
+    })
 }

@@ -23,29 +23,25 @@ pub async fn reconcile(ctx: &Context, namespace: &str) -> Result<Next, Error> {
     if !ctx.cache.is_synced() || ctx.cache.namespace(namespace) != CachedNamespace::Live {
         return Ok(Next::AwaitChange);
     }
+
     let api = ctx.api::<ConfigMap>(namespace);
     let existing = find(&api, REPOSITORIES_CONFIG_MAP).await?;
     let usable = ctx.cache.usable_repositories(namespace);
     let shared = usable.iter().filter(|view| view.key.namespace().is_none());
     let entries: Vec<_> = shared.map(|view| describe(view, namespace)).collect();
     let text = serde_json::to_string(&entries)?;
+
     let written = match existing {
         None if usable.is_empty() => return Ok(Next::AwaitChange),
         None => ctx.writer.create(&api, &config_map(text)).await,
-        Some(existing)
-            if existing
-                .data
-                .iter()
-                .any(|data| data.get(REPOSITORIES_KEY) == Some(&text)) =>
-        {
-            return Ok(Next::AwaitChange);
-        }
+        Some(existing) if stored_text(&existing) == Some(&text) => return Ok(Next::AwaitChange),
         Some(existing) => {
             ctx.writer
                 .update(&existing, json!({ "data": { REPOSITORIES_KEY: text } }))
                 .await
         }
     };
+
     match written.map_err(Error::from) {
         // A tenant's ResourceQuota must not raise an alert about the operator. The plugin reports a missing ConfigMap.
         Err(error) if error.is_rejection() => {
@@ -54,6 +50,10 @@ pub async fn reconcile(ctx: &Context, namespace: &str) -> Result<Next, Error> {
         }
         result => result.map(|_| Next::AwaitChange),
     }
+}
+
+fn stored_text(config_map: &ConfigMap) -> Option<&String> {
+    config_map.data.as_ref()?.get(REPOSITORIES_KEY)
 }
 
 fn describe(view: &RepositoryView, namespace: &str) -> UsableRepository {

@@ -21,8 +21,7 @@ use jiff::Timestamp;
 use kube::api::ObjectMeta;
 use serde_json::{Value, json};
 
-/// Maximum length of a label value.
-const LIMIT: usize = 63;
+const MAX_LABEL_LENGTH: usize = 63;
 
 /// Returns `<repository>-<ID prefix>-<hash>`.
 #[must_use]
@@ -36,7 +35,7 @@ pub fn label(id: &str) -> String {
     let kept: String = id
         .chars()
         .filter(|c| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.'))
-        .take(LIMIT)
+        .take(MAX_LABEL_LENGTH)
         .collect();
     kept.trim_matches(['-', '_', '.']).to_owned()
 }
@@ -56,12 +55,15 @@ pub fn metadata(
         (names::MANAGED_BY_LABEL, names::MANAGED_BY.to_owned()),
     ];
     labels.extend(listed.metadata.run.clone().map(|run| (names::RUN_LABEL, run)));
-    let safety = || [(names::SAFETY_BACKUP.to_owned(), "true".to_owned())].into();
+
     ObjectMeta {
         name: Some(key.name.clone()),
         namespace: Some(key.namespace.clone()),
         labels: Some(labels.into_iter().map(|(k, v)| (k.to_owned(), v)).collect()),
-        annotations: listed.metadata.safety.then(safety),
+        annotations: listed
+            .metadata
+            .safety
+            .then(|| [(names::SAFETY_BACKUP.to_owned(), "true".to_owned())].into()),
         ..ObjectMeta::default()
     }
 }
@@ -99,6 +101,7 @@ pub fn status(
                  object does not delete the data."
         ),
     };
+
     let status = listed_status(repository, listed, listed.metadata.pvc.as_deref());
     let mut patch = ready_patch(status, listed, Reason::Discovered, &message, generation, now);
     if let Some(cluster) = foreign {
@@ -117,6 +120,7 @@ pub fn listed_status(
         pvc: pvc.to_owned(),
         source_path: listed.source.path.clone(),
     });
+
     SnapshotStatusView {
         phase: Some(SnapshotPhase::Discovered),
         origin: Some(Origin::Discovered),
@@ -161,6 +165,7 @@ pub fn ready_patch(
     ready.set(&mut status.conditions, reason, message, generation, now);
     let provenance = listed.metadata.provenance.as_deref().and_then(Provenance::parse);
     status.provenance = provenance.map(|record| record.to_string());
+
     let mut patch =
         holdfast_api::diff::merge_patch(&SnapshotStatusView::default(), &status).unwrap_or_default();
     let record = listed
@@ -178,6 +183,7 @@ pub fn ready_patch(
         scheduled,
         pinned: listed.pinned,
     });
+
     if listed.metadata.restore_needs_root {
         patch["stats"]["restoreNeedsRoot"] = json!(true);
     }
@@ -187,6 +193,7 @@ pub fn ready_patch(
     if let Some(resolved) = &listed.metadata.resolved {
         patch["source"] = json!(crate::jobs::volumes::recorded::source(resolved));
     }
+
     // The listing has no file counts.
     let size = listed
         .size_bytes

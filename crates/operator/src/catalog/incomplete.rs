@@ -23,23 +23,25 @@ pub async fn reconcile(ctx: &Context, key: &RepositoryKey) -> Result<(), Error> 
         let is_awaited = awaiting_scan(&view.status)
             .into_iter()
             .any(|(name, error)| error.is_none() && may_use(ctx, &view, name));
+
         status::update(ctx, &view, |status| {
             for namespace in &unlisted {
                 if namespace != ALL_NAMESPACES || lacks_discovered(ctx, &view) {
                     scan::schedule_for(ctx, status, namespace, now);
                 }
             }
-            if is_awaited
-                && !status
-                    .catalog
-                    .iter()
-                    .any(|catalog| scan::is_imminent(ctx, catalog, now))
-            {
+
+            let is_imminent = status
+                .catalog
+                .iter()
+                .any(|catalog| scan::is_imminent(ctx, catalog, now));
+            if is_awaited && !is_imminent {
                 scan::schedule(ctx, status, now);
             }
         })
         .await?;
     }
+
     ctx.cache.forget_unlisted(key, &unlisted);
     Ok(())
 }
@@ -52,6 +54,7 @@ fn lacks_discovered(ctx: &Context, view: &RepositoryView) -> bool {
         .as_ref()
         .and_then(|catalog| catalog.discovered_backup_count);
     let expected = usize::try_from(recorded.unwrap_or(0)).unwrap_or(0);
+
     let snapshots = ctx
         .cache
         .iter_snapshots([Term::UniqueId(view.unique_id())].into());
@@ -68,8 +71,13 @@ pub(super) fn clear(catalog: &mut CatalogStatus, scan: &Scan<'_>, request: &Scan
         .as_ref()
         .is_some_and(|due| Some(due.at.to_string()) != request.due);
     // The scan cannot replace a Snapshot that is still terminating.
-    let terminating = scan.snapshots.iter().filter(|view| view.is_pending_deletion());
-    let terminating: BTreeSet<_> = terminating.map(|view| view.key().namespace).collect();
+    let terminating: BTreeSet<_> = scan
+        .snapshots
+        .iter()
+        .filter(|view| view.is_pending_deletion())
+        .map(|view| view.key().namespace)
+        .collect();
+
     catalog.incomplete_namespaces.retain(|name, entry| {
         has_later_request
             && entry.error.is_none()

@@ -28,11 +28,10 @@ fn is_unfinished_adoption(view: &SnapshotView) -> bool {
 /// Returns the source and start time, if the time has sub-second precision.
 fn exact_start(view: &SnapshotView) -> Option<(SourceId, Timestamp)> {
     let start = view.status.as_ref()?.timing.as_ref()?.start_time?;
-    let exact = start.subsec_nanosecond() != 0;
-    exact
-        .then(|| view.source())
-        .flatten()
-        .map(|source| (source, start))
+    if start.subsec_nanosecond() == 0 {
+        return None;
+    }
+    Some((view.source()?, start))
 }
 
 /// Whether `listed` is this object's snapshot under a different ID.
@@ -85,23 +84,31 @@ pub struct Ambiguities {
 }
 
 impl Ambiguities {
-    fn add(&mut self, unique_id: &str, view: &SnapshotView, is_listed: impl Fn(&str) -> bool) {
+    fn add(&mut self, unique_id: &str, view: &SnapshotView, listed_ids: &HashSet<&str>) {
         let elsewhere = view.recorded_unique_id().is_some_and(|u| u != unique_id);
         if elsewhere || is_discovered(view) || is_unfinished_adoption(view) {
             return;
         }
+
         let paused = match view.snapshot_id() {
             // The ID may have changed, and there is no start time to match on.
-            Some(id) if !is_listed(id) && fingerprint_of(view).is_none() => PauseReason::Renamed(view.key()),
+            Some(id) if !listed_ids.contains(id) && fingerprint_of(view).is_none() => {
+                PauseReason::Renamed(view.key())
+            }
             Some(_) => return,
             // The object may have been restored without its status.
             None if view.phase().is_none() && view.metadata.deletion_timestamp.is_none() => {
                 let list = view.status.as_ref().map(|status| status.conditions.as_slice());
                 let lost = list.is_some_and(|list| conditions::is_true(list, conditions::STATUS_LOST));
-                PauseReason::NoStatus(view.key(), lost)
+                if lost {
+                    PauseReason::StatusLost(view.key())
+                } else {
+                    PauseReason::StatusPending(view.key())
+                }
             }
             None => return,
         };
+
         if let Some(source) = view.source() {
             self.sources.insert(source, paused.clone());
         }
@@ -152,16 +159,16 @@ pub struct Index<'a> {
 
 impl<'a> Index<'a> {
     pub fn new(scan: &Scan<'a>) -> Self {
-        let ids = || scan.listing.iter().map(|l| l.snapshot_id.as_str());
+        let ids = scan.listing.iter().map(|listed| listed.snapshot_id.as_str());
         let mut index = Self {
-            listed: ids().collect(),
-            labels: ids().map(discovered::label).collect(),
+            listed: ids.clone().collect(),
+            labels: ids.map(discovered::label).collect(),
             ..Self::default()
         };
+
         for view in scan.snapshots {
             index.by_uid.insert(view.uid(), view.as_ref());
-            let is_listed = |id: &str| index.listed.contains(id);
-            index.ambiguities.add(scan.unique_id, view, is_listed);
+            index.ambiguities.add(scan.unique_id, view, &index.listed);
             if let Some(id) = view.snapshot_id()
                 && view.recorded_unique_id().is_none_or(|u| u == scan.unique_id)
             {
@@ -182,14 +189,17 @@ impl<'a> Index<'a> {
         self.recorded.entry(id).or_default();
         self.managed.insert(id);
         let source = SourceKey::of(entry).source;
-        match (entry.spec.snapshot.timing.start_time, self.listed.contains(id)) {
-            (Some(start), false) => _ = self.renamed.insert(fingerprint(&source, start)),
-            (Some(start), true) if start.subsec_nanosecond() != 0 => _ = self.exact.insert((source, start)),
-            (None, false) => {
-                let paused = PauseReason::Renamed(ObjectKey::of(entry));
-                self.ambiguities.sources.insert(source, paused);
+
+        let start = entry.spec.snapshot.timing.start_time;
+        if self.listed.contains(id) {
+            if let Some(start) = start.filter(|start| start.subsec_nanosecond() != 0) {
+                self.exact.insert((source, start));
             }
-            (_, true) => {}
+        } else if let Some(start) = start {
+            self.renamed.insert(fingerprint(&source, start));
+        } else {
+            let paused = PauseReason::Renamed(ObjectKey::of(entry));
+            self.ambiguities.sources.insert(source, paused);
         }
     }
 
@@ -198,6 +208,7 @@ impl<'a> Index<'a> {
         let active = view.metadata.deletion_timestamp.is_none();
         let managed = !is_discovered(view);
         *self.recorded.entry(id).or_default() |= active && managed;
+
         if managed {
             self.managed.insert(id);
             if !self.listed.contains(id) {
@@ -205,6 +216,7 @@ impl<'a> Index<'a> {
             }
             self.exact.extend(exact_start(view));
         }
+
         if active && managed {
             let by_label = self.successors.entry(discovered::label(id));
             by_label.or_insert_with(|| Arc::clone(view));
@@ -223,6 +235,7 @@ impl<'a> Index<'a> {
         if labelled && is_unfinished_adoption(view) {
             self.unfinished_adoptions.insert(view.key(), Arc::clone(view));
         }
+
         if !is_discovered(view) {
             return;
         }
@@ -261,11 +274,13 @@ impl<'a> Index<'a> {
             .discovered_by_id
             .get(id)
             .or_else(|| self.unfinished.get(discovered::label(id).as_str()));
+
         let mut key = adopted::key(repository, &adoptee);
         // A Snapshot that was adopted before, and undeleted without its policy, still has this name.
         if discovered.is_some_and(|view| view.key() == key) {
             key.name.push_str("-2");
         }
+
         PlannedAdoption {
             unfinished: self.unfinished_adoptions.get(&key).cloned(),
             key,
@@ -295,6 +310,7 @@ impl<'a> Index<'a> {
         {
             return true;
         }
+
         let uid = listed.snapshot_uid.as_deref();
         let Some(view) = uid.and_then(|uid| self.by_uid.get(uid)) else {
             return false;

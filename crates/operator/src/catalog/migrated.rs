@@ -17,6 +17,7 @@ pub fn listed<'a>(scan: &Scan<'a>) -> Vec<&'a SnapshotView> {
         .iter()
         .map(|l| (l.snapshot_id.as_str(), &l.source))
         .collect();
+
     let mut views: Vec<&SnapshotView> = scan.snapshots.iter().map(|view| &**view).collect();
     views.retain(|view| {
         let listed = view.snapshot_id().and_then(|id| sources.get(id));

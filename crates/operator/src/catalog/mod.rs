@@ -31,7 +31,7 @@ pub use reassign::follow_storage;
 
 use crate::cache::CachedNamespace;
 use crate::cache::Term;
-use crate::cache::views::RepositoryView;
+use crate::cache::views::{RepositoryView, SnapshotView};
 use crate::context::{Context, Error};
 use crate::health::namespaces::{Scanned, is_namespace_name};
 use crate::identity;
@@ -47,12 +47,16 @@ use holdfast_core::reasons::Reason;
 use holdfast_protocol::chunks::ListedSnapshot;
 use jiff::Timestamp;
 use plan::{Limits, Scan};
+use std::sync::Arc;
 
 /// After this many failed writes in one namespace or step, its remaining ones are left for the next scan.
 const MAX_FAILURES: usize = 50;
 
 /// Applies the complete listing of a scan Job created at `started`. After an error the scan must be repeated. A corrupt
 /// ConfigMap is recorded as a failed scan, so that the repository's status names the ConfigMap.
+///
+/// # Errors
+/// Fails if the journal or the batch log cannot be read, the repository's status cannot be written, or leadership is lost.
 pub async fn apply_listing(
     ctx: &Context,
     view: &RepositoryView,
@@ -75,27 +79,21 @@ async fn synchronize(
 ) -> Result<(), Error> {
     let unique_id = view.unique_id().unwrap_or_default();
     let log = BatchLog::load(ctx, unique_id).await?;
+
     // A snapshot that enters or leaves the bin has both objects for a moment, so reading the entries before and after
     // the Snapshots misses none.
     let mut binned = binned::entries(&ctx.cache, view);
-    let mut snapshots = ctx.cache.snapshots_with(related(unique_id, listing));
-    // A tenant can set any label, and can make a backup to its own repository report any snapshot ID.
-    let queue = ctx.cache.queue_of(&view.key);
-    snapshots.retain(|s| {
-        (s.snapshot_id().is_some() && ctx.cache.could_belong_to(s, &queue))
-            || !ctx.cache.is_outsider(&queue, &s.key().namespace)
-    });
+    let snapshots = trusted_snapshots(ctx, view, listing);
     binned.extend(binned::entries(&ctx.cache, view));
+
     // After reading the cache: an object that is gone from the cache is already in the journal.
     let mut journal = Journal::load(ctx, view).await?;
     let mut adopters = adopt::adopters(&ctx.cache, view);
-    adopters.retain(|a| {
-        may_use(
-            ctx,
-            view,
-            a.policy.metadata.namespace.as_deref().unwrap_or_default(),
-        )
+    adopters.retain(|adopter| {
+        let namespace = adopter.policy.metadata.namespace.as_deref().unwrap_or_default();
+        may_use(ctx, view, namespace)
     });
+
     let reappeared = reappeared::find(
         listing,
         &log.deleted_before(started),
@@ -107,6 +105,7 @@ async fn synchronize(
         reappeared::retain(ctx, view, &reappeared, &adopters).await?;
         journal = Journal::load(ctx, view).await?;
     }
+
     let scan = Scan {
         repository: view,
         unique_id,
@@ -128,29 +127,28 @@ async fn synchronize(
             now: ctx.clock.now(),
         },
     };
+
     let scanned = Scanned::of(ctx, view, listing, |listed| original_namespace(ctx, view, listed));
     // Before the plan, so that a namespace which is created meanwhile awaits the next scan.
     let unplaced = unplaced::find(&scan, |listed| missing_namespace(ctx, view, listed));
     let plan = plan::plan(&scan, |listed| namespace_for(ctx, view, listed));
     let mut summary = apply::apply(ctx, &scan, &plan, &journal).await?;
-    if plan.without_namespace
-        > listing
-            .iter()
-            .filter(|listed| is_ignored(ctx, view, listed))
-            .count()
-    {
+
+    let ignored = listing.iter().filter(|listed| is_ignored(ctx, view, listed));
+    if plan.without_namespace > ignored.count() {
         warn_unplaced(ctx, view, plan.without_namespace).await;
     }
-    let (other_clusters, other_clusters_omitted) = other_clusters::report(ctx, view, listing).await;
+
+    let other_clusters = other_clusters::report(ctx, view, listing).await;
     let all_recorded_at = summary.is_all_recorded().then_some(started);
-    if let Err(error) = usage::listed(ctx, view, started, listing, |listed| {
+    let charged = usage::listed(ctx, view, started, listing, |listed| {
         namespace_for(ctx, view, listed)
-    })
-    .await
-    {
+    });
+    if let Err(error) = charged.await {
         tracing::warn!(repository = %view.key, %error, "cannot update quota usage; the scan will be repeated");
         summary.rescan = true;
     }
+
     status::update_latest(ctx, view, |status| {
         let now = ctx.clock.now();
         status.storage_stats = Some(storage_stats(status, listing, now));
@@ -159,9 +157,10 @@ async fn synchronize(
         if plan.adopts_next {
             scan::schedule(ctx, status, now);
         }
+
         let catalog = status.catalog.get_or_insert_default();
-        catalog.other_clusters.clone_from(&other_clusters);
-        catalog.other_clusters_omitted = other_clusters_omitted;
+        catalog.other_clusters.clone_from(&other_clusters.ids);
+        catalog.other_clusters_omitted = other_clusters.omitted;
         unplaced::report(catalog, &unplaced, |name| would_allow(ctx, view, name));
         catalog.last_scan_started_at = Some(started);
         scanned.record(&mut status.pvc_health, started);
@@ -169,6 +168,24 @@ async fn synchronize(
     })
     .await?;
     journal.clear_gap(ctx, all_recorded_at).await
+}
+
+/// The [`related`] Snapshots, without those that a namespace with no access to the repository could have forged.
+fn trusted_snapshots(
+    ctx: &Context,
+    view: &RepositoryView,
+    listing: &[ListedSnapshot],
+) -> Vec<Arc<SnapshotView>> {
+    let unique_id = view.unique_id().unwrap_or_default();
+    let mut snapshots = ctx.cache.snapshots_with(related(unique_id, listing));
+
+    // A tenant can set any label, and can make a backup to its own repository report any snapshot ID.
+    let queue = ctx.cache.queue_of(&view.key);
+    snapshots.retain(|s| {
+        (s.snapshot_id().is_some() && ctx.cache.could_belong_to(s, &queue))
+            || !ctx.cache.is_outsider(&queue, &s.key().namespace)
+    });
+    snapshots
 }
 
 /// Selects the Snapshots that may be in this repository, and the Snapshots that the listing refers to.
@@ -182,6 +199,9 @@ fn related<'a>(unique_id: &'a str, listing: &'a [ListedSnapshot]) -> Vec<Term<'a
 }
 
 /// Records a scan that produced no complete listing.
+///
+/// # Errors
+/// Fails if the repository's status cannot be read or written.
 pub async fn record_failure(
     ctx: &Context,
     view: &RepositoryView,
@@ -256,6 +276,7 @@ fn namespace_for(ctx: &Context, view: &RepositoryView, listed: &ListedSnapshot) 
     let name = original_namespace(ctx, view, listed)?;
     let catalog = view.spec.catalog.as_ref();
     let fallback = catalog.and_then(|catalog| catalog.fallback_namespace.clone());
+
     // A Snapshot never moves, so in the fallback namespace it would hide the PVC from health and from a recovery. In a
     // rebuilt cluster, the backups to recover have another cluster's ID.
     let is_recoverable = listed.metadata.pvc.is_some()
@@ -292,6 +313,7 @@ fn original_namespace(ctx: &Context, view: &RepositoryView, listed: &ListedSnaps
     if is_ignored(ctx, view, listed) {
         return None;
     }
+
     let named = SourceIdentity {
         username: listed.source.username.clone(),
         hostname: listed.source.hostname.clone(),

@@ -12,9 +12,18 @@ use holdfast_protocol::chunks::ListedSnapshot;
 use std::collections::BTreeSet;
 
 const MAX_REPORTED: usize = 16;
+/// A cluster ID is a UUID.
+const MAX_ID_LENGTH: usize = 36;
 
-/// Returns the value of `status.catalog.otherClusters` and the number of IDs that it omits. Emits an event if it has changed.
-pub async fn report(ctx: &Context, view: &RepositoryView, listing: &[ListedSnapshot]) -> (Vec<String>, u32) {
+pub struct OtherClusters {
+    /// The value of `status.catalog.otherClusters`.
+    pub ids: Vec<String>,
+    /// The number of further clusters.
+    pub omitted: u32,
+}
+
+/// Finds the other clusters in a listing, and emits an event if they have changed.
+pub async fn report(ctx: &Context, view: &RepositoryView, listing: &[ListedSnapshot]) -> OtherClusters {
     let replaced = view.replaced_clusters();
     let mut ids: BTreeSet<&String> = listing
         .iter()
@@ -23,6 +32,7 @@ pub async fn report(ctx: &Context, view: &RepositoryView, listing: &[ListedSnaps
     ids.retain(|id| is_id(id) && **id != ctx.cluster && !replaced.contains(id));
     let omitted = ids.len().saturating_sub(MAX_REPORTED);
     let ids: Vec<String> = ids.into_iter().take(MAX_REPORTED).cloned().collect();
+
     let known = view
         .status
         .catalog
@@ -40,10 +50,14 @@ pub async fn report(ctx: &Context, view: &RepositoryView, listing: &[ListedSnaps
             .warn(view, Reason::OtherClustersFound, &note, "ReviewClusters")
             .await;
     }
-    (ids, omitted.try_into().unwrap_or(u32::MAX))
+
+    OtherClusters {
+        ids,
+        omitted: omitted.try_into().unwrap_or(u32::MAX),
+    }
 }
 
 /// Any client with the repository's keys can write the tag, and users paste the ID into a command.
 fn is_id(tag: &str) -> bool {
-    (1..=36).contains(&tag.len()) && tag.chars().all(|c| c.is_ascii_alphanumeric() || c == '-')
+    (1..=MAX_ID_LENGTH).contains(&tag.len()) && tag.chars().all(|c| c.is_ascii_alphanumeric() || c == '-')
 }

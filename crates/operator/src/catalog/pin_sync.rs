@@ -8,7 +8,6 @@
 use super::plan::{Scan, is_discovered};
 use crate::cache::views::SnapshotView;
 use crate::context::{Context, Error};
-
 use crate::repository_state::snapshot_status::{
     self, listed_again, observed_pin, pin_is_older_than, pin_result_lost_at, record_pin,
 };
@@ -17,7 +16,7 @@ use holdfast_core::pins::{Found, Recorded, Seen, TaggedObject, resolve_id};
 use holdfast_protocol::chunks::ListedSnapshot;
 use holdfast_protocol::work::SourceId;
 use jiff::Timestamp;
-use std::cell::OnceCell;
+use std::cell::LazyCell;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
@@ -30,52 +29,73 @@ pub fn changes<'a>(scan: &Scan<'a>) -> Vec<(Arc<SnapshotView>, &'a ListedSnapsho
         .map(|entry| (entry.snapshot_id.as_str(), entry))
         .collect();
     // Built lazily: an unlisted ID is rare.
-    let by_source = OnceCell::new();
-    let by_source = || {
-        by_source.get_or_init(|| {
-            let mut by_source: HashMap<&SourceId, Vec<&ListedSnapshot>> = HashMap::new();
-            for entry in scan.listing {
-                by_source.entry(&entry.source).or_default().push(entry);
-            }
-            by_source
-        })
-    };
-    let objects = || scan.snapshots.iter().filter(|view| !is_discovered(view));
-    let binned = scan.binned.iter().map(|entry| entry.spec.snapshot.id.as_str());
-    let recorded: HashSet<&str> = objects()
-        .filter_map(|view| view.snapshot_id())
-        .chain(binned)
-        .collect();
-    let uids: HashSet<&str> = objects().map(|view| view.uid()).collect();
-    objects()
-        .filter(|view| listing_applies(view, scan))
+    let resolver = LazyCell::new(|| IdResolver::new(scan));
+
+    scan.snapshots
+        .iter()
+        .filter(|view| !is_discovered(view) && listing_applies(view, scan))
         .filter_map(|view| {
-            let id = view.snapshot_id()?;
-            let listed = match by_id.get(id) {
+            let listed = match by_id.get(view.snapshot_id()?) {
                 Some(listed) => *listed,
-                None => {
-                    let identity = Recorded {
-                        uid: view.uid(),
-                        id,
-                        start: view.status.as_ref()?.timing.as_ref()?.start_time,
-                        cluster: scan.adoption.cluster,
-                    };
-                    let same = by_source().get(&view.source()?)?.iter().map(|entry| Found {
-                        id: &entry.snapshot_id,
-                        start: entry.start_time,
-                        cluster: entry.cluster.as_deref(),
-                        object: entry.snapshot_uid.as_deref().map(|uid| TaggedObject {
-                            uid,
-                            exists: uids.contains(uid),
-                        }),
-                        recorded: recorded.contains(entry.snapshot_id.as_str()),
-                    });
-                    by_id.get(resolve_id(&identity, same)?)?
-                }
+                None => *by_id.get(resolver.new_id(view)?.as_str())?,
             };
             differs(view, listed).then(|| (Arc::clone(view), listed))
         })
         .collect()
+}
+
+/// Finds the listed snapshot of an object whose recorded ID is not listed.
+struct IdResolver<'a> {
+    cluster: &'a str,
+    by_source: HashMap<&'a SourceId, Vec<&'a ListedSnapshot>>,
+    /// The IDs of managed Snapshots and bin entries.
+    recorded: HashSet<&'a str>,
+    /// The UIDs of managed Snapshots.
+    uids: HashSet<&'a str>,
+}
+
+impl<'a> IdResolver<'a> {
+    fn new(scan: &Scan<'a>) -> Self {
+        let mut by_source: HashMap<&SourceId, Vec<&ListedSnapshot>> = HashMap::new();
+        for entry in scan.listing {
+            by_source.entry(&entry.source).or_default().push(entry);
+        }
+
+        let managed = scan.snapshots.iter().filter(|view| !is_discovered(view));
+        let binned = scan.binned.iter().map(|entry| entry.spec.snapshot.id.as_str());
+        Self {
+            cluster: scan.adoption.cluster,
+            by_source,
+            recorded: managed
+                .clone()
+                .filter_map(|view| view.snapshot_id())
+                .chain(binned)
+                .collect(),
+            uids: managed.map(|view| view.uid()).collect(),
+        }
+    }
+
+    fn new_id(&self, view: &SnapshotView) -> Option<String> {
+        let identity = Recorded {
+            uid: view.uid(),
+            id: view.snapshot_id()?,
+            start: view.status.as_ref()?.timing.as_ref()?.start_time,
+            cluster: self.cluster,
+        };
+
+        let source = view.source()?;
+        let candidates = self.by_source.get(&source)?.iter().map(|entry| Found {
+            id: &entry.snapshot_id,
+            start: entry.start_time,
+            cluster: entry.cluster.as_deref(),
+            object: entry.snapshot_uid.as_deref().map(|uid| TaggedObject {
+                uid,
+                exists: self.uids.contains(uid),
+            }),
+            recorded: self.recorded.contains(entry.snapshot_id.as_str()),
+        });
+        resolve_id(&identity, candidates).map(str::to_owned)
+    }
 }
 
 /// Whether the listing is of the object's repository and newer than its pin status.
@@ -114,6 +134,7 @@ pub async fn record(
             "recording the snapshot's new ID"
         );
     }
+
     snapshot_status::update(ctx, view, |status| {
         let id = &listed.snapshot_id;
         record_pin(status, id, listed_pin(listed), started, generation, now);

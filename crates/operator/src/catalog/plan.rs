@@ -60,11 +60,11 @@ impl Limits {
         else {
             return Self::default();
         };
-        let age = |days: u32| SignedDuration::from_hours(24 * i64::from(days));
+        let max_age = max_age_days.map(|days| SignedDuration::from_hours(24 * i64::from(days)));
         Self {
             per_identity: per_identity.map(|n| usize::try_from(n).unwrap_or(usize::MAX)),
             // An age that overflows excludes nothing.
-            oldest: max_age_days.and_then(|days| started.checked_sub(age(days)).ok()),
+            oldest: max_age.and_then(|age| started.checked_sub(age).ok()),
         }
     }
 
@@ -76,12 +76,14 @@ impl Limits {
         if self == Self::default() {
             return HashSet::new();
         }
-        let mut of: HashMap<&SourceId, Vec<&ListedSnapshot>> = HashMap::new();
+
+        let mut by_source: HashMap<&SourceId, Vec<&ListedSnapshot>> = HashMap::new();
         for listed in candidates {
-            of.entry(&listed.source).or_default().push(listed);
+            by_source.entry(&listed.source).or_default().push(listed);
         }
+
         let mut excluded = HashSet::new();
-        for mut same in of.into_values() {
+        for mut same in by_source.into_values() {
             // Break ties by ID, as the history does, so that every scan gives the same result.
             same.sort_by(|a, b| (b.start_time, &b.snapshot_id).cmp(&(a.start_time, &a.snapshot_id)));
             let essential = essential(&same);
@@ -123,8 +125,11 @@ pub(super) fn history_of(of_source: &[&ListedSnapshot]) -> History {
 
 /// The PVC of a snapshot. If another tool took it, the name comes from the recorded path.
 pub(super) fn pvc_of(listed: &ListedSnapshot) -> Option<&str> {
-    let from_path = || pvc_of_path(&listed.source.path);
-    let name = listed.metadata.pvc.as_deref().or_else(from_path)?;
+    let name = listed
+        .metadata
+        .pvc
+        .as_deref()
+        .or_else(|| pvc_of_path(&listed.source.path))?;
     is_name(name).then_some(name)
 }
 
@@ -203,10 +208,15 @@ pub fn plan<'a>(
         let id = listed.snapshot_id.as_str();
         seen.insert(id) && !index.has_object(id) && !index.may_be_recorded(listed)
     });
+
     let mut adoptable = unowned.clone();
     adoptable.retain(|listed| !scan.in_flight.contains(&listed.snapshot_id));
-    let protection = |id: &str| index.protection(id);
-    let (adoptees, reports) = adopt::decide(&scan.adoption, &adoptable, protection, &index.ambiguities);
+    let adopt::Decision { adoptees, reports } = adopt::decide(
+        &scan.adoption,
+        &adoptable,
+        |id| index.protection(id),
+        &index.ambiguities,
+    );
     let adopted: HashSet<&str> = adoptees.iter().map(|a| a.listed.snapshot_id.as_str()).collect();
     let adoptions = adoptees.into_iter().map(|a| index.adopting(scan.repository, a));
     let mut plan = CatalogPlan {
@@ -214,6 +224,7 @@ pub fn plan<'a>(
         reports,
         ..CatalogPlan::default()
     };
+
     index.apply_limits(scan, &adopted);
     for listed in unowned {
         let id = listed.snapshot_id.as_str();
@@ -223,6 +234,7 @@ pub fn plan<'a>(
         if adopted.contains(id) || index.is_recorded(id) {
             continue;
         }
+
         if index.excluded.contains(id) {
             plan.not_shown += 1;
         } else if scan.in_flight.contains(id) {
@@ -236,6 +248,7 @@ pub fn plan<'a>(
             plan.without_namespace += 1;
         }
     }
+
     plan.add_updates(scan, &index);
     plan.add_removals(scan, &index, &adopted);
     plan
@@ -251,6 +264,7 @@ impl<'a> CatalogPlan<'a> {
                 && !pin_is_older_than(view, scan.started)
         });
         self.uncertain += unresolved.count();
+
         self.pin_changes = pin_sync::changes(scan);
         // Recording a pin change also clears Vanished.
         let changed: HashSet<&str> = self.pin_changes.iter().map(|(view, _)| view.uid()).collect();
@@ -264,6 +278,7 @@ impl<'a> CatalogPlan<'a> {
             if view.snapshot_id().is_some_and(|id| adopted.contains(id)) {
                 continue;
             }
+
             let created = view.metadata.creation_timestamp.as_ref();
             let obsolete = index.is_obsolete(view);
             if created.is_some_and(|t| t.0 < scan.started) && (obsolete || index.is_excluded(view)) {

@@ -21,15 +21,23 @@ pub async fn publish(ctx: &Context, report: &PolicyReport, adopted: usize) -> Re
             format!("{adopted} backups in the repository match this policy's source and were adopted.");
         event(ctx, policy, Reason::SnapshotsAdopted, &note, "ReviewAdoption").await;
     }
-    let updated = |status: &SnapshotPolicyStatus| with_report(status.clone(), report, now);
+
     let cached = policy.status.clone().unwrap_or_default();
-    if updated(&cached) == cached {
+    if with_report(cached.clone(), report, now) == cached {
         return Ok(());
     }
-    let same = |latest: &SnapshotPolicy| latest.metadata.uid == policy.metadata.uid;
-    if let Some(latest) = update_policy(ctx, &ObjectKey::of(policy), same, |s| *s = updated(s)).await? {
+
+    let latest = update_policy(
+        ctx,
+        &ObjectKey::of(policy),
+        |latest| latest.metadata.uid == policy.metadata.uid,
+        |status| *status = with_report(status.clone(), report, now),
+    )
+    .await?;
+    if let Some(latest) = latest {
         let before = latest.status.clone().unwrap_or_default();
-        emit_events(ctx, &latest, &before, &updated(&before)).await;
+        let after = with_report(before.clone(), report, now);
+        emit_events(ctx, &latest, &before, &after).await;
     }
     Ok(())
 }
@@ -52,6 +60,7 @@ pub fn with_report(
     if skipped.is_some() || status.adoption.is_some() {
         status.adoption.get_or_insert_default().skipped_by_retention = skipped;
     }
+
     let generation = report.policy.metadata.generation;
     let list = &mut status.conditions;
     let kind = conditions::ADOPTION_CONFLICT;
@@ -83,6 +92,7 @@ pub fn with_report(
             now,
         );
     }
+
     let kind = conditions::ADOPTION_HELD;
     if let Some(paused) = &report.paused {
         let reason = Reason::AdoptionHeld;
@@ -118,7 +128,7 @@ fn pause_message(paused: &PauseReason) -> String {
              incomplete. See the repository's JournalIncomplete condition."
                 .to_owned()
         }
-        PauseReason::NoStatus(key, _) => format!(
+        PauseReason::StatusPending(key) | PauseReason::StatusLost(key) => format!(
             "Adoption of existing backups is paused: Snapshot {key} has no status, so its data could \
                  be adopted without its deletion policy and pin. Restore its status, or delete it with \
                  the skip-snapshot-cleanup annotation, then request a scan by changing the repository's \
@@ -133,6 +143,10 @@ fn pause_message(paused: &PauseReason) -> String {
     }
 }
 
+fn skipped_count(status: &SnapshotPolicyStatus) -> Option<i64> {
+    status.adoption.as_ref()?.skipped_by_retention
+}
+
 /// Emits one event per transition.
 async fn emit_events(
     ctx: &Context,
@@ -140,11 +154,9 @@ async fn emit_events(
     before: &SnapshotPolicyStatus,
     after: &SnapshotPolicyStatus,
 ) {
-    let skipped = |status: &SnapshotPolicyStatus| {
-        let adoption = status.adoption.as_ref();
-        adoption.and_then(|adoption| adoption.skipped_by_retention)
-    };
-    if let (None, Some(count)) = (skipped(before), skipped(after)) {
+    if skipped_count(before).is_none()
+        && let Some(count) = skipped_count(after)
+    {
         let note = format!(
             "{count} backups in the repository were not adopted because this policy's retention \
              would prune them immediately. Their data is kept."
@@ -158,6 +170,7 @@ async fn emit_events(
         )
         .await;
     }
+
     for (kind, reason, action) in [
         (
             conditions::ADOPTION_CONFLICT,
@@ -166,12 +179,11 @@ async fn emit_events(
         ),
         (conditions::ADOPTION_HELD, Reason::AdoptionHeld, "ReviewSnapshots"),
     ] {
-        let before = conditions::is_true(&before.conditions, kind);
-        if let Some(now) = conditions::get(&after.conditions, kind)
-            && !before
-            && now.status == "True"
+        if let Some(condition) = conditions::get(&after.conditions, kind)
+            && condition.status == "True"
+            && !conditions::is_true(&before.conditions, kind)
         {
-            ctx.events.warn(policy, reason, &now.message, action).await;
+            ctx.events.warn(policy, reason, &condition.message, action).await;
         }
     }
 }

@@ -9,26 +9,28 @@ use super::adopt::AdoptingPolicy;
 use super::plan::is_discovered;
 use crate::cache::views::{RepositoryView, SnapshotView};
 use crate::context::{Context, Error};
-use crate::repository_state::batch_log::LogEntry;
+use crate::repository_state::batch_log::{ConfirmedDeletion, LogEntry};
 use crate::repository_state::journal::{self, Entries, Entry, NewEntry};
 use crate::repository_state::lease::DeletionLease;
 use holdfast_api::DeletedSnapshot;
 use holdfast_api::shared::DeletionPolicy;
 use holdfast_core::reasons::Reason;
 use holdfast_protocol::chunks::ListedSnapshot;
-use jiff::Timestamp;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 /// A listed snapshot, and the record of its deletion.
-pub type Reappeared<'a> = (&'a ListedSnapshot, &'a LogEntry);
+pub struct Reappeared<'a> {
+    listed: &'a ListedSnapshot,
+    deletion: &'a LogEntry,
+}
 
 /// Returns the `deleted` snapshots that are listed, unless an object manages them again or an earlier scan has
 /// already recorded them in the journal.
 #[must_use]
 pub fn find<'a>(
     listing: &'a [ListedSnapshot],
-    deleted: &HashMap<&str, (&'a LogEntry, Timestamp)>,
+    deleted: &HashMap<&str, ConfirmedDeletion<'a>>,
     snapshots: &[Arc<SnapshotView>],
     binned: &[Arc<DeletedSnapshot>],
     journal: &Entries,
@@ -39,15 +41,21 @@ pub fn find<'a>(
         .filter_map(|view| view.snapshot_id())
         .chain(binned)
         .collect();
-    let reappeared = |listed: &'a ListedSnapshot| {
-        let id = listed.snapshot_id.as_str();
-        let (deletion, confirmed_at) = *deleted.get(id)?;
-        let is_new = journal
-            .get(listed)
-            .is_none_or(|entry| entry.is_older(confirmed_at));
-        (is_new && !managed.contains(id)).then_some((listed, deletion))
-    };
-    listing.iter().filter_map(reappeared).collect()
+
+    listing
+        .iter()
+        .filter_map(|listed| {
+            let id = listed.snapshot_id.as_str();
+            let deletion = deleted.get(id)?;
+            let is_new = journal
+                .get(listed)
+                .is_none_or(|entry| entry.is_older(deletion.confirmed_at));
+            (is_new && !managed.contains(id)).then_some(Reappeared {
+                listed,
+                deletion: deletion.entry,
+            })
+        })
+        .collect()
 }
 
 /// Reports the snapshots and records them as retained. If the journal cannot be written, pauses adoption instead, so
@@ -60,6 +68,7 @@ pub async fn retain(
 ) -> Result<(), Error> {
     let unique_id = view.unique_id().unwrap_or_default();
     let now = ctx.clock.now();
+
     // Before the journal write, so that a crash repeats the warning instead of losing it.
     let note = format!(
         "Deleted backups are in the repository again: {}. This is expected after switching to a replica or \
@@ -73,22 +82,26 @@ pub async fn retain(
     ctx.metrics.reappeared(&view.key, reappeared.len() as u64);
 
     let policies: HashMap<_, _> = adopters.iter().map(|a| (&a.source, &a.policy)).collect();
-    let entry = |(listed, deletion): &Reappeared<'_>| NewEntry {
-        unique_id: unique_id.to_owned(),
-        snapshot_id: listed.snapshot_id.clone(),
-        entry: Entry {
-            policy: DeletionPolicy::Retain,
-            pinned: false,
-            // The current policy must not adopt the snapshot, which could displace other backups in its retention.
-            policy_uid: policies.get(&listed.source).and_then(|p| p.metadata.uid.clone()),
-            cascade: false,
-            snapshot_uid: deletion.uid.clone(),
-            at: Some(now),
-            fingerprint: Some(journal::fingerprint(&listed.source, listed.start_time)),
-            missing_since: None,
-        },
-    };
-    let report = journal::record(ctx, reappeared.iter().map(entry).collect()).await?;
+    let entries = reappeared
+        .iter()
+        .map(|Reappeared { listed, deletion }| NewEntry {
+            unique_id: unique_id.to_owned(),
+            snapshot_id: listed.snapshot_id.clone(),
+            entry: Entry {
+                policy: DeletionPolicy::Retain,
+                pinned: false,
+                // The current policy must not adopt the snapshot, which could displace other backups in its retention.
+                policy_uid: policies.get(&listed.source).and_then(|p| p.metadata.uid.clone()),
+                cascade: false,
+                snapshot_uid: deletion.uid.clone(),
+                at: Some(now),
+                fingerprint: Some(journal::fingerprint(&listed.source, listed.start_time)),
+                missing_since: None,
+            },
+        })
+        .collect();
+
+    let report = journal::record(ctx, entries).await?;
     if !report.rejected.is_empty() || !report.failed.is_empty() {
         let mut lease = DeletionLease::read(ctx, unique_id).await?;
         lease.set_journal_gap(ctx, Some(now)).await?;

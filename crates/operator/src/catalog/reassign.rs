@@ -24,7 +24,9 @@ pub async fn follow_storage(ctx: &Context, view: &SnapshotView) -> Result<bool, 
     {
         return Ok(false);
     }
-    let (owner, reader) = (address.owner(&ctx.cache), address.reader(&ctx.cache));
+
+    let owner = address.owner(&ctx.cache);
+    let reader = address.reader(&ctx.cache);
     if is_gone && owner.is_none() && view.is_discovered() && Protection::of(view) == Protection::default() {
         // No other object for the same storage discovered the snapshot while this Snapshot recorded it.
         request_scan(ctx, reader.as_deref()).await?;
@@ -43,6 +45,7 @@ pub async fn follow_storage(ctx: &Context, view: &SnapshotView) -> Result<bool, 
         }
         None => Some(address.explain_unreachable(&ctx.cache)),
     };
+
     let published = conditions::get(view.conditions(), UNREACHABLE).map(|condition| &condition.message);
     let is_published = published == condition.as_ref().map(|(_, message)| message);
     let moved = owner.filter(|owner| {
@@ -52,10 +55,12 @@ pub async fn follow_storage(ctx: &Context, view: &SnapshotView) -> Result<bool, 
     if is_published && moved.is_none() {
         return Ok(false);
     }
+
     if condition.is_some() {
         // A replica may lack the backup.
         request_scan(ctx, reader.as_deref()).await?;
     }
+
     snapshot_status::update(ctx, view, |status| {
         if let Some(owner) = moved {
             let resolved = status.resolved.get_or_insert_default();

@@ -31,10 +31,12 @@ pub fn find<'a>(
     missing_namespace: impl Fn(&ListedSnapshot) -> Option<String>,
 ) -> Vec<Unplaced<'a>> {
     let repository_namespace = scan.repository.key.namespace();
-    let objects = scan.snapshots.iter();
-    let objects: HashMap<_, _> = objects
+    let objects: HashMap<_, _> = scan
+        .snapshots
+        .iter()
         .filter_map(|view| Some((view.snapshot_id()?, view)))
         .collect();
+
     let mut best_first: Vec<_> = scan.listing.iter().collect();
     best_first.sort_by_key(|listed| Reverse((listed.metadata.is_regular(), listed.start_time)));
     let mut found = BTreeMap::<_, Unplaced<'_>>::new();
@@ -49,6 +51,7 @@ pub fn find<'a>(
         let Some((namespace, pvc)) = namespace.zip(pvc_of(listed)) else {
             continue;
         };
+
         found
             .entry((namespace.clone(), pvc))
             .or_insert(Unplaced {
@@ -64,31 +67,49 @@ pub fn find<'a>(
     found.into_values().collect()
 }
 
+/// The unplaced PVCs of one namespace.
+struct NamespacePvcs<'a> {
+    name: &'a str,
+    not_allowed: bool,
+    pvcs: &'a [Unplaced<'a>],
+}
+
 /// Writes the result of [`find`] to the status, and counts what does not fit.
 pub fn report(catalog: &mut CatalogStatus, all: &[Unplaced<'_>], is_allowed: impl Fn(&str) -> bool) {
-    let namespaces = all.chunk_by(|a, b| a.namespace == b.namespace);
-    let mut namespaces: Vec<_> = namespaces
+    let mut namespaces: Vec<_> = all
+        .chunk_by(|a, b| a.namespace == b.namespace)
         .filter_map(|pvcs| {
             let name = &pvcs.first()?.namespace;
-            Some((!is_allowed(name), name, pvcs))
+            Some(NamespacePvcs {
+                name,
+                not_allowed: !is_allowed(name),
+                pvcs,
+            })
         })
         .collect();
+
     // A namespace leaves the list when a recovery creates it. Those that would stay must not keep the others out.
-    namespaces.sort_by_key(|(not_allowed, ..)| *not_allowed);
+    namespaces.sort_by_key(|namespace| namespace.not_allowed);
     let omitted = namespaces.split_off(namespaces.len().min(MAX_NAMESPACES));
     catalog.unplaced_omitted = (!omitted.is_empty()).then(|| UnplacedOmitted {
         namespaces: count(omitted.len()),
-        pvcs: count(omitted.iter().map(|(.., pvcs)| pvcs.len()).sum()),
+        pvcs: count(omitted.iter().map(|namespace| namespace.pvcs.len()).sum()),
     });
+
     catalog.unplaced.clear();
     catalog.unplaced_namespaces.clear();
     let mut free_bytes = MAX_PVC_BYTES;
-    for (not_allowed, name, pvcs) in namespaces {
+    for NamespacePvcs {
+        name,
+        not_allowed,
+        pvcs,
+    } in namespaces
+    {
         let pvcs: Vec<_> = pvcs.iter().map(describe).collect();
         let sizes = pvcs.iter().filter_map(|pvc| pvc.size_bytes);
         let newest = pvcs.iter().max_by_key(|pvc| pvc.start_time);
         catalog.unplaced_namespaces.push(UnplacedNamespace {
-            name: name.clone(),
+            name: name.to_owned(),
             pvc_count: count(pvcs.len()),
             start_time: newest.map(|pvc| pvc.start_time).unwrap_or_default(),
             previous_start_time: newest.and_then(|pvc| pvc.previous_start_time),
@@ -96,6 +117,7 @@ pub fn report(catalog: &mut CatalogStatus, all: &[Unplaced<'_>], is_allowed: imp
             needs_root: pvcs.iter().any(|pvc| pvc.needs_root),
             not_allowed,
         });
+
         if !not_allowed
             && catalog.unplaced.len() + pvcs.len() <= MAX_PVCS
             && let Some(rest) = free_bytes.checked_sub(size_of_json(&pvcs))
@@ -112,9 +134,13 @@ fn count(number: usize) -> u32 {
 
 fn describe(unplaced: &Unplaced<'_>) -> UnplacedPvc {
     let newest = unplaced.newest;
-    let record = newest.metadata.protection.as_deref();
-    let record = record.and_then(RecordedProtection::decode);
+    let record = newest
+        .metadata
+        .protection
+        .as_deref()
+        .and_then(RecordedProtection::decode);
     let history = history_of(&unplaced.backups);
+
     UnplacedPvc {
         namespace: unplaced.namespace.clone(),
         pvc: unplaced.pvc.to_owned(),

@@ -37,28 +37,34 @@ pub fn missing(scan: &Scan<'_>) -> Vec<Arc<SnapshotView>> {
         .iter()
         .filter_map(|l| l.snapshot_uid.as_deref())
         .collect();
-    let is_missing = |view: &&Arc<SnapshotView>| {
-        let Some(id) = view.snapshot_id().filter(|id| !id.is_empty()) else {
-            return false;
-        };
-        let certain = view.recorded_unique_id() == Some(scan.unique_id)
-            && recorded_at(view).is_some_and(|t| t + MIN_AGE < scan.started);
+
+    scan.snapshots
+        .iter()
+        .filter(|view| must_be_listed(view, scan))
+        .filter(|view| view.snapshot_id().is_some_and(|id| !ids.contains(id)))
         // kopia assigns a new ID when a snapshot is pinned.
-        let is_under_another_id = || match fingerprint_of(view) {
-            Some(fingerprint) => fingerprints.contains(&fingerprint),
-            None => tags.contains(view.uid()),
-        };
-        view.metadata.deletion_timestamp.is_none()
-            && view.phase() == Some(SnapshotPhase::Succeeded)
-            && !is_discovered(view)
-            && !view.is_vanished()
-            && pin_is_older_than(view, scan.started)
-            && certain
-            && !ids.contains(id)
-            && !scan.in_flight.contains(id)
-            && !is_under_another_id()
+        .filter(|view| match fingerprint_of(view) {
+            Some(fingerprint) => !fingerprints.contains(&fingerprint),
+            None => !tags.contains(view.uid()),
+        })
+        .cloned()
+        .collect()
+}
+
+/// Whether the Snapshot's data was in the scanned repository before the scan, and nothing may have removed it since.
+fn must_be_listed(view: &SnapshotView, scan: &Scan<'_>) -> bool {
+    let Some(id) = view.snapshot_id().filter(|id| !id.is_empty()) else {
+        return false;
     };
-    scan.snapshots.iter().filter(is_missing).cloned().collect()
+
+    view.metadata.deletion_timestamp.is_none()
+        && view.phase() == Some(SnapshotPhase::Succeeded)
+        && !is_discovered(view)
+        && !view.is_vanished()
+        && pin_is_older_than(view, scan.started)
+        && view.recorded_unique_id() == Some(scan.unique_id)
+        && recorded_at(view).is_some_and(|time| time + MIN_AGE < scan.started)
+        && !scan.in_flight.contains(id)
 }
 
 /// The latest time at which the snapshot was known to exist.
@@ -94,11 +100,12 @@ pub async fn mark(
             async move { mark_vanished(ctx, snapshot, &message, event, ctx.clock.now()).await }
         })
         .collect();
+
     let mut running = stream::iter(marks).buffer_unordered(CONCURRENCY);
     let mut reported = 0;
     let mut conflicts = 0;
     let mut failures = 0;
-    let mut first = None;
+    let mut first_error = None;
     while let Some(marked) = running.next().await {
         match marked {
             Ok(()) => reported += 1,
@@ -106,7 +113,7 @@ pub async fn mark(
             Err(Error::NotLeader) => return Err(Error::NotLeader),
             Err(error) => {
                 failures += 1;
-                first.get_or_insert(error);
+                first_error.get_or_insert(error);
             }
         }
         if failures >= MAX_FAILURES {
@@ -114,6 +121,7 @@ pub async fn mark(
         }
     }
     drop(running);
+
     if reported > 0 && event == VanishedEvent::Omit {
         let note = format!(
             "{reported} backups are missing from the repository although their Snapshot objects were \
@@ -125,7 +133,7 @@ pub async fn mark(
             .warn(view, Reason::SnapshotVanished, &note, "CheckRepository")
             .await;
     }
-    first.map_or(Ok(conflicts), Err)
+    first_error.map_or(Ok(conflicts), Err)
 }
 
 fn message(snapshot: &SnapshotView, repository: &str) -> String {

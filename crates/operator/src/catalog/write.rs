@@ -21,6 +21,7 @@ use kube::ResourceExt;
 use kube::api::ObjectMeta;
 use serde_json::json;
 
+/// The effect of one write.
 pub enum Change {
     Discovered,
     Removed,
@@ -68,11 +69,13 @@ pub async fn adopt(
 ) -> Result<Change, Error> {
     let adoptee = &planned.adoptee;
     let key = planned.key.clone();
+
     // A large scan takes minutes, during which the policy may change.
     let latest = ctx.cache.policy(&planned.policy());
     if !latest.is_some_and(|latest| adoption::is_unchanged(&adoptee.policy, &latest)) {
         return Ok(Change::Postponed);
     }
+
     let api = ctx.api::<Snapshot>(&key.namespace);
     let mut object = adopted::object(view, adoptee);
     object.metadata.name = Some(key.name.clone());
@@ -85,9 +88,11 @@ pub async fn adopt(
             created => created?.metadata,
         },
     };
+
     let version = meta.resource_version.unwrap_or_default();
     let status = adopted::status(view, adoptee, meta.generation, ctx.clock.now());
     ctx.writer.patch_status(&api, &key.name, &version, status).await?;
+
     let mut replaced = true;
     if let Some(discovered) = &planned.discovered {
         match ctx.writer.delete_unchanged(&**discovered).await {
@@ -103,11 +108,16 @@ fn check_existing(existing: Option<Snapshot>, adoptee: &Adoptee<'_>) -> Result<C
     let Some(existing) = existing else {
         return Ok(Change::Postponed);
     };
-    let has = |label: &str, value: &str| existing.labels().get(label).is_some_and(|v| v == value);
+
     let id = discovered::label(&adoptee.listed.snapshot_id);
-    if has(names::SNAPSHOT_ID_LABEL, &id) && has(names::ORIGIN_LABEL, Origin::Adopted.as_str()) {
+    let labels = existing.labels();
+    let is_adopted = labels
+        .get(names::ORIGIN_LABEL)
+        .is_some_and(|origin| origin == Origin::Adopted.as_str());
+    if is_adopted && labels.get(names::SNAPSHOT_ID_LABEL) == Some(&id) {
         return Ok(Change::Postponed);
     }
+
     let message = format!(
         "Cannot adopt a backup: the name of its object is taken by the unrelated Snapshot {}. Delete that \
          Snapshot, or set spec.adoption: Ignore on the policy",
@@ -124,6 +134,7 @@ pub async fn remove(ctx: &Context, removal: &Removal) -> Result<Change, Error> {
         let policy = skip_cleanup.then_some(DeletionPolicy::Retain);
         tighten(ctx, successor, policy, pin).await?;
     }
+
     ctx.cache.expect_removal(&removal.discovered);
     ctx.writer.delete_unchanged(&*removal.discovered).await?;
     Ok(Change::Removed)
@@ -149,6 +160,7 @@ async fn tighten(
     if pin && !view.spec.pin {
         spec.insert("pin".to_owned(), json!(true));
     }
+
     if spec.is_empty() {
         return Ok(view.metadata.clone());
     }

@@ -32,6 +32,7 @@ pub fn start(ctx: &Arc<Context>, sink: Sink) -> Tasks {
         kind,
         sink,
     };
+
     feed(Kind::Repository).start(&mut tasks, |o| {
         Observed::Repository(RepositoryView::namespaced(*o).into())
     });
@@ -51,6 +52,7 @@ pub fn start(ctx: &Arc<Context>, sink: Sink) -> Tasks {
         Observed::Namespace(o.metadata.name.unwrap_or_default(), view)
     });
     feed(Kind::Pvc).start::<PersistentVolumeClaim>(&mut tasks, |o| Observed::pvc(ObjectKey::of(&*o), &o));
+
     let watch = crate::backup::hooks::watch_volume_snapshots(Arc::clone(ctx));
     tasks.service("VolumeSnapshot watch", watch);
     tasks.service(
@@ -87,12 +89,14 @@ impl Feed {
             let managed = format!("{}={}", names::MANAGED_BY_LABEL, names::MANAGED_BY);
             config = config.labels(&format!("{managed},{}", names::OP_LABEL));
         }
+
         let apply = |change| {
             sink(&ctx, update_cache(&ctx, change));
             if matches!(kind, Kind::Job | Kind::Repository | Kind::ClusterRepository) {
                 crate::jobs::driver::limits::grant_free_slots(&ctx);
             }
         };
+
         let events = watch::stream::<K>(ctx.client.clone(), (), config, &ctx.events, &ctx.leadership);
         let mut events = read_ahead(events);
         while let Some(event) = events.recv().await {
@@ -156,6 +160,7 @@ fn update_cache(ctx: &Context, change: Change) -> BTreeSet<Dirty> {
             &entry.spec.snapshot.name,
         ));
     }
+
     let dirty = ctx.cache.apply(change, ctx.clock.now());
     if let Some(quota) = ctx.quota.get() {
         if let Some(key) = &key {

@@ -49,6 +49,7 @@ pub fn start(ctx: &Arc<Context>, end: &CancellationToken) -> Tasks {
             });
         )+};
     }
+
     for _ in 0..ctx.settings.reconcile_concurrency.max(1) {
         spawn! {
             repositories: Repository, Repository => reconcile_repository;
@@ -64,6 +65,7 @@ pub fn start(ctx: &Arc<Context>, end: &CancellationToken) -> Tasks {
             deletions: DeletionQueue, DeletionQueue => deletion::reconcile;
         }
     }
+
     tasks.worker(
         "PVC release",
         crate::jobs::release_terminating_pvcs(Arc::clone(ctx), end.clone()),
@@ -87,6 +89,7 @@ async fn is_paused(ctx: &Context, kind: Kind, key: &Dirty) -> bool {
     if kind == Kind::DeletionQueue {
         return false;
     }
+
     let metadata = ctx.cache.metadata(key).unwrap_or_default();
     // A Restore waits only if the other operator has worked on that same Restore.
     if ctx.foreign.alive().is_some() && (kind != Kind::Restore || foreign_writes::has_written(&metadata)) {
@@ -95,6 +98,7 @@ async fn is_paused(ctx: &Context, kind: Kind, key: &Dirty) -> bool {
     let Some(manager) = foreign_writes::recent_writer(&metadata, ctx.clock.now()) else {
         return false;
     };
+
     let kind = if let Dirty::Repository(key) | Dirty::Health(key) = key {
         key.kind()
     } else {
@@ -128,6 +132,7 @@ async fn resync(ctx: Arc<Context>, end: CancellationToken) {
         if *role.borrow_and_update() == Role::Standby {
             continue;
         }
+
         ctx.queues.add(ctx.cache.everything());
         let presence = other.borrow_and_update().clone();
         if let foreign::Presence::Alive(evidence) = presence {
@@ -161,6 +166,7 @@ async fn collect_garbage(ctx: Arc<Context>, end: CancellationToken) {
         if !ctx.leadership.is_leader() {
             continue;
         }
+
         if let Err(error) = crate::jobs::reclaim_staged_volumes(&ctx).await {
             tracing::warn!(%error, "cannot reclaim temporary volumes; retrying in an hour");
         }
@@ -174,6 +180,9 @@ async fn collect_garbage(ctx: Arc<Context>, end: CancellationToken) {
 }
 
 /// Reconciles a Snapshot's hooks, its backup and then its pin. A terminating Snapshot starts no Job.
+///
+/// # Errors
+/// Fails if an API request fails, the Snapshot has changed or leadership is lost. A failed backup goes to the status.
 pub async fn reconcile_snapshot(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
     let _slot = limits::ReleaseOnDrop(ctx, Dirty::Snapshot(key.clone()));
     let view = match ctx.cache.snapshot(key) {
@@ -183,6 +192,7 @@ pub async fn reconcile_snapshot(ctx: &Context, key: &ObjectKey) -> Result<Next, 
             return Ok(Next::AwaitChange);
         }
     };
+
     if let Some(next) = Box::pin(backup::hooks::reconcile(ctx, &view)).await? {
         return Ok(next);
     }
@@ -192,14 +202,16 @@ pub async fn reconcile_snapshot(ctx: &Context, key: &ObjectKey) -> Result<Next, 
     if view.annotation(holdfast_api::names::DELETE_NOW).is_some() {
         return Box::pin(crate::recycle_bin::delete_now(ctx, &view)).await;
     }
-    match Box::pin(backup::reconcile(ctx, Arc::clone(&view))).await? {
-        Some(next) => Ok(next),
-        None if Box::pin(catalog::follow_storage(ctx, &view)).await? => Ok(Next::AwaitChange),
-        None if view.phase() == Some(SnapshotPhase::Succeeded) => {
-            Box::pin(crate::pins::reconcile(ctx, &view)).await
-        }
-        None => Ok(Next::AwaitChange),
+
+    if let Some(next) = Box::pin(backup::reconcile(ctx, Arc::clone(&view))).await? {
+        return Ok(next);
     }
+
+    let was_changed = Box::pin(catalog::follow_storage(ctx, &view)).await?;
+    if was_changed || view.phase() != Some(SnapshotPhase::Succeeded) {
+        return Ok(Next::AwaitChange);
+    }
+    Box::pin(crate::pins::reconcile(ctx, &view)).await
 }
 
 /// Records which namespaces lack Snapshots, and then evaluates a repository's PVCs. A scan does not block this queue.
@@ -209,10 +221,14 @@ async fn reconcile_health(ctx: &Context, key: &RepositoryKey) -> Result<Next, Er
 }
 
 /// Reconciles a Restore as a browse session, as a restore test, or as a plain restore.
+///
+/// # Errors
+/// Fails if an API request fails, the Restore has changed or leadership is lost. A failed restore goes to the status.
 pub async fn reconcile_restore(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
     let _slot = limits::ReleaseOnDrop(ctx, Dirty::Restore(key.clone()));
     let object = ctx.cache.restore(key);
     ctx.metrics.restore_phase(key, object.as_deref());
+
     // Garbage collection cancels a deleted Restore, by deleting its Jobs and its unfinished PVCs.
     let Some(object) = object.filter(|object| object.metadata.deletion_timestamp.is_none()) else {
         return Box::pin(restore::cancel::reconcile_deleted(ctx, key)).await;
@@ -220,6 +236,7 @@ pub async fn reconcile_restore(ctx: &Context, key: &ObjectKey) -> Result<Next, E
     if !ctx.cache.is_synced() {
         return Ok(Next::AwaitChange);
     }
+
     let object = restore::record_uid(ctx, object).await?;
     if let Some(session) = &object.spec.target.browse {
         Box::pin(browse::reconcile(ctx, Arc::clone(&object), session)).await

@@ -32,8 +32,9 @@ pub async fn reconcile(ctx: &Context, view: &SnapshotView) -> Result<Next, Error
     if let Some(job) = Owner::of(view).find(ctx, Some(names::OP_PIN), None).await? {
         return Box::pin(drive(ctx, view, &job, now)).await;
     }
+
     let duplicate = find_duplicate(ctx, view);
-    let step = decide(&observe(view, duplicate.is_some(), now), now);
+    let step = decide(&observe(view, duplicate.as_ref(), now), now);
     tracing::debug!(?step, "chose a step for the pin");
     match step {
         PinStep::Nothing => Ok(Next::AwaitChange),
@@ -56,7 +57,7 @@ pub async fn finish(ctx: &Context, view: &SnapshotView) -> Result<Next, Error> {
     }
 }
 
-fn observe(view: &SnapshotView, shared: bool, now: Timestamp) -> PinFacts {
+fn observe(view: &SnapshotView, duplicate: Option<&ObjectKey>, now: Timestamp) -> PinFacts {
     let located = view.source().is_some()
         && view.recorded_unique_id().is_some()
         && view.recorded_repository().is_some();
@@ -65,8 +66,9 @@ fn observe(view: &SnapshotView, shared: bool, now: Timestamp) -> PinFacts {
     } else if view.is_vanished() {
         Some(Hold::Vanished)
     } else {
-        shared.then_some(Hold::Shared)
+        duplicate.is_some().then_some(Hold::Shared)
     };
+
     let next_attempt_at = pin_status(view).and_then(|pin| pin.next_attempt_at);
     PinFacts {
         wanted: view.spec.pin,
@@ -90,7 +92,10 @@ fn clear_job(pin: &mut PinStatus, now: Timestamp) {
     if pin.job.take().is_some() && pin.result_lost_at.is_some() {
         pin.result_lost_at = Some(now);
     }
-    (pin.attempts, pin.last_error, pin.next_attempt_at) = (0, None, None);
+
+    pin.attempts = 0;
+    pin.last_error = None;
+    pin.next_attempt_at = None;
 }
 
 async fn report_blocked(
@@ -120,6 +125,7 @@ async fn drive(ctx: &Context, view: &SnapshotView, job: &MoverJob, now: Timestam
         Progress::Blocked(blocked) => return report_blocked(ctx, view, blocked, now).await,
         Progress::Running => {}
     }
+
     let action = match job.job.annotation(names::PIN_TARGET) {
         Some("false") => "unpinning",
         _ => "pinning",
@@ -144,6 +150,7 @@ async fn report_pin_state(
     if never_pinned && reason == PinReason::NotPinned {
         return Ok(Next::AwaitChange);
     }
+
     let other = duplicate.map(|key| key.to_string()).unwrap_or_default();
     let message = format!(
         "Cannot change the pin in the repository: Snapshot {other} has the same snapshot \

@@ -14,20 +14,42 @@ use jiff::Timestamp;
 /// The number of consecutive failures that triggers a Warning event.
 const WARN_AT_ATTEMPT: u32 = 3;
 
+struct PinResult {
+    /// The snapshot's ID after the change.
+    snapshot_id: String,
+    observed: Seen,
+}
+
+/// Why a pin Job has no usable result. The message is stored in `status.pin.lastError`.
+#[derive(Debug, thiserror::Error)]
+enum PinError {
+    #[error("{0}.")]
+    JobFailed(String),
+    #[error("the Job connected to a different repository than the Snapshot's.")]
+    OtherRepository,
+    #[error("{}", UNEXPECTED_RESULT)]
+    UnexpectedResult,
+}
+
 /// Records the result unless that was already done.
 pub async fn record(ctx: &Context, view: &SnapshotView, job: &MoverJob, now: Timestamp) -> Result<(), Error> {
     let recorded = pin_status(view).and_then(|pin| pin.job.as_deref());
     if recorded.is_none_or(|name| !job.job.is_named(name)) {
         return Ok(());
     }
-    let (id, observed) = match parse_result(view, &job.output) {
+
+    let PinResult {
+        snapshot_id,
+        observed,
+    } = match parse_result(view, &job.output) {
         Ok(result) => result,
-        Err(cause) => return record_failure(ctx, view, &job.output, cause, now).await,
+        Err(error) => return record_failure(ctx, view, &job.output, error.to_string(), now).await,
     };
+
     let generation = view.metadata.generation;
     update(ctx, view, |status| {
         clear_job(status.pin.get_or_insert_default(), now);
-        record_pin(status, &id, observed, now, generation, now);
+        record_pin(status, &snapshot_id, observed, now, generation, now);
         listed_again(status, generation, now);
     })
     .await
@@ -43,6 +65,7 @@ async fn record_failure(
     // A Job that connected to the right repository may have changed the ID before it failed.
     let outcome = output.outcome().ok();
     let id_uncertain = outcome.is_none_or(|o| o.unique_id.as_deref() == view.recorded_unique_id());
+
     // Request the scan before the Job is cleared, so that a conflict repeats the request.
     if id_uncertain
         && let Some(repository) = view
@@ -51,6 +74,7 @@ async fn record_failure(
     {
         scan::request(ctx, &repository, now).await?;
     }
+
     let attempts = pin_status(view).map_or(0, |pin| pin.attempts).saturating_add(1);
     let reason = PinReason::PinJobFailed;
     let next = backoff::MEMBER.next(attempts, now);
@@ -58,13 +82,16 @@ async fn record_failure(
     update(ctx, view, |status| {
         let pin = status.pin.get_or_insert_default();
         clear_job(pin, now);
-        (pin.attempts, pin.last_error, pin.next_attempt_at) = (attempts, Some(cause), Some(next));
+        pin.attempts = attempts;
+        pin.last_error = Some(cause);
+        pin.next_attempt_at = Some(next);
         if id_uncertain {
             pin.result_lost_at = Some(now);
         }
         set_pinned(status, reason, &message, view.metadata.generation, now);
     })
     .await?;
+
     if attempts == WARN_AT_ATTEMPT {
         ctx.events
             .warn(view, reason.reason(), &message, "CheckRepository")
@@ -74,14 +101,19 @@ async fn record_failure(
 }
 
 /// Accepts only a successful result for this Snapshot from its own repository.
-fn parse_result(view: &SnapshotView, output: &Output) -> Result<(String, Seen), String> {
-    let outcome = output.outcome().map_err(|cause| format!("{cause}."))?;
+fn parse_result(view: &SnapshotView, output: &Output) -> Result<PinResult, PinError> {
+    let outcome = output
+        .outcome()
+        .map_err(|cause| PinError::JobFailed(cause.to_string()))?;
     if let Some(failure) = &outcome.error {
-        return Err(format!("{}.", failure.message.trim_end_matches('.')));
+        return Err(PinError::JobFailed(
+            failure.message.trim_end_matches('.').to_owned(),
+        ));
     }
     if outcome.unique_id.as_deref() != view.recorded_unique_id() {
-        return Err("the Job connected to a different repository than the Snapshot's.".to_owned());
+        return Err(PinError::OtherRepository);
     }
+
     if let OperationResult::Pinned {
         uid,
         snapshot_id,
@@ -90,13 +122,14 @@ fn parse_result(view: &SnapshotView, output: &Output) -> Result<(String, Seen), 
     } = outcome.result.clone()
         && uid == view.uid()
     {
-        return Ok((
+        let observed = Seen {
+            pinned,
+            set_by_operator,
+        };
+        return Ok(PinResult {
             snapshot_id,
-            Seen {
-                pinned,
-                set_by_operator,
-            },
-        ));
+            observed,
+        });
     }
-    Err(UNEXPECTED_RESULT.to_owned())
+    Err(PinError::UnexpectedResult)
 }

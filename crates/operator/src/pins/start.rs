@@ -22,13 +22,15 @@ pub async fn start(ctx: &Context, view: &SnapshotView, on: bool) -> Result<(), S
     let setting = backup::credential_consumer(ctx, view).setting;
     let project =
         jobs::check_with_projection(ctx, &repository, &view.key().namespace, setting.as_ref()).await?;
+
     let name = name(ctx, view);
     if pin_status(view).and_then(|pin| pin.job.as_ref()) != Some(&name) {
         return Ok(update(ctx, view, |s| s.pin.get_or_insert_default().job = Some(name)).await?);
     }
-    let (Some(id), Some(source)) = (view.snapshot_id(), view.source()) else {
+    let Some((id, source)) = view.snapshot_id().zip(view.source()) else {
         return Ok(());
     };
+
     let item = PinItem {
         uid: view.uid().to_owned(),
         snapshot_id: id.to_owned(),
@@ -44,6 +46,7 @@ pub async fn start(ctx: &Context, view: &SnapshotView, on: bool) -> Result<(), S
         names::PIN_REPOSITORY_ID,
         repository.unique_id().unwrap_or_default(),
     );
+
     jobs::start_if(ctx, mover, is_unchanged(ctx, view, on)).await?;
     Ok(())
 }
@@ -56,6 +59,7 @@ fn usable_repository(ctx: &Context, view: &SnapshotView) -> Result<Arc<Repositor
         let message = "Cannot change the pin: the Snapshot's repository object was deleted. Re-create it.";
         return Err(blocked(Reason::RepositoryNotFound, message));
     };
+
     access::check_namespace(&ctx.cache, &repository, &view.key().namespace)?;
     repository
         .check_writable()
@@ -65,6 +69,7 @@ fn usable_repository(ctx: &Context, view: &SnapshotView) -> Result<Arc<Repositor
         let message = format!("Cannot change the pin while {key} is suspended.");
         return Err(blocked(Reason::Suspended, message));
     }
+
     let ready = repository.status.phase == Some(RepositoryPhase::Ready);
     if !ready || repository.unique_id() != view.recorded_unique_id() {
         let message = format!(

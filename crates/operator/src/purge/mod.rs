@@ -18,7 +18,7 @@ pub(crate) use results::release_repository;
 
 use crate::context::Error;
 use crate::deletion::{RETRY_DELAY, Reconciler};
-use crate::repository_state::backups::Backups;
+use crate::repository_state::backups::{Backups, Resume};
 use holdfast_core::deletion::DeletionPlan;
 
 impl Reconciler<'_> {
@@ -38,8 +38,10 @@ impl Reconciler<'_> {
                 .lease
                 .as_ref()
                 .is_some_and(|lease| lease.waiting_since().is_some());
+            let which = if waiting { Resume::OnlyStopped } else { Resume::All };
+
             let cleared = backups.clear_stale_suspensions().await?;
-            let resumed = !idle || backups.resume(waiting).await?;
+            let resumed = !idle || backups.resume(which).await?;
             if !cleared || !resumed {
                 self.requeue_after(RETRY_DELAY);
             }

@@ -9,13 +9,11 @@ use crate::cache::views::RepositoryView;
 use crate::catalog;
 use crate::context::{Context, Error};
 use crate::jobs::{self, Mover, MoverJob, Owner, StartError, UNEXPECTED_RESULT, short_hash};
-use crate::repository_state::scan::{self, ScanRequest};
+use crate::repository_state::scan::{self, ConnectionSettings, ScanRequest};
 use crate::repository_state::{access, binned, status};
 use holdfast_api::format::{Ecc, Epoch, Parameters};
 use holdfast_api::names;
-use holdfast_api::repository::{
-    ConnectionStatus, Create, MaintenanceOwner, RepositoryPhase, StorageStats, StoredSize,
-};
+use holdfast_api::repository::{ConnectionStatus, Create, MaintenanceOwner, StorageStats, StoredSize};
 use holdfast_core::repository::health as core_health;
 use holdfast_protocol::outcome::OperationResult;
 use holdfast_protocol::work::{KopiaFormat, Operation};
@@ -27,51 +25,63 @@ use std::time::Duration;
 /// Must be shorter than the time for which the results server keeps a posted listing.
 const LIST_DEADLINE_SECONDS: i64 = 1_500;
 const POLL: Next = Next::After(Duration::from_secs(10));
+/// The delay of a scan while the address of the results server is unknown.
+const AWAIT_ENDPOINT: Next = Next::After(Duration::from_secs(2));
+/// The delay of a scan while the results server accepts no further listing.
+const AWAIT_CAPACITY: Next = Next::After(Duration::from_secs(30));
 
+/// Carries out `step`, and returns when to reconcile again.
 pub async fn apply(
     ctx: &Context,
     facts: &RepositoryFacts,
     step: RepositoryStep,
     now: Timestamp,
 ) -> Result<Next, Error> {
-    let (obsolete_job, next) = match step {
+    match step {
         RepositoryStep::Report(reason, message, delay) => {
             report::write(ctx, facts, reason, &message, now, |_| {}).await?;
-            (None, delay.map_or(Next::AwaitChange, Next::from))
+            Ok(delay.map_or(Next::AwaitChange, Next::from))
         }
-        RepositoryStep::Connect { create } => (
-            None,
-            connect(ctx, facts, Operation::Bootstrap { create }, now).await?,
-        ),
-        RepositoryStep::Probe => (None, connect(ctx, facts, Operation::Probe, now).await?),
+        RepositoryStep::Connect { create } => connect(ctx, facts, Operation::Bootstrap { create }, now).await,
+        RepositoryStep::Probe => connect(ctx, facts, Operation::Probe, now).await,
         RepositoryStep::Probed { unchanged } => {
             record_probe(ctx, facts, unchanged, now).await?;
-            (facts.bootstrap.clone(), Next::AwaitChange)
+            delete_bootstrap_job(ctx, facts).await?;
+            Ok(Next::AwaitChange)
         }
-        // Its pod may be creating the repository, and must stop before the next pod does the same.
-        RepositoryStep::DeleteJob(job) if facts.view.unique_id().is_none() => {
-            jobs::delete(ctx, &job.job, PropagationPolicy::Foreground).await?;
-            (None, Next::AwaitChange)
+        RepositoryStep::DeleteJob(job) => {
+            let propagation = match facts.view.unique_id() {
+                // Its pod may be creating the repository, and must stop before the next pod does the same.
+                None => PropagationPolicy::Foreground,
+                Some(_) => PropagationPolicy::Background,
+            };
+            jobs::delete(ctx, &job.job, propagation).await?;
+            Ok(Next::AwaitChange)
         }
-        RepositoryStep::DeleteJob(job) => (Some(*job), Next::AwaitChange),
         RepositoryStep::Record(connection) => {
             record_connection(ctx, facts, connection, now).await?;
-            (facts.bootstrap.clone(), Next::AwaitChange)
+            delete_bootstrap_job(ctx, facts).await?;
+            Ok(Next::AwaitChange)
         }
         RepositoryStep::Failed(reason, message, retry_at) => {
             record_failure(ctx, facts, reason, &message, retry_at, now).await?;
-            (facts.bootstrap.clone(), POLL)
+            delete_bootstrap_job(ctx, facts).await?;
+            Ok(POLL)
         }
-        RepositoryStep::List(request) => (None, start_scan(ctx, facts, &request).await?),
+        RepositoryStep::List(request) => start_scan(ctx, facts, &request).await,
         RepositoryStep::Listed(job) => {
             record_scan(ctx, facts, &job).await?;
-            (Some(*job), Next::AwaitChange)
+            jobs::delete(ctx, &job.job, PropagationPolicy::Background).await?;
+            Ok(Next::AwaitChange)
         }
-    };
-    if let Some(job) = obsolete_job {
+    }
+}
+
+async fn delete_bootstrap_job(ctx: &Context, facts: &RepositoryFacts) -> Result<(), Error> {
+    if let Some(job) = &facts.bootstrap {
         jobs::delete(ctx, &job.job, PropagationPolicy::Background).await?;
     }
-    Ok(next)
+    Ok(())
 }
 
 fn mover(ctx: &Context, view: &RepositoryView, op: &str, operation: Operation) -> Mover {
@@ -93,6 +103,7 @@ async fn connect(
         .unwrap_or(0);
     mover.annotate(names::CONNECTION_SETTINGS_HASH, &facts.inputs);
     mover.document.repository.kopia = kopia_format(view);
+
     // Extending the locks can take long, so only a probe does it. Backups wait for a first connection, but not for a
     // probe.
     if facts.is_probe()
@@ -103,6 +114,7 @@ async fn connect(
         let extension = i64::from(object_lock::EXTENSION_SECONDS);
         mover.active_deadline_seconds = mover.active_deadline_seconds.map(|seconds| seconds + extension);
     }
+
     let connecting = format!("Job {} is connecting to the repository.", mover.key());
     let (mut reason, mut message) = match jobs::start(ctx, mover).await {
         Ok(_) if facts.is_probe() => return Ok(POLL),
@@ -110,6 +122,7 @@ async fn connect(
         Err(StartError::Blocked(blocked)) => (blocked.reason.into(), blocked.message),
         Err(StartError::Failed(error)) => return Err(error),
     };
+
     if let Some(earlier) = unresolved_error(view, reason) {
         reason = earlier;
         message.insert_str(
@@ -141,6 +154,7 @@ fn kopia_format(view: &RepositoryView) -> Option<KopiaFormat> {
         checkpoint_frequency,
         delete_parallelism,
     } = parameters.and_then(|p| p.epoch.clone()).unwrap_or_default();
+
     let format = KopiaFormat {
         encryption,
         splitter,
@@ -171,15 +185,20 @@ async fn record_connection(
     let view = &facts.view;
     let generation = facts.view.metadata.generation;
     let snapshots = connection.snapshots;
-    let changed = !facts.inputs_unchanged();
+    let settings = if facts.inputs_unchanged() {
+        ConnectionSettings::Unchanged
+    } else {
+        ConnectionSettings::Changed
+    };
     let message = if connection.created {
         "The repository was created."
     } else {
         CONNECTED
     };
+
     report::write(ctx, facts, RepositoryReason::Connected, message, now, |status| {
         let catalog = status.catalog.take().unwrap_or_default();
-        status.catalog = Some(scan::after_connect(catalog, snapshots, changed, now));
+        status.catalog = Some(scan::after_connect(catalog, snapshots, settings, now));
         status.unique_id = Some(connection.unique_id);
         status.storage = Some(binned::storage_id(view));
         status.connection = Some(ConnectionStatus {
@@ -191,6 +210,7 @@ async fn record_connection(
             connected_at: Some(health::whole_seconds(now)),
             fingerprint: connection.fingerprint,
         });
+
         health::reached(status, view, now);
         object_lock::record(status, view, connection.protected_until);
         report::expiring(status, connection.expiring.as_ref(), generation, now);
@@ -200,6 +220,7 @@ async fn record_connection(
             last_run_at: owner.last_run,
             observed_at: health::whole_seconds(now),
         });
+
         if connection.created {
             status.stored_size = Some(StoredSize {
                 bytes: 0,
@@ -214,7 +235,8 @@ async fn record_connection(
         });
     })
     .await?;
-    health::report_success(ctx, view, view.status.phase == Some(RepositoryPhase::Degraded)).await;
+
+    health::report_success(ctx, view).await;
     Ok(())
 }
 
@@ -233,6 +255,7 @@ async fn record_probe(
         }
     })
     .await?;
+
     if unchanged {
         ctx.metrics.probe_succeeded(&facts.view.key);
     }
@@ -261,10 +284,12 @@ async fn record_failure(
         None if facts.is_probe() && tolerated => (RepositoryReason::Connected, CONNECTED.to_owned()),
         None => (reason, message.to_owned()),
     };
+
     let mut deadline = access::deadline(view);
     if let RepositoryReason::BootstrapDeadlineExceeded | RepositoryReason::ProbeDeadlineExceeded = reason {
         deadline = core_health::extended_deadline(deadline);
     }
+
     report::write(ctx, facts, reported, &text, now, |status| {
         status.connection = Some(ConnectionStatus {
             failures,
@@ -274,16 +299,11 @@ async fn record_failure(
             connected_at: None,
             fingerprint: None,
         });
-        health::not_reached(status, view, (reason, message), now);
+        health::not_reached(status, view, reason, message, now);
     })
     .await?;
-    health::report_failure(
-        ctx,
-        view,
-        reason,
-        failures,
-        reported == RepositoryReason::Connected,
-    );
+
+    health::report_failure(ctx, view, reason, failures, reported);
     Ok(())
 }
 
@@ -310,14 +330,16 @@ async fn start_scan(ctx: &Context, facts: &RepositoryFacts, request: &ScanReques
             mover.annotate(key, value);
         }
     }
+
     let id = scan_id(facts, request);
     if !mover.report_to_operator(ctx, &id) {
-        return Ok(Next::After(Duration::from_secs(2)));
+        return Ok(AWAIT_ENDPOINT);
     }
     // The results server must know the ID before the mover can post to it.
     if ctx.results.expect(&id, &facts.namespace).is_err() {
-        return Ok(Next::After(Duration::from_secs(30)));
+        return Ok(AWAIT_CAPACITY);
     }
+
     match jobs::start(ctx, mover).await {
         Ok(_) => {}
         Err(StartError::Blocked(blocked)) => {
@@ -341,11 +363,11 @@ async fn start_scan(ctx: &Context, facts: &RepositoryFacts, request: &ScanReques
 }
 
 async fn record_scan(ctx: &Context, facts: &RepositoryFacts, job: &MoverJob) -> Result<(), Error> {
-    let annotation = |name| job.job.annotation(name).map(str::to_owned);
     let request = ScanRequest {
-        requested: annotation(names::SCAN_REQUEST),
-        due: annotation(names::SCAN_DUE),
+        requested: job.job.annotation(names::SCAN_REQUEST).map(str::to_owned),
+        due: job.job.annotation(names::SCAN_DUE).map(str::to_owned),
     };
+
     let id = scan_id(facts, &request);
     let listing = match job.output.outcome().map(|o| (&o.error, &o.result)) {
         Ok((
@@ -371,6 +393,7 @@ async fn record_scan(ctx: &Context, facts: &RepositoryFacts, job: &MoverJob) -> 
         Err(cause) => Err(cause.to_string()),
     };
     ctx.results.forget(&id);
+
     // Without a creation time the scan counts as older than every Snapshot, so it removes nothing.
     let created = job.job.metadata.creation_timestamp.as_ref();
     let started = created.map_or(Timestamp::UNIX_EPOCH, |t| t.0);
@@ -378,6 +401,7 @@ async fn record_scan(ctx: &Context, facts: &RepositoryFacts, job: &MoverJob) -> 
         Ok(snapshots) => catalog::apply_listing(ctx, &facts.view, started, &request, &snapshots).await?,
         Err(cause) => catalog::record_failure(ctx, &facts.view, &request, &cause).await?,
     }
+
     if let Ok(outcome) = job.output.outcome()
         && let OperationResult::Listed { stored_bytes, .. } = outcome.result
         && let Some(bytes) = stored_bytes.and_then(|bytes| i64::try_from(bytes).ok())

@@ -7,16 +7,18 @@ use crate::cache::views::{JobState, RepositoryView};
 use crate::jobs::{MoverJob, NoResult, UNEXPECTED_RESULT};
 use crate::repository_state::access::{self, deadline};
 use crate::repository_state::scan::{NextScan, ScanRequest, next_scan};
-use holdfast_api::names;
 use holdfast_api::repository::{Catalog, RepositoryPhase};
+use holdfast_api::{conditions, names};
 use holdfast_core::backoff;
 use holdfast_core::repository::health::{self, Due};
 use holdfast_protocol::outcome::{Expiring, FailureClass, MaintenanceOwner, OperationResult};
 use jiff::{SignedDuration, Timestamp};
 
-/// The phase for a reason. `connected_before` is whether a unique ID was ever recorded.
+/// The phase for a reason. A repository has a `unique_id` once it has connected.
 #[must_use]
-pub fn phase(reason: RepositoryReason, connected_before: bool) -> RepositoryPhase {
+pub fn phase(reason: RepositoryReason, unique_id: Option<&str>) -> RepositoryPhase {
+    let connected_before = unique_id.is_some();
+
     match reason {
         RepositoryReason::Connected => RepositoryPhase::Ready,
         RepositoryReason::InvalidSpec
@@ -50,6 +52,7 @@ pub fn phase(reason: RepositoryReason, connected_before: bool) -> RepositoryPhas
     }
 }
 
+/// What one reconcile does.
 #[derive(Debug, Clone)]
 pub enum RepositoryStep {
     /// Set the conditions and requeue after the delay, if any.
@@ -97,6 +100,11 @@ pub struct Connection {
 pub const CONNECTED: &str = "The repository is connected.";
 /// Secrets, PVCs and ConfigMaps are not watched, so they are polled.
 const MISSING_RECHECK: SignedDuration = SignedDuration::from_secs(10);
+const BOOTSTRAP_RECHECK: SignedDuration = SignedDuration::from_secs(5);
+/// A sidecar can keep a Job from changing when the mover exits.
+const LIST_RECHECK: SignedDuration = SignedDuration::from_secs(30);
+
+/// Returns the next step of a repository.
 pub fn decide(facts: &RepositoryFacts, now: Timestamp) -> RepositoryStep {
     if let Some(step) = check_spec(facts) {
         return step;
@@ -104,6 +112,7 @@ pub fn decide(facts: &RepositoryFacts, now: Timestamp) -> RepositoryStep {
     if let Some(blocked) = facts.blocked.clone() {
         return RepositoryStep::Report(blocked.reason.into(), blocked.message, Some(MISSING_RECHECK));
     }
+
     let view = &facts.view;
     let connection = view.status.connection.clone().unwrap_or_default();
     if let Some(job) = &facts.bootstrap {
@@ -112,6 +121,7 @@ pub fn decide(facts: &RepositoryFacts, now: Timestamp) -> RepositoryStep {
     if facts.is_probe() && connection.failures == 0 {
         return decide_connected(facts, now);
     }
+
     // A changed Secret or spec skips the backoff.
     if facts.inputs_unchanged()
         && let Some(next) = connection.next_attempt_at
@@ -120,28 +130,36 @@ pub fn decide(facts: &RepositoryFacts, now: Timestamp) -> RepositoryStep {
         let delay = next.duration_since(now).min(MISSING_RECHECK);
         return keep_state(view, connection.failures, delay);
     }
+
     let create = view.unique_id().is_none()
         && !view.is_read_only()
         && view.spec.create.as_ref().is_some_and(|c| c.enabled);
     RepositoryStep::Connect { create }
 }
 
+/// Reports a state that only a change of the object can end.
+fn stop(reason: RepositoryReason, message: &str) -> RepositoryStep {
+    RepositoryStep::Report(reason, message.to_owned(), None)
+}
+
+fn report_connected(delay: Option<SignedDuration>) -> RepositoryStep {
+    RepositoryStep::Report(RepositoryReason::Connected, CONNECTED.into(), delay)
+}
+
 fn check_spec(facts: &RepositoryFacts) -> Option<RepositoryStep> {
     let view = &facts.view;
-    let stop = |reason, message: &str| Some(RepositoryStep::Report(reason, message.to_owned(), None));
     if !view.spec_errors.is_empty() {
-        return stop(RepositoryReason::InvalidSpec, &view.spec_errors.join("; "));
+        return Some(stop(RepositoryReason::InvalidSpec, &view.spec_errors.join("; ")));
     }
     if view.metadata.deletion_timestamp.is_some() {
-        return stop(
-            RepositoryReason::Suspended,
-            "The object is being deleted. The backup data is kept.",
-        );
+        let message = "The object is being deleted. The backup data is kept.";
+        return Some(stop(RepositoryReason::Suspended, message));
     }
     if view.spec.suspend {
         let message = "spec.suspend is set, so backups, probes and deletions are paused. Unset it to resume.";
-        return stop(RepositoryReason::Suspended, message);
+        return Some(stop(RepositoryReason::Suspended, message));
     }
+
     // An overlap stops only the first connection. A repository that is already in use keeps working.
     if view.unique_id().is_some() {
         return None;
@@ -157,9 +175,13 @@ fn check_spec(facts: &RepositoryFacts) -> Option<RepositoryStep> {
 fn decide_connected(facts: &RepositoryFacts, now: Timestamp) -> RepositoryStep {
     let step = decide_list(facts, now);
     // A running or imminent scan makes a probe redundant.
-    let (None, RepositoryStep::Report(reason, message, delay)) = (&facts.list, &step) else {
+    if facts.list.is_some() {
+        return step;
+    }
+    let RepositoryStep::Report(reason, message, delay) = &step else {
         return step;
     };
+
     match probe::due(facts, now) {
         Due::Now if probe::connects_fully(&facts.view, now) => RepositoryStep::Connect { create: false },
         Due::Now => RepositoryStep::Probe,
@@ -174,7 +196,7 @@ fn decide_connected(facts: &RepositoryFacts, now: Timestamp) -> RepositoryStep {
 /// Repeats the outcome of the previous connection attempts.
 fn keep_state(view: &RepositoryView, failures: u32, delay: SignedDuration) -> RepositoryStep {
     if view.unique_id().is_some() && is_usable(view, failures) {
-        RepositoryStep::Report(RepositoryReason::Connected, CONNECTED.into(), Some(delay))
+        report_connected(Some(delay))
     } else {
         RepositoryStep::Report(failed_reason(view), last_message(view), Some(delay))
     }
@@ -197,6 +219,7 @@ fn decide_bootstrap(
     if stale || job.job.metadata.deletion_timestamp.is_some() {
         return RepositoryStep::DeleteJob(Box::new(job.clone()));
     }
+
     let retry_at = health::next_attempt(access::probe(&facts.view), failures.saturating_add(1), now);
     if job.is_finished() {
         return bootstrap_result(facts, job, retry_at);
@@ -204,11 +227,15 @@ fn decide_bootstrap(
     if let Some((reason, message)) = never_started(facts, job, now) {
         return RepositoryStep::Failed(reason, message, retry_at);
     }
-    let delay = SignedDuration::from_secs(5);
+
     if facts.is_probe() {
-        return keep_state(&facts.view, failures, delay);
+        return keep_state(&facts.view, failures, BOOTSTRAP_RECHECK);
     }
-    RepositoryStep::Report(RepositoryReason::Connecting, job.progress_message(), Some(delay))
+    RepositoryStep::Report(
+        RepositoryReason::Connecting,
+        job.progress_message(),
+        Some(BOOTSTRAP_RECHECK),
+    )
 }
 
 fn bootstrap_result(facts: &RepositoryFacts, job: &MoverJob, retry_at: Timestamp) -> RepositoryStep {
@@ -221,6 +248,7 @@ fn bootstrap_result(facts: &RepositoryFacts, job: &MoverJob, retry_at: Timestamp
             return failed(RepositoryReason::BootstrapJobFailed, message);
         }
     };
+
     if let Some(failure) = outcome.error {
         return failed(reason_of(failure.class), failure.message);
     }
@@ -228,22 +256,24 @@ fn bootstrap_result(facts: &RepositoryFacts, job: &MoverJob, retry_at: Timestamp
         let unchanged = fingerprint.is_some() && fingerprint.as_deref() == probe::fingerprint(&facts.view);
         return RepositoryStep::Probed { unchanged };
     }
-    let (
-        OperationResult::Bootstrapped {
-            created,
-            snapshots,
-            expiring,
-            parameters_refused,
-            protected_until,
-            index_blobs,
-            maintenance_owner,
-            fingerprint,
-        },
-        Some(unique_id),
-    ) = (outcome.result, outcome.unique_id)
+
+    let Some(unique_id) = outcome.unique_id else {
+        return failed(RepositoryReason::BootstrapJobFailed, UNEXPECTED_RESULT.into());
+    };
+    let OperationResult::Bootstrapped {
+        created,
+        snapshots,
+        expiring,
+        parameters_refused,
+        protected_until,
+        index_blobs,
+        maintenance_owner,
+        fingerprint,
+    } = outcome.result
     else {
         return failed(RepositoryReason::BootstrapJobFailed, UNEXPECTED_RESULT.into());
     };
+
     if let Some(recorded) = facts.view.unique_id().filter(|id| *id != unique_id) {
         let message = format!(
             "The repository in storage was replaced: its unique ID is {unique_id}, but {recorded} \
@@ -251,6 +281,7 @@ fn bootstrap_result(facts: &RepositoryFacts, job: &MoverJob, retry_at: Timestamp
         );
         return failed(RepositoryReason::RepositoryReplaced, message);
     }
+
     RepositoryStep::Record(Connection {
         unique_id,
         snapshots,
@@ -278,6 +309,7 @@ fn never_started(
     if now.duration_since(created) < timeout || !job.is_past_startup(now) {
         return None;
     }
+
     if let Err(cause @ (NoResult::PodRejected(_) | NoResult::Pending(_) | NoResult::MountFailed(_))) =
         job.output.outcome()
     {
@@ -292,6 +324,7 @@ fn never_started(
         };
         return Some((reason, message));
     }
+
     facts.mounting.then(|| {
         let message = format!(
             "The pod of Job {} could not mount the repository volume within {} s and will be retried. \
@@ -308,7 +341,7 @@ fn never_started(
 fn timed_out(facts: &RepositoryFacts, at: Timestamp) -> RepositoryStep {
     let view = &facts.view;
     let seconds = deadline(view);
-    let longer = health::extended_deadline(deadline(view)).max(deadline(view));
+    let longer = health::extended_deadline(seconds).max(seconds);
     let message = format!(
         "Connecting to the repository timed out after {seconds} s. The backend may be \
      slow or unresponsive, or the node was still pulling the image. The next attempt has a deadline of \
@@ -324,27 +357,26 @@ fn timed_out(facts: &RepositoryFacts, at: Timestamp) -> RepositoryStep {
 
 fn decide_list(facts: &RepositoryFacts, now: Timestamp) -> RepositoryStep {
     let view = &facts.view;
-    let report_connected =
-        |delay| RepositoryStep::Report(RepositoryReason::Connected, CONNECTED.into(), delay);
     if let Some(job) = &facts.list {
         return match job.state {
-            // A sidecar can keep the Job from changing when the mover exits.
-            JobState::Waiting | JobState::Active => report_connected(Some(SignedDuration::from_secs(30))),
+            JobState::Waiting | JobState::Active => report_connected(Some(LIST_RECHECK)),
             JobState::Succeeded | JobState::Failed => RepositoryStep::Listed(Box::new(job.clone())),
         };
     }
+
     let catalog = view.status.catalog.clone().unwrap_or_default();
     // Only a scan adopts the snapshots of a cluster that has just been declared replaced.
-    let every = if view
+    let has_newly_replaced = view
         .replaced_clusters()
         .iter()
-        .any(|id| catalog.other_clusters.contains(id))
-    {
+        .any(|id| catalog.other_clusters.contains(id));
+    let interval = if has_newly_replaced {
         Some(SignedDuration::ZERO)
     } else {
         view.spec.catalog.as_ref().and_then(Catalog::interval)
     };
-    match next_scan(&catalog, view.annotation(names::SCAN_REQUESTED_AT), every, now) {
+
+    match next_scan(&catalog, view.annotation(names::SCAN_REQUESTED_AT), interval, now) {
         NextScan::None => report_connected(None),
         NextScan::At(at) => report_connected(Some(at.duration_since(now))),
         NextScan::Now(request) => RepositoryStep::List(request),
@@ -381,17 +413,16 @@ pub(super) fn failed_reason(view: &RepositoryView) -> RepositoryReason {
         RepositoryReason::BootstrapDeadlineExceeded,
         RepositoryReason::ProbeDeadlineExceeded,
     ];
-    let condition =
-        holdfast_api::conditions::get(&view.status.conditions, holdfast_api::conditions::BOOTSTRAPPED);
-    let condition = condition.map(|c| c.reason.as_str()).unwrap_or_default();
+
+    let condition = conditions::get(&view.status.conditions, conditions::BOOTSTRAPPED);
+    let recorded = condition.map_or("", |condition| condition.reason.as_str());
     known
         .into_iter()
-        .find(|known| known.reason().as_str() == condition)
+        .find(|known| known.reason().as_str() == recorded)
         .unwrap_or(RepositoryReason::BootstrapJobFailed)
 }
 
 pub(super) fn last_message(view: &RepositoryView) -> String {
-    let condition =
-        holdfast_api::conditions::get(&view.status.conditions, holdfast_api::conditions::BOOTSTRAPPED);
+    let condition = conditions::get(&view.status.conditions, conditions::BOOTSTRAPPED);
     condition.map(|c| c.message.clone()).unwrap_or_default()
 }

@@ -7,7 +7,7 @@ use crate::cache::views::RepositoryView;
 use crate::context::Context;
 use crate::metrics::ProbeOutcome;
 use holdfast_api::conditions::ConditionStatus;
-use holdfast_api::repository::{HealthStatus, RepositoryStatus};
+use holdfast_api::repository::{HealthStatus, RepositoryPhase, RepositoryStatus};
 use holdfast_api::{conditions, names};
 use holdfast_core::reasons::Reason;
 use jiff::Timestamp;
@@ -30,6 +30,7 @@ pub fn reached(status: &mut RepositoryStatus, view: &RepositoryView, now: Timest
     health.consecutive_probe_failures = 0;
     health.first_failure_at = None;
     status.health = Some(health);
+
     let message = "The last probe reached the repository.";
     let kind = conditions::BACKEND_REACHABLE;
     let generation = view.metadata.generation;
@@ -49,7 +50,8 @@ pub fn reached(status: &mut RepositoryStatus, view: &RepositoryView, now: Timest
 pub fn not_reached(
     status: &mut RepositoryStatus,
     view: &RepositoryView,
-    (reason, message): (RepositoryReason, &str),
+    reason: RepositoryReason,
+    message: &str,
     now: Timestamp,
 ) {
     let mut health = probed(status, view, now);
@@ -73,13 +75,13 @@ pub fn not_reached(
     status.health = Some(health);
 }
 
-/// Updates the metrics for a failed probe.
+/// Updates the metrics for a probe that failed with `reason`. `reported` is the reason in the `Ready` condition.
 pub fn report_failure(
     ctx: &Context,
     view: &RepositoryView,
     reason: RepositoryReason,
     failures: u32,
-    usable: bool,
+    reported: RepositoryReason,
 ) {
     let outcome = match reason {
         RepositoryReason::BackendUnreachable | RepositoryReason::RepositoryFull => ProbeOutcome::Unreachable,
@@ -98,14 +100,15 @@ pub fn report_failure(
         | RepositoryReason::Blocked(_)
         | RepositoryReason::Connecting => ProbeOutcome::Failed,
     };
-    let unusable = view.unique_id().is_some() && !usable;
+
+    let unusable = view.unique_id().is_some() && reported != RepositoryReason::Connected;
     ctx.metrics.probe_failed(&view.key, outcome, failures, unusable);
 }
 
 /// Updates the metrics for a successful probe and emits an event on recovery.
-pub async fn report_success(ctx: &Context, view: &RepositoryView, was_degraded: bool) {
+pub async fn report_success(ctx: &Context, view: &RepositoryView) {
     ctx.metrics.probe_succeeded(&view.key);
-    if was_degraded {
+    if view.status.phase == Some(RepositoryPhase::Degraded) {
         let note = "The repository is reachable again. Pending operations will resume.";
         ctx.events
             .publish(view, EventType::Normal, Reason::Reachable, note, "Probe")

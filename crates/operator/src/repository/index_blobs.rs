@@ -7,6 +7,7 @@ use holdfast_api::repository::{Health, RepositoryStatus};
 use holdfast_core::reasons::Reason;
 use holdfast_runtime::condition_set::ConditionSet;
 use jiff::Timestamp;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 
 const DEFAULT_THRESHOLD: u32 = 1_000;
 
@@ -20,6 +21,7 @@ pub fn set_condition(status: &mut RepositoryStatus, view: &RepositoryView, now: 
         .storage_stats
         .as_ref()
         .and_then(|stats| stats.index_blob_count);
+
     let mut list = ConditionSet::new(&mut status.conditions, &view.metadata, now);
     match count {
         None => list.clear(INDEX_BLOB_HEALTH),
@@ -46,13 +48,16 @@ pub fn set_condition(status: &mut RepositoryStatus, view: &RepositoryView, now: 
     }
 }
 
+fn exceeded_condition(status: &RepositoryStatus) -> Option<&Condition> {
+    conditions::get(&status.conditions, INDEX_BLOB_HEALTH)
+        .filter(|condition| condition.reason == Reason::TooManyIndexBlobs)
+}
+
 /// Emits an event if the count has just crossed the threshold.
 pub async fn warn_once(ctx: &Context, before: &RepositoryView, after: &RepositoryStatus) {
-    let exceeded = [&before.status, after].map(|status| {
-        conditions::get(&status.conditions, INDEX_BLOB_HEALTH)
-            .filter(|c| c.reason == Reason::TooManyIndexBlobs)
-    });
-    if let [None, Some(condition)] = exceeded {
+    if exceeded_condition(&before.status).is_none()
+        && let Some(condition) = exceeded_condition(after)
+    {
         ctx.events
             .warn(
                 before,

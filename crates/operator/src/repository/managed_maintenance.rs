@@ -38,21 +38,34 @@ pub struct MaintenanceCondition {
     pub ownership: Option<work::Ownership>,
 }
 
+/// The content of the `MaintenanceConfigured` condition.
+pub struct MaintenanceReport {
+    pub is_configured: bool,
+    pub reason: Reason,
+    pub message: String,
+}
+
 impl MaintenanceCondition {
-    /// The status, reason and message of `MaintenanceConfigured`, given the owner that the repository records.
+    /// Whether Holdfast leaves maintenance to the owner that the repository records.
+    fn yields_to(&self, recorded: &MaintenanceOwner) -> bool {
+        self.ownership.as_ref().is_some_and(|ownership| {
+            !ownership.take_over
+                && ownership.owner != recorded.name
+                && !ownership.predecessors.contains(&recorded.name)
+        })
+    }
+
+    /// The condition to report, given the owner that the repository records.
     #[must_use]
-    pub fn with_owner(&self, recorded: Option<&MaintenanceOwner>) -> (bool, Reason, String) {
-        let is_foreign = |recorded: &&MaintenanceOwner| {
-            self.ownership.as_ref().is_some_and(|ownership| {
-                !ownership.take_over
-                    && ownership.owner != recorded.name
-                    && !ownership.predecessors.contains(&recorded.name)
-            })
+    pub fn with_owner(&self, recorded: Option<&MaintenanceOwner>) -> MaintenanceReport {
+        let Some(owner) = recorded.filter(|owner| self.yields_to(owner)) else {
+            return MaintenanceReport {
+                is_configured: self.reason == Reason::MaintenanceConfigured,
+                reason: self.reason,
+                message: self.message.clone(),
+            };
         };
-        let Some(owner) = recorded.filter(is_foreign) else {
-            let is_configured = self.reason == Reason::MaintenanceConfigured;
-            return (is_configured, self.reason, self.message.clone());
-        };
+
         let last_run = owner.last_run_at.map_or_else(
             || "has never run full maintenance".to_owned(),
             |at| format!("last ran full maintenance on {}", at.strftime("%F")),
@@ -61,16 +74,25 @@ impl MaintenanceCondition {
             "Holdfast leaves maintenance to its owner {}, which {last_run}.",
             owner.name
         );
+
         if owner
             .last_run_at
             .is_some_and(|at| owner.observed_at.duration_since(at) <= MAX_IDLE)
         {
-            return (true, Reason::MaintainedElsewhere, facts);
+            return MaintenanceReport {
+                is_configured: true,
+                reason: Reason::MaintainedElsewhere,
+                message: facts,
+            };
         }
         let message = format!(
             "Nobody maintains the repository, so deleted backups free no space and backups get slower. {facts}"
         );
-        (false, Reason::TakeoverRequired, message)
+        MaintenanceReport {
+            is_configured: false,
+            reason: Reason::TakeoverRequired,
+            message,
+        }
     }
 }
 
@@ -78,12 +100,13 @@ impl MaintenanceCondition {
 pub async fn reconcile(
     ctx: &Context,
     view: &RepositoryView,
-    overlaps: bool,
+    overlaps: &[String],
 ) -> Result<MaintenanceCondition, Error> {
     let key = select(ctx, view).await?;
     let existing = ctx.cache.maintenance(&key);
     let managed = existing.as_deref().filter(|m| is_managed_for(m, view));
     let other = other(ctx, view, managed);
+
     let spec = view.spec.maintenance.as_ref();
     let namespace = spec.and_then(|s| s.namespace.as_deref());
     let ManagedDecision { action, mut reason } = managed_maintenance::decide(&ManagedMaintenanceFacts {
@@ -98,7 +121,7 @@ pub async fn reconcile(
             && view.spec_errors.is_empty()
             && view.metadata.deletion_timestamp.is_none(),
         in_place: namespace.is_none_or(|namespace| access::may_maintain(ctx, view, namespace)),
-        overlaps,
+        overlaps: !overlaps.is_empty(),
         other: other.is_some(),
         own: match managed {
             None => ManagedState::Absent,
@@ -106,6 +129,7 @@ pub async fn reconcile(
             Some(_) => ManagedState::Differs,
         },
     });
+
     let failure = if action == ManagedAction::Create && existing.as_deref().is_some_and(|m| !m.is_managed()) {
         Some(
             "a Maintenance for another repository has that name. Rename it, or create a Maintenance for \
@@ -119,6 +143,7 @@ pub async fn reconcile(
             Err(error) => return Err(error),
         }
     };
+
     let in_effect = other.as_ref().and_then(|other| ctx.cache.maintenance(other));
     let settings = in_effect.map_or_else(
         || desired_spec(view).ownership,
@@ -127,6 +152,7 @@ pub async fn reconcile(
     let runs =
         failure.is_none() && matches!(reason, Reason::MaintenanceConfigured | Reason::MaintenancePending);
     let ownership = runs.then(|| ownership::of(ctx, settings.as_ref(), view));
+
     let message = if let Some(cause) = failure {
         reason = Reason::MaintenanceApplyFailed;
         format!("Cannot apply Maintenance {key}: {cause}")
@@ -152,12 +178,14 @@ async fn select(ctx: &Context, view: &RepositoryView) -> Result<ObjectKey, Error
     let managed = ctx
         .cache
         .maintenances(|_, m| is_managed_for(m, view) && m.metadata.deletion_timestamp.is_none());
+
     let existing = managed
         .iter()
         .map(|m| ObjectKey::of(&**m))
         .filter(|key| key.namespace == namespace)
         .min();
     let selected = existing.unwrap_or_else(|| ObjectKey::new(namespace, name(view)));
+
     for maintenance in &managed {
         let key = ObjectKey::of(&**maintenance);
         if key != selected
@@ -233,16 +261,38 @@ fn is_managed_for(maintenance: &Maintenance, view: &RepositoryView) -> bool {
 
 /// Finds another Maintenance for the same physical repository. Among managed ones, the oldest wins.
 fn other(ctx: &Context, view: &RepositoryView, managed: Option<&Maintenance>) -> Option<ObjectKey> {
-    let age = |maintenance: &Maintenance| {
-        let created = maintenance.metadata.creation_timestamp.as_ref().map(|t| t.0);
-        (created, ObjectKey::of(maintenance))
-    };
     let mut candidates = access::maintenances(ctx, &view.key);
     candidates.retain(|candidate| {
         !is_managed_for(candidate, view)
-            && managed.is_none_or(|managed| !candidate.is_managed() || age(candidate) < age(managed))
+            && managed.is_none_or(|managed| !candidate.is_managed() || is_older(candidate, managed))
     });
     candidates.iter().map(|m| ObjectKey::of(m.as_ref())).min()
+}
+
+/// Compares creation times, and breaks a tie by name.
+fn is_older(first: &Maintenance, second: &Maintenance) -> bool {
+    let by_time = first
+        .metadata
+        .creation_timestamp
+        .cmp(&second.metadata.creation_timestamp);
+    by_time
+        .then_with(|| ObjectKey::of(first).cmp(&ObjectKey::of(second)))
+        .is_lt()
+}
+
+/// Applies the repository's default `jitter`. An unset schedule gets `default_cron`, so that it can carry the jitter.
+fn with_jitter(configured: Option<CronSpec>, default_cron: &str, jitter: Option<&str>) -> Option<CronSpec> {
+    let Some(jitter) = jitter else {
+        return configured;
+    };
+
+    let mut spec = configured.unwrap_or_else(|| CronSpec {
+        cron: default_cron.to_owned(),
+        jitter: None,
+        timezone: None,
+    });
+    spec.jitter.get_or_insert_with(|| jitter.to_owned());
+    Some(spec)
 }
 
 fn desired_spec(view: &RepositoryView) -> MaintenanceSpec {
@@ -263,25 +313,14 @@ fn desired_spec(view: &RepositoryView) -> MaintenanceSpec {
         ),
         None => Default::default(),
     };
+
     let ScheduleDefaults { timezone, jitter } = view.spec.schedule_defaults.clone().unwrap_or_default();
-    let with_jitter = |configured: Option<CronSpec>, cron: &str| {
-        let configured = configured.or_else(|| {
-            jitter.as_ref().map(|_| CronSpec {
-                cron: cron.to_owned(),
-                jitter: None,
-                timezone: None,
-            })
-        })?;
-        Some(CronSpec {
-            jitter: configured.jitter.or_else(|| jitter.clone()),
-            ..configured
-        })
-    };
     let schedule = MaintenanceSchedule {
-        quick: with_jitter(schedule.quick, QUICK_CRON),
-        full: with_jitter(schedule.full, FULL_CRON),
+        quick: with_jitter(schedule.quick, QUICK_CRON, jitter.as_deref()),
+        full: with_jitter(schedule.full, FULL_CRON, jitter.as_deref()),
         timezone: schedule.timezone.or(timezone),
     };
+
     let reference = keys::reference_to(&view.key);
     MaintenanceSpec {
         repository: RepositoryRef {

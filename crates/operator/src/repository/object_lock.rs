@@ -50,6 +50,7 @@ pub fn ensure_probes(view: &RepositoryView, mut probe: Probe) -> Probe {
     probe
 }
 
+/// Updates `status.blobRetention`. `extended_until` is set if the Job has extended the locks.
 pub fn record(status: &mut RepositoryStatus, view: &RepositoryView, extended_until: Option<Timestamp>) {
     let lock = configured(view).zip(extended_until.or(protected_until(view)));
     status.blob_retention = lock.map(

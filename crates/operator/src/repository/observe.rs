@@ -12,6 +12,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use std::sync::Arc;
 
+/// A repository object and the objects around it.
 #[derive(Debug, Clone)]
 pub struct RepositoryFacts {
     pub view: Arc<RepositoryView>,
@@ -81,6 +82,7 @@ pub async fn facts(
         Err(StartError::Blocked(blocked)) => (String::new(), Some(blocked)),
         Err(StartError::Failed(error)) => return Err(error),
     };
+
     let mut shared = ctx.cache.repositories_of(&ctx.cache.queue_of(&view.key));
     // A read-only object deletes nothing, and is the usual way to restore into another namespace.
     shared.retain(|other| other.key != view.key && !other.is_read_only() && !view.is_read_only());
@@ -90,6 +92,7 @@ pub async fn facts(
             .count_namespaces(|name, ns| allows(allowed, name, &ns.labels));
         u32::try_from(count).unwrap_or(u32::MAX)
     });
+
     let bootstrap = find_job(ctx, &view, names::OP_BOOTSTRAP).await?;
     Ok(RepositoryFacts {
         volume_at_risk: volume_at_risk(ctx, &view, &namespace).await?,
@@ -123,6 +126,7 @@ async fn volume_at_risk(
     let Some(name) = pvc.and_then(|pvc| pvc.spec?.volume_name) else {
         return Ok(None);
     };
+
     let volume = find::<PersistentVolume>(&kube::Api::all(ctx.client.clone()), &name).await?;
     let policy = volume.and_then(|volume| volume.spec?.persistent_volume_reclaim_policy);
     Ok(policy.is_some_and(|policy| policy != "Retain").then_some(name))
@@ -153,19 +157,23 @@ async fn find_job(ctx: &Context, view: &RepositoryView, op: &str) -> Result<Opti
 /// mistake the nested directory for its own object. Identical prefixes do not count.
 #[must_use]
 pub fn overlap(first: &RepositorySpec, second: &RepositorySpec) -> bool {
-    let (Some(a), Some(b)) = (
-        first.backend.storage().remote(),
-        second.backend.storage().remote(),
-    ) else {
+    let Some(first_remote) = first.backend.storage().remote() else {
         return false;
     };
-    let contains = |outer: &RepositorySpec, rest: Option<&str>| {
-        let lists_by_prefix = match outer.engine {
-            // Assume the worst of an unknown engine.
-            Engine::Kopia | Engine::Unknown => true,
-            Engine::Restic => false,
-        };
-        lists_by_prefix && rest.is_some_and(|rest| !rest.trim_matches('/').is_empty())
+    let Some(second_remote) = second.backend.storage().remote() else {
+        return false;
     };
-    contains(first, a.relative_prefix(b)) || contains(second, b.relative_prefix(a))
+
+    lists_nested(first.engine, first_remote.relative_prefix(second_remote))
+        || lists_nested(second.engine, second_remote.relative_prefix(first_remote))
+}
+
+/// Whether the listings of a repository with this engine include another repository at `relative_prefix`.
+fn lists_nested(engine: Engine, relative_prefix: Option<&str>) -> bool {
+    let lists_by_prefix = match engine {
+        // Assume the worst of an unknown engine.
+        Engine::Kopia | Engine::Unknown => true,
+        Engine::Restic => false,
+    };
+    lists_by_prefix && relative_prefix.is_some_and(|prefix| !prefix.trim_matches('/').is_empty())
 }

@@ -27,15 +27,18 @@ pub fn due(facts: &RepositoryFacts, now: Timestamp) -> Due {
         Trigger::Interval
     };
     let probe = health::due(settings, last_probe.max(last_success), trigger, now);
+
     let connected_at = view.status.connection.as_ref().and_then(|c| c.connected_at);
-    match (
-        probe,
-        connected_at.and_then(|at| at.checked_add(REFRESH_INTERVAL).ok()),
-    ) {
-        (Due::Now, _) | (_, None) => probe,
-        (_, Some(refresh)) if refresh <= now => Due::Now,
-        (Due::At(at), Some(refresh)) => Due::At(at.min(refresh)),
-        (Due::Never, Some(refresh)) => Due::At(refresh),
+    let Some(refresh) = connected_at.and_then(|at| at.checked_add(REFRESH_INTERVAL).ok()) else {
+        return probe;
+    };
+    if refresh <= now {
+        return Due::Now;
+    }
+    match probe {
+        Due::Now => Due::Now,
+        Due::At(at) => Due::At(at.min(refresh)),
+        Due::Never => Due::At(refresh),
     }
 }
 

@@ -42,7 +42,7 @@ impl RepositoryReason {
     /// Whether user action is required (kstatus `Stalled`).
     #[must_use]
     pub fn is_stalled(self) -> bool {
-        super::decide::phase(self, false) == holdfast_api::repository::RepositoryPhase::Failed
+        super::decide::phase(self, None) == holdfast_api::repository::RepositoryPhase::Failed
     }
 
     /// Whether the reason is a failure of the storage, as opposed to a wrong configuration.

@@ -30,6 +30,7 @@ pub async fn write(
         super::index_blobs::set_condition(status, view, now);
     })
     .await?;
+
     super::index_blobs::warn_once(ctx, view, &updated.status).await;
     let action = match updated.status.phase.filter(|p| Some(*p) != view.status.phase) {
         Some(RepositoryPhase::Degraded) => "CheckBackend",
@@ -56,6 +57,7 @@ pub fn expiring(
         conditions::clear(list, conditions::KOPIA_RETENTION_ENABLED);
         return;
     }
+
     let mut message = format!(
         "kopia retention policies stored in the repository apply to {sources} of this cluster's \
          backup sources, including {first}. Any other kopia client that backs up such a source or runs \
@@ -71,6 +73,7 @@ pub fn expiring(
              --keep-daily=0 --keep-weekly=0 --keep-monthly=0 --keep-annual=0"
         ));
     }
+
     let kind = conditions::KOPIA_RETENTION_ENABLED;
     let reason = Reason::KopiaRetentionEnabled;
     conditions::set(
@@ -97,6 +100,7 @@ pub fn parameters(
         conditions::clear(list, kind);
         return;
     };
+
     let message = format!(
         "Cannot apply or verify spec.parameters. Backups continue, and every health \
      probe retries. {cause}"
@@ -121,10 +125,11 @@ fn fill(
 ) {
     let connected = reason == RepositoryReason::Connected;
     let connected_before = status.unique_id.is_some();
-    status.phase = Some(phase(reason, connected_before));
+    status.phase = Some(phase(reason, status.unique_id.as_deref()));
     status.observed_generation = facts.view.metadata.generation;
     status.backend = Some(facts.view.storage().name().to_owned());
     status.allowed_namespace_count = facts.allowed_namespaces;
+
     let state = if connected || (reason == RepositoryReason::Suspended && facts.view.spec.suspend) {
         State::Ready
     } else if reason.is_stalled() {
@@ -132,6 +137,7 @@ fn fill(
     } else {
         State::Reconciling
     };
+
     let first_report = !connected_before && conditions::get(&status.conditions, BOOTSTRAPPED).is_none();
     let attempt_failed =
         reason.is_unreachable() || (reason.is_stalled() && reason != RepositoryReason::InvalidSpec);
@@ -140,10 +146,21 @@ fn fill(
     if connected || attempt_failed || first_report {
         list.set(BOOTSTRAPPED, connected.into(), reason.reason(), message);
     }
+
     if connected_before {
-        let (configured, reason, message) = facts.maintenance.with_owner(status.maintenance_owner.as_ref());
-        list.set(MAINTENANCE_CONFIGURED, configured.into(), reason, &message);
+        let report = facts.maintenance.with_owner(status.maintenance_owner.as_ref());
+        list.set(
+            MAINTENANCE_CONFIGURED,
+            report.is_configured.into(),
+            report.reason,
+            &report.message,
+        );
     }
+    set_storage_at_risk(&mut list, facts);
+    set_shared(&mut list, facts);
+}
+
+fn set_storage_at_risk(list: &mut ConditionSet<'_>, facts: &RepositoryFacts) {
     if let Some(volume) = &facts.volume_at_risk {
         let message = format!(
             "Deleting namespace {} or the repository's PVC would destroy all backups. To keep the volume: \
@@ -159,6 +176,9 @@ fn fill(
     } else {
         list.clear(conditions::STORAGE_AT_RISK);
     }
+}
+
+fn set_shared(list: &mut ConditionSet<'_>, facts: &RepositoryFacts) {
     if let Some(message) = facts.overlap_message() {
         list.set(
             SHARED_REPOSITORY,

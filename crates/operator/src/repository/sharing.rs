@@ -21,15 +21,17 @@ pub async fn check(
     step: RepositoryStep,
     now: Timestamp,
 ) -> Result<RepositoryStep, Error> {
-    let (RepositoryStep::Record(connection), Some(namespace), None) =
-        (&step, view.key.namespace(), view.unique_id())
-    else {
+    let RepositoryStep::Record(connection) = &step else {
+        return Ok(step);
+    };
+    let Some(namespace) = view.key.namespace() else {
         return Ok(step);
     };
     let queue = QueueKey::Physical(connection.unique_id.clone());
-    if !ctx.cache.is_outsider(&queue, namespace) {
+    if view.unique_id().is_some() || !ctx.cache.is_outsider(&queue, namespace) {
         return Ok(step);
     }
+
     let this_password = password(ctx, view).await?;
     let remote = view.storage().remote();
     for other in ctx.cache.repositories_of(&queue) {
@@ -38,6 +40,7 @@ pub async fn check(
             return Ok(step);
         }
     }
+
     let message = format!(
         "A repository object outside this namespace already has status.uniqueId {}, and its password is different \
          or unreadable. To share the repository, use the same password. Otherwise ask an administrator to check \

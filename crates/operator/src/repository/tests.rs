@@ -569,7 +569,7 @@ fn slow_first_connection_gets_a_longer_deadline() {
     );
     assert!(!reason.is_stalled());
     assert_eq!(
-        super::decide::phase(reason, false),
+        super::decide::phase(reason, None),
         holdfast_api::repository::RepositoryPhase::Initializing
     );
     // A timeout is reported differently from an unreachable backend.

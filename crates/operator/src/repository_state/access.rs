@@ -15,6 +15,8 @@ use kube::api::Patch;
 use serde_json::json;
 use std::sync::Arc;
 
+const MIN_PROBE_REQUEST_INTERVAL: SignedDuration = SignedDuration::from_mins(1);
+
 /// Why an object cannot use the repository that it references. The message is meant for a condition.
 #[derive(Debug, thiserror::Error)]
 pub enum AccessError {
@@ -39,6 +41,7 @@ pub fn check_namespace(cache: &Cache, view: &RepositoryView, namespace: &str) ->
         None => "a Repository can only be used from its own namespace",
         Some(_) => "the namespace is not in its spec.allowedNamespaces",
     };
+
     Err(AccessError::NotAllowed {
         namespace: namespace.to_owned(),
         repository: view.key.clone(),
@@ -59,6 +62,7 @@ pub fn may_maintain(ctx: &Context, view: &RepositoryView, namespace: &str) -> bo
 pub fn maintenances(ctx: &Context, repository: &RepositoryKey) -> Vec<Arc<Maintenance>> {
     let mut views = ctx.cache.repositories_of(&ctx.cache.queue_of(repository));
     views.extend(ctx.cache.repository(repository));
+
     let mut all = ctx
         .cache
         .maintenances(|_, m| m.metadata.deletion_timestamp.is_none());
@@ -84,11 +88,13 @@ pub async fn request_probe(ctx: &Context, key: &RepositoryKey, now: Timestamp) -
     let Some(view) = ctx.cache.repository(key) else {
         return Ok(());
     };
-    let last = view.annotation(names::REVERIFY_REQUESTED_AT);
-    let last: Option<Timestamp> = last.and_then(|at| at.parse().ok());
-    if last.is_some_and(|at| at <= now && now.duration_since(at) < SignedDuration::from_mins(1)) {
+    let last: Option<Timestamp> = view
+        .annotation(names::REVERIFY_REQUESTED_AT)
+        .and_then(|at| at.parse().ok());
+    if last.is_some_and(|at| at <= now && now.duration_since(at) < MIN_PROBE_REQUEST_INTERVAL) {
         return Ok(());
     }
+
     let patch = json!({ "metadata": { "annotations": { names::REVERIFY_REQUESTED_AT: now.to_string() } } });
     // The cached version is often outdated, because the same failure has just requested a scan in the status.
     let patch = Patch::Merge(patch);
@@ -115,6 +121,7 @@ pub fn probe(view: &RepositoryView) -> Probe {
         failure_threshold,
         on_failure,
     } = spec;
+
     let interval = interval.as_deref().and_then(holdfast_api::shared::duration);
     Probe {
         enabled: *enabled,

@@ -35,6 +35,7 @@ pub async fn reject_initial(ctx: &Context, view: Arc<RepositoryView>) -> Result<
     let Some(value) = value.filter(|v| view.protection().invalid_acknowledgement.as_ref() != Some(v)) else {
         return Ok(view);
     };
+
     let note = messages::invalid_acknowledgement(ANNOTATION_KEYS, &value);
     let view = status::update(ctx, &view, |status| {
         status
@@ -58,6 +59,7 @@ pub async fn reject_reused(
 ) -> Result<(), Error> {
     let mut used = lease.used_acknowledgements();
     used.extend(repositories.iter().flat_map(ack::used_values));
+
     for repository in repositories {
         let value = repository.acknowledgement.as_deref().and_then(ack::parse);
         if value.is_some_and(|value| used.contains(&value)) {
@@ -66,6 +68,7 @@ pub async fn reject_reused(
                 .clone_from(&repository.acknowledgement);
         }
     }
+
     let used = used.into_iter().rev().take(MAX_USED).collect();
     lease.set_used_acknowledgements(ctx, &used).await
 }

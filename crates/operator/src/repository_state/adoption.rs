@@ -55,6 +55,9 @@ pub fn is_unchanged(planned: &SnapshotPolicy, latest: &SnapshotPolicy) -> bool {
 }
 
 /// Pauses retention. Returns the policy as it was before, or `None` if it has changed and must not adopt.
+///
+/// # Errors
+/// See [`update_policy`].
 pub async fn begin(
     ctx: &Context,
     policy: &SnapshotPolicy,
@@ -74,36 +77,56 @@ pub async fn begin(
 
 /// Ends the adoption from `repository`, or from all if `None`, and resumes retention after the last.
 /// If objects were created, retention re-evaluates everything, as after an edit of the policy.
+///
+/// # Errors
+/// See [`update_policy`].
 pub async fn finish(
     ctx: &Context,
     key: &ObjectKey,
     repository: Option<&RepositoryKey>,
     outcome: Outcome,
 ) -> Result<(), Error> {
-    let resume = |status: &mut SnapshotPolicyStatus| {
-        let adoption = status.adoption.get_or_insert_default();
-        let was_paused = adoption.in_progress_since.is_some();
-        let count = adoption.repositories.len();
-        adoption
-            .repositories
-            .retain(|name| repository.is_some_and(|key| key.to_string() != *name));
-        if adoption.repositories.is_empty() {
-            adoption.in_progress_since = None;
-        } else if adoption.repositories.len() == count {
-            return;
+    update_policy(
+        ctx,
+        key,
+        |_| true,
+        |status| record_end(status, repository, outcome, ctx.clock.now()),
+    )
+    .await?;
+    Ok(())
+}
+
+fn record_end(
+    status: &mut SnapshotPolicyStatus,
+    repository: Option<&RepositoryKey>,
+    outcome: Outcome,
+    now: Timestamp,
+) {
+    let adoption = status.adoption.get_or_insert_default();
+    let was_paused = adoption.in_progress_since.is_some();
+    let count = adoption.repositories.len();
+    adoption
+        .repositories
+        .retain(|name| repository.is_some_and(|key| key.to_string() != *name));
+    if adoption.repositories.is_empty() {
+        adoption.in_progress_since = None;
+    } else if adoption.repositories.len() == count {
+        return;
+    }
+
+    if was_paused && outcome != Outcome::NothingCreated {
+        adoption.last_adopted_at = Some(now);
+        if let Some(retention) = &mut status.retention {
+            retention.completed_generation = None;
         }
-        if was_paused && outcome != Outcome::NothingCreated {
-            adoption.last_adopted_at = Some(ctx.clock.now());
-            if let Some(retention) = &mut status.retention {
-                retention.completed_generation = None;
-            }
-        }
-    };
-    update_policy(ctx, key, |_| true, resume).await.map(drop)
+    }
 }
 
 /// Applies `change` to the policy's latest status, retrying on conflicts. Returns the policy as it was before, or `None`
 /// if it does not exist or fails `precondition`.
+///
+/// # Errors
+/// Fails if an API request fails, leadership is lost, or every attempt has a conflict.
 pub async fn update_policy(
     ctx: &Context,
     key: &ObjectKey,
@@ -115,12 +138,14 @@ pub async fn update_policy(
         let Some(policy) = read::find(&api, &key.name).await?.filter(&precondition) else {
             return Ok(None);
         };
+
         let before = policy.status.clone().unwrap_or_default();
         let mut after = before.clone();
         change(&mut after);
         let Some(patch) = diff::merge_patch(&before, &after) else {
             return Ok(Some(policy));
         };
+
         match ctx.writer.update_status(&policy, patch).await {
             Ok(_) => return Ok(Some(policy)),
             Err(WriteError::Conflict) => {}

@@ -22,6 +22,21 @@ use std::time::Duration;
 const STOP_POLLS: u32 = 20;
 const STOP_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
+/// Which of the suspended Jobs to resume.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Resume {
+    All,
+    /// Another delete Job is waiting. Jobs that are still stopping stay suspended, or its wait would never end.
+    OnlyStopped,
+}
+
+/// The backup Jobs that have not stopped.
+struct ActiveJobs {
+    /// The number of Jobs that may be running, including those being stopped.
+    running: usize,
+    not_started: Vec<Arc<JobView>>,
+}
+
 /// The backups of one repository whose deletions need exclusive access.
 #[derive(Clone, Copy)]
 pub struct Backups<'a> {
@@ -60,7 +75,8 @@ impl<'a> Backups<'a> {
             .iter()
             .filter(|job| job.is_stopped() && job.is_suspended_for_batch())
             .count();
-        let (running, not_started) = self.classify(jobs).await?;
+
+        let ActiveJobs { running, not_started } = self.classify(jobs).await?;
         Ok(Writers {
             running,
             not_started: not_started.len(),
@@ -71,8 +87,7 @@ impl<'a> Backups<'a> {
         })
     }
 
-    /// Returns the number of Jobs that may be running, including those being stopped, and the Jobs that have not started.
-    async fn classify(self, mut jobs: Vec<Arc<JobView>>) -> Result<(usize, Vec<Arc<JobView>>), Error> {
+    async fn classify(self, mut jobs: Vec<Arc<JobView>>) -> Result<ActiveJobs, Error> {
         jobs.retain(|job| !job.is_stopped());
         let mut running = 0;
         let mut not_started = Vec::new();
@@ -88,7 +103,7 @@ impl<'a> Backups<'a> {
                 not_started.push(job);
             }
         }
-        Ok((running, not_started))
+        Ok(ActiveJobs { running, not_started })
     }
 
     /// Suspends the Jobs that have not started. Returns whether the delete Job may be created: no backup can be writing,
@@ -97,23 +112,28 @@ impl<'a> Backups<'a> {
         if writers.not_started == 0 {
             return Ok(true);
         }
-        let may_delete = |running| {
-            let writers = Writers {
-                running,
-                ..writers.clone()
-            };
-            running == 0 || exclusive::turn(&writers, now) == Turn::ConcurrentWithWriters
-        };
+
         // A container may have started since the plan was made.
-        let (mut running, jobs) = self.classify(self.list().await?).await?;
-        if !may_delete(running) {
+        let ActiveJobs {
+            mut running,
+            not_started,
+        } = self.classify(self.list().await?).await?;
+        if !may_delete(writers, running, now) {
             return Ok(false);
         }
-        for job in &jobs {
+
+        for job in &not_started {
             tracing::info!(job = %job.key(), "suspending a backup Job until the delete Job has finished");
-            running += usize::from(!set_suspended(self.ctx, job, Some(now)).await?);
+            if !set_suspended(self.ctx, job, Some(now)).await? {
+                running += 1;
+            }
         }
-        Ok(may_delete(running) && may_delete(self.wait_until_stopped(jobs).await?))
+        if !may_delete(writers, running, now) {
+            return Ok(false);
+        }
+
+        let still_running = self.wait_until_stopped(not_started).await?;
+        Ok(may_delete(writers, still_running, now))
     }
 
     /// Returns the number of Jobs that may still have a pod after the wait.
@@ -133,9 +153,8 @@ impl<'a> Backups<'a> {
         Ok(jobs.len())
     }
 
-    /// Resumes suspended Jobs; the caller ensures that no delete Job is running. While the next one is waiting, Jobs that
-    /// are still stopping stay suspended, or the wait would never end. Returns false if an update must be retried.
-    pub async fn resume(self, delete_is_waiting: bool) -> Result<bool, Error> {
+    /// Resumes suspended Jobs; the caller ensures that no delete Job is running. Returns false if an update must be retried.
+    pub async fn resume(self, which: Resume) -> Result<bool, Error> {
         let mut done = true;
         for job in self.cached() {
             let name = job.annotation(names::JOB_OWNER).unwrap_or_default();
@@ -143,7 +162,8 @@ impl<'a> Backups<'a> {
             let namespace = tenant.map_or_else(|| job.key().namespace, str::to_owned);
             let snapshot = self.ctx.cache.snapshot(&ObjectKey::new(namespace, name));
             let cancelled = snapshot.is_some_and(|view| view.metadata.deletion_timestamp.is_some());
-            if job.is_suspended_for_batch() && !cancelled && (!delete_is_waiting || job.is_stopped()) {
+
+            if job.is_suspended_for_batch() && !cancelled && (which == Resume::All || job.is_stopped()) {
                 tracing::info!(job = %job.key(), "resuming a backup Job");
                 done &= set_suspended(self.ctx, &job, None).await?;
             }
@@ -164,7 +184,7 @@ impl<'a> Backups<'a> {
         )
         .await?
         {
-            Ok(_guard) => self.resume(false).await,
+            Ok(_guard) => self.resume(Resume::All).await,
             Err(_) => Ok(false),
         }
     }
@@ -190,6 +210,15 @@ impl<'a> Backups<'a> {
         });
         snapshots.iter().map(|view| view.key()).collect()
     }
+}
+
+/// Whether a delete Job may start while this many backups are `running`: there are none, or the wait has timed out.
+fn may_delete(writers: &Writers, running: usize, now: Timestamp) -> bool {
+    let writers = Writers {
+        running,
+        ..writers.clone()
+    };
+    running == 0 || exclusive::turn(&writers, now) == Turn::ConcurrentWithWriters
 }
 
 /// Resumes suspended Jobs whose Repository object was deleted, because no reconcile covers them.

@@ -37,6 +37,12 @@ pub struct LogEntry {
     pub start_time: Option<Timestamp>,
 }
 
+/// A snapshot that a Job has deleted.
+pub struct ConfirmedDeletion<'a> {
+    pub entry: &'a LogEntry,
+    pub confirmed_at: Timestamp,
+}
+
 /// One delete Job, stored under the repository's unique ID and the Job's name.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -93,20 +99,26 @@ impl BatchLog {
         })
     }
 
-    /// The snapshots that a scan started at `started` must not list, by ID, each with the time at which its latest
-    /// deletion was confirmed.
+    /// The latest deletion of each snapshot that a scan started at `started` must not list, by snapshot ID.
     #[must_use]
-    pub fn deleted_before(&self, started: Timestamp) -> HashMap<&str, (&LogEntry, Timestamp)> {
+    pub fn deleted_before(&self, started: Timestamp) -> HashMap<&str, ConfirmedDeletion<'_>> {
         let in_flight = self.in_flight_since(started);
         let mut deleted = Vec::new();
-        for (record, at) in self.0.iter().filter_map(|r| Some((r, r.confirmed_at?))) {
+        for record in &self.0 {
+            let Some(confirmed_at) = record.confirmed_at else {
+                continue;
+            };
             let entries = record
                 .possibly_deleted()
                 .filter(|e| !in_flight.contains(&e.snapshot));
-            deleted.extend(entries.map(|entry| (entry.snapshot.as_str(), (entry, at))));
+            deleted.extend(entries.map(|entry| ConfirmedDeletion { entry, confirmed_at }));
         }
-        deleted.sort_by_key(|(_, (_, at))| *at);
-        deleted.into_iter().collect()
+
+        deleted.sort_by_key(|deletion| deletion.confirmed_at);
+        deleted
+            .into_iter()
+            .map(|deletion| (deletion.entry.snapshot.as_str(), deletion))
+            .collect()
     }
 }
 
@@ -124,6 +136,7 @@ pub async fn append(
         confirmed_at: None,
         confirmed: BTreeSet::new(),
     };
+
     let store = ctx.store();
     let key = Key::new(repository.unique_id().unwrap_or_default(), job.to_string());
     // If an earlier Job had the same name, its result does not apply to this one.
@@ -146,6 +159,7 @@ pub async fn confirm(
     let Some(mut record) = record.filter(|r| r.value.confirmed_at.is_none()) else {
         return Ok(());
     };
+
     record.value.confirmed_at = Some(now);
     record.value.confirmed = deleted.iter().map(ToString::to_string).collect();
     store.put(&key, Some(&record), &record.value).await

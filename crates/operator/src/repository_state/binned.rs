@@ -9,6 +9,9 @@ use holdfast_core::hash::hex_digest;
 use holdfast_protocol::work::SourceId;
 use std::sync::Arc;
 
+/// Leaves room for the hash in a name of at most 253 characters.
+const MAX_PREFIX_CHARS: usize = 240;
+
 /// The name of a Snapshot's entry. Includes a hash of the UID, because Snapshot names can be reused.
 #[must_use]
 pub fn entry_name(view: &SnapshotView) -> String {
@@ -16,7 +19,7 @@ pub fn entry_name(view: &SnapshotView) -> String {
 }
 
 fn name_prefix(name: &str) -> String {
-    let prefix: String = name.chars().take(240).collect();
+    let prefix: String = name.chars().take(MAX_PREFIX_CHARS).collect();
     format!("{}-", prefix.trim_end_matches(['-', '.']))
 }
 

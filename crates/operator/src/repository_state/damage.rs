@@ -34,6 +34,7 @@ pub async fn record(ctx: &Context, repository: &RepositoryKey) -> Result<(), Err
     let Some(view) = ctx.cache.repository(repository) else {
         return Ok(());
     };
+
     // Every tenant of a ClusterRepository may read the message, so it names no object.
     let message = "The repository has missing or corrupt data. Each backup checks the data that it reuses, until every \
         policy of the repository has passed a new verification.";
@@ -69,6 +70,7 @@ pub fn was_found_in(ctx: &Context, repository: &RepositoryKey, namespace: &str, 
     if found_at(ctx, repository).is_none() {
         return false;
     }
+
     let policies = ctx.cache.policies_naming(repository);
     let in_namespace = policies
         .iter()
@@ -80,6 +82,7 @@ pub fn was_found_in(ctx: &Context, repository: &RepositoryKey, namespace: &str, 
             .chain(&status.quick_verification)
             .chain(&status.deep_verification)
     });
+
     runs.any(|run| {
         run.damaged_ids.len() >= DAMAGED_LIMIT
             || run.damaged_ids.iter().any(|damaged| damaged == short_id(id))
@@ -95,23 +98,27 @@ pub fn backup_check(
     source: &SourceId,
 ) -> Option<BackupCheck> {
     let found_at = found_at(ctx, &repository.key)?;
-    let checked_at = |other: &SnapshotView| {
-        let created = other.metadata.creation_timestamp.as_ref()?.0;
-        let started = other.status.as_ref()?.timing.as_ref()?.start_time?;
-        // Nothing proves that the data of an adopted Snapshot was checked.
-        let was_checked = created.min(started) > found_at
-            && other.label(names::ORIGIN_LABEL).map(Origin::parse) != Some(Origin::Adopted)
-            && retention::counts(other)
-            && other.recorded_unique_id() == repository.unique_id()
-            && other.source().as_ref() == Some(source);
-        was_checked.then_some(started)
-    };
+
     let siblings = view.policy().map(|key| ctx.cache.snapshots_of_policy(&key));
     let checked = siblings
         .iter()
         .flatten()
-        .filter_map(|other| Some((checked_at(other)?, other.snapshot_id()?)));
+        .filter(|other| {
+            other.recorded_unique_id() == repository.unique_id() && other.source().as_ref() == Some(source)
+        })
+        .filter_map(|other| Some((checked_at(other, found_at)?, other.snapshot_id()?)));
     Some(BackupCheck {
         intact: checked.max().map(|(_, id)| id.to_owned()),
     })
+}
+
+/// The start of a backup that has checked its data, because it was taken after damage was found at `found_at`.
+fn checked_at(view: &SnapshotView, found_at: Timestamp) -> Option<Timestamp> {
+    let created = view.metadata.creation_timestamp.as_ref()?.0;
+    let started = view.status.as_ref()?.timing.as_ref()?.start_time?;
+
+    // Nothing proves that the data of an adopted Snapshot was checked.
+    let is_adopted = view.label(names::ORIGIN_LABEL).map(Origin::parse) == Some(Origin::Adopted);
+    let was_checked = created.min(started) > found_at && !is_adopted && retention::counts(view);
+    was_checked.then_some(started)
 }

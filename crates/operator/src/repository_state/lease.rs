@@ -121,10 +121,14 @@ impl DeletionLease {
             tracing::warn!(queue = %self.unique_id, %error, "cannot parse the hold in the Lease; holding all pending deletions");
             StoredLatch { latest_held_deletion_at: Some(Timestamp::MAX), thresholds: BTreeMap::new() }
         });
-        let parse = |(name, threshold): (String, u32)| Some((parse_repository(&name)?, threshold));
+
         Some(QueueLatch {
             latest_held_deletion_at: stored.latest_held_deletion_at,
-            thresholds: stored.thresholds.into_iter().filter_map(parse).collect(),
+            thresholds: stored
+                .thresholds
+                .into_iter()
+                .filter_map(|(name, threshold)| Some((parse_repository(&name)?, threshold)))
+                .collect(),
         })
     }
 
@@ -205,6 +209,7 @@ impl DeletionLease {
         let identity = Some(identity(ctx)?);
         let now = Some(MicroTime(ctx.clock.now()));
         let mut lease = self.object.clone();
+
         let labels = lease.labels_mut();
         labels.insert(names::MANAGED_BY_LABEL.to_owned(), names::MANAGED_BY.to_owned());
         let annotations = lease.annotations_mut();
@@ -215,6 +220,7 @@ impl DeletionLease {
                 None => annotations.remove(name),
             };
         }
+
         let spec = lease.spec.get_or_insert_default();
         if spec.holder_identity != identity {
             spec.holder_identity = identity;
@@ -222,6 +228,7 @@ impl DeletionLease {
             spec.lease_transitions = Some(spec.lease_transitions.unwrap_or_default().saturating_add(1));
         }
         spec.renew_time = now;
+
         let api = ctx.api(&ctx.settings.namespace);
         self.object = if self.exists() {
             ctx.writer.replace(&api, &lease).await?

@@ -15,9 +15,10 @@ use holdfast_core::purge::names::repository_label;
 pub use holdfast_core::repository_state::lock::{Deletes, Operation};
 use holdfast_core::repository_state::lock::{Rule, needs_lock, rule};
 use holdfast_runtime::read;
+use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
-use kube::ResourceExt;
 use kube::api::{Api, ListParams};
+use kube::{Resource as _, ResourceExt};
 use std::collections::HashMap;
 use std::sync::Arc;
 use tokio::sync::{Mutex, OwnedMutexGuard};
@@ -79,6 +80,7 @@ pub(super) async fn acquire_by_id(
     if !needs_lock(starting, deletes) {
         return Ok(Ok(Guard { _mutex: None }));
     }
+
     let mutex = ctx.locks.lock(unique_id).await;
     for operation in Operation::ALL {
         let holder = match rule(starting, operation, deletes) {
@@ -114,60 +116,85 @@ pub(super) fn queue(unique_id: &str) -> QueueKey {
     QueueKey::Physical(unique_id.to_owned())
 }
 
-/// Returns the operation's label value and the annotation that holds the repository's unique ID.
-fn markers(operation: Operation) -> (&'static str, &'static str) {
+/// The value of the operation label on the operation's Jobs.
+fn operation_label(operation: Operation) -> &'static str {
     match operation {
-        Operation::Delete => (names::OP_DELETE_BATCH, names::DELETE_REPOSITORY_ID),
-        Operation::Maintenance => (names::OP_MAINTENANCE, names::MAINTENANCE_REPOSITORY_ID),
-        Operation::Pin => (names::OP_PIN, names::PIN_REPOSITORY_ID),
-        Operation::Backup => (names::OP_BACKUP, names::BACKUP_REPOSITORY_ID),
+        Operation::Delete => names::OP_DELETE_BATCH,
+        Operation::Maintenance => names::OP_MAINTENANCE,
+        Operation::Pin => names::OP_PIN,
+        Operation::Backup => names::OP_BACKUP,
+    }
+}
+
+/// The annotation that holds the repository's unique ID on the operation's Jobs.
+fn unique_id_annotation(operation: Operation) -> &'static str {
+    match operation {
+        Operation::Delete => names::DELETE_REPOSITORY_ID,
+        Operation::Maintenance => names::MAINTENANCE_REPOSITORY_ID,
+        Operation::Pin => names::PIN_REPOSITORY_ID,
+        Operation::Backup => names::BACKUP_REPOSITORY_ID,
     }
 }
 
 /// Whether the Job is an unfinished `operation` on this repository.
 #[must_use]
 pub fn is_running(job: &JobView, unique_id: &str, operation: Operation) -> bool {
-    let (label, annotation) = markers(operation);
-    job.label(names::OP_LABEL) == Some(label)
-        && job.annotation(annotation) == Some(unique_id)
+    job.label(names::OP_LABEL) == Some(operation_label(operation))
+        && job.annotation(unique_id_annotation(operation)) == Some(unique_id)
         && !job.is_terminal()
 }
 
 /// Describes a Job or pod that is running `operation` on this repository. Absence is confirmed with the API server.
 pub async fn running(ctx: &Context, unique_id: &str, operation: Operation) -> Result<Option<String>, Error> {
-    let matches = |job: &JobView| is_running(job, unique_id, operation);
-    let find = |jobs: Vec<Arc<JobView>>| jobs.iter().find(|job| matches(job)).map(|job| describe(job));
     match operation {
-        Operation::Backup | Operation::Pin => Ok(find(unfinished_jobs(ctx, None, operation).await?)),
-        Operation::Delete => {
-            if let Some(job) = find(ctx.cache.batch_jobs()) {
-                return Ok(Some(job));
-            }
-            // The Lease names a new delete Job before the cache has it.
-            let Some(key) = DeletionLease::read(ctx, unique_id).await?.job() else {
-                return Ok(None);
-            };
-            let job = get_job(ctx, &key).await?;
-            Ok(job.filter(|job| !job.is_terminal()).as_ref().map(describe))
+        Operation::Backup | Operation::Pin => {
+            let jobs = unfinished_jobs(ctx, None, operation).await?;
+            Ok(describe_running(&jobs, unique_id, operation))
         }
-        Operation::Maintenance => {
-            if let Some(job) = find(ctx.cache.jobs(matches)) {
-                return Ok(Some(job));
-            }
-            for view in ctx.cache.repositories_of(&queue(unique_id)) {
-                let namespace = view.maintenance_namespace(&ctx.settings.namespace);
-                if let Some(job) = find(unfinished_jobs(ctx, Some(namespace), operation).await?) {
-                    return Ok(Some(job));
-                }
-                if let Some(pod) =
-                    unfinished_pod(ctx, &view, operation, names::MAINTENANCE_REPO_LABEL).await?
-                {
-                    return Ok(Some(format!("pod {}", pod.name_any())));
-                }
-            }
-            Ok(None)
+        Operation::Delete => running_delete(ctx, unique_id).await,
+        Operation::Maintenance => running_maintenance(ctx, unique_id).await,
+    }
+}
+
+async fn running_delete(ctx: &Context, unique_id: &str) -> Result<Option<String>, Error> {
+    if let Some(job) = describe_running(&ctx.cache.batch_jobs(), unique_id, Operation::Delete) {
+        return Ok(Some(job));
+    }
+
+    // The Lease names a new delete Job before the cache has it.
+    let Some(key) = DeletionLease::read(ctx, unique_id).await?.job() else {
+        return Ok(None);
+    };
+    let job = get_job(ctx, &key).await?;
+    Ok(job.filter(|job| !job.is_terminal()).as_ref().map(describe))
+}
+
+async fn running_maintenance(ctx: &Context, unique_id: &str) -> Result<Option<String>, Error> {
+    let operation = Operation::Maintenance;
+    if let Some(job) = ctx
+        .cache
+        .jobs(|job| is_running(job, unique_id, operation))
+        .first()
+    {
+        return Ok(Some(describe(job)));
+    }
+
+    for view in ctx.cache.repositories_of(&queue(unique_id)) {
+        let namespace = view.maintenance_namespace(&ctx.settings.namespace);
+        let jobs = unfinished_jobs(ctx, Some(namespace), operation).await?;
+        if let Some(job) = describe_running(&jobs, unique_id, operation) {
+            return Ok(Some(job));
+        }
+        if let Some(pod) = unfinished_pod(ctx, &view, operation, names::MAINTENANCE_REPO_LABEL).await? {
+            return Ok(Some(format!("pod {}", pod.name_any())));
         }
     }
+    Ok(None)
+}
+
+fn describe_running(jobs: &[Arc<JobView>], unique_id: &str, operation: Operation) -> Option<String> {
+    let job = jobs.iter().find(|job| is_running(job, unique_id, operation))?;
+    Some(describe(job))
 }
 
 fn describe(job: &JobView) -> String {
@@ -175,16 +202,20 @@ fn describe(job: &JobView) -> String {
 }
 
 /// Whether a delete Job is running on this repository or waiting to start.
+///
+/// # Errors
+/// Fails if the repository's Lease or the Job that it names cannot be read.
 pub async fn is_deleting(ctx: &Context, unique_id: &str) -> Result<bool, Error> {
     if running(ctx, unique_id, Operation::Delete).await?.is_some() {
         return Ok(true);
     }
+
     // The Lease can still record a wait after the last pending deletion is gone.
-    Ok(!ctx.cache.pending(&queue(unique_id)).is_empty()
-        && DeletionLease::read(ctx, unique_id)
-            .await?
-            .waiting_since()
-            .is_some())
+    if ctx.cache.pending(&queue(unique_id)).is_empty() {
+        return Ok(false);
+    }
+    let lease = DeletionLease::read(ctx, unique_id).await?;
+    Ok(lease.waiting_since().is_some())
 }
 
 /// A pin Job is recorded in the Snapshot's status before it is created. If the cache misses that update, assigning the
@@ -195,15 +226,15 @@ async fn pin_of_pending_deletion(ctx: &Context, unique_id: &str) -> Result<Optio
         let Some(name) = view.status.as_ref().and_then(|s| s.pin.as_ref()?.job.as_ref()) else {
             continue;
         };
+
         let namespace = view.key().namespace;
-        let central = ctx.settings.central_movers.then(|| {
+        let mut keys = vec![ObjectKey::new(&namespace, name)];
+        if ctx.settings.central_movers {
             let name = holdfast_core::jobs::central_job_name(&namespace, name, view.uid());
-            ObjectKey::new(&ctx.settings.namespace, name)
-        });
-        for key in [Some(ObjectKey::new(&namespace, name)), central]
-            .into_iter()
-            .flatten()
-        {
+            keys.push(ObjectKey::new(&ctx.settings.namespace, name));
+        }
+
+        for key in keys {
             if let Some(job) = get_job(ctx, &key).await?
                 && is_running(&job, unique_id, Operation::Pin)
             {
@@ -226,7 +257,7 @@ pub async fn unfinished_jobs(
     operation: Operation,
 ) -> Result<Vec<Arc<JobView>>, Error> {
     let api: Api<JobView> = namespace.map_or_else(|| Api::all(ctx.client.clone()), |name| ctx.api(name));
-    let selector = format!("{}={}", names::OP_LABEL, markers(operation).0);
+    let selector = format!("{}={}", names::OP_LABEL, operation_label(operation));
     let mut jobs = read::list(&api, &ListParams::default().labels(&selector)).await?;
     jobs.retain(|job| !job.is_terminal());
     Ok(jobs.into_iter().map(Arc::new).collect())
@@ -244,8 +275,13 @@ pub async fn unfinished_pod(
     } else {
         repository.job_namespace(&ctx.settings.namespace)
     });
+
     let value = repository_label(&repository.key);
-    let selector = format!("{}={},{label}={value}", names::OP_LABEL, markers(operation).0);
+    let selector = format!(
+        "{}={},{label}={value}",
+        names::OP_LABEL,
+        operation_label(operation)
+    );
     let pods = list_pods(&api, &selector).await?;
     Ok(pods.into_iter().find(|pod| {
         let phase = pod.status.as_ref().and_then(|s| s.phase.as_deref());
@@ -262,32 +298,33 @@ pub async fn pods(client: &kube::Client, job: &JobView) -> Result<Vec<Pod>, kube
     pods.retain(|pod| pod.labels().contains_key(names::OP_LABEL));
     pods.retain(|pod| {
         pod.owner_references().iter().any(|owner| {
-            let is_job = owner.kind == "Job" && owner.api_version.starts_with("batch/");
+            let is_job = owner.kind == Job::kind(&()) && owner.api_version.starts_with("batch/");
             is_job && owner.controller == Some(true) && owner.uid == job.uid()
         })
     });
     Ok(pods)
 }
 
-/// An undecodable pod may be running, so it is returned with its metadata and the phase Unknown.
 async fn list_pods(api: &Api<Pod>, selector: &str) -> Result<Vec<Pod>, kube::Error> {
     let pods = read::list_decoded(api, &ListParams::default().labels(selector)).await?;
-    let unknown = |error: Undecodable| {
-        tracing::warn!(%error, "assuming that a malformed pod is running");
-        let status = PodStatus {
-            phase: Some("Unknown".to_owned()),
-            ..PodStatus::default()
-        };
-        Pod {
-            metadata: error.metadata,
-            spec: None,
-            status: Some(status),
-        }
-    };
     Ok(pods
         .into_iter()
-        .map(|pod| pod.0.unwrap_or_else(unknown))
+        .map(|pod| pod.0.unwrap_or_else(pod_in_unknown_phase))
         .collect())
+}
+
+/// An undecodable pod may be running, so it is represented by its metadata and the phase Unknown.
+fn pod_in_unknown_phase(error: Undecodable) -> Pod {
+    tracing::warn!(%error, "assuming that a malformed pod is running");
+    let status = PodStatus {
+        phase: Some("Unknown".to_owned()),
+        ..PodStatus::default()
+    };
+    Pod {
+        metadata: error.metadata,
+        spec: None,
+        status: Some(status),
+    }
 }
 
 /// Whether any container of the Job may have started. A pod that the Job counted but that no longer exists

@@ -32,6 +32,7 @@ fn predecessors(aliases: Vec<String>, repository: &RepositoryView) -> Vec<String
         repository.key.namespace().unwrap_or("clusterrepository"),
         repository.key.name(),
     ]);
+
     let known = [generated.join("/")].into_iter().chain(aliases);
     let mut owners: Vec<String> = known.flat_map(|name| [kopiur_owner(&name), name]).collect();
     owners.extend(repository.replaced_clusters().iter().map(|id| cluster_owner(id)));

@@ -16,6 +16,12 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 use std::sync::Arc;
 
+// Values of the `pruned-by` annotation.
+pub const BY_RETENTION: &str = "retention";
+pub const BY_FAILED_HISTORY: &str = "failed-history";
+pub const BY_POLICY_CASCADE: &str = "policy-cascade";
+pub const BY_REPLACED_RUN: &str = "replaced-run";
+
 /// A Snapshot to prune.
 #[derive(Debug, Clone)]
 pub struct Prune {
@@ -29,7 +35,8 @@ pub struct Prune {
 /// The patch that sets the prune annotations. `retention` has the details of a prune by retention.
 #[must_use]
 pub fn annotations(by: &str, retention: Option<&Prune>, at: Timestamp) -> Value {
-    let (kept, cause) = retention.map(|prune| (&prune.kept, prune.cause)).unzip();
+    let kept = retention.map(|prune| &prune.kept);
+    let cause = retention.map(|prune| prune.cause);
     let annotations = json!({ PRUNED_BY: by, PRUNED_AT: at, KEPT_SNAPSHOT_IDS: kept, PRUNE_CAUSE: cause });
     json!({ "metadata": { "annotations": annotations } })
 }
@@ -61,6 +68,7 @@ pub fn remaining_ids(pruned: &SnapshotView, snapshots: &[Arc<SnapshotView>], now
     let Some(pruned_group) = group(pruned) else {
         return Vec::new();
     };
+
     let mut remaining: Vec<Completed> = snapshots
         .iter()
         .filter(|s| counts(s))
@@ -69,6 +77,7 @@ pub fn remaining_ids(pruned: &SnapshotView, snapshots: &[Arc<SnapshotView>], now
             s.group == pruned_group && (pruned.is_partial() || pruned.is_safety_backup() || !s.supplementary)
         })
         .collect();
+
     remaining.sort_by(|a, b| b.ended_at.cmp(&a.ended_at).then(a.id.cmp(&b.id)));
     remaining.dedup_by(|a, b| a.id == b.id);
     remaining.into_iter().map(|s| s.id).collect()

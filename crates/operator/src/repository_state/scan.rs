@@ -19,6 +19,8 @@ use std::collections::BTreeMap;
 const MAX_DELAY: SignedDuration = SignedDuration::from_secs(600);
 /// Delay of a scan that no user waits for: after a delete Job, or after a scan that left work unfinished.
 const RESCAN_DELAY: SignedDuration = SignedDuration::from_secs(600);
+/// Maximum backoff of a scan that a user has requested.
+const MAX_REQUESTED_BACKOFF: SignedDuration = SignedDuration::from_secs(60);
 /// Maximum number of names in `status.catalog.incompleteNamespaces`.
 const MAX_INCOMPLETE: usize = 500;
 /// Maximum length of a namespace's error in bytes.
@@ -80,7 +82,9 @@ pub async fn request(ctx: &Context, repository: &RepositoryView, now: Timestamp)
 /// Records a scan request in the status.
 pub fn schedule(ctx: &Context, status: &mut RepositoryStatus, now: Timestamp) {
     let due = &mut status.catalog.get_or_insert_default().scan_due;
-    *due = debounce(due.as_ref(), min_delay(ctx), now).or(due.take());
+    if let Some(updated) = debounce(due.as_ref(), min_delay(ctx), now) {
+        *due = Some(updated);
+    }
 }
 
 /// Like [`schedule`], and records that the namespace may lack Snapshots until that scan.
@@ -92,11 +96,9 @@ pub fn schedule_for(ctx: &Context, status: &mut RepositoryStatus, namespace: &st
 fn mark_incomplete(catalog: &mut CatalogStatus, namespace: &str, error: Option<&str>, now: Timestamp) {
     let all = &mut catalog.incomplete_namespaces;
     let fits = all.len() < MAX_INCOMPLETE || all.contains_key(namespace);
-    let (name, error) = if fits {
-        (namespace, error)
-    } else {
-        (ALL_NAMESPACES, None)
-    };
+    let name = if fits { namespace } else { ALL_NAMESPACES };
+    let error = if fits { error } else { None };
+
     let entry = IncompleteNamespace {
         // With whole seconds, a burst of deletions needs few updates.
         time: Timestamp::from_second(now.as_second()).unwrap_or(now),
@@ -157,6 +159,7 @@ fn debounce(recorded: Option<&ScanDue>, min_delay: SignedDuration, now: Timestam
             at: now + delay,
         });
     };
+
     let latest = due.since + MAX_DELAY;
     if due.at >= now + min_delay || due.at >= latest {
         return None;
@@ -167,12 +170,19 @@ fn debounce(recorded: Option<&ScanDue>, min_delay: SignedDuration, now: Timestam
     })
 }
 
-/// Schedules a scan after connecting, if the repository has snapshots and the connection settings `changed`.
+/// Whether a connection used other settings or Secrets than the previous attempt.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ConnectionSettings {
+    Changed,
+    Unchanged,
+}
+
+/// Schedules a scan after connecting, if the repository has snapshots and the connection settings have changed.
 #[must_use]
 pub fn after_connect(
     mut catalog: CatalogStatus,
     snapshots: u64,
-    changed: bool,
+    settings: ConnectionSettings,
     now: Timestamp,
 ) -> CatalogStatus {
     if snapshots == 0 {
@@ -180,7 +190,7 @@ pub fn after_connect(
             catalog.last_refresh_at = Some(now);
             catalog.discovered_backup_count = Some(0);
         }
-    } else if changed {
+    } else if settings == ConnectionSettings::Changed {
         let since = catalog.scan_due.as_ref().map_or(now, |d| d.since);
         catalog.scan_due = Some(ScanDue { since, at: now });
     }
@@ -209,10 +219,11 @@ pub fn next_scan(
     let Some(wanted_at) = wanted_at else {
         return NextScan::None;
     };
-    let retry_delay = match (catalog.failures, requested) {
-        (0, _) => SignedDuration::ZERO,
-        (n, Some(_)) => backoff(n).min(SignedDuration::from_secs(60)),
-        (n, None) => backoff(n),
+
+    let retry_delay = match catalog.failures {
+        0 => SignedDuration::ZERO,
+        failures if requested.is_some() => backoff(failures).min(MAX_REQUESTED_BACKOFF),
+        failures => backoff(failures),
     };
     let earliest = catalog
         .scan_request_attempt_at
@@ -223,6 +234,7 @@ pub fn next_scan(
     if at > now {
         return NextScan::At(at);
     }
+
     NextScan::Now(ScanRequest {
         requested: requested.map(str::to_owned),
         // `scanDue` comes first because only a Job created for it clears it.
@@ -278,6 +290,7 @@ pub fn after_scan(
 ) -> CatalogStatus {
     catalog.progress = None;
     catalog.scan_request_attempt_at = Some(now);
+
     match outcome {
         Ok(summary) => {
             if request.requested.is_some() {
@@ -293,6 +306,7 @@ pub fn after_scan(
             for (namespace, error) in &summary.incomplete {
                 mark_incomplete(&mut catalog, namespace, error.as_deref(), now);
             }
+
             // A request made during the scan moved the due time and remains open.
             let at = catalog.scan_due.as_ref().map(|d| d.at.to_string());
             if at == request.due {
@@ -311,6 +325,7 @@ pub fn after_scan(
             catalog.failures = catalog.failures.saturating_add(1);
         }
     }
+
     // An error can quote what a tenant has stored in the repository.
     if let Some(error) = &mut catalog.last_error {
         error.truncate(error.floor_char_boundary(holdfast_api::conditions::MESSAGE_LIMIT));
@@ -492,11 +507,11 @@ mod tests {
 
     #[test]
     fn connecting_triggers_a_scan_unless_the_repository_is_empty() {
-        let empty = after_connect(CatalogStatus::default(), 0, true, at(5));
+        let empty = after_connect(CatalogStatus::default(), 0, ConnectionSettings::Changed, at(5));
         assert_eq!(next_scan(&empty, None, None, at(6)), NextScan::None);
-        let full = after_connect(listed_once(), 3, true, at(5));
+        let full = after_connect(listed_once(), 3, ConnectionSettings::Changed, at(5));
         assert!(matches!(next_scan(&full, None, None, at(6)), NextScan::Now(_)));
-        let same = after_connect(listed_once(), 3, false, at(5));
+        let same = after_connect(listed_once(), 3, ConnectionSettings::Unchanged, at(5));
         assert_eq!(next_scan(&same, None, None, at(6)), NextScan::None);
     }
 

@@ -23,6 +23,7 @@ pub async fn update(
     if status.phase != Some(SnapshotPhase::Running) {
         status.progress = None;
     }
+
     if let Some(mut patch) = diff::merge_patch(&before, &status) {
         // The cache does not hold `status.display`, so it is written with the fields that it is derived from.
         if display(&before) != display(&status) {
@@ -137,6 +138,7 @@ pub fn record_pin(
         id.clone_into(&mut snapshot.kopia_snapshot_id);
     }
     status.pinned = Some(observed.pinned);
+
     let pin = status.pin.get_or_insert_default();
     pin.set_by_operator = observed.set_by_operator;
     pin.read_at = Some(read_at);
@@ -155,8 +157,11 @@ pub fn pin_result_lost_at(view: &SnapshotView) -> Option<Timestamp> {
 /// Whether the recorded pin state predates a scan, and no pin Job could be changing the snapshot ID.
 #[must_use]
 pub fn pin_is_older_than(view: &SnapshotView, scan_start: Timestamp) -> bool {
-    let older = |at: Option<Timestamp>| at.is_none_or(|at| at < scan_start);
-    pin_status(view).is_none_or(|pin| pin.job.is_none() && older(pin.read_at) && older(pin.result_lost_at))
+    let Some(pin) = pin_status(view) else {
+        return true;
+    };
+    let last_change = pin.read_at.max(pin.result_lost_at);
+    pin.job.is_none() && last_change.is_none_or(|at| at < scan_start)
 }
 
 /// Sets the `Pinned` condition. `detail` is the message for reasons that have no fixed one.

@@ -64,6 +64,7 @@ async fn report_rejection(ctx: &Context, view: &RepositoryView) {
     if rejected_at(&view.status).is_some_and(|time| now.duration_since(time) < RENEWAL_INTERVAL) {
         return;
     }
+
     let reported = write(ctx, view, |status| {
         let mut list = ConditionSet::new(&mut status.conditions, &view.metadata, now);
         // The API server's message can quote a tenant's value, so only the log has it.
@@ -102,21 +103,21 @@ async fn write(
     let Some(patch) = diff::merge_patch(&view.status, &status) else {
         return Ok(Arc::new(view.clone()));
     };
+
     let name = view.key.name();
     let version = view.metadata.resource_version.as_deref().unwrap_or_default();
-    let log_conditions =
-        |object: log::Object<'_>| object.conditions(&view.status.conditions, &status.conditions);
-    Ok(Arc::new(if let Some(namespace) = view.key.namespace() {
+    let updated = if let Some(namespace) = view.key.namespace() {
         let api = ctx.api(namespace);
         let updated = ctx.writer.patch_status(&api, name, version, patch).await?;
-        log_conditions(log::Object::new(&api, name));
+        log::Object::new(&api, name).conditions(&view.status.conditions, &status.conditions);
         RepositoryView::namespaced(updated)
     } else {
         let api = Api::all(ctx.client.clone());
         let updated = ctx.writer.patch_status(&api, name, version, patch).await?;
-        log_conditions(log::Object::new(&api, name));
+        log::Object::new(&api, name).conditions(&view.status.conditions, &status.conditions);
         RepositoryView::cluster(updated)
-    }))
+    };
+    Ok(Arc::new(updated))
 }
 
 /// Applies `change` to the latest status, retrying on conflicts. Does nothing if the object was deleted or re-created.

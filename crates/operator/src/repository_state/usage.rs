@@ -20,39 +20,46 @@ use holdfast_quota_core::admission::{Decision, RejectReason};
 use holdfast_quota_core::snapshots::{Listed, Listing, Run, SnapshotFact, Stage, Stored, entry, location};
 use jiff::Timestamp;
 use kube::ResourceExt;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// Makes this operator's Snapshots count against backup quotas. Call before the controllers start.
 pub fn connect(ctx: &Context, quota: Arc<dyn SnapshotQuota>) {
     let cache = Arc::clone(&ctx.cache);
     quota.connect(Box::new(move |namespace, only| {
-        cache.is_synced().then(|| {
-            let mut facts: Vec<SnapshotFact> = match only {
-                None => cache
-                    .iter_snapshots([Term::Namespace(namespace)].into())
-                    .map(|view| fact(&cache, &view))
-                    .collect(),
-                Some(names) => names
-                    .iter()
-                    .filter_map(|name| cache.snapshot(&ObjectKey::new(namespace, name)))
-                    .map(|view| fact(&cache, &view))
-                    .collect(),
-            };
-            let entries = match only {
-                None => cache.bin_entries_in(namespace),
-                Some(names) => {
-                    let named = |name: &String| entries_named(&cache, namespace, name);
-                    names.iter().flat_map(named).collect()
-                }
-            };
-            let in_namespace = entries
-                .iter()
-                .filter(|entry| entry.spec.snapshot.namespace == namespace);
-            facts.extend(in_namespace.map(|entry| binned(&cache, entry)));
-            facts
-        })
+        cache
+            .is_synced()
+            .then(|| namespace_facts(&cache, namespace, only))
     }));
     ctx.quota.get_or_init(|| quota);
+}
+
+/// Describes the Snapshots and bin entries of a namespace, or `only` those with these Snapshot names.
+fn namespace_facts(cache: &Cache, namespace: &str, only: Option<&BTreeSet<String>>) -> Vec<SnapshotFact> {
+    let mut facts: Vec<SnapshotFact> = match only {
+        None => cache
+            .iter_snapshots([Term::Namespace(namespace)].into())
+            .map(|view| fact(cache, &view))
+            .collect(),
+        Some(names) => names
+            .iter()
+            .filter_map(|name| cache.snapshot(&ObjectKey::new(namespace, name)))
+            .map(|view| fact(cache, &view))
+            .collect(),
+    };
+
+    let entries = match only {
+        None => cache.bin_entries_in(namespace),
+        Some(names) => names
+            .iter()
+            .flat_map(|name| entries_named(cache, namespace, name))
+            .collect(),
+    };
+    let in_namespace = entries
+        .iter()
+        .filter(|entry| entry.spec.snapshot.namespace == namespace);
+    facts.extend(in_namespace.map(|entry| binned(cache, entry)));
+    facts
 }
 
 /// Describes a Snapshot for quota accounting.
@@ -63,6 +70,7 @@ pub fn fact(cache: &Cache, view: &SnapshotView) -> SnapshotFact {
         .policy()
         .map(|key| key.name)
         .or_else(|| Some(view.source()?.username));
+
     SnapshotFact {
         uid: view.uid().to_owned(),
         name: view.name_any(),
@@ -90,21 +98,22 @@ pub fn safety_backup_refusal(ctx: &Context, namespace: &str, policies: &str) -> 
     if !ctx.settings.quota.enforcement || !quota.is_limited(namespace)? {
         return None;
     }
-    let assumed = |(index, policy): (usize, &str)| SnapshotFact {
-        uid: index.to_string(),
-        name: String::new(),
-        version: String::new(),
-        created_at: Some(ctx.clock.now()),
-        policy: policy.to_owned(),
-        stage: Stage::Running,
-        safety_until: Some(Timestamp::MAX),
-    };
+
     let mut backups: Vec<_> = policies
         .split(',')
         .take(MAX_BACKUPS)
         .enumerate()
-        .map(assumed)
+        .map(|(index, policy)| SnapshotFact {
+            uid: index.to_string(),
+            name: String::new(),
+            version: String::new(),
+            created_at: Some(ctx.clock.now()),
+            policy: policy.to_owned(),
+            stage: Stage::Running,
+            safety_until: Some(Timestamp::MAX),
+        })
         .collect();
+
     let last = Run::new(backups.pop()?);
     match quota.predict(namespace, last, &backups) {
         Decision::Reject {
@@ -140,6 +149,7 @@ fn binned(cache: &Cache, entry: &DeletedSnapshot) -> SnapshotFact {
         Some(&snapshot.timing),
         snapshot.stats.as_ref(),
     );
+
     SnapshotFact {
         uid: entry.uid().unwrap_or_default(),
         name: snapshot.name.clone(),
@@ -186,9 +196,10 @@ fn describe(
     timing: Option<&Timing>,
     stats: Option<&Stats>,
 ) -> Option<Stored> {
-    if repository.is_some_and(shows_the_past) {
+    if repository.is_some_and(is_point_in_time) {
         return None;
     }
+
     // Snapshots taken by Kopiur record no unique ID.
     let unique_id = unique_id.or(repository.and_then(RepositoryView::unique_id))?;
     Some(Stored {
@@ -217,18 +228,22 @@ pub fn exceeded_message(view: &SnapshotView) -> Option<&str> {
 /// How scans measure the repository's snapshots; `None` if no backup limit can apply to them.
 #[must_use]
 pub fn measure_by(ctx: &Context, repository: &RepositoryView) -> Option<MeasureBy> {
-    let charged = |quota: &Arc<dyn SnapshotQuota>| match repository.key.namespace() {
+    let quota = ctx.quota.get()?;
+    let is_charged = match repository.key.namespace() {
         Some(namespace) => quota.is_limited(namespace) == Some(true),
         None => quota.has_limits(),
     };
+    if !is_charged || is_point_in_time(repository) {
+        return None;
+    }
+
     // A charge must not depend on another namespace's data, and an expression can give two namespaces one hostname.
     let defaults = repository.spec.identity_defaults.as_ref();
-    let by = if defaults.is_some_and(|defaults| defaults.hostname_expr.is_some()) {
-        MeasureBy::Source
+    if defaults.is_some_and(|defaults| defaults.hostname_expr.is_some()) {
+        Some(MeasureBy::Source)
     } else {
-        MeasureBy::Hostname
-    };
-    (!shows_the_past(repository) && ctx.quota.get().is_some_and(charged)).then_some(by)
+        Some(MeasureBy::Hostname)
+    }
 }
 
 /// Tells a repository from its replicas, which have the same unique ID.
@@ -236,8 +251,13 @@ fn storage(repository: &RepositoryView) -> Option<String> {
     Some(repository.storage().location()?.to_string())
 }
 
-fn shows_the_past(repository: &RepositoryView) -> bool {
+/// Whether the object reads an earlier state of its bucket, which says nothing about the current usage.
+fn is_point_in_time(repository: &RepositoryView) -> bool {
     repository.storage().point_in_time().is_some()
+}
+
+fn signed(bytes: u64) -> i64 {
+    i64::try_from(bytes).unwrap_or(i64::MAX)
 }
 
 /// Reports that a delete Job confirmed the deletion of a namespace's snapshot from the repository `unique_id`.
@@ -256,30 +276,33 @@ pub async fn listed(
     listing: &[ListedSnapshot],
     namespace_for: impl Fn(&ListedSnapshot) -> Option<String>,
 ) -> Result<(), Error> {
-    if shows_the_past(repository) {
+    if is_point_in_time(repository) {
         return Ok(());
     }
-    let (Some(quota), Some(unique_id)) = (ctx.quota.get(), repository.unique_id()) else {
+    let Some(quota) = ctx.quota.get() else {
         return Ok(());
     };
+    let Some(unique_id) = repository.unique_id() else {
+        return Ok(());
+    };
+
     let queue = ctx.cache.queue_of(&repository.key);
     let only_namespace = repository.key.namespace().map(str::to_owned);
-    let mut snapshots = std::collections::BTreeMap::new();
+    let mut snapshots = BTreeMap::new();
     for listed in listing {
         let owner = ctx
             .cache
             .references(&queue, &listed.snapshot_id)
             .first()
             .map(|view| view.key().namespace);
-        let signed = |bytes: Option<u64>| bytes.map(|bytes| i64::try_from(bytes).unwrap_or(i64::MAX));
         let entry = Listed {
             snapshot: entry(
                 &listed.source.to_string(),
                 Some(listed.start_time),
-                signed(listed.size_bytes),
+                listed.size_bytes.map(signed),
                 None,
             ),
-            stored_bytes: signed(listed.stored_bytes),
+            stored_bytes: listed.stored_bytes.map(signed),
             namespace: owner
                 .or_else(|| only_namespace.clone())
                 .or_else(|| namespace_for(listed)),
@@ -288,6 +311,7 @@ pub async fn listed(
         };
         snapshots.insert(location(unique_id, &listed.snapshot_id), entry);
     }
+
     let storage = storage(repository);
     let repository = unique_id.to_owned();
     quota

@@ -46,46 +46,14 @@ impl Progress {
     }
 }
 
-/// Prunes Snapshots and updates the policy's status.
-pub async fn apply(
-    ctx: &Context,
-    mut facts: PolicyFacts,
-    decision: PolicyDecision,
+fn next_reconcile(
+    facts: &PolicyFacts,
+    decision: &PolicyDecision,
+    sources: &sources::Sources,
+    progress: &Progress,
     now: Timestamp,
-) -> Result<Next, Error> {
-    let mut progress = Progress::default();
-    repair_snapshots(ctx, &facts, &decision, &mut progress).await?;
-    let prunes = !decision.prune.is_empty() || !decision.inherited_prunes.is_empty();
-    if prunes && !is_current(ctx, &facts.policy).await? {
-        return Ok(REQUEUE_SOON);
-    }
-    record_pruned_names(ctx, &mut facts.policy, &decision).await?;
-    for (index, planned) in decision
-        .prune
-        .iter()
-        .chain(&decision.inherited_prunes)
-        .enumerate()
-    {
-        let view = &planned.view;
-        let recheck = (index > 0 && index % RECHECK_EVERY == 0) || index == decision.prune.len();
-        if recheck && !is_current(ctx, &facts.policy).await? {
-            progress.conflict = true;
-            break;
-        }
-        if missing_deletion_policy(&facts.policy, view).is_some() {
-            // The patch above may have been rejected, and pruning would then delete data that must be kept.
-            progress.conflict |= !progress.rejected;
-        } else if index < decision.prune.len() {
-            let result = prune::delete(ctx, view, "retention", Some(planned)).await;
-            progress.pruned += usize::from(progress.record(view, result)?);
-        } else {
-            progress.record(view, annotate_terminating(ctx, planned).await)?;
-        }
-    }
-    let completed = decision.evaluated && !decision.postponed && !progress.conflict && !progress.rejected;
-    let sources = Box::pin(sources::check(ctx, &facts.policy)).await;
-    report::update(ctx, &facts, &decision, &sources, progress.pruned, completed, now).await?;
-    Ok(if progress.conflict {
+) -> Next {
+    if progress.conflict {
         REQUEUE_SOON
     } else if let Some(delay) = sources.recheck_after(&facts.policy, now) {
         Next::After(delay)
@@ -98,7 +66,55 @@ pub async fn apply(
         REQUEUE_WHILE_ADOPTING
     } else {
         Next::AwaitChange
-    })
+    }
+}
+
+/// Prunes Snapshots and updates the policy's status.
+pub async fn apply(
+    ctx: &Context,
+    mut facts: PolicyFacts,
+    decision: PolicyDecision,
+    now: Timestamp,
+) -> Result<Next, Error> {
+    let mut progress = Progress::default();
+    repair_snapshots(ctx, &facts, &decision, &mut progress).await?;
+
+    let prunes = !decision.prune.is_empty() || !decision.inherited_prunes.is_empty();
+    if prunes && !is_current(ctx, &facts.policy).await? {
+        return Ok(REQUEUE_SOON);
+    }
+
+    record_pruned_names(ctx, &mut facts.policy, &decision).await?;
+    let all_prunes = decision.prune.iter().chain(&decision.inherited_prunes);
+    for (index, planned) in all_prunes.enumerate() {
+        let view = &planned.view;
+        let recheck = (index > 0 && index % RECHECK_EVERY == 0) || index == decision.prune.len();
+        if recheck && !is_current(ctx, &facts.policy).await? {
+            progress.conflict = true;
+            break;
+        }
+
+        if missing_deletion_policy(&facts.policy, view).is_some() {
+            // The patch above may have been rejected, and pruning would then delete data that must be kept.
+            progress.conflict |= !progress.rejected;
+        } else if index < decision.prune.len() {
+            let result = prune::delete(ctx, view, prune::BY_RETENTION, Some(planned)).await;
+            if progress.record(view, result)? {
+                progress.pruned += 1;
+            }
+        } else {
+            progress.record(view, annotate_terminating(ctx, planned).await)?;
+        }
+    }
+
+    let run = report::RetentionRun {
+        pruned: progress.pruned,
+        completed: decision.evaluated && !decision.postponed && !progress.conflict && !progress.rejected,
+    };
+    let sources = Box::pin(sources::check(ctx, &facts.policy)).await;
+    report::update(ctx, &facts, &decision, &sources, run, now).await?;
+
+    Ok(next_reconcile(&facts, &decision, &sources, &progress, now))
 }
 
 /// Removes stale prune annotations and writes the default deletion policy into Snapshots that lack one.
@@ -113,6 +129,7 @@ async fn repair_snapshots(
             progress.record(view, prune::unmark(ctx, view).await)?;
         }
     }
+
     for view in &facts.snapshots {
         if let Some(default) = missing_deletion_policy(&facts.policy, view) {
             let patch = json!({ "spec": { "deletionPolicy": default } });
@@ -131,12 +148,15 @@ async fn record_pruned_names(
     let views = decision.prune.iter().map(|p| &p.view);
     let unscheduled = views.filter(|view| view.schedule_owner().is_none());
     let names: Vec<String> = unscheduled.map(|view| view.key().name).collect();
+
     let retention = policy.status.as_ref().and_then(|s| s.retention.clone());
-    let known = retention
+    let known: Vec<_> = retention
         .unwrap_or_default()
         .recently_pruned_manual_snapshots
-        .into_iter();
-    let known: Vec<_> = known.map(|PrunedName { name, at }| Pruned { name, at }).collect();
+        .into_iter()
+        .map(|PrunedName { name, at }| Pruned { name, at })
+        .collect();
+
     let updated = recreated::record_prunes(&known, &names, ctx.clock.now());
     if !names.is_empty() && updated != known {
         let updated = updated
@@ -158,17 +178,22 @@ async fn is_current(ctx: &Context, policy: &SnapshotPolicy) -> Result<bool, Erro
     if contested || ctx.foreign.alive().is_some() {
         return Ok(false);
     }
-    let adoption_state = |policy: &SnapshotPolicy| {
-        let status = policy.status.clone().unwrap_or_default();
-        let adopted_at = status.adoption.and_then(|a| a.last_adopted_at);
-        (adopted_at, status.retention.and_then(|r| r.completed_generation))
-    };
+
     let latest = read::find(&ctx.api(&key.namespace), &key.name).await?;
     Ok(latest.is_some_and(|latest| {
         crate::repository_state::adoption::is_unchanged(policy, &latest)
             && !is_adopting(&latest)
-            && adoption_state(&latest) == adoption_state(policy)
+            && last_adopted_at(&latest) == last_adopted_at(policy)
+            && completed_generation(&latest) == completed_generation(policy)
     }))
+}
+
+fn last_adopted_at(policy: &SnapshotPolicy) -> Option<Timestamp> {
+    policy.status.as_ref()?.adoption.as_ref()?.last_adopted_at
+}
+
+fn completed_generation(policy: &SnapshotPolicy) -> Option<i64> {
+    policy.status.as_ref()?.retention.as_ref()?.completed_generation
 }
 
 /// Annotates a Snapshot that is already terminating. The same time goes into the status first, which tenants cannot forge.
@@ -176,6 +201,6 @@ async fn annotate_terminating(ctx: &Context, planned: &Prune) -> Result<(), Writ
     let now = ctx.clock.now();
     let status = json!({ "deletion": { "pruneConfirmedAt": now } });
     let view = ctx.writer.update_status(&*planned.view, status).await?;
-    let patch = prune::annotations("retention", Some(planned), now);
+    let patch = prune::annotations(prune::BY_RETENTION, Some(planned), now);
     ctx.writer.update(&view, patch).await.map(drop)
 }

@@ -53,12 +53,16 @@ fn decide(policy: &SnapshotPolicy, source: Option<&SourceId>, repository: &Repos
             Action::Nothing
         };
     }
+
     let catalog = repository.status.catalog.as_ref();
-    let listed = catalog.filter(|catalog| catalog.last_refresh_at.is_some());
-    let (Some(source), Some(unique_id), Some(catalog)) = (source, repository.unique_id(), listed) else {
+    let Some(catalog) = catalog.filter(|catalog| catalog.last_refresh_at.is_some()) else {
         // The repository's first scan will consider this policy anyway.
         return Action::Nothing;
     };
+    let Some((source, unique_id)) = source.zip(repository.unique_id()) else {
+        return Action::Nothing;
+    };
+
     let wanted = describe(source, unique_id);
     if known.contains(&wanted) {
         Action::Nothing
@@ -106,6 +110,7 @@ pub async fn request_scan(
         adoption::finish(ctx, key, None, Outcome::Created).await?;
         return Ok(true);
     }
+
     repositories.retain(|view| access::check_namespace(&ctx.cache, view, &key.namespace).is_ok());
     if is_overdue(policy, now) {
         // The scan that paused retention did not finish. A new scan will resume it.
@@ -116,6 +121,7 @@ pub async fn request_scan(
     if !holdfast_api::validate::policy(&policy.spec).is_empty() {
         return Ok(false);
     }
+
     let mut actions = Vec::new();
     let mut initial_scan_targets = Vec::new();
     let mut to_scan = BTreeMap::new();
@@ -126,37 +132,26 @@ pub async fn request_scan(
         else {
             continue;
         };
+
         let source = source(&ctx.cache, key, &target.reduced());
         let action = decide(policy, source.as_ref(), repository);
         if matches!(action, Action::Scan(_)) {
             to_scan.insert(&repository.key, repository);
         }
-        if adoption::mode(policy, repository) == AdoptionMode::Adopt {
-            initial_scan_targets.extend(
-                source
-                    .zip(repository.unique_id())
-                    .map(|(source, id)| describe(&source, id)),
-            );
+        if adoption::mode(policy, repository) == AdoptionMode::Adopt
+            && let Some(source) = &source
+            && let Some(unique_id) = repository.unique_id()
+        {
+            initial_scan_targets.push(describe(source, unique_id));
         }
         actions.push(action);
     }
+
     for repository in to_scan.into_values() {
         scan::request(ctx, repository, now).await?;
-        let note = format!(
-            "Requested a scan of {} to find backups that this policy may adopt.",
-            repository.key
-        );
-        let normal = EventType::Normal;
-        ctx.events
-            .publish(
-                &**policy,
-                normal,
-                Reason::AdoptionScanRequested,
-                &note,
-                "AwaitCatalogScan",
-            )
-            .await;
+        publish_request(ctx, policy, repository).await;
     }
+
     let patch = if actions
         .iter()
         .any(|a| matches!(a, Action::Scan(_) | Action::NoScan(_)))
@@ -171,15 +166,35 @@ pub async fn request_scan(
     Ok(true)
 }
 
+async fn publish_request(ctx: &Context, policy: &SnapshotPolicy, repository: &RepositoryView) {
+    let note = format!(
+        "Requested a scan of {} to find backups that this policy may adopt.",
+        repository.key
+    );
+    ctx.events
+        .publish(
+            policy,
+            EventType::Normal,
+            Reason::AdoptionScanRequested,
+            &note,
+            "AwaitCatalogScan",
+        )
+        .await;
+}
+
 /// Whether the scan that started an adoption has stopped without finishing it.
 fn is_abandoned(policy: &SnapshotPolicy, repositories: &[Arc<RepositoryView>], now: Timestamp) -> bool {
-    let is_scanning = |repository: &Arc<RepositoryView>| {
+    let is_scanning = repositories.iter().any(|repository| {
         let catalog = repository.status.catalog.as_ref();
         catalog.is_some_and(|catalog| catalog.progress.is_some())
-    };
+    });
+
     // A scan that reports progress gets twice as long. The progress field may be left over from a crash.
-    let later = now - adoption::TIMEOUT;
-    is_overdue(policy, now) && (!repositories.iter().any(is_scanning) || is_overdue(policy, later))
+    if is_scanning {
+        is_overdue(policy, now - adoption::TIMEOUT)
+    } else {
+        is_overdue(policy, now)
+    }
 }
 
 #[cfg(test)]

@@ -32,6 +32,7 @@ pub async fn finalize(ctx: &Context, key: &ObjectKey, cached: &SnapshotPolicy) -
     if policy.metadata.uid != cached.metadata.uid {
         return Err(Error::Conflict);
     }
+
     // Deleting a namespace or uninstalling the CRDs is not a request to delete backups.
     let teardown = is_deleted::<Namespace>(ctx, &key.namespace).await?
         || is_deleted::<CustomResourceDefinition>(ctx, Snapshot::crd_name()).await?
@@ -47,6 +48,7 @@ pub async fn finalize(ctx: &Context, key: &ObjectKey, cached: &SnapshotPolicy) -
             .await?;
         return Ok(Next::AwaitChange);
     }
+
     let mut failed = 0;
     for child in &children {
         match delete_child(ctx, &policy, child).await {
@@ -59,6 +61,7 @@ pub async fn finalize(ctx: &Context, key: &ObjectKey, cached: &SnapshotPolicy) -
             Err(error) => return Err(error),
         }
     }
+
     tracing::info!(policy = %key, children = children.len(), failed, "deleting the Snapshots of a deleted policy");
     Ok(if failed > 0 { RETRY } else { super::REQUEUE_SOON })
 }
@@ -76,7 +79,7 @@ async fn delete_child(ctx: &Context, policy: &SnapshotPolicy, child: &SnapshotVi
     let deletion = policy.spec.deletion.as_ref();
     match deletion.map(|&PolicyDeletion { on_policy_delete }| on_policy_delete) {
         None | Some(CascadePolicy::Retain | CascadePolicy::Unknown) => {
-            prune::delete(ctx, child, "policy-cascade", None).await?
+            prune::delete(ctx, child, prune::BY_POLICY_CASCADE, None).await?
         }
         Some(CascadePolicy::Delete) if child.annotation(names::PRUNED_BY).is_some() => {
             let child = prune::unmark(ctx, child).await?;

@@ -11,7 +11,7 @@ use crate::cache::retention::{
 };
 use crate::cache::views::SnapshotView;
 use crate::identity::{self, IdentityError, Resolved};
-use crate::repository_state::prune::{Prune, is_adopting, missing_deletion_policy};
+use crate::repository_state::prune::{BY_RETENTION, Prune, is_adopting, missing_deletion_policy};
 use crate::repository_state::snapshot_status::pin_status;
 use crate::targets::{self, Target};
 use holdfast_api::approval::{Approval, NOW};
@@ -71,7 +71,7 @@ impl TargetFacts {
 
     /// The reason and message if this target cannot be backed up.
     fn problem(&self) -> Option<(Reason, String)> {
-        Some(if !self.repository_exists {
+        if !self.repository_exists {
             let name = self
                 .target
                 .repository_key()
@@ -82,13 +82,14 @@ impl TargetFacts {
                 "repository"
             };
             let message = format!("The {name} does not exist. Create it, or change spec.{field}.");
-            (Reason::RepositoryNotFound, message)
-        } else if !self.unsupported.is_empty() {
-            (Reason::InvalidSpec, self.unsupported.join("; "))
-        } else {
-            let error = self.identity.as_ref().err()?;
-            (error.reason(), error.message())
-        })
+            return Some((Reason::RepositoryNotFound, message));
+        }
+        if !self.unsupported.is_empty() {
+            return Some((Reason::InvalidSpec, self.unsupported.join("; ")));
+        }
+
+        let error = self.identity.as_ref().err()?;
+        Some((error.reason(), error.message()))
     }
 
     /// Like [`Self::problem`], but a namespace that may not use the repository learns nothing else about it.
@@ -156,6 +157,7 @@ pub fn observe(cache: &Cache, key: &ObjectKey, policy: Arc<SnapshotPolicy>) -> P
         all = targets::placeholders(&policy);
         selection_problem = targets::selection_problem(cache, &policy);
     }
+
     let volumes = all.iter().map(Target::pvc_name).filter_map(|pvc| {
         let state = cache.pvc(&ObjectKey::new(&key.namespace, pvc))?;
         Some((pvc.to_owned(), state))
@@ -177,12 +179,6 @@ pub fn observe(cache: &Cache, key: &ObjectKey, policy: Arc<SnapshotPolicy>) -> P
 pub fn decide(facts: &PolicyFacts, now: Timestamp) -> PolicyDecision {
     let policy = &facts.policy;
     let active: Vec<&Arc<SnapshotView>> = facts.snapshots.iter().filter(|s| counts(s)).collect();
-    let last_success = |facts: &TargetFacts| {
-        let covered = active
-            .iter()
-            .filter(|s| facts.target.covers(s) && !s.is_safety_backup());
-        covered.filter_map(|s| ended_at(s, now)).max()
-    };
     let stored = policy
         .status
         .as_ref()
@@ -193,7 +189,11 @@ pub fn decide(facts: &PolicyFacts, now: Timestamp) -> PolicyDecision {
         reason: Reason::AsExpected,
         message: "The policy is active.".into(),
         active: active.len(),
-        last_success: facts.targets.iter().filter_map(last_success).min(),
+        last_success: facts
+            .targets
+            .iter()
+            .filter_map(|facts| last_success(&facts.target, &active, now))
+            .min(),
         prune: Vec::new(),
         inherited_prunes: Vec::new(),
         evaluated: false,
@@ -212,6 +212,7 @@ pub fn decide(facts: &PolicyFacts, now: Timestamp) -> PolicyDecision {
             .cloned()
             .collect(),
     };
+
     let inactive = inactive(policy);
     let paused = inactive.is_some() || facts.targets.iter().all(TargetFacts::pauses_retention);
     // Only `SourcesReady` reports missing PVCs, because a rollout that waits for `Ready` may create them later.
@@ -228,6 +229,7 @@ pub fn decide(facts: &PolicyFacts, now: Timestamp) -> PolicyDecision {
     if paused {
         return decision;
     }
+
     decision.identity_held = facts
         .targets
         .iter()
@@ -236,18 +238,27 @@ pub fn decide(facts: &PolicyFacts, now: Timestamp) -> PolicyDecision {
     decision
 }
 
+/// The end of the target's newest backup, other than a safety backup.
+fn last_success(target: &Target, active: &[&Arc<SnapshotView>], now: Timestamp) -> Option<Timestamp> {
+    active
+        .iter()
+        .filter(|view| target.covers(view) && !view.is_safety_backup())
+        .filter_map(|view| ended_at(view, now))
+        .max()
+}
+
 /// The reason and message if the policy cannot run backups.
 fn inactive(policy: &SnapshotPolicy) -> Option<(Reason, String)> {
     let errors = holdfast_api::validate::policy(&policy.spec);
-    Some(if !errors.is_empty() {
+    if !errors.is_empty() {
         let errors: Vec<_> = errors.iter().map(ToString::to_string).collect();
-        (Reason::InvalidSpec, errors.join("; "))
-    } else if policy.spec.suspend {
+        return Some((Reason::InvalidSpec, errors.join("; ")));
+    }
+    if policy.spec.suspend {
         let message = "spec.suspend is true, so backups and pruning are paused. Set it to false to resume.";
-        (Reason::Suspended, message.into())
-    } else {
-        return None;
-    })
+        return Some((Reason::Suspended, message.into()));
+    }
+    None
 }
 
 fn plan_prunes(
@@ -262,6 +273,7 @@ fn plan_prunes(
             "The policy is active. Retention is paused while existing backups are being adopted.".into();
         return;
     }
+
     let keep = facts.policy.spec.retention.as_ref().map(keep);
     let earlier_data = exempt::decide(facts, decision, now).into_iter();
     let safety_backups = active.iter().filter(|view| is_recent_safety_backup(view, now));
@@ -269,19 +281,22 @@ fn plan_prunes(
         .map(|uid| (uid, KeepReason::EarlierData))
         .chain(safety_backups.map(|view| (view.uid().to_owned(), KeepReason::SafetyBackup)))
         .collect();
+
+    // Retention treats an exempt Snapshot as pinned, but the reported reason is its exemption.
     let mut completed: Vec<Completed> = active.iter().filter_map(|s| completed(s, now)).collect();
-    completed
-        .iter_mut()
-        .for_each(|s| s.pinned |= exempt.contains_key(&s.uid));
+    for snapshot in &mut completed {
+        snapshot.pinned |= exempt.contains_key(&snapshot.uid);
+    }
     let mut retained = retention::retain(&completed, keep.as_ref());
-    for (view, exemption) in active
-        .iter()
-        .filter_map(|view| Some((view, exempt.get(view.uid())?)))
-    {
+    for view in active {
+        let Some(exemption) = exempt.get(view.uid()) else {
+            continue;
+        };
         let reasons = retained.why.entry(view.uid().to_owned()).or_default();
         reasons.retain(|reason| *reason != KeepReason::Pinned || view.is_kept_by_pin());
         reasons.insert(*exemption);
     }
+
     let kept = justify::kept_ids(&completed, &retained);
     // Evaluates retention a second time, so it is built only for a prune.
     let causes = LazyCell::new(|| Causes::new(&facts.policy, &completed));
@@ -300,13 +315,24 @@ fn plan_prunes(
     decision.inherited_prunes = inherited_prunes(facts, &completed, keep.as_ref(), now);
     decision.retained = retained;
     decision.evaluated = true;
-    let paused = facts.targets.iter().filter(|t| t.pauses_retention());
-    let paused: BTreeSet<_> = paused.map(|t| t.target.repository_key()).collect();
+
+    postpone_prunes(facts, decision);
+}
+
+/// Removes the prunes that have to wait from the decision.
+fn postpone_prunes(facts: &PolicyFacts, decision: &mut PolicyDecision) {
+    let paused: BTreeSet<_> = facts
+        .targets
+        .iter()
+        .filter(|facts| facts.pauses_retention())
+        .map(|facts| facts.target.repository_key())
+        .collect();
     for prunes in [&mut decision.prune, &mut decision.inherited_prunes] {
         prunes.retain(|p| !paused.contains(&p.view.recorded_repository()));
         // These are pruned once the controller has written their deletion policy.
         prunes.retain(|p| missing_deletion_policy(&facts.policy, &p.view).is_none());
     }
+
     // The Job may pin the snapshot, and a terminating Snapshot starts no Job that would unpin it again.
     decision
         .prune
@@ -333,6 +359,7 @@ impl Causes {
         let adopted =
             status.is_some_and(|s| s.adoption.as_ref().is_some_and(|a| a.last_adopted_at.is_some()));
         let applied = stored.and_then(|stored| stored.applied_rules.as_ref()).map(keep);
+
         Self {
             routine: retention::retain(completed, applied.as_ref())
                 .prune
@@ -357,6 +384,7 @@ impl Causes {
                     .newest
                     .is_none_or(|newest| pin.last_transition_time.0.as_second() >= newest)
         });
+
         if self.routine.contains(view.uid()) && !was_pinned {
             Cause::Routine
         } else {
@@ -379,6 +407,7 @@ fn identity_held(policy: &SnapshotPolicy, resolved: &Resolved) -> Option<String>
             ));
         }
     };
+
     let object = format!("kopiasp/{}", policy.metadata.name.as_deref().unwrap_or_default());
     let command = Approval::IdentityChange.command(policy.metadata.namespace.as_deref(), &object, NOW);
     Some(format!(
@@ -406,11 +435,12 @@ fn inherited_prunes(
     if inherited.is_empty() {
         return Vec::new();
     }
+
     let mut all = live.to_vec();
     all.extend(inherited.iter().filter_map(|s| completed(s, now)));
     let retained = retention::retain(&all, keep);
     let kept = justify::kept_ids(&all, &retained);
-    let is_live = |id: &&String| live.iter().any(|snapshot| snapshot.id == **id);
+
     inherited
         .into_iter()
         .filter(|s| retained.prune.iter().any(|uid| uid == s.uid()))
@@ -418,7 +448,7 @@ fn inherited_prunes(
             let ids: Vec<&str> = kept
                 .get(&group(view)?)?
                 .iter()
-                .filter(is_live)
+                .filter(|id| live.iter().any(|snapshot| snapshot.id == **id))
                 .map(String::as_str)
                 .collect();
             (!ids.is_empty()).then(|| Prune {
@@ -437,7 +467,7 @@ fn is_pruned_by_kopiur(view: &SnapshotView) -> bool {
     let held = conditions::get(list.unwrap_or_default(), conditions::DELETION_HELD);
     is_policy_managed(view)
         && view.is_pending_deletion()
-        && view.annotation(names::PRUNED_BY) == Some("retention")
+        && view.annotation(names::PRUNED_BY) == Some(BY_RETENTION)
         && view.annotation(names::PRUNED_AT).is_none()
         && held.is_none_or(|held| held.status == "False")
 }

@@ -12,13 +12,18 @@ use jiff::Timestamp;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-fn store(source: &str, lineage: String, history: SizeHistory) -> SourceSizes {
-    let size = |Backup { id, ended_at, bytes }, recovered_at| BackupSize {
+fn size_status(backup: Backup, recovered_at: Option<Timestamp>) -> BackupSize {
+    let Backup { id, ended_at, bytes } = backup;
+    BackupSize {
         id,
         ended_at,
         bytes: bytes.try_into().unwrap_or(i64::MAX),
         recovered_at,
-    };
+    }
+}
+
+/// Converts the sizes of one lineage to an entry of `status.retention.sizes`.
+fn history_status(source: &str, lineage: String, history: SizeHistory) -> SourceSizes {
     let exempt = history.exempt.into_iter();
     SourceSizes {
         source: source.to_owned(),
@@ -26,9 +31,11 @@ fn store(source: &str, lineage: String, history: SizeHistory) -> SourceSizes {
         recent: history
             .recent
             .into_iter()
-            .map(|backup| size(backup, None))
+            .map(|backup| size_status(backup, None))
             .collect(),
-        exempt: exempt.map(|e| size(e.backup, e.recovered_at)).collect(),
+        exempt: exempt
+            .map(|exempt| size_status(exempt.backup, exempt.recovered_at))
+            .collect(),
     }
 }
 
@@ -43,6 +50,7 @@ pub(super) fn decide(facts: &PolicyFacts, decision: &mut PolicyDecision, now: Ti
             .or_default()
             .push(Arc::clone(view));
     }
+
     decision.sizes.clear();
     decision.exempt_backups.clear();
     let mut uids = BTreeSet::new();
@@ -61,11 +69,13 @@ pub(super) fn decide(facts: &PolicyFacts, decision: &mut PolicyDecision, now: Ti
                 names.insert(backup.name.clone());
             }
         }
+
         let sizes = exemptions.sizes.into_iter();
         decision
             .sizes
-            .extend(sizes.map(|(lineage, sizes)| store(&source, lineage, sizes)));
+            .extend(sizes.map(|(lineage, sizes)| history_status(&source, lineage, sizes)));
     }
+
     let names: Vec<_> = names.into_iter().collect();
     decision.shrank = (!names.is_empty()).then(|| format!(
         "Retention keeps Snapshot {}, because a later backup was much smaller or is of a re-created PVC. Check \
@@ -83,6 +93,7 @@ fn history_of(facts: &PolicyFacts, source: &str, views: &[Arc<SnapshotView>], no
     let pvc = newest
         .and_then(|view| facts.volumes.get(view.recorded_pvc()?))
         .map(Arc::as_ref);
+
     let inputs = Facts {
         volume: pvc.map(|pvc| pvc.volume.clone()),
         backups: views

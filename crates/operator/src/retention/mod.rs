@@ -28,6 +28,9 @@ const REQUEUE_SOON: Next = Next::After(Duration::from_secs(1));
 const REQUEUE_LATER: Next = Next::After(Duration::from_secs(60));
 
 /// Reconciles one SnapshotPolicy.
+///
+/// # Errors
+/// Fails if an API request fails, the policy has changed or leadership is lost. A rejected prune is only retried.
 pub async fn reconcile(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
     let policy = ctx.cache.policy(key);
     ctx.metrics
@@ -35,22 +38,26 @@ pub async fn reconcile(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
     let status = policy.as_ref().and_then(|p| p.status.as_ref());
     let last_backup = status.and_then(|s| s.last_successful_snapshot);
     ctx.metrics.last_backup(&key.namespace, &key.name, last_backup);
+
     let Some(policy) = policy else {
         return Ok(Next::AwaitChange);
     };
     if !ctx.cache.is_synced() {
         return Ok(Next::AwaitChange);
     }
+
     let has_finalizer = policy.finalizers().iter().any(|f| f == POLICY_FINALIZER);
-    match (policy.metadata.deletion_timestamp.is_some(), has_finalizer) {
-        (true, true) => return cleanup::finalize(ctx, key, &policy).await,
-        (true, false) => return Ok(Next::AwaitChange),
-        (false, false) => {
-            ctx.writer.add_finalizer(&*policy, POLICY_FINALIZER).await?;
-            return Ok(REQUEUE_SOON);
+    if policy.metadata.deletion_timestamp.is_some() {
+        if has_finalizer {
+            return cleanup::finalize(ctx, key, &policy).await;
         }
-        (false, true) => {}
+        return Ok(Next::AwaitChange);
     }
+    if !has_finalizer {
+        ctx.writer.add_finalizer(&*policy, POLICY_FINALIZER).await?;
+        return Ok(REQUEUE_SOON);
+    }
+
     let now = ctx.clock.now();
     let when_idle = match adoption::request_scan(ctx, key, &policy, now).await {
         Ok(true) => return Ok(REQUEUE_SOON),
@@ -61,6 +68,7 @@ pub async fn reconcile(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
             REQUEUE_LATER
         }
     };
+
     // Read the policy again, together with its Snapshots: an adoption may have completed in the meantime.
     let policy = ctx.cache.policy(key);
     let Some(policy) = policy.filter(|p| p.metadata.deletion_timestamp.is_none()) else {

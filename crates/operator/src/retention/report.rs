@@ -5,31 +5,46 @@ use super::sources::Sources;
 use crate::context::{Context, Error};
 use crate::identity::Resolved;
 use crate::repository_state::prune::is_adopting;
-use holdfast_api::conditions::{self, IDENTITY_CHANGE_HELD, Kstatus, SOURCE_SHRANK};
+use holdfast_api::conditions::{self, ConditionStatus, IDENTITY_CHANGE_HELD, Kstatus, SOURCE_SHRANK};
 use holdfast_api::diff;
 use holdfast_api::policy::{PolicyResolved, ResolvedIdentity, SnapshotPolicyStatus};
 use holdfast_core::reasons::Reason;
+use holdfast_runtime::condition_set::ConditionSet;
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use std::collections::BTreeSet;
 
-/// `pruned` counts the deleted Snapshots, and `completed` means that retention left nothing undone.
+/// What one reconcile has pruned.
+#[derive(Clone, Copy)]
+pub struct RetentionRun {
+    /// The number of deleted Snapshots.
+    pub pruned: usize,
+    /// Whether retention left nothing undone.
+    pub completed: bool,
+}
+
+/// Patches the status if it changes, and publishes a warning for each new problem.
 pub async fn update(
     ctx: &Context,
     facts: &PolicyFacts,
     decision: &PolicyDecision,
     sources: &Sources,
-    pruned: usize,
-    completed: bool,
+    run: RetentionRun,
     now: Timestamp,
 ) -> Result<(), Error> {
+    let RetentionRun { pruned, completed } = run;
     let policy = &*facts.policy;
     let before = policy.status.clone().unwrap_or_default();
     let mut status = before.clone();
     status.observed_generation = policy.metadata.generation;
-    let selected = facts.targets.iter().filter(|t| t.target.is_selected());
-    let selected: BTreeSet<_> = selected.map(|t| t.target.pvc_name().to_owned()).collect();
+    let selected: BTreeSet<_> = facts
+        .targets
+        .iter()
+        .filter(|facts| facts.target.is_selected())
+        .map(|facts| facts.target.pvc_name().to_owned())
+        .collect();
     status.selected_pvcs = selected.into_iter().collect();
+
     let retention = status.retention.get_or_insert_default();
     // Avoid one status update for each of thousands of adopted Snapshots.
     if !is_adopting(policy) {
@@ -46,16 +61,19 @@ pub async fn update(
     }
     retention.sizes.clone_from(&decision.sizes);
     retention.exempt_backups.clone_from(&decision.exempt_backups);
+
     let mut identities = identities(facts, &before).into_iter();
     status.resolved = identities.next();
     status.resolved_in_other_repositories = identities.collect();
     set_conditions(&mut status.conditions, facts, decision, now);
     super::restorable::set_condition(ctx, facts, &mut status.conditions, now);
     sources.set_condition(&mut status.conditions, policy.metadata.generation, now);
+
     let Some(patch) = diff::merge_patch(&before, &status) else {
         return Ok(());
     };
     ctx.writer.update_status(policy, patch).await?;
+
     for (condition, reason, message, action) in [
         (
             IDENTITY_CHANGE_HELD,
@@ -100,6 +118,7 @@ fn identities(facts: &PolicyFacts, before: &SnapshotPolicyStatus) -> Vec<PolicyR
             entries.push(resolved(identity, previous.cloned().unwrap_or_default()));
         }
     }
+
     // Keep earlier entries while a repository is unresolved, because it is unknown which of them is that repository's.
     if entries.len() < facts.policy.spec.repository_refs().count().max(1) {
         for old in before
@@ -123,6 +142,7 @@ fn resolved(identity: &Resolved, before: PolicyResolved) -> PolicyResolved {
         None => identity.repository_annotation.clone(),
         Some(_) => None,
     };
+
     PolicyResolved {
         identity: Some(ResolvedIdentity {
             username: name.username.clone(),
@@ -149,25 +169,47 @@ fn set_conditions(list: &mut Vec<Condition>, facts: &PolicyFacts, decision: &Pol
         stalled: decision.stalled,
     }
     .set(list, decision.reason, &decision.message, generation, now);
-    let mut set = |kind: &conditions::Type, held, reason: Reason, message: &str| {
-        if held || conditions::is_true(list, kind) {
-            conditions::set(list, kind, held.into(), reason, message, generation, now);
-        }
-    };
+
+    // These conditions appear only once their problem has occurred.
+    let had_shrunk = conditions::is_true(list, SOURCE_SHRANK);
+    let was_held = conditions::is_true(list, IDENTITY_CHANGE_HELD);
+    let mut list = ConditionSet::new(list, &facts.policy.metadata, now);
+
     if let Some(message) = &decision.shrank {
-        set(SOURCE_SHRANK, true, Reason::SourceShrank, message);
-    } else if decision.evaluated {
-        set(
+        list.set(
             SOURCE_SHRANK,
-            false,
+            ConditionStatus::True,
+            Reason::SourceShrank,
+            message,
+        );
+    } else if had_shrunk && decision.evaluated {
+        list.set(
+            SOURCE_SHRANK,
+            ConditionStatus::False,
             Reason::AsExpected,
             "Retention applies to every Snapshot: none is being kept because later backups are much smaller.",
         );
     }
+
     if let Some(message) = &decision.identity_held {
-        set(IDENTITY_CHANGE_HELD, true, Reason::IdentityChangeHeld, message);
-    } else if facts.targets.iter().any(|t| connected_identity(t).is_some()) {
+        list.set(
+            IDENTITY_CHANGE_HELD,
+            ConditionStatus::True,
+            Reason::IdentityChangeHeld,
+            message,
+        );
+    } else if was_held
+        && facts
+            .targets
+            .iter()
+            .any(|target| connected_identity(target).is_some())
+    {
         let message = "Backups use the requested identity.";
-        set(IDENTITY_CHANGE_HELD, false, Reason::AsExpected, message);
+        list.set(
+            IDENTITY_CHANGE_HELD,
+            ConditionStatus::False,
+            Reason::AsExpected,
+            message,
+        );
     }
 }

@@ -12,20 +12,21 @@ use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use std::collections::BTreeMap;
 
+/// Sets the `Restorable` condition to False, or removes it.
 pub fn set_condition(ctx: &Context, facts: &PolicyFacts, conditions: &mut Vec<Condition>, now: Timestamp) {
     let newest = newest_backups(facts);
-    let needs_root = |facts: &&TargetFacts| {
-        newest
-            .get(facts.target.pvc_name())
-            .is_some_and(|(_, needs_root)| *needs_root)
-    };
-    let mut list = ConditionSet::new(conditions, &facts.policy.metadata, now);
-    match facts
+    let first_problem = facts
         .targets
         .iter()
-        .filter(needs_root)
-        .find_map(|target| problem(ctx, target))
-    {
+        .filter(|facts| {
+            newest
+                .get(facts.target.pvc_name())
+                .is_some_and(|backup| backup.needs_root)
+        })
+        .find_map(|facts| problem(ctx, facts));
+
+    let mut list = ConditionSet::new(conditions, &facts.policy.metadata, now);
+    match first_problem {
         Some(message) => {
             list.set(
                 RESTORABLE,
@@ -40,17 +41,23 @@ pub fn set_condition(ctx: &Context, facts: &PolicyFacts, conditions: &mut Vec<Co
     }
 }
 
-/// For each PVC, the start of its newest backup and whether restoring that needs root.
-fn newest_backups(facts: &PolicyFacts) -> BTreeMap<&str, (Timestamp, bool)> {
+/// Backups are ordered by their start.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Backup {
+    start: Timestamp,
+    needs_root: bool,
+}
+
+/// The newest backup of each PVC.
+fn newest_backups(facts: &PolicyFacts) -> BTreeMap<&str, Backup> {
     let regular = facts.snapshots.iter().filter(|view| !view.is_safety_backup());
     let backups = regular.filter_map(|view| {
         let status = view.status.as_ref()?;
         let start = status.timing.as_ref()?.start_time?;
-        Some((
-            view.recorded_pvc()?,
-            (start, status.stats.as_ref()?.restore_needs_root),
-        ))
+        let needs_root = status.stats.as_ref()?.restore_needs_root;
+        Some((view.recorded_pvc()?, Backup { start, needs_root }))
     });
+
     let mut newest = BTreeMap::new();
     for (pvc, backup) in backups {
         let known = newest.entry(pvc).or_insert(backup);
@@ -72,6 +79,7 @@ fn problem(ctx: &Context, facts: &TargetFacts) -> Option<String> {
             .namespace_view(name)
             .is_some_and(|view| view.allows_root)
     });
+
     (!missing.is_empty()).then(|| {
         format!(
             "A restore of PVC {} would wait, because only root can keep the owners of its files. Have an administrator \

@@ -36,6 +36,7 @@ pub async fn check(ctx: &Context, policy: &Arc<SnapshotPolicy>) -> Sources {
     if let Some((reason, message)) = targets::selection_problem(&ctx.cache, policy) {
         return Sources::Blocked(Blocked::new(reason, message));
     }
+
     let key = ObjectKey::of(&**policy);
     let has_passed = reported(policy)
         .is_some_and(|c| c.status == "True" && c.observed_generation == policy.metadata.generation);
@@ -49,6 +50,7 @@ pub async fn check(ctx: &Context, policy: &Arc<SnapshotPolicy>) -> Sources {
         if is_ready || pvc.is_empty() || !seen.insert(pvc.to_owned()) {
             continue;
         }
+
         let source = BackupVolume::from_policy(&target.reduced().spec);
         match source.check_volume(ctx, &key.namespace).await {
             Ok(()) => {}

@@ -18,6 +18,9 @@ use kube::runtime::events::EventType;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+/// Keeps a wake-up time in the past from causing a busy loop.
+const MIN_REQUEUE_DELAY: Duration = Duration::from_millis(100);
+
 /// Carries out a plan.
 pub async fn apply(
     ctx: &Context,
@@ -32,20 +35,17 @@ pub async fn apply(
     for member in &observed.ready {
         Box::pin(retries::end_overtaken(ctx, member, now)).await?;
     }
-    let wake_at = plan
-        .wake_at
-        .into_iter()
-        .chain(
-            observed
-                .health
-                .iter()
-                .filter_map(|target| target.health.recheck_at),
-        )
-        .min();
+
+    let rechecks = observed
+        .health
+        .iter()
+        .filter_map(|target| target.health.recheck_at);
+    let wake_at = rechecks.chain(plan.wake_at).min();
     let Some(slot) = plan.run else {
         report(ctx, observed, &plan, now).await?;
         return Ok(requeue(wake_at, now));
     };
+
     if observed.facts.recorded_slot != Some(slot) {
         // `runOnCreate`: record the time first, since it determines the name. The write triggers another
         // reconcile.
@@ -57,11 +57,13 @@ pub async fn apply(
         .await?;
         return Ok(Next::AwaitChange);
     }
+
     // With a stale cache, this run may already have happened and its Snapshots been deleted deliberately.
     let live = read::find::<SnapshotSchedule>(&ctx.api(&key.namespace), &key.name).await?;
     if live.and_then(|s| s.metadata.resource_version) != observed.schedule.metadata.resource_version {
         return Err(Error::Conflict);
     }
+
     for (member, turn) in observed.ready.iter().zip(&plan.turns) {
         let name = scheduled_name(&observed.schedule, &member.target, slot);
         let replaces = match turn {
@@ -69,6 +71,7 @@ pub async fn apply(
             Turn::Run => false,
             Turn::Replace => true,
         };
+
         Box::pin(retries::end(ctx, member, &name, now)).await?;
         create::snapshot(ctx, key, observed, &member.target, &name, slot).await?;
         if replaces {
@@ -76,6 +79,7 @@ pub async fn apply(
         }
         ctx.metrics.scheduled();
     }
+
     report(ctx, observed, &plan, now).await?;
     report_skipped(ctx, observed, &plan, slot).await;
     Ok(requeue(wake_at, now))
@@ -93,6 +97,7 @@ async fn report_skipped(ctx: &Context, observed: &ObservedSchedule, plan: &Sched
                 .push(member.target.to_string()),
         }
     }
+
     for (reason, policies) in skipped {
         let note = format!(
             "The run at {slot} was skipped for {} whose previous backup has not finished: {}",
@@ -112,7 +117,7 @@ fn requeue(wake_at: Option<Timestamp>, now: Timestamp) -> Next {
     match wake_at {
         Some(at) => {
             let wait = Duration::try_from(at.duration_since(now)).unwrap_or_default();
-            Next::After(wait.max(Duration::from_millis(100)))
+            Next::After(wait.max(MIN_REQUEUE_DELAY))
         }
         None => Next::AwaitChange,
     }

@@ -27,6 +27,7 @@ pub async fn finalize(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
     if schedule.metadata.deletion_timestamp.is_none() || !has_finalizer {
         return Ok(Next::AwaitChange);
     }
+
     let cascade = match schedule.cascade() {
         CascadePolicy::Retain | CascadePolicy::Unknown => CascadePolicy::Retain,
         CascadePolicy::Delete => CascadePolicy::Delete,
@@ -36,6 +37,7 @@ pub async fn finalize(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
             Err(kube::Error::Api(status)) if status.code == 404 => Vec::new(),
             result => result?,
         };
+
     let uid = schedule.uid().unwrap_or_default();
     let mut done = true;
     for child in snapshots {
@@ -47,6 +49,7 @@ pub async fn finalize(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
     if !done {
         return Ok(RETRY);
     }
+
     ctx.writer.remove_finalizer(&schedule, SCHEDULE_FINALIZER).await?;
     Ok(Next::AwaitChange)
 }
@@ -57,6 +60,7 @@ pub async fn set_cascade(ctx: &Context, child: &SnapshotView, cascade: CascadePo
     if child.spec.on_schedule_delete.unwrap_or_default() == cascade {
         return Ok(true);
     }
+
     let patch = json!({ "spec": { "onScheduleDelete": cascade } });
     match ignore_gone(ctx.writer.update(child, patch).await).map_err(Error::from) {
         Ok(()) => Ok(true),

@@ -45,6 +45,7 @@ pub async fn snapshot(
         repository: target.repository.clone(),
         ..SnapshotSpec::default()
     };
+
     let run = format!(
         "{}-{}",
         slot.as_second(),
@@ -71,12 +72,14 @@ pub async fn snapshot(
         controller: Some(true),
         block_owner_deletion: Some(false),
     }]);
+
     let api = ctx.api(&key.namespace);
     let created = match ctx.writer.create(&api, &snapshot).await {
         Ok(created) => created,
         Err(WriteError::Conflict) => read::find(&api, name).await?.ok_or(Error::Conflict)?,
         Err(error) => return Err(error.into()),
     };
+
     let owned = created.owner_references().iter().any(|o| o.uid == uid);
     let has_status = created.status.as_ref().is_some_and(|s| s.phase.is_some());
     if !owned || has_status || created.metadata.deletion_timestamp.is_some() {

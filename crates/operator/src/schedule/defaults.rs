@@ -26,43 +26,57 @@ pub struct Effective {
 
 /// Resolves the effective values.
 pub fn effective(ctx: &Context, schedule: &SnapshotSchedule, policies: &[Arc<SnapshotPolicy>]) -> Effective {
-    let known = policies
+    let known: Vec<ScheduleDefaults> = policies
         .iter()
         .flat_map(|policy| keys::repositories(policy))
         .filter_map(|key| {
             let view = ctx.cache.repository(&key)?;
             Some(view.spec.schedule_defaults.clone().unwrap_or_default())
-        });
-    let known: Vec<ScheduleDefaults> = known.collect();
+        })
+        .collect();
+
     let recorded = schedule.status.as_ref().and_then(|s| s.next_schedule.as_ref());
     merged(&schedule.spec.schedule, &known, recorded)
 }
 
 fn merged(times: &ScheduleTimes, known: &[ScheduleDefaults], recorded: Option<&Slot>) -> Effective {
-    let mut effective = Effective::default();
-    let mut field = |configured: &Option<String>,
-                     get: fn(&ScheduleDefaults) -> &Option<String>,
-                     previous: fn(&Slot) -> &Option<String>,
-                     name: &'static str| {
-        if configured.is_some() {
-            return configured.clone();
-        }
-        let Some(first) = known.first() else {
-            return recorded.and_then(|slot| previous(slot).clone());
+    let mut effective = Effective {
+        timezone: times.timezone.clone(),
+        jitter: times.jitter.clone(),
+        ..Effective::default()
+    };
+
+    if effective.timezone.is_none() {
+        let defaults = known.iter().map(|defaults| defaults.timezone.as_deref());
+        let previous = recorded.and_then(|slot| slot.timezone.as_deref());
+        effective.timezone = effective.inherit("timezone", defaults, previous);
+    }
+    if effective.jitter.is_none() {
+        let defaults = known.iter().map(|defaults| defaults.jitter.as_deref());
+        let previous = recorded.and_then(|slot| slot.jitter.as_deref());
+        effective.jitter = effective.inherit("jitter", defaults, previous);
+    }
+    effective
+}
+
+impl Effective {
+    /// Returns the value of an unset `field`, given the default of each repository, and records where it came from.
+    fn inherit<'a>(
+        &mut self,
+        field: &'static str,
+        mut defaults: impl Iterator<Item = Option<&'a str>>,
+        previous: Option<&str>,
+    ) -> Option<String> {
+        let Some(first) = defaults.next() else {
+            return previous.map(str::to_owned);
         };
-        if known.iter().any(|other| get(other) != get(first)) {
-            effective.conflicting.push(name);
+        if defaults.any(|other| other != first) {
+            self.conflicting.push(field);
             return None;
         }
-        effective.inherited |= get(first).is_some();
-        get(first).clone()
-    };
-    let timezone = field(&times.timezone, |d| &d.timezone, |s| &s.timezone, "timezone");
-    let jitter = field(&times.jitter, |d| &d.jitter, |s| &s.jitter, "jitter");
-    Effective {
-        timezone,
-        jitter,
-        ..effective
+
+        self.inherited |= first.is_some();
+        first.map(str::to_owned)
     }
 }
 

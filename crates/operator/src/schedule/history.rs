@@ -12,12 +12,10 @@ use std::sync::Arc;
 /// The Snapshots to delete, oldest first.
 #[must_use]
 pub fn beyond(children: &[Arc<SnapshotView>], limit: Option<u32>) -> Vec<Arc<SnapshotView>> {
-    let failed = |child: &&Arc<SnapshotView>| {
-        child.phase() == Some(SnapshotPhase::Failed) && child.metadata.deletion_timestamp.is_none()
-    };
     let runs: Vec<FailedRun> = children
         .iter()
-        .filter(failed)
+        .filter(|child| child.phase() == Some(SnapshotPhase::Failed))
+        .filter(|child| child.metadata.deletion_timestamp.is_none())
         .map(|child| {
             let timing = child.status.as_ref().and_then(|s| s.timing.as_ref());
             let created = child.metadata.creation_timestamp.as_ref().map(|t| t.0);
@@ -31,18 +29,18 @@ pub fn beyond(children: &[Arc<SnapshotView>], limit: Option<u32>) -> Vec<Arc<Sna
             }
         })
         .collect();
-    let uids = beyond_limit(&runs, limit);
-    let find = |uid: &String| children.iter().find(|child| child.uid() == uid).cloned();
-    uids.iter().filter_map(find).collect()
+
+    beyond_limit(&runs, limit)
+        .iter()
+        .filter_map(|uid| children.iter().find(|child| child.uid() == uid).cloned())
+        .collect()
 }
 
 /// Deletes the Snapshots. Those that conflict or are rejected are left for the next reconcile.
 pub async fn prune(ctx: &Context, runs: &[Arc<SnapshotView>]) -> Result<(), Error> {
     for run in runs {
-        match prune::delete(ctx, run, "failed-history", None)
-            .await
-            .map_err(Error::from)
-        {
+        let result = prune::delete(ctx, run, prune::BY_FAILED_HISTORY, None).await;
+        match result.map_err(Error::from) {
             Ok(()) | Err(Error::Conflict) => {}
             Err(error) if error.is_rejection() => {
                 tracing::warn!(snapshot = %run.key(), %error, "cannot delete a failed Snapshot; skipping it");

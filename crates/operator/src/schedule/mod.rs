@@ -22,7 +22,13 @@ use holdfast_runtime::queue::Next;
 use kube::ResourceExt;
 use std::time::Duration;
 
+/// Gives the cache time to see a write.
+const REQUEUE_SOON: Next = Next::After(Duration::from_secs(1));
+
 /// Reconciles one SnapshotSchedule.
+///
+/// # Errors
+/// Fails if an API request fails, the schedule has changed or leadership is lost. An invalid spec goes to the conditions.
 pub async fn reconcile(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
     let Some(schedule) = ctx.cache.schedule(key) else {
         ctx.metrics.schedule_stalled(key, None);
@@ -31,12 +37,13 @@ pub async fn reconcile(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
     if schedule.metadata.deletion_timestamp.is_some() {
         return cleanup::finalize(ctx, key).await;
     }
+
     if !ctx.cache.is_synced() {
         return Ok(Next::AwaitChange);
     }
     if !schedule.finalizers().iter().any(|f| f == SCHEDULE_FINALIZER) {
         ctx.writer.add_finalizer(&*schedule, SCHEDULE_FINALIZER).await?;
-        return Ok(Next::After(Duration::from_secs(1)));
+        return Ok(REQUEUE_SOON);
     }
 
     let now = ctx.clock.now();
@@ -45,10 +52,12 @@ pub async fn reconcile(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
     let plan =
         timetable.and_then(|times| decide(&observed.facts, times, now).map_err(|e| e.at("spec.schedule")));
     tracing::debug!(?plan, "planned the schedule");
+
     let applied = match plan {
         Ok(plan) => act::apply(ctx, key, &observed, plan, now).await,
         Err(message) => return report::stalled(ctx, &observed, Reason::InvalidSchedule, &message, now).await,
     };
+
     // No Snapshot exists that could report this.
     if let Err(error) = &applied
         && error.is_rejection()

@@ -48,6 +48,7 @@ pub struct ScheduledPolicy {
 pub fn observe(ctx: &Context, key: &ObjectKey, schedule: Arc<SnapshotSchedule>) -> ObservedSchedule {
     let uid = schedule.metadata.uid.clone().unwrap_or_default();
     let policies = policies(ctx, key, &schedule);
+
     // Most Snapshots belong to both the schedule and a policy, and a single lookup decodes them once.
     let terms = policies
         .iter()
@@ -60,6 +61,7 @@ pub fn observe(ctx: &Context, key: &ObjectKey, schedule: Arc<SnapshotSchedule>) 
         }
         by_policy.entry(view.policy()).or_default().push(view);
     }
+
     let policies_suspended = !policies.is_empty() && policies.iter().all(|policy| is_suspended(ctx, policy));
     let effective = defaults::effective(ctx, &schedule, &policies);
     let created_at = schedule
@@ -77,16 +79,20 @@ pub fn observe(ctx: &Context, key: &ObjectKey, schedule: Arc<SnapshotSchedule>) 
         jitter: _,
         timezone: _,
     } = &schedule.spec.schedule;
+
     let status = schedule.status.clone().unwrap_or_default();
     let next = status.next_schedule.as_ref();
     let slot = next.map_or(created_at, |s| s.at);
-    let health = policies.iter().flat_map(|policy| {
-        let snapshots = by_policy
-            .remove(&Some(ObjectKey::of(&**policy)))
-            .unwrap_or_default();
-        health::of_targets(ctx, policy, &snapshots, ctx.clock.now())
-    });
-    let health = health.collect();
+    let health = policies
+        .iter()
+        .flat_map(|policy| {
+            let snapshots = by_policy
+                .remove(&Some(ObjectKey::of(&**policy)))
+                .unwrap_or_default();
+            health::of_targets(ctx, policy, &snapshots, ctx.clock.now())
+        })
+        .collect();
+
     let ready: Vec<ScheduledPolicy> = policies
         .into_iter()
         .filter(|p| is_ready(p))
@@ -96,8 +102,7 @@ pub fn observe(ctx: &Context, key: &ObjectKey, schedule: Arc<SnapshotSchedule>) 
             target,
         })
         .collect();
-    let runs =
-        |member: &ScheduledPolicy| count(&member.children, &scheduled_name(&schedule, &member.target, slot));
+
     let facts = ScheduleFacts {
         created_at,
         suspend: *suspend,
@@ -109,11 +114,17 @@ pub fn observe(ctx: &Context, key: &ObjectKey, schedule: Arc<SnapshotSchedule>) 
             ConcurrencyPolicy::Replace => Concurrency::Replace,
             ConcurrencyPolicy::Unknown => Concurrency::Unknown,
         },
-        policies: ready.iter().map(runs).collect(),
+        policies: ready
+            .iter()
+            .map(|member| {
+                count_unfinished(&member.children, &scheduled_name(&schedule, &member.target, slot))
+            })
+            .collect(),
         recorded_slot: next.map(|s| s.at),
         last: status.last_schedule.as_ref().map(|s| s.at),
         timetable_changed: next.is_some_and(|s| !same_timetable(s, times, &effective)),
     };
+
     let timetable = timetable(&schedule, &effective, &uid);
     ObservedSchedule {
         schedule,
@@ -152,12 +163,13 @@ fn policies(ctx: &Context, key: &ObjectKey, schedule: &SnapshotSchedule) -> Vec<
 }
 
 fn is_suspended(ctx: &Context, policy: &Arc<SnapshotPolicy>) -> bool {
-    let is_paused = |target: &Target| {
-        let repository = target.repository_key().and_then(|key| ctx.cache.repository(&key));
-        repository.is_some_and(|view| view.spec.suspend) || target.is_retired(&ctx.cache)
-    };
     let all = targets::of(&ctx.cache, policy);
-    policy.spec.suspend || (!all.is_empty() && all.iter().all(is_paused))
+    policy.spec.suspend || (!all.is_empty() && all.iter().all(|target| is_paused(ctx, target)))
+}
+
+fn is_paused(ctx: &Context, target: &Target) -> bool {
+    let repository = target.repository_key().and_then(|key| ctx.cache.repository(&key));
+    repository.is_some_and(|view| view.spec.suspend) || target.is_retired(&ctx.cache)
 }
 
 fn is_ready(policy: &SnapshotPolicy) -> bool {
@@ -171,11 +183,14 @@ fn children_of(
     children: &[Arc<SnapshotView>],
 ) -> Vec<Arc<SnapshotView>> {
     let selects = schedule.spec.policy_selector.is_some();
-    let is_of = |child: &&Arc<SnapshotView>| {
-        let named = child.spec.policy_ref.as_ref().map(|p| &p.name);
-        (!selects || named == target.policy.metadata.name.as_ref()) && target.covers(child)
-    };
-    children.iter().filter(is_of).cloned().collect()
+    children
+        .iter()
+        .filter(|child| {
+            let named = child.spec.policy_ref.as_ref().map(|p| &p.name);
+            (!selects || named == target.policy.metadata.name.as_ref()) && target.covers(child)
+        })
+        .cloned()
+        .collect()
 }
 
 fn timetable(schedule: &SnapshotSchedule, effective: &Effective, uid: &str) -> Result<Timetable, String> {
@@ -187,6 +202,7 @@ fn timetable(schedule: &SnapshotSchedule, effective: &Effective, uid: &str) -> R
             .collect::<Vec<_>>()
             .join("; "));
     }
+
     let times = &schedule.spec.schedule;
     let timezone = effective.timezone.as_deref();
     let jitter = effective.jitter.as_deref();
@@ -208,7 +224,7 @@ fn same_timetable(slot: &Slot, times: &ScheduleTimes, effective: &Effective) -> 
 
 /// Counts unfinished Snapshots other than `slot_name`. A Snapshot that lost its status never runs and does not
 /// count. Neither does one that waits for a retry, because the next run ends its retries.
-fn count(children: &[Arc<SnapshotView>], slot_name: &str) -> Runs {
+fn count_unfinished(children: &[Arc<SnapshotView>], slot_name: &str) -> Runs {
     let mut runs = Runs::default();
     let others = children
         .iter()

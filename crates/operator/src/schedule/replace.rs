@@ -31,10 +31,11 @@ pub async fn apply(
     new: &str,
 ) -> Result<(), Error> {
     for run in running(runs, new) {
-        match prune::delete(ctx, run, "replaced-run", None).await {
+        match prune::delete(ctx, run, prune::BY_REPLACED_RUN, None).await {
             Err(WriteError::Gone) => continue,
             result => result?,
         }
+
         let note = format!(
             "The running Snapshot {} was replaced by {new} (concurrencyPolicy: Replace). Any data \
              that it wrote stays in the repository.",

@@ -28,6 +28,7 @@ pub async fn stalled(
 ) -> Result<Next, Error> {
     ctx.metrics
         .schedule_stalled(&ObjectKey::of(&*observed.schedule), Some(true));
+
     let generation = observed.schedule.metadata.generation;
     write_status(ctx, observed, |status| {
         status.observed_generation = generation;
@@ -68,7 +69,6 @@ pub fn slot_of(observed: &ObservedSchedule, at: Timestamp) -> Slot {
 /// Patches the status if `change` modifies it.
 pub async fn write_status(
     ctx: &Context,
-
     observed: &ObservedSchedule,
     change: impl FnOnce(&mut SnapshotScheduleStatus),
 ) -> Result<(), Error> {
@@ -85,14 +85,13 @@ pub async fn write_status(
 /// Records the plan in the status.
 pub async fn report(
     ctx: &Context,
-
     observed: &ObservedSchedule,
     plan: &SchedulePlan,
     now: Timestamp,
 ) -> Result<(), Error> {
     let generation = observed.schedule.metadata.generation;
     let next_slot = slot_of(observed, plan.next_slot);
-    let (failures, succeeded) = history(&observed.children);
+    let RunHistory { failures, succeeded } = history(&observed.children);
     let Readiness {
         mut ready,
         mut reason,
@@ -102,8 +101,11 @@ pub async fn report(
         && !observed.facts.suspend
         && let Some((state, problem)) = problem(observed)
     {
-        (ready, reason, message) = (false, state, problem);
+        ready = false;
+        reason = state;
+        message = problem;
     }
+
     let is_retired = !observed.health.is_empty() && observed.health.iter().all(|pvc| pvc.entry.retired);
     ctx.metrics
         .schedule_stalled(&ObjectKey::of(&*observed.schedule), Some(!ready && !is_retired));
@@ -114,6 +116,7 @@ pub async fn report(
         message =
             "No backups run, because the schedule's policies or their repositories are suspended, or their PVCs are retired.".into();
     }
+
     write_status(ctx, observed, |status| {
         if let Some(slot) = plan.run {
             status.last_schedule = Some(slot_of(observed, slot));
@@ -124,21 +127,12 @@ pub async fn report(
         } else if observed.facts.timetable_changed || status.active_since.is_none() {
             status.active_since = Some(now);
         }
+
         status.consecutive_failures = failures;
         if let Some(snapshot) = succeeded {
-            let at = snapshot.metadata.creation_timestamp.as_ref().map_or(now, |t| t.0);
-            let known = status
-                .last_successful_schedule
-                .as_ref()
-                .and_then(|s| s.snapshot_ref.as_ref());
-            let name = snapshot.metadata.name.clone().unwrap_or_default();
-            if known.is_none_or(|k| k.name != name) {
-                status.last_successful_schedule = Some(Slot {
-                    snapshot_ref: Some(LocalRef { name }),
-                    ..slot_of(observed, at)
-                });
-            }
+            record_success(status, observed, snapshot, now);
         }
+
         status.observed_generation = generation;
 
         let list = &mut status.conditions;
@@ -153,6 +147,28 @@ pub async fn report(
     .await
 }
 
+/// Sets `status.lastSuccessfulSchedule`, unless it already names the Snapshot.
+fn record_success(
+    status: &mut SnapshotScheduleStatus,
+    observed: &ObservedSchedule,
+    snapshot: &SnapshotView,
+    now: Timestamp,
+) {
+    let at = snapshot.metadata.creation_timestamp.as_ref().map_or(now, |t| t.0);
+    let known = status
+        .last_successful_schedule
+        .as_ref()
+        .and_then(|s| s.snapshot_ref.as_ref());
+    let name = snapshot.metadata.name.clone().unwrap_or_default();
+
+    if known.is_none_or(|k| k.name != name) {
+        status.last_successful_schedule = Some(Slot {
+            snapshot_ref: Some(LocalRef { name }),
+            ..slot_of(observed, at)
+        });
+    }
+}
+
 /// The reason and message of the first problem that shows that the schedule produces no backups.
 fn problem(observed: &ObservedSchedule) -> Option<(Reason, String)> {
     let mut problems = observed.health.iter().flat_map(|target| &target.entry.problems);
@@ -165,6 +181,7 @@ fn problem(observed: &ObservedSchedule) -> Option<(Reason, String)> {
         ]
         .into_iter()
         .find(|reason| problem.reason == *reason || problem.cause.as_deref() == Some(reason.as_str()))?;
+
         let details = match &problem.snapshot {
             Some(name) => {
                 let child = observed
@@ -211,6 +228,7 @@ fn report_flags(
             "spec.policySelector matches too many policies for one schedule.",
         ),
     ];
+
     for (kind, active, reason, message) in flags {
         let was = conditions::is_true(list, kind);
         if active {
@@ -237,17 +255,27 @@ fn report_flags(
     }
 }
 
-/// The number of failures since the last success, and that successful Snapshot.
-fn history(children: &[std::sync::Arc<SnapshotView>]) -> (u32, Option<&SnapshotView>) {
+struct RunHistory<'a> {
+    /// The number of failures since the last success.
+    failures: u32,
+    /// The last successful Snapshot.
+    succeeded: Option<&'a SnapshotView>,
+}
+
+fn history(children: &[std::sync::Arc<SnapshotView>]) -> RunHistory<'_> {
     let mut ended: Vec<&SnapshotView> = children
         .iter()
         .map(AsRef::as_ref)
         .filter(|c| c.phase() == Some(SnapshotPhase::Succeeded) || c.is_failing())
         .collect();
     ended.sort_by(|a, b| b.metadata.creation_timestamp.cmp(&a.metadata.creation_timestamp));
+
     let failures = ended.iter().take_while(|c| c.is_failing()).count();
     let succeeded = ended
         .into_iter()
         .find(|c| c.phase() == Some(SnapshotPhase::Succeeded));
-    (u32::try_from(failures).unwrap_or(u32::MAX), succeeded)
+    RunHistory {
+        failures: u32::try_from(failures).unwrap_or(u32::MAX),
+        succeeded,
+    }
 }

@@ -2,7 +2,6 @@
 //! (`docs/design/backups.md#retries`).
 
 use super::observe::ScheduledPolicy;
-use crate::cache::views::SnapshotView;
 use crate::context::{Context, Error};
 use crate::jobs::backup;
 use jiff::Timestamp;
@@ -16,11 +15,9 @@ pub async fn end(
     successor: &str,
     now: Timestamp,
 ) -> Result<(), Error> {
-    let is_waiting = |child: &SnapshotView| {
-        child.awaits_retry_until().is_some() && child.metadata.deletion_timestamp.is_none()
-    };
     for child in &member.children {
-        if is_waiting(child) && child.name_any() != successor {
+        let is_waiting = child.awaits_retry_until().is_some() && child.metadata.deletion_timestamp.is_none();
+        if is_waiting && child.name_any() != successor {
             match backup::give_up(ctx, child, "the next backup is due", now).await {
                 Err(error) if error.is_rejection() => {
                     tracing::warn!(snapshot = %child.key(), %error, "cannot end the retries of a Snapshot");

@@ -113,11 +113,11 @@ fn unidentified_snapshot_object_pauses_adoption() {
         // Restored without a status.
         (
             Box::new(|v| _ = v.as_object_mut().unwrap().remove("status")),
-            Some(PauseReason::NoStatus(key.clone(), false)),
+            Some(PauseReason::StatusPending(key.clone())),
         ),
         (
             Box::new(|v| v["status"] = json!({ "conditions": lost.clone() })),
-            Some(PauseReason::NoStatus(key.clone(), true)),
+            Some(PauseReason::StatusLost(key.clone())),
         ),
         // Written by an operator that did not record the start time.
         (

@@ -19,6 +19,8 @@ use std::collections::{BTreeMap, HashSet};
 const MISSING_FOR: SignedDuration = SignedDuration::from_hours(24);
 /// Tolerated skew between the operator's clock (entries) and the API server's (scan start).
 const CLOCK_SKEW: SignedDuration = SignedDuration::from_mins(10);
+/// The length of the engines' longest snapshot IDs.
+const MAX_ID_LENGTH: usize = 64;
 
 /// The settings of a deleted Snapshot object whose data was retained.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -51,8 +53,11 @@ pub struct Entry {
 impl Entry {
     /// Whether both entries have the same object and settings, ignoring timestamps.
     pub fn has_same_settings(&self, other: &Self) -> bool {
-        (self.policy, self.pinned, self.cascade) == (other.policy, other.pinned, other.cascade)
-            && (&self.policy_uid, &self.snapshot_uid) == (&other.policy_uid, &other.snapshot_uid)
+        self.policy == other.policy
+            && self.pinned == other.pinned
+            && self.cascade == other.cascade
+            && self.policy_uid == other.policy_uid
+            && self.snapshot_uid == other.snapshot_uid
     }
 
     /// Merges two entries for one snapshot, keeping the stricter settings and the newer UIDs.
@@ -94,13 +99,20 @@ impl Entry {
 /// Returns the deletion policy that protects data more.
 #[must_use]
 pub fn stricter(first: DeletionPolicy, other: DeletionPolicy) -> DeletionPolicy {
-    let rank = |policy: DeletionPolicy| match policy {
+    if strictness(first) >= strictness(other) {
+        first
+    } else {
+        other
+    }
+}
+
+fn strictness(policy: DeletionPolicy) -> u8 {
+    match policy {
         DeletionPolicy::Delete => 0,
         DeletionPolicy::Orphan => 1,
         DeletionPolicy::Retain => 2,
         DeletionPolicy::Unknown => 3,
-    };
-    if rank(first) >= rank(other) { first } else { other }
+    }
 }
 
 /// The entries in one ConfigMap, by [`entry_key`].
@@ -133,11 +145,13 @@ impl Entries {
         for (key, entry) in shards.iter().chain(&unknown).flat_map(|shard| &shard.value.0) {
             entry.clone().merge_into(&mut entries, key);
         }
+
         for entry in entries.values() {
             if let Some(fingerprint) = &entry.fingerprint {
                 entry.clone().merge_into(&mut fingerprints, fingerprint);
             }
         }
+
         Self {
             shards,
             unknown,
@@ -172,7 +186,7 @@ impl Entries {
 /// Snapshot record any ID.
 #[must_use]
 pub fn entry_key(id: &str) -> String {
-    if id.len() <= 64 {
+    if id.len() <= MAX_ID_LENGTH {
         id.to_owned()
     } else {
         hex::encode(Sha256::digest(id))
@@ -279,19 +293,22 @@ pub fn expiry(
     if recorded.ids.contains(key) || (!is_listed && recorded.has_fingerprint(entry)) {
         return Expiry::Remove;
     }
-    let missing = |since: Option<Timestamp>| {
-        Expiry::Update(Box::new(Entry {
-            missing_since: since,
-            ..entry.clone()
-        }))
+
+    let is_present = is_listed || listed.has_fingerprint(entry);
+    let missing_since = match entry.missing_since {
+        _ if is_present => None,
+        Some(since) if started.duration_since(since) >= MISSING_FOR => return Expiry::Remove,
+        Some(since) => Some(since),
+        None => Some(started),
     };
-    match (is_listed || listed.has_fingerprint(entry), entry.missing_since) {
-        (true, None) => Expiry::Keep,
-        (true, Some(_)) => missing(None),
-        (false, None) => missing(Some(started)),
-        (false, Some(since)) if started.duration_since(since) >= MISSING_FOR => Expiry::Remove,
-        (false, Some(_)) => Expiry::Keep,
+
+    if missing_since == entry.missing_since {
+        return Expiry::Keep;
     }
+    Expiry::Update(Box::new(Entry {
+        missing_since,
+        ..entry.clone()
+    }))
 }
 
 #[cfg(test)]

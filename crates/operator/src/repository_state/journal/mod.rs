@@ -64,6 +64,7 @@ impl<'a> Journal<'a> {
         let accepted = since.filter(|since| token == Some(&time_value(*since)));
         // Condition times are truncated to seconds.
         let accepted_until = accepted.map(|at| at + SignedDuration::from_secs(1));
+
         Ok(Self {
             entries,
             repository,
@@ -111,6 +112,7 @@ impl<'a> Journal<'a> {
             let message = "A user accepted that the record of retained backups is incomplete.";
             set_complete(status, Reason::Acknowledged, message, until, now);
         }
+
         if let Some(until) = all_recorded_at {
             let message = "Every backup in the repository has a Snapshot object.";
             set_complete(status, Reason::AsExpected, message, until, now);
@@ -123,6 +125,7 @@ impl<'a> Journal<'a> {
         let Some(until) = self.accepted_until.max(all_recorded_at) else {
             return Ok(());
         };
+
         let mut lease = DeletionLease::read(ctx, self.repository.unique_id().unwrap_or_default()).await?;
         if lease.journal_gap().is_none_or(|at| at >= until) {
             return Ok(());
@@ -165,6 +168,7 @@ fn set_incomplete(status: &mut RepositoryStatus, view: &RepositoryView, cause: &
          settings, run: {}, then request a scan.",
         Approval::IncompleteJournal.command(view.key.namespace(), &object, &time_value(at)),
     );
+
     // Re-created so that its time is that of the latest gap, which earlier scans and acceptances do not cover.
     let list = &mut status.conditions;
     let kind = JOURNAL_INCOMPLETE;

@@ -39,6 +39,21 @@ pub struct WriteReport {
     pub config_maps: BTreeMap<String, Vec<String>>,
 }
 
+/// Identifies one shard of a repository's journal.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct ShardId {
+    unique_id: String,
+    number: u8,
+}
+
+/// The result of writing to one shard.
+struct ShardWrite {
+    unique_id: String,
+    uids: Vec<String>,
+    /// The names of the ConfigMaps that hold the entries.
+    result: Result<Vec<String>, Error>,
+}
+
 /// The entries to write to one shard.
 #[derive(Default)]
 struct Pending {
@@ -59,25 +74,29 @@ pub async fn load(ctx: &Context, unique_id: &str) -> Result<Entries, Error> {
 
 /// Writes the entries. Fails only if leadership is lost; other errors are in the report.
 pub async fn record(ctx: &Context, entries: Vec<NewEntry>) -> Result<WriteReport, Error> {
-    let mut shards: BTreeMap<(String, u8), Pending> = BTreeMap::new();
+    let mut shards: BTreeMap<ShardId, Pending> = BTreeMap::new();
     for new in entries {
         let key = entry_key(&new.snapshot_id);
-        let pending = shards.entry((new.unique_id, shard_number(&key))).or_default();
+        let shard = ShardId {
+            unique_id: new.unique_id,
+            number: shard_number(&key),
+        };
+        let pending = shards.entry(shard).or_default();
         pending.uids.push(new.entry.snapshot_uid.clone());
         new.entry.merge_into(&mut pending.entries, &key);
     }
-    let write = |((unique_id, number), pending): ((String, u8), Pending)| async move {
-        let mut retries = 0..RETRIES;
-        loop {
-            match write_shard(ctx, &unique_id, number, pending.entries.clone()).await {
-                Err(error @ (Error::Conflict | Error::Api(_)))
-                    if !error.is_rejection() && retries.next().is_some() => {}
-                result => return (unique_id, pending.uids, result),
-            }
-        }
-    };
+    let writes = shards
+        .into_iter()
+        .map(|(shard, pending)| write_with_retries(ctx, shard, pending))
+        .collect();
+
     let mut report = WriteReport::default();
-    for (unique_id, uids, result) in run_all(shards.into_iter().map(write).collect()).await {
+    for ShardWrite {
+        unique_id,
+        uids,
+        result,
+    } in run_all(writes).await
+    {
         if let Err(error) = &result {
             tracing::warn!(snapshots = uids.len(), %error, "cannot record retained backups");
         }
@@ -89,6 +108,25 @@ pub async fn record(ctx: &Context, entries: Vec<NewEntry>) -> Result<WriteReport
         }
     }
     Ok(report)
+}
+
+async fn write_with_retries(ctx: &Context, shard: ShardId, pending: Pending) -> ShardWrite {
+    let mut retries = 0;
+    loop {
+        let result = write_shard(ctx, &shard.unique_id, shard.number, pending.entries.clone()).await;
+        if retries == RETRIES || !result.as_ref().is_err_and(is_transient) {
+            return ShardWrite {
+                unique_id: shard.unique_id,
+                uids: pending.uids,
+                result,
+            };
+        }
+        retries += 1;
+    }
+}
+
+fn is_transient(error: &Error) -> bool {
+    matches!(error, Error::Conflict | Error::Api(_)) && !error.is_rejection()
 }
 
 /// Returns the names of the ConfigMaps that now hold the entries.
@@ -104,16 +142,21 @@ async fn write_shard(
         let key = Key::new(unique_id, format!("{number:x}-{part}"));
         let existing = store.get(&key).await?;
         let count = remaining.len();
+
         let mut shard = existing.as_ref().map(|e| e.value.clone()).unwrap_or_default();
         remaining = insert(&mut shard, remaining)?;
         if existing.as_ref().is_none_or(|e| e.value != shard) {
             store.put(&key, existing.as_ref(), &shard).await?;
         }
-        used.extend((remaining.len() < count).then(|| key.config_map::<Shard>()));
+
+        if remaining.len() < count {
+            used.push(key.config_map::<Shard>());
+        }
         if remaining.is_empty() {
             return Ok(used);
         }
     }
+
     let full = kube::core::Status::failure("all ConfigMaps for retained backups are full", "TooLarge");
     Err(kube::Error::Api(full.with_code(413).boxed()).into())
 }
@@ -138,6 +181,7 @@ pub async fn expire(
                     true
                 }
             });
+
         if shard != stored.value {
             match ctx.store().put(&stored.key, Some(stored), &shard).await {
                 Err(Error::Conflict) => {}
@@ -148,9 +192,13 @@ pub async fn expire(
     Ok(())
 }
 
+/// The number of bytes that an entry takes in a ConfigMap.
+fn entry_size(key: &str, entry: &Entry) -> serde_json::Result<usize> {
+    Ok(serde_json::to_vec(&(key, entry))?.len())
+}
+
 /// Adds the entries that fit to the shard, and returns the others.
 fn insert(shard: &mut Shard, entries: BTreeMap<String, Entry>) -> Result<BTreeMap<String, Entry>, Error> {
-    let size_of = |key: &str, entry: &Entry| serde_json::to_vec(&(key, entry)).map(|json| json.len());
     let mut size = serde_json::to_vec(shard)?.len();
     let mut overflow = BTreeMap::new();
     for (key, entry) in entries {
@@ -161,8 +209,9 @@ fn insert(shard: &mut Shard, entries: BTreeMap<String, Entry>) -> Result<BTreeMa
         if known.is_some_and(|known| known.has_same_settings(&merged)) {
             continue;
         }
-        let replaced = known.map_or(Ok(0), |known| size_of(&key, known))?;
-        let new_size = (size + size_of(&key, &merged)?).saturating_sub(replaced);
+
+        let replaced = known.map_or(Ok(0), |known| entry_size(&key, known))?;
+        let new_size = (size + entry_size(&key, &merged)?).saturating_sub(replaced);
         if new_size <= MAX_BYTES {
             size = new_size;
             shard.0.insert(key, merged);
