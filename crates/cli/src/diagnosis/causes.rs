@@ -20,8 +20,14 @@ use crate::client::object_name::ObjectName;
 enum Fact<'a> {
     /// The operator, and therefore every namespace, has this problem.
     Operator(Reason),
-    /// A policy, a repository or (`None`) a namespace has this problem, as seen from a namespace.
-    Shared(Option<&'a ObjectName>, Option<&'a str>, Reason),
+    /// A policy, a repository or a namespace has this problem.
+    Shared {
+        /// The policy or repository. `None` for a problem of the namespace itself.
+        owner: Option<&'a ObjectName>,
+        /// Where the problem is seen. `None` for a cluster-scoped object.
+        namespace: Option<&'a str>,
+        cause: Reason,
+    },
     /// An object reports a problem under this name.
     Reports(&'a ObjectName, FindingReason),
     /// A policy or repository cannot be used.
@@ -110,25 +116,28 @@ pub fn merge(index: &Index<'_>, mut findings: Vec<Finding>) -> Vec<Finding> {
             finding.related = index.related(object);
         }
     }
+
     let causes = causes(index, &findings);
     let mut merged = BTreeMap::new();
     let mut effects = Vec::new();
-    for (index, (finding, cause)) in findings.into_iter().zip(causes).enumerate() {
-        if cause == index {
-            merged.insert(index, finding);
+    for (position, (finding, cause)) in findings.into_iter().zip(causes).enumerate() {
+        if cause == position {
+            merged.insert(position, finding);
         } else {
             effects.push((cause, finding));
         }
     }
+
     for (cause, effect) in effects {
         if let Some(cause) = merged.get_mut(&cause) {
             cause.affected.push(effect);
         }
     }
+
     merged.into_values().collect()
 }
 
-/// Returns the index of the root cause of each finding. A root cause has its own index.
+/// Returns the position of the root cause of each finding. A root cause has its own position.
 fn causes(index: &Index<'_>, findings: &[Finding]) -> Vec<usize> {
     let subjects = findings.iter().map(|finding| Subject {
         finding,
@@ -137,20 +146,23 @@ fn causes(index: &Index<'_>, findings: &[Finding]) -> Vec<usize> {
     let mut subjects: Vec<_> = subjects.enumerate().collect();
     // An error never disappears behind a warning.
     subjects.sort_by_key(|(_, subject)| (subject.finding.severity, subject.depth()));
+
     let mut stated = BTreeMap::new();
     let mut causes = vec![0; findings.len()];
-    for (index, subject) in subjects {
+    for (position, subject) in subjects {
         let shared = subject.shared_problem(subject.finding.namespace());
         let explanations = subject.explanations();
         let earlier = explanations
             .iter()
             .chain(&shared)
             .find_map(|fact| stated.get(fact));
-        causes[index] = earlier.copied().unwrap_or(index);
+
+        causes[position] = earlier.copied().unwrap_or(position);
         for fact in shared.into_iter().chain(subject.own_facts()) {
-            stated.entry(fact).or_insert(causes[index]);
+            stated.entry(fact).or_insert(causes[position]);
         }
     }
+
     causes
 }
 
@@ -203,10 +215,11 @@ impl<'a> Subject<'a> {
         if reason.is(Reason::RestoreIncomplete) || (object.is::<Restore>() && self.object?.has_failed()) {
             return None;
         }
+
         let (origin, _) = ORIGINS.iter().find(|(_, reasons)| reasons.contains(&cause))?;
         let is_job_result =
             reason.is(Reason::BackupFailed) || self.object.and_then(AnyObject::failure).is_some();
-        let subject = match origin {
+        let owner = match origin {
             // A tenant can falsify the result of a failed Job.
             Origin::Operator if is_job_result => return None,
             Origin::Operator => return Some(Fact::Operator(cause)),
@@ -216,7 +229,12 @@ impl<'a> Subject<'a> {
             Origin::Repository => Some(related.repository.as_ref()?),
             Origin::Policy => Some(related.policy.as_ref()?),
         };
-        Some(Fact::Shared(subject, namespace, cause))
+
+        Some(Fact::Shared {
+            owner,
+            namespace,
+            cause,
+        })
     }
 
     /// The facts with which this finding explains others.
@@ -229,6 +247,7 @@ impl<'a> Subject<'a> {
             ..
         } = self.finding;
         let mut facts = vec![Fact::Reports(object, reason.clone())];
+
         let ready = self
             .object
             .and_then(|object| c::get(object.conditions(), c::READY));
@@ -237,11 +256,30 @@ impl<'a> Subject<'a> {
         {
             facts.push(Fact::NotReady(object));
         }
+
         if reason.is(Reason::BackupFailed) || reason.is(Reason::BackupBlocked) {
             facts.push(Fact::BackupsStopped(related));
             facts.extend(cause.map(|cause| Fact::OfBackups(related, cause)));
         }
+
         facts
+    }
+
+    /// The facts that the finding's policy or repository reports this problem.
+    fn reported_by_owners(&self, reason: impl Into<FindingReason>) -> Vec<Fact<'a>> {
+        let reason = reason.into();
+        let related = &self.finding.related;
+        let owners = related.policy.iter().chain(&related.repository);
+        owners.map(|owner| Fact::Reports(owner, reason.clone())).collect()
+    }
+
+    /// The fact that `owner` has this problem in the finding's namespace.
+    fn shared_fact(&self, owner: Option<&'a ObjectName>, cause: Reason) -> Fact<'a> {
+        Fact::Shared {
+            owner,
+            namespace: self.finding.namespace(),
+            cause,
+        }
     }
 
     /// The facts that explain this finding.
@@ -253,67 +291,56 @@ impl<'a> Subject<'a> {
             cause,
             ..
         } = self.finding;
-        let (policy, repository) = (related.policy.as_ref(), related.repository.as_ref());
-        let reported_by_owner = |name: FindingReason| {
-            policy
-                .into_iter()
-                .chain(repository)
-                .map(move |owner| Fact::Reports(owner, name.clone()))
-        };
+        let policy = related.policy.as_ref();
+        let repository = related.repository.as_ref();
         let no_operator = Fact::Operator(Reason::OperatorUnavailable);
+
         let mut facts = Vec::new();
         match cause {
             Some(Reason::NotReconciled) => facts.extend([no_operator, Fact::NotReady(object)]),
             Some(Reason::RestoreTestOverdue) => facts.push(no_operator),
             Some(Reason::BackupsOverdue | Reason::NoBackup) => {
-                let vanished = Fact::Shared(repository, self.finding.namespace(), Reason::SnapshotVanished);
-                let rejected = Fact::Shared(None, self.finding.namespace(), Reason::ApiRequestRejected);
+                let vanished = self.shared_fact(repository, Reason::SnapshotVanished);
+                let rejected = self.shared_fact(None, Reason::ApiRequestRejected);
                 facts.extend([Fact::BackupsStopped(related), vanished, rejected, no_operator]);
-                for lost in [Reason::RepositoryNotInitialized, Reason::RepositoryReplaced] {
-                    facts.extend(reported_by_owner(lost.into()));
-                }
+                facts.extend(self.reported_by_owners(Reason::RepositoryNotInitialized));
+                facts.extend(self.reported_by_owners(Reason::RepositoryReplaced));
             }
             Some(Reason::PolicyNotReady) => facts.extend(policy.map(Fact::NotReady)),
             Some(Reason::RepositoryNotReady | Reason::MaintenancePending | Reason::SnapshotVanished) => {
                 facts.extend(repository.map(Fact::NotReady))
             }
             Some(Reason::Suspended) if object.is::<Snapshot>() || object.is::<Maintenance>() => {
-                facts.extend(reported_by_owner(Reason::Suspended.into()))
+                facts.extend(self.reported_by_owners(Reason::Suspended))
             }
             Some(Reason::SnapshotDeletionHeld | Reason::MassDeletionBreaker) => {
-                facts.extend(
-                    [c::MASS_DELETION_HELD, c::EXPIRY_HELD]
-                        .into_iter()
-                        .flat_map(|hold| reported_by_owner(hold.into())),
-                );
+                facts.extend(self.reported_by_owners(c::MASS_DELETION_HELD));
+                facts.extend(self.reported_by_owners(c::EXPIRY_HELD));
                 // A tenant who may not read the repository sees the hold on the PVCs.
-                facts.push(Fact::Shared(
-                    repository,
-                    self.finding.namespace(),
-                    Reason::SnapshotDeletionHeld,
-                ));
+                facts.push(self.shared_fact(repository, Reason::SnapshotDeletionHeld));
             }
             Some(cause)
                 if reason.is(Reason::BackupBlocked)
                     || (reason.is(Reason::SnapshotsDamaged) && self.object.is_none()) =>
             {
-                facts.extend(reported_by_owner((*cause).into()))
+                facts.extend(self.reported_by_owners(*cause))
             }
             Some(cause) if object.is::<Snapshot>() || reason.is(Reason::BackupFailed) => {
                 facts.push(Fact::OfBackups(related, *cause))
             }
             Some(_) | None => {}
         }
+
         // A ClusterRepository has no namespace.
         facts.extend(self.shared_problem(None));
-        for (effect, cause) in [
-            (c::DELETION_BLOCKED, c::DELETION_JOBS_FAILING),
-            (c::ADOPTION_HELD, c::JOURNAL_INCOMPLETE),
-        ] {
-            if reason.is(effect) {
-                facts.extend(reported_by_owner(cause.into()));
-            }
+
+        if reason.is(c::DELETION_BLOCKED) {
+            facts.extend(self.reported_by_owners(c::DELETION_JOBS_FAILING));
         }
+        if reason.is(c::ADOPTION_HELD) {
+            facts.extend(self.reported_by_owners(c::JOURNAL_INCOMPLETE));
+        }
+
         facts
     }
 }

@@ -10,7 +10,7 @@ use serde_with::{DisplayFromStr, SerializeDisplay, serde_as};
 
 use crate::client::object_name::ObjectName;
 
-/// How urgent a finding is. The most urgent is the least.
+/// How urgent a finding is. Errors sort first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub enum Severity {
     /// Broken, or waiting for a user.

@@ -34,6 +34,7 @@ impl<'a> Index<'a> {
             .objects
             .iter()
             .map(|object| (object.object_name(), object));
+
         let mut unreachable = BTreeMap::new();
         let mut backups = BTreeMap::<_, Vec<_>>::new();
         for snapshot in inventory.iter::<Snapshot>() {
@@ -60,6 +61,7 @@ impl<'a> Index<'a> {
             .pvcs
             .iter()
             .filter_map(|pvc| Some((ObjectName::of(pvc), ScheduledBackups::of(&pvc.metadata)?)));
+
         Self {
             scheduled: scheduled.collect(),
             unreachable,
@@ -106,13 +108,16 @@ impl<'a> Index<'a> {
             let name = object.policy_name().or(source.map(|policy| policy.name.as_str()));
             name.map(|name| ObjectName::new::<SnapshotPolicy>(namespace, name))
         };
+
         let repository = if object.is_repository() {
             Some(object.object_name())
         } else {
-            let of_policy = || self.get(policy.as_ref()?)?.repository_ref();
-            let reference = object.repository_ref().or_else(of_policy);
+            let reference = object
+                .repository_ref()
+                .or_else(|| self.get(policy.as_ref()?)?.repository_ref());
             reference.map(|reference| ObjectName::repository(reference, namespace))
         };
+
         let pvc = pvc_of(object).map(|name| ObjectName::new::<PersistentVolumeClaim>(namespace, name));
         Related {
             policy,
@@ -128,6 +133,7 @@ pub fn pvc_of(object: &AnyObject) -> Option<&str> {
         let requested = snapshot.spec.pvc.as_ref().map(|pvc| pvc.name.as_str());
         return snapshots::pvc(snapshot).or(requested);
     }
+
     let target = &object.get::<Restore>()?.spec.target;
     let new = target.pvc.as_ref().map(|pvc| pvc.name.as_str());
     new.or(target.pvc_ref.as_ref().map(|pvc| pvc.name.as_str()))

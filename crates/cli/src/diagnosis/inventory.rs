@@ -124,14 +124,14 @@ impl Inventory {
         scope: &Scope,
         operator_namespace: &str,
     ) -> Result<Self> {
-        let read = || Self::read_for_report(connection, scope, operator_namespace);
-        let first = read().await?;
+        let first = Self::read_for_report(connection, scope, operator_namespace).await?;
         if !health::may_lag(&first, clock::now()) {
             return Ok(first);
         }
+
         drop(first);
         tokio::time::sleep(health::PUBLISHING_DELAY.unsigned_abs()).await;
-        read().await
+        Self::read_for_report(connection, scope, operator_namespace).await
     }
 
     /// Like [`Self::read`], but within a budget. `add` stores or omits each of Holdfast's objects, and charges the budget.
@@ -139,7 +139,7 @@ impl Inventory {
         connection: &Connection,
         scope: &Scope,
         budget: Budget,
-        mut add: impl FnMut(&mut Self, AnyObject),
+        add: impl FnMut(&mut Self, AnyObject),
     ) -> Result<Self> {
         let mut this = Self {
             budget,
@@ -147,7 +147,39 @@ impl Inventory {
             has_selector: scope.selector.is_some(),
             ..Self::default()
         };
+
+        this.read_objects(connection, scope, add).await?;
+        match scope.namespace(connection) {
+            Some(name) => this.read_namespace(connection, name).await?,
+            None => match namespaces::labels(connection).await {
+                Err(error) if failure::is_forbidden(&error) => {}
+                labels => this.namespace_labels = labels?,
+            },
+        }
+
+        this.quotas = this.optional(connection, scope).await?;
+        if scope.selector.is_none() {
+            let notes = this.notes.clone();
+            this.pvcs = this.optional(connection, scope).await?;
+            this.has_all_pvcs = this.notes == notes;
+        }
+
+        this.read_workloads(connection, scope).await?;
+        if scope.selector.is_some() {
+            this.drop_other_policies();
+        }
+        Ok(this)
+    }
+
+    /// Lists Holdfast's kinds, and passes each object to `add`.
+    async fn read_objects(
+        &mut self,
+        connection: &Connection,
+        scope: &Scope,
+        mut add: impl FnMut(&mut Self, AnyObject),
+    ) -> Result<()> {
         let mut installed = false;
+
         for kind in KINDS.iter() {
             let namespace = if kind.namespaced {
                 scope.namespace(connection)
@@ -159,10 +191,11 @@ impl Inventory {
             if kind.is::<SnapshotPolicy>() {
                 params.label_selector = scope.selector.clone();
             }
+
             let mut pages = Pages::new(kind.api(connection, namespace), params);
             let listed = loop {
                 let page = if kind.namespaced {
-                    this.budget.next_page(&mut pages).await
+                    self.budget.next_page(&mut pages).await
                 } else {
                     pages.next().await
                 };
@@ -170,74 +203,67 @@ impl Inventory {
                     break page.map(drop);
                 };
                 for object in page {
-                    add(&mut this, AnyObject::decode(kind, object));
+                    add(self, AnyObject::decode(kind, object));
                 }
             };
+
             match listed {
                 Ok(()) => installed = true,
                 // The chart can install backups or the quota alone.
                 Err(kube::Error::Api(status)) if status.code == 404 => {}
                 Err(error) if RequestInfo::forbidden(&error) && !kind.namespaced => {
-                    this.lacks_cluster_repositories |= kind.is::<ClusterRepository>();
-                    this.note_forbidden(plural);
+                    self.lacks_cluster_repositories |= kind.is::<ClusterRepository>();
+                    self.note_forbidden(plural);
                 }
                 Err(error) => return Err(objects::failed("list", plural, namespace, error)),
             }
         }
+
         if !installed {
             bail!("Holdfast is not installed: install the chart or choose another cluster with --context");
         }
+        Ok(())
+    }
+
+    /// Reads the labels of the selected namespace, and finds out which ClusterRepositories it may use.
+    async fn read_namespace(&mut self, connection: &Connection, name: &str) -> Result<()> {
+        if self.lacks_cluster_repositories {
+            self.usable_repositories = catalog::usable_repositories(connection).await?;
+        }
+
         // Lists in a missing namespace are empty, which would look healthy. Tenants may be forbidden to check.
         let namespaces: Api<Namespace> = Api::all(connection.client.clone());
-        if let Some(name) = scope.namespace(connection) {
-            if this.lacks_cluster_repositories {
-                this.usable_repositories = catalog::usable_repositories(connection).await?;
-            }
-            let found = namespaces.get_opt(name).await;
-            if matches!(found, Ok(None)) && health::missing_namespaces(&this).next().is_none() {
-                bail!("there is no namespace {name}: to list the namespaces, run `kubectl get namespaces`");
-            }
-            let labels = found.ok().flatten().map(|found| found.labels().clone());
-            // The operator's namespace runs the Jobs of every ClusterRepository.
-            if name != names::OPERATOR_NAMESPACE {
-                this.set_aside_unused_repositories(name, labels.as_ref());
-            }
-            this.namespace_labels
-                .extend(labels.map(|labels| (name.to_owned(), labels)));
-        } else {
-            match namespaces::labels(connection).await {
-                Err(error) if failure::is_forbidden(&error) => {}
-                labels => this.namespace_labels = labels?,
-            }
+        let found = namespaces.get_opt(name).await;
+        if matches!(found, Ok(None)) && health::missing_namespaces(self).next().is_none() {
+            bail!("there is no namespace {name}: to list the namespaces, run `kubectl get namespaces`");
         }
-        this.quotas = this.optional(connection, scope).await?;
-        if scope.selector.is_none() {
-            let notes = this.notes.clone();
-            this.pvcs = this.optional(connection, scope).await?;
-            this.has_all_pvcs = this.notes == notes;
+
+        let labels = found.ok().flatten().map(|found| found.labels().clone());
+        // The operator's namespace runs the Jobs of every ClusterRepository.
+        if name != names::OPERATOR_NAMESPACE {
+            self.set_aside_unused_repositories(name, labels.as_ref());
         }
-        this.read_workloads(connection, scope).await?;
-        if scope.selector.is_some() {
-            this.drop_other_policies();
-        }
-        Ok(this)
+        self.namespace_labels
+            .extend(labels.map(|labels| (name.to_owned(), labels)));
+        Ok(())
     }
 
     /// Reads the applications, their unfinished rollbacks and their restore tests.
     async fn read_workloads(&mut self, connection: &Connection, scope: &Scope) -> Result<()> {
-        match restore_test::find(
+        let found = restore_test::find(
             connection,
             scope.namespace(connection),
             self.typed(),
             &mut self.budget,
         )
-        .await
-        {
+        .await;
+        match found {
             Err(error) if failure::is_forbidden(&error) => {
                 self.note_forbidden("the cronjobs of restore tests");
             }
             tests => self.restore_tests = tests?,
         }
+
         self.read_applications::<Deployment>(connection, scope, |workload| workload.spec.as_ref()?.replicas)
             .await?;
         self.read_applications::<StatefulSet>(connection, scope, |workload| workload.spec.as_ref()?.replicas)
@@ -261,12 +287,14 @@ impl Inventory {
             let has_rollback = rollback_state::annotation(workload.meta()).is_some();
             has_rollback || !scope.all_namespaces || concerned.contains(&workload.namespace())
         };
+
         let kind = K::kind(&());
         for found in self.optional_where(connection, scope, is_needed).await? {
             self.rollbacks
                 .extend(Unfinished::of(&kind, found.meta(), replicas(&found)));
             self.applications.push(found.into());
         }
+
         Ok(())
     }
 
@@ -280,6 +308,7 @@ impl Inventory {
                 Some(shared) => catalog::may_use(shared, namespace, None),
                 None => object.is_repository() && object.meta().namespace.as_deref() == Some(namespace),
             });
+
         let recorded = self.usable_repositories.iter().flatten();
         usable
             .map(|object| (object.name_any(), catalog::listing(object, namespace)))
@@ -313,6 +342,7 @@ impl Inventory {
         if health::missing_namespaces(self).next().is_some() {
             return;
         }
+
         for (name, listing) in self.listings(namespace) {
             self.notes.extend(listing.cause().map(|cause| {
                 printable(&format!(
@@ -320,6 +350,7 @@ impl Inventory {
                 ))
             }));
         }
+
         if self.lacks_cluster_repositories && self.usable_repositories.is_none() {
             self.notes.push(format!(
                 "Not checked: whether all backups are listed. {}",
@@ -338,13 +369,17 @@ impl Inventory {
             };
             let reference = &spec.encryption.password_secret_ref;
             let namespace = object.meta().namespace.as_ref().or(reference.namespace.as_ref());
+            let Some(namespace) = namespace else {
+                continue;
+            };
             // A tenant writes the name, and it becomes part of a request's path.
-            let (Some(secret), Some(namespace)) = (word(&reference.name), namespace) else {
+            let Some(secret) = word(&reference.name) else {
                 continue;
             };
             if !conditions::is_true(object.conditions(), conditions::READY) {
                 continue;
             }
+
             let api = scoped::<Secret>(connection, Some(namespace));
             let password = MissingPassword {
                 repository: object.object_name(),
@@ -357,6 +392,7 @@ impl Inventory {
                 is_missing.then_some(password)
             });
         }
+
         let mut responses = futures::stream::iter(requests).buffered(CONCURRENT_GETS);
         while let Some(missing) = responses.next().await {
             self.missing_passwords.extend(missing);
@@ -381,6 +417,7 @@ impl Inventory {
         let namespace = scope.namespace(connection);
         let plural = K::plural(&());
         let pages = Pages::new(scoped::<K>(connection, namespace), ListParams::default());
+
         match self.budget.list(pages, keep).await {
             Err(error) if RequestInfo::forbidden(&error) => {
                 self.note_forbidden(&plural);
@@ -408,11 +445,14 @@ impl Inventory {
             .map(|reference| reference.name.clone())
             .chain(lost)
             .collect();
-        let may_use = |repository: &ClusterRepository| catalog::may_use(repository, namespace, labels);
+
         for object in std::mem::take(&mut self.objects) {
             if !object.kind.is::<ClusterRepository>() || used.contains(&object.name_any()) {
                 self.objects.push(object);
-            } else if object.get().is_some_and(may_use) {
+            } else if object
+                .get()
+                .is_some_and(|repository| catalog::may_use(repository, namespace, labels))
+            {
                 self.unused_repositories.push(object);
             }
         }
@@ -421,6 +461,7 @@ impl Inventory {
     fn drop_other_policies(&mut self) {
         let policies = self.iter::<SnapshotPolicy>();
         let selected: BTreeSet<_> = policies.map(|p| (p.namespace(), p.name_any())).collect();
+
         self.restore_tests
             .retain(|test| selected.contains(&(test.restore.namespace(), test.policy().to_owned())));
         self.objects.retain(|object| {
@@ -447,6 +488,7 @@ impl Inventory {
             let pvcs = policy.reported_pvcs().into_iter();
             covered.extend(pvcs.map(|pvc| (policy.namespace(), pvc.to_owned())));
         }
+
         for object in self.objects.iter().chain(&self.unused_repositories) {
             let backend = object.repository_spec().map(|spec| &spec.backend);
             let destination = object
@@ -457,6 +499,7 @@ impl Inventory {
                 .and_then(|backend| backend.storage().pvc_name());
             covered.extend(pvc.map(|name| (object.namespace(), name.to_owned())));
         }
+
         let uncovered = self.pvcs.iter().filter(|pvc| {
             // A ClusterRepository uses the PVC of that name in every namespace.
             let known = [pvc.namespace(), None]
@@ -475,6 +518,7 @@ impl Inventory {
         let backed_up: BTreeSet<_> = backups
             .map(|snapshot| (snapshot.metadata.namespace.as_deref(), snapshots::pvc(snapshot)))
             .collect();
+
         let mut pvcs = self.pvcs_without_policy();
         pvcs.retain(|pvc| {
             let namespace = pvc.metadata.namespace.as_deref();
@@ -516,19 +560,23 @@ impl Inventory {
             policy.metadata.namespace.as_deref() == Some(namespace)
                 && policy.metadata.deletion_timestamp.is_none()
         });
-        let belongs = |pvc: &str| {
-            self.workload_of(namespace, pvc)
-                .is_some_and(|user| user.name == workload)
-        };
+
         let named = policies.iter().find(|policy| policy.name_any() == workload);
         named
             .or_else(|| {
                 policies
                     .iter()
-                    .find(|policy| policy.reported_pvcs().into_iter().any(belongs))
+                    .find(|policy| self.covers_workload(policy, namespace, workload))
             })
             .copied()
             .or_else(|| self.policy_of_former_pvc(namespace, workload))
+    }
+
+    /// Whether the policy backs up a PVC that only this workload uses.
+    fn covers_workload(&self, policy: &SnapshotPolicy, namespace: &str, workload: &str) -> bool {
+        let pvcs = policy.reported_pvcs().into_iter();
+        pvcs.filter_map(|pvc| self.workload_of(namespace, pvc))
+            .any(|user| user.name == workload)
     }
 
     fn policy_of_former_pvc(&self, namespace: &str, workload: &str) -> Option<&SnapshotPolicy> {
@@ -537,6 +585,7 @@ impl Inventory {
             .pvcs
             .iter()
             .filter(|pvc| pvc.metadata.namespace == application.namespace);
+
         pvcs.find_map(|pvc| {
             let mount = ScheduledBackups::of(&pvc.metadata)?.mount?;
             if mount.workload != workload || application.pod_with(&pvc.name_any()).is_some() {
@@ -547,7 +596,7 @@ impl Inventory {
     }
 
     /// The Deployment or StatefulSet with this name.
-    pub fn application(&self, namespace: &str, name: &str) -> Option<&Application> {
+    fn application(&self, namespace: &str, name: &str) -> Option<&Application> {
         let mut all = self.applications.iter();
         all.find(|workload| workload.name == name && workload.namespace.as_deref() == Some(namespace))
     }

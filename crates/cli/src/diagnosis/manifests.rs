@@ -38,6 +38,7 @@ pub fn check(paths: &[PathBuf]) -> Result<(Vec<Finding>, Vec<String>)> {
         "the input has no {} objects: check the path",
         names::GROUP
     );
+
     let note = format!(
         "Checked {} objects. References to Secrets, PVCs and other objects were not checked.",
         checker.objects
@@ -48,6 +49,7 @@ pub fn check(paths: &[PathBuf]) -> Result<(Vec<Finding>, Vec<String>)> {
 impl Checker {
     fn path(&mut self, path: &Path) -> Result<()> {
         let unreadable = || format!("cannot read {}", path.display());
+
         if path == Path::new("-") {
             self.text(STDIN, &std::io::read_to_string(std::io::stdin())?);
         } else if path.is_dir() {
@@ -55,13 +57,10 @@ impl Checker {
                 .with_context(unreadable)?
                 .collect::<Result<Vec<_>, _>>()?;
             entries.sort_by_key(fs::DirEntry::path);
+
             for entry in entries {
                 let path = entry.path();
-                if entry.file_type()?.is_dir()
-                    || path
-                        .extension()
-                        .is_some_and(|e| e == "yaml" || e == "yml" || e == "json")
-                {
+                if entry.file_type()?.is_dir() || is_manifest(&path) {
                     self.path(&path)?;
                 }
             }
@@ -69,6 +68,7 @@ impl Checker {
             let bytes = fs::read(path).with_context(unreadable)?;
             self.text(&path.display().to_string(), &String::from_utf8_lossy(&bytes));
         }
+
         Ok(())
     }
 
@@ -77,8 +77,13 @@ impl Checker {
         if !text.contains(names::GROUP) {
             return;
         }
+
         match serde_saphyr::from_str_multiple::<Value, Vec<Value>>(text) {
-            Ok(documents) => documents.iter().for_each(|document| self.object(file, document)),
+            Ok(documents) => {
+                for document in &documents {
+                    self.object(file, document);
+                }
+            }
             Err(error) => {
                 // Later lines quote the file, which may contain Secrets.
                 let error = error.to_string();
@@ -100,7 +105,10 @@ impl Checker {
 
     fn object(&mut self, file: &str, object: &Value) {
         if let Some(items) = object["items"].as_array() {
-            return items.iter().for_each(|item| self.object(file, item));
+            for item in items {
+                self.object(file, item);
+            }
+            return;
         }
         if !object["apiVersion"]
             .as_str()
@@ -108,37 +116,38 @@ impl Checker {
         {
             return;
         }
+
         self.objects += 1;
         let messages: Vec<String> = match manifest::violations(object) {
             Ok(violations) => violations.into_iter().map(|violation| violation.0).collect(),
             Err(error) => vec![error.to_string()],
         };
-        let [kind, name] =
-            [&object["kind"], &object["metadata"]["name"]].map(|field| field.as_str().unwrap_or("?"));
-        let finding = |severity, reason: Reason, message: &str| {
-            Finding::new(
-                severity,
-                &ObjectName::file(file),
-                reason,
-                &format!("{kind} {name}: {message}"),
-            )
-        };
-        let steps = || edit(file).into_iter().chain([explain(kind)]);
+
+        let kind = object["kind"].as_str().unwrap_or("?");
+        let name = object["metadata"]["name"].as_str().unwrap_or("?");
+        let location = ObjectName::file(file);
+        let steps: Vec<_> = edit(file).into_iter().chain([explain(kind)]).collect();
+
         let has_variables = object["spec"].to_string().contains("${");
         for message in &messages {
             let render = has_variables
                 .then(|| check_output(RENDER_FLUX, "substitutes the ${...} variables of the spec first"));
-            self.findings.push(
-                finding(Severity::Error, Reason::InvalidSpec, message)
-                    .with(render)
-                    .with(steps()),
-            );
+            let message = format!("{kind} {name}: {message}");
+            let finding = Finding::new(Severity::Error, &location, Reason::InvalidSpec, &message);
+            self.findings.push(finding.with(render).with(steps.clone()));
         }
+
         for message in kopiur_differences(kind, &object["spec"]) {
-            self.findings
-                .push(finding(Severity::Warning, Reason::DiffersFromKopiur, message).with(steps()));
+            let message = format!("{kind} {name}: {message}");
+            let finding = Finding::new(Severity::Warning, &location, Reason::DiffersFromKopiur, &message);
+            self.findings.push(finding.with(steps.clone()));
         }
     }
+}
+
+fn is_manifest(path: &Path) -> bool {
+    path.extension()
+        .is_some_and(|extension| extension == "yaml" || extension == "yml" || extension == "json")
 }
 
 /// The command that checks the manifests which the command `render` prints.
@@ -148,38 +157,45 @@ fn check_output(render: &str, note: &str) -> Step {
 
 /// Explains each part of a spec that is accepted, but means something else in Kopiur (`docs/reference/kopiur-differences.md`).
 fn kopiur_differences(kind: &str, spec: &Value) -> Vec<&'static str> {
-    let options = &spec["options"];
-    let sources = spec["sources"].as_array().map_or(&[][..], Vec::as_slice);
-    let has_several = sources.len() > 1 || sources.iter().any(|source| source["pvcSelector"].is_object());
-    [
-        (
-            kind.ends_with("Repository") && spec["create"]["enabled"].is_null() && spec["mode"] != "ReadOnly",
+    let mut messages = Vec::new();
+
+    if kind.ends_with("Repository") && spec["create"]["enabled"].is_null() && spec["mode"] != "ReadOnly" {
+        messages.push(
             "spec.create.enabled is not set. Unlike Kopiur, Holdfast then only connects to an existing repository. \
              Set it to true for a new repository, or else to false.",
-        ),
-        (
-            spec["target"]["pvcRef"].is_object()
-                && spec["selection"].is_null()
-                && options["overwriteFiles"].is_null()
-                && options["skipExisting"] != true
-                && options["enableFileDeletion"] != true,
+        );
+    }
+
+    let options = &spec["options"];
+    if spec["target"]["pvcRef"].is_object()
+        && spec["selection"].is_null()
+        && options["overwriteFiles"].is_null()
+        && options["skipExisting"] != true
+        && options["enableFileDeletion"] != true
+    {
+        messages.push(
             "spec.options.overwriteFiles is not set. Unlike Kopiur, Holdfast then fails the Restore if the PVC has \
              data. Set it to true to restore over the files, or else to false.",
-        ),
-        (
-            has_several && spec["groupBy"].is_null(),
+        );
+    }
+
+    let sources = spec["sources"].as_array().map_or(&[][..], Vec::as_slice);
+    let has_several = sources.len() > 1 || sources.iter().any(|source| source["pvcSelector"].is_object());
+    if has_several && spec["groupBy"].is_null() {
+        messages.push(
             "spec.groupBy is not set. Unlike Kopiur, Holdfast does not copy the PVCs at the same instant. Set it to \
              None if the application tolerates that.",
-        ),
-        (
-            spec["files"]["ignoreIdenticalSnapshots"] == true,
+        );
+    }
+
+    if spec["files"]["ignoreIdenticalSnapshots"] == true {
+        messages.push(
             "spec.files.ignoreIdenticalSnapshots has no effect. An unchanged backup is still saved, and takes no \
              extra space but counts toward keepLatest. Remove the field.",
-        ),
-    ]
-    .into_iter()
-    .filter_map(|(applies, message)| applies.then_some(message))
-    .collect()
+        );
+    }
+
+    messages
 }
 
 /// The command that opens the file. File names in a shared Git repository are untrusted.
@@ -203,6 +219,7 @@ fn explain(kind: &str) -> Step {
             "lists the supported kinds",
         );
     };
+
     let line = format!(
         "kubectl explain {}.spec --api-version={} --recursive",
         resource.plural, resource.api_version

@@ -69,13 +69,11 @@ impl Operator {
         let lease = if_permitted(objects::find::<Lease>(&connection, names::LEADER_LEASE).await)?;
         let auto_protect =
             if_permitted(objects::find::<CronJob>(&connection, names::AUTO_PROTECT_CRON_JOB).await)?;
-        let available = |found: &Deployment| found.status.as_ref()?.available_replicas;
-        let has_replica = deployment.as_ref().map(|found| {
-            found
-                .as_ref()
-                .and_then(available)
-                .is_some_and(|replicas| replicas > 0)
-        });
+
+        let has_replica = deployment
+            .as_ref()
+            .map(|found| found.as_ref().is_some_and(has_available_replica));
+
         let deployment = deployment.flatten();
         Ok(Self {
             namespace: namespace.to_owned(),
@@ -92,6 +90,15 @@ impl Operator {
     }
 }
 
+fn has_available_replica(deployment: &Deployment) -> bool {
+    let available = deployment
+        .status
+        .as_ref()
+        .and_then(|status| status.available_replicas);
+    available.is_some_and(|replicas| replicas > 0)
+}
+
+/// Turns a forbidden request into `None`.
 fn if_permitted<T>(result: Result<T>) -> Result<Option<T>> {
     match result {
         Err(error) if failure::is_forbidden(&error) => Ok(None),
@@ -108,6 +115,7 @@ fn liveness(has_replica: Option<bool>, lease: Option<Lease>, now: Timestamp) -> 
             CLOCK_SKEW
         };
         let valid_for = SignedDuration::from_secs(lease.lease_duration_seconds.unwrap_or(0).into()) + skew;
+
         // An available replica takes over a released Lease within seconds.
         let is_held =
             lease.holder_identity.is_some_and(|holder| !holder.is_empty()) || has_replica == Some(true);
@@ -116,6 +124,7 @@ fn liveness(has_replica: Option<bool>, lease: Option<Lease>, now: Timestamp) -> 
                 .renew_time
                 .is_some_and(|at| now.duration_since(at.0) <= valid_for)
     });
+
     match has_leader.or(has_replica) {
         Some(true) => Liveness::Running,
         Some(false) => Liveness::Stopped,

@@ -48,6 +48,7 @@ impl Report {
             .objects
             .iter()
             .filter(|object| object.is_repository() || object.kind.is::<RepositoryReplication>());
+
         let mut histories = BTreeMap::<_, Vec<_>>::new();
         for object in inventory
             .objects
@@ -59,11 +60,13 @@ impl Report {
                 .or_default()
                 .push(object);
         }
+
         let schedules: Vec<_> = inventory.iter().collect();
         let pvcs = health::volumes(&index, now).into_iter().map(|volume| {
             let history = histories.get(&Some(volume.pvc())).map_or(&[][..], Vec::as_slice);
             PvcRow::new(&index, volume, &schedules).with_history(history)
         });
+
         Self {
             repositories: repositories
                 .map(|object| RepositoryRow::new(inventory, object, &growth, now))
@@ -100,6 +103,7 @@ impl RepositoryRow {
         let status = object.repository_status().cloned().unwrap_or_default();
         let unique_id = status.unique_id.unwrap_or_default();
         let bin = status.deletion_protection.and_then(|protection| protection.bin);
+
         Self {
             kind: object.kind.name.clone(),
             namespace: object.namespace(),
@@ -122,6 +126,7 @@ fn repository_state<'a>(inventory: &Inventory, object: &'a AnyObject) -> Option<
     if inventory.operator.may_be_stopped() {
         return None;
     }
+
     let list = object.conditions();
     let ready = conditions::get(list, conditions::READY)?;
     let holds = [conditions::MASS_DELETION_HELD, conditions::EXPIRY_HELD];
@@ -171,6 +176,7 @@ impl PvcRow {
             .restore_tests
             .iter()
             .find(|test| restores(test, &volume));
+
         let Volume { health, policy, .. } = volume;
         let last_good = health.last_good_backup.as_ref();
         Self {
@@ -202,6 +208,7 @@ impl PvcRow {
             if !is_own || snapshots::repository(snapshot).is_some_and(|name| name != self.repository) {
                 continue;
             }
+
             if snapshots::is_restore_point(snapshot) {
                 self.backups.extend(object.started());
                 self.discovered += usize::from(policy.is_none());
@@ -209,6 +216,7 @@ impl PvcRow {
                 self.failures.extend(object.started());
             }
         }
+
         self.backups.sort();
         self
     }

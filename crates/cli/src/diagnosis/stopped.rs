@@ -5,7 +5,7 @@ use holdfast_api::protection::RecordedProtection;
 use holdfast_api::{Snapshot, SnapshotPolicy};
 use holdfast_cache::health::PvcState;
 use holdfast_cache::stopped::{is_reportable, was_scheduled};
-use holdfast_core::health::stopped::{Cause, Stop};
+use holdfast_core::health::stopped::{Cause, Stop, Usage};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 
 use super::index::Index;
@@ -28,10 +28,9 @@ pub fn record<'a>(backups: &[&'a Snapshot]) -> Option<(&'a Snapshot, RecordedPro
         .copied()
         .filter(|backup| snapshots::discovered(backup).is_some());
     let backup = last_scheduled(listed)?;
-    Some((
-        backup,
-        RecordedProtection::decode(snapshots::discovered(backup)?.protection.as_ref()?)?,
-    ))
+
+    let protection = RecordedProtection::decode(snapshots::discovered(backup)?.protection.as_ref()?)?;
+    Some((backup, protection))
 }
 
 /// The last policy that backed up the PVC on a schedule. It may no longer exist.
@@ -48,9 +47,14 @@ pub fn problem(
     health: &PvcHealth,
 ) -> Option<Problem> {
     let recorded = record.stop?;
-    let (cause, since) = (Cause::NoPolicy, recorded.since);
-    is_reportable(cause, &PvcState::of(pvc), health).then(|| Problem {
+    let stop = Stop {
+        cause: Cause::NoPolicy,
+        since: recorded.since,
+    };
+
+    // Only the operator checks the usage, so its severity applies.
+    is_reportable(stop.cause, &PvcState::of(pvc), health).then(|| Problem {
         severity: recorded.severity,
-        ..Problem::new(&health.pvc, &Stop { cause, since }.problem(false, since))
+        ..Problem::new(&health.pvc, &stop.problem(Usage::Unused, stop.since))
     })
 }

@@ -22,7 +22,6 @@ pub fn choose(
     pvcs: &[&PersistentVolumeClaim],
     classes: Option<&[DynamicObject]>,
 ) -> Result<(CopyMethod, String)> {
-    let direct = |why: String| Ok((CopyMethod::Direct, format!("the live volume, because {why}")));
     ensure!(
         classes.is_some() || !pvcs.iter().all(|pvc| may_be_csi(pvc)),
         "cannot choose how to read the volume, because you may not list VolumeSnapshotClasses. Add `--copy-method \
@@ -30,8 +29,9 @@ pub fn choose(
          files that change during a backup can be inconsistent"
     );
     let Some(classes) = classes else {
-        return direct("not every PVC was provisioned by a CSI driver".to_owned());
+        return Ok(direct("not every PVC was provisioned by a CSI driver"));
     };
+
     for pvc in pvcs {
         let driver = pvc
             .annotations()
@@ -41,25 +41,30 @@ pub fn choose(
             .iter()
             .filter(|class| class.data["driver"] == driver)
             .collect();
-        let defaults = of_driver.iter().filter(|class| {
-            class
-                .annotations()
-                .get(DEFAULT_CLASS)
-                .is_some_and(|v| v == "true")
-        });
+        let defaults = of_driver.iter().filter(|class| is_default(class));
+
         if of_driver.is_empty() {
-            return direct(format!(
-                "the storage of PVC {} has no VolumeSnapshotClass",
-                pvc.name_any()
-            ));
+            let why = format!("the storage of PVC {} has no VolumeSnapshotClass", pvc.name_any());
+            return Ok(direct(&why));
         }
         if of_driver.len() > 1 && defaults.count() != 1 {
-            return direct(format!(
-                "no single VolumeSnapshotClass is the default of {driver}"
-            ));
+            let why = format!("no single VolumeSnapshotClass is the default of {driver}");
+            return Ok(direct(&why));
         }
     }
+
     Ok((CopyMethod::Snapshot, "a point-in-time VolumeSnapshot".to_owned()))
+}
+
+fn direct(why: &str) -> (CopyMethod, String) {
+    (CopyMethod::Direct, format!("the live volume, because {why}"))
+}
+
+fn is_default(class: &DynamicObject) -> bool {
+    class
+        .annotations()
+        .get(DEFAULT_CLASS)
+        .is_some_and(|value| value == "true")
 }
 
 /// Whether the policy's copy method can read the PVCs. True if that depends on classes that the user may not list.
@@ -94,6 +99,7 @@ pub async fn snapshot_classes(connection: &Connection) -> Result<Option<Vec<Dyna
     let kind = GroupVersionKind::gvk("snapshot.storage.k8s.io", "v1", "VolumeSnapshotClass");
     let resource = ApiResource::from_gvk_with_plural(&kind, "volumesnapshotclasses");
     let api = Api::<DynamicObject>::all_with(connection.client.clone(), &resource);
+
     Ok(match connect::list(&api).await {
         Ok(classes) => Some(classes),
         Err(kube::Error::Api(status)) if status.code == 404 => Some(Vec::new()),

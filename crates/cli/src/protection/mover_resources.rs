@@ -68,6 +68,7 @@ impl Compute {
             Some(self.amount(&hard.0)?.saturating_sub(used))
         });
         let free = free.min().unwrap_or(i64::MAX);
+
         (free / 2)
             .clamp(self.min_limit, self.limit)
             .min(free.max(self.request))
@@ -82,6 +83,7 @@ pub fn requests(ranges: &[LimitRange]) -> Option<MoverResources> {
         .flat_map(|spec| &spec.limits);
     // The API server derives `defaultRequest` from a container's `default`, `max` or `min`.
     let supplied: Vec<_> = items.flat_map(|item| &item.default_request).collect();
+
     let mut resources = MoverResources::default();
     for resource in &RESOURCES {
         if !supplied.iter().any(|all| all.contains_key(resource.name)) {
@@ -89,6 +91,7 @@ pub fn requests(ranges: &[LimitRange]) -> Option<MoverResources> {
             requests.insert(resource.name.to_owned(), resource.quantity(resource.request));
         }
     }
+
     resources.requests.is_some().then_some(resources)
 }
 
@@ -105,6 +108,7 @@ pub async fn set_requests(
         Err(error) if failure::is_forbidden(&error) => Vec::new(),
         listed => listed?,
     };
+
     if let Some(resources) = requests(&ranges) {
         spec.mover_defaults.get_or_insert_default().resources = Some(resources);
     }
@@ -120,10 +124,8 @@ pub fn quota_remedy(
     repository: Option<&RepositorySpec>,
     quotas: &[&ResourceQuota],
 ) -> Option<MergePatch> {
-    let (_, missing) = message
-        .split_once("failed quota: ")?
-        .1
-        .split_once("must specify ")?;
+    let (_, rejection) = message.split_once("failed quota: ")?;
+    let (_, missing) = rejection.split_once("must specify ")?;
     supply(|key| missing.contains(key), repository, quotas)
 }
 
@@ -150,10 +152,9 @@ fn supply(
     let current = repository
         .and_then(|spec| spec.mover_defaults.as_ref()?.resources.clone())
         .unwrap_or_default();
-    let (current_requests, current_limits) = (
-        current.requests.unwrap_or_default(),
-        current.limits.unwrap_or_default(),
-    );
+    let current_requests = current.requests.unwrap_or_default();
+    let current_limits = current.limits.unwrap_or_default();
+
     let mut resources = MoverResources::default();
     for resource in RESOURCES.iter().filter(|resource| is_required(resource.name)) {
         let request = match current_requests.get(resource.name) {
@@ -165,12 +166,14 @@ fn supply(
                 None
             }
         };
+
         if is_required(&format!("limits.{}", resource.name)) && !current_limits.contains_key(resource.name) {
             let limit = resource.limit_within(quotas).max(request.unwrap_or(0));
             let limits = resources.limits.get_or_insert_default();
             limits.insert(resource.name.to_owned(), resource.quantity(limit));
         }
     }
+
     (resources != MoverResources::default()).then(|| {
         MergePatch::of_spec(&RepositorySpec::default(), |spec| {
             spec.mover_defaults.get_or_insert_default().resources = Some(resources);

@@ -26,6 +26,7 @@ pub fn fixed_settings() -> SnapshotPolicySpec {
         }),
         ..QuickVerification::default()
     };
+
     SnapshotPolicySpec {
         compression: Some(Compression {
             compressor: Some("zstd".to_owned()),
@@ -60,21 +61,17 @@ pub fn sources(
     pvcs: &[&PersistentVolumeClaim],
     all: &[PersistentVolumeClaim],
 ) -> Vec<PolicySource> {
-    let is_exact = |selector: &LabelSelector| {
-        let mut matching = all.iter().filter(|pvc| selector.selects(pvc.labels()));
-        matching.all(|pvc| pvcs.contains(&pvc))
-    };
-    let selector = selector.filter(is_exact);
-    let is_selected =
-        |pvc: &PersistentVolumeClaim| selector.iter().any(|selector| selector.selects(pvc.labels()));
+    let selector = selector.filter(|selector| selects_only(selector, pvcs, all));
+
     let mut sources: Vec<PolicySource> = pvcs
         .iter()
-        .filter(|pvc| !is_selected(pvc))
+        .filter(|pvc| !selector.iter().any(|selector| selector.selects(pvc.labels())))
         .map(|pvc| PolicySource {
             pvc: Some(LocalRef { name: pvc.name_any() }),
             ..PolicySource::default()
         })
         .collect();
+
     if sources.len() < pvcs.len() {
         sources.push(PolicySource {
             pvc_selector: selector.map(|label_selector| PvcSelector {
@@ -84,7 +81,17 @@ pub fn sources(
             ..PolicySource::default()
         });
     }
+
     sources
+}
+
+fn selects_only(
+    selector: &LabelSelector,
+    pvcs: &[&PersistentVolumeClaim],
+    all: &[PersistentVolumeClaim],
+) -> bool {
+    let mut matching = all.iter().filter(|pvc| selector.selects(pvc.labels()));
+    matching.all(|pvc| pvcs.contains(&pvc))
 }
 
 /// The Restore that fills the policy's PVCs when they are created again.
@@ -100,6 +107,7 @@ pub fn populator(policy: &SnapshotPolicy) -> Result<Restore> {
         ..FromPolicy::default()
     });
     spec.target.populator = Some(Populator {});
+
     let restore = Restore {
         metadata: objects::metadata(&policy.namespace().unwrap_or_default(), &name),
         spec,

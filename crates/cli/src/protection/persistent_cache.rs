@@ -26,44 +26,46 @@ pub fn choose(
     quotas: &[ResourceQuota],
     pvcs: &[PersistentVolumeClaim],
 ) -> Option<String> {
-    let has_mode = |cache: Option<&MoverCache>| cache.is_some_and(|cache| cache.mode.is_some());
     if !is_more_than_daily(cron) || has_mode(spec.mover.as_ref().and_then(|mover| mover.own.cache.as_ref())) {
         return None;
     }
-    let none = |why: String| Some(format!("none, because {why}"));
+
     let mut is_useful = false;
     for reference in spec.repository_refs() {
         let name = &reference.name;
         let found = find(objects, reference);
         let Some(repository) = found.and_then(AnyObject::repository_spec) else {
-            return none(format!("the engine and storage of repository {name} are unknown"));
+            return Some(format!(
+                "none, because the engine and storage of repository {name} are unknown"
+            ));
         };
-        if has_mode(
-            repository
-                .mover_defaults
-                .as_ref()
-                .and_then(|defaults| defaults.cache.as_ref()),
-        ) {
+        let defaults = repository.mover_defaults.as_ref();
+        if has_mode(defaults.and_then(|defaults| defaults.cache.as_ref())) {
             return None;
         }
+
         let downloads = repository.engine == Engine::Kopia && repository.backend.storage().remote().is_some();
         if downloads && found.is_some_and(AnyObject::has_central_movers) {
-            return none(format!("repository {name} uses central movers"));
+            return Some(format!("none, because repository {name} uses central movers"));
         }
         is_useful |= downloads;
     }
     if !is_useful {
         return None;
     }
+
     if spec.copy_method == CopyMethod::Direct && spec.sources.iter().any(|source| !source.read_only) {
-        return none("its fsGroup would change the live volume, which has readOnly: false".to_owned());
+        return Some(
+            "none, because its fsGroup would change the live volume, which has readOnly: false".to_owned(),
+        );
     }
     if let Some(quota) = quotas.iter().find(|quota| limits_volumes(quota)) {
-        return none(format!(
-            "ResourceQuota {} limits PVCs or storage",
+        return Some(format!(
+            "none, because ResourceQuota {} limits PVCs or storage",
             quota.name_any()
         ));
     }
+
     let size = size(spec, objects);
     let largest = pvcs
         .iter()
@@ -71,8 +73,11 @@ pub fn choose(
         .filter_map(requested_bytes)
         .max();
     if largest.is_some_and(|largest| amount::units(&size).is_ok_and(|bytes| largest < bytes)) {
-        return none(format!("its PVC of {size} would be larger than the volume"));
+        return Some(format!(
+            "none, because its PVC of {size} would be larger than the volume"
+        ));
     }
+
     let mover = spec.mover.get_or_insert_default();
     mover.own.cache.get_or_insert_default().mode = Some(CacheMode::Persistent);
     Some(format!(
@@ -80,19 +85,23 @@ pub fn choose(
     ))
 }
 
+fn has_mode(cache: Option<&MoverCache>) -> bool {
+    cache.is_some_and(|cache| cache.mode.is_some())
+}
+
 /// The size of each cache PVC for the policy's first repository, as a Kubernetes quantity.
 pub fn size(spec: &SnapshotPolicySpec, objects: &[&AnyObject]) -> String {
-    let defaults = || {
-        find(objects, spec.repository_refs().next()?)?
-            .repository_spec()?
-            .mover_defaults
-            .clone()
-    };
+    let repository = spec
+        .repository_refs()
+        .next()
+        .and_then(|first| find(objects, first)?.repository_spec());
+    let defaults = repository.and_then(|repository| repository.mover_defaults.clone());
+
     let settings = spec
         .mover
         .clone()
         .unwrap_or_default()
-        .over(&defaults().unwrap_or_default());
+        .over(&defaults.unwrap_or_default());
     cache_pvc_size(&settings.cache.unwrap_or_default())
 }
 

@@ -13,25 +13,27 @@ pub const NIGHTLY: &str = "H 2 * * *";
 
 /// Whether the schedule creates Snapshots for the policy.
 pub fn schedules(schedule: &SnapshotSchedule, policy: &SnapshotPolicy) -> bool {
+    if schedule.metadata.namespace != policy.metadata.namespace {
+        return false;
+    }
+
     let spec = &schedule.spec;
-    schedule.metadata.namespace == policy.metadata.namespace
-        && (spec
-            .policy_ref
+    let names_policy = spec
+        .policy_ref
+        .as_ref()
+        .is_some_and(|named| named.name == policy.name_any());
+    names_policy
+        || spec
+            .policy_selector
             .as_ref()
-            .is_some_and(|named| named.name == policy.name_any())
-            || spec
-                .policy_selector
-                .as_ref()
-                .is_some_and(|selector| selector.selects(policy.labels())))
+            .is_some_and(|selector| selector.selects(policy.labels()))
 }
 
 /// Whether the cron expression is valid and can run more than once a day.
 pub fn is_more_than_daily(schedule: &str) -> bool {
     cron::substitute(schedule, "").is_ok_and(|fields| {
-        fields
-            .split(' ')
-            .take(2)
-            .any(|field| field.parse::<u8>().is_err())
+        let mut minute_and_hour = fields.split(' ').take(2);
+        minute_and_hour.any(|field| field.parse::<u8>().is_err())
     })
 }
 

@@ -1,7 +1,7 @@
 //! Reports a PVC that is missing, or whose [history](crate::history) has an open loss (`docs/design/health.md#losses`).
 
 use super::{Evidence, Facts, Health, Kind, Problem, SizeChange, covering, warning_at};
-use crate::history::LossKind;
+use crate::history::{History, LossKind};
 use crate::reasons::{Reason, Severity};
 use jiff::Timestamp;
 
@@ -13,48 +13,54 @@ pub(super) fn evaluate(facts: &Facts, now: Timestamp) -> Health {
         is_retired: history.is_retired(),
         ..Health::default()
     };
-    let Some((newest, last_good)) = history.newest().zip(history.last_good()) else {
-        return health;
-    };
-    let losses = history.losses();
-    let (kind, evidence, accept_with) = match (&facts.volume, losses.iter().min_by_key(|loss| loss.kind)) {
-        (None, _) if !health.is_retired => {
-            let since = facts.missing_since.unwrap_or(now);
-            (Kind::Missing, Evidence::since(since), covering(newest.started_at))
-        }
-        (Some(_), Some(loss)) => {
-            let (kind, cause) = match loss.kind {
-                LossKind::Recreated => (Kind::Recreated, None),
-                LossKind::Uncertain => (Kind::Recreated, Some(Reason::LineageUnknown)),
-                LossKind::Shrunk => (Kind::Shrunk, None),
-            };
-            let sizes = loss.backup.bytes.zip(newest.bytes);
 
-            (
-                kind,
-                Evidence {
-                    cause,
-                    has_earlier_data: history.is_passed_over(loss),
-                    sizes: sizes.map(|(earlier, newest)| SizeChange { earlier, newest }),
-                    ..Evidence::since(loss.since)
-                },
-                history.acceptance(),
-            )
+    if let Some(last_good) = history.last_good()
+        && let Some(mut problem) = most_urgent_loss(facts, &history, now)
+    {
+        let may_be_intended = facts.protection.is_none()
+            && (last_good.is_foreign
+                || (problem.kind == Kind::Missing && health.is_due(warning_at(problem.evidence.since), now)));
+        if may_be_intended {
+            problem.severity = Severity::Warning;
         }
-        (None, _) | (Some(_), None) => return health,
-    };
-    let may_be_intended = facts.protection.is_none()
-        && (last_good.is_foreign
-            || (kind == Kind::Missing && health.is_due(warning_at(evidence.since), now)));
-    health.problems.push(Problem {
-        kind,
-        severity: if may_be_intended {
-            Severity::Warning
-        } else {
-            Severity::Error
-        },
-        evidence,
-        accept_with: Some(accept_with),
-    });
+        health.problems.push(problem);
+    }
+
     health
+}
+
+/// The absence of the PVC, or else its most urgent open loss, as an error.
+fn most_urgent_loss(facts: &Facts, history: &History, now: Timestamp) -> Option<Problem> {
+    let newest = history.newest()?;
+    if history.is_retired() {
+        return None;
+    }
+
+    if facts.volume.is_none() {
+        return Some(Problem {
+            kind: Kind::Missing,
+            severity: Severity::Error,
+            evidence: Evidence::since(facts.missing_since.unwrap_or(now)),
+            accept_with: Some(covering(newest.started_at)),
+        });
+    }
+
+    let loss = history.losses().iter().min_by_key(|loss| loss.kind)?;
+    let kind = match loss.kind {
+        LossKind::Recreated | LossKind::Uncertain => Kind::Recreated,
+        LossKind::Shrunk => Kind::Shrunk,
+    };
+    let sizes = loss.backup.bytes.zip(newest.bytes);
+
+    Some(Problem {
+        kind,
+        severity: Severity::Error,
+        evidence: Evidence {
+            cause: (loss.kind == LossKind::Uncertain).then_some(Reason::LineageUnknown),
+            has_earlier_data: history.is_passed_over(loss),
+            sizes: sizes.map(|(earlier, newest)| SizeChange { earlier, newest }),
+            ..Evidence::since(loss.since)
+        },
+        accept_with: Some(history.acceptance()),
+    })
 }

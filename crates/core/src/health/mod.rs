@@ -74,7 +74,7 @@ impl Facts {
     }
 }
 
-/// How a policy backs up a PVC to one repository. Safety backups count nowhere.
+/// How a policy backs up a PVC to one repository. No field includes safety backups.
 #[derive(Debug, Default)]
 pub struct Protection {
     /// Since when the policy has covered the PVC.
@@ -83,8 +83,8 @@ pub struct Protection {
     pub is_suspended: bool,
     /// The schedules that run the policy and are not suspended.
     pub schedules: Vec<Schedule>,
-    /// The start and end of the last successful backup, even if it can no longer be restored.
-    pub last_success: Option<(Timestamp, Timestamp)>,
+    /// The last successful backup, even if it can no longer be restored.
+    pub last_success: Option<Success>,
     /// The backups that have failed or are being retried, each since its start.
     pub failures: Vec<Evidence>,
     /// What keeps backups from starting.
@@ -93,6 +93,13 @@ pub struct Protection {
     pub damage: Option<Evidence>,
     /// A restore test whose last run failed.
     pub failed_test: Option<Evidence>,
+}
+
+/// The times of a successful backup. Values are ordered by their start.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Success {
+    pub started_at: Timestamp,
+    pub ended_at: Timestamp,
 }
 
 /// A schedule that is not suspended.
@@ -250,6 +257,7 @@ pub fn evaluate(facts: &Facts, now: Timestamp) -> Health {
     let mut health = loss::evaluate(facts, now);
     health.report(Kind::HalfRestored, facts.unfinished_restore.clone());
     health.report(Kind::Held, facts.held.clone());
+
     if let Some(protection) = &facts.protection {
         health.report(Kind::Damaged, protection.damage.clone());
         // The backups of a PVC that is gone fail and fall behind, which says nothing new.
@@ -258,22 +266,21 @@ pub fn evaluate(facts: &Facts, now: Timestamp) -> Health {
             check_attempts(&mut health, protection, now);
             check_age(&mut health, facts, volume, protection, now);
         } else if facts.backups.is_empty() && !health.is_retired {
-            let cause = Some(Reason::SourcePvcMissing);
-            health.report(
-                Kind::Blocked,
-                Some(Evidence {
-                    cause,
-                    ..Evidence::since(protection.since)
-                }),
-            );
+            let evidence = Evidence {
+                cause: Some(Reason::SourcePvcMissing),
+                ..Evidence::since(protection.since)
+            };
+            health.report(Kind::Blocked, Some(evidence));
         }
     }
+
     health.problems.sort_by_key(|problem| problem.kind);
     health
 }
 
+/// Reports backups that fail or cannot start.
 fn check_attempts(health: &mut Health, protection: &Protection, now: Timestamp) {
-    let succeeded = protection.last_success.map(|(start, _)| start);
+    let succeeded = protection.last_success.map(|success| success.started_at);
     let failures = protection
         .failures
         .iter()
@@ -295,12 +302,15 @@ fn check_attempts(health: &mut Health, protection: &Protection, now: Timestamp) 
     if !protection.is_suspended {
         health.report(Kind::Blocked, blocking.cloned());
     }
+
     // A long restore is no fault. If it never ends, the backups become overdue.
     let restore = protection
         .waits
         .iter()
         .find(|wait| wait.cause == Some(Reason::WaitingForRestore));
-    if let (Some(wait), None) = (restore, blocking) {
+    if blocking.is_none()
+        && let Some(wait) = restore
+    {
         health.problems.push(Problem {
             kind: Kind::Blocked,
             severity: Severity::Warning,
@@ -310,12 +320,14 @@ fn check_attempts(health: &mut Health, protection: &Protection, now: Timestamp) 
     }
 }
 
+/// Reports overdue backups, and a PVC without any backup.
 fn check_age(health: &mut Health, facts: &Facts, volume: &Volume, protection: &Protection, now: Timestamp) {
     if protection.is_suspended {
         return;
     }
+
     let covered = protection.since.max(volume.created_at);
-    let succeeded = protection.last_success.map(|(_, end)| end);
+    let succeeded = protection.last_success.map(|success| success.ended_at);
     let deadlines = protection.schedules.iter().filter_map(|schedule| {
         let since = covered
             .max(schedule.active_since)
@@ -326,7 +338,7 @@ fn check_age(health: &mut Health, facts: &Facts, volume: &Volume, protection: &P
     health.report(Kind::Late, late.map(Evidence::since));
 
     if facts.backups.is_empty() && facts.held.is_none() {
-        // A schedule's first backup is judged by the schedule.
+        // With a schedule, a missing first backup is reported as overdue instead.
         let first = protection
             .schedules
             .is_empty()

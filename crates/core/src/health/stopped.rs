@@ -7,6 +7,7 @@ use jiff::{SignedDuration, Timestamp};
 
 /// How long a schedule or policy may be absent, as while a deployment tool replaces it.
 const MAX_ABSENCE: SignedDuration = SignedDuration::from_mins(15);
+/// How long backups may be suspended before that is an error.
 const MAX_SUSPENSION: SignedDuration = SignedDuration::from_hours(7 * 24);
 
 crate::causes! {
@@ -16,6 +17,13 @@ crate::causes! {
         NoSchedule => NoSchedule,
         Suspended => Suspended,
     }
+}
+
+/// Whether a workload uses a PVC.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Usage {
+    Used,
+    Unused,
 }
 
 /// A period without scheduled backups that has not ended.
@@ -43,12 +51,12 @@ impl Stop {
         self.cause != Cause::NoPolicy && (self.since..=now).contains(&acceptance)
     }
 
-    /// The problem at `now`. `is_used` says whether a workload uses the PVC.
+    /// The problem at `now`.
     #[must_use]
-    pub fn problem(self, is_used: bool, now: Timestamp) -> Problem {
+    pub fn problem(self, usage: Usage, now: Timestamp) -> Problem {
         Problem {
             kind: Kind::Stopped,
-            severity: if is_used && self.error_at() <= now {
+            severity: if usage == Usage::Used && self.error_at() <= now {
                 Severity::Error
             } else {
                 Severity::Warning

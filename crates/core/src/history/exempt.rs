@@ -20,17 +20,8 @@ impl History {
     /// The backups of the oldest, the largest and the newest open loss. Losses that have ended get the remaining places.
     #[must_use]
     pub fn exemptions(&self) -> Exemptions<'_> {
-        let lost = || self.losses.iter().map(|loss| &loss.backup);
-        let largest = lost().max_by_key(|backup| backup.bytes);
-        // Until the next backup, the policy's rules keep the data that a restore replaced instead of the restored data.
-        let restored = self
-            .newest_wanted()
-            .filter(|backup| self.newest() != Some(*backup));
-        let mut ranked: Vec<_> = [lost().next(), largest, lost().next_back(), restored]
-            .into_iter()
-            .flatten()
-            .chain(lost())
-            .collect();
+        let mut ranked = self.ranked_by_open_loss();
+
         let mut updated = Vec::new();
         for lineage in self.lineages.iter().rev() {
             let mut sizes = lineage.sizes.clone();
@@ -38,12 +29,14 @@ impl History {
             ranked.extend(self.kept_after_loss(lineage, &sizes));
             updated.push((lineage, sizes));
         }
+
         let mut backups = Vec::new();
         for backup in ranked {
             if backups.len() < MAX_EXEMPT && !backups.contains(&backup) {
                 backups.push(backup);
             }
         }
+
         let sizes = updated.into_iter().filter_map(|(lineage, mut sizes)| {
             let kept: Vec<_> = lineage
                 .backups
@@ -52,13 +45,33 @@ impl History {
                 .collect();
             limit_to(&mut sizes, &kept);
             let id = &lineage.lineage.id;
-            (!sizes.recent.is_empty() && (*id == self.current.id || !kept.is_empty()))
-                .then(|| (id.clone(), sizes))
+            let is_needed = !sizes.recent.is_empty() && (*id == self.current.id || !kept.is_empty());
+            is_needed.then(|| (id.clone(), sizes))
         });
+
         Exemptions {
             sizes: sizes.collect(),
             backups,
         }
+    }
+
+    /// The backups of the open losses and of a recent restore, most important first. A backup can occur repeatedly.
+    fn ranked_by_open_loss(&self) -> Vec<&Backup> {
+        let lost: Vec<_> = self.losses.iter().map(|loss| &loss.backup).collect();
+        let oldest = lost.first().copied();
+        let largest = lost.iter().copied().max_by_key(|backup| backup.bytes);
+        let newest = lost.last().copied();
+
+        // Until the next backup, the policy's rules keep the data that a restore replaced instead of the restored data.
+        let restored = self
+            .newest_wanted()
+            .filter(|backup| self.newest() != Some(*backup));
+
+        [oldest, largest, newest, restored]
+            .into_iter()
+            .flatten()
+            .chain(lost)
+            .collect()
     }
 
     /// The backups of a lineage that stay exempt after its loss has ended. Those of an accepted loss stay indefinitely.
@@ -69,6 +82,7 @@ impl History {
             .backups
             .iter()
             .filter(|backup| sizes.is_exempt(&backup.id));
+
         match self.replaced_at(id) {
             None if *id == self.current.id => before_drops.collect(),
             None => before_drops.chain(lineage.last_with_data()).collect(),
@@ -96,6 +110,7 @@ fn limit_to(sizes: &mut SizeHistory, kept: &[&Backup]) {
             ..exemption
         })
     });
+
     sizes.exempt = moved.collect();
     sizes.exempt.dedup_by(|a, b| a.backup == b.backup);
 }

@@ -5,7 +5,8 @@ use crate::retention::shrink::{self, SizeHistory, has_recovered};
 use jiff::Timestamp;
 use std::collections::BTreeMap;
 
-/// Everything that was given up, according to any backup, the volume or a user.
+/// The data that was given up, according to any backup, the volume or a user. Data is given up when a user accepts its
+/// loss or replaces it with a restore (`docs/design/history.md#giving-up-data`).
 #[derive(Debug, Clone)]
 pub(super) struct GivenUp {
     /// See [`Provenance::given_up`].
@@ -23,17 +24,20 @@ impl GivenUp {
             by_lineage,
             accepted_before,
         };
+
         for backup in backups {
             let Some(record) = &backup.provenance else {
                 continue;
             };
+
             // A backup can give up only earlier ones, so a forged time hides no later loss.
-            let limited = |time: Timestamp| time.min(backup.started_at);
-            all.accepted_before = all.accepted_before.max(record.accepted_before.map(limited));
-            for (id, before) in &record.given_up {
-                all.add(id, limited(*before));
+            let accepted = record.accepted_before.map(|time| time.min(backup.started_at));
+            all.accepted_before = all.accepted_before.max(accepted);
+            for (id, &before) in &record.given_up {
+                all.add(id, before.min(backup.started_at));
             }
         }
+
         all
     }
 
@@ -57,20 +61,40 @@ pub(super) struct LineageBackups {
     pub given_up_before: Option<Timestamp>,
 }
 
-/// Returns the lineages in the order of their newest backups, and the current lineage. `backups` is oldest first.
+/// The result of [`group`].
+pub(super) struct Grouped {
+    /// In the order of their newest backups.
+    pub lineages: Vec<LineageBackups>,
+    /// The lineage of the volume or, without one, of the newest backup.
+    pub current: Lineage,
+}
+
+/// What a backup or the volume records.
+struct Record<'a> {
+    /// The start of the backup. The volume is later than every backup.
+    time: Timestamp,
+    provenance: Option<&'a Provenance>,
+}
+
+/// Groups the backups, which must be oldest first. Adds a lineage that a rebound volume replaced to `given_up`.
 pub(super) fn group(
     backups: Vec<Backup>,
     volume: Option<&Volume>,
     given_up: &mut GivenUp,
     mut sizes: Sizes,
-) -> (Vec<LineageBackups>, Lineage) {
-    let of_backups = backups
-        .iter()
-        .map(|backup| (backup.started_at, backup.provenance.as_ref()));
-    let of_volume = volume.map(|volume| (Timestamp::MAX, Some(&volume.provenance)));
+) -> Grouped {
+    let of_backups = backups.iter().map(|backup| Record {
+        time: backup.started_at,
+        provenance: backup.provenance.as_ref(),
+    });
+    let of_volume = volume.map(|volume| Record {
+        time: Timestamp::MAX,
+        provenance: Some(&volume.provenance),
+    });
     let records: Vec<_> = of_backups.chain(of_volume).collect();
     let assigned = assign(&records);
     let current = assigned.last().cloned().unwrap_or_else(Lineage::unrecorded);
+
     // If a backup already records what the rebinding gave up, that record counts: retention may have pruned the lineage.
     if let Some(volume) = volume
         && given_up
@@ -81,9 +105,10 @@ pub(super) fn group(
     {
         given_up.add(&lineage.id, volume.created_at);
     }
+
     let mut restores = BTreeMap::new();
-    for ((_, record), lineage) in records.iter().zip(&assigned) {
-        if let Some(restored) = record.and_then(|record| record.restored) {
+    for (record, lineage) in records.iter().zip(&assigned) {
+        if let Some(restored) = record.provenance.and_then(|provenance| provenance.restored) {
             restores.insert(&lineage.id, restored);
         }
     }
@@ -100,12 +125,13 @@ pub(super) fn group(
         });
         group.backups.push(backup);
     }
-    let mut groups: Vec<_> = groups.into_values().collect();
-    groups.sort_by_key(|group| group.backups.last().map(|backup| backup.started_at));
-    (groups, current)
+
+    let mut lineages: Vec<_> = groups.into_values().collect();
+    lineages.sort_by_key(|group| group.backups.last().map(|backup| backup.started_at));
+    Grouped { lineages, current }
 }
 
-/// The last lineage that the PVC had while its present volume was away. Binding that volume again is as good as a restore.
+/// The last lineage that the PVC had before its present volume was bound to it again, which counts as a restore.
 /// `assigned` has the lineage of each backup, and then that of the volume.
 fn replaced_by_rebinding<'a>(
     backups: &[Backup],
@@ -119,6 +145,7 @@ fn replaced_by_rebinding<'a>(
     {
         return None;
     }
+
     let current = &assigned[backups.len()];
     let earlier = &assigned[..backups.partition_point(|backup| backup.started_at < volume.created_at)];
     let last_held = earlier.iter().rposition(|lineage| lineage.id == current.id)?;
@@ -126,15 +153,16 @@ fn replaced_by_rebinding<'a>(
 }
 
 /// Returns the lineage of each record. The records are in the order of their times.
-fn assign(records: &[(Timestamp, Option<&Provenance>)]) -> Vec<Lineage> {
+fn assign(records: &[Record<'_>]) -> Vec<Lineage> {
     // Only a restore changes the lineage of a volume, even under another PVC.
     let mut by_uid = BTreeMap::new();
     let mut lineages: Vec<Option<&Lineage>> = Vec::new();
-    for (_, record) in records {
-        let Some(record) = record else {
+    for record in records {
+        let Some(record) = record.provenance else {
             lineages.push(None);
             continue;
         };
+
         let lineage = match record.uids().find_map(|uid| by_uid.get(uid).copied()) {
             Some(earlier) if record.starts_lineage() => earlier,
             Some(_) | None => record.lineage.as_ref(),
@@ -142,12 +170,14 @@ fn assign(records: &[(Timestamp, Option<&Provenance>)]) -> Vec<Lineage> {
         by_uid.extend(record.uids().map(|uid| (uid, lineage)));
         lineages.push(lineage);
     }
+
     // A record without lineage belongs to the next one if that had begun, and otherwise to the previous one.
     let mut next: Option<&Lineage> = None;
-    for (lineage, (time, _)) in lineages.iter_mut().zip(records).rev() {
-        next = lineage.or(next.filter(|next| next.began_at <= *time));
+    for (lineage, record) in lineages.iter_mut().zip(records).rev() {
+        next = lineage.or(next.filter(|next| next.began_at <= record.time));
         *lineage = next;
     }
+
     let unrecorded = Lineage::unrecorded();
     let mut previous = &unrecorded;
     let mut assigned = Vec::new();
@@ -155,6 +185,7 @@ fn assign(records: &[(Timestamp, Option<&Provenance>)]) -> Vec<Lineage> {
         previous = lineage.unwrap_or(previous);
         assigned.push(previous.clone());
     }
+
     assigned
 }
 
@@ -185,11 +216,13 @@ impl LineageBackups {
         let Some(newest) = self.backups.last() else {
             return Vec::new();
         };
+
         // A backup that was given up must not take the exemption of a later one that is a little smaller.
         let series = self
             .backups
             .iter()
             .filter(|backup| backup.series == newest.series && !self.is_given_up(backup));
+
         // Retention may not have seen the newest backups yet, and never sees those without a policy.
         let mut sizes = self.sizes.clone();
         sizes.update(series.clone().filter_map(sized).collect(), now);

@@ -13,7 +13,7 @@ pub use provenance::{Lineage, Provenance, Restored};
 
 use crate::retention::shrink::SizeHistory;
 use jiff::{SignedDuration, Timestamp};
-use lineages::{GivenUp, LineageBackups};
+use lineages::{GivenUp, Grouped, LineageBackups};
 use std::collections::BTreeMap;
 
 /// A usable backup: one that can be restored, and is neither a safety backup nor possibly inconsistent.
@@ -86,14 +86,14 @@ pub struct Loss {
 pub enum LossKind {
     /// The PVC has another lineage than the backup.
     Recreated,
-    /// The PVC was re-created, but may still have the data: it was bound to an existing volume, or the backup records no
-    /// lineage.
+    /// The PVC was re-created, but may still have the data: it has an existing volume or a data source, or the backup
+    /// records no lineage.
     Uncertain,
     /// A later backup of the same lineage is less than a tenth of the size.
     Shrunk,
 }
 
-/// The answer to "which backup?".
+/// The result of [`History::choose`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Choice<'a> {
     /// No earlier backup has data that is lost.
@@ -156,10 +156,12 @@ impl History {
             sizes,
             accepted_before,
         } = facts;
+
         backups.sort_by(|a, b| (a.started_at, &a.id).cmp(&(b.started_at, &b.id)));
         let related = separate_foreign(&mut backups, volume.as_ref());
         let mut given_up = GivenUp::collect(&related, volume.as_ref(), accepted_before);
-        let (lineages, current) = lineages::group(related, volume.as_ref(), &mut given_up, sizes);
+        let Grouped { lineages, current } = lineages::group(related, volume.as_ref(), &mut given_up, sizes);
+
         let mut history = Self {
             volume,
             backups,
@@ -169,12 +171,14 @@ impl History {
             losses: Vec::new(),
             now,
         };
+
         history.losses = history
             .lineages
             .iter()
             .flat_map(|lineage| history.losses_of(lineage))
             .collect();
         history.losses.sort_by_key(|loss| loss.backup.started_at);
+
         history
     }
 
@@ -203,6 +207,7 @@ impl History {
             Some(time) => self.backups.iter().rfind(|backup| backup.started_at <= time),
             None => self.candidates().last(),
         };
+
         match (newest, self.losses.first()) {
             (Some(newer), Some(earlier)) if earlier.backup.started_at < newer.started_at => {
                 Choice::Two { earlier, newer }
@@ -222,13 +227,17 @@ impl History {
     /// The [backups](Self::backups), without the newest ones if a restore of lost data has replaced their contents.
     #[must_use]
     pub fn candidates(&self) -> &[Backup] {
-        let lost = self.losses.iter().rfind(|loss| !self.is_passed_over(loss));
-        let lost = lost.map(|loss| &loss.backup);
+        let lost = self
+            .losses
+            .iter()
+            .rfind(|loss| !self.is_passed_over(loss))
+            .map(|loss| &loss.backup);
         let wanted = self.newest_wanted().into_iter().chain(lost);
         let end = wanted
             .map(|backup| backup.started_at)
             .max()
             .unwrap_or(Timestamp::MAX);
+
         &self.backups[..self.backups.partition_point(|backup| backup.started_at <= end)]
     }
 
@@ -242,8 +251,11 @@ impl History {
     #[must_use]
     pub fn restored_backup(&self) -> Option<&Backup> {
         let newest = self.newest()?;
-        let restored = self.volume.as_ref()?.provenance.restored;
-        let restored = restored.filter(|restored| restored.at > newest.started_at)?;
+        let restored = self.volume.as_ref()?.provenance.restored?;
+        if restored.at <= newest.started_at {
+            return None;
+        }
+
         self.backups
             .iter()
             .rfind(|backup| backup.started_at == restored.backup_started_at)
@@ -275,8 +287,13 @@ impl History {
     /// Whether the PVC is missing, and a user has accepted its loss.
     #[must_use]
     pub fn is_retired(&self) -> bool {
-        let covers_all = |time| self.newest().is_none_or(|newest| newest.started_at < time);
-        self.volume.is_none() && self.given_up.accepted_before.is_some_and(covers_all)
+        let Some(accepted_before) = self.given_up.accepted_before else {
+            return false;
+        };
+        self.volume.is_none()
+            && self
+                .newest()
+                .is_none_or(|newest| newest.started_at < accepted_before)
     }
 
     /// The value of [`Facts::accepted_before`] that ends the open losses, and covers no later backup.
@@ -289,6 +306,7 @@ impl History {
             .losses
             .iter()
             .filter_map(|loss| Some(self.lineage(&loss.lineage_id)?.last_seen(&loss.backup)));
+
         lost.filter(|time| *time >= newest).max().map_or(newest, covering)
     }
 
@@ -304,6 +322,7 @@ impl History {
             // Accepting that all data is gone does not make an empty backup good.
             return lineage.last_with_data().or(Some(newest));
         }
+
         let mut drops = self.drops_of(lineage).into_iter();
         drops
             .find(|backup| self.was_refilled(lineage, backup))
@@ -322,27 +341,39 @@ impl History {
             );
         }
         lost.dedup();
-        let losses = lost.into_iter().map(|backup| {
-            let recreated_at = self.current.began_at.max(backup.started_at);
-            let (kind, since) = if is_current {
+
+        lost.into_iter()
+            .map(|backup| self.loss(lineage, backup))
+            .collect()
+    }
+
+    /// Describes how and when the data of `backup` was lost.
+    fn loss(&self, lineage: &LineageBackups, backup: &Backup) -> Loss {
+        let kind = if lineage.lineage.id == self.current.id {
+            LossKind::Shrunk
+        } else if backup.provenance.is_none() || self.began_on_existing_volume() {
+            LossKind::Uncertain
+        } else {
+            LossKind::Recreated
+        };
+
+        let since = match kind {
+            LossKind::Shrunk => {
                 let next = lineage
                     .backups
                     .iter()
                     .find(|next| next.started_at > backup.started_at);
-                (LossKind::Shrunk, next.unwrap_or(backup).started_at)
-            } else if backup.provenance.is_none() || self.began_on_existing_volume() {
-                (LossKind::Uncertain, recreated_at)
-            } else {
-                (LossKind::Recreated, recreated_at)
-            };
-            Loss {
-                kind,
-                backup: backup.clone(),
-                since,
-                lineage_id: lineage.lineage.id.clone(),
+                next.unwrap_or(backup).started_at
             }
-        });
-        losses.collect()
+            LossKind::Recreated | LossKind::Uncertain => self.current.began_at.max(backup.started_at),
+        };
+
+        Loss {
+            kind,
+            backup: backup.clone(),
+            since,
+            lineage_id: lineage.lineage.id.clone(),
+        }
     }
 
     fn drops_of<'a>(&self, lineage: &'a LineageBackups) -> Vec<&'a Backup> {
@@ -357,6 +388,7 @@ impl History {
         let Some((volume, newest)) = self.volume.as_ref().zip(lineage.backups.last()) else {
             return false;
         };
+
         let is_filled = match volume.provenance.restored {
             // A restore of a backup that already shows the loss brings nothing back.
             Some(restored) => {
@@ -366,6 +398,7 @@ impl History {
             }
             None => volume.provenance.lineage.is_none() && volume.created_at > newest.started_at,
         };
+
         is_filled && lineage.lineage.id == self.current.id
     }
 
@@ -379,24 +412,25 @@ impl History {
             .flat_map(|backup| &backup.provenance)
             .chain(of_volume)
             .next();
+
         first.is_some_and(|record| record.is_preexisting && record.restored.is_none())
     }
 }
 
-/// Applies the rule for the backups of another cluster or tool. They are history only up to this cluster's first backup,
-/// so later ones are removed from `backups`. If they went on after the PVC appeared here, they are of a volume that still
-/// exists, and none of them is lost. Returns the backups that can be lost.
+/// Removes the backups that another cluster or tool took after this cluster's first one, and returns the backups that can
+/// be lost. If foreign backups continued after the PVC appeared here, their volume still exists, so none of them is lost.
 fn separate_foreign(backups: &mut Vec<Backup>, volume: Option<&Volume>) -> Vec<Backup> {
     let first_local = backups.iter().find(|backup| !backup.is_foreign);
     let first_local = first_local.map_or(Timestamp::MAX, |backup| backup.started_at);
     let appeared_at = volume.map_or(first_local, |volume| volume.created_at.min(first_local));
-    let went_on = backups
+    let has_continued = backups
         .iter()
         .any(|backup| backup.is_foreign && backup.started_at >= appeared_at);
+
     backups.retain(|backup| !backup.is_foreign || backup.started_at < first_local);
     backups
         .iter()
-        .filter(|backup| !(backup.is_foreign && went_on))
+        .filter(|backup| !(backup.is_foreign && has_continued))
         .cloned()
         .collect()
 }

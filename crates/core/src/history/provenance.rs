@@ -54,7 +54,7 @@ pub struct Provenance {
     pub pvc_uid: String,
     /// The UID of its PersistentVolume, unless the PVC was unbound or the PersistentVolume was not read.
     pub volume_uid: Option<String>,
-    /// `None` if the data is of unknown origin, because the Restore that fills the volume has recorded none.
+    /// `None` if the data is of unknown origin, because the Restore that fills the volume has recorded no lineage.
     pub lineage: Option<Lineage>,
     /// The volume was not provisioned empty for the PVC, so it may have had data before its lineage began.
     #[serde(rename = "preexisting", default, skip_serializing_if = "std::ops::Not::not")]
@@ -78,16 +78,9 @@ impl Provenance {
     }
 
     fn is_valid(&self) -> bool {
-        let is_uid = |id: &String| {
-            (1..=MAX_ID_LENGTH).contains(&id.len())
-                && id.chars().all(|c| c.is_ascii_alphanumeric() || c == '-')
-        };
         let lineage_ids = self.lineage.iter().map(|lineage| &lineage.id);
-        self.uids()
-            .chain(lineage_ids)
-            .chain(self.given_up.keys())
-            .all(is_uid)
-            && self.given_up.len() <= MAX_GIVEN_UP
+        let mut ids = self.uids().chain(lineage_ids).chain(self.given_up.keys());
+        ids.all(|id| is_uid(id)) && self.given_up.len() <= MAX_GIVEN_UP
     }
 
     /// The part that a restore needs, which fits in the result of a Job.
@@ -107,9 +100,15 @@ impl Provenance {
 
     /// Whether the lineage began on this volume, as far as the writer of the record knew.
     pub(super) fn starts_lineage(&self) -> bool {
-        let is_named_after_volume = |lineage: &Lineage| self.uids().any(|uid| *uid == lineage.id);
-        self.restored.is_none() && self.lineage.as_ref().is_some_and(is_named_after_volume)
+        let Some(lineage) = &self.lineage else {
+            return false;
+        };
+        self.restored.is_none() && self.uids().any(|uid| *uid == lineage.id)
     }
+}
+
+fn is_uid(id: &str) -> bool {
+    (1..=MAX_ID_LENGTH).contains(&id.len()) && id.chars().all(|c| c.is_ascii_alphanumeric() || c == '-')
 }
 
 impl fmt::Display for Provenance {

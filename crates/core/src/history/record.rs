@@ -23,6 +23,7 @@ impl History {
         } else if let Some(time) = self.end_of_harmless_drop() {
             given_up.add(&self.current.id, time);
         }
+
         let is_unknown = volume.provenance.lineage.is_none() && self.current == Lineage::unrecorded();
         Some(Provenance {
             lineage: (!is_unknown).then(|| self.current.clone()),
@@ -47,10 +48,12 @@ impl History {
         let returns_lost_data = self.losses.iter().any(|loss| loss.lineage_id == *id);
         // A restore of data that was itself replaced is an undo, which opens the loss again.
         let discards_files = overwrites && self.replaced_at(id).is_none();
+
         let mut given_up = self.given_up.clone();
         if *id != self.current.id && (returns_lost_data || discards_files) {
             given_up.add(&self.current.id, restored.at);
         }
+
         Some(Provenance {
             lineage,
             restored: Some(restored),
@@ -65,8 +68,10 @@ impl History {
         let newest = self
             .lineage(lineage_id)
             .and_then(|lineage| lineage.backups.last());
-        (lineage_id != self.current.id && newest.is_none_or(|backup| backup.started_at < time))
-            .then_some(time)
+
+        let is_replaced =
+            lineage_id != self.current.id && newest.is_none_or(|backup| backup.started_at < time);
+        is_replaced.then_some(time)
     }
 
     /// The lineage of a backup that may be unlisted, a safety backup, or of another PVC.
@@ -78,6 +83,7 @@ impl History {
                     && backup.provenance.as_ref().map(|record| &record.pvc_uid) == pvc_uid
             })
         });
+
         match (listed, source) {
             (Some(listed), _) => Some(listed.lineage.clone()),
             (None, Some(record)) => record.lineage.clone(),
@@ -91,6 +97,7 @@ impl History {
         let lineage = self.lineage(&self.current.id)?;
         let good = self.newest_wanted()?;
         let bytes = good.bytes?;
+
         let has_larger = lineage.backups.iter().any(|old| {
             old.series == good.series
                 && !lineage.is_given_up(old)

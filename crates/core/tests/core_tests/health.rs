@@ -2,7 +2,7 @@
 
 use crate::history::Event::{Delete, Foreign, Own};
 use crate::history::{after, at, kinds};
-use holdfast_core::health::{Evidence, Facts, Kind, Protection, Schedule, evaluate};
+use holdfast_core::health::{Evidence, Facts, Kind, Protection, Schedule, Success, evaluate};
 use holdfast_core::reasons::{Reason, Severity};
 use holdfast_core::schedule::Timetable;
 use jiff::SignedDuration;
@@ -29,7 +29,10 @@ fn weekly_backup_is_late_only_after_two_runs() {
             timetable: Timetable::new("0 1 * * 1", None, SignedDuration::ZERO, "").unwrap(),
             active_since: at(1),
         }],
-        last_success: Some((at(2), at(2))),
+        last_success: Some(Success {
+            started_at: at(2),
+            ended_at: at(2),
+        }),
         ..Protection::default()
     });
     assert_eq!(kinds(&facts, at(15)), []);

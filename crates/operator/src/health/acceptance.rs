@@ -29,37 +29,50 @@ pub fn stored(repository: &RepositoryView, pvc: &ObjectKey) -> Option<Timestamp>
     accepted.copied().max(of_namespace(repository, &pvc.namespace))
 }
 
+/// The acceptance that a repository's annotation has for a whole namespace.
 pub fn of_namespace(repository: &RepositoryView, namespace: &str) -> Option<Timestamp> {
     repository.annotation(&namespace_key(namespace))?.parse().ok()
 }
 
 /// Adds to `status.pvcHealth.acceptedLosses`. If that is full, the namespace with the most entries loses its oldest.
 pub fn store(stored: &mut BTreeMap<String, Timestamp>, new: &BTreeMap<ObjectKey, Timestamp>) {
-    stored.extend(new.iter().map(|(pvc, time)| (pvc.to_string(), *time)));
-    if !new.is_empty() {
-        let mut all: Vec<_> = std::mem::take(stored).into_iter().collect();
-        all.sort_by_key(|(_, time)| std::cmp::Reverse(*time));
-        let all = bounds::in_turns(all.into_iter(), |(key, _)| {
-            key.split('/').next().unwrap_or_default()
-        });
-        let limit = bounds::count_fitting(&all, MAX_STORED);
-        stored.extend(all.into_iter().take(limit));
+    if new.is_empty() {
+        return;
     }
+    stored.extend(new.iter().map(|(pvc, time)| (pvc.to_string(), *time)));
+
+    let mut newest_first: Vec<_> = std::mem::take(stored).into_iter().collect();
+    newest_first.sort_by_key(|(_, time)| std::cmp::Reverse(*time));
+    let all = bounds::interleave_namespaces(newest_first.into_iter(), |(key, _)| {
+        key.split('/').next().unwrap_or_default()
+    });
+
+    let limit = bounds::count_fitting(&all, MAX_STORED);
+    stored.extend(all.into_iter().take(limit));
+}
+
+/// What an acceptance of an existing PVC covers.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Coverage {
+    PastLosses,
+    /// The PVC needs no backups, so its deletion is accepted in advance.
+    FutureDeletion,
 }
 
 /// Copies the acceptance in `facts` to the PVC's newest Snapshot, where a tenant can read it, and returns the value for
-/// the repository. Only the deletion of a PVC that `is_retired` is accepted in advance.
+/// the repository.
 pub async fn copy(
     ctx: &Context,
     pvc: &Pvc,
     facts: &Facts,
-    is_retired: bool,
+    coverage: Coverage,
 ) -> Result<Option<Timestamp>, Error> {
     let Some((mut value, newest)) = facts.accepted_before.zip(facts.backups.last()) else {
         return Ok(None);
     };
+
     if let Some(state) = &pvc.state
-        && !is_retired
+        && coverage == Coverage::PastLosses
         && value > newest.started_at
     {
         // This value would hide the PVC's deletion, so only the PVC itself may have it. The other copies are lowered
@@ -75,6 +88,7 @@ pub async fn copy(
         }
         value = newest.started_at;
     }
+
     let live = pvc
         .snapshots
         .iter()
@@ -82,11 +96,14 @@ pub async fn copy(
     let mut has_copy = live
         .clone()
         .any(|view| accepted_before(&view.metadata).is_some_and(|accepted| accepted >= value));
-    // Each repository has another newest backup, so all of them lower only what covers the newest of any.
+
+    // Each repository has its own newest backup. To avoid undoing each other's copies, they lower only a value that
+    // covers the newest backup of all repositories.
     let latest = crate::cache::health::facts(pvc.state.as_deref(), &pvc.snapshots, value)
         .backups
         .pop();
     let limit = latest.map_or(value, |backup| backup.started_at.max(value));
+
     for view in live.collect::<Vec<_>>() {
         if accepted_before(&view.metadata).is_some_and(|accepted| accepted > limit)
             || (!has_copy && view.name_any() == newest.name)
@@ -96,6 +113,7 @@ pub async fn copy(
             has_copy = true;
         }
     }
+
     Ok(Some(value))
 }
 
@@ -127,6 +145,7 @@ impl StatefulSets {
                 let sets = read::list(&ctx.api(&pvc.namespace), &ListParams::default()).await?;
                 self.0.insert(pvc.namespace.clone(), sets);
             }
+
             if self.0[&pvc.namespace]
                 .iter()
                 .any(|set| was_scaled_in(set, &pvc.name, ordinal, newest.started_at))
@@ -144,6 +163,7 @@ fn was_scaled_in(set: &StatefulSet, pvc: &str, ordinal: i32, backed_up_at: Times
     let Some(spec) = &set.spec else {
         return false;
     };
+
     let first = spec
         .ordinals
         .as_ref()
@@ -151,6 +171,7 @@ fn was_scaled_in(set: &StatefulSet, pvc: &str, ordinal: i32, backed_up_at: Times
         .unwrap_or(0);
     let replicas = spec.replicas.unwrap_or(1);
     let mut templates = spec.volume_claim_templates.iter().flatten();
+
     replicas > 0
         && !(first..first.saturating_add(replicas)).contains(&ordinal)
         && set

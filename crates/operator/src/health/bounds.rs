@@ -25,21 +25,23 @@ pub fn count_fitting(items: &[impl serde::Serialize], limit: usize) -> usize {
 
 /// Keeps at most [`MAX_PVCS`] entries, errors first, and returns them with the number of the others.
 pub fn most_urgent<'a>(all: impl Iterator<Item = &'a PvcHealth>) -> (Vec<PvcHealth>, Option<u32>) {
-    let mut all = in_turns(all, |entry| &entry.namespace);
+    let mut all = interleave_namespaces(all, |entry| &entry.namespace);
     all.sort_by_key(|entry| Reverse(entry.problems.iter().map(|problem| problem.severity).max()));
+
     let limit = count_fitting(&all, MAX_PVCS);
     let omitted = truncate(&mut all, limit);
     (all.into_iter().cloned().collect(), omitted)
 }
 
 /// Orders the items so that namespaces take turns. One tenant then cannot push the others out of a bounded list.
-pub fn in_turns<T>(items: impl Iterator<Item = T>, namespace: impl Fn(&T) -> &str) -> Vec<T> {
+pub fn interleave_namespaces<T>(items: impl Iterator<Item = T>, namespace: impl Fn(&T) -> &str) -> Vec<T> {
     let mut counts = HashMap::<String, usize>::new();
     let ranked = items.map(|item| {
         let count = counts.entry(namespace(&item).to_owned()).or_default();
         *count += 1;
         (*count, item)
     });
+
     let mut ranked: Vec<_> = ranked.collect();
     ranked.sort_by_key(|(turn, _)| *turn);
     ranked.into_iter().map(|(_, item)| item).collect()
@@ -64,7 +66,7 @@ pub fn summary<'a>(
         .iter()
         .map(|namespace| (namespace.severity, Reason::NamespaceMissing.as_str()));
     let all: Vec<(ProblemSeverity, &str)> = of_pvcs.chain(of_namespaces).collect();
-    let rank = |reason: &str| Kind::ALL.iter().position(|kind| kind.reason().as_str() == reason);
+
     let (_, reason) = all
         .iter()
         .min_by_key(|(severity, reason)| (Reverse(*severity), rank(reason)))?;
@@ -72,6 +74,11 @@ pub fn summary<'a>(
         0 => (*reason).to_owned(),
         others => format!("{reason}+{others}"),
     })
+}
+
+/// The position of a reason in the order of urgency. That of a missing namespace is `None`, which sorts first.
+fn rank(reason: &str) -> Option<usize> {
+    Kind::ALL.iter().position(|kind| kind.reason().as_str() == reason)
 }
 
 #[cfg(test)]

@@ -53,14 +53,19 @@ pub async fn sync(
     last: &mut Acceptances,
 ) -> Result<BTreeMap<ObjectKey, Timestamp>, Error> {
     let mut inherited = BTreeMap::new();
-    // A tenant can give its Repository any unique ID.
-    let (Some(unique_id), None) = (view.unique_id(), view.key.namespace()) else {
+    let Some(unique_id) = view.unique_id() else {
         return Ok(inherited);
     };
+    // A tenant can give its Repository any unique ID.
+    if view.key.namespace().is_some() {
+        return Ok(inherited);
+    }
+
     let mut current = Acceptances::of(view);
     if current == *last {
         return Ok(inherited);
     }
+
     let store = ctx.store::<Acceptances>();
     let mut records = store.list(unique_id).await?;
     if records
@@ -73,30 +78,15 @@ pub async fn sync(
             earlier.annotations.extend(record.value.annotations.clone());
             earlier.pvcs.extend(record.value.pvcs.clone());
         }
-        earlier
-            .annotations
-            .retain(|key, _| !current.annotations.contains_key(key));
-        earlier.pvcs.retain(|key, _| !current.pvcs.contains_key(key));
-        if !earlier.annotations.is_empty() {
-            let patch = json!({ "metadata": { "annotations": earlier.annotations } });
-            let api = Api::<ClusterRepository>::all(ctx.client.clone());
-            ctx.writer
-                .patch_unversioned(&api, view.key.name(), &Patch::Merge(patch))
-                .await?;
-        }
-        for (key, time) in &earlier.pvcs {
-            if let Some((namespace, name)) = key.split_once('/') {
-                inherited.insert(ObjectKey::new(namespace, name), *time);
-            }
-        }
-        current.annotations.extend(earlier.annotations);
-        current.pvcs.extend(earlier.pvcs);
+        inherited = inherit(ctx, view, earlier, &mut current).await?;
     }
+
     let key = Key::new(unique_id, view.key.name());
     let previous = records.iter().find(|record| record.key == key);
     if previous.is_some() || !current.annotations.is_empty() || !current.pvcs.is_empty() {
         store.put(&key, previous, &current).await?;
     }
+
     for record in &records {
         let name = record.key.item.clone();
         let is_deleted = ctx
@@ -111,6 +101,39 @@ pub async fn sync(
             tracing::warn!(%error, "cannot delete the acceptances of a deleted ClusterRepository");
         }
     }
+
     *last = current;
+    Ok(inherited)
+}
+
+/// Adds the `earlier` acceptances that `current` lacks. Annotates the object with those of namespaces, and returns those of PVCs.
+async fn inherit(
+    ctx: &Context,
+    view: &RepositoryView,
+    mut earlier: Acceptances,
+    current: &mut Acceptances,
+) -> Result<BTreeMap<ObjectKey, Timestamp>, Error> {
+    earlier
+        .annotations
+        .retain(|key, _| !current.annotations.contains_key(key));
+    earlier.pvcs.retain(|key, _| !current.pvcs.contains_key(key));
+
+    if !earlier.annotations.is_empty() {
+        let patch = json!({ "metadata": { "annotations": earlier.annotations } });
+        let api = Api::<ClusterRepository>::all(ctx.client.clone());
+        ctx.writer
+            .patch_unversioned(&api, view.key.name(), &Patch::Merge(patch))
+            .await?;
+    }
+
+    let mut inherited = BTreeMap::new();
+    for (key, time) in &earlier.pvcs {
+        if let Some((namespace, name)) = key.split_once('/') {
+            inherited.insert(ObjectKey::new(namespace, name), *time);
+        }
+    }
+
+    current.annotations.extend(earlier.annotations);
+    current.pvcs.extend(earlier.pvcs);
     Ok(inherited)
 }

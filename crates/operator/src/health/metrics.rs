@@ -11,12 +11,14 @@ use holdfast_api::snapshot::SnapshotPhase;
 use holdfast_core::reasons::Reason;
 use std::collections::HashSet;
 
+/// Replaces the problems that a policy reports.
 pub fn export_policy<'a>(ctx: &Context, key: &ObjectKey, pvcs: impl Iterator<Item = &'a PvcHealth>) {
     let series = pvcs.flat_map(|entry| series(entry, &key.name));
     ctx.metrics
         .pvc_problems(Dirty::Policy(key.clone()), series.collect());
 }
 
+/// Replaces the problems that a PVC without a policy reports. `None` removes them.
 pub fn export_pvc(ctx: &Context, key: &ObjectKey, entry: Option<&PvcHealth>) {
     let series = entry.into_iter().flat_map(|entry| series(entry, ""));
     ctx.metrics
@@ -36,6 +38,7 @@ pub fn export_move(ctx: &Context, key: &ObjectKey) {
         .pvc_problems(Dirty::Pvc(key.clone()), [problem].into());
 }
 
+/// Replaces the problems that a repository reports.
 pub fn export_repository(
     ctx: &Context,
     key: &RepositoryKey,
@@ -49,6 +52,7 @@ pub fn export_repository(
         level: level(namespace.severity),
         ..PvcProblem::default()
     });
+
     let series = pvcs
         .iter()
         .flat_map(|entry| series(entry, ""))
@@ -79,31 +83,26 @@ fn level(severity: ProblemSeverity) -> &'static str {
 pub fn summarize(targets: &[Evaluated]) -> PolicySummary {
     let mut summary = PolicySummary::default();
     let mut pending = HashSet::new();
-    for Evaluated {
-        health,
-        entry,
-        attempts,
-    } in targets.iter().filter(|target| !target.health.is_retired)
-    {
-        let in_phase = |phase| {
-            attempts
-                .iter()
-                .filter(move |view| view.phase() == Some(phase) && view.metadata.deletion_timestamp.is_none())
-        };
-        summary.consecutive_failures = summary.consecutive_failures.max(health.consecutive_failures);
+
+    for target in targets.iter().filter(|target| !target.health.is_retired) {
+        summary.consecutive_failures = summary
+            .consecutive_failures
+            .max(target.health.consecutive_failures);
         // A Snapshot that has not been split yet belongs to several targets.
         pending.extend(
-            in_phase(SnapshotPhase::Pending)
+            in_phase(target, SnapshotPhase::Pending)
                 .filter(|view| !view.is_failing())
                 .map(|view| view.uid()),
         );
-        let last = in_phase(SnapshotPhase::Succeeded)
+
+        let last = in_phase(target, SnapshotPhase::Succeeded)
             .filter(|view| !view.is_vanished() && !view.is_unreachable())
             .max_by_key(|view| view.started_at())
-            .and_then(|view| measure(view));
+            .and_then(measure);
         let ended_at = last.map_or(0, |last| last.ended_at);
-        let oldest = summary.pvcs.entry(entry.pvc.clone()).or_insert(ended_at);
+        let oldest = summary.pvcs.entry(target.entry.pvc.clone()).or_insert(ended_at);
         *oldest = ended_at.min(*oldest);
+
         if let Some(backup) = last {
             summary.last = Some(summary.last.map_or(backup, |other| LastBackup {
                 ended_at: backup.ended_at.min(other.ended_at),
@@ -113,14 +112,22 @@ pub fn summarize(targets: &[Evaluated]) -> PolicySummary {
             }));
         }
     }
+
     summary.pending = pending.len();
     summary
+}
+
+/// The target's Snapshots that have this phase and are not being deleted.
+fn in_phase(target: &Evaluated, phase: SnapshotPhase) -> impl Iterator<Item = &SnapshotView> {
+    let all = target.attempts.iter().map(|view| &**view);
+    all.filter(move |view| view.phase() == Some(phase) && view.metadata.deletion_timestamp.is_none())
 }
 
 fn measure(view: &SnapshotView) -> Option<LastBackup> {
     let status = view.status.as_ref()?;
     let timing = status.timing.as_ref()?;
     let stats = status.stats.clone().unwrap_or_default();
+
     Some(LastBackup {
         ended_at: timing.end_time?.as_second(),
         seconds: timing.duration_seconds.unwrap_or_default(),

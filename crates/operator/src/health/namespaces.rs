@@ -18,6 +18,8 @@ use std::collections::{BTreeMap, HashSet};
 
 /// Maximum length of `status.pvcHealth.missingNamespaces`.
 const MAX_NAMESPACES: usize = 1_000;
+/// Maximum length of a namespace's name, which is a DNS label.
+const MAX_NAME_LENGTH: usize = 63;
 
 /// What a scan found out for `status.pvcHealth`.
 pub struct Scanned {
@@ -37,16 +39,19 @@ impl Scanned {
     ) -> Self {
         let mut pvcs = HashSet::new();
         let mut newest = BTreeMap::new();
+
         for listed in listing {
             let Some(namespace) = namespace_of(listed) else {
                 continue;
             };
+
             let recorded = listed.metadata.pvc.as_deref();
             let name = recorded
                 .or(listed.source.path.rsplit('/').next())
                 .unwrap_or_default();
             let pvc = ObjectKey::new(&namespace, name);
             pvcs.insert(pvc.to_string());
+
             if is_namespace_name(&namespace)
                 && listed.cluster.as_ref() == Some(&ctx.cluster)
                 && listed.metadata.is_regular()
@@ -56,6 +61,7 @@ impl Scanned {
                 *time = listed.start_time.max(*time);
             }
         }
+
         Self {
             missing: group(
                 view,
@@ -71,26 +77,30 @@ impl Scanned {
         if health.is_none() && self.missing.is_empty() {
             return;
         }
+
         let health = health.get_or_insert_default();
         // The listing may predate what has happened since the scan started.
         health
             .accepted_losses
             .retain(|pvc, time| *time >= started || self.pvcs.contains(pvc));
+
         let mut missing = by_name(self.missing.clone());
         for known in health.missing_namespaces.drain(..) {
             if let Some(found) = missing.get_mut(&known.name) {
-                (found.since, found.severity) = (known.since, known.severity);
+                found.since = known.since;
+                found.severity = known.severity;
             } else if known.since > started {
                 missing.insert(known.name.clone(), known);
             }
         }
+
         health.omitted_namespaces = set(health, missing);
     }
 }
 
 /// Whether a namespace can have this name. A hostname with another cluster's suffix is not such a name.
 pub(crate) fn is_namespace_name(name: &str) -> bool {
-    is_name(name) && name.len() <= 63 && !name.contains('.')
+    is_name(name) && name.len() <= MAX_NAME_LENGTH && !name.contains('.')
 }
 
 /// A Repository is deleted with its namespace, and so never reports it.
@@ -105,9 +115,12 @@ pub(super) fn group<'a>(
     now: Timestamp,
 ) -> Vec<MissingNamespace> {
     let mut namespaces = BTreeMap::new();
-    for (pvc, time) in
-        pvcs.filter(|(pvc, time)| acceptance::stored(view, pvc).is_none_or(|accepted| accepted <= *time))
-    {
+
+    for (pvc, time) in pvcs {
+        if acceptance::stored(view, pvc).is_some_and(|accepted| accepted > time) {
+            continue;
+        }
+
         let entry = namespaces
             .entry(&pvc.namespace)
             .or_insert_with(|| MissingNamespace {
@@ -120,6 +133,7 @@ pub(super) fn group<'a>(
         entry.pvc_count += 1;
         entry.last_backup_time = entry.last_backup_time.max(time);
     }
+
     namespaces.into_values().collect()
 }
 
@@ -136,6 +150,7 @@ pub(super) fn update(
         known.pvc_count = known.pvc_count.max(new.pvc_count);
         known.last_backup_time = known.last_backup_time.max(new.last_backup_time);
     }
+
     missing.retain(|name, entry| {
         acceptance::of_namespace(view, name).is_none_or(|accepted| accepted <= entry.last_backup_time)
     });
@@ -145,6 +160,7 @@ pub(super) fn update(
     {
         entry.severity = ProblemSeverity::Warning;
     }
+
     health.omitted_namespaces = set(health, missing).max(health.omitted_namespaces);
 }
 

@@ -47,11 +47,13 @@ impl Pvc {
         skipped.insert(policy.clone());
         let mut snapshots = cache.snapshots_of_pvc(&key, &skipped);
         snapshots.retain(|view| view.policy().as_ref() != Some(policy));
+
         let of_pvc = decoded
             .iter()
             .filter(|view| view.pvc() == Some(key.name.as_str()));
         snapshots.extend(of_pvc.cloned());
         snapshots.sort_by(|a, b| a.metadata.name.cmp(&b.metadata.name));
+
         Self::new(cache, key, snapshots)
     }
 
@@ -67,12 +69,8 @@ impl Pvc {
     pub fn former_policy(&self, cache: &Cache) -> Option<ObjectKey> {
         let backups = self.snapshots.iter().filter(|view| view.snapshot_id().is_some());
         let policies = backups.filter_map(|view| Some((view.started_at(), view.policy()?)));
-        let exists = |key: &ObjectKey| {
-            cache
-                .policy(key)
-                .is_some_and(|policy| policy.metadata.deletion_timestamp.is_none())
-        };
-        policies.filter(|(_, key)| exists(key)).max().map(|(_, key)| key)
+        let (_, last) = policies.filter(|(_, key)| policy_exists(cache, key)).max()?;
+        Some(last)
     }
 
     /// The facts from the `relevant` Snapshots. `previous` is the last result.
@@ -91,11 +89,13 @@ impl Pvc {
             .cloned()
             .collect();
         let mut facts = health::facts(self.state.as_deref(), &snapshots, now);
+
         facts.accepted_before = health::acceptance(self.state.as_deref(), &self.snapshots, now)
             .max(repository.and_then(|view| acceptance::stored(view, &self.key)));
         // A deletion leaves no time behind.
         let missing = previous.and_then(|entry| entry.problem(Reason::PvcMissing));
         facts.missing_since = facts.missing_since.or(missing.map(|problem| problem.since));
+
         for restore in cache.restores_into(&self.key) {
             if restore.filled_pvc() == Some(&self.key.name) && is_active(&restore) {
                 let created = restore.creation_timestamp().map_or(now, |time| time.0);
@@ -104,6 +104,7 @@ impl Pvc {
                     .status
                     .as_ref()
                     .and_then(|status| status.retried_failure.as_ref());
+
                 // A restore that is going well is no problem, but it does not yet repair what an earlier one left.
                 facts
                     .unfinished_restore
@@ -117,8 +118,15 @@ impl Pvc {
                 }
             }
         }
+
         facts
     }
+}
+
+fn policy_exists(cache: &Cache, key: &ObjectKey) -> bool {
+    cache
+        .policy(key)
+        .is_some_and(|policy| policy.metadata.deletion_timestamp.is_none())
 }
 
 fn is_active(restore: &Restore) -> bool {

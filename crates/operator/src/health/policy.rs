@@ -12,7 +12,7 @@ use crate::targets::{self, Target};
 use holdfast_api::health::{PolicyHealth, PvcHealth, RecordedMount};
 use holdfast_api::listing::Listing;
 use holdfast_api::{SnapshotPolicy, diff};
-use holdfast_core::health::{Backup, Health, Kind, evaluate};
+use holdfast_core::health::{Backup, Facts, Health, Kind, evaluate};
 use holdfast_runtime::queue::Next;
 use holdfast_runtime::read;
 use jiff::{SignedDuration, Timestamp};
@@ -34,10 +34,14 @@ pub struct Evaluated {
 }
 
 /// Publishes the health of a policy's PVCs, and returns when time alone can change it.
+///
+/// # Errors
+/// If the StatefulSets cannot be listed, or the policy cannot be read or updated.
 pub async fn reconcile(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
     if !ctx.cache.is_synced() {
         return Ok(Next::AwaitChange);
     }
+
     let now = ctx.clock.now();
     let policy = ctx.cache.policy(key);
     // The repositories take over the PVCs of a policy that is being deleted.
@@ -52,12 +56,14 @@ pub async fn reconcile(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
         }
         return Ok(Next::AwaitChange);
     };
+
     let snapshots = ctx.cache.snapshots_of_policy(key);
     let mut current = of_targets(ctx, policy, &snapshots, now);
     let stops = stopped::Checker::new(ctx, now);
     for Evaluated { health, entry, .. } in &mut current {
         health.recheck_by(stops.with_policy(policy, entry).await);
     }
+
     let mut former = Vec::new();
     for name in snapshots
         .iter()
@@ -66,6 +72,7 @@ pub async fn reconcile(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
     {
         former.extend(of_former_pvc(ctx, policy, name, now).await?);
     }
+
     let all = current.iter().chain(&former);
     let entries = all.clone().map(|target| &target.entry);
     ctx.metrics.policy(key, Some(metrics::summarize(&current)));
@@ -89,6 +96,7 @@ pub async fn reconcile(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
         omitted_pvcs,
         observed_generation: policy.metadata.generation,
     };
+
     let recheck_at = all.filter_map(|target| target.health.recheck_at).min();
     publish(ctx, policy, Some(health)).await?;
     Ok(recheck_at.map_or(Next::AwaitChange, |at| at.duration_since(now).into()))
@@ -110,6 +118,7 @@ async fn publish(ctx: &Context, policy: &SnapshotPolicy, health: Option<PolicyHe
     if published(policy) == health.as_ref() {
         return Ok(());
     }
+
     // Retention has usually just written the status, which the cache does not show yet.
     let key = ObjectKey::of(policy);
     if let Some(latest) = read::find::<SnapshotPolicy>(&ctx.api(&key.namespace), &key.name).await?
@@ -155,13 +164,15 @@ fn of_target(
     snapshots: &[Arc<SnapshotView>],
     now: Timestamp,
 ) -> Option<Evaluated> {
-    let (cache, policy) = (&*ctx.cache, &*target.policy);
+    let cache = &*ctx.cache;
+    let policy = &*target.policy;
     let key = ObjectKey::of(policy);
     let repository_key = target.repository_key()?;
     // A namespace that may not use the repository learns nothing about it.
     let repository = cache
         .repository(&repository_key)
         .filter(|view| !cache.excludes(&view.key, &key.namespace));
+
     let pvc_key = ObjectKey::new(&key.namespace, target.pvc_name());
     let mut other_policies = cache.policies_of_pvc(&pvc_key);
     other_policies.remove(&key);
@@ -178,6 +189,7 @@ fn of_target(
     };
     let mut facts = pvc.facts(cache, repository.as_deref(), is_relevant, previous, now);
     facts.sizes = stored_sizes(&facts.backups, &pvc.snapshots, [policy]);
+
     let attempts = snapshots.iter().filter(|view| {
         target.covers(view)
             && !view.is_safety_backup()
@@ -198,41 +210,55 @@ fn of_target(
         health.problems.retain(|problem| problem.kind != Kind::NoBackup);
         health.recheck_by(Some(now + SCAN_POLL_INTERVAL));
     }
+
     let mut entry = PvcHealth::new(&key.namespace, &pvc.key.name, repository_key.name(), &health);
     // Deleting a schedule removes its Snapshots, until a scan brings them back.
     if let Some(previous) = previous
-        && let Some(good) = &previous.last_good_backup
+        && previous.last_good_backup.is_some()
         && facts.backups.is_empty()
         && facts.held.is_none()
         && repository.is_some_and(|view| awaits_scan(ctx, &view, &key.namespace, now))
     {
-        entry = previous.clone();
-        // Whatever deleted the schedule may have deleted the PVC too.
-        if entry.problems.iter().all(|problem| problem.accept_with.is_none()) {
-            facts.backups.push(Backup {
-                started_at: good.start_time,
-                bytes: good.size_bytes.and_then(|bytes| bytes.try_into().ok()),
-                ..Backup::default()
-            });
-            let current = PvcHealth::new(
-                &entry.namespace,
-                &entry.pvc,
-                &entry.repository,
-                &evaluate(&facts, now),
-            );
-            let losses = current
-                .problems
-                .into_iter()
-                .filter(|problem| problem.accept_with.is_some());
-            entry.problems.splice(..0, losses);
-        }
+        entry = carry_over(previous, facts, now);
         health.recheck_at = Some(now + SCAN_POLL_INTERVAL);
     }
+
     Some(Evaluated {
         health,
         entry,
         attempts,
     })
+}
+
+/// The `previous` entry of a PVC whose Snapshots await a scan, with any new loss. Whatever deleted the schedule may have
+/// deleted the PVC too.
+fn carry_over(previous: &PvcHealth, mut facts: Facts, now: Timestamp) -> PvcHealth {
+    let mut entry = previous.clone();
+    let Some(good) = &previous.last_good_backup else {
+        return entry;
+    };
+    if entry.problems.iter().any(|problem| problem.accept_with.is_some()) {
+        return entry;
+    }
+
+    facts.backups.push(Backup {
+        started_at: good.start_time,
+        bytes: good.size_bytes.and_then(|bytes| bytes.try_into().ok()),
+        ..Backup::default()
+    });
+    let current = PvcHealth::new(
+        &entry.namespace,
+        &entry.pvc,
+        &entry.repository,
+        &evaluate(&facts, now),
+    );
+
+    let losses = current
+        .problems
+        .into_iter()
+        .filter(|problem| problem.accept_with.is_some());
+    entry.problems.splice(..0, losses);
+    entry
 }
 
 /// Whether a scan is about to bring back Snapshots of the namespace. A scan for any other reason must delay no problem.
@@ -255,6 +281,7 @@ async fn of_former_pvc(
     if !ctx.cache.policies_of_pvc(&key).is_empty() {
         return Ok(None);
     }
+
     let pvc = Pvc::read(&ctx.cache, key);
     let newest = pvc.snapshots.iter().max_by_key(|view| view.started_at());
     let Some(repository) = newest.and_then(|view| view.recorded_repository()) else {
@@ -263,6 +290,7 @@ async fn of_former_pvc(
     if pvc.former_policy(&ctx.cache) != Some(policy_key) {
         return Ok(None);
     }
+
     let previous = previous(policy, name, repository.name());
     let mut facts = pvc.facts(
         &ctx.cache,
@@ -273,12 +301,14 @@ async fn of_former_pvc(
     );
     facts.sizes = stored_sizes(&facts.backups, &pvc.snapshots, [policy]);
     accept_if_retired(&mut facts, pvc.state.as_deref());
+
     // The repository records a scale-in at about the same time. Without this check, the error would show for a moment.
     if previous.is_some_and(|previous| previous.problems.is_empty()) {
         acceptance::StatefulSets::default()
             .accept_scale_in(ctx, &pvc.key, &mut facts)
             .await?;
     }
+
     let health = evaluate(&facts, now);
     let entry = PvcHealth::new(&pvc.key.namespace, name, repository.name(), &health);
     Ok((!entry.problems.is_empty()).then(|| Evaluated {

@@ -9,14 +9,14 @@ use holdfast_api::conditions::{self, HasConditions as _, READY, SOURCES_READY, V
 use holdfast_api::health::PvcHealth;
 use holdfast_api::snapshot::SnapshotPhase;
 use holdfast_api::{SnapshotPolicy, SnapshotSchedule};
-use holdfast_core::health::{Evidence, Facts, Protection, Schedule};
+use holdfast_core::health::{Evidence, Facts, Protection, Schedule, Success};
 use holdfast_core::reasons::Reason;
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::ResourceExt as _;
 use std::sync::Arc;
 
-/// `attempts` are the target's Snapshots without safety backups.
+/// The facts about one target of a policy. `attempts` are the target's Snapshots without safety backups.
 pub fn observe(
     cache: &Cache,
     target: &Target,
@@ -25,21 +25,9 @@ pub fn observe(
     now: Timestamp,
 ) -> Protection {
     let policy = &*target.policy;
-    let mut since = policy.creation_timestamp().map(|time| time.0).unwrap_or_default();
-    if !target.is_whole_policy() {
-        // The PVC may have been added later, and no backup was due before the first run that included it.
-        let created = attempts.iter().filter_map(|view| view.creation_timestamp()).min();
-        let is_scheduled = !cache.schedules_of(policy).is_empty();
-        let exists = cache
-            .pvc(&ObjectKey::new(
-                policy.namespace().unwrap_or_default(),
-                target.pvc_name(),
-            ))
-            .is_some();
-        since = created.map_or(if is_scheduled && exists { now } else { since }, |time| time.0);
-    }
+
     let mut protection = Protection {
-        since,
+        since: covered_since(cache, target, attempts, now),
         is_suspended: policy.spec.suspend || repository.is_some_and(|view| view.spec.suspend),
         schedules: cache
             .schedules_of(policy)
@@ -53,6 +41,7 @@ pub fn observe(
     for view in attempts {
         add_attempt(&mut protection, view, now);
     }
+
     // With several targets, these conditions describe only the first that has a problem.
     let obstacles = [READY, SOURCES_READY]
         .into_iter()
@@ -64,13 +53,38 @@ pub fn observe(
     protection
         .waits
         .retain(|wait| wait.cause != Some(Reason::SourcePvcMissing));
+
     protection
+}
+
+/// Since when the policy has covered the target's PVC.
+fn covered_since(
+    cache: &Cache,
+    target: &Target,
+    attempts: &[Arc<SnapshotView>],
+    now: Timestamp,
+) -> Timestamp {
+    let policy = &*target.policy;
+    let created_at = policy.creation_timestamp().map(|time| time.0).unwrap_or_default();
+    if target.is_whole_policy() {
+        return created_at;
+    }
+
+    // The PVC may have been added later, and no backup was due before the first run that included it.
+    if let Some(first) = attempts.iter().filter_map(|view| view.creation_timestamp()).min() {
+        return first.0;
+    }
+
+    let pvc = ObjectKey::new(policy.namespace().unwrap_or_default(), target.pvc_name());
+    let awaits_first_run = !cache.schedules_of(policy).is_empty() && cache.pvc(&pvc).is_some();
+    if awaits_first_run { now } else { created_at }
 }
 
 fn add_attempt(protection: &mut Protection, view: &SnapshotView, now: Timestamp) {
     let snapshot = view.metadata.name.clone();
     let started = view.started_at();
     let ready = obstacle(view.conditions(), READY);
+
     if view.is_failing() {
         let retried = view.interrupted().and_then(|retry| retry.failure.as_ref());
         let cause = match retried {
@@ -88,9 +102,13 @@ fn add_attempt(protection: &mut Protection, view: &SnapshotView, now: Timestamp)
             Some(SnapshotPhase::Succeeded | SnapshotPhase::Unchanged)
         )
     {
-        let times = (started, ended_at(view, now).unwrap_or(started));
-        protection.last_success = protection.last_success.max(Some(times));
+        let success = Success {
+            started_at: started,
+            ended_at: ended_at(view, now).unwrap_or(started),
+        };
+        protection.last_success = protection.last_success.max(Some(success));
     }
+
     if view.metadata.deletion_timestamp.is_none()
         && matches!(
             view.phase(),
@@ -113,9 +131,12 @@ pub fn remember(
     previous: Option<&PvcHealth>,
 ) {
     let discovered = facts.backups.iter().rfind(|backup| !backup.is_foreign);
-    protection.last_success = protection
-        .last_success
-        .max(discovered.map(|backup| (backup.started_at, backup.ended_at)));
+    let success = discovered.map(|backup| Success {
+        started_at: backup.started_at,
+        ended_at: backup.ended_at,
+    });
+    protection.last_success = protection.last_success.max(success);
+
     let Some(previous) = previous else {
         return;
     };
@@ -127,9 +148,14 @@ pub fn remember(
         if facts.backups.is_empty()
             && let Some(time) = good.or(emptied.map(|problem| problem.since))
         {
-            protection.last_success = Some((Timestamp::MIN, time));
+            // The start is unknown, so this success supersedes no failure.
+            protection.last_success = Some(Success {
+                started_at: Timestamp::MIN,
+                ended_at: time,
+            });
         }
     }
+
     if let Some(failed) = previous.problem(Reason::BackupFailed)
         && !attempts.iter().any(|view| {
             view.metadata.name == failed.snapshot && view.phase() == Some(SnapshotPhase::Succeeded)
@@ -161,9 +187,11 @@ fn schedule(schedule: &SnapshotSchedule) -> Option<Schedule> {
     if schedule.spec.schedule.suspend {
         return None;
     }
+
     let status = schedule.status.as_ref()?;
     let next = status.next_schedule.as_ref()?;
     let cron = next.cron.as_ref().unwrap_or(&schedule.spec.schedule.cron);
+
     Some(Schedule {
         timetable: holdfast_api::shared::timetable(
             cron,
@@ -177,17 +205,24 @@ fn schedule(schedule: &SnapshotSchedule) -> Option<Schedule> {
 }
 
 fn damage(target: &Target, repository: Option<&RepositoryView>) -> Option<Evidence> {
-    let is_damage = |found: &Evidence| found.cause == Some(Reason::SnapshotsDamaged);
     // No backup can be restored from a repository that cannot be listed.
     let unlistable = repository.and_then(|view| obstacle(&view.status.conditions, READY));
-    unlistable.filter(is_damage).or_else(|| {
-        let status = target.policy.status.as_ref()?;
-        let found = obstacle(&status.conditions, VERIFIED).filter(is_damage)?;
-        let suffix = format!("/{}", target.id());
-        let mut runs = status.verifications.iter();
-        (target.is_whole_policy() || runs.any(|(key, run)| key.ends_with(&suffix) && run.damage.is_some()))
-            .then_some(found)
-    })
+    if let Some(found) = unlistable.filter(is_damage) {
+        return Some(found);
+    }
+
+    let status = target.policy.status.as_ref()?;
+    let found = obstacle(&status.conditions, VERIFIED).filter(is_damage)?;
+
+    let suffix = format!("/{}", target.id());
+    let mut runs = status.verifications.iter();
+    let concerns_target =
+        target.is_whole_policy() || runs.any(|(key, run)| key.ends_with(&suffix) && run.damage.is_some());
+    concerns_target.then_some(found)
+}
+
+fn is_damage(evidence: &Evidence) -> bool {
+    evidence.cause == Some(Reason::SnapshotsDamaged)
 }
 
 /// A test runs the application on all its PVCs, so a failure counts for each PVC of the policy.

@@ -23,6 +23,9 @@ use serde_json::json;
 const WORKLOAD_LOOKUP_PERIOD: SignedDuration = SignedDuration::from_mins(2);
 
 /// Updates the PVC's annotation [`names::SCHEDULED_BACKUPS`] and its gauge, and returns when time alone can change them.
+///
+/// # Errors
+/// If the annotation cannot be written. The gauge is set regardless.
 pub async fn reconcile(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
     if !ctx.cache.is_synced() {
         return Ok(Next::AwaitChange);
@@ -147,9 +150,11 @@ fn from_policy(policy: &SnapshotPolicy, pvc: &str, state: &PvcState) -> Option<S
     if !state.is_bound || !stopped::had_schedule(policy) {
         return None;
     }
+
     let mut entries = policy.status.as_ref()?.health.as_ref()?.pvcs.iter();
     let entry = entries.find(|entry| entry.pvc == pvc && entry.last_good_backup.is_some())?;
     let repository = keys::repositories(policy).find(|repository| repository.name() == entry.repository)?;
+
     Some(ScheduledBackups {
         pvc_uid: state.uid.clone(),
         policy: policy.metadata.name.clone(),
@@ -171,12 +176,14 @@ fn from_snapshots(cache: &Cache, pvc: &Pvc, state: &PvcState) -> Option<Schedule
     if !state.is_bound {
         return None;
     }
+
     let scheduled = pvc.snapshots.iter().filter(|view| {
         let policy = view.policy().and_then(|policy| cache.policy(&policy));
         was_scheduled(view)
             || (view.is_usable() && policy.is_some_and(|policy| stopped::had_schedule(&policy)))
     });
     let newest = scheduled.max_by_key(|view| view.started_at())?;
+
     Some(ScheduledBackups {
         pvc_uid: state.uid.clone(),
         policy: newest.policy().map(|policy| policy.name),

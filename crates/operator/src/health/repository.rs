@@ -1,7 +1,7 @@
 //! Evaluates the PVCs that have backups in a repository but no policy, and publishes their problems in its
 //! `status.pvcHealth`. A reconcile evaluates only the PVCs that have changed.
 
-use super::acceptance::{self, StatefulSets};
+use super::acceptance::{self, Coverage, StatefulSets};
 use super::observe::Pvc;
 use super::{bounds, inheritance, metrics, namespaces};
 use crate::cache::CachedNamespace;
@@ -47,10 +47,14 @@ pub struct Tracker {
 }
 
 /// Publishes the health of a repository's PVCs and namespaces, and returns when time alone can change it.
+///
+/// # Errors
+/// If the repository object or its stored acceptances cannot be updated. A failure for one PVC is only logged and retried.
 pub async fn reconcile(ctx: &Context, key: &RepositoryKey) -> Result<Next, Error> {
     if !ctx.cache.is_synced() {
         return Ok(Next::AwaitChange);
     }
+
     // The tracker outlives its repository object, because a policy's Snapshots do too and cause no further events.
     let Some(view) = ctx.cache.repository(key) else {
         metrics::export_repository(ctx, key, &[], &[]);
@@ -63,9 +67,11 @@ pub async fn reconcile(ctx: &Context, key: &RepositoryKey) -> Result<Next, Error
         }
         return Ok(Next::AwaitChange);
     };
+
     let tracker = Arc::clone(ctx.health.lock().entry(key.clone()).or_default());
     let mut tracker = tracker.lock().await;
     let now = ctx.clock.now();
+
     let inherited = Box::pin(inheritance::sync(ctx, &view, &mut tracker.stored)).await;
     if let Ok(inherited) = &inherited {
         for (pvc, time) in inherited {
@@ -73,16 +79,19 @@ pub async fn reconcile(ctx: &Context, key: &RepositoryKey) -> Result<Next, Error
             tracker.rechecks.insert(pvc.clone(), now);
         }
     }
+
     let mut sets = StatefulSets::default();
     for pvc in tracker.due(ctx, &view, now) {
         tracker.update(ctx, &view, pvc, &mut sets, now).await;
         // The first reconcile decodes every Snapshot of the repository.
         tokio::task::yield_now().await;
     }
+
     let view = tracker.publish(ctx, &view, now).await?;
     tracker.end_namespace_acceptances(ctx, &view).await?;
     // A failure of the store must not keep the problems from being published.
     inherited?;
+
     let namespaces = view
         .status
         .pvc_health
@@ -115,12 +124,14 @@ impl Tracker {
             }
             !was_scanned
         });
+
         self.rechecks.extend(
             ctx.cache
                 .take_changed_pvcs(&view.key)
                 .into_iter()
                 .map(|pvc| (pvc, now)),
         );
+
         self.rechecks
             .iter()
             .filter(|(_, at)| **at <= now)
@@ -128,6 +139,7 @@ impl Tracker {
             .collect()
     }
 
+    /// Evaluates one PVC, and records its volume and its accepted losses.
     async fn update(
         &mut self,
         ctx: &Context,
@@ -143,9 +155,11 @@ impl Tracker {
         } else {
             Pvc::read(&ctx.cache, key.clone())
         };
+
         let is_here = |snapshot: &SnapshotView| snapshot.recorded_repository().as_ref() == Some(&view.key);
         let mut facts = pvc.facts(&ctx.cache, Some(view), is_here, self.problems.get(&key), now);
         facts.accepted_before = facts.accepted_before.max(self.accepted.get(&key).copied());
+
         if let Some(newest) = facts.backups.iter().rfind(|backup| !backup.is_foreign) {
             self.newest.insert(key.clone(), newest.clone());
             self.unlisted.remove(&key);
@@ -155,12 +169,17 @@ impl Tracker {
             facts.backups = vec![newest.clone()];
         }
 
-        let is_retired = !is_protected && accept_if_retired(&mut facts, pvc.state.as_deref());
+        let coverage = if !is_protected && accept_if_retired(&mut facts, pvc.state.as_deref()) {
+            Coverage::FutureDeletion
+        } else {
+            Coverage::PastLosses
+        };
         let copied = match sets.accept_scale_in(ctx, &key, &mut facts).await {
-            Ok(()) => acceptance::copy(ctx, &pvc, &facts, is_retired).await,
+            Ok(()) => acceptance::copy(ctx, &pvc, &facts, coverage).await,
             Err(error) => Err(error),
         };
         let identified = Box::pin(provenance::identify_volume(ctx, &key, facts.backups.last())).await;
+
         self.problems.remove(&key);
         self.rechecks.remove(&key);
         if !is_protected && pvc.former_policy(&ctx.cache).is_none() {
@@ -175,6 +194,7 @@ impl Tracker {
                 self.problems.insert(key.clone(), entry);
             }
         }
+
         match identified.and(copied) {
             Ok(value) => self.accepted.extend(value.map(|value| (key, value))),
             // One namespace must not keep the problems of the others from being published.
@@ -187,6 +207,7 @@ impl Tracker {
         }
     }
 
+    /// Exports the problems, writes them to the status, and requests a scan if they may be out of date.
     async fn publish(
         &mut self,
         ctx: &Context,
@@ -200,6 +221,7 @@ impl Tracker {
         let gone = gone
             .into_iter()
             .filter_map(|(pvc, _)| Some((pvc, self.newest.get(pvc)?.started_at)));
+
         let mut health = view.status.pvc_health.clone().unwrap_or_default();
         acceptance::store(&mut health.accepted_losses, &self.accepted);
         namespaces::update(&mut health, view, namespaces::group(view, gone, now), now);
@@ -214,24 +236,16 @@ impl Tracker {
         let present: Vec<_> = present
             .filter(|entry| !listed.contains(&entry.namespace))
             .collect();
+
         (health.pvcs, health.omitted_pvcs) = bounds::most_urgent(present.iter().copied());
         health.summary = bounds::summary(present.iter().copied(), &health.missing_namespaces)
             .unwrap_or_else(|| "None".to_owned());
         metrics::export_repository(ctx, &view.key, &present, &health.missing_namespaces);
 
         let is_list_outdated = namespaces::needs_scan(ctx, view, &health);
-        // No finalizer requests a scan when discovered Snapshots are deleted. Their namespace can therefore also
-        // disappear without a trace while no operator runs.
-        let discovered = view
-            .status
-            .catalog
-            .as_ref()
-            .and_then(|catalog| catalog.discovered_backup_count);
-        let may_have_missed_deletion =
-            !self.has_published && view.allowed.is_some() && discovered.is_some_and(|count| count > 0);
-        let needs_scan =
-            may_have_missed_deletion || self.unlisted.keys().any(|pvc| self.problems.contains_key(pvc));
+        let needs_scan = self.needs_scan(view);
         let is_rejection_over = status::rejection_expiry(&view.status).is_some_and(|time| time <= now);
+
         let updated = status::update(ctx, view, |status| {
             status.pvc_health = Some(health);
             if is_rejection_over {
@@ -255,9 +269,25 @@ impl Tracker {
             }
         })
         .await?;
+
         self.accepted.clear();
         self.has_published = true;
         Ok(updated)
+    }
+
+    /// Whether only a scan can tell if the backups of deleted Snapshots still exist.
+    fn needs_scan(&self, view: &RepositoryView) -> bool {
+        // No finalizer requests a scan when discovered Snapshots are deleted. Their namespace can therefore also
+        // disappear without a trace while no operator runs.
+        let discovered = view
+            .status
+            .catalog
+            .as_ref()
+            .and_then(|catalog| catalog.discovered_backup_count);
+        let may_have_missed_deletion =
+            !self.has_published && view.allowed.is_some() && discovered.is_some_and(|count| count > 0);
+
+        may_have_missed_deletion || self.unlisted.keys().any(|pvc| self.problems.contains_key(pvc))
     }
 
     /// Removes the acceptance of each namespace that has its Snapshots again, so that it does not cover another
@@ -270,6 +300,7 @@ impl Tracker {
         if view.allowed.is_none() || is_scanning {
             return Ok(());
         }
+
         let keys = view.metadata.annotations.iter().flat_map(BTreeMap::keys);
         let accepted: Vec<_> = keys
             .filter_map(|key| key.strip_prefix(names::NAMESPACE_LOSS_ACCEPTED_PREFIX))
@@ -286,6 +317,7 @@ impl Tracker {
                     .await?;
             }
         }
+
         Ok(())
     }
 }

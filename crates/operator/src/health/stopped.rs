@@ -11,7 +11,7 @@ use holdfast_api::health::{PolicyHealth, Problem, PvcHealth, RecordedMount};
 use holdfast_api::protection::{RecordedSchedule, SCHEDULES_LIMIT};
 use holdfast_api::workload::uses_pvc;
 use holdfast_api::{SnapshotPolicy, names};
-use holdfast_core::health::stopped::{Cause, Stop};
+use holdfast_core::health::stopped::{Cause, Stop, Usage};
 use holdfast_core::reasons::Reason;
 use holdfast_runtime::read;
 use jiff::{SignedDuration, Timestamp};
@@ -37,10 +37,7 @@ pub fn schedules(cache: &Cache, policy: &SnapshotPolicy, pvcs: &[PvcHealth]) -> 
     let Some(previous) = published(policy) else {
         return current;
     };
-    let last_backup = |pvcs: &[PvcHealth]| {
-        let backups = pvcs.iter().filter_map(|entry| entry.last_good_backup.as_ref());
-        backups.map(|backup| backup.start_time).max().unwrap_or_default()
-    };
+
     // Several schedules are deleted one at a time. Only a later backup shows that the others were meant to remain.
     let is_being_deleted = current
         .iter()
@@ -51,6 +48,27 @@ pub fn schedules(cache: &Cache, policy: &SnapshotPolicy, pvcs: &[PvcHealth]) -> 
     } else {
         current
     }
+}
+
+fn last_backup(pvcs: &[PvcHealth]) -> Timestamp {
+    let backups = pvcs.iter().filter_map(|entry| entry.last_good_backup.as_ref());
+    backups.map(|backup| backup.start_time).max().unwrap_or_default()
+}
+
+/// When the policy's stop in this repository began, according to its status. The PVCs of a policy share the time, so
+/// that an acceptance also covers a PVC that is added later.
+fn published_stop(policy: &SnapshotPolicy, repository: &str) -> Option<Timestamp> {
+    let entries = published(policy)?.pvcs.iter();
+    entries
+        .filter(|entry| {
+            // Renaming the repository does not start a new stop.
+            let is_former = policy
+                .spec
+                .repository_refs()
+                .all(|named| named.name != entry.repository);
+            entry.repository == repository || is_former
+        })
+        .find_map(|entry| entry.stopped_since)
 }
 
 fn published(policy: &SnapshotPolicy) -> Option<&PolicyHealth> {
@@ -84,6 +102,7 @@ fn cause(cache: &Cache, policy: &SnapshotPolicy, key: &ObjectKey, entry: &PvcHea
     if !cache.schedules_of(policy).is_empty() {
         return (is_suspended || !runs_on_schedule(cache, policy)).then_some(Cause::Suspended);
     }
+
     let had_scheduled_backups = entry.last_good_backup.is_some()
         && (had_schedule(policy)
             || Pvc::read(cache, key.clone())
@@ -120,8 +139,10 @@ impl<'a> Checker<'a> {
             .problems
             .retain(|problem| problem.reason != Reason::BackupsStopped);
         entry.stopped_since = None;
+
         let key = ObjectKey::new(&entry.namespace, &entry.pvc);
         let cause = cause(cache, policy, &key, entry)?;
+
         let mut others = cache.policies_of_pvc(&key);
         others.remove(&ObjectKey::of(policy));
         if others
@@ -131,15 +152,10 @@ impl<'a> Checker<'a> {
         {
             return None;
         }
-        // Renaming the repository does not start a new stop.
-        let is_former = |name: &str| policy.spec.repository_refs().all(|named| named.name != name);
-        // The PVCs of a policy share the time, so that an acceptance also covers a PVC that is added later.
-        let previous = published(policy).into_iter().flat_map(|health| &health.pvcs);
-        let since = previous
-            .filter(|previous| previous.repository == entry.repository || is_former(&previous.repository))
-            .find_map(|previous| previous.stopped_since)
-            .unwrap_or(self.now);
+
+        let since = published_stop(policy, &entry.repository).unwrap_or(self.now);
         entry.stopped_since = Some(since);
+
         let stop = Stop { cause, since };
         let acceptance = policy
             .annotations()
@@ -148,6 +164,7 @@ impl<'a> Checker<'a> {
         if acceptance.is_some_and(|time| stop.is_accepted_by(time, self.now)) {
             return None;
         }
+
         self.report(stop, entry).await
     }
 
@@ -158,11 +175,17 @@ impl<'a> Checker<'a> {
         if !is_reportable(stop.cause, &pvc, entry) {
             return None;
         }
+
         let is_due = stop.error_at() <= self.now;
-        let is_used = is_due && self.is_used(&key).await;
+        let usage = if is_due && self.is_used(&key).await {
+            Usage::Used
+        } else {
+            Usage::Unused
+        };
         entry
             .problems
-            .push(Problem::new(&key.name, &stop.problem(is_used, self.now)));
+            .push(Problem::new(&key.name, &stop.problem(usage, self.now)));
+
         Some(if is_due {
             self.now + POLL_INTERVAL
         } else {
@@ -217,6 +240,7 @@ impl<'a> Checker<'a> {
                 })
             }
         };
+
         *self.ctx.last_workloads.lock() = Some(Arc::clone(&listing));
         listing
     }

@@ -52,6 +52,7 @@ label! {
 }
 
 label! {
+    /// The tasks of a maintenance run.
     MaintenanceMode {
         /// Inexpensive tasks only.
         Quick = "quick",

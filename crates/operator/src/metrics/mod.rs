@@ -6,7 +6,7 @@
 mod labels;
 mod objects;
 
-use crate::cache::keys::RepositoryKey;
+use crate::cache::keys::{ObjectKey, RepositoryKey};
 use holdfast_runtime::metrics::{Metrics, declare};
 pub use labels::{
     BackupResult, BatchOutcome, DeletionOutcome, MaintenanceMode, MaintenanceResult, MemberOutcome,
@@ -137,6 +137,11 @@ fn set<L: Clone + Eq + std::hash::Hash>(family: &Family<L, Gauge>, labels: &L, v
     }
 }
 
+/// Converts a count for a gauge, and saturates.
+fn gauge_value(count: impl TryInto<i64>) -> i64 {
+    count.try_into().unwrap_or(i64::MAX)
+}
+
 /// The metrics of the backup controllers.
 pub struct BackupMetrics {
     /// The registry and the metrics common to all controllers.
@@ -218,9 +223,16 @@ impl BackupMetrics {
                 "Snapshot deletions held by mass-deletion protection",
             ),
             completed: runtime.metric("kopiur_snapshots_completed", "Finished backups, by result"),
-            bin_entries: runtime.leader_gauge("kopiur_bin_snapshots", "Backups in a repository's recycle bin"),
-            bin_held: runtime.leader_gauge("kopiur_bin_snapshots_held", "Backups in the recycle bin that cannot expire without approval"),
-            bin_at_risk: runtime.leader_gauge("kopiur_bin_sources_at_risk", "Sources that lose more than half of their days when the recycle bin is emptied"),
+            bin_entries: runtime
+                .leader_gauge("kopiur_bin_snapshots", "Backups in a repository's recycle bin"),
+            bin_held: runtime.leader_gauge(
+                "kopiur_bin_snapshots_held",
+                "Backups in the recycle bin that cannot expire without approval",
+            ),
+            bin_at_risk: runtime.leader_gauge(
+                "kopiur_bin_sources_at_risk",
+                "Sources that lose more than half of their days when the recycle bin is emptied",
+            ),
             last_backup: runtime.leader_gauge(
                 "kopiur_policy_last_backup_success_timestamp_seconds",
                 "Unix time at which a policy's last successful backup finished",
@@ -234,9 +246,15 @@ impl BackupMetrics {
                 "kopiur_schedule_stalled",
                 "1 while a schedule that is not suspended produces no successful backups",
             ),
-            last_verified: runtime.leader_gauge("kopiur_snapshot_verified_timestamp_seconds", "Unix time of a policy's last successful verification"),
-verification_failed: runtime.leader_gauge("kopiur_policy_verification_failed", "1 while a policy's verification reports damage or cannot run"),
-scheduled: runtime.metric(
+            last_verified: runtime.leader_gauge(
+                "kopiur_snapshot_verified_timestamp_seconds",
+                "Unix time of a policy's last successful verification",
+            ),
+            verification_failed: runtime.leader_gauge(
+                "kopiur_policy_verification_failed",
+                "1 while a policy's verification reports damage or cannot run",
+            ),
+            scheduled: runtime.metric(
                 "kopiur_schedule_snapshots_created",
                 "Snapshots created by schedules",
             ),
@@ -265,14 +283,22 @@ scheduled: runtime.metric(
                 "kopiur_replication_failed",
                 "1 while a RepositoryReplication cannot run or its last run failed",
             ),
-            locked_until: runtime.leader_gauge("kopiur_repository_protected_until_timestamp_seconds", "Time until which S3 object locks protect all of the repository's data, or 0 if not locked yet"),
-lock_period: runtime.leader_gauge("kopiur_repository_lock_period_seconds", "Period of spec.parameters.blobRetention"),
-maintenance_configured: runtime.leader_gauge(
+            locked_until: runtime.leader_gauge(
+                "kopiur_repository_protected_until_timestamp_seconds",
+                "Time until which S3 object locks protect all of the repository's data, or 0 if not \
+                 locked yet",
+            ),
+            lock_period: runtime.leader_gauge(
+                "kopiur_repository_lock_period_seconds",
+                "Period of spec.parameters.blobRetention",
+            ),
+            maintenance_configured: runtime.leader_gauge(
                 "kopiur_repository_maintenance_configured",
                 "1 if a Maintenance object covers the repository",
             ),
             runtime,
         };
+
         metrics.declare_fixed_series();
         metrics
     }
@@ -319,6 +345,7 @@ maintenance_configured: runtime.leader_gauge(
         let labels = ByNamespace {
             namespace: namespace.to_owned(),
         };
+
         match outcome {
             DeletionOutcome::Deleted | DeletionOutcome::Retained | DeletionOutcome::Binned => {}
             DeletionOutcome::Orphaned => _ = self.orphaned.get_or_create(&labels).inc(),
@@ -327,6 +354,7 @@ maintenance_configured: runtime.leader_gauge(
                 _ = self.policy_cascade_retained.get_or_create(&labels).inc();
             }
         }
+
         self.deletions
             .get_or_create(&Deletion {
                 namespace: labels.namespace,
@@ -369,37 +397,33 @@ maintenance_configured: runtime.leader_gauge(
 
     /// Sets the numbers of pending and held deletions of a repository object, or of all unknown repositories.
     pub fn wave(&self, repository: Option<&RepositoryKey>, pending: usize, held: usize) {
-        let unknown = || ByRepository {
-            namespace: String::new(),
-            repo_kind: RepositoryKind::Unknown,
-            repo_name: "unknown".to_owned(),
+        let labels = match repository {
+            Some(repository) => ByRepository::of(repository),
+            None => ByRepository {
+                namespace: String::new(),
+                repo_kind: RepositoryKind::Unknown,
+                repo_name: "unknown".to_owned(),
+            },
         };
-        let labels = repository.map_or_else(unknown, ByRepository::of);
-        let value = |n: usize| i64::try_from(n).unwrap_or(i64::MAX);
-        self.pending.get_or_create(&labels).set(value(pending));
-        self.held.get_or_create(&labels).set(value(held));
+
+        self.pending.get_or_create(&labels).set(gauge_value(pending));
+        self.held.get_or_create(&labels).set(gauge_value(held));
     }
 
     /// Sets the numbers of entries and of held entries in a repository's recycle bin, and of sources at risk.
     pub fn bin(&self, repository: &RepositoryKey, entries: usize, held: usize, at_risk: usize) {
         let labels = ByRepository::of(repository);
-        for (family, value) in [
-            (&self.bin_entries, entries),
-            (&self.bin_held, held),
-            (&self.bin_at_risk, at_risk),
-        ] {
-            family
-                .get_or_create(&labels)
-                .set(i64::try_from(value).unwrap_or(i64::MAX));
-        }
+        self.bin_entries.get_or_create(&labels).set(gauge_value(entries));
+        self.bin_held.get_or_create(&labels).set(gauge_value(held));
+        self.bin_at_risk.get_or_create(&labels).set(gauge_value(at_risk));
     }
 
     /// Removes the series of a deleted repository object.
     pub fn forget_repository(&self, repository: &RepositoryKey) {
         let labels = ByRepository::of(repository);
-        for family in [&self.bin_entries, &self.bin_held, &self.bin_at_risk] {
-            family.remove(&labels);
-        }
+        self.bin_entries.remove(&labels);
+        self.bin_held.remove(&labels);
+        self.bin_at_risk.remove(&labels);
         self.pending.remove(&labels);
         self.held.remove(&labels);
         self.reappeared.remove(&labels);
@@ -446,8 +470,9 @@ maintenance_configured: runtime.leader_gauge(
         self.maintenance_runs.get_or_create(&run).inc();
         if let Some(freed) = freed {
             let labels = ByRepository::of(repository);
-            let bytes = i64::try_from(freed).unwrap_or(i64::MAX);
-            self.maintenance_reclaimed.get_or_create(&labels).set(bytes);
+            self.maintenance_reclaimed
+                .get_or_create(&labels)
+                .set(gauge_value(freed));
         }
     }
 
@@ -490,7 +515,7 @@ maintenance_configured: runtime.leader_gauge(
     }
 
     /// Sets whether a schedule has stopped producing backups. `None` removes the series.
-    pub fn schedule_stalled(&self, key: &crate::cache::keys::ObjectKey, stalled: Option<bool>) {
+    pub fn schedule_stalled(&self, key: &ObjectKey, stalled: Option<bool>) {
         let labels = BySchedule {
             namespace: key.namespace.clone(),
             schedule: key.name.clone(),
@@ -515,7 +540,7 @@ maintenance_configured: runtime.leader_gauge(
         set(&self.replication_failed, &labels, failed.then_some(1));
     }
 
-    /// A schedule created a Snapshot.
+    /// Counts a Snapshot that a schedule created.
     pub fn scheduled(&self) {
         self.scheduled.inc();
     }

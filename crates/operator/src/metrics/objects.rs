@@ -55,74 +55,79 @@ pub struct PvcProblem {
     pub level: &'static str,
 }
 
-/// A gauge's name, help text and value. `None` removes the series.
-type Definition<T> = (&'static str, &'static str, fn(&T) -> Option<i64>);
+/// A gauge whose value is derived from a `T`.
+struct Definition<T> {
+    name: &'static str,
+    help: &'static str,
+    /// `None` removes the series.
+    value: fn(&T) -> Option<i64>,
+}
 
 const POLICY_GAUGES: [Definition<PolicySummary>; 9] = [
-    (
-        "kopiur_snapshot_consecutive_failures",
-        "Failed Snapshots of a policy since its last successful backup",
-        |s| s.consecutive_failures.try_into().ok(),
-    ),
-    (
-        "kopiur_snapshot_gated",
-        "Snapshots of a policy that are waiting to start",
-        |s| s.pending.try_into().ok(),
-    ),
-    (
-        "kopiur_policy_last_backup_size_bytes",
-        "Logical size of a policy's last successful backup",
-        |s| Some(s.last?.bytes),
-    ),
-    (
-        "kopiur_policy_last_backup_duration_seconds",
-        "Duration of a policy's last successful backup",
-        |s| Some(s.last?.seconds),
-    ),
-    (
-        "kopiur_policy_last_backup_files",
-        "Files in a policy's last successful backup",
-        |s| Some(s.last?.files),
-    ),
+    Definition {
+        name: "kopiur_snapshot_consecutive_failures",
+        help: "Failed Snapshots of a policy since its last successful backup",
+        value: |summary| summary.consecutive_failures.try_into().ok(),
+    },
+    Definition {
+        name: "kopiur_snapshot_gated",
+        help: "Snapshots of a policy that are waiting to start",
+        value: |summary| summary.pending.try_into().ok(),
+    },
+    Definition {
+        name: "kopiur_policy_last_backup_size_bytes",
+        help: "Logical size of a policy's last successful backup",
+        value: |summary| Some(summary.last?.bytes),
+    },
+    Definition {
+        name: "kopiur_policy_last_backup_duration_seconds",
+        help: "Duration of a policy's last successful backup",
+        value: |summary| Some(summary.last?.seconds),
+    },
+    Definition {
+        name: "kopiur_policy_last_backup_files",
+        help: "Files in a policy's last successful backup",
+        value: |summary| Some(summary.last?.files),
+    },
     // Kopiur has one series of these for each Snapshot.
-    (
-        "kopiur_snapshot_size_bytes",
-        "Alias of kopiur_policy_last_backup_size_bytes",
-        |s| Some(s.last?.bytes),
-    ),
-    (
-        "kopiur_snapshot_duration_seconds",
-        "Alias of kopiur_policy_last_backup_duration_seconds",
-        |s| Some(s.last?.seconds),
-    ),
-    (
-        "kopiur_snapshot_files",
-        "Alias of kopiur_policy_last_backup_files",
-        |s| Some(s.last?.files),
-    ),
-    (
-        "kopiur_snapshot_last_success_timestamp_seconds",
-        "Unix time at which a policy's newest successful Snapshot finished",
-        |s| Some(s.last?.ended_at),
-    ),
+    Definition {
+        name: "kopiur_snapshot_size_bytes",
+        help: "Alias of kopiur_policy_last_backup_size_bytes",
+        value: |summary| Some(summary.last?.bytes),
+    },
+    Definition {
+        name: "kopiur_snapshot_duration_seconds",
+        help: "Alias of kopiur_policy_last_backup_duration_seconds",
+        value: |summary| Some(summary.last?.seconds),
+    },
+    Definition {
+        name: "kopiur_snapshot_files",
+        help: "Alias of kopiur_policy_last_backup_files",
+        value: |summary| Some(summary.last?.files),
+    },
+    Definition {
+        name: "kopiur_snapshot_last_success_timestamp_seconds",
+        help: "Unix time at which a policy's newest successful Snapshot finished",
+        value: |summary| Some(summary.last?.ended_at),
+    },
 ];
 
 const REPOSITORY_GAUGES: [Definition<RepositoryStatus>; 3] = [
-    (
-        "kopiur_repo_size_bytes",
-        "Total logical size of a repository's backups at the last scan",
-        |s| s.storage_stats.as_ref()?.total_size,
-    ),
-    (
-        "kopiur_repo_snapshot_count",
-        "Backups in a repository at the last scan",
-        |s| s.storage_stats.as_ref()?.snapshot_count,
-    ),
-    (
-        "kopiur_repo_discovered_snapshots",
-        "Discovered Snapshot objects of a repository after the last scan",
-        |s| s.catalog.as_ref()?.discovered_backup_count,
-    ),
+    Definition {
+        name: "kopiur_repo_size_bytes",
+        help: "Total logical size of a repository's backups at the last scan",
+        value: |status| status.storage_stats.as_ref()?.total_size,
+    },
+    Definition {
+        name: "kopiur_repo_snapshot_count",
+        help: "Backups in a repository at the last scan",
+        value: |status| status.storage_stats.as_ref()?.snapshot_count,
+    },
+    Definition {
+        name: "kopiur_repo_discovered_snapshots",
+        help: "Discovered Snapshot objects of a repository after the last scan",
+        value: |status| status.catalog.as_ref()?.discovered_backup_count,
+    },
 ];
 
 const REPOSITORY_PHASES: [&str; 5] = ["Pending", "Initializing", "Ready", "Degraded", "Failed"];
@@ -173,14 +178,18 @@ pub(super) struct Families {
 impl Families {
     pub(super) fn new(runtime: &Metrics) -> Self {
         Self {
-            policies: POLICY_GAUGES.map(|(name, help, _)| runtime.leader_gauge(name, help)),
-            repositories: REPOSITORY_GAUGES.map(|(name, help, _)| runtime.leader_gauge(name, help)),
+            policies: POLICY_GAUGES.map(|gauge| runtime.leader_gauge(gauge.name, gauge.help)),
+            repositories: REPOSITORY_GAUGES.map(|gauge| runtime.leader_gauge(gauge.name, gauge.help)),
             pvcs: runtime.leader_gauge(
                 "kopiur_pvc_last_backup_success_timestamp_seconds",
-                "Unix time at which the last successful backup of a policy's PVC finished, or 0 if it has none",
+                "Unix time at which the last successful backup of a policy's PVC finished, or 0 if it \
+                 has none",
             ),
             exported_pvcs: Mutex::default(),
-            problems: runtime.leader_gauge("kopiur_pvc_problem", "1 for each open problem of a PVC, and for each deleted namespace that has backups"),
+            problems: runtime.leader_gauge(
+                "kopiur_pvc_problem",
+                "1 for each open problem of a PVC, and for each deleted namespace that has backups",
+            ),
             exported_problems: Mutex::default(),
             phases: runtime.leader_gauge(
                 "kopiur_resource_phase",
@@ -197,6 +206,7 @@ impl Families {
     fn set_pvcs(&self, policy: &ObjectKey, times: BTreeMap<String, i64>) {
         let mut exported = self.exported_pvcs.lock();
         let previous = exported.remove(policy).unwrap_or_default();
+
         for pvc in previous.iter().chain(times.keys()) {
             let labels = OfPvc {
                 namespace: policy.namespace.clone(),
@@ -205,6 +215,7 @@ impl Families {
             };
             set(&self.pvcs, &labels, times.get(pvc).copied());
         }
+
         if !times.is_empty() {
             exported.insert(policy.clone(), times.into_keys().collect());
         }
@@ -232,8 +243,9 @@ impl BackupMetrics {
             name: key.name.clone(),
             policy: key.name.clone(),
         };
-        for (family, (_, _, value)) in self.objects.policies.iter().zip(POLICY_GAUGES) {
-            set(family, &labels, summary.as_ref().and_then(value));
+
+        for (family, gauge) in self.objects.policies.iter().zip(POLICY_GAUGES) {
+            set(family, &labels, summary.as_ref().and_then(gauge.value));
         }
         self.objects.set_pvcs(key, summary.unwrap_or_default().pvcs);
     }
@@ -248,6 +260,7 @@ impl BackupMetrics {
                 problems.contains(labels).then_some(1),
             );
         }
+
         if !problems.is_empty() {
             exported.insert(reporter, problems);
         }
@@ -259,9 +272,11 @@ impl BackupMetrics {
             namespace: key.namespace().unwrap_or_default().to_owned(),
             name: key.name().to_owned(),
         };
-        for (family, (_, _, value)) in self.objects.repositories.iter().zip(REPOSITORY_GAUGES) {
-            set(family, &labels, status.and_then(value));
+
+        for (family, gauge) in self.objects.repositories.iter().zip(REPOSITORY_GAUGES) {
+            set(family, &labels, status.and_then(gauge.value));
         }
+
         let phase = status
             .and_then(|status| status.phase)
             .map(|phase| format!("{phase:?}"));
@@ -275,6 +290,7 @@ impl BackupMetrics {
             namespace: key.namespace.clone(),
             name: key.name.clone(),
         };
+
         let restore = restore.filter(|restore| restore.spec.target.browse.is_none() && !restore.spec.dry_run);
         let phase = restore.and_then(|restore| restore.status.as_ref()?.phase);
         let phase = phase.map(|phase| format!("{phase:?}"));

@@ -7,7 +7,7 @@ mod verdict;
 use crate::cache::Dirty;
 use crate::context::{Context, Error};
 use crate::jobs::driver::limits;
-use crate::restore::{self, Pvc, RestoreFacts, RestoreStep, SourceLookup};
+use crate::restore::{self, RestoreFacts, RestoreStep, SourceLookup};
 use holdfast_api::Restore;
 use holdfast_api::restore::{Resolution, ResolvedRestore};
 use holdfast_api::restore_test::TestStatus;
@@ -29,16 +29,21 @@ const USUAL_STARTUP: SignedDuration = SignedDuration::from_secs(45);
 const PASSED_JOB_TTL: SignedDuration = SignedDuration::from_secs(5);
 
 /// Reconciles the Restore of a restore test, which serves one Job at a time.
+///
+/// # Errors
+/// If an API request fails. A failed test is no error, but a result in the status.
 pub async fn reconcile(ctx: &Context, restore: Arc<Restore>) -> Result<Next, Error> {
     let now = ctx.clock.now();
     let mut facts = Box::pin(restore::observe(ctx, restore)).await?;
     if !facts.spec_errors.is_empty() {
         return Box::pin(restore::apply(ctx, &facts, restore::decide(&facts, now), now)).await;
     }
+
     facts.is_background = true;
     let before = facts.restore.test_status();
     let mut job = observe::oldest_job(ctx, &facts.restore).await?;
     let mut next = Next::AwaitChange;
+
     if let Some(result) = &before.last_run
         && let Some(ended) = job.take_if(|job| job.metadata.uid.as_ref() == Some(&result.job_uid))
     {
@@ -48,6 +53,7 @@ pub async fn reconcile(ctx: &Context, restore: Arc<Restore>) -> Result<Next, Err
             delete_job(ctx, &ended).await?;
         }
     }
+
     let mut after = TestStatus {
         waiting_since: None,
         message: None,
@@ -59,11 +65,15 @@ pub async fn reconcile(ctx: &Context, restore: Arc<Restore>) -> Result<Next, Err
         let is_slow = before
             .waiting_since
             .is_some_and(|since| now.duration_since(since) > USUAL_STARTUP);
-        let run = observe::run(ctx, &facts, job, is_slow).await?;
+        let mut run = observe::run(ctx, &facts, job).await?;
+        if is_slow {
+            run.warnings = observe::warnings(ctx, &run).await?;
+        }
         if run.skips_all_pvcs() {
             delete_job(ctx, &run.job).await?;
             return Ok(Next::AwaitChange);
         }
+
         if run.skips_current_pvc(&facts)
             && let Some(source) = &mut facts.source
         {
@@ -73,17 +83,20 @@ pub async fn reconcile(ctx: &Context, restore: Arc<Restore>) -> Result<Next, Err
                 ..ResolvedRestore::default()
             }));
         }
+
         ignore_other_pvcs(&mut facts, &run);
         after = verdict::next_status(&facts, &run, now);
         step = restore::decide(&facts, now);
         next = POD_POLL_INTERVAL.into();
     }
+
     if after != before {
         // The write requeues the Restore, which must not lose its turn meanwhile.
         let written = restore::update_status(ctx, &facts, |status| status.test = Some(Box::new(after))).await;
         limits::keep_after(ctx, &Dirty::Restore(facts.key()), written)?;
         return Ok(next);
     }
+
     Ok(Box::pin(restore::apply(ctx, &facts, step, now))
         .await?
         .sooner(next))
@@ -92,13 +105,10 @@ pub async fn reconcile(ctx: &Context, restore: Arc<Restore>) -> Result<Next, Err
 /// Hides the PVCs of earlier and queued runs from the populator.
 fn ignore_other_pvcs(facts: &mut RestoreFacts, run: &Run) {
     let pod = run.pod.as_ref().and_then(|pod| pod.metadata.uid.as_ref());
-    let is_own = |pvc: &Pvc| {
-        pvc.object
-            .owner_references()
-            .iter()
-            .any(|owner| Some(&owner.uid) == pod)
-    };
-    facts.claims.retain(is_own);
+    facts.claims.retain(|pvc| {
+        let mut owners = pvc.object.owner_references().iter();
+        owners.any(|owner| Some(&owner.uid) == pod)
+    });
 }
 
 /// Deletes the Job of a run. Garbage collection then deletes its pod and PVCs.

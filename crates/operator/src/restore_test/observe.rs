@@ -20,7 +20,7 @@ pub struct Run {
     pub job: Job,
     /// The Job's newest pod. The Job replaces a pod that was evicted.
     pub pod: Option<Pod>,
-    /// The newest warning event of each reason for the pod, or for the Job if it has no pod.
+    /// The result of [`warnings`]. Empty during a normal start.
     pub warnings: Vec<String>,
     /// Whether each PVC that the Job copies is retired, by its name.
     retired: BTreeMap<String, bool>,
@@ -61,40 +61,44 @@ pub async fn oldest_job(ctx: &Context, restore: &Restore) -> Result<Option<Job>,
     Ok(jobs.into_iter().min_by_key(|job| job.creation_timestamp()))
 }
 
-/// Reads the Job's pod and, if `with_warnings` is set, the events that explain why it has not started.
-pub async fn run(ctx: &Context, facts: &RestoreFacts, job: Job, with_warnings: bool) -> Result<Run, Error> {
+/// Reads the Job's pod.
+pub async fn run(ctx: &Context, facts: &RestoreFacts, job: Job) -> Result<Run, Error> {
     let namespace = job.namespace().unwrap_or_default();
     let job_uid = job.uid().unwrap_or_default();
     let params = ListParams::default().labels(&format!("batch.kubernetes.io/controller-uid={job_uid}"));
     let pods: Vec<Pod> = read::list(&ctx.api(&namespace), &params).await?;
-    let pod = pods.into_iter().max_by_key(|pod| pod.creation_timestamp());
-    let mut events: Vec<Event> = Vec::new();
-    if with_warnings {
-        let uid = pod.as_ref().and_then(|pod| pod.uid()).unwrap_or(job_uid);
-        let params = ListParams::default().fields(&format!("involvedObject.uid={uid},type=Warning"));
-        events = read::list(&ctx.api(&namespace), &params).await?;
-    }
+
+    Ok(Run {
+        pod: pods.into_iter().max_by_key(|pod| pod.creation_timestamp()),
+        warnings: Vec::new(),
+        retired: retired_pvcs(ctx, facts, &job).unwrap_or_default(),
+        job,
+    })
+}
+
+/// Reads the message of the newest warning event of each reason for the pod, or for the Job if it has no pod.
+pub async fn warnings(ctx: &Context, run: &Run) -> Result<Vec<String>, Error> {
+    let namespace = run.job.namespace().unwrap_or_default();
+    let pod = run.pod.as_ref();
+    let uid = pod
+        .and_then(|pod| pod.uid())
+        .or(run.job.uid())
+        .unwrap_or_default();
+    let params = ListParams::default().fields(&format!("involvedObject.uid={uid},type=Warning"));
+    let mut events: Vec<Event> = read::list(&ctx.api(&namespace), &params).await?;
+
     // The scheduler always warns about the pod while its volumes are being restored.
-    if pod
-        .iter()
-        .flat_map(|pod| &pod.spec)
-        .any(|spec| spec.node_name.is_some())
-    {
+    let node = pod.and_then(|pod| pod.spec.as_ref()?.node_name.as_ref());
+    if node.is_some() {
         events.retain(|event| event.reason.as_deref() != Some("FailedScheduling"));
     }
+
     events.sort_by_key(|event| event.creation_timestamp());
     let newest: BTreeMap<_, _> = events
         .into_iter()
         .map(|event| (event.reason, event.message))
         .collect();
-    let warnings = newest.into_values().flatten().collect();
-    let retired = retired_pvcs(ctx, facts, &job).unwrap_or_default();
-    Ok(Run {
-        job,
-        pod,
-        warnings,
-        retired,
-    })
+    Ok(newest.into_values().flatten().collect())
 }
 
 fn retired_pvcs(ctx: &Context, facts: &RestoreFacts, job: &Job) -> Option<BTreeMap<String, bool>> {
@@ -103,10 +107,13 @@ fn retired_pvcs(ctx: &Context, facts: &RestoreFacts, job: &Job) -> Option<BTreeM
         .cache
         .policy(&ObjectKey::new(facts.source_namespace(), name))?;
     let pvcs = restore_test::copies(job.spec.as_ref()?.template.spec.as_ref()?).into_keys();
-    let is_retired = |pvc: &str| {
-        targets::of_pvc(&policy, pvc)
+
+    let mut retired = BTreeMap::new();
+    for pvc in pvcs {
+        let is_retired = targets::of_pvc(&policy, pvc)
             .iter()
-            .any(|target| target.is_retired(&ctx.cache))
-    };
-    Some(pvcs.map(|pvc| (pvc.to_owned(), is_retired(pvc))).collect())
+            .any(|target| target.is_retired(&ctx.cache));
+        retired.insert(pvc.to_owned(), is_retired);
+    }
+    Some(retired)
 }

@@ -7,7 +7,7 @@ use holdfast_api::restore::{Resolution, RestorePhase};
 use holdfast_api::restore_test::{TestResult, TestStatus};
 use holdfast_core::reasons::{Reason, Severity};
 use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::api::core::v1::{ContainerState, PodCondition};
+use k8s_openapi::api::core::v1::{ContainerState, ContainerStateTerminated, PodCondition};
 use kube::ResourceExt as _;
 
 /// How long a run waits for something that can be slow, such as provisioning or an image pull.
@@ -33,6 +33,7 @@ pub fn next_status(facts: &RestoreFacts, run: &Run, now: Timestamp) -> TestStatu
     let mut status = facts.restore.test_status();
     let since = status.waiting_since.take().unwrap_or(now);
     status.message = None;
+
     let failure = match verdict(facts, run) {
         RunOutcome::Running(message) => {
             status.message = Some(message);
@@ -49,6 +50,7 @@ pub fn next_status(facts: &RestoreFacts, run: &Run, now: Timestamp) -> TestStatu
         RunOutcome::Failed(cause) => Some(cause),
         RunOutcome::Passed => None,
     };
+
     // A queued run starts when the previous one ends.
     let previous = status.last_run.as_ref().map(|previous| previous.end_time);
     let start = run.job.creation_timestamp().map(|time| time.0).max(previous);
@@ -60,6 +62,7 @@ pub fn next_status(facts: &RestoreFacts, run: &Run, now: Timestamp) -> TestStatu
         output: if failure.is_some() { output } else { None },
         failure,
     };
+
     if result.failure.is_none() {
         status.last_passed = Some(result.clone());
     }
@@ -76,6 +79,7 @@ fn verdict(facts: &RestoreFacts, run: &Run) -> RunOutcome {
     if let Some(cause) = restore_failure(facts, run) {
         return RunOutcome::Failed(cause);
     }
+
     if let Some(pod) = &run.pod
         && pod
             .status
@@ -87,28 +91,19 @@ fn verdict(facts: &RestoreFacts, run: &Run) -> RunOutcome {
             "The test's pod reached its activeDeadlineSeconds of {seconds} s."
         ));
     }
+
     let command = command_state(run).cloned().unwrap_or_default();
     if let Some(exit) = command.terminated {
-        if exit.exit_code != 0 {
-            // The runtime reports `Error` unless it knows a cause, such as `OOMKilled`.
-            let cause = exit.reason.filter(|reason| reason != "Error");
-            return RunOutcome::Failed(format!(
-                "The command exited with code {}{}.",
-                exit.exit_code,
-                cause.map_or_else(String::new, |cause| format!(" ({cause})"))
-            ));
-        }
-        return match bound_pvcs(facts).next() {
-            None => RunOutcome::Failed("The test's pod had no restored volume.".into()),
-            Some(_) => RunOutcome::Passed,
-        };
+        return outcome_of_exit(facts, exit);
     }
+
     if let Some(failed) = stopped(run) {
         return failed;
     }
     if command.running.is_some() {
         return RunOutcome::Running("The command is running.".into());
     }
+
     restore_progress(facts).unwrap_or_else(|| {
         let cause = command.waiting.and_then(|waiting| waiting.message);
         let message = format!(
@@ -120,6 +115,23 @@ fn verdict(facts: &RestoreFacts, run: &Run) -> RunOutcome {
             STARTUP_LIMIT,
         )
     })
+}
+
+fn outcome_of_exit(facts: &RestoreFacts, exit: ContainerStateTerminated) -> RunOutcome {
+    if exit.exit_code != 0 {
+        // The runtime reports `Error` unless it knows a cause, such as `OOMKilled`.
+        let cause = exit.reason.filter(|reason| reason != "Error");
+        return RunOutcome::Failed(format!(
+            "The command exited with code {}{}.",
+            exit.exit_code,
+            cause.map_or_else(String::new, |cause| format!(" ({cause})"))
+        ));
+    }
+
+    match bound_pvcs(facts).next() {
+        None => RunOutcome::Failed("The test's pod had no restored volume.".into()),
+        Some(_) => RunOutcome::Passed,
+    }
 }
 
 /// The condition that Kubernetes sets on the run's pod when it evicts or preempts the pod.
@@ -136,6 +148,7 @@ fn stopped(run: &Run) -> Option<RunOutcome> {
     let end = conditions
         .iter()
         .find(|c| matches!(c.type_.as_str(), "Failed" | "Complete") && c.status == "True")?;
+
     let of_pod = run
         .pod
         .as_ref()
@@ -145,6 +158,7 @@ fn stopped(run: &Run) -> Option<RunOutcome> {
         Some("DeadlineExceeded") => "exceeded the activeDeadlineSeconds of its Job",
         _ => "was stopped or deleted before the command finished",
     };
+
     let details = of_pod
         .or_else(|| disruption(run)?.message.clone())
         .unwrap_or_default();
@@ -154,15 +168,9 @@ fn stopped(run: &Run) -> Option<RunOutcome> {
 
 /// The state of the container that runs the command. A webhook may have added other containers to the pod.
 fn command_state(run: &Run) -> Option<&ContainerState> {
-    let container = run
-        .job
-        .spec
-        .as_ref()?
-        .template
-        .spec
-        .as_ref()?
-        .containers
-        .first()?;
+    let template = run.job.spec.as_ref()?.template.spec.as_ref()?;
+    let container = template.containers.first()?;
+
     let statuses = run.pod.as_ref()?.status.as_ref()?.container_statuses.as_ref()?;
     statuses
         .iter()
@@ -179,34 +187,37 @@ fn bound_pvcs(facts: &RestoreFacts) -> impl Iterator<Item = &Pvc> {
 /// the populator finished earlier has its data.
 fn restore_failure(facts: &RestoreFacts, run: &Run) -> Option<String> {
     let status = facts.status();
-    let describe = |pvc: &Pvc, cause: &str| {
-        Some(format!(
-            "The backup of PVC {} was not restored. {cause}",
-            pvc.source_pvc().unwrap_or(&pvc.name)
-        ))
-    };
+
     if let Some(pvc) = facts.target_pvc() {
         if status.phase == Some(RestorePhase::Failed) {
-            return describe(
-                pvc,
-                status.failure.as_ref().map_or("", |failure| &failure.message),
-            );
+            let cause = status.failure.as_ref().map_or("", |failure| &failure.message);
+            return Some(not_restored(pvc, cause));
         }
         if facts
             .resolved()
             .is_some_and(|resolved| resolved.resolution != Resolution::Snapshot)
             && !run.skips_current_pvc(facts)
         {
-            return describe(pvc, "No backup was found.");
+            return Some(not_restored(pvc, "No backup was found."));
         }
     }
-    let is_populated = |pvc: &Pvc| {
-        status.finished_pvc_uids.contains(&pvc.uid) || pvc.volume.as_deref() == facts.recorded_volume()
-    };
-    describe(
-        bound_pvcs(facts).find(|pvc| !is_populated(pvc))?,
+
+    let unpopulated = bound_pvcs(facts).find(|pvc| !is_populated(facts, pvc))?;
+    Some(not_restored(
+        unpopulated,
         "The storage ignored dataSourceRef and bound another volume. In the test's CronJob, set a storageClassName \
          that supports volume populators, or remove the test with `protect --no-test`.",
+    ))
+}
+
+fn is_populated(facts: &RestoreFacts, pvc: &Pvc) -> bool {
+    facts.status().finished_pvc_uids.contains(&pvc.uid) || pvc.volume.as_deref() == facts.recorded_volume()
+}
+
+fn not_restored(pvc: &Pvc, cause: &str) -> String {
+    format!(
+        "The backup of PVC {} was not restored. {cause}",
+        pvc.source_pvc().unwrap_or(&pvc.name)
     )
 }
 
@@ -215,32 +226,30 @@ fn restore_progress(facts: &RestoreFacts) -> Option<RunOutcome> {
     let pvc = facts
         .target_pvc()
         .filter(|pvc| facts.stage() != Stage::Finished && !pvc.waits_for_consumer)?;
+
     let status = facts.status();
     let ready = conditions::get(&status.conditions, conditions::READY)?;
     let restoring = format!(
         "Restoring a copy of PVC {}.",
         pvc.source_pvc().unwrap_or(&pvc.name)
     );
+
     let reason = Reason::parse(&ready.reason)?;
+    if reason == Reason::ConcurrencyLimitReached {
+        return Some(RunOutcome::Running(ready.message.clone()));
+    }
+
+    let has_attempts_left = status.attempts.is_none_or(|attempts| attempts < MAX_ATTEMPTS);
+    let is_outage = matches!(reason, Reason::BackendUnreachable | Reason::JobStalled);
     let limit = match reason.severity() {
-        _ if matches!(reason, Reason::BackendUnreachable | Reason::JobStalled)
-            && status.attempts.is_none_or(|attempts| attempts < MAX_ATTEMPTS) =>
-        {
-            STARTUP_LIMIT
-        }
-        _ if reason == Reason::ConcurrencyLimitReached => {
-            return Some(RunOutcome::Running(ready.message.clone()));
-        }
+        _ if is_outage && has_attempts_left => STARTUP_LIMIT,
         // Each wait for a slot restarts the clock, so a pod that is requeued again and again would never fail the run.
-        _ if reason == Reason::PodNotStarted
-            && status.attempts.is_some_and(|attempts| attempts >= MAX_ATTEMPTS) =>
-        {
-            ERROR_LIMIT
-        }
+        _ if reason == Reason::PodNotStarted && !has_attempts_left => ERROR_LIMIT,
         Severity::Normal => return Some(RunOutcome::Running(restoring)),
         Severity::Transient => STARTUP_LIMIT,
         Severity::Warning | Severity::Error => ERROR_LIMIT,
     };
+
     Some(RunOutcome::Waiting(
         format!("{restoring} {}", ready.message),
         limit,

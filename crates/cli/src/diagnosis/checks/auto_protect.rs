@@ -23,6 +23,7 @@ use crate::protection::schedule::schedules;
 
 /// Three runs of the chart's CronJob.
 const MAX_WITHOUT_SUCCESS: SignedDuration = SignedDuration::from_mins(15);
+/// How long a selected PVC may be without a policy before that is an error.
 const MAX_UNPROTECTED: SignedDuration = SignedDuration::from_hours(24);
 
 /// An error if the CronJob fails or cannot start, unless the report is for another namespace.
@@ -34,10 +35,12 @@ pub fn failing(inventory: &Inventory, now: Timestamp) -> Option<Finding> {
         .as_ref()
         .and_then(|status| status.last_successful_time.clone());
     let since = succeeded.or(cron_job.creation_timestamp())?.0;
+
     let is_suspended = cron_job.spec.as_ref()?.suspend == Some(true);
     if !inventory.includes(namespace) || is_suspended || now.duration_since(since) <= MAX_WITHOUT_SUCCESS {
         return None;
     }
+
     let message = format!(
         "New PVCs are not protected, because CronJob {} has not succeeded since {since:.0}.",
         names::AUTO_PROTECT_CRON_JOB
@@ -64,17 +67,20 @@ pub fn overdue(inventory: &Inventory, pvc: &PersistentVolumeClaim, now: Timestam
     let settings = AutoProtect::of(cron_job)?;
     let namespace = pvc.metadata.namespace.as_ref()?;
     let labels = inventory.namespace_labels.get(namespace)?;
+
     let objects = inventory.objects.iter().chain(&inventory.unused_repositories);
     let repository = objects
         .filter_map(|object| object.get::<ClusterRepository>())
         .find(|repository| repository.name_any() == settings.repository)?;
+
     let since = pvc.creation_timestamp()?.0.max(cron_job.creation_timestamp()?.0);
-    let is_overdue = now.duration_since(since)
-        > MAX_UNPROTECTED.max(settings.grace_period.saturating_add(MAX_WITHOUT_SUCCESS))
+    let limit = MAX_UNPROTECTED.max(settings.grace_period.saturating_add(MAX_WITHOUT_SUCCESS));
+    let is_overdue = now.duration_since(since) > limit
         && settings.selects(namespace, labels)
         && !inventory::is_opted_out(labels)
         && allows(&repository.spec.allowed_namespaces, namespace, labels)
         && pvc.spec.as_ref()?.volume_name.is_some();
+
     is_overdue.then_some(settings)
 }
 
@@ -115,6 +121,7 @@ fn may_need_restore(inventory: &Inventory, of_pvc: &[Volume<'_>]) -> bool {
     of_pvc.iter().any(|volume| {
         let name = volume.pvc();
         let pvc = inventory.pvcs.iter().find(|pvc| ObjectName::of(*pvc) == name);
+
         let has_loss = volume
             .health
             .problems
@@ -135,6 +142,7 @@ fn can_take_over(inventory: &Inventory, volume: &Volume<'_>) -> bool {
 
 fn redundant_policy(inventory: &Inventory, policy: &SnapshotPolicy, successors: &[&Volume<'_>]) -> Finding {
     let object = ObjectName::of(policy);
+
     let pvcs: Vec<_> = successors
         .iter()
         .map(|volume| volume.health.pvc.as_str())

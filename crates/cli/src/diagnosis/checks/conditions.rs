@@ -43,25 +43,48 @@ const RUN_CONDITIONS: [&c::Type; 4] = [
 /// Ends the message about a held deletion.
 pub const DATA_IS_KEPT: &str = "No data is deleted without approval.";
 
+/// The findings for the conditions of all objects, with their remedies.
 pub fn findings(index: &Index<'_>, volumes: &[Volume<'_>], now: Timestamp) -> Vec<Finding> {
     let relevance = Relevance::new(index, volumes);
     let mut newest_first: Vec<_> = index.inventory.objects.iter().collect();
     newest_first.sort_by_cached_key(|object| Reverse(object.started()));
+
     let mut groups = BTreeMap::<_, Finding>::new();
     for object in newest_first {
         let related = index.related(object);
         for mut finding in of_object(&relevance, object, &related, now) {
-            // The newest Snapshot stands for those of the same PVC.
-            let subject = (!object.kind.is::<Snapshot>()).then(|| finding.object.clone());
-            let key = (subject, related.clone(), finding.reason.clone(), finding.severity);
             finding.related = related.clone();
             groups
-                .entry((finding.object.namespace.clone(), key))
+                .entry(GroupKey::of(&finding))
                 .and_modify(|first| first.similar += 1)
                 .or_insert_with(|| remedies::add(index, finding, object));
         }
     }
     groups.into_values().collect()
+}
+
+/// What the findings have in common that are reported as one.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct GroupKey {
+    namespace: Option<String>,
+    /// `None` for a Snapshot, because the newest one represents all those of its PVC.
+    object: Option<ObjectName>,
+    related: Related,
+    reason: FindingReason,
+    severity: Severity,
+}
+
+impl GroupKey {
+    fn of(finding: &Finding) -> Self {
+        let object = &finding.object;
+        Self {
+            namespace: object.namespace.clone(),
+            object: (!object.is::<Snapshot>()).then(|| object.clone()),
+            related: finding.related.clone(),
+            reason: finding.reason.clone(),
+            severity: finding.severity,
+        }
+    }
 }
 
 fn of_object(
@@ -72,10 +95,12 @@ fn of_object(
 ) -> Vec<Finding> {
     let name = object.object_name();
     let run_matters = relevance.run_matters(object, related);
+
     let undecodable = object
         .decoding_error()
         .map(|error| Finding::new(Error, &name, Reason::UndecodableObject, error));
     let mut findings: Vec<_> = undecodable.into_iter().collect();
+
     // The conditions of a Restore show no failure while its next attempt runs.
     if let Some((restore, failure)) = object.get().zip(object.failure())
         && run_matters
@@ -93,6 +118,7 @@ fn of_object(
             &failure.message,
         ));
     }
+
     for condition in object.conditions() {
         let Some(&kind) = c::TYPES.iter().find(|kind| condition.type_ == **kind) else {
             continue;
@@ -103,6 +129,7 @@ fn of_object(
         if (!run_matters && RUN_CONDITIONS.contains(&kind)) || relevance.is_redundant(object, condition) {
             continue;
         }
+
         let names_problem = kind.problem == Some(true) && kind != c::STALLED;
         let reason = if names_problem {
             kind.into()
@@ -113,16 +140,18 @@ fn of_object(
         finding.cause = Reason::parse(&condition.reason);
         findings.push(finding);
     }
+
     // Of several conditions with one reason, the most severe is reported.
     findings.sort_by_key(|finding| finding.severity);
     let mut seen = BTreeSet::new();
     findings
         .retain(|finding| seen.insert(finding.cause.map_or(finding.reason.clone(), FindingReason::Known)));
+
     findings
 }
 
-/// The message of a condition. For the users of plain kubectl, those of some remedies go on to a command that acts
-/// without a question. A finding has only their summary, so that its own commands, the safe one first, are the advice.
+/// The message of a condition. Some messages end with a kubectl command that acts without a confirmation. A finding
+/// keeps only their first sentence, because it lists its own commands, with the safe one first.
 pub fn message(condition: &Condition) -> String {
     let (summary, _) = first_sentence(&condition.message);
     if condition.type_ == c::EXPIRY_HELD {
@@ -163,6 +192,7 @@ impl<'a> Relevance<'a> {
                     .filter_map(|problem| pvcs::evidence(volume, problem)),
             );
         }
+
         // A PVC records the restore of a whole backup. A restore of some paths leaves only its Restore.
         let pvcs = index.inventory.pvcs.iter();
         let whole = pvcs.filter_map(|pvc| {
@@ -171,12 +201,14 @@ impl<'a> Relevance<'a> {
                 PvcState::of(pvc).volume.provenance.restored?.at,
             ))
         });
+
         let completed = index.inventory.objects.iter().filter_map(|object| {
             if object.restore_phase()? != RestorePhase::Completed || object.get::<Restore>()?.spec.dry_run {
                 return None;
             }
             index.related(object).pvc.zip(object.started())
         });
+
         let oldest_first: BTreeSet<_> = whole.chain(completed).collect();
         Self {
             index,
@@ -199,10 +231,12 @@ impl<'a> Relevance<'a> {
         if object.meta().deletion_timestamp.is_some() || self.evidence.contains(&object.object_name()) {
             return false;
         }
+
         if object.restore_phase() == Some(RestorePhase::Failed) {
             let restored = related.pvc.as_ref().and_then(|pvc| self.restored.get(pvc));
             return restored.is_none_or(|at| object.started().is_some_and(|started| *at <= started));
         }
+
         let Some(phase) = object.snapshot_phase() else {
             return true;
         };
@@ -227,18 +261,21 @@ impl<'a> Relevance<'a> {
         }
     }
 
-    /// False for a ClusterRepository in which the selected namespace has no deletion with this state, or (`None`) any.
+    /// Whether the selected namespace has a deletion in the repository, with `state` if that is given. Always true for a
+    /// Repository, and if all namespaces are selected.
     fn concerns_selection(&self, repository: &AnyObject, state: Option<State>) -> bool {
         let inventory = self.index.inventory;
         if repository.kind.namespaced || inventory.namespace.is_none() {
             return true;
         }
+
         let terminating = inventory
             .iter::<Snapshot>()
             .filter(|snapshot| snapshot.metadata.deletion_timestamp.is_some());
         let mut deletions = terminating
             .map(Deletion::of_snapshot)
             .chain(inventory.iter().map(Deletion::of_entry));
+
         let key = RepositoryKey::ClusterRepository {
             name: repository.object_name().name,
         };
@@ -281,24 +318,23 @@ fn severity(object: &AnyObject, kind: &c::Type, condition: &Condition, now: Time
         // An object that is paused along with another one has nothing to resume.
         return object.is_suspended().then_some(Warning);
     }
-    if condition.status != if kind.problem? { "True" } else { "False" } {
+
+    let problem_status = if kind.problem? { "True" } else { "False" };
+    if condition.status != problem_status {
         return None;
     }
+
     let reason = Reason::parse(&condition.reason);
     let has_failed = kind == c::READY && object.has_failed();
     let waited = now.duration_since(condition.last_transition_time.0);
     if kind == c::READY && reason == Some(Reason::ConcurrencyLimitReached) {
         return (waited > LONG_QUEUE).then_some(Warning);
     }
+
     // A selector also matches nothing once its last PVC was retired.
-    let has_backed_up = |policy: &SnapshotPolicy| {
-        policy
-            .status
-            .iter()
-            .any(|status| status.last_successful_snapshot.is_some())
-    };
     let is_minor = (reason == Some(Reason::SourcePvcMissing) && object.get().is_some_and(has_backed_up))
         || object.get().is_some_and(|restore| is_minor_restore(restore, now));
+
     match kind.severity.or(reason.map(Reason::severity)) {
         Some(reasons::Severity::Normal) => None,
         Some(reasons::Severity::Transient) if !has_failed && waited <= MAX_WAIT => {
@@ -309,6 +345,13 @@ fn severity(object: &AnyObject, kind: &c::Type, condition: &Condition, now: Time
     }
 }
 
+fn has_backed_up(policy: &SnapshotPolicy) -> bool {
+    policy
+        .status
+        .iter()
+        .any(|status| status.last_successful_snapshot.is_some())
+}
+
 /// Whether the problems of a Restore are only warnings, because no data is at risk.
 fn is_minor_restore(restore: &Restore, now: Timestamp) -> bool {
     let target = &restore.spec.target;
@@ -316,9 +359,11 @@ fn is_minor_restore(restore: &Restore, now: Timestamp) -> bool {
     if restore.spec.dry_run || target.browse.is_some() {
         return true;
     }
+
     let Some(status) = &restore.status else {
         return false;
     };
+
     // A user often repeats a failed restore with another target PVC. No later success then supersedes the failure, so
     // it would remain an error for ever.
     let changed_no_data = target.pvc.is_some() || (target.pvc_ref.is_some() && status.target_unchanged);

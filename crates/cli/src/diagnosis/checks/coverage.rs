@@ -23,6 +23,7 @@ use crate::protection::schedule;
 /// Maximum PVCs that a message names.
 const NAMED: usize = 4;
 
+/// The findings for unscheduled policies, and then those for unprotected PVCs.
 pub fn findings(index: &Index<'_>, volumes: &[Volume<'_>], now: Timestamp) -> Vec<Finding> {
     let inventory = index.inventory;
     let schedules: Vec<_> = inventory.iter().collect();
@@ -71,6 +72,7 @@ fn no_schedule(policy: &SnapshotPolicy) -> Finding {
         let protect = Command::new("protect").arg(pvc).option("--name", &object.name);
         Step::new(protect.scope(object.namespace.as_deref()), "adds a schedule")
     });
+
     Finding::new(
         Warning,
         &object,
@@ -86,11 +88,13 @@ fn no_schedule(policy: &SnapshotPolicy) -> Finding {
 
 /// A finding for one PVC, if automatic protection has left it out or if its workload has a policy that it can join.
 fn separate_finding(inventory: &Inventory, pvc: &PersistentVolumeClaim, now: Timestamp) -> Option<Finding> {
-    let (object, namespace) = (ObjectName::of(pvc), pvc.metadata.namespace.as_ref()?);
+    let object = ObjectName::of(pvc);
+    let namespace = pvc.metadata.namespace.as_ref()?;
     let workload = inventory.workload_of(namespace, &object.name);
     let has_policy =
         workload.is_some_and(|workload| inventory.policy_to_extend(namespace, &workload.name).is_some());
     let policy = workload.and_then(|workload| inventory.policy_of_workload(namespace, &workload.name));
+
     let target = match workload {
         Some(workload) if has_policy || policy.is_none() => {
             format!("{}/{}", workload.kind, workload.name)
@@ -98,6 +102,7 @@ fn separate_finding(inventory: &Inventory, pvc: &PersistentVolumeClaim, now: Tim
         Some(_) | None => object.name.clone(),
     };
     let protect = Command::new("protect").arg(target).namespace(namespace);
+
     let overdue = auto_protect::overdue(inventory, pvc, now);
     let step = if has_policy {
         Step::new(protect, "adds it to the workload's policy")
@@ -109,6 +114,7 @@ fn separate_finding(inventory: &Inventory, pvc: &PersistentVolumeClaim, now: Tim
             .options("--keep", keep_arguments(&settings.retention))
             .into()
     };
+
     let severity = if overdue.is_some() { Error } else { Warning };
     let cause = overdue.map(
         |_| "It was not protected automatically, for example because it needs hooks or has earlier backups.",
@@ -121,6 +127,7 @@ fn separate_finding(inventory: &Inventory, pvc: &PersistentVolumeClaim, now: Tim
                 policy.name_any()
             )
         });
+
     let message = format!("No policy backs up PVC {}.", object.name);
     Some(
         Finding::new(severity, &object, Reason::PvcNotProtected, &message)
@@ -139,29 +146,23 @@ fn unprotected(inventory: &Inventory, pvcs: &[&PersistentVolumeClaim]) -> Option
     } else {
         None
     };
+
     let names = pvcs.iter().map(|pvc| match scope {
         Some(_) => pvc.name_any(),
         None => format!("{}/{}", pvc.namespace().unwrap_or_default(), pvc.name_any()),
     });
     let names = some_of(&names.collect::<Vec<_>>(), NAMED);
-    let (message, protect) = match pvcs.len() {
-        1 => (
-            format!("No policy backs up PVC {names}."),
-            Command::new("protect").arg(&first.name),
-        ),
-        count => (
-            format!("No policy backs up {count} PVCs: {names}."),
-            Command::new("protect --all"),
-        ),
+    let message = match pvcs.len() {
+        1 => format!("No policy backs up PVC {names}."),
+        count => format!("No policy backs up {count} PVCs: {names}."),
     };
-    let repositories = inventory
-        .all_objects()
-        .into_iter()
-        .filter(|object| object.is_repository());
-    let served: BTreeSet<_> = repositories.map(|object| &object.meta().namespace).collect();
-    let has_repository = served.contains(&None)
-        || !inventory.offered_repositories().is_empty()
-        || pvcs.iter().all(|pvc| served.contains(&pvc.metadata.namespace));
+
+    let protect = match pvcs.len() {
+        1 => Command::new("protect").arg(&first.name),
+        _ => Command::new("protect --all"),
+    };
+    let has_repository = has_repository_for(inventory, pvcs);
+
     let init_note = if inventory.lacks_cluster_repositories {
         "ask an administrator to run this"
     } else {
@@ -171,13 +172,28 @@ fn unprotected(inventory: &Inventory, pvcs: &[&PersistentVolumeClaim]) -> Option
         Some(namespace) => Command::new("init URL").namespace(namespace),
         None => Command::new("init URL --cluster"),
     };
+
     let mut finding = Finding::new(Warning, &first, Reason::PvcNotProtected, &message)
         .with((!has_repository).then(|| Step::new(init, init_note)))
         .with([protect.scope(scope).into(), opt_out(&first)]);
+
     if pvcs.len() > NAMED {
         let list = Command::new("status -o wide").scope(scope);
         finding = finding.with([Step::new(list, "names them all")]);
     }
     finding.similar = pvcs.len() - 1;
     Some(finding)
+}
+
+/// Whether there is a ClusterRepository, or a Repository in the namespace of each PVC.
+fn has_repository_for(inventory: &Inventory, pvcs: &[&PersistentVolumeClaim]) -> bool {
+    let repositories = inventory
+        .all_objects()
+        .into_iter()
+        .filter(|object| object.is_repository());
+    let served: BTreeSet<_> = repositories.map(|object| &object.meta().namespace).collect();
+
+    served.contains(&None)
+        || !inventory.offered_repositories().is_empty()
+        || pvcs.iter().all(|pvc| served.contains(&pvc.metadata.namespace))
 }

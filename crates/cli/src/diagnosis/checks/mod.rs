@@ -29,7 +29,8 @@ const GRACE: SignedDuration = SignedDuration::from_mins(2);
 pub fn all(inventory: &Inventory, now: Timestamp) -> Vec<Finding> {
     let index = Index::new(inventory);
     let volumes = health::volumes(&index, now);
-    // The order is that of the report: what makes the rest doubtful, stopped applications, and then lost data.
+
+    // The report has this order: problems of the operator, stopped applications, lost data, and then the rest.
     let checks = [
         operator::findings(inventory, &volumes, now),
         rollbacks::findings(inventory, now),
@@ -43,6 +44,7 @@ pub fn all(inventory: &Inventory, now: Timestamp) -> Vec<Finding> {
         coverage::findings(&index, &volumes, now),
         quota::findings(inventory),
     ];
+
     let mut findings: Vec<_> = checks.into_iter().flatten().collect();
     stopped::add(&index, &volumes, &mut findings);
     findings.sort_by_key(|finding| finding.severity);

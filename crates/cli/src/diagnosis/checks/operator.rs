@@ -20,17 +20,20 @@ use crate::diagnosis::inventory::Inventory;
 use crate::diagnosis::operator::{Liveness, Operator};
 use crate::diagnosis::remedies::{self, kubectl};
 
+/// The finding for the Deployment, and one for each object that the operator should have reconciled by now.
 pub fn findings(inventory: &Inventory, volumes: &[Volume<'_>], now: Timestamp) -> Vec<Finding> {
     let unevaluated = volumes.iter().filter(|volume| !volume.is_evaluated);
     let policies: BTreeSet<_> = unevaluated
         .filter_map(|volume| volume.policy)
         .map(ObjectName::of)
         .collect();
+
     let undone = inventory
         .objects
         .iter()
         .filter_map(|object| not_reconciled(object, &policies, now));
     let missed = inventory.iter().filter_map(|schedule| missed_run(schedule, now));
+
     let logs = kubectl::operator_logs(&inventory.operator.namespace);
     let effects = undone.chain(missed).map(|finding| finding.with([logs.clone()]));
     of_deployment(&inventory.operator)
@@ -62,6 +65,7 @@ fn of_deployment(operator: &Operator) -> Option<Finding> {
         }
         Liveness::Running => return None,
     };
+
     let message =
         format!("{problem}. If the operator is not in namespace {namespace}, add --operator-namespace.");
     let describe = kubectl::describe(format!("deployments,pods,leases -n {namespace}"), "");
@@ -71,6 +75,7 @@ fn of_deployment(operator: &Operator) -> Option<Finding> {
 /// Reports an object without a status, or without the health of its PVCs. `policies` have a PVC that is not evaluated.
 fn not_reconciled(object: &AnyObject, policies: &BTreeSet<ObjectName>, now: Timestamp) -> Option<Finding> {
     let name = object.object_name();
+
     let edits = object
         .managed_fields()
         .iter()
@@ -80,6 +85,7 @@ fn not_reconciled(object: &AnyObject, policies: &BTreeSet<ObjectName>, now: Time
         .chain(object.creation_timestamp())
         .max();
     let is_late = changed.is_some_and(|at| now.duration_since(at.0) > GRACE);
+
     let repository_lacks_health = conditions::is_true(object.conditions(), conditions::READY)
         && object
             .repository_status()
@@ -91,12 +97,9 @@ fn not_reconciled(object: &AnyObject, policies: &BTreeSet<ObjectName>, now: Time
     } else {
         return None;
     };
-    Some(Finding::new(
-        if is_late { Error } else { Warning },
-        &name,
-        Reason::NotReconciled,
-        message,
-    ))
+
+    let severity = if is_late { Error } else { Warning };
+    Some(Finding::new(severity, &name, Reason::NotReconciled, message))
 }
 
 /// Detects a leader that does no work.
@@ -107,6 +110,7 @@ fn missed_run(schedule: &SnapshotSchedule, now: Timestamp) -> Option<Finding> {
     if ready.reason != Reason::Scheduled || now.duration_since(due) <= MAX_WAIT {
         return None;
     }
+
     let message = format!("The operator has not started the backup that was due at {due}.");
     Some(Finding::new(
         Error,

@@ -34,12 +34,14 @@ pub fn findings(index: &Index<'_>, volumes: &[Volume<'_>]) -> Vec<Finding> {
         })
         .collect();
     problems.sort_by_key(|(_, problem)| (Severity::from(problem.severity), health::kind(problem)));
+
     // Each policy and repository of a PVC reports what happened to the volume itself.
     let mut seen = BTreeSet::new();
     problems.retain(|(volume, problem)| {
         let is_of_volume = problem.accept_with.is_some() || problem.reason == Reason::RestoreIncomplete;
         !is_of_volume || seen.insert((volume.pvc(), problem.reason.clone()))
     });
+
     problems
         .into_iter()
         .map(|(volume, problem)| finding(index, volume, problem))
@@ -60,11 +62,13 @@ fn finding(index: &Index<'_>, volume: &Volume<'_>, problem: &Problem) -> Finding
     let reason = FindingReason::parse(&problem.reason);
     let mut finding = Finding::new(problem.severity.into(), &volume.pvc(), reason, &problem.message);
     finding.related = volume.related();
+
     let run = evidence(volume, problem).and_then(|name| index.get(&name));
     // Only the run has the class of its Job's failure. Without the run, the general remedy of a failed backup applies.
     let class = run.and_then(|run| Reason::parse(&run.failure()?.class));
     let published = health::cause(problem).filter(|cause| *cause != Reason::SnapshotFailed);
     finding.cause = class.or(published).or(finding.cause);
+
     // A new backup would end these problems, and let the deleted backups expire.
     if matches!(finding.cause, Some(Reason::NoBackup | Reason::SourcePvcMissing))
         && let Some(deletion) = undoable_deletion(index, volume)
@@ -79,12 +83,8 @@ fn finding(index: &Index<'_>, volume: &Volume<'_>, problem: &Problem) -> Finding
         .clone()
         .or_else(|| volume.repository.clone());
     let source = run.or_else(|| index.get(owner.as_ref()?));
-    let usual = |finding: Finding| {
-        source
-            .into_iter()
-            .fold(finding, |finding, object| remedies::add(index, finding, object))
-    };
     let cause = source.map(|object| details(object, finding.cause));
+
     match health::kind(problem) {
         Some(Kind::Missing) => finding.explain(last_good(volume)).with([
             restore_all(Some(&volume.health.namespace)),
@@ -95,7 +95,7 @@ fn finding(index: &Index<'_>, volume: &Volume<'_>, problem: &Problem) -> Finding
             .with(compare_and_decide(index, volume, kind)),
         Some(Kind::HalfRestored) => match run {
             // A Restore that is being retried continues once its obstacle is gone.
-            Some(restore) if !restore.has_failed() => usual(finding.explain(cause)),
+            Some(restore) if !restore.has_failed() => with_remedy(index, finding.explain(cause), source),
             Some(restore) => {
                 let again = rollbacks::repeat(index.inventory, restore);
                 finding
@@ -106,23 +106,30 @@ fn finding(index: &Index<'_>, volume: &Volume<'_>, problem: &Problem) -> Finding
                 .explain(last_good(volume))
                 .with([bring_back(index, volume, Kind::HalfRestored)]),
         },
-        Some(Kind::Held) => usual(finding.explain([conditions::DATA_IS_KEPT])),
+        Some(Kind::Held) => with_remedy(index, finding.explain([conditions::DATA_IS_KEPT]), source),
         Some(Kind::TestFailing) => restore_tests::explain_failure(index.inventory, finding, problem),
         Some(Kind::Damaged | Kind::Blocked | Kind::Failing | Kind::Late | Kind::NoBackup | Kind::Stopped) => {
             let has_several = volume
                 .policy
                 .is_some_and(|policy| policy.spec.repository_refs().count() > 1);
             let which = has_several.then(|| format!("The repository is {}.", volume.health.repository));
-            usual(
-                finding
-                    .explain(which)
-                    .explain(cause)
-                    .explain(reconnection(index, volume)),
-            )
+            let explained = finding
+                .explain(which)
+                .explain(cause)
+                .explain(reconnection(index, volume));
+            with_remedy(index, explained, source)
         }
         None => finding
             .explain(["Upgrade the plugin to get the remedy."])
             .with(owner.map(|owner| kubectl::describe(owner, ""))),
+    }
+}
+
+/// Adds the remedy of the finding's cause, if the object that shows the cause is known.
+fn with_remedy(index: &Index<'_>, finding: Finding, source: Option<&AnyObject>) -> Finding {
+    match source {
+        Some(object) => remedies::add(index, finding, object),
+        None => finding,
     }
 }
 
@@ -143,18 +150,18 @@ fn undoable_deletion(index: &Index<'_>, volume: &Volume<'_>) -> Option<Reason> {
 
 /// What the object says about a failure, or about a wait with this cause. Can be empty.
 fn details(object: &AnyObject, cause: Option<Reason>) -> String {
-    let with_reason = |reason: Reason| {
-        object
-            .conditions()
-            .iter()
-            .find(|condition| condition.reason == reason)
-    };
     let Some(failure) = object.failure() else {
         return cause
-            .and_then(with_reason)
+            .and_then(|cause| {
+                object
+                    .conditions()
+                    .iter()
+                    .find(|condition| condition.reason == cause)
+            })
             .map(conditions::message)
             .unwrap_or_default();
     };
+
     let mut parts = vec![failure.message.trim_end_matches('.')];
     // If an `afterSnapshot` hook has failed too, the application may still be paused.
     let hook =
@@ -164,6 +171,7 @@ fn details(object: &AnyObject, cause: Option<Reason>) -> String {
     if !object.has_failed() {
         parts.push("The operator keeps trying");
     }
+
     format!("Cause: {}.", parts.join(". "))
 }
 
@@ -244,6 +252,7 @@ fn bring_back(index: &Index<'_>, volume: &Volume<'_>, kind: Kind) -> Step {
                     "central movers restore only into a new PVC; if the workload lacks data, make it use that PVC",
                 );
             }
+
             // A recovery also brings back the policy and its schedules.
             if kind == Kind::Recreated && volume.policy.is_none() {
                 return restore_all(Some(namespace));
@@ -302,6 +311,7 @@ pub fn missing_namespaces(inventory: &Inventory) -> Vec<Finding> {
     // Of several repositories with backups of a namespace, the last in this order represents it.
     all.sort_by_key(|missing| (missing.severity, missing.last_backup_time));
     let by_name: BTreeMap<_, _> = all.into_iter().map(|missing| (&missing.name, missing)).collect();
+
     let listed = by_name.into_iter().map(|(name, missing)| {
         let object = ObjectName::new::<Namespace>(None, name);
         let message = format!(
@@ -318,6 +328,7 @@ pub fn missing_namespaces(inventory: &Inventory) -> Vec<Finding> {
         .with([restore_all(Some(name)), accept_loss(&object)])
     });
     let mut findings: Vec<_> = listed.collect();
+
     for (repository, health) in health::of_repositories(inventory) {
         if let Some(count @ 1..) = health.omitted_namespaces
             && inventory.namespace.is_none()
@@ -327,6 +338,7 @@ pub fn missing_namespaces(inventory: &Inventory) -> Vec<Finding> {
                 .missing_namespaces
                 .last()
                 .map_or(Severity::Error, |last| last.severity.into());
+
             let message = format!(
                 "The repository has backups of more deleted namespaces than it can list: {count} more."
             );
@@ -339,5 +351,6 @@ pub fn missing_namespaces(inventory: &Inventory) -> Vec<Finding> {
             findings.push(finding.with([restore_all(None)]));
         }
     }
+
     findings
 }

@@ -12,6 +12,7 @@ use crate::diagnosis::inventory::Inventory;
 use crate::diagnosis::remedies::kubectl;
 use crate::diagnosis::{Finding, Step};
 
+/// One finding for each limit that is reached.
 pub fn findings(inventory: &Inventory) -> Vec<Finding> {
     let reached = inventory
         .limits()
@@ -25,6 +26,7 @@ fn finding(inventory: &Inventory, limit: &Limit) -> Finding {
     let has_policy = inventory
         .iter::<SnapshotPolicy>()
         .any(|policy| policy.metadata.namespace == object.namespace);
+
     let (severity, effect) = match inventory.operator.enforces_quota {
         Some(false) => (
             Warning,
@@ -44,6 +46,7 @@ fn finding(inventory: &Inventory, limit: &Limit) -> Finding {
             "If the quota is enforced, backups that add to the usage do not run.",
         ),
     };
+
     let message = format!("{} is at {}. {effect}", limit.resource, limit.usage());
     Finding::new(severity, &object, Reason::QuotaExceeded, &message).with([
         Step::new(

@@ -8,6 +8,7 @@ use crate::diagnosis::inventory::{Inventory, MissingPassword};
 use crate::diagnosis::remedies::kubectl;
 use crate::diagnosis::{Finding, Severity, Step};
 
+/// The findings for deleted password Secrets and failed scans.
 pub fn findings(inventory: &Inventory) -> Vec<Finding> {
     let passwords = inventory.missing_passwords.iter().map(missing_password);
     passwords
@@ -22,6 +23,7 @@ fn missing_password(missing: &MissingPassword) -> Finding {
         secret,
         key,
     } = missing;
+
     let message = format!(
         "Secret {namespace}/{secret} does not exist, so no backup can be taken or restored. Create it again with the \
          original password: no other password opens the repository."
@@ -32,6 +34,7 @@ fn missing_password(missing: &MissingPassword) -> Finding {
         word(namespace).unwrap_or("NAMESPACE"),
         word(key).unwrap_or("KEY"),
     );
+
     Finding::new(
         Severity::Error,
         repository,
@@ -48,6 +51,7 @@ fn failed_scan(object: &AnyObject) -> Option<Finding> {
         .as_ref()?
         .last_error
         .as_ref()?;
+
     let repository = object.object_name();
     let message = format!("The list of backups may be incomplete, because the last scan failed: {cause}");
     Some(

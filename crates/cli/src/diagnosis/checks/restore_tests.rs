@@ -48,21 +48,29 @@ fn untested_pvc(inventory: &Inventory, policy: &SnapshotPolicy) -> Option<Findin
     if tested.is_empty() {
         return None;
     }
-    let is_mounted = |pvc: &str| {
-        inventory.applications.iter().any(|application| {
-            application.namespace.as_deref() == namespace && application.pod_with(pvc).is_some()
-        })
-    };
+
     let pvc = policy
         .reported_pvcs()
         .into_iter()
-        .find(|pvc| !tested.contains(pvc) && is_mounted(pvc))?;
+        .find(|pvc| !tested.contains(pvc) && is_mounted(inventory, namespace, pvc))?;
+
     let object = ObjectName::of(policy);
     let message = format!("No restore test covers PVC {pvc}.");
     Some(
         Finding::new(Warning, &object, Reason::RestoreTestOutdated, &message)
             .with([protect(&object, pvc).into()]),
     )
+}
+
+fn is_mounted(inventory: &Inventory, namespace: Option<&str>, pvc: &str) -> bool {
+    inventory.applications.iter().any(|application| {
+        application.namespace.as_deref() == namespace && application.pod_with(pvc).is_some()
+    })
+}
+
+fn pvc_exists(inventory: &Inventory, namespace: Option<&str>, name: &str) -> bool {
+    let mut pvcs = inventory.pvcs.iter();
+    pvcs.any(|pvc| pvc.metadata.namespace.as_deref() == namespace && pvc.name_any() == name)
 }
 
 /// Adds the details and the commands to the finding for a PVC whose test has failed.
@@ -72,15 +80,19 @@ pub fn explain_failure(inventory: &Inventory, finding: Finding, problem: &Proble
         test.metadata.namespace == finding.object.namespace && test.metadata.name == problem.restore
     });
     let last = test.and_then(|test| test.test_status().last_run);
-    let (failure, output) = last.map(|last| (last.failure, last.output)).unwrap_or_default();
+    let has_output = last.as_ref().is_some_and(|last| last.output.is_some());
+    let failure = last.and_then(|last| last.failure);
+
     // The output can contain the application's data, and messages are sent to webhooks.
-    let show = output.and(test).map(|test| {
+    let mut show = None;
+    if has_output && let Some(test) = test {
         let line = format!(
             "kubectl get {} -o jsonpath='{{.status.test.lastRun.output}}'",
             ObjectName::of(test)
         );
-        Step::new(line, "shows the end of its output")
-    });
+        show = Some(Step::new(line, "shows the end of its output"));
+    }
+
     let policy = finding.related.policy.iter();
     let steps: Vec<_> = policy
         .flat_map(|policy| [run(policy), update(policy, &finding.object.name)])
@@ -111,51 +123,41 @@ fn of_test(inventory: &Inventory, test: &RestoreTest, now: Timestamp) -> Vec<Fin
     let namespace = test.restore.metadata.namespace.as_deref();
     let policy = ObjectName::new::<SnapshotPolicy>(namespace, test.policy());
     let cron_job = ObjectName::new::<CronJob>(namespace, &name);
+
     // `protect` accepts only a PVC that exists.
-    let is_missing = |name: &str| {
-        let mut pvcs = inventory.pvcs.iter();
-        !pvcs.any(|pvc| pvc.metadata.namespace.as_deref() == namespace && pvc.name_any() == name)
-    };
     let pvc = test
         .copies()
         .into_keys()
-        .min_by_key(|name| is_missing(name))
+        .min_by_key(|name| !pvc_exists(inventory, namespace, name))
         .unwrap_or("PVC");
-    let finding = |severity, reason: Reason, text: &str| {
-        Finding::new(severity, &policy, reason, &format!("Restore test {name} {text}"))
-    };
+
     let Some(spec) = test.cron_job.as_ref().and_then(|cron_job| cron_job.spec.as_ref()) else {
+        let message = format!("Restore test {name} never runs, because it has no CronJob.");
         let create = Step::new(protect(&policy, pvc).arg("COMMAND"), "or --no-test");
-        return vec![
-            finding(
-                Error,
-                Reason::RestoreTestOverdue,
-                "never runs, because it has no CronJob.",
-            )
-            .with([create]),
-        ];
+        return vec![Finding::new(Error, &policy, Reason::RestoreTestOverdue, &message).with([create])];
     };
+
     let mut findings = Vec::new();
     if spec.suspend == Some(true) {
         let resume = MergePatch::of_spec(spec, |spec| spec.suspend = Some(false));
-        findings.push(
-            finding(Warning, Reason::Suspended, "is suspended.")
-                .with([kubectl::patch(&cron_job, &resume, "")]),
-        );
+        let message = format!("Restore test {name} is suspended.");
+        let finding = Finding::new(Warning, &policy, Reason::Suspended, &message);
+        findings.push(finding.with([kubectl::patch(&cron_job, &resume, "")]));
     } else if let Some(due) = next_due(test).filter(|due| now.duration_since(*due) > GRACE)
         // Only a run in progress has a message. Its restores may take days.
         && test.restore.test_status().message.is_none()
     {
-        let text = format!("was due at {due}, but has no result.");
-        findings.push(
-            finding(Error, Reason::RestoreTestOverdue, &text)
-                .with([kubectl::describe(&cron_job, ""), run(&policy)]),
-        );
+        let message = format!("Restore test {name} was due at {due}, but has no result.");
+        let finding = Finding::new(Error, &policy, Reason::RestoreTestOverdue, &message);
+        findings.push(finding.with([kubectl::describe(&cron_job, ""), run(&policy)]));
     }
+
     if let Some(image) = changed_image(inventory, test, pvc) {
-        let text = format!("does not use the application's current image, {image}.");
-        findings.push(finding(Warning, Reason::RestoreTestOutdated, &text).with([update(&policy, pvc)]));
+        let message = format!("Restore test {name} does not use the application's current image, {image}.");
+        let finding = Finding::new(Warning, &policy, Reason::RestoreTestOutdated, &message);
+        findings.push(finding.with([update(&policy, pvc)]));
     }
+
     findings
 }
 
@@ -165,6 +167,7 @@ fn next_due(test: &RestoreTest) -> Option<Timestamp> {
     let spec = cron_job.spec.as_ref()?;
     let last = test.restore.test_status().last_run.map(|last| last.end_time);
     let since = last.or(cron_job.creation_timestamp().map(|time| time.0))?;
+
     let timetable = Timetable::new(
         &spec.schedule,
         spec.time_zone.as_deref(),
@@ -178,6 +181,7 @@ fn next_due(test: &RestoreTest) -> Option<Timestamp> {
 /// The image of the tested container in the application that mounts `pvc`, if the test has another image.
 fn changed_image(inventory: &Inventory, test: &RestoreTest, pvc: &str) -> Option<String> {
     let tested = test.container()?;
+
     let local = inventory
         .applications
         .iter()
@@ -189,6 +193,7 @@ fn changed_image(inventory: &Inventory, test: &RestoreTest, pvc: &str) -> Option
         .filter(|container| container.name == tested.name)
         .map(|container| container.image)
         .collect();
+
     if images.contains(&tested.image) {
         return None;
     }

@@ -33,13 +33,6 @@ pub fn repeat(inventory: &Inventory, restore: &AnyObject) -> Option<Step> {
 
 fn finding(inventory: &Inventory, stopped: &Unfinished, now: Timestamp) -> Finding {
     let mut runs = inventory.objects.iter().filter(|run| belongs_to(run, stopped));
-    let is_unfinished = |run: &AnyObject| {
-        run.snapshot_phase()
-            .is_some_and(|phase| phase != SnapshotPhase::Succeeded)
-            || run
-                .restore_phase()
-                .is_some_and(|phase| phase != RestorePhase::Completed)
-    };
     let is_active = now.duration_since(stopped.run.started_at) <= MAX_WAIT || runs.clone().any(is_unfinished);
     let has_failed = stopped.is_running || runs.any(AnyObject::has_failed);
     let severity = if is_active && !has_failed {
@@ -68,11 +61,20 @@ fn finding(inventory: &Inventory, stopped: &Unfinished, now: Timestamp) -> Findi
         );
         Step::new(line, "instead, if you have checked the data that it now runs on")
     });
+
     let reason = Reason::RollbackUnfinished;
     Finding::new(severity, &stopped.workload, reason, &reason.message())
         .with(inspect)
         .with([command(stopped)])
         .with(forget)
+}
+
+fn is_unfinished(run: &AnyObject) -> bool {
+    run.snapshot_phase()
+        .is_some_and(|phase| phase != SnapshotPhase::Succeeded)
+        || run
+            .restore_phase()
+            .is_some_and(|phase| phase != RestorePhase::Completed)
 }
 
 fn belongs_to(run: &AnyObject, stopped: &Unfinished) -> bool {

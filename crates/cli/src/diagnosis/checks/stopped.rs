@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use holdfast_api::health::Problem;
 use holdfast_api::{Snapshot, SnapshotPolicy, SnapshotSchedule};
 use holdfast_core::command::Command;
 use holdfast_core::reasons::Reason;
@@ -23,44 +24,65 @@ pub fn add(index: &Index<'_>, volumes: &[Volume<'_>], findings: &mut Vec<Finding
             owners.extend(volume.policy.map(ObjectName::of));
         }
         if let Some(problem) = volume.health.problem(Reason::BackupsStopped) {
-            let mut finding = Finding::new(
-                problem.severity.into(),
-                &volume.pvc(),
-                Reason::BackupsStopped,
-                &problem.message,
-            );
-            (finding.related, finding.cause) = (volume.related(), health::cause(problem));
-            if volume.policy.is_none() {
-                finding.related.policy = stopped::last_policy(index, &volume.pvc());
-                finding = with_reconnection(index, volume, finding);
-            }
+            let finding = finding(index, volume, problem);
             let owner = owner(index, volume, finding.cause).unwrap_or_else(|| volume.pvc());
             owners.insert(owner.clone());
             groups.entry((owner, finding.cause)).or_default().push(finding);
         }
     }
-    findings.retain(|finding| {
-        // The next backup and the next verification wait for a suspended repository.
-        let waits_for_repository = (finding.object.is::<Snapshot>() || finding.object.is::<SnapshotPolicy>())
-            && finding.reason.is(Reason::RepositoryNotReady);
-        let owner = match &finding.related.policy {
-            Some(policy) if finding.object.is::<SnapshotSchedule>() || waits_for_repository => policy,
-            Some(_) | None => &finding.object,
-        };
-        let describes_stop = waits_for_repository
-            || finding.reason.is(Reason::NoSchedule)
-            || finding.reason.is(Reason::Suspended)
-            || (finding.reason.is(Reason::PolicyNotReady) && index.get(owner).is_none());
-        !(describes_stop && owners.contains(owner))
-    });
-    // The PVCs of a deleted policy report what is at risk. If they need no backups, its schedule is only left over.
+
+    findings.retain(|finding| !repeats_stop(index, finding, &owners));
+    downgrade_leftover_schedules(index, findings);
+
+    for ((owner, _), group) in groups {
+        findings.extend(merge(&owner, group));
+    }
+}
+
+fn finding(index: &Index<'_>, volume: &Volume<'_>, problem: &Problem) -> Finding {
+    let mut finding = Finding::new(
+        problem.severity.into(),
+        &volume.pvc(),
+        Reason::BackupsStopped,
+        &problem.message,
+    );
+    finding.related = volume.related();
+    finding.cause = health::cause(problem);
+    if volume.policy.is_some() {
+        return finding;
+    }
+
+    finding.related.policy = stopped::last_policy(index, &volume.pvc());
+    with_reconnection(index, volume, finding)
+}
+
+/// Whether the finding only describes the stop of one of the `owners`.
+fn repeats_stop(index: &Index<'_>, finding: &Finding, owners: &BTreeSet<ObjectName>) -> bool {
+    // The next backup and the next verification wait for a suspended repository.
+    let waits_for_repository = (finding.object.is::<Snapshot>() || finding.object.is::<SnapshotPolicy>())
+        && finding.reason.is(Reason::RepositoryNotReady);
+    let owner = match &finding.related.policy {
+        Some(policy) if finding.object.is::<SnapshotSchedule>() || waits_for_repository => policy,
+        Some(_) | None => &finding.object,
+    };
+
+    let describes_stop = waits_for_repository
+        || finding.reason.is(Reason::NoSchedule)
+        || finding.reason.is(Reason::Suspended)
+        || (finding.reason.is(Reason::PolicyNotReady) && index.get(owner).is_none());
+    describes_stop && owners.contains(owner)
+}
+
+/// Makes the schedule of a deleted policy a warning, because the policy's PVCs report what is at risk.
+fn downgrade_leftover_schedules(index: &Index<'_>, findings: &mut [Finding]) {
     let deleted: BTreeSet<_> = index
         .scheduled
         .keys()
         .filter_map(|pvc| stopped::last_policy(index, pvc))
         .filter(|policy| index.get(policy).is_none())
         .collect();
-    for finding in findings.iter_mut() {
+
+    for finding in findings {
         if finding.object.is::<SnapshotSchedule>()
             && finding.reason.is(Reason::PolicyNotReady)
             && finding
@@ -72,17 +94,21 @@ pub fn add(index: &Index<'_>, volumes: &[Volume<'_>], findings: &mut Vec<Finding
             finding.severity = Severity::Warning;
         }
     }
-    for ((owner, _), mut group) in groups {
-        group.sort_by_key(|finding| finding.severity);
-        let pvcs: BTreeSet<_> = group.iter().map(|finding| finding.object.name.clone()).collect();
-        let mut group = group
-            .into_iter()
-            .map(|finding| with_remedy(finding, &owner, &pvcs));
-        findings.extend(group.next().map(|first| Finding {
-            affected: group.collect(),
-            ..first
-        }));
-    }
+}
+
+/// The most severe finding of the group, with the others as its effects. One command restarts all their backups.
+fn merge(owner: &ObjectName, mut group: Vec<Finding>) -> Option<Finding> {
+    group.sort_by_key(|finding| finding.severity);
+    let pvcs: BTreeSet<_> = group.iter().map(|finding| finding.object.name.clone()).collect();
+
+    let mut findings = group
+        .into_iter()
+        .map(|finding| with_remedy(finding, owner, &pvcs));
+    let first = findings.next()?;
+    Some(Finding {
+        affected: findings.collect(),
+        ..first
+    })
 }
 
 /// The suspended object, or else the PVC's last policy, which may not exist.
@@ -93,6 +119,7 @@ fn owner(index: &Index<'_>, volume: &Volume<'_>, cause: Option<Reason>) -> Optio
     if cause != Some(Reason::Suspended) || policy.spec.suspend {
         return Some(ObjectName::of(policy));
     }
+
     let schedules = index.inventory.iter::<SnapshotSchedule>();
     let schedules: Vec<_> = schedules
         .filter(|schedule| schedule::schedules(schedule, policy))
@@ -109,6 +136,7 @@ fn with_reconnection(index: &Index<'_>, volume: &Volume<'_>, finding: Finding) -
     let Some(repository) = &volume.repository else {
         return finding;
     };
+
     let listings = index.inventory.listings(&volume.health.namespace);
     let has_reachable_backup = index
         .backups_of(&volume.pvc())
@@ -117,6 +145,7 @@ fn with_reconnection(index: &Index<'_>, volume: &Volume<'_>, finding: Finding) -
     if has_reachable_backup || listings.iter().any(|(name, _)| *name == repository.name) {
         return finding;
     }
+
     let message = format!(
         "{} {} is gone too. If GitOps deleted these objects, revert that change.",
         repository.kind, repository.name
@@ -135,15 +164,14 @@ fn with_remedy(finding: Finding, owner: &ObjectName, pvcs: &BTreeSet<String>) ->
             "brings back the recorded settings",
         )
     };
+
     let accept = match &finding.related.policy {
         Some(policy) if finding.cause != Some(Reason::PvcNotProtected) => Step::new(
             Command::new("accept").object(policy),
             "or accepts this until scheduled backups resume",
         ),
-        Some(_) | None => Step::new(
-            Command::new("accept").object(&finding.object),
-            "or, if this PVC needs no backups",
-        ),
+        Some(_) | None => super::opt_out(&finding.object),
     };
+
     finding.with([restart, accept])
 }

@@ -35,7 +35,7 @@ impl State {
     }
 }
 
-/// How a state is coloured. The most urgent is the least.
+/// How a state is coloured. The most urgent tone sorts first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Tone {

@@ -45,11 +45,12 @@ impl Context<'_> {
     fn for_each_secret(&self, command: impl Fn(&str, &str) -> Step) -> Vec<Step> {
         let mut references = secret_references(self.object);
         references.extend(self.repository_object().into_iter().flat_map(secret_references));
+
         // The Jobs of a namespaced object can only read Secrets in its namespace.
         let object_namespace = self.this.namespace();
         let mut secrets: BTreeSet<_> = references
             .into_iter()
-            .filter_map(|(name, namespace)| {
+            .filter_map(|SecretReference { name, namespace }| {
                 Some((
                     word(name)?,
                     word_or(object_namespace.or(namespace), self.namespace),
@@ -59,6 +60,7 @@ impl Context<'_> {
         if secrets.is_empty() {
             secrets.insert(("NAME", self.namespace));
         }
+
         let steps = secrets.iter().map(|(name, namespace)| {
             let mut step = command(name, namespace);
             if secrets.len() > 1 {
@@ -79,6 +81,7 @@ impl Context<'_> {
         );
         let secret = word_or(reference.map(|secret| secret.name.as_str()), "NAME");
         let key = reference.map_or(names::PASSWORD_KEY, |secret| word(&secret.key).unwrap_or("KEY"));
+
         let scope = kubectl::scope(self.repository.namespace());
         // A kubelet serves the old Secret while any pod on its node mounts it, so browse sessions must end first.
         let sessions =
@@ -91,12 +94,14 @@ impl Context<'_> {
             names::OP_LABEL,
             names::OP_RESOLVE
         );
+
         // An immutable Secret cannot be edited, so this patches a local copy and creates the Secret again from it.
         let replace = format!(
             "kubectl create secret generic {secret} --from-file={key}=FILE --dry-run=client -o json \
              | kubectl patch secret {secret} -n {namespace} --patch-file=/dev/stdin --dry-run=client -o json \
              | kubectl replace --force -f -"
         );
+
         vec![
             Step::new(
                 stop,
@@ -115,12 +120,14 @@ impl Context<'_> {
         let namespace = reference
             .and_then(|secret| secret.namespace.as_deref())
             .or(Some(self.namespace));
+
         if reference.is_none()
             && let Some(name) = self.storage().service_account()
         {
             let account = ObjectName::new::<ServiceAccount>(namespace, name);
             return describe(account, "check the role's trust policy and bucket permissions");
         }
+
         let secret = ObjectName::new::<Secret>(namespace, reference.map_or("NAME", |secret| &secret.name));
         edit(
             &secret,
@@ -132,6 +139,7 @@ impl Context<'_> {
         let bundle = self.storage().ca_bundle();
         let key = word_or(bundle.map(|bundle| bundle.key.as_str()), "KEY");
         let name = word_or(bundle.map(|bundle| bundle.config_map_name.as_str()), "NAME");
+
         let line = format!(
             "kubectl create configmap {name} -n {} --from-file={key}=FILE --dry-run=client -o yaml \
              | kubectl apply --server-side -f -",
@@ -144,12 +152,14 @@ impl Context<'_> {
         if !self.uses_cluster_repository() {
             return vec![self.edit(Target::JobSettings, "remove spec.credentialProjection")];
         }
+
         let mut steps = Vec::new();
         if !self.repository_object().is_some_and(AnyObject::allows_projection) {
             let note =
                 "set spec.credentialProjection.allowed, which lets each allowed namespace read the keys";
             steps.push(edit(&self.repository, note).widens_access());
         }
+
         let note = "lets the operator copy keys to namespaces; only if the message names this value";
         steps.push(
             self.upgrade("--set features.credentialProjection.enabled=true", note)
@@ -159,35 +169,52 @@ impl Context<'_> {
     }
 }
 
-/// The name and, if it is given, the namespace of each Secret that the object's spec refers to.
-fn secret_references(object: &AnyObject) -> Vec<(&str, Option<&str>)> {
+struct SecretReference<'a> {
+    name: &'a str,
+    namespace: Option<&'a str>,
+}
+
+impl<'a> SecretReference<'a> {
+    fn new(name: &'a str, namespace: Option<&'a str>) -> Self {
+        Self { name, namespace }
+    }
+}
+
+/// The Secrets that the object's spec refers to.
+fn secret_references(object: &AnyObject) -> Vec<SecretReference<'_>> {
     let mut found = Vec::new();
     let mut backend = object
         .get::<RepositoryReplication>()
         .map(|copy| &copy.spec.destination);
+
     if let Some(spec) = object.repository_spec() {
         backend = Some(&spec.backend);
         let password = &spec.encryption.password_secret_ref;
-        found.push((password.name.as_str(), password.namespace.as_deref()));
+        found.push(SecretReference::new(
+            &password.name,
+            password.namespace.as_deref(),
+        ));
         let login = spec
             .server
             .as_ref()
             .and_then(|server| server.auth.as_ref()?.secret_ref.as_ref());
-        found.extend(login.map(|login| (login.name.as_str(), None)));
+        found.extend(login.map(|login| SecretReference::new(&login.name, None)));
     }
+
     if let Some(keys) = backend.and_then(|backend| backend.storage().secret()) {
-        found.push((keys.reference.name.as_str(), keys.reference.namespace.as_deref()));
-    }
-    if let Some(BackupStore { spec, .. }) = object.get() {
-        found.push((
-            spec.credentials.name.as_str(),
-            spec.credentials.namespace.as_deref(),
+        found.push(SecretReference::new(
+            &keys.reference.name,
+            keys.reference.namespace.as_deref(),
         ));
-        found.extend(
-            spec.ca_bundle
-                .iter()
-                .map(|bundle| (bundle.name.as_str(), bundle.namespace.as_deref())),
-        );
     }
+
+    if let Some(BackupStore { spec, .. }) = object.get() {
+        let keys = &spec.credentials;
+        found.push(SecretReference::new(&keys.name, keys.namespace.as_deref()));
+        if let Some(bundle) = &spec.ca_bundle {
+            found.push(SecretReference::new(&bundle.name, bundle.namespace.as_deref()));
+        }
+    }
+
     found
 }

@@ -100,6 +100,7 @@ impl Context<'_> {
                 "lets repositories serve their backups in kopia's web UI",
             )
         };
+
         self.upgrade(&format!("--set features.{feature}.enabled=true"), note)
             .widens_access()
     }
@@ -108,6 +109,7 @@ impl Context<'_> {
         if self.is::<Maintenance>() {
             return self.remove_maintenance();
         }
+
         let note = "refer to an existing repository that this namespace may use";
         let mut steps: Vec<Step> = self.reconnect().into_iter().collect();
         steps.push(self.edit(Target::JobSettings, note));
@@ -118,6 +120,7 @@ impl Context<'_> {
             );
             steps.push(edit(&self.repository, &note).widens_access());
         }
+
         steps
     }
 
@@ -130,6 +133,7 @@ impl Context<'_> {
         if !has_unreachable || is_hidden || self.repository_object().is_some() {
             return None;
         }
+
         Some(reconnect(&self.repository))
     }
 
@@ -187,6 +191,7 @@ impl Context<'_> {
         {
             undelete = undelete.namespace(namespace);
         }
+
         let approve = Command::new("approve").object(&self.repository);
         vec![
             Step::new(

@@ -23,6 +23,7 @@ use kube::Resource;
 pub use self::decisions::{back_up_as_root, reconnect, resume_deletions};
 use self::kubectl::{describe, edit};
 pub use self::repository::{take_over, unverified_policies};
+use self::runs::RestoreAs;
 use super::index::Index;
 use super::{Finding, Step};
 use crate::client::any_object::AnyObject;
@@ -32,6 +33,7 @@ use crate::client::text::word;
 /// Adds at least one command to a finding. `object` is the object whose status shows the problem.
 pub(super) fn add(index: &Index<'_>, finding: Finding, object: &AnyObject) -> Finding {
     let context = Context::new(index, &finding, object);
+
     // These two conditions share their reasons with backups and restores, whose remedies do not fit a deletion.
     let steps = if finding.reason.is(conditions::DELETION_BLOCKED) {
         vec![describe(&context.this, "shows the last error and the events")]
@@ -48,6 +50,7 @@ pub(super) fn add(index: &Index<'_>, finding: Finding, object: &AnyObject) -> Fi
         }
         steps
     };
+
     finding.with(steps)
 }
 
@@ -75,15 +78,18 @@ impl<'a> Context<'a> {
         let object_namespace = object.meta().namespace.as_deref();
         let namespace = object_namespace.unwrap_or(&index.inventory.operator.namespace);
         let related = finding.related.clone();
-        let any_policy = || ObjectName::new::<SnapshotPolicy>(object_namespace.or(Some("NAMESPACE")), "NAME");
-        let any_repository = || ObjectName::new::<Repository>(Some(namespace), "NAME");
+
         Self {
             index,
             object,
             this: object.object_name(),
             namespace,
-            policy: related.policy.unwrap_or_else(any_policy),
-            repository: related.repository.unwrap_or_else(any_repository),
+            policy: related.policy.unwrap_or_else(|| {
+                ObjectName::new::<SnapshotPolicy>(object_namespace.or(Some("NAMESPACE")), "NAME")
+            }),
+            repository: related
+                .repository
+                .unwrap_or_else(|| ObjectName::new::<Repository>(Some(namespace), "NAME")),
             pvc: related.pvc,
         }
     }
@@ -103,8 +109,8 @@ impl<'a> Context<'a> {
             Remedy::FixSpec => vec![self.fix_spec()],
             Remedy::Resume => vec![self.resume()],
             Remedy::NewBackup => vec![self.backup()],
-            Remedy::NewRestore => vec![self.restore(false)],
-            Remedy::NewPrivilegedRestore => vec![self.restore(true)],
+            Remedy::NewRestore => vec![self.restore(RestoreAs::DefaultUser)],
+            Remedy::NewPrivilegedRestore => vec![self.restore(RestoreAs::Root)],
             Remedy::ReadLogs => self.read_logs(),
             Remedy::ReadLiveVolume => vec![self.read_live_volume()],
             Remedy::CreateSecret => self.create_secrets(),
@@ -140,14 +146,12 @@ impl<'a> Context<'a> {
     fn fill(&self, template: &str) -> Step {
         let (line, note) = template.split_once("  # ").unwrap_or((template, ""));
         // Only kubectl needs the API group.
-        let is_plugin = line.starts_with("kubectl holdfast");
-        let name = |object: &ObjectName| {
-            if is_plugin {
-                object.arguments()
-            } else {
-                object.to_string()
-            }
+        let name: fn(&ObjectName) -> String = if line.starts_with("kubectl holdfast") {
+            ObjectName::arguments
+        } else {
+            ObjectName::to_string
         };
+
         let line = line
             .replace("{scope}", &kubectl::scope(self.this.namespace()))
             .replace("{this}", &name(&self.this))

@@ -1,6 +1,6 @@
 //! The commands for a repository that is damaged, was emptied, or that nobody maintains. None of them deletes data.
 
-use holdfast_api::backend::{Backend, RepositoryVolume};
+use holdfast_api::backend::Backend;
 use holdfast_api::maintenance::{RepositoryMaintenance, TakeoverPolicy};
 use holdfast_api::repository::Mode;
 use holdfast_api::shared::RepositoryRef;
@@ -22,6 +22,8 @@ use crate::diagnosis::Step;
 use crate::diagnosis::inventory::Inventory;
 
 const TAKES_OVER: &str = "only if the other client no longer exists";
+/// How many characters of a damaged repository's unique ID are in the name and location of its replacement.
+const SUFFIX_LENGTH: usize = 6;
 
 /// The command that takes over the maintenance of `repository`.
 pub fn take_over(repository: &ObjectName) -> Step {
@@ -80,6 +82,7 @@ pub fn unverified_policies<'a>(inventory: &'a Inventory, repository: &AnyObject)
     if repository.has_failed() {
         return Vec::new();
     }
+
     let mut policies = policies_using(inventory, repository);
     policies.retain(|policy| {
         let verified = c::get(policy.conditions(), c::VERIFIED);
@@ -97,7 +100,8 @@ pub fn unverified_policies<'a>(inventory: &'a Inventory, repository: &AnyObject)
 
 impl Context<'_> {
     pub(super) fn retain_volume(&self) -> Step {
-        let (pvc, namespace) = (word_or(self.storage().pvc_name(), "NAME"), self.namespace);
+        let pvc = word_or(self.storage().pvc_name(), "NAME");
+        let namespace = self.namespace;
         let volume = format!("pv $(kubectl get pvc {pvc} -n {namespace} -o jsonpath={{.spec.volumeName}})");
         let retain = MergePatch::of_spec(&PersistentVolumeSpec::default(), |spec| {
             spec.persistent_volume_reclaim_policy = Some("Retain".to_owned());
@@ -127,19 +131,23 @@ impl Context<'_> {
         ]
     }
 
+    /// Whether `object` is a Maintenance that a user created, and that reports the problem or is for the repository that does.
+    fn is_unmanaged_maintenance(&self, object: &AnyObject) -> bool {
+        object.get::<Maintenance>().is_some_and(|maintenance| {
+            let namespace = maintenance.metadata.namespace.as_deref();
+            !maintenance.is_managed()
+                && (object.object_name() == self.this
+                    || refers_to(&maintenance.spec.repository, namespace, self.object))
+        })
+    }
+
     /// The operator reverts a change to the Maintenance that it created, so the repository is patched instead.
     pub(super) fn force_takeover(&self) -> Step {
-        let is_users_own = |object: &&AnyObject| {
-            object.get::<Maintenance>().is_some_and(|maintenance| {
-                let namespace = maintenance.metadata.namespace.as_deref();
-                !maintenance.is_managed()
-                    && (object.object_name() == self.this
-                        || refers_to(&maintenance.spec.repository, namespace, self.object))
-            })
-        };
-        let Some(maintenance) = self.index.inventory.objects.iter().find(is_users_own) else {
+        let mut objects = self.index.inventory.objects.iter();
+        let Some(maintenance) = objects.find(|object| self.is_unmanaged_maintenance(object)) else {
             return take_over(&self.repository);
         };
+
         let force = MergePatch::of_spec(&MaintenanceSpec::default(), |spec| {
             spec.ownership.get_or_insert_default().takeover_policy = TakeoverPolicy::Force;
         });
@@ -157,6 +165,7 @@ impl Context<'_> {
         if !self.object.is_repository() {
             return vec![describe(repository, "fix the repository first")];
         }
+
         let scope = kubectl::scope(self.this.namespace.as_deref());
         let lost = format!(
             r#"kubectl get kopiasnap {scope} -o jsonpath='{{range .items[?(@.status.resolved.uniqueId=="{}")]}}{{.metadata.name}} -n {{.metadata.namespace}}{{"\n"}}{{end}}' | xargs -r -L1"#,
@@ -167,6 +176,7 @@ impl Context<'_> {
             repository,
             &MergePatch::of_spec(&RepositorySpec::default(), allow_creation),
         );
+
         vec![
             describe(
                 repository,
@@ -201,23 +211,21 @@ impl Context<'_> {
             return self
                 .start_new_repository(self.object, &policies_using(self.index.inventory, self.object));
         }
+
         let Some(policy) = self.index.get(&self.policy) else {
             return self.read_logs();
         };
-        let is_beyond_repair = |repository: &&AnyObject| {
-            uses(policy, repository)
-                && (has_failed_with(repository, Reason::SnapshotsDamaged)
-                    || self.repair_has_failed(policy, repository))
-        };
+
         let mut all = self
             .index
             .inventory
             .objects
             .iter()
             .filter(|object| object.is_repository());
-        if let Some(repository) = all.find(is_beyond_repair) {
+        if let Some(repository) = all.find(|repository| self.is_beyond_repair(policy, repository)) {
             return self.start_new_repository(repository, &[policy]);
         }
+
         let backup = Command::new("backup").object(&policy.object_name());
         vec![
             Step::new(backup, "uploads the damaged data that the PVC still has"),
@@ -225,14 +233,23 @@ impl Context<'_> {
         ]
     }
 
+    /// Whether the policy uses the repository, and another backup would not end its damage.
+    fn is_beyond_repair(&self, policy: &AnyObject, repository: &AnyObject) -> bool {
+        uses(policy, repository)
+            && (has_failed_with(repository, Reason::SnapshotsDamaged)
+                || self.repair_has_failed(policy, repository))
+    }
+
     /// Whether a backup of the policy failed because of the repository's damage, or damage was found again after it.
     fn repair_has_failed(&self, policy: &AnyObject, repository: &AnyObject) -> bool {
         let Some(found_at) = damage_found_at(repository) else {
             return false;
         };
+
         let first_found_at = c::get(policy.conditions(), c::VERIFIED)
             .filter(|verified| verified.reason == Reason::SnapshotsDamaged)
             .map(|verified| verified.last_transition_time.0);
+
         let namespace = policy.meta().namespace.as_deref();
         let mut backups = self.index.inventory.objects.iter().filter(|object| {
             object.kind.is::<Snapshot>()
@@ -242,6 +259,7 @@ impl Context<'_> {
                     .repository_ref()
                     .is_some_and(|used| refers_to(used, namespace, repository))
         });
+
         backups.any(|backup| {
             let is_later = backup
                 .started()
@@ -253,6 +271,7 @@ impl Context<'_> {
             {
                 return is_later || backup.object_name() == self.this;
             }
+
             is_later
                 && backup.snapshot_phase() == Some(SnapshotPhase::Succeeded)
                 && backup.started().is_none_or(|started| started < found_at)
@@ -262,11 +281,10 @@ impl Context<'_> {
     /// Copies the repository object to a location next to its own, and moves the policies there.
     fn start_new_repository(&self, old: &AnyObject, policies: &[&AnyObject]) -> Vec<Step> {
         let from = old.object_name();
-        let (Some(spec), Some(unique_id)) = (
-            old.repository_spec(),
-            old.repository_status()
-                .and_then(|status| status.unique_id.as_ref()),
-        ) else {
+        let unique_id = old
+            .repository_status()
+            .and_then(|status| status.unique_id.as_ref());
+        let Some((spec, unique_id)) = old.repository_spec().zip(unique_id) else {
             return vec![edit(
                 &from,
                 "set spec.backend to an intact copy or to an empty location",
@@ -275,15 +293,17 @@ impl Context<'_> {
         if policies.is_empty() {
             return vec![delete(&from, "if no policy uses it. The storage keeps its data")];
         }
+
         // Every policy of the repository gets the same new one, and no other object has its name.
         let suffix: String = unique_id
             .chars()
             .filter(char::is_ascii_alphanumeric)
-            .take(6)
+            .take(SUFFIX_LENGTH)
             .collect();
         let name = format!("{}-{}", old.name_any(), suffix.to_lowercase());
         let namespace = old.meta().namespace.as_deref();
         let to = ObjectName::with_kind(&old.kind.name, names::GROUP, namespace, &name);
+
         let mut without_creation = spec.clone();
         without_creation.create = None;
         let changes = MergePatch::of_spec(&without_creation, |spec| {
@@ -291,18 +311,13 @@ impl Context<'_> {
             relocate(&mut spec.backend, &suffix);
         });
         let renamed = changes.into_copy_named(&name);
+
         let note = "starts a new repository and keeps the old one. Record the new location, because a recovery needs it";
         let mut commands = vec![Step::new(
             format!("{} | kubectl apply -f -", copy(&from, &renamed)),
             note,
         )];
-        let once_ready = |step: Step| Step {
-            line: format!(
-                "kubectl wait {to} --for=condition=Ready --timeout=5m && {}",
-                step.line
-            ),
-            ..step
-        };
+
         for policy in policies {
             let Some(SnapshotPolicy { spec, .. }) = policy.get() else {
                 continue;
@@ -315,18 +330,32 @@ impl Context<'_> {
                     }
                 }
             });
-            commands.push(once_ready(patch(&argument, &moved, "")));
+
+            commands.push(once_ready(&to, patch(&argument, &moved, "")));
             commands.push(Command::new("backup").object(&argument).into());
             commands.push(verify(policy, "clears this error"));
         }
+
         // Other namespaces may use a ClusterRepository, and this user may not see their policies.
         if namespace.is_some() && policies.len() == policies_using(self.index.inventory, old).len() {
             let read_only =
                 MergePatch::of_spec(&RepositorySpec::default(), |spec| spec.mode = Mode::ReadOnly);
             let stop = patch(&from, &read_only, "stops the old repository's maintenance");
-            commands.push(once_ready(stop));
+            commands.push(once_ready(&to, stop));
         }
+
         commands
+    }
+}
+
+/// Makes the command wait until the repository is ready.
+fn once_ready(repository: &ObjectName, step: Step) -> Step {
+    Step {
+        line: format!(
+            "kubectl wait {repository} --for=condition=Ready --timeout=5m && {}",
+            step.line
+        ),
+        ..step
     }
 }
 
@@ -342,38 +371,47 @@ fn allow_creation(spec: &mut RepositorySpec) {
 /// Changes the last directory of the location. The root of a bucket or volume has no room next to it, and gets a
 /// placeholder, as does a location that is not safe to paste.
 fn relocate(backend: &mut Backend, suffix: &str) {
-    let sibling = |path: &str| {
-        let directory = path.trim_end_matches('/');
-        let is_safe = |c: char| c.is_ascii_alphanumeric() || "/-_.:".contains(c);
-        (!directory.is_empty() && directory.chars().all(is_safe))
-            .then(|| format!("{directory}-{suffix}{}", &path[directory.len()..]))
-    };
-    // kopia treats a prefix without a final slash as the start of a name, which would include its sibling.
-    let in_bucket = |bucket: &mut String, prefix: &mut String| match sibling(prefix) {
-        Some(next) if prefix.ends_with('/') => *prefix = next,
-        Some(_) | None => "NEW-BUCKET".clone_into(bucket),
-    };
-    let in_directory = |path: &mut String| *path = sibling(path).unwrap_or_else(|| "NEW-PATH".to_owned());
     if let Some(s3) = &mut backend.s3 {
-        in_bucket(&mut s3.bucket, &mut s3.prefix);
+        relocate_in_bucket(&mut s3.bucket, &mut s3.prefix, suffix);
     } else if let Some(gcs) = &mut backend.gcs {
-        in_bucket(&mut gcs.bucket, &mut gcs.prefix);
+        relocate_in_bucket(&mut gcs.bucket, &mut gcs.prefix, suffix);
     } else if let Some(azure) = &mut backend.azure {
-        in_bucket(&mut azure.container, &mut azure.prefix);
+        relocate_in_bucket(&mut azure.container, &mut azure.prefix, suffix);
     } else if let Some(sftp) = &mut backend.sftp {
-        in_directory(&mut sftp.path);
+        sftp.path = sibling(&sftp.path, suffix).unwrap_or_else(|| "NEW-PATH".to_owned());
     } else if let Some(web_dav) = &mut backend.web_dav {
         // kopia does not create a collection.
         "NEW-URL".clone_into(&mut web_dav.url);
     } else if let Some(filesystem) = &mut backend.filesystem {
-        match (sibling(&filesystem.path), &mut filesystem.volume) {
-            (Some(next), _) => filesystem.path = next,
-            (None, RepositoryVolume { pvc: Some(pvc), .. }) => "NEW-PVC".clone_into(&mut pvc.name),
-            (None, RepositoryVolume { nfs, .. }) => nfs
-                .iter_mut()
-                .for_each(|nfs| "NEW-EXPORT".clone_into(&mut nfs.path)),
+        if let Some(next) = sibling(&filesystem.path, suffix) {
+            filesystem.path = next;
+        } else if let Some(pvc) = &mut filesystem.volume.pvc {
+            "NEW-PVC".clone_into(&mut pvc.name);
+        } else if let Some(nfs) = &mut filesystem.volume.nfs {
+            "NEW-EXPORT".clone_into(&mut nfs.path);
         }
     }
+}
+
+fn relocate_in_bucket(bucket: &mut String, prefix: &mut String, suffix: &str) {
+    // kopia treats a prefix without a final slash as the start of a name, which would include its sibling.
+    match sibling(prefix, suffix) {
+        Some(next) if prefix.ends_with('/') => *prefix = next,
+        Some(_) | None => "NEW-BUCKET".clone_into(bucket),
+    }
+}
+
+/// Appends `suffix` to the last directory of `path`. `None` for the root, and for a path that is not safe to paste.
+fn sibling(path: &str, suffix: &str) -> Option<String> {
+    let directory = path.trim_end_matches('/');
+    let is_safe = directory
+        .chars()
+        .all(|c| c.is_ascii_alphanumeric() || "/-_.:".contains(c));
+    if directory.is_empty() || !is_safe {
+        return None;
+    }
+
+    Some(format!("{directory}-{suffix}{}", &path[directory.len()..]))
 }
 
 #[cfg(test)]

@@ -13,6 +13,13 @@ use crate::client::patch::MergePatch;
 use crate::diagnosis::Step;
 use crate::protection::mover_resources;
 
+/// The user with which a restore writes its files.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum RestoreAs {
+    DefaultUser,
+    Root,
+}
+
 impl Context<'_> {
     /// The command that ends an error which outlasts its cause, such as that of a failed run.
     pub(super) fn follow_up(&self, cause: Option<Reason>) -> Option<Step> {
@@ -62,6 +69,7 @@ impl Context<'_> {
         ) {
             return None;
         }
+
         let all = self.index.inventory.quotas.iter();
         let quotas: Vec<_> = all
             .filter(|quota| quota.metadata.namespace.as_deref() == Some(self.namespace))
@@ -79,7 +87,7 @@ impl Context<'_> {
         if self.is::<Snapshot>() {
             self.backup()
         } else if self.is::<Restore>() {
-            self.restore(false)
+            self.restore(RestoreAs::DefaultUser)
         } else {
             edit(&self.this, "correct the field in the message")
         }
@@ -93,12 +101,14 @@ impl Context<'_> {
                 "set spec.copyMethod to Direct and remove readOnly, unless you fix the cause in the message";
             return edit(&self.policy, note);
         }
+
         let before = SnapshotPolicySpec {
             staging: spec.and_then(|spec| spec.staging.clone()),
             ..Default::default()
         };
         let direct = MergePatch::of_spec(&before, |spec| {
-            (spec.copy_method, spec.staging) = (CopyMethod::Direct, None)
+            spec.copy_method = CopyMethod::Direct;
+            spec.staging = None;
         });
         patch(
             &self.policy,
@@ -130,6 +140,7 @@ impl Context<'_> {
             let resume = MergePatch::of(store, |store| store.spec.suspend = false);
             return patch(&self.this, &resume, "resumes listings");
         }
+
         let suspended =
             if self.is::<Snapshot>() && self.policy_object().is_some_and(|policy| policy.spec.suspend) {
                 &self.policy
@@ -146,12 +157,13 @@ impl Context<'_> {
     }
 
     /// The command that restores the same backup into a new PVC.
-    pub(super) fn restore(&self, privileged: bool) -> Step {
+    pub(super) fn restore(&self, user: RestoreAs) -> Step {
         let restore = self.object.get::<Restore>();
         let source = match restore.and_then(|restore| restore.spec.source.snapshot_ref.as_ref()) {
             Some(snapshot) => ObjectName::new::<Snapshot>(Some(self.namespace), &snapshot.name),
             None => self.policy.clone(),
         };
+
         // The policy may have newer backups by now.
         let by_policy = restore.filter(|restore| restore.spec.source.snapshot_ref.is_none());
         let time = by_policy.and_then(|restore| {
@@ -161,11 +173,12 @@ impl Context<'_> {
                 .and_then(|status| status.resolved.as_ref()?.start_time);
             chosen.or_else(|| restore.spec.source.from_policy.as_ref()?.as_of)
         });
+
         let command = Command::new("restore")
             .object(&source)
             .options("--pvc", self.restored_pvc())
             .options("--at", time)
-            .flag_if("--privileged", privileged)
+            .flag_if("--privileged", user == RestoreAs::Root)
             .option("--to", format!("{}-copy", self.this.name));
         Step::new(command, "restores into a new PVC")
     }
@@ -179,6 +192,7 @@ impl Context<'_> {
         if pvcs.len() < 2 {
             return None;
         }
+
         pvcs.into_iter().find(|pvc| match path {
             Some(path) => policy.spec.path_of(self.namespace, pvc).as_ref() == Some(path),
             None => self.pvc.as_ref().is_some_and(|target| target.name == *pvc),

@@ -11,7 +11,7 @@ use k8s_openapi::api::batch::v1::{
     CronJob, CronJobSpec, JobSpec, JobTemplateSpec, PodFailurePolicy, PodFailurePolicyOnExitCodesRequirement,
     PodFailurePolicyOnPodConditionsPattern, PodFailurePolicyRule,
 };
-use k8s_openapi::api::core::v1::{PodSpec, PodTemplateSpec, Volume};
+use k8s_openapi::api::core::v1::{Container, PodSpec, PodTemplateSpec, Volume};
 use k8s_openapi::api::networking::v1::{NetworkPolicy, NetworkPolicySpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
 use kube::api::{Patch, PatchParams};
@@ -58,6 +58,7 @@ pub fn name(policy: &str, index: usize) -> String {
         stem = policy.chars().take(MAX_POLICY_NAME - hash.len()).collect();
         stem.push_str(&hash);
     }
+
     match index {
         0 => format!("{stem}-restore-test"),
         _ => format!("{stem}-restore-test-{index}"),
@@ -78,9 +79,11 @@ impl PlannedTest {
             labels: Some(labels.clone()),
             ..objects::metadata(&namespace, name)
         };
+
         let mut restore = new_policy::populator(policy)?;
         restore.metadata = metadata.clone();
         restore.spec.policy.get_or_insert_default().on_missing_snapshot = Some(OnMissingSnapshot::Fail);
+
         let current = current.and_then(|test| test.cron_job.as_ref()?.spec.as_ref());
         // A CronJob without a time zone uses that of the kube-controller-manager, which the plugin cannot read.
         let zone = current
@@ -90,6 +93,7 @@ impl PlannedTest {
             Some(spec) => spec.schedule.clone(),
             None => cron::substitute(SCHEDULE, &format!("{namespace}/{name}"))?,
         };
+
         Ok(Self {
             policy: policy.name_any(),
             network_policy: NetworkPolicy {
@@ -139,6 +143,7 @@ async fn apply<K: Object + Serialize>(
         "{} {name} exists and does not belong to a restore test: rename or delete it",
         K::kind(&())
     );
+
     let mut owned = object.clone();
     owned.meta_mut().owner_references = Some(
         owner
@@ -146,6 +151,7 @@ async fn apply<K: Object + Serialize>(
             .into_iter()
             .collect(),
     );
+
     let params = PatchParams {
         dry_run: mode.is_dry_run(),
         ..PatchParams::apply(MANAGER).force()
@@ -175,11 +181,13 @@ fn job_template(labels: &BTreeMap<String, String>, pod: &PodSpec) -> JobTemplate
         labels: Some(labels.clone()),
         ..ObjectMeta::default()
     };
+
     // The proxy of a service mesh would bring a token, and could not start without the network.
     let mut pod_metadata = metadata.clone();
     let pod_labels = pod_metadata.labels.get_or_insert_default();
     pod_labels.insert("sidecar.istio.io/inject".to_owned(), "false".to_owned());
     pod_metadata.annotations = Some([("linkerd.io/inject".to_owned(), "disabled".to_owned())].into());
+
     JobTemplateSpec {
         metadata: Some(metadata),
         spec: Some(JobSpec {
@@ -207,6 +215,7 @@ fn retry_only_evictions() -> PodFailurePolicy {
         }]),
         on_exit_codes: None,
     };
+
     let failed = PodFailurePolicyRule {
         action: "FailJob".to_owned(),
         on_pod_conditions: None,
@@ -216,47 +225,47 @@ fn retry_only_evictions() -> PodFailurePolicy {
             values: vec![0],
         }),
     };
+
     PodFailurePolicy {
         rules: vec![evicted, failed],
     }
 }
 
-/// Describes a schedule that came from [`SCHEDULE`] in words, and returns any other as it is written.
-fn describe_schedule(cron: &str) -> String {
-    let in_words = || {
-        let (minute, day) = cron.split_once(SCHEDULE.trim_matches('H'))?;
-        let day = jiff::civil::Weekday::from_sunday_zero_offset(day.parse().ok()?).ok()?;
-        Some(format!("{day:?}s at 06:{:02}", minute.parse::<u8>().ok()?))
-    };
-    in_words().unwrap_or_else(|| cron.to_owned())
+/// Describes a schedule that came from [`SCHEDULE`] in words. `None` for any other.
+fn describe_schedule(cron: &str) -> Option<String> {
+    let (minute, day) = cron.split_once(SCHEDULE.trim_matches('H'))?;
+    let day = jiff::civil::Weekday::from_sunday_zero_offset(day.parse().ok()?).ok()?;
+    Some(format!("{day:?}s at 06:{:02}", minute.parse::<u8>().ok()?))
+}
+
+/// Lists the paths at which the container has the wanted volumes.
+fn describe_paths(pod: &PodSpec, container: &Container, is_wanted: fn(&Volume) -> bool) -> String {
+    let volumes = pod.volumes.iter().flatten().filter(|volume| is_wanted(volume));
+    let wanted: Vec<_> = volumes.map(|volume| &volume.name).collect();
+
+    let mounts = container
+        .volume_mounts
+        .iter()
+        .flatten()
+        .filter(|mount| wanted.contains(&&mount.name))
+        .map(|mount| mount.mount_path.as_str());
+    let devices = container
+        .volume_devices
+        .iter()
+        .flatten()
+        .filter(|device| wanted.contains(&&device.name))
+        .map(|device| device.device_path.as_str());
+
+    let paths: Vec<_> = mounts.chain(devices).collect();
+    if paths.is_empty() {
+        "none".to_owned()
+    } else {
+        paths.join(", ")
+    }
 }
 
 fn summary(name: &str, schedule: &str, zone: &str, pod: &PodSpec) -> String {
     let container = pod.containers.first().cloned().unwrap_or_default();
-    let paths = |is_wanted: fn(&Volume) -> bool| {
-        let mounts = container
-            .volume_mounts
-            .iter()
-            .flatten()
-            .map(|mount| (&mount.name, mount.mount_path.as_str()));
-        let devices = container
-            .volume_devices
-            .iter()
-            .flatten()
-            .map(|device| (&device.name, device.device_path.as_str()));
-        let wanted = mounts.chain(devices).filter(|(name, _)| {
-            pod.volumes
-                .iter()
-                .flatten()
-                .any(|volume| volume.name == **name && is_wanted(volume))
-        });
-        let paths: Vec<_> = wanted.map(|(_, path)| path).collect();
-        if paths.is_empty() {
-            "none".to_owned()
-        } else {
-            paths.join(", ")
-        }
-    };
     format!(
         "Restore test {name} runs in the image {} of container {}.\n  Command: {}\n  Schedule: {} ({zone})\n  Restored \
          volumes: {}\n  Empty volumes: {}\n  Network: denied, if the cluster enforces NetworkPolicies and no other one \
@@ -264,8 +273,8 @@ fn summary(name: &str, schedule: &str, zone: &str, pod: &PodSpec) -> String {
         container.image.as_deref().unwrap_or_default(),
         container.name,
         describe_command(container.command.as_deref().unwrap_or_default()),
-        describe_schedule(schedule),
-        paths(|volume| volume.ephemeral.is_some()),
-        paths(|volume| volume.empty_dir.is_some()),
+        describe_schedule(schedule).unwrap_or_else(|| schedule.to_owned()),
+        describe_paths(pod, &container, |volume| volume.ephemeral.is_some()),
+        describe_paths(pod, &container, |volume| volume.empty_dir.is_some()),
     )
 }

@@ -43,14 +43,18 @@ pub async fn find(
     if restores.is_empty() {
         return Ok(Vec::new());
     }
+
     let params = ListParams::default().labels(names::RESTORE_TEST_LABEL);
     let pages = Pages::new(scoped::<CronJob>(connection, namespace), params);
-    let failed = |error| objects::failed("list", "cronjobs", namespace, error);
-    let listed = budget.list(pages, |_| true).await.map_err(failed)?;
+    let listed = budget
+        .list(pages, |_| true)
+        .await
+        .map_err(|error| objects::failed("list", "cronjobs", namespace, error))?;
     let mut cron_jobs: BTreeMap<_, _> = listed
         .into_iter()
         .map(|cron_job| ((cron_job.namespace(), cron_job.name_any()), cron_job))
         .collect();
+
     let tests = restores.into_iter().map(|restore| RestoreTest {
         cron_job: cron_jobs.remove(&(restore.namespace(), restore.name_any())),
         restore,
@@ -114,6 +118,7 @@ pub async fn note(
             .insert(key.to_owned(), serde_json::to_string(test)?),
         None => new.annotations_mut().remove(key),
     };
+
     let patch = MergePatch::between(policy, &new);
     if !patch.is_empty() {
         objects::patch::<SnapshotPolicy>(connection, &policy.name_any(), &patch, RequestMode::Persist)
@@ -135,5 +140,6 @@ pub async fn start(connection: &Connection, cron_job: &CronJob) -> Result<Job> {
         spec: template.spec,
         status: None,
     };
+
     runs::create(connection, &job, RequestMode::Persist).await
 }

@@ -2,7 +2,7 @@
 //!
 //! Only the fields named here are copied, so that the test gets no access to Secrets, the API, the node or live data.
 
-use holdfast_api::names;
+use holdfast_api::{Restore, names};
 use holdfast_core::command::quote;
 use k8s_openapi::api::core::v1::{
     Affinity, Capabilities, Container, EnvVar, EphemeralVolumeSource, PersistentVolumeClaim,
@@ -11,8 +11,8 @@ use k8s_openapi::api::core::v1::{
     Volume, VolumeMount, VolumeResourceRequirements,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
-use kube::ResourceExt as _;
 use kube::api::ObjectMeta;
+use kube::{Resource as _, ResourceExt as _};
 
 use super::subject::Subject;
 use crate::client::text::printable;
@@ -46,10 +46,14 @@ pub fn describe_command(command: &[String]) -> String {
 /// back into a test.
 pub fn to_record(mut pod: PodSpec) -> PodSpec {
     // A new cluster has other nodes, and a forged record must not reach those that are reserved.
-    (pod.affinity, pod.node_selector, pod.tolerations) = (None, None, None);
+    pod.affinity = None;
+    pod.node_selector = None;
+    pod.tolerations = None;
+
     for container in &mut pod.containers {
         container.command = None;
     }
+
     for volume in pod.volumes.iter_mut().flatten() {
         let template = volume
             .ephemeral
@@ -61,6 +65,7 @@ pub fn to_record(mut pod: PodSpec) -> PodSpec {
             read_only: None,
         });
     }
+
     pod
 }
 
@@ -73,6 +78,7 @@ pub fn build(
 ) -> PodSpec {
     let source = subject.pod.clone();
     let mut container = container(subject, command);
+
     let mut volumes = Vec::new();
     for volume in source.volumes.iter().flatten() {
         let replacement = match subject.protected.get(&volume.name) {
@@ -83,6 +89,7 @@ pub fn build(
             volumes.push(replacement);
         }
     }
+
     let node_affinity = source.affinity.and_then(|affinity| affinity.node_affinity);
     PodSpec {
         containers: vec![container],
@@ -130,6 +137,7 @@ fn container(subject: &Subject<'_>, command: &[String]) -> Container {
         .flatten()
         .filter(|from| from.config_map_ref.is_some())
         .collect();
+
     Container {
         name: source.name,
         image: source.image,
@@ -152,6 +160,7 @@ fn variable(mut variable: EnvVar, pod: &PodSpec) -> Option<EnvVar> {
     };
     let is_kept =
         from.config_map_key_ref.is_some() || from.field_ref.is_some() || from.resource_field_ref.is_some();
+
     // A replica may keep its data in a directory that is named after its pod.
     if pod.hostname.is_some()
         && from
@@ -162,6 +171,7 @@ fn variable(mut variable: EnvVar, pod: &PodSpec) -> Option<EnvVar> {
         variable.value.clone_from(&pod.hostname);
         variable.value_from = None;
     }
+
     is_kept.then_some(variable)
 }
 
@@ -183,6 +193,7 @@ fn security_context(pod: &PodSpec) -> Option<SecurityContext> {
         .security_context
         .clone()
         .unwrap_or_default();
+
     let mut context = SecurityContext {
         run_as_user: from_container.run_as_user.or(shared.run_as_user),
         run_as_group: from_container.run_as_group,
@@ -190,6 +201,7 @@ fn security_context(pod: &PodSpec) -> Option<SecurityContext> {
         read_only_root_filesystem: from_container.read_only_root_filesystem,
         ..SecurityContext::default()
     };
+
     // The namespace of such a pod may enforce the restricted Pod Security Standard, which requires these values.
     if context.run_as_non_root == Some(true) {
         context.allow_privilege_escalation = Some(false);
@@ -202,6 +214,7 @@ fn security_context(pod: &PodSpec) -> Option<SecurityContext> {
             localhost_profile: None,
         });
     }
+
     (context != SecurityContext::default()).then_some(context)
 }
 
@@ -225,6 +238,7 @@ fn restored_copy(pvc: &PersistentVolumeClaim, test: &str, current: Option<&Resto
             .storage_class_name
             .clone()
     });
+
     // The copy of a static volume gets the default class, so that it does not use up another static volume.
     let is_provisioned = pvc.annotations().contains_key(names::STORAGE_PROVISIONER);
     let own_class = if is_provisioned {
@@ -232,6 +246,7 @@ fn restored_copy(pvc: &PersistentVolumeClaim, test: &str, current: Option<&Resto
     } else {
         None
     };
+
     let template = PersistentVolumeClaimTemplate {
         metadata: Some(ObjectMeta {
             annotations: Some([(names::SOURCE_PVC.to_owned(), name.clone())].into()),
@@ -253,13 +268,14 @@ fn restored_copy(pvc: &PersistentVolumeClaim, test: &str, current: Option<&Resto
             volume_mode: spec.volume_mode,
             data_source_ref: Some(TypedObjectReference {
                 api_group: Some(names::GROUP.into()),
-                kind: "Restore".into(),
+                kind: Restore::kind(&()).into_owned(),
                 name: test.into(),
                 namespace: None,
             }),
             ..PersistentVolumeClaimSpec::default()
         },
     };
+
     Volume {
         // The name of a PVC can be too long for a volume.
         name: format!(
@@ -281,6 +297,7 @@ fn substitute(volume: &Volume) -> Volume {
         sources.retain(|source| source.config_map.is_some());
         (!sources.is_empty()).then_some(projected)
     });
+
     let is_empty = volume.config_map.is_none() && projected.is_none();
     Volume {
         name: volume.name.clone(),
@@ -300,6 +317,7 @@ fn attach(container: &mut Container, subject: &Subject<'_>, volume: &Volume, rep
         .containers
         .iter()
         .chain(subject.pod.init_containers.iter().flatten());
+
     let mut taken = Vec::new();
     for source in all.take(if is_copy { usize::MAX } else { 1 }) {
         let mut mounts = source.volume_mounts.clone().unwrap_or_default();
@@ -307,6 +325,7 @@ fn attach(container: &mut Container, subject: &Subject<'_>, volume: &Volume, rep
         mounts.retain(|mount| replacement.empty_dir.is_none() || !may_be_file(volume, mount));
         let mut devices = source.volume_devices.clone().unwrap_or_default();
         devices.retain(|device| is_copy && device.name == volume.name);
+
         if mounts.is_empty() && devices.is_empty() {
             taken.extend(
                 source
@@ -317,6 +336,7 @@ fn attach(container: &mut Container, subject: &Subject<'_>, volume: &Volume, rep
             );
             continue;
         }
+
         for mut mount in mounts {
             mount.name.clone_from(&replacement.name);
             mount.mount_propagation = None;
@@ -328,6 +348,7 @@ fn attach(container: &mut Container, subject: &Subject<'_>, volume: &Volume, rep
         }
         return true;
     }
+
     is_copy
 }
 

@@ -27,6 +27,7 @@ impl<'a> Subject<'a> {
             Some((volume.name.clone(), protected(claim)?))
         });
         let protected: BTreeMap<_, _> = volumes.collect();
+
         (!protected.is_empty()).then_some(Self {
             pod,
             protected,
@@ -48,28 +49,12 @@ impl<'a> Subject<'a> {
             "--test-container must be one of: {}",
             names.join(", ")
         );
-        let writes = |container: &Container| {
-            let mounts = container
-                .volume_mounts
-                .iter()
-                .flatten()
-                .filter(|mount| mount.read_only != Some(true));
-            let devices = container
-                .volume_devices
-                .iter()
-                .flatten()
-                .map(|device| &device.name);
-            mounts
-                .map(|mount| &mount.name)
-                .chain(devices)
-                .any(|name| self.protected.contains_key(name))
-        };
+
         let preferred = [requested, previous, self.default_container.as_deref()];
         self.pod.containers.sort_by_key(|container| {
-            (
-                preferred.map(|name| name != Some(&container.name)),
-                !writes(container),
-            )
+            // `false` sorts first.
+            let mismatches = preferred.map(|name| name != Some(&container.name));
+            (mismatches, !writes_to(container, &self.protected))
         });
         Ok(())
     }
@@ -83,4 +68,23 @@ impl<'a> Subject<'a> {
             self.pod.image_pull_secrets = pod_account.and_then(|account| account.image_pull_secrets.clone());
         }
     }
+}
+
+/// Whether the container can write to one of these volumes.
+fn writes_to(container: &Container, volumes: &BTreeMap<String, &PersistentVolumeClaim>) -> bool {
+    let mounts = container
+        .volume_mounts
+        .iter()
+        .flatten()
+        .filter(|mount| mount.read_only != Some(true));
+    let devices = container
+        .volume_devices
+        .iter()
+        .flatten()
+        .map(|device| &device.name);
+
+    mounts
+        .map(|mount| &mount.name)
+        .chain(devices)
+        .any(|name| volumes.contains_key(name))
 }
