@@ -4,7 +4,7 @@
 //! If the Secret is invalid, replicas keep the last good certificate and the leader rewrites the Secret.
 
 use super::leader::{Leadership, Role};
-use super::tls::{Material, TlsError, renew, server_config};
+use super::tls::{Material, Renewal, TlsError, renew, server_config};
 use axum_server::tls_rustls::RustlsConfig;
 use jiff::Timestamp;
 use k8s_openapi::ByteString;
@@ -14,6 +14,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::fs::read_to_string;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -65,7 +66,10 @@ impl Default for Certs {
 }
 
 impl Certs {
-    /// Starts serving `material`. Keeps the previous certificate if the new one is invalid.
+    /// Starts serving `material`.
+    ///
+    /// # Errors
+    /// If the certificate or key is invalid. The previous certificate stays in use.
     pub fn load(&self, material: &Material) -> Result<(), TlsError> {
         self.serve(material.server_config()?, &material.bundle());
         Ok(())
@@ -82,10 +86,13 @@ impl Certs {
     }
 
     async fn load_directory(&self, directory: &Path) -> anyhow::Result<()> {
-        let read = |name| tokio::fs::read_to_string(directory.join(name));
-        let config = server_config(&read(CERTIFICATE_KEY).await?, &read(PRIVATE_KEY).await?)?;
-        let bundle = read(BUNDLE_KEY).await?;
+        let chain = read_to_string(directory.join(CERTIFICATE_KEY)).await?;
+        let key = read_to_string(directory.join(PRIVATE_KEY)).await?;
+        let config = server_config(&chain, &key)?;
+
+        let bundle = read_to_string(directory.join(BUNDLE_KEY)).await?;
         anyhow::ensure!(!bundle.trim().is_empty(), "{BUNDLE_KEY} is empty");
+
         self.serve(config, &bundle);
         Ok(())
     }
@@ -168,6 +175,7 @@ pub async fn run<S: CertStore>(
 ) {
     let mut role = leadership.changed();
     let mut served: Option<Material> = None;
+
     loop {
         role.mark_unchanged();
         let pause = match tokio::time::timeout(REQUEST_TIMEOUT, sync(&store, &names, &leadership)).await {
@@ -193,6 +201,7 @@ pub async fn run<S: CertStore>(
                 RETRY_INTERVAL
             }
         };
+
         tokio::select! {
             () = end.cancelled() => return,
             () = tokio::time::sleep(pause) => {}
@@ -231,18 +240,19 @@ async fn sync<S: CertStore>(
     leadership: &Leadership,
 ) -> Result<Option<Material>, anyhow::Error> {
     let stored = store.get().await?;
-    let (version, material) = match stored {
-        Some(stored) => (Some(stored.version), stored.material),
-        None => (None, None),
-    };
-    let material = material.filter(|material| material.server_config().is_ok());
+    let version = stored.as_ref().map(|stored| stored.version.clone());
+    let material = stored
+        .and_then(|stored| stored.material)
+        .filter(|material| material.server_config().is_ok());
     if !leadership.is_leader() {
         return Ok(material);
     }
-    let (changed, due) = renew(material.clone(), names, Timestamp::now())?;
+
+    let Renewal { changed, due } = renew(material.clone(), names, Timestamp::now())?;
     let Some(changed) = changed else {
         return Ok(material);
     };
+
     leadership.guard()?;
     store.put(version.as_deref(), &changed).await?;
     tracing::info!(%due, secret = SECRET, "wrote new certificates");
@@ -289,6 +299,7 @@ impl CertStore for KubeCerts {
         .into_iter()
         .map(|(key, value)| (key.to_owned(), ByteString(value)))
         .collect();
+
         let labels = [(
             holdfast_api::names::MANAGED_BY_LABEL.to_owned(),
             holdfast_api::names::MANAGED_BY.to_owned(),
@@ -303,6 +314,7 @@ impl CertStore for KubeCerts {
             data: Some(data),
             ..Secret::default()
         };
+
         let parameters = PostParams::default();
         match version {
             Some(_) => self.api.replace(SECRET, &parameters, &secret).await,

@@ -62,12 +62,14 @@ async fn leader_issues_certificate_and_all_replicas_serve_it() {
 #[tokio::test]
 async fn only_leader_rewrites_invalid_secret() {
     let store = Memory::default();
-    let (Some(mut bad), _) = renew(None, &names("ns"), Timestamp::now()).expect("made") else {
-        panic!("made");
-    };
-    let (Some(other), _) = renew(None, &names("ns"), Timestamp::now()).expect("made") else {
-        panic!("made");
-    };
+    let mut bad = renew(None, &names("ns"), Timestamp::now())
+        .expect("made")
+        .changed
+        .expect("changed");
+    let other = renew(None, &names("ns"), Timestamp::now())
+        .expect("made")
+        .changed
+        .expect("changed");
     bad.leaf.key = other.leaf.key;
     for material in [Some(bad), None] {
         *store.0.lock().expect("lock") = Some(Stored {
@@ -96,9 +98,10 @@ async fn concurrent_write_is_not_overwritten() {
     impl CertStore for Racing {
         async fn get(&self) -> Result<Option<Stored>, StoreError> {
             let stored = self.0.get().await;
-            let (Some(theirs), _) = renew(None, &names("ns"), Timestamp::now()).expect("made") else {
-                panic!("made");
-            };
+            let theirs = renew(None, &names("ns"), Timestamp::now())
+                .expect("made")
+                .changed
+                .expect("changed");
             self.0.put(None, &theirs).await?; // between our read and our write
             stored
         }
@@ -117,12 +120,14 @@ async fn concurrent_write_is_not_overwritten() {
 
 #[test]
 fn reload_updates_existing_tls_config() {
-    let (Some(first), _) = renew(None, &names("ns"), Timestamp::now()).expect("made") else {
-        panic!("made");
-    };
-    let (Some(second), _) = renew(None, &names("ns"), Timestamp::now()).expect("made") else {
-        panic!("made");
-    };
+    let first = renew(None, &names("ns"), Timestamp::now())
+        .expect("made")
+        .changed
+        .expect("changed");
+    let second = renew(None, &names("ns"), Timestamp::now())
+        .expect("made")
+        .changed
+        .expect("changed");
     let certs = Certs::default();
     certs.load(&first).expect("served");
     let config = certs.0.borrow().as_ref().expect("loaded").rustls.clone();
@@ -139,7 +144,10 @@ async fn directory_is_reloaded_only_when_certificate_and_key_match() {
     let certs = Certs::default();
     for _ in 0..2 {
         let previous = certs.bundle();
-        let material = renew(None, &names("ns"), Timestamp::now()).unwrap().0.unwrap();
+        let material = renew(None, &names("ns"), Timestamp::now())
+            .unwrap()
+            .changed
+            .unwrap();
         write("tls.crt", &material.leaf.certificate);
         write("ca.crt", &material.bundle());
         assert!(certs.load_directory(directory.path()).await.is_err());

@@ -41,14 +41,15 @@ pub struct Replica {
 pub async fn run(client: kube::Client, replica: Replica, leadership: Leadership, end: CancellationToken) {
     let mut role = leadership.changed();
     let mut announced = None;
+
     loop {
-        let now = *role.borrow_and_update();
+        let current = *role.borrow_and_update();
         let pause = if leadership.is_leader() {
             match tokio::time::timeout(REQUEST_TIMEOUT, write(&client, &replica, &leadership)).await {
                 Ok(Ok(())) => {
-                    if announced != Some(now) {
+                    if announced != Some(current) {
                         tracing::info!(service = SERVICE, "the Service now routes to this replica");
-                        announced = Some(now);
+                        announced = Some(current);
                     }
                     RESYNC_INTERVAL
                 }
@@ -64,10 +65,11 @@ pub async fn run(client: kube::Client, replica: Replica, leadership: Leadership,
         } else {
             RESYNC_INTERVAL
         };
+
         tokio::select! {
             () = end.cancelled() => return,
             () = tokio::time::sleep(pause) => {}
-            changed = role.wait_for(|later| *later != now && *later != Role::Standby) => {
+            changed = role.wait_for(|later| *later != current && *later != Role::Standby) => {
                 if changed.is_err() {
                     return;
                 }
@@ -79,6 +81,7 @@ pub async fn run(client: kube::Client, replica: Replica, leadership: Leadership,
 async fn write(client: &kube::Client, replica: &Replica, leadership: &Leadership) -> anyhow::Result<()> {
     let services: Api<Service> = Api::namespaced(client.clone(), &replica.namespace);
     let service = services.get_opt(SERVICE).await?.unwrap_or_default();
+
     let slices: Api<EndpointSlice> = Api::namespaced(client.clone(), &replica.namespace);
     let slice = slice(replica, &service)?;
     if let Some(existing) = slices.get_opt(SERVICE).await?
@@ -86,14 +89,9 @@ async fn write(client: &kube::Client, replica: &Replica, leadership: &Leadership
     {
         return Ok(());
     }
-    let apply = || {
-        let parameters = PatchParams::apply(FIELD_MANAGER).force();
-        let slice = Patch::Apply(slice.clone());
-        let slices = slices.clone();
-        async move { slices.patch(SERVICE, &parameters, &slice).await }
-    };
+
     leadership.guard()?;
-    match apply().await {
+    match apply(&slices, &slice).await {
         Ok(_) => Ok(()),
         // `addressType` is immutable, so a leader with another IP family needs a new slice.
         Err(kube::Error::Api(status)) if status.code == 422 => {
@@ -101,11 +99,16 @@ async fn write(client: &kube::Client, replica: &Replica, leadership: &Leadership
             leadership.guard()?;
             slices.delete(SERVICE, &DeleteParams::default()).await?;
             leadership.guard()?;
-            apply().await?;
+            apply(&slices, &slice).await?;
             Ok(())
         }
         Err(error) => Err(error.into()),
     }
+}
+
+async fn apply(slices: &Api<EndpointSlice>, slice: &Value) -> kube::Result<EndpointSlice> {
+    let parameters = PatchParams::apply(FIELD_MANAGER).force();
+    slices.patch(SERVICE, &parameters, &Patch::Apply(slice)).await
 }
 
 /// Whether `existing` already has every field of `desired`. An idle operator writes only Leases.
@@ -136,6 +139,7 @@ fn slice(replica: &Replica, service: &Service) -> anyhow::Result<Value> {
         IpAddr::V4(_) => "IPv4",
         IpAddr::V6(_) => "IPv6",
     };
+
     let owners: Vec<Value> = service
         .metadata
         .uid

@@ -80,6 +80,7 @@ impl Events {
             reporting_instance: self.reporter.instance.clone(),
             ..v1::Event::default()
         };
+
         let events: Api<v1::Event> = Api::namespaced(self.client.clone(), &namespace);
         let create = async {
             match events.create(&PostParams::default(), &event).await {
@@ -130,6 +131,7 @@ async fn send(
         Ok(Err(error)) => error,
         Err(elapsed) => kube::Error::Service(elapsed.into()),
     };
+
     let published = classify(&error);
     if published == Published::No {
         tracing::warn!(%error, %reason, object = about.name, "cannot publish an event");
@@ -142,6 +144,7 @@ fn classify(error: &kube::Error) -> Published {
     let kube::Error::Api(status) = error else {
         return Published::No;
     };
+
     let cause = status.details.as_ref().is_some_and(|details| {
         details
             .causes
@@ -155,6 +158,7 @@ fn classify(error: &kube::Error) -> Published {
             .details
             .as_ref()
             .is_some_and(|details| details.kind == "namespaces");
+
     if cause || in_message || gone {
         Published::NamespaceTerminating
     } else {
@@ -167,14 +171,10 @@ fn truncate(text: &str, limit: usize) -> String {
     if text.len() <= limit {
         return text.to_owned();
     }
+
     let mark = '…';
-    let end = (0..=limit - mark.len_utf8())
-        .rev()
-        .find(|&end| text.is_char_boundary(end))
-        .unwrap_or(0);
-    let mut short = text[..end].to_owned();
-    short.push(mark);
-    short
+    let end = text.floor_char_boundary(limit - mark.len_utf8());
+    format!("{}{mark}", &text[..end])
 }
 
 #[cfg(test)]

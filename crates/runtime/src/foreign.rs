@@ -32,15 +32,21 @@ pub struct Foreign(Arc<Inner>);
 #[derive(Debug)]
 struct Inner {
     presence: watch::Sender<Presence>,
-
-    /// The resourceVersion of each Lease, and when it was first seen.
-    versions: Mutex<HashMap<String, (Option<String>, Instant)>>,
+    /// By the namespace and name of the Lease.
+    versions: Mutex<HashMap<String, SeenVersion>>,
     /// UIDs of the Snapshots whose status already reports the other operator.
     notified: Mutex<HashSet<String>>,
     /// How many times another operator has become active.
     appearances: AtomicU64,
     /// The last check that found no Jobs of another operator.
     without_jobs: Mutex<Option<JobCheck>>,
+}
+
+/// The resourceVersion of a Lease, and when it was first seen.
+#[derive(Debug)]
+struct SeenVersion {
+    version: Option<String>,
+    since: Instant,
 }
 
 /// Identifies the period for which a check for another operator's Jobs is valid.
@@ -61,11 +67,16 @@ pub enum Presence {
     Alive(String),
 }
 
+impl Presence {
+    fn is_alive(&self) -> bool {
+        matches!(self, Self::Alive(_))
+    }
+}
+
 impl Foreign {
     fn new(presence: Presence) -> Self {
         Self(Arc::new(Inner {
             presence: watch::Sender::new(presence),
-
             versions: Mutex::default(),
             notified: Mutex::default(),
             appearances: AtomicU64::default(),
@@ -141,10 +152,10 @@ impl Foreign {
             let name = format!("{}/{}", lease.namespace().unwrap_or_default(), lease.name_any());
             let version = lease.resource_version();
             let since = match versions.get(&name) {
-                Some((known, since)) if *known == version => *since,
+                Some(seen) if seen.version == version => seen.since,
                 Some(_) | None => clock,
             };
-            versions.insert(name.clone(), (version, since));
+            versions.insert(name.clone(), SeenVersion { version, since });
             if is_renewed(lease, clock.duration_since(since), now) {
                 alive.push(format!("the Lease {name} is being renewed"));
             }
@@ -158,11 +169,11 @@ impl Foreign {
     }
 
     fn set_presence(&self, new: Presence) {
-        let is_alive = |presence: &Presence| matches!(presence, Presence::Alive(_));
         let before = self.0.presence.borrow().clone();
-        if before == new || (is_alive(&before) && is_alive(&new)) {
+        if before == new || (before.is_alive() && new.is_alive()) {
             return;
         }
+
         match &new {
             Presence::Alive(evidence) => tracing::warn!(
                 reason = %Reason::ConflictingOperator,
@@ -170,13 +181,14 @@ impl Foreign {
                 "another operator is managing the same backup resources; pausing backups and \
                  deletions until it stops"
             ),
-            Presence::None if is_alive(&before) => {
+            Presence::None if before.is_alive() => {
                 tracing::info!(reason = %Reason::ConflictingOperator, "the other backup operator has stopped; resuming");
             }
             Presence::None | Presence::Unknown => {}
         }
+
         self.notified().clear();
-        if is_alive(&new) {
+        if new.is_alive() {
             self.0.appearances.fetch_add(1, Ordering::AcqRel);
         }
         self.0.presence.send_replace(new);
@@ -188,6 +200,7 @@ fn is_renewed(lease: &Lease, unchanged_for: Duration, now: Timestamp) -> bool {
     let Some(spec) = &lease.spec else {
         return false;
     };
+
     let held = spec
         .holder_identity
         .as_deref()
@@ -198,6 +211,7 @@ fn is_renewed(lease: &Lease, unchanged_for: Duration, now: Timestamp) -> bool {
         .renew_time
         .as_ref()
         .is_some_and(|at| now.duration_since(at.0) > MAX_RENEWAL_AGE);
+
     held && !expired && unchanged_for < timeout
 }
 
@@ -228,6 +242,7 @@ pub async fn run(
                  ClusterRole"
             ),
         }
+
         tokio::select! {
             () = end.cancelled() => return,
             () = tokio::time::sleep(POLL_INTERVAL) => {}

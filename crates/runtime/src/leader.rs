@@ -18,6 +18,9 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+/// A renewal that was cancelled at shutdown may have been applied, so the first release can conflict.
+const RELEASE_ATTEMPTS: usize = 2;
+
 /// Reads the clock that tokio's timers use, which tests can pause.
 fn monotonic_now() -> Instant {
     tokio::time::Instant::now().into_std()
@@ -44,14 +47,16 @@ pub struct LeaderArgs {
 }
 
 impl LeaderArgs {
-    /// Validates the flags. Fails if the timings could allow two leaders.
+    /// Validates the flags.
+    ///
+    /// # Errors
+    /// If the timings could allow two leaders.
     pub fn settings(&self) -> Result<Settings, InvalidTimings> {
-        let seconds = |n: u32| Duration::from_secs(u64::from(n));
         Settings::new(
-            seconds(self.lease_duration_seconds),
-            seconds(self.renew_deadline_seconds),
-            seconds(self.renew_period_seconds),
-            seconds(self.retry_period_seconds),
+            Duration::from_secs(self.lease_duration_seconds.into()),
+            Duration::from_secs(self.renew_deadline_seconds.into()),
+            Duration::from_secs(self.renew_period_seconds.into()),
+            Duration::from_secs(self.retry_period_seconds.into()),
         )
     }
 }
@@ -154,13 +159,19 @@ impl Leadership {
         self.0.keep.store(true, Ordering::Release);
     }
 
-    /// Fails unless this replica is the leader.
+    /// Checks that this replica may write.
+    ///
+    /// # Errors
+    /// If this replica is not the leader.
     pub fn guard(&self) -> Result<(), NotLeader> {
         if self.is_leader() { Ok(()) } else { Err(NotLeader) }
     }
 
     /// Runs a write and cancels it at the current renew deadline, so that a stalled request is not sent under
     /// another leader. After cancellation the write may or may not have been applied.
+    ///
+    /// # Errors
+    /// If this replica is not the leader, or the deadline passes.
     pub async fn fence<T>(&self, write: impl Future<Output = T>) -> Result<T, NotLeader> {
         self.guard()?;
         let until = self.until().ok_or(NotLeader)?;
@@ -199,6 +210,7 @@ impl Leadership {
                 takeover,
             });
         }
+
         *self.0.until.lock() = Some(until);
         self.0.role.send_if_modified(|role| match role {
             Role::Leader { .. } => false,
@@ -234,7 +246,7 @@ pub fn identity(pod: &str) -> String {
 /// This process's part in the election. [`crate::supervisor::supervise`] runs it.
 pub struct Candidate<S> {
     store: S,
-    me: String,
+    identity: String,
     settings: Settings,
     leadership: Leadership,
     view: View,
@@ -242,12 +254,12 @@ pub struct Candidate<S> {
 }
 
 impl<S: LeaseStore> Candidate<S> {
-    /// Creates a candidate with the holder identity `me`, which reports its role through `leadership`.
+    /// Creates a candidate with this holder `identity`, which reports its role through `leadership`.
     #[must_use]
-    pub fn new(store: S, me: String, settings: Settings, leadership: Leadership) -> Self {
+    pub fn new(store: S, identity: String, settings: Settings, leadership: Leadership) -> Self {
         Self {
             store,
-            me,
+            identity,
             settings,
             leadership,
             view: View::default(),
@@ -267,6 +279,7 @@ impl<S: LeaseStore> Candidate<S> {
                 () = end.cancelled() => return,
                 pause = self.attempt() => pause,
             };
+
             tokio::select! {
                 biased;
                 () = end.cancelled() => return,
@@ -296,6 +309,7 @@ impl<S: LeaseStore> Candidate<S> {
                 }
             }
         };
+
         match outcome {
             Ok(Ok(pause)) => pause,
             Ok(Err(StoreError::Conflict)) => self.settings.retry_period() / 4,
@@ -313,26 +327,27 @@ impl<S: LeaseStore> Candidate<S> {
         }
     }
 
+    /// The Lease as last seen, if this replica is its holder.
+    fn own_record(&self) -> Option<&Record> {
+        self.view
+            .record()
+            .filter(|record| record.holder.as_ref() == Some(&self.identity))
+    }
+
     async fn act(&mut self) -> Result<Duration, StoreError> {
         // The leader skips the read unless its write conflicts.
-        let ours = self.leadership.is_leader()
-            && self
-                .view
-                .record()
-                .is_some_and(|record| record.holder.as_deref() == Some(self.me.as_str()));
-        if !ours {
+        if !self.leadership.is_leader() || self.own_record().is_none() {
             self.read().await?;
         }
+
         let now = monotonic_now();
-        let step = decide(
-            &self.me,
-            &self.view,
-            self.leadership.is_leader(),
-            &self.settings,
-            now,
-        );
+        let role = match self.leadership.term() {
+            Some(term) => Role::Leader { term: term.number },
+            None => Role::Standby,
+        };
+        let step = decide(&self.identity, &self.view, role, &self.settings, now);
         let Some(record) = next_record(
-            &self.me,
+            &self.identity,
             step,
             self.view.record(),
             &self.settings,
@@ -346,7 +361,8 @@ impl<S: LeaseStore> Candidate<S> {
                 .retry_period()
                 .min(expires_at.saturating_duration_since(now)));
         };
-        let takeover = self.view.takeover(&self.me, step);
+
+        let takeover = self.view.takeover(&self.identity, step);
         match self.store.put(&record).await {
             Ok(stored) => {
                 self.view.observe(Some(stored), monotonic_now());
@@ -364,12 +380,15 @@ impl<S: LeaseStore> Candidate<S> {
     async fn read(&mut self) -> Result<(), StoreError> {
         let record = self.store.get().await?;
         self.view.observe(record, monotonic_now());
+
         let other = self
             .view
             .record()
             .and_then(|record| record.holder.clone())
-            .filter(|holder| *holder != self.me);
-        if let (Some(other), true) = (other, self.leadership.until().is_some()) {
+            .filter(|holder| *holder != self.identity);
+        if let Some(other) = other
+            && self.leadership.until().is_some()
+        {
             self.lost(&format!("{other} holds the Lease"));
         }
         Ok(())
@@ -380,13 +399,14 @@ impl<S: LeaseStore> Candidate<S> {
         if monotonic_now() >= until {
             return; // The renewal has already expired.
         }
+
         let was_leader = self.leadership.is_leader();
         if !was_leader {
             self.leadership.lapse(); // End an expired term before starting the next.
         }
         self.leadership.hold(until, takeover, &mut self.terms);
         if !was_leader {
-            tracing::info!(identity = self.me, term = self.terms, step = ?step, "leading");
+            tracing::info!(identity = self.identity, term = self.terms, step = ?step, "leading");
         }
     }
 
@@ -405,12 +425,9 @@ impl<S: LeaseStore> Candidate<S> {
             );
             return;
         }
-        for _ in 0..2 {
-            let Some(record) = self
-                .view
-                .record()
-                .filter(|r| r.holder.as_deref() == Some(self.me.as_str()))
-            else {
+
+        for _ in 0..RELEASE_ATTEMPTS {
+            let Some(record) = self.own_record() else {
                 return;
             };
             let free = Record {
@@ -418,6 +435,7 @@ impl<S: LeaseStore> Candidate<S> {
                 renewed: Some(Timestamp::now()),
                 ..record.clone()
             };
+
             let limit = self.settings.attempt_timeout();
             match tokio::time::timeout(limit, self.store.put(&free)).await {
                 Ok(Ok(_)) => {
@@ -432,6 +450,7 @@ impl<S: LeaseStore> Candidate<S> {
                 Ok(Err(StoreError::Other(_))) | Err(_) => break,
             }
         }
+
         tracing::warn!("could not release the leader Lease; the next leader waits for the lease duration");
     }
 }

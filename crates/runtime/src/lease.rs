@@ -6,7 +6,7 @@
 //! Writes carry a resourceVersion, which resolves races between candidates and stops a machine that resumes
 //! from suspension.
 
-use super::leader::Takeover;
+use super::leader::{Role, Takeover};
 use jiff::Timestamp;
 use std::time::{Duration, Instant};
 
@@ -36,6 +36,9 @@ pub enum InvalidTimings {
 impl Settings {
     /// Validates the timings. The timeout per attempt is chosen so that two attempts fit into the renew
     /// deadline, and one hung request cannot lose the Lease.
+    ///
+    /// # Errors
+    /// If the renew deadline is not below the duration, or a period is zero or not below half the deadline.
     pub fn new(
         duration: Duration,
         renew_deadline: Duration,
@@ -45,10 +48,12 @@ impl Settings {
         if renew_deadline >= duration {
             return Err(InvalidTimings::DeadlineNotBelowDuration);
         }
+
         let longest = renew_period.max(retry_period);
         if renew_period.is_zero() || retry_period.is_zero() || longest * 2 >= renew_deadline {
             return Err(InvalidTimings::PeriodTooLong);
         }
+
         let attempt_timeout = (renew_deadline - renew_period - retry_period) / 2;
         Ok(Self {
             duration,
@@ -117,32 +122,36 @@ impl Record {
 /// The last observed Lease, and when it last changed.
 #[derive(Debug, Clone, Default)]
 pub struct View {
-    last: Option<(Option<Record>, Instant)>,
+    /// `None` if the Lease is missing or was never read.
+    record: Option<Record>,
+    /// `None` until the first read.
+    changed_at: Option<Instant>,
+    /// Whether any read has found the Lease.
     existed: bool,
 }
 
 impl View {
     /// Records a successful read or write whose response arrived at `now`.
     pub fn observe(&mut self, record: Option<Record>, now: Instant) {
+        let unchanged = match (&self.record, &record) {
+            (Some(old), Some(new)) => old.same_renewal(new),
+            (None, None) => self.changed_at.is_some(),
+            (Some(_), None) | (None, Some(_)) => false,
+        };
+        if !unchanged {
+            self.changed_at = Some(now);
+        }
+
         self.existed |= record.is_some();
-        let unchanged = match (&self.last, &record) {
-            (Some((Some(old), _)), Some(new)) => old.same_renewal(new),
-            (Some((None, _)), None) => true,
-            (Some((Some(_), _)), None) | (Some((None, _)), Some(_)) | (None, _) => false,
-        };
-        let since = match &self.last {
-            Some((_, since)) if unchanged => *since,
-            Some(_) | None => now,
-        };
-        self.last = Some((record, since));
+        self.record = record;
     }
 
     /// Classifies the takeover that `step` would perform.
     #[must_use]
-    pub fn takeover(&self, me: &str, step: LeaseStep) -> Takeover {
+    pub fn takeover(&self, identity: &str, step: LeaseStep) -> Takeover {
         match (step, self.record().and_then(|record| record.holder.as_deref())) {
             // No other replica led in between.
-            (LeaseStep::Renew, Some(holder)) if holder == me => Takeover::Quiet,
+            (LeaseStep::Renew, Some(holder)) if holder == identity => Takeover::Quiet,
             (LeaseStep::TakeOver, None | Some("")) => Takeover::Quiet,
             (LeaseStep::Create, _) if !self.existed => Takeover::Quiet,
             (
@@ -159,10 +168,11 @@ impl View {
     /// The record as last seen.
     #[must_use]
     pub fn record(&self) -> Option<&Record> {
-        self.last.as_ref().and_then(|(record, _)| record.as_ref())
+        self.record.as_ref()
     }
 }
 
+/// The result of [`decide`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LeaseStep {
     /// Create the missing Lease.
@@ -177,28 +187,29 @@ pub enum LeaseStep {
     Read,
 }
 
-/// Decides the next step. `valid` is whether this replica is still the leader at `now`.
+/// Decides the next step. `role` is that of this replica at `now`.
 #[must_use]
-pub fn decide(me: &str, view: &View, valid: bool, settings: &Settings, now: Instant) -> LeaseStep {
-    let Some((record, since)) = &view.last else {
+pub fn decide(identity: &str, view: &View, role: Role, settings: &Settings, now: Instant) -> LeaseStep {
+    let Some(since) = view.changed_at else {
         return LeaseStep::Read;
     };
-    let Some(record) = record else {
+    let Some(record) = &view.record else {
         // If the Lease was deleted, its holder may still be leading and gets time to re-create it.
-        let expires_at = *since + settings.duration;
-        return if valid || !view.existed || now >= expires_at {
+        let expires_at = since + settings.duration;
+        return if role != Role::Standby || !view.existed || now >= expires_at {
             LeaseStep::Create
         } else {
             LeaseStep::Wait(expires_at)
         };
     };
+
     match record.holder.as_deref() {
         None | Some("") => LeaseStep::TakeOver,
-        Some(holder) if holder == me => LeaseStep::Renew,
+        Some(holder) if holder == identity => LeaseStep::Renew,
         Some(_) => {
             // During an upgrade the holder may have been started with a longer duration than ours.
             let duration = settings.duration.max(record.duration.unwrap_or_default());
-            let expires_at = *since + duration;
+            let expires_at = since + duration;
             if now >= expires_at {
                 LeaseStep::TakeOver
             } else {
@@ -211,7 +222,7 @@ pub fn decide(me: &str, view: &View, valid: bool, settings: &Settings, now: Inst
 /// Returns the Lease record to write when acquiring or renewing the Lease.
 #[must_use]
 pub fn next_record(
-    me: &str,
+    identity: &str,
     step: LeaseStep,
     seen: Option<&Record>,
     settings: &Settings,
@@ -223,8 +234,9 @@ pub fn next_record(
         (LeaseStep::TakeOver, Some(seen)) => (Some(wall), seen.transitions.saturating_add(1)),
         (LeaseStep::Renew, Some(seen)) => (seen.acquired, seen.transitions),
     };
+
     Some(Record {
-        holder: Some(me.to_owned()),
+        holder: Some(identity.to_owned()),
         acquired,
         renewed: Some(wall),
         transitions,

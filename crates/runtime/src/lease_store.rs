@@ -48,6 +48,7 @@ impl KubeLease {
             holdfast_api::names::MANAGED_BY_LABEL.to_owned(),
             holdfast_api::names::MANAGED_BY.to_owned(),
         )];
+
         Lease {
             metadata: ObjectMeta {
                 name: Some(self.name.clone()),
@@ -84,10 +85,8 @@ fn record(lease: Lease) -> Record {
     }
 }
 
-/// While `replacing`, a 404 means a concurrent deletion and counts as a conflict.
-fn failure(error: kube::Error, replacing: bool) -> StoreError {
-    let conflict = |code: u16| code == 409 || (code == 404 && replacing);
-    if matches!(&error, kube::Error::Api(status) if conflict(status.code)) {
+fn failure(error: kube::Error) -> StoreError {
+    if matches!(&error, kube::Error::Api(status) if status.code == 409) {
         StoreError::Conflict
     } else {
         StoreError::Other(error.to_string())
@@ -96,12 +95,7 @@ fn failure(error: kube::Error, replacing: bool) -> StoreError {
 
 impl LeaseStore for KubeLease {
     async fn get(&self) -> Result<Option<Record>, StoreError> {
-        Ok(self
-            .api
-            .get_opt(&self.name)
-            .await
-            .map_err(|e| failure(e, false))?
-            .map(record))
+        Ok(self.api.get_opt(&self.name).await.map_err(failure)?.map(record))
     }
 
     async fn put(&self, wanted: &Record) -> Result<Record, StoreError> {
@@ -111,8 +105,14 @@ impl LeaseStore for KubeLease {
             Some(_) => self.api.replace(&self.name, &parameters, &object).await,
             None => self.api.create(&parameters, &object).await,
         };
-        stored
-            .map(record)
-            .map_err(|e| failure(e, wanted.version.is_some()))
+
+        match stored {
+            Ok(lease) => Ok(record(lease)),
+            // The Lease to replace was deleted concurrently.
+            Err(kube::Error::Api(status)) if status.code == 404 && wanted.version.is_some() => {
+                Err(StoreError::Conflict)
+            }
+            Err(error) => Err(failure(error)),
+        }
     }
 }

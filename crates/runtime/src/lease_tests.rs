@@ -18,7 +18,7 @@ fn held(holder: &str, renewed: &str, version: &str) -> Option<Record> {
 }
 
 fn step(view: &View, now: Instant) -> LeaseStep {
-    decide("me", view, false, &settings(), now)
+    decide("me", view, Role::Standby, &settings(), now)
 }
 
 #[test]
@@ -165,7 +165,13 @@ fn a_removed_lease_goes_to_its_holder_first() {
         LeaseStep::Wait(start + 16 * SECOND)
     );
     assert_eq!(
-        decide("me", &view, true, &settings(), start + 3 * SECOND),
+        decide(
+            "me",
+            &view,
+            Role::Leader { term: 1 },
+            &settings(),
+            start + 3 * SECOND
+        ),
         LeaseStep::Create
     );
     assert_eq!(step(&view, start + 16 * SECOND), LeaseStep::Create);

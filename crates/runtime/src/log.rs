@@ -69,12 +69,13 @@ impl<'a> Object<'a> {
 
     /// Logs each condition whose status or reason changed. A message alone changes too often, for example with progress.
     pub fn conditions(&self, before: &[Condition], after: &[Condition]) {
-        // These two repeat the reason and message of `Ready`.
-        let repeats_ready = |kind: &str| kind == RECONCILING.name || kind == STALLED.name;
         for new in after {
             let old = conditions::get(before, &new.type_);
             let is_same = old.is_some_and(|old| old.status == new.status && old.reason == new.reason);
-            if !is_same && !repeats_ready(&new.type_) {
+            // These two repeat the reason and message of `Ready`.
+            let repeats_ready = new.type_ == RECONCILING.name || new.type_ == STALLED.name;
+
+            if !is_same && !repeats_ready {
                 tracing::info!(
                     resource = %self.resource,
                     object = %self.key,

@@ -144,6 +144,7 @@ impl Metrics {
             leader: Gauge::default(),
             foreign: Gauge::default(),
         };
+
         metrics.register(
             "kopiur_controller_reconciliations",
             "Finished reconciles",
@@ -159,6 +160,7 @@ impl Metrics {
             "Duration of reconciles",
             metrics.reconcile_seconds.clone(),
         );
+
         metrics.register(
             "holdfast_leader",
             "1 on the leader replica",
@@ -169,6 +171,7 @@ impl Metrics {
             "1 while backups and deletions are paused because another operator may manage the same CRDs",
             metrics.foreign.clone(),
         );
+
         metrics
     }
 

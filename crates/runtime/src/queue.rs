@@ -11,6 +11,10 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+/// The shortest delay of a retry, which prevents a busy loop.
+pub(crate) const MIN_DELAY: Duration = Duration::from_millis(200);
+const MAX_BACKOFF: Duration = Duration::from_secs(60);
+
 struct Inner<K> {
     due: HashMap<K, Instant>,
     order: BTreeSet<(Instant, K)>,
@@ -50,7 +54,7 @@ impl From<jiff::SignedDuration> for Next {
     /// Requeues after the delay, but after at least 200 ms, so that a time in the past cannot cause a busy loop.
     fn from(delay: jiff::SignedDuration) -> Self {
         let delay = Duration::try_from(delay).unwrap_or_default();
-        Self::After(delay.max(Duration::from_millis(200)))
+        Self::After(delay.max(MIN_DELAY))
     }
 }
 
@@ -96,6 +100,7 @@ impl<K: Clone + Eq + Hash + Ord> Queue<K> {
             }
             inner.order.remove(&(known, key.clone()));
         }
+
         inner.due.insert(key.clone(), at);
         inner.order.insert((at, key));
     }
@@ -121,12 +126,14 @@ impl<K: Clone + Eq + Hash + Ord> Queue<K> {
                     }
                     return key;
                 }
+
                 inner
                     .order
                     .iter()
                     .find(|(_, k)| !inner.running.contains(k))
                     .map(|(at, _)| *at)
             };
+
             match wait {
                 Some(at) => {
                     tokio::select! {
@@ -143,6 +150,7 @@ impl<K: Clone + Eq + Hash + Ord> Queue<K> {
     pub fn done(&self, key: K, next: Next) {
         let mut inner = self.inner.lock();
         inner.running.remove(&key);
+
         match next {
             Next::AwaitChange => {
                 inner.failures.remove(&key);
@@ -154,10 +162,11 @@ impl<K: Clone + Eq + Hash + Ord> Queue<K> {
             Next::Failed => {
                 let failures = inner.failures.entry(key.clone()).or_insert(0);
                 *failures += 1;
-                let delay = Duration::from_secs(1 << (*failures - 1).min(6)).min(Duration::from_secs(60));
+                let delay = Duration::from_secs(2_u64.saturating_pow(*failures - 1)).min(MAX_BACKOFF);
                 Self::insert(&mut inner, key, Instant::now() + delay);
             }
         }
+
         drop(inner);
         self.notify.notify_one();
     }

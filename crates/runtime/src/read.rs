@@ -6,13 +6,18 @@ use kube::api::{Api, GetParams, ListParams};
 use kube::core::{ObjectList, Request};
 use serde::de::DeserializeOwned;
 
+/// Maximum length of an object's name.
+const MAX_NAME_BYTES: usize = 253;
+
 /// Reads an object. Returns `None` if the object or, unlike `Api::get_opt`, its CRD does not exist.
+///
+/// # Errors
+/// If the request fails or the object cannot be decoded.
 pub async fn find<K: Object>(api: &Api<K>, name: &str) -> kube::Result<Option<K>> {
-    // Tenants choose names in references. Such a name must neither fail the request nor change its path.
-    let is_safe = |c: char| c.is_ascii_alphanumeric() || "-._:".contains(c);
-    if matches!(name, "" | "." | "..") || name.len() > 253 || !name.chars().all(is_safe) {
+    if !is_safe_name(name) {
         return Ok(None);
     }
+
     let get = if K::metadata_api() {
         Request::get_metadata
     } else {
@@ -22,18 +27,34 @@ pub async fn find<K: Object>(api: &Api<K>, name: &str) -> kube::Result<Option<K>
     absent(response.and_then(|object: Decoded<K>| object.into_object().map_err(kube::Error::SerdeError)))
 }
 
+/// Tenants choose names in references. Such a name must neither fail the request nor change its path.
+fn is_safe_name(name: &str) -> bool {
+    !matches!(name, "" | "." | "..")
+        && name.len() <= MAX_NAME_BYTES
+        && name
+            .chars()
+            .all(|c| c.is_ascii_alphanumeric() || "-._:".contains(c))
+}
+
 /// Lists objects, following pagination. Logs and skips those that cannot be decoded.
+///
+/// # Errors
+/// If a request fails.
 pub async fn list<K: Object>(api: &Api<K>, params: &ListParams) -> kube::Result<Vec<K>> {
-    let log = |error: &serde_json::Error| {
-        tracing::warn!(url = api.resource_url(), %error, "skipping a malformed object");
-    };
-    let items = list_decoded(api, params).await?.into_iter();
-    Ok(items
-        .filter_map(|item| item.into_object().inspect_err(log).ok())
-        .collect())
+    let mut objects = Vec::new();
+    for item in list_decoded(api, params).await? {
+        match item.into_object() {
+            Ok(object) => objects.push(object),
+            Err(error) => tracing::warn!(url = api.resource_url(), %error, "skipping a malformed object"),
+        }
+    }
+    Ok(objects)
 }
 
 /// Like [`list`], for callers that must account for undecodable objects.
+///
+/// # Errors
+/// If a request fails.
 pub async fn list_decoded<K: Object>(api: &Api<K>, params: &ListParams) -> kube::Result<Vec<Decoded<K>>> {
     let mut items = Vec::new();
     for_each(api, params, |item| items.push(item)).await?;
@@ -41,6 +62,9 @@ pub async fn list_decoded<K: Object>(api: &Api<K>, params: &ListParams) -> kube:
 }
 
 /// Like [`list_decoded`], but keeps only one page in memory.
+///
+/// # Errors
+/// If a request fails. The objects of earlier pages have then been visited.
 pub async fn for_each<K: Object>(
     api: &Api<K>,
     params: &ListParams,
@@ -51,6 +75,7 @@ pub async fn for_each<K: Object>(
     } else {
         Request::list
     };
+
     let mut params = params.clone();
     loop {
         let page: ObjectList<Decoded<K>> = send(api, |url| list(url, &params)).await?;

@@ -6,7 +6,7 @@
 //! incomplete listing is discarded. When a limit is reached, listings of the namespace that uses the most are
 //! discarded to make room for other namespaces.
 
-use super::leader::Leadership;
+use super::leader::{Leadership, NotLeader};
 use super::progress::ProgressTracker;
 use super::review::{Authentication, Reviews};
 use axum::body::{Body, to_bytes};
@@ -92,6 +92,7 @@ impl Scans {
         for scan in self.known.values() {
             *totals.entry(&scan.namespace).or_default() += cost(scan);
         }
+
         let total = |namespace: &str| totals.get(namespace).copied().unwrap_or_default();
         let larger = self
             .known
@@ -125,6 +126,9 @@ impl Results {
     }
 
     /// Registers a scan whose Job runs in `namespace`. Registering again keeps the chunks received so far.
+    ///
+    /// # Errors
+    /// If [`MAX_SCANS`] are registered, and no other namespace has enough of them to give one up.
     pub fn expect(&self, scan: &str, namespace: &str) -> Result<(), TooManyScans> {
         self.expect_at(scan, namespace, Instant::now())
     }
@@ -140,10 +144,12 @@ impl Results {
             known.registered = now;
             return Ok(());
         }
+
         scans.remove(scan);
         if scans.known.len() >= MAX_SCANS && scans.make_room(namespace, 1, |_| 1).is_none() {
             return Err(TooManyScans);
         }
+
         let sibling = scans.known.values().find(|known| known.namespace == namespace);
         let fresh = Scan {
             namespace: namespace.to_owned(),
@@ -156,9 +162,11 @@ impl Results {
         Ok(())
     }
 
-    /// Unregisters a scan and returns its listing. Fails if the chunks do not match the counts and digest
-    /// from the termination message, for example after a leader change. The caller must then start a new
-    /// scan.
+    /// Unregisters a scan and returns its listing.
+    ///
+    /// # Errors
+    /// If the chunks do not match the counts and digest from the termination message, for example after a
+    /// leader change. The caller must then start a new scan.
     pub fn finish(
         &self,
         scan: &str,
@@ -205,6 +213,7 @@ impl Results {
             .map(str::trim)
             .filter(|token| !token.is_empty())
             .ok_or_else(Rejection::no_token)?;
+
         match self.0.reviews.user(token).await {
             Ok(Authentication::User(user)) => mover_namespace(&user, &self.0.other_accounts)
                 .map(str::to_owned)
@@ -232,6 +241,7 @@ impl Results {
         if scans.bytes + body.len() > TOTAL_LIMIT {
             scans.make_room(namespace, body.len(), Scan::bytes);
         }
+
         let total = scans.bytes;
         let known = scans
             .known
@@ -245,6 +255,7 @@ impl Results {
                 "the operator's buffer for backup listings is full; send the chunk again in a minute".into(),
             ));
         }
+
         let before = known.bytes();
         let pushed = known.assembly.push(number, body);
         match &pushed {
@@ -270,52 +281,47 @@ async fn post_chunk(
     headers: HeaderMap,
     body: Body,
 ) -> Result<StatusCode, Rejection> {
-    results
-        .0
-        .leadership
-        .guard()
-        .map_err(|_| Rejection::not_leader())?;
+    results.0.leadership.guard()?;
     let namespace = results.authenticate(&headers).await?;
     let uploads = results.check(&scan, &namespace, Instant::now())?;
-    let number = number
-        .parse::<u32>()
-        .ok()
-        .filter(|number| *number < MAX_CHUNKS)
-        .ok_or_else(|| {
-            Rejection(
-                StatusCode::BAD_REQUEST,
-                format!(
-                    "the chunk's number must be below {MAX_CHUNKS}; fill chunks up to {CHUNK_LIMIT} bytes"
-                ),
-            )
-        })?;
-    let slot = (uploads.acquire().await, results.0.bodies.acquire().await);
-    let bytes = match tokio::time::timeout(BODY_TIMEOUT, to_bytes(body, BODY_LIMIT)).await {
-        Ok(Ok(bytes)) => bytes,
-        Ok(Err(_)) => {
-            return Err(Rejection(
-                StatusCode::PAYLOAD_TOO_LARGE,
-                format!(
-                    "the body is incomplete or larger than {BODY_LIMIT} bytes; send at most \
-                     {CHUNK_LIMIT} bytes"
-                ),
-            ));
-        }
-        Err(_) => {
-            return Err(Rejection(
-                StatusCode::REQUEST_TIMEOUT,
-                "the body took too long; send the chunk again".into(),
-            ));
-        }
+    let number = chunk_number(&number)?;
+
+    let bytes = {
+        let _namespace_permit = uploads.acquire().await;
+        let _global_permit = results.0.bodies.acquire().await;
+        read_body(body).await?
     };
-    drop(slot);
-    results
-        .0
-        .leadership
-        .guard()
-        .map_err(|_| Rejection::not_leader())?;
-    results.push(&scan, &namespace, number, bytes.to_vec())?;
+
+    // Leadership can have ended during the upload.
+    results.0.leadership.guard()?;
+    results.push(&scan, &namespace, number, bytes)?;
     Ok(StatusCode::NO_CONTENT)
+}
+
+fn chunk_number(text: &str) -> Result<u32, Rejection> {
+    match text.parse::<u32>() {
+        Ok(number) if number < MAX_CHUNKS => Ok(number),
+        Ok(_) | Err(_) => Err(Rejection(
+            StatusCode::BAD_REQUEST,
+            format!("the chunk's number must be below {MAX_CHUNKS}; fill chunks up to {CHUNK_LIMIT} bytes"),
+        )),
+    }
+}
+
+async fn read_body(body: Body) -> Result<Vec<u8>, Rejection> {
+    match tokio::time::timeout(BODY_TIMEOUT, to_bytes(body, BODY_LIMIT)).await {
+        Ok(Ok(bytes)) => Ok(bytes.to_vec()),
+        Ok(Err(_)) => Err(Rejection(
+            StatusCode::PAYLOAD_TOO_LARGE,
+            format!(
+                "the body is incomplete or larger than {BODY_LIMIT} bytes; send at most {CHUNK_LIMIT} bytes"
+            ),
+        )),
+        Err(_) => Err(Rejection(
+            StatusCode::REQUEST_TIMEOUT,
+            "the body took too long; send the chunk again".into(),
+        )),
+    }
 }
 
 async fn post_progress(
@@ -324,12 +330,9 @@ async fn post_progress(
     headers: HeaderMap,
     Json(progress): Json<Progress>,
 ) -> Result<StatusCode, Rejection> {
-    results
-        .0
-        .leadership
-        .guard()
-        .map_err(|_| Rejection::not_leader())?;
+    results.0.leadership.guard()?;
     let namespace = results.authenticate(&headers).await?;
+
     if results.0.progress.record(&run, &namespace, progress) {
         Ok(StatusCode::NO_CONTENT)
     } else {
@@ -375,8 +378,10 @@ impl Rejection {
                 .into(),
         )
     }
+}
 
-    fn not_leader() -> Self {
+impl From<NotLeader> for Rejection {
+    fn from(_: NotLeader) -> Self {
         Self(
             StatusCode::SERVICE_UNAVAILABLE,
             "this replica is not the leader: open a new connection to the Service and send the chunk \

@@ -39,10 +39,22 @@ pub trait Reviewer: Send + Sync + 'static {
     fn review<'a>(&'a self, token: &'a str) -> BoxFuture<'a, Result<Authentication, Unavailable>>;
 }
 
+/// A successful review.
+struct CachedReview {
+    user: String,
+    since: Instant,
+}
+
+impl CachedReview {
+    fn is_fresh(&self, now: Instant) -> bool {
+        now.saturating_duration_since(self.since) < CACHE_TTL
+    }
+}
+
 /// A [`Reviewer`] with a cache and a concurrency limit.
 pub struct Reviews {
     reviewer: Arc<dyn Reviewer>,
-    cache: Mutex<HashMap<[u8; 32], (String, Instant)>>,
+    cache: Mutex<HashMap<[u8; 32], CachedReview>>,
     slots: Semaphore,
 }
 
@@ -56,12 +68,16 @@ impl Reviews {
         }
     }
 
-    /// Authenticates a token. Fails if the review fails or times out.
+    /// Authenticates a token.
+    ///
+    /// # Errors
+    /// If the review fails or times out.
     pub async fn user(&self, token: &str) -> Result<Authentication, Unavailable> {
         let hash: [u8; 32] = Sha256::digest(token.as_bytes()).into();
         if let Some(user) = self.cached(&hash, Instant::now()) {
             return Ok(Authentication::User(user));
         }
+
         let request = async {
             let slot = self.slots.acquire().await;
             let authentication = self.reviewer.review(token).await;
@@ -73,6 +89,7 @@ impl Reviews {
             Ok(authentication) => authentication?,
             Err(_) => return Err(Unavailable("the TokenReview timed out".into())),
         };
+
         if let Authentication::User(user) = &authentication {
             self.insert(hash, user, since);
         }
@@ -81,17 +98,23 @@ impl Reviews {
 
     fn cached(&self, hash: &[u8; 32], now: Instant) -> Option<String> {
         let cache = self.cache.lock();
-        let (user, since) = cache.get(hash)?;
-        (now.saturating_duration_since(*since) < CACHE_TTL).then(|| user.clone())
+        let review = cache.get(hash)?;
+        review.is_fresh(now).then(|| review.user.clone())
     }
 
     fn insert(&self, hash: [u8; 32], user: &str, since: Instant) {
         let mut cache = self.cache.lock();
         if cache.len() >= CACHE_CAPACITY {
-            cache.retain(|_, (_, then)| since.saturating_duration_since(*then) < CACHE_TTL);
+            cache.retain(|_, review| review.is_fresh(since));
         }
         if cache.len() < CACHE_CAPACITY {
-            cache.insert(hash, (user.to_owned(), since));
+            cache.insert(
+                hash,
+                CachedReview {
+                    user: user.to_owned(),
+                    since,
+                },
+            );
         }
     }
 }
@@ -123,6 +146,7 @@ impl Reviewer for KubeReviewer {
                 },
                 status: None,
             };
+
             match self.api.create(&PostParams::default(), &review).await {
                 Ok(response) => Ok(authentication(response.status.unwrap_or_default())),
                 Err(error) => {
@@ -136,13 +160,14 @@ impl Reviewer for KubeReviewer {
 
 /// An authenticator without audience support returns none, which is rejected.
 fn authentication(status: TokenReviewStatus) -> Authentication {
-    let ours = status
+    let has_audience = status
         .audiences
         .unwrap_or_default()
         .iter()
         .any(|audience| audience == TOKEN_AUDIENCE);
+
     match status.user.and_then(|user| user.username) {
-        Some(user) if status.authenticated == Some(true) && ours && !user.is_empty() => {
+        Some(user) if status.authenticated == Some(true) && has_audience && !user.is_empty() => {
             Authentication::User(user)
         }
         Some(_) | None => Authentication::Refused,

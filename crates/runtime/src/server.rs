@@ -12,6 +12,7 @@ use axum::Router;
 use axum::extract::Request;
 use axum::http::{StatusCode, header};
 use axum::middleware::{self, Next};
+use axum::response::{IntoResponse as _, Response};
 use axum::routing::get;
 use axum_server::tls_rustls::RustlsConfig;
 use axum_server::{Handle, tls_rustls::RustlsAcceptor};
@@ -42,6 +43,9 @@ pub struct ServerArgs {
 }
 
 /// Binds a listener. `[::]` falls back to `0.0.0.0` on hosts without IPv6.
+///
+/// # Errors
+/// If the address is in use or not available.
 pub fn bind(address: SocketAddr) -> std::io::Result<TcpListener> {
     match TcpListener::bind(address) {
         Err(_) if address.is_ipv6() && address.ip().is_unspecified() => {
@@ -51,7 +55,10 @@ pub fn bind(address: SocketAddr) -> std::io::Result<TcpListener> {
     }
 }
 
-/// Serves HTTPS until `end` or until the listener fails.
+/// Serves HTTPS until `end`.
+///
+/// # Errors
+/// If the listener fails.
 pub async fn serve_https(
     listener: TcpListener,
     tls: RustlsConfig,
@@ -62,6 +69,7 @@ pub async fn serve_https(
     let mut role = leadership.changed();
     let disconnect = Arc::new(Notify::new());
     let router = disconnect_on_standby(router, leadership, Arc::clone(&disconnect));
+
     loop {
         let handle = Handle::new();
         let acceptor = RustlsAcceptor::new(tls.clone()).handshake_timeout(HEADER_TIMEOUT);
@@ -71,6 +79,7 @@ pub async fn serve_https(
             .first_request_timeout(HEADER_TIMEOUT)
             .accept_error_handler(|peer, error| tracing::debug!(?peer, %error, "a connection failed"));
         server.http_builder().http1().header_read_timeout(HEADER_TIMEOUT);
+
         let serving = server.serve(router.clone().into_make_service());
         tokio::pin!(serving);
         tokio::select! {
@@ -129,18 +138,8 @@ pub fn plain_router(
     foreign: Foreign,
 ) -> Router {
     let others = foreign.clone();
-    let readiness = move || {
-        let response = match (*ready.borrow(), others.alive()) {
-            (true, None) => (StatusCode::OK, "ok\n".to_owned()),
-            (true, Some(why)) => (
-                StatusCode::SERVICE_UNAVAILABLE,
-                format!("{why}; backups and deletions are paused\n"),
-            ),
-            (false, _) => (
-                StatusCode::SERVICE_UNAVAILABLE,
-                "waiting for the cache to sync\n".to_owned(),
-            ),
-        };
+    let probe = move || {
+        let response = readiness(&ready, &others);
         async move { response }
     };
     let scrape = move || {
@@ -149,13 +148,29 @@ pub fn plain_router(
         let text = metrics.text();
         async move { ([(header::CONTENT_TYPE, CONTENT_TYPE)], text) }
     };
+
     Router::new()
         .route("/healthz", get(|| async { "ok\n" }))
-        .route("/readyz", get(readiness))
+        .route("/readyz", get(probe))
         .route("/metrics", get(scrape))
 }
 
-/// Serves HTTP until `end` or until the listener fails.
+/// The response of `/readyz`.
+fn readiness(ready: &watch::Receiver<bool>, foreign: &Foreign) -> Response {
+    if !*ready.borrow() {
+        return (StatusCode::SERVICE_UNAVAILABLE, "waiting for the cache to sync\n").into_response();
+    }
+    if let Some(why) = foreign.alive() {
+        let message = format!("{why}; backups and deletions are paused\n");
+        return (StatusCode::SERVICE_UNAVAILABLE, message).into_response();
+    }
+    "ok\n".into_response()
+}
+
+/// Serves HTTP until `end`.
+///
+/// # Errors
+/// If the listener fails.
 pub async fn serve_plain(
     listener: TcpListener,
     router: Router,
@@ -166,6 +181,7 @@ pub async fn serve_plain(
         .handle(handle.clone())
         .first_request_timeout(HEADER_TIMEOUT);
     server.http_builder().http1().header_read_timeout(HEADER_TIMEOUT);
+
     let serving = server.serve(router.into_make_service());
     tokio::pin!(serving);
     tokio::select! {

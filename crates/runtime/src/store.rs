@@ -106,6 +106,7 @@ impl<T: Record> Store<T> {
             hash(group)
         );
         let maps = self.api().list(&ListParams::default().labels(&selector)).await?;
+
         let mut records: Vec<Stored<T>> = maps.into_iter().map(decode).collect::<Result<_, _>>()?;
         records.retain(|record| record.key.group == group);
         Ok(records)
@@ -118,6 +119,7 @@ impl<T: Record> Store<T> {
     pub async fn put(&self, key: &Key, previous: Option<&Stored<T>>, value: &T) -> Result<(), Error> {
         let api = self.api();
         let map = encode(&self.namespace, key, value, self.clock.now())?;
+
         match previous.and_then(|stored| stored.metadata.resource_version.as_deref()) {
             Some(version) => {
                 self.writer
@@ -130,6 +132,9 @@ impl<T: Record> Store<T> {
     }
 
     /// Deletes a record, also a corrupt one. Succeeds if the record does not exist.
+    ///
+    /// # Errors
+    /// [`Error::Conflict`] if the record is written meanwhile, or the error of a failed request.
     pub async fn delete(&self, key: &Key) -> Result<(), Error> {
         if let Some(map) = self.api().get_opt(&key.config_map::<T>()).await? {
             self.writer.delete_unchanged(&map).await?;
@@ -139,13 +144,13 @@ impl<T: Record> Store<T> {
 
     /// Deletes the records, also corrupt ones, that were last written `before` this time, unless `keep` returns true
     /// for the name of their ConfigMap.
+    ///
+    /// # Errors
+    /// If a request fails, or this replica is not the leader.
     pub async fn expire(&self, before: Timestamp, keep: impl Fn(&str) -> bool) -> Result<(), Error> {
         let api = Api::<PartialObjectMeta<ConfigMap>>::namespaced(self.client.clone(), &self.namespace);
         for map in read::list(&api, &ListParams::default().labels(&selector::<T>())).await? {
-            let written = map.annotations().get(names::WRITTEN_AT);
-            let written = written.and_then(|text| text.parse().ok());
-            let written = written.or(map.creation_timestamp().map(|created| created.0));
-            if written.is_some_and(|at| at < before) && !keep(&map.name_any()) {
+            if written_at(&map).is_some_and(|at| at < before) && !keep(&map.name_any()) {
                 match self.writer.delete_unchanged(&map).await {
                     // The record has just been written again.
                     Err(WriteError::Conflict) => {}
@@ -159,6 +164,15 @@ impl<T: Record> Store<T> {
     fn api(&self) -> Api<ConfigMap> {
         Api::namespaced(self.client.clone(), &self.namespace)
     }
+}
+
+/// When the record was last written, or else when its ConfigMap was created.
+fn written_at(map: &PartialObjectMeta<ConfigMap>) -> Option<Timestamp> {
+    let annotated = map
+        .annotations()
+        .get(names::WRITTEN_AT)
+        .and_then(|text| text.parse().ok());
+    annotated.or(map.creation_timestamp().map(|created| created.0))
 }
 
 fn selector<T: Record>() -> String {
@@ -191,30 +205,43 @@ fn encode<T: Record>(namespace: &str, key: &Key, value: &T, now: Timestamp) -> R
 }
 
 fn decode<T: Record>(map: ConfigMap) -> Result<Stored<T>, Error> {
-    let corrupt = |cause: String| Error::Corrupt {
-        config_map: format!("{}/{}", map.namespace().unwrap_or_default(), map.name_any()),
-        cause,
-    };
-    let field = |name: &str| {
-        let text = map.data.as_ref().and_then(|data| data.get(name));
-        text.ok_or_else(|| corrupt(format!("data.{name} is missing")))
-    };
-    let version = field("version")?;
-    if *version != T::VERSION.to_string() {
-        return Err(corrupt(format!(
+    let version = field(&map, "version")?;
+    if version != T::VERSION.to_string() {
+        let cause = format!(
             "data.version is {version:?}, but this operator supports only version {}",
             T::VERSION
-        )));
+        );
+        return Err(corrupt(&map, cause));
     }
-    let key: Key =
-        serde_json::from_str(field("key")?).map_err(|e| corrupt(format!("data.key is invalid: {e}")))?;
+
+    let key: Key = json_field(&map, "key")?;
     if key.config_map::<T>() != map.name_any() {
-        return Err(corrupt("data.key belongs to another ConfigMap".to_owned()));
+        return Err(corrupt(&map, "data.key belongs to another ConfigMap".to_owned()));
     }
-    let value =
-        serde_json::from_str(field("value")?).map_err(|e| corrupt(format!("data.value is invalid: {e}")))?;
-    let metadata = map.metadata;
-    Ok(Stored { key, value, metadata })
+
+    Ok(Stored {
+        key,
+        value: json_field(&map, "value")?,
+        metadata: map.metadata,
+    })
+}
+
+fn field<'a>(map: &'a ConfigMap, name: &str) -> Result<&'a str, Error> {
+    let text = map.data.as_ref().and_then(|data| data.get(name));
+    text.map(String::as_str)
+        .ok_or_else(|| corrupt(map, format!("data.{name} is missing")))
+}
+
+fn json_field<T: DeserializeOwned>(map: &ConfigMap, name: &str) -> Result<T, Error> {
+    serde_json::from_str(field(map, name)?)
+        .map_err(|error| corrupt(map, format!("data.{name} is invalid: {error}")))
+}
+
+fn corrupt(map: &ConfigMap, cause: String) -> Error {
+    Error::Corrupt {
+        config_map: format!("{}/{}", map.namespace().unwrap_or_default(), map.name_any()),
+        cause,
+    }
 }
 
 #[cfg(test)]

@@ -136,7 +136,10 @@ impl Tasks {
         stream::select(&mut self.workers, &mut self.services).next().await
     }
 
-    /// Waits until all workers have ended. Logs each worker that failed or panicked, and returns the first as the error.
+    /// Waits until all workers have ended, and logs each one that failed or panicked.
+    ///
+    /// # Errors
+    /// The first worker that failed or panicked.
     pub async fn join_workers(&mut self) -> Result<(), Exit> {
         let mut result = Ok(());
         while let Some(exit) = self.workers.next().await {
@@ -181,6 +184,7 @@ pub async fn supervise<S: LeaseStore + 'static>(
         let resign = resign.clone();
         async move { candidate.lock().await.campaign(&resign).await }
     });
+
     let result = tokio::select! {
         biased;
         Some(exit) = tasks.next_exit() => {
@@ -189,9 +193,11 @@ pub async fn supervise<S: LeaseStore + 'static>(
         }
         () = signalled.cancelled() => Ok(()),
     };
+
     if !drain.await {
         leadership.keep_lease();
     }
+
     end.cancel();
     let joined = timeout(STEP_TIMEOUT, tasks.join_workers()).await;
     if joined.is_err() {
@@ -201,6 +207,7 @@ pub async fn supervise<S: LeaseStore + 'static>(
             "workers are still running after {STEP_TIMEOUT:?}; shutting down anyway"
         );
     }
+
     resign.cancel();
     _ = timeout(STEP_TIMEOUT, async { candidate.lock().await.release().await }).await;
     result.and(joined.unwrap_or(Ok(())))

@@ -28,6 +28,8 @@ pub const LEAF_RENEW_BEFORE: SignedDuration = SignedDuration::from_hours(4 * 24)
 pub const OVERLAP: SignedDuration = SignedDuration::from_hours(14 * 24);
 /// Certificates are backdated by this much to tolerate clock skew.
 pub const CLOCK_SKEW: SignedDuration = SignedDuration::from_hours(1);
+/// X.509's limit on a common name. Clients check only the alternative names, so truncation is harmless.
+const MAX_COMMON_NAME: usize = 64;
 
 /// A PEM private key, redacted in debug output.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -103,20 +105,26 @@ impl Material {
             .collect()
     }
 
-    /// Builds the server configuration. Fails if the certificate or key is malformed, or if they do not
-    /// match.
+    /// Builds the server configuration.
+    ///
+    /// # Errors
+    /// If the certificate or key is malformed, or if they do not match.
     pub fn server_config(&self) -> Result<Arc<ServerConfig>, TlsError> {
         server_config(&self.leaf.certificate, self.leaf.key.pem())
     }
 }
 
-/// Builds a server configuration from a PEM certificate chain and key. Fails if they are malformed or do not match.
+/// Builds a server configuration from a PEM certificate chain and key.
+///
+/// # Errors
+/// If they are malformed or do not match.
 pub fn server_config(chain: &str, key: &str) -> Result<Arc<ServerConfig>, TlsError> {
     let chain = CertificateDer::pem_slice_iter(chain.as_bytes())
         .collect::<Result<Vec<_>, _>>()
         .map_err(|error| TlsError::Unusable(error.to_string()))?;
     let key = PrivateKeyDer::from_pem_slice(key.as_bytes())
         .map_err(|_| TlsError::Unusable("the private key cannot be read".into()))?;
+
     let mut config =
         ServerConfig::builder_with_provider(Arc::new(rustls::crypto::aws_lc_rs::default_provider()))
             .with_safe_default_protocol_versions()
@@ -160,57 +168,72 @@ pub enum CertificateStep {
 /// Decides whether the CA or the serving certificate needs renewal at `now`.
 #[must_use]
 pub fn plan(material: Option<&Material>, names: &[String], now: Timestamp) -> CertificateStep {
-    let Some(m) = material else {
+    let Some(material) = material else {
         return CertificateStep::CreateAll;
     };
-    if let Some(next) = m.next.as_ref().filter(|next| next.not_after > now) {
-        if now >= next.made + OVERLAP || now >= m.current.not_after - LEAF_VALIDITY {
+
+    if let Some(next) = material.next.as_ref().filter(|next| next.not_after > now) {
+        if now >= next.made + OVERLAP || now >= material.current.not_after - LEAF_VALIDITY {
             return CertificateStep::PromoteCa;
         }
-    } else if m.current.not_after <= now {
+    } else if material.current.not_after <= now {
         return CertificateStep::CreateAll;
-    } else if now >= m.current.not_after - CA_RENEW_BEFORE {
+    } else if now >= material.current.not_after - CA_RENEW_BEFORE {
         return CertificateStep::IntroduceCa;
     }
-    if m.previous
+
+    if material
+        .previous
         .as_ref()
         .is_some_and(|previous| previous.not_after <= now)
     {
         return CertificateStep::DropPrevious;
     }
-    let leaf = &m.leaf;
+
+    let leaf = &material.leaf;
     if now >= leaf.not_after - LEAF_RENEW_BEFORE
         || leaf.not_before > now
         || leaf.names != names
-        || leaf.issuer != m.current.name
+        || leaf.issuer != material.current.name
     {
         return CertificateStep::RenewLeaf;
     }
-    let authority = m
+
+    let authority = material
         .next
         .as_ref()
-        .map_or(m.current.not_after - CA_RENEW_BEFORE, |next| {
-            (next.made + OVERLAP).min(m.current.not_after - LEAF_VALIDITY)
+        .map_or(material.current.not_after - CA_RENEW_BEFORE, |next| {
+            (next.made + OVERLAP).min(material.current.not_after - LEAF_VALIDITY)
         });
     let mut until = authority.min(leaf.not_after - LEAF_RENEW_BEFORE);
-    if let Some(previous) = &m.previous {
+    if let Some(previous) = &material.previous {
         until = until.min(previous.not_after);
     }
     CertificateStep::Keep(until)
 }
 
-/// Performs all due steps. Returns the material if it changed, and the time of the next step.
-pub fn renew(
-    material: Option<Material>,
-    names: &[String],
-    now: Timestamp,
-) -> Result<(Option<Material>, Timestamp), TlsError> {
-    let mut material = material;
+/// The result of [`renew`].
+#[derive(Debug)]
+pub struct Renewal {
+    /// The new certificates, if any step was due.
+    pub changed: Option<Material>,
+    /// The time of the next step.
+    pub due: Timestamp,
+}
+
+/// Performs all due steps.
+///
+/// # Errors
+/// If a key cannot be generated, or the signing CA has no valid key.
+pub fn renew(mut material: Option<Material>, names: &[String], now: Timestamp) -> Result<Renewal, TlsError> {
     let mut changed = false;
     loop {
         let step = plan(material.as_ref(), names, now);
         if let CertificateStep::Keep(until) = step {
-            return Ok((if changed { material } else { None }, until));
+            return Ok(Renewal {
+                changed: if changed { material } else { None },
+                due: until,
+            });
         }
         material = Some(apply_step(step, material, names, now)?);
         changed = true;
@@ -223,7 +246,7 @@ fn apply_step(
     names: &[String],
     now: Timestamp,
 ) -> Result<Material, TlsError> {
-    let mut m = match material {
+    let mut material = match material {
         Some(material) if step != CertificateStep::CreateAll => material,
         _ => {
             let current = authority(now)?;
@@ -236,33 +259,36 @@ fn apply_step(
             });
         }
     };
+
     match step {
         CertificateStep::CreateAll | CertificateStep::Keep(_) => {}
-        CertificateStep::IntroduceCa => m.next = Some(authority(now)?),
+        CertificateStep::IntroduceCa => material.next = Some(authority(now)?),
         CertificateStep::PromoteCa => {
-            if let Some(next) = m.next.take() {
-                let mut old = std::mem::replace(&mut m.current, next);
+            if let Some(next) = material.next.take() {
+                let mut old = std::mem::replace(&mut material.current, next);
                 old.key = None;
-                m.previous = Some(old);
-                m.leaf = leaf(&m.current, names, now)?;
+                material.previous = Some(old);
+                material.leaf = leaf(&material.current, names, now)?;
             }
         }
-        CertificateStep::DropPrevious => m.previous = None,
-        CertificateStep::RenewLeaf => m.leaf = leaf(&m.current, names, now)?,
+        CertificateStep::DropPrevious => material.previous = None,
+        CertificateStep::RenewLeaf => material.leaf = leaf(&material.current, names, now)?,
     }
-    Ok(m)
+    Ok(material)
 }
 
-/// Adds seconds to the epoch to avoid a direct dependency on the `time` crate, which `rcgen` uses.
 fn parameters(names: Vec<String>, from: Timestamp, to: Timestamp) -> Result<CertificateParams, TlsError> {
-    let at = |time: Timestamp| {
-        let seconds = u64::try_from(time.as_second()).unwrap_or_default();
-        rcgen::date_time_ymd(1970, 1, 1) + std::time::Duration::from_secs(seconds)
-    };
+    // Adding to the epoch avoids a direct dependency on the `time` crate, which `rcgen` uses.
+    let epoch = rcgen::date_time_ymd(1970, 1, 1);
+
     let mut parameters = CertificateParams::new(names)?;
-    parameters.not_before = at(from);
-    parameters.not_after = at(to);
+    parameters.not_before = epoch + since_epoch(from);
+    parameters.not_after = epoch + since_epoch(to);
     Ok(parameters)
+}
+
+fn since_epoch(time: Timestamp) -> std::time::Duration {
+    std::time::Duration::from_secs(u64::try_from(time.as_second()).unwrap_or_default())
 }
 
 fn authority_parameters(name: &str, from: Timestamp, to: Timestamp) -> Result<CertificateParams, TlsError> {
@@ -278,6 +304,7 @@ fn authority(now: Timestamp) -> Result<Authority, TlsError> {
     let name = format!("holdfast authority {now:.0}");
     let not_after = now + CA_VALIDITY;
     let certificate = authority_parameters(&name, now - DAY, not_after)?.self_signed(&key)?;
+
     Ok(Authority {
         name,
         certificate: certificate.pem(),
@@ -294,18 +321,19 @@ fn leaf(authority: &Authority, names: &[String], now: Timestamp) -> Result<Leaf,
         authority_parameters(&authority.name, authority.made, authority.not_after)?,
         KeyPair::from_pem(&authority_key.0)?,
     );
+
     let not_before = now - CLOCK_SKEW;
     let not_after = (now + LEAF_VALIDITY).min(authority.not_after);
     let mut parameters = parameters(names.to_vec(), not_before, not_after)?;
     let common_name = names.first().map_or("holdfast", String::as_str);
-    // A common name is at most 64 characters; clients look at the alternative names only.
     parameters.distinguished_name.push(
         DnType::CommonName,
-        common_name.chars().take(64).collect::<String>(),
+        common_name.chars().take(MAX_COMMON_NAME).collect::<String>(),
     );
     parameters.use_authority_key_identifier_extension = true;
     parameters.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     parameters.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
+
     let key = KeyPair::generate()?;
     let certificate = parameters.signed_by(&key, &issuer)?;
     Ok(Leaf {

@@ -13,7 +13,10 @@ fn start() -> Timestamp {
 }
 
 fn fresh() -> Material {
-    renew(None, &names(), start()).expect("made").0.expect("changed")
+    renew(None, &names(), start())
+        .expect("made")
+        .changed
+        .expect("changed")
 }
 
 fn days(n: i64) -> SignedDuration {
@@ -30,7 +33,7 @@ fn new_certificates_need_no_renewal() {
     assert_eq!(
         renew(Some(material), &names(), start())
             .expect("valid material")
-            .0,
+            .changed,
         None
     );
 }
@@ -49,7 +52,7 @@ fn server_certificate_is_renewed_early_by_the_same_ca() {
     let now = start() + days(3);
     let renewed = renew(Some(material.clone()), &names(), now)
         .expect("valid material")
-        .0
+        .changed
         .expect("changed");
     assert_eq!(renewed.bundle(), material.bundle());
     assert_ne!(renewed.leaf.key, material.leaf.key);
@@ -102,7 +105,7 @@ fn two_week_old_bundle_stays_valid_through_rotations() {
     let mut authorities = std::collections::BTreeSet::new();
     for hour in (0..2 * 365 * 24).step_by(12) {
         let now = start() + SignedDuration::from_hours(hour);
-        let (changed, due) = renew(Some(material.clone()), &names(), now).expect("valid material");
+        let Renewal { changed, due } = renew(Some(material.clone()), &names(), now).expect("valid material");
         assert!(due > now, "a due time lies ahead");
         material = changed.unwrap_or(material);
         authorities.insert(material.leaf.issuer.clone());
@@ -127,13 +130,13 @@ fn rotation_recovers_after_missing_the_overlap() {
     let near = start() + days(280);
     material = renew(Some(material), &names(), near)
         .expect("valid material")
-        .0
+        .changed
         .expect("changed");
     assert!(material.next.is_some(), "a successor is published");
     let late = start() + days(366);
     let woken = renew(Some(material), &names(), late)
         .expect("valid material")
-        .0
+        .changed
         .expect("changed");
     assert_eq!((woken.next.is_some(), woken.previous), (false, None));
     assert!(woken.leaf.not_after > late);

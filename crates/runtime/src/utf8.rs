@@ -31,8 +31,10 @@ fn repair(tail: &mut Vec<u8>, chunk: Bytes) -> Bytes {
     if tail.is_empty() && std::str::from_utf8(&chunk).is_ok() {
         return chunk;
     }
+
     let mut input = std::mem::take(tail);
     input.extend_from_slice(&chunk);
+
     let mut output = String::with_capacity(input.len());
     for part in input.utf8_chunks() {
         if !tail.is_empty() {

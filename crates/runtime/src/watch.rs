@@ -51,6 +51,7 @@ where
         leadership: leadership.clone(),
         slots: Arc::new(Semaphore::new(MAX_CONCURRENT_WARNINGS)),
     };
+
     let stream = watcher(Api::<Decoded<K>>::all_with(client, &kind), config).default_backoff();
     Box::pin(stream.inspect(move |event| {
         if let Ok(Event::InitApply(object) | Event::Apply(object)) = event
@@ -72,6 +73,7 @@ impl Warnings {
         let note =
             format!("Holdfast {error}. The object is ignored until you correct it or upgrade Holdfast.");
         tracing::warn!(kind = object.kind, "{note}");
+
         if let Ok(slot) = Arc::clone(&self.slots).try_acquire_owned() {
             let events = self.events.clone();
             let leadership = self.leadership.clone();

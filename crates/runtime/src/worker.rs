@@ -6,7 +6,7 @@
 use super::Error;
 use super::leader::Leadership;
 use super::metrics::{ErrorClass, Kind, Metrics};
-use super::queue::{Next, Queue};
+use super::queue::{MIN_DELAY, Next, Queue};
 use futures::{FutureExt, TryFutureExt};
 use std::any::Any;
 use std::fmt::Display;
@@ -43,16 +43,19 @@ pub async fn work<K, F, Fut>(
             queue.add(key);
             continue;
         }
+
         let begin = Instant::now();
         let span = span(kind.as_str(), &key);
         // The async block also catches a panic in the call that creates the future.
         let result = catch_panic(async { reconcile(key.clone()).await })
             .instrument(span.clone())
             .await;
-        let (next, failure) = span.in_scope(|| classify(result));
+
+        let Outcome { next, failure } = span.in_scope(|| classify(result));
         span.in_scope(|| tracing::debug!(?next, took = ?begin.elapsed(), "reconciled"));
         metrics.reconciled(kind, begin.elapsed(), failure);
         queue.done(key, next);
+
         // Most reconciles of a resync never wait, and would otherwise starve the other controllers. Tokio's own budget
         // allows 128 in a row, which can take seconds.
         tokio::task::yield_now().await;
@@ -83,21 +86,40 @@ pub fn catch_panic<F: Future>(future: F) -> impl Future<Output = Result<F::Outpu
     AssertUnwindSafe(future).catch_unwind().err_into()
 }
 
-fn classify(result: Result<Result<Next, Error>, Panicked>) -> (Next, Option<ErrorClass>) {
+/// When to requeue a key, and which error to count.
+struct Outcome {
+    next: Next,
+    failure: Option<ErrorClass>,
+}
+
+impl Outcome {
+    fn requeue(next: Next) -> Self {
+        Self { next, failure: None }
+    }
+
+    fn failed(class: ErrorClass) -> Self {
+        Self {
+            next: Next::Failed,
+            failure: Some(class),
+        }
+    }
+}
+
+fn classify(result: Result<Result<Next, Error>, Panicked>) -> Outcome {
     match result {
-        Ok(Ok(next)) => (next, None),
+        Ok(Ok(next)) => Outcome::requeue(next),
         // Expected with concurrent writes and leader changes.
         Ok(Err(error @ (Error::Conflict | Error::NotLeader))) => {
             tracing::debug!(%error, "reconcile interrupted; retrying");
-            (Next::After(Duration::from_millis(200)), None)
+            Outcome::requeue(Next::After(MIN_DELAY))
         }
         Ok(Err(error @ (Error::Api(_) | Error::Corrupt { .. } | Error::Build(_) | Error::Internal(_)))) => {
             tracing::warn!(%error, "reconcile failed; retrying");
-            (Next::Failed, Some(error.class()))
+            Outcome::failed(error.class())
         }
         Err(error) => {
             tracing::error!(%error, "reconcile panicked; retrying. Please report this bug");
-            (Next::Failed, Some(ErrorClass::Terminal))
+            Outcome::failed(ErrorClass::Terminal)
         }
     }
 }

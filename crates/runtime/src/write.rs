@@ -68,6 +68,8 @@ impl<K: Object<DynamicType = (), Scope = NamespaceResourceScope>> Namespaced for
 type Result<T> = std::result::Result<T, WriteError>;
 
 /// Sends writes after checking leadership. Cheap to clone.
+///
+/// Every method can fail with [`WriteError::NotLeader`] or [`WriteError::Api`]. Each lists its other errors.
 #[derive(Clone)]
 pub struct Writer {
     client: Client,
@@ -81,6 +83,10 @@ impl Writer {
         Self { client, leadership }
     }
 
+    /// Creates an object.
+    ///
+    /// # Errors
+    /// [`WriteError::Conflict`] if the object exists, and [`WriteError::Gone`] if its namespace does not.
     pub async fn create<K: Object + Serialize>(&self, api: &Api<K>, object: &K) -> Result<K> {
         let body = serde_json::to_vec(object).map_err(kube::Error::SerdeError)?;
         let create = self.send(api, |url| url.create(&post_params(), body));
@@ -90,6 +96,9 @@ impl Writer {
     }
 
     /// Returns the object as the API server would create it, after defaulting and admission. Stores nothing.
+    ///
+    /// # Errors
+    /// As for [`Writer::create`].
     pub async fn create_dry_run<K: Object + Serialize>(&self, api: &Api<K>, object: &K) -> Result<K> {
         let body = serde_json::to_vec(object).map_err(kube::Error::SerdeError)?;
         let params = PostParams {
@@ -100,6 +109,9 @@ impl Writer {
     }
 
     /// Replaces an object, provided that its resourceVersion is current.
+    ///
+    /// # Errors
+    /// As for [`Writer::patch`].
     pub async fn replace<K: Object + Serialize>(&self, api: &Api<K>, object: &K) -> Result<K> {
         let body = serde_json::to_vec(object).map_err(kube::Error::SerdeError)?;
         let name = object.name_any();
@@ -108,6 +120,9 @@ impl Writer {
     }
 
     /// Merge-patches an object, provided that its resourceVersion is still `version`.
+    ///
+    /// # Errors
+    /// [`WriteError::Conflict`] if the object was modified, and [`WriteError::Gone`] if it was deleted.
     pub async fn patch<K: Object>(
         &self,
         api: &Api<K>,
@@ -123,6 +138,9 @@ impl Writer {
 
     /// Merge-patches a status, provided that the object's resourceVersion is still `version`. `status` has the fields
     /// that change. If the API server rejects the patch, it is repeated with the Unix epoch for each time before year 0.
+    ///
+    /// # Errors
+    /// As for [`Writer::patch`].
     pub async fn patch_status<K: Object>(
         &self,
         api: &Api<K>,
@@ -150,6 +168,7 @@ impl Writer {
         let patch = json!({ "metadata": { "resourceVersion": version }, "status": status });
         let params = PatchParams::apply(names::STATUS_MANAGER);
         let patch = Patch::Merge(patch);
+
         let updated = self
             .send_update(api, name, |url| {
                 url.patch_subresource("status", name, &params, &patch)
@@ -160,6 +179,10 @@ impl Writer {
     }
 
     /// Patches an object regardless of its resourceVersion.
+    ///
+    /// # Errors
+    /// [`WriteError::Conflict`] if a `test` operation fails, and [`WriteError::Gone`] if the object was
+    /// deleted.
     pub async fn patch_unversioned<K: Object>(
         &self,
         api: &Api<K>,
@@ -172,6 +195,9 @@ impl Writer {
     }
 
     /// Updates a status with server-side apply, taking ownership of the fields as `manager`.
+    ///
+    /// # Errors
+    /// [`WriteError::Gone`] if the object was deleted.
     pub async fn apply_status<K: Object>(
         &self,
         api: &Api<K>,
@@ -188,6 +214,9 @@ impl Writer {
     }
 
     /// Deletes the object with this UID and, if given, resourceVersion. Succeeds if the object does not exist.
+    ///
+    /// # Errors
+    /// [`WriteError::Conflict`] if the object has another UID or resourceVersion.
     pub async fn delete<K: Object>(
         &self,
         api: &Api<K>,
@@ -197,6 +226,7 @@ impl Writer {
         propagation: PropagationPolicy,
     ) -> Result<()> {
         self.leadership.guard()?;
+
         let params = DeleteParams {
             preconditions: Some(Preconditions {
                 uid: Some(uid.to_owned()),
@@ -205,6 +235,7 @@ impl Writer {
             propagation_policy: Some(propagation),
             ..DeleteParams::default()
         };
+
         let response = read::send::<K, IgnoredAny>(api, |url| url.delete(name, &params)).await;
         if response.is_ok() {
             log::Object::new(api, name).lifecycle("deleted");
@@ -213,41 +244,55 @@ impl Writer {
     }
 
     /// [`Writer::patch`] with the namespace, name and resourceVersion of `object`.
+    ///
+    /// # Errors
+    /// As for [`Writer::patch`].
     pub async fn update<K: Namespaced>(&self, object: &K, patch: Value) -> Result<K> {
-        let (api, name, version) = self.locate(object);
+        let Located { api, name, version } = self.locate(object);
         self.patch(&api, &name, &version, patch).await
     }
 
     /// [`Writer::patch_status`] with the namespace, name and resourceVersion of `object`.
+    ///
+    /// # Errors
+    /// As for [`Writer::patch`].
     pub async fn update_status<K: Namespaced + HasConditions>(&self, object: &K, status: Value) -> Result<K> {
-        let (api, name, version) = self.locate(object);
+        let Located { api, name, version } = self.locate(object);
         let updated = self.patch_status(&api, &name, &version, status).await?;
         log::Object::new(&api, &name).conditions(object.conditions(), updated.conditions());
         Ok(updated)
     }
 
     /// Deletes `object` with background propagation, provided that it was not modified since it was read.
+    ///
+    /// # Errors
+    /// As for [`Writer::delete`].
     pub async fn delete_unchanged<K: Namespaced>(&self, object: &K) -> Result<()> {
-        let (api, name, version) = self.locate(object);
+        let Located { api, name, version } = self.locate(object);
         let uid = object.uid().unwrap_or_default();
         let background = PropagationPolicy::Background;
         self.delete(&api, &name, &uid, Some(&version), background).await
     }
 
     /// Adds a finalizer that `object` does not have yet.
+    ///
+    /// # Errors
+    /// As for [`Writer::patch`].
     pub async fn add_finalizer<K: Namespaced>(&self, object: &K, finalizer: &str) -> Result<K> {
         let finalizers = [object.finalizers(), &[finalizer.to_owned()]].concat();
         let patch = json!({ "metadata": { "finalizers": finalizers } });
         self.update(object, patch).await
     }
 
-    /// Removes a finalizer (`docs/design/deletion.md#results`). Succeeds if the object does not exist, and
-    /// fails with [`WriteError::Conflict`] if the object was re-created or the finalizer has moved within the
-    /// list.
+    /// Removes a finalizer (`docs/design/deletion.md#results`). Succeeds if the object does not exist.
+    ///
+    /// # Errors
+    /// [`WriteError::Conflict`] if the object was re-created or the finalizer has moved within the list.
     pub async fn remove_finalizer<K: Namespaced>(&self, object: &K, finalizer: &str) -> Result<()> {
         let Some(index) = object.finalizers().iter().position(|f| f == finalizer) else {
             return Ok(());
         };
+
         let path = format!("/metadata/finalizers/{index}");
         let operations = json!([
             { "op": "test", "path": "/metadata/uid", "value": object.uid() },
@@ -255,7 +300,8 @@ impl Writer {
             { "op": "remove", "path": path },
         ]);
         let patch = serde_json::from_value(operations).map_err(kube::Error::SerdeError)?;
-        let (api, name, _) = self.locate(object);
+
+        let Located { api, name, .. } = self.locate(object);
         ignore_gone(self.patch_unversioned(&api, &name, &Patch::Json(patch)).await)
     }
 
@@ -276,13 +322,21 @@ impl Writer {
         Ok(updated)
     }
 
-    fn locate<K: Namespaced>(&self, object: &K) -> (Api<K>, String, String) {
-        let api = Api::namespaced(self.client.clone(), &object.namespace().unwrap_or_default());
-        let version = object.resource_version().unwrap_or_default();
-        (api, object.name_any(), version)
+    fn locate<K: Namespaced>(&self, object: &K) -> Located<K> {
+        Located {
+            api: Api::namespaced(self.client.clone(), &object.namespace().unwrap_or_default()),
+            name: object.name_any(),
+            version: object.resource_version().unwrap_or_default(),
+        }
     }
 }
 
+/// The collection, name and resourceVersion of an object that was read.
+struct Located<K> {
+    api: Api<K>,
+    name: String,
+    version: String,
+}
 /// Replaces the times that RFC 3339 cannot express, and returns their number. A tenant can put such a time in an
 /// annotation, a Job's result or a repository, from where it reaches a status that other tenants depend on.
 fn bound_times(value: &mut Value) -> usize {
@@ -298,6 +352,9 @@ fn bound_times(value: &mut Value) -> usize {
 }
 
 /// Treats a write to an object that no longer exists as successful.
+///
+/// # Errors
+/// Any error of `result` other than [`WriteError::Gone`].
 pub fn ignore_gone<T>(result: Result<T>) -> Result<()> {
     match result {
         Ok(_) | Err(WriteError::Gone) => Ok(()),

@@ -54,7 +54,9 @@ struct Operator {
 }
 
 fn material() -> Material {
-    let (issued, _) = renew(None, &certs::names("ns"), jiff::Timestamp::now()).expect("made");
+    let issued = renew(None, &certs::names("ns"), jiff::Timestamp::now())
+        .expect("made")
+        .changed;
     issued.expect("new")
 }
 

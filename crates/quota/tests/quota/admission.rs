@@ -342,7 +342,7 @@ fn rotation() -> [Material; 3] {
     let created = introduced - (CA_VALIDITY - CA_RENEW_BEFORE);
     let mut then: Option<Material> = None;
     for at in [created, introduced, promoted - SignedDuration::from_hours(1)] {
-        let (changed, _) = renew(then.clone(), &names, at).expect("made");
+        let changed = renew(then.clone(), &names, at).expect("made").changed;
         then = changed.or(then);
     }
     let published = then.expect("made");
@@ -351,7 +351,7 @@ fn rotation() -> [Material; 3] {
         next: None,
         ..published.clone()
     };
-    let (rotated, _) = renew(Some(published.clone()), &names, now).expect("made");
+    let rotated = renew(Some(published.clone()), &names, now).expect("made").changed;
     let rotated = rotated.expect("the next CA signs");
     assert_ne!(rotated.leaf.issuer, published.leaf.issuer);
     [alone, published, rotated]

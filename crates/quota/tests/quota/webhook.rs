@@ -74,7 +74,9 @@ pub struct Webhook {
 
 /// Generates fresh certificates.
 pub fn material() -> Material {
-    let (generated, _) = renew(None, &server_names(), Timestamp::now()).expect("made");
+    let generated = renew(None, &server_names(), Timestamp::now())
+        .expect("made")
+        .changed;
     generated.expect("new")
 }
 

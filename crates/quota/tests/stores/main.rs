@@ -286,7 +286,9 @@ async fn keys_with_control_characters_are_listed_under_an_escaped_prefix() {
 async fn transport_errors_name_their_cause() {
     use holdfast_runtime::{certs::Certs, leader::Leadership, server, tls};
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
-    let (material, _) = tls::renew(None, &["127.0.0.1".to_owned()], Timestamp::now()).expect("certificates");
+    let material = tls::renew(None, &["127.0.0.1".to_owned()], Timestamp::now())
+        .expect("certificates")
+        .changed;
     let certs = Certs::default();
     certs.load(&material.expect("new")).expect("loaded");
     let listener = server::bind(([127, 0, 0, 1], 0).into()).expect("a port");
