@@ -27,6 +27,7 @@ impl Polynom for Polynom64 {
 
     fn modulo(&self, divisor: &Self) -> Self {
         assert!(*divisor != 0, "the chunker's polynomial is zero");
+
         let mut remainder = *self;
         while let shift @ 0.. = remainder.degree() - divisor.degree() {
             remainder ^= divisor << shift;
@@ -68,6 +69,7 @@ impl Rabin64 {
     #[must_use]
     pub fn new_with_polynom(window_bits: u32, polynomial: &Polynom64) -> Self {
         assert_eq!(window_bits, WINDOW.ilog2(), "unsupported window size");
+
         let reducer = Reducer::new(*polynomial);
         let oldest_terms = linear_table(|byte| (1..WINDOW).fold(byte, |hash, _| reducer.append(hash, 0)));
         Self {
@@ -82,7 +84,10 @@ impl Rabin64 {
 
 impl RollingHash64 for Rabin64 {
     fn reset_and_prefill_window(&mut self, bytes: &mut impl Iterator<Item = u8>) -> usize {
-        (self.hash, self.window, self.position) = (0, [0; WINDOW], 0);
+        self.hash = 0;
+        self.window = [0; WINDOW];
+        self.position = 0;
+
         bytes.take(WINDOW - 1).for_each(|byte| self.slide(byte));
         self.position
     }
@@ -112,6 +117,7 @@ impl Reducer {
             (8..=56).contains(&degree),
             "the chunker's polynomial has the unsupported degree {degree}"
         );
+
         Self {
             top_shift: degree - 8,
             multiples: linear_table(|top| (top << degree) ^ (top << degree).modulo(&polynomial)),

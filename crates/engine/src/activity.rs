@@ -30,19 +30,22 @@ pub(crate) fn record() {
 }
 
 /// Lists a thread or process until it is dropped.
-struct Entry(&'static Mutex<Vec<Pid>>, Pid);
+struct Entry {
+    list: &'static Mutex<Vec<Pid>>,
+    id: Pid,
+}
 
 impl Entry {
     fn new(list: &'static Mutex<Vec<Pid>>, id: Pid) -> Self {
         list.lock().push(id);
-        Self(list, id)
+        Self { list, id }
     }
 }
 
 impl Drop for Entry {
     fn drop(&mut self) {
-        let mut list = self.0.lock();
-        if let Some(index) = list.iter().position(|id| *id == self.1) {
+        let mut list = self.list.lock();
+        if let Some(index) = list.iter().position(|id| *id == self.id) {
             list.swap_remove(index);
         }
     }
@@ -96,20 +99,41 @@ struct Usage {
     child_wakeups: u64,
 }
 
+/// The process that a thread belongs to.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Process {
+    Own,
+    Child,
+}
+
+/// Reads a file in `/proc`. A thread's name need not be UTF-8.
+fn read_lossy(path: &Path) -> io::Result<String> {
+    Ok(String::from_utf8_lossy(&fs::read(path)?).into_owned())
+}
+
+fn number(text: &str) -> u64 {
+    text.trim().parse().unwrap_or(0)
+}
+
+/// The number on the line that starts with `name`, or 0.
+fn field(text: &str, name: &str) -> u64 {
+    text.lines()
+        .find_map(|line| line.strip_prefix(name))
+        .map_or(0, number)
+}
+
 impl Usage {
-    fn of(thread: &Path, is_child: bool) -> io::Result<Self> {
-        let read = |name| fs::read(thread.join(name)).map(|text| String::from_utf8_lossy(&text).into_owned());
-        let (io, stat, status) = (read("io")?, read("stat")?, read("status")?);
-        let number = |text: &str| text.trim().parse::<u64>().unwrap_or(0);
-        let field = |text: &str, name| {
-            text.lines()
-                .find_map(|line| line.strip_prefix(name))
-                .map_or(0, number)
-        };
+    fn of(thread: &Path, process: Process) -> io::Result<Self> {
+        let io = read_lossy(&thread.join("io"))?;
+        let stat = read_lossy(&thread.join("stat"))?;
+        let status = read_lossy(&thread.join("status"))?;
+
         // The thread's name, in parentheses, may contain spaces. `utime` and `stime` are the 12th and 13th fields after it.
         let after_name = stat.rsplit(')').next().unwrap_or_default().split_whitespace();
         let wakeups =
             field(&status, "voluntary_ctxt_switches:") + field(&status, "nonvoluntary_ctxt_switches:");
+        let is_child = process == Process::Child;
+
         Ok(Self {
             bytes: field(&io, "rchar:") + field(&io, "wchar:"),
             cpu_ticks: after_name.skip(11).take(2).map(number).sum(),
@@ -161,10 +185,12 @@ impl Monitor {
     /// If the kernel does not provide the counters, as in some sandboxed container runtimes.
     pub fn has_progressed(&mut self) -> io::Result<bool> {
         self.sample()?;
-        let thread_usage = Usage::of(Path::new("/proc/thread-self"), false)?;
+
+        let thread_usage = Usage::of(Path::new("/proc/thread-self"), Process::Own)?;
         if thread_usage.bytes == 0 || thread_usage.wakeups == 0 {
             return Err(io::Error::other("the kernel does not count the work of threads"));
         }
+
         let has_progressed =
             RECORDED.swap(false, Ordering::Relaxed) || self.work.is_enough_for(self.period.as_secs().max(1));
         if has_progressed {
@@ -184,6 +210,7 @@ impl Monitor {
         for child in CHILDREN.lock().iter() {
             processes.push(format!("/proc/{}", child.as_raw_nonzero()).into());
         }
+
         // A slow link takes long to drain a socket's buffer, and the writer sleeps meanwhile.
         let queued = std::mem::replace(&mut self.send_queues, send_queues(&processes));
         for (socket, bytes) in &self.send_queues {
@@ -191,11 +218,17 @@ impl Monitor {
                 .get(socket)
                 .map_or(0, |before| before.saturating_sub(*bytes));
         }
+
         let before = std::mem::take(&mut self.threads);
         for process in processes {
+            let owner = if process == process_dir {
+                Process::Own
+            } else {
+                Process::Child
+            };
             for thread in fs::read_dir(process.join("task")).into_iter().flatten().flatten() {
                 let thread = thread.path();
-                let usage = match Usage::of(&thread, process != process_dir) {
+                let usage = match Usage::of(&thread, owner) {
                     Ok(usage) => usage,
                     Err(error) if error.kind() == io::ErrorKind::PermissionDenied => return Err(error),
                     // The thread has exited.
@@ -218,21 +251,32 @@ fn send_queues(processes: &[PathBuf]) -> HashMap<u64, u64> {
         .iter()
         .flat_map(|process| fs::read_dir(process.join("fd")).into_iter().flatten().flatten());
     let open: HashSet<_> = files.filter_map(|file| fs::read_link(file.path()).ok()).collect();
+
     let tables =
         ["tcp", "tcp6"].map(|name| fs::read_to_string(format!("/proc/self/net/{name}")).unwrap_or_default());
-    let parse = |line: &str| {
-        let fields: Vec<_> = line.split_whitespace().collect();
-        let (queued, _) = fields.get(4)?.split_once(':')?;
-        let (inode, queued) = (
-            fields.get(9)?.parse().ok()?,
-            u64::from_str_radix(queued, 16).ok()?,
-        );
-        open.contains(Path::new(&format!("socket:[{inode}]")))
-            .then_some((inode, queued))
-    };
     tables
         .iter()
         .flat_map(|table| table.lines())
-        .filter_map(parse)
+        .filter_map(SendQueue::parse)
+        .filter(|queue| open.contains(Path::new(&format!("socket:[{}]", queue.inode))))
+        .map(|queue| (queue.inode, queue.bytes))
         .collect()
+}
+
+/// The unacknowledged bytes of one socket.
+struct SendQueue {
+    inode: u64,
+    bytes: u64,
+}
+
+impl SendQueue {
+    /// Parses a row of `/proc/net/tcp`.
+    fn parse(line: &str) -> Option<Self> {
+        let fields: Vec<_> = line.split_whitespace().collect();
+        let (queued, _) = fields.get(4)?.split_once(':')?;
+        Some(Self {
+            inode: fields.get(9)?.parse().ok()?,
+            bytes: u64::from_str_radix(queued, 16).ok()?,
+        })
+    }
 }

@@ -57,6 +57,7 @@ impl Device {
         let mut file = File::from(rustix::fs::open(path, flags | OFlags::CLOEXEC, Mode::empty())?);
         // Cached pages are stale if another node has written to the volume.
         let _ = rustix::fs::fadvise(&file, 0, None, Advice::DontNeed);
+
         // The metadata of a device has no size.
         let size = file.seek(SeekFrom::End(0))?;
         Ok(Self {
@@ -101,9 +102,13 @@ impl Device {
     }
 
     /// Whether every byte is zero. Reads up to the first byte that is not.
+    ///
+    /// # Errors
+    /// If the device cannot be read.
     pub fn is_blank(&self) -> io::Result<bool> {
         let zeros = vec![0; CHUNK];
         let mut buffer = vec![0; CHUNK];
+
         for offset in (0..self.size).step_by(CHUNK) {
             let length = (self.size - offset).min(CHUNK as u64) as usize;
             self.file.read_exact_at(&mut buffer[..length], offset)?;
@@ -126,6 +131,7 @@ impl Read for Device {
                 "it ended after {position} of {size} bytes"
             )));
         }
+
         self.position += length as u64;
         Ok(length)
     }
@@ -165,6 +171,7 @@ impl<'a> Image<'a> {
             found = entries.find(|entry| entry.name == IMAGE && matches!(entry.info.kind, FileKind::File(_)));
             Ok(())
         })?;
+
         let entry = found.ok_or_else(|| damaged(&format!("it has no file {IMAGE}")))?;
         Ok(Self { reader, entry })
     }
@@ -190,27 +197,30 @@ impl<'a> Image<'a> {
         meter.add_total(self.size());
         let mut writer = Writer::new(device, restore_id, meter);
         let copied = self.reader.contents(&[&self.entry], &mut writer);
-        let unwritable = |cause: io::Error| {
-            let advice = "Check the volume and the free space of its storage pool";
-            EngineError::new(
-                ErrorClass::TargetUnwritable,
-                "cannot write to the block volume",
-                cause,
-                advice,
-            )
-        };
         if let Some(cause) = writer.error.take() {
             return Err(unwritable(cause));
         }
         copied?;
+
         writer.flush().map_err(unwritable)?;
         if writer.offset != self.size() {
             let found = writer.offset;
             let size = self.size();
             return Err(damaged(&format!("its image has {found} bytes instead of {size}")));
         }
+
         writer.unmark().map_err(unwritable)
     }
+}
+
+fn unwritable(cause: io::Error) -> EngineError {
+    let advice = "Check the volume and the free space of its storage pool";
+    EngineError::new(
+        ErrorClass::TargetUnwritable,
+        "cannot write to the block volume",
+        cause,
+        advice,
+    )
 }
 
 fn damaged(why: &str) -> EngineError {
@@ -255,11 +265,13 @@ impl<'a> Writer<'a> {
         let file = &self.device.file;
         let length = self.pending.len();
         file.read_exact_at(&mut self.existing[..length], self.offset)?;
+
         let mut skipped = 0;
         if self.offset == 0 {
             skipped = length.min(self.marker.len());
             self.head = self.pending[..skipped].to_vec();
         }
+
         if self.existing[..length] != self.pending[..] {
             if !self.is_marked {
                 self.meter.start_writing();
@@ -270,10 +282,12 @@ impl<'a> Writer<'a> {
             file.write_all_at(&self.pending[skipped..], self.offset + skipped as u64)?;
             self.unflushed += length;
         }
+
         if self.unflushed >= FLUSH_BYTES {
             file.sync_data()?;
             self.unflushed = 0;
         }
+
         self.offset += length as u64;
         self.meter.add(length as u64);
         self.pending.clear();

@@ -26,11 +26,18 @@ impl DataToRead<'_> {
     }
 }
 
+/// The order of the fields sorts the preferred chunk first.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct RankedChunk<T> {
+    rank: u64,
+    id: T,
+    bytes: u64,
+}
+
 /// A sample of IDs in which the chance of each is proportional to its size, so that it spreads evenly over the packs
 /// (priority sampling). The same input gives the same sample, so a restore agrees with its dry run.
 pub(crate) struct ChunkSample<T> {
-    /// The rank, ID and size in bytes of each chunk.
-    chunks: BTreeSet<(u64, T, u64)>,
+    chunks: BTreeSet<RankedChunk<T>>,
     /// Each chunk can take one request.
     max_chunks: usize,
     max_bytes: u64,
@@ -56,7 +63,12 @@ impl<T: Hash + Ord> ChunkSample<T> {
     pub(crate) fn offer(&mut self, id: T, bytes: u64) {
         let mut hasher = DefaultHasher::new();
         id.hash(&mut hasher);
-        self.chunks.insert((hasher.finish() / bytes.max(1), id, bytes));
+        self.chunks.insert(RankedChunk {
+            rank: hasher.finish() / bytes.max(1),
+            id,
+            bytes,
+        });
+
         if self.chunks.len() > self.max_chunks {
             self.chunks.pop_last();
             self.has_dropped_chunks = true;
@@ -65,13 +77,13 @@ impl<T: Hash + Ord> ChunkSample<T> {
 
     /// Whether [`Self::within_budget`] returns every ID that was offered.
     pub(crate) fn is_complete(&self) -> bool {
-        let sizes = self.chunks.iter().map(|(_, _, bytes)| *bytes);
+        let sizes = self.chunks.iter().map(|chunk| chunk.bytes);
         !self.has_dropped_chunks && sizes.fold(0, u64::saturating_add) <= self.max_bytes
     }
 
     /// The sampled IDs with their sizes in bytes, the preferred one first.
     pub(crate) fn ranked(self) -> impl Iterator<Item = (T, u64)> {
-        self.chunks.into_iter().map(|(_, id, bytes)| (id, bytes))
+        self.chunks.into_iter().map(|chunk| (chunk.id, chunk.bytes))
     }
 
     /// The part of [`Self::ranked`] that fits the limit of bytes.

@@ -49,6 +49,7 @@ impl<K: Ord> DiskCache<K> {
         if self.contains(&key) {
             return true;
         }
+
         let extent = Extent {
             offset: self.used_bytes,
             length: value.len(),

@@ -38,6 +38,19 @@ pub enum ErrorClass {
 }
 
 impl ErrorClass {
+    /// The more specific class that the text of a storage error shows, if any.
+    fn refined_by(self, why: &str) -> Self {
+        if self == Self::Unreachable && diagnosis::of(Self::RepositoryFull, why).is_some() {
+            Self::RepositoryFull
+        } else if matches!(self, Self::Unreachable | Self::CredentialsRefused)
+            && diagnosis::of(Self::Failed, why).is_some()
+        {
+            Self::Failed
+        } else {
+            self
+        }
+    }
+
     fn describe(self) -> &'static str {
         match self {
             Self::InvalidPassword => "the password is wrong",
@@ -75,22 +88,15 @@ impl EngineError {
     pub fn new(class: ErrorClass, context: impl fmt::Display, why: impl fmt::Display, advice: &str) -> Self {
         let why = diagnosis::without_html(&why.to_string());
         let why = why.trim().trim_end_matches('.');
-        let says = |class| diagnosis::of(class, why).is_some();
-        let class = if class == ErrorClass::Unreachable && says(ErrorClass::RepositoryFull) {
-            ErrorClass::RepositoryFull
-        } else if matches!(class, ErrorClass::Unreachable | ErrorClass::CredentialsRefused)
-            && says(ErrorClass::Failed)
-        {
-            ErrorClass::Failed
-        } else {
-            class
-        };
+        let class = class.refined_by(why);
+
         Self {
             class,
             context: context.to_string(),
             why: why.to_owned(),
             advice: advice.to_owned(),
-            plain: diagnosis::of(class, why).map(|(cause, fix)| format!("{context}: {cause}. {fix}")),
+            plain: diagnosis::of(class, why)
+                .map(|known| format!("{context}: {}. {}", known.cause, known.fix)),
         }
     }
 

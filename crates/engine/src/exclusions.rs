@@ -3,7 +3,7 @@
 use crate::request;
 use ignore::gitignore::{Gitignore, GitignoreBuilder};
 use rustix::fs::{Mode, OFlags};
-use std::fs::{File, Metadata};
+use std::fs::File;
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -62,6 +62,7 @@ fn rules(directory: &Path, given: &[String], file_names: &[String]) -> Gitignore
         .iter()
         .map(String::as_str)
         .chain(texts.iter().flat_map(|text| text.lines()));
+
     let mut rules = GitignoreBuilder::new(directory);
     // kopia does not read `[^` as a negation.
     for rule in lines.filter(|rule| !rule.contains("[^")) {
@@ -72,14 +73,14 @@ fn rules(directory: &Path, given: &[String], file_names: &[String]) -> Gitignore
 
 /// Opens a regular file. The volume's owner could use a symlink to read the Job's secrets, or a named pipe to block it.
 fn open_regular(path: &Path) -> Option<File> {
-    let is_regular = |found: io::Result<Metadata>| found.is_ok_and(|found| found.is_file());
-    if !is_regular(path.symlink_metadata()) {
+    if !path.symlink_metadata().ok()?.is_file() {
         return None;
     }
+
     // The application may have replaced the file meanwhile.
     let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
     let file = File::from(rustix::fs::open(path, flags, Mode::empty()).ok()?);
-    is_regular(file.metadata()).then_some(file)
+    file.metadata().ok()?.is_file().then_some(file)
 }
 
 /// Whether the directory has a valid `CACHEDIR.TAG` file.

@@ -4,6 +4,7 @@
 //! directories, and both would delete the marker of the running restore.
 
 use crate::files::FileKind;
+use crate::restore::Coverage;
 use crate::selection::Writable;
 use crate::survey::{BLOCK, dense_size};
 use crate::{EngineError, ErrorClass, MARKER_PREFIX, RestoreOptions, SYSTEM_DIRECTORIES};
@@ -21,38 +22,41 @@ pub(crate) struct Extra {
     keeps_files: bool,
     /// The name of this restore's marker.
     marker: Option<PathBuf>,
-    is_volume: bool,
+    coverage: Coverage,
 }
 
 impl Extra {
     /// Starts with every entry of `to`. In a volume's root, the system directories are exempt.
-    pub(crate) fn new(to: &Path, is_volume: bool, options: &RestoreOptions) -> Result<Self, EngineError> {
+    pub(crate) fn new(to: &Path, coverage: Coverage, options: &RestoreOptions) -> Result<Self, EngineError> {
         let mut extra = Self {
             to: to.to_owned(),
             paths: BTreeSet::new(),
             keeps_files: !options.delete_first,
             marker: options.marker.clone(),
-            is_volume,
+            coverage,
         };
+
         if to.exists() {
             extra.add_entries(Path::new(""))?;
         }
-        if is_volume {
+        if coverage == Coverage::Volume {
             for name in SYSTEM_DIRECTORIES.map(Path::new) {
                 extra.paths.remove(name);
             }
         }
+
         Ok(extra)
     }
 
     fn add_entries(&mut self, directory: &Path) -> Result<(), EngineError> {
         let path = self.to.join(directory);
         let failed = |cause| EngineError::target(&path, cause);
+
         for entry in fs::read_dir(&path).map_err(failed)? {
             let name = PathBuf::from(entry.map_err(failed)?.file_name());
             // Only a restore of the whole volume replaces everything that another restore has left unfinished.
             let is_kept = self.marker.as_ref() == Some(&name)
-                || (!self.is_volume && name.to_string_lossy().starts_with(MARKER_PREFIX));
+                || (self.coverage == Coverage::Partial && name.to_string_lossy().starts_with(MARKER_PREFIX));
             if !is_kept {
                 self.paths.insert(directory.join(name));
             }
@@ -66,6 +70,7 @@ impl Extra {
         if !self.paths.contains(path) {
             return Ok(false);
         }
+
         let matches = self
             .to
             .join(path)
@@ -79,6 +84,7 @@ impl Extra {
         if matches {
             self.paths.remove(path);
         }
+
         let enter = matches && kind == FileKind::Directory;
         if enter {
             self.add_entries(path)?;

@@ -85,6 +85,7 @@ impl Entry {
             FileKind::Symlink => size,
             FileKind::Directory | FileKind::Special => 0,
         };
+
         Self {
             name,
             info,

@@ -178,8 +178,11 @@ impl Listing {
 
     /// Whether each of `ids` is a readable snapshot of `source`. False if `ids` is empty.
     fn has_all(&self, source: &SourceId, ids: &[impl AsRef<str>]) -> bool {
-        let is_listed = |id: &str| self.find(id).is_some_and(|snapshot| snapshot.source == *source);
-        !ids.is_empty() && ids.iter().all(|id| is_listed(id.as_ref()))
+        !ids.is_empty()
+            && ids.iter().all(|id| {
+                self.find(id.as_ref())
+                    .is_some_and(|snapshot| snapshot.source == *source)
+            })
     }
 
     /// The readable snapshot with this id.
@@ -273,18 +276,23 @@ pub trait Repository: Send {
     ///
     /// # Errors
     /// [`ErrorClass::Unreachable`] or [`ErrorClass::Damaged`] if any part cannot be listed,
-    /// [`ErrorClass::Replaced`] if the unique id
-    /// changed.
+    /// [`ErrorClass::Replaced`] if the unique id changed.
     fn list(&self) -> Result<Listing, EngineError>;
 
     /// Like [`Repository::list`], but may omit the snapshots of other sources. Only a Restic snapshot's own file names
     /// its source, so Restic omits only what [`Repository::list_before_backup`] omitted.
+    ///
+    /// # Errors
+    /// As for [`Repository::list`].
     fn list_source(&self, _source: &SourceId) -> Result<Listing, EngineError> {
         self.list()
     }
 
     /// Like [`Repository::list_source`], but may return only the snapshots `ids` if all of them are readable and belong
     /// to `source`.
+    ///
+    /// # Errors
+    /// As for [`Repository::list`].
     fn list_including(&self, source: &SourceId, _ids: &[&str]) -> Result<Listing, EngineError> {
         self.list_source(source)
     }
@@ -292,6 +300,9 @@ pub trait Repository: Send {
     /// Like [`Repository::list_source`], directly before a [`Repository::back_up`] of only that source. The engine may
     /// prepare that backup at the same time, without writing. If all `known` snapshots exist, it may omit the others that
     /// precede the backup's first attempt.
+    ///
+    /// # Errors
+    /// As for [`Repository::list`].
     fn list_before_backup(
         &mut self,
         source: &SourceId,
@@ -302,6 +313,9 @@ pub trait Repository: Send {
 
     /// Like [`Repository::list_source`], directly after a [`Repository::back_up`] of only that source. The engine may
     /// return the listing that confirmed the last snapshot.
+    ///
+    /// # Errors
+    /// As for [`Repository::list`].
     fn list_after_backup(&mut self, source: &SourceId) -> Result<Listing, EngineError> {
         self.list_source(source)
     }
@@ -343,6 +357,7 @@ pub trait Repository: Send {
             let survey = survey::Survey::of(&request.read_from, &request.options, EngineKind::Restic);
             prepare(request, survey);
         }
+
         self.back_up(&requests, taken)
     }
 
@@ -350,8 +365,10 @@ pub trait Repository: Send {
     /// a block volume also adds the volume's size to the total.
     fn track_backups(&mut self, _counter: ProgressCounter) {}
 
-    /// Deletes snapshots, ignoring absent and duplicate ids. Confirm with [`Repository::list`]: success is not
-    /// proof, and after an error any subset may be gone.
+    /// Deletes snapshots, ignoring absent and duplicate ids. Success is not proof, so confirm with [`Repository::list`].
+    ///
+    /// # Errors
+    /// If an id is malformed, or the repository is locked, replaced or unwritable. Any subset may be gone.
     fn delete(&self, ids: &[String]) -> Result<(), EngineError>;
 
     /// Adds or removes Holdfast's pin, leaving other pins alone. Changing a pin gives the snapshot a new ID. After a
@@ -391,8 +408,10 @@ pub trait Repository: Send {
         meter: &ProgressCounter,
     ) -> Result<Restored, EngineError> {
         let listing = self.list()?;
-        let missing = || EngineError::not_restored(format!("there is no readable backup `{id}`"));
-        let snapshot = listing.find(id).ok_or_else(missing)?;
+        let snapshot = listing
+            .find(id)
+            .ok_or_else(|| EngineError::not_restored(format!("there is no readable backup `{id}`")))?;
+
         self.plan_restore(snapshot, to, options, meter)?
             .execute(&|| Ok(()))
     }
@@ -463,18 +482,30 @@ pub trait Repository: Send {
     fn reclaim(&mut self, effort: Effort, maintainer: Option<&str>) -> Result<Reclaimed, EngineError>;
 
     /// The maintenance owner, or `None` if the format records none.
+    ///
+    /// # Errors
+    /// If the repository cannot be read.
     fn maintainer(&self) -> Result<Option<Maintainer>, EngineError>;
 
     /// Overwrites the maintenance owner. Does nothing if the format records none.
+    ///
+    /// # Errors
+    /// If the name is invalid, the repository cannot be written, or another client sets the owner at the same time.
     fn set_maintainer(&mut self, name: &str) -> Result<(), EngineError>;
 
     /// Applies the engine's configured repository parameters where they differ.
+    ///
+    /// # Errors
+    /// If the repository cannot be written, or a parameter is rejected or has no effect.
     fn apply_parameters(&self) -> Result<(), EngineError> {
         Ok(())
     }
 
     /// Locks all data for the configured retention period from now, and returns the end of that period. `None` if
-    /// no object locks are configured. After an error or timeout, only some locks may have been extended.
+    /// no object locks are configured.
+    ///
+    /// # Errors
+    /// If the storage fails or rejects a lock, or the timeout passes. Some locks may have been extended.
     fn extend_locks(&self, _timeout: std::time::Duration) -> Result<Option<Timestamp>, EngineError> {
         Ok(None)
     }
@@ -483,9 +514,8 @@ pub trait Repository: Send {
     /// older ones. Always empty for Restic.
     ///
     /// # Errors
-    /// Also fails if no such source was found but some sources could not be checked.
-    fn expiring(&self, sources: &[SourceId]) -> Result<Vec<SourceId>, EngineError> {
-        let _ = sources;
+    /// If the policies cannot be read, or if no such source was found but some sources could not be checked.
+    fn expiring(&self, _sources: &[SourceId]) -> Result<Vec<SourceId>, EngineError> {
         Ok(Vec::new())
     }
 
@@ -495,6 +525,9 @@ pub trait Repository: Send {
     }
 
     /// The number of active index blobs, each of which a new client has to download. `None` for Restic.
+    ///
+    /// # Errors
+    /// If the indexes cannot be listed.
     fn index_blobs(&self) -> Result<Option<u64>, EngineError> {
         Ok(None)
     }
@@ -511,6 +544,9 @@ pub trait Repository: Send {
     }
 
     /// Bytes that the repository occupies in storage.
+    ///
+    /// # Errors
+    /// If the storage cannot be listed.
     fn stored_bytes(&self) -> Result<u64, EngineError>;
 }
 
@@ -528,6 +564,7 @@ pub fn init_thread_pool() {
         .num_threads(threads)
         // The panic message is already on stderr, and callers detect the unfinished work.
         .panic_handler(|_| eprintln!("a worker thread of the engine panicked"));
+
     if pool.build_global().is_err() {
         eprintln!("cannot resize the engine's thread pool: it is already running");
     }

@@ -29,9 +29,12 @@ pub(crate) fn check(request: &BackupRequest, separator: char) -> Result<(), Engi
             format!("the source path `{displayed}` is not absolute and normalized"),
         ));
     }
-    let reserved =
-        |key: &&String| (key.starts_with(TAG_PREFIX) && *key != TAG_SAMPLE) || key.contains(separator);
-    if let Some(tag) = request.tags.keys().find(reserved) {
+
+    if let Some(tag) = request
+        .tags
+        .keys()
+        .find(|key| is_reserved_tag(key) || key.contains(separator))
+    {
         return Err(rejected(
             request,
             format!("the tag `{tag}` begins with `{TAG_PREFIX}` or contains `{separator}`"),
@@ -40,12 +43,18 @@ pub(crate) fn check(request: &BackupRequest, separator: char) -> Result<(), Engi
     Ok(())
 }
 
+/// The mover itself adds [`TAG_SAMPLE`] to a request's tags.
+fn is_reserved_tag(key: &str) -> bool {
+    key.starts_with(TAG_PREFIX) && key != TAG_SAMPLE
+}
+
 /// Escapes the braces of an ignore rule. `.gitignore` syntax and kopia take them literally, but the `ignore` crate
 /// expands `{a,b}`.
 pub(crate) fn escape_braces(rule: &str) -> String {
     let mut escaped = String::new();
     let mut in_class = false;
     let mut characters = rule.chars();
+
     while let Some(character) = characters.next() {
         if matches!(character, '{' | '}') && !in_class {
             escaped.push('\\');

@@ -44,6 +44,15 @@ pub trait RestorePlan {
     fn execute(self: Box<Self>, on_resumable: OnResumable<'_>) -> Result<Restored, EngineError>;
 }
 
+/// What the entries that a restore writes into a directory amount to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Coverage {
+    /// They are known to be the top level of one volume.
+    Volume,
+    /// A selected path, a single file, several paths, or a snapshot whose layout is ambiguous.
+    Partial,
+}
+
 /// How files are written.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RestoreOptions {
@@ -88,11 +97,13 @@ impl RestoreOptions {
         if self.attempt == Attempt::Single {
             return Ok(());
         }
+
         let Ok(directory) = fs::File::open(to) else {
             // The restored mode of the directory can exclude the Job's user, and `sync` needs no open file.
             rustix::fs::sync();
             return Ok(());
         };
+
         match rustix::fs::syncfs(directory) {
             Ok(()) | Err(rustix::io::Errno::NOSYS) => Ok(()),
             Err(cause) => Err(EngineError::target(to, io::Error::from(cause))),
@@ -108,6 +119,7 @@ impl RestoreOptions {
         if self.attempt != Attempt::First {
             return Ok(());
         }
+
         if self.existing == Existing::Replace {
             self.sync(to)?;
         }
@@ -115,10 +127,11 @@ impl RestoreOptions {
     }
 
     /// Rejects `delete_extra` unless the restore reproduces a whole volume.
-    pub(crate) fn check_deletion(&self, is_volume: bool) -> Result<(), EngineError> {
-        if !self.delete_extra || (is_volume && !self.ignore_errors) {
+    pub(crate) fn check_deletion(&self, coverage: Coverage) -> Result<(), EngineError> {
+        if !self.delete_extra || (coverage == Coverage::Volume && !self.ignore_errors) {
             return Ok(());
         }
+
         let why = if self.ignore_errors {
             "with spec.options.ignoreErrors, the target may hold the only intact copy of a file"
         } else {

@@ -21,6 +21,7 @@ const MIN_BYTES: u64 = 128 << 10;
 const MAX_BYTES: u64 = 32 << 20;
 /// The most files in a sample, which keeps the snapshot's tag short.
 const MAX_FILES: usize = 8;
+const READ_BUFFER_BYTES: usize = 256 << 10;
 
 /// A file that may be sampled. The order of the fields gives redo logs and then newer files priority.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -72,17 +73,7 @@ impl Candidates {
             if !file.is_redo_log {
                 budget = budget.checked_sub(file.bytes)?;
             }
-            let (seconds, nanoseconds) = file.modified;
-            let path = file.path.strip_prefix(root).ok()?.display();
-            let metadata = format!("{seconds} {nanoseconds} {} {path}", file.bytes);
-            // The application may have put a symlink or a named pipe in its place.
-            let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK;
-            let opened = File::from(rustix::fs::open(&file.path, flags, Mode::empty()).ok()?);
-            Some(SampledFile {
-                metadata: checksum(metadata.as_bytes()).ok()?,
-                contents: checksum(opened.take(file.bytes)).ok()?,
-                file,
-            })
+            SampledFile::read(file, root)
         });
         Sample(files.collect())
     }
@@ -95,6 +86,24 @@ struct SampledFile {
     metadata: String,
     /// The checksum of the contents.
     contents: String,
+}
+
+impl SampledFile {
+    fn read(file: Candidate, root: &Path) -> Option<Self> {
+        let (seconds, nanoseconds) = file.modified;
+        let path = file.path.strip_prefix(root).ok()?.display();
+        let metadata = format!("{seconds} {nanoseconds} {} {path}", file.bytes);
+
+        // The application may have put a symlink or a named pipe in its place.
+        let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK;
+        let opened = File::from(rustix::fs::open(&file.path, flags, Mode::empty()).ok()?);
+
+        Some(Self {
+            metadata: checksum(metadata.as_bytes()).ok()?,
+            contents: checksum(opened.take(file.bytes)).ok()?,
+            file,
+        })
+    }
 }
 
 /// The checksums of a few files of a source.
@@ -130,12 +139,13 @@ impl Sample {
 
 /// The first 64 bits of the SHA-256 digest, in hexadecimal.
 fn checksum(data: impl io::Read) -> io::Result<String> {
-    let mut reader = BufReader::with_capacity(1 << 18, data);
+    let mut reader = BufReader::with_capacity(READ_BUFFER_BYTES, data);
     let mut hasher = Sha256::new();
     while !reader.fill_buf()?.is_empty() {
         hasher.update(reader.buffer());
         reader.consume(reader.buffer().len());
     }
+
     Ok(hasher.finalize()[..8]
         .iter()
         .map(|byte| format!("{byte:02x}"))

@@ -41,6 +41,7 @@ impl Savings {
         // The application may have put a symlink or a named pipe in its place.
         let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK;
         let opened = rustix::fs::open(path, flags, Mode::empty()).ok()?;
+
         let mut holes = 0;
         let mut filled_by_restic = 0;
         let mut offset = 0;
@@ -53,6 +54,7 @@ impl Savings {
             holes += offset - hole;
             filled_by_restic += RESTIC_HOLE_MARGIN.min(offset - hole);
         }
+
         let holes = saved.min(holes);
         let compressed = saved - holes;
         Some(match engine {

@@ -45,6 +45,7 @@ impl Selection {
             }
             parsed.push(relative);
         }
+
         Ok(Self(parsed))
     }
 
@@ -81,6 +82,7 @@ impl Selection {
                  root and cannot contain wildcards",
             ));
         }
+
         let mut selected = Vec::new();
         let mut new_parents = Vec::new();
         // Parents sort before their contents, so a symlink is found before it could be followed.
@@ -88,22 +90,28 @@ impl Selection {
             if path.ancestors().skip(1).any(|parent| self.contains(parent)) {
                 continue;
             }
-            let exists = exists_as(to, &path, entry.is_directory())?;
-            match (self.contains(&path), exists, options.existing) {
-                (false, false, _) => new_parents.push((to.join(path), entry)),
-                // An earlier attempt has created the parent.
-                (false, true, _) if options.attempt.is_resumed() => new_parents.push((to.join(path), entry)),
-                (false, true, _) => {}
-                (true, true, Existing::Reject) => {
+
+            let exists = exists_as(to, &path, &entry)?;
+            if !self.contains(&path) {
+                // In a resumed restore, an earlier attempt has created the parent.
+                if !exists || options.attempt.is_resumed() {
+                    new_parents.push((to.join(path), entry));
+                }
+                continue;
+            }
+
+            match options.existing {
+                Existing::Reject if exists => {
                     return Err(rejected(
                         &path,
                         "exists in the target; set spec.options.overwriteFiles or skipExisting",
                     ));
                 }
-                (true, true, Existing::Keep) if !entry.is_directory() => {}
-                (true, ..) => selected.push((path, entry)),
+                Existing::Keep if exists && !entry.is_directory() => {}
+                Existing::Reject | Existing::Keep | Existing::Replace => selected.push((path, entry)),
             }
         }
+
         Ok(SelectedEntries {
             selected,
             new_parents,
@@ -130,6 +138,7 @@ impl<E: Selectable> SelectedEntries<E> {
     ) -> Result<Restored, EngineError> {
         // A resumable restore of selected paths finds none of them in the target, so it has nothing to prepare.
         options.become_resumable(to, on_resumable)?;
+
         let mut total = Restored {
             mismatches: Some(Vec::new()),
             ..Restored::default()
@@ -140,6 +149,7 @@ impl<E: Selectable> SelectedEntries<E> {
             fs::create_dir_all(&parent).map_err(|cause| EngineError::target(&parent, cause))?;
             total.merge(restore(path, entry)?);
         }
+
         for (directory, entry) in self.new_parents.iter().rev() {
             set_access(directory, entry, options);
         }
@@ -148,7 +158,10 @@ impl<E: Selectable> SelectedEntries<E> {
 }
 
 /// Keeps a read-only directory writable until dropped. Parents of selected paths are not restored, so they keep their mode.
-pub(crate) struct Writable<'a>(&'a Path, fs::Permissions);
+pub(crate) struct Writable<'a> {
+    directory: &'a Path,
+    original: fs::Permissions,
+}
 
 impl<'a> Writable<'a> {
     /// Applies to `directory`, or to its nearest existing ancestor. `None` if that is already writable.
@@ -157,20 +170,23 @@ impl<'a> Writable<'a> {
             .ancestors()
             .find_map(|path| Some((path, path.symlink_metadata().ok()?)))?;
         make_writable(path);
-        (found.mode() & 0o200 == 0).then(|| Self(path, found.permissions()))
+        (found.mode() & 0o200 == 0).then(|| Self {
+            directory: path,
+            original: found.permissions(),
+        })
     }
 }
 
 impl Drop for Writable<'_> {
     fn drop(&mut self) {
-        let _ = fs::set_permissions(self.0, self.1.clone());
+        let _ = fs::set_permissions(self.directory, self.original.clone());
     }
 }
 
 /// Whether `path` exists in the target. Fails if only one of it and the snapshot's entry is a directory.
-fn exists_as(to: &Path, path: &Path, is_directory: bool) -> Result<bool, EngineError> {
+fn exists_as(to: &Path, path: &Path, entry: &impl Selectable) -> Result<bool, EngineError> {
     match fs::symlink_metadata(to.join(path)) {
-        Ok(found) if found.is_dir() == is_directory => Ok(true),
+        Ok(found) if found.is_dir() == entry.is_directory() => Ok(true),
         Ok(found) if found.is_symlink() => Err(rejected(path, "is a symlink in the target")),
         Ok(_) => Err(rejected(path, "has different types in the backup and the target")),
         Err(cause) if cause.kind() == io::ErrorKind::NotFound => Ok(false),

@@ -16,6 +16,8 @@ use std::path::Path;
 
 /// The unit of allocation, in bytes, of common filesystems. Network filesystems report their transfer size instead.
 pub const BLOCK: u64 = 4096;
+/// The unit of `st_blocks`, in bytes.
+const STAT_BLOCK: u64 = 512;
 
 /// The bytes that a file of `size` bytes occupies if it has no holes.
 #[must_use]
@@ -26,7 +28,7 @@ pub fn dense_size(size: u64) -> u64 {
 /// The bytes that an existing file occupies.
 #[must_use]
 pub fn allocated(file: &Metadata) -> u64 {
-    file.blocks().saturating_mul(512)
+    file.blocks().saturating_mul(STAT_BLOCK)
 }
 
 /// Counts the entries of each owner and group.
@@ -47,8 +49,10 @@ impl Owners {
     pub fn most_common(&self) -> Vec<BackupUser> {
         let mut all: Vec<_> = self.0.iter().collect();
         all.sort_by_key(|(_, count)| Reverse(**count));
+
         let mut seen = BTreeSet::new();
         let (users, groups): (Vec<_>, Vec<_>) = all.into_iter().partition(|((uid, _), _)| seen.insert(*uid));
+
         let owners = users
             .into_iter()
             .chain(groups)
@@ -80,6 +84,7 @@ impl Survey {
         ignore.extend(SYSTEM_DIRECTORIES.map(|name| format!("/{name}")));
         let mut root = Directory::root(root);
         root.add_rules(&ignore, &[]);
+
         let is_kopia = engine == EngineKind::Kopia;
         let skips_caches = options.ignore_cache_dirs.unwrap_or(is_kopia);
         let ignore_files = if is_kopia {
@@ -87,6 +92,7 @@ impl Survey {
         } else {
             Vec::new()
         };
+
         let mut survey = Self::default();
         // One level at a time, because recursion could overflow the stack.
         let mut level = vec![root];
@@ -110,6 +116,7 @@ impl Survey {
         engine: EngineKind,
     ) -> (Self, Vec<Directory>) {
         directory.add_rules(&[], ignore_files);
+
         let mut survey = Self::default();
         let mut subdirectories = Vec::new();
         for entry in fs::read_dir(&directory.path).into_iter().flatten().flatten() {
@@ -118,6 +125,7 @@ impl Survey {
             if directory.ignores(&path, found.is_dir()) {
                 continue;
             }
+
             survey.add(&path, &found, engine);
             if found.is_dir() {
                 subdirectories.push(directory.child(path));
@@ -132,6 +140,7 @@ impl Survey {
         if found.is_dir() || found.is_file() {
             self.owners.add(found.uid(), found.gid(), found.is_dir());
         }
+
         if found.is_file() {
             self.candidates.add(path, found);
             self.bytes = self.bytes.saturating_add(found.len());

@@ -50,7 +50,7 @@ const OTHER_ERRORS: &[&str] = &[
 /// Whether `text` reports rejected credentials. Matches inside a path or file name do not count.
 pub(crate) fn is_auth_error(text: &str) -> bool {
     let text = text.to_lowercase();
-    let is_name_char = |c: char| c.is_alphanumeric() || matches!(c, '/' | '\\' | '-' | '_');
+
     // kopia's WebDAV client ends its errors with the bare HTTP status.
     if text
         .lines()
@@ -58,21 +58,31 @@ pub(crate) fn is_auth_error(text: &str) -> bool {
     {
         return true;
     }
+
     let known = [
         UNKNOWN_ACCESS_KEY,
         WRONG_SECRET_KEY,
         UNKNOWN_SSH_KEY,
         OTHER_ERRORS,
     ];
-    known.into_iter().flatten().any(|&pattern| {
-        text.match_indices(pattern).any(|(at, _)| {
-            let before = &text[..at];
-            let after = &text[at + pattern.len()..];
-            // A dot may end the sentence or start a file extension.
-            let after = after.strip_prefix('.').unwrap_or(after);
-            !before.ends_with(|c| is_name_char(c) || c == '.') && !after.starts_with(is_name_char)
-        })
+    known
+        .into_iter()
+        .flatten()
+        .any(|pattern| contains_outside_names(&text, pattern))
+}
+
+fn contains_outside_names(text: &str, pattern: &str) -> bool {
+    text.match_indices(pattern).any(|(at, _)| {
+        let before = &text[..at];
+        let after = &text[at + pattern.len()..];
+        // A dot may end the sentence or start a file extension.
+        let after = after.strip_prefix('.').unwrap_or(after);
+        !before.ends_with(|c| is_name_char(c) || c == '.') && !after.starts_with(is_name_char)
     })
+}
+
+fn is_name_char(c: char) -> bool {
+    c.is_alphanumeric() || matches!(c, '/' | '\\' | '-' | '_')
 }
 
 #[cfg(test)]

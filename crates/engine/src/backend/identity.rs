@@ -2,11 +2,12 @@
 //!
 //! kopia and `object_store` each exchange the token and renew the keys before they expire.
 
-use super::auth;
+use super::{Error, auth};
 use crate::{EngineError, ErrorClass};
 use object_store::RetryConfig;
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Key, AwsCredentialProvider};
 use std::env;
+use std::fmt::Display;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -54,7 +55,7 @@ pub(super) fn token_directories() -> Vec<PathBuf> {
 
 /// A source of keys that ignores the bucket's TLS options. Fails if the pod has no identity, because both clients
 /// would then use the role of the node.
-pub(super) fn provider() -> Result<AwsCredentialProvider, String> {
+pub(super) fn provider() -> Result<AwsCredentialProvider, Error> {
     let settings = MECHANISMS
         .into_iter()
         .find_map(|[(a, first), (b, second)]| Some([(first, variable(a)?), (second, variable(b)?)]))
@@ -64,6 +65,7 @@ pub(super) fn provider() -> Result<AwsCredentialProvider, String> {
         Some(region) => format!("https://sts.{region}.amazonaws.com"),
         None => "https://sts.amazonaws.com".to_owned(),
     };
+
     let mut builder = AmazonS3Builder::new()
         .with_bucket_name("unused")
         .with_config(Key::StsEndpoint, sts)
@@ -75,22 +77,25 @@ pub(super) fn provider() -> Result<AwsCredentialProvider, String> {
     for (key, value) in settings {
         builder = builder.with_config(key, value);
     }
-    let store = builder.build().map_err(|cause| cause.to_string())?;
+
+    let store = builder.build()?;
     Ok(store.credentials().clone())
+}
+
+fn failed(class: ErrorClass, why: impl Display) -> EngineError {
+    let advice = "Check that the ServiceAccount in auth.workloadIdentity is bound to an IAM role that trusts \
+        it, and that the pod can reach AWS STS";
+    EngineError::new(class, "cannot obtain S3 keys with workload identity", why, advice)
 }
 
 /// Exchanges the token once to report any failure, which kopia hides by sending anonymous requests.
 pub(super) fn check() -> Result<(), EngineError> {
-    let failed = |class, why: String| {
-        let advice = "Check that the ServiceAccount in auth.workloadIdentity is bound to an IAM role that trusts \
-            it, and that the pod can reach AWS STS";
-        EngineError::new(class, "cannot obtain S3 keys with workload identity", why, advice)
-    };
     let provider = provider().map_err(|why| failed(ErrorClass::CredentialsRefused, why))?;
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
-        .map_err(|cause| failed(ErrorClass::Failed, cause.to_string()))?;
+        .map_err(|cause| failed(ErrorClass::Failed, cause))?;
+
     match runtime
         .block_on(provider.get_credential())
         .map_err(|cause| cause.to_string())

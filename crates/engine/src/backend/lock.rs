@@ -12,8 +12,10 @@ pub(crate) fn creation(context: &str, at: &Path) -> Result<File, EngineError> {
         let advice = "Check that the volume is mounted and writable for the Job's user";
         EngineError::new(ErrorClass::Unreachable, context, cause, advice)
     };
+
     fs::create_dir_all(at).map_err(unwritable)?;
     let lock = File::open(at).map_err(unwritable)?;
+
     match lock.try_lock() {
         Ok(()) | Err(TryLockError::Error(_)) => Ok(lock),
         Err(TryLockError::WouldBlock) => Err(EngineError::new(

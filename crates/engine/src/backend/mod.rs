@@ -217,6 +217,7 @@ impl MountedFiles<'_> {
             Err(cause) if cause.kind() == io::ErrorKind::NotFound => return Ok(None),
             Err(cause) => return Err(self.invalid(name, &cause.kind().to_string())),
         };
+
         let text = String::from_utf8(bytes).map_err(|_| self.invalid(name, "the value is not UTF-8"))?;
         match text.trim_end_matches(['\n', '\r']) {
             "" => Err(self.invalid(name, "the value is empty")),

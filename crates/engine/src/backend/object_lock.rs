@@ -41,6 +41,7 @@ pub(super) fn extend(
     let all = stream::iter(names)
         .map(Ok)
         .try_for_each_concurrent(PARALLEL_REQUESTS, |name| client.lock_with_retries(name));
+
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
@@ -65,6 +66,7 @@ impl Client<'_> {
             }
             tokio::time::sleep(Duration::from_secs(attempt)).await;
         }
+
         self.lock(name)
             .await
             .map_err(|error| format!("{error} for {name}").into())
@@ -80,6 +82,7 @@ impl Client<'_> {
         let Err(error) = self.send("PUT", name, body).await else {
             return Ok(());
         };
+
         // The server rejects the request if the object already has a longer lock.
         let current = self.send("GET", name, String::new()).await.unwrap_or_default();
         let is_as_strict = current
@@ -95,6 +98,7 @@ impl Client<'_> {
     async fn send(&self, method: &str, name: &str, body: String) -> Result<Response, Error> {
         let path = format!("{}/{}{name}", self.bucket.access.name, self.bucket.access.prefix);
         let path = utf8_percent_encode(&path, ENCODED);
+
         let checksum = (!body.is_empty()).then(|| BASE64_STANDARD.encode(Sha256::digest(&body)));
         let mut request = HttpRequest::new(body.into());
         *request.method_mut() = method.parse()?;
@@ -108,13 +112,16 @@ impl Client<'_> {
                 .headers_mut()
                 .insert("x-amz-sdk-checksum-algorithm", "SHA256".parse()?);
         }
+
         let credential = self.credentials.get_credential().await?;
         AwsAuthorizer::new(&credential, "s3", self.bucket.signing_region())
             .try_authorize(&mut request, None)?;
+
         let response = self.http.execute(request).await?;
         let status = response.status();
         let body = response.into_body().bytes().await?;
         let document: Response = quick_xml::de::from_reader(&body[..]).unwrap_or_default();
+
         if status.is_success() {
             return Ok(document);
         }

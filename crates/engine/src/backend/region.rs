@@ -21,6 +21,7 @@ fn ask_with_timeout(bucket: &Bucket) -> Option<String> {
         .build()
         .ok()?;
     let found = runtime.block_on(async { tokio::time::timeout(TIMEOUT, ask(bucket)).await });
+
     // Dropping the runtime would wait for a DNS query that hangs.
     runtime.shutdown_background();
     found.ok()?.ok()?
@@ -29,12 +30,14 @@ fn ask_with_timeout(bucket: &Bucket) -> Option<String> {
 async fn ask(bucket: &Bucket) -> Result<Option<String>, Error> {
     let http = ReqwestConnector::default().connect(&bucket.client_options()?)?;
     let credential = bucket.credentials()?.get_credential().await?;
+
     // GetBucketLocation needs its own permission. AWS names the region in every response to HeadBucket.
     for (method, query) in [("GET", "?location="), ("HEAD", "")] {
         let mut request = HttpRequest::new(HttpRequestBody::empty());
         *request.method_mut() = method.parse()?;
         *request.uri_mut() = format!("{}/{}{query}", bucket.url(), bucket.access.name).parse()?;
         AwsAuthorizer::new(&credential, "s3", bucket.signing_region()).try_authorize(&mut request, None)?;
+
         let (head, body) = http.execute(request).await?.into_parts();
         let header = head
             .headers
@@ -66,6 +69,7 @@ fn named_region(header: Option<&str>, body: &[u8]) -> Option<String> {
         Ok(Document::LocationConstraint(region) | Document::Error { region }) => region,
         Err(_) => header?.to_owned(),
     };
+
     // The region becomes a part of a header and, on AWS, of a host name.
     let is_valid = region
         .chars()

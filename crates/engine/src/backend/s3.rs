@@ -1,6 +1,6 @@
 //! The S3 backend: its credentials, kopia's arguments for it, and its client.
 
-use super::{KopiaStorage, MountedFiles, identity, path_flag, region};
+use super::{Error, KopiaStorage, MountedFiles, identity, path_flag, region};
 use crate::{EngineError, Password};
 use holdfast_protocol::BACKEND_CA;
 use holdfast_protocol::backend::BucketAccess;
@@ -44,22 +44,27 @@ const RETRY_PERIOD: Duration = Duration::from_secs(10 * 60);
 
 impl Bucket {
     pub(super) fn load(access: &BucketAccess, files: &MountedFiles<'_>) -> Result<Self, EngineError> {
+        let ca_bundle = if access.private_ca {
+            Some(files.required(BACKEND_CA)?)
+        } else {
+            None
+        };
+
+        let keys = if access.workload_identity {
+            identity::check()?;
+            None
+        } else {
+            Some(S3Credentials {
+                id: files.required(KEY_ID)?,
+                secret: Password::new(files.required(SECRET_KEY)?),
+                session: files.optional(SESSION_TOKEN)?.map(Password::new),
+            })
+        };
+
         Ok(Self {
             access: access.clone(),
-            ca_bundle: access
-                .private_ca
-                .then(|| files.required(BACKEND_CA))
-                .transpose()?,
-            keys: if access.workload_identity {
-                identity::check()?;
-                None
-            } else {
-                Some(S3Credentials {
-                    id: files.required(KEY_ID)?,
-                    secret: Password::new(files.required(SECRET_KEY)?),
-                    session: files.optional(SESSION_TOKEN)?.map(Password::new),
-                })
-            },
+            ca_bundle,
+            keys,
         })
     }
 
@@ -75,6 +80,7 @@ impl Bucket {
             point_in_time,
             workload_identity: _,
         } = &self.access;
+
         let flags = [
             Some("s3".to_owned()),
             Some(format!("--bucket={name}")),
@@ -86,11 +92,13 @@ impl Bucket {
             point_in_time.map(|time| format!("--point-in-time={time}")),
         ];
         let mut arguments: Vec<OsString> = flags.into_iter().flatten().map(Into::into).collect();
+
         if let Some(pem) = &self.ca_bundle {
             let file = home.join(BACKEND_CA);
             fs::write(&file, pem)?;
             arguments.push(path_flag("--root-ca-pem-path=", &file));
         }
+
         let Some(keys) = &self.keys else {
             // kopia requires both flags, and looks for an identity if they are empty.
             arguments.extend(["--access-key=", "--secret-access-key="].map(OsString::from));
@@ -101,6 +109,7 @@ impl Bucket {
                 files: identity::token_directories(),
             });
         };
+
         let mut secrets = vec![(SECRET_KEY, keys.secret.clone())];
         secrets.extend(keys.session.clone().map(|token| (SESSION_TOKEN, token)));
         Ok(KopiaStorage {
@@ -132,7 +141,7 @@ impl Bucket {
         }
     }
 
-    pub(super) fn credentials(&self) -> Result<AwsCredentialProvider, String> {
+    pub(super) fn credentials(&self) -> Result<AwsCredentialProvider, Error> {
         let Some(keys) = &self.keys else {
             return identity::provider();
         };
@@ -143,7 +152,7 @@ impl Bucket {
         })))
     }
 
-    pub(super) fn store(&self) -> Result<AmazonS3, String> {
+    pub(super) fn store(&self) -> Result<AmazonS3, Error> {
         let options = self.client_options()?;
         let builder = AmazonS3Builder::new()
             .with_bucket_name(&self.access.name)
@@ -157,22 +166,24 @@ impl Bucket {
                 retry_timeout: RETRY_PERIOD,
                 ..RetryConfig::default()
             });
-        builder.build().map_err(|cause| cause.to_string())
+        Ok(builder.build()?)
     }
 
     /// The key of any object under the exact prefix, other than the prefix's own directory marker.
-    pub(super) fn any_key(&self) -> Result<Option<String>, Box<dyn std::error::Error>> {
+    pub(super) fn any_key(&self) -> Result<Option<String>, Error> {
         let store = self.store()?;
         let mut page_token = None;
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()?;
+
         loop {
             let options = PaginatedListOptions {
                 page_token,
                 ..PaginatedListOptions::default()
             };
             let page = runtime.block_on(store.list_paginated(Some(&self.access.prefix), options))?;
+
             let mut objects = page.result.objects.into_iter();
             let found = objects
                 .find(|o| o.size > 0 || o.location.as_ref() != self.access.prefix.trim_end_matches('/'));
@@ -183,7 +194,7 @@ impl Bucket {
         }
     }
 
-    pub(super) fn client_options(&self) -> Result<ClientOptions, String> {
+    pub(super) fn client_options(&self) -> Result<ClientOptions, Error> {
         let options = ClientOptions::new()
             .with_allow_http(self.access.disable_tls)
             .with_allow_invalid_certificates(self.access.insecure_skip_verify)
@@ -193,11 +204,13 @@ impl Bucket {
         let Some(pem) = &self.ca_bundle else {
             return Ok(options);
         };
+
         let certificates = Certificate::from_pem_bundle(pem.as_bytes())
             .map_err(|cause| format!("cannot parse the CA bundle: {cause}"))?;
         if certificates.is_empty() {
-            return Err("the CA bundle contains no certificate".to_owned());
+            return Err("the CA bundle contains no certificate".into());
         }
+
         Ok(certificates.into_iter().fold(
             options.with_no_system_certificates(true),
             ClientOptions::with_root_certificate,

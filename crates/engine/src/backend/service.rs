@@ -32,11 +32,13 @@ impl Service {
     ) -> Result<Self, EngineError> {
         const KEY: &str = "AZURE_STORAGE_KEY";
         const SAS: &str = "AZURE_STORAGE_SAS_TOKEN";
+
         let secret = match files.optional(SAS)? {
             // The Azure portal shows a leading question mark, which kopia would repeat.
             Some(token) => (SAS, Password::new(token.trim_start_matches('?'))),
             None => (KEY, Password::new(files.required(KEY)?)),
         };
+
         Ok(Self {
             description: format!("azure://{container}/{prefix} in account {account}"),
             prefix: prefix.to_owned(),
@@ -53,12 +55,14 @@ impl Service {
 
     pub(super) fn gcs(bucket: &str, prefix: &str, files: &MountedFiles<'_>) -> Result<Self, EngineError> {
         const KEY: &str = "KOPIA_GCS_CREDENTIALS";
+
         let key = files.required(KEY)?;
         // Other types of credential files can name programs to run.
         let parsed: serde_json::Value = serde_json::from_str(&key).unwrap_or_default();
         if parsed["type"] != "service_account" {
             return Err(files.invalid(KEY, "the value is not the JSON key of a service account"));
         }
+
         Ok(Self {
             description: format!("gs://{bucket}/{prefix}"),
             prefix: prefix.to_owned(),
@@ -103,6 +107,7 @@ impl Service {
     pub(super) fn web_dav(url: &str, files: &MountedFiles<'_>) -> Result<Self, EngineError> {
         const USERNAME: &str = "KOPIA_WEBDAV_USERNAME";
         const PASSWORD: &str = "KOPIA_WEBDAV_PASSWORD";
+
         // kopia percent-encodes the URL itself.
         let decoded = percent_decode_str(url).decode_utf8_lossy();
         Ok(Self {
@@ -127,6 +132,7 @@ impl Service {
             writeln!(file, "{}", contents.expose())?;
             arguments.push(path_flag(&format!("--{flag}="), &path));
         }
+
         Ok(KopiaStorage {
             arguments,
             environment: self.environment.clone(),

@@ -14,25 +14,27 @@ use std::thread;
 
 impl Connection {
     pub(super) fn snapshot_device(&self, request: &BackupRequest) -> Result<SnapshotInfo, EngineError> {
-        let context = "the backup failed".to_owned();
+        let context = "the backup failed";
         let device = Device::source(request)?;
         let size = device.size();
         if let Some(counter) = &self.backup_progress {
             counter.add_total(size);
         }
-        let result = self.stream_device(&context, request, device)?;
-        let created = self.created_snapshot(&context, request, &result)?;
-        let stored = super::output::parse::<super::Manifest>(&context, &result.stdout)?.size_bytes();
+
+        let result = self.stream_device(context, request, device)?;
+        let created = self.created_snapshot(context, request, &result)?;
+        let stored = super::output::parse::<super::Manifest>(context, &result.stdout)?.size_bytes();
         if stored == Some(size) {
             return Ok(created);
         }
+
         self.delete(&[created.id])?;
         let why = format!(
             "kopia stored {} of the volume's {size} bytes",
             stored.unwrap_or(0)
         );
         let advice = "No backup was saved. Check the source's policy with `kopia policy show`";
-        Err(EngineError::new(ErrorClass::Failed, &context, why, advice))
+        Err(EngineError::new(ErrorClass::Failed, context, why, advice))
     }
 
     fn stream_device(
@@ -45,6 +47,7 @@ impl Connection {
         let root = holdfast_protocol::source_dir(&request.cluster);
         let mut arguments = create_arguments(request, Path::new(&root), None);
         arguments.push(format!("--stdin-file={IMAGE}").into());
+
         let (input, pipe) =
             io::pipe().map_err(|cause| EngineError::new(ErrorClass::Failed, context, cause, "Try again"))?;
         let cancel = &AtomicBool::new(false);
@@ -55,7 +58,7 @@ impl Connection {
             // Ends the feeder if kopia has exited early.
             drop(input);
             match feeder.join() {
-                Ok(Err((cause, _pipe))) => Err(block::unreadable(request, &cause)),
+                Ok(Err(failure)) => Err(block::unreadable(request, &failure.cause)),
                 // The caller compares the sizes.
                 Ok(Ok(())) | Err(_) => result,
             }
@@ -63,14 +66,21 @@ impl Connection {
     }
 }
 
-/// Copies the device into the pipe and closes it. A read error returns the pipe, still open.
-fn feed(mut device: Device, mut pipe: PipeWriter) -> Result<(), (io::Error, PipeWriter)> {
+/// An error of the device.
+struct ReadFailure {
+    cause: io::Error,
+    /// Stays open, so that kopia does not take the data so far for the whole image.
+    _pipe: PipeWriter,
+}
+
+/// Copies the device into the pipe and closes it.
+fn feed(mut device: Device, mut pipe: PipeWriter) -> Result<(), ReadFailure> {
     let mut buffer = vec![0; CHUNK];
     loop {
         let length = match device.read(&mut buffer) {
             Ok(length) => length,
             Err(cause) if cause.kind() == io::ErrorKind::Interrupted => continue,
-            Err(cause) => return Err((cause, pipe)),
+            Err(cause) => return Err(ReadFailure { cause, _pipe: pipe }),
         };
         // A write fails only if kopia has exited, and its own error says why.
         if length == 0 || pipe.write_all(&buffer[..length]).is_err() {

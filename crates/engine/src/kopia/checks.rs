@@ -19,12 +19,14 @@ impl Connection {
     /// Implements [`Repository::list_before_backup`].
     pub(super) fn list_and_read_policy(&mut self, source: &SourceId) -> Result<Listing, EngineError> {
         self.require_repository()?;
+
         let session = &self.session;
         let (listing, current) = memory::join(
             || self.list_source(source),
             || is_unambiguous(source).then(|| policy::read(session, source)),
         );
         let listing = listing?;
+
         // After an error, the backup reads the policy again and reports the cause.
         let current = current.and_then(Result::ok);
         self.backup_reads = BackupReads {
@@ -47,6 +49,7 @@ impl Connection {
         let list = || self.list_snapshots(&context, &[source.as_str()]);
         let measure =
             || self.list_snapshots(&context, &[source.as_str(), "--storage-stats", "--max-results=2"]);
+
         // Measuring the added bytes walks this snapshot and the previous one.
         let (after, measured) = if before.is_some_and(|before| is_unchanged(created, before)) {
             (list(), Ok(Listing::default()))
@@ -58,6 +61,7 @@ impl Connection {
         };
         let after = after?;
         let measured = measured?;
+
         // The snapshot is not among the latest two if another client wrote the same source, or if clocks differ.
         let Some(mut info) = measured.find(id).or_else(|| after.find(id)).cloned() else {
             let why = "kopia created it, but the repository does not list it";
@@ -65,6 +69,7 @@ impl Connection {
                 "The backup is retried. Check whether another client deletes backups in this repository";
             return Err(EngineError::new(ErrorClass::Failed, &context, why, advice));
         };
+
         if is_unchanged(created, &after)
             && let Some(sizes) = &mut info.sizes
         {

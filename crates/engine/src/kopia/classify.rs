@@ -74,66 +74,85 @@ pub(super) const DAMAGE: [&str; 6] = [
     ": invalid blob offset or length",
 ];
 
+pub(super) fn contains_any(text: &str, patterns: &[&str]) -> bool {
+    patterns.iter().any(|pattern| text.contains(pattern))
+}
+
 pub(super) fn class(phase: CommandPhase, stderr: &str) -> ErrorClass {
-    let has = |pattern: &str| stderr.contains(pattern);
     // Checked first, because a restored file's name could match the patterns below.
-    if phase == CommandPhase::Restoring {
-        // kopia retries the id of a deleted snapshot as the id of a single file.
-        if has("error copying: copy file: ") && has("object not found") {
-            return ErrorClass::Failed;
-        }
-        let is_copying = has("restore error: ");
-        if is_copying && DAMAGE.into_iter().any(has) {
-            return ErrorClass::Damaged;
-        }
-        if WRITING.into_iter().any(has) || (is_copying && !SNAPSHOT_READ.into_iter().any(has)) {
-            return ErrorClass::TargetUnwritable;
-        }
-    }
-    // The list of snapshots is damaged, or a command that walks a snapshot met damage.
-    if (has("unable to load manifest contents") || has("unable to iterate snapshots"))
-        && DAMAGE.into_iter().any(has)
+    if phase == CommandPhase::Restoring
+        && let Some(class) = restore_class(stderr)
     {
+        return class;
+    }
+    if reports_damaged_metadata(stderr) {
         return ErrorClass::Damaged;
     }
-    if has("error loading index blob ") && has(": decrypt blob: ") {
-        return ErrorClass::Damaged;
-    }
-    let replaced = match phase {
-        CommandPhase::Connecting => None,
-        CommandPhase::Working | CommandPhase::BackingUp | CommandPhase::Restoring => {
-            Some(ErrorClass::Replaced)
-        }
-    };
-    if has("invalid repository password") {
-        return replaced.unwrap_or(ErrorClass::InvalidPassword);
-    }
-    if has("repository not initialized in the provided storage") {
-        // The format blob of an open repository is gone: the storage was unmounted or emptied.
-        return match phase {
-            CommandPhase::Connecting => ErrorClass::NotInitialized,
-            CommandPhase::Working | CommandPhase::BackingUp | CommandPhase::Restoring => {
-                ErrorClass::Unreachable
-            }
+
+    let is_connecting = phase == CommandPhase::Connecting;
+    if stderr.contains("invalid repository password") {
+        return if is_connecting {
+            ErrorClass::InvalidPassword
+        } else {
+            ErrorClass::Replaced
         };
     }
-    if phase == CommandPhase::BackingUp && SOURCE.into_iter().any(has) {
+    if stderr.contains("repository not initialized in the provided storage") {
+        // If the format blob of an open repository is gone, the storage was unmounted or emptied.
+        return if is_connecting {
+            ErrorClass::NotInitialized
+        } else {
+            ErrorClass::Unreachable
+        };
+    }
+
+    if phase == CommandPhase::BackingUp && contains_any(stderr, &SOURCE) {
         return ErrorClass::SourceUnreadable;
     }
-    let unwritable = WRITING.into_iter().any(has);
+    storage_class(stderr).unwrap_or(ErrorClass::Failed)
+}
+
+/// The class of an error that only a restore can have.
+fn restore_class(stderr: &str) -> Option<ErrorClass> {
+    // kopia retries the id of a deleted snapshot as the id of a single file.
+    if stderr.contains("error copying: copy file: ") && stderr.contains("object not found") {
+        return Some(ErrorClass::Failed);
+    }
+
+    let is_copying = stderr.contains("restore error: ");
+    if is_copying && contains_any(stderr, &DAMAGE) {
+        return Some(ErrorClass::Damaged);
+    }
+
+    let is_from_target =
+        contains_any(stderr, &WRITING) || (is_copying && !contains_any(stderr, &SNAPSHOT_READ));
+    is_from_target.then_some(ErrorClass::TargetUnwritable)
+}
+
+/// Whether the list of snapshots, a snapshot's directories or an index is damaged.
+fn reports_damaged_metadata(stderr: &str) -> bool {
+    let reads_snapshots = contains_any(
+        stderr,
+        &["unable to load manifest contents", "unable to iterate snapshots"],
+    );
+    let has_corrupt_index =
+        stderr.contains("error loading index blob ") && stderr.contains(": decrypt blob: ");
+    (reads_snapshots && contains_any(stderr, &DAMAGE)) || has_corrupt_index
+}
+
+/// The class of an error of the storage backend.
+fn storage_class(stderr: &str) -> Option<ErrorClass> {
     if auth::is_auth_error(stderr) {
-        return ErrorClass::CredentialsRefused;
+        return Some(ErrorClass::CredentialsRefused);
     }
     if diagnosis::of(ErrorClass::RepositoryFull, stderr).is_some() {
-        return ErrorClass::RepositoryFull;
+        return Some(ErrorClass::RepositoryFull);
     }
-    if unwritable
+
+    let is_unreachable = contains_any(stderr, &WRITING)
         || diagnosis::of(ErrorClass::Unreachable, stderr).is_some()
-        || STORAGE.iter().copied().any(has)
-    {
-        return ErrorClass::Unreachable;
-    }
-    ErrorClass::Failed
+        || contains_any(stderr, STORAGE);
+    is_unreachable.then_some(ErrorClass::Unreachable)
 }
 
 /// kopia's final error message without per-file lines, shortened to [`SUMMARY_LIMIT`] bytes.
@@ -145,6 +164,7 @@ pub(super) fn summary(stderr: &str) -> String {
         .filter(|line| !line.is_empty() && !is_file_error(line) && !line.starts_with("Snapshotting "))
         .filter(|line| !line.starts_with("-----"))
         .collect();
+
     // A stack trace follows the cause of a crash.
     if let Some(crash) = lines
         .iter()
@@ -152,6 +172,7 @@ pub(super) fn summary(stderr: &str) -> String {
     {
         return shortened(&format!("kopia crashed with {crash}"));
     }
+
     // The message may span lines: "encountered 2 errors:", or a server's response below the error.
     let response = lines
         .iter()
@@ -161,23 +182,29 @@ pub(super) fn summary(stderr: &str) -> String {
         .or_else(|| lines.iter().rposition(|line| line.ends_with(':')))
         .or_else(|| lines.iter().rposition(|line| is_error_chain(line)))
         .unwrap_or(lines.len().saturating_sub(1));
-    let is_body = |line: &str| line.trim_start_matches('\u{feff}').starts_with("<?xml");
+
     let message = lines
         .iter()
         .skip(begin)
         .copied()
-        .take_while(|line| !is_body(line));
+        .take_while(|line| !starts_xml_body(line));
     let mut text = message.collect::<Vec<_>>().join(" ");
+
     // kopia prints its SSH settings before the cause.
     if let Some(start) = text.find("&ssh.ClientConfig{")
         && let Some(length) = text[start..].find("}: ")
     {
         text.replace_range(start..start + length + "}: ".len(), "");
     }
+
     if text.is_empty() {
         return "kopia gave no reason".to_owned();
     }
     shortened(&text)
+}
+
+fn starts_xml_body(line: &str) -> bool {
+    line.trim_start_matches('\u{feff}').starts_with("<?xml")
 }
 
 /// Whether the line has the form of a Go error, `what failed: its cause`.
@@ -208,6 +235,7 @@ pub(super) fn failed(context: &str, phase: CommandPhase, result: &Output) -> Eng
         .flat_map(|line| [line, "\n"])
         .collect();
     let class = class(phase, &stderr);
+
     let is_host_key = class == ErrorClass::CredentialsRefused && stderr.contains("knownhosts: ");
     let remedy = if is_host_key {
         HOST_KEY_ADVICE

@@ -23,7 +23,7 @@ use std::os::unix::process::ExitStatusExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc::{RecvTimeoutError, channel};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::thread;
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
@@ -40,6 +40,12 @@ const STDERR_LIMIT: usize = 64 * 1024;
 /// Bytes of stderr kept for commands where every line matters.
 pub(super) const FULL_STDERR_LIMIT: usize = 8 * 1024 * 1024;
 
+/// Shorter secrets are not redacted, because replacing them would garble the error message.
+const MIN_SECRET_BYTES: usize = 4;
+
+const BINARY_ADVICE: &str =
+    "Set the Helm value image.mover to this Holdfast release's image, or set KOPIA_BIN to the kopia binary";
+
 const INHERITED: [&str; 10] = [
     "PATH",
     "TMPDIR",
@@ -53,34 +59,36 @@ const INHERITED: [&str; 10] = [
     "no_proxy",
 ];
 
+fn binary_missing(why: String) -> EngineError {
+    EngineError::new(ErrorClass::Failed, "cannot run kopia", why, BINARY_ADVICE)
+}
+
+fn home_unwritable(context: &str, cause: io::Error) -> EngineError {
+    let advice = "Check that the Job's pod has a writable temporary directory";
+    EngineError::new(ErrorClass::Failed, context, cause, advice)
+}
+
+/// The path of the kopia binary.
 pub(super) fn find() -> Result<PathBuf, EngineError> {
-    let missing = |why: String| {
-        EngineError::new(
-            ErrorClass::Failed,
-            "cannot run kopia",
-            why,
-            "Set the Helm value image.mover to this Holdfast release's image, or set KOPIA_BIN to the \
-             kopia binary",
-        )
-    };
     if let Some(configured) = env::var_os(BINARY_VARIABLE).filter(|name| !name.is_empty()) {
         let configured = PathBuf::from(configured);
         return if configured.is_file() {
             Ok(configured)
         } else {
-            Err(missing(format!(
+            Err(binary_missing(format!(
                 "{BINARY_VARIABLE} is not a file: {}",
                 configured.display()
             )))
         };
     }
+
     env::var_os("PATH")
         .and_then(|path| {
             env::split_paths(&path)
                 .map(|dir| dir.join("kopia"))
                 .find(|p| p.is_file())
         })
-        .ok_or_else(|| missing(format!("`kopia` is not in PATH and {BINARY_VARIABLE} is not set")))
+        .ok_or_else(|| binary_missing(format!("`kopia` is not in PATH and {BINARY_VARIABLE} is not set")))
 }
 
 /// Which connection a call uses.
@@ -196,6 +204,23 @@ impl<'a> Call<'a> {
         self
     }
 
+    /// Waits until the threads that read stdout and stderr have `finished`. Returns false if the call is over before that.
+    fn wait_for_readers(&self, finished: &Receiver<()>, kopia: &Child, started: Instant) -> bool {
+        let mut running_readers = 2;
+        while running_readers > 0 {
+            match finished.recv_timeout(POLL_INTERVAL) {
+                Ok(()) => running_readers -= 1,
+                Err(RecvTimeoutError::Timeout) if !self.is_over(started) => {
+                    if let Some(while_running) = self.while_running {
+                        while_running(Pid::from_child(kopia));
+                    }
+                }
+                Err(RecvTimeoutError::Timeout | RecvTimeoutError::Disconnected) => return false,
+            }
+        }
+        true
+    }
+
     fn is_over(&self, started: Instant) -> bool {
         self.timeout.is_some_and(|timeout| started.elapsed() >= timeout)
             || self.cancel.is_some_and(|cancel| cancel.load(Ordering::Relaxed))
@@ -221,14 +246,18 @@ impl Session {
         at: &Location,
         cache: Option<PathBuf>,
     ) -> Result<Self, EngineError> {
-        let failed = |cause: io::Error| {
-            let advice = "Check that the Job's pod has a writable temporary directory";
-            EngineError::new(ErrorClass::Failed, "cannot run kopia", cause, advice)
-        };
-        let home = tempfile::Builder::new().prefix("holdfast-kopia-").tempdir();
-        let home = home.map_err(failed)?;
-        let mut storage = at.kopia_storage(home.path()).map_err(failed)?;
+        const CONTEXT: &str = "cannot run kopia";
+
+        let home = tempfile::Builder::new()
+            .prefix("holdfast-kopia-")
+            .tempdir()
+            .map_err(|cause| home_unwritable(CONTEXT, cause))?;
+
+        let mut storage = at
+            .kopia_storage(home.path())
+            .map_err(|cause| home_unwritable(CONTEXT, cause))?;
         storage.secrets.push(("KOPIA_PASSWORD", password.clone()));
+
         Ok(Self {
             binary,
             cache: cache.unwrap_or_else(|| home.path().join("cache")),
@@ -238,13 +267,18 @@ impl Session {
         })
     }
 
+    fn config_path(&self, access: Access) -> PathBuf {
+        self.home.path().join(access.config())
+    }
+
     /// The connection's config file with the bandwidth limits. Short commands run without them, because kopia
     /// reserves 20 MB to read the format blob, so that under a low limit every process waits for many seconds.
     pub(super) fn throttled_config(&self, context: &str, access: Access) -> Result<PathBuf, EngineError> {
-        let original = self.home.path().join(access.config());
+        let original = self.config_path(access);
         if self.throttle == Throttle::default() {
             return Ok(original);
         }
+
         let throttled = self.home.path().join(format!("throttled-{}", access.config()));
         copy_config(context, &original, &throttled, |config| {
             let limits = serde_json::json!({
@@ -263,14 +297,15 @@ impl Session {
         access: Access,
         edit: impl FnOnce(&mut Map<String, Value>),
     ) -> Result<(), EngineError> {
-        let [from, to] = [Access::ReadOnly, access].map(|access| self.home.path().join(access.config()));
+        let from = self.config_path(Access::ReadOnly);
+        let to = self.config_path(access);
         copy_config(context, &from, &to, edit)
     }
 
     /// Creates the read-only connection from the writable one that `repository create` leaves.
     pub(super) fn derive_read_only(&self, context: &str) -> Result<(), EngineError> {
-        let [from, to] =
-            [Access::ReadWrite, Access::ReadOnly].map(|access| self.home.path().join(access.config()));
+        let from = self.config_path(Access::ReadWrite);
+        let to = self.config_path(Access::ReadOnly);
         copy_config(context, &from, &to, |config| {
             config.insert("readonly".to_owned(), true.into());
         })
@@ -282,7 +317,7 @@ impl Session {
     }
 
     pub(super) fn connected(&self, access: Access) -> bool {
-        self.home.path().join(access.config()).exists()
+        self.config_path(access).exists()
     }
 
     fn command(&self, call: &Call<'_>) -> Command {
@@ -294,10 +329,12 @@ impl Session {
                 command.env(name, value);
             }
         }
+
         // kopia crashes if a connection without a cache gets a cache directory.
         if call.access != Access::Uncached {
             command.env("KOPIA_CACHE_DIRECTORY", &self.cache);
         }
+
         command
             .env("HOME", home)
             .envs(self.storage.environment.iter().cloned())
@@ -332,13 +369,15 @@ impl Session {
         let config = if call.is_throttled {
             self.throttled_config(call.context, call.access)?
         } else {
-            self.home.path().join(call.access.config())
+            self.config_path(call.access)
         };
+
         let mut command = self.command(call);
         command.args(&call.arguments);
         if let Some(stdin) = call.stdin {
             command.stdin(stdin.try_clone().map_err(run_error)?);
         }
+
         let child = match &call.confined_to {
             None => command.env("KOPIA_CONFIG_PATH", config).spawn(),
             Some(directories) => {
@@ -353,10 +392,8 @@ impl Session {
     }
 
     fn run_error(&self, call: &Call<'_>, cause: &io::Error) -> EngineError {
-        let advice = "Set the Helm value image.mover to this Holdfast release's image, or set \
-            KOPIA_BIN to the kopia binary";
         let why = format!("cannot run {} ({cause})", self.binary.display());
-        EngineError::new(ErrorClass::Failed, call.context, why, advice)
+        EngineError::new(ErrorClass::Failed, call.context, why, BINARY_ADVICE)
     }
 
     /// Runs a command on an open repository, and classifies a non-zero exit code as an error.
@@ -385,6 +422,7 @@ impl Session {
         let _tracked = activity::Child::track(&child.0);
         let out = child.0.stdout.take();
         let stderr = child.0.stderr.take();
+
         let (done, finished) = channel::<()>();
         let also_done = done.clone();
         let (out, stderr, in_time) = thread::scope(|scope| {
@@ -403,33 +441,20 @@ impl Session {
                 let _ = also_done.send(());
                 read
             });
+
             let _idle = Idle::current_thread();
-            let in_time = (0..2).all(|_| {
-                loop {
-                    match finished.recv_timeout(POLL_INTERVAL) {
-                        Ok(()) => break true,
-                        Err(RecvTimeoutError::Timeout) if !call.is_over(started) => {
-                            if let Some(while_running) = call.while_running {
-                                while_running(Pid::from_child(&child.0));
-                            }
-                        }
-                        Err(RecvTimeoutError::Timeout | RecvTimeoutError::Disconnected) => break false,
-                    }
-                }
-            });
+            let in_time = call.wait_for_readers(&finished, &child.0, started);
             if !in_time {
                 // Killing closes the pipes, which ends the reader threads.
                 let _ = child.0.kill();
             }
             (out.join(), stderr.join(), in_time)
         });
+
         let status = child.0.wait().map_err(run_error)?;
-        let panicked = |_| io::Error::other("the thread reading kopia's output panicked");
-        let stdout = out.map_err(panicked).and_then(|read| read).map_err(run_error)?;
-        let (stderr, truncated) = stderr
-            .map_err(panicked)
-            .and_then(|read| read)
-            .map_err(run_error)?;
+        let stdout = reader_result(out).map_err(run_error)?;
+        let stderr = reader_result(stderr).map_err(run_error)?;
+
         if !in_time {
             let seconds = started.elapsed().as_secs();
             return Err(EngineError::explained(
@@ -440,6 +465,7 @@ impl Session {
             ));
         }
         check_not_killed(call.context, status)?;
+
         Ok(Output {
             success: status.success(),
             // The JSON report of a failed backup or verification quotes errors too.
@@ -448,8 +474,8 @@ impl Session {
             } else {
                 redact_signatures(&String::from_utf8_lossy(&stdout)).into_bytes()
             },
-            stderr: self.redact(&progress::strip(&String::from_utf8_lossy(&stderr))),
-            truncated,
+            stderr: self.redact(&progress::strip(&String::from_utf8_lossy(&stderr.bytes))),
+            truncated: stderr.truncated,
         })
     }
 
@@ -463,22 +489,25 @@ impl Session {
         let _tracked = activity::Child::track(&child.0);
         let out = child.0.stdout.take();
         let stderr = child.0.stderr.take();
+
         let (consumed, stderr) = thread::scope(|scope| {
             let stderr = scope.spawn(move || read_tail(stderr, STDERR_LIMIT, None, |lines| self.log(lines)));
             (out.map_or(Ok(()), consume), stderr.join())
         });
+
         let status = child.0.wait().map_err(|cause| self.run_error(call, &cause))?;
         // If `consume` stops early, SIGPIPE ends kopia.
         if status.success() || (consumed.is_err() && status.code().is_none()) {
             return consumed;
         }
         check_not_killed(call.context, status)?;
-        let (stderr, truncated) = stderr.ok().and_then(Result::ok).unwrap_or_default();
+
+        let stderr = reader_result(stderr).unwrap_or_default();
         let output = Output {
             success: false,
             stdout: Vec::new(),
-            stderr: self.redact(&String::from_utf8_lossy(&stderr)),
-            truncated,
+            stderr: self.redact(&String::from_utf8_lossy(&stderr.bytes)),
+            truncated: stderr.truncated,
         };
         Err(classify::failed(call.context, CommandPhase::Working, &output))
     }
@@ -492,14 +521,14 @@ impl Session {
     }
 
     /// Removes the secrets from text that is shown to users. Apply it to text from stdout only after parsing, because a
-    /// password can equal a JSON key. Skips very short secrets: replacing them would garble the error message.
+    /// password can equal a JSON key.
     pub(super) fn redact(&self, text: &str) -> String {
         self.storage
             .secrets
             .iter()
             .flat_map(|(_, value)| value.expose().lines())
             .map(str::trim)
-            .filter(|value| value.len() >= 4)
+            .filter(|value| value.len() >= MIN_SECRET_BYTES)
             .flat_map(quoted_forms)
             .fold(redact_signatures(text), |text, value| {
                 text.replace(&value, "(secret)")
@@ -512,16 +541,23 @@ impl Session {
     }
 }
 
+fn reader_result<T>(joined: thread::Result<io::Result<T>>) -> io::Result<T> {
+    joined.map_err(|_| io::Error::other("the thread reading kopia's output panicked"))?
+}
+
+/// Escapes text for a Go string literal.
+fn quote(text: &str) -> String {
+    text.replace('\\', r"\\")
+        .replace('"', r#"\""#)
+        .replace('\t', r"\t")
+}
+
 /// The ways in which kopia prints a string, longest first: as in its JSON or as it is, each quoted up to twice.
 fn quoted_forms(text: &str) -> Vec<String> {
-    let quote = |text: &str| {
-        text.replace('\\', r"\\")
-            .replace('"', r#"\""#)
-            .replace('\t', r"\t")
-    };
     let json = ['<', '>', '&'].into_iter().fold(quote(text), |text, c| {
         text.replace(c, &format!("\\u{:04x}", u32::from(c)))
     });
+
     let forms = [json, text.to_owned()].map(|form| [quote(&quote(&form)), quote(&form), form]);
     let mut forms = forms.concat();
     forms.dedup();
@@ -533,6 +569,7 @@ fn check_not_killed(context: &str, status: ExitStatus) -> Result<(), EngineError
     let Some(signal) = status.signal() else {
         return Ok(());
     };
+
     let why = format!("kopia was killed by signal {signal}");
     let advice = "Signal 9 usually means that the Job ran out of memory: raise the memory limit of its pod";
     let class = if signal == Signal::KILL.as_raw() {
@@ -549,18 +586,17 @@ fn copy_config(
     to: &Path,
     edit: impl FnOnce(&mut Map<String, Value>),
 ) -> Result<(), EngineError> {
-    let copy = || -> io::Result<()> {
-        let mut config: Map<String, Value> = serde_json::from_slice(&fs::read(from)?)?;
-        edit(&mut config);
-        // A kopia process of another thread may be reading the file, so it is replaced in one step.
-        let new = tempfile::NamedTempFile::new_in(to.parent().unwrap_or(to))?;
-        fs::write(new.path(), serde_json::to_vec(&config)?)?;
-        new.persist(to).map(drop).map_err(io::Error::from)
-    };
-    copy().map_err(|cause| {
-        let advice = "Check that the Job's pod has a writable temporary directory";
-        EngineError::new(ErrorClass::Failed, context, cause, advice)
-    })
+    write_edited_config(from, to, edit).map_err(|cause| home_unwritable(context, cause))
+}
+
+fn write_edited_config(from: &Path, to: &Path, edit: impl FnOnce(&mut Map<String, Value>)) -> io::Result<()> {
+    let mut config: Map<String, Value> = serde_json::from_slice(&fs::read(from)?)?;
+    edit(&mut config);
+
+    // A kopia process of another thread may be reading the file, so it is replaced in one step.
+    let new = tempfile::NamedTempFile::new_in(to.parent().unwrap_or(to))?;
+    fs::write(new.path(), serde_json::to_vec(&config)?)?;
+    new.persist(to).map(drop).map_err(io::Error::from)
 }
 
 fn read_all(from: Option<impl Read>) -> io::Result<Vec<u8>> {
@@ -575,6 +611,7 @@ fn read_all(from: Option<impl Read>) -> io::Result<Vec<u8>> {
 pub(super) fn redact_signatures(text: &str) -> String {
     /// A signature has 44 characters before it is percent-encoded.
     const MIN_LENGTH: usize = 40;
+
     let mut parts = text.split("sig=");
     let mut redacted = parts.next().unwrap_or_default().to_owned();
     for part in parts {
@@ -603,18 +640,35 @@ fn read_lines(from: Option<impl Read>, filter: &dyn Fn(&[u8]) -> bool) -> io::Re
     Ok(kept)
 }
 
-/// Reads to EOF, reporting progress and complete lines. Returns the last `limit` bytes and whether more were dropped.
+/// The end of a stream.
+#[derive(Default)]
+struct Tail {
+    bytes: Vec<u8>,
+    /// Whether earlier bytes were dropped.
+    truncated: bool,
+}
+
+impl Tail {
+    fn keep_last(&mut self, limit: usize) {
+        if self.bytes.len() > limit {
+            self.bytes.drain(..self.bytes.len() - limit);
+            self.truncated = true;
+        }
+    }
+}
+
+/// Reads to EOF, reporting progress and complete lines. Returns the last `limit` bytes.
 fn read_tail(
     from: Option<impl Read>,
     limit: usize,
     on_progress: Option<&(dyn Fn(u64) + Sync)>,
     on_lines: impl Fn(&[u8]),
-) -> io::Result<(Vec<u8>, bool)> {
-    let mut kept = Vec::new();
-    let mut truncated = false;
+) -> io::Result<Tail> {
+    let mut tail = Tail::default();
     let Some(mut from) = from else {
-        return Ok((kept, truncated));
+        return Ok(tail);
     };
+
     let mut buffer = [0; 8192];
     let mut pending = Vec::new();
     loop {
@@ -624,6 +678,7 @@ fn read_tail(
             Err(cause) if cause.kind() == io::ErrorKind::Interrupted => continue,
             Err(cause) => return Err(cause),
         };
+
         // kopia prints updates after events, such as finding a file unchanged, and never from a timer.
         activity::record();
         if let Some(on_progress) = on_progress
@@ -631,24 +686,23 @@ fn read_tail(
         {
             on_progress(bytes);
         }
+
         pending.extend_from_slice(&buffer[..length]);
         // A secret that is split between two calls would not be redacted.
         if let Some(end) = pending.iter().rposition(|byte| matches!(byte, b'\n' | b'\r')) {
             on_lines(pending.drain(..=end).as_slice());
         }
         pending.truncate(STDERR_LIMIT);
-        kept.extend_from_slice(&buffer[..length]);
-        if kept.len() > 2 * limit {
-            kept.drain(..kept.len() - limit);
-            truncated = true;
+
+        tail.bytes.extend_from_slice(&buffer[..length]);
+        if tail.bytes.len() > 2 * limit {
+            tail.keep_last(limit);
         }
     }
+
     on_lines(&pending);
-    if kept.len() > limit {
-        kept.drain(..kept.len() - limit);
-        truncated = true;
-    }
-    Ok((kept, truncated))
+    tail.keep_last(limit);
+    Ok(tail)
 }
 
 #[cfg(test)]

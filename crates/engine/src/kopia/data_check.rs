@@ -29,6 +29,7 @@ impl Connection {
             .root
             .as_deref()
             .ok_or_else(|| damaged("the backup has no root directory"))?;
+
         let mut selected = BTreeSet::new();
         let mut files = ChunkSample::new(DataToRead::Sample);
         if selection.is_everything() {
@@ -47,6 +48,7 @@ impl Connection {
                 Ok(selection.includes(path) || selection.leads_through(path))
             })?;
         }
+
         let mut is_fully_read = false;
         let chunks = match read {
             DataToRead::Nothing | DataToRead::All => Vec::new(),
@@ -59,6 +61,7 @@ impl Connection {
                 sample.within_budget().collect()
             }
         };
+
         // This check lists every pack of the repository.
         if !is_fully_read {
             let objects = selected.iter().map(String::as_str).collect();
@@ -66,6 +69,7 @@ impl Connection {
                 return Err(damaged(reason));
             }
         }
+
         self.read_chunks(&chunks)
             .map_err(|error| self.explain_walk_error(error))
     }
@@ -86,13 +90,16 @@ impl Connection {
                 }
             })?;
         }
+
         let mut sample = ChunkSample::new(DataToRead::NotIn(other));
         let mut position = 0_u64;
         let mut offer = |id: String, bytes: u64| {
             position += 1;
             sample.offer((position, id), bytes);
         };
-        let (mut changed, mut earlier) = (Vec::new(), Vec::new());
+
+        let mut changed = Vec::new();
+        let mut earlier = Vec::new();
         self.visit_new_files(snapshot, &mut seen, |path, file| {
             if chunk_list(&file.obj).is_some() {
                 changed.push((file.obj.clone(), file.bytes()));
@@ -101,12 +108,14 @@ impl Connection {
                 offer(file.obj.clone(), file.bytes());
             }
         })?;
+
         self.visit_chunks(earlier, |id, _| _ = seen.insert(&id))?;
         self.visit_chunks(changed, |id, bytes| {
             if seen.insert(&id) {
                 offer(id, bytes);
             }
         })?;
+
         let ordered: BTreeSet<_> = sample.within_budget().collect();
         Ok(ordered.into_iter().map(|((_, id), bytes)| (id, bytes)).collect())
     }
@@ -130,6 +139,7 @@ impl Connection {
         for lists in short_lists.chunks(IDS_PER_CALL) {
             calls.push(show(&["content", "show"], lists)?);
         }
+
         for call in calls {
             let listed = self.session.stream(&call, |json| {
                 for list in
@@ -149,10 +159,12 @@ impl Connection {
     fn read_chunks(&self, chunks: &[(String, u64)]) -> Result<(), EngineError> {
         let mut batch = Vec::new();
         let mut batch_bytes = 0;
+
         for (index, (id, bytes)) in chunks.iter().enumerate() {
             // Older repository formats mark a compressed object with `Z`.
             batch.push(id.trim_start_matches('Z'));
             batch_bytes += bytes;
+
             if batch.len() == BATCH_CHUNKS || batch_bytes >= BATCH_BYTES || index + 1 == chunks.len() {
                 let call = show(&["content", "show"], &batch)?;
                 self.prefetch_contents(&batch);
@@ -160,7 +172,8 @@ impl Connection {
                     let copied = io::copy(&mut contents, &mut io::sink());
                     copied.map(drop).map_err(|cause| failed(&cause.to_string()))
                 })?;
-                (batch, batch_bytes) = (Vec::new(), 0);
+                batch.clear();
+                batch_bytes = 0;
             }
         }
         Ok(())
@@ -177,6 +190,7 @@ fn show(command: &[&str], ids: &[impl AsRef<str>]) -> Result<Call<'static>, Engi
     if !ids.iter().all(|id| super::reader::is_object_id(id.as_ref())) {
         return Err(damaged("the backup has an invalid object ID"));
     }
+
     let arguments = command
         .iter()
         .copied()

@@ -6,7 +6,7 @@
 use super::Connection;
 use super::command::{Access, Call};
 use super::metadata_diff::Entry;
-use super::reader::is_object_id;
+use super::reader::show_objects;
 use crate::EngineError;
 use crate::disk_cache::DiskCache;
 use crate::files::failed;
@@ -218,14 +218,7 @@ impl Connection {
 
     /// Runs one process, and returns a listing for each ID.
     fn read_listings(&self, ids: &[&str], deadline: Option<Instant>) -> Result<Vec<Listing>, EngineError> {
-        if !ids.iter().copied().all(is_object_id) {
-            return Err(failed("the backup has an invalid object ID"));
-        }
-        let command: &[&str] = match ids {
-            [_] => &["show"],
-            _ => &["content", "show"],
-        };
-        let mut call = Call::new(CONTEXT, Access::ReadOnly, command.iter().chain(ids));
+        let mut call = show_objects(CONTEXT, ids)?;
         call.timeout = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
         let output = self.session.run_checked(&call)?.stdout;
 

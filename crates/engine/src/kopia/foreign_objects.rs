@@ -41,6 +41,15 @@ pub(super) fn row(line: &[u8]) -> Option<&[u8]> {
     (!matches!(line, b"" | b"[" | b"]")).then_some(line)
 }
 
+/// Whether a line of `blob list --json` names an unrelated object that is [`at_risk`], or cannot be parsed.
+fn blocks_maintenance(line: &[u8], parallelism: u32) -> bool {
+    let Some(json) = row(line) else { return false };
+    match serde_json::from_slice::<Row>(json) {
+        Ok(blob) => at_risk(&blob.id, parallelism) && !is_kopia_blob(&blob.id),
+        Err(_) => true,
+    }
+}
+
 impl Connection {
     /// Fails if maintenance would touch an unrelated object. Filters the listing as a stream, since it can be
     /// very large.
@@ -54,20 +63,15 @@ impl Connection {
     }
 
     fn check_prefix(&self, prefix: Option<&str>, context: &str, parallelism: u32) -> Result<(), EngineError> {
-        let is_relevant = |line: &[u8]| {
-            line == b"]"
-                || row(line).is_some_and(|row| {
-                    serde_json::from_slice::<Row>(row).map_or(true, |row| {
-                        at_risk(&row.id, parallelism) && !is_kopia_blob(&row.id)
-                    })
-                })
-        };
+        // The closing bracket proves that the listing is complete.
+        let is_relevant = |line: &[u8]| line == b"]" || blocks_maintenance(line, parallelism);
         let call = Call::new(
             context,
             Access::ReadOnly,
             ["blob", "list", "--json"].into_iter().chain(prefix),
         );
         let result = self.session.run_checked(&call.filter_stdout(&is_relevant))?;
+
         let mut lines = result.stdout.split(|byte| *byte == b'\n');
         if let Some(row) = lines.find_map(row) {
             let foreign: Row = output::parse(context, row)?;
@@ -79,6 +83,7 @@ impl Connection {
             let advice = "Move it out of the repository's directory or prefix";
             return Err(EngineError::new(ErrorClass::Failed, context, why, advice));
         }
+
         if result.stdout.ends_with(b"]\n") {
             return Ok(());
         }

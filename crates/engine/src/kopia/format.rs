@@ -21,6 +21,7 @@ pub(super) fn create_flags(format: &KopiaFormat) -> Vec<std::ffi::OsString> {
             ecc.map(|(_, percent)| percent.to_string()),
         ),
     ];
+
     let flags = values
         .into_iter()
         .filter_map(|(flag, value)| Some(format!("--{flag}={}", value?)));
@@ -37,6 +38,7 @@ impl Connection {
         if self.settings.format.epoch_min_seconds.is_some() {
             return;
         }
+
         let arguments = ["repository", "set-parameters", "--epoch-min-duration=6h"];
         let call = Call::new(
             "cannot shorten the repository's epochs",
@@ -52,17 +54,16 @@ impl Connection {
     /// The `repository set-parameters` flags for the configured parameters that differ from the repository's.
     fn parameter_changes(&self, context: &str) -> Result<Vec<String>, EngineError> {
         let status = self.full_status(context, CommandPhase::Working)?;
+        let format = &self.settings.format;
         let mut flags = Vec::new();
+
         let epoch = Duration::from_nanos(status.content_format.epoch_parameters.min_epoch_duration);
-        if let Some(wanted) = self
-            .settings
-            .format
-            .epoch_min_seconds
-            .filter(|wanted| Duration::from_secs(*wanted) != epoch)
+        if let Some(wanted) = format.epoch_min_seconds
+            && Duration::from_secs(wanted) != epoch
         {
             flags.push(format!("--epoch-min-duration={wanted}s"));
         }
-        let format = &self.settings.format;
+
         let epochs = &status.content_format.epoch_parameters;
         let counts = [
             (
@@ -91,17 +92,12 @@ impl Connection {
                 flags.push(format!("--epoch-{flag}={wanted}"));
             }
         }
+
         let retention = status.blob_retention;
-        let current = (
-            retention.retention_mode.unwrap_or_else(|| "none".to_owned()),
-            Duration::from_nanos(retention.retention_period),
-        );
-        if let Some((mode, seconds)) = self
-            .settings
-            .format
-            .blob_retention
-            .as_ref()
-            .filter(|(mode, seconds)| (mode.clone(), Duration::from_secs(*seconds)) != current)
+        let current_mode = retention.retention_mode.as_deref().unwrap_or("none");
+        let current_period = Duration::from_nanos(retention.retention_period);
+        if let Some((mode, seconds)) = &format.blob_retention
+            && (mode != current_mode || Duration::from_secs(*seconds) != current_period)
         {
             flags.push(format!("--retention-mode={mode}"));
             flags.push(format!("--retention-period={seconds}s"));
@@ -111,6 +107,7 @@ impl Connection {
 
     pub(super) fn set_parameters(&self) -> Result<(), EngineError> {
         const CONTEXT: &str = "cannot set the repository parameters";
+
         let changeable = KopiaFormat {
             encryption: None,
             splitter: None,
@@ -122,10 +119,12 @@ impl Connection {
         if changeable == KopiaFormat::default() {
             return Ok(());
         }
+
         let changes = self.parameter_changes(CONTEXT)?;
         if changes.is_empty() {
             return Ok(());
         }
+
         self.writable(CONTEXT)?;
         self.check_unique_id(CONTEXT)?;
         let arguments = ["repository", "set-parameters"]
@@ -133,10 +132,12 @@ impl Connection {
             .chain(changes.iter().map(String::as_str));
         self.session
             .run_checked(&Call::new(CONTEXT, Access::ReadWrite, arguments))?;
+
         let unapplied = self.parameter_changes(CONTEXT)?;
         if unapplied.is_empty() {
             return Ok(());
         }
+
         let why = format!("{} had no effect", unapplied.join(" "));
         let advice = "Check `kopia repository status` and make sure that no other client sets the parameters";
         Err(EngineError::new(ErrorClass::Failed, CONTEXT, why, advice))
@@ -144,16 +145,19 @@ impl Connection {
 
     pub(super) fn lock_blobs(&self, timeout: Duration) -> Result<Option<Timestamp>, EngineError> {
         const CONTEXT: &str = "cannot extend the object locks";
+
         let Some((mode, seconds)) = &self.settings.format.blob_retention else {
             return Ok(None);
         };
         let advice = "Check spec.backend.s3.region and the s3:PutObjectRetention permission";
         let failed = |why: String| EngineError::new(ErrorClass::Failed, CONTEXT, why, advice);
+
         // Computed before listing: kopia locks any blob written later for at least as long.
         let until = Timestamp::now()
             .checked_add(Duration::from_secs(*seconds))
             .and_then(|until| until.round(jiff::Unit::Second))
             .map_err(|cause| failed(cause.to_string()))?;
+
         let names = self.ids(CONTEXT, "blob")?.into_iter().map(|blob| blob.id);
         let names: Vec<String> = names.filter(|name| needs_lock(name)).collect();
         self.at

@@ -36,10 +36,12 @@ fn read(at: &Location, blob: &str, timeout: Duration) -> Option<Vec<u8>> {
     if at.point_in_time().is_some() {
         return None;
     }
+
     let Some(root) = at.directory() else {
         // Starting a runtime panics on a thread that already runs one, so this uses a new thread.
         return thread::scope(|scope| scope.spawn(|| download(at, blob, timeout)).join()).ok()?;
     };
+
     match fs::read(root.join(format!("{blob}.f"))) {
         Ok(content) => Some(content),
         Err(error) => (error.kind() == io::ErrorKind::NotFound).then(Vec::new),
@@ -53,15 +55,18 @@ fn download(at: &Location, blob: &str, timeout: Duration) -> Option<Vec<u8>> {
     if key.to_string() != name {
         return None;
     }
+
     let store = at.object_store().ok()?;
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
         .ok()?;
+
     let get = async { store.get(&key).await?.bytes().await };
     let response = runtime.block_on(async { tokio::time::timeout(timeout, get).await });
     // Dropping the runtime would wait for a DNS query that hangs.
     runtime.shutdown_background();
+
     match response.ok()? {
         Ok(content) => Some(content.to_vec()),
         Err(error) => matches!(error, object_store::Error::NotFound { .. }).then(Vec::new),
@@ -74,6 +79,7 @@ fn parse(blob: &[u8]) -> Option<String> {
         #[serde(rename = "uniqueID")]
         unique_id: String,
     }
+
     let format: Format = serde_json::from_slice(blob).ok()?;
     let id = BASE64_STANDARD.decode(format.unique_id).ok()?;
     let digits: Vec<String> = id.iter().map(|byte| format!("{byte:02x}")).collect();

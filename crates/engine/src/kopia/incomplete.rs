@@ -25,6 +25,7 @@ impl Connection {
             LIST.into_iter().chain(["--all", "--incomplete"]),
         );
         let rows: Vec<Value> = output::parse(CONTEXT, &self.session.run_checked(&call)?.stdout)?;
+
         let ids: Vec<String> = rows
             .into_iter()
             .filter_map(|row| serde_json::from_value::<Manifest>(row).ok())
@@ -34,6 +35,7 @@ impl Connection {
             .filter(|info| !abandoned.active_sources.contains(&info.source.digest()))
             .map(|info| info.id)
             .collect();
+
         self.check_unique_id(CONTEXT)?;
         self.delete_manifests(CONTEXT, &ids)?;
         Ok(ids.len())

@@ -41,8 +41,9 @@ fn classify(root: &Path) -> io::Result<Contents> {
         Err(cause) if cause.kind() == io::ErrorKind::NotFound => return Ok(Contents::Absent),
         Err(cause) => return Err(cause),
     };
-    let mut format = false;
-    let mut data = false;
+
+    let mut has_format = false;
+    let mut has_data = false;
     let mut foreign = None;
     let mut not_directory = None;
     for entry in entries {
@@ -50,10 +51,10 @@ fn classify(root: &Path) -> io::Result<Contents> {
         let name = entry.file_name().to_string_lossy().into_owned();
         let unfinished = BEFORE_FORMAT.iter().any(|known| name.starts_with(known));
         if name == FORMAT {
-            format = true;
+            has_format = true;
         } else if DATA.contains(&name.as_str()) {
             if entry.file_type()?.is_dir() {
-                data = true;
+                has_data = true;
             } else {
                 not_directory = Some(name);
             }
@@ -64,19 +65,21 @@ fn classify(root: &Path) -> io::Result<Contents> {
             foreign = Some(name);
         }
     }
-    Ok(match (format, data, foreign.or(not_directory.clone())) {
-        (true, _, _) => match not_directory {
-            // kopia would retry listing it forever.
-            Some(name) => {
-                let why = format!("`{name}` is not a directory");
-                return Err(io::Error::new(io::ErrorKind::NotADirectory, why));
-            }
-            None => Contents::Repository,
-        },
-        (false, true, _) => Contents::LostFormat,
-        (false, false, Some(name)) => Contents::Foreign(name),
-        (false, false, None) => Contents::Empty,
-    })
+
+    if has_format {
+        // kopia would retry listing it forever.
+        if let Some(name) = not_directory {
+            let why = format!("`{name}` is not a directory");
+            return Err(io::Error::new(io::ErrorKind::NotADirectory, why));
+        }
+        return Ok(Contents::Repository);
+    }
+    if has_data {
+        return Ok(Contents::LostFormat);
+    }
+    Ok(foreign
+        .or(not_directory)
+        .map_or(Contents::Empty, Contents::Foreign))
 }
 
 /// Fails with [`ErrorClass::Unreachable`] unless `root` still holds a repository.
@@ -104,6 +107,7 @@ pub(super) fn listings(at: &Location) -> Vec<Option<&'static str>> {
         "--prefix=s",
         "--prefix=x",
     ];
+
     match at.directory() {
         Some(root) if SYSTEM_DIRECTORIES.iter().any(|name| root.join(name).exists()) => {
             KINDS.map(Some).into()
@@ -119,6 +123,7 @@ pub(super) fn prepare(root: &Path) -> Result<(), EngineError> {
         let context = format!("cannot create a repository in {}", root.display());
         Err(EngineError::new(ErrorClass::Failed, context, why, advice))
     };
+
     match inspect(root)? {
         Contents::Absent | Contents::Empty => {}
         Contents::Repository => {
@@ -137,6 +142,7 @@ pub(super) fn prepare(root: &Path) -> Result<(), EngineError> {
             );
         }
     }
+
     fs::create_dir_all(root).map_err(|cause| EngineError::unreadable(root, &cause))?;
     for name in BEFORE_FORMAT {
         match fs::remove_file(root.join(name)) {

@@ -62,6 +62,7 @@ pub(super) fn marked(info: &Info) -> Option<u64> {
         .extra
         .iter()
         .find(|extra| extra.kind == "snapshotGCStats")?;
+
     let stat = |name: &str| stats.data.get(name).and_then(serde_json::Value::as_u64);
     stat("unreferencedRecentContentSize")?.checked_add(stat("deletedContentSize")?)
 }
@@ -74,25 +75,23 @@ pub(super) fn total(stdout: &str) -> Option<u64> {
 
 pub(super) fn unexpected_output(context: &str, command: &str) -> EngineError {
     let why = format!("unexpected output from `kopia {command}`");
-    let advice = "The Job's kopia version may be unsupported: set the Helm value image.mover to this \
-        Holdfast release's image";
-    EngineError::new(ErrorClass::Failed, context, why, advice)
+    output::unsupported_version(context, why)
 }
 
 impl Connection {
     pub(super) fn blob_bytes(&self) -> Result<u64, EngineError> {
         const CONTEXT: &str = "cannot read the repository size";
-        let bytes = |part| {
-            let call = Call::new(
-                CONTEXT,
-                Access::ReadOnly,
-                ["blob", "stats", "--raw"].into_iter().chain(part),
-            );
-            let result = self.session.run_checked(&call)?;
-            total(&String::from_utf8_lossy(&result.stdout))
-                .ok_or_else(|| unexpected_output(CONTEXT, "blob stats"))
-        };
-        layout::listings(&self.at).into_iter().map(bytes).sum()
+
+        let mut bytes = 0;
+        for prefix in layout::listings(&self.at) {
+            let arguments = ["blob", "stats", "--raw"].into_iter().chain(prefix);
+            let result = self
+                .session
+                .run_checked(&Call::new(CONTEXT, Access::ReadOnly, arguments))?;
+            bytes += total(&String::from_utf8_lossy(&result.stdout))
+                .ok_or_else(|| unexpected_output(CONTEXT, "blob stats"))?;
+        }
+        Ok(bytes)
     }
 
     fn info(&self, context: &str) -> Result<Info, EngineError> {
@@ -112,6 +111,7 @@ impl Connection {
             .iter()
             .filter_map(|runs| runs.get("snapshot-gc"));
         let succeeded = collections.flatten().filter(|run| run.success);
+
         Ok(Maintainer {
             last_run: succeeded.filter_map(|run| run.end).max(),
             is_default: info.owner == CLIENT_NAME,
@@ -121,12 +121,14 @@ impl Connection {
 
     pub(super) fn record_maintainer(&self, name: &str) -> Result<(), EngineError> {
         const CONTEXT: &str = "cannot set the maintenance owner";
+
         // kopia expands `me` to the connection's `user@host`.
         if name.is_empty() || name == "me" {
             let why = format!("`{name}` is not a valid owner");
             let advice = "Choose another spec.ownership.owner";
             return Err(EngineError::new(ErrorClass::Failed, CONTEXT, why, advice));
         }
+
         self.writable(CONTEXT)?;
         self.check_unique_id(CONTEXT)?;
         let owner = format!("--owner={name}");
@@ -135,10 +137,12 @@ impl Connection {
             Access::ReadWrite,
             ["maintenance", "set", &owner],
         ))?;
+
         let found = self.info(CONTEXT)?.owner;
         if found == name {
             return Ok(());
         }
+
         let why = format!("the owner is {found} after the update");
         let advice = "Make sure that no other kopia client sets the owner, then retry";
         Err(EngineError::new(ErrorClass::Failed, CONTEXT, why, advice))
@@ -150,8 +154,10 @@ impl Connection {
         maintainer: Option<&str>,
     ) -> Result<Reclaimed, EngineError> {
         const CONTEXT: &str = "cannot run maintenance";
+
         self.writable(CONTEXT)?;
         self.check_unique_id(CONTEXT)?;
+
         let wanted = maintainer.unwrap_or(CLIENT_NAME);
         let info = self.info(CONTEXT)?;
         if info.owner != wanted {
@@ -161,6 +167,7 @@ impl Connection {
             return Err(EngineError::new(ErrorClass::Failed, CONTEXT, why, advice));
         }
         self.check_no_foreign_objects(CONTEXT, info.list_parallelism)?;
+
         let before = self.blob_bytes()?;
         let mut run = vec![
             "maintenance",
@@ -175,6 +182,7 @@ impl Connection {
         }
         self.session
             .run_checked(&Call::new(CONTEXT, Access::ReadWrite, run).throttled())?;
+
         let marked_bytes = match effort {
             Effort::Quick => 0,
             Effort::Full => {

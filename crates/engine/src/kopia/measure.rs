@@ -21,6 +21,13 @@ const LISTS_PER_CALL: usize = 500;
 /// Objects to read, by ID and group, with the position of the newest snapshot that has them.
 type Unread = BTreeMap<(String, u32), u32>;
 
+fn check_deadline(deadline: Instant) -> Result<(), EngineError> {
+    if Instant::now() >= deadline {
+        return Err(failed("out of time"));
+    }
+    Ok(())
+}
+
 /// Finds the newest snapshot of each group that has an object.
 #[derive(Default)]
 struct Walk {
@@ -40,6 +47,7 @@ impl Walk {
         if *owner <= position {
             return false;
         }
+
         *owner = position;
         if let Some(list) = object.strip_prefix('I') {
             self.chunk_lists.insert((list.to_owned(), group), position);
@@ -55,32 +63,34 @@ impl Walk {
     }
 
     /// Reads one level of all snapshots at a time, so that the number of kopia processes does not grow with them.
-    fn run(&mut self, objects: &Objects<'_>, deadline: Instant) -> Result<(), EngineError> {
-        let check_time = || {
-            (Instant::now() < deadline)
-                .then_some(())
-                .ok_or_else(|| failed("out of time"))
-        };
+    fn read_directories(&mut self, objects: &Objects<'_>, deadline: Instant) -> Result<(), EngineError> {
         while !self.directories.is_empty() {
             let level: Vec<_> = std::mem::take(&mut self.directories).into_iter().collect();
             let entries: Vec<_> = level.iter().map(|((id, _), _)| Entry::root(id)).collect();
-            check_time()?;
+
+            check_deadline(deadline)?;
             objects.directories(&entries.iter().collect::<Vec<_>>(), &mut |index, children| {
                 let ((_, group), position) = level[index];
                 for child in children {
                     self.claim_entry(&child.object.to_string_lossy(), group, position);
                 }
-                check_time()
+                check_deadline(deadline)
             })?;
         }
+        Ok(())
+    }
+
+    /// Claims the chunks of the large files and directories that [`Self::read_directories`] has found.
+    fn read_chunk_lists(&mut self, objects: &Objects<'_>, deadline: Instant) -> Result<(), EngineError> {
         while !self.chunk_lists.is_empty() {
-            check_time()?;
+            check_deadline(deadline)?;
             let batch: Vec<_> = std::iter::from_fn(|| self.chunk_lists.pop_first())
                 .take(LISTS_PER_CALL)
                 .collect();
             let entries: Vec<_> = batch.iter().map(|((id, _), _)| Entry::root(id)).collect();
             let mut json = Vec::new();
             objects.contents(&entries.iter().collect::<Vec<_>>(), &mut json)?;
+
             let mut lists = serde_json::Deserializer::from_slice(&json).into_iter::<ChunkList>();
             for ((id, group), position) in batch {
                 self.claim(&id, group, position);
@@ -112,6 +122,7 @@ impl Connection {
         {
             return sizes;
         }
+
         groups
             .chunks(1)
             .filter_map(|group| self.measure_together(group, deadline).ok())
@@ -130,7 +141,11 @@ impl Connection {
                 walk.claim_entry(snapshot.root.as_deref().unwrap_or_default(), group, position);
             }
         }
-        walk.run(&Objects(&self.session), deadline)?;
+
+        let objects = Objects(&self.session);
+        walk.read_directories(&objects, deadline)?;
+        walk.read_chunk_lists(&objects, deadline)?;
+
         let mut sizes: Vec<_> = groups.iter().map(|snapshots| vec![0; snapshots.len()]).collect();
         let call = Call::new(CONTEXT, Access::ReadOnly, ["content", "list", "--compression"]);
         self.session.stream(&call, |output| {
@@ -145,6 +160,7 @@ impl Connection {
             }
             Ok(())
         })?;
+
         let ids = groups.iter().flatten().map(|snapshot| snapshot.id.clone());
         Ok(ids.zip(sizes.into_iter().flatten()).collect())
     }

@@ -5,12 +5,26 @@ use std::path::Path;
 use std::thread;
 
 const CGROUP: &str = "/sys/fs/cgroup";
-/// For cgroup v2 and v1: the file with the limit, the file with the statistics, and the start of its line that counts
-/// the memory that the kernel cannot reclaim.
-const SOURCES: [(&str, &str, &str); 2] = [
-    ("memory.max", "memory.stat", "anon "),
-    ("memory/memory.limit_in_bytes", "memory/memory.stat", "total_rss "),
-];
+
+/// Where one version of cgroups reports memory.
+struct MemoryFiles {
+    limit: &'static str,
+    statistics: &'static str,
+    /// The start of the line in `statistics` that counts the memory that the kernel cannot reclaim.
+    used_label: &'static str,
+}
+
+const CGROUP_V2: MemoryFiles = MemoryFiles {
+    limit: "memory.max",
+    statistics: "memory.stat",
+    used_label: "anon ",
+};
+const CGROUP_V1: MemoryFiles = MemoryFiles {
+    limit: "memory/memory.limit_in_bytes",
+    statistics: "memory/memory.stat",
+    used_label: "total_rss ",
+};
+
 /// A process that loads the manifests or walks a snapshot of 100,000 files needs less than half of this.
 const TWO_PROCESSES: u64 = 384 << 20;
 
@@ -20,11 +34,16 @@ pub(super) fn is_available(bytes: u64) -> bool {
 }
 
 fn available(cgroup: &Path) -> Option<u64> {
-    SOURCES.into_iter().find_map(|(limit, statistics, label)| {
-        let read = |name: &str| fs::read_to_string(cgroup.join(name)).ok();
-        let limit: u64 = read(limit)?.trim().parse().ok()?;
-        let statistics = read(statistics)?;
-        let used = statistics.lines().find_map(|line| line.strip_prefix(label))?;
+    [CGROUP_V2, CGROUP_V1].into_iter().find_map(|files| {
+        let limit: u64 = fs::read_to_string(cgroup.join(files.limit))
+            .ok()?
+            .trim()
+            .parse()
+            .ok()?;
+        let statistics = fs::read_to_string(cgroup.join(files.statistics)).ok()?;
+        let used = statistics
+            .lines()
+            .find_map(|line| line.strip_prefix(files.used_label))?;
         Some(limit.saturating_sub(used.parse::<u64>().ok()?))
     })
 }
@@ -34,6 +53,7 @@ pub(super) fn join<A, B: Send>(first: impl FnOnce() -> A, second: impl FnOnce() 
     if !is_available(TWO_PROCESSES) {
         return (first(), second());
     }
+
     thread::scope(|scope| {
         let second = scope.spawn(second);
         let first = first();

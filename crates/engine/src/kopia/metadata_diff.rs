@@ -108,16 +108,18 @@ impl Entry {
         if options.owners && (self.uid, self.gid) != (found.uid(), found.gid()) {
             differences.push(Attribute::Owner(self.uid, self.gid));
         }
+
         let mode = self.mode();
         if !options.skip_permissions && self.kind != "s" && mode != found.mode() & 0o7777 {
             differences.push(Attribute::Mode(mode));
         }
-        let has_time = |time| whole_seconds(time) == found.mtime();
-        let is_time_restored =
-            has_time(self.restored_time()) || self.time_before_overflow().is_some_and(has_time);
+
+        let is_time_restored = whole_seconds(self.restored_time()) == found.mtime()
+            || self.time_before_overflow().map(whole_seconds) == Some(found.mtime());
         if !options.skip_times && !is_time_restored {
             differences.push(Attribute::Time);
         }
+
         differences
     }
 
@@ -139,6 +141,7 @@ impl Entry {
         if differences.contains(&Attribute::Owner(self.uid, self.gid)) {
             let _ = lchown(path, Some(self.uid), Some(self.gid));
         }
+
         // Changing the owner clears the setuid and setgid bits.
         if !differences.is_empty() && !options.skip_permissions {
             let _ = fs::set_permissions(path, fs::Permissions::from_mode(self.mode()));
@@ -213,6 +216,7 @@ impl Connection {
                 "existing files were skipped, so they may differ from the backup",
             ));
         }
+
         let mut mismatches = Vec::new();
         self.walk_until(root, Some(Instant::now() + TIMEOUT), |path, entry| {
             let differences = entry

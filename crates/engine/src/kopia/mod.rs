@@ -64,6 +64,7 @@ pub use layout::FORMAT;
 use output::{Manifest, Row, Status};
 pub use replica::{Blobs, Replica};
 use source_check::SourceCheck;
+use source_scan::{Exclusions, Scanned};
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::fs;
@@ -128,9 +129,11 @@ pub struct Connection {
 impl Engine for Kopia {
     fn open(&self, at: &Location, password: &Password) -> Result<Box<dyn Repository>, EngineError> {
         const CONTEXT: &str = "cannot open the repository";
+
         if let Some(path) = at.directory() {
             check_directory(CONTEXT, path)?;
         }
+
         let mut connection = Connection::new(self, at, password)?;
         connection.probe(CONTEXT)?;
         connection.open(CONTEXT, Access::ReadOnly, CommandPhase::Connecting)?;
@@ -140,6 +143,7 @@ impl Engine for Kopia {
 
     fn initialize(&self, at: &Location, password: &Password) -> Result<Box<dyn Repository>, EngineError> {
         const CONTEXT: &str = "cannot create the repository";
+
         let mut connection = Connection::new(self, at, password)?;
         let _lock = match at.directory() {
             Some(path) => {
@@ -152,6 +156,7 @@ impl Engine for Kopia {
             // kopia itself rejects a non-empty prefix.
             None => None,
         };
+
         let mut storage = connection.storage("create", Access::ReadWrite);
         storage.extend(format::create_flags(&self.format));
         let call = Call::new(CONTEXT, Access::ReadWrite, storage);
@@ -163,6 +168,7 @@ impl Engine for Kopia {
                 classify::failed(CONTEXT, CommandPhase::Connecting, &result)
             });
         }
+
         connection.shorten_epochs();
         connection.session.derive_read_only(CONTEXT)?;
         connection.unique_id = connection.read_unique_id(CONTEXT)?;
@@ -191,11 +197,14 @@ fn prefix_not_empty(context: &str, at: &Location) -> EngineError {
 }
 
 fn check_directory(context: &str, path: &Path) -> Result<(), EngineError> {
-    let advice = "Check spec.backend, or set spec.create.enabled to create a repository";
-    let absent = |why: &str| Err(EngineError::new(ErrorClass::NotInitialized, context, why, advice));
     match layout::inspect(path)? {
         Contents::Repository => Ok(()),
-        Contents::Absent | Contents::Empty => absent("the directory contains no repository"),
+        Contents::Absent | Contents::Empty => Err(EngineError::new(
+            ErrorClass::NotInitialized,
+            context,
+            "the directory contains no repository",
+            classify::advice(ErrorClass::NotInitialized),
+        )),
         Contents::Foreign(_) => Err(EngineError::new(
             ErrorClass::NotInitialized,
             context,
@@ -221,10 +230,12 @@ impl Connection {
             // Without the region, every kopia process asks for it, and `format_blob` signs for the wrong one.
             None => at.with_region(),
         };
+
         let binary = engine.binary.clone().map_or_else(command::find, Ok)?;
         let cache_dir = engine.cache.as_ref().and_then(|cache| cache.directory.clone());
         let mut session = Session::new(binary, password, &at, cache_dir)?;
         session.throttle = engine.throttle;
+
         Ok(Self {
             session,
             settings: engine.clone(),
@@ -279,6 +290,7 @@ impl Connection {
                 "Use this repository only for restores",
             ));
         }
+
         if self.session.connected(Access::ReadWrite) {
             return Ok(());
         }
@@ -304,12 +316,13 @@ impl Connection {
     fn full_status(&self, context: &str, phase: CommandPhase) -> Result<Status, EngineError> {
         let call = Call::new(context, Access::ReadOnly, ["repository", "status", "--json"]);
         let result = self.session.run_in(phase, &call)?;
+
         let status: Status = output::parse(context, &result.stdout)?;
         if status.unique_id.is_empty() {
-            let why = "kopia reported no unique id";
-            let advice = "The Job's kopia version may be unsupported: set the Helm value image.mover to \
-                this Holdfast release's image";
-            return Err(EngineError::new(ErrorClass::Failed, context, why, advice));
+            return Err(output::unsupported_version(
+                context,
+                "kopia reported no unique id",
+            ));
         }
         Ok(status)
     }
@@ -328,22 +341,25 @@ impl Connection {
         if now == self.unique_id {
             return Ok(());
         }
+
         Err(EngineError::new(
             ErrorClass::Replaced,
             context,
             format!("the repository has unique id {now}, expected {}", self.unique_id),
-            "Put the original repository back, or create a new Repository object for this one",
+            classify::advice(ErrorClass::Replaced),
         ))
     }
 
     /// Lists the snapshots of `scope`, which is `--all` or a source. kopia adds those of the source's parent paths.
     fn checked_listing(&self, scope: &str) -> Result<Listing, EngineError> {
         const CONTEXT: &str = "cannot list backups";
+
         self.require_repository()?;
         let listing = self.list_snapshots(CONTEXT, &[scope])?;
         if listing.snapshots.is_empty() && listing.unreadable.is_empty() {
             self.check_empty(CONTEXT)?;
         }
+
         // Checked last, to prove that the listing came from the expected repository.
         self.check_unique_id(CONTEXT)?;
         Ok(listing)
@@ -359,6 +375,7 @@ impl Connection {
             let advice = "Check the repository with `kopia snapshot verify`";
             return Err(EngineError::new(ErrorClass::Failed, context, why, advice));
         }
+
         output::listing(context, &result.stdout, &result.stderr)
     }
 
@@ -380,6 +397,7 @@ impl Connection {
         if !self.session.run_checked(&manifests)?.stdout.is_empty() {
             return Ok(());
         }
+
         let packs = self
             .ids(context, "blob")?
             .iter()
@@ -388,6 +406,7 @@ impl Connection {
         if packs == 0 {
             return Ok(());
         }
+
         Err(EngineError::new(
             ErrorClass::Damaged,
             context,
@@ -402,12 +421,13 @@ impl Connection {
         files: &policy::Files,
         prepare: &dyn Fn(&mut BackupRequest, Survey),
     ) -> Result<SnapshotInfo, EngineError> {
-        let context = "the backup failed".to_owned();
-        let unreadable = |why: String| source_unreadable(&context, why);
-        let displayed = request.read_from.display();
-        fs::read_dir(&request.read_from).map_err(|cause| unreadable(format!("{displayed}: {cause}")))?;
-        let read_from = std::path::absolute(&request.read_from)
-            .map_err(|cause| unreadable(format!("{displayed}: {cause}")))?;
+        let context = "the backup failed";
+        let read_from = fs::read_dir(&request.read_from)
+            .and_then(|_| std::path::absolute(&request.read_from))
+            .map_err(|cause| {
+                source_unreadable(context, format!("{}: {cause}", request.read_from.display()))
+            })?;
+
         let tag = holdfast_protocol::metadata::BackupMetadata::from_tags(&request.tags);
         let is_safety = tag.is_some_and(|tag| tag.safety);
         let check = SourceCheck {
@@ -415,14 +435,21 @@ impl Connection {
             ignore_files: &files.ignore_dot_files,
             central: self.settings.central,
         };
-        let (survey, omitted) = source_scan::scan(&check, files, &request.options, is_safety)?;
+        let exclusions = if is_safety {
+            Exclusions::Forbidden
+        } else {
+            Exclusions::Allowed
+        };
+        let Scanned { survey, omitted } = source_scan::scan(&check, files, &request.options, exclusions)?;
+
         prepare(&mut request, survey);
         if is_safety {
             unchanged::read_every_file(&mut request);
         }
+
         let arguments = create_arguments(&request, &read_from, omitted);
-        let result = self.run_backup(&context, arguments, BackupInput::Directory(&read_from))?;
-        self.created_snapshot(&context, &request, &result)
+        let result = self.run_backup(context, arguments, BackupInput::Directory(&read_from))?;
+        self.created_snapshot(context, &request, &result)
     }
 
     /// Checks the output of `snapshot create`. A partial snapshot is deleted, because no Snapshot would own its data.
@@ -445,18 +472,18 @@ impl Connection {
                 None => classify::failed(context, CommandPhase::BackingUp, result),
             });
         }
+
         if !result.success {
             return Err(classify::failed(context, CommandPhase::BackingUp, result));
         }
+
         let created = manifest?.info();
         if !output::is_manifest_id(&created.id) || created.source != request.source {
             let why = format!(
                 "kopia returned a backup that does not match the request ({})",
                 created.id
             );
-            let advice = "The Job's kopia version may be unsupported: set the Helm value image.mover to \
-                this Holdfast release's image";
-            return Err(EngineError::new(ErrorClass::Failed, context, why, advice));
+            return Err(output::unsupported_version(context, why));
         }
         Ok(created)
     }
@@ -484,6 +511,7 @@ impl Connection {
         let counter = self.backup_progress.clone().unwrap_or_default();
         let earlier = counter.done();
         let on_progress = |done: u64| counter.add(done.saturating_sub(counter.done() - earlier));
+
         let mut call = Call::new(context, Access::ReadWrite, arguments).throttled();
         match input {
             BackupInput::Directory(source) => {
@@ -495,6 +523,7 @@ impl Connection {
                 call.cancel = Some(cancel);
             }
         }
+
         if self.backup_progress.is_some() {
             // Progress updates must not push error messages out of the buffer.
             call.stderr_limit = command::FULL_STDERR_LIMIT;
@@ -509,6 +538,7 @@ fn check_manifest_ids(context: &str, ids: &[String]) -> Result<(), EngineError> 
     let Some(id) = ids.iter().find(|id| !output::is_manifest_id(id)) else {
         return Ok(());
     };
+
     let why = format!("`{id}` is not a full snapshot ID");
     Err(EngineError::new(
         ErrorClass::Failed,
@@ -519,8 +549,7 @@ fn check_manifest_ids(context: &str, ids: &[String]) -> Result<(), EngineError> 
 }
 
 fn source_unreadable(context: &str, why: String) -> EngineError {
-    let advice =
-        "No backup was saved. Check that the source volume is mounted and readable by the Job's user";
+    let advice = classify::advice(ErrorClass::SourceUnreadable);
     EngineError::new(ErrorClass::SourceUnreadable, context, why, advice)
 }
 
@@ -538,6 +567,7 @@ fn create_arguments(request: &BackupRequest, read_from: &Path, omitted: Option<S
     ];
     arguments.extend(fixed.map(Into::into));
     arguments.push(format!("--override-source={}", request.source).into());
+
     let own_tags = [
         (TAG_CLUSTER, &request.cluster),
         (TAG_SNAPSHOT, &request.snapshot_uid),
@@ -546,6 +576,7 @@ fn create_arguments(request: &BackupRequest, read_from: &Path, omitted: Option<S
     for (key, value) in own_tags.into_iter().chain(user_tags) {
         arguments.push(format!("--tags={key}:{value}").into());
     }
+
     if let Some(description) = &request.description {
         arguments.push(format!("--description={description}").into());
     }
@@ -563,12 +594,16 @@ fn create_arguments(request: &BackupRequest, read_from: &Path, omitted: Option<S
 
 /// Whether kopia parses `user@host:path` as this source rather than as a different source or a flag.
 fn is_unambiguous(source: &SourceId) -> bool {
-    let invalid = |text: &str| text.is_empty() || text.contains(['@', ':']) || text.starts_with('-');
-    !invalid(&source.username) && !invalid(&source.hostname) && !source.path.is_empty()
+    is_plain_name(&source.username) && is_plain_name(&source.hostname) && !source.path.is_empty()
+}
+
+fn is_plain_name(name: &str) -> bool {
+    !name.is_empty() && !name.contains(['@', ':']) && !name.starts_with('-')
 }
 
 fn validate(request: &BackupRequest) -> Result<(), EngineError> {
     request::check(request, ':')?;
+
     let source = &request.source;
     if !is_unambiguous(source) {
         let why = format!(
@@ -622,7 +657,13 @@ impl Repository for Connection {
             ignore_files: &files.ignore_dot_files,
             central: self.settings.central,
         };
-        source_scan::scan(&check, &files, &crate::BackupOptions::default(), true).map(drop)
+        source_scan::scan(
+            &check,
+            &files,
+            &crate::BackupOptions::default(),
+            Exclusions::Forbidden,
+        )
+        .map(drop)
     }
 
     fn back_up(
@@ -640,16 +681,20 @@ impl Repository for Connection {
         taken: &mut dyn FnMut(usize, &SnapshotInfo),
     ) -> Result<(), EngineError> {
         const CONTEXT: &str = "the backup failed";
+
         if requests.is_empty() {
             return Ok(());
         }
+
         let checks::BackupReads {
             mut listing,
             policy: mut first_policy,
         } = std::mem::take(&mut self.backup_reads);
+
         self.require_repository()?;
         self.writable(CONTEXT)?;
         self.check_unique_id(CONTEXT)?;
+
         let mut applied = None;
         let mut files = policy::Files::default();
         for (number, request) in requests.iter().enumerate() {
@@ -657,6 +702,7 @@ impl Repository for Connection {
             if self.settings.central {
                 policy::reserve_path(&self.session, &request.source)?;
             }
+
             let is_device = crate::block::is_device(&request.read_from);
             // Requests for the same source may have different options.
             if applied != Some((&request.source, &request.options, is_device)) {
@@ -672,6 +718,7 @@ impl Repository for Connection {
                 files = apply(&self.session, &request.source, &request.options, current)?;
                 applied = Some((&request.source, &request.options, is_device));
             }
+
             let created = if is_device {
                 let mut request = request.clone();
                 prepare(&mut request, Survey::default());
@@ -679,20 +726,24 @@ impl Repository for Connection {
             } else {
                 self.create_snapshot(request.clone(), &files, prepare)?
             };
+
             let (done, after) = self.read_back(&created, listing.as_ref())?;
             listing = Some(after);
             taken(number, &done);
         }
+
         self.backup_reads.listing = listing;
         Ok(())
     }
 
     fn delete(&self, ids: &[String]) -> Result<(), EngineError> {
         const CONTEXT: &str = "cannot delete backups";
+
         check_manifest_ids(CONTEXT, ids)?;
         if ids.is_empty() {
             return Ok(());
         }
+
         // A single absent id makes kopia delete none of the ids.
         let listing = self.list()?;
         let present: BTreeSet<&String> = ids.iter().filter(|id| listing.contains(id)).collect();
@@ -702,6 +753,7 @@ impl Repository for Connection {
 
     fn pin(&self, id: &str, change: PinChange) -> Result<(), EngineError> {
         const CONTEXT: &str = "cannot pin or unpin the backup";
+
         let listing = self.list()?;
         // kopia would take anything but a full snapshot ID for an object ID.
         let Some(found) = listing.find(id).filter(|found| output::is_manifest_id(&found.id)) else {
@@ -710,6 +762,7 @@ impl Repository for Connection {
         if found.pin_is_ours == (change == PinChange::Add) {
             return Ok(());
         }
+
         self.writable(CONTEXT)?;
         let verb = match change {
             PinChange::Add => "--add",
@@ -740,9 +793,10 @@ impl Repository for Connection {
     ) -> Result<(), EngineError> {
         let root = snapshot.root.as_deref().filter(|id| output::is_directory_id(id));
         // A snapshot of a single file has no directory.
-        root.map_or(Ok(()), |_| {
-            self.walk_entries(root, |path, entry| Ok(visit(path, entry.info())))
-        })
+        if root.is_none() {
+            return Ok(());
+        }
+        self.walk_entries(root, |path, entry| Ok(visit(path, entry.info())))
     }
 
     fn reader(&self) -> Result<Box<dyn crate::files::Reader + '_>, EngineError> {

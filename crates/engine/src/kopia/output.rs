@@ -11,6 +11,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::path::{Path, PathBuf};
 
 /// Prefix of a user's tag in a manifest's labels.
@@ -135,6 +136,7 @@ impl Manifest {
         if summary.num_failed == 0 {
             return None;
         }
+
         let first = summary.errors.first();
         let first = first.map_or_else(String::new, |e| format!(", first {}: {}", e.path, e.error));
         Some(format!(
@@ -145,6 +147,7 @@ impl Manifest {
 
     pub(super) fn info(self) -> SnapshotInfo {
         let size_bytes = self.size_bytes();
+
         let mut tags = BTreeMap::new();
         let mut cluster = None;
         let mut snapshot_uid = None;
@@ -158,6 +161,7 @@ impl Manifest {
                 }
             }
         }
+
         let root = self.root_entry.as_ref().and_then(|root| root.obj.clone());
         let summary = self.root_entry.as_ref().and_then(|root| root.summ.as_ref());
         // Clients that omit `--fail-fast` save snapshots with failed entries as complete.
@@ -172,6 +176,7 @@ impl Manifest {
             files_unchanged: stats.cached_files,
             files_failed,
         });
+
         SnapshotInfo {
             id: self.id,
             source: SourceId {
@@ -193,16 +198,15 @@ impl Manifest {
 }
 
 pub(super) fn parse<T: DeserializeOwned>(context: &str, stdout: &[u8]) -> Result<T, EngineError> {
-    serde_json::from_slice(stdout).map_err(|cause| {
-        let why = format!("cannot parse kopia's output ({cause})");
-        EngineError::new(
-            ErrorClass::Failed,
-            context,
-            why,
-            "The Job's kopia version may be unsupported: set the Helm value image.mover to this Holdfast \
-             release's image",
-        )
-    })
+    serde_json::from_slice(stdout)
+        .map_err(|cause| unsupported_version(context, format!("cannot parse kopia's output ({cause})")))
+}
+
+/// The error for output that the supported version of kopia never prints.
+pub(super) fn unsupported_version(context: &str, why: impl Display) -> EngineError {
+    let advice = "The Job's kopia version may be unsupported: set the Helm value image.mover to this Holdfast \
+        release's image";
+    EngineError::new(ErrorClass::Failed, context, why, advice)
 }
 
 /// Parses `snapshot list --json --log-level=error`.
@@ -214,10 +218,7 @@ pub(super) fn listing(context: &str, stdout: &[u8], stderr: &str) -> Result<List
     let mut listing = Listing::default();
     for row in parse::<Vec<Value>>(context, stdout)? {
         let Some(id) = row.get("id").and_then(Value::as_str).map(str::to_owned) else {
-            let why = "a listed backup has no id";
-            let advice = "The Job's kopia version may be unsupported: set the Helm value image.mover to \
-                this Holdfast release's image";
-            return Err(EngineError::new(ErrorClass::Failed, context, why, advice));
+            return Err(unsupported_version(context, "a listed backup has no id"));
         };
         match serde_json::from_value::<Manifest>(row) {
             Ok(manifest) if manifest.complete() => listing.snapshots.push(manifest.info()),
@@ -225,6 +226,7 @@ pub(super) fn listing(context: &str, stdout: &[u8], stderr: &str) -> Result<List
             Err(_) => listing.unreadable.push(id),
         }
     }
+
     for line in stderr.lines().map(str::trim).filter(|line| !line.is_empty()) {
         let id = line
             .strip_prefix("unable to parse snapshot manifest ")
@@ -239,6 +241,7 @@ pub(super) fn listing(context: &str, stdout: &[u8], stderr: &str) -> Result<List
             }
         }
     }
+
     listing.snapshots.sort_by(|a, b| a.id.cmp(&b.id));
     listing.unreadable.sort();
     listing.unreadable.dedup();

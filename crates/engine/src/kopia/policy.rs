@@ -116,11 +116,62 @@ pub(super) struct Files {
     pub(super) max_file_size: u64,
 }
 
+impl Files {
+    /// kopia skips cache directories by default.
+    pub(super) fn skips_caches(&self) -> bool {
+        self.ignore_cache_dirs.unwrap_or(true)
+    }
+}
+
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 struct Compression {
     compressor_name: String,
     never_compress: Vec<String>,
+}
+
+impl Compression {
+    /// The `policy set` flags that apply the requested `compressor` and `never_compress` extensions.
+    fn changes(&self, inherited: &Self, compressor: Option<&str>, never_compress: &[String]) -> Vec<String> {
+        let mut flags = Vec::new();
+        if self.compressor_name != compressor.unwrap_or(&inherited.compressor_name) {
+            flags.push(format!("--compression={}", compressor.unwrap_or(INHERIT)));
+        }
+
+        for extension in never_compress {
+            if !self.never_compress.contains(extension) {
+                flags.push(format!("--add-never-compress={extension}"));
+            }
+        }
+        for extension in &self.never_compress {
+            if !never_compress.contains(extension) && !inherited.never_compress.contains(extension) {
+                flags.push(format!("{REMOVE_NEVER_COMPRESS}{extension}"));
+            }
+        }
+        flags
+    }
+}
+
+/// A boolean setting of a policy.
+struct Switch {
+    flag: &'static str,
+    current: bool,
+    /// `None` asks for the inherited value.
+    requested: Option<bool>,
+    inherited: bool,
+}
+
+impl Switch {
+    /// The `policy set` flag that applies the requested value, unless the setting already has it.
+    fn change(&self) -> Option<String> {
+        if self.current == self.requested.unwrap_or(self.inherited) {
+            return None;
+        }
+        Some(match self.requested {
+            Some(value) => format!("{}={value}", self.flag),
+            None => format!("{}={INHERIT}", self.flag),
+        })
+    }
 }
 
 impl EffectivePolicy {
@@ -143,63 +194,46 @@ impl EffectivePolicy {
             force_hash_percent: _,
             parallel_reads: _,
         } = options;
+
         let mut flags = Vec::new();
         if !self.keeps_all() {
             flags.extend(KEEP_ALL.map(str::to_owned));
         }
-        let errors = &self.error_handling;
-        let parent = &inherited.error_handling;
-        // kopia skips cache directories by default.
-        let caches = |files: &Files| files.ignore_cache_dirs.unwrap_or(true);
-        for (flag, current, requested, parent) in [
-            (
-                "file-errors",
-                errors.ignore_file_errors,
-                Some(*ignore_file_errors),
-                false,
-            ),
-            (
-                "dir-errors",
-                errors.ignore_directory_errors,
-                Some(*ignore_dir_errors),
-                false,
-            ),
-            (
-                "unknown-types",
-                errors.ignore_unknown_types,
-                *ignore_unknown_types,
-                parent.ignore_unknown_types,
-            ),
-            (
-                "cache-dirs",
-                caches(&self.files),
-                *ignore_cache_dirs,
-                caches(&inherited.files),
-            ),
-        ] {
-            if current != requested.unwrap_or(parent) {
-                let wanted = requested.map_or_else(|| INHERIT.to_owned(), |requested| requested.to_string());
-                flags.push(format!("--ignore-{flag}={wanted}"));
-            }
-        }
+
+        let switches = [
+            Switch {
+                flag: "--ignore-file-errors",
+                current: self.error_handling.ignore_file_errors,
+                requested: Some(*ignore_file_errors),
+                inherited: false,
+            },
+            Switch {
+                flag: "--ignore-dir-errors",
+                current: self.error_handling.ignore_directory_errors,
+                requested: Some(*ignore_dir_errors),
+                inherited: false,
+            },
+            Switch {
+                flag: "--ignore-unknown-types",
+                current: self.error_handling.ignore_unknown_types,
+                requested: *ignore_unknown_types,
+                inherited: inherited.error_handling.ignore_unknown_types,
+            },
+            Switch {
+                flag: "--ignore-cache-dirs",
+                current: self.files.skips_caches(),
+                requested: *ignore_cache_dirs,
+                inherited: inherited.files.skips_caches(),
+            },
+        ];
+        flags.extend(switches.iter().filter_map(Switch::change));
+
         let requested = ignore.as_deref().unwrap_or_default();
         flags.extend(rules(&self.files.ignore, requested, &inherited.files.ignore));
-        let current = &self.compression;
-        let parent = &inherited.compression;
-        if current.compressor_name != *compressor.as_ref().unwrap_or(&parent.compressor_name) {
-            let wanted = compressor.as_deref().unwrap_or(INHERIT);
-            flags.push(format!("--compression={wanted}"));
-        }
-        let current = &current.never_compress;
-        let parent = &parent.never_compress;
-        let missing = never_compress
-            .iter()
-            .filter(|extension| !current.contains(extension));
-        flags.extend(missing.map(|extension| format!("--add-never-compress={extension}")));
-        let extra = current
-            .iter()
-            .filter(|extension| !never_compress.contains(extension) && !parent.contains(extension));
-        flags.extend(extra.map(|extension| format!("{REMOVE_NEVER_COMPRESS}{extension}")));
+        flags.extend(
+            self.compression
+                .changes(&inherited.compression, compressor.as_deref(), never_compress),
+        );
         flags
     }
 
@@ -219,10 +253,12 @@ fn rules(current: &[String], requested: &[String], parent: &[String]) -> Vec<Str
         let others = (current != parent).then(|| INHERIT_RULES.to_owned());
         return others.into_iter().collect();
     }
+
     let wanted: BTreeSet<&String> = requested.iter().chain(copied_rules(parent)).collect();
     if current.iter().collect::<BTreeSet<_>>() == wanted {
         return Vec::new();
     }
+
     // Adds every rule, because the current rules may be inherited and would be replaced.
     let add = wanted.iter().map(|rule| format!("--add-ignore={rule}"));
     let extra = current.iter().filter(|rule| !wanted.contains(rule));
@@ -246,6 +282,7 @@ fn effective(
     let fixed = ["policy", "show", "--json"].map(str::to_owned);
     let call = Call::new(context, Access::ReadOnly, fixed.iter().chain(sources));
     let result = session.run_checked(&call)?;
+
     // One JSON document per line.
     let lines = result.stdout.split(|byte| *byte == b'\n');
     let policies: Vec<EffectivePolicy> = lines
@@ -255,14 +292,13 @@ fn effective(
     if policies.len() == sources.len() {
         return Ok(policies);
     }
+
     let why = format!(
         "kopia returned {} policies for {} sources",
         policies.len(),
         sources.len()
     );
-    let advice = "The Job's kopia version may be unsupported: set the Helm value image.mover to this \
-        Holdfast release's image";
-    Err(EngineError::new(ErrorClass::Failed, context, why, advice))
+    Err(output::unsupported_version(context, why))
 }
 
 /// The sources whose effective policy expires snapshots. Source names are untrusted; names that kopia would
@@ -272,6 +308,7 @@ fn effective(
 /// If kopia fails, or if no expiring source was found and a source was skipped.
 pub(super) fn expiring(session: &Session, sources: &[SourceId]) -> Result<Vec<SourceId>, EngineError> {
     const CONTEXT: &str = "cannot read the repository's kopia retention policies";
+
     // Resolving an effective policy scans all manifests. One listing finds the sources that still have Holdfast's policy.
     let call = Call::new(CONTEXT, Access::ReadOnly, ["policy", "list", "--json"]);
     let defined: Vec<DefinedPolicy> = output::parse(CONTEXT, &session.run_checked(&call)?.stdout)?;
@@ -280,10 +317,12 @@ pub(super) fn expiring(session: &Session, sources: &[SourceId]) -> Result<Vec<So
         .filter(|policy| policy.retention.keep_latest.is_some_and(|count| count >= ALL))
         .map(|DefinedPolicy { target, .. }| (&target.user_name, &target.host, &target.path))
         .collect();
+
     let (requested, skipped): (Vec<&SourceId>, Vec<_>) = sources
         .iter()
         .filter(|source| !keeping.contains(&(&source.username, &source.hostname, &source.path)))
         .partition(|source| super::is_unambiguous(source));
+
     let mut found = Vec::new();
     for chunk in requested.chunks(SOURCES_PER_CALL) {
         let named: Vec<String> = chunk.iter().map(ToString::to_string).collect();
@@ -294,6 +333,7 @@ pub(super) fn expiring(session: &Session, sources: &[SourceId]) -> Result<Vec<So
             .filter(|(_, policy)| policy.retention.expires());
         found.extend(expiring.map(|(&source, _)| source.clone()));
     }
+
     match skipped.first() {
         Some(first) if found.is_empty() => Err(EngineError::new(
             ErrorClass::Failed,
@@ -317,9 +357,11 @@ pub(super) fn reserve_path(session: &Session, source: &SourceId) -> Result<(), E
     if paths.contains(&source.path) {
         return Ok(());
     }
+
     let name = source.to_string();
     let create = ["policy", "set", &name].into_iter().chain(KEEP_ALL);
     session.run_checked(&Call::new(SET_CONTEXT, Access::ReadWrite, create))?;
+
     let result = reject_overlap(source, &paths_with_policies(session, source)?);
     if result.is_err() {
         session.run_checked(&Call::new(
@@ -341,6 +383,7 @@ fn paths_with_policies(session: &Session, source: &SourceId) -> Result<Vec<Strin
     struct Labels {
         path: String,
     }
+
     let user = format!("--filter=username:{}", source.username);
     let host = format!("--filter=hostname:{}", source.hostname);
     let arguments = [
@@ -351,6 +394,7 @@ fn paths_with_policies(session: &Session, source: &SourceId) -> Result<Vec<Strin
         &user,
         &host,
     ];
+
     let listed = session.run_checked(&Call::new(SET_CONTEXT, Access::ReadOnly, arguments))?;
     let rows: Vec<Row> = output::parse(SET_CONTEXT, &listed.stdout)?;
     Ok(rows.into_iter().map(|row| row.labels.path).collect())
@@ -363,6 +407,7 @@ fn reject_overlap(source: &SourceId, paths: &[String]) -> Result<(), EngineError
     else {
         return Ok(());
     };
+
     let why =
         format!("{source} overlaps the path {path} of the same identity, and kopia would mix their settings");
     let advice = "No backup was saved. Choose another sourcePathOverride or spec.identity.username";
@@ -410,9 +455,10 @@ pub(super) fn read(session: &Session, source: &SourceId) -> Result<Current, Engi
     })
 }
 
-/// Disables kopia's retention for `source` and applies the backup options. After an error, no snapshot may be
-/// taken.
-/// Returns the effective file policy.
+/// Disables kopia's retention for `source`, applies the backup options, and returns the effective file policy.
+///
+/// # Errors
+/// If kopia fails, or a setting has no effect. No snapshot may be taken then.
 pub(super) fn apply(
     session: &Session,
     source: &SourceId,
@@ -425,9 +471,11 @@ pub(super) fn apply(
     if changes.is_empty() {
         return Ok(own.files);
     }
+
     let arguments = ["policy".to_owned(), "set".to_owned(), name.clone()];
     let arguments = arguments.into_iter().chain(changes).map(OsString::from);
     session.run_checked(&Call::new(SET_CONTEXT, Access::ReadWrite, arguments))?;
+
     let now = effective(session, SET_CONTEXT, std::slice::from_ref(&name))?;
     let unapplied: Vec<String> = now
         .iter()
@@ -436,6 +484,7 @@ pub(super) fn apply(
     if unapplied.is_empty() {
         return Ok(now.into_iter().next().unwrap_or_default().files);
     }
+
     Err(EngineError::new(
         ErrorClass::Failed,
         SET_CONTEXT,
@@ -456,6 +505,7 @@ pub(super) fn apply_to_device(
     mut current: Current,
 ) -> Result<Files, EngineError> {
     const SPLITTER: &str = "FIXED-1M";
+
     if current.own.splitter.algorithm != SPLITTER {
         let name = source.to_string();
         let flag = format!("--splitter={SPLITTER}");
@@ -463,6 +513,7 @@ pub(super) fn apply_to_device(
         let context = "cannot set the kopia splitter of the source";
         session.run_checked(&Call::new(context, Access::ReadWrite, arguments))?;
     }
+
     // An inherited rule such as `*.img` would exclude the image. A rule of the source's own replaces them all.
     current.inherited.files.ignore.clear();
     let options = BackupOptions {

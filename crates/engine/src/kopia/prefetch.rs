@@ -98,6 +98,7 @@ impl Connection {
         let Some(packs) = self.find_packs(root, is_needed)? else {
             return Ok(None);
         };
+
         let mut prefetcher = Prefetcher {
             session: &self.session,
             cache_bytes: self.content_cache_bytes(),
@@ -107,16 +108,9 @@ impl Connection {
         };
         prefetcher.packs.select(prefetcher.batch_bytes());
         prefetcher.divide_cache()?;
+
         if prefetcher.fits_in_cache() {
-            // The restore does not run yet, so one command may use its memory for a second batch.
-            while let Some(batches) = [2, 1].into_iter().find(|batches| prefetcher.has_room(*batches)) {
-                let bytes = batches * prefetcher.batch_bytes();
-                let contents = prefetcher.packs.next_batch(bytes, |pack| pack.downloads == 0);
-                if contents.is_empty() {
-                    break;
-                }
-                prefetcher.download(contents)?;
-            }
+            prefetcher.download_all()?;
         }
         Ok(Some(prefetcher))
     }
@@ -133,6 +127,7 @@ impl Connection {
             Access::ReadOnly,
             ["content", "list", "--long", "--non-prefixed"],
         );
+
         // This process opens the repository while others read the directories, and then waits for its output to be read.
         let listed = self.session.stream(&list, |index| {
             found = self.needed_contents(root, is_needed);
@@ -143,8 +138,11 @@ impl Connection {
             }
             Ok(())
         });
+
         // kopia fails if its output is not read.
-        found?.map(|packs| listed.map(|()| packs)).transpose()
+        let Some(packs) = found? else { return Ok(None) };
+        listed?;
+        Ok(Some(packs))
     }
 
     /// Reads the directories under `root`. `None` if too few of the needed files are small.
@@ -156,6 +154,7 @@ impl Connection {
         let mut keys = Vec::new();
         let mut small_files = 0;
         let mut bytes = 0_u64;
+
         self.walk_entries(Some(root), |path, entry| {
             if !entry.is_directory() && is_needed(path, entry) {
                 // A file of several chunks has no content ID, and is large enough to be requested by itself.
@@ -165,6 +164,7 @@ impl Connection {
             }
             Ok(true)
         })?;
+
         Ok((small_files >= MIN_FILES).then(|| Packs::new(keys, bytes)))
     }
 }
@@ -199,17 +199,33 @@ impl Prefetcher<'_> {
         }
     }
 
+    /// Downloads the selected packs before the restore starts, as far as there is room.
+    fn download_all(&mut self) -> Result<(), EngineError> {
+        // The restore does not run yet, so one command may use its memory for a second batch.
+        while let Some(batches) = [2, 1].into_iter().find(|batches| self.has_room(*batches)) {
+            let bytes = batches * self.batch_bytes();
+            let contents = self.packs.next_batch(bytes, |pack| pack.downloads == 0);
+            if contents.is_empty() {
+                break;
+            }
+            self.download(contents)?;
+        }
+        Ok(())
+    }
+
     /// Downloads the packs that the running `restore` has reached, if any. The restore is paused meanwhile, because it
     /// would request the same files one by one.
     pub(super) fn follow(&mut self, restore: Pid) {
         if self.has_failed || self.fits_in_cache() {
             return;
         }
+
         let directory = self.session.cache.join("contents");
         self.packs.count(&take_misses(&directory, &mut self.counted));
         if !self.packs.is_any_reached() || !self.has_room(1) {
             return;
         }
+
         let _paused = Paused::new(restore);
         self.packs.count(&take_misses(&directory, &mut self.counted));
         let batch = self.packs.next_batch(self.batch_bytes(), Pack::is_reached);
@@ -245,6 +261,7 @@ impl Prefetcher<'_> {
         } else {
             self.pack_bytes()
         };
+
         for (access, bytes) in [
             (Access::Prefetching, pack_bytes),
             (Access::Restoring, self.cache_bytes - self.pack_bytes()),
@@ -279,6 +296,7 @@ fn take_misses(directory: &Path, counted: &mut Vec<PathBuf>) -> Vec<u64> {
     for file in counted.drain(..) {
         let _ = fs::remove_file(file);
     }
+
     let entries = |path: &Path| fs::read_dir(path).into_iter().flatten().flatten();
     let mut keys = Vec::new();
     for shard in entries(directory) {
@@ -317,14 +335,22 @@ impl Pack {
     }
 }
 
+/// A content that the restore reads.
+#[derive(Debug)]
+struct NeededContent {
+    key: u64,
+    /// The position of its pack in [`Packs::all`], once the index has listed it.
+    pack: Option<u32>,
+}
+
 /// The repository's packs, and what the restore needs of them.
 #[derive(Debug)]
 struct Packs {
     all: Vec<Pack>,
     /// Positions in `all`, by pack ID.
     positions: HashMap<String, usize>,
-    /// The key of each needed content and, once listed, the position of its pack. Sorted.
-    needed: Vec<(u64, Option<u32>)>,
+    /// Sorted by key.
+    needed: Vec<NeededContent>,
     /// The room that the restore takes in a cache without a limit: its own size and the other data in the selected packs.
     cached_bytes: u64,
     /// The bytes that may still be downloaded.
@@ -339,14 +365,17 @@ impl Packs {
         Self {
             all: Vec::new(),
             positions: HashMap::new(),
-            needed: keys.into_iter().map(|key| (key, None)).collect(),
+            needed: keys
+                .into_iter()
+                .map(|key| NeededContent { key, pack: None })
+                .collect(),
             cached_bytes: bytes,
             budget: 0,
         }
     }
 
     fn find(&self, key: u64) -> Option<usize> {
-        self.needed.binary_search_by_key(&key, |(key, _)| *key).ok()
+        self.needed.binary_search_by_key(&key, |content| content.key).ok()
     }
 
     /// Adds a line of `content list --long`: `<id> <size> <date> <time> <zone> <pack> <offset>+<length> ...`. Other
@@ -359,19 +388,21 @@ impl Packs {
         let offset = offset.parse::<u64>().ok()?;
         let length = length.parse::<u64>().ok()?;
         let needed = self.find(key(id)?);
+
         let position = *self.positions.entry(name.to_owned()).or_insert_with(|| {
             self.all.push(Pack::default());
             self.all.len() - 1
         });
         let pack = &mut self.all[position];
         pack.bytes = pack.bytes.max(offset.saturating_add(length));
+
         if let Some(needed) = needed {
             if pack.content.is_empty() {
                 id.clone_into(&mut pack.content);
             }
             pack.needed_contents += 1;
             pack.needed_bytes = pack.needed_bytes.saturating_add(length);
-            self.needed[needed].1 = position.try_into().ok();
+            self.needed[needed].pack = position.try_into().ok();
         }
         Some(())
     }
@@ -383,6 +414,7 @@ impl Packs {
         self.budget = needed_bytes
             .saturating_mul(MAX_AMPLIFICATION)
             .saturating_add(batch_bytes);
+
         let mut faster: Vec<&mut Pack> = self.all.iter_mut().collect();
         faster.retain(|pack| {
             let saved_requests = pack.needed_contents.saturating_sub(1);
@@ -390,6 +422,7 @@ impl Packs {
                 && pack.bytes <= batch_bytes.min(pack.needed_bytes + saved_requests * REQUEST_BYTES)
         });
         faster.sort_by_key(|pack| pack.bytes / pack.needed_contents);
+
         let mut selected_bytes = 0;
         for pack in faster {
             selected_bytes += pack.bytes;
@@ -403,7 +436,7 @@ impl Packs {
 
     fn count(&mut self, misses: &[u64]) {
         for miss in misses {
-            if let Some(position) = self.find(*miss).and_then(|found| self.needed[found].1) {
+            if let Some(position) = self.find(*miss).and_then(|found| self.needed[found].pack) {
                 self.all[position as usize].misses += 1;
             }
         }
@@ -427,6 +460,7 @@ impl Packs {
             if pack.bytes > room || contents.len() == BATCH_PACKS {
                 continue;
             }
+
             room -= pack.bytes;
             self.budget -= pack.bytes;
             pack.downloads += 1;

@@ -25,6 +25,7 @@ impl Connection {
         if !self.at.is_kopia_only() {
             return Ok(None);
         }
+
         let mut call = Call::new(context, Access::ReadOnly, self.location_arguments("create"));
         call.arguments.push("--password=".into());
         call.timeout = Some(TIMEOUT);
@@ -32,12 +33,14 @@ impl Connection {
             .session
             .run(&call)
             .map_err(|error| name_silent_server(error, context, &self.at))?;
+
         if result.stderr.contains(NOT_EMPTY) {
             return Ok(Some(false));
         }
         if result.stdout.starts_with(PROMPT) {
             return Ok(Some(true));
         }
+
         let error = classify::failed(context, CommandPhase::Connecting, &result);
         if error.class() != ErrorClass::Unreachable {
             return Err(error);

@@ -24,6 +24,7 @@ pub(super) fn bytes_done(stderr: &str) -> Option<u64> {
 fn backup_update(update: &str) -> Option<(u64, &str)> {
     let line = update.lines().next().filter(|line| line.contains(" hashing, "))?;
     let size = |label: &str| bytes(line.split_once(label)?.1.split_once(')')?.0);
+
     let ends = ["estimating...", " left"]
         .into_iter()
         .filter_map(|end| Some(line.find(end)? + end.len()));
@@ -35,36 +36,44 @@ fn backup_update(update: &str) -> Option<(u64, &str)> {
 fn bytes(size: &str) -> Option<u64> {
     let (number, unit) = size.split_once(' ')?;
     let (whole, tenths) = number.split_once('.').unwrap_or((number, "0"));
+
     let power = ["B", "KB", "MB", "GB", "TB", "PB"]
         .iter()
         .position(|u| *u == unit)?;
     let unit = 1000_u64.checked_pow(u32::try_from(power).ok()?)?;
-    let (whole, tenths): (u64, u64) = (whole.parse().ok()?, tenths.get(..1)?.parse().ok()?);
+
+    let whole: u64 = whole.parse().ok()?;
+    let tenths: u64 = tenths.get(..1)?.parse().ok()?;
     Some(whole.checked_mul(unit)?.saturating_add(tenths * unit / 10))
 }
 
-/// Removes progress updates. kopia's final message directly follows the last update, without a newline.
+/// Removes progress updates.
 pub(super) fn strip(stderr: &str) -> String {
     stderr
         .split('\r')
-        .map(|update| {
-            if let Some((_, messages)) = backup_update(update) {
-                return messages;
-            }
-            if !update.starts_with(PREFIX) {
-                return update;
-            }
-            let ends = update
-                .match_indices('.')
-                .map(|(at, _)| &update[at + 1..])
-                .find(|rest| !rest.starts_with(|c: char| c.is_ascii_digit()));
-            ends.unwrap_or_default().trim_start_matches(' ')
-        })
+        .map(after_update)
         .collect::<String>()
         .split_inclusive('\n')
         // With progress enabled, kopia puts a mark before each warning.
         .map(|line| line.trim_start().strip_prefix("! ").unwrap_or(line))
         .collect()
+}
+
+/// The text that follows an update. kopia's final message follows the last one directly, without a newline.
+fn after_update(update: &str) -> &str {
+    if let Some((_, messages)) = backup_update(update) {
+        return messages;
+    }
+    if !update.starts_with(PREFIX) {
+        return update;
+    }
+
+    // The update ends with the first period that is not a decimal point.
+    let rest = update
+        .match_indices('.')
+        .map(|(at, _)| &update[at + 1..])
+        .find(|rest| !rest.starts_with(|c: char| c.is_ascii_digit()));
+    rest.unwrap_or_default().trim_start_matches(' ')
 }
 
 #[cfg(test)]

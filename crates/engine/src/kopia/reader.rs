@@ -19,18 +19,17 @@ impl From<metadata_diff::Entry> for Entry {
     }
 }
 
-/// The object ID, unless kopia could take it for a flag or a path.
-fn id(entry: &Entry) -> Option<&str> {
-    entry.object.to_str().filter(|id| is_object_id(id))
-}
-
+/// Whether kopia cannot take `id`, which comes from the repository, for a flag or a path.
 pub(super) fn is_object_id(id: &str) -> bool {
     !id.is_empty() && id.bytes().all(|byte| byte.is_ascii_alphanumeric())
 }
 
 /// An uppercase prefix marks an object that has several chunks or its own compression.
 fn is_single_chunk(entry: &Entry) -> bool {
-    id(entry).is_some_and(|id| !id.starts_with(|first: char| first.is_ascii_uppercase()))
+    entry
+        .object
+        .to_str()
+        .is_some_and(|id| is_object_id(id) && !id.starts_with(|first: char| first.is_ascii_uppercase()))
 }
 
 /// Groups the entries, in order, by the kopia process that prints them.
@@ -40,16 +39,26 @@ pub(super) fn batches<'a>(entries: &'a [&'a Entry]) -> impl Iterator<Item = &'a 
         .flat_map(|run| run.chunks(OBJECTS_PER_CALL))
 }
 
+/// The command that prints one of the [`batches`].
 pub(super) fn show(batch: &[&Entry]) -> Result<Call<'static>, EngineError> {
-    let mut arguments = if batch.len() == 1 {
-        vec!["show"]
-    } else {
-        vec!["content", "show"]
-    };
-    for entry in batch {
-        arguments.push(id(entry).ok_or_else(|| failed("the backup has an invalid object ID"))?);
+    let ids: Vec<&str> = batch
+        .iter()
+        .map(|entry| entry.object.to_str().unwrap_or_default())
+        .collect();
+    show_objects(CONTEXT, &ids)
+}
+
+/// The command that prints either one object, or several that are single chunks. Fails for an invalid ID.
+pub(super) fn show_objects<'a>(context: &'a str, ids: &[&str]) -> Result<Call<'a>, EngineError> {
+    if !ids.iter().copied().all(is_object_id) {
+        return Err(failed("the backup has an invalid object ID"));
     }
-    Ok(Call::new(CONTEXT, Access::ReadOnly, arguments))
+
+    let command: &[&str] = match ids {
+        [_] => &["show"],
+        _ => &["content", "show"],
+    };
+    Ok(Call::new(context, Access::ReadOnly, command.iter().chain(ids)))
 }
 
 impl Reader for Objects<'_> {
@@ -73,6 +82,7 @@ impl Reader for Objects<'_> {
                     visit(index, entries.collect())?;
                     index += 1;
                 }
+
                 // Reading to the end lets kopia exit normally.
                 match records.next() {
                     None => Ok(()),

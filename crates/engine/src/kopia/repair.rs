@@ -25,6 +25,7 @@ impl Connection {
             self.delete_reported(&[])?;
             self.delete_reported(&["--full", "--prefixed"])?;
         }
+
         // The cache would serve a corrupt content in place of its new upload.
         for part in ["contents", "metadata"] {
             match fs::remove_dir_all(self.session.cache.join(part)) {
@@ -48,11 +49,13 @@ impl Connection {
             if !result.success && !result.stderr.contains("missing pack blobs") {
                 return Err(classify::failed(CONTEXT, CommandPhase::Working, &result));
             }
+
             let ids: BTreeSet<&str> = result.stderr.lines().filter_map(damaged_content).collect();
             let ids: Vec<&str> = ids.into_iter().collect();
             if ids.is_empty() {
                 return Ok(());
             }
+
             // Packs also appear to be missing when the whole repository is unmounted.
             self.check_reachable()?;
             self.writable(CONTEXT)?;
@@ -63,6 +66,7 @@ impl Connection {
                 self.session
                     .run_checked(&Call::new(CONTEXT, Access::ReadWrite, arguments))?;
             }
+
             // The next run skips the marked contents.
             if !result.truncated {
                 return Ok(());
@@ -77,7 +81,7 @@ fn damaged_content(line: &str) -> Option<&str> {
     let (id, problem) = line.strip_prefix("content ")?.split_once(' ')?;
     let is_damage = problem.starts_with("depends on missing blob ")
         || problem.starts_with("out of bounds of its pack blob ")
-        || DAMAGE.iter().any(|pattern| problem.contains(pattern));
+        || classify::contains_any(problem, &DAMAGE);
     (is_damage && !id.starts_with('m')).then_some(id)
 }
 

@@ -20,13 +20,17 @@ const CONTEXT: &str = "cannot replicate to the destination";
 pub type Blobs = BTreeMap<String, u64>;
 
 impl Connection {
-    /// Lists all blobs. Fails if the storage cannot be listed completely.
+    /// Lists all blobs.
+    ///
+    /// # Errors
+    /// If the storage cannot be listed completely.
     pub fn blobs(&self) -> Result<Blobs, EngineError> {
         #[derive(Deserialize)]
         struct Blob {
             id: String,
             length: u64,
         }
+
         let context = format!("cannot list {}", self.at);
         let mut blobs = Blobs::new();
         for prefix in layout::listings(&self.at) {
@@ -38,6 +42,15 @@ impl Connection {
             blobs.extend(rows.into_iter().map(|blob| (blob.id, blob.length)));
         }
         Ok(blobs)
+    }
+
+    /// Connects for reading, and checks that the repository has the expected unique ID.
+    fn connect_to_copy(&self) -> Result<(), EngineError> {
+        if let Some(root) = self.at.directory() {
+            check_directory(CONTEXT, root)?;
+        }
+        self.open(CONTEXT, Access::ReadOnly, CommandPhase::Connecting)?;
+        self.check_unique_id(CONTEXT)
     }
 }
 
@@ -70,6 +83,7 @@ impl<'a> Replica<'a> {
             cache,
             ..Kopia::default()
         };
+
         let mut replica = Self {
             source,
             copier: Connection::new(&engine, at, password)?,
@@ -81,6 +95,7 @@ impl<'a> Replica<'a> {
         // The source's config file has its keys, but not its workload identity.
         let identity = source.at.identity_environment();
         replica.copier.session.storage.environment.extend(identity);
+
         let is_empty = replica.repository.probe_is_empty(CONTEXT)?;
         let exists = is_empty != Some(true) && replica.connect()?;
         let foreign = match at.directory() {
@@ -98,6 +113,7 @@ impl<'a> Replica<'a> {
                 )
             })?,
         };
+
         if exists {
             replica.existing = replica.repository.blobs()?;
             let wanted = source.blobs()?;
@@ -108,6 +124,7 @@ impl<'a> Replica<'a> {
                 .filter(|id| !id.is_empty() && !wanted.contains_key(*id));
             replica.extra = extra.cloned().collect();
         }
+
         match foreign
             .as_ref()
             .or(replica.extra.iter().find(|id| !is_repository_blob(id)))
@@ -123,14 +140,7 @@ impl<'a> Replica<'a> {
     /// Returns whether the location has a repository.
     fn connect(&self) -> Result<bool, EngineError> {
         let copy = &self.repository;
-        let connect = || {
-            if let Some(root) = copy.at.directory() {
-                check_directory(CONTEXT, root)?;
-            }
-            copy.open(CONTEXT, Access::ReadOnly, CommandPhase::Connecting)?;
-            copy.check_unique_id(CONTEXT)
-        };
-        match connect() {
+        match copy.connect_to_copy() {
             Ok(()) => Ok(true),
             Err(error) if error.class() == ErrorClass::NotInitialized => Ok(false),
             Err(error) if error.class() == ErrorClass::InvalidPassword => Err(other_password(copy)),
@@ -142,23 +152,31 @@ impl<'a> Replica<'a> {
     }
 
     /// Lists the snapshots before the copy. `None` if an interrupted copy left indexes without their data, which
-    /// only another copy can repair. Fails if the replica is unreadable for any other reason.
+    /// only another copy can repair.
+    ///
+    /// # Errors
+    /// If the replica is unreadable for any other reason.
     pub fn snapshots(&self) -> Result<Option<Listing>, EngineError> {
         if self.existing.is_empty() {
             return Ok(Some(Listing::default()));
         }
+
         match self.repository.list_snapshots(CONTEXT, &["--all"]) {
             Err(error) if error.why().contains("BLOB not found") => Ok(None),
             listing => listing.map(Some),
         }
     }
 
-    /// Copies the blobs that the replica lacks. After an error, the next call continues where this one stopped.
-    /// With `times`, blobs keep their modification times if the storage supports that.
+    /// Copies the blobs that the replica lacks. With `times`, blobs keep their modification times if the storage supports
+    /// that.
+    ///
+    /// # Errors
+    /// If either storage fails. The next call continues where this one stopped.
     pub fn copy(&self, parallel: u32, times: bool) -> Result<(), EngineError> {
         if let Some(root) = self.copier.at.directory() {
             fs::create_dir_all(root).map_err(|cause| EngineError::unreadable(root, &cause))?;
         }
+
         let mut arguments = self.copier.location_arguments("sync-to");
         // The config file has the source's credentials, and the environment has the replica's.
         let config = self.source.session.throttled_config(CONTEXT, Access::ReadOnly)?;
@@ -168,9 +186,11 @@ impl<'a> Replica<'a> {
             if times { "--times" } else { "--no-times" }.into(),
             format!("--parallel={}", parallel.max(1)).into(),
         ]);
+
         self.copier
             .session
             .run_checked(&Call::new(CONTEXT, Access::ReadOnly, arguments).throttled())?;
+
         if self.existing.is_empty() {
             self.repository
                 .open(CONTEXT, Access::ReadOnly, CommandPhase::Working)?;
@@ -178,8 +198,10 @@ impl<'a> Replica<'a> {
         Ok(())
     }
 
-    /// Deletes the blobs in [`Replica::extra`] and returns the remaining snapshots. After an error, any subset of
-    /// those blobs may be gone.
+    /// Deletes the blobs in [`Replica::extra`] and returns the remaining snapshots.
+    ///
+    /// # Errors
+    /// If the replica cannot be written or listed. Any subset of those blobs may be gone.
     pub fn delete_extra(&self) -> Result<Listing, EngineError> {
         // Indexes sort last and go first, so that an interruption leaves no index without its data.
         for chunk in self.extra.rchunks(IDS_PER_CALL) {
@@ -195,6 +217,7 @@ impl<'a> Replica<'a> {
                 .session
                 .run_checked(&Call::new(CONTEXT, Access::ReadWrite, arguments))?;
         }
+
         self.repository.list()
     }
 }
@@ -206,6 +229,7 @@ fn other_password(copy: &Connection) -> EngineError {
         Some(_) => "a copy with another password than the source",
         None => "a copy with another password than the source, or an unrelated repository",
     };
+
     EngineError::new(
         ErrorClass::Failed,
         CONTEXT,
@@ -230,6 +254,7 @@ fn foreign_entry(root: &Path, has_repository: bool) -> io::Result<Option<String>
     if !root.try_exists()? {
         return Ok(None);
     }
+
     for entry in fs::read_dir(root)? {
         let entry = entry?;
         let name = entry.file_name().to_string_lossy().into_owned();
@@ -250,17 +275,25 @@ fn foreign_entry(root: &Path, has_repository: bool) -> io::Result<Option<String>
 
 /// Whether the ID names a pack, session, log, format blob, epoch marker or index.
 fn is_repository_blob(id: &str) -> bool {
-    let consists_of =
-        |rest: &str, others: &[u8]| rest.bytes().all(|b| b.is_ascii_hexdigit() || others.contains(&b));
     let marker = id.strip_prefix("xe").or(id.strip_prefix("xw"));
     is_kopia_blob(id)
         || ["kopia.repository", "kopia.blobcfg", "kopia.maintenance"]
             .iter()
             .any(|name| id.starts_with(name))
         || marker.is_some_and(|number| number.parse::<u64>().is_ok())
-        || id
-            .strip_prefix(['x', 'n', 'm', 'l'])
-            .is_some_and(|rest| rest.len() >= 32 && consists_of(rest, b"-_nrs"))
+        || is_index_blob(id)
+}
+
+/// Whether the ID has an index's prefix, followed by a hash with optional epoch numbers and a session.
+fn is_index_blob(id: &str) -> bool {
+    const HASH_DIGITS: usize = 32;
+
+    id.strip_prefix(['x', 'n', 'm', 'l']).is_some_and(|rest| {
+        rest.len() >= HASH_DIGITS
+            && rest
+                .bytes()
+                .all(|byte| byte.is_ascii_hexdigit() || b"-_nrs".contains(&byte))
+    })
 }
 
 #[cfg(test)]

@@ -15,6 +15,7 @@ use super::{Connection, cache, check_manifest_ids, output};
 use crate::error::DAMAGED_ADVICE;
 use crate::extra::Extra;
 use crate::files::{FileKind, OwnerAndMode};
+use crate::restore::Coverage;
 use crate::selection::{Selectable, SelectedEntries, Selection, make_writable, set_access};
 use crate::{
     Attempt, EngineError, ErrorClass, Existing, Mismatch, OnResumable, ProgressCounter, RestoreOptions,
@@ -43,6 +44,7 @@ fn flags(options: &RestoreOptions) -> Vec<&'static str> {
     } else {
         "--ignore-permission-errors"
     }];
+
     match options.existing {
         Existing::Replace => flags.extend([
             "--overwrite-files",
@@ -57,6 +59,7 @@ fn flags(options: &RestoreOptions) -> Vec<&'static str> {
         ]),
         Existing::Reject => flags.extend(["--no-overwrite-files", "--no-overwrite-symlinks"]),
     }
+
     let optional = [
         (!options.owners, "--skip-owners"),
         (options.skip_times, "--skip-times"),
@@ -80,12 +83,14 @@ fn flags(options: &RestoreOptions) -> Vec<&'static str> {
 fn directory_symlinks(to: &Path) -> Result<HashSet<PathBuf>, EngineError> {
     let mut found = HashSet::new();
     let mut pending = vec![PathBuf::new()];
+
     while let Some(directory) = pending.pop() {
         let path = to.join(&directory);
         // kopia cannot write through a directory that it cannot enter, such as root's `lost+found`.
         if !path.join(".").exists() {
             continue;
         }
+
         let failed = |cause| EngineError::target(&path, cause);
         for entry in fs::read_dir(&path).map_err(failed)? {
             let entry = entry.map_err(failed)?;
@@ -97,6 +102,7 @@ fn directory_symlinks(to: &Path) -> Result<HashSet<PathBuf>, EngineError> {
             }
         }
     }
+
     Ok(found)
 }
 
@@ -110,25 +116,12 @@ fn restored_files(stderr: &str) -> Option<u64> {
 pub(super) fn skipped_entries(stderr: &str, to: &Path) -> Vec<Skipped> {
     let stderr = format!("\n{stderr}");
     let (messages, summary) = stderr.rsplit_once("\nRestored ").unwrap_or((&stderr, ""));
-    let parse = |message: &str| {
-        let message = message.trim_end_matches('\n');
-        // The reason and the path may both contain " on ". The right split yields a path that the reason repeats, as it
-        // does for a file, or that is a directory in the target.
-        let mut splits = message
-            .match_indices(" on ")
-            .map(|(at, on)| (&message[..at], &message[at + on.len()..]));
-        let (reason, path) = splits
-            .find(|(reason, path)| {
-                reason.contains(&*to.join(path).to_string_lossy()) || to.join(path).is_dir()
-            })
-            .or_else(|| message.rsplit_once(" on "))
-            .unwrap_or((message, ""));
-        Skipped {
-            path: path.into(),
-            reason: reason.to_owned(),
-        }
-    };
-    let mut skipped: Vec<Skipped> = messages.split("\nignored error ").skip(1).map(parse).collect();
+    let mut skipped: Vec<Skipped> = messages
+        .split("\nignored error ")
+        .skip(1)
+        .map(|message| parse_skipped(message, to))
+        .collect();
+
     let total = summary
         .split_once(", ignored ")
         .and_then(|(_, rest)| rest.split(' ').next()?.parse().ok());
@@ -144,15 +137,39 @@ pub(super) fn skipped_entries(stderr: &str, to: &Path) -> Vec<Skipped> {
     skipped
 }
 
-/// Relative paths of the read-only directories under `to`, and with `files` also of the read-only files.
-fn read_only_entries(to: &Path, files: bool) -> HashSet<PathBuf> {
+/// Parses `<reason> on <path>`, where the path is relative to `to`.
+fn parse_skipped(message: &str, to: &Path) -> Skipped {
+    let message = message.trim_end_matches('\n');
+
+    // The reason and the path may both contain " on ". The right split yields a path that the reason repeats, as it does
+    // for a file, or that is a directory in the target.
+    let mut splits = message
+        .match_indices(" on ")
+        .map(|(at, on)| (&message[..at], &message[at + on.len()..]));
+    let (reason, path) = splits
+        .find(|(reason, path)| reason.contains(&*to.join(path).to_string_lossy()) || to.join(path).is_dir())
+        .or_else(|| message.rsplit_once(" on "))
+        .unwrap_or((message, ""));
+
+    Skipped {
+        path: path.into(),
+        reason: reason.to_owned(),
+    }
+}
+
+/// Relative paths of the read-only entries under `to` that kopia may have to write to.
+fn read_only_entries(to: &Path, options: &RestoreOptions) -> HashSet<PathBuf> {
+    // Only sparse files are written in place, and a resumable restore keeps or removes those. Other files are replaced by
+    // renaming.
+    let writes_in_place = options.sparse && options.attempt == Attempt::Single;
+
     let mut found = HashSet::new();
     let mut pending = vec![PathBuf::new()];
     while let Some(directory) = pending.pop() {
         for entry in fs::read_dir(to.join(&directory)).into_iter().flatten().flatten() {
             let path = directory.join(entry.file_name());
             let is_dir = entry.file_type().is_ok_and(|kind| kind.is_dir());
-            if (is_dir || files) && entry.metadata().is_ok_and(|meta| meta.mode() & 0o200 == 0) {
+            if (is_dir || writes_in_place) && entry.metadata().is_ok_and(|meta| meta.mode() & 0o200 == 0) {
                 found.insert(path.clone());
             }
             if is_dir && !is_system_directory(&path) {
@@ -216,9 +233,16 @@ impl<'a> Plan<'a> {
         check_manifest_ids(CONTEXT, std::slice::from_ref(&snapshot.id))?;
         let sizes = snapshot.sizes.unwrap_or_default();
         let mut to = std::path::absolute(to).map_err(|cause| EngineError::target(to, cause))?;
+
         let root = snapshot.root.as_deref().filter(|id| output::is_directory_id(id));
         let is_stream = options.delete_extra && root.is_some() && connection.is_stream(root)?;
-        options.check_deletion(root.is_some() && !is_stream)?;
+        let coverage = if root.is_some() && !is_stream {
+            Coverage::Volume
+        } else {
+            Coverage::Partial
+        };
+        options.check_deletion(coverage)?;
+
         let mut source = RestoreSource {
             name: snapshot.id.clone(),
             root: root.map(str::to_owned),
@@ -228,6 +252,7 @@ impl<'a> Plan<'a> {
             access: Access::ReadOnly,
             known: KnownFiles::default(),
         };
+
         let changes = if options.paths.is_empty() {
             if !options.sparse {
                 connection.check_symlinks(root, &to, options)?;
@@ -239,10 +264,11 @@ impl<'a> Plan<'a> {
                 connection.open(CONTEXT, source.access, CommandPhase::Working)?;
             }
             source.known = connection.known_files(root, &to, options)?;
-            Changes::Whole(connection.find_extra(&source, &to, true, options)?)
+            Changes::Whole(connection.find_extra(&source, &to, Coverage::Volume, options)?)
         } else {
             Changes::Selected(connection.select(root, &to, options)?)
         };
+
         if root.is_none() {
             to.extend(Path::new(&snapshot.source.path).file_name());
         }
@@ -267,6 +293,7 @@ impl RestorePlan for Plan<'_> {
             progress,
             changes,
         } = *self;
+
         let restored = match changes {
             Changes::Whole(extra) => {
                 let prepared = connection.prepare_target(&source, extra, &to, &options)?;
@@ -277,6 +304,7 @@ impl RestorePlan for Plan<'_> {
                 connection.restore_path(&source.name, path, entry, &to, &options, &progress)
             })?,
         };
+
         options.sync(&to).map(|()| restored)
     }
 }
@@ -293,6 +321,7 @@ impl Connection {
         if options.delete_extra {
             return Ok(());
         }
+
         let links = directory_symlinks(to)?;
         let mut conflict = links.iter().next().cloned();
         if conflict.is_some() && root.is_some() {
@@ -306,6 +335,7 @@ impl Connection {
             })?;
         }
         let Some(link) = conflict else { return Ok(()) };
+
         let why = format!(
             "{} is a dangling symlink or a symlink to a directory, and kopia would write through it",
             to.join(link).display()
@@ -324,13 +354,14 @@ impl Connection {
         &self,
         source: &RestoreSource,
         to: &Path,
-        is_volume: bool,
+        coverage: Coverage,
         options: &RestoreOptions,
     ) -> Result<Option<Extra>, EngineError> {
         if !options.delete_extra || source.root.is_none() {
             return Ok(None);
         }
-        let mut extra = Extra::new(to, is_volume, options)?;
+
+        let mut extra = Extra::new(to, coverage, options)?;
         self.walk_entries(source.root.as_deref(), |path, entry| {
             if source.known.contains(path, entry) {
                 extra.keep_file(path);
@@ -350,6 +381,7 @@ impl Connection {
         let walked = self.walk(root, |path, entry| {
             visit(path, entry).inspect_err(|_| is_rejected = true)
         });
+
         match walked {
             Ok(()) => Ok(()),
             Err(error) if is_rejected => Err(error),
@@ -362,7 +394,7 @@ impl Connection {
         let why = error.why();
         if let Err(unreachable) = self.check_reachable() {
             unreachable
-        } else if DAMAGE.iter().any(|pattern| why.contains(pattern)) {
+        } else if classify::contains_any(why, &DAMAGE) {
             EngineError::new(ErrorClass::Damaged, CONTEXT, why, DAMAGED_ADVICE)
         } else if error.class() == ErrorClass::Failed {
             EngineError::not_restored(why)
@@ -379,6 +411,7 @@ impl Connection {
             Ok(false)
         });
         walked.map_err(|error| self.explain_walk_error(error))?;
+
         Ok(entries == [true])
     }
 
@@ -389,6 +422,7 @@ impl Connection {
         options: &RestoreOptions,
     ) -> Result<SelectedEntries<Entry>, EngineError> {
         let selection = Selection::parse(&options.paths)?;
+
         let mut found = BTreeMap::new();
         let walked = self.walk(root, |path, entry| {
             let is_needed = selection.leads_through(path) && path.file_name() == Some(entry.name.as_ref());
@@ -398,6 +432,7 @@ impl Connection {
             Ok(is_needed)
         });
         walked.map_err(|error| self.explain_walk_error(error))?;
+
         for (path, entry) in found.iter().filter(|(path, _)| selection.contains(path)) {
             if entry.is_directory() && to.join(path).is_dir() {
                 self.check_symlinks(Some(&entry.obj), &to.join(path), options)?;
@@ -435,7 +470,7 @@ impl Connection {
                 ..Restored::default()
             }
         } else {
-            let extra = self.find_extra(&source, &target, false, options)?;
+            let extra = self.find_extra(&source, &target, Coverage::Partial, options)?;
             let prepared = self.prepare_target(&source, extra, &target, options)?;
             self.write(&source, prepared, &target, options, progress)?
                 .under(path)
@@ -465,11 +500,13 @@ impl Connection {
         options: &RestoreOptions,
     ) -> Result<Prepared, EngineError> {
         extra.map_or(Ok(()), Extra::delete)?;
+
         let Some(root) = source.root.as_deref() else {
             let parent = to.parent().unwrap_or(to);
             fs::create_dir_all(parent).map_err(|cause| EngineError::target(parent, cause))?;
             return resume::prepare_file(to, options).map(|()| Prepared::default());
         };
+
         if options.existing == Existing::Replace {
             self.unlock_target(Some(root), to, options);
         }
@@ -578,26 +615,33 @@ impl Connection {
     fn confirm_lost(&self, root: Option<&str>, skipped: &[Skipped]) -> Result<(), EngineError> {
         self.check_reachable()?;
         let Some(root) = root else { return Ok(()) };
-        let mentions =
-            |entry: &Skipped, patterns: &[&str]| patterns.iter().any(|text| entry.reason.contains(text));
+
         // Blobs also appear to be missing while the whole repository is unmounted.
-        let (damaged, others): (Vec<_>, Vec<_>) = skipped.iter().partition(|entry| mentions(entry, &DAMAGE));
-        let unread = others.into_iter().filter(|entry| mentions(entry, &SNAPSHOT_READ));
+        let (damaged, others): (Vec<_>, Vec<_>) = skipped
+            .iter()
+            .partition(|entry| classify::contains_any(&entry.reason, &DAMAGE));
+        let unread = others
+            .into_iter()
+            .filter(|entry| classify::contains_any(&entry.reason, &SNAPSHOT_READ));
         for entries in [unread.collect(), damaged] {
             for entry in entries.iter().step_by(entries.len() / MAX_REREADS + 1) {
-                let name = Path::new(root).join(&entry.path);
-                let show =
-                    Call::new(CONTEXT, Access::ReadOnly, [Path::new("show"), name.as_path()]).throttled();
-                let read = self.session.stream(&show, |mut contents| {
-                    let copied = std::io::copy(&mut contents, &mut std::io::sink());
-                    copied.map(drop).map_err(EngineError::not_restored)
-                });
-                if read.is_ok() {
+                if self.is_readable(&Path::new(root).join(&entry.path)) {
                     return Err(EngineError::readable_again(&entry.path));
                 }
             }
         }
+
         self.check_reachable()
+    }
+
+    /// Downloads the entry with this `name`, which is an object ID followed by a path.
+    fn is_readable(&self, name: &Path) -> bool {
+        let show = Call::new(CONTEXT, Access::ReadOnly, [Path::new("show"), name]).throttled();
+        let read = self.session.stream(&show, |mut contents| {
+            let copied = std::io::copy(&mut contents, &mut std::io::sink());
+            copied.map(drop).map_err(EngineError::not_restored)
+        });
+        read.is_ok()
     }
 
     /// Runs kopia for the files that are not `finished`, and returns its stderr.
@@ -611,6 +655,7 @@ impl Connection {
     ) -> Result<String, EngineError> {
         let files = source.files.saturating_sub(finished.files);
         let bytes = source.bytes.saturating_sub(finished.bytes);
+
         // Without `--mode`, a target named `*.tar` or `*.zip` makes kopia write an archive.
         let mut arguments: Vec<OsString> = ["snapshot", "restore", "--mode=local", source.name.as_str()]
             .map(Into::into)
@@ -638,17 +683,20 @@ impl Connection {
                 prefetcher.follow(kopia);
             }
         };
+
         let reported = AtomicU64::new(0);
         let on_progress = |done: u64| {
             // kopia rounds the byte counts.
             let done = done.min(bytes);
             progress.add(done.saturating_sub(reported.fetch_max(done, Ordering::Relaxed)));
         };
+
         let mut call = Call::new(CONTEXT, access, arguments)
             .throttled()
             .with_progress(&on_progress);
         call.stderr_limit = FULL_STDERR_LIMIT;
         call.while_running = Some(&follow);
+
         let result = self.session.run_in(CommandPhase::Restoring, &call);
         if result
             .as_ref()
@@ -657,6 +705,7 @@ impl Connection {
             // Blobs also appear to be missing when the whole repository is unmounted.
             self.check_reachable()?;
         }
+
         let stderr = result?.stderr;
         on_progress(bytes);
         Ok(stderr)
@@ -670,9 +719,8 @@ impl Connection {
     /// Makes read-only entries writable if they are in the snapshot, from which kopia then restores their modes.
     fn unlock_target(&self, root: Option<&str>, to: &Path, options: &RestoreOptions) {
         make_writable(to);
-        // Only sparse files are written in place, and a resumable restore keeps or removes those. Other files are
-        // replaced by renaming.
-        let read_only = read_only_entries(to, options.sparse && options.attempt == Attempt::Single);
+
+        let read_only = read_only_entries(to, options);
         if read_only.is_empty() {
             return;
         }

@@ -65,14 +65,15 @@ impl TemporaryFiles {
 
     /// Whether an earlier attempt has written the file last.
     fn is_recent(&self, found: &Metadata) -> bool {
-        let modified = self.since.zip(found.modified().ok());
-        found.is_file() && modified.is_some_and(|(since, modified)| modified >= since)
+        let Some(since) = self.since else { return false };
+        found.is_file() && found.modified().is_ok_and(|modified| modified >= since)
     }
 
     fn scan(&mut self, directory: &Path) {
         if self.since.is_none() {
             return;
         }
+
         let user = rustix::process::geteuid().as_raw();
         for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
             // kopia creates the file with mode 0600, and `fsGroup` may add the group.
@@ -88,6 +89,7 @@ impl TemporaryFiles {
     /// Takes note of an entry of the snapshot, at its path in the target.
     fn visit(&mut self, path: &Path) {
         self.candidates.remove(path.as_os_str());
+
         let prefix = path.as_os_str().as_encoded_bytes();
         for (candidate, is_temporary) in self.candidates.range_mut(path.as_os_str().to_owned()..) {
             let Some(suffix) = candidate.as_encoded_bytes().strip_prefix(prefix) else {
@@ -113,11 +115,17 @@ pub(super) fn prepare_file(path: &Path, options: &RestoreOptions) -> Result<(), 
     temporary.scan(path.parent().unwrap_or(path));
     temporary.visit(path);
     temporary.remove()?;
+
     // kopia writes a sparse file in place, which fails if an earlier attempt has made it read-only.
     if options.attempt.is_resumed() && options.sparse && path.is_file() {
         fs::remove_file(path).map_err(|cause| EngineError::target(path, cause))?;
     }
     Ok(())
+}
+
+/// Whether kopia would skip one of the `names` of the existing file `found`.
+fn is_any_skipped(names: &[SnapshotFile], found: &Metadata) -> bool {
+    names.iter().any(|name| is_skipped(found, &name.entry))
 }
 
 /// The state of [`Connection::prepare_directory`].
@@ -210,11 +218,10 @@ impl Preparation<'_> {
     /// Changes the time of one existing file, so that kopia skips none of its `names`. The file keeps its contents.
     fn invalidate(&mut self, names: Vec<SnapshotFile>) -> io::Result<()> {
         let target = self.to.join(&names[0].path);
-        let is_any_skipped = |found: &Metadata| names.iter().any(|name| is_skipped(found, &name.entry));
 
         let found = target.symlink_metadata()?;
         let has_name_outside_restore = found.nlink() > names.len() as u64;
-        if is_any_skipped(&found) && !has_name_outside_restore {
+        if is_any_skipped(&names, &found) && !has_name_outside_restore {
             // Any user who may write to the file can set the current time, but only its owner can set another.
             let _ = set_timespec(
                 &target,
@@ -223,7 +230,7 @@ impl Preparation<'_> {
                     tv_nsec: UTIME_NOW,
                 },
             );
-            if is_any_skipped(&target.symlink_metadata()?) {
+            if is_any_skipped(&names, &target.symlink_metadata()?) {
                 let _ = set_time(&target, Timestamp::now() - SignedDuration::from_hours(1));
             }
         }
@@ -250,6 +257,7 @@ impl Preparation<'_> {
         self.prepared
             .long_names
             .retain(|file| !written.contains(&file.path));
+
         if self.skips_files {
             for file in &self.wrongly_skipped {
                 self.prepared.finished.add(&file.entry);
@@ -292,6 +300,7 @@ impl Connection {
             wrongly_skipped: Vec::new(),
             prepared: Prepared::default(),
         };
+
         preparation.temporary.scan(to);
         self.walk_entries(Some(root), |path, entry| {
             preparation

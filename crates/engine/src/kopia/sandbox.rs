@@ -34,6 +34,7 @@ pub(super) fn spawn<'a>(
     readable: impl Iterator<Item = &'a Path>,
 ) -> io::Result<Child> {
     let config = fs::read(config)?;
+
     let mut readable: Vec<_> = readable.map(Path::to_owned).collect();
     readable.extend(SYSTEM.iter().map(PathBuf::from));
     for certificates in ["SSL_CERT_FILE", "SSL_CERT_DIR"]
@@ -42,11 +43,13 @@ pub(super) fn spawn<'a>(
     {
         readable.extend(env::split_paths(&certificates));
     }
+
     command
         .env("KOPIA_CONFIG_PATH", "/proc/self/fd/0")
         // Go would look up the container's CPU limit in `/proc`.
         .env("GOMAXPROCS", thread::available_parallelism()?.to_string())
         .stdin(Stdio::piped());
+
     // The restriction is permanent for the calling thread and its children.
     let spawner = thread::spawn(move || {
         if restrict_thread(&readable).map_err(io::Error::other)? == RulesetStatus::NotEnforced {
@@ -57,6 +60,7 @@ pub(super) fn spawn<'a>(
     let mut child = spawner
         .join()
         .map_err(|_| io::Error::other("the thread that starts kopia panicked"))??;
+
     if let Some(mut stdin) = child.stdin.take() {
         // A write fails only if kopia has exited, and its own error says why.
         let _ = stdin.write_all(&config);

@@ -24,6 +24,7 @@ impl Connection {
             self.writable(CONTEXT)?;
             Access::ReadWrite
         };
+
         // A kopia server runs maintenance if it is the owner, and backs up the sources of its own host. No
         // namespace can have this hostname.
         let identity = [
@@ -33,6 +34,7 @@ impl Connection {
             "--hostname=holdfast_ui",
         ];
         self.session.run_checked(&Call::new(CONTEXT, access, identity))?;
+
         let fixed = [
             "server",
             "start",
@@ -45,6 +47,7 @@ impl Connection {
         ];
         let mut call = Call::new(CONTEXT, access, fixed).throttled();
         call.arguments.push(format!("--address=http://{address}").into());
+
         if let Some((username, password)) = login {
             call.arguments
                 .push(format!("--server-username={username}").into());
@@ -56,6 +59,7 @@ impl Connection {
             ];
             call.arguments.extend(flags.map(Into::into));
         }
+
         self.session.run_checked(&call).map(drop)
     }
 }

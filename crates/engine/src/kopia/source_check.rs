@@ -67,21 +67,21 @@ impl SourceCheck<'_> {
     /// Checks a directory's entries, and returns its subdirectories.
     fn directory(&self, directory: &Path) -> Result<Vec<PathBuf>, EngineError> {
         self.check_ignore_files(directory)?;
+
         let mut subdirectories = Vec::new();
-        for entry in self
-            .accessible(directory, fs::read_dir(directory))?
-            .into_iter()
-            .flatten()
-        {
+        let entries = self.accessible(directory, fs::read_dir(directory))?;
+        for entry in entries.into_iter().flatten() {
             let Some(entry) = self.accessible(directory, entry)? else {
                 break;
             };
+
             let path = entry.path();
             self.check_name(&path)?;
             // kopia can store two such names as one, and would then restore a file through a symlink.
             if entry.file_name().to_str().is_none() {
                 return Err(self.rejected(&path, "has a name that is not UTF-8", RENAME));
             }
+
             let kind = self.accessible(&path, entry.file_type())?;
             if kind.is_some_and(|kind| kind.is_dir()) {
                 subdirectories.push(path);
@@ -122,6 +122,7 @@ fn is_within(root: &Path, link: &Path) -> bool {
     let Ok(relative) = joined.strip_prefix(root) else {
         return false;
     };
+
     let mut path = root.to_owned();
     relative.components().all(|part| match part {
         Component::Normal(name) => {

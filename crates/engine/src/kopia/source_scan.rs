@@ -21,22 +21,36 @@ use std::path::Path;
 const PATH_LIMIT: usize = 60;
 const NAMES_LIMIT: usize = 5;
 
-/// Walks the directories that the effective `policy` includes. Returns their survey, and a summary of the omissions that
-/// `options` did not request, if there are any.
+/// Whether kopia's policy may exclude files from the backup.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Exclusions {
+    Allowed,
+    /// A safety backup must contain every file.
+    Forbidden,
+}
+
+/// The result of a [`scan`].
+pub(super) struct Scanned {
+    pub(super) survey: Survey,
+    /// A summary of the omissions that the backup's options did not request, if there are any.
+    pub(super) omitted: Option<String>,
+}
+
+/// Walks the directories that the effective `policy` includes.
 ///
 /// # Errors
 /// [`ErrorClass::SourceUnreadable`] if an included entry has a name that kopia cannot store, or `check` rejects it.
-/// [`ErrorClass::Failed`] if the backup must contain every file (`needs_all_files`), but kopia's policy would
-/// exclude one.
+/// [`ErrorClass::Failed`] if `exclusions` are forbidden, but kopia's policy would exclude a file.
 pub(super) fn scan(
     check: &SourceCheck<'_>,
     policy: &Files,
     options: &BackupOptions,
-    needs_all_files: bool,
-) -> Result<(Survey, Option<String>), EngineError> {
+    exclusions: Exclusions,
+) -> Result<Scanned, EngineError> {
     if check.central {
         check.run()?;
     }
+
     let root = check.root;
     let scan = Scan {
         root,
@@ -44,6 +58,7 @@ pub(super) fn scan(
         policy,
         options,
     };
+
     let mut found = Findings::default();
     let requested = options.ignore.as_deref().unwrap_or_default();
     for rule in policy.ignore.iter().filter(|rule| !requested.contains(rule)) {
@@ -53,6 +68,7 @@ pub(super) fn scan(
             Path::new(rule),
         );
     }
+
     // One level at a time, because recursion could overflow the stack.
     let mut level = vec![Directory::root(root)];
     while !level.is_empty() {
@@ -65,10 +81,13 @@ pub(super) fn scan(
         }
         level = std::mem::take(&mut found.subdirectories);
     }
+
     if !found.invalid.is_empty() {
         return Err(invalid_names(&found.invalid));
     }
-    if needs_all_files && let Some(path) = &found.excluded {
+    if exclusions == Exclusions::Forbidden
+        && let Some(path) = &found.excluded
+    {
         return Err(EngineError::explained(
             ErrorClass::Failed,
             format!("the rollback could delete {path}, but a safety backup would not contain it"),
@@ -76,19 +95,30 @@ pub(super) fn scan(
             "Remove that rule",
         ));
     }
+
     let parts: Vec<String> = found
         .omitted
         .iter()
-        .map(|(kind, (count, example))| format!("{kind} ({count}, such as {example})"))
+        .map(|(kind, Omission { count, example })| format!("{kind} ({count}, such as {example})"))
         .collect();
-    Ok((found.survey, (!parts.is_empty()).then(|| parts.join("; "))))
+    Ok(Scanned {
+        survey: found.survey,
+        omitted: (!parts.is_empty()).then(|| parts.join("; ")),
+    })
+}
+
+/// How often one kind of data is omitted.
+struct Omission {
+    count: usize,
+    /// The first path.
+    example: String,
 }
 
 #[derive(Default)]
 struct Findings {
     survey: Survey,
-    /// The count and the first path of each kind of omission.
-    omitted: BTreeMap<&'static str, (usize, String)>,
+    /// By a description of the kind.
+    omitted: BTreeMap<&'static str, Omission>,
     /// The first entry that a rule or the size limit excludes, other than a system directory.
     excluded: Option<String>,
     /// The paths whose names kopia cannot store.
@@ -99,15 +129,19 @@ struct Findings {
 
 impl Findings {
     fn note(&mut self, kind: &'static str, root: &Path, path: &Path) {
-        self.omitted
-            .entry(kind)
-            .or_insert_with(|| (0, display(root, path)))
-            .0 += 1;
+        let omission = self.omitted.entry(kind).or_insert_with(|| Omission {
+            count: 0,
+            example: display(root, path),
+        });
+        omission.count += 1;
     }
 
     fn merge(&mut self, other: Self) {
-        for (kind, (count, example)) in other.omitted {
-            self.omitted.entry(kind).or_insert((0, example)).0 += count;
+        for (kind, Omission { count, example }) in other.omitted {
+            self.omitted
+                .entry(kind)
+                .or_insert(Omission { count: 0, example })
+                .count += count;
         }
         self.survey.merge(other.survey);
         self.excluded = self.excluded.take().or(other.excluded);
@@ -129,14 +163,16 @@ impl Scan<'_> {
         let root = self.root;
         let path = directory.path.as_path();
         let mut found = Findings::default();
+
         self.ignore_files(path, &mut found)?;
         self.attributes(path, &mut found);
-        if self.policy.ignore_cache_dirs != Some(false) && is_cache(path) {
+        if self.policy.skips_caches() && is_cache(path) {
             if self.options.ignore_cache_dirs.is_none() {
                 found.note("contents of cache directories", root, path);
             }
             return Ok(found);
         }
+
         let given: &[String] = if path == root { &self.policy.ignore } else { &[] };
         directory.add_rules(given, &self.policy.ignore_dot_files);
         for entry in fs::read_dir(&directory.path).into_iter().flatten().flatten() {
@@ -146,12 +182,14 @@ impl Scan<'_> {
             if !is_system {
                 self.check.check_name(&path)?;
             }
+
             if directory.ignores(&path, is_dir) {
                 if !is_system {
                     found.excluded.get_or_insert_with(|| display(root, &path));
                 }
                 continue;
             }
+
             if entry.file_name().to_str().is_none() {
                 found.invalid.push(display(root, &path));
             }
@@ -180,15 +218,13 @@ impl Scan<'_> {
         if !self.is_system(directory) {
             self.check.check_ignore_files(directory)?;
         }
-        for file in self
-            .policy
-            .ignore_dot_files
-            .iter()
-            .map(|name| directory.join(name))
-        {
+
+        for name in &self.policy.ignore_dot_files {
+            let file = directory.join(name);
             let Ok(metadata) = file.symlink_metadata() else {
                 continue;
             };
+
             if metadata.is_file() || metadata.is_symlink() {
                 found.note("matches of ignore files", self.root, &file);
             }
@@ -213,6 +249,7 @@ impl Scan<'_> {
         } else if metadata.nlink() > 1 {
             found.note("hard links, stored as copies", self.root, path);
         }
+
         self.attributes(path, found);
     }
 

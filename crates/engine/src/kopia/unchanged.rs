@@ -13,7 +13,6 @@ use crate::{Attempt, BackupRequest, EngineError, RestoreOptions, SYSTEM_DIRECTOR
 use rayon::prelude::*;
 use sha2::{Digest as _, Sha256};
 use std::collections::HashSet;
-use std::ffi::OsStr;
 use std::fmt::Display;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -31,6 +30,7 @@ pub(super) fn read_every_file(request: &mut BackupRequest) {
 /// with every change and which no process can set.
 fn volume_state(root: &Path) -> io::Result<String> {
     let mut state = 0;
+
     // One level at a time, because recursion could overflow the stack.
     let mut level = vec![PathBuf::new()];
     while !level.is_empty() {
@@ -38,24 +38,33 @@ fn volume_state(root: &Path) -> io::Result<String> {
             .par_drain(..)
             .map(|path| directory_state(root, &path))
             .collect();
-        for (entries, subdirectories) in scanned? {
-            state ^= entries;
-            level.extend(subdirectories);
+        for directory in scanned? {
+            state ^= directory.hash;
+            level.extend(directory.subdirectories);
         }
     }
+
     Ok(format!("{state:032x}"))
 }
 
-/// The hash of the entries of one directory, in any order, and its subdirectories. Paths are relative to `root`.
-fn directory_state(root: &Path, directory: &Path) -> io::Result<(u128, Vec<PathBuf>)> {
+struct DirectoryState {
+    /// The hash of the directory's entries, in any order.
+    hash: u128,
+    /// Relative to the volume's root.
+    subdirectories: Vec<PathBuf>,
+}
+
+fn directory_state(root: &Path, directory: &Path) -> io::Result<DirectoryState> {
     let mut state = 0;
     let mut subdirectories = Vec::new();
+
     for entry in fs::read_dir(root.join(directory))? {
         let entry = entry?;
         let path = directory.join(entry.file_name());
         if is_system_directory(&path) {
             continue;
         }
+
         let found = entry.metadata()?;
         let times = [
             found.ctime(),
@@ -68,7 +77,11 @@ fn directory_state(root: &Path, directory: &Path) -> io::Result<(u128, Vec<PathB
             subdirectories.push(path);
         }
     }
-    Ok((state, subdirectories))
+
+    Ok(DirectoryState {
+        hash: state,
+        subdirectories,
+    })
 }
 
 pub(super) fn is_system_directory(path: &Path) -> bool {
@@ -126,20 +139,26 @@ impl Connection {
         options: &RestoreOptions,
     ) -> Result<KnownFiles, EngineError> {
         let mut known = KnownFiles::default();
+
         // Only a first attempt keeps kopia from skipping other files. Later attempts take the known files for finished ones.
         let applies = options.attempt == Attempt::First
             && options.delete_extra
             && options.owners
             && !options.skip_times
             && !options.skip_permissions;
-        let (true, Some(safety)) = (applies, &options.safety_backup) else {
+        if !applies {
+            return Ok(known);
+        }
+        let Some(safety) = &options.safety_backup else {
             return Ok(known);
         };
+
         let recorded = safety.tags.get(TAG_VOLUME_STATE);
         if !recorded.is_some_and(|recorded| volume_state(to).is_ok_and(|state| state == *recorded)) {
             eprintln!("restoring every file, because the volume may differ from its safety backup");
             return Ok(known);
         }
+
         self.walk_entries(safety.root.as_deref(), |path, entry| {
             // The volume's state does not cover these.
             if is_system_directory(path) {
@@ -150,6 +169,7 @@ impl Connection {
             }
             Ok(true)
         })?;
+
         if options.delete_first && !self.fits_beside(&known, root, to)? {
             eprintln!("restoring every file, because the changed files may not fit beside the others");
             return Ok(KnownFiles::default());
@@ -180,14 +200,12 @@ fn equals_restored_file(path: &Path, entry: &Entry, options: &RestoreOptions) ->
     });
     is_plain
         && !crate::attributes::has_own(path).unwrap_or(true)
-        && !may_have_attribute(path.parent().unwrap_or(path), |name| {
-            name == "system.posix_acl_default"
-        })
+        && !may_have_default_acl(path.parent().unwrap_or(path))
 }
 
-fn may_have_attribute(path: &Path, matches: impl Fn(&OsStr) -> bool) -> bool {
-    match xattr::list(path) {
-        Ok(mut names) => names.any(|name| matches(&name)),
+fn may_have_default_acl(directory: &Path) -> bool {
+    match xattr::list(directory) {
+        Ok(mut names) => names.any(|name| name == "system.posix_acl_default"),
         Err(cause) => cause.kind() != io::ErrorKind::Unsupported,
     }
 }

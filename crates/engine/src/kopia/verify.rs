@@ -21,6 +21,8 @@ const CONTEXT: &str = "cannot verify backups";
 
 /// The most files that one `snapshot verify` names.
 const FILES_PER_CALL: usize = 2_000;
+/// The errors after which a verification stops, unless the user sets a limit.
+const DEFAULT_MAX_ERRORS: u32 = 10_000;
 
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
@@ -58,7 +60,10 @@ type Corrupt = BTreeMap<String, String>;
 
 /// Flags of `snapshot verify`.
 fn flags(tuning: VerifyTuning) -> impl Iterator<Item = String> {
-    let max_errors = tuning.max_errors.filter(|count| *count > 0).unwrap_or(10_000);
+    let max_errors = tuning
+        .max_errors
+        .filter(|count| *count > 0)
+        .unwrap_or(DEFAULT_MAX_ERRORS);
     [
         ("max-errors", Some(max_errors)),
         ("parallel", tuning.parallel),
@@ -98,6 +103,7 @@ impl Connection {
         if snapshots.is_empty() {
             return Ok(Vec::new());
         }
+
         let reasons = self.damaged_roots(roots, read_percent)?;
         let damage = snapshots.iter().filter_map(|snapshot| {
             let reason = match snapshot.root.as_deref() {
@@ -123,27 +129,31 @@ impl Connection {
             None => (Corrupt::new(), 100),
         };
         let errors = self.damage_errors(&roots, read_percent)?;
+        if errors.is_empty() && corrupt.is_empty() {
+            return Ok(BTreeMap::new());
+        }
+
+        // Blobs also appear to be missing when the whole repository is unmounted.
+        self.check_reachable()?;
+        let unreadable = errors
+            .iter()
+            .filter_map(|error| error.strip_prefix("error reading object ")?.split(':').next());
+        for id in unreadable {
+            corrupt
+                .entry(id.to_owned())
+                .or_insert_with(|| "the stored data is corrupt".to_owned());
+        }
+
         let mut reasons = BTreeMap::new();
-        if !errors.is_empty() || !corrupt.is_empty() {
-            // Blobs also appear to be missing when the whole repository is unmounted.
-            self.check_reachable()?;
-            let unreadable = errors
-                .iter()
-                .filter_map(|error| error.strip_prefix("error reading object ")?.split(':').next());
-            for id in unreadable {
-                corrupt
-                    .entry(id.to_owned())
-                    .or_insert_with(|| "the stored data is corrupt".to_owned());
-            }
-            for root in roots {
-                reasons.extend(self.damage_under(root, &corrupt)?.map(|reason| (root, reason)));
-            }
-            if reasons.is_empty()
-                && let Some(first) = errors.first()
-            {
-                let advice = "Check the repository with `kopia snapshot verify`";
-                return Err(EngineError::new(ErrorClass::Damaged, CONTEXT, first, advice));
-            }
+        for root in roots {
+            reasons.extend(self.damage_under(root, &corrupt)?.map(|reason| (root, reason)));
+        }
+
+        if reasons.is_empty()
+            && let Some(first) = errors.first()
+        {
+            let advice = "Check the repository with `kopia snapshot verify`";
+            return Err(EngineError::new(ErrorClass::Damaged, CONTEXT, first, advice));
         }
         Ok(reasons)
     }
@@ -159,6 +169,7 @@ impl Connection {
         let walked = self.visit_new_files(intact, &mut seen, |_, _| {}).and_then(|()| {
             self.visit_new_files(snapshot, &mut seen, |_, file| changed.push(file.obj.clone()))
         });
+
         let is_intact = match walked {
             Ok(()) => self.are_readable(&changed)?,
             Err(error) if error.class() == ErrorClass::Damaged => false,
@@ -167,6 +178,7 @@ impl Connection {
         if is_intact {
             return Ok(None);
         }
+
         // Only the search of the whole snapshot names the file.
         Ok(self.find_damage(std::slice::from_ref(snapshot), 100)?.pop())
     }
@@ -203,12 +215,14 @@ impl Connection {
         if self.tuning.skip_pack_check {
             return Ok(Some(Corrupt::new()));
         }
+
         let mut call = Call::new(CONTEXT, Access::ReadOnly, ["content", "verify"]);
         call.stderr_limit = FULL_STDERR_LIMIT;
         let result = self.session.run(&call)?;
         if !result.success && !result.stderr.contains("missing pack blobs") {
             return Err(classify::failed(CONTEXT, CommandPhase::Working, &result));
         }
+
         let mut found = Corrupt::new();
         for line in result.stderr.lines() {
             if let Some((content, pack)) = line.split_once(" out of bounds of its pack blob ")
@@ -220,6 +234,7 @@ impl Connection {
                 }
             }
         }
+
         let is_complete =
             !result.truncated && (found.is_empty() || self.add_large_files(&mut found).is_some());
         Ok(is_complete.then_some(found))
@@ -232,6 +247,7 @@ impl Connection {
                 .run_checked(&Call::new(CONTEXT, Access::ReadOnly, arguments))
                 .ok()
         };
+
         let listed = String::from_utf8(run(vec!["content", "list", "--prefix=x"])?.stdout).ok()?;
         let all: Vec<&str> = listed.lines().collect();
         for ids in all.chunks(IDS_PER_CALL) {
@@ -257,6 +273,7 @@ impl Connection {
         if roots.is_empty() {
             return Ok(Vec::new());
         }
+
         let mut arguments: Vec<String> = ["snapshot", "verify", "--json"].map(str::to_owned).into();
         arguments.extend(flags(self.tuning));
         arguments.push(format!("--verify-files-percent={read_percent}"));
@@ -268,13 +285,15 @@ impl Connection {
             };
             arguments.push(format!("--{kind}-id={root}"));
         }
+
         let result = self
             .session
             .run(&Call::new(CONTEXT, Access::ReadOnly, arguments).throttled())?;
+
         let report: Report = serde_json::from_slice(&result.stdout).unwrap_or_default();
         let mut errors = report.error_strings;
         errors.retain(|error| {
-            error.contains("backed by missing blob") || DAMAGE.iter().any(|pattern| error.contains(*pattern))
+            error.contains("backed by missing blob") || classify::contains_any(error, &DAMAGE)
         });
         if errors.is_empty() && !result.success {
             return Err(classify::failed(CONTEXT, CommandPhase::Working, &result));
@@ -287,10 +306,12 @@ impl Connection {
         if let Some(reason) = corrupt.get(root) {
             return Ok(Some(reason.clone()));
         }
+
         let missing = self.damage_errors(&BTreeSet::from([root]), 0)?.into_iter().next();
         if missing.is_some() || corrupt.is_empty() || !output::is_directory_id(root) {
             return Ok(missing);
         }
+
         // Each line is `<object id> <root>/<path>`.
         let is_corrupt = |line: &[u8]| {
             String::from_utf8_lossy(line)
@@ -312,6 +333,7 @@ impl Connection {
         let listed = self
             .session
             .run_checked(&call.throttled().filter_stdout(&is_corrupt))?;
+
         let text = String::from_utf8_lossy(&listed.stdout);
         Ok(text.lines().next().and_then(|line| {
             let path = line.split_once('/').map_or(line, |(_, path)| path);

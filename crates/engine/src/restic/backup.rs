@@ -4,7 +4,7 @@ use super::convert::{self, failed};
 use super::source_errors::WatchedSource;
 use super::writer::Writer;
 use super::{Connection, hex, root_dir};
-use crate::{BackupOptions, BackupRequest, EngineError, ErrorClass, SnapshotInfo, request};
+use crate::{BackupOptions, BackupRequest, EngineError, ErrorClass, SnapshotInfo, SourceId, request};
 use jiff::Timestamp;
 use rustic_core::repofile::{IndexId, SnapshotFile};
 use rustic_core::{
@@ -21,6 +21,34 @@ pub(super) const CONTEXT: &str = "the backup failed";
 /// A repository whose index omits the locations of data blobs, which a backup does not need.
 pub(super) type BackupIndex = rustic_core::Repository<IndexedIdsStatus>;
 
+/// The snapshots among which restic chooses a parent.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct ParentGroup {
+    hostname: String,
+    path: String,
+}
+
+impl ParentGroup {
+    fn of(source: &SourceId) -> Self {
+        Self {
+            hostname: source.hostname.clone(),
+            path: source.path.clone(),
+        }
+    }
+}
+
+/// The ID of the newest snapshot of each group.
+fn newest_ids(snapshots: &[SnapshotInfo]) -> BTreeMap<ParentGroup, String> {
+    let mut oldest_first: Vec<&SnapshotInfo> = snapshots.iter().collect();
+    oldest_first.sort_by(|a, b| a.start.cmp(&b.start).then_with(|| a.id.cmp(&b.id)));
+
+    let mut newest = BTreeMap::new();
+    for snapshot in oldest_first {
+        newest.insert(ParentGroup::of(&snapshot.source), snapshot.id.clone());
+    }
+    newest
+}
+
 impl Connection {
     /// Implements [`crate::Repository::back_up`]. As in restic, the parent of a snapshot is the newest one with the same
     /// hostname and path.
@@ -30,61 +58,80 @@ impl Connection {
         requests: &[BackupRequest],
         taken: &mut dyn FnMut(usize, &SnapshotInfo),
     ) -> Result<(), EngineError> {
-        let mut newest: BTreeMap<(String, String), (Timestamp, String)> = BTreeMap::new();
         let mut snapshots = self.list_except(&self.skipped)?.snapshots;
-        for known in &snapshots {
-            let key = (known.source.hostname.clone(), known.source.path.clone());
-            let entry = (known.start, known.id.clone());
-            if newest.get(&key).is_none_or(|latest| *latest < entry) {
-                newest.insert(key, entry);
-            }
-        }
-        let mut index: Option<BackupIndex> = None;
+        let mut parents = newest_ids(&snapshots);
+        let mut index = None;
+
         for (number, request) in requests.iter().enumerate() {
-            let key = (request.source.hostname.clone(), request.source.path.clone());
-            let (mut done, packed) = if crate::block::is_device(&request.read_from) {
+            let group = ParentGroup::of(&request.source);
+            let mut done = if crate::block::is_device(&request.read_from) {
                 index = None;
                 let file = self.back_up_device(writer, request)?;
-                (convert::info(hex(file.id), &file), None)
+                convert::info(hex(file.id), &file)
             } else {
-                let was_empty = self
-                    .opened
-                    .list::<IndexId>()
-                    .is_ok_and(|mut all| all.next().is_none());
-                let ready = match index.take() {
-                    Some(ready) => ready,
-                    None => self
-                        .reopen(writer.clone())
-                        .and_then(|opened| opened.to_indexed_ids())
-                        .map_err(|e| convert::index_failed(CONTEXT, &e))?,
-                };
-                let file = back_up_directory(writer, request, &ready, newest.get(&key).map(|(_, id)| id))?;
-                // The in-memory index omits newly added blobs, so reuse it only if there are none.
-                let added = file
-                    .summary
-                    .as_ref()
-                    .is_none_or(|s| s.data_blobs + s.tree_blobs > 0);
-                if !added {
-                    index = Some(ready);
-                }
-                // rustic deduplicates across sources, so its figure is right only if the repository had no data.
-                let summary = if was_empty { file.summary.as_ref() } else { None };
-                (
-                    convert::info(hex(file.id), &file),
-                    summary.map(|s| s.data_added_packed),
-                )
+                self.back_up_with_index(writer, request, &mut index, parents.get(&group))?
             };
-            let earlier = snapshots.iter().filter(|known| known.source == done.source);
-            let added = packed.or_else(|| self.measure_added(earlier.max_by_key(|known| known.start), &done));
+
+            let previous = snapshots
+                .iter()
+                .filter(|known| known.source == done.source)
+                .max_by_key(|known| known.start);
+            let added = done
+                .sizes
+                .and_then(|sizes| sizes.bytes_new)
+                .or_else(|| self.measure_added(previous, &done));
             if let Some(sizes) = &mut done.sizes {
                 sizes.bytes_new = added;
             }
-            newest.insert(key, (done.start, done.id.clone()));
+
+            parents.insert(group, done.id.clone());
             taken(number, &done);
             snapshots.push(done);
         }
         Ok(())
     }
+
+    /// Backs up a directory. Uses the index in `cached`, if any, and leaves it there if it is still complete.
+    fn back_up_with_index(
+        &self,
+        writer: &Arc<Writer>,
+        request: &BackupRequest,
+        cached: &mut Option<BackupIndex>,
+        parent: Option<&String>,
+    ) -> Result<SnapshotInfo, EngineError> {
+        let was_empty = self
+            .opened
+            .list::<IndexId>()
+            .is_ok_and(|mut all| all.next().is_none());
+        let index = match cached.take() {
+            Some(index) => index,
+            None => self
+                .reopen(writer.clone())
+                .and_then(|opened| opened.to_indexed_ids())
+                .map_err(|e| convert::index_failed(CONTEXT, &e))?,
+        };
+
+        let file = back_up_directory(writer, request, &index, parent)?;
+        let summary = file.summary.as_ref();
+
+        // The in-memory index omits newly added blobs.
+        if summary.is_some_and(|summary| summary.data_blobs + summary.tree_blobs == 0) {
+            *cached = Some(index);
+        }
+
+        // rustic deduplicates across sources, so its figure is right only if the repository had no data.
+        let mut info = convert::info(hex(file.id), &file);
+        if was_empty && let Some(sizes) = &mut info.sizes {
+            sizes.bytes_new = summary.map(|summary| summary.data_added_packed);
+        }
+        Ok(info)
+    }
+}
+
+fn unreadable(why: String) -> EngineError {
+    let advice =
+        "No backup was saved. Check that the source volume is mounted and readable by the Job's user";
+    EngineError::new(ErrorClass::SourceUnreadable, CONTEXT, why, advice)
 }
 
 fn back_up_directory(
@@ -93,19 +140,10 @@ fn back_up_directory(
     index: &BackupIndex,
     parent: Option<&String>,
 ) -> Result<SnapshotFile, EngineError> {
-    let uid = &request.snapshot_uid;
-    let unreadable = |why: String| {
-        EngineError::new(
-            ErrorClass::SourceUnreadable,
-            CONTEXT,
-            why,
-            "No backup was saved. Check that the source volume is mounted and readable by the Job's \
-                 user",
-        )
-    };
     let displayed = request.read_from.display();
     fs::read_dir(&request.read_from).map_err(|cause| unreadable(format!("{displayed}: {cause}")))?;
     let snapshot = convert::snapshot_file(request, Timestamp::now())?;
+
     let (excludes, filter) = exclusions(request)?;
     let save = LocalSourceSaveOptions::default();
     let source = LocalSource::new(save, &excludes, &filter, &[&request.read_from])
@@ -116,10 +154,12 @@ fn back_up_directory(
         inner: source,
         source_errors: Arc::clone(&writer.source_errors),
     };
+
     // Without a parent every file is read. rustic cannot do that for only some of the files.
     let percent = u64::from(request.options.force_hash_percent.unwrap_or(0));
-    let reads_every_file = RandomState::new().hash_one(uid) % 100 < percent;
+    let reads_every_file = RandomState::new().hash_one(&request.snapshot_uid) % 100 < percent;
     let parent = if reads_every_file { None } else { parent };
+
     // Pass the parent snapshot explicitly, so that rustic does not read every snapshot to find it.
     let parents = ParentOptions::default()
         .force(parent.is_none())
@@ -128,6 +168,7 @@ fn back_up_directory(
         .as_path(Some(PathBuf::from(&request.source.path)))
         .no_scan(true)
         .parent_opts(parents);
+
     let done = index.archive(
         &options,
         &source,
@@ -153,25 +194,28 @@ fn exclusions(request: &BackupRequest) -> Result<(Excludes, LocalSourceFilterOpt
         force_hash_percent: _,
         parallel_reads: _,
     } = &request.options;
-    let other = compressor.as_deref().is_some_and(|name| name != "zstd") || !never_compress.is_empty();
-    if *ignore_file_errors || *ignore_dir_errors || ignore_unknown_types.is_some() || other {
+
+    let changes_compression =
+        compressor.as_deref().is_some_and(|name| name != "zstd") || !never_compress.is_empty();
+    if *ignore_file_errors || *ignore_dir_errors || ignore_unknown_types.is_some() || changes_compression {
         let why = "the Restic engine cannot skip unreadable files and always compresses with zstd";
         let advice =
             "Remove spec.errorHandling and spec.compression from the policy, or use a Kopia repository";
         return Err(EngineError::explained(ErrorClass::Failed, CONTEXT, why, advice));
     }
+
     let root = escape_glob(&request.read_from.to_string_lossy());
     let rules = ignore
         .iter()
         .flatten()
         .map(|rule| exclude_glob(&root, &request::escape_braces(rule)));
     let excludes = Excludes::default().globs(rules.collect::<Vec<_>>());
+
     let markers = if *ignore_cache_dirs == Some(true) {
-        vec!["CACHEDIR.TAG"]
+        vec!["CACHEDIR.TAG".to_owned()]
     } else {
         Vec::new()
     };
-    let markers: Vec<String> = markers.into_iter().map(str::to_owned).collect();
     Ok((
         excludes,
         LocalSourceFilterOptions::default().exclude_if_present(markers),
@@ -181,16 +225,20 @@ fn exclusions(request: &BackupRequest) -> Result<(Excludes, LocalSourceFilterOpt
 /// Converts a `.gitignore` rule to a rustic glob. rustic matches absolute paths, so anchored rules get `root`
 /// as a prefix.
 fn exclude_glob(root: &str, rule: &str) -> String {
-    match rule.trim_end_matches('/').contains('/') {
-        true => format!("!{root}/{}", rule.trim_start_matches('/')),
-        false => format!("!{rule}"),
+    if rule.trim_end_matches('/').contains('/') {
+        format!("!{root}/{}", rule.trim_start_matches('/'))
+    } else {
+        format!("!{rule}")
     }
 }
 
 fn escape_glob(path: &str) -> String {
-    let special = |c: char| matches!(c, '*' | '?' | '[' | ']' | '{' | '}' | '\\' | '!' | '#');
-    let escaped = path
-        .chars()
-        .flat_map(|c| special(c).then_some('\\').into_iter().chain([c]));
-    escaped.collect()
+    let mut escaped = String::new();
+    for character in path.chars() {
+        if matches!(character, '*' | '?' | '[' | ']' | '{' | '}' | '\\' | '!' | '#') {
+            escaped.push('\\');
+        }
+        escaped.push(character);
+    }
+    escaped
 }

@@ -29,6 +29,7 @@ impl Connection {
         self.backup_progress.add_total(device.size());
         let snapshot = convert::snapshot_file(request, Timestamp::now())?;
         let index = self.with_fixed_chunks(writer).map_err(|e| failed(CONTEXT, &e))?;
+
         let root = PathBuf::from(&request.source.path);
         let meta = Metadata {
             mode: Some(0o644),
@@ -38,13 +39,18 @@ impl Connection {
         let source = DeviceSource(Mutex::new(Some(ReadSourceEntry {
             path: root.join(IMAGE),
             node: Node::new_node(OsStr::new(IMAGE), NodeType::File, meta),
-            open: Some(WatchedDevice(device, Arc::clone(&writer.source_errors))),
+            open: Some(WatchedDevice {
+                device,
+                errors: Arc::clone(&writer.source_errors),
+            }),
         })));
+
         // With a parent, rustic would skip the image, whose size and time never change.
         let options = BackupOptions::default()
             .no_scan(true)
             .parent_opts(ParentOptions::default().force(true));
         let done = index.archive(&options, &source, snapshot, &[root]);
+
         if let Some(cause) = writer.source_errors.summary() {
             return Err(block::unreadable(request, &io::Error::other(cause)));
         }
@@ -79,13 +85,16 @@ impl ReadSource for DeviceSource {
 }
 
 /// Records read errors, which keeps the backend from saving the snapshot.
-struct WatchedDevice(Device, Arc<SourceErrors>);
+struct WatchedDevice {
+    device: Device,
+    errors: Arc<SourceErrors>,
+}
 
 impl Read for WatchedDevice {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        self.0.read(buffer).inspect_err(|cause| {
+        self.device.read(buffer).inspect_err(|cause| {
             if cause.kind() != io::ErrorKind::Interrupted {
-                self.1.push(cause.to_string());
+                self.errors.push(cause.to_string());
             }
         })
     }

@@ -3,6 +3,7 @@
 //! A listing is complete or an error. `config` is written conditionally, so only one of two concurrent creations
 //! succeeds on servers that support `If-None-Match`.
 
+use super::convert::listed_size;
 use super::layout::{self, Contents, LOCKS};
 use super::listing::CONCURRENT_READS;
 use super::tree_cache::TreeCache;
@@ -50,6 +51,7 @@ impl Client {
             let advice = "Check the repository's spec.backend and the Secret and ConfigMap it references";
             EngineError::new(ErrorClass::Failed, context, why, advice)
         };
+
         let store = at
             .with_region()
             .object_store()
@@ -61,6 +63,7 @@ impl Client {
             .enable_all()
             .build()
             .map_err(|cause| unusable(cause.to_string()))?;
+
         Ok(Self {
             store,
             runtime,
@@ -108,24 +111,23 @@ impl Client {
             *room = room.checked_sub(size)?;
             Some(id)
         });
-        let download = |id: Id| async move {
-            let content = self
-                .store
-                .get(&self.key(FileType::Index, &id))
-                .await?
-                .bytes()
-                .await?;
-            // The response may share a much larger network buffer.
-            Ok::<_, Error>((id, Bytes::copy_from_slice(&content)))
-        };
+
         let downloads = futures::stream::iter(smallest)
-            .map(download)
+            .map(|id| self.download_index(id))
             .buffer_unordered(CONCURRENT_READS);
         *self.index_files.lock() = self.runtime.block_on(downloads.try_collect()).unwrap_or_default();
+
         let result = work();
         // A cached file must not hide damage from a later check.
         self.index_files.lock().clear();
         result
+    }
+
+    async fn download_index(&self, id: Id) -> Result<(Id, Bytes), Error> {
+        let key = self.key(FileType::Index, &id);
+        let content = self.store.get(&key).await?.bytes().await?;
+        // The response may share a much larger network buffer.
+        Ok((id, Bytes::copy_from_slice(&content)))
     }
 
     fn put(&self, key: &Path, payload: PutPayload) -> RusticResult<()> {
@@ -176,22 +178,14 @@ impl Client {
 
     /// Creates an object on a server without conditional writes. Two simultaneous clients can still both succeed.
     fn check_and_create(&self, key: &Path, payload: PutPayload) -> RusticResult<()> {
-        let conflict = || {
-            RusticError::new(
-                ErrorKind::Backend,
-                "Another client created `{key}` at the same time.",
-            )
-            .attach_context("key", key.to_string())
-        };
-
         if self.size(key)?.is_some() {
-            return Err(conflict());
+            return Err(created_concurrently(key));
         }
 
         self.put(key, payload.clone())?;
 
         if self.read(key)? != Some(Bytes::from(payload)) {
-            return Err(conflict());
+            return Err(created_concurrently(key));
         }
         Ok(())
     }
@@ -251,6 +245,7 @@ impl Client {
         if keys.is_empty() {
             return Ok(());
         }
+
         let old = Timestamp::now() - CREATION_GRACE;
         if let Some(recent) = keys
             .iter()
@@ -264,6 +259,7 @@ impl Client {
                 "Wait up to an hour, or delete `keys/` if no other client is creating the repository";
             return Err(EngineError::new(ErrorClass::Failed, context, why, advice));
         }
+
         // The other creation may have finished in the meantime.
         layout::require_empty(self.inspect(context)?, &self.at)?;
         for key in keys.into_iter().map(|key| key.location) {
@@ -279,6 +275,14 @@ impl Client {
         let key = self.child("snapshots").join(snapshot);
         !matches!(self.size(&key), Ok(None))
     }
+}
+
+fn created_concurrently(key: &Path) -> Box<RusticError> {
+    RusticError::new(
+        ErrorKind::Backend,
+        "Another client created `{key}` at the same time.",
+    )
+    .attach_context("key", key.to_string())
 }
 
 /// The status of the response that caused an error. `object_store` has it only in the text, before the response's body.
@@ -297,6 +301,7 @@ pub(super) fn class_of(cause: &Error) -> ErrorClass {
     );
     let text = cause.to_string();
     let by_status = matches!(http_status(cause), Some(401 | 403));
+
     if by_kind || by_status || auth::is_auth_error(&text) {
         ErrorClass::CredentialsRefused
     } else {
@@ -311,6 +316,7 @@ fn engine_error(context: &str, cause: &Error) -> EngineError {
     } else {
         "Check the bucket name, the endpoint and network access to it"
     };
+
     // Only the innermost error says why a connection failed.
     let chain = std::iter::successors(std::error::Error::source(cause), |&inner| inner.source());
     let text = cause.to_string();
@@ -322,6 +328,7 @@ fn engine_error(context: &str, cause: &Error) -> EngineError {
     EngineError::new(class, context, why, advice)
 }
 
+/// The backend that rustic uses for a [`Client`]. It caches trees, and fails on a truncated read.
 #[derive(Debug)]
 pub(super) struct StrictBucket {
     client: Arc<Client>,
@@ -361,21 +368,22 @@ impl ReadBackend for StrictBucket {
             // Every operation starts by loading the index. A cached tree must not hide damage from a later check.
             self.trees.clear();
         }
-        let short = |length| u32::try_from(length).unwrap_or(u32::MAX);
+
         if tpe == FileType::Config {
             let size = self.client.size(&self.client.child("config"))?;
             return Ok(size
                 .into_iter()
-                .map(|size| (Id::default(), short(size)))
+                .map(|size| (Id::default(), listed_size(size)))
                 .collect());
         }
+
         let directory = match tpe {
             FileType::Pack => self.client.child("data"),
             FileType::Config | FileType::Index | FileType::Key | FileType::Snapshot => {
                 self.client.child(tpe.dirname())
             }
         };
-        self.client.list(&directory, |meta| short(meta.size))
+        self.client.list(&directory, |meta| listed_size(meta.size))
     }
 
     fn read_full(&self, tpe: FileType, id: &Id) -> RusticResult<Bytes> {
@@ -384,6 +392,7 @@ impl ReadBackend for StrictBucket {
         {
             return Ok(content.clone());
         }
+
         let key = self.client.key(tpe, id);
         self.get(&key, None)
             .map_err(|cause| backend_error("The object `{key}` cannot be read.", &key, cause))
@@ -400,6 +409,7 @@ impl ReadBackend for StrictBucket {
         let key = self.client.key(tpe, id);
         let begin = u64::from(offset);
         let range = begin..begin + u64::from(length);
+
         let fetch = |range| self.get(&key, Some(range));
         let part = if is_tree {
             self.trees.read(*id, range, fetch)
@@ -407,6 +417,7 @@ impl ReadBackend for StrictBucket {
             fetch(range)
         };
         let part = part.map_err(|cause| backend_error("The object `{key}` cannot be read.", &key, cause))?;
+
         if part.len() as u64 == u64::from(length) {
             return Ok(part);
         }

@@ -12,6 +12,11 @@ use std::collections::BTreeMap;
 use std::error::Error;
 use std::io;
 
+/// A file's size in the 32 bits that rustic's listings have.
+pub(super) fn listed_size(bytes: u64) -> u32 {
+    u32::try_from(bytes).unwrap_or(u32::MAX)
+}
+
 /// Formats a rustic error as one line, without its `(kind: ...)` part.
 pub(super) fn reason(error: &RusticError) -> String {
     let text = error.display_log();
@@ -45,19 +50,27 @@ pub(super) fn classify(error: &RusticError) -> ErrorClass {
 
 /// Whether a read failed because stored data is corrupt, truncated or missing.
 pub(super) fn is_damage(error: &RusticError) -> bool {
+    if classify(error) == ErrorClass::Failed {
+        return true;
+    }
+    // An object store answers HTTP 416 if the range starts after the end of a truncated pack.
+    if error
+        .source()
+        .is_some_and(|cause| cause.to_string().contains("Range Not Satisfiable"))
+    {
+        return true;
+    }
+
+    // Only a local read ends early because of truncation; over HTTP it is a dropped connection.
+    let is_local = error
+        .source()
+        .is_some_and(|first| !first.is::<object_store::Error>());
     let mut causes = std::iter::successors(error.source(), |&cause| cause.source());
-    classify(error) == ErrorClass::Failed
-        // An object store answers HTTP 416 if the range starts after the end of a truncated pack.
-        || error.source().is_some_and(|cause| cause.to_string().contains("Range Not Satisfiable"))
-        || causes.any(|cause| {
-            let kind = cause.downcast_ref::<io::Error>().map(io::Error::kind);
-            // Only a local read ends early because of truncation; over HTTP it is a dropped connection.
-            let is_local = error
-                .source()
-                .is_some_and(|first| !first.is::<object_store::Error>());
-            matches!(cause.downcast_ref(), Some(object_store::Error::NotFound { .. }))
-                || (is_local && matches!(kind, Some(io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof)))
-        })
+    causes.any(|cause| {
+        let kind = cause.downcast_ref::<io::Error>().map(io::Error::kind);
+        matches!(cause.downcast_ref(), Some(object_store::Error::NotFound { .. }))
+            || (is_local && matches!(kind, Some(io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof)))
+    })
 }
 
 /// Wraps a failed call to rustic.
@@ -84,6 +97,7 @@ pub(super) fn index_failed(context: &str, error: &RusticError) -> EngineError {
 /// Builds the metadata of a new snapshot.
 pub(super) fn snapshot_file(request: &BackupRequest, start: Timestamp) -> Result<SnapshotFile, EngineError> {
     request::check(request, '=')?;
+
     let mut snapshot = SnapshotOptions::default()
         .host(Some(request.source.hostname.clone()))
         .time(Some(start.to_zoned(TimeZone::UTC)))
@@ -91,6 +105,7 @@ pub(super) fn snapshot_file(request: &BackupRequest, start: Timestamp) -> Result
         .to_snapshot()
         .map_err(|e| request::rejected(request, reason(&e)))?;
     snapshot.username.clone_from(&request.source.username);
+
     snapshot.tags.add(format!("{TAG_CLUSTER}={}", request.cluster));
     snapshot
         .tags
@@ -119,6 +134,7 @@ pub(super) fn info(id: String, file: &SnapshotFile) -> SnapshotInfo {
             }
         }
     }
+
     let paths: Vec<&str> = file.paths.iter().map(String::as_str).collect();
     SnapshotInfo {
         id,
@@ -167,6 +183,7 @@ pub(super) fn with_pin(id: SnapshotId, file: &SnapshotFile, change: PinChange) -
             file.tags.remove_all(&[tag.parse().unwrap_or_default()]);
         }
     }
+
     // restic does the same when it rewrites a snapshot.
     file.original = file.original.or(Some(id));
     Some(file)

@@ -13,7 +13,8 @@ impl Connection {
     pub(super) fn visit_files(&self, id: SnapshotId, visit: Visitor<'_>) -> RusticResult<()> {
         let file: SnapshotFile = self.opened.get_file(&id)?;
         let indexed = self.indexed()?;
-        // The target affects only `is_volume`, which a list does not need.
+
+        // The target affects only `coverage`, which a list does not need.
         let mut nodes = Root::find(&indexed, &file, Path::new(""))?.children;
         let mut directory = PathBuf::new();
         let mut pending = VecDeque::new();
@@ -24,10 +25,12 @@ impl Connection {
                     pending.extend(node.subtree.map(|tree| (path, tree)));
                 }
             }
+
             let Some((path, tree)) = pending.pop_front() else {
                 return Ok(());
             };
-            (directory, nodes) = (path, indexed.get_tree(&tree)?.nodes);
+            directory = path;
+            nodes = indexed.get_tree(&tree)?.nodes;
         }
     }
 }
@@ -42,6 +45,7 @@ pub(super) fn info(node: &Node) -> FileInfo {
     } else {
         FileKind::Special
     };
+
     let is_linked = node.is_file() && node.meta.links > 1 && node.meta.device_id != 0 && node.meta.inode != 0;
     FileInfo {
         kind,

@@ -39,6 +39,7 @@ fn classify(root: &Path) -> io::Result<Contents> {
         Err(cause) if cause.kind() == io::ErrorKind::NotFound => return Ok(Contents::Empty),
         Err(cause) => return Err(cause),
     };
+
     let mut names = Vec::new();
     for entry in entries {
         names.push(entry?.file_name().to_string_lossy().into_owned());
@@ -54,6 +55,7 @@ pub(super) fn classify_names<E>(
     if names.iter().any(|name| name == "config") {
         return Ok(Contents::Repository);
     }
+
     let mut foreign = None;
     let mut has_data = false;
     for name in names {
@@ -63,6 +65,7 @@ pub(super) fn classify_names<E>(
             foreign = Some(name);
         }
     }
+
     Ok(match foreign {
         Some(name) => Contents::Foreign(name),
         None if has_data => Contents::LostConfig,
@@ -88,6 +91,7 @@ pub(super) fn require_empty(found: Contents, location: impl std::fmt::Display) -
         let context = format!("cannot create a repository in {location}");
         Err(EngineError::new(ErrorClass::Failed, context, why, advice))
     };
+
     match found {
         Contents::Empty => Ok(()),
         Contents::Repository => rejected("a repository already exists".to_owned(), "Connect to it instead"),
@@ -106,6 +110,7 @@ pub(super) fn require_empty(found: Contents, location: impl std::fmt::Display) -
 /// decrypt the new config.
 pub(super) fn prepare(root: &Path) -> Result<(), EngineError> {
     require_empty(inspect(root)?, root.display())?;
+
     let keys = root.join("keys");
     match fs::remove_dir_all(&keys) {
         Ok(()) => Ok(()),

@@ -34,10 +34,12 @@ where
     let mut listing = Listing::default();
     let mut unread = list()?;
     let mut seen: BTreeSet<I> = unread.iter().copied().collect();
+
     while !unread.is_empty() {
         let rows: Vec<_> = with_threads(CONCURRENT_READS.min(unread.len()), || {
             unread.par_iter().map(|id| (*id, read(*id))).collect()
         });
+
         let mut dropped = BTreeSet::new();
         for (id, row) in rows {
             match row {
@@ -51,6 +53,7 @@ where
         if dropped.is_empty() {
             break;
         }
+
         // A missing snapshot was deleted or rewritten under a new id. If it is still listed, it counts as
         // unreadable.
         let now = list()?;
@@ -58,6 +61,7 @@ where
         listing.unreadable.extend(still.map(&hex));
         unread = now.into_iter().filter(|id| seen.insert(*id)).collect();
     }
+
     listing.snapshots.sort_by(|a, b| a.id.cmp(&b.id));
     listing.unreadable.sort();
     Ok(listing)

@@ -3,6 +3,7 @@
 //! rustic's own backend skips unreadable entries, so an unmounted volume would look like an empty repository.
 //! This wrapper fails instead. It also syncs directories after writes.
 
+use super::convert::listed_size;
 use super::layout::LOCKS;
 use bytes::Bytes;
 use jiff::Timestamp;
@@ -52,15 +53,16 @@ fn backend_error(context: &'static str, path: &Path, cause: io::Error) -> Box<Ru
         .attach_context("path", path.display().to_string())
 }
 
-/// Collects the files in `path` whose name is an id; with `deep`, also one level down.
-fn files(path: &Path, deep: bool, found: &mut Vec<(Id, u32)>) -> RusticResult<()> {
+/// Collects the files whose name is an id, in `path` and up to `depth` levels of directories below it.
+fn collect_files(path: &Path, depth: usize, found: &mut Vec<(Id, u32)>) -> RusticResult<()> {
     let failed = |cause| backend_error("The directory `{path}` cannot be listed.", path, cause);
     for entry in fs::read_dir(path).map_err(failed)? {
         let entry = entry.map_err(failed)?;
         let kind = entry.file_type().map_err(failed)?;
-        if kind.is_dir() && deep {
-            files(&entry.path(), false, found)?;
+        if kind.is_dir() && depth > 0 {
+            collect_files(&entry.path(), depth - 1, found)?;
         }
+
         let name = entry.file_name();
         if !kind.is_file() {
             continue;
@@ -68,13 +70,14 @@ fn files(path: &Path, deep: bool, found: &mut Vec<(Id, u32)>) -> RusticResult<()
         let Some(id) = name.to_str().and_then(|n| n.parse::<Id>().ok()) else {
             continue;
         };
+
         let length = match entry.metadata() {
             Ok(meta) => meta.len(),
             // Deleted concurrently.
             Err(cause) if cause.kind() == io::ErrorKind::NotFound => continue,
             Err(cause) => return Err(failed(cause)),
         };
-        found.push((id, u32::try_from(length).unwrap_or(u32::MAX)));
+        found.push((id, listed_size(length)));
     }
     Ok(())
 }
@@ -88,16 +91,16 @@ impl ReadBackend for StrictLocal {
         if tpe == FileType::Config {
             let path = self.root.join("config");
             return match fs::metadata(&path) {
-                Ok(meta) => Ok(vec![(
-                    Id::default(),
-                    u32::try_from(meta.len()).unwrap_or(u32::MAX),
-                )]),
+                Ok(meta) => Ok(vec![(Id::default(), listed_size(meta.len()))]),
                 Err(cause) if cause.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
                 Err(cause) => Err(backend_error("Cannot stat `{path}`.", &path, cause)),
             };
         }
+
+        // Packs are spread over subdirectories.
+        let depth = usize::from(tpe == FileType::Pack);
         let mut found = Vec::new();
-        files(&self.root.join(tpe.dirname()), tpe == FileType::Pack, &mut found)?;
+        collect_files(&self.root.join(tpe.dirname()), depth, &mut found)?;
         Ok(found)
     }
 
@@ -139,6 +142,7 @@ impl WriteBackend for StrictLocal {
         if tpe != FileType::Snapshot {
             return self.inner.remove(tpe, id, cacheable);
         }
+
         // Already absent is fine: the caller's next listing detects a missing directory.
         remove_file(&self.directory(tpe, id).join(id.to_hex().as_str()))
     }
@@ -178,12 +182,10 @@ fn create_lock_directory(root: &Path) -> RusticResult<PathBuf> {
 pub(super) fn list_with_times(root: &Path, directory: &str) -> RusticResult<Vec<(Id, Timestamp)>> {
     let directory = root.join(directory);
     let failed = |cause| backend_error("The directory `{path}` cannot be listed.", &directory, cause);
+
     let mut found = Vec::new();
-    for entry in optional(fs::read_dir(&directory))
-        .map_err(failed)?
-        .into_iter()
-        .flatten()
-    {
+    let entries = optional(fs::read_dir(&directory)).map_err(failed)?;
+    for entry in entries.into_iter().flatten() {
         let entry = entry.map_err(failed)?;
         if let Ok(id) = entry.file_name().to_string_lossy().parse() {
             // A file that has just been removed stays in the list, so that the caller looks for its replacement.
@@ -204,17 +206,19 @@ pub(super) fn read_lock(root: &Path, id: &Id) -> RusticResult<Option<Vec<u8>>> {
 pub(super) fn write_lock(root: &Path, id: &Id, content: &[u8]) -> RusticResult<()> {
     let directory = create_lock_directory(root)?;
     let path = lock_path(root, id);
-    let write = || -> io::Result<()> {
-        // Clients that run as other users must be able to read the file.
-        let mut file = tempfile::Builder::new()
-            .permissions(fs::Permissions::from_mode(0o664))
-            .tempfile_in(&directory)?;
-        file.write_all(content)?;
-        file.as_file().sync_all()?;
-        file.persist(&path)?;
-        Ok(())
-    };
-    write().map_err(|cause| backend_error("The file `{path}` cannot be written.", &path, cause))
+    write_atomically(&directory, &path, content)
+        .map_err(|cause| backend_error("The file `{path}` cannot be written.", &path, cause))
+}
+
+fn write_atomically(directory: &Path, path: &Path, content: &[u8]) -> io::Result<()> {
+    // Clients that run as other users must be able to read the file.
+    let mut file = tempfile::Builder::new()
+        .permissions(fs::Permissions::from_mode(0o664))
+        .tempfile_in(directory)?;
+    file.write_all(content)?;
+    file.as_file().sync_all()?;
+    file.persist(path)?;
+    Ok(())
 }
 
 pub(super) fn remove_lock(root: &Path, id: &Id) -> RusticResult<()> {

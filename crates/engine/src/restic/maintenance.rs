@@ -50,12 +50,15 @@ impl Connection {
     /// Implements [`crate::Repository::repair_index`], as `restic repair index` does.
     pub(super) fn remove_missing_packs_from_index(&self) -> Result<bool, EngineError> {
         const CONTEXT: &str = "cannot repair the repository's index";
+
         // Checked first, because the lock waits for every other backup.
-        if catch_panic(CONTEXT, || {
+        let has_truncated_pack = catch_panic(CONTEXT, || {
             self.has_truncated_pack().map_err(|e| failed(CONTEXT, &e))
-        })? {
+        })?;
+        if has_truncated_pack {
             return Ok(false);
         }
+
         self.with_lock(CONTEXT, LockPurpose::Prune, |writer| {
             self.reopen(writer.clone())
                 .and_then(|writable| writable.repair_index(&RepairIndexOptions::default(), false))
@@ -93,19 +96,21 @@ impl Connection {
 
     fn prune_locked(&self, writable: &Opened, effort: Effort, safety: Span) -> RusticResult<Reclaimed> {
         let before = self.packs()?;
-        let already = self.marked()?;
-        let mut options = PruneOptions::default().keep_delete(safety);
-        match effort {
-            Effort::Quick => options = options.max_repack(LimitOption::Percentage(0)),
+        let marked_before = self.marked()?;
+
+        let max_repack = match effort {
+            Effort::Quick => LimitOption::Percentage(0),
             // rustic's default limit of 10% is less than one pack in a small repository.
-            Effort::Full => options = options.max_repack(LimitOption::Unlimited),
-        }
+            Effort::Full => LimitOption::Unlimited,
+        };
+        let options = PruneOptions::default().keep_delete(safety).max_repack(max_repack);
         let plan = writable.prune_plan(&options)?;
         writable.prune(&options, plan)?;
+
         let after = self.packs()?;
         let gone = before.iter().filter(|(id, _)| !after.contains_key(*id));
         let marked = self.marked()?;
-        let fresh = marked.iter().filter(|(id, _)| !already.contains_key(*id));
+        let fresh = marked.iter().filter(|(id, _)| !marked_before.contains_key(*id));
         Ok(Reclaimed {
             marked_bytes: fresh.map(|(_, length)| length).sum(),
             freed_bytes: gone.map(|(_, length)| length).sum(),

@@ -24,9 +24,12 @@ impl Connection {
         let Ok(indexed) = self.full_index() else {
             return BTreeMap::new();
         };
-        let measure =
-            |group: &Vec<_>| catch_panic(CONTEXT, || self.measure_group(&indexed, group, deadline)).ok();
-        groups.iter().filter_map(measure).flatten().collect()
+
+        groups
+            .iter()
+            .filter_map(|group| catch_panic(CONTEXT, || self.measure_group(&indexed, group, deadline)).ok())
+            .flatten()
+            .collect()
     }
 
     /// The stored bytes of `new` that `previous` does not have. `None` after an error or a timeout.
@@ -34,6 +37,7 @@ impl Connection {
         if previous.is_some_and(|previous| previous.root == new.root) {
             return Some(0);
         }
+
         let indexed = self.full_index().ok()?;
         let deadline = Instant::now() + ADDED_TIMEOUT;
         let both: Vec<_> = previous.into_iter().chain([new]).collect();
@@ -55,9 +59,11 @@ impl Connection {
         let mut trees = BTreeSet::new();
         let mut blobs = BTreeSet::new();
         let mut sizes = Vec::new();
+
         for snapshot in snapshots {
             let id = parse_id(CONTEXT, &snapshot.id)?;
             let file: SnapshotFile = self.opened.get_file(&id).map_err(|e| failed(CONTEXT, &e))?;
+
             let mut bytes = 0;
             let mut pending = vec![file.tree];
             while let Some(tree) = pending.pop() {
@@ -67,6 +73,7 @@ impl Connection {
                 if !trees.insert(tree) {
                     continue;
                 }
+
                 let entry = indexed.get_index_entry(&tree).map_err(|e| failed(CONTEXT, &e))?;
                 bytes += u64::from(entry.location.length) + INDEX_BYTES;
                 for node in indexed.get_tree(&tree).map_err(|e| failed(CONTEXT, &e))?.nodes {
@@ -82,6 +89,7 @@ impl Connection {
                     }
                 }
             }
+
             sizes.push((snapshot.id.clone(), bytes));
         }
         Ok(sizes)

@@ -117,10 +117,12 @@ impl ReadBackend for Throttled {
             Some(outage) => outage.retry(read_once),
             None => read_once(),
         };
+
         // Cacheable reads are trees, which are never written to the target.
         if tpe != FileType::Pack || cacheable {
             return read();
         }
+
         self.budget.acquire(length.into(), STALL_TIMEOUT);
         match read() {
             Ok(bytes) if bytes.len() as u64 == u64::from(length) => Ok(Bytes::from_owner(Part {

@@ -48,6 +48,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use storage::Storage;
 
+/// The Restic engine. It has no settings.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Restic;
 
@@ -90,28 +91,8 @@ impl Engine for Restic {
         const CONTEXT: &str = "cannot open the repository";
         catch_panic(CONTEXT, || {
             let storage = Storage::at(CONTEXT, at)?;
-            let advice = "Check spec.backend, or set spec.create.enabled to create a repository";
-            let absent = |why: &str| Err(EngineError::new(ErrorClass::NotInitialized, CONTEXT, why, advice));
-            match storage.inspect(CONTEXT)? {
-                Contents::Repository => {}
-                Contents::Empty => return absent("the location contains no repository"),
-                Contents::Foreign(_) => {
-                    return Err(EngineError::new(
-                        ErrorClass::NotInitialized,
-                        CONTEXT,
-                        "the location contains other files but no restic repository",
-                        "Check spec.engine and spec.backend. A new repository needs an empty location",
-                    ));
-                }
-                Contents::LostConfig => {
-                    return Err(EngineError::new(
-                        ErrorClass::Damaged,
-                        CONTEXT,
-                        "the location has repository data but `config` is missing",
-                        "Restore that file from a copy of the repository",
-                    ));
-                }
-            }
+            check_contents(CONTEXT, &storage.inspect(CONTEXT)?)?;
+
             let backend = storage.backend().map_err(|e| failed(CONTEXT, &e))?;
             let credentials = Credentials::password(password.expose());
             let opened = unopened(Arc::clone(&backend)).and_then(|r| r.open(&credentials));
@@ -123,6 +104,7 @@ impl Engine for Restic {
                     "Restore the `keys` directory from a copy of the repository",
                 ));
             }
+
             let opened = opened.map_err(|e| open_failed(CONTEXT, &e))?;
             let opened: Box<dyn Repository> = Box::new(connection(storage, opened));
             Ok(opened)
@@ -134,6 +116,7 @@ impl Engine for Restic {
         catch_panic(CONTEXT, || {
             let storage = Storage::at(CONTEXT, at)?;
             let _lock = storage.prepare(CONTEXT)?;
+
             let backend = storage.backend().map_err(|e| failed(CONTEXT, &e))?;
             let credentials = Credentials::password(password.expose());
             let opened = unopened(backend)
@@ -147,6 +130,36 @@ impl Engine for Restic {
     fn fingerprint(&self, at: &Location) -> Option<String> {
         Storage::at("cannot probe the repository", at).ok()?.fingerprint()
     }
+}
+
+/// Fails unless the location has a repository.
+fn check_contents(context: &str, contents: &Contents) -> Result<(), EngineError> {
+    match contents {
+        Contents::Repository => Ok(()),
+        Contents::Empty => Err(EngineError::new(
+            ErrorClass::NotInitialized,
+            context,
+            "the location contains no repository",
+            "Check spec.backend, or set spec.create.enabled to create a repository",
+        )),
+        Contents::Foreign(_) => Err(EngineError::new(
+            ErrorClass::NotInitialized,
+            context,
+            "the location contains other files but no restic repository",
+            "Check spec.engine and spec.backend. A new repository needs an empty location",
+        )),
+        Contents::LostConfig => Err(EngineError::new(
+            ErrorClass::Damaged,
+            context,
+            "the location has repository data but `config` is missing",
+            "Restore that file from a copy of the repository",
+        )),
+    }
+}
+
+fn replaced(context: &str, why: String) -> EngineError {
+    let advice = "Put the original repository back, or create a new Repository object for this one";
+    EngineError::new(ErrorClass::Replaced, context, why, advice)
 }
 
 fn unopened(backend: Arc<dyn WriteBackend>) -> RusticResult<rustic_core::Repository<()>> {
@@ -208,14 +221,6 @@ fn parse_id(context: &str, id: &str) -> Result<SnapshotId, EngineError> {
 impl Connection {
     /// Re-reads the config to detect a replaced repository.
     fn check_unique_id(&self, context: &str) -> Result<(), EngineError> {
-        let replaced = |why: String| {
-            EngineError::new(
-                ErrorClass::Replaced,
-                context,
-                why,
-                "Put the original repository back, or create a new Repository object for this one",
-            )
-        };
         let config: ConfigFile = self
             .opened
             .get_file(&<ConfigFile as RepoFile>::Id::default())
@@ -230,20 +235,24 @@ impl Connection {
                 | ErrorClass::TargetUnwritable
                 | ErrorClass::Damaged
                 | ErrorClass::Killed
-                | ErrorClass::Failed => replaced(format!(
-                    "the repository config can no longer be decrypted ({})",
-                    convert::reason(&e)
-                )),
+                | ErrorClass::Failed => replaced(
+                    context,
+                    format!(
+                        "the repository config can no longer be decrypted ({})",
+                        convert::reason(&e)
+                    ),
+                ),
             })?;
+
         let now = config.id.to_hex();
         if now.as_str() == self.unique_id {
             return Ok(());
         }
         let now = now.as_str();
-        Err(replaced(format!(
-            "the repository has unique id {now}, expected {}",
-            self.unique_id
-        )))
+        Err(replaced(
+            context,
+            format!("the repository has unique id {now}, expected {}", self.unique_id),
+        ))
     }
 
     /// Reads one snapshot: `None` if it was deleted meanwhile, `Err(id)` if it is unreadable.
@@ -251,6 +260,7 @@ impl Connection {
         if let Some(info) = self.before_backup.find(&hex(id)) {
             return Some(Ok(info.clone()));
         }
+
         match self.opened.get_file::<SnapshotFile>(&id) {
             Ok(file) => Some(Ok(convert::info(hex(id), &file))),
             Err(_) => self.storage.may_exist(&hex(id)).then(|| Err(hex(id))),
@@ -272,11 +282,8 @@ impl Connection {
         self.read_snapshots(|| Ok(self.opened.list()?.filter(|id| !skipped.contains(id)).collect()))
     }
 
-    /// Reads the known snapshots and those that an earlier attempt may have saved. Also returns the IDs of all others.
-    fn list_known_and_recent(
-        &self,
-        known: &KnownSnapshots,
-    ) -> Result<(Listing, BTreeSet<SnapshotId>), EngineError> {
+    /// Reads the known snapshots and those that an earlier attempt may have saved, and records all others as skipped.
+    fn read_known_and_recent(&mut self, known: &KnownSnapshots) -> Result<(), EngineError> {
         let mut skipped = BTreeSet::new();
         let listing = self.read_snapshots(|| {
             let mut selected = Vec::new();
@@ -290,13 +297,19 @@ impl Connection {
             }
             Ok(selected)
         })?;
-        Ok((listing, skipped))
+
+        self.before_backup = listing;
+        self.skipped = skipped;
+        Ok(())
     }
 
     /// Opens the repository through `backend`, reusing the master key to skip key derivation.
     fn reopen(&self, backend: Arc<dyn WriteBackend>) -> RusticResult<Opened> {
         let options = RepositoryOptions::default().no_cache(true);
-        let bars = restore::Bars(self.backup_progress.clone(), Arc::default());
+        let bars = restore::ByteProgress {
+            counter: self.backup_progress.clone(),
+            budget: Arc::default(),
+        };
         rustic_core::Repository::new_with_progress(&options, &RepositoryBackends::new(backend, None), bars)?
             .open(&Credentials::Masterkey(self.opened.key()))
     }
@@ -339,6 +352,7 @@ impl Connection {
             Ok(value) => !is_complete(value),
             Err(error) => error.class() == ErrorClass::Damaged,
         };
+
         if found_damage && !before.is_subset(&self.index_files(context)?) {
             let why = "the repository was pruned while the Job was reading it";
             return Err(EngineError::explained(
@@ -360,24 +374,26 @@ impl Connection {
         change: PinChange,
     ) -> Result<(), EngineError> {
         let Ok(old) = self.opened.get_file::<SnapshotFile>(&id) else {
-            return match self.storage.may_exist(&hex(id)) {
-                true => Err(EngineError::new(
-                    ErrorClass::Unreachable,
-                    context,
-                    format!("backup {} is unreadable", hex(id)),
-                    "Check the repository's storage; the operation is retried",
-                )),
-                false => Err(request::unknown_snapshot(context, &hex(id))),
-            };
+            if !self.storage.may_exist(&hex(id)) {
+                return Err(request::unknown_snapshot(context, &hex(id)));
+            }
+            return Err(EngineError::new(
+                ErrorClass::Unreachable,
+                context,
+                format!("backup {} is unreadable", hex(id)),
+                "Check the repository's storage; the operation is retried",
+            ));
         };
         let Some(new) = convert::with_pin(id, &old, change) else {
             return Ok(());
         };
+
         let wanted = convert::info(String::new(), &new);
         writable
             .save_snapshots(vec![new])
             .map_err(|e| failed(context, &e))?;
         self.storage.sync(context)?;
+
         let listing = self.list()?;
         let is_listed = listing.snapshots.iter().any(|found| {
             let without_id = SnapshotInfo {
@@ -391,6 +407,7 @@ impl Connection {
             let advice = "Check the repository's storage; the operation is retried";
             return Err(EngineError::explained(ErrorClass::Failed, context, why, advice));
         }
+
         writable
             .delete_snapshots(&[id])
             .map_err(|e| failed(context, &e))?;
@@ -431,10 +448,11 @@ impl Repository for Connection {
         known: Option<&KnownSnapshots>,
     ) -> Result<Listing, EngineError> {
         if let Some(known) = known {
-            (self.before_backup, self.skipped) = self.list_known_and_recent(known)?;
+            self.read_known_and_recent(known)?;
         }
         if !known.is_some_and(|known| self.before_backup.has_all(source, &known.ids)) {
-            (self.before_backup, self.skipped) = (self.list()?, BTreeSet::new());
+            self.before_backup = self.list()?;
+            self.skipped.clear();
         }
         Ok(self.before_backup.clone())
     }
@@ -447,6 +465,7 @@ impl Repository for Connection {
         if requests.is_empty() {
             return Ok(());
         }
+
         self.with_lock(backup::CONTEXT, LockPurpose::Backup, |writer| {
             self.storage
                 .with_cached_index(|| self.back_up_all(writer, requests, taken))
@@ -455,11 +474,13 @@ impl Repository for Connection {
 
     fn delete(&self, ids: &[String]) -> Result<(), EngineError> {
         const CONTEXT: &str = "cannot delete backups";
+
         let mut parsed = BTreeSet::new();
         for id in ids {
             parsed.insert(parse_id(CONTEXT, id)?);
         }
         let parsed: Vec<SnapshotId> = parsed.into_iter().collect();
+
         self.with_lock(CONTEXT, LockPurpose::Delete, |writer| {
             self.reopen(writer.clone())
                 .and_then(|writable| writable.delete_snapshots(&parsed))

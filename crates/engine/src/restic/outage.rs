@@ -11,8 +11,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 /// How long a read is repeated. A longer outage ends the attempt, so that the Restore's status reports it.
-const PATIENCE: Duration = Duration::from_secs(15);
-const PAUSE: Duration = Duration::from_secs(1);
+const RETRY_PERIOD: Duration = Duration::from_secs(15);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The first error for which a restore gave up on the object store.
 #[derive(Debug, Default)]
@@ -31,14 +31,16 @@ impl Outage {
                 Err(error) if is_storage_failure(&error) => error,
                 result => return result,
             };
+
             let failed = convert::failed("cannot restore the backup", &error);
             let waited = first_failure.get_or_insert_with(Instant::now).elapsed();
-            if failed.class() != ErrorClass::Unreachable || waited >= PATIENCE {
+            if failed.class() != ErrorClass::Unreachable || waited >= RETRY_PERIOD {
                 let _ = self.0.set(failed);
                 return Err(error);
             }
-            thread::sleep(PAUSE);
+            thread::sleep(RETRY_INTERVAL);
         }
+
         Err(RusticError::new(
             ErrorKind::Backend,
             "An earlier read has failed.",

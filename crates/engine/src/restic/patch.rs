@@ -3,6 +3,7 @@
 //! rustic compares chunks only if a file has the snapshot's size, and it extends each download over the matching chunks that
 //! follow in the pack. It remains better for files without a matching chunk, because it needs fewer requests.
 
+use super::listing::with_threads;
 use super::memory_limit::MemoryBudget;
 use super::tree::Indexed;
 use crate::{ProgressCounter, RestoreOptions};
@@ -131,17 +132,11 @@ impl<'a> Patches<'a> {
 
     /// Downloads each chunk once, and writes it wherever it is needed.
     pub(super) fn write(&self, budget: &MemoryBudget, progress: &ProgressCounter) -> Result<(), PatchError> {
-        let write_all = || {
+        with_threads(self.chunks.len().clamp(1, DOWNLOADS), || {
             self.chunks
                 .par_iter()
                 .try_for_each(|(id, destinations)| self.write_chunk(id, destinations, budget, progress))
-        };
-        // The global pool has one thread for each CPU, which is too few to hide the latency of the storage.
-        let threads = self.chunks.len().clamp(1, DOWNLOADS);
-        match rayon::ThreadPoolBuilder::new().num_threads(threads).build() {
-            Ok(pool) => pool.install(write_all),
-            Err(_) => write_all(),
-        }
+        })
     }
 
     fn write_chunk(

@@ -43,17 +43,19 @@ impl Blobs {
         nodes.map_err(|error| failed(CONTEXT, &error))
     }
 
+    fn blob(&self, id: &str) -> Result<Bytes, EngineError> {
+        let blob = self.0.get_blob_cached(&BlobId::from(parse(id)?), BlobType::Data);
+        blob.map_err(|error| failed(CONTEXT, &error))
+    }
+
     /// Reads the blobs at the same time, because each can take a request to an object store.
     fn blobs(&self, ids: &[&str]) -> Vec<Result<Bytes, EngineError>> {
-        let read = |id: &str| {
-            let blob = self.0.get_blob_cached(&BlobId::from(parse(id)?), BlobType::Data);
-            blob.map_err(|error| failed(CONTEXT, &error))
-        };
         if let [id] = ids {
-            return vec![read(id)];
+            return vec![self.blob(id)];
         }
+
         thread::scope(|scope| {
-            let reads: Vec<_> = ids.iter().map(|id| scope.spawn(move || read(id))).collect();
+            let reads: Vec<_> = ids.iter().map(|id| scope.spawn(move || self.blob(id))).collect();
             let joined = reads.into_iter().map(|read| read.join());
             joined
                 .map(|blob| blob.unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
@@ -77,6 +79,7 @@ impl Blobs {
             let ids: Vec<String> = blobs().map(|id| id.to_hex().as_str().to_owned()).collect();
             (size.unwrap_or(node.meta.size), ids.join(" ").into())
         };
+
         Entry::new(node.name().into_owned(), files::info(node), size, object)
     }
 }
@@ -106,12 +109,14 @@ impl Reader for Blobs {
             to.write_all(bytes)
                 .map_err(|cause| crate::files::failed(&cause.to_string()))
         };
+
         catch_panic(CONTEXT, || {
             for file in files {
                 if file.info.kind == FileKind::Symlink {
                     write(file.object.as_encoded_bytes())?;
                     continue;
                 }
+
                 let object = file.object.to_string_lossy();
                 let all: Vec<&str> = object.split_whitespace().collect();
                 for ids in all.chunks(PARALLEL_READS) {

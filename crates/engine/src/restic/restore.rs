@@ -14,8 +14,8 @@ use crate::error::DAMAGED_ADVICE;
 use crate::extra::{Extra, NeededRoom};
 use crate::files::OwnerAndMode;
 use crate::restore::{
-    Attempt, Attribute, Existing, Mismatch, OnResumable, ProgressCounter, RestoreOptions, RestorePlan,
-    Restored, Skipped, can_set_owner, posix_mode, whole_seconds,
+    Attempt, Attribute, Coverage, Existing, Mismatch, OnResumable, ProgressCounter, RestoreOptions,
+    RestorePlan, Restored, Skipped, can_set_owner, posix_mode, whole_seconds,
 };
 use crate::selection::{Selectable, SelectedEntries, Selection, make_writable};
 use crate::{EngineError, ErrorClass};
@@ -36,33 +36,33 @@ use std::sync::Arc;
 
 const CONTEXT: &str = "cannot restore the backup";
 
-/// Forwards rustic's byte progress.
-#[derive(Debug)]
-pub(super) struct Bars(pub(super) ProgressCounter, pub(super) Arc<MemoryBudget>);
+/// Forwards rustic's count of processed bytes.
+#[derive(Debug, Clone)]
+pub(super) struct ByteProgress {
+    pub(super) counter: ProgressCounter,
+    pub(super) budget: Arc<MemoryBudget>,
+}
 
-#[derive(Debug)]
-struct Bytes(ProgressCounter, Arc<MemoryBudget>);
-
-impl ProgressBars for Bars {
+impl ProgressBars for ByteProgress {
     fn progress(&self, progress_type: ProgressType, _prefix: &str) -> Progress {
         match progress_type {
-            ProgressType::Bytes => Progress::new(Bytes(self.0.clone(), Arc::clone(&self.1))),
+            ProgressType::Bytes => Progress::new(self.clone()),
             ProgressType::Spinner | ProgressType::Counter => Progress::hidden(),
         }
     }
 }
 
-impl RusticProgress for Bytes {
+impl RusticProgress for ByteProgress {
     fn is_hidden(&self) -> bool {
         false
     }
     fn set_length(&self, len: u64) {
-        self.0.add_total(len);
+        self.counter.add_total(len);
     }
     fn set_title(&self, _title: &str) {}
     fn inc(&self, inc: u64) {
-        self.0.add(inc);
-        self.1.written(inc);
+        self.counter.add(inc);
+        self.budget.written(inc);
     }
     fn finish(&self) {}
 }
@@ -131,9 +131,12 @@ impl<'a> Plan<'a> {
     ) -> Result<Self, EngineError> {
         let id = parse_id(CONTEXT, id)?;
         let index_files = connection.index_files(CONTEXT)?;
-        let find = || catch_panic(CONTEXT, || connection.find_changes(id, to, options, progress));
-        let found = connection.storage.with_cached_index(find);
+
+        let found = connection.storage.with_cached_index(|| {
+            catch_panic(CONTEXT, || connection.find_changes(id, to, options, progress))
+        });
         let (reader, changes) = connection.unless_pruned(CONTEXT, &index_files, found, |_| true)?;
+
         Ok(Self {
             reader,
             index_files,
@@ -155,6 +158,7 @@ impl RestorePlan for Plan<'_> {
             progress,
             changes,
         } = *self;
+
         let restored = catch_panic(CONTEXT, || match changes {
             Changes::Whole(plan) => reader.restore(*plan, &to, &options, &progress, on_resumable),
             Changes::Selected(entries) => entries.restore(&to, &options, on_resumable, |path, node| {
@@ -162,10 +166,12 @@ impl RestorePlan for Plan<'_> {
             }),
         });
         let restored = restored.map_err(|error| reader.outage_or(error));
-        let is_complete = |restored: &Restored| restored.skipped.is_empty();
+
         let restored = reader
             .connection
-            .unless_pruned(CONTEXT, &index_files, restored, is_complete)?;
+            .unless_pruned(CONTEXT, &index_files, restored, |restored| {
+                restored.skipped.is_empty()
+            })?;
         options.sync(&to).map(|()| restored)
     }
 }
@@ -180,6 +186,7 @@ impl Connection {
     ) -> Result<(Reader<'_>, Changes), EngineError> {
         let name = super::hex(id);
         self.check_unique_id(CONTEXT)?;
+
         let file = match self.opened.get_file::<SnapshotFile>(&id) {
             Ok(file) => file,
             Err(error) if self.storage.may_exist(&name) => return Err(failed(CONTEXT, &error)),
@@ -189,9 +196,11 @@ impl Connection {
                 )));
             }
         };
+
         let reader = Reader::open(self, options, progress).map_err(|e| failed(CONTEXT, &e))?;
         let root = Root::find(&reader.indexed, &file, to).map_err(|e| reader.error(Path::new("/"), &e))?;
-        options.check_deletion(root.is_volume)?;
+        options.check_deletion(root.coverage)?;
+
         let changes = if options.paths.is_empty() {
             reader.plan(root, to, options).map(Box::new).map(Changes::Whole)
         } else {
@@ -243,11 +252,16 @@ impl<'a> Reader<'a> {
             budget: Arc::clone(&budget),
         };
         let backends = RepositoryBackends::new(Arc::new(storage), None);
-        let bars = Bars(progress.clone(), Arc::clone(&budget));
+
+        let bars = ByteProgress {
+            counter: progress.clone(),
+            budget: Arc::clone(&budget),
+        };
         let options = RepositoryOptions::default().no_cache(true);
         let indexed = rustic_core::Repository::new_with_progress(&options, &backends, bars)?
             .open(&Credentials::Masterkey(connection.opened.key()))?
             .to_indexed()?;
+
         Ok(Self {
             connection,
             indexed,
@@ -262,22 +276,25 @@ impl<'a> Reader<'a> {
     }
 
     fn plan(&self, root: Root, to: &Path, options: &RestoreOptions) -> Result<DirectoryPlan, EngineError> {
-        let skipped = self.find_unreadable(&root, options.ignore_errors)?;
+        let skipped = self.find_unreadable(&root, options)?;
         let unreadable: HashSet<PathBuf> = skipped.iter().map(|entry| entry.path.clone()).collect();
         let nodes = entries(Walk::new(&self.indexed, &root, &unreadable));
+
         let mut extra = None;
         if options.delete_extra {
-            let extra = extra.insert(Extra::new(to, root.is_volume, options)?);
+            let extra = extra.insert(Extra::new(to, root.coverage, options)?);
             for entry in nodes.clone() {
                 let (path, node) = entry.map_err(|e| failed(CONTEXT, &e))?;
                 extra.keep(&path, files::info(&node).kind)?;
             }
         }
+
         let kept = match options.existing {
             Existing::Replace => Vec::new(),
             Existing::Reject => check_no_conflicts(nodes, to).map(|()| Vec::new())?,
             Existing::Keep => existing_files(nodes, to)?,
         };
+
         Ok(DirectoryPlan {
             root,
             skipped,
@@ -302,6 +319,7 @@ impl<'a> Reader<'a> {
         } = plan;
         let unreadable: HashSet<PathBuf> = skipped.iter().map(|entry| entry.path.clone()).collect();
         let nodes = entries(Walk::new(&self.indexed, &root, &unreadable));
+
         if let Some(mut extra) = extra {
             if options.delete_first {
                 self.keep_reusable(nodes.clone(), to, &mut extra)?;
@@ -309,21 +327,23 @@ impl<'a> Reader<'a> {
             extra.delete()?;
         }
         if options.existing == Existing::Replace {
-            let replaces_volume = options.delete_extra && root.is_volume;
-            remove_conflicts(
-                nodes.clone(),
-                to,
-                options.attempt,
-                replaces_volume,
-                |node, path| self.has_contents(node, path),
-            )?;
+            let replaced = if options.delete_extra {
+                root.coverage
+            } else {
+                Coverage::Partial
+            };
+            remove_conflicts(nodes.clone(), to, options.attempt, replaced, |node, path| {
+                self.has_contents(node, path)
+            })?;
         }
+
         options.become_resumable(to, on_resumable)?;
         let untouched = unreadable.iter().cloned().chain(kept).collect();
         self.write(Walk::new(&self.indexed, &root, &untouched), to, options, progress)?;
         if let Some(directory) = &root.directory {
             root_dir::set(directory, to, options);
         }
+
         Ok(Restored {
             skipped,
             ..compare(nodes, to, options)?
@@ -380,6 +400,7 @@ impl<'a> Reader<'a> {
         options: &RestoreOptions,
     ) -> Result<SelectedEntries<Node>, EngineError> {
         let selection = Selection::parse(&options.paths)?;
+
         let mut found = BTreeMap::new();
         let mut pending = vec![(PathBuf::new(), root.children.clone())];
         while let Some((parent, nodes)) = pending.pop() {
@@ -391,6 +412,7 @@ impl<'a> Reader<'a> {
                 }
             }
         }
+
         selection.plan(found, to, options)
     }
 
@@ -403,43 +425,49 @@ impl<'a> Reader<'a> {
         options: &RestoreOptions,
         progress: &ProgressCounter,
     ) -> Result<Restored, EngineError> {
-        let restore = |children, directory: &Path, options: &RestoreOptions| {
-            let root = Root {
-                directory: None,
-                children,
-                is_volume: false,
-            };
-            let to = to.join(directory);
-            self.restore(self.plan(root, &to, options)?, &to, options, progress, &|| Ok(()))
-                .map(|restored| restored.under(directory))
-        };
+        // A directory's contents come first, so that deletion stays inside it and its own metadata is set last.
+        let mut contents = None;
+        if node.is_dir() {
+            make_writable(&to.join(path));
+            contents = Some(self.restore_nodes(self.children(path, node)?, path, to, options, progress)?);
+        }
+
+        let mut itself = node.clone();
+        itself.subtree = None;
+        let parent = path.parent().unwrap_or(path);
         let keep_siblings = RestoreOptions {
             delete_extra: false,
             ..options.clone()
         };
-        // A directory's contents come first, so that deletion stays inside it and its own metadata is set last.
-        let contents = node
-            .is_dir()
-            .then(|| {
-                make_writable(&to.join(path));
-                restore(self.children(path, node)?, path, options)
-            })
-            .transpose()?;
-        let mut itself = node.clone();
-        itself.subtree = None;
-        let mut restored = restore(vec![itself], path.parent().unwrap_or(path), &keep_siblings)?;
+        let mut restored = self.restore_nodes(vec![itself], parent, to, &keep_siblings, progress)?;
+
         if let Some(contents) = contents {
             restored.merge(contents);
         }
         Ok(restored)
     }
 
+    /// Restores `nodes` into `directory`, which is relative to `to`.
+    fn restore_nodes(
+        &self,
+        nodes: Vec<Node>,
+        directory: &Path,
+        to: &Path,
+        options: &RestoreOptions,
+        progress: &ProgressCounter,
+    ) -> Result<Restored, EngineError> {
+        let target = to.join(directory);
+        let plan = self.plan(Root::of(nodes, Coverage::Partial), &target, options)?;
+        let restored = self.restore(plan, &target, options, progress, &|| Ok(()))?;
+        Ok(restored.under(directory))
+    }
+
     /// Checks the tree before anything is written. With `ignore_errors` it also reads all contents, because
     /// rustic cannot continue after a bad blob, and lists the failures instead of returning the first.
-    fn find_unreadable(&self, root: &Root, ignore_errors: bool) -> Result<Vec<Skipped>, EngineError> {
+    fn find_unreadable(&self, root: &Root, options: &RestoreOptions) -> Result<Vec<Skipped>, EngineError> {
         let mut skipped = Vec::new();
         for (path, node) in Walk::new(&self.indexed, root, &HashSet::new()) {
-            if !ignore_errors {
+            if !options.ignore_errors {
                 node.map_err(|error| self.error(&path, &error))?;
             } else if let Err(error) = node.and_then(|node| self.read_contents(&node)) {
                 // An outage must not be reported as lost files.
@@ -450,6 +478,7 @@ impl<'a> Reader<'a> {
                 });
             }
         }
+
         if !skipped.is_empty() {
             self.confirm_lost(root, &skipped)?;
         }
@@ -478,10 +507,14 @@ impl<'a> Reader<'a> {
 
     /// Whether `path` is a regular file with the contents of `node`. Compares hashes, so nothing is downloaded.
     fn has_contents(&self, node: &Node, path: &Path) -> bool {
-        let has_size = |found: Metadata| found.is_file() && found.len() == node.meta.size;
-        if !node.is_file() || !path.symlink_metadata().is_ok_and(has_size) {
+        if !node.is_file()
+            || !path
+                .symlink_metadata()
+                .is_ok_and(|found| found.is_file() && found.len() == node.meta.size)
+        {
             return false;
         }
+
         fs::File::open(path).is_ok_and(|mut file| {
             node.content.iter().flatten().all(|id| {
                 self.indexed
@@ -497,18 +530,17 @@ impl<'a> Reader<'a> {
         if !convert::is_damage(error) {
             return failed(&context, error);
         }
+
         // Packs also appear to be missing when the whole repository is unmounted.
-        self.connection
-            .check_unique_id(&context)
-            .err()
-            .unwrap_or_else(|| {
-                EngineError::new(
-                    ErrorClass::Damaged,
-                    &context,
-                    convert::reason(error),
-                    DAMAGED_ADVICE,
-                )
-            })
+        if let Err(unreachable) = self.connection.check_unique_id(&context) {
+            return unreachable;
+        }
+        EngineError::new(
+            ErrorClass::Damaged,
+            &context,
+            convert::reason(error),
+            DAMAGED_ADVICE,
+        )
     }
 
     fn write(
@@ -518,9 +550,24 @@ impl<'a> Reader<'a> {
         options: &RestoreOptions,
         progress: &ProgressCounter,
     ) -> Result<(), EngineError> {
+        catch_unwind(AssertUnwindSafe(|| {
+            self.write_or_panic(walk.clone(), to, options, progress)
+        }))
+        .unwrap_or_else(|payload| Err(self.diagnose(&panic_text(payload.as_ref()), walk, to)))
+    }
+
+    /// Patches the existing files, and lets rustic write the others. rustic panics if it cannot copy contents.
+    fn write_or_panic(
+        &self,
+        walk: Walk<'_>,
+        to: &Path,
+        options: &RestoreOptions,
+        progress: &ProgressCounter,
+    ) -> Result<(), EngineError> {
         let target = to
             .to_str()
             .ok_or_else(|| EngineError::target(to, "the path is not UTF-8"))?;
+
         let mut settings = rustic_core::RestoreOptions::default()
             .numeric_id(options.owners)
             .no_ownership(!options.owners);
@@ -528,8 +575,9 @@ impl<'a> Reader<'a> {
             // rustic does not export this option's type, but it can be deserialized.
             settings.sparse = serde_json::from_value(serde_json::json!("ByContent")).ok();
         }
+
         let tree_failed = Cell::new(false);
-        let nodes = entries(walk.clone()).inspect(|entry| tree_failed.set(entry.is_err()));
+        let nodes = entries(walk).inspect(|entry| tree_failed.set(entry.is_err()));
         let explain = |error: Box<RusticError>| {
             if tree_failed.get() {
                 failed(CONTEXT, &error)
@@ -538,38 +586,34 @@ impl<'a> Reader<'a> {
             }
         };
 
-        let write = || -> Result<(), EngineError> {
-            let destination = LocalDestination::new(target, true, false).map_err(explain)?;
-            let mut patches = Patches::new(&self.indexed, to, options);
-            let marked = nodes.clone().map(|entry| -> Entry {
-                let (path, mut node) = entry?;
-                plan_existing_file(&mut patches, to, &path, &mut node).map_err(|cause| {
-                    RusticError::with_source(ErrorKind::InputOutput, "Cannot update `{path}`.", cause)
-                        .attach_context("path", path.display().to_string())
-                })?;
-                Ok((path, node))
-            });
-            let plan = self
-                .indexed
-                .prepare_restore(&settings, marked, &destination, false)
-                .map_err(explain)?;
+        let destination = LocalDestination::new(target, true, false).map_err(explain)?;
+        let mut patches = Patches::new(&self.indexed, to, options);
+        let marked = nodes.clone().map(|entry| -> Entry {
+            let (path, mut node) = entry?;
+            plan_existing_file(&mut patches, to, &path, &mut node).map_err(|cause| {
+                RusticError::with_source(ErrorKind::InputOutput, "Cannot update `{path}`.", cause)
+                    .attach_context("path", path.display().to_string())
+            })?;
+            Ok((path, node))
+        });
+        let plan = self
+            .indexed
+            .prepare_restore(&settings, marked, &destination, false)
+            .map_err(explain)?;
 
-            // rustic counts only the bytes that it writes, and takes the patched files for matching ones.
-            progress.add_total(plan.matched_size);
-            progress.add(plan.matched_size.saturating_sub(patches.bytes));
-            patches
-                .write(&self.budget, progress)
-                .map_err(|error| match error {
-                    PatchError::Read { path, cause } => self.error(&path, &cause),
-                    PatchError::Write { path, cause } => EngineError::target(&to.join(path), cause),
-                })?;
+        // rustic counts only the bytes that it writes, and takes the patched files for matching ones.
+        progress.add_total(plan.matched_size);
+        progress.add(plan.matched_size.saturating_sub(patches.bytes));
+        patches
+            .write(&self.budget, progress)
+            .map_err(|error| match error {
+                PatchError::Read { path, cause } => self.error(&path, &cause),
+                PatchError::Write { path, cause } => EngineError::target(&to.join(path), cause),
+            })?;
 
-            self.indexed
-                .restore(plan, &settings, nodes.clone(), &destination)
-                .map_err(explain)
-        };
-        catch_unwind(AssertUnwindSafe(write))
-            .unwrap_or_else(|payload| Err(self.diagnose(&panic_text(payload.as_ref()), walk, to)))
+        self.indexed
+            .restore(plan, &settings, nodes.clone(), &destination)
+            .map_err(explain)
     }
 
     /// rustic unwraps errors while it copies contents, without naming the file. Repository errors have the
@@ -584,11 +628,13 @@ impl<'a> Reader<'a> {
                 None => EngineError::not_restored(panic),
             };
         }
+
         for (path, node) in walk {
             if let Err(error) = node.and_then(|node| self.read_contents(&node)) {
                 return self.error(&path, &error);
             }
         }
+
         EngineError::new(
             ErrorClass::Unreachable,
             CONTEXT,
@@ -655,17 +701,18 @@ fn check_no_conflicts(nodes: impl Iterator<Item = Entry>, to: &Path) -> Result<(
 
 /// Removes entries that cannot be overwritten safely. Checks all entries before removing any.
 ///
-/// `replaces_volume` means that the target has no entries other than `nodes`, so that no symlink leads to a name twice.
+/// If the whole volume is `replaced`, the target has no entries other than `nodes`, so no symlink leads to a name twice.
 fn remove_conflicts(
     nodes: impl Iterator<Item = Entry> + Clone,
     to: &Path,
     attempt: Attempt,
-    replaces_volume: bool,
+    replaced: Coverage,
     has_contents: impl Fn(&Node, &Path) -> bool,
 ) -> Result<(), EngineError> {
     prepare_directories(nodes.clone(), to)?;
+
     let mut linked_files = HashSet::new();
-    let mut unclaimed_inodes = if replaces_volume {
+    let mut unclaimed_inodes = if replaced == Coverage::Volume {
         inodes_with_all_names(nodes.clone(), to)?
     } else {
         HashSet::new()
@@ -756,6 +803,7 @@ fn prepare_directories(nodes: impl Iterator<Item = Entry>, to: &Path) -> Result<
                 "is a directory in the target but not in the backup",
             ));
         }
+
         // An earlier restore may have made the directory read-only.
         if found.mode() & 0o700 != 0o700 {
             let _ = fs::set_permissions(&path, fs::Permissions::from_mode(found.mode() | 0o700));
@@ -773,6 +821,7 @@ fn compare(
     let mut restored = Restored::default();
     let mut inodes = HashSet::new();
     let mut mismatches = Vec::new();
+
     for entry in nodes {
         let (name, node) = entry.map_err(|e| failed(CONTEXT, &e))?;
         let path = to.join(&name);
@@ -783,8 +832,8 @@ fn compare(
                 attribute,
             });
         };
-        let found = existing(&path)?;
-        let Some(found) = found else {
+
+        let Some(found) = existing(&path)? else {
             if matches!(
                 node.node_type,
                 NodeType::File | NodeType::Dir | NodeType::Symlink { .. }
@@ -794,6 +843,7 @@ fn compare(
             report(Attribute::Special);
             continue;
         };
+
         if node.is_file() {
             restored.files += 1;
             restored.bytes += node.meta.size;
@@ -802,6 +852,7 @@ fn compare(
             // The file may predate the restore.
             continue;
         }
+
         let matches = match &node.node_type {
             NodeType::Dir => found.is_dir(),
             // All hard links get the contents of the first one. The others record another size if the file changed
@@ -818,6 +869,7 @@ fn compare(
         }
         compare_attributes(&path, &node, &found, options, &mut report);
     }
+
     // Existing files were not compared, so finding no mismatch does not prove that there is none.
     restored.mismatches =
         (options.existing != Existing::Keep || !mismatches.is_empty()).then_some(mismatches);
@@ -832,11 +884,14 @@ fn compare_attributes(
     report: &mut dyn FnMut(Attribute),
 ) {
     let meta = &node.meta;
-    if let (true, Some(user), Some(group)) = (options.owners, meta.uid, meta.gid)
+    if options.owners
+        && let Some(user) = meta.uid
+        && let Some(group) = meta.gid
         && (user, group) != (found.uid(), found.gid())
     {
         report(Attribute::Owner(user, group));
     }
+
     let is_link = matches!(node.node_type, NodeType::Symlink { .. });
     if let Some(mode) = meta.mode.map(posix_mode)
         && !is_link
@@ -844,11 +899,13 @@ fn compare_attributes(
     {
         report(Attribute::Mode(mode));
     }
+
     if let Some(time) = meta.mtime
         && whole_seconds(time) != found.mtime()
     {
         report(Attribute::Time);
     }
+
     for attribute in &meta.extended_attributes {
         let value = attribute.value.clone().unwrap_or_default();
         if crate::attributes::is_added_by_nfs(attribute.name.as_ref(), &value) {
@@ -880,10 +937,19 @@ mod tests {
         let nodes = || ["a", "b"].map(|name| entry(name, NodeType::File));
         let all: Vec<_> = nodes().map(Result::unwrap).into();
         let again = all.into_iter().map(Ok);
-        assert!(remove_conflicts(again.clone(), dir.path(), Attempt::Single, false, |_, _| true).is_err());
+        assert!(
+            remove_conflicts(
+                again.clone(),
+                dir.path(),
+                Attempt::Single,
+                Coverage::Partial,
+                |_, _| true
+            )
+            .is_err()
+        );
         assert!(dir.path().join("a").is_symlink(), "still there");
         fs::remove_dir(dir.path().join("b")).unwrap();
-        remove_conflicts(again, dir.path(), Attempt::Single, false, |_, _| true).unwrap();
+        remove_conflicts(again, dir.path(), Attempt::Single, Coverage::Partial, |_, _| true).unwrap();
         assert!(!dir.path().join("a").is_symlink(), "removed");
     }
 

@@ -23,6 +23,7 @@ pub(super) fn read(request: &BackupRequest) -> io::Result<Option<Node>> {
         gid: Some(found.gid()),
         ..Metadata::default()
     };
+
     let name = Path::new(&request.source.path).file_name();
     Ok(name.map(|name| Node::new_node(name, NodeType::Dir, meta)))
 }
@@ -31,6 +32,7 @@ pub(super) fn read(request: &BackupRequest) -> io::Result<Option<Node>> {
 pub(super) fn set(node: &Node, to: &Path, options: &RestoreOptions) {
     let Metadata { uid, gid, mode, .. } = node.meta;
     let wanted = node.is_dir() && uid.is_some() && options.owners && options.existing != Existing::Keep;
+
     // Setting the mode without also setting the owner could lock the application out.
     if wanted
         && chown(to, uid, gid).is_ok()

@@ -15,7 +15,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 /// Number of errors quoted in the summary.
-const NAMED: usize = 5;
+const MAX_QUOTED: usize = 5;
 
 /// Read errors of the running backup.
 #[derive(Debug, Default)]
@@ -37,10 +37,13 @@ impl SourceErrors {
     /// The first errors and the number of remaining ones.
     pub(super) fn summary(&self) -> Option<String> {
         let entries = self.entries();
-        let named = &entries[..entries.len().min(NAMED)];
+        if entries.is_empty() {
+            return None;
+        }
+
+        let named = &entries[..entries.len().min(MAX_QUOTED)];
         let text = named.join("; ");
         Some(match entries.len() - named.len() {
-            _ if named.is_empty() => return None,
             0 => text,
             more => format!("{text} (and {more} more)"),
         })
@@ -84,6 +87,7 @@ fn vanished(error: &RusticError) -> bool {
         }
         cause = inner.source();
     }
+
     // The walker exposes its io::Error only as text (2 is ENOENT).
     error.display_log().contains("(os error 2)")
 }
@@ -116,6 +120,7 @@ impl Iterator for WatchedWalk {
                 open: None,
             }));
         }
+
         Some(match self.inner.next()? {
             Ok(entry) => Ok(ReadSourceEntry {
                 open: entry.open.is_some().then(|| WatchedOpen {

@@ -37,6 +37,7 @@ impl Storage {
         let config = backend.read_full(FileType::Config, &Id::default()).ok()?;
         let mut keys = backend.list(FileType::Key).ok()?;
         keys.sort();
+
         let mut parts = vec![config.to_vec()];
         parts.extend(keys.iter().map(|id| id.to_hex().as_str().as_bytes().to_vec()));
         Some(crate::fingerprint(&parts))

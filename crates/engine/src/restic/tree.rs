@@ -5,6 +5,7 @@
 //! layout therefore has to be read from the tree.
 
 use crate::TAG_SNAPSHOT;
+use crate::restore::Coverage;
 use rustic_core::repofile::{Node, SnapshotFile};
 use rustic_core::{ErrorKind, IndexedFullStatus, RusticError, RusticResult};
 use std::collections::HashSet;
@@ -20,28 +21,33 @@ pub(super) struct Root {
     /// The source directory itself, if the snapshot has a node for it.
     pub(super) directory: Option<Node>,
     pub(super) children: Vec<Node>,
-    /// Whether `children` are known to be the top level of one volume, so that other files may be deleted.
-    pub(super) is_volume: bool,
+    /// Other files may be deleted only beside the `children` of a whole volume.
+    pub(super) coverage: Coverage,
 }
 
 impl Root {
-    pub(super) fn find(repository: &Indexed, snapshot: &SnapshotFile, target: &Path) -> RusticResult<Self> {
-        let top = repository.get_tree(&snapshot.tree)?.nodes;
-        let as_stored = |children, is_volume| Self {
+    /// A root that has no node for its own directory.
+    pub(super) fn of(children: Vec<Node>, coverage: Coverage) -> Self {
+        Self {
             directory: None,
             children,
-            is_volume,
-        };
+            coverage,
+        }
+    }
+
+    pub(super) fn find(repository: &Indexed, snapshot: &SnapshotFile, target: &Path) -> RusticResult<Self> {
+        let top = repository.get_tree(&snapshot.tree)?.nodes;
         let paths: Vec<&String> = snapshot.paths.iter().collect();
         let [path] = paths[..] else {
-            return Ok(as_stored(top, false));
+            return Ok(Self::of(top, Coverage::Partial));
         };
         let is_ours = snapshot.tags.iter().any(|tag| tag.starts_with(TAG_SNAPSHOT));
         if !is_ours && snapshot.hostname == VOLSYNC_HOST {
-            return Ok(as_stored(top, true));
+            return Ok(Self::of(top, Coverage::Volume));
         }
+
         let path = Path::new(path.trim_start_matches('/'));
-        let mut root = as_stored(top.clone(), true);
+        let mut root = Self::of(top.clone(), Coverage::Volume);
         // In a backup of an absolute path, each parent directory contains only the next component.
         for component in path {
             let node = match &root.children[..] {
@@ -49,21 +55,30 @@ impl Root {
                 _ => {
                     // `backup data` in `/mnt` looks like `backup .` in a `/mnt/data` that contains only `data`.
                     let ambiguous = matches!(&top[..], [only] if path.iter().any(|name| only.name() == name));
-                    return Ok(as_stored(top, !ambiguous));
+                    let coverage = if ambiguous {
+                        Coverage::Partial
+                    } else {
+                        Coverage::Volume
+                    };
+                    return Ok(Self::of(top, coverage));
                 }
             };
             let Some(subtree) = node.subtree else {
                 // A single file or standard input.
-                return Ok(as_stored(root.children, false));
+                return Ok(Self::of(root.children, Coverage::Partial));
             };
             root.children = repository.get_tree(&subtree)?.nodes;
             root.directory = Some(node);
         }
+
         // `restic backup /data` and `restic backup .` in a `/data` that contains only `data` store the same tree. If
         // the target has such a directory and the snapshot's root does not, it was probably the second command.
-        if !is_ours && let Some(first) = path.iter().next() {
-            root.is_volume =
-                !target.join(path).is_dir() || root.children.iter().any(|node| node.name() == first);
+        if !is_ours
+            && let Some(first) = path.iter().next()
+            && target.join(path).is_dir()
+            && !root.children.iter().any(|node| node.name() == first)
+        {
+            root.coverage = Coverage::Partial;
         }
         Ok(root)
     }
@@ -93,6 +108,7 @@ impl<'a> Walk<'a> {
         if path.file_name() != Some(&*node.name()) {
             return Err(RusticError::new(ErrorKind::InvalidInput, "Invalid file name."));
         }
+
         if node.is_file() {
             // The recorded size predates the read, so it is wrong if the file changed during the backup.
             node.meta.size = 0;
@@ -119,6 +135,7 @@ impl Iterator for Walk<'_> {
                 self.stack.pop();
                 continue;
             };
+
             let path = parent.join(node.name());
             if !self.skip.contains(&path) {
                 let node = self.load(&path, node);

@@ -53,23 +53,23 @@ impl Connection {
         verifier
             .assume_readable(self, intact)
             .map_err(|e| failed(CONTEXT, &e))?;
+
         let mut damage = Vec::new();
         for snapshot in snapshots {
-            let file = match self
-                .opened
-                .get_file::<SnapshotFile>(&parse_id(CONTEXT, &snapshot.id)?)
-            {
+            let id = parse_id(CONTEXT, &snapshot.id)?;
+            let file = match self.opened.get_file::<SnapshotFile>(&id) {
                 Ok(file) => file,
                 Err(_) if !self.storage.may_exist(&snapshot.id) => continue,
                 Err(error) => return Err(failed(CONTEXT, &error)),
             };
-            if let Some(reason) = verifier.tree(file.tree).map_err(|e| failed(CONTEXT, &e))? {
+            if let Some(reason) = verifier.check_tree(file.tree).map_err(|e| failed(CONTEXT, &e))? {
                 damage.push(Damage {
                     id: snapshot.id.clone(),
                     reason: reason.trim_start_matches(": ").to_owned(),
                 });
             }
         }
+
         // Packs and snapshots also appear to be missing when the whole repository is unmounted.
         self.check_unique_id(CONTEXT)?;
         Ok(damage)
@@ -83,13 +83,16 @@ impl Connection {
         read: DataToRead<'_>,
     ) -> Result<(), EngineError> {
         use data_check::CONTEXT;
+
         let id = parse_id(CONTEXT, &snapshot.id)?;
         let file: SnapshotFile = self.opened.get_file(&id).map_err(|e| failed(CONTEXT, &e))?;
+
         let verifier = Verifier::new(self, read.percent()).map_err(|e| convert::index_failed(CONTEXT, &e))?;
         let found = verifier.check(self, &file, selection, read).or_else(finding);
         let Some(reason) = found.map_err(|e| failed(CONTEXT, &e))? else {
             return Ok(());
         };
+
         // Packs also appear to be missing when the whole repository is unmounted.
         self.check_unique_id(CONTEXT)?;
         Err(data_check::damaged(reason.trim_start_matches(": ")))
@@ -146,7 +149,7 @@ impl Verifier {
             && let Ok(file) = connection.opened.get_file::<SnapshotFile>(&id)
         {
             self.assumes_readable = true;
-            self.tree(file.tree)?;
+            self.check_tree(file.tree)?;
             self.assumes_readable = false;
         }
         Ok(())
@@ -162,17 +165,19 @@ impl Verifier {
         self.unread = ChunkSample::new(read);
         let is_fully_read = read == DataToRead::Sample
             && !selection.is_everything()
-            && self.selection(snapshot, selection)?.is_none()
+            && self.check_selection(snapshot, selection)?.is_none()
             && self.unread.is_complete();
+
         if !is_fully_read {
             self.list_packs(connection)?;
             if let DataToRead::NotIn(other) = read {
                 self.assume_readable(connection, other)?;
             }
-            if let Some(problem) = self.selection(snapshot, selection)? {
+            if let Some(problem) = self.check_selection(snapshot, selection)? {
                 return Ok(Some(problem));
             }
         }
+
         let ids: Vec<_> = self.unread.within_budget().map(|(id, _)| id).collect();
         with_threads(PARALLEL_READS, || {
             ids.par_iter()
@@ -181,14 +186,14 @@ impl Verifier {
         })
     }
 
-    fn selection(&mut self, snapshot: &SnapshotFile, selection: &Selection) -> Finding {
+    fn check_selection(&mut self, snapshot: &SnapshotFile, selection: &Selection) -> Finding {
         let top = Path::new("");
         let mut pending = vec![(top.to_owned(), Root::find(&self.indexed, snapshot, top)?.children)];
         while let Some((parent, nodes)) = pending.pop() {
             for node in nodes {
                 let path = parent.join(node.name());
                 if selection.includes(&path) {
-                    if let Some(problem) = self.node(&node)? {
+                    if let Some(problem) = self.check_node(&node)? {
                         return Ok(Some(format!("{}{problem}", parent.display())));
                     }
                 } else if selection.leads_through(&path)
@@ -201,15 +206,16 @@ impl Verifier {
         Ok(None)
     }
 
-    fn tree(&mut self, id: TreeId) -> Finding {
+    fn check_tree(&mut self, id: TreeId) -> Finding {
         if let Some(known) = self.trees.get(&id) {
             return Ok(known.clone());
         }
+
         let found = match self.indexed.get_tree(&id) {
             Ok(tree) => tree
                 .nodes
                 .iter()
-                .find_map(|node| self.node(node).transpose())
+                .find_map(|node| self.check_node(node).transpose())
                 .transpose()?,
             Err(error) => finding(error)?,
         };
@@ -217,24 +223,25 @@ impl Verifier {
         Ok(found)
     }
 
-    fn node(&mut self, node: &Node) -> Finding {
+    fn check_node(&mut self, node: &Node) -> Finding {
         let found = match node.subtree {
-            Some(id) => self.tree(id)?,
+            Some(id) => self.check_tree(id)?,
             None => node
                 .content
                 .iter()
                 .flatten()
-                .find_map(|id| self.blob(*id).transpose())
+                .find_map(|id| self.check_blob(*id).transpose())
                 .transpose()?,
         };
         Ok(found.map(|rest| format!("/{}{rest}", node.name().to_string_lossy())))
     }
 
-    fn blob(&mut self, id: DataId) -> Finding {
+    fn check_blob(&mut self, id: DataId) -> Finding {
         let entry = match self.indexed.get_index_entry(&id) {
             Ok(entry) => entry,
             Err(error) => return finding(error),
         };
+
         let end = u64::from(entry.location.offset) + u64::from(entry.location.length);
         let pack: Id = *entry.pack;
         if let Some(packs) = &self.packs
@@ -242,15 +249,18 @@ impl Verifier {
         {
             return Ok(Some(format!(": pack {pack} is missing or truncated")));
         }
+
         if let Some(known) = self.sampled.get(&id) {
             return Ok(known.clone());
         }
+
         let hex = id.to_hex();
-        if !self.assumes_readable && self.sampler.hash_one(hex.as_str()) % 100 >= u64::from(self.read_percent)
-        {
+        let is_sampled = self.sampler.hash_one(hex.as_str()) % 100 < u64::from(self.read_percent);
+        if !self.assumes_readable && !is_sampled {
             self.unread.offer(id, entry.location.length.into());
             return Ok(None);
         }
+
         let found = if self.assumes_readable {
             None
         } else {

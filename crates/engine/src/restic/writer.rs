@@ -26,15 +26,18 @@ impl Connection {
     ) -> Result<T, EngineError> {
         self.check_unique_id(context)?;
         let backend = self.storage.backend().map_err(|e| failed(context, &e))?;
+
         let files = LockFiles::new(self.storage.clone(), self.opened.key());
         // All calls share the timeout, because the mover retries a failed batch in many smaller groups.
         let deadline = self.opened_at + purpose.timeout();
         let lock = Lock::acquire(&files, purpose, deadline).map_err(|e| e.in_context(context))?;
+
         let writer = Arc::new(Writer::new(backend, lock.map(Arc::new)));
         let work = || catch_panic(context, || work(&writer));
         let Some(lock) = &writer.lock else {
             return work();
         };
+
         let result = lock.refresh_during(REFRESH_INTERVAL, work);
         // rustic does not always pass on the backend's error.
         let result = result.map_err(|error| match lock.check_held() {
@@ -92,6 +95,7 @@ impl WriteBackend for Writer {
             // An index of pruned packs would also damage every later backup of the same data.
             FileType::Index | FileType::Snapshot | FileType::Key => self.require(Lock::check_held)?,
         }
+
         self.inner.write_bytes(tpe, id, cacheable, content)
     }
 

@@ -83,6 +83,7 @@ impl LockFiles {
         let Some(stored) = self.storage.read_lock(id)?.filter(|stored| !stored.is_empty()) else {
             return Ok(None);
         };
+
         let (nonce, encrypted) = stored
             .split_at_checked(NONCE_BYTES)
             .ok_or("the file is truncated")?;
@@ -101,6 +102,7 @@ impl LockFiles {
                 cause,
             )
         })?;
+
         let id = Id::new(Sha256::digest(&stored).into());
         self.storage.write_lock(&id, stored)?;
         Ok(id)

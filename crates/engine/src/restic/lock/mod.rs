@@ -105,12 +105,19 @@ impl LockError {
     }
 }
 
+/// A lock file of this process.
+#[derive(Clone, Copy)]
+struct OwnFile {
+    id: Id,
+    /// The time that the file records.
+    time: Timestamp,
+}
+
 /// A lock on the repository, held until [`Lock::release`].
 pub(super) struct Lock {
     files: LockFiles,
     purpose: LockPurpose,
-    /// The current lock file and the time in it.
-    current: RwLock<(Id, Timestamp)>,
+    current: RwLock<OwnFile>,
 }
 
 impl Lock {
@@ -140,19 +147,22 @@ impl Lock {
         if !is_draining {
             check_conflicts(files, purpose, &mut seen)?;
         }
-        let (id, time) = match write(files, purpose) {
+
+        let own = match write(files, purpose) {
             Ok(written) => written,
             Err(_) if purpose == LockPurpose::Delete => return Ok(None),
             Err(cause) => return Err(cause.into()),
         };
-        seen.insert(id);
+        seen.insert(own.id);
+
         let keep_until = if is_draining { deadline } else { Instant::now() };
         retry_conflicts(keep_until, || check_conflicts(files, purpose, &mut seen.clone()))
-            .inspect_err(|_| files.remove(&id))?;
+            .inspect_err(|_| files.remove(&own.id))?;
+
         Ok(Some(Self {
             files: files.clone(),
             purpose,
-            current: RwLock::new((id, time)),
+            current: RwLock::new(own),
         }))
     }
 
@@ -173,10 +183,11 @@ impl Lock {
 
     /// Replaces the lock file. A lost lock stays lost, because another client may have pruned in the meantime.
     fn refresh(&self) -> Result<(), LockError> {
-        let (id, time) = write(&self.files, self.purpose)?;
-        self.check_held().inspect_err(|_| self.files.remove(&id))?;
-        let (old, _) = std::mem::replace(&mut *self.current.write(), (id, time));
-        self.files.remove(&old);
+        let own = write(&self.files, self.purpose)?;
+        self.check_held().inspect_err(|_| self.files.remove(&own.id))?;
+
+        let old = std::mem::replace(&mut *self.current.write(), own);
+        self.files.remove(&old.id);
         Ok(())
     }
 
@@ -184,21 +195,26 @@ impl Lock {
     pub(super) fn check_held(&self) -> Result<(), LockError> {
         // The guard keeps a refresh from removing the file during the request.
         let current = self.current.read();
-        let exists = self.files.exists(&current.0)?;
+        let exists = self.files.exists(&current.id)?;
         drop(current);
+
         self.check_not_expired()?;
-        exists.then_some(()).ok_or(LockError::Removed)
+        if exists { Ok(()) } else { Err(LockError::Removed) }
     }
 
     /// Uses the wall clock, as other clients do. The monotonic clock stops while a machine is suspended.
     pub(super) fn check_not_expired(&self) -> Result<(), LockError> {
-        let age = Timestamp::now().duration_since(self.current.read().1);
-        (age < EXPIRES_AFTER).then_some(()).ok_or(LockError::Expired)
+        let age = Timestamp::now().duration_since(self.current.read().time);
+        if age < EXPIRES_AFTER {
+            Ok(())
+        } else {
+            Err(LockError::Expired)
+        }
     }
 
     /// Not left to `Drop`, because after an error rustic's threads can keep a reference until the process exits.
     pub(super) fn release(&self) {
-        self.files.remove(&self.current.read().0);
+        self.files.remove(&self.current.read().id);
     }
 }
 
@@ -220,9 +236,12 @@ fn retry_conflicts<T>(deadline: Instant, attempt: impl Fn() -> Result<T, LockErr
     }
 }
 
-fn write(files: &LockFiles, purpose: LockPurpose) -> RusticResult<(Id, Timestamp)> {
+fn write(files: &LockFiles, purpose: LockPurpose) -> RusticResult<OwnFile> {
     let file = LockFile::new(purpose.is_exclusive());
-    Ok((files.write(&file)?, file.time))
+    Ok(OwnFile {
+        id: files.write(&file)?,
+        time: file.time,
+    })
 }
 
 /// Checks the lock files that are not in `seen`, and adds them to it.
@@ -232,7 +251,8 @@ fn check_conflicts(
     seen: &mut BTreeSet<Id>,
 ) -> Result<(), LockError> {
     let mut list_again = true;
-    while std::mem::take(&mut list_again) {
+    while list_again {
+        list_again = false;
         for (id, modified) in files.list()?.into_iter().filter(|(id, _)| seen.insert(*id)) {
             let (time, conflict) = match files.read(&id) {
                 Ok(Some(other)) => (
@@ -246,6 +266,7 @@ fn check_conflicts(
                 }
                 Err(_) => (modified, Some(format!("lock file {id} is unreadable"))),
             };
+
             if Timestamp::now().duration_since(time) > STALE_AFTER {
                 // restic itself obeys a stale lock until someone removes it.
                 files.remove(&id);

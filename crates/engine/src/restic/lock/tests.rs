@@ -97,9 +97,9 @@ fn unreadable_lock_conflicts_until_it_is_stale_unless_it_is_empty() {
 fn lock_stays_held_while_it_is_refreshed() {
     let (_root, files) = repository();
     let lock = acquire(&files, Prune).unwrap();
-    let (first, acquired) = *lock.current.read();
+    let first = *lock.current.read();
     lock.refresh_during(Duration::from_millis(1), || {
-        while files.exists(&first).unwrap() {
+        while files.exists(&first.id).unwrap() {
             lock.check_held().unwrap();
         }
     });
@@ -107,12 +107,12 @@ fn lock_stays_held_while_it_is_refreshed() {
         panic!("expected one lock file");
     };
     let refreshed = files.read(&id).unwrap().unwrap();
-    assert!(refreshed.exclusive && refreshed.time > acquired);
+    assert!(refreshed.exclusive && refreshed.time > first.time);
 }
 
 #[test]
 fn expired_or_removed_lock_is_not_refreshed_and_prevents_changes() {
-    let expire: fn(&Lock) = |lock| lock.current.write().1 = minutes_ago(23);
+    let expire: fn(&Lock) = |lock| lock.current.write().time = minutes_ago(23);
     for lose in [expire, Lock::release] {
         let (root, files) = repository();
         let backend = Storage::Directory(root.path().to_owned()).backend().unwrap();
