@@ -1,6 +1,7 @@
 //! Checks whether the Job's user has the permissions that a restore or a backup needs.
 
-use crate::failure::{Failed, failure, rejected};
+use crate::credentials::current_user;
+use crate::failure::{Failed, failure, operation_failed, rejected};
 use holdfast_engine::SYSTEM_DIRECTORIES;
 use holdfast_protocol::outcome::{FailureClass, OperationResult};
 use holdfast_protocol::restore::{Rejection, RestoreItem, RestoreResult};
@@ -17,6 +18,13 @@ use std::path::{Path, PathBuf};
 pub(crate) const LIST: Access = Access::READ_OK.union(Access::EXEC_OK);
 pub(crate) const READ_WRITE: Access = Access::READ_OK.union(Access::WRITE_OK);
 
+// Bits of a file's mode.
+pub(crate) const OWNER_READ: u32 = 0o400;
+pub(crate) const OWNER_WRITE: u32 = 0o200;
+pub(crate) const ANY_WRITE: u32 = 0o222;
+const GROUP_READ: u32 = 0o040;
+const STICKY: u32 = 0o1000;
+
 /// The command that lets every Job read a repository, whichever groups its file server accepts.
 pub(crate) const MAKE_READABLE: &str = "chmod -R a+rX .";
 
@@ -26,6 +34,8 @@ pub(crate) fn is_on_nfs(path: &Path) -> bool {
     filesystem.is_some_and(|found| found.f_type == NFS_SUPER_MAGIC)
 }
 
+/// Whether the Job's user lacks `access` to `path`.
+///
 /// Other errors are left to the engine, which reports them with more context. The kernel checks permissions before
 /// it notices a read-only mount, so a dry run gets the same answer as the restore.
 pub(crate) fn is_denied(path: &Path, access: Access) -> bool {
@@ -37,30 +47,37 @@ pub(crate) fn is_writable(directory: &Path) -> bool {
     !is_denied(directory, Access::WRITE_OK | Access::EXEC_OK)
 }
 
-/// The engines make the user's own read-only directories writable.
+/// Whether a restore can create files in `directory`. The engines make the user's own read-only directories writable.
 pub(crate) fn can_restore_into(directory: &Path) -> bool {
     is_writable(directory) || is_own(directory)
 }
 
 /// Whether the sticky bit of `directory` keeps the Job's user from removing the entries of other users.
 pub(crate) fn protects_entries(directory: &Path) -> bool {
-    fs::metadata(directory).is_ok_and(|found| found.mode() & 0o1000 != 0)
+    fs::metadata(directory).is_ok_and(|found| found.mode() & STICKY != 0)
         && !is_own(directory)
         && !capabilities(None).is_ok_and(|sets| sets.effective.contains(CapabilitySet::FOWNER))
 }
 
 pub(crate) fn is_own(path: &Path) -> bool {
-    fs::metadata(path).is_ok_and(|found| found.uid() == rustix::process::geteuid().as_raw())
+    fs::metadata(path).is_ok_and(|found| found.uid() == current_user())
 }
 
 pub(crate) fn is_system_directory(name: &OsStr) -> bool {
     SYSTEM_DIRECTORIES.iter().any(|system| name == *system)
 }
 
+/// A file or directory on a mounted volume.
+pub(crate) struct Entry {
+    pub(crate) path: PathBuf,
+    pub(crate) metadata: fs::Metadata,
+}
+
 /// `root` and the files and directories under it that the Job's user can reach, except the system directories.
-pub(crate) fn entries(root: &Path) -> impl Iterator<Item = (PathBuf, fs::Metadata)> {
+pub(crate) fn entries(root: &Path) -> impl Iterator<Item = Entry> {
     // Only the root may be a symlink.
     let mut pending = vec![(root.to_owned(), root.metadata())];
+
     std::iter::from_fn(move || {
         while let Some((path, found)) = pending.pop() {
             let found = match found {
@@ -73,21 +90,24 @@ pub(crate) fn entries(root: &Path) -> impl Iterator<Item = (PathBuf, fs::Metadat
                 let entries = entries.filter(|entry| !is_system_directory(&entry.file_name()));
                 pending.extend(entries.map(|entry| (entry.path(), entry.metadata())));
             }
-            return Some((path, found));
+            return Some(Entry {
+                path,
+                metadata: found,
+            });
         }
         None
     })
 }
 
 /// The files under `root` that the Job's user cannot read, and the directories for which it lacks `of_directory`.
-pub(crate) fn denied(root: &Path, of_directory: Access) -> impl Iterator<Item = (PathBuf, fs::Metadata)> {
-    entries(root).filter(move |(path, found)| {
-        let needed = if found.is_dir() {
+pub(crate) fn denied(root: &Path, of_directory: Access) -> impl Iterator<Item = Entry> {
+    entries(root).filter(move |entry| {
+        let needed = if entry.metadata.is_dir() {
             of_directory
         } else {
             Access::READ_OK
         };
-        is_denied(path, needed)
+        is_denied(&entry.path, needed)
     })
 }
 
@@ -96,7 +116,7 @@ pub(crate) fn first_denied(root: &Path, of_directory: Access) -> Option<PathBuf>
     if is_denied(root, of_directory) {
         return Some(root.to_owned());
     }
-    denied(root, of_directory).next().map(|(path, _)| path)
+    denied(root, of_directory).next().map(|entry| entry.path)
 }
 
 /// Checks that the repository at `root` is readable. Finding out while restoring would leave a partly written target.
@@ -115,18 +135,16 @@ pub(crate) fn check_repository(root: &Path, item: &RestoreItem) -> Result<(), Fa
 
     let problem = format!(
         "user {} cannot read the repository's {}. Nothing was written",
-        rustix::process::geteuid().as_raw(),
+        current_user(),
         path.display()
     );
     if let Some(gid) = item.repository_group
         && let Some(found) = path.ancestors().find_map(|path| path.metadata().ok())
         && found.gid() == gid
-        && found.mode() & 0o040 != 0
+        && found.mode() & GROUP_READ != 0
     {
-        return Err(Failed {
-            failure: failure(FailureClass::OperationFailed, problem),
-            result: Box::new(OperationResult::Restore(RestoreResult::NeedsGroup { gid })),
-        });
+        let result = OperationResult::Restore(RestoreResult::NeedsGroup { gid });
+        return Err(Failed::new(operation_failed(problem), result));
     }
 
     if !item.check_repository {
@@ -150,52 +168,77 @@ pub(crate) fn suggest_user(
     let Some(default) = item.default_user else {
         return back_up();
     };
-    let effective_uid = rustix::process::geteuid().as_raw();
     let source = Path::new(&item.read_from);
-    let needs = |failure, uid, gid| Failed {
-        failure,
-        result: Box::new(OperationResult::NeedsUser { uid, gid }),
-    };
-    let of_default_user = || {
-        let unreadable = (effective_uid != default).then(|| denied(source, LIST));
-        unreadable?.find(|(_, found)| found.uid() == default)
-    };
+
     // Such a backup would succeed without the default user's files.
     if (item.options.ignore_file_errors || item.options.ignore_dir_errors)
-        && let Some((path, _)) = of_default_user()
+        && let Some(entry) = unreadable_entry_of(default, source)
     {
-        let message = format!("user {effective_uid} cannot read {}", path.display());
-        return Err(needs(
+        let message = format!("user {} cannot read {}", current_user(), entry.path.display());
+        let result = OperationResult::NeedsUser {
+            uid: default,
+            gid: None,
+        };
+        return Err(Failed::new(
             failure(FailureClass::SourceUnreadable, message),
-            default,
-            None,
+            result,
         ));
     }
-    let failed = match back_up() {
-        Ok(result) => return Ok(result),
-        Err(failed) => failed,
-    };
-    let class = failed.failure.class;
-    let is_source = [FailureClass::SourceUnreadable, FailureClass::OperationFailed].contains(&class);
-    let is_locked = effective_uid != default
+
+    back_up().map_err(
+        |failed| match better_user(failed.failure.class, default, source, repository) {
+            Some(result) => Failed::new(failed.failure, result),
+            None => failed,
+        },
+    )
+}
+
+/// The result [`OperationResult::NeedsUser`], if another user could avoid a failure of this class.
+fn better_user(
+    class: FailureClass,
+    default: u32,
+    source: &Path,
+    repository: Option<&Path>,
+) -> Option<OperationResult> {
+    let user = current_user();
+    let is_repository_denied = user != default
         && class != FailureClass::SourceUnreadable
         && repository.is_some_and(|root| first_denied(root, LIST | Access::WRITE_OK).is_some());
-    if is_locked || (is_source && of_default_user().is_some()) {
-        return Err(needs(failed.failure, default, None));
+    let may_concern_source = matches!(
+        class,
+        FailureClass::SourceUnreadable | FailureClass::OperationFailed
+    );
+
+    if is_repository_denied || (may_concern_source && unreadable_entry_of(default, source).is_some()) {
+        return Some(OperationResult::NeedsUser {
+            uid: default,
+            gid: None,
+        });
     }
-    if class == FailureClass::SourceUnreadable
-        && let Some((_, found)) =
-            denied(source, LIST).find(|(_, found)| ![0, effective_uid].contains(&found.uid()))
-    {
-        return Err(needs(failed.failure, found.uid(), Some(found.gid())));
+    if class != FailureClass::SourceUnreadable {
+        return None;
     }
-    Err(failed)
+
+    let entry = denied(source, LIST).find(|entry| ![0, user].contains(&entry.metadata.uid()))?;
+    Some(OperationResult::NeedsUser {
+        uid: entry.metadata.uid(),
+        gid: Some(entry.metadata.gid()),
+    })
+}
+
+/// An entry of `owner` that the Job cannot read because it runs as another user.
+fn unreadable_entry_of(owner: u32, source: &Path) -> Option<Entry> {
+    if owner == current_user() {
+        return None;
+    }
+    denied(source, LIST).find(|entry| entry.metadata.uid() == owner)
 }
 
 /// The names in the target's root directory.
 pub(crate) fn list_target(to: &Path) -> Result<Vec<OsString>, Failed> {
     let names: io::Result<_> =
         fs::read_dir(to).and_then(|entries| entries.map(|entry| Ok(entry?.file_name())).collect());
+
     names.map_err(|cause| {
         if cause.kind() == io::ErrorKind::PermissionDenied {
             return unwritable(to, Path::new(""));
@@ -210,9 +253,10 @@ pub(crate) fn unwritable(to: &Path, path: &Path) -> Failed {
         Ok(found) => found,
         Err(cause) => return unmounted(&to.join(path), &cause),
     };
+
     let message = format!(
         "user {} may not change /{} (owner {}:{}, mode {:04o}) in the target volume. Nothing was written",
-        rustix::process::geteuid().as_raw(),
+        current_user(),
         path.display(),
         found.uid(),
         found.gid(),
@@ -226,5 +270,5 @@ fn unmounted(path: &Path, cause: &io::Error) -> Failed {
         "cannot read the target {}: {cause}. Check that the volume is mounted",
         path.display()
     );
-    failure(FailureClass::OperationFailed, message).into()
+    operation_failed(message).into()
 }

@@ -4,7 +4,7 @@
 //! instead of taken again. Each committed snapshot is logged as a JSON line, `{"taken": …}`. Older snapshots
 //! of the same sources that disappear during the run are reported too.
 
-use crate::checked_backup::{self, Reading};
+use crate::checked_backup::{self, Prepare, Reading};
 use crate::failure::{Failed, failure, failure_of};
 use crate::log::log;
 use crate::post::ResultsClient;
@@ -12,13 +12,13 @@ use crate::progress::with_progress;
 use holdfast_core::restore::{FileAccess, Users};
 use holdfast_engine::survey::Survey;
 use holdfast_engine::{
-    BackupRequest, ErrorClass, Listing, ProgressCounter, Repository, SnapshotInfo, TAG_OMITTED,
+    BackupRequest, EngineError, ErrorClass, Listing, ProgressCounter, Repository, SnapshotInfo, TAG_OMITTED,
 };
 use holdfast_protocol::metadata::BackupMetadata;
-use holdfast_protocol::outcome::{FailureClass, MISSING_LIMIT, OperationResult, TakenSnapshot};
+use holdfast_protocol::outcome::{Failure, FailureClass, MISSING_LIMIT, OperationResult, TakenSnapshot};
 use holdfast_protocol::restore::Rejection;
 use holdfast_protocol::work::{BackupItem, EngineKind, SourceId, short_id};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::path::Path;
 
 /// Takes the snapshots that do not exist yet, in item order.
@@ -34,137 +34,146 @@ pub(crate) fn run(
     engine: EngineKind,
     cluster: &str,
     items: &[BackupItem],
-    client: Option<Result<ResultsClient, String>>,
+    client: Option<Result<ResultsClient, Failure>>,
 ) -> Result<OperationResult, Failed> {
     reject_duplicates(items)?;
     for item in items.iter().filter(|item| item.check_journal_replay) {
         crate::journal_replay::check(&item.read_from)?;
     }
-    let mut known: BTreeMap<String, SnapshotInfo> = BTreeMap::new();
-    let only_source = items
-        .first()
-        .map(|first| &first.source)
-        .filter(|source| items.iter().all(|item| item.source == **source));
-    let before = match only_source {
+
+    let before = match common_source(items) {
         Some(source) => repository.list_before_backup(source, items[0].known.as_ref())?,
         None => repository.list()?,
     };
-    for snapshot in before.snapshots.clone() {
-        if snapshot.cluster.as_deref() != Some(cluster) {
-            continue;
-        }
-        let Some(uid) = snapshot.snapshot_uid.clone() else {
-            continue;
-        };
-        // With duplicates, an earlier attempt would have reported the oldest.
-        if known.get(&uid).is_none_or(|oldest| snapshot.start < oldest.start) {
-            known.insert(uid, snapshot);
+
+    let mut report = Report::new(items, &before);
+    let mut plan = Plan::default();
+    for item in items {
+        if checked_backup::applies(item) {
+            plan.checked.push(Pending::new(cluster, item)?);
+        } else if let Some(earlier) = checked_backup::oldest_of(&before, cluster, &item.uid) {
+            log(&format!(
+                "a backup for {} already exists; skipping this one",
+                item.uid
+            ));
+            report.add(item, earlier);
+        } else {
+            plan.unchecked.push(Pending::new(cluster, item)?);
         }
     }
+
     let counter = ProgressCounter::default();
-    let mut taken = 0;
-    let mut first = None;
-    let mut todo = Vec::new();
-    let mut to_check = Vec::new();
-    for (number, item) in items.iter().enumerate() {
-        match known.get(&item.uid) {
-            _ if checked_backup::applies(item) => to_check.push((number, request(cluster, item)?)),
-            Some(info) => {
-                log(&format!(
-                    "a backup for {} already exists; skipping this one",
-                    item.uid
-                ));
-                report(&item.uid, info, false, number == 0, &mut taken, &mut first);
-            }
-            None => todo.push((number, request(cluster, item)?)),
-        }
-    }
-    let requests: Vec<BackupRequest> = todo.iter().map(|(_, r)| r.clone()).collect();
-    let mut sources: BTreeSet<_> = before.snapshots.iter().map(|s| s.source.clone()).collect();
     repository.track_backups(counter.clone());
     let prepare = |request: &mut BackupRequest, survey: Survey| {
         counter.add_total(survey.bytes);
         record_survey(request, survey, &before, engine);
     };
-    let mut on_taken = |number: usize, info: &SnapshotInfo| {
-        let first_of_source = sources.insert(info.source.clone());
-        let uid = &items[number].uid;
-        report(uid, info, first_of_source, number == 0, &mut taken, &mut first);
-    };
     let done = with_progress(&counter, client, || {
-        let mut saved = 0;
-        let done = repository.survey_and_back_up(&requests, &prepare, &mut |index, info| {
-            saved = index + 1;
-            on_taken(todo[index].0, info);
-        });
-        match done {
-            // The backup has come across damage that nobody knew of.
-            Err(error) if error.class() == ErrorClass::Damaged => to_check.extend(todo.drain(saved..)),
-            other => other?,
-        }
-        for (number, request) in &to_check {
-            let item = &items[*number];
-            let chosen = match &item.rollback_to {
-                Some(id) => crate::resolve::find_by_id(repository, &before, &item.source, id)?,
-                None => None,
-            };
-            let reading = match &item.check {
-                Some(check) => Reading::AllExcept(check.intact.as_ref().and_then(|id| before.find(id))),
-                None if checked_backup::applies(item) => Reading::BeforeRollback(chosen.as_ref()),
-                None => Reading::AllExcept(None),
-            };
-            let earlier = if checked_backup::applies(item) {
-                known.get(&item.uid).cloned()
-            } else {
-                // The backup that came across the damage may have saved a snapshot.
-                checked_backup::find(repository, request)?
-            };
-            on_taken(
-                *number,
-                &checked_backup::run(repository, request, earlier, reading, &prepare)?,
-            );
-        }
-        Ok(())
+        plan.execute(repository, &before, &prepare, &mut report)
     });
-    let after = match only_source {
-        Some(source) => repository.list_after_backup(source),
-        None => repository.list(),
-    };
-    // The snapshots are committed, so a failed listing must not fail the backup.
-    let vanished = match after {
-        Ok(after) => vanished(items, &before, &after),
-        Err(error) => {
-            log(&format!(
-                "cannot check whether older backups disappeared during this one: {error}"
-            ));
-            Vec::new()
-        }
-    };
-    if !vanished.is_empty() {
-        log(&format!(
-            "{} older backups of these sources disappeared during this one (first: {}); this Job \
-             did not delete them",
-            vanished.len(),
-            vanished[0]
-        ));
-    }
-    let vanished = vanished
-        .iter()
-        .take(MISSING_LIMIT)
-        .map(|id| short_id(id).to_owned())
-        .collect();
+
     let result = OperationResult::BackedUp {
-        taken,
-        first,
-        vanished,
+        taken: report.taken,
+        first: report.first,
+        vanished: find_vanished(repository, items, &before),
     };
     match done {
         Ok(()) => Ok(result),
-        Err(error) => Err(Failed {
-            failure: crate::unreadable::explain(&error, items, engine),
-            result: Box::new(result),
-        }),
+        Err(error) => Err(Failed::new(
+            crate::unreadable::explain(&error, items, engine),
+            result,
+        )),
     }
+}
+
+/// The snapshots that this attempt has to take.
+#[derive(Default)]
+struct Plan<'a> {
+    unchecked: Vec<Pending<'a>>,
+    /// See [`checked_backup`].
+    checked: Vec<Pending<'a>>,
+}
+
+impl Plan<'_> {
+    /// Takes the snapshots, and adds each to `report` once it is committed.
+    fn execute(
+        mut self,
+        repository: &mut dyn Repository,
+        before: &Listing,
+        prepare: Prepare<'_>,
+        report: &mut Report,
+    ) -> Result<(), EngineError> {
+        let requests: Vec<_> = self
+            .unchecked
+            .iter()
+            .map(|pending| pending.request.clone())
+            .collect();
+        let mut saved = 0;
+        let done = repository.survey_and_back_up(&requests, prepare, &mut |index, snapshot| {
+            saved = index + 1;
+            report.add(self.unchecked[index].item, snapshot);
+        });
+
+        match done {
+            // The backup has found new damage, so the remaining items need the check too.
+            Err(error) if error.class() == ErrorClass::Damaged => {
+                self.checked.extend(self.unchecked.drain(saved..))
+            }
+            other => other?,
+        }
+
+        for pending in &self.checked {
+            let snapshot = pending.take_checked(repository, before, prepare)?;
+            report.add(pending.item, &snapshot);
+        }
+        Ok(())
+    }
+}
+
+/// An item of the job spec, and the engine's request for it.
+struct Pending<'a> {
+    item: &'a BackupItem,
+    request: BackupRequest,
+}
+
+impl<'a> Pending<'a> {
+    fn new(cluster: &str, item: &'a BackupItem) -> Result<Self, Failed> {
+        let request = request(cluster, item)?;
+        Ok(Self { item, request })
+    }
+
+    fn take_checked(
+        &self,
+        repository: &mut dyn Repository,
+        before: &Listing,
+        prepare: Prepare<'_>,
+    ) -> Result<SnapshotInfo, EngineError> {
+        let Self { item, request } = self;
+        let rollback_to = match &item.rollback_to {
+            Some(id) => crate::resolve::find_by_id(repository, before, &item.source, id)?,
+            None => None,
+        };
+        let reading = match &item.check {
+            Some(check) => Reading::AllExcept(check.intact.as_ref().and_then(|id| before.find(id))),
+            None if checked_backup::applies(item) => Reading::BeforeRollback(rollback_to.as_ref()),
+            None => Reading::AllExcept(None),
+        };
+
+        let earlier = if checked_backup::applies(item) {
+            checked_backup::oldest_of(before, &request.cluster, &item.uid).cloned()
+        } else {
+            // The backup that found the damage may have saved a snapshot.
+            checked_backup::find(repository, request)?
+        };
+
+        checked_backup::run(repository, request, earlier, reading, prepare)
+    }
+}
+
+/// The source that all items have, if they have only one.
+fn common_source(items: &[BackupItem]) -> Option<&SourceId> {
+    let source = &items.first()?.source;
+    items.iter().all(|item| item.source == *source).then_some(source)
 }
 
 /// Rejects the dry run of a rollback whose safety backup of the directory `root` would fail.
@@ -177,37 +186,69 @@ pub(crate) fn check_safety_backup(
         if !matches!(error.class(), ErrorClass::Failed | ErrorClass::SourceUnreadable) {
             return error.into();
         }
+
         let cause = failure_of(&error).message;
         let message = format!("{cause}. To roll back without a safety backup, add --no-safety-backup.");
         crate::failure::rejected(Rejection::TargetUnsuitable, message)
     })
 }
 
-/// Ids of the items' snapshots that are in `before` but not in `after`, unless they were only rewritten under
-/// a new id.
+/// Lists the repository again, and returns the short IDs of up to [`MISSING_LIMIT`] snapshots that have disappeared.
+fn find_vanished(repository: &mut dyn Repository, items: &[BackupItem], before: &Listing) -> Vec<String> {
+    let after = match common_source(items) {
+        Some(source) => repository.list_after_backup(source),
+        None => repository.list(),
+    };
+
+    // The snapshots are committed, so a failed listing must not fail the backup.
+    let ids = match after {
+        Ok(after) => vanished(items, before, &after),
+        Err(error) => {
+            log(&format!(
+                "cannot check whether older backups disappeared during this one: {error}"
+            ));
+            return Vec::new();
+        }
+    };
+
+    if let Some(first) = ids.first() {
+        log(&format!(
+            "{} older backups of these sources disappeared during this one (first: {first}); this Job \
+             did not delete them",
+            ids.len()
+        ));
+    }
+    ids.iter()
+        .take(MISSING_LIMIT)
+        .map(|id| short_id(id).to_owned())
+        .collect()
+}
+
+/// The IDs of the snapshots of the items' sources that are in `before` but not in `after`.
 fn vanished(items: &[BackupItem], before: &Listing, after: &Listing) -> Vec<String> {
-    let renamed = |s: &SnapshotInfo| {
-        let same = |now: &SnapshotInfo| {
-            (&now.source, now.start, &now.snapshot_uid) == (&s.source, s.start, &s.snapshot_uid)
-        };
-        after
-            .snapshots
-            .iter()
-            .any(|now| same(now) && before.find(&now.id).is_none())
-    };
-    let is_same_source = |s: &&SnapshotInfo| items.iter().any(|item| item.source == s.source);
-    // A checked backup deletes the damaged snapshot of an earlier attempt.
-    let is_own = |s: &SnapshotInfo| {
-        items
-            .iter()
-            .any(|item| s.snapshot_uid.as_ref() == Some(&item.uid))
-    };
-    let gone = before
+    before
         .snapshots
         .iter()
-        .filter(is_same_source)
-        .filter(|s| !after.contains(&s.id) && !renamed(s) && !is_own(s));
-    gone.map(|s| s.id.clone()).collect()
+        .filter(|old| items.iter().any(|item| item.source == old.source))
+        .filter(|old| !after.contains(&old.id) && !has_new_id(old, before, after))
+        // A checked backup deletes the damaged snapshot of an earlier attempt.
+        .filter(|old| {
+            items
+                .iter()
+                .all(|item| old.snapshot_uid.as_ref() != Some(&item.uid))
+        })
+        .map(|old| old.id.clone())
+        .collect()
+}
+
+/// Whether `old` was rewritten between the two listings, as a pin does.
+fn has_new_id(old: &SnapshotInfo, before: &Listing, after: &Listing) -> bool {
+    after.snapshots.iter().any(|new| {
+        new.source == old.source
+            && new.start == old.start
+            && new.snapshot_uid == old.snapshot_uid
+            && before.find(&new.id).is_none()
+    })
 }
 
 fn reject_duplicates(items: &[BackupItem]) -> Result<(), Failed> {
@@ -251,12 +292,14 @@ fn request(cluster: &str, item: &BackupItem) -> Result<BackupRequest, Failed> {
         description: item.description.clone(),
         options: item.options.clone(),
     };
+
     if let Err(half_restored) = crate::marker::check_source(root) {
         let safety = BackupMetadata::from_tags(&item.tags).filter(|tag| tag.safety);
         let mut metadata = safety.ok_or(half_restored)?;
         metadata.incomplete = true;
         request.tags.extend([metadata.tag()]);
     }
+
     Ok(request)
 }
 
@@ -271,36 +314,58 @@ fn record_survey(request: &mut BackupRequest, survey: Survey, existing: &Listing
     }
 }
 
-fn report(
-    uid: &str,
-    info: &SnapshotInfo,
-    first_of_source: bool,
-    is_first: bool,
-    taken: &mut u64,
-    first: &mut Option<TakenSnapshot>,
-) {
-    let sizes = info.sizes.unwrap_or_default();
-    let snapshot = TakenSnapshot {
-        uid: uid.to_owned(),
-        snapshot_id: info.id.clone(),
-        start_time: info.start,
-        end_time: info.end.unwrap_or(info.start),
-        size_bytes: sizes.size_bytes,
-        bytes_new: sizes.bytes_new,
-        first_of_source,
-        files_new: sizes.files_new,
-        files_modified: sizes.files_modified,
-        files_unchanged: sizes.files_unchanged,
-        files_failed: sizes.files_failed,
-        incomplete: BackupMetadata::from_tags(&info.tags).is_some_and(|tag| tag.incomplete),
-        omitted: info.tags.get(TAG_OMITTED).cloned(),
-        restore_needs_root: BackupMetadata::from_tags(&info.tags).is_some_and(restore_needs_root),
-        resolved: Some(Box::new(crate::resolve::describe(info))),
-    };
-    log(&serde_json::json!({ "taken": snapshot }).to_string());
-    *taken += 1;
-    if is_first {
-        *first = Some(snapshot);
+/// Collects the committed snapshots for the Job's result, which has room only for that of the first item.
+struct Report {
+    taken: u64,
+    first_uid: Option<String>,
+    first: Option<TakenSnapshot>,
+    /// The sources that have a snapshot.
+    sources: BTreeSet<SourceId>,
+}
+
+impl Report {
+    fn new(items: &[BackupItem], before: &Listing) -> Self {
+        Self {
+            taken: 0,
+            first_uid: items.first().map(|item| item.uid.clone()),
+            first: None,
+            sources: before
+                .snapshots
+                .iter()
+                .map(|snapshot| snapshot.source.clone())
+                .collect(),
+        }
+    }
+
+    /// Logs and counts the snapshot of `item`.
+    fn add(&mut self, item: &BackupItem, info: &SnapshotInfo) {
+        let first_of_source = self.sources.insert(info.source.clone());
+        let sizes = info.sizes.unwrap_or_default();
+        let metadata = BackupMetadata::from_tags(&info.tags);
+
+        let snapshot = TakenSnapshot {
+            uid: item.uid.clone(),
+            snapshot_id: info.id.clone(),
+            start_time: info.start,
+            end_time: info.end.unwrap_or(info.start),
+            size_bytes: sizes.size_bytes,
+            bytes_new: sizes.bytes_new,
+            first_of_source,
+            files_new: sizes.files_new,
+            files_modified: sizes.files_modified,
+            files_unchanged: sizes.files_unchanged,
+            files_failed: sizes.files_failed,
+            incomplete: metadata.as_ref().is_some_and(|tag| tag.incomplete),
+            omitted: info.tags.get(TAG_OMITTED).cloned(),
+            restore_needs_root: metadata.is_some_and(restore_needs_root),
+            resolved: Some(Box::new(crate::resolve::describe(info))),
+        };
+        log(&serde_json::json!({ "taken": snapshot }).to_string());
+
+        self.taken += 1;
+        if self.first_uid.as_ref() == Some(&item.uid) {
+            self.first = Some(snapshot);
+        }
     }
 }
 
@@ -309,9 +374,10 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use crate::test_support::{snapshot, unexpected_calls};
-    use holdfast_engine::{EngineError, PinChange};
+    use holdfast_engine::PinChange;
     use jiff::Timestamp;
     use std::cell::RefCell;
+    use std::collections::BTreeMap;
 
     /// A repository that expires its oldest snapshot on every backup.
     struct Expiring(RefCell<Vec<SnapshotInfo>>);

@@ -4,6 +4,7 @@
 //! it has only the data of an earlier attempt of the same restore.
 
 use crate::failure::{Failed, failure_of, incomplete, rejected};
+use crate::preflight::{self, TargetState};
 use holdfast_engine::block::{ACCESS_ADVICE, Device, IMAGE, Image, is_device};
 use holdfast_engine::{ProgressCounter, Repository, Restored, SnapshotInfo};
 use holdfast_protocol::metadata::BackupMetadata;
@@ -11,6 +12,8 @@ use holdfast_protocol::outcome::Failure;
 use holdfast_protocol::restore::{Existing, Rejection, RestoreItem};
 use std::io;
 use std::path::Path;
+
+const PARTLY_WRITTEN: &str = "The block volume is partly written and unusable until a restore completes";
 
 fn unsuitable(problem: &str, advice: &str) -> Failed {
     let message = format!("{problem}. Nothing was written. {advice}");
@@ -21,6 +24,7 @@ fn unsuitable(problem: &str, advice: &str) -> Failed {
 pub(crate) fn applies(snapshot: &SnapshotInfo, item: &RestoreItem) -> Result<bool, Failed> {
     let volume = BackupMetadata::from_tags(&snapshot.tags).and_then(|tag| tag.volume);
     let is_image = volume.is_some_and(|volume| volume.is_block());
+
     match (is_image, is_device(Path::new(&item.to))) {
         (true, false) => Err(unsuitable(
             "the backup is of a block volume, but the target PVC has volumeMode Filesystem",
@@ -56,6 +60,7 @@ pub(crate) fn plan<'a>(
             "Create a new Restore without spec.selection and spec.options.skipExisting",
         ));
     }
+
     let device = Device::target(Path::new(&item.to)).map_err(|cause| inaccessible(&cause))?;
     let image = Image::of(repository, snapshot)?;
     let bytes = image.size();
@@ -66,6 +71,7 @@ pub(crate) fn plan<'a>(
             &format!("Restore into a PVC of at least {}Mi", bytes.div_ceil(1 << 20)),
         ));
     }
+
     let is_resumed = item.exclusive && device.is_partly_restored_by(&item.uid);
     if existing == Existing::Reject
         && !is_resumed
@@ -75,19 +81,21 @@ pub(crate) fn plan<'a>(
             Nothing was written. Create a new Restore with spec.options.overwriteFiles";
         return Err(rejected(Rejection::TargetNotEmpty, message.to_owned()));
     }
-    crate::preflight::check_data(
-        repository,
-        snapshot,
-        item,
-        existing == Existing::Replace && !is_resumed,
-    )?;
+
+    let target = if existing == Existing::Replace && !is_resumed {
+        TargetState::HasData
+    } else {
+        TargetState::Empty
+    };
+    preflight::check_data(repository, snapshot, item, target)?;
     Ok(Plan { device, image })
 }
 
 impl Plan<'_> {
     /// Writes the chunks of the image that differ from the device.
     pub(crate) fn execute(self, item: &RestoreItem, meter: &ProgressCounter) -> Result<Restored, Failed> {
-        let (progress, stalled) = (meter.clone(), item.clone());
+        let progress = meter.clone();
+        let stalled = item.clone();
         crate::watchdog::on_stall(move |stall| {
             if progress.has_started_writing() {
                 while_writing(stall, &stalled)
@@ -95,6 +103,7 @@ impl Plan<'_> {
                 stall.into()
             }
         });
+
         match self.image.restore(&self.device, &item.uid, meter) {
             Ok(()) => Ok(Restored {
                 files: 1,
@@ -118,8 +127,6 @@ fn while_writing(failure: Failure, item: &RestoreItem) -> Failed {
     }
     failure.map(|why| format!("{why}. {PARTLY_WRITTEN}")).into()
 }
-
-const PARTLY_WRITTEN: &str = "The block volume is partly written and unusable until a restore completes";
 
 fn inaccessible(cause: &io::Error) -> Failed {
     let advice = if cause.kind() == io::ErrorKind::PermissionDenied {

@@ -5,55 +5,88 @@ use crate::log::log;
 use holdfast_engine::{EngineError, Listing, Maintainer, Repository, SourceId};
 use holdfast_protocol::outcome::{Expiring, MaintenanceOwner, OperationResult, REASON_LIMIT, SOURCE_LIMIT};
 use holdfast_protocol::work::MoverJobSpec;
+use jiff::Timestamp;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+/// Whether this Job has created the repository.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Origin {
+    Created,
+    Existing,
+}
+
+/// What a bootstrap reads from the repository.
+#[derive(Default)]
+struct State {
+    listing: Listing,
+    index_blobs: Option<u64>,
+    maintainer: Option<Maintainer>,
+}
+
+impl State {
+    fn read(repository: &dyn Repository) -> Result<Self, EngineError> {
+        Ok(Self {
+            listing: repository.list()?,
+            index_blobs: log_error(repository.index_blobs()).unwrap_or_default(),
+            maintainer: log_error(repository.maintainer()).unwrap_or_default(),
+        })
+    }
+}
+
+/// Fails only if the snapshots cannot be listed.
 pub(crate) fn run(
     repository: &dyn Repository,
     spec: &MoverJobSpec,
-    created: bool,
+    origin: Origin,
 ) -> Result<OperationResult, Failed> {
-    let timeout = spec
-        .repository
-        .kopia
-        .as_ref()
-        .and_then(|kopia| kopia.extend_locks_seconds);
     let fingerprint = repository.fingerprint();
     let applied = log_error(repository.apply_parameters());
     // Existing locks must not lapse because a parameter was rejected.
-    let extended = timeout.map_or(Ok(None), |seconds| {
-        log_error(repository.extend_locks(Duration::from_secs(seconds.into())))
-    });
-    let result = applied.and(extended);
-    // A repository that this Job has just created has nothing to report, and each read would open it again.
-    let (listing, index_blobs, maintainer) = if created {
-        (Listing::default(), None, None)
-    } else {
-        (
-            repository.list()?,
-            log_error(repository.index_blobs()).ok().flatten(),
-            log_error(repository.maintainer()).ok().flatten(),
-        )
+    let extended = log_error(extend_locks(repository, spec));
+    let configured = applied.and(extended);
+
+    let State {
+        listing,
+        index_blobs,
+        maintainer,
+    } = match origin {
+        // A new repository has nothing to report, and each read would open it again.
+        Origin::Created => State::default(),
+        Origin::Existing => State::read(repository)?,
     };
-    let snapshots = (listing.snapshots.len() + listing.unreadable.len()) as u64;
+
     Ok(OperationResult::Bootstrapped {
-        created,
-        snapshots,
+        created: origin == Origin::Created,
+        snapshots: (listing.snapshots.len() + listing.unreadable.len()) as u64,
         expiring: log_error(expiring(repository, &spec.cluster, &listing)).ok(),
         index_blobs,
         maintenance_owner: maintainer.and_then(maintenance_owner),
         // Later probes accept this fingerprint, so it must describe the state that the steps above checked.
         fingerprint: fingerprint
-            .filter(|before| result.is_ok() && repository.fingerprint().as_ref() == Some(before)),
-        protected_until: result.clone().ok().flatten(),
-        parameters_refused: result.err().map(|error| {
-            shortened(&if spec.central {
-                error.classified()
-            } else {
-                error.to_string()
-            })
-        }),
+            .filter(|before| configured.is_ok() && repository.fingerprint().as_ref() == Some(before)),
+        parameters_refused: configured.as_ref().err().map(|error| refusal(error, spec)),
+        protected_until: configured.unwrap_or_default(),
     })
+}
+
+/// Extends the object locks if the job spec asks for it, and returns the time until which all data is then locked.
+fn extend_locks(repository: &dyn Repository, spec: &MoverJobSpec) -> Result<Option<Timestamp>, EngineError> {
+    let format = spec.repository.kopia.as_ref();
+    match format.and_then(|format| format.extend_locks_seconds) {
+        Some(timeout) => repository.extend_locks(Duration::from_secs(timeout.into())),
+        None => Ok(None),
+    }
+}
+
+/// Explains a rejected parameter. The tenants of central movers must not read the engine's own words.
+fn refusal(error: &EngineError, spec: &MoverJobSpec) -> String {
+    let why = if spec.central {
+        error.classified()
+    } else {
+        error.to_string()
+    };
+    shortened(&why)
 }
 
 /// `None` if no client has claimed the maintenance.
@@ -87,6 +120,7 @@ fn expiring(repository: &dyn Repository, cluster: &str, listing: &Listing) -> Re
     if sources.is_empty() {
         return Ok(Expiring::default());
     }
+
     let found = repository.expiring(&sources)?;
     let first = found.first().map(ToString::to_string).unwrap_or_default();
     Ok(Expiring {

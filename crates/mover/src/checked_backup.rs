@@ -6,12 +6,14 @@
 use crate::log::log;
 use holdfast_engine::survey::Survey;
 use holdfast_engine::{
-    BackupRequest, Damage, DataToRead, EngineError, ErrorClass, RepairScope, Repository, SnapshotInfo,
+    BackupRequest, Damage, DataToRead, EngineError, ErrorClass, Listing, RepairScope, Repository,
+    SnapshotInfo,
 };
 use holdfast_protocol::metadata::BackupMetadata;
 use holdfast_protocol::work::BackupItem;
 
-type Prepare<'a> = &'a dyn Fn(&mut BackupRequest, Survey);
+/// Completes a request with the survey of its source, before the engine saves the snapshot.
+pub(crate) type Prepare<'a> = &'a dyn Fn(&mut BackupRequest, Survey);
 
 /// How much of the new snapshot is downloaded. All of its data must exist in either case.
 #[derive(Clone, Copy)]
@@ -43,6 +45,7 @@ pub(crate) fn run(
         Some(earlier) => earlier,
         None => take(repository, request, prepare)?,
     };
+
     // Missing data is cheap to find and to repair, so it is dealt with before any file is downloaded.
     for scope in [RepairScope::Missing, RepairScope::MissingAndCorrupt] {
         let intact = match reading {
@@ -55,12 +58,14 @@ pub(crate) fn run(
                 }
             }
         };
+
         let Some(damage) = delete_if_damaged(repository, &snapshot, intact, scope)? else {
             continue;
         };
         if !repository.repair_index(scope)? {
             return Err(beyond_repair(&damage));
         }
+
         log("backing up again, to upload the damaged data");
         snapshot = take(repository, request, &|request, survey| {
             prepare(request, survey);
@@ -70,24 +75,28 @@ pub(crate) fn run(
             return Err(beyond_repair(&damage));
         }
     }
+
     log("the new backup passed its check");
     Ok(snapshot)
 }
 
-/// The oldest snapshot of the request.
+/// Lists the request's source, and returns the snapshot that an attempt of the request has saved.
 pub(crate) fn find(
     repository: &dyn Repository,
     request: &BackupRequest,
 ) -> Result<Option<SnapshotInfo>, EngineError> {
-    let of_source = repository
-        .list_source(&request.source)?
+    let listing = repository.list_source(&request.source)?;
+    Ok(oldest_of(&listing, &request.cluster, &request.snapshot_uid).cloned())
+}
+
+/// The snapshot that `cluster` took for the Snapshot object `uid`. If there are several, every attempt reports the oldest.
+pub(crate) fn oldest_of<'a>(listing: &'a Listing, cluster: &str, uid: &str) -> Option<&'a SnapshotInfo> {
+    listing
         .snapshots
-        .into_iter()
-        .filter(|snapshot| {
-            snapshot.cluster.as_ref() == Some(&request.cluster)
-                && snapshot.snapshot_uid.as_ref() == Some(&request.snapshot_uid)
-        });
-    Ok(of_source.min_by_key(|snapshot| snapshot.start))
+        .iter()
+        .filter(|snapshot| snapshot.cluster.as_deref() == Some(cluster))
+        .filter(|snapshot| snapshot.snapshot_uid.as_deref() == Some(uid))
+        .min_by_key(|snapshot| snapshot.start)
 }
 
 fn take(
@@ -99,6 +108,7 @@ fn take(
     let done = repository.survey_and_back_up(std::slice::from_ref(request), prepare, &mut |_, snapshot| {
         taken = Some(snapshot.clone());
     });
+
     match done {
         // Measuring the saved snapshot also reads its predecessor, which may stay damaged.
         Err(error) if error.class() == ErrorClass::Damaged => find(repository, request)?.ok_or(error),
@@ -127,6 +137,7 @@ fn delete_if_damaged(
         (RepairScope::MissingAndCorrupt, None) => repository.verify(snapshots, 100).map(|mut all| all.pop()),
         (RepairScope::MissingAndCorrupt, Some(intact)) => repository.verify_changes(snapshot, intact),
     };
+
     let damage = match found {
         Err(error) if error.class() == ErrorClass::Damaged => Some(Damage {
             id: snapshot.id.clone(),
@@ -134,6 +145,7 @@ fn delete_if_damaged(
         }),
         other => other?,
     };
+
     if let Some(Damage { id, reason }) = &damage {
         log(&format!(
             "deleting the new backup {id}, which reuses damaged data: {reason}"

@@ -37,6 +37,11 @@ pub(crate) fn follow_switch() -> io::Result<()> {
     }
 }
 
+/// The effective UID of this thread.
+pub(crate) fn current_user() -> u32 {
+    geteuid().as_raw()
+}
+
 pub(crate) fn started_as_root() -> bool {
     geteuid().is_root() || SWITCH.get().is_some()
 }

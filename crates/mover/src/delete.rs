@@ -5,12 +5,12 @@
 //! failed alone. Results come only from a listing made after the last deletion; if that fails, nothing is
 //! confirmed.
 
-use crate::failure::{Failed, failure, failure_of};
+use crate::failure::{Failed, failure_of, operation_failed};
 use crate::log::log;
 use crate::plan::{self, BatchPlan};
 use holdfast_engine::{EngineError, ErrorClass, Repository};
-use holdfast_protocol::outcome::{FailureClass, MISSING_LIMIT, OperationResult};
-use holdfast_protocol::result_codes;
+use holdfast_protocol::outcome::{Failure, MISSING_LIMIT, OperationResult};
+use holdfast_protocol::result_codes::{self, ResultCode};
 use holdfast_protocol::work::BatchMember;
 use std::collections::{BTreeMap, VecDeque};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -33,73 +33,78 @@ pub(crate) fn run(
 ) -> Result<OperationResult, Failed> {
     let listing = repository.list()?;
     let plan = plan::plan(members, kept, others, &listing, clusters);
+    log_plan(&plan, members);
+
+    let errors = delete_bisecting(repository, &plan)?;
+
+    let readback = repository.list()?;
+    let failed_ids = errors.keys().cloned().collect();
+    let codes = plan::result_codes(members, &plan, &failed_ids, &readback);
+    let confirmed = codes.iter().filter(|code| code.confirms()).count();
+    log(&format!("{confirmed} of {} deletions confirmed", members.len()));
+
+    let result = OperationResult::Batch {
+        missing: plan.missing.iter().take(MISSING_LIMIT).cloned().collect(),
+        result_codes: result_codes::write(&codes),
+    };
+    if let Some(failure) = first_failure(members, &plan, &codes, &errors) {
+        return Err(Failed::new(failure, result));
+    }
+    if codes.contains(&ResultCode::KeptSnapshotMissing) {
+        return Err(Failed::new(
+            operation_failed(explain_skipped_prunes(&plan)),
+            result,
+        ));
+    }
+    Ok(result)
+}
+
+fn log_plan(plan: &BatchPlan, members: &[BatchMember]) {
     log(&format!(
         "{} deletions requested, {} backups to delete",
         members.len(),
         plan.ids.len()
     ));
+
     for (number, id) in &plan.rewritten {
         let recorded = &members[*number].snapshot_id;
         log(&format!("backup {recorded} was rewritten with id {id}"));
     }
     if !plan.missing.is_empty() {
-        log(&missing(&plan));
+        log(&explain_skipped_prunes(plan));
     }
-    let failed = delete_bisecting(repository, &plan)?;
-    let readback = repository.list()?;
-    let unsuccessful = failed.keys().cloned().collect();
-    let result_codes = plan::result_codes(members, &plan, &unsuccessful, &readback);
-    let confirmed = result_codes.iter().filter(|code| code.confirms()).count();
-    log(&format!("{confirmed} of {} deletions confirmed", members.len()));
-    let result = OperationResult::Batch {
-        missing: plan.missing.iter().take(MISSING_LIMIT).cloned().collect(),
-        result_codes: result_codes::write(&result_codes),
-    };
-    let unsuccessful = || {
-        members
-            .iter()
-            .zip(&result_codes)
-            .enumerate()
-            .filter(|(_, (_, code))| **code == result_codes::ResultCode::Failed)
-    };
-    let Some((number, (first, _))) = unsuccessful().next() else {
-        if result_codes.contains(&result_codes::ResultCode::KeptSnapshotMissing) {
-            return Err(Failed {
-                failure: failure(FailureClass::OperationFailed, missing(&plan)),
-                result: Box::new(result),
-            });
-        }
-        return Ok(result);
-    };
-    // Keep the first error's class, so that a read-only volume counts against the repository and not the
-    // snapshots.
-    let rewritten = plan.rewritten.get(&number).and_then(|id| failed.get(id));
-    let why = failed.get(&first.snapshot_id).or(rewritten).map_or_else(
-        || {
-            let why = "the backup, or a backup that retention kept in its place, is unreadable";
-            failure(FailureClass::OperationFailed, why)
-        },
-        failure_of,
-    );
-    Err(Failed {
-        failure: why.map(|why| {
-            format!(
-                "{} of {} backups could not be deleted; first, backup {}: {why}",
-                unsuccessful().count(),
-                members.len(),
-                first.snapshot_id,
-            )
-        }),
-        result: Box::new(result),
-    })
 }
 
-/// Explains why prunes were skipped.
-fn missing(plan: &BatchPlan) -> String {
+/// Explains the first failed deletion, if there is one. `errors` holds the engine's error for each snapshot ID.
+fn first_failure(
+    members: &[BatchMember],
+    plan: &BatchPlan,
+    codes: &[ResultCode],
+    errors: &BTreeMap<String, EngineError>,
+) -> Option<Failure> {
+    let number = codes.iter().position(|code| *code == ResultCode::Failed)?;
+    let id = &members[number].snapshot_id;
+
+    // The error keeps its class, so that a read-only volume counts against the repository and not the snapshots.
+    let under_new_id = plan.rewritten.get(&number).and_then(|new_id| errors.get(new_id));
+    let cause = match errors.get(id).or(under_new_id) {
+        Some(error) => failure_of(error),
+        None => operation_failed("the backup, or a backup that retention kept in its place, is unreadable"),
+    };
+
+    let count = codes.iter().filter(|code| **code == ResultCode::Failed).count();
+    let total = members.len();
+    Some(
+        cause
+            .map(|why| format!("{count} of {total} backups could not be deleted; first, backup {id}: {why}")),
+    )
+}
+
+fn explain_skipped_prunes(plan: &BatchPlan) -> String {
     let unjustified = plan
         .actions
         .iter()
-        .filter(|action| **action == plan::Action::Keep(result_codes::ResultCode::KeptSnapshotMissing))
+        .filter(|action| **action == plan::Action::Keep(ResultCode::KeptSnapshotMissing))
         .count();
     let named = plan.missing.iter().take(MISSING_LIMIT);
     format!(
@@ -121,6 +126,7 @@ fn delete_bisecting(
     if !plan.ids.is_empty() {
         queue.push_back(plan.ids.clone());
     }
+
     while let Some(mut group) = queue.pop_front() {
         let Err(error) = attempt(repository, &group) else {
             continue;
@@ -130,6 +136,7 @@ fn delete_bisecting(
             failed.insert(id.clone(), error);
             continue;
         }
+
         log(&format!(
             "deleting {} backups failed; retrying in smaller groups: {error}",
             group.len()
@@ -138,8 +145,9 @@ fn delete_bisecting(
             queue.extend(group.into_iter().map(|id| vec![id]));
             continue;
         }
+
         relists += 1;
-        let listing = repository.list().map_err(|e| Failed::from(failure_of(&e)))?;
+        let listing = repository.list()?;
         group.retain(|id| listing.contains(id));
         let second = group.split_off(group.len() / 2);
         queue.extend([group, second].into_iter().filter(|half| !half.is_empty()));
@@ -147,6 +155,7 @@ fn delete_bisecting(
     Ok(failed)
 }
 
+/// Turns a panic of the engine into an error, so that the other deletions are still confirmed.
 fn attempt(repository: &dyn Repository, ids: &[String]) -> Result<(), EngineError> {
     catch_unwind(AssertUnwindSafe(|| repository.delete(ids))).unwrap_or_else(|_| {
         Err(EngineError::new(

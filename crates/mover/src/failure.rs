@@ -11,12 +11,18 @@ pub(crate) struct Failed {
     pub(crate) result: Box<OperationResult>,
 }
 
-impl From<Failure> for Failed {
-    fn from(failure: Failure) -> Self {
+impl Failed {
+    pub(crate) fn new(failure: Failure, result: OperationResult) -> Self {
         Self {
             failure,
-            result: Box::new(OperationResult::None),
+            result: Box::new(result),
         }
+    }
+}
+
+impl From<Failure> for Failed {
+    fn from(failure: Failure) -> Self {
+        Self::new(failure, OperationResult::None)
     }
 }
 
@@ -41,6 +47,7 @@ pub(crate) fn failure_of(error: &EngineError) -> Failure {
             FailureClass::OperationFailed
         }
     };
+
     log(&format!("details: {error}"));
     match error.plain() {
         Some(plain) => failure(class, plain),
@@ -60,12 +67,15 @@ pub(crate) fn failure(class: FailureClass, message: impl Into<String>) -> Failur
     }
 }
 
+/// A failure that has no more specific class.
+pub(crate) fn operation_failed(message: impl Into<String>) -> Failure {
+    failure(FailureClass::OperationFailed, message)
+}
+
 /// A restore that has written nothing, and that a retry cannot fix.
 pub(crate) fn rejected(why: Rejection, message: String) -> Failed {
-    Failed {
-        failure: failure(FailureClass::OperationFailed, message),
-        result: Box::new(OperationResult::Restore(RestoreResult::Rejected { why })),
-    }
+    let result = OperationResult::Restore(RestoreResult::Rejected { why });
+    Failed::new(operation_failed(message), result)
 }
 
 /// Makes a failure that no retry can fix a rejection, and returns whether it is such a failure.
@@ -86,8 +96,7 @@ pub(crate) fn incomplete(cause: Failure) -> Failed {
     } else {
         FailureClass::OperationFailed
     };
-    Failed {
-        failure: Failure { class, ..cause },
-        result: Box::new(OperationResult::Restore(RestoreResult::Incomplete)),
-    }
+
+    let result = OperationResult::Restore(RestoreResult::Incomplete);
+    Failed::new(Failure { class, ..cause }, result)
 }

@@ -4,29 +4,40 @@ use crate::failure::{Failed, failure};
 use crate::settings::Settings;
 use holdfast_protocol::outcome::{Failure, FailureClass, OperationResult, Outcome};
 use holdfast_protocol::restore::RestoreResult;
-use holdfast_protocol::result_codes;
+use holdfast_protocol::result_codes::ResultCode;
 use holdfast_protocol::work::{MoverJobSpec, Operation};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+/// Reads and validates the job spec.
 pub(crate) fn read_spec(path: &Path) -> Result<MoverJobSpec, Failure> {
-    let rejected = |message: String| failure(FailureClass::InvalidWork, message);
     let text = std::fs::read_to_string(path).map_err(|cause| {
         let displayed = path.display();
-        rejected(format!(
+        invalid(format!(
             "cannot read the job spec {displayed}: {cause}. The Job must mount it"
         ))
     })?;
-    let spec = MoverJobSpec::parse(&text).map_err(|e| rejected(e.to_string()))?;
+    let spec = MoverJobSpec::parse(&text).map_err(|error| invalid(error.to_string()))?;
+
+    match unique_id_problem(&spec) {
+        Some(problem) => Err(invalid(format!("invalid job spec: {problem}"))),
+        None => Ok(spec),
+    }
+}
+
+fn unique_id_problem(spec: &MoverJobSpec) -> Option<&'static str> {
     let unique_id = spec.repository.unique_id.as_deref();
-    let problem = if matches!(spec.operation, Operation::Bootstrap { create: true }) && unique_id.is_some() {
-        "`create` must be false once the repository has a recorded unique id"
+    if matches!(spec.operation, Operation::Bootstrap { create: true }) && unique_id.is_some() {
+        Some("`create` must be false once the repository has a recorded unique id")
     } else if !matches!(spec.operation, Operation::Bootstrap { .. }) && unique_id.is_none_or(str::is_empty) {
-        "every operation except bootstrap requires the repository's unique id"
+        Some("every operation except bootstrap requires the repository's unique id")
     } else {
-        return Ok(spec);
-    };
-    Err(rejected(format!("invalid job spec: {problem}")))
+        None
+    }
+}
+
+fn invalid(message: String) -> Failure {
+    failure(FailureClass::InvalidWork, message)
 }
 
 pub(crate) fn outcome(done: Result<OperationResult, Failed>, unique_id: Option<String>) -> Outcome {
@@ -34,6 +45,7 @@ pub(crate) fn outcome(done: Result<OperationResult, Failed>, unique_id: Option<S
         Ok(result) => (result, None),
         Err(failed) => (*failed.result, Some(failed.failure)),
     };
+
     Outcome {
         version: holdfast_protocol::VERSION,
         unique_id,
@@ -44,13 +56,8 @@ pub(crate) fn outcome(done: Result<OperationResult, Failed>, unique_id: Option<S
 
 /// Whether to exit with 0 so that the Job does not retry: the operation is confirmed, or it failed
 /// in a way that a retry cannot fix or could make worse.
-pub(crate) fn confirmed(outcome: &Outcome) -> bool {
-    let batch = if let OperationResult::Batch { result_codes, .. } = &outcome.result {
-        result_codes::read(result_codes, result_codes.chars().count())
-            .is_some_and(|result_codes| result_codes.iter().all(|l| l.confirms()))
-    } else {
-        true
-    };
+pub(crate) fn needs_no_retry(outcome: &Outcome) -> bool {
+    let has_succeeded = outcome.error.is_none() && confirms_all_deletions(&outcome.result);
     let is_final = matches!(
         outcome.result,
         OperationResult::Restore(
@@ -61,7 +68,18 @@ pub(crate) fn confirmed(outcome: &Outcome) -> bool {
     let class = outcome.error.as_ref().map(|error| error.class);
     let is_beyond_repair = matches!(outcome.result, OperationResult::BackedUp { .. })
         && class == Some(FailureClass::SnapshotsDamaged);
-    (class.is_none() && batch) || is_final || is_beyond_repair
+
+    has_succeeded || is_final || is_beyond_repair
+}
+
+/// True for an operation that deletes nothing.
+fn confirms_all_deletions(result: &OperationResult) -> bool {
+    let OperationResult::Batch { result_codes, .. } = result else {
+        return true;
+    };
+    result_codes
+        .chars()
+        .all(|code| ResultCode::from_char(code).is_some_and(ResultCode::confirms))
 }
 
 /// Writes the outcome and turns it into an exit code. If the operation and the watchdog both call this, the second call
@@ -71,6 +89,7 @@ pub(crate) fn finish(settings: &Settings, outcome: &Outcome) -> u8 {
     while IS_FINISHED.swap(true, Ordering::Relaxed) {
         std::thread::park();
     }
+
     if let Some(failure) = &outcome.error {
         eprintln!("failed ({:?}): {}", failure.class, failure.message);
     }
@@ -81,5 +100,6 @@ pub(crate) fn finish(settings: &Settings, outcome: &Outcome) -> u8 {
         );
         return 1;
     }
-    u8::from(!confirmed(outcome))
+
+    u8::from(!needs_no_retry(outcome))
 }

@@ -3,8 +3,7 @@
 //!
 //! Linux replays the journal even for a read-only mount, unless a mount option turns that off.
 
-use crate::failure::{Failed, failure};
-use holdfast_protocol::outcome::FailureClass;
+use crate::failure::{Failed, operation_failed};
 
 const MOUNT_TABLE: &str = "/proc/self/mounts";
 
@@ -26,7 +25,7 @@ pub(crate) fn check(path: &str) -> Result<(), Failed> {
         Err(error) => format!("Cannot check how the copy is mounted: {MOUNT_TABLE}: {error}"),
     };
 
-    Err(failure(FailureClass::OperationFailed, message).into())
+    Err(operation_failed(message).into())
 }
 
 /// Whether the mount `table`, in the format of fstab(5), has one of the [`SKIPPING_OPTIONS`] for `path`.

@@ -43,13 +43,17 @@ mod verify;
 mod watchdog;
 
 use holdfast_engine::Repository;
-use holdfast_protocol::outcome::{Failure, FailureClass, OperationResult, Outcome};
+use holdfast_protocol::outcome::Outcome;
 use settings::Settings;
 use signal_hook::consts::{SIGINT, SIGTERM};
 use std::panic::catch_unwind;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+
+/// By convention, a process that a signal ends exits with this plus the signal's number.
+const SIGNAL_EXIT_BASE: i32 = 128;
+const USAGE_ERROR: u8 = 2;
 
 const HELP: &str = "\
 holdfast-mover: runs one operation on a backup repository inside a Holdfast Job.
@@ -78,6 +82,7 @@ Environment (defaults in parentheses):
 #[must_use]
 pub fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
+
     match arguments.iter().map(String::as_str).collect::<Vec<_>>()[..] {
         [] => work(),
         [holdfast_protocol::PROBE_ARGUMENT] => {
@@ -101,7 +106,7 @@ pub fn main() -> ExitCode {
         }
         [first, ..] => {
             eprintln!("holdfast-mover: unexpected argument `{first}`; see --help");
-            ExitCode::from(2)
+            ExitCode::from(USAGE_ERROR)
         }
     }
 }
@@ -113,14 +118,32 @@ pub fn run_with_repository(repository: &mut dyn Repository, spec: &str) -> Outco
 }
 
 fn work() -> ExitCode {
+    set_up_process();
+    let settings = Settings::from_environment();
+
+    // Choosing the user reads the volumes, which can stall.
+    watchdog::start(&settings);
+    let switched = privileged::switch_user(&settings);
+    holdfast_engine::init_thread_pool();
+
+    let outcome = match switched {
+        Ok(()) => catch_unwind(|| run::perform(&settings)).unwrap_or_else(|_| outcome_of_panic()),
+        Err(failure) => job::outcome(Err(failure.into()), None),
+    };
+    job::finish(&settings, &outcome).into()
+}
+
+fn set_up_process() {
     let always = Arc::new(AtomicBool::new(true));
-    for (signal, code) in [(SIGTERM, 143), (SIGINT, 130)] {
+    for signal in [SIGTERM, SIGINT] {
+        let code = SIGNAL_EXIT_BASE + signal;
         if let Err(cause) =
             signal_hook::flag::register_conditional_shutdown(signal, code, Arc::clone(&always))
         {
             eprintln!("cannot install a handler for signal {signal}: {cause}");
         }
     }
+
     // rustls needs an explicit provider if a dependency enables a second one.
     if rustls::crypto::aws_lc_rs::default_provider()
         .install_default()
@@ -128,28 +151,13 @@ fn work() -> ExitCode {
     {
         eprintln!("a TLS provider was installed already");
     }
+
     // Backups and deletions may run as different users that share only a group.
     rustix::process::umask(rustix::fs::Mode::WOTH);
-    let settings = Settings::from_environment();
-    // Choosing the user reads the volumes, which can stall.
-    watchdog::start(&settings);
-    let switched = privileged::switch_user(&settings);
-    holdfast_engine::init_thread_pool();
-    let outcome = catch_unwind(|| match switched {
-        Ok(()) => run::perform(&settings),
-        Err(failure) => job::outcome(Err(failure.into()), None),
-    })
-    .unwrap_or_else(|_| Outcome {
-        version: holdfast_protocol::VERSION,
-        unique_id: None,
-        error: Some(Failure {
-            class: FailureClass::OperationFailed,
-            message: "the Job's process panicked and its result is unknown. Please report this bug with the \
-                 pod's log"
-                .to_owned(),
-            details: None,
-        }),
-        result: OperationResult::None,
-    });
-    job::finish(&settings, &outcome).into()
+}
+
+fn outcome_of_panic() -> Outcome {
+    let message =
+        "the Job's process panicked and its result is unknown. Please report this bug with the pod's log";
+    job::outcome(Err(failure::operation_failed(message).into()), None)
 }

@@ -4,7 +4,7 @@
 //! An unreadable snapshot fails the operation, because omitting it would make it look deleted.
 
 use crate::backup::restore_needs_root;
-use crate::failure::{Failed, failure};
+use crate::failure::{Failed, failure, operation_failed};
 use crate::log::log;
 use crate::post::ResultsClient;
 use crate::resolve::{describe, records_owners};
@@ -24,9 +24,32 @@ const MEASURE_TIMEOUT: Duration = Duration::from_secs(500);
 /// How many snapshots of a source are listed with their details. The newest may be in the recycle bin.
 const WITH_DETAILS: usize = 5;
 
+/// The bytes of a listing that the policies' settings may take.
+const PROTECTION_BUDGET: usize = chunks::SCAN_LIMIT / 6;
+/// The bytes of a listing that the results of lookups may take.
+const OWNERS_BUDGET: usize = chunks::SCAN_LIMIT / 16;
+
+/// The sizes that a scan measures.
+#[derive(Clone, Copy)]
+pub(crate) struct Measurements {
+    /// The stored bytes of each snapshot, counting shared data once in each of these groups.
+    pub(crate) snapshots: Option<MeasureBy>,
+    /// The stored bytes of the whole repository.
+    pub(crate) repository: bool,
+}
+
+/// A snapshot whose details may be listed. The order of the fields is the order of preference.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Candidate<'a> {
+    /// The number of newer snapshots of the same source.
+    rank: usize,
+    size: usize,
+    id: &'a str,
+}
+
 /// The IDs of the snapshots that are listed with their policy's settings. The newest of 1,024 sources fit at any size.
 fn with_protection(snapshots: &[SnapshotInfo]) -> HashSet<String> {
-    newest_within(snapshots, chunks::SCAN_LIMIT / 6, |snapshot| {
+    newest_within(snapshots, PROTECTION_BUDGET, |snapshot| {
         let size = snapshot.tags.get(PROTECTION_TAG).map(String::len);
         size.filter(|size| *size <= PROTECTION_LIMIT)
     })
@@ -34,7 +57,7 @@ fn with_protection(snapshots: &[SnapshotInfo]) -> HashSet<String> {
 
 /// The IDs of the snapshots that are listed with what a lookup would find, so that their restores need only one Job.
 fn with_owners(snapshots: &[SnapshotInfo]) -> HashSet<String> {
-    newest_within(snapshots, chunks::SCAN_LIMIT / 16, |snapshot| {
+    newest_within(snapshots, OWNERS_BUDGET, |snapshot| {
         records_owners(snapshot).then(|| serde_json::json!(describe(snapshot)).to_string().len())
     })
 }
@@ -49,16 +72,28 @@ fn newest_within(
     let mut candidates = Vec::new();
     for group in groups(snapshots, MeasureBy::Source) {
         for (rank, snapshot) in group.into_iter().take(WITH_DETAILS).enumerate() {
-            candidates.extend(size(snapshot).map(|size| (rank, size, &snapshot.id)));
+            if let Some(size) = size(snapshot) {
+                candidates.push(Candidate {
+                    rank,
+                    size,
+                    id: &snapshot.id,
+                });
+            }
         }
     }
     candidates.sort_unstable();
+
+    let mut ids = HashSet::new();
     let mut total = 0;
-    let fitting = candidates.into_iter().take_while(|(rank, size, _)| {
-        total += size;
-        total <= if *rank == 0 { limit } else { limit / 2 }
-    });
-    fitting.map(|(_, _, id)| id.clone()).collect()
+    for candidate in candidates {
+        total += candidate.size;
+        let allowed = if candidate.rank == 0 { limit } else { limit / 2 };
+        if total > allowed {
+            break;
+        }
+        ids.insert(candidate.id.to_owned());
+    }
+    ids
 }
 
 /// The snapshots of each group, newest first. The groups are in random order, so that measurements that run out of
@@ -66,6 +101,7 @@ fn newest_within(
 fn groups(snapshots: &[SnapshotInfo], by: MeasureBy) -> Vec<Vec<&SnapshotInfo>> {
     let mut newest_first: Vec<_> = snapshots.iter().collect();
     newest_first.sort_by_key(|snapshot| std::cmp::Reverse(snapshot.start));
+
     let mut groups: HashMap<_, Vec<_>> = HashMap::new();
     for snapshot in newest_first {
         let source = (by == MeasureBy::Source).then_some(&snapshot.source);
@@ -77,18 +113,18 @@ fn groups(snapshots: &[SnapshotInfo], by: MeasureBy) -> Vec<Vec<&SnapshotInfo>> 
     groups.into_values().collect()
 }
 
+/// Lists the repository, posts the listing, and returns the counts and the digest with which the operator checks it.
 pub(crate) fn run(
     repository: &dyn Repository,
-    measure: Option<MeasureBy>,
-    size: bool,
+    measurements: Measurements,
     endpoint: Option<&ResultsEndpoint>,
     settings: &Settings,
 ) -> Result<OperationResult, Failed> {
-    let operation_failed = |message: String| failure(FailureClass::OperationFailed, message);
     let endpoint = endpoint.ok_or_else(|| {
         let message = "the job spec requests a listing but has no `results` endpoint";
         failure(FailureClass::InvalidWork, message)
     })?;
+
     let listing = repository.list()?;
     if let Some(id) = listing.unreadable.first() {
         let count = listing.unreadable.len();
@@ -98,7 +134,10 @@ pub(crate) fn run(
         ))
         .into());
     }
-    let stored = measure.map(|by| repository.measure(&groups(&listing.snapshots, by), MEASURE_TIMEOUT));
+
+    let stored = measurements
+        .snapshots
+        .map(|by| repository.measure(&groups(&listing.snapshots, by), MEASURE_TIMEOUT));
     if let Some(stored) = &stored {
         log(&format!(
             "measured the stored bytes of {} of {} backups",
@@ -106,19 +145,14 @@ pub(crate) fn run(
             listing.snapshots.len()
         ));
     }
-    let with_protection = with_protection(&listing.snapshots);
-    let with_owners = with_owners(&listing.snapshots);
-    let row = |mut snapshot: SnapshotInfo| {
-        if !with_protection.contains(&snapshot.id) {
-            snapshot.tags.remove(PROTECTION_TAG);
+
+    let mut rows = rows(listing.snapshots);
+    if let Some(stored) = &stored {
+        for row in &mut rows {
+            row.stored_bytes = stored.get(&row.snapshot_id).copied();
         }
-        row(
-            stored.as_ref().and_then(|all| all.get(&snapshot.id).copied()),
-            with_owners.contains(&snapshot.id),
-            snapshot,
-        )
-    };
-    let rows: Vec<ListedSnapshot> = listing.snapshots.into_iter().map(row).collect();
+    }
+
     let bodies = chunks::split(&rows, chunks::CHUNK_LIMIT)
         .map_err(|e| operation_failed(format!("cannot encode the backup list: {e}")))?;
     log(&format!(
@@ -127,18 +161,20 @@ pub(crate) fn run(
         bodies.len(),
         endpoint.address
     ));
-    let client = ResultsClient::new(endpoint, settings).map_err(operation_failed)?;
+
+    let client = ResultsClient::new(endpoint, settings)?;
     let mut sent = 0;
     for body in &bodies {
-        client.post(sent, body).map_err(operation_failed)?;
+        client.post_chunk(sent, body)?;
         sent += 1;
     }
+
     Ok(OperationResult::Listed {
         snapshots: rows.len() as u64,
         chunks: sent,
         digest: chunks::digest(bodies.iter().map(Vec::as_slice)),
         // The listing is valid even if the size is unreadable.
-        stored_bytes: if size {
+        stored_bytes: if measurements.repository {
             repository.stored_bytes().ok()
         } else {
             None
@@ -146,20 +182,34 @@ pub(crate) fn run(
     })
 }
 
-fn row(stored_bytes: Option<u64>, with_owners: bool, mut snapshot: SnapshotInfo) -> ListedSnapshot {
-    let tag = BackupMetadata::from_tags(&snapshot.tags);
-    let metadata = ListedMetadata {
-        restore_needs_root: tag.clone().is_some_and(restore_needs_root),
-        resolved: with_owners.then(|| Box::new(describe(&snapshot))),
-        protection: snapshot.tags.remove(PROTECTION_TAG),
-        ..tag.map(Into::into).unwrap_or_default()
-    };
+fn rows(snapshots: Vec<SnapshotInfo>) -> Vec<ListedSnapshot> {
+    let with_protection = with_protection(&snapshots);
+    let with_owners = with_owners(&snapshots);
+
+    let mut rows = Vec::with_capacity(snapshots.len());
+    for mut snapshot in snapshots {
+        let tag = BackupMetadata::from_tags(&snapshot.tags);
+        let mut metadata = tag.clone().map(ListedMetadata::from).unwrap_or_default();
+        metadata.restore_needs_root = tag.is_some_and(restore_needs_root);
+
+        if with_owners.contains(&snapshot.id) {
+            metadata.resolved = Some(Box::new(describe(&snapshot)));
+        }
+        if with_protection.contains(&snapshot.id) {
+            metadata.protection = snapshot.tags.remove(PROTECTION_TAG);
+        }
+        rows.push(row(snapshot, metadata));
+    }
+    rows
+}
+
+fn row(snapshot: SnapshotInfo, metadata: ListedMetadata) -> ListedSnapshot {
     ListedSnapshot {
         snapshot_id: snapshot.id,
         source: snapshot.source,
         start_time: snapshot.start,
         size_bytes: snapshot.sizes.map(|s| s.size_bytes),
-        stored_bytes,
+        stored_bytes: None,
         cluster: snapshot.cluster,
         snapshot_uid: snapshot.snapshot_uid,
         pinned: snapshot.pinned,

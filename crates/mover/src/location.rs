@@ -15,14 +15,18 @@ pub(crate) fn resolve(
     credentials: &Path,
 ) -> Result<Location, EngineError> {
     let at = Location::load(backend, credentials)?;
-    let is_empty = |directory| match std::fs::read_dir(directory) {
-        Ok(mut entries) => entries.next().is_none(),
-        Err(cause) => cause.kind() == ErrorKind::NotFound,
-    };
+
     let use_root = engine == EngineKind::Kopia
-        && at.directory().is_some_and(is_empty)
+        && at.directory().is_some_and(is_empty_or_absent)
         && volume.join(kopia::FORMAT).exists();
     Ok(if use_root { volume.into() } else { at })
+}
+
+fn is_empty_or_absent(directory: &Path) -> bool {
+    match std::fs::read_dir(directory) {
+        Ok(mut entries) => entries.next().is_none(),
+        Err(cause) => cause.kind() == ErrorKind::NotFound,
+    }
 }
 
 #[cfg(test)]

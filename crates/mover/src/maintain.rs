@@ -11,8 +11,8 @@ use holdfast_engine::{Effort, Maintainer, Repository};
 use holdfast_protocol::outcome::OperationResult;
 use holdfast_protocol::work::{Abandoned, Ownership};
 
-/// `clusters` are the IDs under which this cluster took snapshots.
-pub fn run(
+/// Runs maintenance unless another client owns it. `clusters` are the IDs under which this cluster took snapshots.
+pub(crate) fn run(
     repository: &mut dyn Repository,
     clusters: &[&str],
     effort: Effort,
@@ -27,6 +27,7 @@ pub fn run(
         let count = kopia.delete_incomplete(clusters, abandoned)?;
         log(&format!("deleted {count} partial results of interrupted backups"));
     }
+
     let recorded = repository.maintainer()?;
     let is_successor = recorded
         .as_ref()
@@ -36,6 +37,7 @@ pub fn run(
     } else {
         Takeover::Never
     };
+
     match lease(found(recorded.as_ref()), &ownership.owner, takeover) {
         Lease::Owned => {}
         Lease::Claim => {
@@ -54,12 +56,14 @@ pub fn run(
             });
         }
     }
+
     let reclaimed = repository.reclaim(effort, Some(&ownership.owner))?;
     log(&format!(
         "freed {}, marked {}",
         units::bytes(reclaimed.freed_bytes),
         units::bytes(reclaimed.marked_bytes)
     ));
+
     Ok(OperationResult::Maintained {
         freed_bytes: reclaimed.freed_bytes,
         marked_bytes: reclaimed.marked_bytes,

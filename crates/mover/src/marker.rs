@@ -6,12 +6,11 @@
 //! The application can write markers, so their contents are untrusted.
 
 use crate::access;
-use crate::failure::{Failed, failure};
+use crate::failure::{Failed, operation_failed};
 use crate::log::log;
-use crate::method::Method;
+use crate::method::{Method, Strategy};
 use holdfast_engine::files::{FileInfo, FileKind};
-use holdfast_engine::{EngineError, ErrorClass, MARKER_PREFIX, Repository, SnapshotInfo};
-use holdfast_protocol::outcome::FailureClass;
+use holdfast_engine::{Attempt, EngineError, ErrorClass, MARKER_PREFIX, Repository, SnapshotInfo};
 use holdfast_protocol::restore::{RestoreItem, WriteOptions};
 use rustix::fs::{Mode, OFlags};
 use serde::{Deserialize, Serialize};
@@ -21,7 +20,6 @@ use std::fs::{self, File};
 use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Component, Path, PathBuf};
-use std::time::SystemTime;
 
 /// How many levels below the root a marker can be. Every backup searches them.
 const MAX_DEPTH: usize = 3;
@@ -71,6 +69,7 @@ fn relative(path: &str) -> PathBuf {
         .collect()
 }
 
+/// The value of [`Marker::paths`] for these selected paths.
 fn scope<'a>(selected: impl Iterator<Item = &'a str>) -> Vec<PathBuf> {
     let paths: Vec<_> = selected.map(relative).collect();
     if paths.is_empty() {
@@ -82,8 +81,12 @@ fn scope<'a>(selected: impl Iterator<Item = &'a str>) -> Vec<PathBuf> {
 
 fn read_json(path: &Path) -> Option<Contents> {
     // Opening a named pipe would block.
-    path.symlink_metadata().ok().filter(fs::Metadata::is_file)?;
-    serde_json::from_reader(io::BufReader::new(File::open(path).ok()?.take(SIZE_LIMIT))).ok()
+    if !path.symlink_metadata().ok()?.is_file() {
+        return None;
+    }
+
+    let file = File::open(path).ok()?;
+    serde_json::from_reader(io::BufReader::new(file.take(SIZE_LIMIT))).ok()
 }
 
 /// Fails if a restore of the whole volume at `root` is unfinished, because its backup would look like a good one. An
@@ -92,35 +95,46 @@ pub(crate) fn check_source(root: &Path) -> Result<(), Failed> {
     if holdfast_engine::block::is_partly_restored(root) {
         let message = "a restore onto the source block volume is unfinished, so the volume is unusable. No backup \
             was saved. Restore again with spec.options.overwriteFiles";
-        return Err(failure(FailureClass::OperationFailed, message.to_owned()).into());
+        return Err(operation_failed(message.to_owned()).into());
     }
+
     let Some(marker) = Marker::read_all(root)
         .into_iter()
         .find(|marker| marker.paths.contains(&PathBuf::new()))
     else {
         return Ok(());
     };
+
     let message = format!(
         "a restore into the source volume is unfinished, so its files may be incomplete. No backup was saved. \
          Restore again with spec.options.enableFileDeletion. If you have checked the files, delete {:?} from the \
          volume instead",
         marker.relative_path()
     );
-    Err(failure(FailureClass::OperationFailed, message).into())
+    Err(operation_failed(message).into())
 }
 
-/// The directories that can hold a marker, relative to `root` and outermost first, each with the names of its markers.
+/// A directory that can hold markers.
+struct Location {
+    /// Relative to the volume's root.
+    directory: PathBuf,
+    /// The names of the markers that it holds.
+    markers: Vec<OsString>,
+}
+
+/// The directories of the volume at `root` that can hold a marker, outermost first.
 ///
 /// A restore and a backup can run as different users, so the search does not depend on permissions. It ends at each
 /// directory that has another owner than the root, which is where the application's files begin.
-fn locations(root: &Path) -> impl Iterator<Item = (PathBuf, Vec<OsString>)> {
-    let owner = |path: &Path| path.metadata().ok().map(|found| found.uid());
+fn locations(root: &Path) -> impl Iterator<Item = Location> {
     let root_owner = owner(root);
     let mut pending = VecDeque::from([PathBuf::new()]);
+
     std::iter::from_fn(move || {
         let directory = pending.pop_front()?;
         let path = root.join(&directory);
         let descends = directory.iter().count() < MAX_DEPTH && owner(&path) == root_owner;
+
         let mut markers = Vec::new();
         // The engine reports a directory that it needs and cannot read.
         for entry in fs::read_dir(path).into_iter().flatten().flatten() {
@@ -134,15 +148,23 @@ fn locations(root: &Path) -> impl Iterator<Item = (PathBuf, Vec<OsString>)> {
                 pending.push_back(directory.join(name));
             }
         }
-        Some((directory, markers))
+        Some(Location { directory, markers })
     })
+}
+
+fn owner(path: &Path) -> Option<u32> {
+    path.metadata().ok().map(|found| found.uid())
+}
+
+fn can_hold_marker(directory: &Path) -> bool {
+    access::can_restore_into(directory) && !access::is_denied(directory, access::LIST)
 }
 
 /// rustic creates a file at its full size and sets the time last. A file of another size is the application's.
 fn is_incomplete(found: &fs::Metadata, info: FileInfo) -> bool {
     let has_size = matches!(info.kind, FileKind::File(size) if found.len() == size || found.len() == 0);
     let has_time = info.modified.is_some_and(|at| {
-        (at.as_second(), i64::from(at.subsec_nanosecond())) == (found.mtime(), found.mtime_nsec())
+        at.as_second() == found.mtime() && i64::from(at.subsec_nanosecond()) == found.mtime_nsec()
     });
     found.is_file() && has_size && !has_time
 }
@@ -167,29 +189,25 @@ impl Marker {
     /// # Errors
     /// A rejection if there is none, because an interruption would then go unnoticed.
     pub(crate) fn placed(self, earlier: Option<&Self>) -> Result<Self, Failed> {
-        let is_usable = |directory: &PathBuf| {
-            let path = self.root.join(directory);
-            access::can_restore_into(&path) && !access::is_denied(&path, access::LIST)
-        };
         let directory = match earlier {
-            Some(earlier) => Some(earlier.directory.clone()),
+            Some(earlier) => earlier.directory.clone(),
             None => locations(&self.root)
-                .map(|(directory, _)| directory)
-                .find(is_usable),
+                .map(|location| location.directory)
+                .find(|directory| can_hold_marker(&self.root.join(directory)))
+                .ok_or_else(|| access::unwritable(&self.root, Path::new("")))?,
         };
-        let directory = directory.ok_or_else(|| access::unwritable(&self.root, Path::new("")))?;
         Ok(Self { directory, ..self })
     }
 
     /// The markers in the volume at `root`. An unreadable marker applies to the whole volume.
     pub(crate) fn read_all(root: &Path) -> Vec<Self> {
         let mut markers = Vec::new();
-        for (directory, names) in locations(root) {
-            for name in names {
-                let contents = read_json(&root.join(&directory).join(&name)).unwrap_or_default();
+        for location in locations(root) {
+            for name in location.markers {
+                let contents = read_json(&root.join(&location.directory).join(&name)).unwrap_or_default();
                 markers.push(Self {
                     root: root.to_owned(),
-                    directory: directory.clone(),
+                    directory: location.directory.clone(),
                     name,
                     snapshot_id: contents.snapshot_id,
                     paths: scope(contents.paths.iter().map(String::as_str)),
@@ -219,7 +237,7 @@ impl Marker {
     }
 
     pub(crate) fn exists(&self) -> bool {
-        locations(&self.root).any(|(_, names)| names.contains(&self.name))
+        locations(&self.root).any(|location| location.markers.contains(&self.name))
     }
 
     /// Whether the relative `path` is one of the restored paths, or is inside or above one.
@@ -258,15 +276,19 @@ impl Marker {
         }
     }
 
-    /// If `item` can continue the restore: its method, and the time at which it began to write contents. That is the
-    /// file's modification time, because later attempts leave the file alone. An edited Restore starts over.
-    pub(crate) fn resume_point(&self, item: &RestoreItem) -> Option<(Method, SystemTime)> {
+    /// How `item` continues this restore, if it can. An edited Restore starts over.
+    pub(crate) fn resume_point(&self, item: &RestoreItem) -> Option<Strategy> {
         let ResumeWith { method, options } = self.resume_with?;
         if options != item.options || self.paths != Self::of(item).paths {
             return None;
         }
-        let stored = self.path().symlink_metadata().ok()?;
-        Some((method, stored.modified().ok()?))
+
+        // Later attempts leave the file alone, so its modification time is when the restore began to write contents.
+        let since = self.path().symlink_metadata().ok()?.modified().ok()?;
+        Some(Strategy {
+            method,
+            attempt: Attempt::Resumed { since },
+        })
     }
 
     /// Whether another attempt would find the marker and know which files to write again.
@@ -275,35 +297,41 @@ impl Marker {
     }
 
     /// Records which of the snapshot's paths the target lacks, and deletes the incomplete files that the `earlier`
-    /// attempt left under such paths. If no application has used the volume meanwhile (`exclusive`), it deletes all files
-    /// there, because a lost node may have stored their times without their contents.
+    /// attempt left under such paths. With [`RestoreItem::exclusive`], it deletes all files there, because a lost node may
+    /// have stored their times without their contents.
     pub(crate) fn record_missing(
         &mut self,
         repository: &dyn Repository,
         snapshot: &SnapshotInfo,
         earlier: Option<&Self>,
-        exclusive: bool,
+        item: &RestoreItem,
     ) -> Result<(), Failed> {
         let mut missing = earlier
             .and_then(|marker| marker.missing.clone())
             .unwrap_or_default();
         let mut incomplete = Vec::new();
+
         repository.walk_files(snapshot, &mut |path, info| {
             if !self.overlaps(path) {
                 return false;
             }
+
             let is_listed = path
                 .ancestors()
                 .any(|path| missing.contains(&*path.to_string_lossy()));
             let Ok(found) = self.root.join(path).symlink_metadata() else {
-                missing.extend((!is_listed).then(|| path.to_string_lossy().into_owned()));
+                if !is_listed {
+                    missing.insert(path.to_string_lossy().into_owned());
+                }
                 return false;
             };
-            if is_listed && ((exclusive && found.is_file()) || is_incomplete(&found, info)) {
+
+            if is_listed && ((item.exclusive && found.is_file()) || is_incomplete(&found, info)) {
                 incomplete.push(self.root.join(path));
             }
             found.is_dir()
         })?;
+
         for path in incomplete {
             fs::remove_file(&path).map_err(|cause| {
                 let message = format!(
@@ -311,9 +339,10 @@ impl Marker {
                      with spec.options.overwriteFiles",
                     path.display()
                 );
-                failure(FailureClass::OperationFailed, message)
+                operation_failed(message)
             })?;
         }
+
         self.missing = Some(missing);
         Ok(())
     }
@@ -341,10 +370,12 @@ impl Marker {
             missing: self.missing.clone(),
             resume_with: self.resume_with,
         };
+
         let created = self.change(|path| {
             // The application may have put a symlink or a named pipe in its place.
             let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::TRUNC | OFlags::NOFOLLOW | OFlags::NONBLOCK;
             let mut file = File::from(rustix::fs::open(path, flags, Mode::from_raw_mode(0o644))?);
+
             let json = format!("{}\n", serde_json::to_string(&contents)?);
             // A full volume must still be rolled back. An empty file marks it too, but the next attempt starts over.
             if let Err(cause) = file.write_all(json.as_bytes()).and_then(|()| file.sync_all()) {
@@ -353,10 +384,12 @@ impl Marker {
                     path.display()
                 ));
             }
+
             // Some network file systems cannot sync a directory, and need not.
             let _ = File::open(self.parent()).and_then(|directory| directory.sync_all());
             Ok(())
         });
+
         created.map_err(|cause| {
             let context = "cannot create the file that marks the volume as partly restored";
             let advice = "Check that the volume is writable. If it is full, delete a file or expand the PVC";
@@ -368,6 +401,7 @@ impl Marker {
     pub(crate) fn remove(&self) {
         let directory = self.parent();
         let restored_time = directory.metadata().and_then(|found| found.modified());
+
         if let Err(cause) = self.change(|path| fs::remove_file(path))
             && cause.kind() != io::ErrorKind::NotFound
         {
@@ -376,6 +410,7 @@ impl Marker {
                 self.path().display()
             ));
         }
+
         // Only the directory's owner may set its time.
         let _ = restored_time.and_then(|time| File::open(directory)?.set_modified(time));
     }
@@ -383,16 +418,17 @@ impl Marker {
     /// Runs `action` on the marker's path, with a read-only directory made writable meanwhile.
     fn change(&self, action: impl FnOnce(&Path) -> io::Result<()>) -> io::Result<()> {
         let directory = self.parent();
-        let mode = directory.metadata().map(|found| found.permissions().mode());
-        let read_only = mode.ok().filter(|mode| mode & 0o200 == 0);
-        let set_mode = |mode| _ = fs::set_permissions(&directory, fs::Permissions::from_mode(mode));
-        if let Some(mode) = read_only {
-            set_mode(mode | 0o200);
-        }
+        let read_only_mode = match directory.metadata() {
+            Ok(found) if found.mode() & access::OWNER_WRITE == 0 => found.mode(),
+            Ok(_) | Err(_) => return action(&self.path()),
+        };
+
+        let _ = fs::set_permissions(
+            &directory,
+            fs::Permissions::from_mode(read_only_mode | access::OWNER_WRITE),
+        );
         let result = action(&self.path());
-        if let Some(mode) = read_only {
-            set_mode(mode);
-        }
+        let _ = fs::set_permissions(&directory, fs::Permissions::from_mode(read_only_mode));
         result
     }
 }

@@ -1,5 +1,6 @@
 //! The two ways to replace files. The checks of a restore choose one, and its marker records it for later attempts.
 
+use holdfast_engine::Attempt;
 use serde::{Deserialize, Serialize};
 
 /// How a restore treats the files that it replaces.
@@ -9,4 +10,11 @@ pub(crate) enum Method {
     Overwrite,
     /// All files are deleted before the first is written. This needs the least room, and allows sparse files.
     DeleteFirst,
+}
+
+/// How one attempt of a restore writes files.
+#[derive(Clone, Copy)]
+pub(crate) struct Strategy {
+    pub(crate) method: Method,
+    pub(crate) attempt: Attempt,
 }

@@ -101,7 +101,7 @@ fn check_access_of_root(directory: &Path, item: &RestoreItem) -> Result<(), Fail
         return Ok(());
     }
 
-    let user = rustix::process::geteuid().as_raw();
+    let user = credentials::current_user();
     let squashes_all_users =
         Probe::create(directory, &item.uid, 0o600).is_ok_and(|probe| !probe.belongs_to(user));
     if squashes_all_users || has_file_of_root(target) {
@@ -119,7 +119,7 @@ fn check_access_of_root(directory: &Path, item: &RestoreItem) -> Result<(), Fail
 /// Root cannot create such a file if it is squashed. A directory proves nothing, because administrators create those on
 /// the server.
 fn has_file_of_root(volume: &Path) -> bool {
-    access::entries(volume).any(|(_, found)| found.is_file() && found.uid() == 0)
+    access::entries(volume).any(|entry| entry.metadata.is_file() && entry.metadata.uid() == 0)
 }
 
 /// Like [`check`], as far as the existing files show the result without a write. A server that keeps the Job from
@@ -132,12 +132,13 @@ pub(crate) fn predict(item: &RestoreItem) -> Result<(), Failed> {
     }
 
     let writable_only_by_user = access::entries(target)
-        .find(|(_, found)| users.contains(&found.uid()) && found.mode() & 0o222 == 0o200);
-    if let Some((path, found)) = writable_only_by_user
-        && access::is_denied(&path, READ_WRITE)
-        && can_use(found.uid(), &path)
+        .filter(|entry| users.contains(&entry.metadata.uid()))
+        .find(|entry| entry.metadata.mode() & access::ANY_WRITE == access::OWNER_WRITE);
+    if let Some(entry) = writable_only_by_user
+        && access::is_denied(&entry.path, READ_WRITE)
+        && can_use(entry.metadata.uid(), &entry.path)
     {
-        return Err(locked_out(found.uid()));
+        return Err(locked_out(entry.metadata.uid()));
     }
     Ok(())
 }

@@ -4,15 +4,16 @@
 //! the rewritten snapshot and writes nothing. If a crash left both ids, the one in the requested state is
 //! reported and neither is deleted. The operator keeps conflicting delete Jobs away.
 
-use crate::failure::{Failed, failure};
+use crate::failure::{Failed, operation_failed};
 use crate::log::log;
 use crate::plan::{self, Action};
 use holdfast_engine::{Listing, PinChange, Repository, SnapshotInfo};
-use holdfast_protocol::outcome::{FailureClass, OperationResult};
+use holdfast_protocol::outcome::OperationResult;
 use holdfast_protocol::result_codes::ResultCode;
 use holdfast_protocol::work::{BatchMember, PinItem};
 use std::collections::BTreeSet;
 
+/// Brings the snapshot into the requested state, and returns its current ID.
 pub(crate) fn run(
     repository: &dyn Repository,
     clusters: &[&str],
@@ -26,6 +27,7 @@ pub(crate) fn run(
         ));
         return Ok(result(item, &found));
     }
+
     let change = if item.on {
         PinChange::Add
     } else {
@@ -40,6 +42,7 @@ pub(crate) fn run(
             if now.pinned { "pinned" } else { "not pinned" }
         )));
     }
+
     log(&format!("backup {} now has id {}", found.id, now.id));
     Ok(result(item, &now))
 }
@@ -68,6 +71,7 @@ fn find(listing: &Listing, clusters: &[&str], item: &PinItem) -> Result<Snapshot
         justified_by: None,
         seen_here: true,
     };
+
     let id = &item.snapshot_id;
     let recorded = match plan::action(&member, listing, clusters) {
         Action::Delete => listing.find(id),
@@ -95,13 +99,10 @@ fn find(listing: &Listing, clusters: &[&str], item: &PinItem) -> Result<Snapshot
             )));
         }
     };
-    let other = plan::rewritten_id(&member, listing, clusters, &BTreeSet::from([id.as_str()]));
-    let other = other.and_then(|other| listing.find(other));
-    let candidates = [recorded, other].into_iter().flatten();
-    let mut candidates: Vec<&SnapshotInfo> = candidates.collect();
-    // Prefer the copy that is already in the requested state.
-    candidates.sort_by_key(|found| !has_requested_state(found, item));
-    candidates.first().map(|found| (*found).clone()).ok_or_else(|| {
+
+    let new_id = plan::rewritten_id(&member, listing, clusters, &BTreeSet::from([id.as_str()]));
+    let rewritten = new_id.and_then(|new_id| listing.find(new_id));
+    preferred_copy(recorded.into_iter().chain(rewritten), item).ok_or_else(|| {
         failed(format!(
             "backup {id} is not in the repository; check whether another client deleted it"
         ))
@@ -111,22 +112,32 @@ fn find(listing: &Listing, clusters: &[&str], item: &PinItem) -> Result<Snapshot
 /// Finds the rewritten snapshot by comparing with `before`, which also works for adopted snapshots with
 /// another object's tag.
 fn read_back(listing: &Listing, before: &SnapshotInfo, item: &PinItem) -> Result<SnapshotInfo, Failed> {
-    let all = listing.snapshots.iter();
-    let is_same = |info: &&SnapshotInfo| info.id == before.id || plan::is_rewritten_copy(before, info);
-    all.filter(is_same)
-        .min_by_key(|info| !has_requested_state(info, item))
+    let copies = listing
+        .snapshots
+        .iter()
+        .filter(|info| info.id == before.id || plan::is_rewritten_copy(before, info));
+
+    preferred_copy(copies, item).ok_or_else(|| {
+        failed(format!(
+            "backup {} disappeared from the repository after its pin was changed; check whether \
+             another client deleted it",
+            before.id
+        ))
+    })
+}
+
+/// The first copy of a snapshot that has the requested state, or else the first one.
+fn preferred_copy<'a>(
+    copies: impl Iterator<Item = &'a SnapshotInfo>,
+    item: &PinItem,
+) -> Option<SnapshotInfo> {
+    copies
+        .min_by_key(|copy| !has_requested_state(copy, item))
         .cloned()
-        .ok_or_else(|| {
-            failed(format!(
-                "backup {} disappeared from the repository after its pin was changed; check whether \
-                 another client deleted it",
-                before.id
-            ))
-        })
 }
 
 fn failed(message: String) -> Failed {
-    failure(FailureClass::OperationFailed, message).into()
+    operation_failed(message).into()
 }
 
 #[cfg(test)]

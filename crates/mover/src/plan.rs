@@ -49,62 +49,84 @@ pub(crate) fn plan(
     let groups: Vec<Group<'_>> = kept.iter().map(|ids| Group::new(ids, listing)).collect();
     let member_ids = members.iter().map(|m| m.snapshot_id.as_str());
     let recorded: BTreeSet<&str> = member_ids.chain(others.iter().map(String::as_str)).collect();
+
     let mut rewritten = BTreeMap::new();
     let mut actions = Vec::new();
     for (number, member) in members.iter().enumerate() {
-        let decided = action(member, listing, clusters);
-        let other = match decided {
+        let mut decided = action(member, listing, clusters);
+        let new_id = match decided {
             Action::Delete | Action::AlreadyGone => rewritten_id(member, listing, clusters, &recorded),
             Action::Keep(_) => None,
         };
-        let decided = if other.is_some() { Action::Delete } else { decided };
-        let decided = match decided {
-            Action::Delete if is_pinned_prune(member, listing, other) => Action::Keep(ResultCode::Pinned),
-            Action::Delete => justified(member, &groups),
-            Action::AlreadyGone | Action::Keep(_) => decided,
-        };
+
+        if decided == Action::Delete || new_id.is_some() {
+            decided = if is_pinned_prune(member, listing, new_id) {
+                Action::Keep(ResultCode::Pinned)
+            } else {
+                justified(member, &groups)
+            };
+        }
+
         if decided == Action::Delete
-            && let Some(id) = other
+            && let Some(id) = new_id
         {
             rewritten.insert(number, id.to_owned());
         }
         actions.push(decided);
     }
-    let mut reported = BTreeSet::new();
-    let missing = members
-        .iter()
-        .zip(&actions)
-        .filter(|(_, action)| **action == Action::Keep(ResultCode::KeptSnapshotMissing))
-        .filter_map(|(member, _)| group(member, &groups))
-        .flat_map(|group| &group.missing)
-        .filter(|id| reported.insert(**id))
-        .map(|id| (*id).to_owned())
-        .collect();
-    let mut seen = BTreeSet::new();
-    let mut to_delete = Vec::new();
-    for (number, member) in members
-        .iter()
-        .enumerate()
-        .filter(|(n, _)| actions[*n] == Action::Delete)
-    {
-        let recorded = Some(&member.snapshot_id).filter(|id| listing.contains(id));
-        for id in recorded.into_iter().chain(rewritten.get(&number)) {
-            if seen.insert(id.clone()) {
-                to_delete.push(id.clone());
-            }
-        }
-    }
+
     BatchPlan {
+        ids: ids_to_delete(members, &actions, &rewritten, listing),
+        missing: missing_kept_ids(members, &actions, &groups),
         actions,
-        ids: to_delete,
         rewritten,
-        missing,
     }
 }
 
+/// The value of [`BatchPlan::ids`].
+fn ids_to_delete(
+    members: &[BatchMember],
+    actions: &[Action],
+    rewritten: &BTreeMap<usize, String>,
+    listing: &Listing,
+) -> Vec<String> {
+    let mut ids = Vec::new();
+    for (number, member) in members.iter().enumerate() {
+        if actions[number] != Action::Delete {
+            continue;
+        }
+
+        if listing.contains(&member.snapshot_id) {
+            ids.push(member.snapshot_id.as_str());
+        }
+        ids.extend(rewritten.get(&number).map(String::as_str));
+    }
+    distinct(ids)
+}
+
+/// The value of [`BatchPlan::missing`].
+fn missing_kept_ids(members: &[BatchMember], actions: &[Action], groups: &[Group<'_>]) -> Vec<String> {
+    let ids = members
+        .iter()
+        .zip(actions)
+        .filter(|(_, action)| **action == Action::Keep(ResultCode::KeptSnapshotMissing))
+        .filter_map(|(member, _)| group(member, groups))
+        .flat_map(|group| group.missing.iter().copied());
+    distinct(ids)
+}
+
+/// Removes repeated IDs, and keeps the order.
+fn distinct<'a>(ids: impl IntoIterator<Item = &'a str>) -> Vec<String> {
+    let mut seen = BTreeSet::new();
+    ids.into_iter()
+        .filter(|id| seen.insert(*id))
+        .map(str::to_owned)
+        .collect()
+}
+
 /// Whether this is a prune of a snapshot that is pinned under either id. Pins do not block a user's deletion.
-fn is_pinned_prune(member: &BatchMember, listing: &Listing, other: Option<&str>) -> bool {
-    let known_ids = [Some(member.snapshot_id.as_str()), other];
+fn is_pinned_prune(member: &BatchMember, listing: &Listing, new_id: Option<&str>) -> bool {
+    let known_ids = [Some(member.snapshot_id.as_str()), new_id];
     member.justified_by.is_some()
         && known_ids
             .into_iter()
@@ -117,7 +139,7 @@ fn is_pinned_prune(member: &BatchMember, listing: &Listing, other: Option<&str>)
 /// time that belongs to no other object.
 ///
 /// If the recorded id still exists, the contents must be identical too, because a repaired copy is a
-/// different snapshot. A start time in whole seconds cannot distinguish runs, so the UID tag must then match.
+/// different snapshot.
 pub(crate) fn rewritten_id<'a>(
     member: &BatchMember,
     listing: &'a Listing,
@@ -125,32 +147,38 @@ pub(crate) fn rewritten_id<'a>(
     recorded: &BTreeSet<&str>,
 ) -> Option<&'a str> {
     let listed = listing.find(&member.snapshot_id);
-    let start = listed.map(|s| s.start).or(member.start_time)?;
-    let coarse = start.subsec_nanosecond() == 0;
-    let source = &member.source;
-    let same = |s: &&SnapshotInfo| {
-        let same_source = s.source == *source;
-        let same_run = if coarse {
-            s.start.as_second() == start.as_second() && s.snapshot_uid.as_deref() == Some(&member.uid)
-        } else {
-            s.start == start
-                && (listed.is_some() || s.snapshot_uid.as_deref().is_none_or(|uid| uid == member.uid))
-        };
-        let same_files = listed.is_none_or(|listed| is_rewritten_copy(listed, s));
-        let same_cluster = s
-            .cluster
-            .as_deref()
-            .is_none_or(|tagged| clusters.contains(&tagged));
-        same_source && same_run && same_cluster && same_files
-    };
-    let mut candidates = listing
-        .snapshots
-        .iter()
-        .filter(|s| s.id != member.snapshot_id)
-        .filter(same);
+    let mut candidates = listing.snapshots.iter().filter(|candidate| {
+        candidate.id != member.snapshot_id
+            && candidate.source == member.source
+            && is_same_run(candidate, member, listed)
+            && !is_of_other_cluster(candidate, clusters)
+            && listed.is_none_or(|listed| is_rewritten_copy(listed, candidate))
+    });
+
     let only = candidates.next()?;
-    let unique = candidates.next().is_none();
-    (unique && !recorded.contains(only.id.as_str())).then_some(only.id.as_str())
+    let is_unique = candidates.next().is_none();
+    (is_unique && !recorded.contains(only.id.as_str())).then_some(only.id.as_str())
+}
+
+/// Whether `candidate` is from the same backup run as `member`, whose snapshot may still be `listed` under its recorded ID.
+fn is_same_run(candidate: &SnapshotInfo, member: &BatchMember, listed: Option<&SnapshotInfo>) -> bool {
+    let Some(start) = listed.map(|listed| listed.start).or(member.start_time) else {
+        return false;
+    };
+    let tagged_uid = candidate.snapshot_uid.as_deref();
+
+    // A start time in whole seconds cannot distinguish runs, so the UID tag must then match.
+    if start.subsec_nanosecond() == 0 {
+        return candidate.start.as_second() == start.as_second() && tagged_uid == Some(member.uid.as_str());
+    }
+    candidate.start == start && (listed.is_some() || tagged_uid.is_none_or(|uid| uid == member.uid))
+}
+
+fn is_of_other_cluster(snapshot: &SnapshotInfo, clusters: &[&str]) -> bool {
+    snapshot
+        .cluster
+        .as_deref()
+        .is_some_and(|tagged| !clusters.contains(&tagged))
 }
 
 /// Whether two ids denote the same snapshot: same source, start time, tags and known root.
@@ -178,6 +206,7 @@ impl<'a> Group<'a> {
             missing: Vec::new(),
             unreadable: false,
         };
+
         for id in ids.iter().map(String::as_str) {
             // Snapshots are sorted by id, so a binary search finds the match for a short id.
             let index = listing.snapshots.partition_point(|s| s.id.as_str() < id);
@@ -185,6 +214,7 @@ impl<'a> Group<'a> {
             if found && !id.is_empty() {
                 continue;
             }
+
             if !id.is_empty() && listing.unreadable.iter().any(|u| u.starts_with(id)) {
                 group.unreadable = true;
             } else {
@@ -204,6 +234,7 @@ fn justified(member: &BatchMember, groups: &[Group<'_>]) -> Action {
     if member.justified_by.is_none() {
         return Action::Delete;
     }
+
     match group(member, groups) {
         None => Action::Keep(ResultCode::KeptSnapshotMissing),
         Some(group) if group.empty || !group.missing.is_empty() => {
@@ -215,6 +246,7 @@ fn justified(member: &BatchMember, groups: &[Group<'_>]) -> Action {
     }
 }
 
+/// The action for the member's recorded ID, before pins, rewritten IDs and kept snapshots are considered.
 pub(crate) fn action(member: &BatchMember, listing: &Listing, clusters: &[&str]) -> Action {
     let Some(found) = listing.find(&member.snapshot_id) else {
         // An unreadable snapshot cannot be identified, so it is kept.
@@ -225,13 +257,11 @@ pub(crate) fn action(member: &BatchMember, listing: &Listing, clusters: &[&str])
             Action::AlreadyGone
         };
     };
-    if found
-        .cluster
-        .as_deref()
-        .is_some_and(|tagged| !clusters.contains(&tagged))
-    {
+
+    if is_of_other_cluster(found, clusters) {
         return Action::Keep(ResultCode::OtherCluster);
     }
+
     if matches_recorded(member, found) {
         Action::Delete
     } else {
@@ -253,11 +283,13 @@ pub(crate) fn result_codes(
     failed: &BTreeSet<String>,
     readback: &Listing,
 ) -> Vec<ResultCode> {
-    let result_code = |number: usize, member: &BatchMember, action: Action| {
+    let mut codes = Vec::new();
+    for (number, member) in members.iter().enumerate() {
         let rewritten = plan.rewritten.get(&number);
         let mut known_ids = [&member.snapshot_id].into_iter().chain(rewritten);
         let listed = known_ids.clone().any(|id| readback.contains(id));
-        match action {
+
+        codes.push(match plan.actions[number] {
             Action::Keep(code) => code,
             Action::AlreadyGone if listed => ResultCode::StillListed,
             Action::AlreadyGone if member.seen_here => ResultCode::Absent,
@@ -265,14 +297,9 @@ pub(crate) fn result_codes(
             Action::Delete if !listed => ResultCode::Deleted,
             Action::Delete if known_ids.any(|id| failed.contains(id)) => ResultCode::Failed,
             Action::Delete => ResultCode::StillListed,
-        }
-    };
-    members
-        .iter()
-        .zip(&plan.actions)
-        .enumerate()
-        .map(|(number, (member, action))| result_code(number, member, *action))
-        .collect()
+        });
+    }
+    codes
 }
 
 #[cfg(test)]

@@ -3,9 +3,11 @@
 //! It trusts only the CA and connects only to the address in the job spec, ignoring DNS, proxies and
 //! redirects. The token is re-read for every request, because the kubelet rotates it.
 
+use crate::failure::operation_failed;
 use crate::log::log;
 use crate::settings::Settings;
 use holdfast_protocol::chunks;
+use holdfast_protocol::outcome::Failure;
 use holdfast_protocol::progress::{Progress, progress_path};
 use holdfast_protocol::work::ResultsEndpoint;
 use std::net::SocketAddr;
@@ -19,9 +21,14 @@ use ureq::unversioned::resolver::{ResolvedSocketAddrs, Resolver};
 use ureq::unversioned::transport::{DefaultConnector, NextTimeout};
 use ureq::{Agent, Error};
 
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+const FIRST_BACKOFF: Duration = Duration::from_millis(250);
 const MAX_BACKOFF: Duration = Duration::from_secs(10);
+/// The number of characters of a response that an error quotes.
+const QUOTED_LENGTH: usize = 200;
 
-/// Sends the chunks of one scan.
+/// Sends the listing or the progress of one Job.
 pub(crate) struct ResultsClient {
     agent: Agent,
     authority: String,
@@ -53,25 +60,17 @@ enum PostError {
 }
 
 impl ResultsClient {
-    /// Reads the endpoint; errors say which field is wrong.
-    pub(crate) fn new(endpoint: &ResultsEndpoint, settings: &Settings) -> Result<Self, String> {
+    /// Builds a client without connecting. Fails if the endpoint has no valid CA certificate.
+    pub(crate) fn new(endpoint: &ResultsEndpoint, settings: &Settings) -> Result<Self, Failure> {
         let address = endpoint.address;
-        let certificates: Vec<Certificate<'static>> = parse_pem(endpoint.ca.as_bytes())
-            .filter_map(|item| match item {
-                Ok(PemItem::Certificate(certificate)) => Some(Ok(certificate)),
-                Ok(_) => None,
-                Err(e) => Some(Err(format!("`results.ca` cannot be read: {e}"))),
-            })
-            .collect::<Result<_, _>>()?;
-        if certificates.is_empty() {
-            return Err("`results.ca` holds no certificate".to_owned());
-        }
+        let certificates = parse_certificates(&endpoint.ca)?;
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let tls = TlsConfig::builder()
             .provider(TlsProvider::Rustls)
             .root_certs(RootCerts::new_with_certs(&certificates))
             .unversioned_rustls_crypto_provider(provider)
             .build();
+
         let config = Agent::config_builder()
             .tls_config(tls)
             .https_only(true)
@@ -79,40 +78,45 @@ impl ResultsClient {
             .max_redirects(0)
             .max_redirects_will_error(false)
             .http_status_as_error(false)
-            .timeout_connect(Some(Duration::from_secs(5)))
-            .timeout_global(Some(Duration::from_secs(30)))
+            .timeout_connect(Some(CONNECT_TIMEOUT))
+            .timeout_global(Some(REQUEST_TIMEOUT))
             .build();
+
         Ok(Self {
             agent: Agent::with_parts(config, DefaultConnector::default(), FixedResolver(address)),
             authority: format!("{}:{}", endpoint.server_name, address.port()),
             scan: endpoint.scan.clone(),
             token: settings.token.clone(),
-            timeout: settings.timeout,
+            timeout: settings.post_timeout,
         })
     }
 
     /// Posts a chunk, retrying transient errors with backoff until the timeout.
-    pub(crate) fn post(&self, number: u32, body: &[u8]) -> Result<(), String> {
+    pub(crate) fn post_chunk(&self, number: u32, body: &[u8]) -> Result<(), Failure> {
+        let path = chunks::path(&self.scan, number);
         let started = Instant::now();
-        let mut backoff = Duration::from_millis(250);
+        let mut backoff = FIRST_BACKOFF;
+
         loop {
-            let why = match self.try_post(number, body) {
+            let why = match self.send(&path, body) {
                 Ok(()) => return Ok(()),
                 Err(PostError::Permanent(why)) => {
-                    return Err(format!(
+                    return Err(operation_failed(format!(
                         "the operator rejected chunk {number} of the backup list: {why}"
-                    ));
+                    )));
                 }
                 Err(PostError::Transient(why)) => why,
             };
+
             if started.elapsed() + backoff > self.timeout {
                 let seconds = self.timeout.as_secs();
-                return Err(format!(
+                return Err(operation_failed(format!(
                     "cannot send the backup list to the operator within {seconds} s: {why}. Check that the \
                      operator is running, and that the NetworkPolicies of both namespaces allow the Job's pod to \
                      connect to the operator's pods on TCP port 8443"
-                ));
+                )));
             }
+
             log(&format!("posting chunk {number} failed ({why}); retrying"));
             sleep(backoff);
             backoff = (backoff * 2).min(MAX_BACKOFF);
@@ -120,21 +124,18 @@ impl ResultsClient {
     }
 
     /// Posts progress without retrying; the next update supersedes it.
-    pub(crate) fn post_progress(&self, progress: &Progress) -> Result<(), String> {
-        let body = serde_json::to_vec(progress).map_err(|e| e.to_string())?;
+    pub(crate) fn post_progress(&self, progress: &Progress) -> Result<(), Failure> {
+        let body = serde_json::to_vec(progress).map_err(|error| operation_failed(error.to_string()))?;
         self.send(&progress_path(&self.scan), &body)
             .map_err(|error| match error {
-                PostError::Permanent(why) | PostError::Transient(why) => why,
+                PostError::Permanent(why) | PostError::Transient(why) => operation_failed(why),
             })
-    }
-
-    fn try_post(&self, number: u32, body: &[u8]) -> Result<(), PostError> {
-        self.send(&chunks::path(&self.scan, number), body)
     }
 
     fn send(&self, path: &str, body: &[u8]) -> Result<(), PostError> {
         let token = std::fs::read_to_string(&self.token)
             .map_err(|cause| PostError::Transient(format!("the token cannot be read: {cause}")))?;
+
         let url = format!("https://{}{path}", self.authority);
         let response = self
             .agent
@@ -143,10 +144,12 @@ impl ResultsClient {
             .header("content-type", "application/json")
             .send(body)
             .map_err(|e| PostError::Transient(e.to_string()))?;
+
         let status = response.status().as_u16();
-        let mut text = response.into_body().read_to_string().unwrap_or_default();
-        text.truncate(text.char_indices().nth(200).map_or(text.len(), |(end, _)| end));
-        let why = format!("status {status} {}", text.trim());
+        let text = response.into_body().read_to_string().unwrap_or_default();
+        let quoted: String = text.chars().take(QUOTED_LENGTH).collect();
+        let why = format!("status {status} {}", quoted.trim());
+
         match status {
             200..=299 => Ok(()),
             // Resending the same body cannot succeed.
@@ -154,4 +157,20 @@ impl ResultsClient {
             _ => Err(PostError::Transient(why)),
         }
     }
+}
+
+fn parse_certificates(pem: &str) -> Result<Vec<Certificate<'static>>, Failure> {
+    let mut certificates = Vec::new();
+    for item in parse_pem(pem.as_bytes()) {
+        match item {
+            Ok(PemItem::Certificate(certificate)) => certificates.push(certificate),
+            Ok(_) => {}
+            Err(error) => return Err(operation_failed(format!("`results.ca` cannot be read: {error}"))),
+        }
+    }
+
+    if certificates.is_empty() {
+        return Err(operation_failed("`results.ca` holds no certificate"));
+    }
+    Ok(certificates)
 }

@@ -6,14 +6,14 @@
 
 use crate::access::{self, LIST, READ_WRITE};
 use crate::credentials::{self, Switch, as_user};
-use crate::failure::failure;
+use crate::failure::operation_failed;
 use crate::job::read_spec;
 use crate::location;
 use crate::log::log;
 use crate::ownership::{self, Probe};
 use crate::settings::Settings;
 use holdfast_protocol::REPOSITORY_DIR;
-use holdfast_protocol::outcome::{Failure, FailureClass};
+use holdfast_protocol::outcome::Failure;
 use holdfast_protocol::restore::RestoreItem;
 use holdfast_protocol::work::{BackupItem, MoverJobSpec, Operation};
 use rustix::fs::Access;
@@ -57,7 +57,7 @@ pub(crate) fn switch_user(settings: &Settings) -> Result<(), Failure> {
             "cannot switch to user {user}, the owner of the repository's files: {cause}. The Job's \
              container must start as root with the SETUID capability"
         );
-        failure(FailureClass::OperationFailed, message)
+        operation_failed(message)
     })?;
     log(&format!("switched from root to user {user}"));
     Ok(())
@@ -140,14 +140,14 @@ fn target_needs_root(item: &RestoreItem, user: u32) -> bool {
 fn root_has_more_access(volume: &Path, user: u32, needed: Access) -> bool {
     let denied = as_user(user, || {
         // The listing of a directory has the owners and modes, but each check is another request to the server.
-        let mut restricted =
-            access::entries(volume).filter(|(_, found)| found.is_dir() || !mode_allows(found, user, needed));
-        restricted.find(|(path, _)| access::is_denied(path, needed))
+        access::entries(volume)
+            .filter(|entry| entry.metadata.is_dir() || !mode_allows(&entry.metadata, user, needed))
+            .find(|entry| access::is_denied(&entry.path, needed))
     });
 
     denied
         .flatten()
-        .is_some_and(|(path, _)| !access::is_denied(&path, needed))
+        .is_some_and(|entry| !access::is_denied(&entry.path, needed))
 }
 
 /// Whether the mode of `file` gives `user` the `needed` access, without counting on a group.

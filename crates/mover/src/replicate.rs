@@ -4,14 +4,15 @@
 //! Backups, deletions and maintenance may run at the same time. The objects to delete are therefore chosen before
 //! the source is checked, so that a later loss in the source cannot add to them.
 
-use crate::failure::{Failed, failure};
+use crate::failure::{Failed, operation_failed};
 use crate::location;
 use crate::log::log;
 use holdfast_engine::kopia::{Connection, Replica};
 use holdfast_engine::{Listing, Password, Repository, SnapshotInfo};
-use holdfast_protocol::outcome::{FailureClass, OperationResult};
+use holdfast_protocol::outcome::OperationResult;
 use holdfast_protocol::replication::{DeleteExtra, Replicated, Replication, digest, snapshot_key};
-use holdfast_protocol::work::EngineKind;
+use holdfast_protocol::work::{EngineKind, SourceId};
+use jiff::Timestamp;
 use std::collections::BTreeSet;
 use std::path::Path;
 
@@ -25,8 +26,9 @@ pub(crate) fn run(
     let replica = Replica::open(source, &at, password)?;
     if request.must_exist && replica.existing.is_empty() {
         let message = format!("{at} has no repository. Check spec.destination, or unset spec.sync.mustExist");
-        return Err(failure(FailureClass::OperationFailed, message).into());
+        return Err(operation_failed(message).into());
     }
+
     let previous = replica.snapshots()?;
     let before = source.list()?;
     // kopia records a deletion in new blobs, so copying alone would hide these snapshots in the destination.
@@ -35,12 +37,13 @@ pub(crate) fn run(
     {
         return Ok(OperationResult::Replicated(missing));
     }
+
     log(&format!("copying to {at}"));
     replica.copy(request.parallel, request.times)?;
     let mut added = replica.repository.blobs()?;
     added.retain(|id, _| !replica.existing.contains_key(id));
 
-    let (intact, damaged) = check_source(source)?;
+    let SourceHealth { intact, damaged } = check_source(source)?;
     let copied = replica.repository.list()?;
     // A backup that finished during the run need not be in the copy, but must be complete if it is.
     let expected: Vec<_> = intact
@@ -48,6 +51,7 @@ pub(crate) fn run(
         .filter(|s| before.contains(&s.id) || copied.contains(&s.id))
         .collect();
     check_copy(&replica, &copied, &expected)?;
+
     let mut deleted = 0;
     if let Some(rules) = &request.delete_extra
         && !rules.withheld
@@ -56,11 +60,12 @@ pub(crate) fn run(
     {
         if previous.is_none() {
             let message = "completed an interrupted copy; the next run applies deleteExtra";
-            return Err(failure(FailureClass::OperationFailed, message).into());
+            return Err(operation_failed(message).into());
         }
         check_copy(&replica, &replica.delete_extra()?, &expected)?;
         deleted = replica.extra.len() as u64;
     }
+
     Ok(OperationResult::Replicated(Replicated::Copied {
         blobs: added.len() as u64,
         bytes: added.values().sum(),
@@ -69,11 +74,26 @@ pub(crate) fn run(
     }))
 }
 
+/// What identifies a snapshot after a pin has changed its ID.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Identity<'a> {
+    source: &'a SourceId,
+    start: Timestamp,
+    root: Option<&'a str>,
+}
+
+fn identity(snapshot: &SnapshotInfo) -> Identity<'_> {
+    Identity {
+        source: &snapshot.source,
+        start: snapshot.start,
+        root: snapshot.root.as_deref(),
+    }
+}
+
 /// Reports the snapshots that only the copy has, unless Holdfast deleted them or a user approved their loss.
 fn unexplained(copy: &Listing, source: &Listing, rules: &DeleteExtra) -> Option<Replicated> {
-    // Pinning changes only the ID.
-    let identity = |s: &SnapshotInfo| (s.source.clone(), s.start, s.root.clone());
     let present: BTreeSet<_> = source.snapshots.iter().map(identity).collect();
+
     let mut ids = Vec::new();
     for snapshot in &copy.snapshots {
         let keys = [
@@ -88,6 +108,7 @@ fn unexplained(copy: &Listing, source: &Listing, rules: &DeleteExtra) -> Option<
             ids.push(snapshot.id.clone());
         }
     }
+
     let first = ids.first()?.clone();
     let token = digest(&ids.join(","));
     (rules.approved.as_ref() != Some(&token)).then_some(Replicated::Missing {
@@ -97,8 +118,14 @@ fn unexplained(copy: &Listing, source: &Listing, rules: &DeleteExtra) -> Option<
     })
 }
 
-/// Returns the intact snapshots and the number of damaged ones. File contents are not read.
-fn check_source(source: &Connection) -> Result<(Vec<SnapshotInfo>, u64), Failed> {
+struct SourceHealth {
+    intact: Vec<SnapshotInfo>,
+    /// The number of damaged or unreadable snapshots.
+    damaged: u64,
+}
+
+/// Checks the source's snapshots, without reading the contents of files.
+fn check_source(source: &Connection) -> Result<SourceHealth, Failed> {
     let Listing {
         mut snapshots,
         unreadable,
@@ -108,8 +135,12 @@ fn check_source(source: &Connection) -> Result<(Vec<SnapshotInfo>, u64), Failed>
         .into_iter()
         .map(|damage| damage.id)
         .collect();
+
     snapshots.retain(|snapshot| !damaged.contains(&snapshot.id));
-    Ok((snapshots, (damaged.len() + unreadable.len()) as u64))
+    Ok(SourceHealth {
+        intact: snapshots,
+        damaged: (damaged.len() + unreadable.len()) as u64,
+    })
 }
 
 fn check_copy(replica: &Replica<'_>, listing: &Listing, expected: &[SnapshotInfo]) -> Result<(), Failed> {
@@ -120,10 +151,11 @@ fn check_copy(replica: &Replica<'_>, listing: &Listing, expected: &[SnapshotInfo
             None => return Ok(()),
         },
     };
+
     let message = format!(
         "the repository's copy is incomplete ({problem}). A concurrent backup can cause this once. If it \
          persists, delete the named object from the destination so that it is copied again, or replicate to an \
          empty destination"
     );
-    Err(failure(FailureClass::OperationFailed, message).into())
+    Err(operation_failed(message).into())
 }

@@ -3,7 +3,7 @@
 
 use crate::log::log;
 use holdfast_engine::sample::Candidates;
-use holdfast_engine::{BackupRequest, Listing, TAG_SAMPLE};
+use holdfast_engine::{BackupRequest, Listing, SnapshotInfo, SourceId, TAG_SAMPLE};
 use holdfast_protocol::metadata::BackupMetadata;
 use holdfast_protocol::work::EngineKind;
 
@@ -15,32 +15,27 @@ pub(crate) fn if_stale(
     existing: &Listing,
     engine: EngineKind,
 ) {
-    let source = &request.source;
-    // The engine takes unchanged files from the newest of these snapshots.
-    let earlier = existing.snapshots.iter().filter(|snapshot| match engine {
-        EngineKind::Kopia => snapshot.source == *source,
-        EngineKind::Restic => {
-            snapshot.source.hostname == source.hostname && snapshot.source.path == source.path
-        }
-    });
-    let previous = earlier.max_by_key(|snapshot| snapshot.start);
+    let previous = parent_snapshot(&request.source, existing, engine);
+    let configured = request.options.force_hash_percent;
+
     // A rollback can bring back other contents with the size and time that its safety backup has. Restic compares the ctime.
     let follows_rollback = engine == EngineKind::Kopia
         && previous
             .and_then(|snapshot| BackupMetadata::from_tags(&snapshot.tags))
             .is_some_and(|tag| tag.safety);
-    let configured = request.options.force_hash_percent;
     if follows_rollback {
         log("reading every file, because the previous backup is that of a rollback");
         request.options.force_hash_percent = Some(100);
     }
+
     if matches!(configured, Some(0 | 100)) {
         return;
     }
     let sample = candidates.read(&request.read_from);
-    request
-        .tags
-        .extend(sample.tag().map(|value| (TAG_SAMPLE.to_owned(), value)));
+    if let Some(value) = sample.tag() {
+        request.tags.insert(TAG_SAMPLE.to_owned(), value);
+    }
+
     if let Some(previous) = previous
         && let Some(path) = sample.stale_file(previous.tags.get(TAG_SAMPLE).map(String::as_str))
     {
@@ -49,4 +44,19 @@ pub(crate) fn if_stale(
         ));
         request.options.force_hash_percent = Some(100);
     }
+}
+
+/// The snapshot from which the engine takes the unchanged files of `source`.
+fn parent_snapshot<'a>(
+    source: &SourceId,
+    existing: &'a Listing,
+    engine: EngineKind,
+) -> Option<&'a SnapshotInfo> {
+    let earlier = existing.snapshots.iter().filter(|snapshot| match engine {
+        EngineKind::Kopia => snapshot.source == *source,
+        EngineKind::Restic => {
+            snapshot.source.hostname == source.hostname && snapshot.source.path == source.path
+        }
+    });
+    earlier.max_by_key(|snapshot| snapshot.start)
 }

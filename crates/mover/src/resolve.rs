@@ -5,14 +5,14 @@ use crate::failure::{Failed, failure};
 use crate::log::log;
 use crate::tree;
 use holdfast_core::history::Provenance;
-use holdfast_core::restore::{Candidate, Choice, FileAccess, SearchScope, other_names, search};
+use holdfast_core::restore::{Candidate, Choice, FileAccess, SearchScope, Wanted, other_names, search};
 use holdfast_engine::files::FileKind;
 use holdfast_engine::survey::Owners;
 use holdfast_engine::{EngineError, Listing, Repository, SnapshotInfo, SourceId, TAG_OMITTED};
 use holdfast_protocol::metadata::{BackupMetadata, BackupUser};
 use holdfast_protocol::outcome::{FailureClass, OperationResult};
 use holdfast_protocol::restore::{
-    EXAMPLE_LENGTH, NAMES_LIMIT, ResolvedSnapshot, RestoreResult, SnapshotQuery,
+    EXAMPLE_LENGTH, IdentityScope, NAMES_LIMIT, ResolvedSnapshot, RestoreResult, SnapshotQuery,
 };
 use holdfast_protocol::work::short_id;
 use jiff::Timestamp;
@@ -30,6 +30,7 @@ pub(crate) fn run(
 ) -> Result<OperationResult, Failed> {
     let mut listing = list(repository, wanted)?;
     let mut result = resolve_in(&listing, cluster, wanted)?;
+
     // Without a snapshot, the Restore may leave its volume empty. Only a complete listing shows whether the PVC has
     // backups under another name.
     if wanted.path.is_some()
@@ -41,6 +42,7 @@ pub(crate) fn run(
         listing = repository.list()?;
         result = resolve_in(&listing, cluster, wanted)?;
     }
+
     if let OperationResult::Restore(RestoreResult::Resolved {
         found: Some(found), ..
     }) = &mut result
@@ -77,6 +79,7 @@ pub(crate) fn find_by_id(
     if let Some(snapshot) = repository.list_including(source, &[id])?.find(id) {
         return Ok(Some(snapshot.clone()));
     }
+
     // A renamed policy has another source.
     Ok(repository.list()?.find(id).cloned())
 }
@@ -97,6 +100,7 @@ fn read_owners(
     if selection.is_empty() || (was_scanned && selection.contains(&PathBuf::new())) {
         return None;
     }
+
     // The restore reports an unreadable directory, or skips it if asked to.
     let owners = count_owners(repository, snapshot, &selection).ok()?.most_common();
     // Other tools record root for data that has no owner, such as a database dump from a pipe.
@@ -131,14 +135,16 @@ fn omitted(info: &SnapshotInfo) -> Option<String> {
         .into_iter()
         .chain(info.tags.get(TAG_OMITTED).cloned())
         .collect();
-    let text = parts.join("; ").replace(char::is_control, " ");
-    let start = text.char_indices().take_while(|(at, _)| *at < OMITTED_LENGTH);
-    (!text.is_empty()).then(|| start.map(|(_, character)| character).collect())
+
+    let mut text = parts.join("; ").replace(char::is_control, " ");
+    text.truncate(text.ceil_char_boundary(OMITTED_LENGTH));
+    (!text.is_empty()).then_some(text)
 }
 
 /// What the snapshot itself records, regardless of the other snapshots and of the cluster that reads it.
 pub(crate) fn describe(info: &SnapshotInfo) -> ResolvedSnapshot {
     let metadata = BackupMetadata::from_tags(&info.tags);
+
     ResolvedSnapshot {
         snapshot_id: info.id.clone(),
         source: info.source.clone(),
@@ -164,82 +170,107 @@ pub(crate) fn describe(info: &SnapshotInfo) -> ResolvedSnapshot {
     }
 }
 
+/// Like [`describe`], with the fields that depend on the query and on the `cluster` that makes it.
+fn describe_match(
+    info: &SnapshotInfo,
+    cluster: &str,
+    earlier_data_time: Option<Timestamp>,
+) -> Box<ResolvedSnapshot> {
+    Box::new(ResolvedSnapshot {
+        earlier_data_time,
+        other_cluster: info.cluster.clone().filter(|tagged| tagged != cluster),
+        ..describe(info)
+    })
+}
+
+/// Evaluates the query against a listing. Fails if an unreadable snapshot could be the requested one.
 pub(crate) fn resolve_in(
     listing: &Listing,
     cluster: &str,
-    wanted: &SnapshotQuery,
+    query: &SnapshotQuery,
 ) -> Result<OperationResult, Failed> {
-    let describe = |info: &SnapshotInfo, earlier: Option<Timestamp>| ResolvedSnapshot {
-        earlier_data_time: earlier,
-        other_cluster: info.cluster.clone().filter(|c| c != cluster),
-        ..describe(info)
+    let result = match &query.snapshot_id {
+        Some(id) => select_by_id(listing, cluster, query, id)?,
+        None => select_by_time(listing, cluster, query)?,
     };
-    let of_identity = |info: &&SnapshotInfo| {
-        info.source.username == wanted.username
-            && info.source.hostname == wanted.hostname
-            && wanted.path.as_ref().is_none_or(|path| *path == info.source.path)
-    };
-    if let Some(id) = &wanted.snapshot_id {
-        let all: Vec<&SnapshotInfo> = listing.snapshots.iter().filter(of_identity).collect();
-        let found = all.iter().find(|info| info.id == *id).copied();
-        if found.is_none() {
-            all_readable(listing)?;
-        }
-        return Ok(report(RestoreResult::Resolved {
-            found: found.map(|info| Box::new(describe(info, None))),
-            of_identity: all.len() as u64,
-            oldest: None,
-            paths: Vec::new(),
-            others: Vec::new(),
-        }));
+    Ok(report(result))
+}
+
+/// Whether the snapshot has the query's user name and host name, and its path if the query has one.
+pub(crate) fn has_identity(info: &SnapshotInfo, query: &SnapshotQuery) -> bool {
+    info.source.username == query.username
+        && info.source.hostname == query.hostname
+        && query.path.as_ref().is_none_or(|path| *path == info.source.path)
+}
+
+fn select_by_id(
+    listing: &Listing,
+    cluster: &str,
+    query: &SnapshotQuery,
+    id: &str,
+) -> Result<RestoreResult, Failed> {
+    let of_identity: Vec<_> = listing
+        .snapshots
+        .iter()
+        .filter(|info| has_identity(info, query))
+        .collect();
+    let found = of_identity.iter().find(|info| info.id == id);
+    if found.is_none() {
+        all_readable(listing)?;
     }
+
+    Ok(RestoreResult::Resolved {
+        found: found.map(|info| describe_match(info, cluster, None)),
+        of_identity: of_identity.len() as u64,
+        oldest: None,
+        paths: Vec::new(),
+        others: Vec::new(),
+    })
+}
+
+fn select_by_time(listing: &Listing, cluster: &str, query: &SnapshotQuery) -> Result<RestoreResult, Failed> {
     all_readable(listing)?;
-    let is_binned =
-        |info: &&SnapshotInfo| of_identity(info) && wanted.binned.iter().any(|id| id == short_id(&info.id));
-    let (binned, stored): (Vec<_>, Vec<_>) = listing.snapshots.iter().partition(is_binned);
-    let has_failed = |info: &&SnapshotInfo| {
-        of_identity(info)
-            && (wanted.failed.iter().any(|id| id == short_id(&info.id))
-                || BackupMetadata::from_tags(&info.tags).is_some_and(|tag| tag.inconsistent))
-    };
-    let (failed, stored): (Vec<_>, Vec<_>) = stored.into_iter().partition(has_failed);
-    let candidates: Vec<Candidate> = stored.into_iter().filter_map(candidate).collect();
-    let scope = wanted.others.as_ref().map(|others| SearchScope {
-        namespace: others.namespace.clone(),
-        cluster: others.cluster.clone(),
-        pvc: others.pvc.clone(),
-    });
-    let wanted = holdfast_core::restore::Wanted {
-        username: wanted.username.clone(),
-        hostname: wanted.hostname.clone(),
-        path: wanted.path.clone(),
-        offset: wanted.offset,
-        as_of: wanted.as_of,
+
+    let mut has_binned = false;
+    let mut failed = 0;
+    let mut candidates = Vec::new();
+    for info in &listing.snapshots {
+        if has_identity(info, query) && is_among(info, &query.binned) {
+            has_binned = true;
+        } else if has_identity(info, query) && has_failed(info, query) {
+            failed += 1;
+        } else {
+            candidates.extend(candidate(info));
+        }
+    }
+
+    let wanted = Wanted {
+        username: query.username.clone(),
+        hostname: query.hostname.clone(),
+        path: query.path.clone(),
+        offset: query.offset,
+        as_of: query.as_of,
         cluster: cluster.to_owned(),
     };
-    Ok(report(match search(&candidates, &wanted) {
+
+    Ok(match search(&candidates, &wanted) {
         Choice::Found { snapshot, earlier } => RestoreResult::Resolved {
             found: listing
                 .find(&snapshot.id)
-                .map(|info| Box::new(describe(info, earlier))),
+                .map(|info| describe_match(info, cluster, earlier)),
             of_identity: 1,
             oldest: None,
             paths: Vec::new(),
             others: Vec::new(),
         },
-        Choice::Nothing { of_identity: 0, .. } if !binned.is_empty() => RestoreResult::OnlyBinned,
-        Choice::Nothing { of_identity, oldest } => {
-            let names = scope.map(|scope| other_names(&candidates, &wanted, &scope));
-            let truncate = |name: String| name.chars().take(EXAMPLE_LENGTH).collect();
-            let names = names.into_iter().flatten().take(NAMES_LIMIT).map(truncate);
-            RestoreResult::Resolved {
-                found: None,
-                of_identity: (of_identity + failed.len()) as u64,
-                oldest,
-                paths: Vec::new(),
-                others: names.collect(),
-            }
-        }
+        Choice::Nothing { of_identity: 0, .. } if has_binned => RestoreResult::OnlyBinned,
+        Choice::Nothing { of_identity, oldest } => RestoreResult::Resolved {
+            found: None,
+            of_identity: (of_identity + failed) as u64,
+            oldest,
+            paths: Vec::new(),
+            others: other_identities(&candidates, &wanted, query.others.as_ref()),
+        },
         Choice::Ambiguous(paths) => RestoreResult::Resolved {
             found: None,
             of_identity: paths.len() as u64,
@@ -247,7 +278,43 @@ pub(crate) fn resolve_in(
             paths: paths.into_iter().take(MAX_PATHS).collect(),
             others: Vec::new(),
         },
-    }))
+    })
+}
+
+fn is_among(info: &SnapshotInfo, short_ids: &[String]) -> bool {
+    short_ids.iter().any(|id| id == short_id(&info.id))
+}
+
+/// Whether the backup failed although it stored this snapshot.
+fn has_failed(info: &SnapshotInfo, query: &SnapshotQuery) -> bool {
+    is_among(info, &query.failed) || BackupMetadata::from_tags(&info.tags).is_some_and(|tag| tag.inconsistent)
+}
+
+/// The names under which the wanted data may be stored instead, shortened to fit the Job's result.
+fn other_identities(
+    candidates: &[Candidate],
+    wanted: &Wanted,
+    allowed: Option<&IdentityScope>,
+) -> Vec<String> {
+    let Some(IdentityScope {
+        namespace,
+        cluster,
+        pvc,
+    }) = allowed.cloned()
+    else {
+        return Vec::new();
+    };
+
+    let scope = SearchScope {
+        namespace,
+        cluster,
+        pvc,
+    };
+    other_names(candidates, wanted, &scope)
+        .into_iter()
+        .take(NAMES_LIMIT)
+        .map(|name| name.chars().take(EXAMPLE_LENGTH).collect())
+        .collect()
 }
 
 /// Logs the result of a query and wraps it for the operator.
@@ -287,18 +354,19 @@ fn provenance(tag: &BackupMetadata) -> Option<Provenance> {
 /// `None` for the safety backup of a rollback, which holds the data that a user discarded.
 fn candidate(info: &SnapshotInfo) -> Option<Candidate> {
     let metadata = BackupMetadata::from_tags(&info.tags);
-    metadata
-        .as_ref()
-        .is_none_or(|tag| !tag.safety)
-        .then(|| Candidate {
-            id: info.id.clone(),
-            username: info.source.username.clone(),
-            hostname: info.source.hostname.clone(),
-            path: info.source.path.clone(),
-            start: info.start,
-            size_bytes: info.sizes.map(|sizes| sizes.size_bytes),
-            provenance: metadata.as_ref().and_then(provenance),
-            pvc: metadata.and_then(|tag| tag.pvc),
-            cluster: info.cluster.clone(),
-        })
+    if metadata.as_ref().is_some_and(|tag| tag.safety) {
+        return None;
+    }
+
+    Some(Candidate {
+        id: info.id.clone(),
+        username: info.source.username.clone(),
+        hostname: info.source.hostname.clone(),
+        path: info.source.path.clone(),
+        start: info.start,
+        size_bytes: info.sizes.map(|sizes| sizes.size_bytes),
+        provenance: metadata.as_ref().and_then(provenance),
+        pvc: metadata.and_then(|tag| tag.pvc),
+        cluster: info.cluster.clone(),
+    })
 }

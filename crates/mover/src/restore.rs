@@ -9,13 +9,13 @@
 use crate::access;
 use crate::block;
 use crate::credentials;
-use crate::failure::{Failed, failure, failure_of, incomplete, reject_if_permanent, rejected};
+use crate::failure::{Failed, failure_of, incomplete, operation_failed, reject_if_permanent, rejected};
 use crate::log::log;
 use crate::marker::Marker;
-use crate::method::Method;
+use crate::method::{Method, Strategy};
 use crate::ownership;
 use crate::post::ResultsClient;
-use crate::preflight;
+use crate::preflight::{self, TargetState};
 use crate::progress::with_progress;
 use crate::resolve::{all_readable, find_by_id};
 use crate::settings::Settings;
@@ -23,13 +23,14 @@ use crate::tree;
 use holdfast_core::units;
 use holdfast_engine::{
     Attempt, Attribute, EngineError, ErrorClass, Listing, Mismatch, ProgressCounter, Repository,
-    RestoreOptions, RestorePlan, Restored, SYSTEM_DIRECTORIES, Skipped, SnapshotInfo,
+    RestoreOptions, RestorePlan, Restored, Skipped, SnapshotInfo,
 };
 use holdfast_protocol::outcome::{Failure, FailureClass, OperationResult};
 use holdfast_protocol::restore::{
     EXAMPLES_LIMIT, Existing, Rejection, RestoreItem, RestoreResult, Unrestored, example,
 };
 use holdfast_protocol::work::{EngineKind, ResultsEndpoint};
+use jiff::Timestamp;
 use std::cmp::Reverse;
 use std::ffi::OsString;
 use std::path::Path;
@@ -60,10 +61,12 @@ pub(crate) fn run(
     let snapshots = repository.list_including(&item.source, &[&item.snapshot_id])?;
     let snapshot = pick(&snapshots, item).map_err(|failed| before_writing(failed, item))?;
     drop(snapshots);
+
     if item.skip_target {
-        preflight::check_data(repository, &snapshot, item, true)?;
+        preflight::check_data(repository, &snapshot, item, TargetState::HasData)?;
         return Ok(OperationResult::Restore(RestoreResult::Checked));
     }
+
     let client = endpoint.map(|endpoint| ResultsClient::new(endpoint, settings));
     let meter = ProgressCounter::default();
     let plan = if block::applies(&snapshot, item)? {
@@ -75,12 +78,13 @@ pub(crate) fn run(
     if item.dry_run {
         return Ok(OperationResult::Restore(RestoreResult::Checked));
     }
+
     log(&format!("restoring backup {} into {}", snapshot.id, item.to));
     let restored = with_progress(&meter, client, || match plan {
         Plan::Block(plan) => plan.execute(item, &meter),
         Plan::Files(plan) => plan.execute(item),
     })?;
-    to_result(snapshot.id, restored, item.options.strict_metadata)
+    to_result(snapshot.id, restored, item)
 }
 
 /// A restore that has passed its checks. A dry run ends with the plan.
@@ -92,12 +96,34 @@ enum Plan<'a> {
 /// How one attempt restores files.
 struct FilePlan<'a> {
     changes: Box<dyn RestorePlan + 'a>,
-    method: Method,
-    attempt: Attempt,
+    strategy: Strategy,
     marker: Marker,
     target: Prepared,
-    /// Whether the engine renames complete files into place. kopia does, unless it writes to an empty target.
-    renames: bool,
+    write_mode: WriteMode,
+}
+
+/// How an engine writes a file into a target that has data.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum WriteMode {
+    /// A complete file is renamed into place, so an interrupted attempt leaves no incomplete one.
+    Rename,
+    InPlace,
+}
+
+impl WriteMode {
+    fn of(engine: EngineKind) -> Self {
+        match engine {
+            EngineKind::Kopia => Self::Rename,
+            EngineKind::Restic => Self::InPlace,
+        }
+    }
+}
+
+/// What a retry that keeps existing files would do with the incomplete files of this attempt.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum IncompleteFiles {
+    Replaced,
+    Kept,
 }
 
 /// Runs every check. The target stays unchanged, except that the incomplete files of an earlier attempt may be deleted.
@@ -109,31 +135,31 @@ fn plan_files<'a>(
     meter: &ProgressCounter,
 ) -> Result<FilePlan<'a>, Failed> {
     let to = Path::new(&item.to);
-    let renames = engine == EngineKind::Kopia;
-    let target = prepare(to, item, renames)?;
+    let write_mode = WriteMode::of(engine);
+    let target = prepare(to, item, write_mode)?;
     if item.dry_run {
         ownership::predict(item)?;
     }
     if item.dry_run && item.check_safety_backup {
         crate::backup::check_safety_backup(repository, &item.source, to)?;
     }
+
     let earlier = target.earlier.as_ref();
-    let (method, attempt) = choose_method(repository, snapshot, item, engine, earlier)?;
+    let strategy = choose_strategy(repository, snapshot, item, engine, earlier)?;
     let mut marker = Marker::of(item).placed(earlier)?;
     if earlier.is_none() {
-        let has_data = !access::list_target(to)?
-            .iter()
-            .all(|name| access::is_system_directory(name));
-        preflight::check_data(repository, snapshot, item, has_data)?;
+        preflight::check_data(repository, snapshot, item, TargetState::of(to)?)?;
     }
-    if item.options.existing == Existing::Keep && !renames {
-        match marker.record_missing(repository, snapshot, earlier, item.exclusive) {
+
+    if item.options.existing == Existing::Keep && write_mode == WriteMode::InPlace {
+        match marker.record_missing(repository, snapshot, earlier, item) {
             // The engine skips the unreadable directories. Without the record, the restore is not resumed.
             Err(_) if item.options.ignore_errors && earlier.is_none() => {}
             recorded => recorded?,
         }
     }
-    let mut options = engine_options(item, earlier.is_some(), method, attempt);
+
+    let mut options = engine_options(item, earlier, strategy);
     // The checks of a volume that has data can take long, and kopia would notice only after the deletions that the
     // snapshot is gone or has a new ID. Restic's plan reads the snapshot again.
     let changes_data =
@@ -147,66 +173,78 @@ fn plan_files<'a>(
     } else {
         snapshot
     };
+
     let changes = repository
         .plan_restore(snapshot, to, &options, meter)
-        .map_err(|error| {
-            exit_if_killed(&error, item);
-            let is_rejected = error.class() == ErrorClass::Failed && !item.paths.is_empty();
-            let advice = is_rejected.then(|| locate_missing(repository, &snapshot.id, item));
-            advice.flatten().unwrap_or_else(|| error.into())
-        })?;
+        .map_err(|error| while_planning(error, repository, snapshot, item))?;
     Ok(FilePlan {
         changes,
-        method,
-        attempt,
+        strategy,
         marker,
         target,
-        renames,
+        write_mode,
     })
 }
 
 impl FilePlan<'_> {
     /// Marks the target, writes the files, and removes the markers that no longer apply.
     fn execute(self, item: &RestoreItem) -> Result<Restored, Failed> {
-        let Self {
-            changes,
-            method,
-            attempt,
-            marker,
-            target,
-            renames,
-        } = self;
-        if !attempt.is_resumed() {
-            marker
-                .create()
-                .map_err(|error| before_writing(error.into(), item))?;
+        if !self.strategy.attempt.is_resumed() {
+            self.mark_target(item)
+                .map_err(|failed| before_writing(failed, item))?;
+        }
 
-            if let Err(refusal) = ownership::check(&marker.parent(), item) {
-                if target.earlier.is_none() {
-                    marker.remove();
-                }
-                return Err(before_writing(refusal, item));
-            }
-        }
         // From here on, a stall is retried only if any other failure would be.
+        let mut incomplete_files = match self.write_mode {
+            WriteMode::Rename => IncompleteFiles::Replaced,
+            WriteMode::InPlace => IncompleteFiles::Kept,
+        };
         let stalled = item.clone();
-        crate::watchdog::on_stall(move |stall| while_writing(stall, &stalled, renames));
-        let resumable = marker.clone().resumable_with(method, item.options);
-        let restored = changes.execute(&|| resumable.create()).map_err(|error| {
-            exit_if_killed(&error, item);
-            while_writing(failure_of(&error), item, renames || marker.has_stored_missing())
-        })?;
-        // A file that `ignoreErrors` skipped may have incomplete contents from an earlier attempt, so the marker then stays.
-        let is_complete = restored.skipped.is_empty();
-        if is_complete || target.earlier.is_none() {
-            marker.remove();
-        }
-        for other in target.others {
-            if is_complete && item.options.existing == Existing::Replace && marker.covers(&other) {
-                other.remove();
+        crate::watchdog::on_stall(move |stall| while_writing(stall, &stalled, incomplete_files));
+
+        let resumable = self
+            .marker
+            .clone()
+            .resumable_with(self.strategy.method, item.options);
+        let restored = match self.changes.execute(&|| resumable.create()) {
+            Ok(restored) => restored,
+            Err(error) => {
+                exit_if_killed(&error, item);
+                if incomplete_files == IncompleteFiles::Kept && self.marker.has_stored_missing() {
+                    incomplete_files = IncompleteFiles::Replaced;
+                }
+                return Err(while_writing(failure_of(&error), item, incomplete_files));
             }
-        }
+        };
+
+        remove_markers(&self.marker, &self.target, &restored, item);
         Ok(restored)
+    }
+
+    /// Creates the marker, unless the application could not use the files that the Job creates.
+    fn mark_target(&self, item: &RestoreItem) -> Result<(), Failed> {
+        self.marker.create()?;
+
+        let checked = ownership::check(&self.marker.parent(), item);
+        if checked.is_err() && self.target.earlier.is_none() {
+            self.marker.remove();
+        }
+        checked
+    }
+}
+
+/// Removes this restore's `marker`, and those of the unfinished restores whose files it has replaced.
+fn remove_markers(marker: &Marker, target: &Prepared, restored: &Restored, item: &RestoreItem) {
+    // A file that `ignoreErrors` skipped may have incomplete contents from an earlier attempt, so the marker then stays.
+    let is_complete = restored.skipped.is_empty();
+    if is_complete || target.earlier.is_none() {
+        marker.remove();
+    }
+
+    if is_complete && item.options.existing == Existing::Replace {
+        for other in target.others.iter().filter(|other| marker.covers(other)) {
+            other.remove();
+        }
     }
 }
 
@@ -219,34 +257,52 @@ fn exit_if_killed(error: &EngineError, item: &RestoreItem) {
 }
 
 /// Chooses how this attempt writes, given the marker of an `earlier` one. Runs the checks that no attempt has passed yet.
-fn choose_method(
+fn choose_strategy(
     repository: &dyn Repository,
     snapshot: &SnapshotInfo,
     item: &RestoreItem,
     engine: EngineKind,
     earlier: Option<&Marker>,
-) -> Result<(Method, Attempt), Failed> {
+) -> Result<Strategy, Failed> {
     // Preparing existing files for a later attempt needs the whole volume at once, and may delete a file that
     // `ignoreErrors` could not replace.
     let can_prepare = item.paths.is_empty() && !item.options.ignore_errors;
     let is_resumable = item.exclusive && (can_prepare || item.options.existing == Existing::Reject);
+
     // A resumed attempt needs no more room than the first one did.
-    if is_resumable && let Some((method, since)) = earlier.and_then(|marker| marker.resume_point(item)) {
-        return Ok((method, Attempt::Resumed { since }));
+    if is_resumable && let Some(resumed) = earlier.and_then(|marker| marker.resume_point(item)) {
+        return Ok(resumed);
     }
+
     let method = if earlier.is_some() && !item.options.delete_extra {
         Method::Overwrite
     } else {
         preflight::check(repository, snapshot, item, engine)?
     };
-    Ok((
-        method,
-        if is_resumable {
-            Attempt::First
-        } else {
-            Attempt::Single
-        },
-    ))
+    let attempt = if is_resumable {
+        Attempt::First
+    } else {
+        Attempt::Single
+    };
+    Ok(Strategy { method, attempt })
+}
+
+/// Explains why the engine could not plan the restore.
+fn while_planning(
+    error: EngineError,
+    repository: &dyn Repository,
+    snapshot: &SnapshotInfo,
+    item: &RestoreItem,
+) -> Failed {
+    exit_if_killed(&error, item);
+
+    if error.class() == ErrorClass::Failed
+        && !item.paths.is_empty()
+        && let Some(missing) = locate_missing(repository, &snapshot.id, item)
+    {
+        return missing;
+    }
+    error.into()
 }
 
 /// Classifies a failure before this attempt's first write. It is a rejection unless the repository is unavailable, or an
@@ -271,23 +327,24 @@ fn before_writing(mut failed: Failed, item: &RestoreItem) -> Failed {
     failed
 }
 
-/// Classifies a failure after the first write. `knows_own_files` means that another attempt would not keep an incomplete
-/// file of this one.
-fn while_writing(failure: Failure, item: &RestoreItem, knows_own_files: bool) -> Failed {
+/// Classifies a failure after the first write.
+fn while_writing(failure: Failure, item: &RestoreItem, incomplete_files: IncompleteFiles) -> Failed {
     if item.exclusive {
         return failure
             .map(|why| format!("{why}. The target is partly restored"))
             .into();
     }
+
     // Overwriting again could destroy what the application has written in the meantime.
     let can_resume = match item.options.existing {
         Existing::Reject => true,
-        Existing::Keep => knows_own_files,
+        Existing::Keep => incomplete_files == IncompleteFiles::Replaced,
         Existing::Replace => false,
     };
     if can_resume && item.paths.is_empty() {
         return failure.into();
     }
+
     incomplete(
         failure
             .map(|why| format!("{why}. The target may be partly overwritten, so the restore is not retried")),
@@ -299,9 +356,11 @@ fn while_writing(failure: Failure, item: &RestoreItem, knows_own_files: bool) ->
 fn locate_missing(repository: &dyn Repository, id: &str, item: &RestoreItem) -> Option<Failed> {
     let listing = repository.list_source(&item.source).ok()?;
     let reader = repository.reader().ok()?;
+
     let selected = [listing.find(id)?];
     let mut paths = item.paths.iter().map(|path| tree::relative(path));
     let path = paths.find(|path| matches!(tree::look_up(&*reader, &selected, path)[..], [Ok(None)]))?;
+
     let all: Vec<_> = listing
         .snapshots
         .iter()
@@ -314,30 +373,28 @@ fn locate_missing(repository: &dyn Repository, id: &str, item: &RestoreItem) -> 
         ),
         None => suggest_paths(repository, selected[0], &path)?,
     };
+
     let message = format!("{path:?} is not in the backup. Nothing was written. {advice}");
-    Some(failure(FailureClass::OperationFailed, message).into())
+    Some(operation_failed(message).into())
 }
 
 /// Advice that names the entries with the file name of `missing`, if the snapshot has any.
 fn suggest_paths(repository: &dyn Repository, snapshot: &SnapshotInfo, missing: &Path) -> Option<String> {
     const SHOWN: usize = 3;
+
     let mut count = 0;
     let mut best = Vec::new();
     let walked = repository.walk_files(snapshot, &mut |path, _| {
         if path.file_name() == missing.file_name() {
-            let shared = path
-                .iter()
-                .rev()
-                .zip(missing.iter().rev())
-                .take_while(|(a, b)| a == b);
             count += 1;
-            best.push((Reverse(shared.count()), path.to_owned()));
+            best.push((Reverse(common_suffix_length(path, missing)), path.to_owned()));
             best.sort();
             best.truncate(SHOWN);
         }
         true
     });
     walked.ok()?;
+
     let paths: Vec<_> = best.iter().map(|(_, path)| format!("{path:?}")).collect();
     let found = match count {
         0 => return None,
@@ -350,13 +407,21 @@ fn suggest_paths(repository: &dyn Repository, snapshot: &SnapshotInfo, missing: 
     ))
 }
 
-fn engine_options(item: &RestoreItem, resumed: bool, method: Method, attempt: Attempt) -> RestoreOptions {
+/// The number of trailing components that two paths share.
+fn common_suffix_length(first: &Path, second: &Path) -> usize {
+    let pairs = first.iter().rev().zip(second.iter().rev());
+    pairs.take_while(|(a, b)| a == b).count()
+}
+
+fn engine_options(item: &RestoreItem, earlier: Option<&Marker>, strategy: Strategy) -> RestoreOptions {
+    let Strategy { method, attempt } = strategy;
     let delete_first = method == Method::DeleteFirst;
+
     RestoreOptions {
         attempt,
         existing: match item.options.existing {
             // The files that exist are from an earlier attempt.
-            Existing::Reject if resumed && (item.exclusive || requires_empty_target(item)) => {
+            Existing::Reject if earlier.is_some() && (item.exclusive || requires_empty_target(item)) => {
                 Existing::Replace
             }
             Existing::Reject | Existing::Replace | Existing::Keep => item.options.existing,
@@ -381,20 +446,18 @@ fn requires_empty_target(item: &RestoreItem) -> bool {
     item.options.existing == Existing::Reject && !item.options.delete_extra && item.paths.is_empty()
 }
 
-fn to_result(
-    snapshot_id: String,
-    restored: Restored,
-    strict_metadata: bool,
-) -> Result<OperationResult, Failed> {
+fn to_result(snapshot_id: String, restored: Restored, item: &RestoreItem) -> Result<OperationResult, Failed> {
     let Restored {
         files,
         bytes,
         mismatches,
         skipped,
     } = restored;
+
     if !skipped.is_empty() {
         return Err(report_skipped(files, &skipped));
     }
+
     let not_set = mismatches.as_deref().map(count);
     for entry in mismatches.iter().flatten().take(MAX_LOG_LINES) {
         log(&format!(
@@ -403,15 +466,13 @@ fn to_result(
             entry.attribute.describe()
         ));
     }
-    let incomplete = not_set.as_ref().filter(|n| strict_metadata && !n.is_empty());
-    let failure = incomplete.map(|n| {
-        let first = n.examples.first().cloned().unwrap_or_default();
-        let message = format!(
-            "the files were restored, but some metadata could not be set (first: {first}). Set \
-             spec.mover.privilegedMode or spec.options.ignorePermissionErrors to true"
-        );
-        failure(FailureClass::OperationFailed, message)
-    });
+    let failure = match &not_set {
+        Some(not_set) if item.options.strict_metadata && !not_set.is_empty() => {
+            Some(missing_metadata(not_set))
+        }
+        Some(_) | None => None,
+    };
+
     log(&format!("restored {files} files, {}", units::bytes(bytes)));
     let result = OperationResult::Restore(RestoreResult::Restored {
         snapshot_id,
@@ -421,17 +482,24 @@ fn to_result(
     });
     match failure {
         None => Ok(result),
-        Some(failure) => Err(Failed {
-            failure,
-            result: Box::new(result),
-        }),
+        Some(failure) => Err(Failed::new(failure, result)),
     }
+}
+
+fn missing_metadata(not_set: &Unrestored) -> Failure {
+    let first = not_set.examples.first().cloned().unwrap_or_default();
+    let message = format!(
+        "the files were restored, but some metadata could not be set (first: {first}). Set \
+         spec.mover.privilegedMode or spec.options.ignorePermissionErrors to true"
+    );
+    operation_failed(message)
 }
 
 fn report_skipped(files: u64, skipped: &[Skipped]) -> Failed {
     for entry in skipped {
         log(&format!("skipped {:?}: {}", entry.path, entry.reason));
     }
+
     let examples: Vec<_> = skipped
         .iter()
         .take(EXAMPLES_LIMIT)
@@ -476,6 +544,7 @@ fn pick(listing: &Listing, item: &RestoreItem) -> Result<SnapshotInfo, Failed> {
     if let Some(snapshot) = find(listing, item).and_then(|id| listing.find(&id)) {
         return Ok(snapshot.clone());
     }
+
     all_readable(listing)?;
     let message = format!(
         "backup {} of {} is no longer in the repository. Restore a different backup",
@@ -486,18 +555,28 @@ fn pick(listing: &Listing, item: &RestoreItem) -> Result<SnapshotInfo, Failed> {
 
 /// Finds the snapshot by id or, because pinning changes ids, as the only one with the same source and start time.
 fn find(listing: &Listing, item: &RestoreItem) -> Option<String> {
-    let of_source = |info: &&SnapshotInfo| info.source == item.source;
-    if let Some(info) = listing.find(&item.snapshot_id).filter(of_source) {
+    if let Some(info) = listing.find(&item.snapshot_id)
+        && info.source == item.source
+    {
         return Some(info.id.clone());
     }
+
     let start = item.start_time?;
-    let mut same = listing.snapshots.iter().filter(of_source).filter(|info| {
-        // Kubernetes timestamps have only whole seconds.
-        let coarse = start.subsec_nanosecond() == 0;
-        info.start == start || (coarse && info.start.as_second() == start.as_second())
-    });
+    let mut same = listing
+        .snapshots
+        .iter()
+        .filter(|info| info.source == item.source && started_at(info, start));
     let found = same.next()?;
     same.next().is_none().then(|| found.id.clone())
+}
+
+fn started_at(snapshot: &SnapshotInfo, recorded: Timestamp) -> bool {
+    // Kubernetes timestamps have only whole seconds.
+    if recorded.subsec_nanosecond() == 0 {
+        snapshot.start.as_second() == recorded.as_second()
+    } else {
+        snapshot.start == recorded
+    }
 }
 
 /// A target that may be written to.
@@ -517,42 +596,41 @@ fn is_repository(names: &[OsString], to: &Path) -> bool {
     kopia || restic
 }
 
-/// Checks that the target may be written, without changing it. `renames` means that an interrupted attempt of
-/// this restore leaves no incomplete files.
-fn prepare(to: &Path, item: &RestoreItem, renames: bool) -> Result<Prepared, Failed> {
+/// Checks that the target may be written, without changing it.
+fn prepare(to: &Path, item: &RestoreItem, write_mode: WriteMode) -> Result<Prepared, Failed> {
     let names = access::list_target(to)?;
     let item_marker = Marker::of(item);
-    let (earlier, others): (Vec<_>, Vec<_>) = Marker::read_all(to)
+    let (own, others): (Vec<_>, Vec<_>) = Marker::read_all(to)
         .into_iter()
         .partition(|marker| marker.name() == item_marker.name());
-    let earlier = earlier.into_iter().next();
+    let earlier = own.into_iter().next();
+
+    // The files that such an attempt left incomplete look like the application's.
+    let untracked = earlier
+        .as_ref()
+        .filter(|marker| write_mode == WriteMode::InPlace && !marker.lists_missing());
+    let knows_own_files = item.options.existing != Existing::Keep || untracked.is_none();
+
     // The first attempt has passed the checks below. The files that it wrote since could fail them.
-    let is_checked = earlier.as_ref().is_some_and(|marker| {
-        let knows_own_files = item.options.existing != Existing::Keep || renames || marker.lists_missing();
-        requires_empty_target(item) || (item.exclusive && knows_own_files)
-    });
-    if is_checked {
+    if earlier.is_some() && (requires_empty_target(item) || (item.exclusive && knows_own_files)) {
         log("resuming an earlier attempt of this restore");
         return Ok(Prepared { others, earlier });
     }
+
     if is_repository(&names, to) {
         let message = "the target volume contains a backup repository. Nothing was written. Restore to another PVC, \
          or empty the volume if the repository is no longer needed";
         return Err(rejected(Rejection::TargetIsRepository, message.to_owned()));
     }
-    let mut unfinished = others.iter().chain(
-        earlier
-            .iter()
-            .filter(|marker| !renames && !marker.lists_missing()),
-    );
+
+    let mut unfinished = others.iter().chain(untracked);
     if item.options.existing != Existing::Replace
         && let Some(marker) = unfinished.find(|marker| marker.affects(&item_marker))
     {
         return Err(rejected(Rejection::TargetNotEmpty, marker.advice()));
     }
-    let first = names
-        .iter()
-        .find(|name| SYSTEM_DIRECTORIES.iter().all(|system_dir| name != system_dir));
+
+    let first = names.iter().find(|name| !access::is_system_directory(name));
     if requires_empty_target(item)
         && let Some(name) = first
     {
@@ -563,6 +641,7 @@ fn prepare(to: &Path, item: &RestoreItem, renames: bool) -> Result<Prepared, Fai
         );
         return Err(rejected(Rejection::TargetNotEmpty, message));
     }
+
     Ok(Prepared { others, earlier })
 }
 
@@ -571,9 +650,9 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use crate::resolve::resolve_in;
+    use holdfast_engine::SYSTEM_DIRECTORIES;
     use holdfast_protocol::restore::{IdentityScope, SnapshotQuery, WriteOptions};
     use holdfast_protocol::work::SourceId;
-    use jiff::Timestamp;
     use std::collections::BTreeMap;
     use std::fs;
 
@@ -807,7 +886,9 @@ mod tests {
             }]),
             ..Restored::default()
         };
-        let Err(failed) = to_result("s".to_owned(), restored, true) else {
+        let mut strict = item("s", None);
+        strict.options.strict_metadata = true;
+        let Err(failed) = to_result("s".to_owned(), restored, &strict) else {
             panic!("expected a failure");
         };
         let mut outcome = holdfast_protocol::outcome::Outcome {
@@ -817,13 +898,13 @@ mod tests {
             result: *failed.result,
         };
         assert!(
-            crate::job::confirmed(&outcome),
+            crate::job::needs_no_retry(&outcome),
             "the result reports the missing metadata"
         );
         outcome.result = OperationResult::Restore(RestoreResult::Rejected {
             why: Rejection::TargetNotEmpty,
         });
-        assert!(!crate::job::confirmed(&outcome));
+        assert!(!crate::job::needs_no_retry(&outcome));
     }
 
     #[test]
@@ -836,7 +917,8 @@ mod tests {
                 why: Rejection::TargetIsRepository,
             };
             item.to = path.display().to_string();
-            prepare(path, &item, true).is_err_and(|failed| *failed.result == OperationResult::Restore(why))
+            prepare(path, &item, WriteMode::Rename)
+                .is_err_and(|failed| *failed.result == OperationResult::Restore(why))
         };
         let all = [
             (Existing::Reject, false),
@@ -880,7 +962,13 @@ mod tests {
         let item = item_for(dir.path());
         Marker::of(&item).create().unwrap();
         fs::write(dir.path().join("kopia.repository.f"), "restored by the first try").unwrap();
-        assert!(prepare(dir.path(), &item, true).ok().unwrap().earlier.is_some());
+        assert!(
+            prepare(dir.path(), &item, WriteMode::Rename)
+                .ok()
+                .unwrap()
+                .earlier
+                .is_some()
+        );
     }
 
     #[test]
@@ -890,9 +978,15 @@ mod tests {
         for system_dir in SYSTEM_DIRECTORIES {
             fs::create_dir(dir.path().join(system_dir)).unwrap();
         }
-        assert!(prepare(dir.path(), &item, true).ok().unwrap().earlier.is_none());
+        assert!(
+            prepare(dir.path(), &item, WriteMode::Rename)
+                .ok()
+                .unwrap()
+                .earlier
+                .is_none()
+        );
         fs::write(dir.path().join("half"), "x").unwrap();
-        let failed = prepare(dir.path(), &item, true).err().unwrap();
+        let failed = prepare(dir.path(), &item, WriteMode::Rename).err().unwrap();
         let message = failed.failure.message;
         assert!(message.contains("half"), "{message}");
         let why = Rejection::TargetNotEmpty;
@@ -901,11 +995,17 @@ mod tests {
             OperationResult::Restore(RestoreResult::Rejected { why })
         );
         Marker::of(&item).create().unwrap();
-        assert!(prepare(dir.path(), &item, true).ok().unwrap().earlier.is_some());
+        assert!(
+            prepare(dir.path(), &item, WriteMode::Rename)
+                .ok()
+                .unwrap()
+                .earlier
+                .is_some()
+        );
         let mut other = item;
         other.uid = "another".to_owned();
         assert!(
-            prepare(dir.path(), &other, true).is_err(),
+            prepare(dir.path(), &other, WriteMode::Rename).is_err(),
             "marker of a different restore"
         );
     }
@@ -916,7 +1016,7 @@ mod tests {
         let mut item = item_for(dir.path());
         item.options.existing = Existing::Keep;
         Marker::of(&item).create().unwrap();
-        assert!(prepare(dir.path(), &item, true).is_ok());
-        assert!(prepare(dir.path(), &item, false).is_err());
+        assert!(prepare(dir.path(), &item, WriteMode::Rename).is_ok());
+        assert!(prepare(dir.path(), &item, WriteMode::InPlace).is_err());
     }
 }

@@ -3,14 +3,15 @@
 //! Only a bootstrap without a recorded unique id may create a repository. Every other operation that opens
 //! the repository first checks its unique id.
 
+use crate::bootstrap::Origin;
 use crate::failure::{Failed, failure};
 use crate::job::{outcome, read_spec};
 use crate::log::log;
 use crate::post::ResultsClient;
 use crate::settings::Settings;
 use crate::{
-    access, backup, bootstrap, browse, delete, list, location, maintain, pin, replicate, resolve, restore,
-    serve, verify,
+    access, backup, bootstrap, browse, checked_backup, delete, list, location, maintain, pin, replicate,
+    resolve, restore, serve, verify,
 };
 use holdfast_engine::kopia::{Cache, Connection, Kopia};
 use holdfast_engine::restic::Restic;
@@ -24,6 +25,10 @@ use std::path::Path;
 const LOST: &str = "The backups are gone: the storage no longer contains the repository. If its volume is not mounted, \
     or spec.backend or spec.engine was changed, correct that. Otherwise restore the repository from a copy, or start \
     again with the commands that `kubectl holdfast doctor` prints.";
+
+/// A cache volume is full if both its free share and its free bytes are below these limits.
+const MIN_FREE_CACHE_PERCENT: u64 = 5;
+const MIN_FREE_CACHE_BYTES: u64 = 256 << 20;
 
 /// Makes the details the message, unless tenants of central movers read it.
 fn disclose(mut failed: Failed, spec: &MoverJobSpec) -> Failed {
@@ -58,11 +63,13 @@ fn try_perform(
     let access = &spec.repository;
     let volume = Path::new(holdfast_protocol::REPOSITORY_DIR);
     let at = location::resolve(&access.backend, access.engine, volume, &settings.backend)?;
+
     log(&format!(
         "holdfast-mover {}: opening {at}",
         env!("CARGO_PKG_VERSION")
     ));
     std::thread::sleep(settings.connect_delay);
+
     if spec.operation == Operation::Probe {
         let fingerprint = engine.fingerprint(&at);
         return Ok(OperationResult::Probed { fingerprint });
@@ -70,20 +77,8 @@ fn try_perform(
     if let (Operation::Restore { item }, Location::Directory(directory)) = (&spec.operation, &at) {
         access::check_repository(directory, item)?;
     }
-    let mut run = || -> Result<OperationResult, Failed> {
-        let (mut repository, created) = match engine.open(&at, &password) {
-            Ok(repository) => (repository, false),
-            Err(error) if error.class() == ErrorClass::NotInitialized && may_create(spec) => {
-                (engine.initialize(&at, &password)?, true)
-            }
-            Err(error) if error.class() == ErrorClass::NotInitialized && access.unique_id.is_some() => {
-                log(&format!("details: {error}"));
-                return Err(failure(FailureClass::RepositoryNotInitialized, LOST).into());
-            }
-            Err(error) => return Err(error.into()),
-        };
-        dispatch(repository.as_mut(), spec, created, settings, unique_id)
-    };
+
+    let mut run = || open_and_dispatch(&*engine, &at, &password, spec, settings, unique_id);
     if let Operation::Backup { items } = &spec.operation
         && let [item] = items.as_slice()
     {
@@ -92,23 +87,67 @@ fn try_perform(
     run()
 }
 
-/// Whether less than a twentieth of the cache volume, and less than 256 MiB, is free. kopia's cache limits do not apply to
-/// indexes, and a backup fails if it cannot store them.
+fn open_and_dispatch(
+    engine: &dyn Engine,
+    at: &Location,
+    password: &Password,
+    spec: &MoverJobSpec,
+    settings: &Settings,
+    unique_id: &mut Option<String>,
+) -> Result<OperationResult, Failed> {
+    let error = match engine.open(at, password) {
+        Ok(mut repository) => {
+            return dispatch(repository.as_mut(), spec, Origin::Existing, settings, unique_id);
+        }
+        Err(error) => error,
+    };
+
+    let is_absent = error.class() == ErrorClass::NotInitialized;
+    if is_absent && may_create(spec) {
+        let mut repository = engine.initialize(at, password)?;
+        return dispatch(repository.as_mut(), spec, Origin::Created, settings, unique_id);
+    }
+
+    if is_absent && spec.repository.unique_id.is_some() {
+        log(&format!("details: {error}"));
+        return Err(failure(FailureClass::RepositoryNotInitialized, LOST).into());
+    }
+    Err(error.into())
+}
+
+/// Whether the cache volume is too full to use. kopia's cache limits do not apply to indexes, and a backup fails if it
+/// cannot store them.
 fn is_full(cache: &Path) -> bool {
-    rustix::fs::statvfs(cache).is_ok_and(|volume| {
-        volume.f_bavail < volume.f_blocks / 20 && volume.f_bavail.saturating_mul(volume.f_frsize) < 256 << 20
-    })
+    let Ok(volume) = rustix::fs::statvfs(cache) else {
+        return false;
+    };
+
+    let min_free_blocks = volume.f_blocks.saturating_mul(MIN_FREE_CACHE_PERCENT) / 100;
+    let free_bytes = volume.f_bavail.saturating_mul(volume.f_frsize);
+    volume.f_bavail < min_free_blocks && free_bytes < MIN_FREE_CACHE_BYTES
+}
+
+/// Whether the operation looks for damage in the repository.
+fn checks_data(operation: &Operation) -> bool {
+    if let Operation::Backup { items } = operation {
+        return items.iter().any(checked_backup::applies);
+    }
+    matches!(operation, Operation::Verify { .. } | Operation::Replicate(_))
 }
 
 fn engine(spec: &MoverJobSpec, settings: &Settings) -> Box<dyn Engine> {
     let repository = &spec.repository;
     // An intact copy in a persistent cache would hide damage in the repository.
-    let checks_data = matches!(spec.operation, Operation::Verify { .. } | Operation::Replicate(_))
-        || matches!(&spec.operation, Operation::Backup { items } if items.iter().any(crate::checked_backup::applies));
-    let cache = if checks_data { None } else { repository.cache };
+    let cache = if checks_data(&spec.operation) {
+        None
+    } else {
+        repository.cache
+    };
+
     // Without an fsGroup, only root may be able to write to a new cache PVC. kopia then uses /tmp, as it does if
     // the volume is full.
     let directory = Some(&settings.cache).filter(|path| access::is_writable(path) && !is_full(path));
+
     match repository.engine {
         EngineKind::Kopia => Box::new(Kopia {
             binary: None,
@@ -134,7 +173,7 @@ pub(crate) fn run_with_repository(
     let done = MoverJobSpec::parse(spec)
         .map_err(|error| Failed::from(failure(FailureClass::InvalidWork, error.to_string())))
         .and_then(|spec| {
-            dispatch(repository, &spec, false, settings, &mut unique_id)
+            dispatch(repository, &spec, Origin::Existing, settings, &mut unique_id)
                 .map_err(|failed| disclose(failed, &spec))
         });
     outcome(done, unique_id)
@@ -143,24 +182,28 @@ pub(crate) fn run_with_repository(
 fn dispatch(
     repository: &mut dyn Repository,
     spec: &MoverJobSpec,
-    created: bool,
+    origin: Origin,
     settings: &Settings,
     unique_id: &mut Option<String>,
 ) -> Result<OperationResult, Failed> {
     log(&format!("connected, unique id {}", repository.unique_id()));
     *unique_id = Some(repository.unique_id().to_owned());
-    let recorded = spec.repository.unique_id.as_deref();
-    if let Some(recorded) = recorded.filter(|r| *r != repository.unique_id()) {
+
+    if let Some(recorded) = &spec.repository.unique_id
+        && recorded != repository.unique_id()
+    {
         return Err(replaced(&spec.operation, recorded, repository));
     }
+
     let clusters: Vec<&str> = spec
         .replaced_clusters
         .iter()
         .chain([&spec.cluster])
         .map(String::as_str)
         .collect();
+
     match &spec.operation {
-        Operation::Bootstrap { create: _ } => bootstrap::run(repository, spec, created),
+        Operation::Bootstrap { create: _ } => bootstrap::run(repository, spec, origin),
         Operation::Probe => Ok(OperationResult::Probed {
             fingerprint: repository.fingerprint(),
         }),
@@ -190,7 +233,11 @@ fn dispatch(
             login,
         } => serve::run(require_kopia(repository)?, *address, *read_only, login.as_deref()),
         Operation::List { measure, size } => {
-            list::run(repository, *measure, *size, spec.results.as_ref(), settings)
+            let measurements = list::Measurements {
+                snapshots: *measure,
+                repository: *size,
+            };
+            list::run(repository, measurements, spec.results.as_ref(), settings)
         }
         Operation::Resolve { wanted } => resolve::run(repository, &spec.cluster, wanted),
         Operation::Browse { wanted, session } => {
@@ -220,6 +267,7 @@ fn may_create(spec: &MoverJobSpec) -> bool {
     matches!(spec.operation, Operation::Bootstrap { create: true }) && spec.repository.unique_id.is_none()
 }
 
+/// The failure for a repository whose unique ID is not the `recorded` one.
 fn replaced(operation: &Operation, recorded: &str, repository: &dyn Repository) -> Failed {
     let found = repository.unique_id();
     let failure = failure(
@@ -230,6 +278,7 @@ fn replaced(operation: &Operation, recorded: &str, repository: &dyn Repository) 
              create a new Repository object for this one"
         ),
     );
+
     let Operation::DeleteBatch { members, .. } = operation else {
         return failure.into();
     };
@@ -237,30 +286,29 @@ fn replaced(operation: &Operation, recorded: &str, repository: &dyn Repository) 
         missing: Vec::new(),
         result_codes: result_codes::write(&vec![ResultCode::RepositoryReplaced; members.len()]),
     };
-    Failed {
-        failure,
-        result: Box::new(result),
-    }
+    Failed::new(failure, result)
 }
 
 fn read_password(secrets: &Path, key: &str) -> Result<Password, Failure> {
-    let rejected = |why: &str| {
-        let advice = "Check the Secret and key named in spec.encryption.passwordSecretRef";
-        failure(
-            FailureClass::InvalidPassword,
-            format!("cannot read the repository password: {why} (key `{key}`). {advice}"),
-        )
-    };
     if key.is_empty() || key.contains('/') || key.starts_with("..") {
-        return Err(rejected("invalid Secret key name"));
+        return Err(unreadable_password(key, "invalid Secret key name"));
     }
-    let text = std::fs::read(secrets.join(key)).map_err(|cause| rejected(&cause.kind().to_string()))?;
-    let text = String::from_utf8(text).map_err(|_| rejected("the value is not UTF-8"))?;
+
+    let bytes = std::fs::read(secrets.join(key))
+        .map_err(|cause| unreadable_password(key, &cause.kind().to_string()))?;
+    let text = String::from_utf8(bytes).map_err(|_| unreadable_password(key, "the value is not UTF-8"))?;
+
     // Secrets created from files usually end with an unintended newline.
-    let text = text.strip_suffix('\n').unwrap_or(&text);
-    let text = text.strip_suffix('\r').unwrap_or(text);
-    if text.is_empty() {
-        return Err(rejected("the value is empty"));
+    let line = text.strip_suffix('\n').unwrap_or(&text);
+    let password = line.strip_suffix('\r').unwrap_or(line);
+    if password.is_empty() {
+        return Err(unreadable_password(key, "the value is empty"));
     }
-    Ok(Password::new(text))
+    Ok(Password::new(password))
+}
+
+fn unreadable_password(key: &str, why: &str) -> Failure {
+    let advice = "Check the Secret and key named in spec.encryption.passwordSecretRef";
+    let message = format!("cannot read the repository password: {why} (key `{key}`). {advice}");
+    failure(FailureClass::InvalidPassword, message)
 }

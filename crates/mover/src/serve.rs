@@ -21,6 +21,7 @@ pub(crate) fn run(
         )),
         None => None,
     };
+
     log(&format!("starting kopia's web UI on {address}"));
     repository.serve(address, read_only, login)?;
     Ok(OperationResult::None)

@@ -3,6 +3,8 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+const DEFAULT_POST_TIMEOUT: Duration = Duration::from_secs(60);
+
 #[derive(Debug, Clone)]
 pub(crate) struct Settings {
     /// The job spec.
@@ -18,7 +20,7 @@ pub(crate) struct Settings {
     /// The termination message.
     pub(crate) termination: PathBuf,
     /// How long to retry posting one chunk.
-    pub(crate) timeout: Duration,
+    pub(crate) post_timeout: Duration,
     /// The file that the watchdog rewrites for as long as it runs.
     pub(crate) heartbeat: PathBuf,
     /// How long the operation may make no progress, if the user has set it.
@@ -29,9 +31,6 @@ pub(crate) struct Settings {
 
 impl Settings {
     pub(crate) fn from_environment() -> Self {
-        let path =
-            |name: &str, default: &str| std::env::var_os(name).map_or_else(|| default.into(), PathBuf::from);
-        let seconds = |name: &str| std::env::var(name).ok()?.parse().ok().map(Duration::from_secs);
         Self {
             work: path("HOLDFAST_WORK_PATH", holdfast_protocol::WORK_PATH),
             secrets: path("HOLDFAST_SECRET_DIR", holdfast_protocol::SECRET_DIR),
@@ -39,10 +38,20 @@ impl Settings {
             cache: path("HOLDFAST_CACHE_DIR", holdfast_protocol::CACHE_DIR),
             token: path("HOLDFAST_TOKEN_PATH", holdfast_protocol::TOKEN_PATH),
             termination: path("HOLDFAST_TERMINATION_PATH", "/dev/termination-log"),
-            timeout: seconds("HOLDFAST_RESULTS_PATIENCE_SECONDS").unwrap_or(Duration::from_secs(60)),
+            post_timeout: seconds("HOLDFAST_RESULTS_PATIENCE_SECONDS").unwrap_or(DEFAULT_POST_TIMEOUT),
             heartbeat: path("HOLDFAST_HEARTBEAT_PATH", "/tmp/holdfast-heartbeat"),
             progress_deadline: seconds(holdfast_protocol::PROGRESS_DEADLINE),
             connect_delay: seconds(holdfast_protocol::TEST_CONNECT_DELAY).unwrap_or_default(),
         }
     }
+}
+
+fn path(variable: &str, default: &str) -> PathBuf {
+    std::env::var_os(variable).map_or_else(|| default.into(), PathBuf::from)
+}
+
+/// `None` if the variable is unset or not a whole number.
+fn seconds(variable: &str) -> Option<Duration> {
+    let value = std::env::var(variable).ok()?;
+    value.parse().ok().map(Duration::from_secs)
 }

@@ -11,7 +11,18 @@ use std::path::{Component, Path, PathBuf};
 pub(crate) type Found = Result<Option<Entry>, EngineError>;
 
 /// A path's entries in an older and in a newer snapshot.
-pub(crate) type Pair = [Option<Entry>; 2];
+#[derive(Default)]
+pub(crate) struct Pair {
+    pub(crate) older: Option<Entry>,
+    pub(crate) newer: Option<Entry>,
+}
+
+impl Pair {
+    /// Whether neither snapshot has the path.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.older.is_none() && self.newer.is_none()
+    }
+}
 
 /// Makes a user's path relative to the snapshot's root.
 pub(crate) fn relative(path: &str) -> PathBuf {
@@ -27,11 +38,13 @@ pub(crate) fn look_up(reader: &dyn Reader, snapshots: &[&SnapshotInfo], path: &P
         .iter()
         .map(|snapshot| Ok(Some(reader.root(snapshot))))
         .collect();
+
     for name in path {
         let mut parents: Vec<&Entry> = found.iter().flatten().flatten().collect();
         parents.retain(|entry| entry.is_directory());
         parents.sort_by(|a, b| a.object.cmp(&b.object));
         parents.dedup_by(|a, b| a.object == b.object);
+
         let children = children(reader, &parents, name);
         for slot in &mut found {
             if let Ok(Some(parent)) = slot {
@@ -59,6 +72,7 @@ fn children(reader: &dyn Reader, mut parents: &[&Entry], name: &OsStr) -> BTreeM
             Ok(())
         });
         let Err(error) = read else { break };
+
         let is_outage = matches!(
             error.class(),
             ErrorClass::Unreachable | ErrorClass::CredentialsRefused
@@ -85,48 +99,100 @@ pub(crate) fn newest_with<'a>(
         .max_by_key(|snapshot| snapshot.start)
 }
 
-/// Visits `start`, and then the entries of each directory for which `visit` returns true.
+/// Visits `entry`, which is at `start`, and then the entries of each directory for which `visit` returns true.
 pub(crate) fn walk(
     reader: &dyn Reader,
-    start: (PathBuf, Pair),
+    start: &Path,
+    entry: Entry,
+    mut visit: impl FnMut(&Path, &Entry) -> Result<bool, EngineError>,
+) -> Result<(), EngineError> {
+    let top = Pair {
+        older: None,
+        newer: Some(entry),
+    };
+
+    walk_pairs(reader, start, top, |path, pair| match &pair.newer {
+        Some(entry) => visit(path, entry),
+        None => Ok(false),
+    })
+}
+
+/// Like [`walk`], for two snapshots side by side.
+pub(crate) fn walk_pairs(
+    reader: &dyn Reader,
+    start: &Path,
+    top: Pair,
     mut visit: impl FnMut(&Path, &Pair) -> Result<bool, EngineError>,
 ) -> Result<(), EngineError> {
-    let mut step = |path: PathBuf, pair: Pair, next: &mut Vec<(PathBuf, Pair)>| {
-        if visit(&path, &pair)? && pair.iter().flatten().any(Entry::is_directory) {
-            next.push((path, pair.map(|side| side.filter(Entry::is_directory))));
-        }
-        Ok::<(), EngineError>(())
-    };
     let mut next = Vec::new();
-    step(start.0, start.1, &mut next)?;
+    if visit(start, &top)? {
+        enqueue(&mut next, start, top);
+    }
+
     while !next.is_empty() {
         let level = std::mem::take(&mut next);
-        let mut directories = Vec::new();
-        let mut origins = Vec::new();
-        for (path, pair) in &level {
-            for (side, directory) in pair.iter().enumerate() {
-                if let Some(directory) = directory {
-                    directories.push(directory);
-                    origins.push((path, side, side == 1 || pair[1].is_none()));
-                }
-            }
-        }
+        let directories: Vec<_> = level.iter().map(|directory| &directory.entry).collect();
         let mut children: BTreeMap<OsString, Pair> = BTreeMap::new();
+
         reader.directories(&directories, &mut |index, entries| {
-            let (path, side, is_last_side) = origins[index];
+            let directory = &level[index];
             for entry in entries {
                 let pair = children.entry(entry.name.clone()).or_default();
-                pair[side] = Some(entry);
+                match directory.side {
+                    Side::Older => pair.older = Some(entry),
+                    Side::Newer => pair.newer = Some(entry),
+                }
             }
-            if is_last_side {
+
+            if directory.is_last_side {
                 for (name, pair) in std::mem::take(&mut children) {
-                    step(path.join(name), pair, &mut next)?;
+                    let path = directory.path.join(name);
+                    if visit(&path, &pair)? {
+                        enqueue(&mut next, &path, pair);
+                    }
                 }
             }
             Ok(())
         })?;
     }
     Ok(())
+}
+
+enum Side {
+    Older,
+    Newer,
+}
+
+/// A directory that a walk has yet to read.
+struct PendingDirectory {
+    path: PathBuf,
+    entry: Entry,
+    side: Side,
+    /// False if the other snapshot's directory at the same path is read next.
+    is_last_side: bool,
+}
+
+/// Adds the sides of `pair` that are directories to `queue`.
+fn enqueue(queue: &mut Vec<PendingDirectory>, path: &Path, pair: Pair) {
+    let older = pair.older.filter(Entry::is_directory);
+    let newer = pair.newer.filter(Entry::is_directory);
+
+    if let Some(entry) = older {
+        queue.push(PendingDirectory {
+            path: path.to_owned(),
+            entry,
+            side: Side::Older,
+            is_last_side: newer.is_none(),
+        });
+    }
+    if let Some(entry) = newer {
+        queue.push(PendingDirectory {
+            path: path.to_owned(),
+            entry,
+            side: Side::Newer,
+            is_last_side: true,
+        });
+    }
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! Explains a backup that file permissions made fail: who owns the files, and which setting lets the Job read them.
 
-use crate::access;
+use crate::access::{self, Entry};
 use crate::credentials;
 use crate::failure::{failure, failure_of};
 use holdfast_engine::survey::Survey;
@@ -30,6 +30,7 @@ pub(crate) fn explain(error: &EngineError, items: &[BackupItem], engine: EngineK
     if !is_denied {
         return reported;
     }
+
     let Some(item) = items.first() else {
         return reported;
     };
@@ -38,34 +39,40 @@ pub(crate) fn explain(error: &EngineError, items: &[BackupItem], engine: EngineK
     if denied.is_empty() {
         return reported;
     }
-    let user = rustix::process::geteuid().as_raw();
-    if credentials::started_as_root() {
-        return failure(reported.class, message(&denied, user, &remedy_for_root(&denied)));
-    }
 
-    let owns_files = Survey::of(root, &item.options, engine)
-        .owners
-        .most_common()
+    let user = credentials::current_user();
+    let remedy = if credentials::started_as_root() {
+        remedy_for_root(&denied)
+    } else {
+        remedy(&denied, user, &file_owners(item, engine))
+    };
+    failure(reported.class, message(&denied, user, &remedy))
+}
+
+/// The UIDs of the most common owners in the source.
+fn file_owners(item: &BackupItem, engine: EngineKind) -> Vec<u32> {
+    let survey = Survey::of(Path::new(&item.read_from), &item.options, engine);
+    let owners = survey.owners.most_common();
+    owners
         .iter()
-        .any(|owner| owner.uid.is_some_and(|uid| uid.unsigned_abs() == user));
-    failure(
-        reported.class,
-        message(&denied, user, &remedy(&denied, owns_files)),
-    )
+        .filter_map(|owner| owner.uid)
+        .map(i32::unsigned_abs)
+        .collect()
 }
 
 /// The unreadable entries that the engine's `report` mentions. Other unreadable entries may be excluded from the backup.
 fn find_denied(root: &Path, report: &str) -> Vec<Denied> {
-    let all = access::denied(root, access::LIST).map(|(path, file)| Denied {
+    let all = access::denied(root, access::LIST).map(|Entry { path, metadata }| Denied {
         path: path
             .strip_prefix(root)
             .unwrap_or(&path)
             .to_string_lossy()
             .into_owned(),
-        uid: file.uid(),
-        gid: file.gid(),
-        mode: file.mode() & 0o777,
+        uid: metadata.uid(),
+        gid: metadata.gid(),
+        mode: metadata.mode() & 0o777,
     });
+
     let mut found: Vec<_> = all.filter(|file| report.contains(&file.path)).collect();
     found.sort_by(|a, b| a.path.cmp(&b.path));
     found
@@ -88,18 +95,16 @@ fn common_owner(denied: &[Denied]) -> Option<u32> {
     let owner = denied.first()?.uid;
     let can_read = denied
         .iter()
-        .all(|file| file.uid == owner && file.mode & 0o400 != 0);
+        .all(|file| file.uid == owner && file.mode & access::OWNER_READ != 0);
     (can_read && owner != 0).then_some(owner)
 }
 
-/// If the Job's user `owns_files` too, only root can read them all.
-fn remedy(denied: &[Denied], owns_files: bool) -> String {
+/// If the Job's `user` is among the `owners` of the source's files too, only root can read them all.
+fn remedy(denied: &[Denied], user: u32, owners: &[u32]) -> String {
     match common_owner(denied) {
-        Some(owner) if !owns_files => {
-            format!(
-                "To back up as the owner, set spec.mover.securityContext.runAsUser: {owner} in the SnapshotPolicy"
-            )
-        }
+        Some(owner) if !owners.contains(&user) => format!(
+            "To back up as the owner, set spec.mover.securityContext.runAsUser: {owner} in the SnapshotPolicy"
+        ),
         Some(_) | None => {
             "To back up as root, set spec.mover.privilegedMode: true in the SnapshotPolicy".to_owned()
         }
@@ -138,18 +143,18 @@ mod tests {
         };
         let private = [file(999, 0o700)];
         assert_eq!(
-            message(&private, 65532, &remedy(&private, false)),
+            message(&private, 65532, &remedy(&private, 65532, &[999])),
             "The backup ran as user 65532, who may not read /pgdata (owner 999:70, mode 0700) in the volume. No \
              backup was saved. To back up as the owner, set spec.mover.securityContext.runAsUser: 999 in the \
              SnapshotPolicy."
         );
-        assert!(remedy(&private, true).contains("privilegedMode"));
+        assert!(remedy(&private, 65532, &[999, 65532]).contains("privilegedMode"));
         for files in [
             vec![file(0, 0o600)],
             vec![file(999, 0o200)],
             vec![file(999, 0o600), file(1000, 0o600)],
         ] {
-            let text = remedy(&files, false);
+            let text = remedy(&files, 65532, &[]);
             assert!(
                 text.contains("privilegedMode") && !text.contains("runAsUser"),
                 "{text}"

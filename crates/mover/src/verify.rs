@@ -1,10 +1,11 @@
 //! The verify operation: checks that a source's snapshots are intact, and optionally restores the newest one to
 //! a scratch volume.
 
-use crate::failure::{Failed, failure};
+use crate::failure::{Failed, operation_failed};
 use crate::log::log;
 use holdfast_engine::{
-    Damage, ErrorClass, Existing, ProgressCounter, Repository, RestoreOptions, SnapshotInfo,
+    Damage, EngineError, ErrorClass, Existing, Listing, ProgressCounter, Repository, RestoreOptions,
+    Restored, SnapshotInfo,
 };
 use holdfast_protocol::outcome::{DAMAGED_LIMIT, Failure, FailureClass, OperationResult, Verification};
 use holdfast_protocol::work::{SourceId, VerifyTuning};
@@ -21,10 +22,12 @@ pub(crate) fn run(
     if let Some(kopia) = repository.as_kopia() {
         kopia.tune(tuning);
     }
+
     let listing = repository.list_source(source)?;
     let mut snapshots = listing.snapshots;
     snapshots.retain(|snapshot| snapshot.source == *source);
     snapshots.sort_by_key(|snapshot| Reverse(snapshot.start));
+
     let mut result = Verification {
         snapshots: snapshots.len() as u64,
         ..Verification::default()
@@ -34,17 +37,17 @@ pub(crate) fn run(
     {
         result.packs_intact = Some(kopia.check_packs()?);
     }
+
     let mut damage = repository.verify(&snapshots, read_percent)?;
-    if let (Some(to), Some(newest), true) = (restore_to, snapshots.first(), damage.is_empty()) {
-        let options = RestoreOptions {
-            existing: Existing::Reject,
-            owners: false,
-            sparse: true,
-            ..RestoreOptions::default()
-        };
-        let plan = repository.plan_restore(newest, Path::new(to), &options, &ProgressCounter::default());
-        match plan.and_then(|plan| plan.execute(&|| Ok(()))) {
-            Ok(restored) => (result.files, result.bytes) = (restored.files, restored.bytes),
+    if damage.is_empty()
+        && let Some(to) = restore_to
+        && let Some(newest) = snapshots.first()
+    {
+        match restore(repository, newest, Path::new(to)) {
+            Ok(restored) => {
+                result.files = restored.files;
+                result.bytes = restored.bytes;
+            }
             Err(error) => {
                 if error.class() == ErrorClass::Damaged {
                     // Older snapshots may share the damaged data.
@@ -56,63 +59,83 @@ pub(crate) fn run(
             }
         }
     }
+
     if !damage.is_empty()
         && let Ok(now) = repository.list_source(source)
     {
-        // A long run can outlast a prune and the maintenance that frees its data. A pin changes only the ID.
-        let exists = |old: &SnapshotInfo| {
-            now.contains(&old.id)
-                || now
-                    .snapshots
-                    .iter()
-                    .any(|new| new.source == old.source && new.start == old.start)
-        };
-        let pruned: Vec<_> = snapshots.iter().filter(|old| !exists(old)).collect();
+        // A long run can outlast a prune and the maintenance that frees its data.
+        let pruned: Vec<_> = snapshots.iter().filter(|old| !is_listed(old, &now)).collect();
         damage.retain(|found| pruned.iter().all(|old| old.id != found.id));
     }
     if !damage.is_empty() {
         return Err(report(result, &damage));
     }
+
     if let Some(id) = listing.unreadable.first() {
         let message = format!(
             "the metadata of backup {id} is unreadable, and it may belong to this source. Restore it \
              from a copy of the repository, or remove it with the kopia or restic CLI"
         );
-        return Err(failure(FailureClass::OperationFailed, message).into());
+        return Err(operation_failed(message).into());
     }
+
     if let Some(newest) = snapshots.first() {
-        let sizes = newest.sizes.as_ref();
-        result.newest_id = Some(newest.id.clone());
-        result.newest_files = sizes.map(|s| {
-            s.files_new
-                .saturating_add(s.files_modified)
-                .saturating_add(s.files_unchanged)
-        });
-        result.newest_bytes = sizes.map(|s| s.size_bytes);
+        describe_newest(&mut result, newest);
     }
     log(&format!("verified {} backups", result.snapshots));
     Ok(OperationResult::Verified(result))
+}
+
+/// Restores the snapshot into the empty scratch directory `to`.
+fn restore(repository: &dyn Repository, snapshot: &SnapshotInfo, to: &Path) -> Result<Restored, EngineError> {
+    let options = RestoreOptions {
+        existing: Existing::Reject,
+        owners: false,
+        sparse: true,
+        ..RestoreOptions::default()
+    };
+    let plan = repository.plan_restore(snapshot, to, &options, &ProgressCounter::default())?;
+    plan.execute(&|| Ok(()))
+}
+
+/// Whether the snapshot still exists, possibly under the new ID that a pin gave it.
+fn is_listed(old: &SnapshotInfo, listing: &Listing) -> bool {
+    listing.contains(&old.id)
+        || listing
+            .snapshots
+            .iter()
+            .any(|new| new.source == old.source && new.start == old.start)
+}
+
+fn describe_newest(result: &mut Verification, newest: &SnapshotInfo) {
+    result.newest_id = Some(newest.id.clone());
+
+    if let Some(sizes) = newest.sizes {
+        let changed = sizes.files_new.saturating_add(sizes.files_modified);
+        result.newest_files = Some(changed.saturating_add(sizes.files_unchanged));
+        result.newest_bytes = Some(sizes.size_bytes);
+    }
 }
 
 fn report(mut result: Verification, damage: &[Damage]) -> Failed {
     for Damage { id, reason } in damage {
         log(&format!("backup {id} is damaged: {reason}"));
     }
+
     result.damaged = damage.len() as u64;
     result.damaged_ids = damage
         .iter()
         .take(DAMAGED_LIMIT)
         .map(|found| found.id.clone())
         .collect();
+
     let message = format!("{} of {} backups are damaged", result.damaged, result.snapshots);
-    Failed {
-        failure: Failure {
-            class: FailureClass::SnapshotsDamaged,
-            details: damage
-                .first()
-                .map(|newest| format!("In the newest: {}", newest.reason)),
-            message,
-        },
-        result: Box::new(OperationResult::Verified(result)),
-    }
+    let failure = Failure {
+        class: FailureClass::SnapshotsDamaged,
+        details: damage
+            .first()
+            .map(|newest| format!("In the newest: {}", newest.reason)),
+        message,
+    };
+    Failed::new(failure, OperationResult::Verified(result))
 }

@@ -22,6 +22,9 @@ const DEFAULT_DEADLINE: Duration = Duration::from_secs(30 * 60);
 const SHORT_DEADLINE: Duration = Duration::from_secs(5 * 60);
 /// Under a bandwidth limit, kopia sleeps before each request for as long as the transfer may take. A pack is smaller.
 const THROTTLED_REQUEST_BYTES: u64 = 64 << 20;
+/// How often progress is measured, at least, before a deadline passes.
+const MIN_MEASUREMENTS: u32 = 10;
+/// The longest time between two measurements.
 const MAX_INTERVAL: Duration = Duration::from_secs(10);
 /// The age of the heartbeat at which the readiness probe fails.
 const MAX_HEARTBEAT_AGE: Duration = Duration::from_secs(60);
@@ -44,6 +47,7 @@ pub(crate) fn start(settings: &Settings) {
     let Some(deadline) = deadline(&spec, settings.progress_deadline) else {
         return;
     };
+
     let settings = settings.clone();
     thread::spawn(move || {
         let mut monitor = Monitor::new(deadline);
@@ -52,20 +56,25 @@ pub(crate) fn start(settings: &Settings) {
             crate::credentials::follow_switch()?;
             monitor.has_progressed()
         });
-        let message = format!(
-            "the Job made no progress for {:#}: it transferred no data and scanned no files. Check that the \
-             repository's storage, the network path to it and the Job's volumes respond",
-            SignedDuration::try_from(deadline).unwrap_or_default()
-        );
-        let stalled = failure(FailureClass::Stalled, message);
-        let failed = match CLASSIFIER.get() {
-            Some(classify) => classify(stalled),
-            None => stalled.into(),
-        };
-        let code = crate::job::finish(&settings, &outcome(Err(failed), None));
-        activity::kill_children();
-        std::process::exit(code.into());
+        exit_stalled(deadline, &settings);
     });
+}
+
+fn exit_stalled(deadline: Duration, settings: &Settings) -> ! {
+    let message = format!(
+        "the Job made no progress for {:#}: it transferred no data and scanned no files. Check that the \
+         repository's storage, the network path to it and the Job's volumes respond",
+        SignedDuration::try_from(deadline).unwrap_or_default()
+    );
+    let stalled = failure(FailureClass::Stalled, message);
+    let failed = match CLASSIFIER.get() {
+        Some(classify) => classify(stalled),
+        None => stalled.into(),
+    };
+
+    let code = crate::job::finish(settings, &outcome(Err(failed), None));
+    activity::kill_children();
+    std::process::exit(code.into())
 }
 
 /// How long the operation may make no progress. `None` for those that wait for clients.
@@ -83,6 +92,7 @@ fn deadline(spec: &MoverJobSpec, configured: Option<Duration>) -> Option<Duratio
         | Operation::Replicate(_)
         | Operation::Maintain { .. } => DEFAULT_DEADLINE,
     };
+
     let throttle = spec.repository.throttle.unwrap_or_default();
     let rate = throttle.upload.into_iter().chain(throttle.download).min();
     let pause = rate.and_then(|rate| THROTTLED_REQUEST_BYTES.checked_div(rate));
@@ -95,10 +105,11 @@ fn wait_for_stall(
     mut has_progressed: impl FnMut() -> io::Result<bool>,
 ) {
     let _idle = Idle::current_thread();
-    let interval = MAX_INTERVAL.min(deadline / 10);
+    let interval = MAX_INTERVAL.min(deadline / MIN_MEASUREMENTS);
     let mut unmeasured = Duration::ZERO;
     // Intervals are counted instead of reading a clock, so that a paused node does not cause a stall when it resumes.
     let mut stalled = Duration::ZERO;
+
     while stalled < deadline {
         // A run that cannot be measured may be healthy, so it continues. Without the heartbeat, the operator reports it.
         if unmeasured < deadline && fs::write(heartbeat, "").is_err() {
@@ -106,16 +117,24 @@ fn wait_for_stall(
             let _ = fs::remove_file(heartbeat);
         }
         thread::sleep(interval);
-        (stalled, unmeasured) = match has_progressed() {
-            Ok(true) => (Duration::ZERO, Duration::ZERO),
-            Ok(false) => (stalled + interval, Duration::ZERO),
+
+        match has_progressed() {
+            Ok(true) => {
+                stalled = Duration::ZERO;
+                unmeasured = Duration::ZERO;
+            }
+            Ok(false) => {
+                stalled += interval;
+                unmeasured = Duration::ZERO;
+            }
             Err(error) => {
                 if unmeasured.is_zero() {
                     log(&format!("cannot detect stalls ({error}); the Job continues"));
                 }
-                (Duration::ZERO, unmeasured + interval)
+                stalled = Duration::ZERO;
+                unmeasured += interval;
             }
-        };
+        }
     }
 }
 

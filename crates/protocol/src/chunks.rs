@@ -18,6 +18,13 @@ pub const CHUNK_LIMIT: usize = 512 * 1024;
 /// Maximum bytes that the operator buffers per scan.
 pub const SCAN_LIMIT: usize = 96 * 1024 * 1024;
 
+/// Kubernetes' limit for the name of a PVC or a StorageClass, in bytes.
+const NAME_LIMIT: usize = 253;
+/// Maximum bytes of a listed capacity.
+const QUANTITY_LIMIT: usize = 32;
+/// Maximum bytes of all listed access modes together.
+const MODES_LIMIT: usize = 64;
+
 /// One snapshot of a listing.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -104,14 +111,16 @@ impl From<BackupMetadata> for ListedMetadata {
     /// Drops malformed names, for which the API server would reject the snapshot's object.
     fn from(tag: BackupMetadata) -> Self {
         let volume = tag.volume.unwrap_or_default();
+
         Self {
-            pvc: tag.pvc.filter(|name| name.len() <= 253 && has_label_syntax(name)),
+            pvc: tag
+                .pvc
+                .filter(|name| name.len() <= NAME_LIMIT && has_label_syntax(name)),
             block: volume.is_block(),
             provisioned: volume.provisioned,
-            capacity: volume.capacity.filter(|size| size.len() <= 32),
-            class: volume.storage_class_name.filter(|name| name.len() <= 253),
-            modes: Some(volume.access_modes)
-                .filter(|modes| *modes != ["ReadWriteOnce"] && (1..=64).contains(&modes.concat().len())),
+            capacity: volume.capacity.filter(|size| size.len() <= QUANTITY_LIMIT),
+            class: volume.storage_class_name.filter(|name| name.len() <= NAME_LIMIT),
+            modes: listed_modes(volume.access_modes),
             run: tag.run.filter(|id| is_label_value(id)),
             safety: tag.safety,
             incomplete: tag.incomplete,
@@ -124,6 +133,13 @@ impl From<BackupMetadata> for ListedMetadata {
     }
 }
 
+/// The value of [`ListedMetadata::modes`].
+fn listed_modes(modes: Vec<String>) -> Option<Vec<String>> {
+    let is_default = modes == ["ReadWriteOnce"];
+    let has_valid_length = (1..=MODES_LIMIT).contains(&modes.concat().len());
+    (has_valid_length && !is_default).then_some(modes)
+}
+
 /// Path of one chunk on the operator's HTTPS port.
 #[must_use]
 pub fn path(scan: &str, number: u32) -> String {
@@ -131,20 +147,26 @@ pub fn path(scan: &str, number: u32) -> String {
 }
 
 /// Splits a listing into JSON arrays of at most `limit` bytes. An oversized row gets its own array.
+///
+/// # Errors
+/// If a row cannot be serialized.
 pub fn split(rows: &[ListedSnapshot], limit: usize) -> Result<Vec<Vec<u8>>, serde_json::Error> {
     let mut bodies = Vec::new();
     let mut body: Vec<u8> = vec![b'['];
+
     for row in rows {
         let text = serde_json::to_vec(row)?;
-        if body.len() > 1 && body.len() + text.len() + 2 > limit {
+        if body != b"[" && body.len() + text.len() + ",]".len() > limit {
             body.push(b']');
             bodies.push(std::mem::replace(&mut body, vec![b'[']));
         }
-        if body.len() > 1 {
+
+        if body != b"[" {
             body.push(b',');
         }
         body.extend_from_slice(&text);
     }
+
     body.push(b']');
     bodies.push(body);
     Ok(bodies)
@@ -192,11 +214,16 @@ pub struct Assembly {
 }
 
 impl Assembly {
-    /// Adds a chunk. A conflicting duplicate or an oversized listing invalidates the scan permanently.
+    /// Adds a chunk.
+    ///
+    /// # Errors
+    /// If the chunk differs from an earlier one with its number, or the listing exceeds [`SCAN_LIMIT`]. Every later call
+    /// then fails with the same error.
     pub fn push(&mut self, number: u32, body: Vec<u8>) -> Result<(), InvalidScan> {
         if let Some(error) = &self.error {
             return Err(error.clone());
         }
+
         let outcome = match self.bodies.get(&number) {
             Some(known) if *known == body => Ok(()),
             Some(_) => Err(InvalidScan::Conflict(number)),
@@ -207,6 +234,7 @@ impl Assembly {
                 Ok(())
             }
         };
+
         if let Err(error) = &outcome {
             self.error = Some(error.clone());
             self.bodies.clear();
@@ -214,7 +242,10 @@ impl Assembly {
         outcome
     }
 
-    /// Returns the listing if it matches the reported chunk count, snapshot count and digest.
+    /// Returns the listing, given the chunk count, snapshot count and digest that the Job reported.
+    ///
+    /// # Errors
+    /// If [`Self::push`] has failed, a chunk is missing or malformed, or the listing differs from the report.
     pub fn finish(
         &self,
         chunks: u32,
@@ -227,16 +258,19 @@ impl Assembly {
         if let Some(missing) = (0..chunks).find(|n| !self.bodies.contains_key(n)) {
             return Err(InvalidScan::Missing(missing, chunks));
         }
+
         let bodies = self.bodies.range(..chunks);
         if digest(bodies.clone().map(|(_, b)| b.as_slice())) != announced {
             return Err(InvalidScan::Digest);
         }
+
         let mut rows = Vec::new();
         for (number, body) in bodies {
             let part: Vec<ListedSnapshot> =
                 serde_json::from_slice(body).map_err(|e| InvalidScan::Malformed(*number, e.to_string()))?;
             rows.extend(part);
         }
+
         if rows.len() as u64 != snapshots {
             return Err(InvalidScan::Count(rows.len() as u64, snapshots));
         }

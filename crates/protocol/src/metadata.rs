@@ -1,7 +1,6 @@
 //! The snapshot tag that records a backup's source PVC, the mover's user and the application's user.
 //!
-//! The format is Kopiur's, with the additional keys `pvc`, `application`, `owners`, `volume`, `run`, `safety`,
-//! `incomplete`, `inconsistent` and `provenance`. Any client of the repository can write the tag, so its values are
+//! The format is Kopiur's, with additional keys. Any client of the repository can write the tag, so its values are
 //! untrusted.
 
 use serde::{Deserialize, Serialize};
@@ -20,19 +19,24 @@ pub(crate) const PROVENANCE_LIMIT: usize = 2_048;
 pub const GROUPS_LIMIT: usize = 16;
 /// Maximum number of recorded owners. Three users show that root is needed, and the other entries add groups.
 pub const OWNERS_LIMIT: usize = 6;
+/// Kubernetes' limit for the value of a label, in bytes.
+const LABEL_VALUE_LIMIT: usize = 63;
+/// The number of access modes that Kubernetes defines.
+const ACCESS_MODES: usize = 4;
 
 /// Whether `text` is a valid, non-empty value of a Kubernetes label.
 #[must_use]
 pub fn is_label_value(text: &str) -> bool {
-    text.len() <= 63 && has_label_syntax(text)
+    text.len() <= LABEL_VALUE_LIMIT && has_label_syntax(text)
 }
 
 /// Whether `text` has the syntax of a non-empty label value, whatever its length.
 pub(crate) fn has_label_syntax(text: &str) -> bool {
-    let is_alphanumeric = |c: char| c.is_ascii_alphanumeric();
-    text.starts_with(is_alphanumeric)
-        && text.ends_with(is_alphanumeric)
-        && text.chars().all(|c| is_alphanumeric(c) || "-_.".contains(c))
+    text.starts_with(|c: char| c.is_ascii_alphanumeric())
+        && text.ends_with(|c: char| c.is_ascii_alphanumeric())
+        && text
+            .chars()
+            .all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c))
 }
 
 /// The user and groups that a backup or an application ran with.
@@ -99,6 +103,7 @@ impl SourceVolume {
     pub fn truncated(mut self) -> Self {
         let mut labels: Vec<_> = std::mem::take(&mut self.labels).into_iter().collect();
         labels.sort_by_key(|(key, value)| key.len() + value.len());
+
         for (key, value) in labels {
             self.labels.insert(key.clone(), value);
             if !self.is_valid() {
@@ -113,7 +118,7 @@ impl SourceVolume {
         let json = serde_json::json!(self).to_string();
         json.len() <= VOLUME_LIMIT
             && json.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'\\')
-            && self.access_modes.len() <= 4
+            && self.access_modes.len() <= ACCESS_MODES
     }
 }
 
@@ -197,15 +202,21 @@ impl BackupMetadata {
     #[must_use]
     pub fn from_tags(tags: &BTreeMap<String, String>) -> Option<Self> {
         let metadata: Self = serde_json::from_str(tags.get(TAG)?).ok()?;
-        let valid = metadata.user.is_valid()
-            && metadata.application.iter().all(BackupUser::is_valid)
-            && metadata.owners.len() <= OWNERS_LIMIT
-            && metadata
+        metadata.is_valid().then_some(metadata)
+    }
+
+    fn is_valid(&self) -> bool {
+        let has_valid_owners = self.owners.len() <= OWNERS_LIMIT
+            && self
                 .owners
                 .iter()
-                .all(|owner| owner.is_valid() && owner.supplemental_groups.is_empty())
-            && metadata.volume.iter().all(SourceVolume::is_valid);
-        (valid && metadata.schema == SCHEMA).then_some(metadata)
+                .all(|owner| owner.is_valid() && owner.supplemental_groups.is_empty());
+
+        self.schema == SCHEMA
+            && has_valid_owners
+            && self.user.is_valid()
+            && self.application.iter().all(BackupUser::is_valid)
+            && self.volume.iter().all(SourceVolume::is_valid)
     }
 }
 

@@ -49,6 +49,12 @@ impl Failure {
             details: self.details.map(reword),
         }
     }
+
+    /// The details, or the message once no details are left.
+    fn text_to_shorten(&mut self) -> Option<&mut String> {
+        let mut texts = self.details.iter_mut().chain([&mut self.message]);
+        texts.find(|text| !text.is_empty())
+    }
 }
 
 /// Kinds of failure. Repository-level failures do not count against individual deletions.
@@ -323,6 +329,7 @@ impl Outcome {
             if text.len() <= crate::MESSAGE_LIMIT {
                 return text;
             }
+
             if let OperationResult::BackedUp {
                 first: Some(taken), ..
             } = &mut shortened.result
@@ -330,24 +337,22 @@ impl Outcome {
             {
                 continue;
             }
-            let over = text.len() - crate::MESSAGE_LIMIT;
-            let failure = shortened.error.iter_mut();
-            let mut parts = failure.flat_map(|f| f.details.iter_mut().chain([&mut f.message]));
-            let Some(part) = parts.find(|part| !part.is_empty()) else {
+
+            let Some(error_text) = shortened.error.as_mut().and_then(Failure::text_to_shorten) else {
                 return text;
             };
-            let keep = part.floor_char_boundary(part.len().saturating_sub(over + '…'.len_utf8()));
-            part.truncate(keep);
-            if keep > 0 {
-                part.push('…');
-            }
+            shorten(error_text, text.len() - crate::MESSAGE_LIMIT);
         }
     }
 
-    /// Decodes a termination message. Fails if it is malformed or has a different version.
+    /// Decodes a termination message.
+    ///
+    /// # Errors
+    /// If the message is empty, truncated, not an outcome, or of another version.
     pub fn decode(text: &str) -> Result<Self, OutcomeError> {
         let outcome: Outcome =
             serde_json::from_str(text.trim()).map_err(|e| OutcomeError::Malformed(e.to_string()))?;
+
         if outcome.version != crate::VERSION {
             return Err(OutcomeError::Malformed(format!(
                 "version {} instead of {}",
@@ -379,6 +384,16 @@ impl Outcome {
             | OperationResult::NeedsUser { .. }
             | OperationResult::NotOwner { .. } => None,
         }
+    }
+}
+
+/// Makes `text` at least `excess` bytes shorter, or empty. An ellipsis marks the cut.
+fn shorten(text: &mut String, excess: usize) {
+    let length = text.len().saturating_sub(excess + '…'.len_utf8());
+    text.truncate(text.floor_char_boundary(length));
+
+    if !text.is_empty() {
+        text.push('…');
     }
 }
 

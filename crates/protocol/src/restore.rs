@@ -89,8 +89,8 @@ pub struct RestoreItem {
     /// [`RestoreResult::NeedsGroup`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub repository_group: Option<u32>,
-    /// In a Job that runs as root: the UIDs that must keep access to their files, the most important first. If the
-    /// storage cannot provide that, the result is [`Rejection::TargetDenied`].
+    /// The UIDs that must keep access to their files, the most important first. If the storage cannot provide that, the
+    /// result is [`Rejection::TargetDenied`]. For a non-root Job, the only possible entry is 0.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub users: Vec<u32>,
     /// Stop before the first write. The result is [`RestoreResult::Checked`].
@@ -314,11 +314,12 @@ impl Unrestored {
 /// Formats `path: attribute` in at most [`EXAMPLE_LENGTH`] characters.
 #[must_use]
 pub fn example(path: &str, attribute: &str) -> String {
-    let available = EXAMPLE_LENGTH.saturating_sub(attribute.chars().count() + 2);
+    let available = EXAMPLE_LENGTH.saturating_sub(attribute.chars().count() + ": ".len());
     let length = path.chars().count();
     if length <= available {
         return format!("{path}: {attribute}");
     }
+
     // The end of a path is the most informative part.
     let end: String = path.chars().skip(length - available.saturating_sub(1)).collect();
     format!("…{end}: {attribute}")

@@ -110,7 +110,7 @@ pub fn write(codes: &[ResultCode]) -> String {
 #[must_use]
 pub fn read(text: &str, members: usize) -> Option<Vec<ResultCode>> {
     let codes: Option<Vec<ResultCode>> = text.chars().map(ResultCode::from_char).collect();
-    codes.filter(|code| code.len() == members)
+    codes.filter(|codes| codes.len() == members)
 }
 
 #[cfg(test)]

@@ -49,8 +49,8 @@ pub struct RepositoryAccess {
     /// The unique id recorded when the repository was first connected. Absent only for a bootstrap that may
     /// still learn it; every other operation fails with `RepositoryReplaced` on a different id.
     pub unique_id: Option<String>,
-    /// UID that a mover started as root switches to, keeping its other capabilities, so that repository files
-    /// keep one owner.
+    /// The UID that owns the repository's files. A mover that started as root switches to it and keeps its capabilities,
+    /// unless its NFS volume needs root (`docs/design/backups.md#file-servers`).
     pub user: Option<u32>,
     /// Limits of kopia's cache in [`crate::CACHE_DIR`]. If absent, default limits and a temporary directory
     /// are used.
@@ -81,12 +81,14 @@ impl CacheSizes {
     #[must_use]
     pub fn volume_size(contents: Option<u32>, metadata: Option<u32>) -> String {
         let default = Self::default();
-        let soft = u64::from(contents.unwrap_or(default.contents[0]))
-            + u64::from(metadata.unwrap_or(default.metadata[0]));
-        format!(
-            "{}Mi",
-            (2 * soft * 100).div_ceil(Self::USABLE_PERCENT) + Self::INDEX_MIB
-        )
+        let [default_contents, _] = default.contents;
+        let [default_metadata, _] = default.metadata;
+        let soft_limits =
+            u64::from(contents.unwrap_or(default_contents)) + u64::from(metadata.unwrap_or(default_metadata));
+
+        let hard_limits = 2 * soft_limits;
+        let mebibytes = (hard_limits * 100).div_ceil(Self::USABLE_PERCENT) + Self::INDEX_MIB;
+        format!("{mebibytes}Mi")
     }
 }
 
@@ -513,6 +515,7 @@ impl MoverJobSpec {
         struct Head {
             version: u32,
         }
+
         let head: Head = serde_json::from_str(text)?;
         if head.version != crate::VERSION {
             return Err(SpecError::Version { found: head.version });

@@ -5,11 +5,12 @@
 mod requests;
 mod search;
 
-use crate::failure::{Failed, failure};
+use crate::failure::{Failed, operation_failed};
 use crate::log::log;
+use crate::resolve;
 use holdfast_engine::{EngineError, Repository, SnapshotInfo};
 use holdfast_protocol::browse::{Request, Response, Session, digest, receive, send};
-use holdfast_protocol::outcome::{FailureClass, OperationResult};
+use holdfast_protocol::outcome::OperationResult;
 use holdfast_protocol::restore::SnapshotQuery;
 use requests::View;
 use std::io::{self, BufReader, BufWriter, Write as _};
@@ -21,6 +22,7 @@ use std::time::{Duration, Instant};
 const MAX_CONNECTIONS: usize = 4;
 const AUTHENTICATION_TIMEOUT: Duration = Duration::from_secs(10);
 const ACCEPT_INTERVAL: Duration = Duration::from_millis(20);
+const OUTPUT_BUFFER_BYTES: usize = 64 << 10;
 
 /// Serves until the session has been idle. `clusters` are the IDs under which this cluster took snapshots.
 pub(crate) fn run(
@@ -34,22 +36,35 @@ pub(crate) fn run(
         let port = session.port;
         let message =
             format!("cannot listen on port {port}: {cause}. Check whether a sidecar uses that port");
-        failure(FailureClass::OperationFailed, message)
+        operation_failed(message)
     })?;
+
     // Each connection sees the current snapshots. The index is read afterwards, so that it covers all of them.
-    let view = || {
-        let mut listing = crate::resolve::list(repository, source)?;
+    accept_until_idle(&listener, session, || {
+        let mut listing = resolve::list(repository, source)?;
         listing
             .snapshots
             .retain(|snapshot| is_served(snapshot, source, session, clusters));
-        Ok::<_, EngineError>(View {
+        Ok(View {
             listing,
             reader: repository.reader()?,
             source,
             cluster,
         })
-    };
+    });
+
+    log("the session is idle and ends");
+    Ok(OperationResult::None)
+}
+
+/// Serves each authenticated connection on its own thread, and with its own view.
+fn accept_until_idle<'a>(
+    listener: &TcpListener,
+    session: &Session,
+    open_view: impl Fn() -> Result<View<'a>, EngineError>,
+) {
     let idle = Duration::from_secs(session.idle_seconds);
+
     thread::scope(|scope| {
         let mut connections: Vec<ScopedJoinHandle<'_, io::Result<()>>> = Vec::new();
         let mut last_used = Instant::now();
@@ -59,20 +74,19 @@ pub(crate) fn run(
             } else if last_used.elapsed() >= idle {
                 break;
             }
+
             connections.retain(|connection| !connection.is_finished());
             if connections.len() < MAX_CONNECTIONS
                 && let Ok((stream, _)) = listener.accept()
                 && let Ok(input) = authenticate(stream, &session.token_hash)
             {
-                let opened = view();
+                let opened = open_view();
                 connections.push(scope.spawn(move || serve(input, opened, idle)));
             } else {
                 thread::sleep(ACCEPT_INTERVAL);
             }
         }
     });
-    log("the session is idle and ends");
-    Ok(OperationResult::None)
 }
 
 fn listen(port: u16) -> io::Result<TcpListener> {
@@ -87,12 +101,8 @@ fn is_served(snapshot: &SnapshotInfo, source: &SnapshotQuery, session: &Session,
         .cluster
         .as_deref()
         .is_some_and(|id| clusters.contains(&id));
-    snapshot.source.username == source.username
-        && snapshot.source.hostname == source.hostname
-        && source
-            .path
-            .as_ref()
-            .is_none_or(|path| *path == snapshot.source.path)
+
+    resolve::has_identity(snapshot, source)
         && (session.other_clusters || is_ours || source.snapshot_id.as_ref() == Some(&snapshot.id))
 }
 
@@ -100,12 +110,14 @@ fn authenticate(stream: TcpStream, token_hash: &str) -> io::Result<BufReader<Tcp
     stream.set_nonblocking(false)?;
     stream.set_nodelay(true)?;
     stream.set_read_timeout(Some(AUTHENTICATION_TIMEOUT))?;
+
     let mut input = BufReader::new(stream);
     let request: Request = receive(&mut input)?;
     // The hash is public, so the comparison need not take constant time.
     if matches!(&request, Request::Open { token } if digest(token.as_bytes()) == token_hash) {
         return Ok(input);
     }
+
     log("rejected a connection without the session's token");
     let message = "the session belongs to another user".to_owned();
     send(input.get_mut(), &Response::Error(message))?;
@@ -121,11 +133,13 @@ fn serve(
     let stream = input.get_ref().try_clone()?;
     stream.set_read_timeout(Some(idle))?;
     stream.set_write_timeout(Some(idle))?;
-    let mut output = BufWriter::with_capacity(64 << 10, stream);
+    let mut output = BufWriter::with_capacity(OUTPUT_BUFFER_BYTES, stream);
+
     let view = match view {
         Ok(view) => view,
         Err(error) => return send(output.get_mut(), &Response::Error(error.to_string())),
     };
+
     let mut last = Response::Done;
     loop {
         send(&mut output, &last)?;
@@ -134,6 +148,7 @@ fn serve(
         if matches!(last, Response::Error(_)) {
             return Ok(());
         }
+
         let request: Request = receive(&mut input)?;
         last = view
             .answer(&request, &mut output)

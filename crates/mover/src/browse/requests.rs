@@ -2,7 +2,7 @@
 
 use super::search;
 use crate::resolve::resolve_in;
-use crate::tree;
+use crate::tree::{self, Pair};
 use holdfast_engine::files::{Entry, FileKind, OwnerAndMode, Reader};
 use holdfast_engine::{EngineError, ErrorClass, Listing, SnapshotInfo};
 use holdfast_protocol::browse::{
@@ -20,6 +20,8 @@ const FILES_PER_READ: usize = 1_000;
 const MAX_MATCHES: usize = 200_000;
 /// Linux's limit for the target of a link.
 const MAX_TARGET_BYTES: u64 = 4_096;
+/// The number of hexadecimal digits in [`File::fingerprint`].
+const FINGERPRINT_LENGTH: usize = 16;
 
 /// The last message of an answer.
 type Answer = Result<Response, EngineError>;
@@ -31,6 +33,21 @@ pub(super) struct View<'a> {
     pub(super) reader: Box<dyn Reader + 'a>,
     pub(super) source: &'a SnapshotQuery,
     pub(super) cluster: &'a str,
+}
+
+/// An entry whose contents are read later, together with those of others.
+struct PendingFile {
+    file: File,
+    entry: Entry,
+}
+
+impl PendingFile {
+    fn new(path: &Path, entry: &Entry) -> Self {
+        Self {
+            file: describe(path, entry),
+            entry: entry.clone(),
+        }
+    }
 }
 
 fn failed(why: impl Display) -> EngineError {
@@ -60,8 +77,9 @@ impl View<'_> {
     }
 
     fn entry(&self, id: &str, path: &Path) -> tree::Found {
-        let snapshot = self.listing.find(id);
-        let snapshot = snapshot.ok_or_else(|| failed(format!("the source has no backup {id}")))?;
+        let Some(snapshot) = self.listing.find(id) else {
+            return Err(failed(format!("the source has no backup {id}")));
+        };
         tree::look_up(&*self.reader, &[snapshot], path).remove(0)
     }
 
@@ -79,6 +97,7 @@ impl View<'_> {
             others: None,
             ..self.source.clone()
         };
+
         match resolve_in(&self.listing, self.cluster, &query) {
             Ok(OperationResult::Restore(RestoreResult::Resolved {
                 found: Some(found), ..
@@ -97,40 +116,39 @@ impl View<'_> {
         let Some(top) = self.entry(id, start)? else {
             return Ok(self.missing(start));
         };
+
         let mut skip_top = top.is_directory();
         let mut links = Vec::new();
-        tree::walk(
-            &*self.reader,
-            (start.to_owned(), [None, Some(top)]),
-            |path, pair| {
-                if std::mem::take(&mut skip_top) {
-                    return Ok(true);
-                }
-                match &pair[1] {
-                    Some(entry) if entry.info.kind == FileKind::Symlink && entry.size <= MAX_TARGET_BYTES => {
-                        links.push((describe(path, entry), entry.clone()));
-                    }
-                    Some(entry) => emit(output, &Response::File(describe(path, entry)))?,
-                    None => {}
-                }
-                if links.len() >= FILES_PER_READ {
-                    self.send_links(std::mem::take(&mut links), output)?;
-                }
-                Ok(recursive)
-            },
-        )?;
+        tree::walk(&*self.reader, start, top, |path, entry| {
+            if std::mem::take(&mut skip_top) {
+                return Ok(true);
+            }
+
+            if entry.info.kind == FileKind::Symlink && entry.size <= MAX_TARGET_BYTES {
+                links.push(PendingFile::new(path, entry));
+            } else {
+                emit(output, &Response::File(describe(path, entry)))?;
+            }
+
+            if links.len() >= FILES_PER_READ {
+                self.send_links(std::mem::take(&mut links), output)?;
+            }
+            Ok(recursive)
+        })?;
+
         self.send_links(links, output)?;
         Ok(Response::Done)
     }
 
     /// Sends the links with their targets. If the targets cannot be read, the links are still listed.
-    fn send_links(&self, links: Vec<(File, Entry)>, output: &mut impl Write) -> Result<(), EngineError> {
-        let entries: Vec<&Entry> = links.iter().map(|(_, entry)| entry).collect();
+    fn send_links(&self, links: Vec<PendingFile>, output: &mut impl Write) -> Result<(), EngineError> {
+        let entries: Vec<&Entry> = links.iter().map(|link| &link.entry).collect();
         let mut targets = vec![0_u8; entries.iter().map(|entry| entry.size as usize).sum()];
         let mut unwritten = targets.as_mut_slice();
         let is_complete = self.reader.contents(&entries, &mut unwritten).is_ok() && unwritten.is_empty();
+
         let mut rest = targets.as_slice();
-        for (mut file, entry) in links {
+        for PendingFile { mut file, entry } in links {
             let (target, others) = rest.split_at(entry.size as usize);
             file.target = is_complete.then(|| String::from_utf8_lossy(target).into_owned());
             rest = others;
@@ -143,33 +161,33 @@ impl View<'_> {
         let Some(top) = self.entry(id, start)? else {
             return Ok(self.missing(start));
         };
+
         let mut pending = Vec::new();
-        tree::walk(
-            &*self.reader,
-            (start.to_owned(), [None, Some(top)]),
-            |path, pair| {
-                match &pair[1] {
-                    Some(entry) if entry.size > 0 => pending.push((describe(path, entry), entry.clone())),
-                    Some(entry) => emit(output, &Response::File(describe(path, entry)))?,
-                    None => {}
-                }
-                if pending.len() >= FILES_PER_READ {
-                    self.send_contents(&std::mem::take(&mut pending), output)?;
-                }
-                Ok(true)
-            },
-        )?;
+        tree::walk(&*self.reader, start, top, |path, entry| {
+            if entry.size > 0 {
+                pending.push(PendingFile::new(path, entry));
+            } else {
+                emit(output, &Response::File(describe(path, entry)))?;
+            }
+
+            if pending.len() >= FILES_PER_READ {
+                self.send_contents(&std::mem::take(&mut pending), output)?;
+            }
+            Ok(true)
+        })?;
+
         self.send_contents(&pending, output)?;
         Ok(Response::Done)
     }
 
-    fn send_contents(&self, files: &[(File, Entry)], output: &mut impl Write) -> Result<(), EngineError> {
-        let entries: Vec<&Entry> = files.iter().map(|(_, entry)| entry).collect();
+    fn send_contents(&self, files: &[PendingFile], output: &mut impl Write) -> Result<(), EngineError> {
+        let entries: Vec<&Entry> = files.iter().map(|pending| &pending.entry).collect();
         let mut splitter = Splitter {
             output,
             files,
             left: 0,
         };
+
         self.reader.contents(&entries, &mut splitter)?;
         if splitter.left > 0 || !splitter.files.is_empty() {
             return Err(failed("a file is shorter than the backup records"));
@@ -180,6 +198,7 @@ impl View<'_> {
     fn find(&self, path: &Path, output: &mut impl Write) -> Answer {
         let mut all: Vec<_> = self.listing.snapshots.iter().collect();
         all.sort_by_key(|snapshot| snapshot.start);
+
         for (snapshot, found) in all.iter().zip(tree::look_up(&*self.reader, &all, path)) {
             match found {
                 Ok(None) => {}
@@ -196,6 +215,7 @@ impl View<'_> {
     fn search(&self, pattern: &str, output: &mut impl Write) -> Answer {
         let pattern = search::compile(pattern).map_err(failed)?;
         let mut matches = 0;
+
         search::search(
             &*self.reader,
             &self.listing.snapshots,
@@ -211,6 +231,7 @@ impl View<'_> {
                         "Use a narrower pattern",
                     ));
                 }
+
                 emit(
                     output,
                     &Response::Version(backup(snapshot), describe(path, entry)),
@@ -221,39 +242,58 @@ impl View<'_> {
     }
 
     fn diff(&self, from: &str, to: &str, start: &Path, output: &mut impl Write) -> Answer {
-        let top = [self.entry(from, start)?, self.entry(to, start)?];
-        if top.iter().all(Option::is_none) {
+        let top = Pair {
+            older: self.entry(from, start)?,
+            newer: self.entry(to, start)?,
+        };
+        if top.is_empty() {
             return Ok(self.missing(start));
         }
-        tree::walk(&*self.reader, (start.to_owned(), top), |path, pair| {
-            let (same_contents, is_same) = match pair {
-                [Some(a), Some(b)] => {
-                    let same_contents = a.info.kind == b.info.kind && a.object == b.object;
-                    let directories = a.is_directory() && b.is_directory();
-                    (
-                        same_contents,
-                        (same_contents || directories) && a.info.access == b.info.access,
-                    )
-                }
-                _ => (false, false),
-            };
-            if !is_same {
-                let [before, after] = pair
-                    .each_ref()
-                    .map(|side| side.as_ref().map(|entry| describe(path, entry)));
-                emit(output, &Response::Change(Box::new(Change { before, after })))?;
+
+        tree::walk_pairs(&*self.reader, start, top, |path, pair| {
+            if !is_unchanged(pair) {
+                let change = Change {
+                    before: pair.older.as_ref().map(|entry| describe(path, entry)),
+                    after: pair.newer.as_ref().map(|entry| describe(path, entry)),
+                };
+                emit(output, &Response::Change(Box::new(change)))?;
             }
-            Ok(!same_contents)
+            Ok(!has_same_contents(pair))
         })?;
         Ok(Response::Done)
     }
+}
+
+fn has_same_contents(pair: &Pair) -> bool {
+    let Pair {
+        older: Some(older),
+        newer: Some(newer),
+    } = pair
+    else {
+        return false;
+    };
+    older.info.kind == newer.info.kind && older.object == newer.object
+}
+
+/// A change inside a directory is not a change of the directory itself.
+fn is_unchanged(pair: &Pair) -> bool {
+    let Pair {
+        older: Some(older),
+        newer: Some(newer),
+    } = pair
+    else {
+        return false;
+    };
+
+    let are_directories = older.is_directory() && newer.is_directory();
+    (are_directories || has_same_contents(pair)) && older.info.access == newer.info.access
 }
 
 /// Divides the concatenated contents of non-empty files into `File` and `Data` messages.
 struct Splitter<'a, W> {
     output: &'a mut W,
     /// The files that have not begun.
-    files: &'a [(File, Entry)],
+    files: &'a [PendingFile],
     /// Bytes that the current file still lacks.
     left: u64,
 }
@@ -261,12 +301,14 @@ struct Splitter<'a, W> {
 impl<W: Write> Write for Splitter<'_, W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if self.left == 0 {
-            let Some(((file, _), rest)) = self.files.split_first() else {
+            let Some((PendingFile { file, .. }, rest)) = self.files.split_first() else {
                 return Err(io::Error::other("a file is longer than the backup records"));
             };
             send(self.output, &Response::File(file.clone()))?;
-            (self.files, self.left) = (rest, file.size);
+            self.files = rest;
+            self.left = file.size;
         }
+
         let length = self.left.min(bytes.len().min(FRAME_LIMIT) as u64) as usize;
         send(self.output, &Response::Data(length))?;
         self.output.write_all(&bytes[..length])?;
@@ -289,7 +331,8 @@ fn backup(snapshot: &SnapshotInfo) -> Backup {
 fn describe(path: &Path, entry: &Entry) -> File {
     let OwnerAndMode { uid, gid, mode } = entry.info.access;
     let mut fingerprint = digest(entry.object.as_encoded_bytes());
-    fingerprint.truncate(16);
+    fingerprint.truncate(FINGERPRINT_LENGTH);
+
     File {
         path: path.to_string_lossy().into_owned(),
         raw_path: path

@@ -3,7 +3,6 @@
 use super::*;
 use crate::test_support::{snapshot, unexpected_calls};
 use holdfast_engine::{BackupRequest, Listing, PinChange, SnapshotInfo};
-use holdfast_protocol::result_codes::ResultCode;
 use holdfast_protocol::work::SourceId;
 use proptest::prelude::*;
 use std::cell::{Cell, RefCell};

@@ -4,6 +4,7 @@
 
 use super::room::Room;
 use crate::access;
+use crate::credentials::current_user;
 use crate::failure::{Failed, rejected};
 use crate::marker::Marker;
 use holdfast_engine::files::{FileInfo, FileKind, MAX_PATH_BYTES};
@@ -33,7 +34,14 @@ enum Restriction {
     OfOtherUsers,
 }
 
-/// All paths are relative to the target.
+/// The result of a comparison that found no problem.
+pub(super) struct Prediction {
+    pub(super) room: Room,
+    /// Whether the Job's user may delete every file that is overwritten.
+    pub(super) can_delete_files: bool,
+}
+
+/// A comparison in progress. All paths are relative to the target.
 pub(super) struct Comparison<'a> {
     to: &'a Path,
     options: WriteOptions,
@@ -57,6 +65,7 @@ impl<'a> Comparison<'a> {
             EngineKind::Kopia => item.options.parallel.unwrap_or(KOPIA_WRITERS),
             EngineKind::Restic => 0,
         };
+
         let mut comparison = Self {
             to: Path::new(&item.to),
             options: item.options,
@@ -70,6 +79,7 @@ impl<'a> Comparison<'a> {
             can_delete_files: true,
             problem: None,
         };
+
         // The marker file.
         comparison.room.create(BLOCK);
         comparison.problem = comparison.enter(Path::new("")).err();
@@ -84,37 +94,46 @@ impl<'a> Comparison<'a> {
         if self.problem.is_some() || !self.is_affected(path) {
             return false;
         }
+
         self.problem = self.compare(path, info).err();
         true
     }
 
-    /// Adds the deletions. Returns the room, and whether the user may delete every file that is overwritten.
-    pub(super) fn finish(mut self) -> Result<(Room, bool), Failed> {
+    /// Adds the deletions. Fails with the first problem of the whole comparison.
+    pub(super) fn finish(mut self) -> Result<Prediction, Failed> {
         if let Some(problem) = self.problem.take() {
             return Err(problem);
         }
+
         if self.options.delete_extra {
             let unmatched = std::mem::take(&mut self.unmatched).into_iter();
             self.extra
                 .extend(unmatched.filter(|path| self.scope.includes(path)));
         }
+
         while let Some(path) = self.extra.pop() {
             let Ok(found) = self.to.join(&path).symlink_metadata() else {
                 continue;
             };
             self.check_server_snapshots(&path)?;
             self.check_change(&path, Some(&found))?;
+
             self.room.delete(&found);
             if found.is_dir() {
                 let contents = self.list(&path)?;
                 self.extra.extend(contents);
             }
         }
-        Ok((self.room, self.can_delete_files))
+
+        Ok(Prediction {
+            room: self.room,
+            can_delete_files: self.can_delete_files,
+        })
     }
 
     /// Fails if `path`, which the restore writes or deletes, holds a file server's snapshots. The engines leave such a
-    /// directory alone only in the volume's root, and only if the backup lacks it.
+    /// directory alone only in the volume's root, and only if the backup lacks it. ONTAP and ZFS list it only at a
+    /// mount point.
     fn check_server_snapshots(&self, path: &Path) -> Result<(), Failed> {
         // A server that shows the directory anywhere also shows it in the root.
         let holds_snapshots = SERVER_SNAPSHOTS
@@ -153,12 +172,14 @@ impl<'a> Comparison<'a> {
         if access::is_denied(&path, access::LIST) && !access::is_own(&path) {
             return Err(access::unwritable(self.to, directory));
         }
+
         if !access::can_restore_into(&path) {
             self.restricted.insert(directory.to_owned(), Restriction::All);
         } else if access::protects_entries(&path) {
             self.restricted
                 .insert(directory.to_owned(), Restriction::OfOtherUsers);
         }
+
         let entries = fs::read_dir(path).into_iter().flatten().flatten();
         let paths = entries.map(|entry| directory.join(entry.file_name()));
         Ok(paths.filter(|path| self.is_affected(path)).collect())
@@ -167,12 +188,11 @@ impl<'a> Comparison<'a> {
     /// Fails unless the Job's user may create or delete `path`. `found` is the metadata of the existing file, if any.
     fn check_change(&self, path: &Path, found: Option<&Metadata>) -> Result<(), Failed> {
         let parent = path.parent().unwrap_or(path);
-        let is_foreign = |found: &Metadata| found.uid() != rustix::process::geteuid().as_raw();
+        let is_foreign = found.is_some_and(|found| found.uid() != current_user());
+
         match self.restricted.get(parent) {
             Some(Restriction::All) => Err(access::unwritable(self.to, parent)),
-            Some(Restriction::OfOtherUsers) if found.is_some_and(is_foreign) => {
-                Err(access::unwritable(self.to, path))
-            }
+            Some(Restriction::OfOtherUsers) if is_foreign => Err(access::unwritable(self.to, path)),
             Some(Restriction::OfOtherUsers) | None => Ok(()),
         }
     }
@@ -210,6 +230,7 @@ impl<'a> Comparison<'a> {
             FileKind::Directory => BLOCK,
             FileKind::Symlink | FileKind::Special => 0,
         };
+
         let listed = self.unmatched.take(path);
         let Some(found) = listed.and_then(|path| self.to.join(path).symlink_metadata().ok()) else {
             self.check_length(path)?;
@@ -219,25 +240,13 @@ impl<'a> Comparison<'a> {
         if found.is_dir() && info.kind == FileKind::Directory {
             return self.enter(path);
         }
+
         // The engines check the selected paths and their parents themselves, before they write.
         let is_content = path.parent().is_some_and(|parent| self.scope.includes(parent));
         if is_content && self.is_in_the_way(&found, info) {
-            // A user who asked to keep the existing files must not be sent to an option that deletes them.
-            let remedy = match self.options.existing {
-                Existing::Keep => {
-                    "Name the missing files with --path (spec.selection), or restore into a new PVC"
-                }
-                Existing::Replace | Existing::Reject => {
-                    "Remove it, or add --delete-extra (spec.options.enableFileDeletion)"
-                }
-            };
-            let message = format!(
-                "/{} in the target volume differs from the backup, and this restore can neither keep nor replace it. \
-                 Nothing was written. {remedy}",
-                path.display()
-            );
-            return Err(rejected(Rejection::TargetUnsuitable, message));
+            return Err(entry_in_the_way(path, self.options.existing));
         }
+
         match self.options.existing {
             Existing::Replace => self.replace(path, &found, info, size),
             // The engine rejects a selected path that exists.
@@ -261,18 +270,13 @@ impl<'a> Comparison<'a> {
 
     fn replace(&mut self, path: &Path, found: &Metadata, info: FileInfo, size: u64) -> Result<(), Failed> {
         let is_file = found.is_file() && matches!(info.kind, FileKind::File(_));
-        let is_in_place = || {
-            found.nlink() == 1
-                && info.hard_link.is_none()
-                && found.mode() & 0o200 != 0
-                && (is_unchanged(found, info) || !access::is_denied(&self.to.join(path), Access::WRITE_OK))
-        };
+
         match self.engine {
             EngineKind::Kopia if is_file => {
                 self.check_change(path, Some(found))?;
                 self.room.overwrite(found, size);
             }
-            EngineKind::Restic if is_file && is_in_place() => {
+            EngineKind::Restic if is_file && self.can_write_in_place(path, found, info) => {
                 self.can_delete_files &= self.check_change(path, Some(found)).is_ok();
                 self.room.overwrite(found, size);
             }
@@ -283,6 +287,31 @@ impl<'a> Comparison<'a> {
         }
         Ok(())
     }
+
+    /// Whether Restic can reuse the existing file instead of deleting it.
+    fn can_write_in_place(&self, path: &Path, found: &Metadata, info: FileInfo) -> bool {
+        found.nlink() == 1
+            && info.hard_link.is_none()
+            && found.mode() & access::OWNER_WRITE != 0
+            && (is_unchanged(found, info) || !access::is_denied(&self.to.join(path), Access::WRITE_OK))
+    }
+}
+
+fn entry_in_the_way(path: &Path, existing: Existing) -> Failed {
+    // A user who asked to keep the existing files must not be sent to an option that deletes them.
+    let remedy = match existing {
+        Existing::Keep => "Name the missing files with --path (spec.selection), or restore into a new PVC",
+        Existing::Replace | Existing::Reject => {
+            "Remove it, or add --delete-extra (spec.options.enableFileDeletion)"
+        }
+    };
+
+    let message = format!(
+        "/{} in the target volume differs from the backup, and this restore can neither keep nor replace it. \
+         Nothing was written. {remedy}",
+        path.display()
+    );
+    rejected(Rejection::TargetUnsuitable, message)
 }
 
 fn is_unchanged(found: &Metadata, info: FileInfo) -> bool {

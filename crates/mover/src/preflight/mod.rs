@@ -9,7 +9,7 @@ use crate::access;
 use crate::failure::{Failed, rejected};
 use crate::log::log;
 use crate::method::Method;
-use compare::Comparison;
+use compare::{Comparison, Prediction};
 use holdfast_core::units;
 use holdfast_engine::savings::Savings;
 use holdfast_engine::survey::BLOCK;
@@ -20,6 +20,25 @@ use holdfast_protocol::work::EngineKind;
 use room::Room;
 use std::path::Path;
 use volume::{Compression, Volume};
+
+/// Whether a restore that fails midway could destroy anything.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum TargetState {
+    Empty,
+    HasData,
+}
+
+impl TargetState {
+    /// The state of the directory `to`. System directories are not data.
+    pub(crate) fn of(to: &Path) -> Result<Self, Failed> {
+        let names = access::list_target(to)?;
+        if names.iter().all(|name| access::is_system_directory(name)) {
+            Ok(Self::Empty)
+        } else {
+            Ok(Self::HasData)
+        }
+    }
+}
 
 /// Compares the snapshot with the target, and returns a method that fits the volume.
 ///
@@ -35,13 +54,12 @@ pub(crate) fn check(
     let to = Path::new(&item.to);
     let volume = Volume::at(to);
     let recorded = recorded_savings(snapshot);
-    if access::list_target(to)?
-        .iter()
-        .all(|name| access::is_system_directory(name))
-    {
+
+    if TargetState::of(to)? == TargetState::Empty {
         if !access::can_restore_into(to) {
             return Err(access::unwritable(to, Path::new("")));
         }
+
         // Another tool's snapshot does not record its holes, so an estimate could refuse data that fits. Running out of
         // room on an empty volume destroys nothing.
         if item.options.existing == Existing::Reject
@@ -50,13 +68,18 @@ pub(crate) fn check(
             return Ok(Method::Overwrite);
         }
     }
+
     let mut comparison = Comparison::new(item, engine);
     match repository.walk_files(snapshot, &mut |path, info| comparison.visit(path, info)) {
         // The engine skips the unreadable directories.
         Err(_) if item.options.ignore_errors => {}
         walked => walked?,
     }
-    let (room, can_delete_files) = comparison.finish()?;
+    let Prediction {
+        room,
+        can_delete_files,
+    } = comparison.finish()?;
+
     let options = item.options;
     // kopia does not leave holes in a file that it renames.
     let renames = engine == EngineKind::Kopia && (options.atomic || options.ignore_errors);
@@ -72,12 +95,14 @@ pub(crate) fn check(
         sparse: options.sparse && !renames,
         existing: options.existing,
     };
+
     let may_delete_first = options.delete_extra && item.paths.is_empty() && !renames && can_delete_files;
     let method = if may_delete_first {
         estimate.best_method()
     } else {
         Method::Overwrite
     };
+
     if estimate.bytes(method) > volume.free_bytes {
         return Err(no_room(estimate.bytes(method), volume.free_bytes, engine));
     }
@@ -93,7 +118,7 @@ pub(crate) fn check_data(
     repository: &dyn Repository,
     snapshot: &SnapshotInfo,
     item: &RestoreItem,
-    target_has_data: bool,
+    target: TargetState,
 ) -> Result<(), Failed> {
     let read = match item.data_check {
         Some(DataCheck::Skip) => return Ok(()),
@@ -101,9 +126,10 @@ pub(crate) fn check_data(
         Some(DataCheck::ReadAll) => DataToRead::All,
         None => DataToRead::Sample,
     };
-    if item.options.ignore_errors || !(target_has_data || item.dry_run) {
+    if item.options.ignore_errors || (target == TargetState::Empty && !item.dry_run) {
         return Ok(());
     }
+
     log("checking the backup's data");
     repository
         .check_data(snapshot, &item.paths, read)
@@ -143,6 +169,7 @@ impl Estimate {
             Compression::Unknown if keeps_holes => self.savings.compressed,
             Compression::Unknown | Compression::Unsupported => 0,
         };
+
         self.room.bytes(method, holes.saturating_add(compressed))
     }
 
@@ -159,14 +186,19 @@ impl Estimate {
 
 /// Spares most restores into a new volume from reading all directories twice.
 fn certainly_fits(snapshot: &SnapshotInfo, volume: Volume) -> bool {
-    snapshot.sizes.is_some_and(|sizes| {
-        let files = sizes
-            .files_new
-            .saturating_add(sizes.files_modified)
-            .saturating_add(sizes.files_unchanged);
-        sizes.size_bytes.saturating_add(files.saturating_mul(2 * BLOCK)) <= volume.free_bytes
-            && files.saturating_mul(2) <= volume.free_inodes
-    })
+    let Some(sizes) = snapshot.sizes else {
+        return false;
+    };
+
+    let files = sizes
+        .files_new
+        .saturating_add(sizes.files_modified)
+        .saturating_add(sizes.files_unchanged);
+    // Allows for one directory per file, and one extra block per entry.
+    let entries = files.saturating_mul(2);
+    let bytes = sizes.size_bytes.saturating_add(entries.saturating_mul(BLOCK));
+
+    bytes <= volume.free_bytes && entries <= volume.free_inodes
 }
 
 fn no_room(needed: u64, free: u64, engine: EngineKind) -> Failed {
@@ -174,6 +206,7 @@ fn no_room(needed: u64, free: u64, engine: EngineKind) -> Failed {
         EngineKind::Kopia => " Kopia restores each hard link as a separate copy.",
         EngineKind::Restic => "",
     };
+
     let message = format!(
         "the target volume has too little room: the restore needs {} more than it frees, but only {} is \
          available.{note} Nothing was written. Expand the PVC by at least {}Mi, or restore into a larger one with \

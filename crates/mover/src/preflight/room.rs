@@ -12,6 +12,7 @@ use std::os::unix::fs::MetadataExt as _;
 struct Freed {
     bytes: u64,
     inodes: u64,
+    /// The number of deleted hard links, by inode.
     deleted_names: HashMap<u64, u64>,
 }
 
@@ -24,11 +25,13 @@ impl Freed {
                 return;
             }
         }
+
         self.bytes = self.bytes.saturating_add(allocated(file));
         self.inodes += 1;
     }
 }
 
+/// The changes of one restore. All sizes are in bytes.
 #[derive(Debug, Default)]
 pub(super) struct Room {
     /// The size of everything that is written, without holes.
@@ -74,6 +77,7 @@ impl Room {
     pub(super) fn overwrite(&mut self, old: &Metadata, size: u64) {
         self.create(size);
         self.deleted_or_overwritten.add(old);
+
         // Another name keeps the old contents.
         let reused = if old.nlink() > 1 {
             0
@@ -81,6 +85,7 @@ impl Room {
             allocated(old).min(size)
         };
         self.reused = self.reused.saturating_add(reused);
+
         self.largest_copies.push(Reverse(reused));
         if self.largest_copies.len() > self.copies {
             self.largest_copies.pop();

@@ -35,6 +35,7 @@ impl Volume {
         let inodes = usage
             .as_ref()
             .filter(|usage| usage.f_files > 0 && matches!(kind, Ok(EXT4 | TMPFS)));
+
         Self {
             free_bytes: blocks.map_or(u64::MAX, |usage| usage.f_bavail.saturating_mul(usage.f_frsize)),
             free_inodes: inodes.map_or(u64::MAX, |usage| usage.f_favail),
