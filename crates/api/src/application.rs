@@ -49,9 +49,11 @@ impl Application {
         else {
             return uses_pvc(&self.pod, pvc).then(|| self.pod.clone());
         };
+
         let replica = pvc.strip_prefix(&format!("{claim_template}-"))?;
         let mut pod = self.pod.clone();
         pod.hostname = Some(replica.to_owned());
+
         let volumes = pod.volumes.get_or_insert_default();
         volumes.retain(|volume| !self.claim_templates.contains(&volume.name));
         volumes.extend(self.claim_templates.iter().map(|template| Volume {

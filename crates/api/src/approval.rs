@@ -26,6 +26,31 @@ pub enum Approval {
 }
 
 impl Approval {
+    /// The approval that a condition asks for, except that of held deletions.
+    fn requested_by(condition: &Condition) -> Option<Self> {
+        let Condition {
+            type_,
+            status,
+            reason,
+            ..
+        } = condition;
+        // A SnapshotPolicy reports the same reason in a condition of its own.
+        let is_empty_backup = *type_ == conditions::READY && *reason == Reason::SourceShrank;
+
+        if *type_ == conditions::JOURNAL_INCOMPLETE && status == "True" {
+            Some(Self::IncompleteJournal)
+        } else if *type_ == conditions::IDENTITY_CHANGE_HELD && status == "True" {
+            Some(Self::IdentityChange)
+        } else if *reason == Reason::SourceSnapshotsMissing {
+            Some(Self::DestinationDeletion)
+        } else if *reason == Reason::IdentityMismatch || *reason == Reason::SnapshotsInBin || is_empty_backup
+        {
+            Some(Self::EmptyRestore)
+        } else {
+            None
+        }
+    }
+
     /// The annotation that grants the approval.
     #[must_use]
     pub const fn annotation(self) -> &'static str {
@@ -69,6 +94,7 @@ impl Approval {
             .chars()
             .all(|c| c.is_ascii_alphanumeric() || "-+.:".contains(c));
         let value = if is_plain || value == NOW { value } else { "VALUE" };
+
         let scope = namespace.map(|name| format!("-n {name} ")).unwrap_or_default();
         format!(
             "kubectl {scope}annotate {object} {}=\"{value}\" --overwrite --field-manager={}",
@@ -99,25 +125,15 @@ impl Pending {
     #[must_use]
     pub fn of(list: &[Condition], last_run: Option<&ReplicationRun>, now: Timestamp) -> Option<Self> {
         list.iter().find_map(|condition| {
-            let is_true = |kind| condition.type_ == kind && condition.status == "True";
-            let (approval, value) = if is_true(conditions::JOURNAL_INCOMPLETE) {
-                (
-                    Approval::IncompleteJournal,
-                    time_value(condition.last_transition_time.0),
-                )
-            } else if is_true(conditions::IDENTITY_CHANGE_HELD) {
-                (Approval::IdentityChange, time_value(now))
-            } else if condition.reason == Reason::SourceSnapshotsMissing {
-                (Approval::DestinationDeletion, last_run?.approval_token.clone()?)
-            } else if condition.reason == Reason::IdentityMismatch
-                || condition.reason == Reason::SnapshotsInBin
-                // A SnapshotPolicy reports this reason in a condition of its own.
-                || (condition.type_ == conditions::READY && condition.reason == Reason::SourceShrank)
-            {
-                (Approval::EmptyRestore, "true".to_owned())
-            } else {
-                return None;
+            let approval = Approval::requested_by(condition)?;
+            let value = match approval {
+                Approval::IncompleteJournal => time_value(condition.last_transition_time.0),
+                Approval::IdentityChange => time_value(now),
+                Approval::DestinationDeletion => last_run?.approval_token.clone()?,
+                Approval::EmptyRestore => "true".to_owned(),
+                Approval::MassDeletion => return None,
             };
+
             Some(Self {
                 approval,
                 value,

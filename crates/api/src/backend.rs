@@ -307,6 +307,7 @@ impl Backend {
         } = self;
         // A field that gets its own type no longer compiles here, and moves to the list below.
         let _: [&Option<UnsupportedValue>; _] = [b2, rclone, gdrive];
+
         let all = [
             filesystem.as_ref().map(Storage::Filesystem),
             s3.as_ref().map(Storage::S3),
@@ -315,6 +316,7 @@ impl Backend {
             sftp.as_ref().map(Storage::Sftp),
             web_dav.as_ref().map(Storage::WebDav),
         ];
+
         let mut selected = all.into_iter().flatten();
         match (selected.next(), selected.next()) {
             (Some(storage), None) => storage,
@@ -593,10 +595,14 @@ impl<'a> Remote<'a> {
     /// The rest of `inner`'s prefix, if it is in the same bucket and starts with this prefix.
     #[must_use]
     pub fn relative_prefix(self, inner: Self) -> Option<&'a str> {
-        let bucket = |at: Self| (at.scheme, at.endpoint, at.bucket, at.port);
-        if bucket(self) != bucket(inner) {
+        let is_same_bucket = self.scheme == inner.scheme
+            && self.endpoint == inner.endpoint
+            && self.bucket == inner.bucket
+            && self.port == inner.port;
+        if !is_same_bucket {
             return None;
         }
+
         inner
             .prefix
             .strip_prefix(self.prefix)

@@ -77,6 +77,7 @@ impl Catalog {
             adoption: _,
             foreign_snapshots: _,
         } = self;
+
         let configured = refresh_interval.as_deref().and_then(duration);
         let every = configured.unwrap_or(SignedDuration::from_hours(1));
         periodic_refresh.then_some(every.max(Self::MIN_INTERVAL))

@@ -175,8 +175,11 @@ fn is_transient(reason: &str) -> bool {
 /// The `status` of a condition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ConditionStatus {
+    /// The condition holds.
     True,
+    /// The condition does not hold.
     False,
+    /// The controller cannot tell yet.
     Unknown,
 }
 

@@ -32,6 +32,9 @@ pub struct Undecodable {
 
 impl<K: Resource> Decoded<K> {
     /// Returns the object without its incomplete `managedFields`, so that it can be written back.
+    ///
+    /// # Errors
+    /// If the object could not be decoded.
     pub fn into_object(self) -> serde_json::Result<K> {
         let mut object = self.0.map_err(serde_json::Error::custom)?;
         object.meta_mut().managed_fields = None;
@@ -45,6 +48,7 @@ impl<'de, K: DeserializeOwned> Deserialize<'de> for Decoded<K> {
         if let Some(Value::Array(entries)) = value.pointer_mut("/metadata/managedFields") {
             entries.retain(|entry| ManagedFieldsEntry::deserialize(entry).is_ok());
         }
+
         Ok(Self(match K::deserialize(&value) {
             Ok(object) => Ok(object),
             Err(error) => Err(Undecodable {

@@ -19,6 +19,7 @@ fn diff(old: &Value, new: &Value) -> Option<Value> {
     let (Value::Object(old), Value::Object(new)) = (old, new) else {
         return Some(new.clone());
     };
+
     let mut patch = Map::new();
     for (key, value) in new {
         match old.get(key) {
@@ -32,6 +33,7 @@ fn diff(old: &Value, new: &Value) -> Option<Value> {
             }
         }
     }
+
     for key in old.keys().filter(|k| !new.contains_key(*k)) {
         patch.insert(key.clone(), Value::Null);
     }

@@ -94,6 +94,7 @@ pub struct Epoch {
 pub struct ObjectLock {
     /// `GOVERNANCE` or `COMPLIANCE`.
     pub mode: &'static str,
+    /// How long each lock lasts.
     pub period: SignedDuration,
 }
 
@@ -110,6 +111,7 @@ impl Parameters {
             Some(lock) => ("COMPLIANCE", lock),
             None => ("GOVERNANCE", governance.as_ref()?),
         };
+
         Some(ObjectLock {
             mode,
             period: duration(period)?,

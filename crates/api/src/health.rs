@@ -166,13 +166,8 @@ pub fn namespace_key(namespace: &str) -> String {
 /// The value of [`names::LOSS_ACCEPTED`] on a PVC or Snapshot, if it is a valid time since 1970.
 #[must_use]
 pub fn accepted_before(metadata: &ObjectMeta) -> Option<Timestamp> {
-    metadata
-        .annotations
-        .as_ref()?
-        .get(names::LOSS_ACCEPTED)?
-        .parse()
-        .ok()
-        .filter(|time| *time >= Timestamp::UNIX_EPOCH)
+    let text = metadata.annotations.as_ref()?.get(names::LOSS_ACCEPTED)?;
+    text.parse().ok().filter(|time| *time >= Timestamp::UNIX_EPOCH)
 }
 
 /// A restore that began to overwrite a whole PVC. Its JSON is the value of [`names::RESTORE_UNFINISHED`].
@@ -247,6 +242,7 @@ impl ScheduledBackups {
             .chain(&record.repository.namespace)
             .chain(&record.policy)
             .all(|name| crate::reference::is_name(name));
+
         (pvc.uid.as_ref() == Some(&record.pvc_uid) && has_valid_names).then_some(record)
     }
 }

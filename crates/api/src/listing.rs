@@ -43,6 +43,7 @@ impl Listing {
         let needs_scan = catalog.is_none_or(|catalog| catalog.last_refresh_at.is_none())
             || awaiting.contains_key(namespace)
             || awaiting.contains_key(ALL_NAMESPACES);
+
         // Whatever made a failed scan necessary may concern any namespace.
         if catalog.is_some_and(|catalog| catalog.failures > 0) || (needs_scan && !can_scan(status)) {
             Self::Failed(
@@ -84,6 +85,7 @@ pub fn awaiting_scan(status: &RepositoryStatus) -> BTreeMap<&str, Option<&str>> 
     let Some(catalog) = &status.catalog else {
         return BTreeMap::new();
     };
+
     let unplaced = catalog
         .unplaced_namespaces
         .iter()

@@ -52,6 +52,7 @@ pub fn violations(object: &Value) -> Result<Vec<Violation>, ManifestError> {
     if !is_backup_resource(object) {
         return Err(ManifestError::OtherApiVersion);
     }
+
     let namespace = object["metadata"]["namespace"].as_str();
     match object["kind"].as_str().unwrap_or_default() {
         "Repository" => read::<Repository>(object, |o| validate::repository(&o.spec)),
@@ -81,10 +82,12 @@ fn read<K: DeserializeOwned + kube::CustomResourceExt>(
 ) -> Result<Vec<Violation>, ManifestError> {
     // Generating a CRD costs far more than the check, and the plugin checks every object of a plan.
     static SCHEMAS: Mutex<BTreeMap<&str, Value>> = Mutex::new(BTreeMap::new());
-    let shape = |error: serde_json::Error| ManifestError::Malformed(error.to_string());
-    let typed: K = serde_json::from_value(object.clone()).map_err(shape)?;
+
+    let typed: K = serde_json::from_value(object.clone())
+        .map_err(|error| ManifestError::Malformed(error.to_string()))?;
     let mut violations = validate(&typed);
     check_schedules(object, &mut violations);
+
     let mut schemas = SCHEMAS.lock();
     let schema = schemas
         .entry(K::crd_name())
@@ -97,6 +100,7 @@ fn read<K: DeserializeOwned + kube::CustomResourceExt>(
         let kind = object["kind"].as_str().unwrap_or_default();
         violations.push(Violation(format!("{path} is not a field of {kind}")));
     }
+
     Ok(violations)
 }
 
@@ -117,16 +121,23 @@ fn check_schedules(object: &Value, violations: &mut Vec<Violation>) {
         if schedule.is_null() || violations.iter().any(|violation| violation.0.starts_with(path)) {
             continue;
         }
-        let [cron, timezone, jitter] = ["cron", "timezone", "jitter"].map(|field| schedule[field].as_str());
-        let first_run = crate::shared::timetable(cron.unwrap_or("@daily"), timezone, jitter, "")
+
+        let cron = schedule["cron"].as_str().unwrap_or("@daily");
+        let timezone = schedule["timezone"].as_str();
+        let jitter = schedule["jitter"].as_str();
+        let first_run = crate::shared::timetable(cron, timezone, jitter, "")
             .and_then(|timetable| timetable.next_after(jiff::Timestamp::UNIX_EPOCH));
-        violations.extend(first_run.err().map(|error| Violation(error.at(path))));
+        if let Err(error) = first_run {
+            violations.push(Violation(error.at(path)));
+        }
     }
 }
 
 fn unknown_fields(value: &Value, schema: &Value, path: &str) -> Vec<String> {
     let mut unknown = Vec::new();
-    if let (Some(fields), Some(known)) = (value.as_object(), schema["properties"].as_object()) {
+    if let Some(fields) = value.as_object()
+        && let Some(known) = schema["properties"].as_object()
+    {
         for (name, field) in fields {
             let path = format!("{path}.{name}");
             match known.get(name) {
@@ -135,6 +146,7 @@ fn unknown_fields(value: &Value, schema: &Value, path: &str) -> Vec<String> {
             }
         }
     }
+
     for (n, item) in value.as_array().into_iter().flatten().enumerate() {
         unknown.extend(unknown_fields(item, &schema["items"], &format!("{path}[{n}]")));
     }

@@ -145,6 +145,7 @@ fn mebibytes(size: &str) -> Option<u32> {
         ("M", 1_000_000),
         ("G", 1_000_000_000),
     ];
+
     units.into_iter().find_map(|(suffix, bytes)| {
         let count: u64 = size.strip_suffix(suffix)?.parse().ok()?;
         count.checked_mul(bytes)?.div_ceil(1 << 20).try_into().ok()
@@ -174,9 +175,11 @@ impl JsonSchema for MoverAffinity {
     fn schema_name() -> std::borrow::Cow<'static, str> {
         "MoverAffinity".into()
     }
+
     fn inline_schema() -> bool {
         true
     }
+
     fn json_schema(_: &mut SchemaGenerator) -> Schema {
         json_schema!({ "type": "object", "x-kubernetes-preserve-unknown-fields": true })
     }
@@ -285,6 +288,7 @@ impl MoverDefaults {
             ("securityContext", json!(self.security_context)),
             ("podSecurityContext", json!(self.pod_security_context)),
         ];
+
         contexts.iter().find_map(|(context, fields)| {
             let (field, _) = fields
                 .as_object()?
@@ -297,13 +301,14 @@ impl MoverDefaults {
     /// Merges these settings over `defaults`, field by field.
     #[must_use]
     pub fn over(&self, defaults: &Self) -> Self {
-        let mut merged = serde_json::to_value(defaults).unwrap_or_default();
         let mut overrides = self.clone();
         // A cache size overrides the default in either notation.
         if let Some(cache) = &mut overrides.cache {
-            (cache.content_cache_size_mb, cache.metadata_cache_size_mb) =
-                (cache.content_mib(), cache.metadata_mib());
+            cache.content_cache_size_mb = cache.content_mib();
+            cache.metadata_cache_size_mb = cache.metadata_mib();
         }
+
+        let mut merged = serde_json::to_value(defaults).unwrap_or_default();
         let overrides = serde_json::to_value(overrides).unwrap_or_default();
         merge(&mut merged, &overrides);
         serde_json::from_value(merged).unwrap_or_default()
@@ -342,6 +347,7 @@ impl MoverSpec {
                 supplemental_groups: context.supplemental_groups.clone(),
                 ..PodSecurityContext::default()
             });
+
         Self {
             own: MoverDefaults {
                 security_context: container,
@@ -355,14 +361,14 @@ impl MoverSpec {
     /// An error message if a security context grants privileges other than through the user and groups.
     #[must_use]
     pub fn central_violation(&self) -> Option<&'static str> {
-        let is_id =
-            |field: &str| ["runAsUser", "runAsGroup", "fsGroup", "supplementalGroups"].contains(&field);
         let contexts = [
             json!(self.own.security_context),
             json!(self.own.pod_security_context),
         ];
         let mut fields = contexts.iter().filter_map(Value::as_object).flatten();
-        let is_elevated = fields.any(|(field, value)| !is_id(field) && !is_unprivileged(field, value));
+        let is_elevated = fields
+            .any(|(field, value)| !ID_FIELDS.contains(&field.as_str()) && !is_unprivileged(field, value));
+
         is_elevated.then_some(
             "spec.mover.securityContext and podSecurityContext cannot grant privileges with central movers: set only \
              the user and groups, or use spec.mover.privilegedMode",
@@ -384,16 +390,18 @@ impl MoverSpec {
     }
 }
 
+/// The security context fields that set the user and groups.
+const ID_FIELDS: [&str; 4] = ["runAsUser", "runAsGroup", "fsGroup", "supplementalGroups"];
+
 /// Whether a security context field is harmless. Fields that Kubernetes adds later count as elevated.
 fn is_unprivileged(field: &str, value: &Value) -> bool {
-    let is_empty = |list: &Value| list.as_array().is_none_or(Vec::is_empty);
     match field {
         "runAsUser" | "runAsGroup" | "fsGroup" => value.as_i64() != Some(0),
         "supplementalGroups" => value.as_array().is_none_or(|groups| !groups.contains(&json!(0))),
         "privileged" | "allowPrivilegeEscalation" => value.as_bool() == Some(false),
         "readOnlyRootFilesystem" => value.as_bool() == Some(true),
-        "capabilities" => is_empty(&value["add"]),
-        "sysctls" => is_empty(value),
+        "capabilities" => value["add"].as_array().is_none_or(Vec::is_empty),
+        "sysctls" => value.as_array().is_none_or(Vec::is_empty),
         "procMount" => value.as_str() == Some("Default"),
         "seccompProfile" | "appArmorProfile" => value["type"] == "RuntimeDefault",
         // The operator derives `runAsNonRoot` from the UID.

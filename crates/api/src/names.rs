@@ -25,12 +25,14 @@ pub const PRUNED_AT: &str = "kopiur.home-operations.com/pruned-at";
 pub const KEPT_SNAPSHOT_IDS: &str = "kopiur.home-operations.com/kept-snapshot-ids";
 /// Annotation on a pruned Snapshot: the cause for its bin entry. Without it, the prune is not routine.
 pub const PRUNE_CAUSE: &str = "kopiur.home-operations.com/prune-cause";
+
 /// Annotation on a DeletedSnapshot or a terminating Snapshot: return the backup to its policy.
 pub const UNDELETE: &str = "kopiur.home-operations.com/undelete";
 /// Annotation on an undeleted Snapshot: UID of the Snapshot that was deleted.
 pub const UNDELETED_FROM: &str = "kopiur.home-operations.com/undeleted-from";
 /// Annotation on a DeletedSnapshot or a discovered Snapshot: delete the data without a recovery window.
 pub const DELETE_NOW: &str = "kopiur.home-operations.com/delete-now";
+
 /// Annotation on a SnapshotPolicy or repository: each new value approves one change of backup identity.
 pub const ALLOW_IDENTITY_CHANGE: &str = "kopiur.home-operations.com/allow-identity-change";
 /// Annotation on a repository: approves the held deletions that were requested up to this time, RFC 3339
@@ -41,6 +43,7 @@ pub const ALLOW_MASS_DELETION: &str = "kopiur.home-operations.com/allow-mass-del
 pub const ALLOW_INCOMPLETE_JOURNAL: &str = "kopiur.home-operations.com/allow-incomplete-journal";
 /// Annotation on a Snapshot: remove the finalizer without contacting the repository.
 pub const SKIP_SNAPSHOT_CLEANUP: &str = "kopiur.home-operations.com/skip-snapshot-cleanup";
+
 /// Annotation on a batch Job: sorted, comma-separated UIDs of the Snapshots it deletes.
 pub const DELETE_MEMBERS: &str = "kopiur.home-operations.com/delete-members";
 /// Annotation on a batch Job: unique id of the physical repository it deletes from.
@@ -55,16 +58,19 @@ pub const QUEUE_LATCH: &str = "kopiur.home-operations.com/mass-deletion-hold";
 pub const QUEUE_USED_APPROVALS: &str = "kopiur.home-operations.com/used-approvals";
 /// Annotation on a deletion queue's Lease: when recording a retained backup last failed, RFC 3339.
 pub const QUEUE_JOURNAL_WRITE_FAILED_AT: &str = "kopiur.home-operations.com/journal-write-failed-at";
+
 /// Label on a ConfigMap that stores operator state: the kind of record, such as `journal`.
 pub const RECORD_KIND_LABEL: &str = "kopiur.home-operations.com/record-kind";
 /// Label on a ConfigMap that stores operator state: hash of the group of records that are read together.
 pub const RECORD_GROUP_LABEL: &str = "kopiur.home-operations.com/record-group";
 /// Annotation on a ConfigMap that stores operator state: when it was last written, RFC 3339.
 pub const WRITTEN_AT: &str = "kopiur.home-operations.com/written-at";
+
 /// Annotation on a deletion queue's Lease: when a batch started waiting for running backups, RFC 3339.
 pub const QUEUE_WAITING_SINCE: &str = "kopiur.home-operations.com/deletion-waiting-since";
 /// Annotation on a deletion queue's Lease: when the last batch ended, RFC 3339.
 pub const QUEUE_BATCH_FINISHED_AT: &str = "kopiur.home-operations.com/last-batch-finished-at";
+
 /// Annotation on the backup Job of a single-node volume: the node using the volume at Job creation, or empty.
 pub const SOURCE_NODE: &str = "kopiur.home-operations.com/source-node";
 /// Annotation on a backup Job: unique id of the physical repository it writes to.
@@ -74,6 +80,7 @@ pub const BACKUP_REPOSITORY_ID: &str = "kopiur.home-operations.com/backup-reposi
 pub const SUSPENDED_AT: &str = "kopiur.home-operations.com/suspended-for-deletions-at";
 /// Annotation on a Job: the concurrency limit toward which it counts, as `<class>/<unique ID of the repository>`.
 pub const CONCURRENCY_SLOT: &str = "kopiur.home-operations.com/concurrency-slot";
+
 /// Annotation on a bootstrap Job: hash of the connection settings. The Job is replaced when they change.
 pub const CONNECTION_SETTINGS_HASH: &str = "kopiur.home-operations.com/connection-settings-hash";
 /// Annotation on a listing Job: the [`SCAN_REQUESTED_AT`] value that it handles.
@@ -87,6 +94,7 @@ pub const REVERIFY_REQUESTED_AT: &str = "kopiur.home-operations.com/reverify-req
 pub const PASSWORD_SECRET_UID: &str = "kopiur.home-operations.com/password-secret-uid";
 /// Annotation on a repository: each new value requests a catalog scan.
 pub const SCAN_REQUESTED_AT: &str = "kopiur.home-operations.com/catalog-scan-requested-at";
+
 /// Annotation on a mover Job: its owner, as `<name>` or, for a repository, `<Kind>/<namespace>/<name>`.
 pub const JOB_OWNER: &str = "kopiur.home-operations.com/job-owner";
 /// Annotation on a mover pod: a copy of a ClusterRepository's CA bundle, if the pod's namespace has none.
@@ -124,6 +132,7 @@ pub const CONFIG_LABEL: &str = "kopiur.home-operations.com/config";
 pub const SNAPSHOT_ID_LABEL: &str = "kopiur.home-operations.com/snapshot-id";
 /// Label on a mover Job, and on a discovered or adopted Snapshot: UID of its repository object.
 pub const REPOSITORY_UID_LABEL: &str = "kopiur.home-operations.com/repository-uid";
+
 /// Label on a mover Job: its operation.
 pub const OP_LABEL: &str = "kopiur.home-operations.com/op";
 /// Value of [`OP_LABEL`] on batch delete Jobs.
@@ -146,6 +155,7 @@ pub const OP_LIST: &str = "repository-list";
 pub const OP_RESTORE: &str = "restore";
 /// Value of [`OP_LABEL`] on Jobs that select the backup to restore, or run a browse session.
 pub const OP_RESOLVE: &str = "restore-resolve";
+
 /// Value of [`OP_LABEL`] on replication Jobs.
 pub const OP_REPLICATE: &str = "replication";
 /// Annotation on a replication Job: the generation of the RepositoryReplication that it runs.
@@ -154,12 +164,14 @@ pub const REPLICATION_GENERATION: &str = "kopiur.home-operations.com/replication
 pub const DELETE_EXTRA_WITHHELD: &str = "kopiur.home-operations.com/delete-extra-withheld";
 /// Annotation on a RepositoryReplication: approves removing the backups that its Ready condition reports.
 pub const ALLOW_DESTINATION_DELETION: &str = "kopiur.home-operations.com/allow-destination-deletion";
+
 /// Value of [`COMPONENT_LABEL`] on the objects of kopia's web UI.
 pub const SERVER_COMPONENT: &str = "kopia-server";
 /// Annotation on the objects of kopia's web UI: hash of the desired state.
 pub const SERVER_SPEC_HASH: &str = "kopiur.home-operations.com/server-spec-hash";
 /// Finalizer that Kopiur sets on a ClusterRepository with a web UI. Holdfast only removes it.
 pub const SERVER_FINALIZER: &str = "kopiur.home-operations.com/server-cleanup";
+
 /// Value of [`OP_LABEL`] on verification Jobs.
 pub const OP_VERIFY: &str = "verify";
 /// Value of [`OP_LABEL`] on maintenance Jobs.
@@ -174,6 +186,7 @@ pub const RUN_REQUESTED: &str = "kopiur.home-operations.com/run-requested";
 /// Annotation on a Maintenance: mode of the requested run, `quick` or `full` (default). On a maintenance or
 /// verification Job: its mode.
 pub const RUN_MODE: &str = "kopiur.home-operations.com/run-mode";
+
 /// Annotation on a manual Snapshot, or a Restore that is no volume populator: the object's own UID, recorded before it
 /// first acts. An object with another UID is a copy, and does not run.
 pub const STARTED_UID: &str = "kopiur.home-operations.com/started-uid";
@@ -183,6 +196,7 @@ pub const CREATED_BY_RESTORE: &str = "kopiur.home-operations.com/created-by-rest
 pub const RESTORED_AT: &str = "kopiur.home-operations.com/restored-at";
 /// Annotation on a PVC or PersistentVolume: where its data began (`docs/design/history.md#what-is-recorded`).
 pub const PROVENANCE: &str = "kopiur.home-operations.com/provenance";
+
 /// Annotation on a PVC: the JSON of its [`crate::health::UnfinishedRestore`], until a restore completes.
 pub const RESTORE_UNFINISHED: &str = "kopiur.home-operations.com/restore-unfinished";
 /// Annotation on a PVC: the JSON of its [`crate::health::ScheduledBackups`].
@@ -194,10 +208,12 @@ pub const LOSS_ACCEPTED: &str = "kopiur.home-operations.com/loss-accepted";
 pub const NAMESPACE_LOSS_ACCEPTED_PREFIX: &str = "loss-accepted.kopiur.home-operations.com/";
 /// Label on a PVC: `"true"` means that a much smaller backup is no error. Backups record labels, so it survives a recovery.
 pub const SIZE_VARIES_LABEL: &str = "kopiur.home-operations.com/size-varies";
+
 /// Kubernetes' annotation on a provisioned PVC: its CSI driver. Tenants can read it, unlike the PersistentVolume.
 pub const STORAGE_PROVISIONER: &str = "volume.kubernetes.io/storage-provisioner";
 /// Label on a restore pod that fills a new PVC. Pods with the same value prefer the same node.
 pub const PLACEMENT_GROUP_LABEL: &str = "kopiur.home-operations.com/placement-group";
+
 /// Annotation on a repository: comma-separated IDs (the UID of `kube-system`) of clusters that no longer use it.
 /// This cluster may then adopt and prune their backups, and takes over their maintenance.
 pub const REPLACES_CLUSTERS: &str = "kopiur.home-operations.com/replaces-clusters";
@@ -212,6 +228,7 @@ pub const UNPROTECTED_LABEL: &str = "kopiur.home-operations.com/unprotected";
 pub const ALLOW_RESTORES_TO: &str = "kopiur.home-operations.com/allow-restores-to";
 /// Restore annotation. `"true"` lets `onMissingSnapshot: Continue` apply although the repository may have data for the volume.
 pub const ALLOW_EMPTY_RESTORE: &str = "kopiur.home-operations.com/allow-empty-restore";
+
 /// Snapshot annotation that marks the backup taken before a rollback. It runs no hooks, displaces no other backup, is
 /// restored only by name, and is kept for at least a week. On a Restore with `spec.dryRun`, it adds the check that such a
 /// backup of the target can be taken. On a rollback's Snapshot, the value is the ID of the snapshot that the rollback
@@ -222,10 +239,12 @@ pub const SAFETY_BACKUP: &str = "kopiur.home-operations.com/safety-backup";
 pub const ROLLBACK: &str = "kopiur.home-operations.com/rollback";
 /// Name prefix of a Restore's temporary (prime) PVCs, followed by the UID of the populated PVC or of the Restore.
 pub const PRIME_PREFIX: &str = "holdfast-prime-";
+
 /// Label on the CronJob, Restore, NetworkPolicy, Jobs and pods of a restore test: the name that the first three share.
 pub const RESTORE_TEST_LABEL: &str = "kopiur.home-operations.com/restore-test";
 /// Annotation on a SnapshotPolicy: its restore test as JSON, which each backup records for a recovery.
 pub const RESTORE_TEST_SETTINGS: &str = "kopiur.home-operations.com/restore-test-settings";
+
 /// Annotation on a SnapshotPolicy: the user accepts the suspension or the lack of a schedule that had begun by this
 /// time, RFC 3339 (`docs/design/health.md#stopped-backups`).
 pub const STOP_ACCEPTED: &str = "kopiur.home-operations.com/stop-accepted";
@@ -236,6 +255,7 @@ pub const RECOVERED: &str = "kopiur.home-operations.com/recovered";
 pub const SOURCE_PVC: &str = "kopiur.home-operations.com/source-pvc";
 /// Name suffix of a restore test's temporary PVCs. Their volumes are deleted even if the StorageClass retains volumes.
 pub const TEST_COPY_SUFFIX: &str = "-holdfast-test-copy";
+
 /// Name prefix of the VolumeSnapshot and temporary PVC that a backup reads.
 pub const STAGE_PREFIX: &str = "holdfast-stage-";
 /// Name prefix of the VolumeSnapshotContent, VolumeSnapshot and PVC that a central backup Job reads.
@@ -246,10 +266,12 @@ pub const TENANT_LABEL: &str = "kopiur.home-operations.com/tenant-namespace";
 pub const CENTRAL_SOURCE: &str = "kopiur.home-operations.com/central-source";
 /// Annotation on the VolumeSnapshotContent of a central backup Job: the name of that Job.
 pub const CENTRAL_JOB: &str = "kopiur.home-operations.com/central-job";
+
 /// Name prefix of the PVCs that hold a persistent cache.
 pub const CACHE_PREFIX: &str = "holdfast-cache-";
 /// Annotation on a cache PVC: the UID of the Snapshot or Maintenance whose Job needed it first.
 pub const CACHE_CREATED_FOR: &str = "kopiur.home-operations.com/created-for";
+
 /// Job annotation: seconds within which the pod must start.
 pub const POD_STARTUP_SECONDS: &str = "kopiur.home-operations.com/pod-startup-seconds";
 /// Job annotation: seconds that the CSI driver may take to copy the source, before [`POD_STARTUP_SECONDS`] begin.
@@ -261,10 +283,12 @@ pub const ALLOWED_FS_GROUP: &str = "kopiur.home-operations.com/allowed-fs-group"
 pub const FIRST_MOUNT_PREFIX: &str = "holdfast-mount-";
 /// Job annotation: hash of the pod settings that the Job was created with.
 pub const SETTINGS_HASH: &str = "kopiur.home-operations.com/settings-hash";
+
 /// Label on batch Jobs: repository name cut to 40 characters and a hash of its full key.
 pub const DELETE_REPO_LABEL: &str = "kopiur.home-operations.com/delete-repo";
 /// Label on a mover Job: UID of its owner.
 pub const OWNER_UID_LABEL: &str = "kopiur.home-operations.com/owner-uid";
+
 /// Label on a projected Secret: its lifetime (`cr`: one Job of one object).
 pub const CREDS_SCOPE_LABEL: &str = "kopiur.home-operations.com/creds-scope";
 /// Value of [`CREDS_SCOPE_LABEL`].
@@ -277,8 +301,10 @@ pub const PROJECTED_FROM: &str = "kopiur.home-operations.com/projected-from";
 pub const PROJECTED_AT: &str = "kopiur.home-operations.com/projected-at";
 /// Informational annotation on a mover Job: name of the projected Secret that it mounts.
 pub const PROJECTED_CREDENTIALS: &str = "kopiur.home-operations.com/projected-credentials";
+
 /// Standard label for an object's component.
 pub const COMPONENT_LABEL: &str = "app.kubernetes.io/component";
+
 /// The ConfigMap that tells a namespace which ClusterRepositories it may use. See [`crate::listing`].
 pub const REPOSITORIES_CONFIG_MAP: &str = "holdfast-repositories";
 /// The key in [`REPOSITORIES_CONFIG_MAP`] whose value is a JSON array of [`crate::listing::UsableRepository`].
@@ -346,6 +372,7 @@ pub const DO_NOT_EVICT: [(&str, &str); 2] = [
 pub const QUOTA_SIZE: &str = "backups.cozystack.io/size";
 /// ResourceQuota key: number of stored artifacts.
 pub const QUOTA_COUNT: &str = "backups.cozystack.io/count";
+
 /// Annotation on a strategy: its driver's capabilities, JSON (`docs/design/quota.md#driver-capabilities`).
 pub const CAPABILITIES: &str = "ledger.backups.cozystack.io/capabilities";
 /// Annotation on a ResourceQuota: breakdown of the published usage, JSON.
@@ -354,10 +381,12 @@ pub const BREAKDOWN: &str = "ledger.backups.cozystack.io/breakdown";
 pub const LIST_REQUESTED_AT: &str = "ledger.backups.cozystack.io/list-requested-at";
 /// Annotation on a Plan: set when quota becomes available for a rejected backup, to trigger a reconcile.
 pub const QUOTA_AVAILABLE_AT: &str = "ledger.backups.cozystack.io/quota-available-at";
+
 /// Cozystack's label on a driver's objects: name of the owning BackupJob.
 pub const OWNED_BY_JOB: &str = "backups.cozystack.io/owned-by.BackupJobName";
 /// Cozystack's label on a driver's objects: namespace of the owning BackupJob.
 pub const OWNED_BY_JOB_NAMESPACE: &str = "backups.cozystack.io/owned-by.BackupJobNamespace";
+
 /// ConfigMap in the operator's namespace that distinguishes a first start from a lost ledger.
 pub const LEDGER_MARKER: &str = "holdfast-ledger";
 /// Name of the quota ValidatingWebhookConfiguration.

@@ -11,6 +11,26 @@ impl RecordedVolume {
     pub fn is_block(&self) -> bool {
         self.volume_mode.as_deref() == Some("Block")
     }
+
+    /// The recorded capacity, if a backup of `bytes` fits into it.
+    fn capacity_for(&self, bytes: i64, to_bytes: impl Fn(&str) -> Option<i64>) -> Option<String> {
+        let capacity = self.capacity.as_ref()?;
+        let size = to_bytes(capacity)?;
+
+        let fits = size > bytes || (self.is_block() && size == bytes);
+        fits.then(|| capacity.clone())
+    }
+
+    /// A capacity that is derived from the size of the backup.
+    fn estimated_capacity(&self, bytes: i64) -> String {
+        let bytes = u64::try_from(bytes).unwrap_or(0);
+        if self.is_block() && bytes > 0 {
+            // An image needs no room for a filesystem.
+            format!("{}Mi", bytes.div_ceil(1 << 20))
+        } else {
+            pvc_size_for(bytes).to_string()
+        }
+    }
 }
 
 impl NewPvc {
@@ -29,6 +49,7 @@ impl NewPvc {
         if provisions && new.storage_class_name.is_none() {
             new.storage_class_name.clone_from(&recorded.storage_class_name);
         }
+
         if new.access_modes.is_empty() {
             // Another class may not support the recorded modes, and would never bind the PVC.
             let is_same_class = provisions && new.storage_class_name == recorded.storage_class_name;
@@ -42,20 +63,14 @@ impl NewPvc {
                 vec!["ReadWriteOnce".to_owned()]
             };
         }
+
         // The size of a static volume's claim is arbitrary, and some provisioners do not enforce the size.
         if new.capacity.is_none() && (provisions || recorded.provisioned) {
-            let fits = |size: i64| size > bytes || (recorded.is_block() && size == bytes);
-            new.capacity = recorded
-                .capacity
-                .clone()
-                .filter(|size| to_bytes(size).is_some_and(fits));
+            new.capacity = recorded.capacity_for(bytes, to_bytes);
         }
         new.capacity
-            .get_or_insert_with(|| match u64::try_from(bytes).unwrap_or(0) {
-                // An image needs no room for a filesystem.
-                bytes if recorded.is_block() && bytes > 0 => format!("{}Mi", bytes.div_ceil(1 << 20)),
-                bytes => pvc_size_for(bytes).to_string(),
-            });
+            .get_or_insert_with(|| recorded.estimated_capacity(bytes));
+
         new
     }
 }

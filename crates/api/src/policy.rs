@@ -136,8 +136,10 @@ impl SnapshotPolicySpec {
     /// selectors of a valid policy give a PVC the same path.
     #[must_use]
     pub fn source_index_of(&self, pvc: &str) -> Option<usize> {
-        let is_named = |source: &PolicySource| source.pvc.as_ref().is_some_and(|named| named.name == pvc);
-        let named = self.sources.iter().position(is_named);
+        let named = self
+            .sources
+            .iter()
+            .position(|source| source.named_pvc() == Some(pvc));
         named.or_else(|| {
             self.sources
                 .iter()
@@ -156,10 +158,7 @@ impl SnapshotPolicySpec {
     /// The inverse of [`Self::path_of`].
     #[must_use]
     pub fn pvc_at<'a>(&'a self, namespace: &str, path: &'a str) -> Option<&'a str> {
-        let named = self
-            .sources
-            .iter()
-            .filter_map(|source| Some(source.pvc.as_ref()?.name.as_str()));
+        let named = self.sources.iter().filter_map(PolicySource::named_pvc);
         let last_segment = path.rsplit('/').next().filter(|name| !name.is_empty());
         named
             .chain(last_segment)
@@ -172,7 +171,7 @@ impl SnapshotPolicy {
     #[must_use]
     pub fn reported_pvcs(&self) -> Vec<&str> {
         let sources = self.spec.sources.iter();
-        let named = sources.filter_map(|source| Some(source.pvc.as_ref()?.name.as_str()));
+        let named = sources.filter_map(PolicySource::named_pvc);
         let selected = self.status.iter().flat_map(|status| &status.selected_pvcs);
         named.chain(selected.map(String::as_str)).collect()
     }
@@ -259,6 +258,10 @@ impl Default for PolicySource {
 }
 
 impl PolicySource {
+    fn named_pvc(&self) -> Option<&str> {
+        self.pvc.as_ref().map(|pvc| pvc.name.as_str())
+    }
+
     /// The path recorded with the backups (`docs/identity.md#override-the-source-path`). `None` if the
     /// source names no PVC.
     #[must_use]
@@ -275,6 +278,7 @@ impl PolicySource {
             stream: _,
             acknowledge_live_mutation: _,
         } = self;
+
         let default = format!("/pvc/{}", pvc.as_ref()?.name);
         Some(source_path_override.clone().unwrap_or(default))
     }

@@ -43,10 +43,10 @@ impl Manager {
     /// The tool that manages the object, if any.
     #[must_use]
     pub fn of(metadata: &ObjectMeta) -> Option<Self> {
-        let maps = || metadata.labels.iter().chain(&metadata.annotations);
-        let mut keys = MANAGER_KEYS.into_iter();
-        keys.find(|(key, _)| maps().any(|map| map.contains_key(*key)))
-            .map(|(_, manager)| manager)
+        MANAGER_KEYS.into_iter().find_map(|(key, manager)| {
+            let mut maps = metadata.labels.iter().chain(&metadata.annotations);
+            maps.any(|map| map.contains_key(key)).then_some(manager)
+        })
     }
 
     /// The name of the tool, for messages.
@@ -156,6 +156,7 @@ impl RecordedProtection {
             |record| record.truncated |= record.hooks.take().is_some(),
             |record| record.truncated |= record.user.take().is_some(),
         ];
+
         let mut text = serde_json::to_string(&self).unwrap_or_default();
         for reduce in reductions {
             if text.len() <= SIZE_LIMIT {
@@ -173,8 +174,10 @@ impl RecordedProtection {
         if text.len() > SIZE_LIMIT {
             return None;
         }
+
         let mut record: Self = serde_json::from_str(text).ok()?;
         record.user = record.user.map(|user| user.identity_only());
+
         let is_valid = crate::reference::is_name(&record.policy)
             && record.schedules.len() <= SCHEDULES_LIMIT
             && record.copy_method != CopyMethod::Unknown;

@@ -15,6 +15,7 @@ pub fn of(pvc: &PersistentVolumeClaim, volume: Option<&PersistentVolume>) -> Pro
     let on_volume = volume
         .and_then(annotation)
         .filter(|record| record.volume_uid == volume_uid);
+
     match on_pvc.or(on_volume) {
         Some(record) => Provenance {
             pvc_uid,
@@ -42,6 +43,7 @@ pub fn of_empty(pvc: &PersistentVolumeClaim, volume: Option<&PersistentVolume>) 
         id: volume_uid.as_ref().unwrap_or(&pvc_uid).clone(),
         began_at: pvc.creation_timestamp().map(|time| time.0).unwrap_or_default(),
     };
+
     Provenance {
         pvc_uid,
         volume_uid,

@@ -20,9 +20,11 @@ impl JsonSchema for UnsupportedValue {
     fn schema_name() -> std::borrow::Cow<'static, str> {
         "NotYet".into()
     }
+
     fn inline_schema() -> bool {
         true
     }
+
     fn json_schema(_: &mut SchemaGenerator) -> Schema {
         json_schema!({ "x-kubernetes-preserve-unknown-fields": true })
     }
@@ -310,6 +312,21 @@ impl LabelOperator {
     }
 }
 
+impl LabelRequirement {
+    fn to_kubernetes(&self) -> meta::LabelSelectorRequirement {
+        let Self {
+            key,
+            operator,
+            values,
+        } = self.clone();
+        meta::LabelSelectorRequirement {
+            key,
+            operator: operator.as_str().to_owned(),
+            values: Some(values),
+        }
+    }
+}
+
 impl LabelSelector {
     /// Whether `labels` match. An empty selector matches everything, and an invalid selector nothing.
     #[must_use]
@@ -318,19 +335,16 @@ impl LabelSelector {
             match_labels,
             match_expressions,
         } = self;
-        let requirement = |LabelRequirement {
-                               key,
-                               operator,
-                               values,
-                           }| meta::LabelSelectorRequirement {
-            key,
-            operator: operator.as_str().to_owned(),
-            values: Some(values),
-        };
         let selector = meta::LabelSelector {
             match_labels: Some(match_labels.clone()),
-            match_expressions: Some(match_expressions.iter().cloned().map(requirement).collect()),
+            match_expressions: Some(
+                match_expressions
+                    .iter()
+                    .map(LabelRequirement::to_kubernetes)
+                    .collect(),
+            ),
         };
+
         Selector::try_from(selector).is_ok_and(|selector| selector.matches(labels))
     }
 }
@@ -359,6 +373,7 @@ pub fn duration(text: &str) -> Option<SignedDuration> {
             number.push(c);
             continue;
         }
+
         let unit = match c {
             's' => 1,
             'm' => 60,
@@ -368,6 +383,7 @@ pub fn duration(text: &str) -> Option<SignedDuration> {
         total = total.checked_add(number.parse::<i64>().ok()?.checked_mul(unit)?)?;
         number.clear();
     }
+
     (number.is_empty() && !text.is_empty()).then(|| SignedDuration::from_secs(total))
 }
 
@@ -381,8 +397,11 @@ pub fn timetable(
     jitter: Option<&str>,
     uid: &str,
 ) -> Result<Timetable, ScheduleError> {
-    let jitter = jitter.map_or(Some(SignedDuration::ZERO), duration);
-    Timetable::new(cron, timezone, jitter.ok_or(ScheduleError::Jitter)?, uid)
+    let jitter = match jitter {
+        Some(text) => duration(text).ok_or(ScheduleError::Jitter)?,
+        None => SignedDuration::ZERO,
+    };
+    Timetable::new(cron, timezone, jitter, uid)
 }
 
 /// A cron schedule. Time zone and jitter default to the repository's `scheduleDefaults`.

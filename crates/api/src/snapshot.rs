@@ -99,6 +99,7 @@ impl SnapshotSpec {
     pub fn effective_failure_policy(&self, policy: &crate::SnapshotPolicySpec) -> FailurePolicy {
         let configured = self.failure_policy.clone().unwrap_or_default();
         let default = policy.failure_policy.clone().unwrap_or_default();
+
         FailurePolicy {
             backoff_limit: configured.backoff_limit.or(default.backoff_limit),
             active_deadline_seconds: configured

@@ -110,6 +110,7 @@ pub fn restic_violations(spec: &SnapshotPolicySpec) -> Vec<&'static str> {
     let verification = spec.verification.clone().unwrap_or_default();
     let quick = verification.quick.unwrap_or_default();
     let deep = verification.deep.unwrap_or_default();
+
     [
         (
             quick.parallel.is_some(),

@@ -1,9 +1,10 @@
 //! Kubernetes' rules for workloads that both the operator and the plugin apply.
 
-use crate::names;
 use crate::restore::RecordedUser;
+use crate::{Restore, names};
 use holdfast_core::restore::FileAccess;
-use k8s_openapi::api::core::v1::{Container, PersistentVolumeClaim, PodSpec, PodStatus, Volume};
+use k8s_openapi::api::core::v1::{Container, PersistentVolumeClaim, Pod, PodSpec, PodStatus, Volume};
+use kube::Resource as _;
 use kube::core::ObjectMeta;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,12 +19,14 @@ pub fn container_user(pod: &PodSpec, container: &Container, status: Option<&PodS
     let statuses = status.and_then(|status| status.container_statuses.as_ref());
     let status = statuses.and_then(|all| all.iter().find(|status| status.name == container.name));
     let actual = status.and_then(|status| status.user.as_ref()?.linux.as_ref());
+
     let uid = context
         .and_then(|context| context.run_as_user)
         .or(shared.run_as_user);
     let gid = context
         .and_then(|context| context.run_as_group)
         .or(shared.run_as_group);
+
     RecordedUser {
         uid: uid.or(actual.map(|user| user.uid)),
         gid: gid.or(actual.map(|user| user.gid)),
@@ -41,26 +44,53 @@ pub fn file_access<'a>(
     let mut users = BTreeSet::new();
     let mut has_root = false;
     for (pod, status) in pods {
-        let regular = pod.containers.iter().map(|container| (container, false));
-        let init = pod.init_containers.iter().flatten();
-        let init = init.map(|container| (container, container.restart_policy.is_none()));
-        for (container, is_init) in regular
-            .chain(init)
-            .filter(|(container, _)| writes(pod, container, pvc))
-        {
+        let regular = pod.containers.iter().map(|container| (container, Lifetime::Pod));
+        let init = pod
+            .init_containers
+            .iter()
+            .flatten()
+            .map(|container| (container, Lifetime::of_init_container(container)));
+
+        for (container, lifetime) in regular.chain(init) {
+            if !writes(pod, container, pvc) {
+                continue;
+            }
             match container_user(pod, container, status).uid {
-                Some(uid) if uid > 0 => users.extend([uid]),
+                Some(uid) if uid > 0 => {
+                    users.insert(uid);
+                }
                 // An init container that only changes owners needs no access to the contents.
-                Some(_) | None if is_init || !is_confined_root(pod, container) => has_root = true,
+                Some(_) | None if lifetime == Lifetime::Init || !is_confined_root(pod, container) => {
+                    has_root = true
+                }
                 Some(_) | None => return Some(FileAccess::ByOwner),
             }
         }
     }
+
     match users.len() {
         0 | 1 if has_root => Some(FileAccess::Root),
         0 => None,
         1 => Some(FileAccess::OneUser),
         _ => Some(FileAccess::ByOwner),
+    }
+}
+
+/// How long a container runs.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Lifetime {
+    /// Until the application starts.
+    Init,
+    /// As long as the pod. Includes sidecars, which are init containers with a restart policy.
+    Pod,
+}
+
+impl Lifetime {
+    fn of_init_container(container: &Container) -> Self {
+        match container.restart_policy {
+            Some(_) => Self::Pod,
+            None => Self::Init,
+        }
     }
 }
 
@@ -92,14 +122,16 @@ fn is_confined_root(pod: &PodSpec, container: &Container) -> bool {
     let context = container.security_context.clone().unwrap_or_default();
     let shared = pod.security_context.as_ref().and_then(|pod| pod.run_as_non_root);
     let capabilities = context.capabilities.unwrap_or_default();
-    let has_override = |list: Option<Vec<String>>| {
-        let mut all = list.into_iter().flatten().map(|name| name.to_uppercase());
-        all.any(|name| matches!(name.trim_start_matches("CAP_"), "ALL" | "DAC_OVERRIDE"))
-    };
+
     context.run_as_non_root.or(shared) != Some(true)
         && context.privileged != Some(true)
-        && has_override(capabilities.drop)
-        && !has_override(capabilities.add)
+        && has_dac_override(capabilities.drop)
+        && !has_dac_override(capabilities.add)
+}
+
+fn has_dac_override(capabilities: Option<Vec<String>>) -> bool {
+    let mut all = capabilities.into_iter().flatten().map(|name| name.to_uppercase());
+    all.any(|name| matches!(name.trim_start_matches("CAP_"), "ALL" | "DAC_OVERRIDE"))
 }
 
 /// Whether the PVC has `volumeMode: Block`.
@@ -124,7 +156,7 @@ pub fn selectable(pvc: &ObjectMeta) -> Option<BTreeMap<String, String>> {
         .get(names::MANAGED_BY_LABEL)
         .is_some_and(|by| by == names::MANAGED_BY);
     let mut owners = pvc.owner_references.iter().flatten();
-    let is_temporary = owners.any(|owner| is_ours || owner.kind == "Pod");
+    let is_temporary = owners.any(|owner| is_ours || owner.kind == Pod::kind(&()));
     (!is_temporary && pvc.deletion_timestamp.is_none()).then_some(labels)
 }
 
@@ -132,7 +164,7 @@ pub fn selectable(pvc: &ObjectMeta) -> Option<BTreeMap<String, String>> {
 #[must_use]
 pub fn populator(pvc: &PersistentVolumeClaim) -> Option<&str> {
     let source = pvc.spec.as_ref()?.data_source_ref.as_ref()?;
-    let is_restore = source.api_group.as_deref() == Some(names::GROUP) && source.kind == "Restore";
+    let is_restore = source.api_group.as_deref() == Some(names::GROUP) && source.kind == Restore::kind(&());
     let is_local = source.namespace.as_deref().is_none_or(str::is_empty);
     (is_restore && is_local).then_some(source.name.as_str())
 }

@@ -2,12 +2,10 @@
 
 use super::write::Object;
 use holdfast_api::decode::Decoded;
+use holdfast_api::reference::MAX_NAME_BYTES;
 use kube::api::{Api, GetParams, ListParams};
 use kube::core::{ObjectList, Request};
 use serde::de::DeserializeOwned;
-
-/// Maximum length of an object's name.
-const MAX_NAME_BYTES: usize = 253;
 
 /// Reads an object. Returns `None` if the object or, unlike `Api::get_opt`, its CRD does not exist.
 ///

@@ -64,9 +64,11 @@ impl JsonSchema for FreeForm {
     fn schema_name() -> std::borrow::Cow<'static, str> {
         "FreeForm".into()
     }
+
     fn inline_schema() -> bool {
         true
     }
+
     fn json_schema(_: &mut SchemaGenerator) -> Schema {
         json_schema!({ "type": "object", "x-kubernetes-preserve-unknown-fields": true })
     }

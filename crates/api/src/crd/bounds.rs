@@ -21,6 +21,7 @@ pub(super) fn bound_scalars(node: &mut Value) {
         Some("date-time") => vec![("pattern", json!(TIME_PATTERN))],
         _ => Vec::new(),
     };
+
     for (keyword, bound) in bounds {
         map.entry(keyword).or_insert(bound);
     }
@@ -31,6 +32,20 @@ pub(super) fn bound_scalars(node: &mut Value) {
 const MAX_LENGTH: u32 = 4096;
 /// The default maximum of entries in a list or a map.
 const MAX_ENTRIES: u32 = 64;
+/// The maximum of characters in a label's value. Resource quantities get the same limit.
+const MAX_LABEL_LENGTH: u32 = 63;
+/// The limits of a Snapshot's `spec.tags`.
+const MAX_TAGS: u32 = 10;
+const MAX_TAG_LENGTH: u32 = 256;
+
+/// The objects whose fields are named like references, but refer to nothing in the cluster.
+const WITHOUT_REFERENCES: [&str; 5] = [
+    "azure",
+    "matchExpressions[]",
+    "sysctls[]",
+    "tolerations[]",
+    "windowsOptions",
+];
 
 /// The syntax that Kubernetes requires of one kind of name.
 struct NameFormat {
@@ -57,19 +72,11 @@ fn name_format(path: &str) -> Option<NameFormat> {
     let mut fields = path.rsplit('.');
     let field = fields.next()?;
     let parent = fields.next()?;
+    if WITHOUT_REFERENCES.contains(&parent) {
+        return None;
+    }
+
     match field {
-        // These have fields of the same names that refer to nothing in the cluster.
-        _ if [
-            "azure",
-            "matchExpressions[]",
-            "sysctls[]",
-            "tolerations[]",
-            "windowsOptions",
-        ]
-        .contains(&parent) =>
-        {
-            None
-        }
         "list[]" if parent == "allowedNamespaces" => Some(DNS_LABEL),
         "container" | "matchNames[]" => Some(DNS_LABEL),
         _ if field == "namespace" || field.ends_with("Namespace") => Some(DNS_LABEL),
@@ -84,11 +91,13 @@ pub(super) fn bound_input(node: &mut Value, path: &str) {
     if node["description"] == super::NOT_SUPPORTED {
         return;
     }
+
     for (keyword, bound) in default_bounds(node, path) {
         if node.get(keyword).is_none() {
             node[keyword] = bound;
         }
     }
+
     let fields = node.get_mut("properties").and_then(Value::as_object_mut);
     for (name, field) in fields.into_iter().flatten() {
         bound_input(field, &format!("{path}.{name}"));
@@ -105,13 +114,19 @@ fn default_bounds(node: &Value, path: &str) -> Vec<(&'static str, Value)> {
         return vec![("maxItems", json!(MAX_ENTRIES))];
     }
     if node["additionalProperties"].is_object() {
-        let entries = if path == "spec.tags" { 10 } else { MAX_ENTRIES };
+        let entries = if path == "spec.tags" {
+            MAX_TAGS
+        } else {
+            MAX_ENTRIES
+        };
         return vec![("maxProperties", json!(entries))];
     }
+
     let is_string = node["type"] == "string" || node["x-kubernetes-int-or-string"] == true;
     if !is_string || node["enum"].is_array() || node["format"] == "date-time" {
         return Vec::new();
     }
+
     if let Some(NameFormat { pattern, max_length }) = name_format(path) {
         // An empty value can have a meaning, as in `storageClassName: ""`.
         let pattern = match node.get("minLength") {
@@ -120,9 +135,12 @@ fn default_bounds(node: &Value, path: &str) -> Vec<(&'static str, Value)> {
         };
         return vec![("pattern", json!(pattern)), ("maxLength", json!(max_length))];
     }
+
     let length = match path.rsplit('.').next() {
-        Some("matchLabels[]" | "nodeSelector[]" | "podLabels[]" | "limits[]" | "requests[]") => 63,
-        Some("tags[]") => 256,
+        Some("matchLabels[]" | "nodeSelector[]" | "podLabels[]" | "limits[]" | "requests[]") => {
+            MAX_LABEL_LENGTH
+        }
+        Some("tags[]") => MAX_TAG_LENGTH,
         _ => MAX_LENGTH,
     };
     vec![("maxLength", json!(length))]

@@ -9,11 +9,11 @@ pub mod rules;
 use crate::strategies::{Altinity, CNPG, Etcd, FoundationDB, Job, MariaDB, MongoDB, Velero};
 use crate::unsupported::{self, Shape, Unsupported};
 use crate::{
-    Artifact, Backup, BackupClass, BackupJob, BackupStore, ClusterRepository, Maintenance, Plan, Repository,
-    RepositoryReplication, Restore, RestoreJob, Snapshot, SnapshotPolicy, SnapshotSchedule,
+    Artifact, Backup, BackupClass, BackupJob, BackupStore, ClusterRepository, DeletedSnapshot, Maintenance,
+    Plan, Repository, RepositoryReplication, Restore, RestoreJob, Snapshot, SnapshotPolicy, SnapshotSchedule,
 };
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
-use kube::CustomResourceExt;
+use kube::{CustomResourceExt, Resource as _};
 use serde_json::{Value, json};
 
 /// The description of a field whose every value a CEL rule rejects.
@@ -46,7 +46,7 @@ pub fn all() -> Vec<CustomResourceDefinition> {
         restore(),
         maintenance(),
         replication(),
-        with_validations(crate::DeletedSnapshot::crd(), &[], rules::DELETED_SNAPSHOT),
+        with_validations(DeletedSnapshot::crd(), &[], rules::DELETED_SNAPSHOT),
         with_validations(Artifact::crd(), &[], rules::ARTIFACT),
         with_validations(BackupStore::crd(), &[], rules::STORE),
     ]
@@ -172,29 +172,28 @@ fn with_validations(
     rules: &[Rule],
 ) -> CustomResourceDefinition {
     let mut value = serde_json::to_value(&crd).expect("a CRD serializes");
+
     // With cluster-scoped kinds, `kubectl get holdfast` would fail for tenants, and `kubectl delete` would reach
     // beyond the namespace. Nor should that command delete the entries of the recycle bin.
     if crd.spec.group == crate::names::GROUP
         && crd.spec.scope == "Namespaced"
-        && crd.spec.names.kind != "DeletedSnapshot"
+        && crd.spec.names.kind != DeletedSnapshot::kind(&())
     {
         value["spec"]["names"]["categories"] = json!(["holdfast"]);
     }
+
     for version in value["spec"]["versions"].as_array_mut().into_iter().flatten() {
         let schema = &mut version["schema"]["openAPIV3Schema"];
         // Replaces the placeholder that kube derives, so that `kubectl explain` describes the kind.
         schema["description"] = schema["properties"]["spec"]["description"].clone();
+
         for field in fields {
-            if let Some(node) = node(schema, &field.path()) {
-                *node = shape(field.shape);
-                node["description"] = json!(NOT_SUPPORTED);
-            }
-            let rule = json!({ "rule": format!("!has(self.{})", cel_name(field.field)), "message": field.message() });
-            add_rule(schema, field.parent, rule);
+            reject_field(schema, field);
         }
         for r in rules {
             add_rule(schema, r.at, json!({ "rule": r.rule, "message": r.message }));
         }
+
         if crd.spec.group == crate::names::GROUP {
             bounds::bound_scalars(&mut schema["properties"]["spec"]);
             shorten_repeated_descriptions(schema);
@@ -203,16 +202,34 @@ fn with_validations(
         if is_written_by_users(&crd) {
             bounds::bound_input(&mut schema["properties"]["spec"], "spec");
         }
+
         drop_unknown_formats(schema);
-        unwrap_descriptions(schema);
+        edit_descriptions(schema, join_lines);
     }
+
     serde_json::from_value(value).expect("a valid CRD")
+}
+
+/// Gives an unsupported field its type in Kopiur's API, and adds the rule that rejects it.
+fn reject_field(schema: &mut Value, field: &Unsupported) {
+    if let Some(node) = node(schema, &field.path()) {
+        *node = shape(field.shape);
+        node["description"] = json!(NOT_SUPPORTED);
+    }
+
+    let rule = format!("!has(self.{})", cel_name(field.field));
+    add_rule(
+        schema,
+        field.parent,
+        json!({ "rule": rule, "message": field.message() }),
+    );
 }
 
 /// The operator writes DeletedSnapshots and Artifacts, which must be able to record whatever a repository contains.
 fn is_written_by_users(crd: &CustomResourceDefinition) -> bool {
-    let kind = &crd.spec.names.kind;
-    kind == "BackupStore" || (crd.spec.group == crate::names::GROUP && kind != "DeletedSnapshot")
+    let kind = crd.spec.names.kind.as_str();
+    kind == BackupStore::kind(&())
+        || (crd.spec.group == crate::names::GROUP && kind != DeletedSnapshot::kind(&()))
 }
 
 fn shape(shape: Shape) -> Value {
@@ -237,6 +254,7 @@ fn add_rule(schema: &mut Value, path: &str, rule: Value) {
     list.as_array_mut().expect("a list").push(rule);
 }
 
+/// The schema of the field at `path`, in which `[]` selects list items.
 fn node<'a>(schema: &'a mut Value, path: &str) -> Option<&'a mut Value> {
     let mut node = schema;
     for part in path.split('.') {
@@ -257,8 +275,9 @@ fn compact_security_contexts(schema: &mut Value) {
             compact_security_contexts(field);
             continue;
         }
+
         if let Some(properties) = field.get_mut("properties") {
-            shorten_descriptions(properties);
+            edit_descriptions(properties, first_sentence);
         }
         if let Some(groups) = node(field, "supplementalGroups") {
             groups["maxItems"] = json!(32);
@@ -284,9 +303,10 @@ fn shorten_repeated_descriptions(schema: &mut Value) {
         "status.pvcHealth.pvcs[]",
     ] {
         if let Some(children) = node(schema, path).and_then(|field| field.get_mut("properties")) {
-            shorten_descriptions(children);
+            edit_descriptions(children, first_sentence);
         }
     }
+
     for path in [
         "spec.maintenance.mover.cache",
         "spec.maintenance.mover.podSecurityContext",
@@ -296,42 +316,31 @@ fn shorten_repeated_descriptions(schema: &mut Value) {
         "spec.server.securityContext",
     ] {
         if let Some(children) = node(schema, path).and_then(|field| field.get_mut("properties")) {
-            refer_to_mover_defaults(children);
+            edit_descriptions(children, |_| "See spec.moverDefaults.".to_owned());
         }
     }
 }
 
-fn refer_to_mover_defaults(schema: &mut Value) {
-    if let Some(map) = schema.as_object_mut() {
-        if let Some(Value::String(text)) = map.get_mut("description") {
-            "See spec.moverDefaults.".clone_into(text);
-        }
-        map.values_mut().for_each(refer_to_mover_defaults);
+/// Calls `edit` with each description at and below `schema`.
+fn edit_descriptions(schema: &mut Value, edit: fn(&str) -> String) {
+    let Some(map) = schema.as_object_mut() else { return };
+
+    if let Some(Value::String(text)) = map.get_mut("description") {
+        *text = edit(text);
+    }
+    for child in map.values_mut() {
+        edit_descriptions(child, edit);
     }
 }
 
-fn shorten_descriptions(schema: &mut Value) {
-    if let Some(map) = schema.as_object_mut() {
-        if let Some(Value::String(text)) = map.get_mut("description")
-            && let Some(end) = [". ", ".\n"].iter().filter_map(|end| text.find(end)).min()
-        {
-            text.truncate(end + 1);
-        }
-        map.values_mut().for_each(shorten_descriptions);
+fn first_sentence(text: &str) -> String {
+    match [". ", ".\n"].iter().filter_map(|end| text.find(end)).min() {
+        Some(end) => text[..=end].to_owned(),
+        None => text.to_owned(),
     }
 }
 
-/// Removes the line wrapping of doc comments, because `kubectl explain` wraps each line again.
-fn unwrap_descriptions(schema: &mut Value) {
-    if let Some(map) = schema.as_object_mut() {
-        if let Some(Value::String(text)) = map.get_mut("description") {
-            *text = join_lines(text);
-        }
-        map.values_mut().for_each(unwrap_descriptions);
-    }
-}
-
-/// Puts each paragraph and each list item on a single line.
+/// Puts each paragraph and each list item on a single line, because `kubectl explain` wraps each line again.
 fn join_lines(text: &str) -> String {
     let mut lines: Vec<String> = Vec::new();
     for line in text.lines() {
@@ -339,6 +348,7 @@ fn join_lines(text: &str) -> String {
         let marker = words.split(' ').next().unwrap_or_default();
         let is_numbered = marker.strip_suffix('.').is_some_and(|n| n.parse::<u8>().is_ok());
         let is_item = words != marker && (is_numbered || marker == "-" || marker == "*");
+
         match lines.last_mut() {
             Some(last) if !last.is_empty() && !words.is_empty() && !is_item => {
                 last.push(' ');
@@ -394,7 +404,7 @@ mod tests {
     fn descriptions_keep_only_paragraph_and_list_breaks() {
         let field = |text: &str| json!({ "properties": { "description": { "description": text } } });
         let mut schema = field("Defaults to\n10.\n\nOne of:\n- a\n  b\n1. c");
-        unwrap_descriptions(&mut schema);
+        edit_descriptions(&mut schema, join_lines);
         assert_eq!(schema, field("Defaults to 10.\n\nOne of:\n- a b\n1. c"));
     }
 

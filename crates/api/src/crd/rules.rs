@@ -18,6 +18,7 @@ pub const HOSTNAME: &str = "spec.identity.hostname must have 1 to 253 bytes, mus
 /// Message for a `pvcSelector` that reaches beyond its policy's namespace.
 pub const OTHER_NAMESPACES: &str = "spec.sources[].pvcSelector.namespaceSelector may name only the policy's own namespace: \
  create a SnapshotPolicy in each namespace";
+
 const CRON: &str =
     r"self.cron.matches('^(\\S+( +\\S+){4}|@(hourly|daily|midnight|weekly|monthly|yearly|annually))$')";
 const JITTER: &str = r"!has(self.jitter) || (self.jitter.matches('^([0-9]+(s|m|h))+$') && duration(self.jitter) <= duration('24h'))";
@@ -50,6 +51,8 @@ const CLEAN_PREFIX: &str = "!has(self.prefix) || !(self.prefix.startsWith('/') |
 const ONE_TLS_OPTION: &str = "(has(self.disableTls) && self.disableTls ? 1 : 0) + (has(self.insecureSkipVerify) && self.insecureSkipVerify ? 1 : 0) + (has(self.caBundleRef) ? 1 : 0) <= 1";
 const PLAIN_URL: &str = "self.url.matches('^https?://[^/@?# ]+(/[^?#]*)?$')";
 const COLOCATION: &str = "!has(self.mode) || self.mode != 'Required'";
+const NO_NAMESPACE_IF_CLUSTER_SCOPED: &str = "self.kind != 'ClusterRepository' || !has(self.__namespace__)";
+const LOCK_PERIOD: &str = "self.period.matches('^([0-9]+(h|m|s))+$') && duration(self.period) >= duration('24h') && duration(self.period) <= duration('87600h')";
 const ONE_VOLUME: &str = "has(self.pvc) != has(self.nfs)";
 
 macro_rules! reserved_key_message {
@@ -227,11 +230,11 @@ pub const REPOSITORY: &[Rule] = rules! {
             => "spec.parameters.blobRetention needs exactly one of governance, compliance and disabled: true",
     }
     "spec.parameters.blobRetention.governance" {
-        "self.period.matches('^([0-9]+(h|m|s))+$') && duration(self.period) >= duration('24h') && duration(self.period) <= duration('87600h')"
+        LOCK_PERIOD
             => "spec.parameters.blobRetention.governance.period must be between 24h and 87600h, such as 720h",
     }
     "spec.parameters.blobRetention.compliance" {
-        "self.period.matches('^([0-9]+(h|m|s))+$') && duration(self.period) >= duration('24h') && duration(self.period) <= duration('87600h')"
+        LOCK_PERIOD
             => "spec.parameters.blobRetention.compliance.period must be between 24h and 87600h, such as 720h",
     }
     "spec.backend.s3.tls" {
@@ -335,7 +338,7 @@ pub const POLICY: &[Rule] = rules! {
             => PROJECTION,
     }
     "spec.repositories[]" {
-        "self.kind != 'ClusterRepository' || !has(self.__namespace__)"
+        NO_NAMESPACE_IF_CLUSTER_SCOPED
             => "spec.repositories[].namespace is not allowed with kind ClusterRepository: remove it",
     }
     "spec.hooks.beforeSnapshot[]" {
@@ -353,7 +356,7 @@ pub const POLICY: &[Rule] = rules! {
         HOOK_TIMEOUT => "spec.hooks.afterSnapshot[].workloadExec.timeout must be at most 6h",
     }
     "spec.repository" {
-        "self.kind != 'ClusterRepository' || !has(self.__namespace__)"
+        NO_NAMESPACE_IF_CLUSTER_SCOPED
             => "spec.repository.namespace is not allowed with kind ClusterRepository: remove it",
     }
     "spec.retention" {
@@ -505,7 +508,7 @@ pub const RESTORE: &[Rule] = rules! {
             => "spec is immutable unless the target is populator: create a new Restore",
     }
     "spec.repository" {
-        "self.kind != 'ClusterRepository' || !has(self.__namespace__)"
+        NO_NAMESPACE_IF_CLUSTER_SCOPED
             => "spec.repository.namespace is not allowed with kind ClusterRepository: remove it",
     }
     "spec.source.identity" {
@@ -555,7 +558,7 @@ pub const MAINTENANCE: &[Rule] = rules! {
     }
     "spec.repository" {
         "self == oldSelf" => "spec.repository is immutable: create a new Maintenance",
-        "self.kind != 'ClusterRepository' || !has(self.__namespace__)"
+        NO_NAMESPACE_IF_CLUSTER_SCOPED
             => "spec.repository.namespace is not allowed with kind ClusterRepository: remove it",
     }
     "spec.schedule.quick" {
@@ -606,7 +609,7 @@ pub const REPLICATION: &[Rule] = rules! {
         no_reserved_keys!("podAnnotations") => concat!("spec.mover.podAnnotations ", reserved_key_message!()),
     }
     "spec.sourceRef" {
-        "self.kind != 'ClusterRepository' || !has(self.__namespace__)"
+        NO_NAMESPACE_IF_CLUSTER_SCOPED
             => "spec.sourceRef.namespace is not allowed with kind ClusterRepository: remove it",
     }
     "spec.schedule" {

@@ -35,6 +35,7 @@ pub fn repository(spec: &RepositorySpec) -> Vec<Violation> {
     static SCHEMA: LazyLock<SpecSchema> = LazyLock::new(|| SpecSchema::compile(&crd::repository()));
     let mut violations = Violations(SCHEMA.check(spec));
     violations.check_repository(spec);
+
     // A ClusterRepository always uses `cluster`, to map hostnames to namespaces.
     if spec.identity_defaults.as_ref().is_some_and(cluster_is_unused) {
         violations.add(
@@ -59,6 +60,7 @@ pub fn cluster_repository(spec: &ClusterRepositorySpec) -> Vec<Violation> {
 pub fn policy(spec: &SnapshotPolicySpec) -> Vec<Violation> {
     static SCHEMA: LazyLock<SpecSchema> = LazyLock::new(|| SpecSchema::compile(&crd::policy()));
     let mut violations = Violations(SCHEMA.check(spec));
+
     let SnapshotPolicySpec {
         failure_policy: _, // Checked by the schema.
         sources,
@@ -89,7 +91,9 @@ pub fn policy(spec: &SnapshotPolicySpec) -> Vec<Violation> {
         extra_args: _,
         kopia_args: _,
     } = spec;
+
     violations.check_affinity("spec.mover", mover.as_ref().map(|mover| &mover.own));
+
     // Comparing every pair of paths would exceed the API server's CEL cost limit.
     let mut paths = std::collections::BTreeSet::new();
     if !sources
@@ -99,6 +103,7 @@ pub fn policy(spec: &SnapshotPolicySpec) -> Vec<Violation> {
     {
         violations.add("spec.sources has two entries with the same path: change a sourcePathOverride");
     }
+
     // The CEL patterns cover neither the length in bytes nor Unicode whitespace and control characters.
     if let Some(names) = identity {
         for (name, message) in [
@@ -113,6 +118,7 @@ pub fn policy(spec: &SnapshotPolicySpec) -> Vec<Violation> {
             }
         }
     }
+
     violations.0
 }
 
@@ -143,6 +149,7 @@ pub fn schedule(spec: &SnapshotScheduleSpec, namespace: Option<&str>) -> Vec<Vio
 pub fn snapshot(spec: &SnapshotSpec, namespace: Option<&str>) -> Vec<Violation> {
     static SCHEMA: LazyLock<SpecSchema> = LazyLock::new(|| SpecSchema::compile(&crd::snapshot()));
     let mut violations = Violations(SCHEMA.check(spec));
+
     let SnapshotSpec {
         policy_ref,
         // Read by the snapshot controller.
@@ -159,6 +166,7 @@ pub fn snapshot(spec: &SnapshotSpec, namespace: Option<&str>) -> Vec<Violation> 
         mover: _,
         source: _,
     } = spec;
+
     if let Some(policy) = policy_ref {
         violations.check_namespace("spec.policyRef", policy.namespace.as_deref(), namespace);
     }
@@ -170,10 +178,12 @@ pub fn snapshot(spec: &SnapshotSpec, namespace: Option<&str>) -> Vec<Violation> 
 pub fn restore(spec: &RestoreSpec, namespace: Option<&str>) -> Vec<Violation> {
     static SCHEMA: LazyLock<SpecSchema> = LazyLock::new(|| SpecSchema::compile(&crd::restore()));
     let mut violations = Violations(SCHEMA.check(spec));
+
     violations.check_affinity("spec.mover", spec.mover.as_ref().map(|mover| &mover.own));
     if let Some(pvc) = &spec.target.pvc_ref {
         violations.check_namespace("spec.target.pvcRef", pvc.namespace.as_deref(), namespace);
     }
+
     let timeout = spec
         .policy
         .as_ref()
@@ -197,10 +207,12 @@ pub fn maintenance(spec: &MaintenanceSpec) -> Vec<Violation> {
 pub fn replication(spec: &RepositoryReplicationSpec, namespace: Option<&str>) -> Vec<Violation> {
     static SCHEMA: LazyLock<SpecSchema> = LazyLock::new(|| SpecSchema::compile(&crd::replication()));
     let mut violations = Violations(SCHEMA.check(spec));
+
     violations.check_unprivileged("spec.mover", spec.mover.as_ref().map(|mover| &mover.own));
     violations.check_affinity("spec.mover", spec.mover.as_ref().map(|mover| &mover.own));
     violations.check_backend("spec.destination", &spec.destination);
     violations.check_namespace("spec.sourceRef", spec.source_ref.namespace.as_deref(), namespace);
+
     let storage = spec.destination.storage();
     if let Some(secret) = storage.secret() {
         let path = format!("spec.destination.{}.auth.secretRef", storage.name());
@@ -244,6 +256,7 @@ impl Violations {
             schedule_defaults: _, // Read by the schedule controller.
             seed: _,              // Unsupported.
         } = spec;
+
         let maintenance = maintenance.as_ref().and_then(|m| m.mover.as_ref());
         for (path, settings) in [
             ("spec.moverDefaults", mover_defaults.as_ref()),
@@ -255,6 +268,7 @@ impl Violations {
         self.check_backend("spec.backend", backend);
         let server = server.as_ref().map(|server| server.pod_settings());
         self.check_unprivileged("spec.server", server.as_ref());
+
         let refresh = catalog.as_ref().and_then(|c| c.refresh_interval.as_deref());
         self.check_duration("spec.catalog.refreshInterval", refresh);
         let probe = health.as_ref().and_then(|h| h.probe.as_ref());
@@ -265,9 +279,13 @@ impl Violations {
         let epoch = parameters.as_ref().and_then(|p| p.epoch.as_ref());
         let min_duration = epoch.and_then(|epoch| epoch.min_duration.as_deref());
         self.check_duration("spec.parameters.epoch.minDuration", min_duration);
-        let Some(defaults) = identity_defaults else {
-            return;
-        };
+
+        if let Some(defaults) = identity_defaults {
+            self.check_identity_defaults(defaults);
+        }
+    }
+
+    fn check_identity_defaults(&mut self, defaults: &IdentityDefaults) {
         for (field, expression) in [
             ("hostnameExpr", &defaults.hostname_expr),
             ("usernameExpr", &defaults.username_expr),
@@ -276,6 +294,7 @@ impl Violations {
                 self.add(format!("spec.identityDefaults.{field} {error}"));
             }
         }
+
         if defaults
             .cluster
             .as_deref()
@@ -319,7 +338,8 @@ impl Violations {
 
     /// CEL rules in a CRD cannot read `metadata.namespace`.
     fn check_namespace(&mut self, path: &str, referenced: Option<&str>, object_namespace: Option<&str>) {
-        if let (Some(referenced), Some(object_namespace)) = (referenced, object_namespace)
+        if let Some(referenced) = referenced
+            && let Some(object_namespace) = object_namespace
             && referenced != object_namespace
         {
             self.add(format!(

@@ -13,6 +13,8 @@ use std::collections::HashMap;
 
 /// Bytes of serialized specs per kind at which the result cache is cleared.
 const CACHE_BYTES: usize = 2 << 20;
+/// The stack of the thread that compiles and evaluates CEL rules.
+const STACK_BYTES: usize = 16 << 20;
 
 /// An unknown value in these fields must not stop backups. The deletion controller keeps the data instead.
 const OPEN_ENUMS: [&str; 4] = [
@@ -49,13 +51,14 @@ impl SpecSchema {
     }
 
     pub(super) fn check(&self, spec: &impl Serialize) -> Vec<Violation> {
-        let lock = || self.cache.lock();
         let key = serde_json::to_string(spec).expect("a spec serializes");
-        if let Some(violations) = lock().results.get(&key) {
+        if let Some(violations) = self.cache.lock().results.get(&key) {
             return violations.clone();
         }
+
         let violations = self.evaluate(&serde_json::to_value(spec).expect("a spec serializes"));
-        let mut cache = lock();
+
+        let mut cache = self.cache.lock();
         if cache.bytes >= CACHE_BYTES {
             *cache = ResultCache::default();
         }
@@ -67,6 +70,7 @@ impl SpecSchema {
     fn evaluate(&self, spec: &Value) -> Vec<Violation> {
         let mut violations = Vec::new();
         check_values(&self.schema, spec, "spec", &mut violations);
+
         if let Err(errors) = on_large_stack(&|| cel::validate_compiled(&self.rules, spec, None)) {
             let mut errors = errors.into_vec();
             // Fields are visited in hash order, but condition messages must be stable.
@@ -88,7 +92,7 @@ impl SpecSchema {
 fn on_large_stack<T: Send>(task: &(impl Fn() -> T + Sync)) -> T {
     std::thread::scope(|scope| {
         match std::thread::Builder::new()
-            .stack_size(16 << 20)
+            .stack_size(STACK_BYTES)
             .spawn_scoped(scope, task)
         {
             Ok(thread) => thread
@@ -111,11 +115,14 @@ fn check_values(schema: &Value, value: &Value, path: &str, violations: &mut Vec<
             allowed.join(", ")
         )));
     }
-    if let (Some(minimum), Some(number)) = (schema["minimum"].as_f64(), value.as_f64())
+
+    if let Some(minimum) = schema["minimum"].as_f64()
+        && let Some(number) = value.as_f64()
         && number < minimum
     {
         violations.push(Violation(format!("{path} must be at least {minimum}")));
     }
+
     for (name, field) in value.as_object().into_iter().flatten() {
         check_values(
             &schema["properties"][name],
