@@ -79,7 +79,7 @@ pub struct SyncOptions {
 pub struct ReplicationStatus {
     /// Pending, Replicating, Succeeded, Failed or Suspended.
     pub phase: Option<String>,
-    /// `s3` or `filesystem`.
+    /// Name of the destination's backend, such as `s3`.
     pub destination_backend: Option<String>,
     /// Time the last successful run finished.
     pub last_replicated: Option<Timestamp>,

@@ -41,7 +41,7 @@ pub struct RepositorySpec {
     /// Repository format: Kopia (default) or Restic. Changing it does not convert existing data.
     #[serde(default)]
     pub engine: Engine,
-    /// Storage location. Set exactly one of `filesystem` and `s3`.
+    /// Storage location. Set exactly one backend.
     pub backend: Backend,
     /// Encryption settings.
     pub encryption: Encryption,
