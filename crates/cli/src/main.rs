@@ -183,14 +183,16 @@ async fn dispatch(cli: &Cli) -> Result<String> {
         Command::Rollback(args) => rollback::run(&connect()?, args).await,
         Command::Accept(args) => accept::run(&connect()?, args).await,
         Command::Logs(args) => logs::run(&connect()?, args).await,
-        Command::Suspend(args) => suspend::run(&connect()?, args, true).await,
+        Command::Suspend(args) => suspend::run(&connect()?, args, suspend::Action::Suspend).await,
         Command::Deletions(args) => deletions::run(&connect()?, args, style).await,
         Command::Forecast(command) => forecast::run(&connect()?, command).await,
         Command::Approve(args) => approve::run(&connect()?, args, style).await,
-        Command::Undelete(args) => undelete::run(&connect()?, args, cli.connection.namespace.is_some()).await,
+        Command::Undelete(args) => {
+            undelete::run(&connect()?, args, cli.connection.namespace.as_deref()).await
+        }
         Command::Purge(args) => purge::run(&connect()?, args).await,
         Command::Quota(args) => quota::run(&connect()?, args, style).await,
-        Command::Resume(args) => suspend::run(&connect()?, args, false).await,
+        Command::Resume(args) => suspend::run(&connect()?, args, suspend::Action::Resume).await,
         Command::Doctor(args) => doctor::run(&cli.connection, args, style).await,
         Command::Notify(args) => notify::run(&connect()?, args).await,
         Command::Completion(args) => Ok(completion::run(Cli::command(), args).await),

@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use holdfast_api::health::{ProblemSeverity, PvcHealth};
-use holdfast_api::{Snapshot, SnapshotPolicy, names};
+use holdfast_api::{ClusterRepository, Snapshot, SnapshotPolicy, names};
 use holdfast_cache::keys::ObjectKey;
 use holdfast_core::command::Command;
 use holdfast_core::reasons::Reason;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
-use kube::ResourceExt as _;
+use kube::{Resource as _, ResourceExt as _};
 use tokio::time::Instant;
 
 use crate::backups::snapshots;
@@ -29,6 +29,7 @@ use crate::terminal::spinner;
 
 /// How long to wait for the operator. After the deletion of a policy, it first scans the repository.
 const TIMEOUT: Duration = Duration::from_secs(180);
+const MIN_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 const EXAMPLES: &str = "Deletes nothing. A later loss is reported again, unless you add --always.
 
@@ -60,7 +61,7 @@ pub struct Args {
 /// not respond.
 pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     match args.object.split_once('/').unwrap_or(("pvc", &args.object)) {
-        (kind, name) if arguments::is_pvc(kind) => accept_pvc(connection, name, args.always).await,
+        (kind, name) if arguments::is_pvc(kind) => accept_pvc(connection, name, args).await,
         ("ns" | "namespace" | "namespaces", name) => {
             ensure!(!args.always, "--always applies only to a PVC: remove it");
             accept_namespace(connection, name).await
@@ -92,6 +93,7 @@ async fn accept_stop(connection: &Connection, name: &str) -> Result<String> {
         tokio::time::sleep(health::PUBLISHING_DELAY.unsigned_abs()).await;
         policy = read().await?;
     }
+
     let Some(since) = stopped_pvcs(&policy)
         .filter_map(|entry| entry.stopped_since)
         .max()
@@ -100,51 +102,66 @@ async fn accept_stop(connection: &Connection, name: &str) -> Result<String> {
             "Policy {name} reports no stopped backups, so nothing was changed.\n"
         ));
     };
+
     let patch = MergePatch::annotation(names::STOP_ACCEPTED, since);
     objects::patch::<SnapshotPolicy>(connection, name, &patch, RequestMode::Persist).await?;
     wait_for("confirmed the acceptance", read, |policy| {
         stopped_pvcs(policy).all(|entry| entry.problem(Reason::BackupsStopped).is_none())
     })
     .await?;
+
     Ok(format!(
         "Accepted that policy {name} takes no scheduled backups, until they resume. A loss of data is still an error.\n"
     ))
 }
 
-async fn accept_namespace(connection: &Connection, name: &str) -> Result<String> {
-    let kind = Kind::named("ClusterRepository")?;
-    let reports = async || -> Result<Vec<_>> {
-        let listed = list_matching(&kind.api(connection, None), Default::default()).await;
-        let listed = listed.map_err(|error| objects::failed("list", &kind.resource.plural, None, error))?;
-        let inventory = Inventory {
-            objects: listed
-                .into_iter()
-                .map(|object| AnyObject::decode(kind, object))
-                .collect(),
-            namespace: Some(name.to_owned()),
-            ..Inventory::default()
-        };
-        let missing = health::missing_namespaces(&inventory);
-        Ok(missing
-            .map(|(repository, missing)| (repository.name_any(), missing.acceptance()))
-            .collect())
+/// The patch that accepts the loss of a namespace in one ClusterRepository.
+struct NamespaceAcceptance {
+    repository: String,
+    patch: MergePatch,
+}
+
+/// An acceptance for each ClusterRepository that reports the namespace as missing.
+async fn pending_acceptances(connection: &Connection, namespace: &str) -> Result<Vec<NamespaceAcceptance>> {
+    let kind = Kind::named(&ClusterRepository::kind(&()))?;
+    let listed = list_matching(&kind.api(connection, None), Default::default())
+        .await
+        .map_err(|error| objects::failed("list", &kind.resource.plural, None, error))?;
+    let inventory = Inventory {
+        objects: listed
+            .into_iter()
+            .map(|object| AnyObject::decode(kind, object))
+            .collect(),
+        namespace: Some(namespace.to_owned()),
+        ..Inventory::default()
     };
-    let open = reports().await?;
+
+    let mut acceptances = Vec::new();
+    for (repository, missing) in health::missing_namespaces(&inventory) {
+        let (key, value) = missing.acceptance();
+        acceptances.push(NamespaceAcceptance {
+            repository: repository.name_any(),
+            patch: MergePatch::annotation(&key, value),
+        });
+    }
+    Ok(acceptances)
+}
+
+async fn accept_namespace(connection: &Connection, name: &str) -> Result<String> {
+    let read = async || pending_acceptances(connection, name).await;
+    let open = read().await?;
     if open.is_empty() {
         return Ok(format!(
             "No ClusterRepository reports namespace {name} as missing, so nothing was changed.\n"
         ));
     }
-    for (repository, (key, value)) in open {
-        kind.patch(
-            connection,
-            None,
-            &repository,
-            &MergePatch::annotation(&key, value),
-        )
-        .await?;
+
+    let kind = Kind::named(&ClusterRepository::kind(&()))?;
+    for NamespaceAcceptance { repository, patch } in open {
+        kind.patch(connection, None, &repository, &patch).await?;
     }
-    wait_for("confirmed the acceptance", reports, Vec::is_empty).await?;
+
+    wait_for("confirmed the acceptance", read, Vec::is_empty).await?;
     Ok(format!(
         "Accepted that namespace {name} is gone. Its backups stay in the repository.\n"
     ))
@@ -179,6 +196,7 @@ impl Observed {
             "the whole namespace {namespace} is gone. To accept the loss of all its PVCs:\n    {}",
             Command::new("accept").arg(format!("namespace/{namespace}"))
         );
+
         let volumes = health::volumes(&Index::new(&inventory), clock::now());
         let health = volumes
             .into_iter()
@@ -189,6 +207,7 @@ impl Observed {
         let pvc = pvcs
             .find(|pvc| pvc.name_any() == name && pvc.metadata.deletion_timestamp.is_none())
             .cloned();
+
         Ok(Self {
             key: ObjectKey::new(namespace, name),
             inventory,
@@ -229,6 +248,7 @@ impl Observed {
         if self.backups().next().is_none() && self.inventory.is_being_listed() {
             return false;
         }
+
         self.health.iter().all(|health| {
             let is_missing = health.problem(Reason::PvcMissing).is_some();
             match self.pvc {
@@ -240,9 +260,10 @@ impl Observed {
     }
 }
 
-async fn accept_pvc(connection: &Connection, name: &str, always: bool) -> Result<String> {
+async fn accept_pvc(connection: &Connection, name: &str, args: &Args) -> Result<String> {
     let read = async || Observed::read(connection, name).await;
     let observed = wait_for("reported the state of the PVC", read, Observed::is_up_to_date).await?;
+
     let mut text = String::new();
     if let Some(value) = observed.acceptance() {
         text += &accept_loss(connection, &observed, name, value).await?;
@@ -251,12 +272,13 @@ async fn accept_pvc(connection: &Connection, name: &str, always: bool) -> Result
         })
         .await?;
     }
+
     if let Some(pvc) = &observed.pvc {
         let is_protected = observed
             .inventory
             .policy_of(&connection.namespace, name)
             .is_some();
-        if always {
+        if args.always {
             let effect = "may vary in size. A much smaller backup is no longer an error";
             text += &label(connection, pvc, names::SIZE_VARIES_LABEL, effect).await?;
         } else if is_protected && observed.acceptance().is_none() {
@@ -278,6 +300,7 @@ async fn accept_pvc(connection: &Connection, name: &str, always: bool) -> Result
             }
         }
     }
+
     if text.is_empty() {
         nothing_to_accept(connection, &observed, name).await
     } else {
@@ -307,6 +330,7 @@ async fn accept_loss(
         }
         "is gone"
     };
+
     let newest = backups.max_by_key(|backup| backup.start_time);
     let kept = newest.map(|backup| {
         format!(
@@ -328,12 +352,15 @@ async fn label(
     key: &str,
     effect: &str,
 ) -> Result<String> {
-    let (name, namespace) = (pvc.name_any(), &connection.namespace);
+    let name = pvc.name_any();
+    let namespace = &connection.namespace;
+
     let patch = MergePatch::of(pvc, |pvc| {
         pvc.labels_mut().insert(key.to_owned(), "true".to_owned());
-    });
-    let patch = patch.if_uid(&pvc.uid().unwrap_or_default());
+    })
+    .if_uid(&pvc.uid().unwrap_or_default());
     objects::patch::<PersistentVolumeClaim>(connection, &name, &patch, RequestMode::Persist).await?;
+
     Ok(format!(
         "PVC {name} {effect}. To undo this:\n    kubectl label pvc/{name} -n {namespace} {key}-\n"
     ))
@@ -349,6 +376,7 @@ async fn nothing_to_accept(connection: &Connection, observed: &Observed, name: &
             Command::new("doctor").namespace(namespace)
         );
     }
+
     ensure!(
         observed.pvc.is_some() || observed.backups().next().is_some(),
         "namespace {namespace} has neither a PVC {name} nor a backup of one: {}",
@@ -371,9 +399,10 @@ async fn wait_for<T>(
             if is_done(&state) {
                 return Ok(state);
             }
-            tokio::time::sleep((started.elapsed() / 4).max(Duration::from_millis(250))).await;
+            tokio::time::sleep((started.elapsed() / 4).max(MIN_POLL_INTERVAL)).await;
         }
     };
+
     let result = tokio::time::timeout(TIMEOUT, poll).await.ok();
     result.with_context(|| {
         format!("the operator has not {what}: check that it is running, and repeat this command")

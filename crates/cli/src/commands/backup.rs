@@ -37,15 +37,19 @@ pub struct Args {
 
 /// Succeeds only if every source was backed up to every repository.
 pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
-    let (policies, pvc) = match &args.policy {
+    let Targets { policies, pvc } = match &args.policy {
         Some(argument) => select(connection, argument).await?,
-        None => (args.scope.list(connection).await?, None),
+        None => Targets {
+            policies: args.scope.list(connection).await?,
+            pvc: None,
+        },
     };
     ensure!(
         !policies.is_empty(),
         "there is no SnapshotPolicy {}",
         args.scope.describe(connection)
     );
+
     let options = BackupOptions {
         pvc: pvc.as_deref(),
         pin: args.pin,
@@ -55,18 +59,29 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     back_up(connection, &policies, &options, &args.flags).await
 }
 
-/// The policies that the argument names, and the PVC if it names only one of a policy's PVCs.
-async fn select(connection: &Connection, argument: &str) -> Result<(Vec<SnapshotPolicy>, Option<String>)> {
+/// What to back up.
+struct Targets {
+    policies: Vec<SnapshotPolicy>,
+    /// Set if the argument names only one of a policy's PVCs.
+    pvc: Option<String>,
+}
+
+async fn select(connection: &Connection, argument: &str) -> Result<Targets> {
     let mut all = Selection::named(argument)
         .policies_of_workload(connection)
         .await?;
     if all.len() > 1 {
-        return Ok((all.into_iter().map(|target| target.policy).collect(), None));
+        let policies = all.into_iter().map(|target| target.policy).collect();
+        return Ok(Targets { policies, pvc: None });
     }
+
     let target = match all.pop() {
         Some(target) => target,
         None => SelectedPolicy::get(connection, argument).await?,
     };
     let pvc = target.single_pvc().map(str::to_owned);
-    Ok((vec![target.policy], pvc))
+    Ok(Targets {
+        policies: vec![target.policy],
+        pvc,
+    })
 }

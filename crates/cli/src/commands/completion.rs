@@ -15,6 +15,13 @@ use crate::client::{connect, objects};
 
 const SCRIPT: &str = "#!/bin/sh\nexec kubectl-holdfast completion -- \"$@\"\n";
 
+/// The Cobra directives that turn the completion of file names on and off.
+const COMPLETE_FILES: &str = ":0\n";
+const NO_FILES: &str = ":4\n";
+
+/// How long the shell waits for names from the cluster.
+const LIST_TIMEOUT: Duration = Duration::from_secs(3);
+
 const SETUP: &str = "With kubectl's own completion enabled, save the script in a directory on your PATH:
   kubectl holdfast completion > ~/.local/bin/kubectl_complete-holdfast
   chmod +x ~/.local/bin/kubectl_complete-holdfast";
@@ -40,18 +47,26 @@ pub async fn run(root: Command, args: &Args) -> String {
     let Some((partial, before)) = args.words.split_last() else {
         return SCRIPT.to_owned();
     };
+
     let mut words = match candidates(root.clone(), before, partial) {
-        Candidates::Files => return ":0\n".to_owned(),
+        Candidates::Files => return COMPLETE_FILES.to_owned(),
         Candidates::Words(words) => words,
         Candidates::Names(id) => {
-            let found = tokio::time::timeout(Duration::from_secs(3), names(root, before, &id, partial)).await;
+            let found = tokio::time::timeout(LIST_TIMEOUT, names(root, before, &id, partial)).await;
             found.ok().and_then(Result::ok).unwrap_or_default()
         }
     };
+
     words.retain(|word| word.starts_with(partial.as_str()));
-    // Directive 4 turns off file name completion.
-    words.push(":4\n".to_owned());
+    words.push(NO_FILES.to_owned());
     words.join("\n")
+}
+
+/// Whether `word` is this flag, and the next word is its value.
+fn takes_next_word(flag: &clap::Arg, word: &str) -> bool {
+    let is_long = flag.get_long().is_some_and(|long| word == format!("--{long}"));
+    let is_short = flag.get_short().is_some_and(|short| word == format!("-{short}"));
+    (is_long || is_short) && flag.get_action().takes_values() && !flag.is_require_equals_set()
 }
 
 fn candidates(mut root: Command, before: &[String], partial: &str) -> Candidates {
@@ -59,26 +74,20 @@ fn candidates(mut root: Command, before: &[String], partial: &str) -> Candidates
     let mut command = &root;
     let mut positionals = 0;
     let mut awaits_value: Option<&clap::Arg> = None;
+
     for word in before {
         if awaits_value.take().is_some() {
             continue;
         }
         if word.starts_with('-') {
-            awaits_value = command.get_arguments().find(|arg| {
-                let spellings = [
-                    arg.get_long().map(|l| format!("--{l}")),
-                    arg.get_short().map(|s| format!("-{s}")),
-                ];
-                spellings.contains(&Some(word.clone()))
-                    && arg.get_action().takes_values()
-                    && !arg.is_require_equals_set()
-            });
+            awaits_value = command.get_arguments().find(|flag| takes_next_word(flag, word));
         } else if let Some(subcommand) = command.find_subcommand(word) {
             command = subcommand;
         } else {
             positionals += 1;
         }
     }
+
     if partial.starts_with('-') {
         return Candidates::Words(
             command
@@ -87,6 +96,7 @@ fn candidates(mut root: Command, before: &[String], partial: &str) -> Candidates
                 .collect(),
         );
     }
+
     let Some(arg) = awaits_value.or_else(|| command.get_positionals().nth(positionals)) else {
         return Candidates::Words(
             command
@@ -96,6 +106,7 @@ fn candidates(mut root: Command, before: &[String], partial: &str) -> Candidates
                 .collect(),
         );
     };
+
     match arg.get_id().as_str() {
         "filename" | "kubeconfig" | "destination" => Candidates::Files,
         id @ ("namespace" | "to" | "pvc" | "policy" | "source" | "other" | "object") => {
@@ -118,6 +129,7 @@ async fn names(root: Command, before: &[String], id: &str, partial: &str) -> Res
         .try_get_matches_from(line)?;
     let connection = connect::Args::from_arg_matches(&matches)?.connect()?;
     let namespace = Some(connection.namespace.as_str());
+
     if id == "namespace" {
         let all = connect::list(&Api::<Namespace>::all(connection.client.clone())).await?;
         return Ok(all.iter().map(|found| found.name_any()).collect());
@@ -126,10 +138,10 @@ async fn names(root: Command, before: &[String], id: &str, partial: &str) -> Res
         let all = objects::list::<PersistentVolumeClaim>(&connection, namespace, None).await?;
         return Ok(all.iter().map(|found| found.name_any()).collect());
     }
-    let (kind, prefix) = partial
-        .split_once('/')
-        .map_or(("policy", String::new()), |(kind, _)| (kind, format!("{kind}/")));
-    let all = connect::list(&Kind::named(kind)?.api(&connection, namespace)).await?;
+
+    let kind = partial.split_once('/').map(|(kind, _)| kind);
+    let prefix = kind.map(|kind| format!("{kind}/")).unwrap_or_default();
+    let all = connect::list(&Kind::named(kind.unwrap_or("policy"))?.api(&connection, namespace)).await?;
     Ok(all
         .iter()
         .map(|found| format!("{prefix}{}", found.name_any()))

@@ -42,6 +42,7 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
         let wanted = BackupFilter::new(connection, policy, recorded).await?;
         all.retain(|deletion| wanted.matches(deletion.policy.as_deref(), deletion.pvc.as_deref()));
     }
+
     if args.output.is_structured() {
         return args.output.serialize(&json!({ "deletions": all }));
     }
@@ -52,23 +53,29 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
             "No deletion of policy {policy} is held or recoverable.\n"
         ));
     }
-    let each = args.policy.is_some() || args.output == Output::Wide;
-    Ok(list(
-        &all,
-        namespace,
-        each,
-        args.output == Output::Wide,
-        clock::now(),
-        style,
-    ))
+
+    let rows = if args.policy.is_some() || args.output == Output::Wide {
+        Rows::PerBackup
+    } else {
+        Rows::Grouped
+    };
+    Ok(list(&all, namespace, rows, args.output, clock::now(), style))
 }
 
-/// Lists deletions by policy, followed by the commands that apply. With `each`, every snapshot has its own row.
+/// What a row of the table stands for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Rows {
+    PerBackup,
+    /// The backups of one PVC that have the same repository, state and cause.
+    Grouped,
+}
+
+/// Lists deletions by policy, followed by the commands that apply.
 fn list(
     all: &[Deletion],
     namespace: Option<&str>,
-    each: bool,
-    wide: bool,
+    rows: Rows,
+    output: Output,
     now: Timestamp,
     style: Style,
 ) -> String {
@@ -79,6 +86,9 @@ fn list(
         );
         return format!("{} {scope}.\n", style.good("No deletion is held or recoverable"));
     }
+
+    let each = rows == Rows::PerBackup;
+    let wide = output == Output::Wide;
     let mut groups: BTreeMap<_, Vec<&Deletion>> = BTreeMap::new();
     for (index, deletion) in all.iter().enumerate() {
         let source = (&deletion.namespace, &deletion.policy, &deletion.pvc);
@@ -91,31 +101,9 @@ fn list(
         );
         groups.entry(key).or_default().push(deletion);
     }
-    let rows = groups.values().map(|group| {
-        let first = group[0];
-        let expires = match group.iter().filter_map(|deletion| deletion.expires_at).min() {
-            _ if first.state.is_held() => "on approval".to_owned(),
-            Some(at) if first.state == State::Recoverable && wide => minute(at),
-            Some(at) if first.state == State::Recoverable => ago(at, now),
-            Some(_) | None => "-".to_owned(),
-        };
-        [
-            first.namespace.clone(),
-            first.name.clone(),
-            cell(first.policy.as_ref()),
-            cell(first.pvc.as_ref()),
-            group.len().to_string(),
-            dates(group.iter().copied()),
-            size(group),
-            first.cause.clone(),
-            if first.state.is_held() {
-                "Held".to_owned()
-            } else {
-                format!("{:?}", first.state)
-            },
-            expires,
-        ]
-    });
+
+    let cells = groups.values().map(|group| row(group, output, now));
+
     let columns = [
         ("NAMESPACE", namespace.is_none()),
         ("NAME", each),
@@ -135,69 +123,100 @@ fn list(
     } else {
         &["EXPIRES"]
     };
-    fitted_table(columns, optional, wide, rows) + &legend(all) + &commands(all, namespace, style)
+
+    fitted_table(columns, optional, wide, cells) + &legend(all) + &commands(all, namespace, style)
+}
+
+/// The cells for a group of deletions, which is not empty.
+fn row(group: &[&Deletion], output: Output, now: Timestamp) -> [String; 10] {
+    let first = group[0];
+    let state = if first.state.is_held() {
+        "Held".to_owned()
+    } else {
+        format!("{:?}", first.state)
+    };
+    let expires = match group.iter().filter_map(|deletion| deletion.expires_at).min() {
+        _ if first.state.is_held() => "on approval".to_owned(),
+        Some(at) if first.state == State::Recoverable && output == Output::Wide => minute(at),
+        Some(at) if first.state == State::Recoverable => ago(at, now),
+        Some(_) | None => "-".to_owned(),
+    };
+
+    [
+        first.namespace.clone(),
+        first.name.clone(),
+        cell(first.policy.as_ref()),
+        cell(first.pvc.as_ref()),
+        group.len().to_string(),
+        dates(group.iter().copied()),
+        size(group),
+        first.cause.clone(),
+        state,
+        expires,
+    ]
 }
 
 /// Explains the causes and states in the table that are not self-explanatory. [`commands`] explains a held wave.
 fn legend(all: &[Deletion]) -> String {
-    let has_state = |state: State| all.iter().any(|deletion| deletion.state == state);
-    let has_cause = |cause: Cause| {
-        all.iter()
-            .any(|deletion| deletion.cause == cause.as_str() && deletion.state != State::Held)
-    };
-    let terms = [
-        (
-            has_cause(Cause::External),
-            "External: a user or another controller deleted the Snapshot.",
-        ),
-        (has_cause(Cause::Routine), "Routine: retention pruned the backup."),
-        (
-            has_cause(Cause::Flood),
-            "Flood: many new backups displaced much of the PVC's history.",
-        ),
-        (
-            has_state(State::ExpiryHeld),
-            "Held: a backup stays in the recycle bin until an approver confirms the deletion, if it is \
-             the last of its PVC or too many days would have no backup.",
-        ),
-    ];
-    let used = terms.into_iter().filter(|(is_used, _)| *is_used);
-    used.flat_map(|(_, text)| [text, "\n"]).collect()
+    let mut text = String::new();
+    if needs_explanation(all, Cause::External) {
+        text += "External: a user or another controller deleted the Snapshot.\n";
+    }
+    if needs_explanation(all, Cause::Routine) {
+        text += "Routine: retention pruned the backup.\n";
+    }
+    if needs_explanation(all, Cause::Flood) {
+        text += "Flood: many new backups displaced much of the PVC's history.\n";
+    }
+
+    if all.iter().any(|deletion| deletion.state == State::ExpiryHeld) {
+        text += "Held: a backup stays in the recycle bin until an approver confirms the deletion, if it is \
+                 the last of its PVC or too many days would have no backup.\n";
+    }
+    text
+}
+
+fn needs_explanation(all: &[Deletion], cause: Cause) -> bool {
+    all.iter()
+        .any(|deletion| deletion.cause == cause.as_str() && deletion.state != State::Held)
 }
 
 fn commands(all: &[Deletion], namespace: Option<&str>, style: Style) -> String {
-    let command = |command: Command| style.strong(&command.to_string());
-    let mut text = String::new();
-    if all
+    let has_held = all.iter().any(|deletion| deletion.state.is_held());
+    let has_unusual = all
         .iter()
-        .any(|deletion| !deletion.state.is_held() && !deletion.is_routine())
-        || all.iter().all(|deletion| !deletion.state.is_held())
-    {
+        .any(|deletion| !deletion.state.is_held() && !deletion.is_routine());
+
+    let mut text = String::new();
+    if has_unusual || !has_held {
+        let undelete = Command::new("undelete POLICY").namespace(namespace.unwrap_or("NAMESPACE"));
         text = format!(
             "\nTo get back the backups of a policy, except routine prunes, which you can undelete by name:\n    {}\n",
-            command(Command::new("undelete POLICY").namespace(namespace.unwrap_or("NAMESPACE")))
+            style.strong(&undelete.to_string())
         );
     }
+
     if all
         .iter()
         .any(|deletion| deletion.cause == Cause::RetentionChange.as_str())
     {
         text.push_str("Correct the policy's retention first. Otherwise its backups come back pinned.\n");
     }
+
     let held = all.iter().filter(|deletion| deletion.state.is_held());
-    for key in held
-        .filter_map(|deletion| deletion.repository.as_ref())
-        .collect::<BTreeSet<_>>()
-    {
+    let repositories: BTreeSet<_> = held.filter_map(|deletion| deletion.repository.as_ref()).collect();
+    for key in repositories {
+        let approve = Command::new("approve").object(key);
+        let mut undelete = Command::new("undelete").object(key);
+        if let Some(namespace) = namespace {
+            undelete = undelete.namespace(namespace);
+        }
+
         text.push_str(&format!(
             "\n{} Get the backups back, or review and approve their deletion:\n    {}\n    {}\n",
             style.bad(&format!("Deletions are held on {key}.")),
-            command(
-                namespace
-                    .into_iter()
-                    .fold(Command::new("undelete").object(key), Command::namespace)
-            ),
-            command(Command::new("approve").object(key)),
+            style.strong(&undelete.to_string()),
+            style.strong(&approve.to_string()),
         ));
     }
     text
@@ -218,8 +237,8 @@ mod tests {
             deletion.pvc = Some("home-assistant-config".to_owned());
         }
         for namespace in [None, Some("home-assistant")] {
-            for each in [false, true] {
-                let text = list(&all, namespace, each, false, now(), Style::PLAIN);
+            for rows in [Rows::Grouped, Rows::PerBackup] {
+                let text = list(&all, namespace, rows, Output::Table, now(), Style::PLAIN);
                 assert!(text.lines().take(5).all(|line| line.len() <= 100), "{text}");
             }
         }
@@ -230,8 +249,8 @@ mod tests {
         let text = list(
             &listing().deletions(),
             Some("a"),
-            false,
-            false,
+            Rows::Grouped,
+            Output::Table,
             now(),
             Style::PLAIN,
         );
@@ -255,7 +274,14 @@ mod tests {
             text.contains("\nExternal: a user") && !text.contains("Flood"),
             "{text}"
         );
-        let each = list(&listing().deletions(), None, true, true, now(), Style::PLAIN);
+        let each = list(
+            &listing().deletions(),
+            None,
+            Rows::PerBackup,
+            Output::Wide,
+            now(),
+            Style::PLAIN,
+        );
         assert!(
             lines(&each)[1].starts_with("a one-0a1b2c3d p data 2025-12-01"),
             "{each}"

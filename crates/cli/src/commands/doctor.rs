@@ -46,30 +46,45 @@ pub struct Args {
     output: Output,
 }
 
+/// The result of the checks.
+struct Diagnosis {
+    findings: Vec<Finding>,
+    notes: Vec<String>,
+    /// What was checked, such as "in namespace shop".
+    place: String,
+}
+
+/// Checks the cluster or the manifests.
+///
+/// # Errors
+/// Fails if they cannot be read, and with [`Code::Unhealthy`] if a finding is an error.
 pub async fn run(connection: &connect::Args, args: &Args, style: Style) -> Result<String> {
-    let ((findings, notes), place) = if args.filename.is_empty() {
-        let connection = connection.connect()?;
-        (
-            check_cluster(&connection, args).await?,
-            args.scope.describe(&connection),
-        )
+    let diagnosis = if args.filename.is_empty() {
+        check_cluster(&connection.connect()?, args).await?
     } else {
-        (manifests::check(&args.filename)?, "in the manifests".to_owned())
+        let (findings, notes) = manifests::check(&args.filename)?;
+        Diagnosis {
+            findings,
+            notes,
+            place: "in the manifests".to_owned(),
+        }
     };
+    let Diagnosis { findings, notes, .. } = &diagnosis;
+
     let text = if args.output.is_structured() {
         args.output
             .serialize(&json!({ "findings": findings, "notes": notes }))?
     } else {
-        // A file has no other command that shows its problems.
-        let is_complete = args.output == Output::Wide || !args.filename.is_empty();
-        render(&findings, &notes, &place, is_complete, style)
+        render(&diagnosis, args, style)
     };
+
     if findings
         .iter()
         .all(|finding| finding.severity == Severity::Warning)
     {
         return Ok(text);
     }
+
     print(&text)?;
     Err(failure(
         Code::Unhealthy,
@@ -77,15 +92,20 @@ pub async fn run(connection: &connect::Args, args: &Args, style: Style) -> Resul
     ))
 }
 
-async fn check_cluster(connection: &Connection, args: &Args) -> Result<(Vec<Finding>, Vec<String>)> {
+async fn check_cluster(connection: &Connection, args: &Args) -> Result<Diagnosis> {
     let inventory =
         Inventory::read_up_to_date(connection, &args.scope, &args.operator.operator_namespace).await?;
     let now = clock::now();
+
     let mut notes = inventory.notes.clone();
     if args.output != Output::Table {
         notes.extend(background(&inventory, now));
     }
-    Ok((checks::all(&inventory, now), notes))
+    Ok(Diagnosis {
+        findings: checks::all(&inventory, now),
+        notes,
+        place: args.scope.describe(connection),
+    })
 }
 
 /// Facts that are no problem, and that the default output omits.
@@ -95,6 +115,7 @@ fn background(inventory: &Inventory, now: Timestamp) -> Vec<String> {
         .iter()
         .map(|test| last_pass(test, now))
         .collect();
+
     let backups = inventory.iter::<Snapshot>();
     let discovered = backups
         .filter(|s| snapshots::policy(s).is_none() && snapshots::is_restore_point(s))
@@ -105,6 +126,7 @@ fn background(inventory: &Inventory, now: Timestamp) -> Vec<String> {
             "No policy manages {count}. Such backups can be restored, and do not expire."
         ));
     }
+
     if !inventory.unused_repositories.is_empty() {
         let note = "Not checked: ClusterRepositories that this namespace does not use. Add -A to check them.";
         notes.push(note.to_owned());
@@ -112,22 +134,33 @@ fn background(inventory: &Inventory, now: Timestamp) -> Vec<String> {
     notes
 }
 
-/// Shows the errors in full. Unless `is_complete`, it shows one warning for each reason, with its safe commands.
-/// `place` says what was checked, such as "in namespace shop".
-fn render(findings: &[Finding], notes: &[String], place: &str, is_complete: bool, style: Style) -> String {
-    let command = |step: &Step| format!("  $ {}", style.strong(&printable(&step.to_string())));
+fn command_line(step: &Step, style: Style) -> String {
+    format!("  $ {}", style.strong(&printable(&step.to_string())))
+}
+
+/// Shows the errors in full. By default, it shows one warning for each reason, with its safe commands.
+fn render(diagnosis: &Diagnosis, args: &Args, style: Style) -> String {
+    let Diagnosis {
+        findings,
+        notes,
+        place,
+    } = diagnosis;
+    // A file has no other command that shows its problems.
+    let is_complete = args.output == Output::Wide || !args.filename.is_empty();
     let (full, brief): (Vec<_>, Vec<_>) = findings
         .iter()
         .partition(|finding| is_complete || finding.severity == Severity::Error);
+
     let mut lines = Vec::new();
     for finding in &full {
         lines.push(headline(finding, style));
         lines.push(format!("  {}", printable(&finding.message)));
         let limit = if is_complete { usize::MAX } else { MAX_NAMES };
         lines.extend(affected(finding, limit));
-        lines.extend(finding.commands.iter().map(command));
+        lines.extend(finding.commands.iter().map(|step| command_line(step, style)));
         lines.push(String::new());
     }
+
     for group in by_reason(brief.iter().copied()) {
         lines.extend(summary(&group, style));
         // Advice to delete data needs the whole message.
@@ -135,9 +168,10 @@ fn render(findings: &[Finding], notes: &[String], place: &str, is_complete: bool
             .commands
             .iter()
             .filter(|step| step.risk != Some(Risk::DeletesData));
-        lines.extend(safe.map(command));
+        lines.extend(safe.map(|step| command_line(step, style)));
         lines.push(String::new());
     }
+
     lines.extend_from_slice(notes);
     lines.push(if findings.is_empty() {
         style.good(&format!("No problems found {place}."))

@@ -75,10 +75,13 @@ impl Edit {
 pub async fn run(connection: &Connection, Command::Retention(args): &Command) -> Result<String> {
     let mut target = SelectedPolicy::get(connection, &args.policy).await?;
     let spec = &mut target.policy.spec;
-    spec.retention = args.edit.retention().or(spec.retention.take());
+    if let Some(simulated) = args.edit.retention() {
+        spec.retention = Some(simulated);
+    }
     if let Some(violation) = holdfast_api::validate::policy(spec).first() {
         bail!("the policy would be invalid and prune nothing: {violation}");
     }
+
     let snapshots = objects::list(connection, Some(&connection.namespace), None).await?;
     render(&target, &snapshots, args.output, clock::now())
 }
@@ -92,11 +95,13 @@ fn render(target: &SelectedPolicy, snapshots: &[Snapshot], output: Output, now: 
         .filter(|outcome| outcome.kept_by.is_empty())
         .count();
     let kept = outcomes.len() - pruned;
+
     if output.is_structured() {
         return output.serialize(&json!({
             "retention": policy.spec.retention, "kept": kept, "pruned": pruned, "snapshots": outcomes,
         }));
     }
+
     let rows = outcomes.into_iter().map(|outcome| {
         let reasons: Vec<_> = outcome
             .kept_by
@@ -104,19 +109,20 @@ fn render(target: &SelectedPolicy, snapshots: &[Snapshot], output: Output, now: 
             .copied()
             .map(retention::short_name)
             .collect();
+        let verdict = if outcome.kept_by.is_empty() {
+            "pruned"
+        } else {
+            "kept"
+        };
         [
             outcome.snapshot,
             cell(outcome.pvc),
             format!("{:.0}", outcome.ended_at),
-            if outcome.kept_by.is_empty() {
-                "pruned"
-            } else {
-                "kept"
-            }
-            .to_owned(),
+            verdict.to_owned(),
             reasons.join(", "),
         ]
     });
+
     let columns = ["SNAPSHOT", "PVC", "ENDED", "OUTCOME", "KEPT BY"].map(|heading| (heading, true));
     let when = if policy.spec.suspend {
         " once the policy is resumed"

@@ -3,7 +3,7 @@
 
 use anyhow::{Context as _, Result};
 use holdfast_api::conditions::{self, HasConditions as _};
-use holdfast_api::{Snapshot, SnapshotPolicy};
+use holdfast_api::{Snapshot, SnapshotPolicy, names};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::ResourceExt as _;
 use kube::api::LogParams;
@@ -36,46 +36,102 @@ pub struct Args {
     tail: Option<i64>,
 }
 
-pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
-    let mut found = AnyObject::named(connection, &args.object).await;
-    for kind in ["snapshot", "restore"] {
-        if found.is_err() && !args.object.contains('/') {
-            found = AnyObject::named(connection, &format!("{kind}/{}", args.object))
-                .await
-                .or(found);
+/// The object that the argument names.
+struct Subject {
+    object: AnyObject,
+    /// Set if the argument names a PVC or workload, whose policy is then the object.
+    filter: Option<BackupFilter>,
+}
+
+impl Subject {
+    /// A name without a kind is tried as a policy, a Snapshot, a Restore and a PVC, in that order.
+    async fn find(connection: &Connection, argument: &str) -> Result<Self> {
+        let mut found = AnyObject::named(connection, argument).await;
+        for kind in ["snapshot", "restore"] {
+            if found.is_err() && !argument.contains('/') {
+                found = AnyObject::named(connection, &format!("{kind}/{argument}"))
+                    .await
+                    .or(found);
+            }
         }
+
+        if found.is_err()
+            && let Some(target) = SelectedPolicy::through_pvcs(connection, argument).await?
+        {
+            let object = AnyObject::named(connection, &target.policy.name_any()).await?;
+            return Ok(Self {
+                object,
+                filter: Some(BackupFilter::from(target)),
+            });
+        }
+        Ok(Self {
+            object: found?,
+            filter: None,
+        })
     }
-    let mut filter = None;
-    if found.is_err()
-        && let Some(target) = SelectedPolicy::through_pvcs(connection, &args.object).await?
-    {
-        found = AnyObject::named(connection, &target.policy.name_any()).await;
-        filter = Some(BackupFilter::from(target));
-    }
-    let object = found?;
-    let name = object.name_any();
-    let namespace = object.namespace();
-    let mut uids: Vec<_> = object.uid().into_iter().collect();
-    let mut central = object.job().and_then(|job| job.namespace.clone());
-    let mut backup = object.get::<Snapshot>().cloned();
-    let mut results = recorded(&object.kind.name, &name, object.conditions());
-    if object.kind.is::<SnapshotPolicy>() {
-        let mut all = objects::list::<Snapshot>(connection, namespace.as_deref(), None).await?;
-        all.retain(|s| snapshots::policy(s) == Some(name.as_str()));
-        if let Some(filter) = &filter {
-            all.retain(|s| filter.matches(snapshots::policy(s), snapshots::pvc(s)));
+}
+
+/// What the objects record about the Jobs of a [`Subject`].
+struct JobHistory {
+    /// The UIDs of the objects that own the Jobs.
+    uids: Vec<String>,
+    /// The namespace of the newest Job, if it is a central mover.
+    central: Option<String>,
+    /// The newest Snapshot.
+    backup: Option<Snapshot>,
+    /// The text to print if there is no log.
+    results: String,
+}
+
+impl JobHistory {
+    async fn read(connection: &Connection, subject: &Subject) -> Result<Self> {
+        let object = &subject.object;
+        let name = object.name_any();
+        let mut history = Self {
+            uids: object.uid().into_iter().collect(),
+            central: object.job().and_then(|job| job.namespace.clone()),
+            backup: object.get::<Snapshot>().cloned(),
+            results: recorded(&object.kind.name, &name, object.conditions()),
+        };
+        if !object.kind.is::<SnapshotPolicy>() {
+            return Ok(history);
         }
-        uids.extend(all.iter().filter_map(|s| s.uid()));
-        if let Some(newest) = all.iter().max_by_key(|s| s.creation_timestamp()) {
-            results += &recorded("Snapshot", &newest.name_any(), newest.conditions());
+
+        let mut backups = objects::list::<Snapshot>(connection, object.namespace().as_deref(), None).await?;
+        backups.retain(|backup| snapshots::policy(backup) == Some(name.as_str()));
+        if let Some(filter) = &subject.filter {
+            backups.retain(|backup| filter.matches(snapshots::policy(backup), snapshots::pvc(backup)));
         }
-        let jobs = all
+        history
+            .uids
+            .extend(backups.iter().filter_map(|backup| backup.uid()));
+
+        backups.sort_by_key(|backup| backup.creation_timestamp());
+        let newest_job = backups
             .iter()
-            .filter_map(|s| Some((s.creation_timestamp(), s.status.as_ref()?.job.as_ref()?)));
-        let newest = jobs.max_by_key(|(created, _)| created.clone());
-        central = newest.and_then(|(_, job)| job.namespace.clone());
-        backup = all.into_iter().max_by_key(|s| s.creation_timestamp());
+            .rev()
+            .find_map(|backup| backup.status.as_ref()?.job.as_ref());
+        history.central = newest_job.and_then(|job| job.namespace.clone());
+        history.backup = backups.pop();
+        if let Some(newest) = &history.backup {
+            history.results += &recorded(names::SNAPSHOT_KIND, &newest.name_any(), newest.conditions());
+        }
+        Ok(history)
     }
+}
+
+/// Prints the log. If there is none, returns the recorded error or results.
+pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
+    let subject = Subject::find(connection, &args.object).await?;
+    let object = &subject.object;
+    let namespace = object.namespace();
+    let JobHistory {
+        uids,
+        central,
+        backup,
+        results,
+    } = JobHistory::read(connection, &subject).await?;
+
     let pod = match &central {
         Some(central) => newest_pod(connection, Some(central), &uids).await.with_context(|| {
             format!(
@@ -86,6 +142,7 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
         }),
         None => newest_pod(connection, namespace.as_deref(), &uids).await,
     };
+
     // A backup that failed in a hook has no pod, and the log of an earlier backup would mislead.
     let started = pod.iter().flatten().find_map(|pod| pod.creation_timestamp());
     if let Some(backup) = backup
@@ -101,6 +158,7 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
         );
         return Ok(format!("{}\n", printable(&failure.message)));
     }
+
     // Advice names this command long after a Job has ended.
     let Some(pod) = pod? else {
         note!(
@@ -109,6 +167,7 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
         );
         return Ok(results);
     };
+
     note!("Log of pod {}:", pod.name_any());
     let _pause = spinner::pause();
     let params = LogParams {

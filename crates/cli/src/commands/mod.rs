@@ -1,6 +1,7 @@
 //! One module for each command: its `Args`, and a `run` function that returns the text for standard output.
 //!
-//! Commands do not import each other. What they share is in [`crate::client`] or [`crate::terminal`].
+//! Commands do not import each other, except that `restore --all` calls `rollback`. What they share is in modules such
+//! as [`crate::client`] and [`crate::terminal`].
 
 pub mod accept;
 pub mod approve;

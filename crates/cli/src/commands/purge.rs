@@ -40,19 +40,24 @@ pub struct Args {
 pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     let namespace = connection.namespace.as_str();
     let listing = Listing::read(connection, Some(namespace)).await?;
-    let named = args.object.iter().map(|object| arguments::any_snapshot(object));
-    let named = named.collect::<Result<BTreeSet<_>>>()?;
+    let named = args
+        .object
+        .iter()
+        .map(|object| arguments::any_snapshot(object))
+        .collect::<Result<BTreeSet<_>>>()?;
     let selected = named
         .iter()
         .map(|name| select(&listing, namespace, name))
         .collect::<Result<Vec<_>>>()?;
-    for key in selected
+
+    let repositories: BTreeSet<_> = selected
         .iter()
         .filter_map(|deletion| deletion.repository.as_ref())
-        .collect::<BTreeSet<_>>()
-    {
+        .collect();
+    for key in repositories {
         approval::require(connection, key, &["acknowledge"]).await?;
     }
+
     print_stderr(&review::render(
         &selected,
         &listing.snapshots,
@@ -64,6 +69,7 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
         holdfast_core::units::count(selected.len(), "backup")
     );
     prompt::confirm(&question, args.yes)?;
+
     for deletion in &selected {
         deletion.annotate(connection, names::DELETE_NOW).await?;
         note!(
@@ -72,6 +78,7 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
             deletion.name
         );
     }
+
     if args.output.is_structured() {
         return args.output.serialize(&json!({ "deletions": selected }));
     }
@@ -94,6 +101,7 @@ fn select(listing: &Listing, namespace: &str, name: &str) -> Result<Deletion> {
     if entry.is_none() && snapshot.is_none() {
         entry = deletions::by_former_name(&listing.entries, name)?;
     }
+
     let found = match (entry, snapshot) {
         (Some(entry), None) => Deletion::of_entry(entry),
         (None, Some(snapshot)) if view_of(snapshot)?.is_discovered() => Deletion::of_snapshot(snapshot),
@@ -118,6 +126,7 @@ fn select(listing: &Listing, namespace: &str, name: &str) -> Result<Deletion> {
             Command::new("snapshots").namespace(namespace)
         ),
     };
+
     ensure!(
         !found.pinned,
         "{name} is pinned: remove the pin first, after undeleting the backup if it is in the recycle bin"

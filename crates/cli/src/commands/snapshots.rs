@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Result;
-use holdfast_api::snapshot::DisplayValues;
+use holdfast_api::snapshot::{DisplayValues, SnapshotPhase};
 use holdfast_api::{DeletedSnapshot, Snapshot, SnapshotPolicy, conditions};
 use holdfast_cache::keys::ObjectKey;
 use holdfast_core::command::Command;
@@ -55,16 +55,19 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
             transcript::warn(&list.to_string());
         }
     }
+
     let mut all: Vec<Snapshot> = args.scope.list(connection).await?;
     let wanted = match &args.policy {
         Some(name) => Some(BackupFilter::new(connection, name, all.iter().filter_map(policy)).await?),
         None => None,
     };
+
     all.sort_by_cached_key(|snapshot| (snapshot.namespace(), started(snapshot)));
     let lost = with_lost_data(connection, args.scope.namespace(connection), &all).await;
     if let Some(wanted) = &wanted {
         all.retain(|snapshot| wanted.matches(policy(snapshot), pvc(snapshot)));
     }
+
     if args.output.is_structured() {
         return args.output.serialize(&output::list(&all));
     }
@@ -84,39 +87,49 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
         }
         return Ok(String::new());
     }
+
+    let rows = all.iter().map(|snapshot| row(snapshot, &lost)).collect();
+    Ok(table(rows, args))
+}
+
+/// How the table shows when a backup started.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum TimeColumn {
+    Started,
+    Age,
+}
+
+fn columns(args: &Args, time: TimeColumn) -> [(&'static str, bool); 13] {
     let wide = args.output == Output::Wide;
-    let columns = |has_age: bool| {
-        [
-            ("NAMESPACE", args.scope.all_namespaces),
-            ("NAME", true),
-            ("POLICY", true),
-            ("PVC", true),
-            ("STATUS", true),
-            ("STARTED", !has_age),
-            ("AGE", has_age),
-            ("DURATION", true),
-            ("SIZE", true),
-            ("ID", true),
-            ("ADDED", wide),
-            ("REPOSITORY", wide),
-            ("DESCRIPTION", wide),
-        ]
-    };
-    let rows: Vec<_> = all
-        .iter()
-        .map(|snapshot| row(snapshot, lost.contains(&ObjectKey::of(snapshot))))
-        .collect();
-    let text = fitted_table(columns(false), &["ID", "DURATION", "POLICY"], wide, rows.clone());
+    [
+        ("NAMESPACE", args.scope.all_namespaces),
+        ("NAME", true),
+        ("POLICY", true),
+        ("PVC", true),
+        ("STATUS", true),
+        ("STARTED", time == TimeColumn::Started),
+        ("AGE", time == TimeColumn::Age),
+        ("DURATION", true),
+        ("SIZE", true),
+        ("ID", true),
+        ("ADDED", wide),
+        ("REPOSITORY", wide),
+        ("DESCRIPTION", wide),
+    ]
+}
+
+/// The table with start times or, if that does not fit, with ages.
+fn table(rows: Vec<[String; 13]>, args: &Args) -> String {
+    let wide = args.output == Output::Wide;
+    let optional = ["ID", "DURATION", "POLICY"];
+    let text = fitted_table(columns(args, TimeColumn::Started), &optional, wide, rows.clone());
     if wide || output::fits(&text) {
-        return Ok(text);
+        return text;
     }
+
     // The longest names, those of safety backups and of a run's further PVCs, contain the PVC's name.
-    Ok(fitted_table(
-        columns(true),
-        &["ID", "DURATION", "POLICY", "PVC", "SIZE"],
-        false,
-        rows,
-    ))
+    let optional = ["ID", "DURATION", "POLICY", "PVC", "SIZE"];
+    fitted_table(columns(args, TimeColumn::Age), &optional, wide, rows)
 }
 
 /// The last backups of the data that PVCs have lost. `all` is sorted by namespace.
@@ -136,6 +149,7 @@ async fn with_lost_data(
             .await
             .unwrap_or_default(),
     );
+
     let mut lost = BTreeSet::new();
     for backups in all.chunk_by(|a, b| a.metadata.namespace == b.metadata.namespace) {
         let namespace = &backups[0].metadata.namespace;
@@ -157,19 +171,18 @@ fn by_namespace<K: kube::Resource>(all: Vec<K>) -> BTreeMap<Option<String>, Vec<
     groups
 }
 
-fn row(snapshot: &Snapshot, has_lost_data: bool) -> [String; 13] {
+/// The phase of the Snapshot, followed by its flags. `lost` are the last backups of lost data.
+fn state(snapshot: &Snapshot, lost: &BTreeSet<ObjectKey>) -> String {
     let status = snapshot.status.clone().unwrap_or_default();
-    let size = status.stats.as_ref().map(|stats| stats.size_bytes);
-    let display = DisplayValues::new(status.snapshot.as_ref(), size, status.timing.as_ref());
-    let mut state = status
-        .phase
-        .map_or_else(|| "Pending".to_owned(), |phase| format!("{phase:?}"));
-    if state == "Pending"
+    let phase = status.phase.unwrap_or(SnapshotPhase::Pending);
+    let mut state = format!("{phase:?}");
+    if phase == SnapshotPhase::Pending
         && let Some(ready) = conditions::get(&status.conditions, conditions::READY)
         && ready.reason != state
     {
         state = format!("{state},{}", ready.reason);
     }
+
     for (condition, flag) in [
         (conditions::DELETION_HELD, "Held"),
         (conditions::VANISHED, "Vanished"),
@@ -179,7 +192,8 @@ fn row(snapshot: &Snapshot, has_lost_data: bool) -> [String; 13] {
             state = format!("{state},{flag}");
         }
     }
-    if has_lost_data {
+
+    if lost.contains(&ObjectKey::of(snapshot)) {
         state.push_str(",EarlierData");
     }
     if is_safety_backup(snapshot) {
@@ -192,16 +206,25 @@ fn row(snapshot: &Snapshot, has_lost_data: bool) -> [String; 13] {
     if is_inconsistent(snapshot) {
         state.push_str(",Inconsistent");
     }
+
     // Retention honors a pin before a Job has stored it, and one that another client set.
     if snapshot.spec.pin || status.pinned == Some(true) {
         state = format!("{state},{}", conditions::PINNED);
     }
+    state
+}
+
+fn row(snapshot: &Snapshot, lost: &BTreeSet<ObjectKey>) -> [String; 13] {
+    let status = snapshot.status.clone().unwrap_or_default();
+    let size = status.stats.as_ref().map(|stats| stats.size_bytes);
+    let display = DisplayValues::new(status.snapshot.as_ref(), size, status.timing.as_ref());
+
     [
         cell(snapshot.namespace()),
         snapshot.name_any(),
         cell(policy(snapshot)),
         cell(pvc(snapshot)),
-        state,
+        state(snapshot, lost),
         cell(started(snapshot).map(|time| format!("{time:.0}"))),
         cell(started(snapshot).map(|time| span(clock::now().duration_since(time)))),
         cell(display.duration),
@@ -236,7 +259,7 @@ mod tests {
             snapshot("unpinned", |_| {}),
         ];
         assert_eq!(
-            all.map(|snapshot| row(&snapshot, false)[4].ends_with(",Pinned")),
+            all.map(|snapshot| state(&snapshot, &BTreeSet::new()).ends_with(",Pinned")),
             [true, true, false]
         );
     }

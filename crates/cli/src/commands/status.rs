@@ -21,6 +21,8 @@ use crate::terminal::style::{Style, ago, bytes};
 const DAYS: i64 = 14;
 const TIMELINE: &str = "LAST 14 DAYS";
 
+const SECONDS_PER_DAY: i64 = 86_400;
+
 #[derive(Debug, clap::Args)]
 #[command(after_help = "The label selector applies to SnapshotPolicies.")]
 pub struct Args {
@@ -41,15 +43,18 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
     if args.output.is_structured() {
         return args.output.serialize(&report);
     }
+
     let layout = Layout {
         all_namespaces: args.scope.all_namespaces,
         wide: args.output == Output::Wide,
         now,
     };
-    let no_pvcs = || format!("No PVC is protected {}.\n", args.scope.describe_empty(connection));
+    let pvcs = layout
+        .pvcs(&report.pvcs)
+        .unwrap_or_else(|| format!("No PVC is protected {}.\n", args.scope.describe_empty(connection)));
     let sections = [
         layout.repositories(&report.repositories),
-        Some(layout.pvcs(&report.pvcs).unwrap_or_else(no_pvcs)),
+        Some(pvcs),
         layout.quotas(&report.quotas),
         layout.running(&report.running),
         Some(layout.problems(&report, args.scope.namespace(connection), style)),
@@ -75,6 +80,7 @@ impl Layout {
             ("STORED", true),
             ("RECOVERABLE", all.iter().any(|row| row.binned > 0)),
         ];
+
         let rows = all.iter().map(|row| {
             [
                 cell(row.namespace.as_ref()),
@@ -91,19 +97,18 @@ impl Layout {
 
     fn pvcs(&self, all: &[PvcRow]) -> Option<String> {
         // The rows of one PVC are adjacent, and need the column that tells them apart.
-        let mut twins = all
+        let mut same_pvc = all
             .iter()
             .zip(all.iter().skip(1))
             .filter(|(a, b)| (&a.namespace, &a.pvc) == (&b.namespace, &b.pvc));
-        let has_two_policies = twins.clone().any(|(a, b)| a.policy != b.policy);
+        let has_two_policies = same_pvc.clone().any(|(a, b)| a.policy != b.policy);
+        let has_two_repositories = same_pvc.any(|(a, b)| a.repository != b.repository);
+
         let columns = [
             ("NAMESPACE", self.all_namespaces),
             ("PVC", true),
             ("POLICY", true),
-            (
-                "REPOSITORY",
-                self.wide || twins.any(|(a, b)| a.repository != b.repository),
-            ),
+            ("REPOSITORY", self.wide || has_two_repositories),
             ("STATUS", true),
             ("LAST GOOD", true),
             ("SIZE", true),
@@ -118,6 +123,7 @@ impl Layout {
         ];
         let mut optional = vec!["NEXT", "POLICY", "BACKUPS", "TEST PASSED", "SIZE"];
         optional.retain(|heading| *heading != "POLICY" || !has_two_policies);
+
         let rows = all.iter().map(|row| {
             [
                 row.namespace.clone(),
@@ -140,6 +146,7 @@ impl Layout {
                 self.timeline(row),
             ]
         });
+
         Some(
             self.table(columns, &optional, rows)?
                 + "(one mark per day in UTC: ● backup, x only failures, · none)\n",
@@ -153,6 +160,7 @@ impl Layout {
             ("RESOURCE", true),
             ("USED", true),
         ];
+
         let rows = all.iter().map(|limit| {
             [
                 limit.namespace.clone(),
@@ -172,6 +180,7 @@ impl Layout {
             ("STARTED", true),
             ("PROGRESS", true),
         ];
+
         let rows = all.iter().map(|run| {
             [
                 cell(run.namespace.as_ref()),
@@ -194,6 +203,7 @@ impl Layout {
                 report.uncovered_pvcs.join(", ")
             ));
         }
+
         lines.extend_from_slice(&report.notes);
         lines.push(match report.problems.as_slice() {
             [] => style.good("No problems found."),
@@ -222,15 +232,23 @@ impl Layout {
 
     /// One character per day, ending today.
     fn timeline(&self, row: &PvcRow) -> String {
-        let day = |time: &Timestamp| time.as_second().div_euclid(86_400);
-        let mark = |age: i64| {
-            let on_day = |times: &[Timestamp]| times.iter().any(|time| day(time) == day(&self.now) - age);
-            match (on_day(&row.backups), on_day(&row.failures)) {
-                (true, _) => '●',
-                (false, true) => 'x',
-                (false, false) => '·',
-            }
-        };
-        (0..DAYS).rev().map(mark).collect()
+        let today = day_of(self.now);
+        (0..DAYS).rev().map(|age| mark(row, today - age)).collect()
+    }
+}
+
+/// The number of days since the Unix epoch, in UTC.
+fn day_of(time: Timestamp) -> i64 {
+    time.as_second().div_euclid(SECONDS_PER_DAY)
+}
+
+/// The timeline's character for one day.
+fn mark(row: &PvcRow, day: i64) -> char {
+    if row.backups.iter().any(|time| day_of(*time) == day) {
+        '●'
+    } else if row.failures.iter().any(|time| day_of(*time) == day) {
+        'x'
+    } else {
+        '·'
     }
 }

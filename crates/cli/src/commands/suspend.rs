@@ -37,8 +37,15 @@ pub struct Args {
     output: Output,
 }
 
-/// Runs `suspend`, or `resume` if `suspend` is false.
-pub async fn run(connection: &Connection, args: &Args, suspend: bool) -> Result<String> {
+/// Which of the two commands runs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Action {
+    Suspend,
+    Resume,
+}
+
+/// Patches the selected objects one at a time, and stops at the first error.
+pub async fn run(connection: &Connection, args: &Args, action: Action) -> Result<String> {
     let selected = match &args.object {
         Some(argument) => vec![named(connection, argument).await?],
         None => policies(connection, &args.scope).await?,
@@ -48,11 +55,12 @@ pub async fn run(connection: &Connection, args: &Args, suspend: bool) -> Result<
         "there is no SnapshotPolicy {}",
         args.scope.describe(connection)
     );
+
     let mut patched = Vec::new();
     for object in selected {
         let kind = object.kind;
         let namespace = object.meta().namespace.as_deref();
-        let patch = patch(kind, suspend)?;
+        let patch = patch(kind, action)?;
         if !kind.namespaced {
             prompt::warn_of_shared_change(&object.name_any());
         }
@@ -60,11 +68,15 @@ pub async fn run(connection: &Connection, args: &Args, suspend: bool) -> Result<
             kind.patch(connection, namespace, &object.name_any(), &patch)
                 .await?,
         );
+
         if !args.output.is_structured() {
-            let verb = if suspend { "Suspended" } else { "Resumed" };
+            let verb = match action {
+                Action::Suspend => "Suspended",
+                Action::Resume => "Resumed",
+            };
             let name = object.object_name();
             print(&format!("{verb} {}\n", name.arguments()))?;
-            if suspend && args.object.is_some() {
+            if action == Action::Suspend && args.object.is_some() {
                 print(&format!(
                     "To resume it: {}\n",
                     Command::new("resume").object(&name)
@@ -72,6 +84,7 @@ pub async fn run(connection: &Connection, args: &Args, suspend: bool) -> Result<
             }
         }
     }
+
     if args.output.is_structured() {
         return args.output.serialize(&output::list(&patched));
     }
@@ -103,7 +116,8 @@ async fn policies(connection: &Connection, scope: &Scope) -> Result<Vec<AnyObjec
         .collect())
 }
 
-fn patch(kind: &Kind, suspend: bool) -> Result<MergePatch> {
+fn patch(kind: &Kind, action: Action) -> Result<MergePatch> {
+    let suspend = action == Action::Suspend;
     Ok(if kind.is::<SnapshotPolicy>() {
         MergePatch::flag(|spec: &mut SnapshotPolicySpec| &mut spec.suspend, suspend)
     } else if kind.is::<SnapshotSchedule>() {

@@ -32,6 +32,7 @@ use crate::terminal::{prompt, submit, transcript};
 
 /// Maximum number of snapshots that table output names for each result.
 const MAX_SHOWN: usize = 20;
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 const EXAMPLES: &str =
     "Routine prunes come back only by name. A repository selects each policy that has a held deletion.
@@ -95,22 +96,31 @@ struct Failed {
     error: String,
 }
 
+/// The listed objects, and the namespace that was read (`None` for all).
+struct ScopedListing<'a> {
+    namespace: Option<&'a str>,
+    listing: Listing,
+}
+
 /// Asks before the backups can exceed a limit, which stops new backups. The quota never prevents an undeletion, so
 /// limits that the user cannot read are skipped.
 async fn confirm_quota(
     connection: &Connection,
-    (namespace, listing): (Option<&str>, &Listing),
+    scoped_listing: &ScopedListing<'_>,
     selected: &[&Deletion],
-    yes: bool,
+    args: &Args,
 ) -> Result<()> {
-    let mut limits = quota::limits(connection, namespace).await.unwrap_or_default();
+    let mut limits = quota::limits(connection, scoped_listing.namespace)
+        .await
+        .unwrap_or_default();
     for limit in &mut limits {
-        update_count(limit, listing);
+        update_count(limit, &scoped_listing.listing);
     }
     let warnings = quota_warnings(&limits, selected);
     if warnings.is_empty() {
         return Ok(());
     }
+
     let operator = scoped::<Deployment>(connection, Some(names::OPERATOR_NAMESPACE));
     if operator
         .get(DEPLOYMENT)
@@ -119,10 +129,11 @@ async fn confirm_quota(
     {
         return Ok(());
     }
+
     for warning in warnings {
         transcript::warn(&warning);
     }
-    prompt::confirm("Undeleting can stop new backups.", yes)
+    prompt::confirm("Undeleting can stop new backups.", args.yes)
 }
 
 /// Brings a count up to date. The operator publishes it some seconds after a backup or a deletion.
@@ -130,6 +141,7 @@ fn update_count(limit: &mut Limit, listing: &Listing) {
     if limit.resource != names::QUOTA_COUNT {
         return;
     }
+
     let live = listing.snapshots.iter().filter(|snapshot| {
         snapshot.metadata.namespace.as_ref() == Some(&limit.namespace)
             && snapshots::is_restore_point(snapshot)
@@ -137,64 +149,60 @@ fn update_count(limit: &mut Limit, listing: &Listing) {
     let binned = listing.entries.iter().filter(|entry| {
         entry.spec.snapshot.namespace == limit.namespace && entry.spec.cause != Cause::Routine
     });
-    let [live, binned] = [live.count(), binned.count()].map(|count| i64::try_from(count).unwrap_or(0));
-    limit.binned = limit.binned.max(binned);
-    limit.used = limit.used.max(Some(live + limit.binned));
+
+    let live_count = i64::try_from(live.count()).unwrap_or(0);
+    let binned_count = i64::try_from(binned.count()).unwrap_or(0);
+    limit.binned = limit.binned.max(binned_count);
+    limit.used = limit.used.max(Some(live_count + limit.binned));
 }
 
 /// One warning for each limit that the backups can exceed once they have left the recycle bin.
 fn quota_warnings(limits: &[Limit], selected: &[&Deletion]) -> Vec<String> {
-    let warnings = limits.iter().filter_map(|limit| {
+    let mut warnings = Vec::new();
+    for limit in limits {
         let binned = selected.iter().filter(|deletion| {
-            deletion.expires_at.is_some() && deletion.state != State::Undeleting && deletion.snapshot_namespace == limit.namespace
+            deletion.expires_at.is_some()
+                && deletion.state != State::Undeleting
+                && deletion.snapshot_namespace == limit.namespace
         });
         let sizes: Vec<_> = binned.map(|deletion| deletion.size_bytes).collect();
-        limit.is_exceeded_by_undeleting(&sizes).then(|| {
-            format!(
+
+        if limit.is_exceeded_by_undeleting(&sizes) {
+            warnings.push(format!(
                 "these backups can take namespace {} over its limit of {} for {}. Undeleting pins the backups that \
                  retention would prune, so new backups then wait until you unpin or delete some, or the limit is \
                  raised. A backup can also be restored without undeleting it, as deletedsnapshot/NAME",
                 limit.namespace,
                 limit.show(limit.hard),
                 limit.resource
-            )
-        })
-    });
-    warnings.collect()
+            ));
+        }
+    }
+    warnings
 }
 
-/// Requests the undeletion of the selected snapshots, and waits until each has a Snapshot again. `has_namespace`
-/// says whether the user gave `-n`.
+/// Requests the undeletion of the selected snapshots, and waits until each has a Snapshot again. `namespace_flag` is
+/// the value of `-n`, if the user gave it.
 ///
 /// # Errors
 /// Requests nothing if a name is unknown or ambiguous, or the user declines to exceed the quota.
 /// Fails with [`Code::Partial`] if a snapshot did not come back.
-pub async fn run(connection: &Connection, args: &Args, has_namespace: bool) -> Result<String> {
-    let (namespace, listing) = read(connection, args, has_namespace).await?;
-    let all = listing.deletions();
-    let mut selected = BTreeMap::new();
-    for object in &args.object {
-        let found = match select(&all, object, &connection.namespace) {
-            Ok(found) => found,
-            Err(error) => select_by_pvcs(connection, &all, object).await?.ok_or(error)?,
-        };
-        selected.extend(found.into_iter().map(|deletion| (&deletion.uid, deletion)));
-    }
-    selected.extend(
-        all.iter()
-            .filter(|deletion| args.all && deletion.is_unusual())
-            .map(|deletion| (&deletion.uid, deletion)),
-    );
+pub async fn run(connection: &Connection, args: &Args, namespace_flag: Option<&str>) -> Result<String> {
+    let listed = read(connection, args, namespace_flag).await?;
+    let all = listed.listing.deletions();
+    let selected = select_by_arguments(connection, args, &all).await?;
+
     let waiting = all
         .iter()
         .filter(|deletion| !matches!(deletion.state, State::Deleting | State::Undeleting));
     let left = waiting
         .filter(|deletion| !selected.contains_key(&deletion.uid))
         .count();
+
     // Newest first, and one at a time, so that no undeleted Snapshot displaces one that came back before it.
     let mut selected: Vec<&Deletion> = selected.into_values().collect();
     selected.sort_by_key(|deletion| std::cmp::Reverse(deletion.started_at));
-    confirm_quota(connection, (namespace, &listing), &selected, args.yes).await?;
+    confirm_quota(connection, &listed, &selected, args).await?;
 
     let mut report = Report::default();
     let mut requested = Vec::new();
@@ -207,33 +215,16 @@ pub async fn run(connection: &Connection, args: &Args, has_namespace: bool) -> R
             requested.push(deletion);
         }
     }
+
     // An entry in the operator's namespace comes back in another one.
-    let namespace = namespace.filter(|here| {
+    let namespace = listed.namespace.filter(|here| {
         requested
             .iter()
             .all(|deletion| deletion.snapshot_namespace == *here)
     });
     let deadline = submit::deadline(args.timeout);
-    let mut missing = BTreeSet::new();
-    while !requested.is_empty() {
-        if deadline.is_some_and(|deadline| Instant::now() >= deadline) {
-            for deletion in requested.drain(..) {
-                report.fail(
-                    deletion,
-                    "timed out; the request stays in force and the data is kept",
-                );
-            }
-            break;
-        }
-        let remaining = holdfast_core::units::count(requested.len(), "backup");
-        spinner::describe(format!("Waiting for the operator to undelete {remaining}."));
-        tokio::time::sleep(Duration::from_secs(1)).await;
-        report.collect(
-            &mut requested,
-            &mut missing,
-            &Listing::read(connection, namespace).await?,
-        );
-    }
+    wait(connection, namespace, requested, deadline, &mut report).await?;
+
     let text = if args.output.is_structured() {
         args.output.serialize(&report)?
     } else if left == 0 {
@@ -246,6 +237,7 @@ pub async fn run(connection: &Connection, args: &Args, has_namespace: bool) -> R
             Command::new("deletions").scope(namespace)
         )
     };
+
     if report.failed.is_empty() {
         return Ok(text);
     }
@@ -258,12 +250,64 @@ pub async fn run(connection: &Connection, args: &Args, has_namespace: bool) -> R
     Err(failure(Code::Partial, message))
 }
 
+/// The deletions that the arguments select, by UID.
+async fn select_by_arguments<'a>(
+    connection: &Connection,
+    args: &Args,
+    all: &'a [Deletion],
+) -> Result<BTreeMap<&'a String, &'a Deletion>> {
+    let mut selected = Vec::new();
+    for object in &args.object {
+        let found = match select(all, object, &connection.namespace) {
+            Ok(found) => found,
+            Err(error) => select_by_pvcs(connection, all, object).await?.ok_or(error)?,
+        };
+        selected.extend(found);
+    }
+    if args.all {
+        selected.extend(all.iter().filter(|deletion| deletion.is_unusual()));
+    }
+
+    Ok(selected
+        .into_iter()
+        .map(|deletion| (&deletion.uid, deletion))
+        .collect())
+}
+
+/// Waits until each request has a result in the `report`. At the deadline, the remaining ones count as failed.
+async fn wait(
+    connection: &Connection,
+    namespace: Option<&str>,
+    mut requested: Vec<&Deletion>,
+    deadline: Option<Instant>,
+    report: &mut Report,
+) -> Result<()> {
+    let mut missing = BTreeSet::new();
+    while !requested.is_empty() && deadline.is_none_or(|deadline| Instant::now() < deadline) {
+        let remaining = holdfast_core::units::count(requested.len(), "backup");
+        spinner::describe(format!("Waiting for the operator to undelete {remaining}."));
+        tokio::time::sleep(POLL_INTERVAL).await;
+
+        let listing = Listing::read(connection, namespace).await?;
+        report.collect(&mut requested, &mut missing, &listing);
+    }
+
+    for deletion in requested {
+        report.fail(
+            deletion,
+            "timed out; the request stays in force and the data is kept",
+        );
+    }
+    Ok(())
+}
+
 /// Annotates the object. A terminating Snapshot may have moved to the bin since it was listed.
 async fn request(connection: &Connection, deletion: &Deletion) -> Result<()> {
     let result = deletion.annotate(connection, names::UNDELETE).await;
     if deletion.state != State::Pending || result.as_ref().err().is_none_or(is_forbidden) {
         return result;
     }
+
     let current = Listing::read(connection, Some(&deletion.namespace))
         .await?
         .deletions();
@@ -273,28 +317,38 @@ async fn request(connection: &Connection, deletion: &Deletion) -> Result<()> {
     }
 }
 
-/// Lists the objects, and returns the namespace that was read. Without `-n`, a ClusterRepository spans all that the
-/// user may read.
+/// Lists the objects. Without `-n`, a ClusterRepository spans all namespaces that the user may read.
 async fn read<'a>(
     connection: &'a Connection,
     args: &Args,
-    has_namespace: bool,
-) -> Result<(Option<&'a str>, Listing)> {
+    namespace_flag: Option<&str>,
+) -> Result<ScopedListing<'a>> {
     let here = connection.namespace.as_str();
-    let is_shared =
-        |object: &String| arguments::repository(object, here).is_ok_and(|key| key.namespace().is_none());
-    let names_shared = args.object.iter().any(is_shared);
-    if names_shared && has_namespace && !args.all_namespaces {
+    let names_shared = args
+        .object
+        .iter()
+        .any(|object| arguments::repository(object, here).is_ok_and(|key| key.namespace().is_none()));
+
+    if names_shared && namespace_flag.is_some() && !args.all_namespaces {
         note!("note: only namespace {here} is included; add -A for all namespaces");
     } else if args.all_namespaces || names_shared {
         match Listing::read(connection, None).await {
             Err(error) if is_forbidden(&error) && !args.all_namespaces => {
                 note!("note: only namespace {here} is included: {error}");
             }
-            result => return Ok((None, result?)),
+            result => {
+                return Ok(ScopedListing {
+                    namespace: None,
+                    listing: result?,
+                });
+            }
         }
     }
-    Ok((Some(here), Listing::read(connection, Some(here)).await?))
+
+    Ok(ScopedListing {
+        namespace: Some(here),
+        listing: Listing::read(connection, Some(here)).await?,
+    })
 }
 
 /// The deletions in a repository of each policy that has a held one. A hold can cover only a part of an accident, such
@@ -326,6 +380,7 @@ async fn select_by_pvcs<'a>(
     let Some(target) = SelectedPolicy::through_pvcs(connection, object).await? else {
         return Ok(None);
     };
+
     let wanted = BackupFilter::from(target);
     let matching = all.iter().filter(|deletion| {
         deletion.snapshot_namespace == connection.namespace
@@ -339,6 +394,7 @@ fn select<'a>(all: &'a [Deletion], object: &str, namespace: &str) -> Result<Vec<
     if let Ok(key) = arguments::repository(object, namespace) {
         return Ok(select_held_policies(all, &key));
     }
+
     if let Ok(policy) = arguments::policy(object) {
         let of_policy: Vec<_> = all
             .iter()
@@ -351,11 +407,13 @@ fn select<'a>(all: &'a [Deletion], object: &str, namespace: &str) -> Result<Vec<
                 .collect());
         }
     }
+
     let name = arguments::any_snapshot(object)?;
     let mut found: Vec<_> = all.iter().filter(|deletion| deletion.name == name).collect();
     if found.is_empty() {
         found.extend(all.iter().filter(|deletion| deletion.snapshot == name));
     }
+
     ensure!(
         !found.is_empty(),
         "{name} has no held or recoverable deletion in namespace {namespace}: list them with `{}`",
@@ -386,17 +444,17 @@ impl Report {
     /// Moves the finished requests to the report. `missing` has the UIDs that the previous listing did not show: a
     /// snapshot can move between the two kinds while they are listed, but not during two listings.
     fn collect(&mut self, requested: &mut Vec<&Deletion>, missing: &mut BTreeSet<String>, listing: &Listing) {
-        let origin = |snapshot: &Snapshot| snapshot.annotations().get(names::UNDELETED_FROM).cloned();
-        let returned: BTreeMap<String, &Snapshot> = listing
+        let returned: BTreeMap<&String, &Snapshot> = listing
             .snapshots
             .iter()
-            .filter_map(|s| Some((origin(s)?, s)))
+            .filter_map(|snapshot| Some((snapshot.annotations().get(names::UNDELETED_FROM)?, snapshot)))
             .collect();
         let waiting: BTreeSet<String> = listing
             .deletions()
             .into_iter()
             .map(|deletion| deletion.uid)
             .collect();
+
         requested.retain(|deletion| match returned.get(&deletion.uid) {
             Some(snapshot)
                 if snapshot
@@ -427,6 +485,7 @@ impl Report {
         if self.undeleted.is_empty() && self.failed.is_empty() {
             return "Nothing to undelete.\n".to_owned();
         }
+
         let mut lines = Vec::new();
         // The first names of a long list say less than the count below.
         let named = if self.undeleted.len() > MAX_SHOWN {
@@ -442,6 +501,7 @@ impl Report {
             let pin = if backup.newly_pinned { ", pinned" } else { "" };
             lines.push(format!("snapshot/{} returned {owner}{pin}", backup.name));
         }
+
         for failure in self.failed.iter().take(MAX_SHOWN) {
             lines.push(format!(
                 "{}/{} failed: {}",
@@ -450,11 +510,13 @@ impl Report {
                 printable(&failure.error)
             ));
         }
+
         lines.push(format!(
             "Undeleted {} of {} backups.",
             self.undeleted.len(),
             self.undeleted.len() + self.failed.len()
         ));
+
         let pinned: Vec<_> = self
             .undeleted
             .iter()
@@ -472,6 +534,7 @@ impl Report {
                 first.namespace
             ));
         }
+
         lines.join("\n") + "\n"
     }
 }

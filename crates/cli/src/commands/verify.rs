@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use holdfast_api::shared::RepositoryRef;
 use holdfast_api::verification::{self, HandledRequest, VerificationRun};
 use holdfast_api::{SnapshotPolicy, names};
 use holdfast_core::command::Command;
@@ -21,6 +22,8 @@ use crate::client::text::printable;
 use crate::terminal::restore_test::run_tests;
 use crate::terminal::transcript::tell;
 use crate::terminal::{output, submit};
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -53,6 +56,7 @@ async fn check_backups(
     let request = verification::request(clock::now(), target.pvcs.as_deref());
     let patch = MergePatch::annotation(names::RUN_REQUESTED, request);
     objects::patch::<SnapshotPolicy>(connection, &name, &patch, RequestMode::Persist).await?;
+
     tell!("policy/{name}: Verifying the backups.");
     let report = wait(connection, target, deadline).await?;
     output::print(&report.lines)?;
@@ -95,10 +99,11 @@ async fn wait(connection: &Connection, target: &SelectedPolicy, deadline: Option
                 .arg(format!("policy/{name}"))
                 .namespace(&connection.namespace)
         );
-        tokio::time::sleep(Duration::from_secs(1)).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         let Some(policy) = errors.tolerate(objects::get::<SnapshotPolicy>(connection, &name).await)? else {
             continue;
         };
+
         let request = policy.annotations().get(names::RUN_REQUESTED);
         ensure!(
             request.is_some() && request != before.annotations().get(names::RUN_REQUESTED),
@@ -106,6 +111,7 @@ async fn wait(connection: &Connection, target: &SelectedPolicy, deadline: Option
              manifest, and run the command again",
             names::RUN_REQUESTED
         );
+
         let handled = policy
             .status
             .as_ref()
@@ -130,44 +136,13 @@ impl Report {
         let mut report = Self::default();
         report.problems.extend(handled.error.as_deref().map(printable));
         let name = policy.name_any();
+
         for repository in policy.spec.repository_refs() {
-            let kind = repository.kind.as_str();
             for pvc in policy.reported_pvcs().into_iter().filter(|pvc| is_selected(pvc)) {
-                if policy.is_retired(pvc) {
-                    report
-                        .lines
-                        .push_str(&format!("PVC {pvc} is retired, and was not verified\n"));
-                    continue;
-                }
-                let subject = format!("PVC {pvc} in {kind} {}", repository.name);
-                let runs = runs(
-                    policy,
-                    &format!("{kind}/{}/{pvc}", repository.name),
-                    &handled.request,
-                );
-                if !verification::is_requested(&handled.request, pvc) {
-                    report.problems.push(format!(
-                        "{subject} was not verified, because a request for other PVCs replaced this one: run the command again"
-                    ));
-                } else if runs.is_empty() && handled.error.is_none() {
-                    report.problems.push(format!(
-                        "{subject} has no backup to verify: take one with `{}`",
-                        Command::new("backup")
-                            .arg(policy.name_any())
-                            .namespace(policy.namespace().unwrap_or_default())
-                    ));
-                }
-                for (mode, run) in runs {
-                    // A run with an error repeats the damage that an earlier run found.
-                    let problem = run.error.as_deref().or(run.damage.as_deref());
-                    let result = if problem.is_some() { "failed" } else { "passed" };
-                    report
-                        .lines
-                        .push_str(&format!("{subject}: {mode} check {result}\n"));
-                    report.problems.extend(problem.map(printable));
-                }
+                report.add_pvc(policy, handled, repository, pvc);
             }
         }
+
         if policy.reported_pvcs().is_empty() {
             report
                 .problems
@@ -175,31 +150,72 @@ impl Report {
         }
         report
     }
+
+    /// Adds the results for the backups of one PVC in one repository.
+    fn add_pvc(
+        &mut self,
+        policy: &SnapshotPolicy,
+        handled: &HandledRequest,
+        repository: &RepositoryRef,
+        pvc: &str,
+    ) {
+        if policy.is_retired(pvc) {
+            self.lines += &format!("PVC {pvc} is retired, and was not verified\n");
+            return;
+        }
+
+        let kind = repository.kind.as_str();
+        let subject = format!("PVC {pvc} in {kind} {}", repository.name);
+        let target = format!("{kind}/{}/{pvc}", repository.name);
+        let checks = checks(policy, &target, &handled.request);
+
+        if !verification::is_requested(&handled.request, pvc) {
+            self.problems.push(format!(
+                "{subject} was not verified, because a request for other PVCs replaced this one: run the command again"
+            ));
+        } else if checks.is_empty() && handled.error.is_none() {
+            let backup = Command::new("backup")
+                .arg(policy.name_any())
+                .namespace(policy.namespace().unwrap_or_default());
+            self.problems.push(format!(
+                "{subject} has no backup to verify: take one with `{backup}`"
+            ));
+        }
+
+        for Check { mode, run } in checks {
+            // A run with an error repeats the damage that an earlier run found.
+            let problem = run.error.as_deref().or(run.damage.as_deref());
+            let result = if problem.is_some() { "failed" } else { "passed" };
+            self.lines += &format!("{subject}: {mode} check {result}\n");
+            self.problems.extend(problem.map(printable));
+        }
+    }
 }
 
-/// The modes and results of the checks that `request` started for a `target` of the form `<kind>/<repository>/<PVC>`.
-fn runs<'a>(
-    policy: &'a SnapshotPolicy,
-    target: &str,
-    request: &str,
-) -> Vec<(&'static str, &'a VerificationRun)> {
+/// The result of a quick or a deep verification.
+struct Check<'a> {
+    mode: &'static str,
+    run: &'a VerificationRun,
+}
+
+/// The checks that `request` started for a `target` of the form `<kind>/<repository>/<PVC>`.
+fn checks<'a>(policy: &'a SnapshotPolicy, target: &str, request: &str) -> Vec<Check<'a>> {
     let Some(status) = &policy.status else {
         return Vec::new();
     };
-    [
+
+    let mut checks = Vec::new();
+    for (mode, of_policy) in [
         ("quick", &status.quick_verification),
         ("deep", &status.deep_verification),
-    ]
-    .into_iter()
-    .filter_map(|(mode, of_policy)| {
+    ] {
         let of_target = status.verifications.get(&format!("{mode}/{target}"));
         let mut recorded = of_target.into_iter().chain(of_policy);
-        Some((
-            mode,
-            recorded.find(|run| run.request.as_deref() == Some(request))?,
-        ))
-    })
-    .collect()
+        if let Some(run) = recorded.find(|run| run.request.as_deref() == Some(request)) {
+            checks.push(Check { mode, run });
+        }
+    }
+    checks
 }
 
 #[cfg(test)]

@@ -68,7 +68,9 @@ pub async fn run(connection: &Connection, words: &[String]) -> Result<String> {
         Command::Protect(args) => Box::pin(protect::run(connection, &args)).await,
         Command::Restore(args) => Box::pin(restore::run(connection, &args)).await,
         Command::Rollback(args) => Box::pin(rollback::run(connection, &args)).await,
-        Command::Undelete(args) => Box::pin(undelete::run(connection, &args, true)).await,
+        Command::Undelete(args) => {
+            Box::pin(undelete::run(connection, &args, Some(&connection.namespace))).await
+        }
         Command::Quota(args) => Box::pin(quota::run(connection, &args, Style::of(&std::io::stdout()))).await,
     }
 }

@@ -134,7 +134,7 @@ fn capacities(inventory: &Inventory) -> BTreeMap<String, String> {
 
 fn locations(inventory: &Inventory) -> BTreeMap<String, String> {
     let entries = inventory.objects.iter().filter_map(|object| {
-        let (url, _) = init::storage_url(object.repository_spec()?.backend.storage());
+        let url = init::storage_url(object.repository_spec()?.backend.storage());
         let key = format!(
             "{}/{}/{}",
             object.kind.name,

@@ -8,6 +8,7 @@ use holdfast_api::{ClusterRepository, Repository, conditions, names};
 use holdfast_cache::views::RepositoryView;
 use holdfast_core::command::{Command, Operand as _};
 use holdfast_core::deletion::RepositoryKey;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::{Api, ResourceExt as _};
 use serde_json::json;
 
@@ -45,37 +46,53 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
     if let Some(object) = &args.object
         && let Some((kind, name)) = object.split_once('/')
     {
-        let (kind, name) = match SelectedPolicy::through_pvcs(connection, object).await? {
-            Some(target) => (Kind::named("policy")?, target.whole()?.name_any()),
-            None => (Kind::named(kind)?, name.to_owned()),
+        let approved = match SelectedPolicy::through_pvcs(connection, object).await? {
+            Some(target) => {
+                pending::run(
+                    connection,
+                    Kind::named(names::POLICY_KIND)?,
+                    &target.whole()?.name_any(),
+                    args,
+                )
+                .await?
+            }
+            None => pending::run(connection, Kind::named(kind)?, name, args).await?,
         };
-        if let Some(text) = pending::run(connection, kind, &name, args.yes, args.output).await? {
+        if let Some(text) = approved {
             return Ok(text);
         }
     }
-    let nothing = |text: String| {
-        if args.output.is_structured() {
-            return args.output.serialize(&json!({ "approved": false }));
-        }
-        Ok(text)
-    };
+
+    approve_deletions(connection, args, style).await
+}
+
+fn nothing_to_approve(output: Output, text: String) -> Result<String> {
+    if output.is_structured() {
+        return output.serialize(&json!({ "approved": false }));
+    }
+    Ok(text)
+}
+
+async fn approve_deletions(connection: &Connection, args: &Args, style: Style) -> Result<String> {
     let Some(view) = find(connection, args.object.as_deref()).await? else {
-        return nothing(format!(
-            "No deletion is held in namespace {}.\n",
-            connection.namespace
-        ));
+        return nothing_to_approve(
+            args.output,
+            format!("No deletion is held in namespace {}.\n", connection.namespace),
+        );
     };
+
     let key = &view.key;
     approval::require(connection, key, &["acknowledge", "patch"]).await?;
     let listing = approval::read_affected(connection, &view, &args.operator_namespace).await?;
     let Some(review) = Review::new(key, view.protection().latest_held_deletion_at, &listing) else {
-        return nothing(format!("{key} has no held deletions.\n"));
+        return nothing_to_approve(args.output, format!("{key} has no held deletions.\n"));
     };
+
     print_stderr(&render(
         &review,
         key,
         &listing,
-        args.output == Output::Wide,
+        args.output,
         Style::of(&std::io::stderr()),
     ));
     let count = review.wave.len() + review.binned.len();
@@ -89,6 +106,7 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
         ),
         args.yes,
     )?;
+
     approval::write(connection, key, &review.value).await?;
     if args.output.is_structured() {
         let deletions: Vec<_> = review.wave.iter().chain(&review.binned).collect();
@@ -110,6 +128,7 @@ async fn find(connection: &Connection, object: Option<&str>) -> Result<Option<Re
     if let Some(object) = object {
         return approval::find_repository(connection, object).await;
     }
+
     let namespaced: Vec<Repository> = objects::list(connection, Some(&connection.namespace), None).await?;
     let mut all: Vec<_> = namespaced.into_iter().map(RepositoryView::namespaced).collect();
     match list(&Api::<ClusterRepository>::all(connection.client.clone())).await {
@@ -119,12 +138,9 @@ async fn find(connection: &Connection, object: Option<&str>) -> Result<Option<Re
         }
         Err(error) => return Err(objects::failed("list", "clusterrepositories", None, error)),
     }
-    let kinds = [conditions::MASS_DELETION_HELD, conditions::EXPIRY_HELD];
-    all.retain(|view| {
-        kinds
-            .iter()
-            .any(|kind| conditions::is_true(&view.status.conditions, kind))
-    });
+
+    all.retain(|view| has_held_deletions(&view.status.conditions));
+
     if all.len() > 1 {
         let names: Vec<_> = all.iter().map(|view| view.key.arguments()).collect();
         bail!(
@@ -135,11 +151,18 @@ async fn find(connection: &Connection, object: Option<&str>) -> Result<Option<Re
     Ok(all.pop())
 }
 
-fn render(held: &Review, key: &RepositoryKey, listing: &Listing, wide: bool, style: Style) -> String {
+fn has_held_deletions(all: &[Condition]) -> bool {
+    conditions::is_true(all, conditions::MASS_DELETION_HELD)
+        || conditions::is_true(all, conditions::EXPIRY_HELD)
+}
+
+fn render(held: &Review, key: &RepositoryKey, listing: &Listing, output: Output, style: Style) -> String {
+    let wide = output == Output::Wide;
     let mut text = format!(
         "{}\n",
         style.strong(&format!("Deletions held on {key} up to {}", held.value))
     );
+
     for (group, effect) in [
         (
             &held.wave,
@@ -158,6 +181,7 @@ fn render(held: &Review, key: &RepositoryKey, listing: &Listing, wide: bool, sty
             ));
         }
     }
+
     text + &format!(
         "\nTo keep them instead: {}\n",
         Command::new("undelete").object(key)
@@ -178,7 +202,7 @@ mod tests {
             review.value, "2026-01-02T02:00:00Z",
             "the newest hold, in whole seconds"
         );
-        let shown = lines(&render(&review, &key, &listing, false, Style::PLAIN));
+        let shown = lines(&render(&review, &key, &listing, Output::Table, Style::PLAIN));
         for line in [
             "a db 1 2026-01-01 00:00Z 1.0 KiB 0 -",
             "a data 1 2025-12-04 02:00Z 1.0 KiB 1 2026-01-01 00:00Z",

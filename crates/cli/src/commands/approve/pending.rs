@@ -1,17 +1,18 @@
 //! `kubectl holdfast approve KIND/NAME` for the approvals that a single condition describes.
 
 use anyhow::Result;
+use holdfast_api::RepositoryReplication;
 use holdfast_api::approval::Pending;
-use holdfast_api::{RepositoryReplication, conditions};
 use kube::ResourceExt as _;
 use serde_json::json;
 
+use super::{Args, has_held_deletions};
 use crate::client::any_object::AnyObject;
 use crate::client::clock;
 use crate::client::connect::Connection;
 use crate::client::kinds::Kind;
 use crate::client::patch::MergePatch;
-use crate::terminal::output::{Output, note};
+use crate::terminal::output::note;
 use crate::terminal::prompt;
 
 /// Asks for confirmation and grants the approval that the object waits for.
@@ -22,20 +23,19 @@ pub async fn run(
     connection: &Connection,
     kind: &'static Kind,
     name: &str,
-    yes: bool,
-    output: Output,
+    args: &Args,
 ) -> Result<Option<String>> {
     let object = AnyObject::read(connection, kind, name).await?;
-    let this = object.object_name().to_string();
+    let title = object.object_name().to_string();
     let last_run = object
         .get::<RepositoryReplication>()
         .and_then(|replication| replication.status.as_ref()?.last_run.as_ref());
     let pending = Pending::of(object.conditions(), last_run, clock::now());
-    let has_deletions = conditions::is_true(object.conditions(), conditions::MASS_DELETION_HELD)
-        || conditions::is_true(object.conditions(), conditions::EXPIRY_HELD);
-    if object.is_repository() && (has_deletions || pending.is_none()) {
+
+    if object.is_repository() && (has_held_deletions(object.conditions()) || pending.is_none()) {
         return Ok(None);
     }
+
     if let Some(Pending {
         approval,
         value,
@@ -46,16 +46,20 @@ pub async fn run(
         if !kind.namespaced {
             prompt::warn_of_shared_change(name);
         }
-        prompt::confirm(&format!("Approving {}.", approval.effect()), yes)?;
+        prompt::confirm(&format!("Approving {}.", approval.effect()), args.yes)?;
+
         let patch = MergePatch::annotation(approval.annotation(), value);
         kind.patch(connection, object.namespace().as_deref(), name, &patch)
             .await?;
     }
-    Ok(Some(match pending {
-        _ if output.is_structured() => {
-            output.serialize(&json!({ "approved": pending.is_some(), "object": this }))?
-        }
-        Some(_) => format!("Approved {this}\n"),
-        None => format!("{this} has nothing to approve.\n"),
-    }))
+
+    let text = if args.output.is_structured() {
+        args.output
+            .serialize(&json!({ "approved": pending.is_some(), "object": title }))?
+    } else if pending.is_some() {
+        format!("Approved {title}\n")
+    } else {
+        format!("{title} has nothing to approve.\n")
+    };
+    Ok(Some(text))
 }

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use holdfast_api::{DeletedSnapshot, Snapshot};
 use holdfast_core::command::Command;
-use holdfast_protocol::browse::{Backup, File, Kind, Wanted};
+use holdfast_protocol::browse::{Backup, File, Kind};
 use jiff::SignedDuration;
 use kube::ResourceExt as _;
 
@@ -30,7 +30,7 @@ use crate::terminal::choose::{self, Access};
 use crate::terminal::output::{Output, note, print};
 use crate::terminal::style::bytes;
 use crate::terminal::{spinner, submit};
-use render::Names;
+use render::{Names, Version};
 
 const EXAMPLES: &str = "Starts a read-only pod, which later commands reuse until it has been idle for a few minutes. Needs permission to \
 create Restores and to forward ports to pods.
@@ -138,6 +138,7 @@ impl Opened {
             Access::Read,
         )
         .await?;
+
         let latest = RefCell::new(String::new());
         let report = |message: String| {
             spinner::describe(printable(&message));
@@ -151,6 +152,7 @@ impl Opened {
                 .await
                 .map_err(|_| anyhow!("timed out waiting for the session's pod: {}", latest.borrow()))??,
         };
+
         spinner::describe("Reading the backup.");
         Ok(Self {
             client,
@@ -167,36 +169,26 @@ impl Opened {
     }
 }
 
-/// Reads `path` into the sink. If the backup lacks it, and `find` resolves it as a file name to one path, reads that path
-/// instead. Returns the path that was used, and the result.
-async fn read(
-    client: &mut Client,
-    backup: &Backup,
-    path: &str,
-    sink: &mut impl Sink,
-) -> (String, Result<()>) {
-    let result = client.read(backup, path, sink).await;
+/// Reads `path` into the sink. If the backup lacks it, and `find` resolves it as a file name to one path, replaces `path`
+/// and reads that instead.
+async fn read(client: &mut Client, backup: &Backup, path: &mut String, sink: &mut impl Sink) -> Result<()> {
+    let Err(error) = client.read(backup, path, sink).await else {
+        return Ok(());
+    };
     let is_name = !path.contains(['/', '*', '?', '[', '{']);
-    if !is_name
-        || !result
-            .as_ref()
-            .is_err_and(|error| matches!(error.downcast_ref(), Some(Missing(None))))
-    {
-        return (path.to_owned(), result);
+    let is_in_no_backup = matches!(error.downcast_ref(), Some(Missing(None)));
+    if !is_name || !is_in_no_backup {
+        return Err(error);
     }
-    match client
-        .search(path)
-        .await
-        .and_then(|versions| only_path(path, &versions.found))
-    {
-        Ok(Some(found)) => {
-            note!("Using {found:?}.");
-            let result = client.read(backup, &found, sink).await;
-            (found, result)
-        }
-        Ok(None) => (path.to_owned(), result),
-        Err(error) => (path.to_owned(), Err(error)),
-    }
+
+    let versions = client.search(path).await?;
+    let Some(found) = only_path(path, &versions.found)? else {
+        return Err(error);
+    };
+
+    note!("Using {found:?}.");
+    *path = found;
+    client.read(backup, path, sink).await
 }
 
 /// The path of the versions that a search for `name` found, if it found any. Fails if they have several paths.
@@ -241,6 +233,7 @@ async fn names(connection: &Connection) -> Result<Names> {
             format!("deletedsnapshot/{}", entry.name_any()),
         );
     }
+
     for snapshot in objects::list::<Snapshot>(connection, namespace, None).await? {
         let name = format!("snapshot/{}", snapshot.name_any());
         let stored = snapshot.status.and_then(|status| status.snapshot);
@@ -258,26 +251,26 @@ async fn explain<T>(connection: &Connection, backup: &Selection, path: &str, res
     else {
         return result;
     };
+
     let names = names(connection).await.unwrap_or_default();
-    let find = |pattern: &str| {
-        Command::new("find")
-            .arg(&backup.source)
-            .arg(pattern)
-            .options("--pvc", backup.pvc.as_ref())
-            .options("--repository", backup.repository.as_ref())
-            .namespace(&connection.namespace)
-    };
-    Err(anyhow::Error::msg(render::missing(
-        path,
-        newest.as_ref(),
-        &names,
-        find,
-    )))
+    let message = render::missing(path, newest.as_ref(), &names, |pattern| {
+        find_command(backup, pattern).namespace(&connection.namespace)
+    });
+    Err(anyhow::Error::msg(message))
+}
+
+fn find_command(backup: &Selection, pattern: &str) -> Command {
+    Command::new("find")
+        .arg(&backup.source)
+        .arg(pattern)
+        .options("--pvc", backup.pvc.as_ref())
+        .options("--repository", backup.repository.as_ref())
 }
 
 pub async fn ls(connection: &Connection, args: &LsArgs) -> Result<String> {
     let mut opened = Opened::new(connection, &args.common).await?;
     let backup = opened.backup(connection).await?;
+
     let depth = if args.recursive {
         Depth::Recursive
     } else {
@@ -320,9 +313,12 @@ impl Sink for Cat {
 pub async fn cat(connection: &Connection, args: &CatArgs) -> Result<String> {
     let mut opened = Opened::new(connection, &args.common).await?;
     let backup = opened.backup(connection).await?;
+
     let _pause = spinner::pause();
     let mut sink = Cat::default();
-    let (path, result) = read(&mut opened.client, &backup, &args.path, &mut sink).await;
+    let mut path = args.path.clone();
+    let result = read(&mut opened.client, &backup, &mut path, &mut sink).await;
+
     // A closed pipe, as with `head`, is not an error.
     if !sink.pipe_closed {
         explain(connection, &args.common.backup, &path, result).await?;
@@ -340,14 +336,18 @@ pub async fn download(connection: &Connection, args: &DownloadArgs) -> Result<St
         destination.symlink_metadata().is_err(),
         "{shown} already exists, and `download` overwrites nothing: name a new destination"
     );
+
     let mut opened = Opened::new(connection, &args.common).await?;
     let backup = opened.backup(connection).await?;
     spinner::describe(format!("Downloading to {shown}."));
     let mut sink = Download::new(destination.clone());
-    let (path, result) = tokio::select! {
-        outcome = read(&mut opened.client, &backup, &args.path, &mut sink) => outcome,
-        _ = tokio::signal::ctrl_c() => (args.path.clone(), Err(anyhow!("interrupted"))),
+
+    let mut path = args.path.clone();
+    let result = tokio::select! {
+        result = read(&mut opened.client, &backup, &mut path, &mut sink) => result,
+        _ = tokio::signal::ctrl_c() => Err(anyhow!("interrupted")),
     };
+
     let written = explain(connection, &args.common.backup, &path, result)
         .await
         .and_then(|()| sink.finish());
@@ -358,6 +358,7 @@ pub async fn download(connection: &Connection, args: &DownloadArgs) -> Result<St
     if summary.skipped > 0 {
         note!("warning: skipped {} devices, sockets or pipes", summary.skipped);
     }
+
     Ok(format!(
         "Downloaded {} ({}) from the backup of {:.0} to {shown}.\n",
         holdfast_core::units::count(summary.files, "file"),
@@ -370,6 +371,7 @@ pub async fn download(connection: &Connection, args: &DownloadArgs) -> Result<St
 async fn search(connection: &Connection, args: &Common, path: &str) -> Result<Versions> {
     let mut opened = Opened::new(connection, args).await?;
     let mut versions = opened.client.search(path).await?;
+
     for backup in in_former_repositories(connection, &args.backup, &opened.source).await {
         let common = Common {
             backup,
@@ -390,6 +392,7 @@ async fn search(connection: &Connection, args: &Common, path: &str) -> Result<Ve
             .sort_by_key(|(backup, file)| (file.path.clone(), backup.started));
         versions.unreadable.sort_by_key(|(backup, _)| backup.started);
     }
+
     if let Some(at) = args.backup.at {
         versions.found.retain(|(backup, _)| backup.started <= at);
         versions.unreadable.retain(|(backup, _)| backup.started <= at);
@@ -415,6 +418,7 @@ async fn pvcs_to_search(connection: &Connection, backup: &Selection) -> Vec<Opti
 pub async fn find(connection: &Connection, args: &FindArgs) -> Result<String> {
     let mut found = Vec::new();
     let mut problems = Vec::new();
+
     // A session serves the backups of one PVC.
     for pvc in pvcs_to_search(connection, &args.common.backup).await {
         let mut common = args.common.clone();
@@ -427,19 +431,21 @@ pub async fn find(connection: &Connection, args: &FindArgs) -> Result<String> {
             }
             (result, _) => result?,
         };
+
         if let Some((backup, cause)) = versions.unreadable.last() {
-            let (count, time) = (versions.unreadable.len(), backup.started);
+            let count = versions.unreadable.len();
+            let time = backup.started;
             problems.push(format!(
                 "{count} backups could not be searched. The newest is of {time:.0}: {cause}"
             ));
         }
-        found.extend(
-            versions
-                .found
-                .into_iter()
-                .map(|(backup, file)| (pvc.clone(), backup, file)),
-        );
+        found.extend(versions.found.into_iter().map(|(backup, file)| Version {
+            pvc: pvc.clone(),
+            backup,
+            file,
+        }));
     }
+
     let text = render::versions(&found, &names(connection).await?, args.output)?;
     if !problems.is_empty() {
         print(&text)?;
@@ -453,36 +459,43 @@ pub async fn find(connection: &Connection, args: &FindArgs) -> Result<String> {
     Ok(text)
 }
 
+/// The backup that the second argument of `diff` names. The default is the newest backup or, if that is the `selected`
+/// one, the one before it.
+async fn other_backup(
+    connection: &Connection,
+    client: &mut Client,
+    selected: &Backup,
+    argument: Option<&str>,
+) -> Result<Option<Backup>> {
+    let mut wanted = session::newest(connection).await?;
+
+    if let Some(text) = argument {
+        if let Ok(time) = parse_at(text) {
+            wanted.as_of = Some(time);
+        } else {
+            wanted.id = Selection::named(text).resolve(connection).await?.id;
+            ensure!(
+                wanted.id.is_some(),
+                "{text} is neither a time nor a Snapshot that has data"
+            );
+        }
+        return client.select(wanted).await;
+    }
+
+    if let Some(newest) = client.select(wanted.clone()).await?
+        && newest != *selected
+    {
+        return Ok(Some(newest));
+    }
+    wanted.as_of = Some(selected.started.checked_sub(SignedDuration::from_nanos(1))?);
+    client.select(wanted).await
+}
+
 pub async fn diff(connection: &Connection, args: &DiffArgs) -> Result<String> {
     let mut opened = Opened::new(connection, &args.common).await?;
     let selected = opened.backup(connection).await?;
-    let newest = session::newest(connection).await?;
-    let other = match &args.other {
-        None => match opened.client.select(newest.clone()).await? {
-            Some(backup) if backup != selected => Some(backup),
-            Some(_) | None => {
-                let as_of = Some(selected.started.checked_sub(SignedDuration::from_nanos(1))?);
-                opened.client.select(Wanted { as_of, ..newest }).await?
-            }
-        },
-        Some(text) => {
-            let wanted = match parse_at(text) {
-                Ok(time) => Wanted {
-                    as_of: Some(time),
-                    ..newest
-                },
-                Err(_) => {
-                    let id = Selection::named(text).resolve(connection).await?.id;
-                    ensure!(
-                        id.is_some(),
-                        "{text} is neither a time nor a Snapshot that has data"
-                    );
-                    Wanted { id, ..newest }
-                }
-            };
-            opened.client.select(wanted).await?
-        }
-    };
+    let other = other_backup(connection, &mut opened.client, &selected, args.other.as_deref()).await?;
+
     let Some(other) = other else {
         if let Some(earlier) = in_former_repositories(connection, &args.common.backup, &opened.source)
             .await
@@ -503,13 +516,13 @@ pub async fn diff(connection: &Connection, args: &DiffArgs) -> Result<String> {
         )
         .await);
     };
-    let (from, to) = if other.started < selected.started {
-        (other, selected)
-    } else {
-        (selected, other)
-    };
+
+    let mut backups = [selected, other];
+    backups.sort_by_key(|backup| backup.started);
+    let [from, to] = backups;
     let changes = opened.client.diff(&from, &to, &args.path).await;
     let changes = explain(connection, &args.common.backup, &args.path, changes).await?;
+
     note!(
         "Changes from the backup of {:.0} to the backup of {:.0}: {}",
         from.started,
@@ -528,20 +541,27 @@ async fn in_former_repositories(
     let Some(policy) = &opened.policy else {
         return Vec::new();
     };
+
     let mut all = selection.history(connection, policy).await.unwrap_or_default();
     all.retain(|snapshot| {
         snapshots::pvc(snapshot) == opened.pvc.as_deref() && snapshots::is_usable(snapshot)
     });
-    let former = |snapshot| policy_runs::former_repository(snapshot, policy);
-    let read = all
+
+    let mut seen = Vec::new();
+    if let Some(read) = all
         .iter()
-        .find(|snapshot| snapshots::id(snapshot) == opened.id.as_deref());
-    let mut seen = vec![None, read.and_then(former)];
+        .find(|snapshot| snapshots::id(snapshot) == opened.id.as_deref())
+    {
+        seen.extend(policy_runs::former_repository(read, policy));
+    }
+
     let mut selections = Vec::new();
     // The session of one Snapshot serves all backups of its source.
     for snapshot in &all {
-        if !seen.contains(&former(snapshot)) {
-            seen.push(former(snapshot));
+        if let Some(repository) = policy_runs::former_repository(snapshot, policy)
+            && !seen.contains(&repository)
+        {
+            seen.push(repository);
             selections.push(Selection::of_snapshot(snapshot));
         }
     }

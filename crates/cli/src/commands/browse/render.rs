@@ -57,6 +57,7 @@ pub fn missing(path: &str, newest: Option<&Backup>, names: &Names, find: impl Fn
             find(&format!("*{name}*"))
         );
     };
+
     let argument = names
         .get(id)
         .cloned()
@@ -71,8 +72,10 @@ pub fn missing(path: &str, newest: Option<&Backup>, names: &Names, find: impl Fn
 /// The error if no backup matches. `all` are the source's backups, oldest first, and `binned` the shortened IDs of those
 /// in the recycle bin.
 pub fn no_backup(description: &str, all: &[Backup], binned: &[String], namespace: &str) -> String {
-    let is_kept = |backup: &&Backup| binned.iter().all(|id| id != short_id(&backup.id));
-    let advice = match all.iter().find(is_kept) {
+    let oldest_kept = all
+        .iter()
+        .find(|backup| binned.iter().all(|id| id != short_id(&backup.id)));
+    let advice = match oldest_kept {
         Some(oldest) => format!(
             "its oldest backup is of {:.0}; list backups with `{}`",
             oldest.started,
@@ -92,6 +95,7 @@ pub fn files(files: &[File], output: Output) -> Result<String> {
     if output.is_structured() {
         return output.serialize(&files);
     }
+
     let wide = output == Output::Wide;
     let columns = [
         ("TYPE", wide),
@@ -101,6 +105,7 @@ pub fn files(files: &[File], output: Output) -> Result<String> {
         ("MODIFIED", true),
         ("PATH", true),
     ];
+
     let rows = files.iter().map(|file| {
         [
             kind(file).to_owned(),
@@ -117,24 +122,40 @@ pub fn files(files: &[File], output: Output) -> Result<String> {
     Ok(table(columns, rows))
 }
 
-/// A file in a backup, with the PVC if several were searched.
-pub type Version = (Option<String>, Backup, File);
+/// A file in a backup.
+pub struct Version {
+    /// Set if several PVCs were searched.
+    pub pvc: Option<String>,
+    pub backup: Backup,
+    pub file: File,
+}
+
+impl Version {
+    /// Whether both backups have the same file with the same contents.
+    fn is_same(&self, other: &Self) -> bool {
+        self.pvc == other.pvc
+            && self.file.path == other.file.path
+            && self.file.kind == other.file.kind
+            && self.file.fingerprint == other.file.fingerprint
+    }
+}
 
 /// The output of `find`. The table shows only the newest of consecutive backups with the same contents.
 pub fn versions(found: &[Version], names: &Names, output: Output) -> Result<String> {
     if output.is_structured() {
         let all: Vec<Value> = found
             .iter()
-            .map(|(pvc, backup, file)| {
+            .map(|Version { pvc, backup, file }| {
                 json!({ "pvc": pvc, "name": names.get(&backup.id), "id": backup.id, "started": backup.started, "file": file })
             })
             .collect();
         return output.serialize(&all);
     }
+
     let wide = output == Output::Wide;
     let columns = [
         ("BACKUP", true),
-        ("PVC", found.iter().any(|(pvc, ..)| pvc.is_some())),
+        ("PVC", found.iter().any(|version| version.pvc.is_some())),
         ("STARTED", true),
         ("BACKUPS", !wide),
         ("TYPE", wide),
@@ -143,11 +164,10 @@ pub fn versions(found: &[Version], names: &Names, output: Output) -> Result<Stri
         ("FINGERPRINT", wide),
         ("PATH", true),
     ];
-    let runs = found.chunk_by(|(pvc_a, _, a), (pvc_b, _, b)| {
-        !wide && pvc_a == pvc_b && a.path == b.path && a.kind == b.kind && a.fingerprint == b.fingerprint
-    });
+
+    let runs = found.chunk_by(|a, b| !wide && a.is_same(b));
     let rows = runs.filter_map(|run| {
-        let (pvc, backup, file) = run.last()?;
+        let Version { pvc, backup, file } = run.last()?;
         Some([
             cell(names.get(&backup.id)),
             cell(pvc.as_ref()),
@@ -176,6 +196,7 @@ pub fn change_row(change: &Change) -> [String; 4] {
         }
         (Some(_), Some(_)) => ("modified", size as Column),
     };
+
     [
         what.to_owned(),
         cell(before.map(show)),
@@ -192,6 +213,7 @@ pub fn changes(changes: &[Change], output: Output) -> Result<String> {
     if changes.is_empty() {
         return Ok(String::new());
     }
+
     let rows = changes.iter().map(change_row);
     Ok(table(
         [

@@ -131,8 +131,11 @@ async fn lost_connection_leaves_no_partial_file() {
 #[test]
 fn versions_and_missing_paths_name_the_newest_backup() {
     let names = Names::from([("id-2".to_owned(), "deletedsnapshot/b".to_owned())]);
-    let found = [(1, "old"), (2, "old"), (3, "newer")]
-        .map(|(n, text)| (None, backup(n), file("f", Kind::File, text)));
+    let found = [(1, "old"), (2, "old"), (3, "newer")].map(|(n, text)| render::Version {
+        pvc: None,
+        backup: backup(n),
+        file: file("f", Kind::File, text),
+    });
     let text = render::versions(&found, &names, Output::Table).unwrap();
     let rows: Vec<_> = text
         .lines()

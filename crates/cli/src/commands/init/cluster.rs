@@ -49,6 +49,7 @@ impl Mode {
         if spec.execution.as_ref().and_then(|execution| execution.mode) == Some(ExecutionMode::Central) {
             return Some(Self::Central);
         }
+
         let grant = spec.credential_projection.as_ref();
         grant
             .is_some_and(|grant| grant.allowed)
@@ -60,26 +61,19 @@ impl Mode {
     /// # Errors
     /// With the Helm command if the operator lacks the mode, and with the choices if there are two.
     pub fn choose(requested: Option<Self>, deployment: &Deployment, namespace: &str) -> Result<Self> {
-        let enable =
-            |value, effect| operator::upgrade_command(namespace, &format!("--set {value}=true"), effect);
-        let mut offers = vec![
-            (
-                Self::Projection,
-                operator::projects_credentials(deployment),
-                enable(PROJECTION_VALUE, PROJECTION_EFFECT),
-            ),
-            (
-                Self::Central,
-                operator::has_central_movers(deployment),
-                enable(CENTRAL_VALUE, CENTRAL_EFFECT),
-            ),
-        ];
-        offers.retain(|(mode, ..)| requested.is_none_or(|requested| requested == *mode));
-        let enabled: Vec<_> = offers.iter().filter(|(_, is_enabled, _)| *is_enabled).collect();
+        let candidates = match requested {
+            Some(mode) => vec![mode],
+            None => vec![Self::Projection, Self::Central],
+        };
+        let mut enabled = candidates.clone();
+        enabled.retain(|mode| mode.is_enabled(deployment));
+
         match enabled.as_slice() {
-            [(only, ..)] => Ok(*only),
+            [only] => Ok(*only),
             [] => {
-                let commands = offers.iter().map(|(.., command)| format!("\n    {command}"));
+                let commands = candidates
+                    .iter()
+                    .map(|mode| format!("\n    {}", mode.enable_command(namespace)));
                 bail!(
                     "the operator cannot share a repository between namespaces in this way yet, so nothing was \
                      changed. Enable one feature, with the CHART that you installed, and run init again:{}",
@@ -90,6 +84,27 @@ impl Mode {
                 "the operator enables two ways to share a repository. {}",
                 Self::choices()
             ),
+        }
+    }
+
+    fn is_enabled(self, deployment: &Deployment) -> bool {
+        match self {
+            Self::Projection => operator::projects_credentials(deployment),
+            Self::Central => operator::has_central_movers(deployment),
+        }
+    }
+
+    /// The Helm command that enables the mode for the operator in `namespace`.
+    fn enable_command(self, namespace: &str) -> String {
+        match self {
+            Self::Projection => operator::upgrade_command(
+                namespace,
+                &format!("--set {PROJECTION_VALUE}=true"),
+                PROJECTION_EFFECT,
+            ),
+            Self::Central => {
+                operator::upgrade_command(namespace, &format!("--set {CENTRAL_VALUE}=true"), CENTRAL_EFFECT)
+            }
         }
     }
 
@@ -109,6 +124,7 @@ impl Mode {
             },
             ..ClusterRepositorySpec::default()
         };
+
         match self {
             Self::Projection => spec.credential_projection = Some(ProjectionGrant { allowed: true }),
             Self::Central => {
@@ -140,6 +156,7 @@ pub async fn sharing(
         );
         return Ok(old.spec.clone());
     }
+
     let namespace = &connection.namespace;
     let deployment = objects::find::<Deployment>(connection, operator::DEPLOYMENT).await?;
     let deployment = deployment.with_context(|| {
@@ -189,6 +206,7 @@ pub async fn next_step(connection: &Connection, repository: &Repository) -> Resu
     let catalog = status.and_then(|status| status.catalog.as_ref());
     let lacks_namespaces = catalog.is_some_and(|catalog| !catalog.unplaced_namespaces.is_empty());
     let count = status.and_then(|status| status.storage_stats.as_ref()?.snapshot_count);
+
     Ok(match count {
         Some(count @ 1..) if lacks_namespaces || !recovery::missing::find(&snapshots, &pvcs).is_empty() => {
             format!(

@@ -4,9 +4,8 @@ use anyhow::{Result, bail};
 
 use super::cluster::Mode;
 use super::target::{self, Target};
-use super::{Args, CLEAR_TEXT_WARNING};
+use super::{Args, secrets};
 use crate::client::connect;
-use crate::client::manifest::Manifest;
 use crate::protection::mover_resources;
 use crate::terminal::submit::DryRun;
 
@@ -17,45 +16,48 @@ pub fn applies(connection: &connect::Args, args: &Args) -> bool {
 
 /// Returns the manifests for a namespace that has neither the Repository nor its Secrets.
 pub fn preview(connection: &connect::Args, args: &Args) -> Result<String> {
-    let (target, namespace) = match args.cluster.cluster {
-        None => (
-            Target::Namespaced,
-            connection.namespace.as_deref().unwrap_or("default"),
-        ),
-        Some(Some(mode)) => (
-            Target::Cluster(Box::new(mode.sharing())),
-            args.cluster.operator_namespace.as_str(),
-        ),
+    let target = match args.cluster.cluster {
+        None => Target::Namespaced,
+        Some(Some(mode)) => Target::Cluster(Box::new(mode.sharing())),
         Some(None) => bail!(
             "without a kubeconfig, the operator's features are unknown. {}",
             Mode::choices()
         ),
     };
+    let namespace = match target {
+        Target::Namespaced => connection.namespace.as_deref().unwrap_or("default"),
+        Target::Cluster(_) => args.cluster.operator_namespace.as_str(),
+    };
+
     let flags = &args.flags;
     let mut repository = target.adapt(super::repository(args, namespace, target::name(args), None)?)?;
     repository.spec.mover_defaults.get_or_insert_default().resources = mover_resources::requests(&[]);
     target.validate(&repository)?;
     let spec = &repository.spec;
+
     let given = args
         .password_file
         .as_deref()
-        .map(super::read_password)
+        .map(secrets::read_password)
         .transpose()?;
     let secret_name = &spec.encryption.password_secret_ref.name;
-    let password = super::new_password(None, given, args.existing, secret_name, namespace)?;
-    let mut all = Vec::new();
-    if let Some(password) = password {
-        all.push(Manifest::of(&super::password_secret(namespace, spec, &password))?);
+    let choice = secrets::PasswordChoice {
+        stored: None,
+        given,
+        has_backups: args.existing,
+    };
+
+    let mut new_secrets = Vec::new();
+    if let Some(password) = choice.decide(secret_name, namespace)? {
+        new_secrets.push(secrets::password_secret(namespace, spec, &password));
     }
     if let Some(needed) = spec.backend.storage().secret()
         && args.credentials_secret.is_none()
     {
-        let found = super::environment_credentials(namespace, &needed)?;
-        all.push(Manifest::of(
-            &found.ok_or_else(|| super::missing_credentials(&needed))?,
-        )?);
+        let found = secrets::environment_credentials(namespace, &needed)?;
+        new_secrets.push(found.ok_or_else(|| secrets::missing_credentials(&needed))?);
     }
-    all.push(target.manifest(&repository, &[])?);
+
     if let Some(holders) = target.key_holders(&repository, namespace) {
         flags.say(&holders)?;
     }
@@ -64,8 +66,5 @@ pub fn preview(connection: &connect::Args, args: &Args) -> Result<String> {
             "There is no kubeconfig, so the password is a new one. Do not replace a password that is in use.",
         )?;
     }
-    if flags.output.is_structured() {
-        flags.say(CLEAR_TEXT_WARNING)?;
-    }
-    flags.preview_all(&all)
+    super::preview(new_secrets.iter(), target.manifest(&repository, &[])?, flags)
 }

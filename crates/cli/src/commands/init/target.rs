@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use holdfast_api::repository::ClusterRepositorySpec;
+use holdfast_api::shared::RepositoryKind;
 use holdfast_api::{ClusterRepository, Repository};
 use kube::api::PostParams;
 use kube::{Api, ResourceExt as _};
@@ -32,6 +33,15 @@ pub enum Target {
     Cluster(Box<ClusterRepositorySpec>),
 }
 
+/// The result of [`Target::read`].
+pub struct Found {
+    pub target: Target,
+    /// The object, if it exists.
+    pub old: Option<Repository>,
+    /// Selects the namespace of the Secrets.
+    pub connection: Connection,
+}
+
 /// The name of the object.
 pub fn name(args: &Args) -> &str {
     let default = match args.cluster.cluster {
@@ -44,28 +54,26 @@ pub fn name(args: &Args) -> &str {
 /// The name of the object's kind.
 pub fn kind(repository: &Repository) -> &'static str {
     match repository.metadata.namespace {
-        Some(_) => "Repository",
-        None => "ClusterRepository",
+        Some(_) => RepositoryKind::Repository.as_str(),
+        None => RepositoryKind::ClusterRepository.as_str(),
     }
 }
 
 impl Target {
-    /// Returns the target, the existing object, and a connection to the namespace of its Secrets.
+    /// Looks up the object that the arguments name.
     ///
     /// # Errors
     /// If a request fails, or if [`cluster::sharing`] finds no mode.
-    pub async fn read(
-        connection: &Connection,
-        args: &Args,
-    ) -> Result<(Self, Option<Repository>, Connection)> {
+    pub async fn read(connection: &Connection, args: &Args) -> Result<Found> {
         let Some(requested) = args.cluster.cluster else {
             let old = objects::find(connection, name(args)).await?;
-            return Ok((
-                Self::Namespaced,
+            return Ok(Found {
+                target: Self::Namespaced,
                 old,
-                connection.in_namespace(&connection.namespace),
-            ));
+                connection: connection.in_namespace(&connection.namespace),
+            });
         };
+
         let old = api(connection).get_opt(name(args)).await.map_err(failed("get"))?;
         let operator = connection.in_namespace(&args.cluster.operator_namespace);
         let sharing = cluster::sharing(&operator, requested, old.as_ref()).await?;
@@ -73,7 +81,12 @@ impl Target {
             Some(namespace) => connection.in_namespace(namespace),
             None => operator,
         };
-        Ok((Self::Cluster(Box::new(sharing)), old.map(as_repository), secrets))
+
+        Ok(Found {
+            target: Self::Cluster(Box::new(sharing)),
+            old: old.map(as_repository),
+            connection: secrets,
+        })
     }
 
     /// Turns the Repository of the Secrets' namespace into the object to create.
@@ -139,6 +152,7 @@ impl Target {
         let Some(shared) = self.shared(repository) else {
             return runs::create(connection, repository, mode).await;
         };
+
         let params = PostParams {
             dry_run: mode.is_dry_run(),
             field_manager: Some(MANAGER.to_owned()),
@@ -190,6 +204,7 @@ impl Target {
         if let Self::Namespaced = self {
             return submit::wait_unless(connection, repository, deadline, gives_up).await;
         }
+
         let name = repository.name_any();
         let mut display = ProgressDisplay::new(format!("clusterrepository/{name}"));
         let mut errors = PollErrors::default();
@@ -199,6 +214,7 @@ impl Target {
                 deadline.is_none_or(|deadline| Instant::now() < deadline),
                 "timed out waiting for clusterrepository/{name}: {message}"
             );
+
             display.show(message, None)?;
             objects::changed(&api(connection), &repository, Duration::from_secs(1)).await;
             repository = errors

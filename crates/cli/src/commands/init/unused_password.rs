@@ -10,6 +10,7 @@ use k8s_openapi::api::core::v1::Secret;
 use kube::ResourceExt as _;
 use kube::api::{DeleteParams, Preconditions};
 
+use super::secrets;
 use super::target::Target;
 use crate::client::connect::{Connection, scoped};
 use crate::client::objects;
@@ -44,11 +45,12 @@ pub async fn find(
     let (Some(repository), Some(given)) = (repository, given) else {
         return Ok(None);
     };
+
     let reference = &repository.spec.encryption.password_secret_ref;
     let secret = objects::find::<Secret>(connection, &reference.name).await?;
     let all = target.secret_users(connection).await?;
     Ok(secret.filter(|secret| {
-        is_unused(secret, &all) && !super::is_same_password(super::value(secret, &reference.key), given)
+        is_unused(secret, &all) && !secrets::is_same_password(secrets::value(secret, &reference.key), given)
     }))
 }
 
@@ -66,6 +68,7 @@ pub async fn delete(connection: &Connection, secret: &Secret, repository: &Repos
     if repository.spec.encryption.password_secret_ref.name == secret.name_any() {
         return Ok(());
     }
+
     let namespace = Some(connection.namespace.as_str());
     let params = DeleteParams::default().preconditions(Preconditions {
         uid: secret.uid(),

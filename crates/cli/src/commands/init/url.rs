@@ -12,6 +12,9 @@ use holdfast_api::shared::LocalRef;
 use percent_encoding::percent_decode_str;
 use url::Url;
 
+const SSH_PORT: u16 = 22;
+const NFS_PORT: u16 = 2049;
+
 const HAS_CREDENTIALS: &str =
     "the URL must not contain credentials: set the environment variables that --help lists";
 
@@ -34,10 +37,12 @@ pub fn backend(url: &str, flags: &S3Flags, secret: &str) -> Result<Backend> {
     if let Some(address) = url.strip_prefix("s3:").filter(|rest| !rest.starts_with("//")) {
         return restic_s3(address, flags, secret);
     }
+
     let (scheme, address) = url.split_once("://").unwrap_or(("", url));
     let scheme = &*scheme.to_ascii_lowercase();
     let (host, path) = address.split_once('/').unwrap_or((address, ""));
     let (user, host) = host.rsplit_once('@').unwrap_or(("", host));
+
     ensure!(
         user.is_empty() || (scheme == "sftp" && !user.contains(':')),
         HAS_CREDENTIALS
@@ -50,6 +55,7 @@ pub fn backend(url: &str, flags: &S3Flags, secret: &str) -> Result<Backend> {
         !address.contains(['?', '#']),
         "the URL must not have a query: use --endpoint and --region"
     );
+
     let secret_ref = SecretRef {
         name: secret.to_owned(),
         namespace: None,
@@ -112,6 +118,7 @@ fn s3(bucket: &str, path: &str, flags: &S3Flags, secret_ref: SecretRef) -> Resul
         !has_port && !bucket.ends_with(".amazonaws.com"),
         "{bucket} is a server, not a bucket: use s3://BUCKET/PREFIX, and name the server with --endpoint"
     );
+
     Ok(S3Backend {
         bucket: bucket.to_owned(),
         prefix: prefix(path),
@@ -132,6 +139,7 @@ fn azure(account: &str, path: &str, secret_ref: SecretRef) -> Result<AzureBacken
         !container.is_empty(),
         "the URL names no container: use azure://ACCOUNT/CONTAINER/PREFIX"
     );
+
     Ok(AzureBackend {
         storage_account: account.to_owned(),
         container: container.to_owned(),
@@ -141,14 +149,15 @@ fn azure(account: &str, path: &str, secret_ref: SecretRef) -> Result<AzureBacken
 }
 
 fn sftp(url: &str, user: &str, secret_ref: SecretRef) -> Result<SftpBackend> {
-    let (parsed, path) = file_server(url)?;
+    let FileServer { host, port, path } = FileServer::parse(url)?;
     ensure!(
         !path.starts_with("/~"),
         "the path must not be relative to a home directory: use the absolute path, such as /home/USER/backups"
     );
+
     Ok(SftpBackend {
-        host: parsed.host_str().unwrap_or_default().to_owned(),
-        port: parsed.port().unwrap_or(22),
+        host,
+        port: port.unwrap_or(SSH_PORT),
         username: decode(user)?,
         path,
         auth: SecretAuth { secret_ref },
@@ -156,17 +165,17 @@ fn sftp(url: &str, user: &str, secret_ref: SecretRef) -> Result<SftpBackend> {
 }
 
 fn nfs(url: &str) -> Result<FilesystemBackend> {
-    let (parsed, path) = file_server(url)?;
+    let FileServer { host, port, path } = FileServer::parse(url)?;
     ensure!(
-        parsed.port().is_none_or(|port| port == 2049),
+        port.is_none_or(|port| port == NFS_PORT),
         "a pod's NFS volume cannot set a port: create a PersistentVolume with mountOptions, and use pvc://NAME"
     );
-    let server = parsed.host_str().unwrap_or_default().to_owned();
+
     Ok(FilesystemBackend {
         path: "/".to_owned(),
         volume: RepositoryVolume {
             pvc: None,
-            nfs: Some(NfsVolume { server, path }),
+            nfs: Some(NfsVolume { server: host, path }),
         },
     })
 }
@@ -191,6 +200,7 @@ fn restic_s3(address: &str, flags: &S3Flags, secret: &str) -> Result<Backend> {
     let (scheme, address) = address.split_once("://").unwrap_or(("https", address));
     let (host, path) = address.split_once('/').unwrap_or((address, ""));
     ensure!(!host.contains('@'), HAS_CREDENTIALS);
+
     let flags = S3Flags {
         endpoint: Some(format!("{scheme}://{host}")),
         region: flags.region.clone(),
@@ -198,11 +208,23 @@ fn restic_s3(address: &str, flags: &S3Flags, secret: &str) -> Result<Backend> {
     backend(&format!("s3://{path}"), &flags, secret)
 }
 
-/// Parses the URL of a file server. Also returns its absolute, decoded path.
-fn file_server(url: &str) -> Result<(Url, String)> {
-    let parsed = Url::parse(url).context("the URL is invalid")?;
-    let path = format!("/{}", decode(parsed.path())?.trim_matches('/'));
-    Ok((parsed, path))
+/// The parts of an SFTP or NFS URL.
+struct FileServer {
+    host: String,
+    port: Option<u16>,
+    /// The absolute, decoded path.
+    path: String,
+}
+
+impl FileServer {
+    fn parse(url: &str) -> Result<Self> {
+        let parsed = Url::parse(url).context("the URL is invalid")?;
+        Ok(Self {
+            host: parsed.host_str().unwrap_or_default().to_owned(),
+            port: parsed.port(),
+            path: format!("/{}", decode(parsed.path())?.trim_matches('/')),
+        })
+    }
 }
 
 fn decode(part: &str) -> Result<String> {

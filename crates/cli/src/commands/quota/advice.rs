@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use holdfast_api::approval::NOW;
 use holdfast_api::ledger::{BackupStore, LayoutPreset};
-use holdfast_api::names::LIST_REQUESTED_AT;
+use holdfast_api::names::{LIST_REQUESTED_AT, POLICY_KIND};
 use holdfast_core::command::Command;
 use holdfast_quota_core::inventory::COZYSTACK_DRIVERS;
 use holdfast_quota_core::{Ledger, State};
@@ -35,29 +35,31 @@ pub fn of(namespace: &Namespace, ledger: Option<&Ledger>, stores: &[BackupStore]
     if namespace.used_bytes == 0 && namespace.used_count == 0 {
         return Vec::new();
     }
+
     let parts = &namespace.parts;
-    let reaches = |times: i64, bytes: i64, count: i64| {
-        let limits = [(namespace.hard_bytes, bytes), (namespace.hard_count, count)];
-        limits
-            .into_iter()
-            .any(|(hard, used)| hard.is_some_and(|hard| used > 0 && used >= hard.saturating_mul(times)))
-    };
+    let bin_is_full =
+        reaches(parts.binned, namespace.hard_bytes) || reaches(parts.binned_count, namespace.hard_count);
+    let is_twice_the_limit = reaches(namespace.used_bytes, twice(namespace.hard_bytes))
+        || reaches(namespace.used_count, twice(namespace.hard_count));
+
     // A child tenant can have both kinds of backups.
     let kinds = namespace
         .consumers
         .iter()
         .map(|consumer| consumer.name.split('/').next());
-    let has_snapshots = parts.logical > 0 || kinds.clone().any(|kind| kind == Some("SnapshotPolicy"));
-    let has_backups = !has_snapshots || kinds.clone().any(|kind| kind != Some("SnapshotPolicy"));
+    let has_snapshots = parts.logical > 0 || kinds.clone().any(|kind| kind == Some(POLICY_KIND));
+    let has_backups = !has_snapshots || kinds.clone().any(|kind| kind != Some(POLICY_KIND));
+
     let mut advice = Vec::new();
-    if reaches(1, parts.binned, parts.binned_count) {
+    if bin_is_full {
         let list = Command::new("deletions -o wide").namespace(&namespace.namespace);
         advice.extend([BIN_IS_FULL.to_owned(), format!("  {list}")]);
-    } else if has_snapshots && reaches(2, namespace.used_bytes, namespace.used_count) {
+    } else if has_snapshots && is_twice_the_limit {
         advice.push(DELETE_AND_PURGE.to_owned());
     } else if has_snapshots {
         advice.push(DELETE.to_owned());
     }
+
     if has_backups {
         advice.push(AWAITS_LISTINGS.to_owned());
         advice.extend(stores.iter().map(request_listing));
@@ -76,8 +78,17 @@ pub fn of(namespace: &Namespace, ledger: Option<&Ledger>, stores: &[BackupStore]
             None => advice.push(UNLISTED.to_owned()),
         }
     }
+
     advice.push(ADMINISTRATOR.to_owned());
     advice
+}
+
+fn reaches(used: i64, limit: Option<i64>) -> bool {
+    used > 0 && limit.is_some_and(|limit| used >= limit)
+}
+
+fn twice(limit: Option<i64>) -> Option<i64> {
+    limit.map(|limit| limit.saturating_mul(2))
 }
 
 /// The indented command that lists the store's bucket now. It has two lines, so that it fits a terminal.
@@ -90,12 +101,6 @@ fn request_listing(store: &BackupStore) -> String {
 
 /// The strategy kinds of the namespace's deleted backups that no bucket listing looks for.
 fn undeclared_drivers(ledger: &Ledger, namespace: &str, stores: &[BackupStore]) -> Vec<String> {
-    let is_declared = |kind: &String| {
-        stores.iter().map(|store| &store.spec.layout).any(|layout| {
-            let has_preset = layout.preset == Some(LayoutPreset::Cozystack);
-            layout.strategy_kinds.contains(kind) || (has_preset && COZYSTACK_DRIVERS.contains(&kind.as_str()))
-        })
-    };
     let unlisted = ledger.of_namespace(namespace).filter(|record| {
         matches!(record.state, State::Retained | State::PendingPurge)
             && record.listing.is_none()
@@ -104,9 +109,19 @@ fn undeclared_drivers(ledger: &Ledger, namespace: &str, stores: &[BackupStore]) 
             // The URI decides which store covers such a backup.
             && record.location().is_none_or(|at| !at.base_uri.starts_with("s3://"))
     });
+
     let kinds: BTreeSet<_> = unlisted
         .filter_map(|record| Some(&record.subject.strategy()?.kind))
         .collect();
-    let undeclared = kinds.into_iter().filter(|kind| !is_declared(kind));
+    let undeclared = kinds
+        .into_iter()
+        .filter(|kind| !stores.iter().any(|store| declares(store, kind)));
     undeclared.map(|kind| kind.escape_debug().to_string()).collect()
+}
+
+/// Whether the store's listings look for the backups of this strategy kind.
+fn declares(store: &BackupStore, kind: &str) -> bool {
+    let layout = &store.spec.layout;
+    let is_in_preset = layout.preset == Some(LayoutPreset::Cozystack) && COZYSTACK_DRIVERS.contains(&kind);
+    is_in_preset || layout.strategy_kinds.iter().any(|declared| declared == kind)
 }

@@ -5,12 +5,14 @@ use comfy_table::{Table, presets};
 use holdfast_api::names;
 use holdfast_quota_core::StrategyKind;
 use holdfast_quota_core::capability::{Capabilities, Effective, effective, known};
+use http::StatusCode;
 use kube::api::Api;
 use kube::core::{DynamicObject, PartialObjectMeta};
 use kube::discovery::{ApiResource, Scope};
 use serde::Serialize;
 use serde_with::skip_serializing_none;
 
+use super::read::list_request;
 use crate::client::connect::{Connection, RequestInfo, list};
 use crate::terminal::output::Output;
 use crate::terminal::style::Style;
@@ -68,6 +70,7 @@ impl Strategy {
         } else {
             known(&strategy).map_or("unknown", |_| "builtIn")
         };
+
         Self {
             group: strategy.group,
             kind: strategy.kind,
@@ -86,6 +89,7 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
     for group in groups {
         collect_group(connection, group, &mut report).await?;
     }
+
     match args.output {
         Output::Json | Output::Yaml => args.output.serialize(&report),
         Output::Table | Output::Wide => Ok(table(&report, style)),
@@ -102,7 +106,7 @@ async fn collect_group(connection: &Connection, group: &str, report: &mut Capabi
     };
     let discovered = match kube::discovery::group(&connection.client, group).await {
         Ok(discovered) => discovered,
-        Err(kube::Error::Api(status)) if status.code == 404 => {
+        Err(kube::Error::Api(status)) if status.code == StatusCode::NOT_FOUND => {
             report.notes.push(format!("API group {group} is not installed"));
             return Ok(());
         }
@@ -112,6 +116,7 @@ async fn collect_group(connection: &Connection, group: &str, report: &mut Capabi
         }
         Err(error) => return Err(request.failed(error)),
     };
+
     let mut kinds = discovered.recommended_resources();
     kinds.sort_by(|(a, _), (b, _)| a.kind.cmp(&b.kind));
     for (resource, capabilities) in kinds {
@@ -131,12 +136,7 @@ async fn collect_kind(
     report: &mut CapabilitiesReport,
 ) -> Result<()> {
     let api: Api<PartialObjectMeta<DynamicObject>> = Api::all_with(connection.client.clone(), resource);
-    let request = RequestInfo {
-        verb: "list",
-        plural: &resource.plural,
-        name: None,
-        namespace: None,
-    };
+    let request = list_request(&resource.plural);
     let objects = match list(&api).await {
         Ok(objects) => objects,
         Err(error) if RequestInfo::forbidden(&error) => {
@@ -149,6 +149,7 @@ async fn collect_kind(
         }
         Err(error) => return Err(request.failed(error)),
     };
+
     report.strategies.extend(
         objects
             .iter()
@@ -174,6 +175,10 @@ fn strategy(group: &str, kind: &str, object: &PartialObjectMeta<DynamicObject>) 
     )
 }
 
+fn yes_or_no(value: bool) -> &'static str {
+    if value { "yes" } else { "no" }
+}
+
 /// Renders the report as a table.
 pub fn table(report: &CapabilitiesReport, style: Style) -> String {
     let mut text = String::new();
@@ -190,21 +195,14 @@ pub fn table(report: &CapabilitiesReport, style: Style) -> String {
             table.add_row([
                 strategy.kind.as_str(),
                 strategy.name.as_deref().unwrap_or("-"),
-                if strategy.capabilities.deletes_data {
-                    "yes"
-                } else {
-                    "no"
-                },
-                if strategy.capabilities.prunes_after_backup {
-                    "yes"
-                } else {
-                    "no"
-                },
+                yes_or_no(strategy.capabilities.deletes_data),
+                yes_or_no(strategy.capabilities.prunes_after_backup),
                 strategy.source,
             ]);
         }
         text.push_str(&format!("{}\n", table.trim_fmt()));
     }
+
     for strategy in &report.strategies {
         if let Some(error) = &strategy.error {
             text.push_str(&format!(
@@ -216,6 +214,7 @@ pub fn table(report: &CapabilitiesReport, style: Style) -> String {
             ));
         }
     }
+
     for note in &report.notes {
         text.push_str(&format!("\n{} {note}\n", style.waits("note:")));
     }

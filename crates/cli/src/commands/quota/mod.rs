@@ -54,27 +54,26 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
     match &args.command {
         Some(Command::Capabilities(args)) => capabilities::run(connection, args, style).await,
         Some(Command::WriteOff(args)) => write_off::run(connection, args, style).await,
-        None => {
-            let namespace = (!args.all_namespaces).then_some(connection.namespace.as_str());
-            let cluster = read::read(connection, namespace).await?;
-            let mut report = report::report(&cluster, namespace);
-            if let Some(selector) = &args.selector {
-                let quotas = objects::list::<ResourceQuota>(connection, namespace, Some(selector)).await?;
-                let selected: BTreeSet<String> =
-                    quotas.into_iter().filter_map(|q| q.metadata.namespace).collect();
-                report.namespaces.retain(|row| selected.contains(&row.namespace));
-            }
-            match args.output {
-                Output::Table | Output::Wide => Ok(render::text(
-                    &report,
-                    namespace,
-                    args.output == Output::Wide,
-                    clock::now(),
-                    style,
-                )),
-                Output::Json | Output::Yaml => args.output.serialize(&report),
-            }
+        None => show_usage(connection, args, style).await,
+    }
+}
+
+async fn show_usage(connection: &Connection, args: &Args, style: Style) -> Result<String> {
+    let namespace = (!args.all_namespaces).then_some(connection.namespace.as_str());
+    let cluster = read::read(connection, namespace).await?;
+    let mut report = report::report(&cluster, namespace);
+
+    if let Some(selector) = &args.selector {
+        let quotas = objects::list::<ResourceQuota>(connection, namespace, Some(selector)).await?;
+        let selected: BTreeSet<String> = quotas.into_iter().filter_map(|q| q.metadata.namespace).collect();
+        report.namespaces.retain(|row| selected.contains(&row.namespace));
+    }
+
+    match args.output {
+        Output::Table | Output::Wide => {
+            Ok(render::text(&report, namespace, args.output, clock::now(), style))
         }
+        Output::Json | Output::Yaml => args.output.serialize(&report),
     }
 }
 

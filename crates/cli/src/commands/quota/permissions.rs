@@ -43,6 +43,7 @@ pub async fn username(connection: &Connection) -> Result<String> {
         .create(&PostParams::default(), &SelfSubjectReview::default())
         .await
         .map_err(|error| request.failed(error))?;
+
     review
         .status
         .and_then(|status| status.user_info)

@@ -2,7 +2,7 @@
 //!
 //! Only permission to list ResourceQuotas is required. Any other missing permission produces a note.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Result;
 use holdfast_api::ledger::{Artifact, BackupStore};
@@ -12,6 +12,7 @@ use holdfast_quota_core::convert;
 use holdfast_quota_core::tenancy::ancestors;
 use holdfast_quota_core::{Dimensions, Ledger};
 use k8s_openapi::api::core::v1::{Namespace, ResourceQuota};
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kube::Api;
 use kube::core::PartialObjectMeta;
 
@@ -48,11 +49,13 @@ pub async fn read(connection: &Connection, namespace: Option<&str>) -> Result<Cl
         .iter()
         .filter_map(quota)
         .collect();
+
     // List all records, because a namespace is also charged for its deleted children.
     cluster.ledger = cluster
         .records(connection)
         .await?
         .map(|all| Ledger::of(all.iter().map(convert::record)));
+
     cluster.stores = cluster
         .all(connection, "backupstores", "unaccounted bytes")
         .await?;
@@ -85,6 +88,7 @@ async fn quotas(
         (Err(error), Some(tenant)) if RequestInfo::forbidden(&error) => tenant,
         (all, _) => return all.map_err(|error| request.failed(error)),
     };
+
     let mut all = Vec::new();
     for name in std::iter::once(tenant).chain(ancestors(tenant)) {
         match list(&scoped::<ResourceQuota>(connection, Some(name))).await {
@@ -142,7 +146,8 @@ impl Cluster {
     }
 }
 
-fn list_request(plural: &str) -> RequestInfo<'_> {
+/// Describes the request that lists a resource in the whole cluster.
+pub fn list_request(plural: &str) -> RequestInfo<'_> {
     RequestInfo {
         verb: "list",
         plural,
@@ -154,18 +159,11 @@ fn list_request(plural: &str) -> RequestInfo<'_> {
 /// Extracts a ResourceQuota's namespace and limits; `None` if it does not affect backups.
 pub fn quota(object: &ResourceQuota) -> Option<(String, Quota)> {
     let spec = object.spec.as_ref()?;
-    let strings = |all: &Option<
-        std::collections::BTreeMap<String, k8s_openapi::apimachinery::pkg::api::resource::Quantity>,
-    >| {
-        all.iter()
-            .flatten()
-            .map(|(key, value)| (key.clone(), value.0.clone()))
-            .collect::<std::collections::BTreeMap<String, String>>()
-    };
-    let hard = strings(&spec.hard);
+    let hard = as_strings(spec.hard.as_ref());
     if !hard.keys().any(|key| key.contains(names::BACKUPS_GROUP)) {
         return None;
     }
+
     let scoped =
         spec.scopes.as_ref().is_some_and(|scopes| !scopes.is_empty()) || spec.scope_selector.is_some();
     let annotations = object.metadata.annotations.as_ref();
@@ -176,9 +174,16 @@ pub fn quota(object: &ResourceQuota) -> Option<(String, Quota)> {
         used: object
             .status
             .as_ref()
-            .map(|status| strings(&status.used))
+            .map(|status| as_strings(status.used.as_ref()))
             .unwrap_or_default(),
         breakdown: annotations.and_then(|all| all.get(names::BREAKDOWN)).cloned(),
     };
     Some((object.metadata.namespace.clone().unwrap_or_default(), quota))
+}
+
+fn as_strings(quantities: Option<&BTreeMap<String, Quantity>>) -> BTreeMap<String, String> {
+    let entries = quantities.into_iter().flatten();
+    entries
+        .map(|(key, value)| (key.clone(), value.0.clone()))
+        .collect()
 }

@@ -5,29 +5,33 @@ use holdfast_api::names;
 use jiff::Timestamp;
 
 use super::report::{Item, Namespace, Report, Store, UsageSource};
+use crate::terminal::output::Output;
 use crate::terminal::style::{Style, ago, bytes};
 
 /// The width of the default tables, in columns.
 const WIDTH: u16 = 100;
+/// The number of the overview's columns without `-o wide`.
+const DEFAULT_COLUMNS: usize = 5;
 
-/// Renders the overview table, plus details if a single namespace was requested. `wide` adds the breakdown.
-pub fn text(report: &Report, only: Option<&str>, wide: bool, now: Timestamp, style: Style) -> String {
+/// Renders the overview table, plus details if a single namespace was requested. [`Output::Wide`] adds the breakdown.
+pub fn text(report: &Report, only: Option<&str>, output: Output, now: Timestamp, style: Style) -> String {
     let mut text = String::new();
     if report.namespaces.is_empty() {
         text.push_str(
             "No namespace has a backup limit or counted backups. Backups of PVCs count only under a limit.\n",
         );
     } else {
-        text.push_str(&overview(&report.namespaces, wide));
+        text.push_str(&overview(&report.namespaces, output));
         text.push_str(match report.enforced {
             Some(true) => "\nLimits are enforced.\n",
             Some(false) => "\nLimits are not enforced, because the Helm value quota.enforcement is false.\n",
             None => "",
         });
     }
+
     for namespace in &report.namespaces {
         if only == Some(namespace.namespace.as_str()) {
-            text.push_str(&details(namespace, report, wide, style));
+            text.push_str(&details(namespace, report, output, style));
         }
         for warning in &namespace.warnings {
             text.push_str(&format!(
@@ -37,6 +41,7 @@ pub fn text(report: &Report, only: Option<&str>, wide: bool, now: Timestamp, sty
             ));
         }
     }
+
     if only.is_none() {
         text.push_str(&stores(&report.stores, now, style));
     }
@@ -60,7 +65,8 @@ fn new_table(header: &[&str]) -> Table {
     table
 }
 
-fn overview(namespaces: &[Namespace], wide: bool) -> String {
+fn overview(namespaces: &[Namespace], output: Output) -> String {
+    let wide = output == Output::Wide;
     let header = [
         "NAMESPACE",
         "SIZE",
@@ -72,8 +78,9 @@ fn overview(namespaces: &[Namespace], wide: bool) -> String {
         "UNREPORTED",
         "UNACCOUNTED",
     ];
-    let columns = if wide { header.len() } else { 5 };
+    let columns = if wide { header.len() } else { DEFAULT_COLUMNS };
     let mut table = new_table(&header[..columns]);
+
     for namespace in namespaces {
         let gone = if namespace.exists == Some(false) {
             " (no such namespace)"
@@ -100,26 +107,30 @@ fn overview(namespaces: &[Namespace], wide: bool) -> String {
         ];
         table.add_row(&row[..columns]);
     }
+
     for column in table.column_iter_mut().skip(1) {
         column.set_cell_alignment(CellAlignment::Right);
     }
     format!("{}\n", if wide { table.trim_fmt() } else { fitted(table) })
 }
 
-/// `report` also has the ancestors whose limits the namespace shares.
-fn details(namespace: &Namespace, report: &Report, wide: bool, style: Style) -> String {
+fn is_full(namespace: &Namespace) -> bool {
+    namespace
+        .hard_bytes
+        .is_some_and(|hard| namespace.used_bytes >= hard)
+        || namespace
+            .hard_count
+            .is_some_and(|hard| namespace.used_count >= hard)
+}
+
+/// The limits and the usage of one namespace. `report` also has the ancestors whose limits the namespace shares.
+fn details(namespace: &Namespace, report: &Report, output: Output, style: Style) -> String {
     let mut text = String::new();
-    let is_full = |tenant: &Namespace| {
-        tenant.hard_bytes.is_some_and(|hard| tenant.used_bytes >= hard)
-            || tenant.hard_count.is_some_and(|hard| tenant.used_count >= hard)
-    };
-    let is_shared = |tenant: &Namespace| namespace.shares_limits_of.contains(&tenant.namespace);
-    if is_full(namespace)
-        || report
-            .namespaces
-            .iter()
-            .any(|tenant| is_shared(tenant) && is_full(tenant))
-    {
+    let mut ancestors = report
+        .namespaces
+        .iter()
+        .filter(|tenant| namespace.shares_limits_of.contains(&tenant.namespace));
+    if is_full(namespace) || ancestors.any(is_full) {
         let effect = match report.enforced {
             Some(true) => "Backups that would add to the usage do not run. Restores still run.",
             Some(false) => "Backups still run.",
@@ -127,6 +138,7 @@ fn details(namespace: &Namespace, report: &Report, wide: bool, style: Style) -> 
         };
         text.push_str(&format!("\n{} {effect}\n", style.bad("The limit is reached.")));
     }
+
     for ancestor in &namespace.shares_limits_of {
         text.push_str(&format!(
             "\nThis namespace shares the backup limit of {ancestor}.\n"
@@ -151,13 +163,17 @@ fn details(namespace: &Namespace, report: &Report, wide: bool, style: Style) -> 
             names::QUOTA_COUNT
         ));
     }
+
     match namespace.source {
-        UsageSource::Unknown => {
-            text.push_str("\nNo backup usage has been published for this namespace yet.\n");
-            return text;
-        }
-        UsageSource::Ledger | UsageSource::Breakdown => {}
+        UsageSource::Unknown => text + "\nNo backup usage has been published for this namespace yet.\n",
+        UsageSource::Ledger | UsageSource::Breakdown => text + &usage(namespace, output, style),
     }
+}
+
+/// What uses the namespace's quota, and how to free some.
+fn usage(namespace: &Namespace, output: Output, style: Style) -> String {
+    let mut text = String::new();
+
     if namespace.parts.logical > 0 {
         text.push_str(&format!(
             "\nBackups are charged their stored size. Their files add up to {}.\n",
@@ -170,6 +186,7 @@ fn details(namespace: &Namespace, report: &Report, wide: bool, style: Style) -> 
             bytes(namespace.parts.binned)
         ));
     }
+
     if !namespace.consumers.is_empty() {
         let mut table = new_table(&["CONSUMER", "SIZE", "COUNT"]);
         for consumer in &namespace.consumers {
@@ -188,7 +205,8 @@ fn details(namespace: &Namespace, report: &Report, wide: bool, style: Style) -> 
             fitted(table)
         ));
     }
-    if wide {
+
+    if output == Output::Wide {
         text.push_str(&breakdown(namespace, style));
     }
     if !namespace.advice.is_empty() {
@@ -235,12 +253,14 @@ fn breakdown(namespace: &Namespace, style: Style) -> String {
     ] {
         table.add_row([format!("  {label}"), value]);
     }
+
     if let Some(column) = table.column_mut(1) {
         column.set_cell_alignment(CellAlignment::Right);
     }
     // Drop the empty header row.
     let rendered = table.trim_fmt();
     text.push_str(&format!("{}\n", rendered.trim_start_matches('\n')));
+
     if !namespace.largest.is_empty() {
         text.push_str(&format!(
             "\n{}\n{}",
@@ -266,6 +286,7 @@ pub fn largest(items: &[Item]) -> String {
         "APPLICATION",
         "WHERE",
     ]);
+
     for item in items {
         table.add_row([
             item.name.clone(),
@@ -278,6 +299,7 @@ pub fn largest(items: &[Item]) -> String {
             item.location.as_deref().unwrap_or("-").escape_debug().to_string(),
         ]);
     }
+
     if let Some(column) = table.column_mut(2) {
         column.set_cell_alignment(CellAlignment::Right);
     }
@@ -288,6 +310,7 @@ fn stores(stores: &[Store], now: Timestamp, style: Style) -> String {
     if stores.is_empty() {
         return String::new();
     }
+
     let mut table = new_table(&["STORE", "LISTED", "UNACCOUNTED", "LAST ERROR"]);
     for store in stores {
         table.add_row([

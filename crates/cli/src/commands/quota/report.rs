@@ -184,6 +184,7 @@ pub fn report(cluster: &Cluster, only: Option<&str>) -> Report {
         .chain(cluster.quotas.iter().map(|(namespace, _)| namespace.as_str()))
         .chain(unaccounted.namespaces())
         .collect();
+
     let mut limits: BTreeMap<String, BTreeSet<Dimension>> = BTreeMap::new();
     for (namespace, quota) in &cluster.quotas {
         for limit in quota.limits(DIMENSIONS) {
@@ -193,15 +194,20 @@ pub fn report(cluster: &Cluster, only: Option<&str>) -> Report {
                 .insert(limit.dimension);
         }
     }
+
     // Without the namespace list, assume that none was deleted.
-    let assumed = || names.iter().map(|name| (*name).to_owned()).collect();
+    let live = match &cluster.live {
+        Some(live) => live.clone(),
+        None => names.iter().map(|name| (*name).to_owned()).collect(),
+    };
     let tenants = Tenants {
-        live: cluster.live.clone().unwrap_or_else(assumed).into(),
+        live: live.into(),
         limits: limits.into(),
     };
     if let Some(only) = only {
         names = tenants.shared_limits(only).into_iter().chain([only]).collect();
     }
+
     let namespaces = names
         .into_iter()
         .map(|name| namespace(cluster, &tenants, name, unaccounted.of_namespace(name)));
@@ -220,15 +226,15 @@ fn namespace(cluster: &Cluster, tenants: &Tenants, name: &str, unaccounted: Opti
         .filter(|(namespace, _)| namespace == name)
         .map(|(_, quota)| quota)
         .collect();
-    let hard = |dimension| lowest_limit(DIMENSIONS, quotas.iter().copied(), dimension);
+
     let mut report = Namespace {
         namespace: name.to_owned(),
         exists: cluster.live.as_ref().map(|live| live.contains(name)),
         source: UsageSource::Unknown,
         used_bytes: 0,
         used_count: 0,
-        hard_bytes: hard(Dimension::Size),
-        hard_count: hard(Dimension::Count),
+        hard_bytes: lowest_limit(DIMENSIONS, quotas.iter().copied(), Dimension::Size),
+        hard_count: lowest_limit(DIMENSIONS, quotas.iter().copied(), Dimension::Count),
         shares_limits_of: tenants
             .shared_limits(name)
             .into_iter()
@@ -246,13 +252,15 @@ fn namespace(cluster: &Cluster, tenants: &Tenants, name: &str, unaccounted: Opti
             .map(|warning| warning.message)
             .collect(),
     };
+
     match &cluster.ledger {
         Some(ledger) => {
-            report.count(ledger, tenants, unaccounted);
-            report.fill_details(ledger, cluster);
+            report.fill_from_ledger(ledger, tenants, unaccounted);
+            report.fill_largest(ledger, cluster);
         }
         None => report.fill_from_quotas(&quotas),
     }
+
     let stores = cluster.stores.as_deref().unwrap_or_default();
     report.advice = super::advice::of(&report, cluster.ledger.as_ref(), stores);
     report
@@ -265,7 +273,7 @@ fn is_enforced(quota: &Quota) -> Option<bool> {
 }
 
 impl Namespace {
-    fn count(&mut self, ledger: &Ledger, tenants: &Tenants, unaccounted: Option<i64>) {
+    fn fill_from_ledger(&mut self, ledger: &Ledger, tenants: &Tenants, unaccounted: Option<i64>) {
         let published = Published::of(ledger, tenants, &self.namespace, unaccounted);
         let all = published.charged();
         self.used_bytes = all.used_size();
@@ -277,29 +285,28 @@ impl Namespace {
     fn read_breakdown(&mut self, text: &str, source: UsageSource) {
         let breakdown: Value = serde_json::from_str(text).unwrap_or_default();
         if let Ok(parts) = Components::deserialize(&breakdown) {
-            (self.source, self.parts) = (source, parts);
+            self.source = source;
+            self.parts = parts;
             self.consumers = Vec::deserialize(&breakdown["consumers"]).unwrap_or_default();
         }
     }
 
-    fn fill_details(&mut self, ledger: &Ledger, cluster: &Cluster) {
-        let live = cluster.live.as_ref();
-        let charged_namespaces: BTreeSet<&str> = live
-            .into_iter()
-            .flat_map(|live| {
-                ledger.namespaces().filter(|deleted| {
-                    !live.contains(*deleted)
-                        && nearest_existing_ancestor(deleted, live) == Some(self.namespace.as_str())
-                })
-            })
-            .chain([self.namespace.as_str()])
-            .collect();
+    fn fill_largest(&mut self, ledger: &Ledger, cluster: &Cluster) {
+        let mut charged_namespaces = BTreeSet::from([self.namespace.as_str()]);
+        if let Some(live) = &cluster.live {
+            let deleted = ledger.namespaces().filter(|name| !live.contains(*name));
+            let inherited =
+                deleted.filter(|name| nearest_existing_ancestor(name, live) == Some(self.namespace.as_str()));
+            charged_namespaces.extend(inherited);
+        }
+
         let mut records: Vec<&Record> = charged_namespaces
             .iter()
             .flat_map(|namespace| ledger.of_namespace(namespace))
             .filter(|record| record.state.is_charged())
             .collect();
         largest_first(&mut records);
+
         self.largest = records
             .iter()
             .take(LARGEST_SHOWN)
@@ -309,27 +316,26 @@ impl Namespace {
 
     /// Fills in usage from ResourceQuota status, for users who cannot list Artifacts.
     fn fill_from_quotas(&mut self, quotas: &[&Quota]) {
-        let known = |quota: &&&Quota| !quota.scoped;
-        let used = |dimension| {
-            let entries = quotas.iter().filter(known).flat_map(|quota| &quota.used);
-            entries
-                .filter(|(key, _)| DIMENSIONS.of(key) == Some(dimension))
-                .filter_map(|(_, value)| amount::units(value).ok())
-                .max()
-        };
-        let size = used(Dimension::Size);
-        let count = used(Dimension::Count);
-        self.used_count = count.unwrap_or(0);
-        if let Some(text) = quotas
-            .iter()
-            .filter(known)
-            .find_map(|quota| quota.breakdown.as_deref())
-        {
+        let unscoped: Vec<&Quota> = quotas.iter().copied().filter(|quota| !quota.scoped).collect();
+        if let Some(text) = unscoped.iter().find_map(|quota| quota.breakdown.as_deref()) {
             self.read_breakdown(text, UsageSource::Breakdown);
         }
+
+        self.used_count = published_usage(&unscoped, Dimension::Count).unwrap_or(0);
+        let size = published_usage(&unscoped, Dimension::Size);
         // A quota that limits only the count has the size in its breakdown.
         self.used_bytes = size.unwrap_or(self.parts.attributed.saturating_add(self.parts.retained));
     }
+}
+
+/// The highest value that the quotas have in `status.used` for the dimension.
+fn published_usage(quotas: &[&Quota], dimension: Dimension) -> Option<i64> {
+    quotas
+        .iter()
+        .flat_map(|quota| &quota.used)
+        .filter(|(key, _)| DIMENSIONS.of(key) == Some(dimension))
+        .filter_map(|(_, value)| amount::units(value).ok())
+        .max()
 }
 
 /// Sorts by descending size with unknown sizes last, then by name.

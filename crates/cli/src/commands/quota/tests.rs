@@ -2,11 +2,12 @@ use super::capabilities::{CapabilitiesReport, Strategy, table};
 use super::read::{Cluster, quota};
 use super::report::{UsageSource, report};
 use super::{permissions, render, write_off};
+use crate::terminal::output::Output;
 use crate::terminal::style::Style;
 use holdfast_api::ledger::{Artifact, BackupStore};
 use holdfast_api::names;
+use holdfast_quota_core::Ledger;
 use holdfast_quota_core::convert;
-use holdfast_quota_core::{Ledger, State};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ResourceQuota;
 use serde_json::{Value, json};
@@ -135,7 +136,7 @@ fn namespace_report_has_breakdown_limits_and_inherited_usage() {
     assert_eq!(entry.parts.unaccounted, Some(7));
     let largest: Vec<&str> = entry.largest.iter().map(|item| item.name.as_str()).collect();
     assert_eq!(largest, ["etcd-2", "etcd-1", "etcd-5", "etcd-3"]);
-    let text = render::text(&report, Some("tenant-a"), true, at(0), Style::PLAIN);
+    let text = render::text(&report, Some("tenant-a"), Output::Wide, at(0), Style::PLAIN);
     for part in [
         "45.0 MiB",
         "The limit is reached",
@@ -170,7 +171,7 @@ fn default_output_fits_100_columns_and_leaves_the_breakdown_to_wide() {
         .unwrap()
         .last_error = Some("an error ".repeat(30));
     for only in [None, Some("tenant-a"), Some(&*long)] {
-        let text = render::text(&report(&cluster, only), only, false, at(0), Style::PLAIN);
+        let text = render::text(&report(&cluster, only), only, Output::Table, at(0), Style::PLAIN);
         let text = crate::terminal::wrap::to_width(&text, 100);
         assert!(text.lines().all(|line| line.chars().count() <= 100), "{text}");
         assert_eq!(text.contains("Etcd/control"), only.is_some(), "{text}");
@@ -208,7 +209,7 @@ fn namespace_omitted_from_store_status_is_unknown_not_zero() {
     let text = render::text(
         &super::report::report(&cluster, Some("elsewhere")),
         Some("elsewhere"),
-        true,
+        Output::Wide,
         at(0),
         Style::PLAIN,
     );
@@ -225,7 +226,7 @@ fn all_namespaces_report_includes_stores() {
         .map(|entry| entry.namespace.as_str())
         .collect();
     assert_eq!(names, ["elsewhere", "tenant-a", "tenant-a-gone"]);
-    let text = render::text(&report, None, true, at(0), Style::PLAIN);
+    let text = render::text(&report, None, Output::Wide, at(0), Style::PLAIN);
     assert!(text.contains("tenant-a-gone (no such namespace)"), "{text}");
     assert!(text.contains("STORE"), "{text}");
     let json: Value = serde_json::to_value(&report).unwrap();
@@ -250,7 +251,9 @@ fn user_without_artifact_access_sees_published_usage() {
     assert_eq!(entry.source, UsageSource::Breakdown);
     assert_eq!((entry.used_bytes, entry.hard_bytes), (30, Some(40)));
     assert_eq!((entry.parts.retained, entry.parts.unreported), (20, 2));
-    assert!(render::text(&report, Some("tenant-a"), false, at(0), Style::PLAIN).contains("Postgres/shop"));
+    assert!(
+        render::text(&report, Some("tenant-a"), Output::Table, at(0), Style::PLAIN).contains("Postgres/shop")
+    );
     assert!(entry.largest.is_empty());
 }
 
@@ -271,7 +274,7 @@ fn tenant_sees_whether_the_limit_is_enforced() {
             ..Cluster::default()
         };
         let only = Some("tenant-a");
-        let text = render::text(&report(&cluster, only), only, false, at(0), Style::PLAIN);
+        let text = render::text(&report(&cluster, only), only, Output::Table, at(0), Style::PLAIN);
         assert!(expected.iter().all(|part| text.contains(part)), "{text}");
     }
 }
@@ -351,7 +354,7 @@ fn unpublished_usage_is_unknown_not_zero() {
     };
     let report = report(&cluster, Some("tenant-a"));
     assert_eq!(report.namespaces[0].source, UsageSource::Unknown);
-    let text = render::text(&report, Some("tenant-a"), true, at(0), Style::PLAIN);
+    let text = render::text(&report, Some("tenant-a"), Output::Wide, at(0), Style::PLAIN);
     assert!(text.contains("No backup usage has been published"), "{text}");
     assert!(text.contains('?'), "{text}");
 }
@@ -371,7 +374,7 @@ fn misconfigured_keys_produce_warnings() {
     };
     let report = report(&cluster, None);
     assert_eq!(report.namespaces[0].warnings.len(), 1);
-    assert!(render::text(&report, None, true, at(0), Style::PLAIN).contains("warning: tenant-a:"));
+    assert!(render::text(&report, None, Output::Wide, at(0), Style::PLAIN).contains("warning: tenant-a:"));
 }
 
 #[test]
@@ -384,7 +387,7 @@ fn write_off_accepts_only_unreferenced_artifacts() {
     let plan = prompt(&["etcd-2", "etcd-2", "etcd-3", "etcd-4"]);
     assert!(plan.rejected.is_empty(), "{:?}", plan.rejected);
     assert_eq!(plan.write.len(), 2);
-    assert_eq!(plan.already, [("etcd-4".to_owned(), State::Released)]);
+    assert_eq!(plan.already, ["etcd-4"]);
     let prompt_text = write_off::prompt_text(&plan.write);
     for part in [
         "2 quota records",
@@ -512,7 +515,7 @@ fn child_tenant_that_cannot_read_its_parent_is_not_told_that_it_has_no_limit() {
         ..Cluster::default()
     };
     let only = Some("tenant-a-dev");
-    let text = render::text(&report(&cluster, only), only, true, at(0), Style::PLAIN);
+    let text = render::text(&report(&cluster, only), only, Output::Wide, at(0), Style::PLAIN);
     assert!(
         text.contains("shares any backup limit of tenant-a") && !text.contains("no backup limit"),
         "{text}"

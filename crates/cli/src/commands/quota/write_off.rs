@@ -3,20 +3,23 @@
 //! Nothing is written until every named Artifact is eligible and the user confirms. Each patch is conditional
 //! on the resourceVersion shown to the user. The command is idempotent.
 
-use anyhow::{Result, anyhow};
+use std::collections::BTreeSet;
+
+use anyhow::{Context as _, Result, anyhow};
 use holdfast_api::ledger::{Artifact, ArtifactStatus};
 use holdfast_api::names;
 use holdfast_core::units;
 use holdfast_quota_core::convert;
 use holdfast_quota_core::transitions::{WriteOff, write_off};
 use holdfast_quota_core::{Change, Ledger, Record, State};
+use http::StatusCode;
 use jiff::{SignedDuration, Timestamp};
 use kube::Api;
 use kube::api::{Patch, PatchParams};
 use serde::Serialize;
-use std::collections::BTreeSet;
 
 use super::permissions::{self, Permission};
+use super::read::list_request;
 use super::{render, report};
 use crate::client::MANAGER;
 use crate::client::clock;
@@ -64,6 +67,24 @@ struct Selector {
     older_than: Option<SignedDuration>,
 }
 
+impl Selector {
+    fn matches(&self, record: &Record, now: Timestamp) -> bool {
+        let kind = record.subject.strategy().map(|strategy| &strategy.kind);
+        let age = record.backup_time().map(|at| now.duration_since(at));
+
+        matches!(record.state, State::Retained | State::PendingPurge)
+            && !record.is_prefix()
+            && self
+                .application
+                .as_ref()
+                .is_none_or(|name| *name == record.application.name)
+            && self.strategy.as_ref().is_none_or(|wanted| kind == Some(wanted))
+            && self
+                .older_than
+                .is_none_or(|minimum| age.is_some_and(|age| age >= minimum))
+    }
+}
+
 impl Args {
     /// The names given, or else those that the selectors match. Directories must be named explicitly, because
     /// they can hold current backups.
@@ -71,26 +92,10 @@ impl Args {
         if !self.artifacts.is_empty() {
             return self.artifacts.clone();
         }
-        let Selector {
-            application,
-            strategy,
-            older_than,
-            ..
-        } = &self.selector;
-        let matches = |record: &&Record| {
-            let kind = record.subject.strategy().map(|strategy| &strategy.kind);
-            let age = record.backup_time().map(|at| now.duration_since(at));
-            matches!(record.state, State::Retained | State::PendingPurge)
-                && !record.is_prefix()
-                && application
-                    .as_ref()
-                    .is_none_or(|name| *name == record.application.name)
-                && (strategy.is_none() || strategy.as_ref() == kind)
-                && age >= *older_than
-        };
+
         ledger
             .of_namespace(namespace)
-            .filter(matches)
+            .filter(|record| self.selector.matches(record, now))
             .map(|record| record.name.clone())
             .collect()
     }
@@ -114,8 +119,8 @@ const PERMISSIONS: [Permission; 2] = [
 pub struct WriteOffPlan {
     /// The records after the write-off.
     pub write: Vec<Record>,
-    /// Artifacts that are already uncharged, with their state.
-    pub already: Vec<(String, State)>,
+    /// The names of the Artifacts that are already uncharged.
+    pub already: Vec<String>,
     /// Error messages for ineligible Artifacts.
     pub rejected: Vec<String>,
 }
@@ -130,7 +135,7 @@ pub fn plan(ledger: &Ledger, requested: &[String], username: &str, now: Timestam
             WriteOff::Done(Change::Remove { name, .. }) => plan.rejected.push(format!(
                 "internal error: the write-off would delete the quota record (Artifact) {name}"
             )),
-            WriteOff::Already(state) => plan.already.push((name.clone(), state)),
+            WriteOff::Already(_) => plan.already.push(name.clone()),
             WriteOff::Rejected(message) => plan.rejected.push(message),
         }
     }
@@ -154,6 +159,7 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
     let username = permissions::username(connection).await?;
     let ledger = Ledger::of(objects.iter().map(convert::record));
     let names = args.names(&ledger, &connection.namespace, clock::now());
+
     let mut plan = plan(&ledger, &names, &username, clock::now());
     let without_status = objects.iter().filter(|object| {
         object.status.is_none()
@@ -173,8 +179,9 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
     if !plan.rejected.is_empty() {
         return Err(anyhow!("nothing was written off: {}", plan.rejected.join("; ")));
     }
+
     let mut output = JsonOutput {
-        already: plan.already.iter().map(|(name, _)| name.clone()).collect(),
+        already: plan.already.clone(),
         ..JsonOutput::default()
     };
     if !plan.write.is_empty() {
@@ -190,6 +197,7 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
         print_stderr(&preview(&plan, &ledger));
         prompt::confirm(&prompt_text(&plan.write), args.yes)?;
     }
+
     for record in &plan.write {
         let object = objects
             .iter()
@@ -202,26 +210,24 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
             Err(error) => output.failed.push(format!("{}: {error:#}", record.name)),
         }
     }
+
     if !output.failed.is_empty() {
         return Err(write_error(&output));
     }
     match args.output {
         Output::Json | Output::Yaml => args.output.serialize(&output),
-        Output::Table | Output::Wide => Ok(after(&output, style)),
+        Output::Table | Output::Wide => Ok(summary(&output, style)),
     }
 }
 
 /// Fetches the named Artifacts, or all of them if none is named.
 async fn read(api: &Api<Artifact>, requested: &[String]) -> Result<Vec<Artifact>> {
     if requested.is_empty() {
-        let request = RequestInfo {
-            verb: "list",
-            plural: "artifacts",
-            name: None,
-            namespace: None,
-        };
-        return list(api).await.map_err(|error| request.failed(error));
+        return list(api)
+            .await
+            .map_err(|error| list_request("artifacts").failed(error));
     }
+
     let mut objects = Vec::new();
     for name in requested.iter().collect::<BTreeSet<_>>() {
         let request = RequestInfo {
@@ -265,6 +271,7 @@ pub fn prompt_text(records: &[Record]) -> String {
     } else {
         String::new()
     };
+
     format!(
         "{}, {}{unknown}, will no longer count against the quota of {}. The data is not deleted.",
         units::count(records.len(), "quota record"),
@@ -286,18 +293,20 @@ pub fn written_off_status(before: &ArtifactStatus, record: &Record) -> ArtifactS
 }
 
 async fn write(api: &Api<Artifact>, object: Option<&Artifact>, record: &Record) -> Result<()> {
-    let object = object.filter(|object| object.metadata.resource_version.is_some());
-    let Some((object, before)) = object.and_then(|object| Some((object, object.status.as_ref()?))) else {
-        return Err(anyhow!(
-            "the quota record (Artifact) has no status or resourceVersion; run the command again"
-        ));
-    };
+    const INCOMPLETE: &str =
+        "the quota record (Artifact) has no status or resourceVersion; run the command again";
+    let object = object
+        .filter(|object| object.metadata.resource_version.is_some())
+        .context(INCOMPLETE)?;
+    let before = object.status.as_ref().context(INCOMPLETE)?;
+
     let patch = MergePatch::of(object, |object| {
         object.status = Some(written_off_status(before, record))
     });
     if patch.is_empty() {
         return Ok(());
     }
+
     let patch = patch.if_unchanged(&object.metadata);
     let params = PatchParams {
         field_manager: Some(MANAGER.to_owned()),
@@ -309,12 +318,13 @@ async fn write(api: &Api<Artifact>, object: Option<&Artifact>, record: &Record) 
         name: Some(&record.name),
         namespace: None,
     };
+
     match api
         .patch_status(&record.name, &params, &Patch::Merge(patch))
         .await
     {
         Ok(_) => Ok(()),
-        Err(kube::Error::Api(status)) if status.code == 409 => Err(anyhow!(
+        Err(kube::Error::Api(status)) if status.code == StatusCode::CONFLICT => Err(anyhow!(
             "the quota record (Artifact) changed after it was displayed; review it and run the command \
              again"
         )),
@@ -322,10 +332,11 @@ async fn write(api: &Api<Artifact>, object: Option<&Artifact>, record: &Record) 
     }
 }
 
-fn after(output: &JsonOutput, style: Style) -> String {
+fn summary(output: &JsonOutput, style: Style) -> String {
     if output.written_off.is_empty() && output.already.is_empty() {
         return "No quota record (Artifact) matches the selectors.\n".to_owned();
     }
+
     let mut text = String::new();
     if !output.written_off.is_empty() {
         text.push_str(&format!(
@@ -349,6 +360,7 @@ fn write_error(output: &JsonOutput) -> anyhow::Error {
     if output.written_off.is_empty() {
         return anyhow!("nothing was written off: {failed}");
     }
+
     let done: Vec<&str> = output.written_off.iter().map(|item| item.name.as_str()).collect();
     failure(
         Code::Partial,

@@ -1,0 +1,194 @@
+//! Builds and stores the Secrets with a repository's password and storage credentials.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use holdfast_api::backend::BackendSecret;
+use holdfast_api::repository::RepositorySpec;
+use k8s_openapi::ByteString;
+use k8s_openapi::api::core::v1::Secret;
+use kube::ResourceExt as _;
+use kube::api::ObjectMeta;
+
+use super::Args;
+use crate::backups::runs;
+use crate::client::connect::Connection;
+use crate::client::objects;
+use crate::client::patch::{MergePatch, RequestMode};
+
+/// The random bytes in a generated password.
+const PASSWORD_BYTES: usize = 24;
+
+/// Reads the password from a file, or from standard input for `-`. Fails if it is empty.
+pub fn read_password(file: &Path) -> Result<String> {
+    let text = if file == Path::new("-") {
+        std::io::read_to_string(std::io::stdin())
+    } else {
+        std::fs::read_to_string(file)
+    };
+    let text = text.with_context(|| format!("cannot read the password from {}", file.display()))?;
+    ensure!(!without_newline(&text).is_empty(), "the password file is empty");
+    Ok(without_newline(&text).to_owned())
+}
+
+/// Jobs ignore one final line ending of a password.
+fn without_newline(text: &str) -> &str {
+    let text = text.strip_suffix('\n').unwrap_or(text);
+    text.strip_suffix('\r').unwrap_or(text)
+}
+
+pub fn is_same_password(stored: &[u8], given: &str) -> bool {
+    without_newline(&String::from_utf8_lossy(stored)) == given
+}
+
+/// The value of a Secret's key; empty if the key is missing.
+pub fn value<'a>(secret: &'a Secret, key: &str) -> &'a [u8] {
+    let found = secret.data.as_ref().and_then(|data| data.get(key));
+    found.map_or(&[], |bytes| &bytes.0)
+}
+
+/// The facts that decide whether `init` stores a password, and which.
+pub struct PasswordChoice<'a> {
+    /// The value in the existing Secret.
+    pub stored: Option<&'a [u8]>,
+    /// The contents of `--password-file`.
+    pub given: Option<String>,
+    pub has_backups: bool,
+}
+
+impl PasswordChoice<'_> {
+    /// The password to store in the Secret with this name, or `None` if the Secret exists.
+    ///
+    /// # Errors
+    /// If the given password differs from the stored one, or if there are backups but no password.
+    pub fn decide(self, secret: &str, namespace: &str) -> Result<Option<String>> {
+        match (self.stored, self.given) {
+            (Some(stored), Some(given)) if !is_same_password(stored, &given) => bail!(
+                "Secret {secret} already holds another password, so nothing was changed. Omit --password-file to use \
+                 it. If no backup was made with it, delete it and try again:\n    kubectl delete secret {secret} -n {namespace}"
+            ),
+            (Some(_), _) => Ok(None),
+            (None, Some(given)) => Ok(Some(given)),
+            (None, None) if self.has_backups => {
+                bail!("an existing repository needs its password: add --password-file FILE")
+            }
+            (None, None) => generate_password().map(Some),
+        }
+    }
+}
+
+fn generate_password() -> Result<String> {
+    let mut bytes = [0_u8; PASSWORD_BYTES];
+    let random = rustls::crypto::aws_lc_rs::default_provider().secure_random;
+    random
+        .fill(&mut bytes)
+        .map_err(|_| anyhow!("cannot generate a password: use --password-file"))?;
+    Ok(bytes.map(|byte| format!("{byte:02x}")).concat())
+}
+
+pub fn password_secret(namespace: &str, repository: &RepositorySpec, password: &str) -> Secret {
+    let reference = &repository.encryption.password_secret_ref;
+    let values = [(reference.key.clone(), password.to_owned())];
+    Secret {
+        immutable: Some(true),
+        ..secret(namespace, &reference.name, values.into())
+    }
+}
+
+/// A Secret that Flux, Argo CD and Helm never prune, because the backups outlive the manifests.
+fn secret(namespace: &str, name: &str, values: BTreeMap<String, String>) -> Secret {
+    let annotations = [
+        ("kustomize.toolkit.fluxcd.io/prune", "disabled"),
+        ("argocd.argoproj.io/sync-options", "Prune=false,Delete=false"),
+        ("helm.sh/resource-policy", "keep"),
+    ];
+    Secret {
+        metadata: ObjectMeta {
+            annotations: Some(
+                annotations
+                    .map(|(key, value)| (key.to_owned(), value.to_owned()))
+                    .into(),
+            ),
+            ..objects::metadata(namespace, name)
+        },
+        string_data: Some(values),
+        ..Secret::default()
+    }
+}
+
+/// The Secret with the credentials from the environment, or `None` to use the one in the cluster.
+pub async fn credentials(
+    connection: &Connection,
+    needed: BackendSecret<'_>,
+    args: &Args,
+) -> Result<Option<Secret>> {
+    let name = &needed.reference.name;
+    let from_environment = args.credentials_secret.is_none();
+    if from_environment && let Some(secret) = environment_credentials(&connection.namespace, &needed)? {
+        return Ok(Some(secret));
+    }
+
+    if objects::find::<Secret>(connection, name).await?.is_some() {
+        return Ok(None);
+    }
+    ensure!(
+        from_environment,
+        "there is no Secret {name} in namespace {}: create it first",
+        connection.namespace
+    );
+    Err(missing_credentials(&needed))
+}
+
+/// The Secret with the credentials from the environment; `None` if it has none. Fails if they are incomplete.
+pub fn environment_credentials(namespace: &str, needed: &BackendSecret<'_>) -> Result<Option<Secret>> {
+    let keys = needed.required_keys.iter().chain(needed.optional_keys);
+    let found: BTreeMap<String, String> = keys
+        .filter_map(|key| Some(((*key).to_owned(), std::env::var(key).ok()?)))
+        .filter(|(_, value)| !value.is_empty())
+        .collect();
+    if found.is_empty() {
+        return Ok(None);
+    }
+
+    ensure!(
+        needed.required_keys.iter().all(|key| found.contains_key(*key)),
+        missing_credentials(needed)
+    );
+    Ok(Some(secret(namespace, &needed.reference.name, found)))
+}
+
+pub fn missing_credentials(needed: &BackendSecret<'_>) -> anyhow::Error {
+    let keys = match needed.required_keys {
+        [] => needed.optional_keys.join(" or "),
+        required => required.join(" and "),
+    };
+    anyhow!("the storage needs credentials: set {keys} in the environment, or use --credentials-secret")
+}
+
+/// Creates the Secret, or replaces only its credentials, because a Secret that a user wrote can also hold the password.
+pub async fn store_credentials(connection: &Connection, secret: &Secret) -> Result<()> {
+    let name = secret.name_any();
+    if objects::find::<Secret>(connection, &name).await?.is_none() {
+        return runs::create(connection, secret, RequestMode::Persist)
+            .await
+            .map(drop);
+    }
+
+    // A token belongs to the keys that it came with, so the patch removes any old one. A new token is not removed,
+    // because `stringData` takes precedence over `data`.
+    let tokens =
+        ["AWS_SESSION_TOKEN", "AZURE_STORAGE_SAS_TOKEN"].map(|key| (key.to_owned(), ByteString::default()));
+    let with_tokens = Secret {
+        data: Some(tokens.into()),
+        ..Secret::default()
+    };
+    let patch = MergePatch::of(&with_tokens, |stored| {
+        stored.data = Some(BTreeMap::new());
+        stored.string_data = secret.string_data.clone();
+    });
+
+    objects::patch::<Secret>(connection, &name, &patch, RequestMode::Persist)
+        .await
+        .map(drop)
+}
