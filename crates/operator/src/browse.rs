@@ -28,9 +28,14 @@ pub async fn reconcile(ctx: &Context, restore: Arc<Restore>, browse: &Browse) ->
     let now = ctx.clock.now();
     let facts = Box::pin(restore::observe(ctx, restore)).await?;
     let repository = facts.repository_key().and_then(|key| ctx.cache.repository(&key));
-    let allowed =
-        repository.is_some_and(|view| access::check_namespace(&ctx.cache, &view, facts.namespace()).is_ok());
-    match decide(&facts, allowed, now) {
+    let access = match repository {
+        Some(view) if access::check_namespace(&ctx.cache, &view, facts.namespace()).is_ok() => {
+            RepositoryAccess::Allowed
+        }
+        Some(_) | None => RepositoryAccess::Denied,
+    };
+
+    match decide(&facts, access, now) {
         SessionStep::Restore(RestoreStep::StartLookup(query, repository)) => {
             Box::pin(start(ctx, &facts, browse, *query, &repository, now)).await
         }
@@ -45,6 +50,13 @@ pub async fn reconcile(ctx: &Context, restore: Arc<Restore>, browse: &Browse) ->
     }
 }
 
+/// Whether the session's namespace may use its repository.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum RepositoryAccess {
+    Allowed,
+    Denied,
+}
+
 enum SessionStep {
     /// Take this step like any other Restore.
     Restore(RestoreStep),
@@ -53,9 +65,12 @@ enum SessionStep {
     Delete,
 }
 
-/// Ends a session that is idle, failed, too old or no longer `allowed` to use its repository.
-fn decide(facts: &RestoreFacts, allowed: bool, now: Timestamp) -> SessionStep {
-    let fail = |reason, message: &str| SessionStep::Restore(RestoreStep::Fail(reason, message.to_owned()));
+fn fail(reason: RestoreReason, message: &str) -> SessionStep {
+    SessionStep::Restore(RestoreStep::Fail(reason, message.to_owned()))
+}
+
+/// Ends a session that is idle, failed, too old or no longer allowed to use its repository.
+fn decide(facts: &RestoreFacts, access: RepositoryAccess, now: Timestamp) -> SessionStep {
     let created = facts.restore.metadata.creation_timestamp.as_ref();
     let age = created.map_or(0, |time| now.duration_since(time.0).as_secs());
     let has_ended = facts.stage() != Stage::Selecting && facts.stage() != Stage::LeavingEmpty;
@@ -65,12 +80,14 @@ fn decide(facts: &RestoreFacts, allowed: bool, now: Timestamp) -> SessionStep {
     if has_ended || age >= LIFETIME_SECONDS {
         return SessionStep::Delete;
     }
+
     // A session also serves the recycle bin, which a namespace's consent does not cover.
     if facts.source_namespace() != facts.namespace() {
         let message = "spec.target.browse requires a source in the Restore's own namespace. Create the \
             Restore in the source's namespace.";
         return fail(RestoreReason::InvalidSpec, message);
     }
+
     match &facts.job {
         // A user is waiting, so a failure is reported instead of retried.
         Some(job) if job.is_finished() => match job.output.outcome().map(|outcome| &outcome.error) {
@@ -81,7 +98,7 @@ fn decide(facts: &RestoreFacts, allowed: bool, now: Timestamp) -> SessionStep {
                 &format!("The session's Job failed: {cause}."),
             ),
         },
-        Some(_) if !allowed => SessionStep::Delete,
+        Some(_) if access == RepositoryAccess::Denied => SessionStep::Delete,
         Some(_) | None => {
             let step = restore::decide(facts, now);
             if matches!(&step, RestoreStep::Select(snapshot) if snapshot.resolution == Resolution::Snapshot) {
@@ -120,9 +137,11 @@ async fn start(
         )
         .is_none(),
     };
+
     let mut mover = restore::mover(ctx, facts, repository, Operation::Browse { wanted, session });
     mover.active_deadline_seconds = Some(LIFETIME_SECONDS);
     mover.run_once();
+
     let message = format!("Job {} runs the browse session.", mover.key());
     restore::start_lookup_job(ctx, facts, mover, &message, now).await
 }

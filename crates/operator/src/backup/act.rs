@@ -43,6 +43,15 @@ use std::time::Duration;
 /// Default `activeDeadlineSeconds` of a backup whose application is paused or stopped until the Job ends.
 const PAUSED_DEADLINE_SECONDS: i64 = 48 * 3600;
 
+/// When to create a Job again after its predecessor was deleted.
+const AFTER_JOB_DELETION: Next = Next::After(Duration::from_secs(2));
+/// How often an obstacle is checked that no watch reports.
+const POLL: Duration = Duration::from_secs(10);
+/// The same while an application may be paused.
+const FAST_POLL: Duration = Duration::from_secs(3);
+/// The longest time between two checks of a VolumeSnapshot.
+const SLOW_POLL: Duration = Duration::from_secs(60);
+
 /// Obstacles that end with a watch event. All others are polled.
 const WATCHED: &[Reason] = &[
     Reason::InvalidSpec,
@@ -77,6 +86,7 @@ const DETAIL_CONDITIONS: &[(Reason, &conditions::Type)] = &[
     (Reason::PrivilegedMoverNotPermitted, MOVER_PERMITTED),
 ];
 
+/// Carries out the step. Returns `None` if the backup needs no further reconcile.
 pub async fn apply(
     ctx: &Context,
     view: &SnapshotView,
@@ -87,8 +97,11 @@ pub async fn apply(
     match step {
         BackupStep::AddFinalizer => add_finalizer_and_label(ctx, view).await?,
         BackupStep::Initialize(origin) => {
-            let pending = Some(SnapshotPhase::Pending);
-            update(ctx, view, |s| (s.phase, s.origin) = (pending, Some(origin))).await?;
+            update(ctx, view, |status| {
+                status.phase = Some(SnapshotPhase::Pending);
+                status.origin = Some(origin);
+            })
+            .await?;
         }
         BackupStep::RejectRecreated(at) => update(ctx, view, |s| set_recreated(s, view, at, now)).await?,
         BackupStep::Done { .. }
@@ -140,12 +153,10 @@ pub async fn apply(
             };
         }
         BackupStep::Running(job) | BackupStep::Record(job) if backup::is_untrusted(ctx, view, &job.job) => {
-            backup::cleanup(ctx, view).await?;
-            next = delete_job(ctx, &job).await?;
+            next = start_over(ctx, view, &job).await?;
         }
         BackupStep::Running(job) if provenance::is_outdated(ctx, view) => {
-            backup::cleanup(ctx, view).await?;
-            next = delete_job(ctx, &job).await?;
+            next = start_over(ctx, view, &job).await?;
         }
         BackupStep::Running(job) if job.has_forbidden_fs_group() && BackupVolume::is_staged(view) => {
             tracing::info!(job = %job.job.key(), "admission added an fsGroup; retrying with a read-only copy");
@@ -153,8 +164,7 @@ pub async fn apply(
             ctx.read_only_copies
                 .add(ObjectKey::new(view.key().namespace, pvc));
 
-            backup::cleanup(ctx, view).await?;
-            next = delete_job(ctx, &job).await?;
+            next = start_over(ctx, view, &job).await?;
         }
         BackupStep::Running(job) => {
             next = match Box::pin(provide_source(ctx, &job)).await {
@@ -173,6 +183,7 @@ pub async fn apply(
         }
         BackupStep::DeleteJob(job) => next = delete_job(ctx, &job).await?,
     }
+
     Ok(Some(next))
 }
 
@@ -183,29 +194,39 @@ async fn add_finalizer_and_label(ctx: &Context, view: &SnapshotView) -> Result<(
         finalizers.push(names::FINALIZER.to_owned());
     }
     let mut patch = serde_json::json!({ "metadata": { "finalizers": finalizers } });
+
     let origin = view
         .label(names::ORIGIN_LABEL)
         .map_or(Origin::Manual, Origin::parse);
     if origin == Origin::Manual && Start::of(&view.metadata) == Start::NotRecorded {
         patch["metadata"]["annotations"][names::STARTED_UID] = view.uid().into();
     }
-    // A name that no policy can have may not be a valid label value either.
-    let is_alphanumeric = |c: char| c.is_ascii_alphanumeric();
-    let is_valid = |name: &str| {
-        name.starts_with(is_alphanumeric)
-            && name.ends_with(is_alphanumeric)
-            && name.chars().all(|c| is_alphanumeric(c) || c == '-' || c == '.')
-    };
-    if let Some(policy) = view.policy().filter(|key| is_valid(&key.name)) {
+    if let Some(policy) = view.policy().filter(|key| is_valid_in_label(&key.name)) {
         patch["metadata"]["labels"][names::CONFIG_LABEL] = job_name(&policy.name).into();
     }
+
     ctx.writer.update(view, patch).await?;
     Ok(())
 }
 
+/// A Snapshot can refer to a name that no policy can have, and that is no valid label value either.
+fn is_valid_in_label(name: &str) -> bool {
+    name.starts_with(|c: char| c.is_ascii_alphanumeric())
+        && name.ends_with(|c: char| c.is_ascii_alphanumeric())
+        && name
+            .chars()
+            .all(|c| c.is_ascii_alphanumeric() || c == '-' || c == '.')
+}
+
+/// Discards an attempt with its temporary copy, so that the next reconcile starts another.
+async fn start_over(ctx: &Context, view: &SnapshotView, job: &MoverJob) -> Result<Next, Error> {
+    backup::cleanup(ctx, view).await?;
+    delete_job(ctx, job).await
+}
+
 async fn delete_job(ctx: &Context, job: &MoverJob) -> Result<Next, Error> {
     jobs::delete(ctx, &job.job, PropagationPolicy::Background).await?;
-    Ok(Next::After(Duration::from_secs(2)))
+    Ok(AFTER_JOB_DELETION)
 }
 
 /// An earlier reconcile may have prepared resources for a Job that it never created.
@@ -216,6 +237,7 @@ async fn cleanup_abandoned_start(ctx: &Context, view: &SnapshotView) -> Result<(
     Ok(())
 }
 
+/// Whether the Snapshot's `Ready` condition has this reason.
 pub(super) fn has_reason(view: &SnapshotView, reason: Reason) -> bool {
     let status = view.status.as_ref();
     let ready = status.and_then(|s| conditions::get(&s.conditions, conditions::READY));
@@ -230,6 +252,7 @@ fn set_recreated(status: &mut SnapshotStatusView, view: &SnapshotView, pruned_at
      {pruned_at}, and it was re-created shortly after, probably by a GitOps controller. Running it would \
      trigger another prune. Remove it from your manifests, or use a different name for a new backup."
     );
+
     let mut list = ConditionSet::new(&mut status.conditions, &view.metadata, now);
     list.set_state(State::Stalled, Reason::RecreatedAfterPrune, &message);
     status.phase = Some(SnapshotPhase::Failed);
@@ -247,12 +270,13 @@ async fn report_blocked(
         backup::fail(ctx, view, reason, message, now).await?;
         return Ok(Next::AwaitChange);
     }
+
     let object = Dirty::Snapshot(view.key());
     if let Some(next) = limits::postpone_report(ctx, &object, reason) {
         return Ok(next);
     }
-    let stalled = reason == Reason::InvalidSpec;
-    let state = if stalled {
+
+    let state = if reason == Reason::InvalidSpec {
         State::Stalled
     } else {
         State::Reconciling
@@ -265,45 +289,59 @@ async fn report_blocked(
         }
     })
     .await?;
-    if reason == Reason::PrivilegedMoverNotPermitted && !has_reason(view, reason) {
-        ctx.events.warn(view, reason, &message, "AnnotateNamespace").await;
+
+    if !has_reason(view, reason) {
+        publish_obstacle(ctx, view, reason, &message).await;
     }
-    if reason == Reason::QuotaExceeded && !has_reason(view, reason) {
-        ctx.events.warn(view, reason, &message, "FreeQuota").await;
+    Ok(next_check(ctx, view, reason, now))
+}
+
+/// Publishes the event and the metric of a new obstacle, if it has any.
+async fn publish_obstacle(ctx: &Context, view: &SnapshotView, reason: Reason, message: &str) {
+    if reason == Reason::PrivilegedMoverNotPermitted {
+        ctx.events.warn(view, reason, message, "AnnotateNamespace").await;
     }
-    if REFUSALS.contains(&reason) && !has_reason(view, reason) {
+    if reason == Reason::QuotaExceeded {
+        ctx.events.warn(view, reason, message, "FreeQuota").await;
+    }
+    if REFUSALS.contains(&reason) {
         ctx.metrics.refused(&view.key().namespace, reason);
     }
-    if WATCHED.contains(&reason) || limits::is_queued(ctx, &object) {
+}
+
+/// When to reconcile a backup that is blocked for this reason.
+fn next_check(ctx: &Context, view: &SnapshotView, reason: Reason, now: Timestamp) -> Next {
+    if WATCHED.contains(&reason) || limits::is_queued(ctx, &Dirty::Snapshot(view.key())) {
         let until = view.awaits_retry_until();
-        return Ok(until.map_or(Next::AwaitChange, |until| until.duration_since(now).into()));
+        return until.map_or(Next::AwaitChange, |until| until.duration_since(now).into());
     }
+
     if reason == Reason::WaitingForVolumeSnapshot {
-        // The wait can take hours, and a watch usually ends it.
+        // The wait can take hours, and a watch usually ends it, so the interval is 1% of the Snapshot's age.
         let created = view
             .metadata
             .creation_timestamp
             .as_ref()
             .map_or(now, |time| time.0);
         let seconds = now.duration_since(created).unsigned_abs().as_secs() / 100;
-        return Ok(Next::After(Duration::from_secs(seconds.clamp(3, 60))));
+        return Next::After(Duration::from_secs(seconds).clamp(FAST_POLL, SLOW_POLL));
     }
-    let soon = reason == Reason::WaitingForBackup;
-    Ok(Next::After(Duration::from_secs(if soon { 3 } else { 10 })))
+
+    if reason == Reason::WaitingForBackup {
+        Next::After(FAST_POLL)
+    } else {
+        Next::After(POLL)
+    }
 }
 
-/// Records the inputs in one reconcile and creates the Job in the next, so that a crash never leaves an unrecorded Job.
-async fn start(
-    ctx: &Context,
-    view: &SnapshotView,
-    inputs: &BackupInputs,
-    now: Timestamp,
-) -> Result<Next, StartError> {
+/// The value of `status.resolved`.
+fn resolve(ctx: &Context, view: &SnapshotView, inputs: &BackupInputs) -> Resolved {
     let repository = &inputs.repository;
     let spec = &inputs.snapshot.spec;
     let policy = &inputs.policy.spec;
     let source = identity::source_of(&inputs.identity, &inputs.policy);
-    let resolved = Resolved {
+
+    Resolved {
         repository: Some(keys::reference_to(&repository.key)),
         unique_id: repository.unique_id().map(str::to_owned),
         storage: repository.status.storage.clone(),
@@ -325,31 +363,49 @@ async fn start(
             &inputs.mover,
             repository,
         ),
-    };
+    }
+}
+
+/// Records the inputs in one reconcile and creates the Job in the next, so that a crash never leaves an unrecorded Job.
+async fn start(
+    ctx: &Context,
+    view: &SnapshotView,
+    inputs: &BackupInputs,
+    now: Timestamp,
+) -> Result<Next, StartError> {
+    let resolved = resolve(ctx, view, inputs);
+
     let claims = ctx.api::<PersistentVolumeClaim>(&view.key().namespace);
-    let claim = read::find(&claims, inputs.source.pvc())
-        .await
-        .map_err(Error::from)?
-        .map(Box::new);
+    let claim = read::find(&claims, inputs.source.pvc()).await?.map(Box::new);
     let provenance = Box::pin(provenance::record(ctx, view, claim.as_deref())).await?;
+
     let staged = inputs.source.staged(&Owner::of(view));
-    let recorded = view.status.as_ref().map(|s| (s.resolved.as_ref(), &s.staged));
-    let job = jobs::central::job_status(ctx, repository, &Owner::of(view), job_name(&view.key().name));
-    let recorded_job = view.status.as_ref().and_then(|s| s.job.as_ref());
+    let job = jobs::central::job_status(
+        ctx,
+        &inputs.repository,
+        &Owner::of(view),
+        job_name(&view.key().name),
+    );
+    let is_recorded = view.status.as_ref().is_some_and(|status| {
+        status.resolved.as_ref() == Some(&resolved)
+            && status.staged == staged
+            && status.job.as_ref().and_then(|job| job.namespace.as_ref()) == job.namespace.as_ref()
+    });
     if view.phase() != Some(SnapshotPhase::Running)
-        || recorded != Some((Some(&resolved), &staged))
-        || recorded_job.and_then(|job| job.namespace.as_ref()) != job.namespace.as_ref()
+        || !is_recorded
         || provenance::is_of_other_pvc(view, provenance.as_deref())
     {
         cleanup_abandoned_start(ctx, view).await?;
         update(ctx, view, |status| {
-            (status.resolved, status.staged) = (Some(resolved), staged);
+            status.resolved = Some(resolved);
+            status.staged = staged;
             status.provenance = provenance;
             set_running(status, view, inputs, job, now);
         })
         .await?;
         return Ok(Next::AwaitChange);
     }
+
     if view
         .status
         .as_ref()
@@ -358,21 +414,41 @@ async fn start(
         update(ctx, view, |status| status.provenance = provenance).await?;
         return Ok(Next::AwaitChange);
     }
+
+    let mover = Box::pin(describe_job(ctx, view, inputs, claim, provenance)).await?;
+    Box::pin(create_job(ctx, view, inputs, mover, now)).await
+}
+
+/// Describes the backup Job, without its source volume. `claim` is the workload's PVC.
+async fn describe_job(
+    ctx: &Context,
+    view: &SnapshotView,
+    inputs: &BackupInputs,
+    claim: Option<Box<PersistentVolumeClaim>>,
+    provenance: Option<String>,
+) -> Result<Mover, Error> {
+    let repository = &inputs.repository;
+    let spec = &inputs.snapshot.spec;
+    let policy = &inputs.policy.spec;
     let workloads = &inputs.workloads;
     let pvc = inputs.source.pvc();
-    let application = workloads.usual_user(pvc).await.map_err(Error::from)?;
+
+    let application = workloads.usual_user(pvc).await?;
     let settings = jobs::pod::security::as_application(application.as_ref(), view, &inputs.mover, repository);
+
     let mut metadata = jobs::pod::security::metadata(application.as_ref(), view, pvc, &settings, repository);
     metadata.run = Some(view.run().to_owned());
-    let access = workloads.file_access(pvc).await.map_err(Error::from)?;
+    let access = workloads.file_access(pvc).await?;
     metadata.access = access.map(|access| access.as_str().to_owned());
     metadata.safety = view.is_safety_backup();
     metadata.inconsistent = view.restarted_pod().is_some();
     metadata.provenance = provenance;
     metadata.volume = claim.map(|claim| jobs::volumes::recorded::record(*claim));
+
     let protection =
         protection::record(&ctx.cache, inputs).map(|record| (PROTECTION_TAG.to_owned(), record.encode()));
     let own_tags = std::iter::once(metadata.tag()).chain(protection);
+    let source = identity::source_of(&inputs.identity, &inputs.policy);
     let items = vec![BackupItem {
         uid: view.uid().to_owned(),
         rollback_to: super::safety::rollback_to(view).map(str::to_owned),
@@ -383,19 +459,20 @@ async fn start(
         source,
         tags: spec.tags.clone().into_iter().chain(own_tags).collect(),
         description: spec.description.clone(),
-        options: match metadata.safety {
-            true => without_exclusions(backup_options(policy)),
-            false => backup_options(policy),
+        options: if metadata.safety {
+            without_exclusions(backup_options(policy))
+        } else {
+            backup_options(policy)
         },
         default_user: jobs::pod::security::default_user(view, &inputs.mover, repository),
     }];
+
     let owner = Owner::of(view);
     let name = job_name(&view.key().name);
     let mut mover = Mover::new(ctx, repository, owner, name, Operation::Backup { items });
     let failure_policy = spec.effective_failure_policy(policy);
     let deadline = keeps_application_paused(view, policy).then_some(PAUSED_DEADLINE_SECONDS);
     mover.configure(policy.mover.as_ref(), Some(&failure_policy), deadline);
-    mover.overrides.clone_from(&policy.mover);
     mover.apply_inherited(&settings);
     mover.report_to_operator(ctx, view.uid());
 
@@ -403,6 +480,7 @@ async fn start(
     if inputs.policy.metadata.uid.is_some() {
         mover.cache_owner = Some(Owner::of(inputs.policy.as_ref()));
     }
+
     mover.is_rollback = view.label(names::ROLLBACK).is_some();
     mover.project_credentials = inputs.project_credentials;
     mover.annotate(
@@ -412,16 +490,30 @@ async fn start(
     if metadata.volume.is_some_and(|volume| volume.is_block()) {
         jobs::volumes::block::read_device(&mut mover);
     }
+    Ok(mover)
+}
+
+/// Runs the `beforeSnapshot` hooks, prepares the source and creates the Job. This can take several reconciles.
+async fn create_job(
+    ctx: &Context,
+    view: &SnapshotView,
+    inputs: &BackupInputs,
+    mut mover: Mover,
+    now: Timestamp,
+) -> Result<Next, StartError> {
+    let workloads = &inputs.workloads;
     inputs.source.protect(workloads, &mut mover).await?;
 
-    if let Some(hooks) = hooks::configured(ctx, view, policy)?
+    if let Some(hooks) = hooks::configured(ctx, view, &inputs.policy.spec)?
         && let Some(next) = Box::pin(hooks::before(ctx, view, hooks, &inputs.source, &mover, now)).await?
     {
         return Ok(next);
     }
+
     inputs.source.prepare(ctx, workloads, &mut mover).await?;
     let queued = limits::queued_for(ctx, &Dirty::Snapshot(view.key()));
     jobs::start(ctx, mover).await?;
+
     if queued.as_secs() > 0 {
         // The wait for a concurrency limit does not use up the time for retries.
         update(ctx, view, |status| {
@@ -455,6 +547,7 @@ fn set_running(
     let message = format!("The backup of PVC {} has started.", inputs.source.pvc());
     status.phase = Some(SnapshotPhase::Running);
     status.job = Some(job);
+
     let mut list = ConditionSet::new(&mut status.conditions, &view.metadata, now);
     if inputs.project_credentials.is_some() {
         // Set once the projected Secret exists.
@@ -467,6 +560,7 @@ fn set_running(
             "The repository Secrets exist.",
         );
     }
+
     list.clear(SOURCE_STAGED);
     list.set(
         SOURCE_PVC_AVAILABLE,
@@ -474,6 +568,7 @@ fn set_running(
         Reason::AsExpected,
         "The source PVC exists.",
     );
+
     if inputs.mover.needs_consent() {
         privileged::set_permitted(&mut list);
     } else {
@@ -510,6 +605,12 @@ fn is_mount_outdated(ctx: &Context, view: &SnapshotView, job: &MoverJob) -> bool
     target.is_some_and(|target| BackupVolume::from_policy(&target.reduced().spec) != attempted)
 }
 
+/// What the `Ready` condition says about an unfinished Job.
+struct JobActivity {
+    reason: Reason,
+    message: String,
+}
+
 /// Keeps the credentials of an unfinished Job current, and reports its progress or why its pod has not started.
 async fn monitor(ctx: &Context, view: &SnapshotView, job: &MoverJob, now: Timestamp) -> Result<Next, Error> {
     let key = job.job.key();
@@ -518,19 +619,23 @@ async fn monitor(ctx: &Context, view: &SnapshotView, job: &MoverJob, now: Timest
         backups::clear_stale_suspension(ctx, &job.job).await?;
     }
     let projection = backup::credential_consumer(ctx, view).sync(ctx, &job.job).await?;
+
     let mut state = None;
     if suspended {
         let message = format!(
             "Job {key} is suspended because a delete Job needs exclusive access to the repository. \
              It resumes when that Job finishes."
         );
-        state = Some((Reason::RepositoryBusy, message));
+        state = Some(JobActivity {
+            reason: Reason::RepositoryBusy,
+            message,
+        });
     } else if !has_reason(view, Reason::Running) || job.is_past_startup(now) {
         if is_mount_outdated(ctx, view, job) || BackupVolume::has_moved(ctx, view, &job.job).await? {
             tracing::info!(job = %key, "the source volume moved to another node or its settings changed; re-creating the Job");
-            backup::cleanup(ctx, view).await?;
-            return delete_job(ctx, job).await;
+            return start_over(ctx, view, job).await;
         }
+
         let policy = view.policy().and_then(|key| ctx.cache.policy(&key));
         let overrides = policy.as_ref().and_then(|policy| policy.spec.mover.as_ref());
         // `monitor` replaces an outdated Job only if it is given the repository. Withhold that if the policy is gone,
@@ -539,21 +644,27 @@ async fn monitor(ctx: &Context, view: &SnapshotView, job: &MoverJob, now: Timest
             (Some(_), Some(key)) => ctx.cache.repository(&key),
             _ => None,
         };
+
         // A central Job owns its copy, and repeated hooks discard a clone, so a slow copy would never be ready.
         let would_lose_copy = jobs::central::is_central(ctx, &job.job)
             || (view.has_hooks_finalizer() && BackupVolume::is_staged(view));
         if !would_lose_copy && limits::requeue::delete_if_due(ctx, job).await? {
-            return Ok(Next::After(Duration::from_secs(2)));
+            return Ok(AFTER_JOB_DELETION);
         }
+
         let reason = match jobs::monitor(ctx, job, repository.as_deref(), overrides).await? {
-            Progress::Replaced => return Ok(Next::After(Duration::from_secs(2))),
+            Progress::Replaced => return Ok(AFTER_JOB_DELETION),
             Progress::Blocked(blocked) => blocked.reason,
             Progress::Running if job.awaits_copy() => Reason::WaitingForVolumeSnapshot,
             Progress::Running if job.is_slow_to_start(now) => Reason::PodNotStarted,
             Progress::Running | Progress::Finished => Reason::Running,
         };
-        state = Some((reason, job.progress_message()));
+        state = Some(JobActivity {
+            reason,
+            message: job.progress_message(),
+        });
     }
+
     update(ctx, view, |status| {
         progress::record(ctx, view, job, status);
         let mut list = ConditionSet::new(&mut status.conditions, &view.metadata, now);
@@ -576,11 +687,12 @@ async fn monitor(ctx: &Context, view: &SnapshotView, job: &MoverJob, now: Timest
             }
             None => {}
         }
-        if let Some((reason, message)) = state {
+        if let Some(JobActivity { reason, message }) = state {
             list.set_state(State::Reconciling, reason, &message);
         }
     })
     .await?;
+
     Ok(Next::After(progress::interval(job, now)))
 }
 
@@ -618,6 +730,7 @@ fn backup_options(policy: &SnapshotPolicySpec) -> BackupOptions {
         max_parallel_snapshots: _, // Unsupported.
         limit_mb: _,               // Unsupported.
     } = policy.upload.clone().unwrap_or_default();
+
     BackupOptions {
         ignore: Some(policy.ignore_rules()),
         ignore_cache_dirs,

@@ -10,6 +10,7 @@ use holdfast_api::snapshot::SnapshotPhase;
 use holdfast_core::backoff;
 use jiff::{SignedDuration, Timestamp};
 
+/// The next step of a backup.
 #[derive(Debug, Clone)]
 pub enum BackupStep {
     /// Add the finalizer and, to a manually created Snapshot, the annotation with its UID.
@@ -40,7 +41,10 @@ pub enum BackupStep {
 
 /// Time allowed for the creator of a Snapshot to write its initial status.
 const GRACE: SignedDuration = SignedDuration::from_secs(15);
+/// When to look again for the status that a schedule is about to write.
+const SCHEDULE_POLL: SignedDuration = SignedDuration::from_secs(2);
 
+/// Chooses the step by the Snapshot's phase.
 #[must_use]
 pub fn decide(facts: &BackupFacts, now: Timestamp) -> BackupStep {
     let view = &facts.view;
@@ -49,50 +53,10 @@ pub fn decide(facts: &BackupFacts, now: Timestamp) -> BackupStep {
     if is_new || (!view.has_finalizer() && facts.origin != Origin::Discovered) {
         return BackupStep::AddFinalizer;
     }
-    let lost = view
-        .status
-        .as_ref()
-        .is_some_and(|s| conditions::is_true(&s.conditions, conditions::STATUS_LOST));
-    let interrupted = view.interrupted();
+
     match view.phase() {
-        None => match facts.origin {
-            Origin::Manual if start == Start::Copied => BackupStep::StatusLost,
-            Origin::Manual => facts.pruned_at.map_or(
-                BackupStep::Initialize(Origin::Manual),
-                BackupStep::RejectRecreated,
-            ),
-            // A repository scan writes the status.
-            Origin::Discovered => BackupStep::Done {
-                status_restored: false,
-            },
-            Origin::Scheduled | Origin::Adopted | Origin::Replicated | Origin::Unknown => {
-                let age = view
-                    .metadata
-                    .creation_timestamp
-                    .as_ref()
-                    .map(|t| now.duration_since(t.0));
-                if facts.schedule_will_complete {
-                    BackupStep::Wait(SignedDuration::from_secs(2))
-                } else if age.is_some_and(|a| a < GRACE) && !lost {
-                    BackupStep::Wait(GRACE)
-                } else {
-                    BackupStep::StatusLost
-                }
-            }
-        },
-        Some(SnapshotPhase::Pending | SnapshotPhase::Running) => match (&facts.job, &facts.run) {
-            (Some(job), _) if interrupted.is_some_and(|run| run.job_uid == job.job.uid()) => {
-                BackupStep::DeleteJob(Box::new(job.clone()))
-            }
-            (Some(job), _) => match job.state {
-                JobState::Waiting | JobState::Active => BackupStep::Running(Box::new(job.clone())),
-                JobState::Succeeded | JobState::Failed => BackupStep::Record(Box::new(job.clone())),
-            },
-            (None, _) if let Some(step) = before_retry(view, now) => step,
-            (None, Some(Err(blocked))) => BackupStep::Blocked(blocked.clone()),
-            (None, Some(Ok(run))) => BackupStep::Start(run.clone()),
-            (None, None) => BackupStep::Wait(SignedDuration::from_secs(1)),
-        },
+        None => without_status(facts, now),
+        Some(SnapshotPhase::Pending | SnapshotPhase::Running) => while_unfinished(facts, now),
         // A phase from a newer release is treated as final.
         Some(
             SnapshotPhase::Succeeded
@@ -102,8 +66,70 @@ pub fn decide(facts: &BackupFacts, now: Timestamp) -> BackupStep {
             | SnapshotPhase::Unchanged
             | SnapshotPhase::Unknown,
         ) => BackupStep::Done {
-            status_restored: lost,
+            status_restored: is_status_lost(view),
         },
+    }
+}
+
+fn is_status_lost(view: &SnapshotView) -> bool {
+    view.status
+        .as_ref()
+        .is_some_and(|status| conditions::is_true(&status.conditions, conditions::STATUS_LOST))
+}
+
+/// The step of a Snapshot that is new or has lost its status.
+fn without_status(facts: &BackupFacts, now: Timestamp) -> BackupStep {
+    let view = &facts.view;
+
+    match facts.origin {
+        Origin::Manual if Start::of(&view.metadata) == Start::Copied => BackupStep::StatusLost,
+        Origin::Manual => match facts.pruned_at {
+            Some(at) => BackupStep::RejectRecreated(at),
+            None => BackupStep::Initialize(Origin::Manual),
+        },
+        // A repository scan writes the status.
+        Origin::Discovered => BackupStep::Done {
+            status_restored: false,
+        },
+        Origin::Scheduled | Origin::Adopted | Origin::Replicated | Origin::Unknown => {
+            let created = view.metadata.creation_timestamp.as_ref();
+            let is_new = created.is_some_and(|time| now.duration_since(time.0) < GRACE);
+
+            if facts.schedule_will_complete {
+                BackupStep::Wait(SCHEDULE_POLL)
+            } else if is_new && !is_status_lost(view) {
+                BackupStep::Wait(GRACE)
+            } else {
+                BackupStep::StatusLost
+            }
+        }
+    }
+}
+
+/// The step of a pending or running backup.
+fn while_unfinished(facts: &BackupFacts, now: Timestamp) -> BackupStep {
+    if let Some(job) = facts.job.clone().map(Box::new) {
+        if facts
+            .view
+            .interrupted()
+            .is_some_and(|run| run.job_uid == job.job.uid())
+        {
+            return BackupStep::DeleteJob(job);
+        }
+        return match job.state {
+            JobState::Waiting | JobState::Active => BackupStep::Running(job),
+            JobState::Succeeded | JobState::Failed => BackupStep::Record(job),
+        };
+    }
+
+    if let Some(step) = before_retry(&facts.view, now) {
+        return step;
+    }
+
+    match &facts.run {
+        Some(Ok(inputs)) => BackupStep::Start(inputs.clone()),
+        Some(Err(blocked)) => BackupStep::Blocked(blocked.clone()),
+        None => BackupStep::Wait(SignedDuration::from_secs(1)),
     }
 }
 
@@ -114,6 +140,7 @@ pub fn before_retry(view: &SnapshotView, now: Timestamp) -> Option<BackupStep> {
     {
         return Some(BackupStep::GiveUp(until));
     }
+
     let next = view.interrupted()?.next_attempt_at;
     backoff::REPOSITORY
         .waits(next, now)

@@ -10,6 +10,7 @@ use holdfast_api::hooks::WorkloadExec;
 use holdfast_runtime::leader::Leadership;
 use holdfast_runtime::worker::catch_panic;
 use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Status;
 use kube::ResourceExt;
 use kube::api::{Api, AttachParams};
 use std::collections::HashMap;
@@ -22,6 +23,8 @@ const DEFAULT_TIMEOUT: Duration = Duration::from_secs(300);
 const DEFAULT_CONTAINER: &str = "kubectl.kubernetes.io/default-container";
 /// How much of the end of a failed command's output is reported.
 const TAIL_BYTES: usize = 256;
+/// How much of the API server's error message is reported.
+const MAX_MESSAGE_CHARS: usize = 512;
 /// Output passes through the API server and the operator, so a command that writes more than this fails.
 const MAX_STDERR_MIB: u64 = 10;
 const MAX_STDOUT_MIB: u64 = 1024;
@@ -55,6 +58,13 @@ impl<P> Placement<P> {
             Self::NoMatch => Placement::NoMatch,
         }
     }
+}
+
+/// A hook and where it runs.
+#[derive(Debug, Clone)]
+pub struct PlacedHook {
+    pub hook: WorkloadExec,
+    pub placement: Placement<Pod>,
 }
 
 /// A command in a specific container.
@@ -104,7 +114,11 @@ pub enum Progress {
     Finished(Vec<String>),
 }
 
-type Run = (RunId, Arc<OnceLock<Progress>>);
+struct Run {
+    id: RunId,
+    /// Empty while a command is running.
+    result: Arc<OnceLock<Progress>>,
+}
 
 /// The hook runs of this process, by Snapshot.
 pub struct HookRunner {
@@ -127,33 +141,33 @@ impl Default for HookRunner {
 
 impl HookRunner {
     /// Runs the hooks in order, each in its pod, and then requeues the Snapshot.
-    pub fn spawn(
-        &self,
-        ctx: &Context,
-        key: ObjectKey,
-        id: RunId,
-        hooks: Vec<(WorkloadExec, Placement<Pod>)>,
-    ) {
+    pub fn spawn(&self, ctx: &Context, key: ObjectKey, id: RunId, hooks: Vec<PlacedHook>) {
         let task = Task {
             api: ctx.api(&key.namespace),
             exec: Arc::clone(&self.exec),
             leadership: ctx.leadership.clone(),
             after: id.post_attempt > 0,
         };
+
         let result = Arc::new(OnceLock::new());
         let queue = Arc::clone(&ctx.queues.snapshots);
-        self.runs.lock().insert(key.clone(), (id, Arc::clone(&result)));
-        let run = async move {
+        let run = Run {
+            id,
+            result: Arc::clone(&result),
+        };
+        self.runs.lock().insert(key.clone(), run);
+
+        let execution = async move {
             _ = result.set(task.run(&hooks).await);
             queue.add(key);
         };
-        tokio::spawn(run.in_current_span());
+        tokio::spawn(execution.in_current_span());
     }
 
     /// Returns the state of a run.
     pub fn progress(&self, key: &ObjectKey, id: &RunId) -> Progress {
         match self.runs.lock().get(key) {
-            Some((known, result)) if known == id => result.get().cloned().unwrap_or(Progress::Running),
+            Some(run) if run.id == *id => run.result.get().cloned().unwrap_or(Progress::Running),
             _ => Progress::Lost,
         }
     }
@@ -164,15 +178,17 @@ impl HookRunner {
     }
 }
 
+/// Runs one list of hooks in the background.
 struct Task {
     api: Api<Pod>,
     exec: Exec,
     leadership: Leadership,
+    /// Whether the list is `afterSnapshot`, whose hooks are retried and never abort it.
     after: bool,
 }
 
 impl Task {
-    async fn run(&self, hooks: &[(WorkloadExec, Placement<Pod>)]) -> Progress {
+    async fn run(&self, hooks: &[PlacedHook]) -> Progress {
         let list = if self.after {
             "afterSnapshot"
         } else {
@@ -180,15 +196,18 @@ impl Task {
         };
         let mut failures = Vec::new();
         let mut retries = if self.after { RETRIES } else { 0 };
-        for (index, (hook, placement)) in hooks.iter().enumerate() {
+
+        for (index, PlacedHook { hook, placement }) in hooks.iter().enumerate() {
             if *placement == Placement::OtherReplica {
                 continue;
             }
+
             let pod = placement.pod();
             let result = loop {
                 if self.leadership.guard().is_err() {
                     return Progress::Lost;
                 }
+
                 // A run that ended without a result would leave the application paused.
                 let attempt = catch_panic(self.attempt(hook, pod)).await;
                 match attempt.unwrap_or_else(|panic| Err(ExecError::Failed(format!("the operator {panic}"))))
@@ -198,6 +217,7 @@ impl Task {
                 }
                 tokio::time::sleep(RETRY_DELAY).await;
             };
+
             if let Err(ExecError::Failed(cause) | ExecError::Unreachable(cause)) = result {
                 let place = pod
                     .map(|pod| format!(" in pod {}", pod.name_any()))
@@ -209,6 +229,7 @@ impl Task {
                 failures.push(message);
             }
         }
+
         Progress::Finished(failures)
     }
 
@@ -220,6 +241,7 @@ impl Task {
             pod_selector: _,        // Read by the controller, which chose `pod`.
             continue_on_failure: _, // Read by `run`.
         } = hook;
+
         let pod = pod.ok_or_else(|| ExecError::Failed("no running pod matches its podSelector".into()))?;
         let first = pod.spec.as_ref().and_then(|spec| spec.containers.first());
         let container = container
@@ -231,8 +253,11 @@ impl Task {
             container: container.cloned().unwrap_or_default(),
             args: command.clone(),
         };
-        let limit = timeout.as_deref().and_then(holdfast_api::shared::duration);
-        let limit = limit.map_or(DEFAULT_TIMEOUT, |limit| limit.unsigned_abs());
+
+        let limit = timeout
+            .as_deref()
+            .and_then(holdfast_api::shared::duration)
+            .map_or(DEFAULT_TIMEOUT, |limit| limit.unsigned_abs());
         let result = tokio::time::timeout(limit, (self.exec)(self.api.clone(), command)).await;
         result.map_err(|_| {
             ExecError::Failed(format!(
@@ -244,6 +269,7 @@ impl Task {
 
 async fn exec(api: Api<Pod>, command: Command) -> Result<(), ExecError> {
     use kube::client::UpgradeConnectionError::ProtocolSwitch;
+
     let params = AttachParams::default().container(&command.container);
     let mut process = match api.exec(&command.pod, command.args, &params).await {
         Ok(process) => process,
@@ -255,15 +281,19 @@ async fn exec(api: Api<Pod>, command: Command) -> Result<(), ExecError> {
         }
         Err(error) => return Err(ExecError::Unreachable(format!("cannot exec: {error}"))),
     };
-    let closed = || ExecError::Unreachable("the connection closed before the command finished".into());
-    let status = process.take_status().ok_or_else(closed)?;
-    let (stdout, stderr) = process.stdout().zip(process.stderr()).ok_or_else(closed)?;
+
+    let status = process.take_status().ok_or_else(connection_closed)?;
+    let stdout = process.stdout().ok_or_else(connection_closed)?;
+    let stderr = process.stderr().ok_or_else(connection_closed)?;
+
     let mut status = std::pin::pin!(status);
-    let (mut out, mut err) = (Vec::new(), Vec::new());
+    let mut out = Vec::new();
+    let mut err = Vec::new();
     let mut read = Box::pin(futures::future::try_join(
         read_tail(stdout, "stdout", MAX_STDOUT_MIB, &mut out),
         read_tail(stderr, "stderr", MAX_STDERR_MIB, &mut err),
     ));
+
     // The command blocks unless its output is read, but the streams never end if the connection breaks.
     let (status, has_more) = tokio::select! {
         status = &mut status => (status, true),
@@ -272,14 +302,24 @@ async fn exec(api: Api<Pod>, command: Command) -> Result<(), ExecError> {
             (status.await, false)
         }
     };
-    let status = status.ok_or_else(closed)?;
+    let status = status.ok_or_else(connection_closed)?;
     if status.status.as_deref() == Some("Success") {
         return Ok(());
     }
+
     if has_more {
         _ = tokio::time::timeout(Duration::from_secs(1), &mut read).await;
     }
     drop(read);
+    Err(command_failed(status, &out, &err))
+}
+
+fn connection_closed() -> ExecError {
+    ExecError::Unreachable("the connection closed before the command finished".into())
+}
+
+/// Describes a failure by its exit code and the end of its output.
+fn command_failed(status: Status, stdout: &[u8], stderr: &[u8]) -> ExecError {
     // The status message repeats the command line, which can be long.
     let mut causes = status
         .details
@@ -288,17 +328,23 @@ async fn exec(api: Api<Pod>, command: Command) -> Result<(), ExecError> {
         .flatten();
     let cause = match causes.find(|cause| cause.reason.as_deref() == Some("ExitCode")) {
         Some(cause) => format!("exit code {}", cause.message.unwrap_or_default()),
-        None => status.message.unwrap_or_default().chars().take(512).collect(),
+        None => status
+            .message
+            .unwrap_or_default()
+            .chars()
+            .take(MAX_MESSAGE_CHARS)
+            .collect(),
     };
-    let (stream, tail) = if err.trim_ascii().is_empty() {
-        ("stdout", out)
+
+    let (stream, tail) = if stderr.trim_ascii().is_empty() {
+        ("stdout", stdout)
     } else {
-        ("stderr", err)
+        ("stderr", stderr)
     };
-    Err(ExecError::Failed(match String::from_utf8_lossy(&tail).trim() {
+    ExecError::Failed(match String::from_utf8_lossy(tail).trim() {
         "" => format!("{cause}, no output"),
         text => format!("{cause}, {stream} {text:?}"),
-    }))
+    })
 }
 
 /// Reads a stream to its end and keeps the last bytes in `tail`. Fails after `max_mib` MiB.
@@ -314,6 +360,7 @@ async fn read_tail(
         tail.extend_from_slice(&buffer[..count]);
         tail.drain(..tail.len().saturating_sub(TAIL_BYTES));
     }
+
     if stream.limit() == 0 {
         return Err(ExecError::Failed(format!(
             "it wrote {max_mib} MiB to {name} and may still be running. Redirect its output"

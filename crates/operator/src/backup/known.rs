@@ -30,8 +30,13 @@ pub(super) fn snapshots(
             && !snapshot.is_vanished()
     });
     earlier.sort_by_key(|snapshot| Reverse(snapshot.started_at()));
-    let ids = earlier.iter().filter_map(|snapshot| snapshot.snapshot_id());
-    let ids: Vec<_> = ids.take(MAX_IDS).map(str::to_owned).collect();
+
+    let ids: Vec<_> = earlier
+        .iter()
+        .filter_map(|snapshot| snapshot.snapshot_id())
+        .take(MAX_IDS)
+        .map(str::to_owned)
+        .collect();
     let attempted_since = view.metadata.creation_timestamp.as_ref()?.0 - CLOCK_SKEW;
     (!ids.is_empty()).then_some(KnownSnapshots { ids, attempted_since })
 }

@@ -33,6 +33,7 @@ pub async fn reconcile(ctx: &Context, view: Arc<SnapshotView>) -> Result<Option<
         Err(StartError::Blocked(blocked)) => decide::BackupStep::Blocked(blocked),
         Err(StartError::Failed(error)) => return Err(error),
     };
+
     holdfast_runtime::log::step(&step);
     Box::pin(act::apply(ctx, &view, step, now)).await
 }

@@ -26,6 +26,7 @@ use std::sync::Arc;
 /// How long a Snapshot waits for a selector to match its PVC, because the PVC watch can lag.
 const SELECTION_GRACE: SignedDuration = SignedDuration::from_mins(1);
 
+/// What one reconcile knows about a Snapshot.
 #[derive(Debug, Clone)]
 pub struct BackupFacts {
     pub view: Arc<SnapshotView>,
@@ -56,6 +57,7 @@ pub struct BackupInputs {
     pub workloads: Workloads,
 }
 
+/// Finds the Snapshot's Job, or else checks whether one can start.
 pub async fn facts(ctx: &Context, view: Arc<SnapshotView>, now: Timestamp) -> Result<BackupFacts, Error> {
     let mut job = None;
     let mut run = None;
@@ -70,6 +72,7 @@ pub async fn facts(ctx: &Context, view: Arc<SnapshotView>, now: Timestamp) -> Re
             });
         }
     }
+
     let origin = view.label(names::ORIGIN_LABEL);
     Ok(BackupFacts {
         origin: origin.map_or(Origin::Manual, Origin::parse),
@@ -99,6 +102,7 @@ fn pruned_at(ctx: &Context, view: &SnapshotView) -> Option<Timestamp> {
             at: entry.at,
         })
         .collect();
+
     let created_at = view.metadata.creation_timestamp.as_ref()?.0;
     recreated::pruned_at(&pruned, view.metadata.name.as_deref()?, created_at)
 }
@@ -111,12 +115,14 @@ fn schedule_will_complete(ctx: &Context, view: &SnapshotView) -> bool {
     let Some(schedule) = ctx.cache.schedule(&ObjectKey::new(&key.namespace, &owner.name)) else {
         return false;
     };
+
     let slot = schedule.status.as_ref().and_then(|s| s.next_schedule.as_ref());
     let policy = view.spec.policy_ref.as_ref().map_or("", |p| p.name.as_str());
     let found = view.policy().and_then(|key| ctx.cache.policy(&key));
     let targets = found
         .map(|policy| targets::of(&ctx.cache, &policy))
         .unwrap_or_default();
+
     schedule.metadata.uid.as_ref() == Some(&owner.uid)
         && slot.is_some_and(|slot| {
             child_name(&schedule, policy, slot.at) == key.name
@@ -126,36 +132,50 @@ fn schedule_will_complete(ctx: &Context, view: &SnapshotView) -> bool {
         })
 }
 
-async fn inputs(ctx: &Context, view: &SnapshotView) -> Result<BackupInputs, StartError> {
+/// Reads the whole Snapshot, uncached. Returns a conflict if `view` is too stale to start a backup.
+async fn read_current(ctx: &Context, view: &SnapshotView) -> Result<Snapshot, Error> {
     let ObjectKey { namespace, name } = view.key();
-    let snapshot = holdfast_runtime::read::find(&ctx.api::<Snapshot>(&namespace), &name).await?;
-    let snapshot = snapshot.ok_or(Error::Conflict)?;
+    let found = holdfast_runtime::read::find(&ctx.api::<Snapshot>(&namespace), &name).await?;
+    let snapshot = found.ok_or(Error::Conflict)?;
+
     // The finalizer of a terminating Snapshot can be removed at any moment, so its backup must not start.
     if snapshot.metadata.uid != view.metadata.uid || snapshot.metadata.deletion_timestamp.is_some() {
-        return Err(Error::Conflict.into());
+        return Err(Error::Conflict);
     }
     // The cache may lag behind a recorded result whose Job has already expired.
     if snapshot.status.as_ref().and_then(|status| status.phase) != view.phase() {
-        return Err(Error::Conflict.into());
+        return Err(Error::Conflict);
     }
     // The cache may also lag behind hooks that have already resumed the application.
     if snapshot.status.as_ref().and_then(|status| status.hooks.as_ref()) != hooks::status(view) {
-        return Err(Error::Conflict.into());
+        return Err(Error::Conflict);
     }
+
+    Ok(snapshot)
+}
+
+/// Checks the Snapshot, its policy, its repository and its source, and blocks at the first obstacle.
+async fn inputs(ctx: &Context, view: &SnapshotView) -> Result<BackupInputs, StartError> {
+    let namespace = view.key().namespace;
+    let snapshot = read_current(ctx, view).await?;
     let errors = validate::snapshot(&snapshot.spec, Some(&namespace));
     require_valid(Reason::InvalidSpec, "", &errors)?;
+
     let workloads = Workloads::of(&ctx.client, &namespace);
     let (key, policy) = active_policy(ctx, view, &workloads).await?;
     let policy = select_target(ctx, view, &key, &policy)?;
     hooks::configured(ctx, view, &policy.spec)?;
+
     let repository = policy_repository(ctx, &key, &policy)?;
     repository
         .check_writable()
         .map_err(|error| blocked(Reason::RepositoryReadOnly, error.to_string()))?;
+
     let mover = jobs::pod::security::backup_settings(&workloads, view, &policy, &repository).await?;
     if mover.needs_consent() {
-        privileged::check(ctx, "SnapshotPolicy", &key, Reason::PrivilegedMoverNotPermitted).await?;
+        privileged::check(ctx, names::POLICY_KIND, &key, Reason::PrivilegedMoverNotPermitted).await?;
     }
+
     require_ready(view, &repository)?;
     let identity = identity::of(&ctx.cache, &key, &policy).map_err(|error| {
         let reason = match error {
@@ -164,6 +184,7 @@ async fn inputs(ctx: &Context, view: &SnapshotView) -> Result<BackupInputs, Star
         };
         blocked(reason, format!("SnapshotPolicy {key}: {}", error.message()))
     })?;
+
     let project_credentials = jobs::check_with_projection(
         ctx,
         &repository,
@@ -171,11 +192,13 @@ async fn inputs(ctx: &Context, view: &SnapshotView) -> Result<BackupInputs, Star
         policy.spec.credential_projection.as_ref(),
     )
     .await?;
-    let source = super::safety::volume(view, &policy.spec, repository.central);
+
+    let source = safety::volume(view, &policy.spec, &repository);
     source.check(ctx, &view.key()).await?;
     if repository.central {
         Box::pin(jobs::central::source::check(ctx, &namespace, source.pvc())).await?;
     }
+
     Ok(BackupInputs {
         snapshot,
         policy,
@@ -205,27 +228,26 @@ async fn active_policy(
         let message = "spec.policyRef is not set. Name the SnapshotPolicy that defines the backup.";
         return Err(blocked(Reason::InvalidSpec, message));
     };
-    let unusable = |reason, problem| Err(blocked(reason, format!("SnapshotPolicy {key} {problem}")));
+
     let policy = match ctx.cache.policy(&key) {
         None => Box::pin(safety::default_policy(ctx, view, &key, workloads)).await?,
         stored => stored,
     };
     let Some(policy) = policy else {
-        return unusable(Reason::PolicyNotReady, "does not exist. Create it.");
+        let message = format!("SnapshotPolicy {key} does not exist. Create it.");
+        return Err(blocked(Reason::PolicyNotReady, message));
     };
     if policy.metadata.deletion_timestamp.is_some() {
-        return unusable(
-            Reason::PolicyNotReady,
-            "is being deleted. Re-create it to run this backup.",
-        );
+        let message = format!("SnapshotPolicy {key} is being deleted. Re-create it to run this backup.");
+        return Err(blocked(Reason::PolicyNotReady, message));
     }
+
     let prefix = format!("SnapshotPolicy {key} is invalid: ");
     require_valid(Reason::PolicyNotReady, &prefix, &validate::policy(&policy.spec))?;
     if policy.spec.suspend {
-        return unusable(
-            Reason::Suspended,
-            "is suspended. Unset its spec.suspend to run this backup.",
-        );
+        let message =
+            format!("SnapshotPolicy {key} is suspended. Unset its spec.suspend to run this backup.");
+        return Err(blocked(Reason::Suspended, message));
     }
     Ok((key, policy))
 }
@@ -242,30 +264,11 @@ fn select_target(
         // The policy changed during this reconcile.
         return Err(Error::Conflict.into());
     }
+
     let Some(target) = all.iter().find(|target| target.covers(view)).or(all.first()) else {
-        if let Some((reason, message)) = targets::selection_problem(&ctx.cache, policy)
-            && (view.spec.pvc.is_none() || reason != Reason::SourcePvcMissing)
-        {
-            // InvalidSpec would blame this Snapshot.
-            let reason = if reason == Reason::InvalidSpec {
-                Reason::PolicyNotReady
-            } else {
-                reason
-            };
-            return Err(blocked(reason, format!("SnapshotPolicy {key}: {message}")));
-        }
-        let created = view.metadata.creation_timestamp.as_ref();
-        let is_new = created.is_some_and(|at| ctx.clock.now().duration_since(at.0) < SELECTION_GRACE);
-        if is_new && view.spec.pvc.is_some() && policy.spec.has_selector() {
-            let message =
-                format!("Waiting for SnapshotPolicy {key} to select the PVC in spec.pvc. Check its labels.");
-            return Err(blocked(Reason::SourcePvcMissing, message));
-        }
-        let message = format!(
-            "SnapshotPolicy {key} does not list this Snapshot's spec.pvc or spec.repository. Create a Snapshot that matches the policy."
-        );
-        return Err(blocked(Reason::SourceNotInPolicy, message));
+        return Err(explain_missing_target(ctx, view, key, policy));
     };
+
     if target.is_retired(&ctx.cache) {
         let message = format!(
             "PVC {} is retired: it is missing, and a user has accepted its loss.",
@@ -274,6 +277,39 @@ fn select_target(
         return Err(blocked(Reason::SourceNotInPolicy, message));
     }
     Ok(target.reduced())
+}
+
+/// Why the policy has no source and repository that match the Snapshot.
+fn explain_missing_target(
+    ctx: &Context,
+    view: &SnapshotView,
+    key: &ObjectKey,
+    policy: &Arc<SnapshotPolicy>,
+) -> StartError {
+    if let Some((reason, message)) = targets::selection_problem(&ctx.cache, policy)
+        && (view.spec.pvc.is_none() || reason != Reason::SourcePvcMissing)
+    {
+        // InvalidSpec would blame this Snapshot.
+        let reason = if reason == Reason::InvalidSpec {
+            Reason::PolicyNotReady
+        } else {
+            reason
+        };
+        return blocked(reason, format!("SnapshotPolicy {key}: {message}"));
+    }
+
+    let created = view.metadata.creation_timestamp.as_ref();
+    let is_new = created.is_some_and(|at| ctx.clock.now().duration_since(at.0) < SELECTION_GRACE);
+    if is_new && view.spec.pvc.is_some() && policy.spec.has_selector() {
+        let message =
+            format!("Waiting for SnapshotPolicy {key} to select the PVC in spec.pvc. Check its labels.");
+        return blocked(Reason::SourcePvcMissing, message);
+    }
+
+    let message = format!(
+        "SnapshotPolicy {key} does not list this Snapshot's spec.pvc or spec.repository. Create a Snapshot that matches the policy."
+    );
+    blocked(Reason::SourceNotInPolicy, message)
 }
 
 fn policy_repository(
@@ -286,6 +322,7 @@ fn policy_repository(
         &ctx.cache,
         reference.and_then(|r| keys::resolve(r, &key.namespace)).as_ref(),
     )?;
+
     let prefix = format!("SnapshotPolicy {key} is invalid: ");
     require_valid(
         Reason::PolicyNotReady,
@@ -302,6 +339,7 @@ fn require_ready(view: &SnapshotView, repository: &RepositoryView) -> Result<(),
         let message = format!("Waiting for {key} to become ready. Check its conditions.");
         return Err(blocked(Reason::RepositoryNotReady, message));
     }
+
     let is_retry = view.interrupted().is_some();
     let reachable = conditions::get(&repository.status.conditions, conditions::BACKEND_REACHABLE);
     // With `onFailure: Alert`, failed probes do not delay backups.

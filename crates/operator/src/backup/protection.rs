@@ -36,8 +36,13 @@ pub fn record(cache: &Cache, inputs: &BackupInputs) -> Option<RecordedProtection
     let spec = &policy.spec;
     let index = cache.selector_of(policy, inputs.source.pvc());
     let selector = index.and_then(|index| spec.sources.get(index)?.pvc_selector.as_ref());
-    let defaults = inputs.repository.spec.schedule_defaults.clone();
-    let defaults = defaults.unwrap_or_default();
+
+    let defaults = inputs
+        .repository
+        .spec
+        .schedule_defaults
+        .clone()
+        .unwrap_or_default();
     let schedules = cache.schedules_of(policy);
     let truncated = schedules.len() > SCHEDULES_LIMIT;
     let schedules = schedules.into_iter().take(SCHEDULES_LIMIT).map(|schedule| {
@@ -48,12 +53,6 @@ pub fn record(cache: &Cache, inputs: &BackupInputs) -> Option<RecordedProtection
             ..RecordedSchedule::of(&schedule)
         }
     });
-    let fields = serde_json::json!(spec);
-    let is_set = |path: &&str| !path.split('.').fold(&fields, |value, key| &value[key]).is_null();
-    let mut unrecorded: Vec<String> = UNRECORDED.into_iter().filter(is_set).map(str::to_owned).collect();
-    if spec.sources.iter().any(|source| !source.read_only) {
-        unrecorded.push("sources.readOnly".to_owned());
-    }
 
     Some(RecordedProtection {
         policy: key.name,
@@ -69,9 +68,26 @@ pub fn record(cache: &Cache, inputs: &BackupInputs) -> Option<RecordedProtection
         user: user(spec.mover.as_ref(), &inputs.mover),
         hooks: spec.hooks.clone(),
         test: test(cache, policy),
-        unrecorded,
+        unrecorded: unrecorded_fields(policy),
         truncated,
     })
+}
+
+/// The paths of the fields that the policy sets and that a backup does not record.
+fn unrecorded_fields(policy: &SnapshotPolicy) -> Vec<String> {
+    let spec = serde_json::json!(policy.spec);
+    let mut paths = Vec::new();
+    for path in UNRECORDED {
+        let value = path.split('.').fold(&spec, |value, key| &value[key]);
+        if !value.is_null() {
+            paths.push(path.to_owned());
+        }
+    }
+
+    if policy.spec.sources.iter().any(|source| !source.read_only) {
+        paths.push("sources.readOnly".to_owned());
+    }
+    paths
 }
 
 /// The user and groups of the configured security context. Sets `privilegedMode` if they are inherited from a pod that
@@ -92,6 +108,7 @@ fn test(cache: &Cache, policy: &SnapshotPolicy) -> Option<RecordedTest> {
         .restore_tests_of(&key)
         .iter()
         .any(|test| Manager::of(&test.metadata).is_none());
+
     if exists {
         serde_json::from_str(note).ok()
     } else {

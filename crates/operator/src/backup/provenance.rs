@@ -24,6 +24,7 @@ pub async fn record(
     let Some(pvc) = pvc else {
         return Ok(None);
     };
+
     let volume = provenance::read_volume(ctx, pvc).await?;
     let policy = view.policy().and_then(|key| ctx.cache.policy(&key));
     let policy_pvcs = policy.as_ref().map(|policy| {
@@ -33,6 +34,7 @@ pub async fn record(
             .collect::<BTreeSet<_>>()
             .len()
     });
+
     let history = provenance::history(ctx, pvc, volume.as_ref(), policy.as_deref());
     Ok(history.record_backup().map(|record| {
         Provenance {

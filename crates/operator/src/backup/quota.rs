@@ -30,20 +30,23 @@ use std::sync::Arc;
 const SCAN_INTERVAL: SignedDuration = SignedDuration::from_hours(24);
 
 /// Maximum objects that a message names.
-const NAMED: usize = 10;
+const MAX_NAMES: usize = 10;
 
 /// Reserves quota for the backup, unless no limit is enforced or the backup is already running.
 ///
 /// # Errors
 /// Blocks with `QuotaExceeded` at a limit, and with `QuotaUnknown` while the usage or the limit is unknown.
 pub async fn admit(ctx: &Context, view: &SnapshotView, inputs: &BackupInputs) -> Result<(), StartError> {
-    let (Some(quota), namespace) = (ctx.quota.get(), view.key().namespace) else {
+    let Some(quota) = ctx.quota.get() else {
         return Ok(());
     };
+
+    let namespace = view.key().namespace;
     let limited = quota.is_limited(&namespace);
     if limited == Some(true) {
         request_scan(ctx, &inputs.repository, ctx.clock.now() - SCAN_INTERVAL).await;
     }
+
     // A running backup holds its reservation while it prepares its Job. Rejecting it now would discard its
     // VolumeSnapshot and repeat its hooks.
     let admitted = view.phase() == Some(SnapshotPhase::Running);
@@ -56,7 +59,8 @@ pub async fn admit(ctx: &Context, view: &SnapshotView, inputs: &BackupInputs) ->
             "Waiting for the operator to list ResourceQuotas.",
         ));
     }
-    let (replaces, previous) = replaced_snapshots(ctx, view, inputs);
+
+    let Predecessors { replaces, previous } = predecessors(ctx, view, inputs);
     let run = Run {
         snapshot: usage::fact(&ctx.cache, view),
         replaces,
@@ -73,16 +77,15 @@ pub async fn admit(ctx: &Context, view: &SnapshotView, inputs: &BackupInputs) ->
                 // The usage may be an estimate that a measurement lowers.
                 request_scan(ctx, &inputs.repository, created.0).await;
             }
+
             let (subject, remedy) = if reason == RejectReason::RecycleBinFull {
                 ("the recycle bin to be emptied", bin_remedy(ctx, &namespace))
             } else {
                 ("quota", pin_remedy(ctx, &namespace))
             };
-            let details = || format!("For details: {}", Command::new("quota").namespace(&namespace));
-            let message = format!(
-                "The backup is waiting for {subject}: {message}. {}",
-                remedy.unwrap_or_else(details)
-            );
+            let remedy = remedy
+                .unwrap_or_else(|| format!("For details: {}", Command::new("quota").namespace(&namespace)));
+            let message = format!("The backup is waiting for {subject}: {message}. {remedy}");
             Err(blocked(Reason::QuotaExceeded, message))
         }
         Decision::Reject { message, .. } => Err(blocked(
@@ -102,9 +105,10 @@ fn bin_remedy(ctx: &Context, namespace: &str) -> Option<String> {
     } else {
         format!("The deleted backups expire by {last:.0}")
     };
+
     // `purge` refuses a pinned snapshot.
     entries.retain(|entry| !entry.is_pinned());
-    let (action, command) = if (1..=NAMED).contains(&entries.len()) {
+    let (action, command) = if (1..=MAX_NAMES).contains(&entries.len()) {
         let names = entries.iter().map(|entry| entry.name_any());
         ("delete their data now", Command::new("purge").args(names))
     } else {
@@ -123,9 +127,10 @@ fn pin_remedy(ctx: &Context, namespace: &str) -> Option<String> {
     if pinned.is_empty() {
         return None;
     }
+
     let mut names: Vec<_> = pinned.iter().map(|view| view.key().name).collect();
     names.sort();
-    names.truncate(NAMED);
+    names.truncate(MAX_NAMES);
     Some(format!(
         "The usage includes {}, which retention does not prune. To unpin and let retention decide: kubectl patch \
          kopiasnap {} -n {namespace} --type=merge -p '{{\"spec\":{{\"pin\":false}}}}'",
@@ -142,6 +147,7 @@ async fn request_scan(ctx: &Context, repository: &RepositoryView, since: Timesta
     let last = catalog
         .filter(|c| !scan::is_imminent(ctx, c, now))
         .and_then(|c| c.last_refresh_at);
+
     if last.is_some_and(|at| at < since)
         && let Err(error) = scan::request(ctx, repository, now).await
     {
@@ -149,20 +155,28 @@ async fn request_scan(ctx: &Context, repository: &RepositoryView, since: Timesta
     }
 }
 
-/// The data that retention deletes because of this backup. Prunes that keep the data are left out, and so
-/// are prunes that are due anyway: a tenant could cancel those as soon as the backup has started. Also returns the
-/// newest snapshot of the backup's source.
-fn replaced_snapshots(
-    ctx: &Context,
-    view: &SnapshotView,
-    inputs: &BackupInputs,
-) -> (BTreeSet<Location>, Option<Location>) {
+/// The stored snapshots that affect the admission of a backup.
+#[derive(Default)]
+struct Predecessors {
+    /// The data that retention deletes because of this backup. Prunes that keep the data are left out, and so are prunes
+    /// that are due anyway: a tenant could cancel those as soon as the backup has started.
+    replaces: BTreeSet<Location>,
+    /// The newest snapshot of the backup's source.
+    previous: Option<Location>,
+}
+
+/// Evaluates retention without and with the backup.
+fn predecessors(ctx: &Context, view: &SnapshotView, inputs: &BackupInputs) -> Predecessors {
     if ctx.settings.deletions_paused {
-        return Default::default();
+        return Predecessors::default();
     }
-    let Some((policy, key)) = view.policy().and_then(|key| Some((ctx.cache.policy(&key)?, key))) else {
-        return Default::default();
+    let Some(key) = view.policy() else {
+        return Predecessors::default();
     };
+    let Some(policy) = ctx.cache.policy(&key) else {
+        return Predecessors::default();
+    };
+
     let now = ctx.clock.now();
     let mut facts = decide::observe(&ctx.cache, &key, policy);
     let before = decide::decide(&facts, now);
@@ -170,6 +184,7 @@ fn replaced_snapshots(
     facts
         .snapshots
         .retain(|other| other.uid() != view.uid() && !due.contains(other.uid()));
+
     let next = succeeded(view, inputs, now);
     let previous = facts
         .snapshots
@@ -179,16 +194,21 @@ fn replaced_snapshots(
         })
         .filter_map(|other| usage::stored(&ctx.cache, other))
         .max_by_key(|stored| stored.snapshot.taken_at);
+
     facts.snapshots.push(Arc::new(next));
     let pruned = decide::decide(&facts, now)
         .prune
         .into_iter()
         .map(|prune| prune.view);
-    let replaced = pruned
+    let replaces = pruned
         .filter(|view| view.deletes_data() && view.annotation(names::SKIP_SNAPSHOT_CLEANUP).is_none())
         .filter_map(|view| Some(usage::stored(&ctx.cache, &view)?.at))
         .collect();
-    (replaced, previous.map(|stored| stored.at))
+
+    Predecessors {
+        replaces,
+        previous: previous.map(|stored| stored.at),
+    }
 }
 
 /// The Snapshot as retention would see it if the backup succeeded now.
@@ -206,6 +226,7 @@ fn succeeded(view: &SnapshotView, inputs: &BackupInputs, now: Timestamp) -> Snap
         unique_id: inputs.repository.unique_id().map(str::to_owned),
         ..Resolved::default()
     });
+
     status.snapshot = Some(RecordedSnapshot {
         kopia_snapshot_id: view.uid().to_owned(),
         identity: Some(Identity {

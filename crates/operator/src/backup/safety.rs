@@ -2,7 +2,7 @@
 //! not exist, as during a recovery (`docs/design/plugin.md#recovery`).
 
 use crate::cache::keys::{self, ObjectKey};
-use crate::cache::views::SnapshotView;
+use crate::cache::views::{RepositoryView, SnapshotView};
 use crate::context::{Context, Error};
 use crate::jobs::pod::privileged;
 use crate::jobs::{BackupVolume, StartError, Workloads};
@@ -12,17 +12,21 @@ use holdfast_api::{SnapshotPolicy, SnapshotPolicySpec, names};
 use holdfast_core::restore::FileAccess;
 use std::sync::Arc;
 
+/// The length of a restic snapshot ID. Those of kopia are shorter.
+const MAX_ID_LENGTH: usize = 64;
+
 /// The ID of the snapshot that a rollback restores after this backup. `None` unless the annotation has the form of an ID.
 pub fn rollback_to(view: &SnapshotView) -> Option<&str> {
-    let is_id = |id: &&str| (1..=64).contains(&id.len()) && id.bytes().all(|byte| byte.is_ascii_hexdigit());
-    view.annotation(names::SAFETY_BACKUP).filter(is_id)
+    let id = view.annotation(names::SAFETY_BACKUP)?;
+    let is_valid = (1..=MAX_ID_LENGTH).contains(&id.len()) && id.bytes().all(|byte| byte.is_ascii_hexdigit());
+    is_valid.then_some(id)
 }
 
 /// The volume that a backup reads. A rollback has stopped the application, so a copy would only add downtime, and would not
 /// prove which files are unchanged. Central movers still need one, and so does a policy that applies `fsGroup` to it.
-pub fn volume(view: &SnapshotView, policy: &SnapshotPolicySpec, is_central: bool) -> BackupVolume {
+pub fn volume(view: &SnapshotView, policy: &SnapshotPolicySpec, repository: &RepositoryView) -> BackupVolume {
     match BackupVolume::from_policy(policy) {
-        BackupVolume::Copy(copy) if copy.read_only && !is_central && rollback_to(view).is_some() => {
+        BackupVolume::Copy(copy) if copy.read_only && !repository.central && rollback_to(view).is_some() => {
             BackupVolume::Direct {
                 pvc: copy.pvc,
                 read_only: true,
@@ -41,10 +45,16 @@ pub async fn default_policy(
     key: &ObjectKey,
     workloads: &Workloads,
 ) -> Result<Option<Arc<SnapshotPolicy>>, StartError> {
-    let (true, Some(pvc), Some(reference)) = (view.is_safety_backup(), &view.spec.pvc, &view.spec.repository)
-    else {
+    if !view.is_safety_backup() {
+        return Ok(None);
+    }
+    let Some(pvc) = &view.spec.pvc else {
         return Ok(None);
     };
+    let Some(reference) = &view.spec.repository else {
+        return Ok(None);
+    };
+
     let repository = access::find(&ctx.cache, keys::resolve(reference, &key.namespace).as_ref())?;
     let mut spec = SnapshotPolicySpec {
         repository: Some(reference.as_ref().clone()),
@@ -54,6 +64,7 @@ pub async fn default_policy(
         }],
         ..SnapshotPolicySpec::default()
     };
+
     // Central movers read only VolumeSnapshots, and a tenant's namespace cannot allow root for them.
     if !repository.central {
         // The application is stopped, so the live volume is consistent.
@@ -63,6 +74,7 @@ pub async fn default_policy(
             spec.mover.get_or_insert_default().privileged_mode = Some(true);
         }
     }
+
     let mut policy = SnapshotPolicy::new(&key.name, spec);
     policy.metadata.namespace = Some(key.namespace.clone());
     // In a conflict about the identity, the older policy wins.

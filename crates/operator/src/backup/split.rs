@@ -31,34 +31,37 @@ pub async fn reconcile(ctx: &Context, view: &SnapshotView) -> Result<bool, Start
     if !applies_to(view) {
         return Ok(false);
     }
-    let policy = view.policy().and_then(|key| ctx.cache.policy(&key));
-    let policy =
-        policy.filter(|p| p.metadata.deletion_timestamp.is_none() && validate::policy(&p.spec).is_empty());
-    let all = policy
+
+    let all = view
+        .policy()
+        .and_then(|key| ctx.cache.policy(&key))
+        .filter(|policy| {
+            policy.metadata.deletion_timestamp.is_none() && validate::policy(&policy.spec).is_empty()
+        })
         .map(|policy| targets::requested(&ctx.cache, &policy, view))
         .unwrap_or_default();
     let Some((first, others)) = all.split_first().filter(|(_, others)| !others.is_empty()) else {
         return Ok(false);
     };
+
     let api = ctx.api::<Snapshot>(&view.key().namespace);
     let original = read::find(&api, &view.key().name).await?.ok_or(Error::Conflict)?;
     if original.resource_version() != view.resource_version() {
         return Err(Error::Conflict.into());
     }
+
     for target in others {
-        match ctx.writer.create(&api, &copy(&original, target)).await {
-            Ok(_) | Err(WriteError::Conflict) => {}
-            Err(error) => {
-                return Err(match Error::from(error) {
-                    error if error.is_rejection() => blocked(
-                        Reason::ApiRequestRejected,
-                        format!("Cannot create the Snapshot for {target}: {error}"),
-                    ),
-                    error => error.into(),
-                });
-            }
+        let error = match ctx.writer.create(&api, &copy(&original, target)).await {
+            Ok(_) | Err(WriteError::Conflict) => continue,
+            Err(error) => Error::from(error),
+        };
+        if !error.is_rejection() {
+            return Err(error.into());
         }
+        let message = format!("Cannot create the Snapshot for {target}: {error}");
+        return Err(blocked(Reason::ApiRequestRejected, message));
     }
+
     let pvc = original.spec.pvc.as_ref().or(first.pvc.as_ref());
     let repository = original.spec.repository.as_ref().or(first.repository.as_ref());
     let patch = json!({
@@ -66,6 +69,7 @@ pub async fn reconcile(ctx: &Context, view: &SnapshotView) -> Result<bool, Start
         "spec": { "pvc": pvc, "repository": repository },
     });
     ctx.writer.update(view, patch).await?;
+
     let note = format!(
         "This Snapshot backs up {first}. Created {} more Snapshots for the policy's other sources and \
          repositories, with the label {}={}.",
@@ -90,8 +94,10 @@ fn copy(original: &Snapshot, target: &Target) -> Snapshot {
     let uid = original.uid().unwrap_or_default();
     let hash = short_hash(&format!("{uid}/{}", target.id()));
     let name = job_name(&format!("{}{}-{hash}", original.name_any(), target.name_suffix()));
+
     let mut copy = Snapshot::new(&name, original.spec.clone());
-    (copy.spec.pvc, copy.spec.repository) = (target.pvc.clone(), target.repository.clone());
+    copy.spec.pvc = target.pvc.clone();
+    copy.spec.repository = target.repository.clone();
     copy.metadata.namespace = original.namespace();
     copy.labels_mut().insert(names::RUN_LABEL.to_owned(), uid);
     copy

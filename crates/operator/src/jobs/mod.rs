@@ -66,10 +66,8 @@ pub fn managed_metadata(namespace: &str, name: &str) -> ObjectMeta {
 /// The reference that makes garbage collection delete an object together with a Job.
 pub(crate) fn job_reference(name: &str, uid: &str) -> OwnerReference {
     OwnerReference {
-        api_version: "batch/v1".into(),
-        kind: "Job".into(),
-        name: name.to_owned(),
-        uid: uid.to_owned(),
-        ..OwnerReference::default()
+        controller: None,
+        block_owner_deletion: None,
+        ..owner::controlling_job(name, uid)
     }
 }

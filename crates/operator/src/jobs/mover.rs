@@ -26,6 +26,7 @@ use std::collections::BTreeMap;
 
 /// Default UID and GID of mover containers.
 pub const MOVER_UID: i64 = 65_532;
+const DEFAULT_BACKOFF_LIMIT: i32 = 2;
 
 /// The description of a Job to start.
 #[derive(Debug, Clone)]
@@ -125,10 +126,12 @@ impl Mover {
         } else {
             None
         };
+
         let mut mover = Self::base(repository, owner, name.into(), operation);
         mover.central = central.map(str::to_owned);
         mover.mirror = super::credentials::mirror::name(ctx, repository, &mover.key().namespace);
         mover.document.cluster.clone_from(&ctx.cluster);
+
         mover.container.image = Some(settings.mover_image.clone());
         mover.container.image_pull_policy = Some(settings.mover_pull_policy.clone());
         mover.pull_secrets.clone_from(&settings.mover_pull_secrets);
@@ -137,6 +140,7 @@ impl Mover {
         if settings.connect_delay_seconds > 0 {
             mover.set_variable(TEST_CONNECT_DELAY, settings.connect_delay_seconds);
         }
+
         mover
     }
 
@@ -213,7 +217,8 @@ impl Mover {
 
     /// Fails the Job when its first pod fails or is evicted.
     pub fn run_once(&mut self) {
-        (self.backoff_limit, self.run_once) = (0, true);
+        self.backoff_limit = 0;
+        self.run_once = true;
     }
 
     /// Applies settings resolved by [`super::pod::security`], which are not part of the settings hash.
@@ -238,6 +243,7 @@ impl Mover {
             self.override_settings(spec);
         }
         self.overrides = spec.cloned();
+
         let FailurePolicy {
             backoff_limit,
             active_deadline_seconds,
@@ -245,7 +251,7 @@ impl Mover {
             pod_startup_deadline_seconds,
         } = failure.cloned().unwrap_or_default();
         self.startup_seconds = pod_startup_deadline_seconds;
-        self.backoff_limit = backoff_limit.unwrap_or(2);
+        self.backoff_limit = backoff_limit.unwrap_or(DEFAULT_BACKOFF_LIMIT);
         self.active_deadline_seconds = active_deadline_seconds.or(deadline);
         if let Some(seconds) = progress_deadline_seconds {
             self.set_variable(PROGRESS_DEADLINE, seconds);
@@ -285,7 +291,7 @@ impl Mover {
             .unwrap_or_default()
     }
 
-    pub(crate) fn job(&self) -> Result<Job, BuildError> {
+    fn job_labels(&self) -> BTreeMap<String, String> {
         let mut labels = self.labels.clone();
         labels.insert(names::MANAGED_BY_LABEL.into(), names::MANAGED_BY.into());
         labels.insert(names::OP_LABEL.into(), self.profile.label.into());
@@ -293,9 +299,14 @@ impl Mover {
         if self.central.is_some() {
             labels.insert(names::TENANT_LABEL.into(), self.owner.key.namespace.clone());
         }
+        labels
+    }
+
+    fn pod_template(&self) -> Result<PodTemplateSpec, BuildError> {
         // Holdfast's labels and annotations override user-defined ones.
         let mut pod_labels = self.settings.pod_labels.clone().unwrap_or_default();
-        pod_labels.extend(labels.clone());
+        pod_labels.extend(self.job_labels());
+
         let mut pod_annotations = self.settings.pod_annotations.clone().unwrap_or_default();
         if [names::OP_BACKUP, names::OP_RESTORE].contains(&self.profile.label) {
             // Only a default, because these pods keep a node from being scaled down.
@@ -308,14 +319,19 @@ impl Mover {
             pod_annotations.insert(names::ALLOWED_FS_GROUP.into(), self.allowed_fs_group());
         }
 
-        let template = PodTemplateSpec {
+        Ok(PodTemplateSpec {
             metadata: Some(ObjectMeta {
                 labels: Some(pod_labels),
                 annotations: Some(pod_annotations),
                 ..ObjectMeta::default()
             }),
             spec: Some(pod::spec(self)?),
-        };
+        })
+    }
+
+    /// Builds the Job that this value describes.
+    pub(crate) fn job(&self) -> Result<Job, BuildError> {
+        let template = self.pod_template()?;
         let on_eviction = PodFailurePolicyRule {
             action: if self.run_once { "Count" } else { "Ignore" }.into(),
             on_pod_conditions: Some(vec![PodFailurePolicyOnPodConditionsPattern {
@@ -324,6 +340,7 @@ impl Mover {
             }]),
             on_exit_codes: None,
         };
+
         // An owner reference cannot cross namespaces.
         let key = self.key();
         let is_owned = self.profile.cleanup != Cleanup::DeleteUnowned && self.central.is_none();
@@ -331,7 +348,7 @@ impl Mover {
 
         Ok(Job {
             metadata: ObjectMeta {
-                labels: Some(labels),
+                labels: Some(self.job_labels()),
                 annotations: Some(self.job_annotations()),
                 owner_references: Some(if is_owned {
                     vec![self.owner.reference()]
@@ -366,19 +383,21 @@ impl Mover {
         {
             annotations.insert(names::TTL_SECONDS_AFTER_FINISHED.into(), seconds.to_string());
         }
-        // Informational only.
-        annotations.extend(
-            self.projected_secret()
-                .map(|name| (names::PROJECTED_CREDENTIALS.into(), name)),
-        );
+
+        // This annotation is only for users.
+        if let Some(name) = self.projected_secret() {
+            annotations.insert(names::PROJECTED_CREDENTIALS.into(), name);
+        }
         annotations
     }
 
+    /// The mover's input, as JSON.
     fn input(&self) -> Result<String, BuildError> {
         let mut document = self.document.clone();
         document.repository.cache = self.cache().map(cache_volume::sizes);
         document.repository.user = privileged::repository_user(self).and_then(|uid| uid.try_into().ok());
         document.repository.password_key = self.password().key;
+
         let text = serde_json::to_string(&document)?;
         if text.len() > WORK_LIMIT {
             return Err(BuildError::TooLarge(text.len()));
@@ -386,12 +405,12 @@ impl Mover {
         Ok(text)
     }
 
+    /// The name of the copied Secret that the pod mounts in place of the repository's own, if any.
     pub(crate) fn projected_secret(&self) -> Option<String> {
-        let secret = ProjectedSecret::new(&self.owner, &self.name);
-        self.project_credentials
-            .is_some()
-            .then_some(secret.key.name)
-            .or_else(|| self.mirror.clone())
+        match self.project_credentials {
+            Some(_) => Some(ProjectedSecret::new(&self.owner, &self.name).key.name),
+            None => self.mirror.clone(),
+        }
     }
 
     /// The name and key of the Secret that holds the repository password.

@@ -8,6 +8,7 @@ use crate::cache::keys::ObjectKey;
 use crate::cache::views::{JobView, RepositoryView};
 use crate::context::{Context, Error};
 use holdfast_api::names;
+use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::{Resource, ResourceExt};
 use std::sync::Arc;
@@ -93,7 +94,8 @@ impl Owner {
         name: Option<&str>,
     ) -> Result<Option<MoverJob>, Error> {
         for job in self.jobs(ctx) {
-            if (op.is_none() || job.label(names::OP_LABEL) == op) && name.is_none_or(|n| job.is_named(n)) {
+            let has_operation = op.is_none() || job.label(names::OP_LABEL) == op;
+            if has_operation && name.is_none_or(|name| job.is_named(name)) {
                 return observe(ctx, job).await.map(Some);
             }
         }
@@ -101,7 +103,12 @@ impl Owner {
     }
 }
 
-pub fn controller_reference(api_version: &str, kind: &str, name: &str, uid: &str) -> OwnerReference {
+/// A controller reference to a Job.
+pub fn controlling_job(name: &str, uid: &str) -> OwnerReference {
+    controller_reference(&Job::api_version(&()), &Job::kind(&()), name, uid)
+}
+
+fn controller_reference(api_version: &str, kind: &str, name: &str, uid: &str) -> OwnerReference {
     OwnerReference {
         api_version: api_version.to_owned(),
         kind: kind.to_owned(),

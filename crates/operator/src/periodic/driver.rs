@@ -68,6 +68,17 @@ pub(super) enum Activity {
     Blocked(Blocked),
 }
 
+/// Why a Job did not complete its run. The strings are details for users.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum RunError {
+    #[error("{0}")]
+    NoResult(String),
+    #[error("{0}")]
+    Failed(String),
+    #[error("{}", jobs::UNEXPECTED_RESULT)]
+    UnexpectedResult,
+}
+
 /// Advances the object's Job, or else starts the first due task that is not blocked.
 ///
 /// # Guarantees
@@ -98,6 +109,7 @@ pub(super) async fn reconcile<P: PeriodicJob>(ctx: &Context, periodic: &P) -> Re
         },
     };
     tracing::debug!(operation = P::OPERATION, ?activity, "checked the periodic Job");
+
     let next = match &activity {
         Activity::Idle(None) => Next::AwaitChange,
         Activity::Idle(Some(at)) => at
@@ -106,6 +118,7 @@ pub(super) async fn reconcile<P: PeriodicJob>(ctx: &Context, periodic: &P) -> Re
             .into(),
         Activity::Running(..) | Activity::Blocked(_) => P::POLL.into(),
     };
+
     periodic.report(ctx, activity).await?;
     Ok(next)
 }
@@ -125,6 +138,7 @@ async fn advance<P: PeriodicJob>(ctx: &Context, periodic: &P, job: &MoverJob) ->
     if requeue::delete_if_due(ctx, job).await? {
         return Ok(Progress::Replaced);
     }
+
     let record_once = async {
         if periodic.is_recorded(job.job.uid()) {
             return Ok(());
@@ -136,6 +150,7 @@ async fn advance<P: PeriodicJob>(ctx: &Context, periodic: &P, job: &MoverJob) ->
 
 async fn start_first_due<P: PeriodicJob>(ctx: &Context, periodic: &P) -> Result<Activity, StartError> {
     let runs = due_runs(periodic.tasks(ctx).await?, ctx.clock.now());
+
     let mut first_blocked = None;
     for (task, recurrence) in runs.due {
         match Box::pin(start(ctx, periodic, task, recurrence.request)).await {
@@ -146,6 +161,7 @@ async fn start_first_due<P: PeriodicJob>(ctx: &Context, periodic: &P) -> Result<
             result => return result,
         }
     }
+
     Ok(first_blocked.map_or(Activity::Idle(runs.next_at), Activity::Blocked))
 }
 
@@ -159,11 +175,13 @@ async fn start<P: PeriodicJob>(
     let key = ObjectKey::of(object);
     let hash = jobs::short_hash(&object.uid().unwrap_or_default());
     let name = jobs::job_name(&format!("{}-{}-{hash}", key.name, P::ABBREVIATION));
+
     let mut mover = periodic.mover(ctx, task, name).await?;
     if let Some(request) = request {
         mover.annotate(names::RUN_REQUESTED, request);
     }
     let message = format!("Job {} is starting.", mover.key());
+
     // The cache may not show the result of the previous Job yet.
     let is_current = async {
         let latest = find::<P::Object>(&ctx.api(&key.namespace), &key.name).await?;

@@ -25,6 +25,7 @@ pub fn parse(
         .unwrap_or_default();
     let jitter = jitter.or(defaults.jitter);
     let timezone = timezone.or(defaults.timezone);
+
     let timetable = shared::timetable(&cron, timezone.as_deref(), jitter.as_deref(), uid)?;
     timetable.next_after(now)?;
     Ok(timetable)

@@ -22,10 +22,12 @@ use std::time::Duration;
 const RESYNC: Next = Next::After(Duration::from_secs(300));
 const POLL: Next = Next::After(Duration::from_secs(15));
 
+/// Removes the UI from its old namespace, and deploys it as the plan says.
 pub async fn apply(ctx: &Context, view: &RepositoryView, plan: ServerPlan<'_>) -> Result<Next, Error> {
     if let Some(old) = plan.remove_from {
         Box::pin(Ui::new(ctx, view, old).remove()).await?;
     }
+
     let Some((server, namespace)) = view.spec.server.as_deref().zip(plan.record) else {
         let view = status::update(ctx, view, |status| {
             status.server = None;
@@ -33,8 +35,10 @@ pub async fn apply(ctx: &Context, view: &RepositoryView, plan: ServerPlan<'_>) -
             conditions::clear(&mut status.conditions, SERVER_UNPROTECTED);
         })
         .await?;
-        return remove_finalizer(ctx, &view).await.map(|()| Next::AwaitChange);
+        remove_finalizer(ctx, &view).await?;
+        return Ok(Next::AwaitChange);
     };
+
     let ui = Ui::new(ctx, view, namespace);
     let view = status::update(ctx, view, |status| status.server = Some(ui.status(server))).await?;
     if !plan.deploy {
@@ -49,6 +53,7 @@ pub async fn apply(ctx: &Context, view: &RepositoryView, plan: ServerPlan<'_>) -
         .await?;
         return Ok(Next::AwaitChange);
     }
+
     let obstacle = match Box::pin(deploy(&ui, server)).await {
         Ok(true) => None,
         Ok(false) => Some(Blocked::new(
@@ -64,8 +69,10 @@ pub async fn apply(ctx: &Context, view: &RepositoryView, plan: ServerPlan<'_>) -
         }
         Err(StartError::Failed(error)) => return Err(error),
     };
+
     let next = if obstacle.is_some() { POLL } else { RESYNC };
-    report(ctx, &view, server, obstacle).await.map(|()| next)
+    report(ctx, &view, server, obstacle).await?;
+    Ok(next)
 }
 
 /// Applies the spec, and returns whether the UI is available.
@@ -79,6 +86,7 @@ async fn deploy(ui: &Ui<'_>, server: &Server) -> Result<bool, StartError> {
              conditions.",
         ));
     }
+
     if let Some(name) = view.storage().pvc_name()
         && let Some(pvc) = find::<PersistentVolumeClaim>(&ctx.api(ui.namespace), name).await?
     {
@@ -91,14 +99,21 @@ async fn deploy(ui: &Ui<'_>, server: &Server) -> Result<bool, StartError> {
             return Err(blocked(Reason::InvalidSpec, message));
         }
     }
+
     let login = Box::pin(ui.login(server)).await?;
-    let template = super::pod::template(ctx, view, server, ui.namespace, login.as_ref());
-    let template = Box::pin(template).await?;
+    let template = Box::pin(super::pod::template(
+        ctx,
+        view,
+        server,
+        ui.namespace,
+        login.as_ref(),
+    ))
+    .await?;
     Box::pin(ui.apply_service(server)).await?;
     Box::pin(ui.apply_deployment(&template)).await
 }
 
-/// The reason and message of the warning about a UI that is writable or has no login.
+/// The warning about a UI that is writable or has no login.
 fn risk(server: &Server) -> Option<&'static str> {
     let anonymous = server.auth.as_ref().is_some_and(|auth| auth.insecure.is_some());
     match (anonymous, server.read_only) {
@@ -151,6 +166,7 @@ async fn report(
         }
     })
     .await?;
+
     if let Some(message) = risk(server)
         && conditions::get(&view.status.conditions, SERVER_UNPROTECTED).is_none_or(|c| c.message != message)
     {
@@ -166,6 +182,7 @@ async fn remove_finalizer(ctx: &Context, view: &RepositoryView) -> Result<(), Er
     if has_finalizer(view) {
         let mut finalizers = view.metadata.finalizers.clone().unwrap_or_default();
         finalizers.retain(|name| name != names::SERVER_FINALIZER);
+
         let api = kube::Api::<ClusterRepository>::all(ctx.client.clone());
         let version = view.metadata.resource_version.as_deref().unwrap_or_default();
         let patch = json!({ "metadata": { "finalizers": finalizers } });

@@ -25,10 +25,12 @@ pub async fn reconcile(ctx: &Context, key: &RepositoryKey) -> Result<Next, Error
     if !cached.is_some_and(|v| v.spec.server.is_some() || v.status.server.is_some() || has_finalizer(&v)) {
         return Ok(Next::AwaitChange);
     }
+
     // The connection was reconciled just before, and the cache may lack that status.
     let Some(view) = status::read(ctx, key).await?.map(Box::new) else {
         return Ok(Next::AwaitChange);
     };
+
     let plan = decide(&observe(ctx, &view));
     tracing::debug!(
         deploy = plan.deploy,

@@ -21,6 +21,9 @@ use kube::ResourceExt;
 use serde::Serialize;
 use serde_json::{Value, json};
 
+/// The number of random bytes in a generated password.
+const PASSWORD_BYTES: usize = 24;
+
 /// The web UI of one repository in one namespace.
 pub struct Ui<'a> {
     pub ctx: &'a Context,
@@ -45,6 +48,7 @@ impl<'a> Ui<'a> {
         format!("{}-auth", self.name)
     }
 
+    /// The value of the repository's `status.server`.
     pub fn status(&self, server: &Server) -> ServerStatus {
         let auth = server.auth.clone().unwrap_or_default();
         let (mode, generated) = match (auth.secret_ref, auth.insecure) {
@@ -52,6 +56,7 @@ impl<'a> Ui<'a> {
             (None, Some(_)) => ("Insecure", None),
             (None, None) => ("Generate", Some(self.secret_name())),
         };
+
         ServerStatus {
             endpoint: Some(format!("{}.{}.svc:{}", self.name, self.namespace, port(server))),
             namespace: Some(self.namespace.to_owned()),
@@ -70,6 +75,7 @@ impl<'a> Ui<'a> {
         if secret_ref.is_some() || insecure.is_some() {
             return Ok(secret_ref);
         }
+
         let name = self.secret_name();
         let existing = match find::<Secret>(&self.ctx.api(self.namespace), &name).await {
             Err(kube::Error::Api(status)) if status.code == 403 => {
@@ -78,12 +84,14 @@ impl<'a> Ui<'a> {
             }
             found => found?,
         };
+
         let password = existing
             .and_then(|secret| secret.data?.remove("password"))
             .map_or_else(random_password, Ok)?;
         let username = generate
             .and_then(|GeneratedLogin { username }| username)
             .unwrap_or_else(|| "kopia".to_owned());
+
         let hash = short_hash(&username);
         let data = json!({ "username": ByteString(username.into_bytes()), "password": password });
         self.apply::<Secret>(&name, &hash, json!({ "data": data }))
@@ -108,6 +116,7 @@ impl<'a> Ui<'a> {
                 "ports": [{ "name": "http", "port": port(server), "targetPort": PORT }],
             },
         });
+
         self.apply::<Service>(&self.name, &short_hash(&service.to_string()), service)
             .await
             .map(drop)
@@ -121,6 +130,7 @@ impl<'a> Ui<'a> {
         {
             self.ctx.writer.delete_unchanged(&old).await?;
         }
+
         let desired = json!({ "spec": {
             "replicas": 1,
             "revisionHistoryLimit": 0,
@@ -132,6 +142,7 @@ impl<'a> Ui<'a> {
         let deployment: Deployment = self
             .apply(&self.name, &short_hash(&desired.to_string()), desired)
             .await?;
+
         let status = deployment.status.unwrap_or_default();
         Ok(status.observed_generation == deployment.metadata.generation
             && status.updated_replicas.is_some_and(|replicas| replicas > 0)
@@ -143,6 +154,7 @@ impl<'a> Ui<'a> {
         Box::pin(self.delete::<Deployment>(&self.name)).await
     }
 
+    /// Deletes the Deployment, the Service and the generated login.
     pub async fn remove(&self) -> Result<(), Error> {
         self.stop().await?;
         self.delete::<Service>(&self.name).await?;
@@ -179,6 +191,7 @@ impl<'a> Ui<'a> {
         metadata["annotations"][names::SERVER_SPEC_HASH] = json!(hash);
         metadata["ownerReferences"] = json!([Owner::repository(self.ctx, self.repository).reference()]);
         let mut desired: K = serde_json::from_value(object)?;
+
         let api = self.ctx.api::<K>(self.namespace);
         let writer = &self.ctx.writer;
         let context = format!("Cannot write {} {}/{name}", K::kind(&()), self.namespace);
@@ -204,6 +217,7 @@ impl<'a> Ui<'a> {
                 writer.replace(&api, &desired).await
             }
         };
+
         if matches!(written, Err(WriteError::Gone)) {
             return Err(blocked(
                 Reason::JobNamespaceUnavailable,
@@ -246,7 +260,7 @@ fn is_from_kopiur(object: &impl ResourceExt) -> bool {
 }
 
 fn random_password() -> Result<ByteString, Error> {
-    let mut bytes = [0; 24];
+    let mut bytes = [0; PASSWORD_BYTES];
     let random = rustls::crypto::aws_lc_rs::default_provider().secure_random;
     random
         .fill(&mut bytes)

@@ -27,6 +27,7 @@ pub async fn template(
     login: Option<&LoginSecretRef>,
 ) -> Result<PodTemplateSpec, StartError> {
     let mut versions = check_prerequisites(ctx, repository, namespace).await?;
+
     let owner = Owner::repository(ctx, repository).in_namespace(namespace);
     let operation = Operation::Serve {
         // Go listens on both IP families for this address.
@@ -42,6 +43,7 @@ pub async fn template(
         operation,
     ));
     mover.settings = server.pod_settings().over(&mover.settings);
+
     if let Some(login) = login {
         let username = login.username_key.as_deref().unwrap_or("username");
         let password = login.password_key.as_deref().unwrap_or("password");
@@ -54,6 +56,7 @@ pub async fn template(
             .extra_mounts
             .push(Mount::secret("login", LOGIN_DIR, &login.name, items));
     }
+
     let mut template = jobs::pod_template(ctx, &mover).await?;
     let metadata = template.metadata.get_or_insert_default();
     let labels = metadata.labels.get_or_insert_default();
@@ -62,6 +65,7 @@ pub async fn template(
     labels.insert(names::COMPONENT_LABEL.into(), names::SERVER_COMPONENT.into());
     let annotations = metadata.annotations.get_or_insert_default();
     annotations.insert(names::SERVER_SPEC_HASH.into(), short_hash(&versions));
+
     let pod = template.spec.get_or_insert_default();
     pod.restart_policy = Some("Always".into());
     // The UI reports no results, so it gets no token for the operator's endpoint.
@@ -70,6 +74,7 @@ pub async fn template(
     for container in &mut pod.containers {
         let mounts = container.volume_mounts.get_or_insert_default();
         mounts.retain(|mount| mount.name != TOKEN_VOLUME);
+
         let probe = container.readiness_probe.get_or_insert_default();
         probe.period_seconds = Some(5);
         probe.tcp_socket.get_or_insert_default().port = IntOrString::Int(PORT.into());

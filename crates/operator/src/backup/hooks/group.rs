@@ -6,6 +6,7 @@
 
 use super::{pods, status};
 use crate::backup::act::has_reason;
+use crate::backup::exec::Placement;
 use crate::cache::views::{SnapshotStatusView, SnapshotView};
 use crate::context::{Context, Error};
 use crate::jobs::volumes::staging::{self, Capture, CsiCopy};
@@ -47,16 +48,14 @@ impl Group {
         let Some(policy) = ctx.cache.policy(&key) else {
             return group;
         };
-        let pods_for = |pvc: &str| {
-            let pod = |hook| pods::choose(running, hook, pvc, &BTreeMap::new()).map(Pod::name_any);
-            hooks.iter().map(pod).collect::<Vec<_>>()
-        };
-        let own_pods = pods_for(view.recorded_pvc().unwrap_or_default());
+
+        let own_pods = hook_pods(hooks, running, view.recorded_pvc().unwrap_or_default());
         let mut run = ctx.cache.snapshots_of_policy(&key);
         run.retain(|other| other.run() == view.run());
+
         for target in targets::active(&ctx.cache, &policy) {
             let pvc = target.pvc_name();
-            if target.covers(view) || pods_for(pvc) != own_pods {
+            if target.covers(view) || hook_pods(hooks, running, pvc) != own_pods {
                 continue;
             }
             match run.iter().find(|other| target.covers(other)) {
@@ -72,10 +71,12 @@ impl Group {
             self.ready.push(other.name_any());
             return;
         }
+
         let is_captured = status(other).is_some_and(|state| state.volume_snapshot_taken);
         if is_captured {
             self.captured = Some(pvc.to_owned());
         }
+
         let is_unfinished = matches!(
             other.phase(),
             None | Some(SnapshotPhase::Pending | SnapshotPhase::Running)
@@ -86,6 +87,14 @@ impl Group {
             self.awaited = Some(pvc.to_owned());
         }
     }
+}
+
+/// The name of the pod in which each hook runs for the backup of `pvc`.
+fn hook_pods(hooks: &[WorkloadExec], running: &[Pod], pvc: &str) -> Vec<Placement<String>> {
+    hooks
+        .iter()
+        .map(|hook| pods::choose(running, hook, pvc, &BTreeMap::new()).map(Pod::name_any))
+        .collect()
 }
 
 fn is_waiting(view: &SnapshotView) -> bool {
@@ -129,6 +138,7 @@ pub async fn take_volume_snapshots(
             Err(error @ StartError::Failed(_)) => return Err(error),
         }
     }
+
     copy.claim_spec(ctx, &Owner::of(leader)).await.map(drop)
 }
 
@@ -161,6 +171,7 @@ pub async fn share_result(
         if let Some(condition) = &mut condition {
             condition.observed_generation = member.metadata.generation;
         }
+
         update(ctx, &member, |status| {
             status.hooks = Some(Box::new(HooksStatus {
                 volume_snapshot_taken: state.members.get(&member.name_any()) == Some(&true),

@@ -43,9 +43,13 @@ use std::time::Duration;
 /// VolumeSnapshots of other members are missing.
 const PAUSE_DEADLINE: SignedDuration = SignedDuration::from_mins(2);
 
+/// How often the leader checks the VolumeSnapshots of the other members.
+const MEMBER_POLL: Duration = Duration::from_secs(3);
+
 /// After this many attempts, a backup reads its VolumeSnapshot although the application restarted, and then fails.
 const MAX_ATTEMPTS_AFTER_RESTART: u32 = 3;
 
+/// The Snapshot's `status.hooks`.
 pub fn status(view: &SnapshotView) -> Option<&HooksStatus> {
     view.status.as_ref()?.hooks.as_deref()
 }
@@ -75,13 +79,9 @@ pub fn configured<'a>(
         .hooks
         .as_ref()
         .filter(|hooks| **hooks != Hooks::default() && !view.is_safety_backup());
-    if hooks.is_some()
-        && !ctx
-            .settings
-            .hook_namespaces
-            .iter()
-            .any(|name| name == "*" || name == namespace)
-    {
+
+    let allowed = &ctx.settings.hook_namespaces;
+    if hooks.is_some() && !allowed.iter().any(|name| name == "*" || name == namespace) {
         let message = "The SnapshotPolicy has hooks, but the operator may not run commands in this namespace. Set the \
              Helm value features.hooks.enabled: true and check features.hooks.namespaces, or remove spec.hooks.";
         return Err(blocked(Reason::FeatureDisabled, message));
@@ -95,20 +95,25 @@ pub async fn reconcile(ctx: &Context, view: &SnapshotView) -> Result<Option<Next
     let Some(state) = unfinished(view) else {
         return remove_finalizer(ctx, view).await;
     };
+
     let now = ctx.clock.now();
     let active = view.phase() == Some(SnapshotPhase::Running) && view.metadata.deletion_timestamp.is_none();
-    match (
-        ctx.hooks.progress(&view.key(), &run_id(view, state)),
-        state.pre_completed_at,
-    ) {
+    let progress = ctx.hooks.progress(&view.key(), &run_id(view, state));
+
+    match (progress, state.pre_completed_at) {
         (Progress::Running, _) => {}
         (Progress::Finished(failures), _) if state.post_attempts > 0 => {
             record(ctx, view, &failures, now).await?
         }
         _ if state.post_attempts > 0 || !active => {
-            after(ctx, view, state, state.volume_snapshot_taken).await?
+            let capture = if state.volume_snapshot_taken {
+                Capture::Taken
+            } else {
+                Capture::Absent
+            };
+            resume(ctx, view, state, capture).await?
         }
-        (Progress::Lost, None) => after(ctx, view, state, false).await?,
+        (Progress::Lost, None) => resume(ctx, view, state, Capture::Absent).await?,
         (Progress::Aborted(message), None) => {
             for member in group::members(ctx, view, state.members.keys()).await? {
                 backup::fail(ctx, &member, Reason::HookFailed, message.clone(), now).await?;
@@ -116,21 +121,34 @@ pub async fn reconcile(ctx: &Context, view: &SnapshotView) -> Result<Option<Next
             backup::fail(ctx, view, Reason::HookFailed, message, now).await?
         }
         (Progress::Finished(failures), None) => record(ctx, view, &failures, now).await?,
-        (_, Some(paused_at)) => {
-            let taken = BackupVolume::is_volume_snapshot_taken(ctx, view).await?;
-            let paused = now.duration_since(paused_at);
-            if !taken && is_progressing(ctx, view, paused).await? {
-                return Ok(None);
-            }
-            if taken && paused < PAUSE_DEADLINE {
-                let captures = group::captures(ctx, view, state).await?;
-                if captures.values().any(|capture| *capture == Capture::Requested) {
-                    return Ok(Some(Next::After(Duration::from_secs(3))));
-                }
-            }
-            after(ctx, view, state, taken).await?;
+        (_, Some(paused_at)) => return resume_if_due(ctx, view, state, now.duration_since(paused_at)).await,
+    }
+
+    Ok(Some(Next::AwaitChange))
+}
+
+/// Ends a pause of this length once the VolumeSnapshots are taken or the backup is blocked. Returns `None` if the backup
+/// may proceed.
+async fn resume_if_due(
+    ctx: &Context,
+    view: &SnapshotView,
+    state: &HooksStatus,
+    paused: SignedDuration,
+) -> Result<Option<Next>, Error> {
+    let taken = BackupVolume::is_volume_snapshot_taken(ctx, view).await?;
+    if !taken && is_progressing(ctx, view, paused).await? {
+        return Ok(None);
+    }
+
+    if taken && paused < PAUSE_DEADLINE {
+        let captures = group::captures(ctx, view, state).await?;
+        if captures.values().any(|capture| *capture == Capture::Requested) {
+            return Ok(Some(Next::After(MEMBER_POLL)));
         }
     }
+
+    let capture = if taken { Capture::Taken } else { Capture::Absent };
+    resume(ctx, view, state, capture).await?;
     Ok(Some(Next::AwaitChange))
 }
 
@@ -141,6 +159,7 @@ async fn is_progressing(ctx: &Context, view: &SnapshotView, paused: SignedDurati
     {
         return Ok(true);
     }
+
     let ObjectKey { namespace, name } = view.key();
     let job = get_job(ctx, &ObjectKey::new(namespace, job_name(&name))).await?;
     Ok(job.is_some_and(|job| Owner::of(view).owns(&job)))
@@ -165,6 +184,7 @@ pub async fn record_restart(ctx: &Context, view: &SnapshotView) -> Result<bool, 
     let Some(pod) = pods::restarted(state, &pods::running(ctx, &view.key().namespace).await?) else {
         return Ok(false);
     };
+
     update(ctx, view, |status| {
         let mut list = ConditionSet::new(&mut status.conditions, &view.metadata, ctx.clock.now());
         set_restarted(&mut list, &pod);
@@ -175,12 +195,13 @@ pub async fn record_restart(ctx: &Context, view: &SnapshotView) -> Result<bool, 
 }
 
 /// Records which VolumeSnapshots were taken during the pause, and then starts the `afterSnapshot` hooks.
-async fn after(
+async fn resume(
     ctx: &Context,
     view: &SnapshotView,
     state: &HooksStatus,
-    volume_snapshot_taken: bool,
+    own_capture: Capture,
 ) -> Result<(), Error> {
+    let volume_snapshot_taken = own_capture == Capture::Taken;
     let is_paused = state.post_attempts == 0;
     let mut members = state.members.clone();
     if is_paused {
@@ -189,6 +210,7 @@ async fn after(
             .map(|(name, capture)| (name, capture == Capture::Taken))
             .collect();
     }
+
     let any_taken = volume_snapshot_taken || members.values().any(|taken| *taken);
     let running = pods::running(ctx, &view.key().namespace).await?;
     // A restart matters only if it may have undone the pause while a VolumeSnapshot was being taken.
@@ -201,6 +223,7 @@ async fn after(
     if repeats {
         members.values_mut().for_each(|taken| *taken = false);
     }
+
     let pvc = view.recorded_pvc().unwrap_or_default();
     let run = pods::place(&running, &state.pending_after_snapshot, pvc, &state.pods);
     let state = HooksStatus {
@@ -211,6 +234,7 @@ async fn after(
         ..state.clone()
     };
     let id = run_id(view, &state);
+
     update(ctx, view, |status| {
         status.hooks = Some(Box::new(state));
         if let Some(pod) = &restarted {
@@ -220,6 +244,7 @@ async fn after(
     })
     .await?;
     ctx.hooks.spawn(ctx, view.key(), id, run);
+
     if repeats && let Some(pod) = restarted {
         let message =
             format!("Pod {pod} restarted or stopped after the beforeSnapshot hooks, so they run again.");
@@ -247,6 +272,7 @@ async fn record(
         state.post_completed_at = Some(now);
         state.pending_after_snapshot.clear();
     }
+
     let unset = conditions::get(&status.conditions, HOOKS_SUCCEEDED).is_none();
     let mut list = ConditionSet::new(&mut status.conditions, &view.metadata, now);
     if !failures.is_empty() {
@@ -259,12 +285,14 @@ async fn record(
             "All hooks succeeded.",
         );
     }
+
     // Tell the group's other Snapshots before recording the result here. Once it is recorded, this step never runs
     // again, so a crash in between would leave them waiting.
     if state.post_completed_at.is_some() {
         group::share_result(ctx, view, &status).await?;
     }
     update(ctx, view, |stored| *stored = status).await?;
+
     if !failures.is_empty() {
         ctx.events.warn(view, failed, &message, "CheckWorkload").await;
     }
@@ -275,6 +303,7 @@ async fn remove_finalizer(ctx: &Context, view: &SnapshotView) -> Result<Option<N
     if !view.has_hooks_finalizer() {
         return Ok(None);
     }
+
     // Use a write that fails on a stale view. Such a view can show the finalizer but not the status that says that
     // hooks are running, and the finalizer is then still needed.
     let kept: Vec<_> = view
@@ -285,6 +314,7 @@ async fn remove_finalizer(ctx: &Context, view: &SnapshotView) -> Result<Option<N
     ctx.writer
         .update(view, json!({ "metadata": { "finalizers": kept } }))
         .await?;
+
     let key = view.key();
     ctx.hooks.forget(&key);
     ctx.hooks

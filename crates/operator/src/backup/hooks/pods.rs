@@ -1,7 +1,8 @@
 //! Chooses the pod in which a hook runs, and detects that such a pod has restarted.
 
-use crate::backup::exec::Placement;
+use crate::backup::exec::{PlacedHook, Placement};
 use crate::context::{Context, Error};
+use crate::jobs::pod::application::phase;
 use crate::jobs::short_hash;
 use holdfast_api::hooks::{HooksStatus, WorkloadExec};
 use holdfast_api::names::{OP_LABEL, RESTORE_TEST_LABEL};
@@ -15,9 +16,7 @@ use std::collections::BTreeMap;
 pub async fn running(ctx: &Context, namespace: &str) -> Result<Vec<Pod>, Error> {
     let mut pods: Vec<Pod> = read::list(&ctx.api(namespace), &Default::default()).await?;
     pods.retain(|pod| {
-        pod.status
-            .as_ref()
-            .is_some_and(|s| s.phase.as_deref() == Some("Running"))
+        phase(pod) == "Running"
             && !pod.labels().contains_key(OP_LABEL)
             && !pod.labels().contains_key(RESTORE_TEST_LABEL)
     });
@@ -43,6 +42,7 @@ pub fn choose<'a>(
             name,
         )
     });
+
     match best {
         Some(pod) if is_other_replica(pod, pvc) => Placement::OtherReplica,
         Some(pod) => Placement::Pod(pod),
@@ -56,9 +56,14 @@ pub fn place(
     hooks: &[WorkloadExec],
     pvc: &str,
     earlier: &BTreeMap<String, String>,
-) -> Vec<(WorkloadExec, Placement<Pod>)> {
-    let place = |hook: &WorkloadExec| (hook.clone(), choose(pods, hook, pvc, earlier).map(Pod::clone));
-    hooks.iter().map(place).collect()
+) -> Vec<PlacedHook> {
+    hooks
+        .iter()
+        .map(|hook| PlacedHook {
+            hook: hook.clone(),
+            placement: choose(pods, hook, pvc, earlier).map(Pod::clone),
+        })
+        .collect()
 }
 
 fn claims(pod: &Pod) -> impl Iterator<Item = &str> {
@@ -74,17 +79,23 @@ fn mounts(pod: &Pod, pvc: &str) -> bool {
 /// its pod, so the counterpart of `data-db-1` in pod `db-0` is `data-db-0`.
 fn is_other_replica(pod: &Pod, pvc: &str) -> bool {
     let name = pod.name_any();
-    let set = name.trim_end_matches(|c: char| c.is_ascii_digit());
-    let ordinal = |claim: &str| -> Option<u32> {
-        let (prefix, suffix) = claim.rsplit_once(&name)?;
-        let owner = pvc.strip_prefix(prefix)?.strip_suffix(suffix)?;
-        owner.strip_prefix(set)?.parse().ok()
-    };
-    set.ends_with('-') && !mounts(pod, pvc) && claims(pod).any(|claim| ordinal(claim).is_some())
+    !mounts(pod, pvc) && claims(pod).any(|claim| replica_ordinal(pvc, &name, claim).is_some())
+}
+
+/// The ordinal of the replica that has `pvc`, if `claim` is its counterpart in the named pod.
+fn replica_ordinal(pvc: &str, pod: &str, claim: &str) -> Option<u32> {
+    let set = pod.trim_end_matches(|c: char| c.is_ascii_digit());
+    if !set.ends_with('-') {
+        return None;
+    }
+
+    let (prefix, suffix) = claim.rsplit_once(pod)?;
+    let replica = pvc.strip_prefix(prefix)?.strip_suffix(suffix)?;
+    replica.strip_prefix(set)?.parse().ok()
 }
 
 /// A hash that changes when the pod is replaced, or when one of its containers exits or restarts.
-pub fn instance(pod: &Pod) -> String {
+pub fn restart_hash(pod: &Pod) -> String {
     let containers = pod
         .status
         .iter()
@@ -98,11 +109,13 @@ pub fn instance(pod: &Pod) -> String {
 
 /// The name of a pod of the `beforeSnapshot` hooks that has restarted or stopped since.
 pub fn restarted(state: &HooksStatus, running: &[Pod]) -> Option<String> {
-    let is_same = |name: &str, hash: &str| {
-        running
+    for (name, hash) in &state.pods {
+        let is_unchanged = running
             .iter()
-            .any(|pod| pod.name_any() == name && instance(pod) == hash)
-    };
-    let restarted = state.pods.iter().find(|(name, hash)| !is_same(name, hash));
-    restarted.map(|(name, _)| name.clone())
+            .any(|pod| pod.name_any() == *name && restart_hash(pod) == *hash);
+        if !is_unchanged {
+            return Some(name.clone());
+        }
+    }
+    None
 }

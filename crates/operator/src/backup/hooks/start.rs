@@ -2,7 +2,7 @@
 
 use super::group::{self, Group};
 use super::{pods, run_id, status, unfinished};
-use crate::backup::exec::Placement;
+use crate::backup::exec::{PlacedHook, Placement};
 use crate::cache::views::SnapshotView;
 use crate::context::{Context, Error};
 use crate::jobs::{self, BackupVolume, Mover, StartError, blocked};
@@ -21,6 +21,9 @@ use std::collections::BTreeMap;
 
 /// How long a Snapshot waits for the rest of its group. The application is not paused meanwhile.
 const GROUP_TIMEOUT: SignedDuration = SignedDuration::from_mins(1);
+/// The base of the delay between two pauses of one backup, which doubles with each attempt.
+const REPEAT_DELAY_SECONDS: i64 = 15;
+const MAX_DOUBLINGS: u32 = 8;
 
 /// Starts the `beforeSnapshot` hooks if necessary. Returns `None` once the source may be read.
 pub async fn before(
@@ -42,16 +45,19 @@ pub async fn before(
         }
         return Ok(None);
     }
+
     let previous = status(view).cloned().unwrap_or_default();
     if previous.volume_snapshot_taken && BackupVolume::is_volume_snapshot_taken(ctx, view).await? {
         return Ok(None);
     }
+
     // Discard an existing copy, because it may have been made while the application was running. A Snapshot that waits
     // for its group keeps its copy: the group's leader takes that one during the pause.
     if previous.waiting_since.is_none() {
         BackupVolume::cleanup(ctx, view).await?;
     }
-    let delay = SignedDuration::from_secs(15 << previous.pre_attempts.min(8));
+
+    let delay = SignedDuration::from_secs(REPEAT_DELAY_SECONDS << previous.pre_attempts.min(MAX_DOUBLINGS));
     if let Some(remaining) = previous
         .post_completed_at
         .map(|at| delay - now.duration_since(at))
@@ -62,6 +68,7 @@ pub async fn before(
     if !BackupVolume::uses_volume_snapshot(view) {
         jobs::check_capacity(ctx, mover).await?;
     }
+
     let running = pods::running(ctx, &view.key().namespace).await?;
     let Hooks {
         before_snapshot,
@@ -69,27 +76,32 @@ pub async fn before(
     } = hooks;
     let all = [commands(before_snapshot), commands(after_snapshot)].concat();
     let group = Group::of(ctx, view, &all, &running);
+
     match (previous.waiting_since, &group.awaited) {
         (None, awaited) if awaited.is_some() || !group.ready.is_empty() => join_group(ctx, view, now).await?,
         (Some(since), Some(pvc)) if now.duration_since(since) < GROUP_TIMEOUT => {
             let message = format!("Waiting for the backup of PVC {pvc}, which shares this backup's hooks.");
             return Err(blocked(Reason::WaitingForBackup, message));
         }
-        _ => pause(ctx, &take_turn(ctx, view).await?, hooks, &group, &running, now).await?,
+        _ => {
+            let updated = take_turn(ctx, view).await?;
+            pause(ctx, &updated, hooks, &group, &running, now).await?;
+        }
     }
     Ok(Some(Next::AwaitChange))
 }
 
 fn commands(hooks: &[Hook]) -> Vec<WorkloadExec> {
-    let command = |hook: &Hook| {
-        let Hook {
-            workload_exec,
-            run_job: _,      // Unsupported.
-            http_request: _, // Unsupported.
-        } = hook;
-        workload_exec.clone()
-    };
     hooks.iter().filter_map(command).collect()
+}
+
+fn command(hook: &Hook) -> Option<WorkloadExec> {
+    let Hook {
+        workload_exec,
+        run_job: _,      // Unsupported.
+        http_request: _, // Unsupported.
+    } = hook;
+    workload_exec.clone()
 }
 
 /// Records that a leader may take this Snapshot's VolumeSnapshot.
@@ -110,6 +122,7 @@ async fn take_turn(ctx: &Context, view: &SnapshotView) -> Result<SnapshotView, S
     let policy = view
         .policy()
         .ok_or(Error::Internal("a Snapshot with hooks has no policy"))?;
+
     let mut last_started = ctx.hooks.last_started.lock().await;
     let mut others = ctx.cache.snapshots_of_policy(&policy);
     if let Some(name) = last_started.get(&policy) {
@@ -119,6 +132,7 @@ async fn take_turn(ctx: &Context, view: &SnapshotView) -> Result<SnapshotView, S
                 .map(std::sync::Arc::new),
         );
     }
+
     if let Some(other) = others
         .iter()
         .find(|other| other.has_hooks_finalizer() && other.uid() != view.uid())
@@ -129,6 +143,7 @@ async fn take_turn(ctx: &Context, view: &SnapshotView) -> Result<SnapshotView, S
         );
         return Err(blocked(Reason::WaitingForBackup, message));
     }
+
     last_started.insert(policy, view.key().name);
     Ok(ctx.writer.add_finalizer(view, HOOKS_FINALIZER).await?)
 }
@@ -147,16 +162,20 @@ async fn pause(
     for member in members.iter().chain([view]) {
         BackupVolume::cleanup(ctx, member).await?;
     }
+
     let pvc = view.recorded_pvc().unwrap_or_default();
     let run = pods::place(running, &commands(&hooks.before_snapshot), pvc, &BTreeMap::new());
-    let chosen = run.iter().filter_map(|(_, placement)| placement.pod());
+    let chosen = run.iter().filter_map(|hook| hook.placement.pod());
     let state = HooksStatus {
         pre_attempts: status(view).map_or(1, |previous| previous.pre_attempts.saturating_add(1)),
-        pods: chosen.map(|pod| (pod.name_any(), pods::instance(pod))).collect(),
+        pods: chosen
+            .map(|pod| (pod.name_any(), pods::restart_hash(pod)))
+            .collect(),
         members: members.iter().map(|member| (member.name_any(), false)).collect(),
         pending_after_snapshot: commands(&hooks.after_snapshot),
         ..HooksStatus::default()
     };
+
     let id = run_id(view, &state);
     let warning = warning(&run, group);
     update(ctx, view, |status| {
@@ -178,22 +197,24 @@ async fn pause(
         );
     })
     .await?;
+
     ctx.hooks.spawn(ctx, view.key(), id, run);
     jobs::driver::limits::keep(ctx, &crate::cache::Dirty::Snapshot(view.key()));
     Ok(())
 }
 
 /// Why the backup may not be what the hooks promise, even if they succeed.
-fn warning(run: &[(WorkloadExec, Placement<Pod>)], group: &Group) -> Option<String> {
+fn warning(run: &[PlacedHook], group: &Group) -> Option<String> {
     if let Some(index) = run
         .iter()
-        .position(|(_, placement)| *placement == Placement::OtherReplica)
+        .position(|hook| hook.placement == Placement::OtherReplica)
     {
         return Some(format!(
             "Hook beforeSnapshot[{index}] did not run, because it selects no running replica that mounts this PVC. \
              A dump on the volume may be out of date. Start the replica, or remove its PVC from the policy."
         ));
     }
+
     let pvc = group.captured.as_ref()?;
     Some(format!(
         "This backup was delayed or retried, so it is from a later time than the backup of PVC {pvc}. Take another \

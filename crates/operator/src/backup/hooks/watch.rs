@@ -13,6 +13,7 @@ use std::sync::Arc;
 /// uses one. Caches nothing and never returns.
 pub async fn watch_volume_snapshots(ctx: Arc<Context>) {
     ctx.volume_snapshot_used.notified().await;
+
     let managed = format!("{}={}", names::MANAGED_BY_LABEL, names::MANAGED_BY);
     let mut changes = ctx.changes(staging::volume_snapshots(), &managed);
     while let Some(volume_snapshot) = changes.next().await {
@@ -28,6 +29,7 @@ async fn requeue(ctx: &Context, volume_snapshot: &DynamicObject) {
     let Some(policy) = ctx.cache.snapshot(&key).and_then(|view| view.policy()) else {
         return;
     };
+
     if let Some(leader) = ctx.hooks.last_started.lock().await.get(&policy) {
         ctx.queues.snapshots.add(ObjectKey::new(&key.namespace, leader));
     }

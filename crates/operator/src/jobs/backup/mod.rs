@@ -87,23 +87,27 @@ pub async fn cleanup(ctx: &Context, view: &SnapshotView) -> Result<(), Error> {
 /// Sets the TTL of a finished backup's Job, and stops the Job, if [`record`] was interrupted before it did.
 pub async fn expire_job(ctx: &Context, view: &SnapshotView) -> Result<(), Error> {
     let owner = Owner::of(view);
-    let is_left = |job: &JobView| {
-        job.label(names::OP_LABEL) == Some(names::OP_BACKUP) && job.spec.ttl_seconds_after_finished.is_none()
-    };
+    if !matches!(
+        view.phase(),
+        Some(SnapshotPhase::Succeeded | SnapshotPhase::Failed)
+    ) {
+        return Ok(());
+    }
+
     for cached in owner.jobs(ctx) {
-        if is_left(&cached)
-            && matches!(
-                view.phase(),
-                Some(SnapshotPhase::Succeeded | SnapshotPhase::Failed)
-            )
+        if is_backup_without_ttl(&cached)
             && let Some(job) = crate::repository_state::lock::get_job(ctx, &cached.key()).await?
-            && is_left(&job)
+            && is_backup_without_ttl(&job)
             && (owner.owns(&job) || owner.owns_central(ctx, &job))
         {
             set_job_ttl(ctx, &job).await?;
         }
     }
     Ok(())
+}
+
+fn is_backup_without_ttl(job: &JobView) -> bool {
+    job.label(names::OP_LABEL) == Some(names::OP_BACKUP) && job.spec.ttl_seconds_after_finished.is_none()
 }
 
 /// Deletes the stopped Job of a failed backup if its pod is on a lost node, because the Job would never finish or
@@ -119,6 +123,7 @@ pub async fn delete_abandoned_job(ctx: &Context, view: &SnapshotView) -> Result<
     let Some(job) = jobs.into_iter().find(|job| is_stopping(job)) else {
         return Ok(None);
     };
+
     let observed = super::observe(ctx, job).await?;
     if observed.is_finished() && matches!(observed.output, Output::Missing(super::NoResult::NodeLost(_))) {
         super::delete(ctx, &observed.job, PropagationPolicy::Background).await?;
@@ -162,7 +167,9 @@ pub async fn fail(
 ) -> Result<(), Error> {
     let failure = Failure { reason, message };
     snapshot_status::update(ctx, view, |status| {
-        (status.interrupted, status.job) = (None, None);
+        status.interrupted = None;
+        status.job = None;
+
         let mut list = ConditionSet::new(&mut status.conditions, &view.metadata, now);
         list.clear(conditions::SOURCE_STAGED);
         if reason == Reason::HookFailed {
@@ -176,6 +183,7 @@ pub async fn fail(
         set_failed(status, view, &failure, now);
     })
     .await?;
+
     publish_result(ctx, view, &Err(failure)).await;
     Ok(())
 }
@@ -183,18 +191,14 @@ pub async fn fail(
 /// Fails a backup that is waiting for a retry with the error of its last attempt. `why` completes "It is not retried,
 /// because".
 pub async fn give_up(ctx: &Context, view: &SnapshotView, why: &str, now: Timestamp) -> Result<(), Error> {
-    let last = view.interrupted().and_then(|run| run.failure.as_ref());
-    let last = last.ok_or(Error::Internal("a backup that waits for a retry has no failure"))?;
+    let Some(last) = view.interrupted().and_then(|run| run.failure.as_ref()) else {
+        return Err(Error::Internal("a backup that waits for a retry has no failure"));
+    };
+
     let reason = Reason::parse(&last.class).unwrap_or(Reason::OperationFailed);
     let cause = last.message.trim_end_matches('.');
-    fail(
-        ctx,
-        view,
-        reason,
-        format!("{cause}. It is not retried again, because {why}."),
-        now,
-    )
-    .await
+    let message = format!("{cause}. It is not retried again, because {why}.");
+    fail(ctx, view, reason, message, now).await
 }
 
 /// Records the result of a finished backup Job. Returns a conflict if `view` is stale.
@@ -212,6 +216,7 @@ pub async fn record(
         output
     };
     vanished::report(ctx, view, output, now).await?;
+
     let mut outcome = parse_result(view.uid(), output);
     let mut retry = None;
     if let Err(failure) = &mut outcome {
@@ -224,19 +229,17 @@ pub async fn record(
             *failure = eviction;
         }
         retry = Box::pin(next_attempt(ctx, view, job, failure, output, now)).await?;
-        // The pod of a scan would take the room that the retry is waiting for.
+
+        // The pod of a scan would take the node capacity or quota that the retry is waiting for.
         if retry.is_none() || failure.reason != Reason::PodNotStarted {
             Box::pin(request_scan(ctx, job)).await;
         }
         Box::pin(report_to_repository(ctx, view, failure, now)).await?;
     }
-    // Clean up first, because the Job is not reconciled again. A failure must not cost the result.
-    let released = Box::pin(super::central::source::release(ctx, job)).await;
-    match cleanup(ctx, view).await.and(released) {
-        Ok(()) => {}
-        Err(Error::NotLeader) => return Err(Error::NotLeader),
-        Err(error) => tracing::warn!(snapshot = %view.key(), %error, "backup cleanup failed"),
-    }
+
+    // Clean up first, because the Job is not reconciled again.
+    release_resources(ctx, view, job).await?;
+
     let stored = outcome.as_ref().ok().cloned();
     if let Some(pod) = view.restarted_pod()
         && stored.is_some()
@@ -249,6 +252,7 @@ pub async fn record(
             ),
         });
     }
+
     snapshot_status::update(ctx, view, |status| {
         status.interrupted.clone_from(&retry);
         // A failed Snapshot owns its data too. Otherwise a scan would adopt the data as a good backup.
@@ -260,6 +264,7 @@ pub async fn record(
         }
     })
     .await?;
+
     if retry.is_some() && needed_user(view, output).is_some() {
         return Ok(());
     }
@@ -281,6 +286,7 @@ pub async fn record(
             return Ok(());
         }
     }
+
     if job.is_pod_pending() && matches!(output, Output::Missing(super::NoResult::StartupTimeout(..))) {
         // The Job has no log to keep. If its pod is on a lost node, it would never finish or release its slot.
         super::delete(ctx, job, PropagationPolicy::Background).await?;
@@ -288,6 +294,19 @@ pub async fn record(
         set_job_ttl(ctx, job).await?;
     }
     publish_result(ctx, view, &outcome).await;
+    Ok(())
+}
+
+/// Releases the copy and the Secret of a finished Job. Fails only on a loss of leadership, because other errors must not
+/// cost the result.
+async fn release_resources(ctx: &Context, view: &SnapshotView, job: &JobView) -> Result<(), Error> {
+    let released = Box::pin(super::central::source::release(ctx, job)).await;
+
+    match cleanup(ctx, view).await.and(released) {
+        Ok(()) => {}
+        Err(Error::NotLeader) => return Err(Error::NotLeader),
+        Err(error) => tracing::warn!(snapshot = %view.key(), %error, "backup cleanup failed"),
+    }
     Ok(())
 }
 
@@ -311,23 +330,23 @@ async fn report_to_repository(
     Ok(())
 }
 
+/// Counts the backup in the metrics, and publishes a warning event if it failed or skipped files.
 async fn publish_result(ctx: &Context, view: &SnapshotView, outcome: &Result<TakenSnapshot, Failure>) {
-    let (result, reason, warning) = match outcome {
-        Ok(taken) => (
-            BackupResult::Succeeded,
-            Reason::SnapshotIncompleteUnreadableEntries,
-            skipped_files(taken),
-        ),
-        Err(failure) => (
-            BackupResult::Failed,
-            failure.reason,
-            Some(failure.message.clone()),
-        ),
-    };
-    let policy = view.spec.policy_ref.as_ref().map_or("", |p| &p.name);
-    ctx.metrics.backup(result, &view.key().namespace, policy);
-    if let Some(message) = warning {
-        ctx.events.warn(view, reason, &message, "ReadMoverLog").await;
+    let namespace = view.key().namespace;
+    let policy = view.spec.policy_ref.as_ref().map_or("", |policy| &policy.name);
+
+    match outcome {
+        Ok(taken) => {
+            ctx.metrics.backup(BackupResult::Succeeded, &namespace, policy);
+            if let Some(message) = skipped_files(taken) {
+                let reason = Reason::SnapshotIncompleteUnreadableEntries;
+                ctx.events.warn(view, reason, &message, "ReadMoverLog").await;
+            }
+        }
+        Err(Failure { reason, message }) => {
+            ctx.metrics.backup(BackupResult::Failed, &namespace, policy);
+            ctx.events.warn(view, *reason, message, "ReadMoverLog").await;
+        }
     }
 }
 
@@ -343,6 +362,7 @@ fn set_succeeded(
         tracing::warn!(snapshot = %view.key(), reported = %taken.end_time, %end_time,
             "corrected an implausible backup end time; check the clock of the node that ran the Job");
     }
+
     status.phase = Some(SnapshotPhase::Succeeded);
     status.snapshot = Some(RecordedSnapshot {
         kopia_snapshot_id: taken.snapshot_id.clone(),
@@ -356,6 +376,7 @@ fn set_succeeded(
     });
     status.stats = Some(stats(taken));
     status.source = taken.resolved.as_deref().map(recorded::source).map(Box::new);
+
     let mut list = ConditionSet::new(&mut status.conditions, &view.metadata, now);
     let reason = Reason::SnapshotCreated;
     list.set_state(State::Ready, reason, &success_message(taken));
@@ -387,6 +408,7 @@ pub fn set_staged(list: &mut ConditionSet<'_>) {
 fn set_failed(status: &mut SnapshotStatusView, view: &SnapshotView, failure: &Failure, now: Timestamp) {
     let mut list = ConditionSet::new(&mut status.conditions, &view.metadata, now);
     let Failure { reason, message } = failure;
+
     if let Some(retry) = &status.interrupted {
         status.phase = Some(SnapshotPhase::Pending);
         status.job = None;
@@ -405,6 +427,7 @@ fn set_failed(status: &mut SnapshotStatusView, view: &SnapshotView, failure: &Fa
         );
         return list.set_state(State::Reconciling, *reason, &message);
     }
+
     status.phase = Some(match view.metadata.deletion_timestamp {
         Some(_) => SnapshotPhase::Deleting,
         None => SnapshotPhase::Failed,
@@ -421,13 +444,15 @@ fn needed_user(view: &SnapshotView, output: &Output) -> Option<RecordedUser> {
     let OperationResult::NeedsUser { uid, gid } = &output.outcome().ok()?.result else {
         return None;
     };
-    super::pod::security::retry_user(view)
-        .is_none()
-        .then(|| RecordedUser {
-            uid: Some(i64::from(*uid)),
-            gid: gid.map(i64::from),
-            ..RecordedUser::default()
-        })
+    if super::pod::security::retry_user(view).is_some() {
+        return None;
+    }
+
+    Some(RecordedUser {
+        uid: Some(i64::from(*uid)),
+        gid: gid.map(i64::from),
+        ..RecordedUser::default()
+    })
 }
 
 /// The failure of a scheduled backup whose pod was stopped from outside.
@@ -440,12 +465,14 @@ async fn eviction(
     if view.schedule_owner().is_none() || view.metadata.deletion_timestamp.is_some() {
         return Ok(None);
     }
+
     let pods = super::driver::output::pods(&ctx.client, job).await?;
     let cause = match (output, interruption::classify(job, output, &pods)) {
         (Output::Missing(lost @ super::NoResult::NodeLost(_)), _) => lost.to_string(),
         (_, Some(Interruption::Disrupted(cause))) => cause,
         (_, Some(Interruption::Crashed(_)) | None) => return Ok(None),
     };
+
     Ok(Some(Failure {
         reason: Reason::JobInterrupted,
         message: format!("The backup was interrupted: {cause}."),
@@ -464,6 +491,7 @@ async fn next_attempt(
     if view.metadata.deletion_timestamp.is_some() {
         return Ok(None);
     }
+
     let previous = view.interrupted();
     let job_uid = job.uid().to_owned();
     if let Some(user) = needed_user(view, output) {
@@ -476,6 +504,7 @@ async fn next_attempt(
             retry_until: previous.and_then(|run| run.retry_until),
         })));
     }
+
     let Some(obstacle) = Obstacle::of(failure.reason) else {
         return Ok(None);
     };
@@ -491,6 +520,7 @@ async fn next_attempt(
         has_hooks: view.status.iter().any(|status| status.hooks.is_some()),
         limits: failure_policy(ctx, view).await?,
     };
+
     Ok(retry::decide(&failed, now).map(|retry| {
         Box::new(Interrupted {
             job_uid,
@@ -512,6 +542,7 @@ async fn failure_policy(ctx: &Context, view: &SnapshotView) -> Result<FailurePol
     if view.is_safety_backup() {
         return Ok(FailurePolicy::default());
     }
+
     let key = view.key();
     let snapshot = holdfast_runtime::read::find(&ctx.api::<Snapshot>(&key.namespace), &key.name).await?;
     let spec = snapshot.ok_or(Error::Conflict)?.spec;
@@ -538,6 +569,7 @@ fn success_message(taken: &TakenSnapshot) -> String {
     } else {
         ""
     };
+
     format!(
         "The backup contains {}{added}.{incomplete}{without}{omitted}",
         units::bytes(taken.size_bytes)
@@ -555,8 +587,12 @@ fn skipped_files(taken: &TakenSnapshot) -> Option<String> {
     })
 }
 
+/// Converts a count to the API's integer type, saturating.
+fn signed(count: u64) -> i64 {
+    i64::try_from(count).unwrap_or(i64::MAX)
+}
+
 fn stats(taken: &TakenSnapshot) -> Stats {
-    let signed = |n: u64| i64::try_from(n).unwrap_or(i64::MAX);
     Stats {
         size_bytes: signed(taken.size_bytes),
         bytes_new: taken.bytes_new.map(signed),
@@ -599,5 +635,6 @@ fn parse_result(uid: &str, output: &Output) -> Result<TakenSnapshot, Failure> {
             format!("The backup Job failed: {cause}. If it saved a backup, the next catalog scan finds it."),
         ),
     };
+
     Err(Failure { reason, message })
 }

@@ -19,7 +19,7 @@ pub enum Obstacle {
     /// The storage is full or rejects the credentials.
     Refusal,
     /// The pod did not start before its deadline.
-    NoRoom,
+    StartupTimeout,
     /// The pod was evicted, or lost with its node.
     Eviction,
 }
@@ -34,7 +34,7 @@ impl Obstacle {
         match reason {
             Reason::BackendUnreachable | Reason::JobStalled => Some(Self::Outage),
             Reason::RepositoryFull | Reason::CredentialsRefused => Some(Self::Refusal),
-            Reason::PodNotStarted => Some(Self::NoRoom),
+            Reason::PodNotStarted => Some(Self::StartupTimeout),
             Reason::JobInterrupted => Some(Self::Eviction),
             _ => None,
         }
@@ -44,7 +44,7 @@ impl Obstacle {
     pub fn is_of_repository(self) -> bool {
         match self {
             Self::Outage | Self::Refusal => true,
-            Self::NoRoom | Self::Eviction => false,
+            Self::StartupTimeout | Self::Eviction => false,
         }
     }
 }
@@ -81,25 +81,32 @@ pub fn decide(failed: &FailedAttempt<'_>, now: Timestamp) -> Option<Retry> {
     if max_retries(failed).is_some_and(|max| attempts > max) {
         return None;
     }
+
     let backoff = if failed.is_scheduled && failed.has_hooks {
         backoff::HOOKS
     } else {
         backoff::REPOSITORY
     };
     let at = backoff.next(attempts, now);
-    let until = failed.is_scheduled.then(|| {
-        let window = failed.previous.and_then(|run| run.retry_until);
-        let deadline = failed
-            .limits
-            .active_deadline_seconds
-            .map(SignedDuration::from_secs);
-        let deadline = deadline.and_then(|deadline| failed.created_at.checked_add(deadline).ok());
-        let window = window.unwrap_or(at - backoff.pause(attempts) + WINDOW);
-        deadline.map_or(window, |deadline| deadline.min(window))
-    });
+
+    let failed_at = at - backoff.pause(attempts);
+    let until = failed.is_scheduled.then(|| latest_start(failed, failed_at));
     until
         .is_none_or(|until| at < until)
         .then_some(Retry { attempts, at, until })
+}
+
+/// The end of a scheduled backup's retries: that of its [`WINDOW`], or the user's deadline if that is earlier.
+fn latest_start(failed: &FailedAttempt<'_>, failed_at: Timestamp) -> Timestamp {
+    let recorded = failed.previous.and_then(|run| run.retry_until);
+    let window_end = recorded.unwrap_or(failed_at + WINDOW);
+
+    let limit = failed
+        .limits
+        .active_deadline_seconds
+        .map(SignedDuration::from_secs);
+    let deadline = limit.and_then(|limit| failed.created_at.checked_add(limit).ok());
+    deadline.map_or(window_end, |deadline| deadline.min(window_end))
 }
 
 /// `None` if only time limits the retries.
@@ -110,16 +117,19 @@ fn max_retries(failed: &FailedAttempt<'_>) -> Option<u32> {
         active_deadline_seconds: _,   // Read by `decide`.
         progress_deadline_seconds: _, // Read by the mover.
     } = failed.limits;
+
     let obstacle = failed.obstacle;
     let is_final = if obstacle.is_of_repository() {
         // The Job has used up the user's limit on its own pods.
         backoff_limit.is_some()
     } else {
-        !failed.is_scheduled || (obstacle == Obstacle::NoRoom && pod_startup_deadline_seconds.is_some())
+        !failed.is_scheduled
+            || (obstacle == Obstacle::StartupTimeout && pod_startup_deadline_seconds.is_some())
     };
     if is_final {
         return Some(0);
     }
+
     let has_few = !failed.is_scheduled || failed.has_hooks || obstacle == Obstacle::Refusal;
     let configured = backoff_limit.map(i32::unsigned_abs);
     configured.or(has_few.then_some(FEW_RETRIES))
@@ -127,7 +137,7 @@ fn max_retries(failed: &FailedAttempt<'_>) -> Option<u32> {
 
 #[cfg(test)]
 mod tests {
-    use super::Obstacle::{Eviction, NoRoom, Outage, Refusal};
+    use super::Obstacle::{Eviction, Outage, Refusal, StartupTimeout};
     use super::*;
     use serde_json::{from_value, json};
 
@@ -169,7 +179,7 @@ mod tests {
     #[test]
     fn scheduled_backup_is_retried_for_a_day_or_three_times_with_hooks() {
         let none = FailurePolicy::default();
-        for obstacle in [Outage, NoRoom, Eviction] {
+        for obstacle in [Outage, StartupTimeout, Eviction] {
             let (_, last) = retries(obstacle, true, false, &none);
             assert_eq!(last.as_hours(), 23, "{obstacle:?}");
             assert_eq!(
@@ -182,7 +192,7 @@ mod tests {
 
     #[test]
     fn manual_backup_is_retried_only_if_its_repository_failed() {
-        for (obstacle, expected) in [(Outage, 3), (Refusal, 3), (NoRoom, 0), (Eviction, 0)] {
+        for (obstacle, expected) in [(Outage, 3), (Refusal, 3), (StartupTimeout, 0), (Eviction, 0)] {
             assert_eq!(
                 retries(obstacle, false, false, &FailurePolicy::default()).0,
                 expected
@@ -195,8 +205,8 @@ mod tests {
         for (obstacle, limits, expected) in [
             (Outage, json!({ "backoffLimit": 2 }), 0),
             (Eviction, json!({ "backoffLimit": 0 }), 0),
-            (NoRoom, json!({ "backoffLimit": 5 }), 5),
-            (NoRoom, json!({ "podStartupDeadlineSeconds": 60 }), 0),
+            (StartupTimeout, json!({ "backoffLimit": 5 }), 5),
+            (StartupTimeout, json!({ "podStartupDeadlineSeconds": 60 }), 0),
             (Outage, json!({ "activeDeadlineSeconds": 60 }), 2),
         ] {
             let limits = from_value(limits).unwrap();

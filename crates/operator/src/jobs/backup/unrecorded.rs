@@ -23,16 +23,17 @@ pub async fn request_scan(ctx: &Context, job: &JobView) {
     let Some(id) = job.annotation(names::BACKUP_REPOSITORY_ID) else {
         return;
     };
+
     let now = ctx.clock.now();
     let namespace = job.key().namespace;
     for repository in ctx.cache.repositories_of(&QueueKey::Physical(id.to_owned())) {
-        if repository
-            .key
-            .namespace()
-            .is_none_or(|repository_namespace| repository_namespace == namespace)
-            && let Err(error) =
-                status::update_latest(ctx, &repository, |status| scan::schedule(ctx, status, now)).await
-        {
+        if repository.key.namespace().is_some_and(|other| other != namespace) {
+            continue;
+        }
+
+        let requested =
+            status::update_latest(ctx, &repository, |status| scan::schedule(ctx, status, now)).await;
+        if let Err(error) = requested {
             tracing::warn!(repository = %repository.key, %error, "cannot request a scan");
         }
     }
@@ -47,6 +48,7 @@ pub fn abandoned(ctx: &Context, repository: &RepositoryView) -> Option<Abandoned
         .jobs(|job| lock::is_running(job, unique_id, lock::Operation::Backup));
     let sources = jobs.iter().filter_map(|job| source_of(ctx, job));
     let active_sources: BTreeSet<String> = sources.map(|source| source.digest()).collect();
+
     (active_sources.len() <= MAX_ACTIVE_SOURCES).then(|| Abandoned {
         saved_before: ctx.clock.now() - RESUME_WINDOW,
         active_sources,
@@ -60,6 +62,7 @@ fn source_of(ctx: &Context, job: &JobView) -> Option<SourceId> {
     let snapshot = ctx
         .cache
         .snapshot(&ObjectKey::new(namespace, job.annotation(names::JOB_OWNER)?))?;
+
     let identity = snapshot.status.as_ref()?.resolved.as_ref()?.identity.clone()?;
     Some(SourceId {
         username: identity.username,

@@ -23,6 +23,7 @@ pub async fn report(
     let Some(policy) = view.policy() else {
         return Ok(());
     };
+
     for missing in missing(view, output, &ctx.cache.snapshots_of_policy(&policy)) {
         let message = format!(
             "Snapshot data {} disappeared from the repository during backup {}, and Holdfast did not \
@@ -52,6 +53,7 @@ fn missing(view: &SnapshotView, output: &Output, others: &[Arc<SnapshotView>]) -
     let OperationResult::BackedUp { vanished, .. } = &outcome.result else {
         return Vec::new();
     };
+
     let unique_id = view.recorded_unique_id();
     others
         .iter()

@@ -30,6 +30,7 @@ pub async fn run(ctx: Arc<Context>, end: CancellationToken) {
             () = end.cancelled() => return,
             () = tokio::time::sleep(INTERVAL) => {}
         }
+
         if ctx.leadership.is_leader()
             && ctx.cache.is_synced()
             && let Err(error) = Box::pin(collect(&ctx)).await
@@ -48,12 +49,9 @@ pub async fn collect(ctx: &Context) -> Result<(), Error> {
     for job in jobs {
         result = result.and(collect_job(ctx, &job).await);
     }
-    let contents = match list(
-        &staging::contents(ctx),
-        &ListParams::default().labels(names::TENANT_LABEL),
-    )
-    .await
-    {
+
+    let of_tenants = ListParams::default().labels(names::TENANT_LABEL);
+    let contents = match list(&staging::contents(ctx), &of_tenants).await {
         Err(kube::Error::Api(status)) if status.code == 404 => Vec::new(),
         other => other?,
     };
@@ -66,6 +64,7 @@ pub async fn collect(ctx: &Context) -> Result<(), Error> {
             result = result.and(collect_content(ctx, &name, &job).await);
         }
     }
+
     result
 }
 
@@ -93,6 +92,7 @@ async fn collect_job(ctx: &Context, job: &JobView) -> Result<(), Error> {
     if has_owner {
         return Ok(());
     }
+
     if job.spec.ttl_seconds_after_finished.is_none() {
         Box::pin(jobs::backup::request_scan(ctx, job)).await;
     }
@@ -101,38 +101,49 @@ async fn collect_job(ctx: &Context, job: &JobView) -> Result<(), Error> {
     jobs::delete(ctx, job, PropagationPolicy::Foreground).await
 }
 
-/// A tenant's own finalizer must not keep a Job. With Holdfast's finalizer, the deletion controller still needs it.
+/// Whether the Job's owner exists. The API server confirms its absence.
 async fn has_owner<K: Namespaced + Send + Sync>(
     ctx: &Context,
     job: &JobView,
     key: &ObjectKey,
     cached: Option<ObjectMeta>,
 ) -> Result<bool, Error> {
-    let reads_result = matches!(job.label(names::OP_LABEL), Some(names::OP_BACKUP | names::OP_PIN));
-    let is_owner = |owner: &ObjectMeta| {
-        let has_finalizer = owner
-            .finalizers
-            .iter()
-            .flatten()
-            .any(|name| name == names::FINALIZER);
-        owner.uid.as_deref() == job.label(names::OWNER_UID_LABEL)
-            && (owner.deletion_timestamp.is_none() || (reads_result && has_finalizer))
-    };
-    if cached.is_some_and(|owner| is_owner(&owner)) {
+    if cached.is_some_and(|owner| keeps_job(&owner, job)) {
         return Ok(true);
     }
+
     let latest = find(&ctx.api::<PartialObjectMeta<K>>(&key.namespace), &key.name).await?;
-    Ok(latest.is_some_and(|owner| is_owner(&owner.metadata)))
+    Ok(latest.is_some_and(|owner| keeps_job(&owner.metadata, job)))
+}
+
+/// A tenant's own finalizer must not keep a Job. With Holdfast's finalizer, the deletion controller still needs it.
+fn keeps_job(owner: &ObjectMeta, job: &JobView) -> bool {
+    let reads_result = matches!(job.label(names::OP_LABEL), Some(names::OP_BACKUP | names::OP_PIN));
+    let has_finalizer = owner
+        .finalizers
+        .iter()
+        .flatten()
+        .any(|name| name == names::FINALIZER);
+
+    owner.uid.as_deref() == job.label(names::OWNER_UID_LABEL)
+        && (owner.deletion_timestamp.is_none() || (reads_result && has_finalizer))
+}
+
+/// Whether the Job may still read the VolumeSnapshotContent `name`.
+fn needs_content(ctx: &Context, job: &JobView, name: &str) -> bool {
+    // A Job that was stopped for its Snapshot's deletion never runs again.
+    let is_cancelled = job.is_stopped() && !job.is_suspended_for_batch();
+    !job.is_terminal() && !is_cancelled && source::name_of(ctx, job).as_deref() == Some(name)
 }
 
 async fn collect_content(ctx: &Context, name: &str, job: &ObjectKey) -> Result<(), Error> {
-    // A Job that was stopped for its Snapshot's deletion never runs again.
-    let needs_it = |job: &JobView| {
-        let is_cancelled = job.is_stopped() && !job.is_suspended_for_batch();
-        !job.is_terminal() && !is_cancelled && source::name_of(ctx, job).as_deref() == Some(name)
-    };
-    if ctx.cache.job(job).is_some_and(|job| needs_it(&job))
-        || get_job(ctx, job).await?.is_some_and(|job| needs_it(&job))
+    if ctx
+        .cache
+        .job(job)
+        .is_some_and(|job| needs_content(ctx, &job, name))
+        || get_job(ctx, job)
+            .await?
+            .is_some_and(|job| needs_content(ctx, &job, name))
     {
         return Ok(());
     }

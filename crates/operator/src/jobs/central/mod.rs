@@ -29,6 +29,7 @@ pub(super) fn check_enabled(ctx: &Context, repository: &RepositoryView) -> Resul
     if !repository.central || ctx.settings.central_movers {
         return Ok(());
     }
+
     let message = format!(
         "{} sets spec.execution.mode: Central, which this installation does not allow. Set the Helm value \
          features.centralMovers.enabled: true.",
@@ -81,10 +82,12 @@ pub(super) fn is_untrusted(ctx: &Context, repository: Option<&RepositoryView>, j
 /// Blocks every pod that would open a central repository outside the operator's namespace.
 pub(super) fn check_placement(ctx: &Context, mover: &Mover) -> Result<(), Blocked> {
     check_enabled(ctx, &mover.repository)?;
+
     let actual = mover.key().namespace;
     let Some(required) = namespace(ctx, &mover.repository).filter(|required| *required != actual) else {
         return Ok(());
     };
+
     let message = format!(
         "{} uses central movers, so no pod in namespace {actual} may open it. Run its maintenance, replication and \
          web UI in namespace {required}.",
@@ -100,6 +103,7 @@ pub(super) fn confine(ctx: &Context, mover: &mut Mover) -> Result<(), Blocked> {
     if mover.central.is_none() {
         return Ok(());
     }
+
     // The controllers reject this earlier, but a tenant can replace its PVC in between.
     if mover.block {
         return Err(Blocked::new(
@@ -107,21 +111,34 @@ pub(super) fn confine(ctx: &Context, mover: &mut Mover) -> Result<(), Blocked> {
             "Central movers do not support block volumes.",
         ));
     }
+
     // A persistent cache would be a volume that outlives the Job without an owner.
-    (mover.project_credentials, mover.cache_owner) = (None, None);
+    mover.cache_owner = None;
+    mover.project_credentials = None;
     mover.backoff_limit = mover.backoff_limit.min(MAX_RETRIES);
-    let defaults = mover.repository.mover_defaults();
+    use_repository_group(mover);
+
+    // Other steps copy tolerations from the tenant's pods.
+    mover.settings.tolerations = mover.repository.mover_defaults().tolerations;
+    Ok(())
+}
+
+/// Makes the tenant's group a supplemental one, because other tenants' Jobs could not read repository files that have it.
+fn use_repository_group(mover: &mut Mover) {
     let writes_files = mover.profile.mount == Access::ReadWrite
         && matches!(
             mover.repository.storage().location(),
             Some(Location::Pvc(_) | Location::Nfs(_))
         );
-    // Other tenants' Jobs could not read repository files that have this tenant's group.
-    let repository_group = defaults.group().unwrap_or(super::mover::MOVER_UID);
-    if let Some(group) = mover
-        .settings
+    let repository_group = mover
+        .repository
+        .mover_defaults()
         .group()
-        .filter(|group| writes_files && *group != repository_group)
+        .unwrap_or(super::MOVER_UID);
+
+    if writes_files
+        && let Some(group) = mover.settings.group()
+        && group != repository_group
     {
         mover
             .settings
@@ -131,9 +148,6 @@ pub(super) fn confine(ctx: &Context, mover: &mut Mover) -> Result<(), Blocked> {
         let pod = mover.settings.pod_security_context.get_or_insert_default();
         pod.supplemental_groups.get_or_insert_default().push(group);
     }
-    // Other steps copy tolerations from the tenant's pods.
-    mover.settings.tolerations = defaults.tolerations;
-    Ok(())
 }
 
 /// Counts the other Jobs of the same tenant and operation, uncached. A Job keeps its slot until it is gone, unless it
@@ -149,15 +163,17 @@ pub(super) async fn occupied_slots(ctx: &Context, mover: &Mover) -> Result<usize
     let key = mover.key();
     let params = ListParams::default().labels(&selector);
     let jobs: Vec<JobView> = read::list(&ctx.api(&key.namespace), &params).await?;
-    let is_done =
-        |job: &JobView| job.state() == JobState::Succeeded && job.spec.ttl_seconds_after_finished.is_some();
+
+    let others = jobs.iter().filter(|job| job.key() != key);
+    Ok(others.filter(|job| competes_with(ctx, job, mover)).count())
+}
+
+fn competes_with(ctx: &Context, job: &JobView, mover: &Mover) -> bool {
+    let is_done = job.state() == JobState::Succeeded && job.spec.ttl_seconds_after_finished.is_some();
     // The first Job of an interrupted restore stays, because it owns the volume on which the next one continues.
-    let is_same_restore =
-        |job: &JobView| mover.profile.label == names::OP_RESTORE && mover.owner.owns_central(ctx, job);
-    Ok(jobs
-        .iter()
-        .filter(|job| job.key() != key && !is_done(job) && !is_same_restore(job))
-        .count())
+    let is_same_restore = mover.profile.label == names::OP_RESTORE && mover.owner.owns_central(ctx, job);
+
+    !is_done && !is_same_restore
 }
 
 /// Blocks if a tenant that occupies this many slots may not start another Job.
@@ -166,6 +182,7 @@ pub(super) fn check_slots(ctx: &Context, occupied: usize) -> Result<(), Blocked>
     if occupied < limit as usize {
         return Ok(());
     }
+
     let message = format!(
         "Waiting for another Job of this namespace to finish: the Helm value \
          features.centralMovers.maxJobsPerNamespace is {limit}."

@@ -6,7 +6,7 @@
 
 use crate::cache::views::JobView;
 use crate::context::{Context, Error};
-use crate::jobs::owner::controller_reference;
+use crate::jobs::owner::controlling_job;
 use crate::jobs::pod::colocation;
 use crate::jobs::pod::source::use_copy;
 use crate::jobs::volumes::staging;
@@ -21,6 +21,7 @@ use holdfast_runtime::write::WriteError;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use kube::ResourceExt;
 use kube::api::{Api, DynamicObject, PropagationPolicy};
+use serde::Deserialize;
 use serde_json::{Value, json};
 
 /// With node-local storage, this label names the node whose snapshotter manages a VolumeSnapshotContent.
@@ -29,6 +30,21 @@ const SNAPSHOTTER_LABEL: &str = "snapshot.storage.kubernetes.io/managed-by";
 const MAX_STARTUP_SECONDS: i64 = 6 * 3600;
 /// The same while the driver is copying data.
 const MAX_COPY_SECONDS: i64 = staging::DEFAULT_TRANSFER_TIMEOUT.as_secs();
+
+/// The objects that import a tenant's VolumeSnapshot, as [`prepare`] records them in [`names::CENTRAL_SOURCE`].
+#[derive(Deserialize)]
+struct ImportPlan {
+    /// The name of all three objects.
+    name: String,
+    /// The spec of the VolumeSnapshotContent.
+    #[serde(default)]
+    content: Value,
+    /// The value of [`SNAPSHOTTER_LABEL`].
+    snapshotter: Option<String>,
+    /// The spec of the PVC.
+    #[serde(default)]
+    claim: Value,
+}
 
 /// Checks that the source PVC is a filesystem that is really bound, and returns its volume.
 pub async fn check(ctx: &Context, namespace: &str, pvc: &str) -> Result<PersistentVolume, StartError> {
@@ -41,15 +57,21 @@ pub async fn check(ctx: &Context, namespace: &str, pvc: &str) -> Result<Persiste
         );
         return Err(blocked(Reason::StagingFailed, message));
     }
+
     let volume = match claim.spec.and_then(|spec| spec.volume_name) {
         Some(name) => find(&Api::<PersistentVolume>::all(ctx.client.clone()), &name).await?,
         None => None,
     };
-    // A PVC can name any volume. Only the volume's own reference proves the binding.
-    let bound_to = |volume: &PersistentVolume| volume.spec.as_ref()?.claim_ref.as_ref()?.uid.clone();
-    let volume = volume.filter(|volume| bound_to(volume).is_some_and(|uid| Some(uid) == claim.metadata.uid));
+
     let message = format!("PVC {pvc} is not bound to a volume. The backup starts once it is.");
-    volume.ok_or_else(|| blocked(Reason::StagingFailed, message))
+    volume
+        .filter(|volume| claim_uid(volume).is_some_and(|uid| Some(uid) == claim.metadata.uid.as_deref()))
+        .ok_or_else(|| blocked(Reason::StagingFailed, message))
+}
+
+/// The UID of the volume's PVC. A PVC can name any volume, so only this reference proves the binding.
+fn claim_uid(volume: &PersistentVolume) -> Option<&str> {
+    volume.spec.as_ref()?.claim_ref.as_ref()?.uid.as_deref()
 }
 
 /// Takes the tenant's VolumeSnapshot, and adds the PVC that [`provide`] will create to the Job.
@@ -68,33 +90,26 @@ pub(in crate::jobs) async fn prepare(
             ));
         }
     };
+
     let owner = mover.owner.clone();
     let volume = check(ctx, &owner.key.namespace, source.pvc()).await?;
     let mut claim = copy.claim_spec(ctx, &owner).await?;
     let content = verified_content(ctx, mover, &volume).await?;
     colocation::follow_volume(workloads, mover, source.pvc(), &volume).await?;
+
     // A Job that replaces another gets new objects, because a VolumeSnapshotContent binds only once.
     let unique = hex_digest_of([owner.uid.clone(), ctx.clock.now().to_string()], 12);
     let name = format!("{}{unique}", names::CENTRAL_STAGE_PREFIX);
     claim["dataSource"]["name"] = json!(name);
+
     // The size in the tenant's VolumeSnapshot is not trusted.
     let capacity = json!(volume.spec)["capacity"]["storage"].clone();
     claim["resources"]["requests"]["storage"] = match content.data["status"]["restoreSize"].as_i64() {
         Some(bytes) if bytes > 0 => json!(bytes.to_string()),
         Some(_) | None => capacity,
     };
-    let original = &content.data["spec"];
-    let mut imported = json!({
-        "deletionPolicy": "Retain",
-        "driver": original["driver"],
-        "source": { "snapshotHandle": content.data["status"]["snapshotHandle"] },
-        "volumeSnapshotRef": { "namespace": ctx.settings.namespace, "name": name },
-    });
-    for field in ["volumeSnapshotClassName", "sourceVolumeMode"] {
-        if !original[field].is_null() {
-            imported[field] = original[field].clone();
-        }
-    }
+
+    let imported = imported_spec(&content, &ctx.settings.namespace, &name);
     let snapshotter = content.labels().get(SNAPSHOTTER_LABEL);
     let plan = json!({ "name": name, "content": imported, "snapshotter": snapshotter, "claim": claim });
     mover.annotate(names::CENTRAL_SOURCE, plan);
@@ -104,6 +119,24 @@ pub(in crate::jobs) async fn prepare(
 
     use_copy(ctx, workloads, mover, copy, name, &claim).await?;
     Ok(())
+}
+
+/// The spec of a second VolumeSnapshotContent for the same storage snapshot, bound to the named VolumeSnapshot.
+fn imported_spec(content: &DynamicObject, namespace: &str, name: &str) -> Value {
+    let original = &content.data["spec"];
+    let mut imported = json!({
+        "deletionPolicy": "Retain",
+        "driver": original["driver"],
+        "source": { "snapshotHandle": content.data["status"]["snapshotHandle"] },
+        "volumeSnapshotRef": { "namespace": namespace, "name": name },
+    });
+
+    for field in ["volumeSnapshotClassName", "sourceVolumeMode"] {
+        if !original[field].is_null() {
+            imported[field] = original[field].clone();
+        }
+    }
+    imported
 }
 
 /// The VolumeSnapshotContent of the tenant's VolumeSnapshot, if it was taken of `volume`. A tenant can replace the
@@ -120,37 +153,42 @@ async fn verified_content(
         .await?
         .and_then(|snapshot| snapshot.uid())
         .ok_or(Error::Conflict)?;
+
     let content = find(&staging::contents(ctx), &format!("snapcontent-{uid}")).await?;
-    let csi = volume.spec.as_ref().and_then(|spec| spec.csi.as_ref());
-    let is_of_volume = |content: &DynamicObject| {
-        let spec = &content.data["spec"];
-        spec["volumeSnapshotRef"]["uid"] == uid
-            && content.data["status"]["snapshotHandle"].is_string()
-            && csi.is_some_and(|csi| {
-                spec["driver"] == csi.driver && spec["source"]["volumeHandle"] == csi.volume_handle
-            })
-    };
     let message =
         format!("VolumeSnapshot {name} is not a snapshot of the source PVC. Delete that VolumeSnapshot.");
     content
-        .filter(is_of_volume)
+        .filter(|content| {
+            content.data["spec"]["volumeSnapshotRef"]["uid"] == uid && is_taken_of(content, volume)
+        })
         .ok_or_else(|| blocked(Reason::StagingFailed, message))
 }
 
+/// Whether the driver has taken the VolumeSnapshotContent of this volume.
+fn is_taken_of(content: &DynamicObject, volume: &PersistentVolume) -> bool {
+    let Some(csi) = volume.spec.as_ref().and_then(|spec| spec.csi.as_ref()) else {
+        return false;
+    };
+
+    let spec = &content.data["spec"];
+    content.data["status"]["snapshotHandle"].is_string()
+        && spec["driver"] == csi.driver
+        && spec["source"]["volumeHandle"] == csi.volume_handle
+}
+
 /// What [`prepare`] recorded in a central backup Job.
-fn plan_of(ctx: &Context, job: &JobView) -> Option<(String, Value)> {
+fn plan_of(ctx: &Context, job: &JobView) -> Option<ImportPlan> {
     // A tenant can put this annotation on a Job in its own namespace.
     if !super::is_central(ctx, job) {
         return None;
     }
-    let text = job.annotation(names::CENTRAL_SOURCE)?;
-    let plan: Value = serde_json::from_str(text).ok()?;
-    Some((plan["name"].as_str()?.to_owned(), plan))
+
+    serde_json::from_str(job.annotation(names::CENTRAL_SOURCE)?).ok()
 }
 
 /// The name of the temporary objects of a central backup Job.
 pub(super) fn name_of(ctx: &Context, job: &JobView) -> Option<String> {
-    plan_of(ctx, job).map(|(name, _)| name)
+    plan_of(ctx, job).map(|plan| plan.name)
 }
 
 /// Creates the VolumeSnapshotContent, VolumeSnapshot and PVC that the pod of a central backup Job waits for. Does
@@ -159,20 +197,23 @@ pub async fn provide(ctx: &Context, job: &JobView) -> Result<(), StartError> {
     if job.metadata.deletion_timestamp.is_some() {
         return Ok(());
     }
-    let Some((name, plan)) = plan_of(ctx, job) else {
+    let Some(plan) = plan_of(ctx, job) else {
         return Ok(());
     };
+
+    let name = plan.name;
     let key = job.key();
     let claims = staging::api(ctx, &key.namespace, &staging::pvcs());
     if find(&claims, &name).await?.is_some() {
         return Ok(());
     }
+
     let resource = staging::snapshot_resource("VolumeSnapshotContent", "volumesnapshotcontents");
-    let mut content = DynamicObject::new(&name, &resource).data(json!({ "spec": plan["content"] }));
+    let mut content = DynamicObject::new(&name, &resource).data(json!({ "spec": plan.content }));
     let labels = [
         (names::MANAGED_BY_LABEL, Some(names::MANAGED_BY)),
         (names::TENANT_LABEL, job.label(names::TENANT_LABEL)),
-        (SNAPSHOTTER_LABEL, plan["snapshotter"].as_str()),
+        (SNAPSHOTTER_LABEL, plan.snapshotter.as_deref()),
     ];
     for (label, value) in labels {
         content
@@ -183,16 +224,17 @@ pub async fn provide(ctx: &Context, job: &JobView) -> Result<(), StartError> {
         .annotations_mut()
         .insert(names::CENTRAL_JOB.to_owned(), key.name.clone());
     create(ctx, &staging::contents(ctx), &content).await?;
+
     let snapshot = json!({ "source": { "volumeSnapshotContentName": name } });
     for (resource, spec) in [
         (staging::volume_snapshots(), snapshot),
-        (staging::pvcs(), plan["claim"].clone()),
+        (staging::pvcs(), plan.claim),
     ] {
         let mut object = DynamicObject::new(&name, &resource).data(json!({ "spec": spec }));
         object.metadata = managed_metadata(&key.namespace, &name);
         object
             .owner_references_mut()
-            .push(controller_reference("batch/v1", "Job", &key.name, job.uid()));
+            .push(controlling_job(&key.name, job.uid()));
         create(ctx, &staging::api(ctx, &key.namespace, &resource), &object).await?;
     }
     Ok(())
@@ -206,6 +248,7 @@ async fn create(ctx: &Context, api: &Api<DynamicObject>, object: &DynamicObject)
     if !error.is_rejection() {
         return Err(error.into());
     }
+
     let message = format!("Cannot create the central copy {}: {error}", object.name_any());
     Err(blocked(Reason::ApiRequestRejected, message))
 }
@@ -229,11 +272,13 @@ pub(super) async fn delete(ctx: &Context, name: &str) -> Result<(), Error> {
         let Some(object) = find(&api, name).await? else {
             continue;
         };
+
         if let Some(volume) = object.data["spec"]["volumeName"].as_str()
             && let Some(volume) = find(&Api::<PersistentVolume>::all(ctx.client.clone()), volume).await?
         {
             staging::stop_retaining(ctx, &volume).await?;
         }
+
         if object.metadata.deletion_timestamp.is_none() {
             let uid = object.uid().unwrap_or_default();
             ctx.writer

@@ -18,6 +18,7 @@ use k8s_openapi::api::core::v1::{
 /// A pod's annotations may have 256 KiB, and the job spec takes up to half of that.
 const INLINE_LIMIT: usize = 100 * 1024;
 
+/// A CA bundle that exists.
 pub(crate) struct Bundle {
     /// The ConfigMap's resourceVersion.
     pub(crate) version: String,
@@ -44,6 +45,7 @@ pub(crate) async fn read(
     let name = &reference.config_map_name;
     let key = &reference.key;
     let candidates = [Some(namespace), fallback.filter(|other| *other != namespace)];
+
     for candidate in candidates.into_iter().flatten() {
         let map = find(&ctx.api::<ConfigMap>(candidate), name)
             .await?
@@ -51,6 +53,7 @@ pub(crate) async fn read(
         let Some(pem) = map.data.and_then(|mut data| data.remove(key)) else {
             continue;
         };
+
         let inline = (candidate != namespace).then_some(pem);
         if inline.as_ref().is_some_and(|pem| pem.len() > INLINE_LIMIT) {
             let message = format!(
@@ -59,9 +62,11 @@ pub(crate) async fn read(
             );
             return Err(blocked(Reason::MissingCaBundle, message));
         }
+
         let version = map.metadata.resource_version.unwrap_or_default();
         return Ok(Bundle { version, inline });
     }
+
     let message = format!(
         "ConfigMap {}/{name} does not exist or has no key {key}. Create it, or correct the repository's \
          tls.caBundleRef.",
@@ -82,18 +87,21 @@ pub(crate) async fn provide(
     if other.is_none() {
         return Ok(());
     }
+
     let Some(reference) = mover.repository.storage().ca_bundle() else {
         return Ok(());
     };
     let Some(pem) = read(ctx, reference, namespace, other).await?.inline else {
         return Ok(());
     };
+
     let annotations = pod
         .metadata
         .get_or_insert_default()
         .annotations
         .get_or_insert_default();
     annotations.insert(names::CA_BUNDLE.to_owned(), pem);
+
     let file = DownwardAPIVolumeFile {
         path: BACKEND_CA.into(),
         field_ref: Some(ObjectFieldSelector {
@@ -102,17 +110,17 @@ pub(crate) async fn provide(
         }),
         ..DownwardAPIVolumeFile::default()
     };
+
     let volumes = pod.spec.get_or_insert_default().volumes.iter_mut().flatten();
     let backend = volumes.filter(|volume| volume.name == "backend");
-    for source in backend
-        .filter_map(|volume| volume.projected.as_mut()?.sources.as_mut())
-        .flatten()
-    {
+    let sources = backend.filter_map(|volume| volume.projected.as_mut()?.sources.as_mut());
+    for source in sources.flatten() {
         if source
             .config_map
-            .take_if(|map| map.name == reference.config_map_name)
-            .is_some()
+            .iter()
+            .any(|map| map.name == reference.config_map_name)
         {
+            source.config_map = None;
             source.downward_api = Some(DownwardAPIProjection {
                 items: Some(vec![file.clone()]),
             });

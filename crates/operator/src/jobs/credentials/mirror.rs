@@ -14,28 +14,43 @@ use k8s_openapi::api::core::v1::Secret;
 use kube::api::Patch;
 use serde_json::json;
 
+/// The namespaces from which a repository's Secrets are read.
+pub(crate) struct SecretNamespaces<'a> {
+    pub password: &'a str,
+    pub backend: &'a str,
+}
+
 /// The namespaces of the password Secret and the backend Secret for a Job in `namespace`. The references'
 /// namespaces apply only to a ClusterRepository in the operator's namespace; other Jobs use local Secrets.
 pub(crate) fn secret_namespaces<'a>(
     ctx: &Context,
     view: &'a RepositoryView,
     namespace: &'a str,
-) -> [&'a str; 2] {
+) -> SecretNamespaces<'a> {
     if view.key.namespace().is_some() || namespace != ctx.settings.namespace {
-        return [namespace; 2];
+        return SecretNamespaces {
+            password: namespace,
+            backend: namespace,
+        };
     }
-    let password = view.spec.encryption.password_secret_ref.namespace.as_deref();
-    let password = password.filter(|n| !n.is_empty()).unwrap_or(namespace);
+
+    let configured = view.spec.encryption.password_secret_ref.namespace.as_deref();
+    let password = configured.filter(|name| !name.is_empty()).unwrap_or(namespace);
     let backend = view
         .storage()
         .secret()
         .and_then(|secret| secret.reference.namespace.as_deref());
-    [password, backend.filter(|n| !n.is_empty()).unwrap_or(password)]
+
+    SecretNamespaces {
+        password,
+        backend: backend.filter(|name| !name.is_empty()).unwrap_or(password),
+    }
 }
 
 /// The name of the copy, if a Job in `namespace` needs one.
 pub(crate) fn name(ctx: &Context, view: &RepositoryView, namespace: &str) -> Option<String> {
-    (secret_namespaces(ctx, view, namespace) != [namespace; 2])
+    let sources = secret_namespaces(ctx, view, namespace);
+    (sources.password != namespace || sources.backend != namespace)
         .then(|| format!("holdfast-credentials-{}", view.uid()))
 }
 
@@ -47,6 +62,7 @@ pub(crate) async fn apply(ctx: &Context, mover: &Mover) -> Result<(), StartError
     let Some(name) = &mover.mirror else {
         return Ok(());
     };
+
     let namespace = &ctx.settings.namespace;
     let mut metadata = managed_metadata(namespace, name);
     metadata.owner_references = Some(vec![Owner::repository(ctx, &mover.repository).reference()]);
@@ -55,6 +71,7 @@ pub(crate) async fn apply(ctx: &Context, mover: &Mover) -> Result<(), StartError
         data: Some(Credentials::read(ctx, &mover.repository, namespace).await?.data),
         ..Secret::default()
     };
+
     let api = ctx.api::<Secret>(namespace);
     let mut written = ctx.writer.create(&api, &secret).await.map(drop);
     if matches!(written, Err(WriteError::Conflict)) {
@@ -68,6 +85,7 @@ pub(crate) async fn apply(ctx: &Context, mover: &Mover) -> Result<(), StartError
         let patch = Patch::Merge(json!({ "data": data }));
         written = ctx.writer.patch_unversioned(&api, name, &patch).await.map(drop);
     }
+
     match written.map_err(Error::from) {
         Err(error) if error.is_rejection() => {
             tracing::warn!(namespace, name, %error, "cannot copy the repository credentials");

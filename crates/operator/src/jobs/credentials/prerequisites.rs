@@ -1,5 +1,6 @@
 //! Checks that the Secrets, ServiceAccount, PVC and CA bundle that a Job needs to reach its repository exist.
 
+use super::mirror::{SecretNamespaces, secret_namespaces};
 use super::projection::ProjectionScope;
 use super::{ca_bundle, projection};
 use crate::cache::views::RepositoryView;
@@ -49,25 +50,27 @@ async fn check(
     crate::jobs::central::check_enabled(ctx, repository)?;
     let central = crate::jobs::central::namespace(ctx, repository);
     let namespace = central.unwrap_or(namespace);
+
     let credentials = if let Some(scope) = project {
-        projection::check_allowed(ctx, repository)
-            .map_err(|message| blocked(Reason::CredentialProjectionNotAllowed, message))?;
+        projection::check_allowed(ctx, repository)?;
         Credentials::read_projected(ctx, repository, namespace, scope).await
     } else {
         Credentials::read(ctx, repository, namespace).await
     };
+
     let version = match credentials {
         // The repository's owner expects copies, so the missing Helm value is the likelier mistake.
         Err(StartError::Blocked(missing))
             if missing.reason == Reason::MissingCredentialsSecret
                 && repository.allows_projection
                 && namespace != repository.job_namespace(&ctx.settings.namespace)
-                && let Err(message) = projection::check_allowed(ctx, repository) =>
+                && let Err(refusal) = projection::check_allowed(ctx, repository) =>
         {
-            return Err(blocked(Reason::CredentialProjectionNotAllowed, message));
+            return Err(refusal.into());
         }
         read => read?.version,
     };
+
     let fallback = ca_bundle::fallback(ctx, repository);
     check_references(ctx, repository.storage(), namespace, fallback, version).await
 }
@@ -105,14 +108,13 @@ async fn check_references(
     mut version: String,
 ) -> Result<String, StartError> {
     if let Some(name) = storage.service_account() {
-        version = format!(
-            "{version}|{}",
-            require_service_account(ctx, namespace, name).await?
-        );
+        let account_version = require_service_account(ctx, namespace, name).await?;
+        version = format!("{version}|{account_version}");
     }
     if let Some(name) = storage.pvc_name() {
         require_pvc(ctx, namespace, name, Reason::PvcNotFound).await?;
     }
+
     let Some(reference) = storage.ca_bundle() else {
         return Ok(version);
     };
@@ -151,6 +153,7 @@ pub async fn require_pvc(
     if pvc.is_some_and(|pvc| pvc.metadata.deletion_timestamp.is_none()) {
         return Ok(());
     }
+
     let remedy = if reason == Reason::SourcePvcMissing {
         "If it had data, restore it or accept its loss. Otherwise create it"
     } else {
@@ -172,17 +175,13 @@ pub struct Credentials {
 }
 
 impl Credentials {
+    /// Reads the repository's Secrets for a Job in `namespace`. Blocks if one is missing, incomplete or forbidden.
     pub async fn read(
         ctx: &Context,
         repository: &RepositoryView,
         namespace: &str,
     ) -> Result<Self, StartError> {
-        Self::read_in(
-            ctx,
-            repository,
-            super::mirror::secret_namespaces(ctx, repository, namespace),
-        )
-        .await
+        Self::read_in(ctx, repository, secret_namespaces(ctx, repository, namespace)).await
     }
 
     /// Reads the values of the projected Secret of a Job in `namespace`.
@@ -193,37 +192,38 @@ impl Credentials {
         scope: ProjectionScope,
     ) -> Result<Self, StartError> {
         let originals = repository.job_namespace(&ctx.settings.namespace);
-        let mut namespaces = super::mirror::secret_namespaces(ctx, repository, originals);
-        let password = Some(repository.spec.encryption.password_secret_ref.name.clone());
-        let backend = repository
-            .storage()
-            .secret()
-            .map(|secret| secret.reference.name.clone());
-        for (source, name) in namespaces.iter_mut().zip([password, backend]) {
-            if scope == ProjectionScope::Missing
-                && let Some(name) = name
-                && find(&ctx.api::<Secret>(namespace), &name).await?.is_some()
+        let mut namespaces = secret_namespaces(ctx, repository, originals);
+
+        if scope == ProjectionScope::Missing {
+            let local = ctx.api::<Secret>(namespace);
+            let password = &repository.spec.encryption.password_secret_ref;
+            if find(&local, &password.name).await?.is_some() {
+                namespaces.password = namespace;
+            }
+            if let Some(backend) = repository.storage().secret()
+                && find(&local, &backend.reference.name).await?.is_some()
             {
-                *source = namespace;
+                namespaces.backend = namespace;
             }
         }
+
         Self::read_in(ctx, repository, namespaces).await
     }
 
-    /// `namespaces` are those of the password's and the backend's Secret.
     async fn read_in(
         ctx: &Context,
         repository: &RepositoryView,
-        namespaces: [&str; 2],
+        namespaces: SecretNamespaces<'_>,
     ) -> Result<Self, StartError> {
         let mut all = Self::default();
-        let [api, backend_api] = namespaces.map(|namespace| ctx.api::<Secret>(namespace));
+        let api = ctx.api::<Secret>(namespaces.password);
         let password = &repository.spec.encryption.password_secret_ref;
         let mut data = all.load(&api, &password.name, &[&password.key]).await?;
         let value = data.remove(&password.key).unwrap_or_default();
         all.data.insert(names::PASSWORD_KEY.to_owned(), value);
+
         if let Some(secret) = repository.storage().secret() {
-            let mut data = all.load_backend(&backend_api, secret).await?;
+            let mut data = all.load_backend(&ctx.api(namespaces.backend), secret).await?;
             for key in [secret.required_keys, secret.optional_keys].concat() {
                 all.data.extend(data.remove_entry(key));
             }
@@ -239,8 +239,8 @@ impl Credentials {
     ) -> Result<BTreeMap<String, ByteString>, StartError> {
         let name = &secret.reference.name;
         let data = self.load(api, name, secret.required_keys).await?;
-        let has_value = |key: &&str| data.get(*key).is_some_and(|value| !value.0.is_empty());
-        if secret.required_keys.is_empty() && !secret.optional_keys.iter().any(has_value) {
+
+        if secret.required_keys.is_empty() && !secret.optional_keys.iter().any(|key| has_value(&data, key)) {
             let namespace = api.namespace().unwrap_or_default();
             let keys = secret.optional_keys.join(" or ");
             let message = format!(
@@ -277,20 +277,23 @@ impl Credentials {
             }
             Err(error) => return Err(error.into()),
         };
+
         let data = secret.data.unwrap_or_default();
-        if let Some(key) = required
-            .iter()
-            .find(|k| data.get(**k).is_none_or(|v| v.0.is_empty()))
-        {
+        if let Some(key) = required.iter().find(|key| !has_value(&data, key)) {
             let message = format!(
                 "Secret {source} has no valid value for key {key}. Add the key with a non-empty value."
             );
             return Err(blocked(Reason::MissingCredentialsKey, message));
         }
+
         self.version.extend(secret.metadata.resource_version);
         self.sources.insert(source);
         Ok(data)
     }
+}
+
+fn has_value(data: &BTreeMap<String, ByteString>, key: &str) -> bool {
+    data.get(key).is_some_and(|value| !value.0.is_empty())
 }
 
 #[cfg(test)]

@@ -12,8 +12,10 @@ use crate::cache::keys::{ObjectKey, RepositoryKey};
 use crate::cache::views::{JobView, RepositoryView};
 use crate::context::{Context, Error};
 use crate::jobs::driver::lifecycle::is_namespace_gone;
-use crate::jobs::owner::controller_reference;
-use crate::jobs::{Owner, StartError, blocked, job_name, managed_metadata, name_repository, short_hash};
+use crate::jobs::owner::controlling_job;
+use crate::jobs::{
+    Blocked, Owner, StartError, blocked, job_name, managed_metadata, name_repository, short_hash,
+};
 use crate::repository_state::access;
 use holdfast_api::names;
 use holdfast_api::shared::ProjectionUse;
@@ -52,6 +54,7 @@ pub(super) async fn scope(
     if check_allowed(ctx, view).is_err() {
         return Ok(None);
     }
+
     match Box::pin(Credentials::read(ctx, view, namespace)).await {
         Ok(_) => Ok(None),
         Err(StartError::Blocked(blocked)) => {
@@ -61,20 +64,25 @@ pub(super) async fn scope(
     }
 }
 
-/// Checks that the repository and the installation allow projection. The error is a message for a condition.
-pub(crate) fn check_allowed(ctx: &Context, view: &RepositoryView) -> Result<(), String> {
+fn not_allowed(message: String) -> Result<(), Blocked> {
+    Err(Blocked::new(Reason::CredentialProjectionNotAllowed, message))
+}
+
+/// Checks that the repository and the installation allow projection.
+pub(crate) fn check_allowed(ctx: &Context, view: &RepositoryView) -> Result<(), Blocked> {
     let key = &view.key;
     if key.namespace().is_some() {
-        return Err(format!(
+        return not_allowed(format!(
             "spec.credentialProjection requires a ClusterRepository; the Secrets of {key} are already in \
              this namespace. Remove the field."
         ));
     }
     if view.central {
-        return Err(format!(
+        return not_allowed(format!(
             "{key} now uses central movers, so its credentials stay in the operator's namespace."
         ));
     }
+
     let remedy = if !view.allows_projection {
         "Set spec.credentialProjection.allowed: true on the ClusterRepository"
     } else if !ctx.settings.credential_projection {
@@ -82,7 +90,7 @@ pub(crate) fn check_allowed(ctx: &Context, view: &RepositoryView) -> Result<(), 
     } else {
         return Ok(());
     };
-    Err(format!(
+    not_allowed(format!(
         "The credentials of {key} may not be copied to this namespace. {remedy}, or unset \
          spec.credentialProjection and create the Secret here."
     ))
@@ -113,6 +121,7 @@ impl<'a> ProjectedSecret<'a> {
         job_uid: Option<&str>,
     ) -> Result<(), StartError> {
         let credentials = Credentials::read_projected(ctx, repository, &self.key.namespace, scope).await?;
+
         let labels = [
             (names::COMPONENT_LABEL, "credentials"),
             (names::CREDS_SCOPE_LABEL, names::CREDS_SCOPE),
@@ -129,6 +138,7 @@ impl<'a> ProjectedSecret<'a> {
             (names::JOB_OWNER, name_repository(&repository.key)),
         ]
         .map(|(key, value)| (key.to_owned(), value));
+
         let mut secret = Secret {
             metadata: managed_metadata(&self.key.namespace, &self.key.name),
             data: Some(credentials.data),
@@ -139,9 +149,10 @@ impl<'a> ProjectedSecret<'a> {
         secret.labels_mut().extend(labels);
         secret.annotations_mut().extend(annotations);
         secret.owner_references_mut().push(match job_uid {
-            Some(uid) => controller_reference("batch/v1", "Job", self.job, uid),
+            Some(uid) => controlling_job(self.job, uid),
             None => self.owner.reference(),
         });
+
         let written = self.write(ctx, &secret).await;
         if let Err(StartError::Failed(error @ Error::Api(cause))) = &written
             && error.is_rejection()
@@ -187,6 +198,7 @@ impl<'a> ProjectedSecret<'a> {
             }
             None => {}
         }
+
         match ctx.writer.create(&api, desired).await {
             // Creating the Job fails for the same reason and reports it.
             Err(error) if is_namespace_gone(&error) => Ok(()),
@@ -217,6 +229,7 @@ impl<'a> ProjectedSecret<'a> {
         if !ctx.settings.credential_projection {
             return Ok(false);
         }
+
         let api = ctx.api::<Secret>(&self.key.namespace);
         let name = &self.key.name;
         let found = match find(&api, name).await {
@@ -226,6 +239,7 @@ impl<'a> ProjectedSecret<'a> {
         let Some(secret) = found.filter(|secret| self.is_managed(secret)) else {
             return Ok(false);
         };
+
         let uid = secret.uid().unwrap_or_default();
         let background = PropagationPolicy::Background;
         let error = match ctx.writer.delete(&api, name, &uid, None, background).await {
@@ -235,15 +249,20 @@ impl<'a> ProjectedSecret<'a> {
         if !error.is_rejection() {
             return Err(error);
         }
+
         tracing::warn!(secret = %self.key, %error, "cannot delete the projected Secret; leaving it to garbage collection");
         Ok(false)
     }
 
     fn is_managed(&self, secret: &Secret) -> bool {
-        let has = |key: &str, value: &str| secret.labels().get(key).is_some_and(|found| found == value);
-        has(names::MANAGED_BY_LABEL, names::MANAGED_BY)
-            && has(names::CREDS_SCOPE_LABEL, names::CREDS_SCOPE)
-            && has(names::OWNER_UID_LABEL, &self.owner.uid)
+        let expected = [
+            (names::MANAGED_BY_LABEL, names::MANAGED_BY),
+            (names::CREDS_SCOPE_LABEL, names::CREDS_SCOPE),
+            (names::OWNER_UID_LABEL, self.owner.uid.as_str()),
+        ];
+        expected
+            .into_iter()
+            .all(|(key, value)| secret.labels().get(key).is_some_and(|found| found == value))
     }
 }
 
@@ -277,6 +296,7 @@ impl Consumer<'_> {
         if !self.owner.owns(job) {
             return Ok(None);
         }
+
         let job_key = job.key();
         let secret = ProjectedSecret::new(&self.owner, &job_key.name);
         let enabled = self.setting.as_ref().map(|setting| setting.enabled);
@@ -292,9 +312,10 @@ impl Consumer<'_> {
                     };
                     return secret.refresh(ctx, &view, scope, job.uid()).await;
                 }
-                Err(cause) => cause,
+                Err(refusal) => refusal.message,
             },
         };
+
         let deleted = secret.delete(ctx).await?;
         let message = if ctx.settings.credential_projection {
             format!(
@@ -307,12 +328,12 @@ impl Consumer<'_> {
         Ok((deleted || enabled == Some(true)).then_some(Projection::Revoked(message)))
     }
 
-    fn check(&self, ctx: &Context, view: &RepositoryView) -> Result<(), String> {
+    fn check(&self, ctx: &Context, view: &RepositoryView) -> Result<(), Blocked> {
         if self.unique_id.is_some() && view.unique_id() != self.unique_id {
-            return Err(format!("{} now points to another repository.", view.key));
+            return not_allowed(format!("{} now points to another repository.", view.key));
         }
-        access::check_namespace(&ctx.cache, view, &self.owner.key.namespace)
-            .map_err(|error| error.to_string())?;
+
+        access::check_namespace(&ctx.cache, view, &self.owner.key.namespace)?;
         check_allowed(ctx, view)
     }
 }

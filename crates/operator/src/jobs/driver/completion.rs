@@ -5,6 +5,7 @@ use super::output::{self, MoverJob};
 use crate::cache::keys::ObjectKey;
 use crate::cache::views::JobView;
 use crate::context::{Context, Error};
+use crate::jobs::pod::application::phase;
 use futures::StreamExt;
 use holdfast_api::names;
 use k8s_openapi::api::core::v1::Pod;
@@ -43,6 +44,7 @@ pub fn as_unfinished(observed: &MoverJob) -> Option<MoverJob> {
     let mut job = JobView::clone(&observed.job);
     let conditions = &mut job.status.as_mut()?.conditions;
     conditions.pop_if(|last| last.reason.as_deref() == Some(COMPLETING))?;
+
     Some(MoverJob {
         state: job.state(),
         job: Arc::new(job),
@@ -59,6 +61,7 @@ fn has_succeeded(pod: &Pod) -> bool {
     let Some([only]) = containers else {
         return false;
     };
+
     let terminated = only.state.as_ref().and_then(|state| state.terminated.as_ref());
     terminated.is_some_and(|state| state.exit_code == 0)
         && !has_failed(pod)
@@ -66,9 +69,7 @@ fn has_succeeded(pod: &Pod) -> bool {
 }
 
 fn has_failed(pod: &Pod) -> bool {
-    pod.status
-        .iter()
-        .any(|status| status.phase.as_deref() == Some("Failed"))
+    phase(pod) == "Failed"
 }
 
 /// Requeues the owner of a Job when its container succeeds. Caches nothing and never returns.

@@ -10,7 +10,7 @@ use super::stuck::termination;
 use crate::cache::keys::ObjectKey;
 use crate::cache::views::{JobState, JobView};
 use crate::context::{Context, Error};
-use crate::jobs::owner::controller_reference;
+use crate::jobs::owner::controlling_job;
 use crate::jobs::pod::source;
 use crate::jobs::{MOVER_UID, StartError, blocked, managed_metadata};
 use holdfast_api::names;
@@ -129,12 +129,7 @@ fn build(backup: &JobView, spec: JobSpec) -> Job {
     let mut metadata = managed_metadata(&key.namespace, &key.name);
     metadata.labels = Some(labels.clone());
     metadata.annotations = Some([(names::JOB_OWNER.to_owned(), snapshot.to_owned())].into());
-    metadata.owner_references = Some(vec![controller_reference(
-        "batch/v1",
-        "Job",
-        &backup.key().name,
-        backup.uid(),
-    )]);
+    metadata.owner_references = Some(vec![controlling_job(&backup.key().name, backup.uid())]);
 
     Job {
         metadata,

@@ -32,11 +32,9 @@ pub async fn observe(ctx: &Context, job: &MoverJob) -> Result<Option<Interruptio
     if !job.is_finished() {
         return Ok(None);
     }
-    Ok(classify(
-        &job.job,
-        &job.output,
-        &output::pods(&ctx.client, &job.job).await?,
-    ))
+
+    let pods = output::pods(&ctx.client, &job.job).await?;
+    Ok(classify(&job.job, &job.output, &pods))
 }
 
 /// Like [`observe`], for a finished Job whose pods the caller has listed.
@@ -49,17 +47,8 @@ pub fn classify(job: &JobView, output: &Output, pods: &[Pod]) -> Option<Interrup
     let Some(pod) = pods.iter().max_by_key(|pod| pod.creation_timestamp()) else {
         return Some(Interruption::Disrupted("its pod was evicted or deleted".into()));
     };
+
     let status = pod.status.clone().unwrap_or_default();
-    let exit = termination(pod);
-    let exit_reason = exit.and_then(|exit| exit.reason.as_deref());
-    let stopped = || {
-        let details = status.message.as_deref().unwrap_or("no cause is recorded");
-        format!(
-            "pod {} was stopped ({})",
-            pod.name_any(),
-            details.trim_end_matches(['.', ' '])
-        )
-    };
     let mut conditions = status.conditions.iter().flatten();
     if pod.metadata.deletion_timestamp.is_some()
         || conditions.any(|c| c.type_ == "DisruptionTarget" && c.status == "True")
@@ -69,10 +58,14 @@ pub fn classify(job: &JobView, output: &Output, pods: &[Pod]) -> Option<Interrup
             pod.name_any()
         )));
     }
+
     // Without that condition, the kubelet has evicted the pod for exceeding its own storage limit.
     if status.reason.as_deref() == Some("Evicted") {
-        return Some(Interruption::Crashed(stopped()));
+        return Some(Interruption::Crashed(describe_stop(pod)));
     }
+
+    let exit = termination(pod);
+    let exit_reason = exit.and_then(|exit| exit.reason.as_deref());
     // The kubelet reports these reasons after a restart of the node. A pod that it refused has no exit at all.
     let is_lost = matches!(exit_reason, Some("Unknown" | "ContainerStatusUnknown"));
     match (cause?, exit) {
@@ -80,8 +73,16 @@ pub fn classify(job: &JobView, output: &Output, pods: &[Pod]) -> Option<Interrup
         (cause, Some(exit)) if !is_lost && exit.exit_code != TERMINATED => {
             Some(Interruption::Crashed(cause.to_string()))
         }
-        (_, _) => Some(Interruption::Disrupted(stopped())),
+        (_, _) => Some(Interruption::Disrupted(describe_stop(pod))),
     }
+}
+
+fn describe_stop(pod: &Pod) -> String {
+    let message = pod.status.as_ref().and_then(|status| status.message.as_deref());
+    let details = message
+        .unwrap_or("no cause is recorded")
+        .trim_end_matches(['.', ' ']);
+    format!("pod {} was stopped ({details})", pod.name_any())
 }
 
 /// The name of a pod in `namespace` that may still run `operation` for `owner`, even if its Job has failed or is gone.
@@ -102,6 +103,7 @@ pub async fn unfinished_pod(
         &ListParams::default().labels(&selector),
     )
     .await?;
+
     let unfinished = pods
         .iter()
         .find(|pod| !matches!(phase(pod), "Succeeded" | "Failed"));

@@ -19,10 +19,13 @@ impl LastSuccess {
     /// Records a Job that succeeded in the namespace of its repository's probes. In any other namespace, a tenant
     /// could have forged the result.
     pub(crate) fn record(&self, ctx: &Context, job: &JobView, output: &Output) {
-        let Some((unique_id, completed_at)) = reached_id(output).zip(completed_at(job, ctx.clock.now()))
-        else {
+        let Some(unique_id) = reached_id(output) else {
             return;
         };
+        let Some(completed_at) = completed_at(job, ctx.clock.now()) else {
+            return;
+        };
+
         for repository in ctx.cache.repositories_of(&QueueKey::Physical(unique_id)) {
             // Another object for the same storage can have different credentials.
             if job.label(names::REPOSITORY_UID_LABEL) == Some(repository.uid())

@@ -7,8 +7,11 @@ use super::{completion, limits, stuck};
 use crate::cache::views::JobView;
 use crate::context::{Context, Error};
 use crate::jobs::credentials::projection::ProjectedSecret;
+use crate::jobs::credentials::{ca_bundle, mirror};
 use crate::jobs::operation::{Cleanup, Lock};
-use crate::jobs::{BuildError, Mover, StartError, blocked};
+use crate::jobs::pod::privileged;
+use crate::jobs::volumes::persistent_cache;
+use crate::jobs::{BuildError, Mover, StartError, blocked, central, job_reference, managed_metadata};
 use crate::repository_state::lock;
 use holdfast_api::names;
 use holdfast_core::reasons::Reason;
@@ -41,12 +44,13 @@ pub async fn start_if(
     mut mover: Mover,
     precondition: impl Future<Output = Result<bool, Error>>,
 ) -> Result<String, StartError> {
-    crate::jobs::central::confine(ctx, &mut mover)?;
+    central::confine(ctx, &mut mover)?;
     let permit = limits::acquire(ctx, &mover).await?;
-    // Also without a limit, so that one that is set later counts the Job.
+    // The annotation is set even without a limit, so that a limit that is set later counts the Job.
     if let Some(class) = permit.as_ref().map_or(mover.profile.class, |permit| permit.class) {
         mover.annotate(names::CONCURRENCY_SLOT, class.slot_in(&mover.repository));
     }
+
     let create = async {
         let _guard = acquire_lock(ctx, &mover).await?;
         if !precondition.await? {
@@ -59,6 +63,7 @@ pub async fn start_if(
     if let Ok(uid) = &created {
         limits::requeue::record_start(ctx, &mover, uid);
     }
+
     if let (Some(permit), Some(object)) = (permit, limits::waiting_object(&mover)) {
         drop(permit);
         match &created {
@@ -73,21 +78,18 @@ pub async fn start_if(
             Err(_) => {}
         }
     }
+
     created
 }
 
 /// Prepares the credentials and the ServiceAccount for a pod that no Job runs, and returns its template.
 pub async fn pod_template(ctx: &Context, mover: &Mover) -> Result<PodTemplateSpec, StartError> {
-    crate::jobs::central::check_placement(ctx, mover)?;
-    crate::jobs::credentials::mirror::apply(ctx, mover).await?;
+    central::check_placement(ctx, mover)?;
+    mirror::apply(ctx, mover).await?;
     ensure_service_account(ctx, &mover.owner.key.namespace).await?;
+
     let mut template = mover.job()?.spec.unwrap_or_default().template;
-    Box::pin(crate::jobs::credentials::ca_bundle::provide(
-        ctx,
-        mover,
-        &mut template,
-    ))
-    .await?;
+    Box::pin(ca_bundle::provide(ctx, mover, &mut template)).await?;
     Ok(template)
 }
 
@@ -108,10 +110,12 @@ async fn with_credentials(
     let Some(scope) = mover.project_credentials else {
         return create.await;
     };
+
     // Copy nothing for a Job that has to wait, but do not hold the lock during slow Secret writes either.
     drop(acquire_lock(ctx, mover).await?);
     let secret = ProjectedSecret::new(&mover.owner, &mover.name);
     secret.apply(ctx, &mover.repository, scope, None).await?;
+
     let created = create.await;
     match &created {
         Ok(uid) => _ = secret.refresh(ctx, &mover.repository, scope, uid).await?,
@@ -130,6 +134,7 @@ async fn acquire_lock(ctx: &Context, mover: &Mover) -> Result<Option<lock::Guard
         Ok(guard) => return Ok(Some(guard)),
         Err(blocker) => blocker,
     };
+
     let activity = match blocker.operation {
         lock::Operation::Delete => "backup deletion",
         lock::Operation::Maintenance => "maintenance",
@@ -142,6 +147,30 @@ async fn acquire_lock(ctx: &Context, mover: &Mover) -> Result<Option<lock::Guard
     Err(blocked(Reason::RepositoryBusy, message))
 }
 
+/// Builds the Job, with the metadata that the operator needs to monitor it.
+fn build(ctx: &Context, mover: &Mover) -> Result<Job, StartError> {
+    let mut job = mover.job().map_err(|error| match error {
+        BuildError::InvalidBackend => cannot_create(mover, Reason::ApiRequestRejected, &error.to_string()),
+        BuildError::TooLarge(_) | BuildError::Json(_) => error.into(),
+    })?;
+
+    let labels = job.metadata.labels.get_or_insert_default();
+    labels.insert(names::REPOSITORY_UID_LABEL.into(), mover.repository.uid().into());
+
+    let hash = stuck::settings_hash(
+        &ctx.settings.mover_image,
+        &mover.repository,
+        mover.overrides.as_ref(),
+    );
+    let annotations = job.metadata.annotations.get_or_insert_default();
+    annotations.insert(names::SETTINGS_HASH.into(), hash);
+    if let Some(seconds) = mover.startup_seconds {
+        annotations.insert(names::POD_STARTUP_SECONDS.into(), seconds.to_string());
+    }
+    Ok(job)
+}
+
+/// Creates the Job and the objects that its pod mounts. Returns the Job's UID.
 async fn create(ctx: &Context, mover: &Mover) -> Result<String, StartError> {
     // Controllers check this earlier, to report their own reason. Every operation that writes holds the lock.
     if mover.profile.lock != Lock::NotNeeded {
@@ -150,29 +179,12 @@ async fn create(ctx: &Context, mover: &Mover) -> Result<String, StartError> {
             .check_writable()
             .map_err(|error| blocked(Reason::ApiRequestRejected, error.to_string()))?;
     }
-    let key = mover.key();
-    let mut job = mover.job().map_err(|error| match error {
-        BuildError::InvalidBackend => blocked(
-            Reason::ApiRequestRejected,
-            format!("Cannot create Job {key}: {error}"),
-        ),
-        BuildError::TooLarge(_) | BuildError::Json(_) => error.into(),
-    })?;
-    let hash = stuck::settings_hash(
-        &ctx.settings.mover_image,
-        &mover.repository,
-        mover.overrides.as_ref(),
-    );
-    let labels = job.metadata.labels.get_or_insert_default();
-    labels.insert(names::REPOSITORY_UID_LABEL.into(), mover.repository.uid().into());
-    let annotations = job.metadata.annotations.get_or_insert_default();
-    annotations.insert(names::SETTINGS_HASH.into(), hash);
-    if let Some(seconds) = mover.startup_seconds {
-        annotations.insert(names::POD_STARTUP_SECONDS.into(), seconds.to_string());
-    }
-    // Covers every operation, whatever the origin of the settings.
+
+    let mut job = build(ctx, mover)?;
+
+    // This check covers every operation, whatever the origin of the settings.
     if mover.settings.elevated_field().is_some() {
-        crate::jobs::pod::privileged::check(
+        privileged::check(
             ctx,
             &mover.owner.kind,
             &mover.owner.key,
@@ -180,15 +192,24 @@ async fn create(ctx: &Context, mover: &Mover) -> Result<String, StartError> {
         )
         .await?;
     }
-    crate::jobs::credentials::mirror::apply(ctx, mover).await?;
+
+    mirror::apply(ctx, mover).await?;
     let template = &mut job.spec.get_or_insert_default().template;
-    crate::jobs::volumes::persistent_cache::provide(ctx, mover, template).await?;
-    Box::pin(crate::jobs::credentials::ca_bundle::provide(ctx, mover, template)).await?;
+    persistent_cache::provide(ctx, mover, template).await?;
+    Box::pin(ca_bundle::provide(ctx, mover, template)).await?;
+
+    submit(ctx, mover, &job).await
+}
+
+/// Sends the Job to the API server, and explains a refusal. Returns the Job's UID.
+async fn submit(ctx: &Context, mover: &Mover, job: &Job) -> Result<String, StartError> {
+    let key = mover.key();
     let created = async {
         ensure_service_account(ctx, &key.namespace).await?;
-        ctx.writer.create(&ctx.api(&key.namespace), &job).await
+        ctx.writer.create(&ctx.api(&key.namespace), job).await
     };
-    let (reason, cause) = match created.await {
+
+    match created.await {
         Ok(job) => {
             let uid = job.metadata.uid.unwrap_or_default();
             Box::pin(create_owned_pvc(ctx, mover, &uid)).await;
@@ -196,7 +217,7 @@ async fn create(ctx: &Context, mover: &Mover) -> Result<String, StartError> {
             if mover.profile.label != names::OP_BOOTSTRAP {
                 tracing::info!(job = %key, operation = %mover.profile.label, "created Job");
             }
-            return Ok(uid);
+            Ok(uid)
         }
         Err(WriteError::Conflict) => {
             let existing = lock::get_job(ctx, &key).await?.ok_or(Error::Conflict)?;
@@ -204,18 +225,25 @@ async fn create(ctx: &Context, mover: &Mover) -> Result<String, StartError> {
                 return Ok(existing.uid().to_owned());
             }
             let cause = "an unrelated or terminating Job has the same name. Delete that Job.";
-            (Reason::NameConflict, cause.to_owned())
+            Err(cannot_create(mover, Reason::NameConflict, cause))
         }
         Err(error) if is_namespace_gone(&error) => {
             let cause = format!("namespace {} is terminating or missing.", key.namespace);
-            (Reason::JobNamespaceUnavailable, cause)
+            Err(cannot_create(mover, Reason::JobNamespaceUnavailable, &cause))
         }
         Err(error) => match Error::from(error) {
-            error if error.is_rejection() => (Reason::ApiRequestRejected, error.to_string()),
-            error => return Err(error.into()),
+            error if error.is_rejection() => Err(cannot_create(
+                mover,
+                Reason::ApiRequestRejected,
+                &error.to_string(),
+            )),
+            error => Err(error.into()),
         },
-    };
-    Err(blocked(reason, format!("Cannot create Job {key}: {cause}")))
+    }
+}
+
+fn cannot_create(mover: &Mover, reason: Reason, cause: &str) -> StartError {
+    blocked(reason, format!("Cannot create Job {}: {cause}", mover.key()))
 }
 
 /// Creates [`Mover::owned_pvc`] while Kubernetes creates the pod. It cannot come earlier, because it names the Job as its
@@ -224,8 +252,9 @@ async fn create_owned_pvc(ctx: &Context, mover: &Mover, job_uid: &str) {
     let Some(mut pvc) = mover.owned_pvc.clone() else {
         return;
     };
+
     let key = mover.key();
-    pvc.metadata.owner_references = Some(vec![crate::jobs::job_reference(&key.name, job_uid)]);
+    pvc.metadata.owner_references = Some(vec![job_reference(&key.name, job_uid)]);
     if let Err(error) = ctx.writer.create(&ctx.api(&key.namespace), &*pvc).await {
         tracing::debug!(job = %key, %error, "cannot create the Job's PVC yet");
     }
@@ -254,8 +283,9 @@ async fn ensure_service_account(ctx: &Context, namespace: &str) -> Result<(), Wr
     if find(&api, names::MOVER_SERVICE_ACCOUNT).await?.is_some() {
         return Ok(());
     }
+
     let account = ServiceAccount {
-        metadata: crate::jobs::managed_metadata(namespace, names::MOVER_SERVICE_ACCOUNT),
+        metadata: managed_metadata(namespace, names::MOVER_SERVICE_ACCOUNT),
         automount_service_account_token: Some(false),
         ..ServiceAccount::default()
     };
@@ -272,6 +302,7 @@ pub async fn suspend(ctx: &Context, job: &JobView) -> Result<(), Error> {
     if let Output::Reported { exit_ok: true, .. } = output::read(&ctx.client, job).await? {
         return Ok(());
     }
+
     // Without the annotation, the Job is not resumed after a delete batch.
     let metadata = json!({ "annotations": { names::SUSPENDED_AT: null } });
     let change = json!({ "metadata": metadata, "spec": { "suspend": true } });
@@ -292,9 +323,10 @@ pub async fn set_ttl(ctx: &Context, job: &JobView) -> Result<(), Error> {
         .annotation(names::TTL_SECONDS_AFTER_FINISHED)
         .and_then(|s| s.parse().ok());
     let mut seconds = configured.unwrap_or(DEFAULT_TTL_SECONDS);
-    if crate::jobs::central::is_central(ctx, job) {
-        seconds = seconds.min(crate::jobs::central::MAX_TTL_SECONDS);
+    if central::is_central(ctx, job) {
+        seconds = seconds.min(central::MAX_TTL_SECONDS);
     }
+
     let mut change = json!({ "spec": { "ttlSecondsAfterFinished": seconds } });
     if stuck::ended_early(job) || !job.is_terminal() {
         change["spec"]["activeDeadlineSeconds"] = json!(final_deadline(ctx, job).await?);
@@ -307,6 +339,7 @@ async fn final_deadline(ctx: &Context, job: &JobView) -> Result<i64, Error> {
     if !completion::is_completing(ctx, job).await? {
         return Ok(1);
     }
+
     // Stopping the Job now would delete its pod and log. The deadline is for a pod that is replaced at the last moment.
     let created = job.metadata.creation_timestamp.as_ref();
     let age = created.map_or(0, |time| ctx.clock.now().duration_since(time.0).as_secs());

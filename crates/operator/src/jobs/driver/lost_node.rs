@@ -22,16 +22,20 @@ const HARMLESS: [&str; 4] = [
 
 /// The name of the pod's node, if the pod is unfinished and the node does not report on it.
 pub(crate) fn of(pod: &Pod, now: Timestamp) -> Option<&str> {
-    let has = |kind: &str, status: &str| {
-        let mut conditions = pod.status.iter().flat_map(|s| s.conditions.iter().flatten());
-        conditions.any(|c| c.type_ == kind && c.status == status)
-    };
-    // The node lifecycle controller changes only the condition Ready. The kubelet changes both.
     let spec = pod.spec.as_ref()?;
-    let is_silent = has("Ready", "False") && has("ContainersReady", "True") && spec.readiness_gates.is_none();
-    let is_unfinished = matches!(phase(pod), "Pending" | "Running");
     let node = spec.node_name.as_deref()?;
+
+    // The node lifecycle controller changes only the condition Ready. The kubelet changes both.
+    let is_silent = has_condition(pod, "Ready", "False")
+        && has_condition(pod, "ContainersReady", "True")
+        && spec.readiness_gates.is_none();
+    let is_unfinished = matches!(phase(pod), "Pending" | "Running");
     (is_unfinished && (is_silent || is_overdue(pod, now))).then_some(node)
+}
+
+fn has_condition(pod: &Pod, kind: &str, status: &str) -> bool {
+    let mut conditions = pod.status.iter().flat_map(|s| s.conditions.iter().flatten());
+    conditions.any(|c| c.type_ == kind && c.status == status)
 }
 
 /// Whether the Job should count as failed: Kubernetes has evicted its pod from the lost node, and another run is safe.

@@ -73,13 +73,16 @@ pub async fn drive(
         delete(ctx, &job.job, PropagationPolicy::Foreground).await?;
         return Ok(Progress::Replaced);
     }
+
     if !job.is_finished() {
         if let Some(consumer) = &inputs.credentials {
             consumer.sync(ctx, &job.job).await?;
         }
         return monitor(ctx, job, inputs.repository.as_deref(), inputs.overrides).await;
     }
+
     record.await?;
+
     if let Some(consumer) = &inputs.credentials {
         ProjectedSecret::new(&consumer.owner, &job.job.key().name)
             .delete(ctx)
@@ -104,6 +107,7 @@ pub async fn monitor(
     if job.is_finished() {
         return Ok(Progress::Finished);
     }
+
     if stuck::startup_obstacle(job).is_some()
         && job.is_past_startup(ctx.clock.now())
         && repository.is_some_and(|repository| stuck::is_outdated(ctx, &job.job, repository, overrides))
@@ -113,10 +117,12 @@ pub async fn monitor(
         delete(ctx, &job.job, PropagationPolicy::Foreground).await?;
         return Ok(Progress::Replaced);
     }
+
     // Without its repository, the Job could not be created again.
     if repository.is_some() && Box::pin(persistent_cache::discard_if_unusable(ctx, job)).await? {
         return Ok(Progress::Replaced);
     }
+
     let reason = match job.output.outcome() {
         Err(NoResult::PodRejected(_)) => Reason::ApiRequestRejected,
         Err(NoResult::NotResponding(_)) => Reason::JobNotResponding,

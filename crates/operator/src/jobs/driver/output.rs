@@ -7,13 +7,13 @@ use super::{events, first_mount, stuck};
 use crate::cache::views::{JobState, JobView};
 use crate::context::{Context, Error};
 use crate::jobs::pod::application::phase;
-use crate::jobs::pod::fs_group;
+use crate::jobs::pod::{CONTAINER, fs_group};
 pub use crate::repository_state::lock::pods;
 use holdfast_api::names;
 use holdfast_core::reasons::Reason;
 use holdfast_protocol::outcome::{FailureClass, Outcome};
 use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{ContainerStateTerminated, Pod};
 use kube::Client;
 use std::sync::Arc;
 
@@ -217,6 +217,7 @@ impl MoverJob {
         if self.output != Output::Missing(NoResult::Creating) || !self.job.is_pod_pending() {
             return Ok(false);
         }
+
         let pods = pods(&ctx.client, &self.job).await?;
         for pod in &pods {
             let events = events::about(ctx, pod).await?;
@@ -314,8 +315,9 @@ async fn detect_delays(ctx: &Context, observed: &mut MoverJob, pods: &[Pod]) -> 
 /// Like [`observe`], for a caller that has already listed the pods.
 pub async fn diagnose(ctx: &Context, job: Arc<JobView>, pods: Vec<Pod>) -> Result<MoverJob, Error> {
     let state = job.state();
-    let output = name_deadline(&job, newest_output(pods.clone()));
+    let output = attribute_to_deadline(&job, newest_output(pods.clone()));
     let mut observed = MoverJob { job, state, output };
+
     if !observed.is_finished()
         && observed.is_past_startup(ctx.clock.now())
         && let Some(cause) = next_attempt_obstacle(ctx, &observed.job, &pods).await?
@@ -352,9 +354,13 @@ async fn next_attempt_obstacle(
         .iter()
         .filter_map(|pod| Some(pod.metadata.creation_timestamp.as_ref()?.0))
         .max();
-    let has_failed = |pod: &Pod| pod.status.iter().any(|s| s.phase.as_deref() == Some("Failed"));
-    let others = pods.iter().filter(|pod| !has_failed(pod)).cloned().collect();
+    let others = pods
+        .iter()
+        .filter(|pod| phase(pod) != "Failed")
+        .cloned()
+        .collect();
     let is_slow = created.is_some_and(|at| ctx.clock.now().duration_since(at) > USUAL_STARTUP);
+
     Ok(match newest_output(others) {
         Output::Missing(NoResult::NoPod) => rejection_cause(ctx, job, created)
             .await?
@@ -375,32 +381,38 @@ async fn rejection_cause(
     let newest = rejections.pop().filter(|event| {
         last_pod.is_none_or(|created| events::time(event).is_some_and(|failed| failed > created))
     });
-    Ok(newest.and_then(|event| event.message).map(|text| {
-        let cause = text.trim_start_matches("Error creating: ").trim_end_matches('.');
-        // Events have no structured cause. The text only selects a hint.
-        if !cause.contains("PodSecurity") {
-            return cause.to_owned();
-        }
-        format!(
-            "{cause}. spec.mover.privilegedMode and NFS repositories need a less strict Pod Security \
-             level. Change the spec or, if namespace {} is trusted, have an administrator set its label \
-             pod-security.kubernetes.io/enforce to baseline",
-            job.key().namespace
-        )
-    }))
+
+    Ok(newest
+        .and_then(|event| event.message)
+        .map(|text| explain_rejection(job, &text)))
+}
+
+fn explain_rejection(job: &JobView, text: &str) -> String {
+    let cause = text.trim_start_matches("Error creating: ").trim_end_matches('.');
+    // Events have no structured cause. The text only selects a hint.
+    if !cause.contains("PodSecurity") {
+        return cause.to_owned();
+    }
+
+    format!(
+        "{cause}. spec.mover.privilegedMode and NFS repositories need a less strict Pod Security \
+         level. Change the spec or, if namespace {} is trusted, have an administrator set its label \
+         pod-security.kubernetes.io/enforce to baseline",
+        job.key().namespace
+    )
 }
 
 /// Returns the newest readable result of a Job's pods, read uncached. Without one, a crash takes precedence over
 /// the state of the newest pod.
 pub async fn read(client: &Client, job: &JobView) -> Result<Output, kube::Error> {
-    let output = name_deadline(job, newest_output(pods(client, job).await?));
+    let output = attribute_to_deadline(job, newest_output(pods(client, job).await?));
     log_details(job, &output);
     Ok(output)
 }
 
 /// At the deadline, Kubernetes deletes the running pod, which would leave no cause or that of an earlier attempt.
-fn name_deadline(job: &JobView, output: Output) -> Output {
-    let stands = match &output {
+fn attribute_to_deadline(job: &JobView, output: Output) -> Output {
+    let is_still_valid = match &output {
         // The failure of a connection attempt says more than the deadline of its retry. Confirmed deletions stay valid.
         Output::Reported { exit_ok, .. } => {
             *exit_ok
@@ -411,8 +423,9 @@ fn name_deadline(job: &JobView, output: Output) -> Output {
         }
         Output::Missing(_) => false,
     };
+
     match job.spec.active_deadline_seconds {
-        Some(seconds) if job.exceeded_deadline() && !stands => {
+        Some(seconds) if job.exceeded_deadline() && !is_still_valid => {
             Output::Missing(NoResult::DeadlineExceeded(seconds))
         }
         Some(_) | None => output,
@@ -433,38 +446,57 @@ fn newest_output(mut pods: Vec<Pod>) -> Output {
 }
 
 fn pod_output(pod: Pod) -> Output {
-    let status = pod.status.unwrap_or_default();
-    let states = || {
-        status
-            .container_statuses
-            .iter()
-            .flatten()
-            .filter(|c| c.name == "mover")
-            .flat_map(|c| &c.state)
-    };
-    if let Some(terminated) = states().find_map(|state| state.terminated.as_ref()) {
-        let message = terminated.message.as_deref().unwrap_or_default();
-        let reason = terminated.reason.as_deref().unwrap_or("Error");
-        let exit = format!("code {} ({reason})", terminated.exit_code);
-        return match Outcome::decode(message) {
-            Ok(outcome) => Output::Reported {
-                outcome: Box::new(outcome),
-                exit_ok: terminated.exit_code == 0,
-            },
-            Err(_) if message.trim().is_empty() => Output::Missing(NoResult::Crashed(exit)),
-            Err(error) => Output::Missing(NoResult::Malformed(format!("{exit}: {error}"))),
-        };
+    match stuck::termination(&pod) {
+        Some(terminated) => decode_termination(terminated),
+        None => Output::Missing(unfinished_state(pod)),
     }
-    let pending = |parts: [&Option<String>; 2]| {
-        NoResult::Pending(parts.map(|part| part.as_deref().unwrap_or_default()).join(" "))
-    };
-    let waiting = states().find_map(|state| state.waiting.as_ref());
-    let unmet = status.conditions.iter().flatten().find(|c| c.status == "False");
-    Output::Missing(match (waiting, unmet) {
-        _ if states().any(|state| state.running.is_some()) => NoResult::Running,
+}
+
+fn decode_termination(terminated: &ContainerStateTerminated) -> Output {
+    let message = terminated.message.as_deref().unwrap_or_default();
+    let reason = terminated.reason.as_deref().unwrap_or("Error");
+    let exit = format!("code {} ({reason})", terminated.exit_code);
+
+    match Outcome::decode(message) {
+        Ok(outcome) => Output::Reported {
+            outcome: Box::new(outcome),
+            exit_ok: terminated.exit_code == 0,
+        },
+        Err(_) if message.trim().is_empty() => Output::Missing(NoResult::Crashed(exit)),
+        Err(error) => Output::Missing(NoResult::Malformed(format!("{exit}: {error}"))),
+    }
+}
+
+/// The state of a pod whose mover has not exited.
+fn unfinished_state(pod: Pod) -> NoResult {
+    let status = pod.status.unwrap_or_default();
+    let mover = status
+        .container_statuses
+        .into_iter()
+        .flatten()
+        .find(|container| container.name == CONTAINER);
+    let state = mover.and_then(|container| container.state).unwrap_or_default();
+    if state.running.is_some() {
+        return NoResult::Running;
+    }
+
+    let unmet = status
+        .conditions
+        .into_iter()
+        .flatten()
+        .find(|condition| condition.status == "False");
+    match (state.waiting, unmet) {
         (Some(waiting), _) if waiting.reason.as_deref() == Some("ContainerCreating") => NoResult::Creating,
-        (Some(waiting), _) => pending([&waiting.reason, &waiting.message]),
-        (None, Some(condition)) => pending([&condition.reason, &condition.message]),
+        (Some(waiting), _) => pending(waiting.reason, waiting.message),
+        (None, Some(condition)) => pending(condition.reason, condition.message),
         (None, None) => NoResult::Running,
-    })
+    }
+}
+
+fn pending(reason: Option<String>, message: Option<String>) -> NoResult {
+    NoResult::Pending(format!(
+        "{} {}",
+        reason.unwrap_or_default(),
+        message.unwrap_or_default()
+    ))
 }

@@ -5,6 +5,7 @@ use super::{completion, lost_node};
 use crate::cache::views::{JobView, RepositoryView};
 use crate::context::Context;
 use crate::jobs::operation::Profile;
+use crate::jobs::pod::CONTAINER;
 use crate::jobs::{MoverJob, NoResult, Output, short_hash};
 use holdfast_api::mover::MoverSpec;
 use holdfast_api::names;
@@ -20,14 +21,23 @@ const ENDED_EARLY: &str = "EndedByOperator";
 /// How long a running mover may be unready. It also is when it has just started, and after a restart of the kubelet.
 const UNREADY_MARGIN: SignedDuration = SignedDuration::from_mins(2);
 
-fn end_early(observed: &mut MoverJob, succeeded: bool) {
-    add_condition(observed, succeeded, ENDED_EARLY);
+/// The type of a Job's final condition.
+#[derive(Clone, Copy)]
+enum Ending {
+    Complete,
+    Failed,
 }
 
-fn add_condition(observed: &mut MoverJob, succeeded: bool, reason: &str) {
+/// Adds the final condition to the observed copy of the Job. The stored Job does not change.
+fn mark_finished(observed: &mut MoverJob, ending: Ending, reason: &str) {
+    let condition_type = match ending {
+        Ending::Complete => "Complete",
+        Ending::Failed => "Failed",
+    };
+
     let status = Arc::make_mut(&mut observed.job).status.get_or_insert_default();
     status.conditions.push(JobCondition {
-        type_: if succeeded { "Complete" } else { "Failed" }.to_owned(),
+        type_: condition_type.to_owned(),
         status: "True".to_owned(),
         reason: Some(reason.to_owned()),
         ..JobCondition::default()
@@ -57,29 +67,38 @@ pub fn detect(observed: &mut MoverJob, pods: &[Pod], startup: Startup, now: Time
     if !is_active(job) {
         return;
     }
+
     if completion::is_imminent(job, pods) {
-        return add_condition(observed, true, completion::COMPLETING);
+        return mark_finished(observed, Ending::Complete, completion::COMPLETING);
     }
     if let Some(code) = pods.iter().find_map(exit_code_behind_sidecar) {
-        return end_early(observed, code == 0);
+        let ending = if code == 0 {
+            Ending::Complete
+        } else {
+            Ending::Failed
+        };
+        return mark_finished(observed, ending, ENDED_EARLY);
     }
+
     if let Some((pod, node)) = pods.iter().find_map(|pod| Some((pod, lost_node::of(pod, now)?))) {
         let is_abandoned = lost_node::is_abandoned(job, pod, now);
         observed.output = Output::Missing(NoResult::NodeLost(node.to_owned()));
         if is_abandoned {
-            end_early(observed, false);
+            mark_finished(observed, Ending::Failed, ENDED_EARLY);
         }
         return;
     }
+
     if let Some(pod) = pods.iter().find(|pod| is_not_responding(pod, now)) {
         observed.output = Output::Missing(NoResult::NotResponding(pod.name_any()));
         return;
     }
+
     if let Some(cause) = startup_obstacle(observed)
         && let Some(limit) = exceeded_startup_limit(observed, pods, startup, now)
     {
         observed.output = Output::Missing(NoResult::StartupTimeout(limit, Box::new(cause)));
-        end_early(observed, false);
+        mark_finished(observed, Ending::Failed, ENDED_EARLY);
     }
 }
 
@@ -133,22 +152,25 @@ pub(super) fn startup_time(job: &JobView, pods: &[Pod], now: Timestamp) -> Signe
 
 /// Whether the readiness probe of a running mover keeps failing (`docs/design/backups.md#stalls`).
 fn is_not_responding(pod: &Pod, now: Timestamp) -> bool {
-    let unready_since = || {
-        let status = pod.status.as_ref()?;
-        let mut containers = status.container_statuses.iter().flatten();
-        let mover = containers.find(|c| c.name == "mover" && !c.ready)?;
-        let started = mover.state.as_ref()?.running.as_ref()?.started_at.as_ref()?;
-        let mut conditions = status.conditions.iter().flatten();
-        let unready = conditions.find(|c| c.type_ == "ContainersReady" && c.status == "False")?;
-        Some(started.0.max(unready.last_transition_time.as_ref()?.0))
-    };
-    unready_since().is_some_and(|since| now.duration_since(since) > UNREADY_MARGIN)
+    unready_since(pod).is_some_and(|since| now.duration_since(since) > UNREADY_MARGIN)
+}
+
+/// Since when the mover's container has been running without being ready.
+fn unready_since(pod: &Pod) -> Option<Timestamp> {
+    let status = pod.status.as_ref()?;
+    let mut containers = status.container_statuses.iter().flatten();
+    let mover = containers.find(|c| c.name == CONTAINER && !c.ready)?;
+    let started = mover.state.as_ref()?.running.as_ref()?.started_at.as_ref()?;
+
+    let mut conditions = status.conditions.iter().flatten();
+    let unready = conditions.find(|c| c.type_ == "ContainersReady" && c.status == "False")?;
+    Some(started.0.max(unready.last_transition_time.as_ref()?.0))
 }
 
 /// How the mover container ended, if it has.
 pub(super) fn termination(pod: &Pod) -> Option<&ContainerStateTerminated> {
     let containers = pod.status.as_ref()?.container_statuses.as_ref()?;
-    let mover = containers.iter().find(|c| c.name == "mover")?;
+    let mover = containers.iter().find(|c| c.name == CONTAINER)?;
     mover.state.as_ref()?.terminated.as_ref()
 }
 
@@ -161,6 +183,7 @@ fn exit_code_behind_sidecar(pod: &Pod) -> Option<i32> {
     (containers.len() > 1 && active && pod.metadata.deletion_timestamp.is_none()).then_some(code)
 }
 
+/// Why the Job's container has yet to start, if the cause is known.
 pub(crate) fn startup_obstacle(job: &MoverJob) -> Option<NoResult> {
     let cause = job.output.outcome().err()?;
     cause.is_startup_obstacle().then(|| cause.clone())

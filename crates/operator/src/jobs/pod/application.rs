@@ -29,12 +29,19 @@ pub struct Workloads {
 #[derive(Debug, Clone)]
 struct Template {
     pod: Pod,
-    /// For each claim template of a StatefulSet, the names of the template and of the StatefulSet.
-    claims: Vec<(String, String)>,
+    /// Empty for a Deployment.
+    claims: Vec<ClaimTemplate>,
+}
+
+/// An entry of a StatefulSet's `volumeClaimTemplates`.
+#[derive(Debug, Clone)]
+struct ClaimTemplate {
+    name: String,
+    stateful_set: String,
 }
 
 impl Template {
-    fn new(template: PodTemplateSpec, claims: Vec<(String, String)>) -> Self {
+    fn new(template: PodTemplateSpec, claims: Vec<ClaimTemplate>) -> Self {
         let pod = Pod {
             metadata: template.metadata.unwrap_or_default(),
             spec: template.spec,
@@ -49,9 +56,10 @@ impl Template {
         let claim_template = self
             .claims
             .iter()
-            .find(|(name, set)| is_from_claim_template(pvc, name, set));
-        if let Some(replica) = claim_template.and_then(|(name, _)| pvc.strip_prefix(name.as_str())) {
-            for (name, _) in &self.claims {
+            .find(|claim| is_from_claim_template(pvc, &claim.name, &claim.stateful_set));
+
+        if let Some(replica) = claim_template.and_then(|claim| pvc.strip_prefix(claim.name.as_str())) {
+            for ClaimTemplate { name, .. } in &self.claims {
                 let mut volume = super::pvc(&format!("{name}{replica}"));
                 volume.name.clone_from(name);
                 pod.spec
@@ -80,18 +88,21 @@ impl Workloads {
 
     /// Running pods come first, because a pending pod may itself be waiting for a volume on another node.
     pub(crate) async fn pods(&self) -> Result<&[Pod], kube::Error> {
-        let list = || async {
-            let no_movers = ListParams::default().labels(&format!("!{}", names::OP_LABEL));
-            let mut pods = read::list(&self.api, &no_movers).await?;
-            pods.retain(|pod| {
-                pod.metadata.deletion_timestamp.is_none()
-                    && matches!(phase(pod), "Running" | "Pending")
-                    && !pod.labels().contains_key(names::RESTORE_TEST_LABEL)
-            });
-            pods.sort_by_key(|pod| phase(pod) != "Running");
-            Ok(pods)
-        };
-        self.pods.get_or_try_init(list).await.map(Vec::as_slice)
+        let pods = self.pods.get_or_try_init(|| self.list_pods()).await?;
+        Ok(pods)
+    }
+
+    async fn list_pods(&self) -> Result<Vec<Pod>, kube::Error> {
+        let no_movers = ListParams::default().labels(&format!("!{}", names::OP_LABEL));
+        let mut pods = read::list(&self.api, &no_movers).await?;
+
+        pods.retain(|pod| {
+            pod.metadata.deletion_timestamp.is_none()
+                && matches!(phase(pod), "Running" | "Pending")
+                && !pod.labels().contains_key(names::RESTORE_TEST_LABEL)
+        });
+        pods.sort_by_key(|pod| phase(pod) != "Running");
+        Ok(pods)
     }
 
     /// The pods that have `pvc` as a volume.
@@ -108,12 +119,14 @@ impl Workloads {
         if let Some(&pod) = self.using(pvc).await?.first() {
             return Ok(Some(pod.clone()));
         }
+
         let mut planned = self
             .planned_pods(pvc)
             .await?
             .into_iter()
             .filter_map(|pod| pod.spec);
         let found = planned.find(|pod| uses_pvc(pod, pvc));
+
         Ok(found.map(|pod| match mover.central {
             Some(_) => PodSpec {
                 volumes: pod.volumes,
@@ -129,17 +142,13 @@ impl Workloads {
     }
 
     /// How the application gets access to the files of `pvc`, also if it is stopped. `None` if there is no application.
+    ///
+    /// # Errors
+    /// If the namespace's pods, Deployments or StatefulSets cannot be listed.
     pub async fn file_access(&self, pvc: &str) -> Result<Option<FileAccess>, kube::Error> {
-        let of = |pods: &[Pod]| {
-            file_access(
-                pods.iter()
-                    .filter_map(|pod| Some((pod.spec.as_ref()?, pod.status.as_ref()))),
-                pvc,
-            )
-        };
-        match of(self.pods().await?) {
+        match access_of(self.pods().await?, pvc) {
             Some(access) => Ok(Some(access)),
-            None => Ok(of(&self.planned_pods(pvc).await?)),
+            None => Ok(access_of(&self.planned_pods(pvc).await?, pvc)),
         }
     }
 
@@ -155,6 +164,7 @@ impl Workloads {
     async fn list_templates(&self) -> Result<Vec<Template>, kube::Error> {
         let all = ListParams::default();
         let mut found = Vec::new();
+
         for deployment in read::list(&self.deployments, &all).await? {
             found.extend(
                 deployment
@@ -162,13 +172,21 @@ impl Workloads {
                     .map(|spec| Template::new(spec.template, Vec::new())),
             );
         }
+
         for set in read::list(&self.stateful_sets, &all).await? {
             let name = set.name_any();
             let spec = set.spec.unwrap_or_default();
-            let claims = spec.volume_claim_templates.iter().flatten();
-            let claims = claims.map(|claim| (claim.name_any(), name.clone()));
+            let claims = spec
+                .volume_claim_templates
+                .iter()
+                .flatten()
+                .map(|claim| ClaimTemplate {
+                    name: claim.name_any(),
+                    stateful_set: name.clone(),
+                });
             found.push(Template::new(spec.template, claims.collect()));
         }
+
         Ok(found)
     }
 
@@ -176,6 +194,9 @@ impl Workloads {
     ///
     /// Lists the namespace's Deployments and StatefulSets only if no pod gives the user. The API cannot select them by
     /// PVC, and a watch would hold every workload of the cluster in memory.
+    ///
+    /// # Errors
+    /// If one of these lists fails.
     pub async fn usual_user(&self, pvc: &str) -> Result<Option<RecordedUser>, kube::Error> {
         match self.user(pvc).await? {
             Some(user) => Ok(Some(user)),
@@ -184,6 +205,14 @@ impl Workloads {
     }
 }
 
+fn access_of(pods: &[Pod], pvc: &str) -> Option<FileAccess> {
+    let specs = pods
+        .iter()
+        .filter_map(|pod| Some((pod.spec.as_ref()?, pod.status.as_ref())));
+    file_access(specs, pvc)
+}
+
+/// The pod's phase. A pod without a status is pending.
 pub(crate) fn phase(pod: &Pod) -> &str {
     let status = pod.status.as_ref();
     status.and_then(|s| s.phase.as_deref()).unwrap_or("Pending")
@@ -201,43 +230,48 @@ pub(crate) struct Consumer<'a> {
 /// users, then running pods, then the oldest pod, which is unlikely to be a debugging pod.
 pub(crate) fn consumers<'a>(pods: &'a [Pod], pvc: &str) -> Vec<Consumer<'a>> {
     let mut found = Vec::new();
-    for (pod, spec) in pods.iter().filter_map(|pod| Some((pod, pod.spec.as_ref()?))) {
-        let regular = spec.containers.iter().map(|container| (container, false));
-        let init = spec
-            .init_containers
+    for pod in pods {
+        let Some(spec) = &pod.spec else { continue };
+        let containers = spec
+            .containers
             .iter()
-            .flatten()
-            .map(|container| (container, true));
-        for (container, init) in regular.chain(init) {
-            let mounts = container.volume_mounts.iter().flatten();
-            let devices = container.volume_devices.iter().flatten();
-            let uses = mounts.map(|mount| (&mount.name, mount.read_only));
-            let uses = uses.chain(devices.map(|device| (&device.name, None)));
-            let mounts = uses.filter_map(|(name, read_only)| {
-                let volume = volumes_of(spec, pvc).find(|volume| volume.name == *name)?;
-                Some([read_only, volume.persistent_volume_claim.as_ref()?.read_only].contains(&Some(true)))
-            });
-            found.extend(mounts.min().map(|read_only| Consumer {
-                pod,
-                container,
-                read_only,
-                init,
-            }));
+            .chain(spec.init_containers.iter().flatten());
+
+        for (index, container) in containers.enumerate() {
+            if let Some(read_only) = is_read_only_in(spec, container, pvc) {
+                found.push(Consumer {
+                    pod,
+                    container,
+                    read_only,
+                    init: index >= spec.containers.len(),
+                });
+            }
         }
     }
-    found.sort_by_cached_key(
-        |&Consumer {
-             pod,
-             container,
-             read_only,
-             init,
-         }| {
-            let is_root = user_of(pod, container).uid.unwrap_or(0) == 0;
-            let created = pod.metadata.creation_timestamp.as_ref().map(|time| time.0);
-            (read_only, init, is_root, phase(pod) != "Running", created)
-        },
-    );
+
+    found.sort_by_cached_key(|consumer| {
+        let is_root = user_of(consumer.pod, consumer.container).uid.unwrap_or(0) == 0;
+        let is_pending = phase(consumer.pod) != "Running";
+        let created = consumer.pod.creation_timestamp().map(|time| time.0);
+        (consumer.read_only, consumer.init, is_root, is_pending, created)
+    });
     found
+}
+
+/// Whether the container can only read `pvc`. `None` if it does not use the PVC.
+fn is_read_only_in(pod: &PodSpec, container: &Container, pvc: &str) -> Option<bool> {
+    let mounts = container.volume_mounts.iter().flatten();
+    let devices = container.volume_devices.iter().flatten();
+
+    mounts
+        .map(|mount| (&mount.name, mount.read_only))
+        .chain(devices.map(|device| (&device.name, None)))
+        .filter_map(|(name, read_only)| {
+            let volume = volumes_of(pod, pvc).find(|volume| volume.name == *name)?;
+            let claim = volume.persistent_volume_claim.as_ref()?;
+            Some(read_only == Some(true) || claim.read_only == Some(true))
+        })
+        .reduce(|all, read_only| all && read_only)
 }
 
 fn writer(pods: &[Pod], pvc: &str) -> Option<RecordedUser> {
@@ -246,8 +280,10 @@ fn writer(pods: &[Pod], pvc: &str) -> Option<RecordedUser> {
 }
 
 fn user_of(pod: &Pod, container: &Container) -> RecordedUser {
-    let user = |spec| container_user(spec, container, pod.status.as_ref());
-    pod.spec.as_ref().map(user).unwrap_or_default()
+    match &pod.spec {
+        Some(spec) => container_user(spec, container, pod.status.as_ref()),
+        None => RecordedUser::default(),
+    }
 }
 
 #[cfg(test)]

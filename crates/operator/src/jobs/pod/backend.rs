@@ -35,31 +35,27 @@ pub fn mount(storage: Storage<'_>, secret: Option<&str>) -> Result<Mount, BuildE
             ));
         }
     };
+
     Ok(Mount::new("repository", REPOSITORY_DIR, volume))
 }
 
 fn credentials(storage: Storage<'_>, name: Option<&str>) -> Vec<VolumeProjection> {
     let mut sources = Vec::new();
     if let Some(secret) = storage.secret() {
-        let projection = |keys: &[&str], optional| VolumeProjection {
-            secret: Some(SecretProjection {
-                name: name.unwrap_or(&secret.reference.name).to_owned(),
-                items: Some(keys.iter().map(|key| pod::key_to_path(key, key)).collect()),
-                optional,
-            }),
-            ..VolumeProjection::default()
-        };
+        let name = name.unwrap_or(&secret.reference.name);
+
         // A projection without items would expose every key.
         if !secret.required_keys.is_empty() {
-            sources.push(projection(secret.required_keys, None));
+            sources.push(project_secret(secret_keys(name, secret.required_keys)));
         }
-        sources.extend(
-            secret
-                .optional_keys
-                .chunks(1)
-                .map(|key| projection(key, Some(true))),
-        );
+        for key in secret.optional_keys {
+            sources.push(project_secret(SecretProjection {
+                optional: Some(true),
+                ..secret_keys(name, &[*key])
+            }));
+        }
     }
+
     sources.extend(storage.ca_bundle().map(|ca| VolumeProjection {
         config_map: Some(ConfigMapProjection {
             name: ca.config_map_name.clone(),
@@ -69,6 +65,21 @@ fn credentials(storage: Storage<'_>, name: Option<&str>) -> Vec<VolumeProjection
         ..VolumeProjection::default()
     }));
     sources
+}
+
+fn secret_keys(name: &str, keys: &[&str]) -> SecretProjection {
+    SecretProjection {
+        name: name.to_owned(),
+        items: Some(keys.iter().map(|key| pod::key_to_path(key, key)).collect()),
+        optional: None,
+    }
+}
+
+fn project_secret(secret: SecretProjection) -> VolumeProjection {
+    VolumeProjection {
+        secret: Some(secret),
+        ..VolumeProjection::default()
+    }
 }
 
 /// Returns the parameters and the volume of a second storage, which is mounted at `path` under `name`.
@@ -85,14 +96,8 @@ pub fn second_storage(
 
 /// Describes the storage to a mover that has its volume, if any, mounted at `mount`.
 fn backend_access(storage: Storage<'_>, mount: &str) -> BackendAccess {
-    let directory = |path: &str| BackendAccess::Filesystem {
-        path: match path.trim_matches('/') {
-            "" => mount.to_owned(),
-            relative => format!("{mount}/{relative}"),
-        },
-    };
     match storage {
-        Storage::Filesystem(filesystem) => directory(&filesystem.path),
+        Storage::Filesystem(filesystem) => directory(mount, &filesystem.path),
         Storage::S3(s3) => BackendAccess::S3(bucket(s3)),
         // `credentials` reads the field `auth` of each of the following.
         Storage::Azure(AzureBackend {
@@ -128,8 +133,17 @@ fn backend_access(storage: Storage<'_>, mount: &str) -> BackendAccess {
         },
         Storage::WebDav(WebDavBackend { url, auth: _ }) => BackendAccess::WebDav { url: url.clone() },
         // No mover reads this, because `mount` fails.
-        Storage::Invalid => directory(""),
+        Storage::Invalid => directory(mount, ""),
     }
+}
+
+/// The directory `path` of the volume that is mounted at `mount`.
+fn directory(mount: &str, path: &str) -> BackendAccess {
+    let path = match path.trim_matches('/') {
+        "" => mount.to_owned(),
+        relative => format!("{mount}/{relative}"),
+    };
+    BackendAccess::Filesystem { path }
 }
 
 /// Returns the connection parameters that are passed to a mover.
@@ -169,6 +183,7 @@ fn bucket(s3: &S3Backend) -> BucketAccess {
         insecure_skip_verify,
         ca_bundle_ref,
     } = tls.unwrap_or_default();
+
     BucketAccess {
         name: bucket,
         prefix,

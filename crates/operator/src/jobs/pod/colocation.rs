@@ -37,12 +37,12 @@ pub async fn colocate(
     if is_enabled(mover) && workloads.using(pvc).await?.is_empty() {
         inherit_tolerations(workloads, mover, pvc).await?;
     }
-    if !find_if_enabled(client, mover, pvc)
-        .await?
-        .is_some_and(is_single_node)
-    {
+
+    let claim = find_if_enabled(client, mover, pvc).await?;
+    if !claim.is_some_and(is_single_node) {
         return Ok(());
     }
+
     let holder = holder(workloads, pvc).await?;
     if let Some(holder) = &holder {
         require_node(&mut mover.settings, holder);
@@ -84,6 +84,7 @@ pub async fn follow_volume(
     let Some(nodes) = spec.and_then(|spec| spec.node_affinity.as_ref()?.required.as_ref()) else {
         return Ok(());
     };
+
     require(&mut mover.settings, &json!(nodes.node_selector_terms));
     inherit_tolerations(workloads, mover, pvc).await
 }
@@ -115,12 +116,14 @@ pub async fn is_misplaced(client: &Client, job: &JobView, pvc: &str) -> Result<b
     let Some(node) = job.annotation(names::SOURCE_NODE) else {
         return Ok(false);
     };
+
     let mut pods = output::pods(client, job).await?;
     pods.retain(|pod| phase(pod) != "Failed");
     let pod = match pods.as_slice() {
         [pod] if phase(pod) == "Pending" => pod,
         _ => return Ok(false),
     };
+
     let in_use = node_of(holder(&Workloads::of(client, &job.key().namespace), pvc).await?);
     // Re-creating a Job resets its deadline, so a workload that only restarts must not trigger it.
     Ok(match pod.spec.as_ref().and_then(|spec| spec.node_name.as_ref()) {
@@ -136,11 +139,8 @@ pub async fn inherit_tolerations(
     mover: &mut Mover,
     pvc: &str,
 ) -> Result<(), kube::Error> {
-    if let Some(tolerations) = workloads
-        .consumer(pvc, mover)
-        .await?
-        .and_then(|pod| pod.tolerations)
-    {
+    let consumer = workloads.consumer(pvc, mover).await?;
+    if let Some(tolerations) = consumer.and_then(|pod| pod.tolerations) {
         mover
             .settings
             .tolerations
@@ -158,9 +158,8 @@ fn node_of(holder: Option<Holder>) -> String {
 /// ReadWriteOncePod.
 fn is_single_node(pvc: PersistentVolumeClaim) -> bool {
     let bound = pvc.status.and_then(|status| status.access_modes);
-    let modes = bound.or_else(|| pvc.spec?.access_modes);
-    let has = |mode| modes.iter().flatten().any(|has| has == mode);
-    has("ReadWriteOnce") && !has("ReadWriteMany")
+    let modes = bound.or_else(|| pvc.spec?.access_modes).unwrap_or_default();
+    modes.iter().any(|mode| mode == "ReadWriteOnce") && modes.iter().all(|mode| mode != "ReadWriteMany")
 }
 
 async fn holder(workloads: &Workloads, pvc: &str) -> Result<Option<Holder>, kube::Error> {
@@ -189,23 +188,33 @@ pub(crate) fn node_term(node: &str) -> Value {
 pub(crate) fn require(settings: &mut MoverDefaults, wanted: &Value) {
     let MoverAffinity(affinity) = settings.affinity.get_or_insert(MoverAffinity(Value::Null));
     let required = &mut affinity["nodeAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"];
-    let list = |value: &Value| value.as_array().cloned().unwrap_or_default();
-    let mut terms = list(&required["nodeSelectorTerms"]);
+    let mut terms = elements(&required["nodeSelectorTerms"]);
     if terms.is_empty() {
         terms.push(json!({}));
     }
+
     // Terms are ORed and their requirements are ANDed, so each pair becomes one term.
     let mut combined = Vec::new();
     for term in &terms {
-        for other in list(wanted) {
-            let mut both = term.clone();
-            for key in ["matchExpressions", "matchFields"] {
-                if !other[key].is_null() {
-                    both[key] = [list(&term[key]), list(&other[key])].concat().into();
-                }
-            }
-            combined.push(both);
+        for other in elements(wanted) {
+            combined.push(intersect(term, &other));
         }
     }
+
     required["nodeSelectorTerms"] = combined.into();
+}
+
+/// The node selector term with the requirements of both terms.
+fn intersect(term: &Value, other: &Value) -> Value {
+    let mut both = term.clone();
+    for key in ["matchExpressions", "matchFields"] {
+        if !other[key].is_null() {
+            both[key] = [elements(&term[key]), elements(&other[key])].concat().into();
+        }
+    }
+    both
+}
+
+fn elements(array: &Value) -> Vec<Value> {
+    array.as_array().cloned().unwrap_or_default()
 }

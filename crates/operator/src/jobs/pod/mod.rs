@@ -33,12 +33,16 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use std::collections::BTreeMap;
 
+/// The name of the pod's only container.
+pub(crate) const CONTAINER: &str = "mover";
 /// The name of the volume with the token for the operator's endpoint.
 pub const TOKEN_VOLUME: &str = "token";
 /// The name of the volume that a restore writes to.
 pub(crate) const TARGET_VOLUME: &str = "target";
 /// Without an `fsGroup`, secret files belong to root's group. Only the mover's container mounts them.
 const SECRET_MODE: Option<i32> = Some(0o444);
+const TERMINATION_GRACE_SECONDS: i64 = 10;
+const TOKEN_LIFETIME_SECONDS: i64 = 3600;
 
 /// A pod volume and where the mover sees it.
 #[derive(Debug, Clone)]
@@ -145,6 +149,7 @@ impl Groups {
             supplemental: Vec::new(),
             skips_repository: restores,
         };
+
         if mover.repository.storage().pvc_name().is_some() && !restores {
             groups.keep_repository_group(mover);
         }
@@ -194,6 +199,7 @@ impl FsGroupSettings {
     }
 }
 
+/// Builds the spec of the mover's pod.
 pub(crate) fn spec(mover: &Mover) -> Result<PodSpec, BuildError> {
     let groups = Groups::of(mover);
     let all = [
@@ -235,7 +241,7 @@ pub(crate) fn spec(mover: &Mover) -> Result<PodSpec, BuildError> {
     }
 
     let mut container = Container {
-        name: "mover".into(),
+        name: CONTAINER.into(),
         termination_message_policy: Some("File".into()),
         readiness_probe: has_probe(&mover.document.operation).then(readiness_probe),
         volume_mounts: Some(mounts),
@@ -251,8 +257,11 @@ pub(crate) fn spec(mover: &Mover) -> Result<PodSpec, BuildError> {
         crate::jobs::volumes::block::attach(&mut container, &mut pod_context);
     }
 
-    let pull_secrets = mover.pull_secrets.iter().cloned();
-    let pull_secrets: Vec<_> = pull_secrets.map(|name| LocalObjectReference { name }).collect();
+    let pull_secrets: Vec<_> = mover
+        .pull_secrets
+        .iter()
+        .map(|name| LocalObjectReference { name: name.clone() })
+        .collect();
     Ok(PodSpec {
         image_pull_secrets: Some(pull_secrets).filter(|secrets| !secrets.is_empty()),
         restart_policy: Some("Never".into()),
@@ -265,7 +274,7 @@ pub(crate) fn spec(mover: &Mover) -> Result<PodSpec, BuildError> {
         ),
         automount_service_account_token: Some(false),
         enable_service_links: Some(false),
-        termination_grace_period_seconds: Some(10),
+        termination_grace_period_seconds: Some(TERMINATION_GRACE_SECONDS),
         security_context: Some(pod_context),
         containers: vec![container],
         volumes: Some(volumes),
@@ -302,11 +311,14 @@ fn readiness_probe() -> Probe {
     }
 }
 
-fn quantities(amounts: &BTreeMap<String, IntOrString>) -> BTreeMap<String, Quantity> {
-    let quantity = |amount: &IntOrString| match amount {
+fn quantity(amount: &IntOrString) -> Quantity {
+    match amount {
         IntOrString::Int(number) => Quantity(number.to_string()),
         IntOrString::String(text) => Quantity(text.clone()),
-    };
+    }
+}
+
+fn quantities(amounts: &BTreeMap<String, IntOrString>) -> BTreeMap<String, Quantity> {
     amounts
         .iter()
         .map(|(name, amount)| (name.clone(), quantity(amount)))
@@ -325,6 +337,7 @@ fn pod_security_context(settings: &MoverDefaults, groups: Groups) -> PodSecurity
         ..PodSecurityContext::default()
     };
     pod.merge_from(settings.pod_security_context.clone().unwrap_or_default());
+
     pod.run_as_non_root = Some(true);
     pod.fs_group = groups.fs_group;
     pod.fs_group_change_policy = groups.change_policy;
@@ -339,6 +352,7 @@ fn container_security_context(settings: &MoverDefaults) -> SecurityContext {
     let mut container = settings.security_context.clone().unwrap_or_default();
     container.run_as_non_root = None;
     container.read_only_root_filesystem.get_or_insert(true);
+
     // The API server rejects a privileged container that forbids escalation.
     let escalates = [container.privileged, container.allow_privilege_escalation].contains(&Some(true));
     container.allow_privilege_escalation = Some(escalates);
@@ -374,7 +388,7 @@ fn runtime_mounts(mover: &Mover) -> Vec<Mount> {
         service_account_token: Some(ServiceAccountTokenProjection {
             audience: Some(TOKEN_AUDIENCE.into()),
             path: token_file.into(),
-            expiration_seconds: Some(3600),
+            expiration_seconds: Some(TOKEN_LIFETIME_SECONDS),
         }),
         ..VolumeProjection::default()
     };
@@ -402,6 +416,7 @@ fn data_mounts(mover: &Mover, groups: &Groups) -> Result<Vec<Mount>, BuildError>
     if let Some(claim) = &mut repository.volume.persistent_volume_claim {
         claim.read_only = groups.skips_repository.then_some(true);
     }
+
     let mut mounts = vec![repository];
     mounts.extend(mover.source.as_ref().map(Source::mount));
 
@@ -410,6 +425,7 @@ fn data_mounts(mover: &Mover, groups: &Groups) -> Result<Vec<Mount>, BuildError>
         // kopia needs a writable parent directory.
         let (parent, _) = RESTORE_DIR.rsplit_once('/').unwrap_or_default();
         mounts.push(Mount::new("beside-target", parent, cache_volume::empty_dir(None)));
+
         let target = Mount::new(TARGET_VOLUME, RESTORE_DIR, volume);
         // Only the mount is read-only, because a read-only filesystem would hide missing write permissions.
         let is_dry_run = matches!(&mover.document.operation, Operation::Restore { item } if item.dry_run);

@@ -15,20 +15,26 @@ const ASSIGNED_IDS: Range<i64> = 1_000_000_000..2_000_000_000;
 pub(super) fn omit_ids(mover: &Mover, pod: &mut PodSecurityContext, container: &mut SecurityContext) {
     let overrides = mover.overrides.clone().unwrap_or_default();
     let configured = overrides.over(&mover.repository.mover_defaults());
-    let omit = |id: &mut Option<i64>, named: Option<i64>| {
-        id.take_if(|id| Some(*id) != named && (*id == MOVER_UID || ASSIGNED_IDS.contains(id)));
-    };
-    omit(&mut pod.run_as_user, configured.user());
-    omit(&mut container.run_as_user, configured.user());
-    omit(
+    omit_id(&mut pod.run_as_user, configured.user());
+    omit_id(&mut container.run_as_user, configured.user());
+    omit_id(
         &mut pod.fs_group,
         configured.pod_security_context.and_then(|pod| pod.fs_group),
     );
+
     // OpenShift sets the user on the container, and a runtime rejects a pod sandbox with a group but no user.
     container.run_as_group = container.run_as_group.or(pod.run_as_group.take());
+
     // OpenShift gives every pod an fsGroup, and the default policy would change the mode of every file.
     pod.fs_group_change_policy
         .get_or_insert_with(|| "OnRootMismatch".into());
+}
+
+fn omit_id(id: &mut Option<i64>, configured: Option<i64>) {
+    let is_automatic = id.is_some_and(|id| id == MOVER_UID || ASSIGNED_IDS.contains(&id));
+    if is_automatic && *id != configured {
+        *id = None;
+    }
 }
 
 #[cfg(test)]

@@ -48,6 +48,7 @@ pub async fn check(ctx: &Context, kind: &str, key: &ObjectKey, reason: Reason) -
     if is_allowed(ctx, namespace).await? {
         return Ok(());
     }
+
     let message = format!(
         "{kind} {key} requests a Job that runs as root or with other elevated privileges (spec.mover.privilegedMode \
          or a security context), which the namespace does not allow. Remove the setting, or have an administrator \
@@ -88,6 +89,7 @@ fn use_repository_group(mover: &Mover, pod: &mut PodSecurityContext, container: 
     }
 }
 
+/// Makes the container run as root, with the capabilities that its operation needs.
 pub(crate) fn elevate(mover: &Mover, pod: &mut PodSecurityContext, container: &mut SecurityContext) {
     let restores = mover.target.is_some();
     let can_switch = repository_user(mover).is_some();
@@ -103,6 +105,7 @@ pub(crate) fn elevate(mover: &Mover, pod: &mut PodSecurityContext, container: &m
     if can_switch || restores {
         capabilities.push("SETUID");
     }
+
     let added = &mut container.capabilities.get_or_insert_default().add;
     for capability in added.iter().flatten() {
         if !capabilities.contains(&capability.as_str()) {

@@ -17,6 +17,7 @@ use holdfast_core::reasons::Reason;
 use holdfast_protocol::metadata::{BackupMetadata, BackupUser, GROUPS_LIMIT};
 use k8s_openapi::api::core::v1::{Pod, PodSecurityContext};
 use kube::ResourceExt;
+use std::sync::Arc;
 
 const NO_POD: &str = "spec.mover.inheritSecurityContextFrom matches no container of a pod, Deployment or \
     StatefulSet. Start the workload, or set spec.mover.securityContext.runAsUser.";
@@ -59,13 +60,13 @@ pub fn choose_fallback_user(
     spec: &MoverSpec,
     repository: &RepositoryView,
 ) -> Option<Box<RecordedUser>> {
-    let owned = |user: Option<&RecordedUser>| user.cloned().map(Box::new);
     if !is_automatic(spec, repository) {
         return None;
     }
-    if retry_user(snapshot).is_some() {
-        return owned(retry_user(snapshot));
+    if let Some(user) = retry_user(snapshot) {
+        return Some(Box::new(user.clone()));
     }
+
     // A remembered user is dropped when a backup fails. A backup that ignores read errors never fails, so it would skip
     // files silently once that user is outdated.
     if policy
@@ -75,11 +76,28 @@ pub fn choose_fallback_user(
     {
         return None;
     }
+
     // A running backup keeps the user it started with. Changing it would replace the Job and discard the copy of the
     // source.
     if snapshot.phase() == Some(SnapshotPhase::Running) {
-        return owned(fallback_user(snapshot));
+        return fallback_user(snapshot).cloned().map(Box::new);
     }
+
+    // After a failure, the next backup starts again with the default user.
+    let previous = previous_backup(cache, snapshot, pvc, repository)?;
+    if previous.phase() != Some(SnapshotPhase::Succeeded) {
+        return None;
+    }
+    fallback_user(&previous).cloned().map(Box::new)
+}
+
+/// The policy's newest finished backup of `pvc` to the repository.
+fn previous_backup(
+    cache: &Cache,
+    snapshot: &SnapshotView,
+    pvc: &str,
+    repository: &RepositoryView,
+) -> Option<Arc<SnapshotView>> {
     let mut others = cache.snapshots_of_policy(&snapshot.policy()?);
     others.retain(|other| {
         matches!(
@@ -88,15 +106,11 @@ pub fn choose_fallback_user(
         ) && other.recorded_pvc() == Some(pvc)
             && other.recorded_unique_id() == repository.unique_id()
     });
-    let previous = others.into_iter().max_by_key(|other| {
+
+    others.into_iter().max_by_key(|other| {
         let created = other.metadata.creation_timestamp.as_ref().map(|time| time.0);
         (created, other.metadata.name.clone())
-    })?;
-    // After a failure, the next backup starts again with the default user.
-    if previous.phase() != Some(SnapshotPhase::Succeeded) {
-        return None;
-    }
-    owned(fallback_user(&previous))
+    })
 }
 
 /// Returns the default mover UID if the backup may be retried as another user after a permission error. Otherwise
@@ -121,12 +135,12 @@ pub fn as_application(
 ) -> MoverSpec {
     let mut spec = spec.clone();
     if is_automatic(&spec, repository) {
-        let users = || fallback_user(snapshot).into_iter().chain(application);
-        let uid = users().find_map(|user| non_root(user.uid));
+        let users = fallback_user(snapshot).into_iter().chain(application);
+        let uid = users.clone().find_map(|user| non_root(user.uid));
         if let Some(uid) = uid.filter(|uid| *uid != MOVER_UID) {
             spec.own.security_context.get_or_insert_default().run_as_user = Some(uid);
         }
-        join_groups(&mut spec, repository, users().flat_map(groups_of));
+        join_groups(&mut spec, repository, users.flat_map(groups_of));
     }
     spec
 }
@@ -143,11 +157,15 @@ pub async fn backup_settings(
     let Some(from) = &spec.inherit_security_context_from else {
         return Ok(spec);
     };
-    let pvc = policy.spec.sources.first().and_then(|source| source.pvc.as_ref());
-    let pvc = pvc.map_or("", |pvc| pvc.name.as_str());
-    let found = find_workload(workloads, from, pvc).await?;
-    // A rollback must not wait for a workload.
-    let found = found.or_else(|| snapshot.is_safety_backup().then(PodSecurityContext::default));
+
+    let source = policy.spec.sources.first().and_then(|source| source.pvc.as_ref());
+    let pvc = source.map_or("", |pvc| pvc.name.as_str());
+    let mut found = find_workload(workloads, from, pvc).await?;
+    if snapshot.is_safety_backup() {
+        // A rollback must not wait for a workload.
+        found.get_or_insert_default();
+    }
+
     let inherits_group = spec.own.group().is_none();
     let mut spec = inherit(spec, found).ok_or_else(|| {
         blocked(
@@ -155,6 +173,7 @@ pub async fn backup_settings(
             format!("SnapshotPolicy {}: {NO_POD}", policy.name_any()),
         )
     })?;
+
     // New files in a repository get the primary group, and other movers could not read them with the application's.
     if inherits_group && repository.storage().is_on_volume() {
         let container = spec.own.security_context.as_mut();
@@ -183,19 +202,14 @@ pub async fn restore_settings(workloads: &Workloads, restore: &Restore) -> Resul
     let Some(from) = &spec.inherit_security_context_from else {
         return Ok(spec);
     };
-    let (found, message) = if from.snapshot.is_some() {
-        let resolved = restore
-            .status
-            .as_ref()
-            .and_then(|status| status.resolved.as_ref());
-        let is_recorded = resolved.is_some_and(|resolved| resolved.backup_user.is_some());
-        // An empty context leaves the choice to `restore::write::user`.
-        let user = backup_user(restore).map(from_recorded);
-        (is_recorded.then(|| user.unwrap_or_default()), NOT_RECORDED)
-    } else {
-        (find_workload(workloads, from, "").await?, NO_POD)
-    };
-    inherit(spec, found).ok_or_else(|| blocked(Reason::SecurityContextNotInherited, message))
+
+    if from.snapshot.is_some() {
+        return inherit(spec, recorded_context(restore))
+            .ok_or_else(|| blocked(Reason::SecurityContextNotInherited, NOT_RECORDED));
+    }
+
+    let found = find_workload(workloads, from, "").await?;
+    inherit(spec, found).ok_or_else(|| blocked(Reason::SecurityContextNotInherited, NO_POD))
 }
 
 /// The content of the snapshot tag that records the PVC, its application's user and the user of a backup. `spec` is the
@@ -214,11 +228,13 @@ pub fn metadata(
     } else {
         settings.user()
     };
+
     // The Job may have kept the repository's primary group, which a restore must not give to the files.
     let mut users = fallback_user(snapshot).into_iter().chain(application);
     let same = users.find(|user| non_root(user.uid).is_some() && user.uid == uid);
     let own_group = same.and_then(|user| non_root(user.gid).or(non_root(user.fs_group)).or(user.uid));
     let gid = spec.own.group().or(own_group).or(settings.group());
+
     let user = BackupUser {
         uid: uid.unwrap_or(MOVER_UID).try_into().ok(),
         gid: gid.unwrap_or(MOVER_UID).try_into().ok(),
@@ -227,6 +243,7 @@ pub fn metadata(
             .and_then(|pod| pod.fs_group?.try_into().ok()),
         supplemental_groups: Vec::new(),
     };
+
     let inherited = spec.inherit_security_context_from.is_some();
     let mut metadata = BackupMetadata::new(pvc, user);
     if inherited {
@@ -276,6 +293,7 @@ fn find_context(pods: &[Pod], from: &InheritSecurityContext, pvc: &str) -> Optio
             .filter(|pod| workload.pod_selector.selects(pod.labels()));
         return selected.find_map(|pod| context_of(pod, workload.container.as_ref()));
     }
+
     let wanted = from.pvc_consumer.as_ref()?;
     application::consumers(pods, pvc).into_iter().find_map(|found| {
         context_of(
@@ -293,6 +311,7 @@ fn context_of(pod: &Pod, name: Option<&String>) -> Option<PodSecurityContext> {
         .iter()
         .chain(spec.init_containers.iter().flatten());
     let container = containers.find(|container| name.is_none_or(|name| container.name == *name))?;
+
     // Pass no container status, so that only the pod's spec counts. Otherwise an image whose default user is root would
     // make the mover privileged.
     Some(from_recorded(&container_user(spec, container, None)))
@@ -304,20 +323,26 @@ fn inherit(mut spec: MoverSpec, from: Option<PodSecurityContext>) -> Option<Move
     let Some(from) = from else {
         return spec.own.user().is_some().then_some(spec);
     };
+
     let user = spec.own.user().or(from.run_as_user);
     let group = spec.own.group().or(from.run_as_group);
     let context = spec.own.security_context.get_or_insert_default();
-    (context.run_as_user, context.run_as_group) = (user, group);
-    let context = spec.own.pod_security_context.get_or_insert_default();
-    context.fs_group = context.fs_group.or(from.fs_group);
-    context.supplemental_groups = context.supplemental_groups.take().or(from.supplemental_groups);
+    context.run_as_user = user;
+    context.run_as_group = group;
+
+    let pod = spec.own.pod_security_context.get_or_insert_default();
+    pod.fs_group = pod.fs_group.or(from.fs_group);
+    pod.supplemental_groups = pod.supplemental_groups.take().or(from.supplemental_groups);
+
     Some(spec)
 }
 
+/// The user or group ID, if it is valid and not that of root.
 pub(crate) fn non_root(id: Option<i64>) -> Option<i64> {
     id.filter(|id| (1..=i64::from(i32::MAX)).contains(id))
 }
 
+/// All groups of the user, except that of root.
 pub(crate) fn groups_of(user: &RecordedUser) -> impl Iterator<Item = i64> {
     let supplemental = user.supplemental_groups.iter().copied().map(Some);
     [user.gid, user.fs_group]
@@ -326,8 +351,13 @@ pub(crate) fn groups_of(user: &RecordedUser) -> impl Iterator<Item = i64> {
         .filter_map(non_root)
 }
 
-/// The user of the backup Job, unless that was the default user, which says nothing about the application.
-fn backup_user(restore: &Restore) -> Option<&RecordedUser> {
-    let user = restore.status.as_ref()?.resolved.as_ref()?.backup_user.as_ref();
-    user.filter(|user| user.uid != Some(MOVER_UID))
+/// The user and groups of the Job that took the Restore's snapshot. `None` if they are not recorded.
+fn recorded_context(restore: &Restore) -> Option<PodSecurityContext> {
+    let user = restore.status.as_ref()?.resolved.as_ref()?.backup_user.as_ref()?;
+
+    // The default user says nothing about the application. An empty context leaves the choice to `restore::write::user`.
+    if user.uid == Some(MOVER_UID) {
+        return Some(PodSecurityContext::default());
+    }
+    Some(from_recorded(user))
 }

@@ -26,17 +26,26 @@ pub fn read_device(mover: &mut Mover) {
     }
 }
 
-/// Makes a restore Job write to its target as a device. A PVC that `is_new` may be overwritten: it holds only an earlier
-/// attempt, or what its storage did not erase.
-pub fn write_device(mover: &mut Mover, is_new: bool) {
+/// Whether the target of a restore can hold a user's data.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Device {
+    /// The volume may be overwritten: it holds only an earlier attempt, or what its storage did not erase.
+    New,
+    /// The volume existed before the Restore.
+    Existing,
+}
+
+/// Makes a restore Job write to its target as a device.
+pub fn write_device(mover: &mut Mover, device: Device) {
     mover.block = true;
     if let Operation::Restore { item } = &mut mover.document.operation {
         DEVICE_PATH.clone_into(&mut item.to);
-        if is_new {
+
+        if device == Device::New {
             item.data_check = Some(DataCheck::Skip);
-        }
-        if is_new && item.options.existing == Existing::Reject {
-            item.options.existing = Existing::Replace;
+            if item.options.existing == Existing::Reject {
+                item.options.existing = Existing::Replace;
+            }
         }
     }
 }
@@ -52,6 +61,7 @@ pub(crate) fn attach(container: &mut Container, pod: &mut PodSecurityContext) {
         device_path: DEVICE_PATH.to_owned(),
     });
     container.volume_devices = Some(devices.collect());
+
     let groups = pod.supplemental_groups.get_or_insert_default();
     if !groups.contains(&DISK_GROUP) {
         groups.push(DISK_GROUP);

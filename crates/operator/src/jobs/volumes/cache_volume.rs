@@ -27,18 +27,17 @@ pub fn sizes(cache: &MoverCache) -> CacheSizes {
         cache.metadata_mib().unwrap_or(default.metadata[0]),
     ]
     .map(u64::from);
+
     let total = (2 * soft.iter().sum::<u64>()).max(1);
     let available = capacity(cache).map_or(total, |bytes| {
         (bytes / MIB * CacheSizes::USABLE_PERCENT / 100).min(total)
     });
-    let fitted = soft.map(|soft| {
+
+    let [contents, metadata] = soft.map(|soft| {
         let hard = (2 * soft * available / total).max(1);
         [soft.min(hard), hard].map(|mib| u32::try_from(mib).unwrap_or(u32::MAX))
     });
-    CacheSizes {
-        contents: fitted[0],
-        metadata: fitted[1],
-    }
+    CacheSizes { contents, metadata }
 }
 
 /// Whether the cache asks for a PVC instead of an `emptyDir`.
@@ -103,6 +102,7 @@ pub(super) fn pvc_name(mover: &Mover) -> Option<String> {
     } else {
         None
     };
+
     let inputs = json!([
         owner.uid,
         mover.repository.unique_id(),

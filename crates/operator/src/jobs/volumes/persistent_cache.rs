@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 use std::collections::HashMap;
 
 /// How long a pod waits for its cache to be provisioned, attached and mounted.
-const PATIENCE: SignedDuration = SignedDuration::from_mins(1);
+const MOUNT_TIMEOUT: SignedDuration = SignedDuration::from_mins(1);
 /// How long a cache is skipped.
 const SKIPPED_FOR: SignedDuration = SignedDuration::from_hours(24);
 
@@ -57,9 +57,16 @@ pub(crate) async fn provide(
     mover: &Mover,
     template: &mut PodTemplateSpec,
 ) -> Result<(), Error> {
-    let (Some(name), Some(cache), Some(owner)) = (pvc_name(mover), mover.cache(), &mover.cache_owner) else {
+    let Some(name) = pvc_name(mover) else {
         return Ok(());
     };
+    let Some(cache) = mover.cache() else {
+        return Ok(());
+    };
+    let Some(owner) = &mover.cache_owner else {
+        return Ok(());
+    };
+
     let mut metadata = managed_metadata(&owner.key.namespace, &name);
     metadata.owner_references = Some(vec![owner.reference()]);
     metadata.annotations = Some([(names::CACHE_CREATED_FOR.to_owned(), mover.owner.uid.clone())].into());
@@ -68,18 +75,20 @@ pub(crate) async fn provide(
         spec: Some(pvc_spec(cache)),
         status: None,
     };
+
     let scopes = [Scope::Owner(mover.owner.uid.clone()), Scope::Pvc(name)];
     let now = ctx.clock.now();
     let is_skipped = scopes.iter().any(|scope| ctx.skipped_caches.has(scope, now));
     if !is_skipped && ensure(ctx, &pvc).await? {
         return Ok(());
     }
+
     let mut volumes = template
         .spec
         .iter_mut()
         .flat_map(|spec| spec.volumes.iter_mut().flatten());
     if let Some(volume) = volumes.find(|volume| volume.name == VOLUME) {
-        // Not a volume of the cache's StorageClass, which may be the obstacle.
+        // The replacement avoids the cache's StorageClass, which may be the obstacle.
         *volume = Volume {
             name: VOLUME.to_owned(),
             ..empty_dir(cache.capacity.clone())
@@ -90,11 +99,13 @@ pub(crate) async fn provide(
 
 /// Creates the PVC unless it exists. Returns whether a new pod can refer to it.
 async fn ensure(ctx: &Context, pvc: &PersistentVolumeClaim) -> Result<bool, Error> {
-    let (namespace, name) = (pvc.namespace().unwrap_or_default(), pvc.name_any());
+    let namespace = pvc.namespace().unwrap_or_default();
+    let name = pvc.name_any();
     let api = ctx.api::<PersistentVolumeClaim>(&namespace);
     if let Some(existing) = find(&api, &name).await? {
         return Ok(existing.metadata.deletion_timestamp.is_none());
     }
+
     match ctx.writer.create(&api, pvc).await {
         Ok(_) | Err(WriteError::Conflict) => Ok(true),
         Err(error) => match Error::from(error) {
@@ -115,14 +126,17 @@ pub(crate) async fn discard_if_unusable(ctx: &Context, job: &MoverJob) -> Result
     if !is_starting || !job.is_past_startup(now) || job.awaits_copy() {
         return Ok(false);
     }
+
     let pods = pods(&ctx.client, &job.job).await?;
     let mut pending = pods.iter().filter(|pod| phase(pod) == "Pending");
     let Some((pod, name)) = pending.find_map(|pod| Some((pod, cache_of(pod)?))) else {
         return Ok(false);
     };
+
     let api = ctx.api::<PersistentVolumeClaim>(&job.job.key().namespace);
-    let pvc = find(&api, name).await?;
-    let pvc = pvc.filter(|pvc| pvc.metadata.deletion_timestamp.is_none());
+    let pvc = find(&api, name)
+        .await?
+        .filter(|pvc| pvc.metadata.deletion_timestamp.is_none());
     let cause = match &pvc {
         Some(pvc) => obstacle(ctx, pod, pvc).await?,
         None => Some("the PVC was deleted".to_owned()),
@@ -130,6 +144,7 @@ pub(crate) async fn discard_if_unusable(ctx: &Context, job: &MoverJob) -> Result
     let Some(cause) = cause else {
         return Ok(false);
     };
+
     tracing::warn!(job = %job.job.key(), pvc = name, cause, "the cache keeps the pod from starting; running without it");
     let owner = job.job.label(names::OWNER_UID_LABEL).unwrap_or_default();
     let created_for = pvc
@@ -142,6 +157,7 @@ pub(crate) async fn discard_if_unusable(ctx: &Context, job: &MoverJob) -> Result
         Scope::Owner(owner.to_owned())
     };
     ctx.skipped_caches.add(scope, now);
+
     if let Some(uid) = pvc.and_then(|pvc| pvc.uid()) {
         ctx.writer
             .delete(&api, name, &uid, None, PropagationPolicy::Background)
@@ -173,12 +189,14 @@ async fn obstacle(ctx: &Context, pod: &Pod, pvc: &PersistentVolumeClaim) -> Resu
         .flat_map(|status| status.conditions.iter().flatten());
     let unscheduled = conditions.find(|c| c.type_ == "PodScheduled" && c.status == "False");
     let refusal = unscheduled.and_then(|c| c.message.as_deref()).unwrap_or_default();
+
     // The scheduler looks at no node while a PVC with immediate binding, such as the copy of the source, has no volume.
     let awaits_binding = refusal.contains("unbound immediate");
     if !awaits_binding && refusal.to_lowercase().contains("volume") {
         return Ok(Some(refusal.to_owned()));
     }
-    let is_overdue = age(pod, ctx.clock.now()) >= PATIENCE;
+
+    let is_overdue = age(pod, ctx.clock.now()) >= MOUNT_TIMEOUT;
     let spec = pvc.spec.clone().unwrap_or_default();
     let cause = match (spec.volume_name, spec.storage_class_name) {
         (None, None) if awaits_binding => Some("the cluster has no default StorageClass".to_owned()),
@@ -187,14 +205,14 @@ async fn obstacle(ctx: &Context, pod: &Pod, pvc: &PersistentVolumeClaim) -> Resu
         (None, class) => {
             // Such a cache gets its volume only once the pod fits on a node.
             let awaits_node = !pvc.annotations().contains_key(SELECTED_NODE)
-                && follows_consumer(ctx, class.as_deref()).await?;
+                && waits_for_first_consumer(ctx, class.as_deref()).await?;
             (!awaits_node).then(|| "the PVC has no volume".to_owned())
         }
     };
     Ok(cause)
 }
 
-async fn follows_consumer(ctx: &Context, class: Option<&str>) -> Result<bool, Error> {
+async fn waits_for_first_consumer(ctx: &Context, class: Option<&str>) -> Result<bool, Error> {
     let Some(class) = class.filter(|name| !name.is_empty()) else {
         return Ok(false);
     };

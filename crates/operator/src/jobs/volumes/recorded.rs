@@ -22,8 +22,8 @@ pub fn record(pvc: PersistentVolumeClaim) -> SourceVolume {
     let spec = pvc.spec.unwrap_or_default();
     let mut annotations = pvc.metadata.annotations.unwrap_or_default();
     let provisioned = annotations.contains_key(names::STORAGE_PROVISIONER);
-    let mut name_in = |key: &str| annotations.remove(key).filter(|name| is_name(name));
     let requests = spec.resources.and_then(|resources| resources.requests);
+
     let volume = SourceVolume {
         storage_class_name: spec.storage_class_name,
         capacity: requests.and_then(|mut requests| Some(requests.remove("storage")?.0)),
@@ -31,8 +31,8 @@ pub fn record(pvc: PersistentVolumeClaim) -> SourceVolume {
         volume_mode: spec.volume_mode,
         provisioned,
         name: pvc.metadata.name,
-        node: name_in(SELECTED_NODE),
-        helm_release: name_in(HELM_RELEASE),
+        node: annotations.remove(SELECTED_NODE).filter(|name| is_name(name)),
+        helm_release: annotations.remove(HELM_RELEASE).filter(|name| is_name(name)),
         labels: pvc.metadata.labels.unwrap_or_default(),
     };
     volume.truncated()
@@ -94,6 +94,7 @@ pub fn metadata(recorded: Option<&RecordedVolume>, namespace: &str, name: &str) 
     let Some(recorded) = recorded.filter(|recorded| recorded.name.as_deref() == Some(name)) else {
         return metadata;
     };
+
     let labels = metadata.labels.insert(recorded.labels.clone());
     labels.retain(|key, value| is_label(key, value) && !is_reserved(key, value));
     if let Some(release) = recorded.helm_release.as_deref() {

@@ -81,7 +81,7 @@ impl BackupVolume {
         let restores = ctx.cache.restores_into(&ObjectKey::new(namespace, self.pvc()));
         if let Some(restore) = restores
             .iter()
-            .find(|restore| is_ahead(restore, self.pvc(), &snapshot.name))
+            .find(|restore| must_finish_first(restore, self.pvc(), &snapshot.name))
         {
             let message = format!(
                 "Waiting for Restore {} to finish writing to PVC {}.",
@@ -90,6 +90,7 @@ impl BackupVolume {
             );
             return Err(blocked(Reason::WaitingForRestore, message));
         }
+
         require_pvc(ctx, namespace, self.pvc(), Reason::SourcePvcMissing).await?;
         if let Self::Copy(copy) = self {
             copy.inspect(ctx, namespace).await?;
@@ -107,6 +108,7 @@ impl BackupVolume {
             );
             return Err(blocked(Reason::SourcePvcMissing, message));
         };
+
         let Self::Copy(copy) = self else { return Ok(()) };
         if pvc.spec.is_none_or(|spec| spec.volume_name.is_none()) {
             let message = format!("PVC {name} has no volume yet. Backups wait until the PVC is bound.");
@@ -168,6 +170,7 @@ impl BackupVolume {
                 use_copy(ctx, workloads, mover, copy, name, &claim).await?;
             }
         }
+
         Ok(())
     }
 
@@ -213,7 +216,7 @@ impl BackupVolume {
 
 /// Whether the Restore has yet to write to `pvc`, and is not itself waiting for the Snapshot. A populator's PVC cannot
 /// be read before it is populated.
-fn is_ahead(restore: &Restore, pvc: &str, snapshot: &str) -> bool {
+fn must_finish_first(restore: &Restore, pvc: &str, snapshot: &str) -> bool {
     let source = &restore.spec.source;
     let target = &restore.spec.target;
     let is_target =
@@ -222,6 +225,7 @@ fn is_ahead(restore: &Restore, pvc: &str, snapshot: &str) -> bool {
         None | Some(RestorePhase::Pending | RestorePhase::Resolving | RestorePhase::Restoring) => true,
         Some(RestorePhase::Completed | RestorePhase::Failed | RestorePhase::Unknown) => false,
     };
+
     is_target
         && !restore.spec.dry_run
         && is_unfinished
@@ -256,7 +260,7 @@ mod tests {
                 "status": { "phase": "Pending", "timing": timing, "conditions": [ready] },
             });
             assert_eq!(
-                is_ahead(&from_value(restore).unwrap(), "data", "s"),
+                must_finish_first(&from_value(restore).unwrap(), "data", "s"),
                 holds,
                 "{reason}"
             );

@@ -36,6 +36,13 @@ pub struct CsiCopy {
     pub(crate) pauses_application: bool,
 }
 
+/// A PVC that the cluster can copy.
+pub(crate) struct CopyableSource {
+    claim: Value,
+    /// `None` for a clone.
+    snapshot_class: Option<String>,
+}
+
 /// The name of both the VolumeSnapshot and the temporary PVC.
 pub fn name(owner: &Owner) -> String {
     format!("{}{}", names::STAGE_PREFIX, owner.uid)
@@ -108,12 +115,8 @@ impl CsiCopy {
         blocked(Reason::StagingFailed, message)
     }
 
-    /// Checks that the cluster can copy the PVC. Returns the PVC and, unless it is cloned, the VolumeSnapshotClass.
-    pub(crate) async fn inspect(
-        &self,
-        ctx: &Context,
-        namespace: &str,
-    ) -> Result<(Value, Option<String>), StartError> {
+    /// Checks that the cluster can copy the PVC.
+    pub(crate) async fn inspect(&self, ctx: &Context, namespace: &str) -> Result<CopyableSource, StartError> {
         let source = api(ctx, namespace, &pvcs()).get(&self.pvc).await?.data;
         let Some(volume) = source["spec"]["volumeName"].as_str() else {
             return Err(self.unsupported("the PVC is not bound yet"));
@@ -122,6 +125,7 @@ impl CsiCopy {
         let Some(driver) = volume.and_then(|v| v.spec?.csi).map(|csi| csi.driver) else {
             return Err(self.unsupported("its volume is not provided by a CSI driver"));
         };
+
         let class = self.options.storage_class_name.as_deref();
         let Some(class) = class
             .or(source["spec"]["storageClassName"].as_str())
@@ -138,10 +142,16 @@ impl CsiCopy {
             );
             return Err(blocked(Reason::StagedClassMismatch, message));
         }
-        if self.method == CopyMethod::Clone {
-            return Ok((source, None));
-        }
-        Ok((source, Some(self.choose_snapshot_class(ctx, &driver).await?)))
+
+        let snapshot_class = if self.method == CopyMethod::Clone {
+            None
+        } else {
+            Some(self.choose_snapshot_class(ctx, &driver).await?)
+        };
+        Ok(CopyableSource {
+            claim: source,
+            snapshot_class,
+        })
     }
 
     /// The configured class, else the driver's only class, else its default class.
@@ -154,6 +164,7 @@ impl CsiCopy {
             }
             other => other?,
         };
+
         classes.retain(|class| class.data["driver"] == driver);
         if let Some(name) = &self.snapshot_class {
             classes.retain(|class| class.name_any() == *name);
@@ -165,6 +176,7 @@ impl CsiCopy {
                     .is_some_and(|v| v == "true")
             });
         }
+
         let problem = match (classes.as_slice(), &self.snapshot_class) {
             ([class], _) => return Ok(class.name_any()),
             (_, Some(name)) => format!("no VolumeSnapshotClass {name}"),
@@ -182,7 +194,10 @@ impl CsiCopy {
 
     /// Takes the VolumeSnapshot, if any, and returns the spec of the temporary PVC.
     pub(crate) async fn claim_spec(&self, ctx: &Context, owner: &Owner) -> Result<Value, StartError> {
-        let (source, snapshot_class) = self.inspect(ctx, &owner.key.namespace).await?;
+        let CopyableSource {
+            claim: source,
+            snapshot_class,
+        } = self.inspect(ctx, &owner.key.namespace).await?;
         let mut spec = json!({
             "accessModes": source["spec"]["accessModes"],
             "storageClassName": source["spec"]["storageClassName"],
@@ -191,11 +206,13 @@ impl CsiCopy {
         if source["spec"]["volumeMode"] == "Block" {
             spec["volumeMode"] = json!("Block");
         }
+
         let mut restore_size = Value::Null;
         if let Some(class) = snapshot_class {
             restore_size = self.take_snapshot(ctx, owner, &class).await?;
             spec["dataSource"] = json!({ "apiGroup": GROUP, "kind": "VolumeSnapshot", "name": name(owner) });
         }
+
         // A PVC smaller than its data source never binds, and a volume can be larger than its PVC requested.
         let sizes = [
             &restore_size,
@@ -207,6 +224,7 @@ impl CsiCopy {
             .filter_map(Value::as_str)
             .find(|size| *size != "0");
         spec["resources"] = json!({ "requests": { "storage": size } });
+
         let Staging {
             storage_class_name,
             access_modes,
@@ -218,6 +236,7 @@ impl CsiCopy {
         if !access_modes.is_empty() {
             spec["accessModes"] = json!(access_modes);
         }
+
         Ok(spec)
     }
 
@@ -227,6 +246,7 @@ impl CsiCopy {
         let spec = json!({ "source": source, "volumeSnapshotClassName": class });
         let snapshot = ensure(ctx, owner, &volume_snapshots(), spec).await?;
         ctx.volume_snapshot_used.notify_one();
+
         let name = snapshot.name_any();
         let status = &snapshot.data["status"];
         if status["readyToUse"] == true {
@@ -235,9 +255,10 @@ impl CsiCopy {
             stop_retaining_content_of(ctx, &snapshot).await?;
             return Ok(status["restoreSize"].clone());
         }
+
         // The snapshot controller retries after errors, so only the timeout is final.
-        let error = status["error"]["message"].as_str();
-        let error = error
+        let error = status["error"]["message"]
+            .as_str()
             .map(|text| format!(" Last error: {text}"))
             .unwrap_or_default();
         let timeout = if is_cut(status) {
@@ -254,6 +275,7 @@ impl CsiCopy {
             );
             return Err(blocked(Reason::StagingTimedOut, message));
         }
+
         let message = format!("Waiting for VolumeSnapshot {name} to become ready.{error}");
         Err(blocked(Reason::WaitingForVolumeSnapshot, message))
     }
@@ -268,6 +290,7 @@ async fn ensure(
 ) -> Result<DynamicObject, StartError> {
     let api = api(ctx, &owner.key.namespace, resource);
     let name = name(owner);
+
     let cause = match find(&api, &name).await? {
         Some(old) if !is_owned(&old, owner) => "an unrelated object has that name. Delete it.".to_owned(),
         Some(old) if old.metadata.deletion_timestamp.is_some() => {
@@ -288,6 +311,7 @@ async fn ensure(
             }
         }
     };
+
     let message = format!("Cannot create {} {name}: {cause}", resource.kind);
     Err(blocked(Reason::StagingFailed, message))
 }
@@ -306,9 +330,13 @@ fn is_cut(status: &Value) -> bool {
     status["readyToUse"] == true || status["creationTime"].is_string()
 }
 
+/// Reads the state of the owner's VolumeSnapshot, uncached.
 pub(crate) async fn capture(ctx: &Context, owner: &Owner) -> Result<Capture, Error> {
-    let found = find(&api(ctx, &owner.key.namespace, &volume_snapshots()), &name(owner)).await?;
-    let found = found.filter(|found| is_owned(found, owner) && found.metadata.deletion_timestamp.is_none());
+    let snapshots = api(ctx, &owner.key.namespace, &volume_snapshots());
+    let found = find(&snapshots, &name(owner))
+        .await?
+        .filter(|found| is_owned(found, owner) && found.metadata.deletion_timestamp.is_none());
+
     Ok(match found.as_ref().map(|snapshot| &snapshot.data["status"]) {
         Some(status) if is_cut(status) => Capture::Taken,
         Some(_) => Capture::Requested,
@@ -324,6 +352,7 @@ pub async fn cleanup(ctx: &Context, owner: &Owner) -> Result<(), Error> {
         let Some(object) = find(&api, &name).await?.filter(|o| is_owned(o, owner)) else {
             continue;
         };
+
         let volumes = Api::<PersistentVolume>::all(ctx.client.clone());
         if let Some(volume) = object.data["spec"]["volumeName"].as_str()
             && let Some(volume) = find(&volumes, volume).await?
@@ -331,6 +360,7 @@ pub async fn cleanup(ctx: &Context, owner: &Owner) -> Result<(), Error> {
             stop_retaining(ctx, &volume).await?;
         }
         stop_retaining_content_of(ctx, &object).await?;
+
         if object.metadata.deletion_timestamp.is_none() {
             let uid = object.uid().unwrap_or_default();
             ctx.writer
@@ -348,31 +378,34 @@ pub async fn reclaim_staged_volumes(ctx: &Context) -> Result<(), Error> {
     for volume in list(&volumes, &ListParams::default()).await? {
         stop_retaining(ctx, &volume).await?;
     }
+
     let all = match list(&contents(ctx), &ListParams::default()).await {
         Err(kube::Error::Api(status)) if status.code == 404 => return Ok(()),
         other => other?,
     };
     for content in all {
-        let Some((namespace, name, uid)) = temporary_snapshot_of(&content) else {
-            continue;
-        };
-        stop_retaining_content(ctx, &content).await?;
-        let snapshots = api(ctx, namespace, &volume_snapshots());
-        let snapshot = find(&snapshots, name).await?;
-        // `kubectl delete --cascade=orphan` leaves a VolumeSnapshot that no quota covers and the tenant may not delete.
-        let is_orphaned = |snapshot: &DynamicObject| {
-            snapshot.uid().as_deref() == Some(uid)
-                && snapshot.labels().get(names::MANAGED_BY_LABEL).map(String::as_str)
-                    == Some(names::MANAGED_BY)
-                && snapshot.owner_references().is_empty()
-                && snapshot.metadata.deletion_timestamp.is_none()
-        };
-        if snapshot.as_ref().is_some_and(is_orphaned) {
+        reclaim_content(ctx, &content).await?;
+    }
+    Ok(())
+}
+
+/// Deletes a temporary VolumeSnapshot that has lost its owner, or its content if the VolumeSnapshot is gone.
+async fn reclaim_content(ctx: &Context, content: &DynamicObject) -> Result<(), Error> {
+    let Some(SnapshotReference { namespace, name, uid }) = temporary_snapshot_of(content) else {
+        return Ok(());
+    };
+    stop_retaining_content(ctx, content).await?;
+
+    let snapshots = api(ctx, namespace, &volume_snapshots());
+    let found = find(&snapshots, name).await?;
+    match found.filter(|snapshot| snapshot.uid().as_deref() == Some(uid)) {
+        Some(snapshot) if is_orphaned(&snapshot) => {
             ctx.writer
                 .delete(&snapshots, name, uid, None, PropagationPolicy::Background)
                 .await?;
         }
-        if snapshot.is_none_or(|snapshot| snapshot.uid().as_deref() != Some(uid)) {
+        Some(_) => {}
+        None => {
             let name = content.name_any();
             let uid = content.uid().unwrap_or_default();
             ctx.writer
@@ -383,16 +416,31 @@ pub async fn reclaim_staged_volumes(ctx: &Context) -> Result<(), Error> {
     Ok(())
 }
 
-/// Namespace, name and UID of the temporary VolumeSnapshot that a VolumeSnapshotContent was provisioned for. Such a
-/// content is named after that UID, unlike an existing content that a look-alike VolumeSnapshot was bound to.
-fn temporary_snapshot_of(content: &DynamicObject) -> Option<(&str, &str, &str)> {
-    let field = |key: &str| content.data["spec"]["volumeSnapshotRef"][key].as_str();
-    let namespace = field("namespace")?;
-    let name = field("name")?;
-    let uid = field("uid")?;
-    let temporary =
+/// `kubectl delete --cascade=orphan` leaves a VolumeSnapshot that no quota covers and the tenant may not delete.
+fn is_orphaned(snapshot: &DynamicObject) -> bool {
+    snapshot.labels().get(names::MANAGED_BY_LABEL).map(String::as_str) == Some(names::MANAGED_BY)
+        && snapshot.owner_references().is_empty()
+        && snapshot.metadata.deletion_timestamp.is_none()
+}
+
+/// The `volumeSnapshotRef` of a VolumeSnapshotContent.
+struct SnapshotReference<'a> {
+    namespace: &'a str,
+    name: &'a str,
+    uid: &'a str,
+}
+
+/// The temporary VolumeSnapshot that a VolumeSnapshotContent was provisioned for. Such a content is named after the
+/// VolumeSnapshot's UID, unlike an existing content that a look-alike VolumeSnapshot was bound to.
+fn temporary_snapshot_of(content: &DynamicObject) -> Option<SnapshotReference<'_>> {
+    let reference = &content.data["spec"]["volumeSnapshotRef"];
+    let namespace = reference["namespace"].as_str()?;
+    let name = reference["name"].as_str()?;
+    let uid = reference["uid"].as_str()?;
+
+    let is_temporary =
         name.starts_with(names::STAGE_PREFIX) && content.name_any() == format!("snapcontent-{uid}");
-    temporary.then_some((namespace, name, uid))
+    is_temporary.then_some(SnapshotReference { namespace, name, uid })
 }
 
 async fn stop_retaining_content_of(ctx: &Context, snapshot: &DynamicObject) -> Result<(), Error> {
@@ -421,19 +469,22 @@ pub(crate) async fn stop_retaining(ctx: &Context, volume: &PersistentVolume) -> 
     let name = volume.name_any();
     let spec = volume.spec.clone().unwrap_or_default();
     let pvc = spec.claim_ref.unwrap_or_default();
+
     // A populator's volume keeps its policy while it can still be rebound to the target PVC.
     let is_released = volume
         .status
         .iter()
         .any(|status| status.phase.as_deref() == Some("Released"));
-    let is_temporary = |pvc: String| {
-        pvc.starts_with(names::STAGE_PREFIX)
-            || pvc.ends_with(names::TEST_COPY_SUFFIX)
-            || (is_released && pvc.starts_with(names::PRIME_PREFIX))
-    };
-    let temporary =
-        pvc.name.is_some_and(is_temporary) && pvc.uid.is_some_and(|uid| name.ends_with(&format!("-{uid}")));
-    if temporary && spec.persistent_volume_reclaim_policy.as_deref() == Some("Retain") {
+    let pvc_name = pvc.name.unwrap_or_default();
+    let is_temporary = pvc_name.starts_with(names::STAGE_PREFIX)
+        || pvc_name.ends_with(names::TEST_COPY_SUFFIX)
+        || (is_released && pvc_name.starts_with(names::PRIME_PREFIX));
+    let is_provisioned_for_pvc = pvc.uid.is_some_and(|uid| name.ends_with(&format!("-{uid}")));
+
+    if is_temporary
+        && is_provisioned_for_pvc
+        && spec.persistent_volume_reclaim_policy.as_deref() == Some("Retain")
+    {
         let api = Api::<PersistentVolume>::all(ctx.client.clone());
         let version = volume.resource_version().unwrap_or_default();
         let patch = json!({ "spec": { "persistentVolumeReclaimPolicy": "Delete" } });

@@ -23,7 +23,9 @@ const INTERVAL: Duration = Duration::from_secs(10);
 pub async fn release_terminating_pvcs(ctx: Arc<Context>, end: CancellationToken) {
     // How many temporary PVCs had been deleted at each of the last two passes. Comparing with the older count gives
     // each deletion two passes, because the first can come before the volume is released.
-    let mut counts = [0, 0];
+    let mut older_count = 0;
+    let mut last_count = 0;
+
     while end
         .run_until_cancelled(tokio::time::sleep(INTERVAL))
         .await
@@ -32,16 +34,19 @@ pub async fn release_terminating_pvcs(ctx: Arc<Context>, end: CancellationToken)
         if !ctx.leadership.is_leader() || ctx.foreign.alive().is_some() {
             continue;
         }
+
         if let Err(error) = release_pvcs(&ctx).await {
             tracing::warn!(%error, "cannot delete the finished Jobs of terminating PVCs; retrying");
         }
+
         let deleted = ctx.cache.deleted_temporary_pvcs();
-        if deleted != counts[0]
+        if deleted != older_count
             && let Err(error) = crate::jobs::reclaim_staged_volumes(&ctx).await
         {
             tracing::warn!(%error, "cannot reclaim the volumes of temporary PVCs");
         }
-        counts = [counts[1], deleted];
+        older_count = last_count;
+        last_count = deleted;
     }
 }
 
@@ -51,6 +56,7 @@ pub async fn release_pvcs(ctx: &Context) -> Result<(), Error> {
     if pvcs.is_empty() {
         return Ok(());
     }
+
     let namespaces: BTreeSet<&str> = pvcs.iter().map(|pvc| pvc.namespace.as_str()).collect();
     let finished = ctx.cache.jobs(|job| {
         job.spec.ttl_seconds_after_finished.is_some()
@@ -60,19 +66,26 @@ pub async fn release_pvcs(ctx: &Context) -> Result<(), Error> {
                 .as_deref()
                 .is_some_and(|namespace| namespaces.contains(namespace))
     });
+
     let namespaces: BTreeSet<_> = finished.iter().map(|job| job.key().namespace).collect();
     for namespace in namespaces {
         let movers = ListParams::default().labels(names::OP_LABEL);
         let pods: Vec<Pod> = read::list(&ctx.api(&namespace), &movers).await?;
-        let blocks = |pod: &&Pod| {
-            let mut local = pvcs.iter().filter(|pvc| pvc.namespace == namespace);
-            local.any(|pvc| pod.spec.iter().any(|spec| uses_pvc(spec, &pvc.name)))
-        };
-        let owners = pods.iter().filter(blocks).flat_map(|pod| pod.owner_references());
-        let owners: BTreeSet<_> = owners.map(|owner| owner.uid.as_str()).collect();
+
+        let mut owners = BTreeSet::new();
+        for pvc in pvcs.iter().filter(|pvc| pvc.namespace == namespace) {
+            for pod in pods.iter().filter(|pod| mounts(pod, &pvc.name)) {
+                owners.extend(pod.owner_references().iter().map(|owner| owner.uid.as_str()));
+            }
+        }
+
         for job in finished.iter().filter(|job| owners.contains(job.uid())) {
             crate::jobs::delete(ctx, job, PropagationPolicy::Background).await?;
         }
     }
     Ok(())
+}
+
+fn mounts(pod: &Pod, pvc: &str) -> bool {
+    pod.spec.iter().any(|spec| uses_pvc(spec, pvc))
 }

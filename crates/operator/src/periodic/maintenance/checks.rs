@@ -12,6 +12,7 @@ use holdfast_core::reasons::Reason;
 use jiff::Timestamp;
 use kube::ResourceExt;
 
+/// Blocks if the spec is invalid, or sets a field that the repository's engine does not support.
 pub fn check_spec(maintenance: &Maintenance, repository: Option<&RepositoryView>) -> Result<(), Blocked> {
     let mut errors: Vec<String> = validate::maintenance(&maintenance.spec)
         .iter()
@@ -24,6 +25,7 @@ pub fn check_spec(maintenance: &Maintenance, repository: Option<&RepositoryView>
                 .to_owned(),
         );
     }
+
     if errors.is_empty() {
         return Ok(());
     }
@@ -45,6 +47,7 @@ pub async fn check_repository(
         );
         return Err(blocked(Reason::NamespaceNotAllowed, message));
     }
+
     if view.is_read_only() {
         return Err(Blocked::because(Reason::RepositoryReadOnly).into());
     }
@@ -55,12 +58,14 @@ pub async fn check_repository(
     if !access::is_initialized(view) || view.metadata.deletion_timestamp.is_some() {
         return Err(Blocked::because(Reason::RepositoryNotReady).into());
     }
+
     // A slow repository is still maintained, because maintenance may speed it up.
     let reached = conditions::get(&view.status.conditions, conditions::BACKEND_REACHABLE);
     if reached.is_some_and(|c| c.status == "False" && c.reason == Reason::BackendUnreachable) {
         return Err(Blocked::because(Reason::BackendUnreachable).into());
     }
     jobs::check_prerequisites(ctx, view, namespace).await?;
+
     let others = access::maintenances(ctx, &view.key);
     if others
         .iter()
@@ -89,6 +94,7 @@ pub async fn check_deletions(
         mass_deletion_held: objects.iter().any(|view| view.holds_mass_deletion()),
         deleting,
     };
+
     let deleted_data = match repository.spec.engine {
         Engine::Kopia if effort == Effort::Quick => DeletedData::Kept,
         Engine::Kopia | Engine::Restic | Engine::Unknown => DeletedData::Removed,

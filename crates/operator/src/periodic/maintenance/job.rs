@@ -14,6 +14,7 @@ use holdfast_protocol::work::{self, Operation};
 const QUICK_SECONDS: i64 = 3_600;
 const FULL_SECONDS: i64 = 6 * 3_600;
 
+/// Describes the Job of one run.
 pub fn mover(
     ctx: &Context,
     maintenance: &Maintenance,
@@ -25,6 +26,7 @@ pub fn mover(
         Effort::Quick => (work::Effort::Quick, QUICK_SECONDS),
         Effort::Full => (work::Effort::Full, FULL_SECONDS),
     };
+
     let MaintenanceSpec {
         ownership,
         failure_policy,
@@ -38,9 +40,11 @@ pub fn mover(
         ownership: ownership::of(ctx, ownership.as_ref(), repository),
         abandoned: jobs::backup::abandoned(ctx, repository),
     };
+
     let mut mover = Mover::new(ctx, repository, Owner::of(maintenance), name, operation);
     mover.configure(settings.as_ref(), failure_policy.as_ref(), Some(deadline));
     mover.cache_owner = Some(Owner::of(maintenance));
+
     let label = repository_label(&repository.key);
     mover.labels.insert(names::MAINTENANCE_REPO_LABEL.into(), label);
     mover.annotate(

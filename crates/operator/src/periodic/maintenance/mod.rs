@@ -31,10 +31,12 @@ pub async fn reconcile(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
     let Some(maintenance) = maintenance.filter(|m| m.metadata.deletion_timestamp.is_none()) else {
         return Ok(Next::AwaitChange);
     };
+
     if let Some(request) = schedule::invalid_request(&maintenance) {
         report::reject_request(ctx, &maintenance, request).await?;
         return Ok(MaintenanceJob::POLL.into());
     }
+
     let repository = keys::resolve(&maintenance.spec.repository, &key.namespace);
     let periodic = MaintenanceJob {
         repository: repository.and_then(|key| ctx.cache.repository(&key)),
@@ -44,6 +46,7 @@ pub async fn reconcile(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
     driver::reconcile(ctx, &periodic).await
 }
 
+/// What one reconcile observed about a Maintenance.
 struct MaintenanceJob {
     maintenance: Arc<Maintenance>,
     repository: Option<Arc<RepositoryView>>,
@@ -104,6 +107,7 @@ impl PeriodicJob for MaintenanceJob {
         for (effort, recurrence) in self.tasks.iter().flatten() {
             record::run_mut(&mut status, *effort).next_scheduled_at = recurrence.next_at(ctx.clock.now());
         }
+
         let (reason, message) = match activity {
             Activity::Idle(_) => report::idle(&self.maintenance, &status),
             // A slow start does not make a Maintenance unready.

@@ -19,6 +19,7 @@ use holdfast_protocol::outcome::{FailureClass, OperationResult};
 use holdfast_runtime::condition_set::ConditionSet;
 use jiff::Timestamp;
 
+/// How a maintenance run ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RunResult {
     Succeeded {
@@ -34,8 +35,11 @@ pub enum RunResult {
     Failed(Reason, String),
 }
 
+fn failed(message: String) -> RunResult {
+    RunResult::Failed(Reason::OperationFailed, message)
+}
+
 fn parse_result(job: &MoverJob) -> RunResult {
-    let failed = |message| RunResult::Failed(Reason::OperationFailed, message);
     let outcome = match job.output.outcome() {
         Ok(outcome) => outcome,
         Err(cause @ NoResult::DeadlineExceeded(_)) => {
@@ -43,6 +47,7 @@ fn parse_result(job: &MoverJob) -> RunResult {
         }
         Err(cause) => return failed(format!("The Job returned no result: {cause}.")),
     };
+
     match (outcome.error.clone(), outcome.result.clone()) {
         (Some(failure), _) if failure.class == FailureClass::RepositoryReplaced => {
             RunResult::Failed(Reason::RepositoryReplaced, failure.message)
@@ -102,8 +107,8 @@ pub fn apply(
     run_result: &RunResult,
     now: Timestamp,
 ) {
-    let bytes = |n: u64| i64::try_from(n).unwrap_or(i64::MAX);
     let now = Timestamp::from_second(now.as_second()).unwrap_or(now);
+
     if let Some(value) = &parameters.request
         && status
             .manual_run
@@ -114,29 +119,20 @@ pub fn apply(
             requested_at: value.clone(),
             mode: parameters.effort.as_str().to_owned(),
             succeeded: matches!(run_result, RunResult::Succeeded { .. }),
-            message: match run_result {
-                RunResult::Succeeded { freed, marked, .. } => {
-                    format!(
-                        "Freed {} and marked {} for later removal.",
-                        units::bytes(*freed),
-                        units::bytes(*marked)
-                    )
-                }
-                RunResult::NotOwner(owner) => {
-                    format!("Maintenance was skipped: {owner} is the repository's maintenance owner.")
-                }
-                RunResult::Failed(_, cause) => cause.clone(),
-            },
+            message: describe_manual_run(run_result),
         });
     }
+
     match run_result {
         RunResult::Succeeded { freed, marked, owner } => {
             let run = run_mut(status, parameters.effort);
             run.last_run_at = Some(now);
-            run.last_content_reclaimed_bytes = Some(bytes(*freed));
-            run.pending_reclaim_bytes = Some(bytes(*marked));
-            let since = status.ownership.as_ref();
-            let since = since
+            run.last_content_reclaimed_bytes = Some(i64::try_from(*freed).unwrap_or(i64::MAX));
+            run.pending_reclaim_bytes = Some(i64::try_from(*marked).unwrap_or(i64::MAX));
+
+            let since = status
+                .ownership
+                .as_ref()
                 .filter(|o| Some(&o.owner) == owner.as_ref())
                 .and_then(|o| o.claimed_at);
             status.ownership = owner.clone().map(|owner| OwnershipStatus {
@@ -161,12 +157,27 @@ pub fn apply(
     }
 }
 
+fn describe_manual_run(run_result: &RunResult) -> String {
+    match run_result {
+        RunResult::Succeeded { freed, marked, .. } => format!(
+            "Freed {} and marked {} for later removal.",
+            units::bytes(*freed),
+            units::bytes(*marked)
+        ),
+        RunResult::NotOwner(owner) => {
+            format!("Maintenance was skipped: {owner} is the repository's maintenance owner.")
+        }
+        RunResult::Failed(_, cause) => cause.clone(),
+    }
+}
+
 /// Records a run that needs no retry. A full run includes a quick run.
 fn mark_handled(status: &mut MaintenanceStatus, effort: Effort, now: Timestamp) {
     let included: &[Effort] = match effort {
         Effort::Quick => &[Effort::Quick],
         Effort::Full => &[Effort::Quick, Effort::Full],
     };
+
     for effort in included {
         let run = run_mut(status, *effort);
         run.consecutive_failures = 0;
@@ -175,6 +186,7 @@ fn mark_handled(status: &mut MaintenanceStatus, effort: Effort, now: Timestamp) 
     }
 }
 
+/// Records a finished Job in the Maintenance and in its repository.
 pub async fn record(
     ctx: &Context,
     maintenance: &Maintenance,
@@ -184,31 +196,32 @@ pub async fn record(
     let now = ctx.clock.now();
     let parameters = RunParameters::of(job);
     let run_result = parse_result(job);
-    let (reason, message, owned) = match &run_result {
-        RunResult::Succeeded { freed, marked, owner } => {
+    let (reason, message) = match &run_result {
+        RunResult::Succeeded { freed, marked, .. } => {
             let message = format!(
                 "The last {} run freed {} and marked {} for later removal.",
                 parameters.effort.as_str(),
                 units::bytes(*freed),
                 units::bytes(*marked)
             );
-            (Reason::Scheduled, message, owner.as_ref().map(|_| true))
+            (Reason::Scheduled, message)
         }
         RunResult::NotOwner(owner) => (
             report::not_owner_reason(maintenance),
             report::not_owner_message(maintenance, owner),
-            Some(false),
         ),
-        RunResult::Failed(reason, cause) => (*reason, format!("The last run failed: {cause}"), None),
+        RunResult::Failed(reason, cause) => (*reason, format!("The last run failed: {cause}")),
     };
+
     let mut status = maintenance.status.clone().unwrap_or_default();
     let failed_before = run_mut(&mut status, parameters.effort).consecutive_failures > 0;
     let previous = conditions::get(&status.conditions, conditions::LEASE_OWNED).cloned();
     apply(&mut status, &parameters, &run_result, now);
     status.last_recorded_job_uid = Some(job.job.uid().to_owned());
+
     let mut list = ConditionSet::new(&mut status.conditions, &maintenance.metadata, now);
-    match owned {
-        Some(true) => {
+    match &run_result {
+        RunResult::Succeeded { owner: Some(_), .. } => {
             let text = "This Maintenance is the repository's maintenance owner.";
             list.set(
                 conditions::LEASE_OWNED,
@@ -217,14 +230,16 @@ pub async fn record(
                 text,
             );
         }
-        Some(false) => list.set(conditions::LEASE_OWNED, ConditionStatus::False, reason, &message),
-        None => {}
+        RunResult::NotOwner(_) => list.set(conditions::LEASE_OWNED, ConditionStatus::False, reason, &message),
+        RunResult::Succeeded { owner: None, .. } | RunResult::Failed(..) => {}
     }
+
     record_in_repository(ctx, repository, job).await?;
     report::write(ctx, maintenance, status, reason, &message).await?;
     if let Some(repository) = repository {
         record_metrics(ctx, repository, &parameters, &run_result);
     }
+
     let event_action = match &run_result {
         RunResult::Failed(..) if !failed_before => Some("ReadCondition"),
         RunResult::NotOwner(_)
@@ -247,9 +262,13 @@ async fn record_in_repository(
     repository: Option<&RepositoryView>,
     job: &MoverJob,
 ) -> Result<(), Error> {
-    let (Some(repository), Ok(outcome)) = (repository, job.output.outcome()) else {
+    let Some(repository) = repository else {
         return Ok(());
     };
+    let Ok(outcome) = job.output.outcome() else {
+        return Ok(());
+    };
+
     let now = ctx.clock.now();
     let (stored_bytes, name, last_run_at) = if let OperationResult::NotOwner {
         stored_bytes,
@@ -274,6 +293,7 @@ async fn record_in_repository(
     } else {
         return Ok(());
     };
+
     let size = stored_bytes
         .and_then(|bytes| i64::try_from(bytes).ok())
         .map(|bytes| StoredSize {
@@ -306,5 +326,6 @@ fn record_metrics(
         RunResult::NotOwner(_) => (MaintenanceResult::MaintainedElsewhere, None),
         RunResult::Failed(..) => (MaintenanceResult::Failed, None),
     };
+
     ctx.metrics.maintained(&repository.key, mode, result, freed);
 }

@@ -39,6 +39,7 @@ pub async fn write(
     } else {
         State::Reconciling
     };
+
     status.observed_generation = maintenance.metadata.generation;
     ConditionSet::new(&mut status.conditions, &maintenance.metadata, ctx.clock.now())
         .set_state(state, reason, message);
@@ -56,6 +57,7 @@ async fn update(ctx: &Context, maintenance: &Maintenance, status: &MaintenanceSt
 pub async fn reject_request(ctx: &Context, maintenance: &Maintenance, request: &str) -> Result<(), Error> {
     let note = "The run-requested annotation is ignored, because the run-mode annotation is neither quick nor full. \
         Correct the mode, and request another run.";
+
     let mut status = maintenance.status.clone().unwrap_or_default();
     status.manual_run = Some(ManualRun {
         requested_at: request.to_owned(),
@@ -64,6 +66,7 @@ pub async fn reject_request(ctx: &Context, maintenance: &Maintenance, request: &
         message: note.to_owned(),
     });
     update(ctx, maintenance, &status).await?;
+
     ctx.events
         .warn(maintenance, Reason::InvalidRunRequest, note, "CorrectAnnotation")
         .await;
@@ -78,6 +81,7 @@ pub fn idle(maintenance: &Maintenance, status: &MaintenanceStatus) -> (Reason, S
             return (Reason::OperationFailed, message);
         }
     }
+
     let owned = conditions::get(&status.conditions, conditions::LEASE_OWNED);
     if let Some(ownership) = &status.ownership
         && owned.is_some_and(|c| c.status == "False")
@@ -87,10 +91,12 @@ pub fn idle(maintenance: &Maintenance, status: &MaintenanceStatus) -> (Reason, S
             not_owner_message(maintenance, &ownership.owner),
         );
     }
+
     let message = "The next runs are in status.quick.nextScheduledAt and status.full.nextScheduledAt.";
     (Reason::Scheduled, message.to_owned())
 }
 
+/// The reason while another client is the maintenance owner.
 pub fn not_owner_reason(maintenance: &Maintenance) -> Reason {
     let ownership = maintenance.spec.ownership.as_ref();
     match ownership.map(|o| o.takeover_policy).unwrap_or_default() {
@@ -101,11 +107,13 @@ pub fn not_owner_reason(maintenance: &Maintenance) -> Reason {
     }
 }
 
+/// The message that goes with [`not_owner_reason`].
 pub fn not_owner_message(maintenance: &Maintenance, owner: &str) -> String {
     let message = format!("Maintenance is skipped because {owner} is the repository's maintenance owner.");
     if not_owner_reason(maintenance) != Reason::TakeoverRequired {
         return message;
     }
+
     // The operator reverts a change to the Maintenance that it created for a repository.
     let (force, skip) = if maintenance.is_managed() {
         (

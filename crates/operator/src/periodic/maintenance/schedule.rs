@@ -16,6 +16,7 @@ use kube::ResourceExt;
 pub fn tasks(maintenance: &Maintenance, now: Timestamp) -> Result<Vec<(Effort, Recurrence)>, Blocked> {
     let status = maintenance.status.clone().unwrap_or_default();
     let request = maintenance.annotations().get(names::RUN_REQUESTED);
+
     let mut tasks = Vec::new();
     for (effort, run) in [(Effort::Full, status.full), (Effort::Quick, status.quick)] {
         let run = run.unwrap_or_default();
@@ -57,6 +58,7 @@ fn parse(maintenance: &Maintenance, effort: Effort, now: Timestamp) -> Result<Ti
         full,
         timezone,
     } = maintenance.spec.schedule.clone().unwrap_or_default();
+
     let (configured, default) = match effort {
         Effort::Quick => (quick, QUICK_CRON),
         Effort::Full => (full, FULL_CRON),
@@ -74,6 +76,7 @@ fn parse(maintenance: &Maintenance, effort: Effort, now: Timestamp) -> Result<Ti
         jitter,
         timezone,
     };
+
     timetable::parse(schedule, None, &maintenance.uid().unwrap_or_default(), now).map_err(|error| {
         // Both modes share the time zone field.
         let message = if matches!(error, ScheduleError::TimeZone(_)) {

@@ -34,12 +34,14 @@ pub fn obstacle(ctx: &Context, source: &RepositoryView) -> Option<String> {
     if ctx.settings.deletions_paused {
         return Some("the Helm value deletions.paused is set".to_owned());
     }
+
     let queue = ctx.cache.queue_of(&source.key);
     for view in ctx.cache.repositories_of(&queue) {
         if view.holds_mass_deletion() {
             return Some(format!("a mass deletion in {} awaits approval", view.key));
         }
     }
+
     for policy in ctx.cache.policies_of(&queue) {
         let key = ObjectKey::of(&*policy);
         let verified = policy
@@ -49,6 +51,7 @@ pub fn obstacle(ctx: &Context, source: &RepositoryView) -> Option<String> {
         if verified.is_some_and(|c| c.reason == Reason::SnapshotsDamaged) {
             return Some(format!("verification of SnapshotPolicy {key} found damage"));
         }
+
         let snapshots = ctx.cache.snapshots_of_policy(&key);
         if let Some(view) = snapshots
             .iter()
@@ -60,6 +63,7 @@ pub fn obstacle(ctx: &Context, source: &RepositoryView) -> Option<String> {
             ));
         }
     }
+
     None
 }
 
@@ -72,6 +76,7 @@ pub async fn record_deletions(
     if !replication.spec.sync.iter().any(|sync| sync.delete_extra) {
         return Ok(None);
     }
+
     let store = ctx.store::<Deletions>();
     let key = record_key(&ObjectKey::of(replication));
     let record = match store.get(&key).await {
@@ -83,6 +88,7 @@ pub async fn record_deletions(
         }
         result => result?,
     };
+
     let stored = record.as_ref().map(|r| r.value.0.clone()).unwrap_or_default();
     let mut deleted = stored.clone();
     let log = BatchLog::load(ctx, source.unique_id().unwrap_or_default()).await?;
@@ -94,6 +100,7 @@ pub async fn record_deletions(
         let latest = deleted.entry(key).or_default();
         *latest = at.as_second().max(*latest);
     }
+
     let applied = replication
         .status
         .as_ref()
@@ -101,11 +108,13 @@ pub async fn record_deletions(
         .map_or(0, Timestamp::as_second);
     deleted.retain(|_, at| *at > applied - OVERLAP_SECONDS);
     let deleted: BTreeMap<_, _> = deleted.into_iter().take(DELETED_LIMIT).collect();
+
     if deleted != stored {
         store
             .put(&key, record.as_ref(), &Deletions(deleted.clone()))
             .await?;
     }
+
     Ok(Some(DeleteExtra {
         withheld: false,
         deleted: deleted.into_keys().collect(),

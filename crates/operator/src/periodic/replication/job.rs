@@ -37,10 +37,12 @@ pub async fn mover(
         max_download_speed_bytes_per_second: _,
         max_upload_speed_bytes_per_second: _,
     } = sync.clone().unwrap_or_default();
+
     let key = ObjectKey::of(replication);
     let storage = destination.storage();
     jobs::check_prerequisites(ctx, source, &key.namespace).await?;
     jobs::check_storage(ctx, storage, &key.namespace).await?;
+
     let (destination, mount) = jobs::second_storage(storage, "destination", DESTINATION_DIR)?;
     let operation = Operation::Replicate(Box::new(Replication {
         destination,
@@ -50,6 +52,7 @@ pub async fn mover(
         must_exist: must_exist == Some(true),
         delete_extra,
     }));
+
     let mut mover = Mover::new(ctx, source, Owner::of(replication), name, operation);
     mover.configure(settings.as_ref(), None, None);
     // The operator retries with an up-to-date list of deletions.

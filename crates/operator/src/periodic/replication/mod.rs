@@ -32,13 +32,16 @@ pub async fn reconcile(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
     let replication = ctx.cache.replication(key);
     let Some(replication) = replication.filter(|r| r.metadata.deletion_timestamp.is_none()) else {
         ctx.metrics.replication(&key.namespace, &key.name, None, false);
-        return delete_extra::forget(ctx, key).await.map(|()| Next::AwaitChange);
+        delete_extra::forget(ctx, key).await?;
+        return Ok(Next::AwaitChange);
     };
+
     let source = source::resolve(ctx, &replication);
     let delete_extra = match &source {
         Ok(source) => delete_extra::record_deletions(ctx, &replication, source).await?,
         Err(_) => None,
     };
+
     let periodic = ReplicationJob {
         replication,
         source,
@@ -47,6 +50,7 @@ pub async fn reconcile(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
     Ok(driver::reconcile(ctx, &periodic).await?.sooner(RESYNC.into()))
 }
 
+/// What one reconcile observed about a RepositoryReplication.
 struct ReplicationJob {
     replication: Arc<RepositoryReplication>,
     source: Result<Arc<RepositoryView>, Blocked>,
@@ -96,10 +100,12 @@ impl PeriodicJob for ReplicationJob {
         if replication.spec.suspend {
             return Ok(Vec::new());
         }
+
         let schedule = replication.spec.schedule.clone();
         let uid = replication.uid().unwrap_or_default();
         let timetable = timetable::parse(schedule, Some(&source), &uid, ctx.clock.now())
             .map_err(|error| blocked(Reason::InvalidSchedule, error.at("spec.schedule")))?;
+
         let status = replication.status.clone().unwrap_or_default();
         let run = status.last_run.as_ref();
         let recurrence = Recurrence {
@@ -119,11 +125,13 @@ impl PeriodicJob for ReplicationJob {
     async fn mover(&self, ctx: &Context, (): (), name: String) -> Result<Mover, StartError> {
         let source = self.source.clone()?;
         source::check_ready(&source)?;
+
         let obstacle = self.deletion_obstacle(ctx);
         let rules = self.delete_extra.clone().map(|rules| DeleteExtra {
             withheld: obstacle.is_some(),
             ..rules
         });
+
         let mut mover = job::mover(ctx, &self.replication, &source, rules, name).await?;
         mover.annotate(names::REPLICATION_GENERATION, self.generation());
         if let Some(obstacle) = obstacle {

@@ -2,8 +2,8 @@
 
 use crate::cache::keys::ObjectKey;
 use crate::context::{Context, Error};
-use crate::jobs::{Blocked, MoverJob, UNEXPECTED_RESULT};
-use crate::periodic::driver::{Activity, handled_request};
+use crate::jobs::{Blocked, MoverJob};
+use crate::periodic::driver::{Activity, RunError, handled_request};
 use holdfast_api::approval::Approval;
 use holdfast_api::diff;
 use holdfast_api::replication::{ReplicationRun, ReplicationStatus};
@@ -25,6 +25,7 @@ pub async fn record(ctx: &Context, replication: &RepositoryReplication, job: &Mo
         &result,
         job.job.annotation(names::DELETE_EXTRA_WITHHELD),
     );
+
     if let Ok(Replicated::Copied {
         blobs,
         bytes,
@@ -40,6 +41,7 @@ pub async fn record(ctx: &Context, replication: &RepositoryReplication, job: &Mo
     if reason == Reason::Succeeded && replication.spec.sync.iter().any(|sync| sync.delete_extra) {
         status.last_delete_extra_at = job.job.metadata.creation_timestamp.as_ref().map(|t| t.0);
     }
+
     status.last_run = Some(ReplicationRun {
         finished_at: now,
         job_uid: job.job.uid().to_owned(),
@@ -53,6 +55,7 @@ pub async fn record(ctx: &Context, replication: &RepositoryReplication, job: &Mo
         message: message.clone(),
     });
     update(ctx, replication, &status).await?;
+
     if reason != Reason::Succeeded {
         ctx.events
             .warn(replication, reason, &message, "CheckRepository")
@@ -61,18 +64,23 @@ pub async fn record(ctx: &Context, replication: &RepositoryReplication, job: &Mo
     Ok(())
 }
 
-fn parse_result(job: &MoverJob) -> Result<Replicated, String> {
-    let outcome = job.output.outcome().map_err(ToString::to_string)?;
+fn parse_result(job: &MoverJob) -> Result<Replicated, RunError> {
+    let outcome = job
+        .output
+        .outcome()
+        .map_err(|cause| RunError::NoResult(cause.to_string()))?;
+
     match (&outcome.error, &outcome.result) {
-        (Some(failure), _) => Err(failure.message.clone()),
+        (Some(failure), _) => Err(RunError::Failed(failure.message.clone())),
         (None, OperationResult::Replicated(result)) => Ok(result.clone()),
-        (None, _) => Err(UNEXPECTED_RESULT.to_owned()),
+        (None, _) => Err(RunError::UnexpectedResult),
     }
 }
 
+/// The reason and message of a run. `withheld` says why the Job was told to delete nothing.
 fn describe(
     key: &ObjectKey,
-    result: &Result<Replicated, String>,
+    result: &Result<Replicated, RunError>,
     withheld: Option<&str>,
 ) -> (Reason, String) {
     match (result, withheld) {
@@ -117,52 +125,87 @@ fn describe(
     }
 }
 
+/// The phase of a RepositoryReplication, and the content of its conditions.
+struct Summary<'a> {
+    phase: &'static str,
+    state: State,
+    reason: Reason,
+    message: &'a str,
+}
+
+impl<'a> Summary<'a> {
+    fn new(phase: &'static str, state: State, reason: Reason, message: &'a str) -> Self {
+        Self {
+            phase,
+            state,
+            reason,
+            message,
+        }
+    }
+
+    fn blocked(Blocked { reason, message }: &'a Blocked) -> Self {
+        if matches!(
+            reason,
+            Reason::InvalidSpec | Reason::InvalidSchedule | Reason::NamespaceNotAllowed
+        ) {
+            Self::new("Failed", State::Stalled, *reason, message)
+        } else if *reason == Reason::Suspended {
+            Self::new("Suspended", State::Ready, *reason, message)
+        } else {
+            Self::new("Pending", State::Reconciling, *reason, message)
+        }
+    }
+
+    fn idle(replication: &'a RepositoryReplication) -> Self {
+        if replication.spec.suspend {
+            let message = "Replication is paused because spec.suspend is set. Unset it to resume.";
+            return Self::new("Suspended", State::Ready, Reason::Suspended, message);
+        }
+
+        match replication
+            .status
+            .as_ref()
+            .and_then(|status| status.last_run.as_ref())
+        {
+            None => {
+                let message = "Waiting for the first scheduled replication.";
+                Self::new("Pending", State::Ready, Reason::Scheduled, message)
+            }
+            Some(run) if run.failures > 0 => {
+                Self::new("Failed", State::Stalled, reason_of(run), &run.message)
+            }
+            Some(run) => Self::new("Succeeded", State::Ready, reason_of(run), &run.message),
+        }
+    }
+}
+
 /// Derives the phase, conditions and metrics from the activity and the last run.
 pub async fn write(
     ctx: &Context,
     replication: &RepositoryReplication,
     activity: &Activity,
 ) -> Result<(), Error> {
-    let mut status = replication.status.clone().unwrap_or_default();
-    let (phase, state, reason, message): (_, _, _, &str) = match (activity, &status.last_run) {
-        (Activity::Idle(_), _) if replication.spec.suspend => (
-            "Suspended",
-            State::Ready,
-            Reason::Suspended,
-            "Replication is paused because spec.suspend is set. Unset it to resume.",
-        ),
-        (Activity::Blocked(Blocked { reason, message }), _) => {
-            if matches!(
-                reason,
-                Reason::InvalidSpec | Reason::InvalidSchedule | Reason::NamespaceNotAllowed
-            ) {
-                ("Failed", State::Stalled, *reason, message)
-            } else if *reason == Reason::Suspended {
-                ("Suspended", State::Ready, *reason, message)
-            } else {
-                ("Pending", State::Reconciling, *reason, message)
-            }
+    let summary = match activity {
+        Activity::Idle(_) => Summary::idle(replication),
+        Activity::Blocked(blocked) => Summary::blocked(blocked),
+        Activity::Running(reason, message) => {
+            Summary::new("Replicating", State::Reconciling, *reason, message)
         }
-        (Activity::Running(reason, message), _) => ("Replicating", State::Reconciling, *reason, message),
-        (Activity::Idle(_), None) => (
-            "Pending",
-            State::Ready,
-            Reason::Scheduled,
-            "Waiting for the first scheduled replication.",
-        ),
-        (Activity::Idle(_), Some(run)) if run.failures > 0 => {
-            ("Failed", State::Stalled, reason_of(run), &run.message)
-        }
-        (Activity::Idle(_), Some(run)) => ("Succeeded", State::Ready, reason_of(run), &run.message),
     };
-    ConditionSet::new(&mut status.conditions, &replication.metadata, ctx.clock.now())
-        .set_state(state, reason, message);
-    status.phase = Some(phase.to_owned());
+
+    let mut status = replication.status.clone().unwrap_or_default();
+    ConditionSet::new(&mut status.conditions, &replication.metadata, ctx.clock.now()).set_state(
+        summary.state,
+        summary.reason,
+        summary.message,
+    );
+    status.phase = Some(summary.phase.to_owned());
     status.observed_generation = replication.metadata.generation;
     status.destination_backend = Some(replication.spec.destination.storage().name().to_owned());
     if let Activity::Idle(next) = activity {
         status.next_scheduled_at = *next;
     }
+
     let failed =
         matches!(activity, Activity::Blocked(_)) || status.last_run.iter().any(|run| run.failures > 0);
     let key = ObjectKey::of(replication);
@@ -172,6 +215,7 @@ pub async fn write(
         status.last_replicated,
         failed && !replication.spec.suspend,
     );
+
     update(ctx, replication, &status).await
 }
 

@@ -11,16 +11,19 @@ use holdfast_api::{RepositoryReplication, validate};
 use holdfast_core::reasons::Reason;
 use std::sync::Arc;
 
+/// Returns the source repository. Blocks if it is missing, not allowed, or cannot be copied to the destination.
 pub fn resolve(ctx: &Context, replication: &RepositoryReplication) -> Result<Arc<RepositoryView>, Blocked> {
     let spec = &replication.spec;
     let namespace = replication.metadata.namespace.as_deref().unwrap_or_default();
     if let Some(error) = validate::replication(spec, Some(namespace)).first() {
         return Err(Blocked::new(Reason::InvalidSpec, error.to_string()));
     }
+
     let source = access::find(&ctx.cache, keys::resolve(&spec.source_ref, namespace).as_ref())?;
     if namespace != source.job_namespace(&ctx.settings.namespace) {
         access::check_namespace(&ctx.cache, &source, namespace)?;
     }
+
     let problem = if source.spec.engine != Engine::Kopia {
         "spec.sourceRef: RepositoryReplication requires engine Kopia. Use spec.repositories in the \
          SnapshotPolicy for a second Restic repository."
@@ -43,11 +46,13 @@ fn identities_conflict(source: Storage<'_>, destination: Storage<'_>) -> bool {
     account.is_some() && destination.s3().is_some() && account != destination.service_account()
 }
 
+/// Blocks while the source is suspended or not ready.
 pub fn check_ready(source: &RepositoryView) -> Result<(), Blocked> {
     if source.spec.suspend {
         let message = format!("Replication is paused because {} is suspended.", source.key);
         return Err(Blocked::new(Reason::Suspended, message));
     }
+
     let is_ready = source.status.phase == Some(RepositoryPhase::Ready);
     if is_ready && access::is_initialized(source) {
         return Ok(());

@@ -26,11 +26,13 @@ const DEFAULT_READ_PERCENT: u8 = 1;
 pub(super) fn pod_settings(policy: &SnapshotPolicy) -> Option<MoverSpec> {
     let mut spec = policy.spec.mover.clone()?;
     if spec.own.elevated_field().is_some() {
-        (spec.own.security_context, spec.own.pod_security_context) = (None, None);
+        spec.own.security_context = None;
+        spec.own.pod_security_context = None;
     }
     Some(spec)
 }
 
+/// Checks the repository and its Secrets, and describes the Job that verifies the target.
 pub(super) async fn mover(
     ctx: &Context,
     target: &Target,
@@ -41,6 +43,7 @@ pub(super) async fn mover(
     let spec = &policy.spec.verification.clone().unwrap_or_default();
     let key = ObjectKey::of(policy);
     let deep = mode == Mode::Deep;
+
     let repository = usable_repository(ctx, policy, &key)?;
     let resolved =
         identity::of(&ctx.cache, &key, policy).map_err(|error| blocked(error.reason(), error.message()))?;
@@ -51,13 +54,9 @@ pub(super) async fn mover(
         policy.spec.credential_projection.as_ref(),
     )
     .await?;
+
     // Another sample could miss known damage and clear the alert.
-    let damaged = [Mode::Quick, Mode::Deep]
-        .into_iter()
-        .filter_map(|mode| last_run(target, mode))
-        .any(|run| run.damage.is_some())
-        || known_damage::found_at(ctx, target)
-            .is_some_and(|at| !known_damage::has_passed(target.policy.status.as_ref(), target, at));
+    let damaged = may_be_damaged(ctx, target);
     let percent = spec.verify_files_percent.unwrap_or(DEFAULT_READ_PERCENT);
     let run = recurrence(ctx, target, mode, None)?;
     let request = match &run.request {
@@ -68,12 +67,17 @@ pub(super) async fn mover(
         && ctx
             .pack_checks
             .covers(&repository, request.as_deref(), ctx.clock.now());
+
     let operation = Operation::Verify {
         source: identity::source_of(resolved.in_force.named(), policy),
         read_percent: if damaged { 100 } else { percent },
         restore_to: deep.then(|| RESTORE_DIR.to_owned()),
-        tuning: tuning(spec, skip_pack_check),
+        tuning: VerifyTuning {
+            skip_pack_check,
+            ..tuning(spec)
+        },
     };
+
     let mut mover = Mover::new(ctx, &repository, Owner::of(policy), name, operation);
     // The other fields are sized for backups.
     let of_backups = policy.spec.failure_policy.as_ref();
@@ -83,6 +87,7 @@ pub(super) async fn mover(
         ..FailurePolicy::default()
     };
     mover.configure(pod_settings(policy).as_ref(), Some(&failure), None);
+
     mover.project_credentials = project;
     mover.annotate(names::VERIFICATION_TARGET, target.id());
     mover.annotate(names::RUN_MODE, mode.as_str());
@@ -92,7 +97,20 @@ pub(super) async fn mover(
     Ok(mover)
 }
 
-fn tuning(spec: &Verification, skip_pack_check: bool) -> VerifyTuning {
+/// Whether the target's last checks found damage, or none has passed since damage was found in its repository.
+fn may_be_damaged(ctx: &Context, target: &Target) -> bool {
+    let mut runs = [Mode::Quick, Mode::Deep]
+        .into_iter()
+        .filter_map(|mode| last_run(target, mode));
+    if runs.any(|run| run.damage.is_some()) {
+        return true;
+    }
+
+    known_damage::found_at(ctx, target)
+        .is_some_and(|at| !known_damage::has_passed(target.policy.status.as_ref(), target, at))
+}
+
+fn tuning(spec: &Verification) -> VerifyTuning {
     let Verification {
         quick,
         deep,
@@ -108,13 +126,14 @@ fn tuning(spec: &Verification, skip_pack_check: bool) -> VerifyTuning {
         cron: _,     // Unsupported.
         jitter: _,   // Unsupported.
     } = quick.clone().unwrap_or_default();
+
     VerifyTuning {
         parallel,
         file_parallelism,
         file_queue_length,
         max_errors,
         restore_parallel: deep.as_ref().and_then(|deep| deep.parallel),
-        skip_pack_check,
+        skip_pack_check: false,
     }
 }
 
@@ -126,6 +145,7 @@ fn usable_repository(
     if let Some(error) = validate::policy(&policy.spec).first() {
         return Err(blocked(Reason::InvalidSpec, error.to_string()));
     }
+
     let repository = access::find(&ctx.cache, keys::repositories(policy).next().as_ref())?;
     access::check_namespace(&ctx.cache, &repository, &key.namespace)?;
     if !access::is_initialized(&repository) || repository.spec.suspend {
@@ -147,22 +167,24 @@ async fn scratch_volume(
     repository: &RepositoryView,
 ) -> Volume {
     let DeepVerification {
-        capacity,
-        storage_class_name,
+        mut capacity,
+        mut storage_class_name,
         schedule: _, // Read by `modes`.
         parallel: _, // Read by `tuning`.
     } = spec.deep.clone().unwrap_or_default();
+
     // A central Job's volume is in the operator's namespace, beyond the tenant's ResourceQuota, so the tenant may not
     // choose its size or class.
-    let (capacity, storage_class_name) = if repository.central {
-        (None, None)
-    } else {
-        (capacity, storage_class_name)
-    };
+    if repository.central {
+        capacity = None;
+        storage_class_name = None;
+    }
+
     let Scratch {
         capacity: default_capacity,
         storage_class_name: default_class,
     } = repository.mover_defaults().scratch.unwrap_or_default();
+
     match (
         capacity.or(default_capacity),
         storage_class_name.or(default_class),

@@ -3,7 +3,7 @@
 //! One policy's result is not enough, because all sources share their data, and a check reads only its own source.
 
 use super::{Mode, modes, run_in};
-use crate::cache::keys::ObjectKey;
+use crate::cache::keys::{ObjectKey, QueueKey};
 use crate::context::{Context, Error};
 use crate::repository_state::damage;
 use crate::targets::{self, Target};
@@ -23,11 +23,17 @@ pub(super) fn has_passed(
     target: &Target,
     found_at: Timestamp,
 ) -> bool {
-    let run = |mode: Mode| run_in(status?, target, mode);
+    let Some(status) = status else {
+        return false;
+    };
+
     let mut configured = modes(&target.policy)
         .into_iter()
-        .filter_map(|(mode, _)| run(mode));
-    let mut all = [Mode::Quick, Mode::Deep].into_iter().filter_map(run);
+        .filter_map(|(mode, _)| run_in(status, target, mode));
+    let mut all = [Mode::Quick, Mode::Deep]
+        .into_iter()
+        .filter_map(|mode| run_in(status, target, mode));
+
     configured.all(|run| run.damage.is_none())
         && all.any(|run| run.last_success_at.is_some_and(|passed_at| passed_at >= found_at))
 }
@@ -42,31 +48,35 @@ pub(super) async fn clear_if_verified(
     targets.retain(|target| found_at(ctx, target).is_some_and(|at| has_passed(Some(status), target, at)));
     let mut repositories: Vec<_> = targets.iter().filter_map(Target::repository_key).collect();
     repositories.dedup();
+
     for repository in repositories {
         let Some(found_at) = damage::found_at(ctx, &repository) else {
             continue;
         };
         let queue = ctx.cache.queue_of(&repository);
-        let is_verified = |target: &Target| {
-            let is_own = ObjectKey::of(&*target.policy) == ObjectKey::of(&**policy);
+        let all_verified = ctx.cache.policies_of(&queue).iter().all(|other| {
+            let is_own = ObjectKey::of(&**other) == ObjectKey::of(&**policy);
             let status = if is_own {
                 Some(status)
             } else {
-                target.policy.status.as_ref()
+                other.status.as_ref()
             };
-            target
-                .repository_key()
-                .is_none_or(|key| ctx.cache.queue_of(&key) != queue)
-                || has_passed(status, target, found_at)
-                || !target.has_backup(&ctx.cache)
-        };
-        let policies = ctx.cache.policies_of(&queue);
-        if policies
-            .iter()
-            .all(|other| targets::active(&ctx.cache, other).iter().all(is_verified))
-        {
+            targets::active(&ctx.cache, other)
+                .iter()
+                .all(|target| has_passed(status, target, found_at) || !has_backup_in(ctx, target, &queue))
+        });
+
+        if all_verified {
             damage::clear(ctx, &repository, found_at).await?;
         }
     }
     Ok(())
+}
+
+/// Whether the target has a backup in this physical repository.
+fn has_backup_in(ctx: &Context, target: &Target, repository: &QueueKey) -> bool {
+    target
+        .repository_key()
+        .is_some_and(|key| ctx.cache.queue_of(&key) == *repository)
+        && target.has_backup(&ctx.cache)
 }

@@ -29,6 +29,7 @@ use jiff::SignedDuration;
 use kube::ResourceExt;
 use std::sync::Arc;
 
+/// Whether a check reads a sample of the data or restores a snapshot.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Mode {
     Quick,
@@ -48,6 +49,7 @@ impl Mode {
 pub async fn reconcile(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
     let object = Dirty::Policy(key.clone());
     let _slot = limits::ReleaseOnDrop(ctx, object.clone());
+
     let policy = match ctx.cache.policy(key) {
         Some(policy) if ctx.cache.is_synced() && policy.metadata.deletion_timestamp.is_none() => policy,
         _ => {
@@ -55,6 +57,7 @@ pub async fn reconcile(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
             return Ok(Next::AwaitChange);
         }
     };
+
     let pod_settings = job::pod_settings(&policy);
     let next = driver::reconcile(ctx, &VerificationJob { policy, pod_settings }).await?;
     Ok(if limits::is_queued(ctx, &object) {
@@ -64,6 +67,13 @@ pub async fn reconcile(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
     })
 }
 
+/// One check of one source in one repository.
+struct Check {
+    target: Target,
+    mode: Mode,
+}
+
+/// What one reconcile observed about a SnapshotPolicy.
 struct VerificationJob {
     policy: Arc<SnapshotPolicy>,
     pod_settings: Option<MoverSpec>,
@@ -71,7 +81,7 @@ struct VerificationJob {
 
 impl PeriodicJob for VerificationJob {
     type Object = SnapshotPolicy;
-    type Task = (Target, Mode);
+    type Task = Check;
 
     const OPERATION: &'static str = names::OP_VERIFY;
     const ABBREVIATION: &'static str = "vfy";
@@ -88,6 +98,7 @@ impl PeriodicJob for VerificationJob {
         if modes.is_empty() || (policy.spec.suspend && request(policy).is_none()) {
             return Ok(Vec::new());
         }
+
         let mut tasks = Vec::new();
         for target in targets::active(&ctx.cache, policy) {
             let has_backup = target.has_backup(&ctx.cache);
@@ -95,20 +106,19 @@ impl PeriodicJob for VerificationJob {
                 // An invalid schedule is reported even before the first backup.
                 let recurrence = recurrence(ctx, &target, mode, schedule)?;
                 if has_backup && (!policy.spec.suspend || recurrence.is_requested()) {
-                    tasks.push(((target.clone(), mode), recurrence));
+                    let check = Check {
+                        target: target.clone(),
+                        mode,
+                    };
+                    tasks.push((check, recurrence));
                 }
             }
         }
         Ok(tasks)
     }
 
-    async fn mover(
-        &self,
-        ctx: &Context,
-        (target, mode): Self::Task,
-        name: String,
-    ) -> Result<Mover, StartError> {
-        job::mover(ctx, &target, mode, name).await
+    async fn mover(&self, ctx: &Context, check: Check, name: String) -> Result<Mover, StartError> {
+        job::mover(ctx, &check.target, check.mode, name).await
     }
 
     fn inputs(&self, ctx: &Context, job: &MoverJob) -> Inputs<'_> {
@@ -141,6 +151,7 @@ impl PeriodicJob for VerificationJob {
     async fn report(&self, ctx: &Context, activity: Activity) -> Result<(), Error> {
         let mut status = self.policy.status.clone().unwrap_or_default();
         status.manual_verification = handled(&self.policy, &activity).or(status.manual_verification);
+
         let object = Dirty::Policy(ObjectKey::of(self.object()));
         let obstacle = match activity {
             Activity::Blocked(blocked) if limits::postpone_report(ctx, &object, blocked.reason).is_some() => {
@@ -167,6 +178,7 @@ fn modes(policy: &SnapshotPolicy) -> Vec<(Mode, Option<PeriodicSchedule>)> {
     let spec = policy.spec.verification.clone().unwrap_or_default();
     let quick = spec.quick.map(|quick| (Mode::Quick, quick.schedule));
     let deep = spec.deep.map(|deep| (Mode::Deep, deep.schedule));
+
     let mut modes: Vec<_> = quick.into_iter().chain(deep).collect();
     if modes.is_empty() && request(policy).is_some() {
         modes.push((Mode::Quick, None));
@@ -202,6 +214,7 @@ fn recurrence(
             let path = format!("spec.verification.{}.schedule", mode.as_str());
             blocked(Reason::InvalidSchedule, error.at(&path))
         })?;
+
     Ok(Recurrence {
         timetable,
         created_at: policy.creation_timestamp().map(|t| t.0).unwrap_or_default(),

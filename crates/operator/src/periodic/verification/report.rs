@@ -3,8 +3,8 @@
 use super::{Mode, known_damage, last_run, modes, request_id, run_in, run_key, target_of};
 use crate::cache::keys::ObjectKey;
 use crate::context::{Context, Error};
-use crate::jobs::{Blocked, MoverJob, UNEXPECTED_RESULT};
-use crate::periodic::driver::handled_request;
+use crate::jobs::{Blocked, MoverJob};
+use crate::periodic::driver::{RunError, handled_request};
 use crate::repository_state::{access, damage};
 use crate::targets;
 use holdfast_api::conditions::{ConditionStatus, VERIFIED};
@@ -40,18 +40,21 @@ pub async fn record(ctx: &Context, policy: &Arc<SnapshotPolicy>, job: &MoverJob)
         _ => Mode::Quick,
     };
     record_pack_check(ctx, policy, &target, job);
+
     let last = last_run(&target, mode);
     let verdict = parse_result(ctx, policy, job, mode);
-    // First, so that a backup that a user starts after seeing the result is checked.
+    // The damage is recorded first, so that a backup that a user starts after seeing the result is checked.
     if let (Ok(VerificationVerdict::Damaged(_)), Some(repository)) = (&verdict, target.repository_key()) {
         damage::record(ctx, &repository).await?;
     }
+
     // A Job that started before the damage was found read only a sample, so its success must not count as later.
     let created = job.job.metadata.creation_timestamp.as_ref().map(|time| time.0);
     let found_at = known_damage::found_at(ctx, &target);
     let passed_at = created
         .filter(|at| found_at.is_some_and(|found_at| *at < found_at))
         .unwrap_or(now);
+
     // Only a run without a verdict is retried. Another attempt would find the same damage.
     let failures = match verdict {
         Ok(_) => 0,
@@ -65,6 +68,7 @@ pub async fn record(ctx: &Context, policy: &Arc<SnapshotPolicy>, job: &MoverJob)
             .collect(),
         _ => last.map(|run| run.damaged_ids.clone()).unwrap_or_default(),
     };
+
     let (damage, error) = match verdict {
         Ok(VerificationVerdict::Passed) => (None, None),
         Ok(VerificationVerdict::Damaged(damage)) => (Some(damage), None),
@@ -82,6 +86,7 @@ pub async fn record(ctx: &Context, policy: &Arc<SnapshotPolicy>, job: &MoverJob)
         .clone()
         .map(|text| (Reason::OperationFailed, text))
         .or(damage.clone().map(|text| (Reason::SnapshotsDamaged, text)));
+
     let run = VerificationRun {
         finished_at: now,
         last_success_at: match warning {
@@ -95,12 +100,14 @@ pub async fn record(ctx: &Context, policy: &Arc<SnapshotPolicy>, job: &MoverJob)
         damaged_ids,
         error,
     };
+
     match mode {
         _ if !target.is_whole_policy() => _ = status.verifications.insert(run_key(&target, mode), run),
         Mode::Quick => status.quick_verification = Some(run),
         Mode::Deep => status.deep_verification = Some(run),
     }
     write(ctx, policy, status, None).await?;
+
     if let Some((reason, message)) = warning {
         ctx.events
             .warn(&**policy, reason, &message, "CheckRepository")
@@ -130,26 +137,28 @@ fn parse_result(
     policy: &SnapshotPolicy,
     job: &MoverJob,
     mode: Mode,
-) -> Result<VerificationVerdict, String> {
-    let outcome = job.output.outcome().map_err(|cause| format!("{cause}."))?;
-    match (
-        &outcome.result,
-        outcome.error.as_ref().map(|failure| failure.message.clone()),
-    ) {
+) -> Result<VerificationVerdict, RunError> {
+    let outcome = job
+        .output
+        .outcome()
+        .map_err(|cause| RunError::NoResult(format!("{cause}.")))?;
+    let error = outcome.error.as_ref().map(|failure| failure.message.clone());
+
+    match (&outcome.result, error) {
         (OperationResult::Verified(result), detail) if result.damaged > 0 => Ok(
             VerificationVerdict::Damaged(describe_damage(ctx, policy, result, &detail.unwrap_or_default())),
         ),
         (_, Some(error)) if job.output.reports_damage() => Ok(VerificationVerdict::Damaged(format!(
             "The repository is damaged: {error}"
         ))),
-        (_, Some(error)) => Err(error),
+        (_, Some(error)) => Err(RunError::Failed(error)),
         (OperationResult::Verified(result), None) if result.snapshots > 0 => {
             Ok(apply_success_expr(policy, result, mode))
         }
-        (OperationResult::Verified(_), None) => {
-            Err("the repository has no backups of this policy's source.".into())
-        }
-        (_, None) => Err(UNEXPECTED_RESULT.into()),
+        (OperationResult::Verified(_), None) => Err(RunError::Failed(
+            "the repository has no backups of this policy's source.".into(),
+        )),
+        (_, None) => Err(RunError::UnexpectedResult),
     }
 }
 
@@ -158,6 +167,7 @@ fn apply_success_expr(policy: &SnapshotPolicy, result: &Verification, mode: Mode
     let Some(text) = spec.and_then(|spec| spec.success_expr.as_deref()) else {
         return VerificationVerdict::Passed;
     };
+
     let (files, bytes) = match mode {
         Mode::Quick => (result.newest_files, result.newest_bytes),
         Mode::Deep => (Some(result.files), Some(result.bytes)),
@@ -176,16 +186,17 @@ fn apply_success_expr(policy: &SnapshotPolicy, result: &Verification, mode: Mode
 
 fn describe_damage(ctx: &Context, policy: &SnapshotPolicy, result: &Verification, detail: &str) -> String {
     let snapshots = ctx.cache.snapshots_of_policy(&ObjectKey::of(policy));
-    let describe = |id: &String| {
-        let view = snapshots
+    let mut damaged = Vec::new();
+    for id in &result.damaged_ids {
+        let snapshot = snapshots
             .iter()
             .find(|view| view.snapshot_id() == Some(id.as_str()));
-        view.map_or_else(
-            || format!("ID {id}"),
-            |view| format!("Snapshot {}", view.key().name),
-        )
-    };
-    let damaged: Vec<_> = result.damaged_ids.iter().map(describe).collect();
+        damaged.push(match snapshot {
+            Some(view) => format!("Snapshot {}", view.key().name),
+            None => format!("ID {id}"),
+        });
+    }
+
     let list = damaged.join(", ");
     format!(
         "{} of {} checked backups cannot be fully restored. Newest first: {list}. {detail}",
@@ -205,8 +216,10 @@ pub async fn write(
     let mut keys = Vec::new();
     let mut successes = Vec::new();
     for target in targets::active(&ctx.cache, policy) {
-        let last_success = |mode| run_in(&status, &target, mode)?.last_success_at;
-        successes.push(last_success(Mode::Quick).max(last_success(Mode::Deep)));
+        let passed_at = [Mode::Quick, Mode::Deep]
+            .into_iter()
+            .filter_map(|mode| run_in(&status, &target, mode)?.last_success_at);
+        successes.push(passed_at.max());
         keys.extend([Mode::Quick, Mode::Deep].map(|mode| run_key(&target, mode)));
         runs.extend(
             modes
@@ -214,12 +227,14 @@ pub async fn write(
                 .filter_map(|(mode, _)| run_in(&status, &target, *mode).cloned()),
         );
     }
+
     // A time that Kopiur recorded is kept until the first run.
     if !runs.is_empty() {
         // `None` sorts first, so a target that has never passed clears the time.
         status.last_verified = successes.into_iter().min().flatten();
     }
     status.verifications.retain(|key, _| keys.contains(key));
+
     let damage = runs.iter().find_map(|run| run.damage.clone());
     let error = runs.iter().find_map(|run| run.error.clone());
     // Waiting for a slot is no failure, and leaves the last result in force.
@@ -228,6 +243,7 @@ pub async fn write(
         .map(|text| Blocked::new(Reason::SnapshotsDamaged, text))
         .or(obstacle)
         .or(error.map(|text| Blocked::new(Reason::OperationFailed, text)));
+
     let mut list = ConditionSet::new(&mut status.conditions, &policy.metadata, ctx.clock.now());
     match &problem {
         Some(problem) => list.set(VERIFIED, ConditionStatus::False, problem.reason, &problem.message),
@@ -245,9 +261,11 @@ pub async fn write(
         ),
         None => list.clear(VERIFIED),
     }
+
     if let Some(patch) = diff::merge_patch(&policy.status.clone().unwrap_or_default(), &status) {
         ctx.writer.update_status(&**policy, patch).await?;
     }
+
     let key = ObjectKey::of(&**policy);
     ctx.metrics
         .verification(&key.namespace, &key.name, status.last_verified, problem.is_some());

@@ -3,6 +3,7 @@
 use crate::cache::Term;
 use crate::cache::views::RepositoryView;
 use crate::context::Context;
+use crate::jobs::volumes::block::Device;
 use crate::jobs::{self, Mover, short_hash};
 use crate::repository_state::damage;
 use crate::restore::destination::Target;
@@ -47,7 +48,12 @@ pub fn mover(
         mover.run_once();
     }
     if facts.targets_block_volume() {
-        jobs::volumes::block::write_device(&mut mover, target.is_new_volume());
+        let device = if target.is_new_volume() {
+            Device::New
+        } else {
+            Device::Existing
+        };
+        jobs::volumes::block::write_device(&mut mover, device);
     }
     mover
 }

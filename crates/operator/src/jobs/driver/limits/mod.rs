@@ -66,6 +66,23 @@ struct Waiter {
     keep: bool,
 }
 
+/// The order in which waiting objects get a grant, lowest first. The fields are compared from top to bottom.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    jobs_of_namespace: usize,
+    last_grant_of_namespace: Option<u64>,
+    /// False for a rollback, whose stopped application goes first within its namespace.
+    can_wait: bool,
+    arrival: u64,
+}
+
+/// The first waiting object of a namespace.
+struct Candidate<'a> {
+    rank: Rank,
+    namespace: &'a str,
+    object: &'a Dirty,
+}
+
 impl State {
     /// Adds an object to the end of its queue, unless it has already made this request.
     fn join(&mut self, object: &Dirty, namespace: &str, request: &Request, now: Timestamp) {
@@ -76,11 +93,13 @@ impl State {
         {
             return;
         }
+
         self.remove(object);
         self.sequence += 1;
         let namespaces = self.queues.entry(request.clone()).or_default();
         let queue = namespaces.entry(namespace.to_owned()).or_default();
         queue.insert(self.sequence, object.clone());
+
         let waiter = Waiter {
             request: request.clone(),
             namespace: namespace.to_owned(),
@@ -119,17 +138,20 @@ impl State {
         let jobs = ctx.cache.unfinished_jobs();
         let mut slots: Vec<_> = jobs.iter().filter_map(|job| Slot::of_job(ctx, job)).collect();
         slots.extend(self.grants.values().cloned());
+
         while let Some((object, slot)) = self.next_in_line(ctx, &slots) {
             self.dequeue(&object);
             self.sequence += 1;
             self.last_grant
                 .insert((slot.class, slot.namespace.clone()), self.sequence);
+
             if requester != Some(&object) {
                 ctx.queues.add([object.clone()].into());
             }
             slots.push(slot.clone());
             self.grants.insert(object, slot);
         }
+
         slots
     }
 
@@ -149,28 +171,49 @@ impl State {
             if capacity.is_exhausted() {
                 continue;
             }
-            let firsts = namespaces.iter().filter_map(|(namespace, queue)| {
-                let (arrival, object) = queue.first_key_value()?;
-                let is_own = |slot: &&Slot| slot.class == request.class && slot.namespace == *namespace;
-                let rank = (
-                    slots.iter().filter(is_own).count(),
-                    self.last_grant.get(&(request.class, namespace.clone())),
-                    // Within a namespace, a stopped application goes first.
-                    !request.is_rollback,
-                    *arrival,
-                );
-                Some((rank, namespace, object))
-            });
-            let mut firsts: Vec<_> = firsts.collect();
-            firsts.sort_unstable_by_key(|(rank, ..)| *rank);
-            candidates.extend(
-                firsts.into_iter().find_map(|(rank, namespace, object)| {
-                    Some((rank, object, capacity.admit(namespace).ok()?))
-                }),
-            );
+
+            let mut firsts: Vec<_> = namespaces
+                .iter()
+                .filter_map(|(namespace, queue)| {
+                    let (arrival, object) = queue.first_key_value()?;
+                    let rank = self.rank(request, namespace, *arrival, slots);
+                    Some(Candidate {
+                        rank,
+                        namespace,
+                        object,
+                    })
+                })
+                .collect();
+            firsts.sort_unstable_by_key(|candidate| candidate.rank);
+
+            for candidate in firsts {
+                if let Ok(slot) = capacity.admit(candidate.namespace) {
+                    candidates.push((candidate, slot));
+                    break;
+                }
+            }
         }
-        let (_, object, slot) = candidates.into_iter().min_by_key(|(rank, ..)| *rank)?;
-        Some((object.clone(), slot))
+
+        let (next, slot) = candidates
+            .into_iter()
+            .min_by_key(|(candidate, _)| candidate.rank)?;
+        Some((next.object.clone(), slot))
+    }
+
+    fn rank(&self, request: &Request, namespace: &str, arrival: u64, slots: &[Slot]) -> Rank {
+        let own_slots = slots
+            .iter()
+            .filter(|slot| slot.class == request.class && slot.namespace == namespace);
+
+        Rank {
+            jobs_of_namespace: own_slots.count(),
+            last_grant_of_namespace: self
+                .last_grant
+                .get(&(request.class, namespace.to_owned()))
+                .copied(),
+            can_wait: !request.is_rollback,
+            arrival,
+        }
     }
 }
 
@@ -185,13 +228,15 @@ pub fn grant_free_slots(ctx: &Context) {
         state.last_grant.clear();
         return;
     }
+
     // A deleted repository issues no grants, so its objects have to report their new obstacle.
     let orphaned = state
         .queues
         .iter()
-        .filter(|(request, _)| ctx.cache.repository(&request.repository).is_none());
-    let orphaned = orphaned.flat_map(|(_, namespaces)| namespaces.values().flat_map(BTreeMap::values));
+        .filter(|(request, _)| ctx.cache.repository(&request.repository).is_none())
+        .flat_map(|(_, namespaces)| namespaces.values().flat_map(BTreeMap::values));
     ctx.queues.add(orphaned.cloned().collect());
+
     state.grant(ctx, None);
 }
 
@@ -250,12 +295,14 @@ fn is_contended(ctx: &Context, job: &JobView) -> bool {
     let Some(slot) = Slot::of_job(ctx, job) else {
         return false;
     };
+
     // The limit of the Helm chart spans all repositories.
     let fills_cluster = slots::cluster_limit(ctx, slot.class).is_some_and(|limit| {
         let jobs = ctx.cache.unfinished_jobs();
         let all = jobs.iter().filter_map(|job| Slot::of_job(ctx, job));
         all.filter(|other| other.class == slot.class).count() >= limit
     });
+
     state(ctx).queues.keys().any(|request| {
         let repository = ctx.cache.repository(&request.repository);
         (fills_cluster && request.class == slot.class)
@@ -274,6 +321,7 @@ impl Drop for ReleaseOnDrop<'_> {
         let Some(waiter) = state.waiters.get_mut(object) else {
             return;
         };
+
         let stays = std::mem::take(&mut waiter.keep)
             || (state.grants.contains_key(object)
                 && matches!(object, Dirty::Snapshot(key) if runs_hooks(ctx, key)));
@@ -312,10 +360,14 @@ pub(super) fn waiting_object(mover: &Mover) -> Option<Dirty> {
 /// Adds the Job's object to the wait list, and blocks unless it has a grant. Returns the concurrency limit of that
 /// grant, or `None` if the Job needs no grant. Sends no request.
 pub(crate) fn request_slot(ctx: &Context, mover: &Mover) -> Result<Option<Class>, Blocked> {
-    let (Some(object), Some(request)) = (waiting_object(mover), &Request::of(ctx, mover)) else {
+    let Some(object) = waiting_object(mover) else {
+        return Ok(None);
+    };
+    let Some(request) = &Request::of(ctx, mover) else {
         return Ok(None);
     };
     requeue::check_backoff(ctx, mover)?;
+
     let namespace = &mover.owner.key.namespace;
     let mut state = state(ctx);
     state.join(&object, namespace, request, ctx.clock.now());
@@ -324,15 +376,15 @@ pub(crate) fn request_slot(ctx: &Context, mover: &Mover) -> Result<Option<Class>
         return Ok(Some(slot.class));
     }
     drop(state);
-    let repository = &mover.repository;
-    let admitted = Capacity {
+
+    let capacity = Capacity {
         ctx,
-        repository,
+        repository: &mover.repository,
         request,
         slots,
-    }
-    .admit(namespace);
-    admitted
+    };
+    capacity
+        .admit(namespace)
         .map(|slot| Some(slot.class))
         .inspect_err(|_| keep(ctx, &object))
 }
@@ -350,6 +402,7 @@ pub(super) async fn acquire<'a>(ctx: &'a Context, mover: &Mover) -> Result<Optio
     if granted.is_none() && mover.central.is_none() {
         return Ok(None);
     }
+
     let guard = match mover.profile.label {
         names::OP_BACKUP => ctx.wait_list.starting_backup.lock().await,
         _ => ctx.wait_list.starting_other.lock().await,
@@ -358,8 +411,11 @@ pub(super) async fn acquire<'a>(ctx: &'a Context, mover: &Mover) -> Result<Optio
         // The grant is not kept. An interrupted restore can be what fills the tenant's limit, and needs it to continue.
         central::check_slots(ctx, central::occupied_slots(ctx, mover).await?)?;
     }
+
     let mut class = mover.profile.class;
-    if let (Some(object), Some(mut request)) = (waiting_object(mover), Request::of(ctx, mover)) {
+    if let Some(object) = waiting_object(mover)
+        && let Some(mut request) = Request::of(ctx, mover)
+    {
         // Another object may have the grant for the namespace's one Job above the limits.
         request.is_rollback = granted == Some(Class::Rollback);
         let capacity = Capacity {
@@ -368,12 +424,14 @@ pub(super) async fn acquire<'a>(ctx: &'a Context, mover: &Mover) -> Result<Optio
             request: &request,
             slots: &other_jobs(ctx, mover).await?,
         };
+
         // A replication, or a Job that the cache lacks, can have used up the limit. The object then keeps its grant and polls.
         let slot = capacity
             .admit(&mover.owner.key.namespace)
             .inspect_err(|_| keep(ctx, &object))?;
         class = Some(slot.class);
     }
+
     Ok(Some(Permit { class, _guard: guard }))
 }
 
@@ -385,6 +443,7 @@ async fn other_jobs(ctx: &Context, mover: &Mover) -> Result<Vec<Slot>, StartErro
     let params = ListParams::default()
         .labels(&format!("{} in ({labels})", names::OP_LABEL))
         .fields("status.successful=0");
+
     let jobs = read::list(&Api::<JobView>::all(ctx.client.clone()), &params).await?;
     let others = jobs.iter().filter(|job| job.key() != mover.key());
     Ok(others.filter_map(|job| Slot::of_job(ctx, job)).collect())

@@ -51,6 +51,7 @@ impl Requeue {
         let Some(cause) = stuck::startup_obstacle(job) else {
             return Ok(None);
         };
+
         let is_creating = matches!(cause, NoResult::Creating | NoResult::MountFailed(_));
         let limit = if is_creating { MAX_CREATING } else { MAX_PENDING };
         let now = ctx.clock.now();
@@ -58,6 +59,7 @@ impl Requeue {
         if stuck::startup_time(&job.job, &[], now) < limit || !is_contended(ctx, &job.job) {
             return Ok(None);
         }
+
         let startup_time = stuck::startup_time(&job.job, &output::pods(&ctx.client, &job.job).await?, now);
         let message = format!(
             "Job {} was stopped to let other Jobs run, because {cause}.",
@@ -74,6 +76,7 @@ impl Requeue {
         let now = ctx.clock.now();
         let mut all = ctx.wait_list.requeues.lock();
         all.retain(|_, requeues| now.duration_since(requeues.last_at) < MAX_AGE);
+
         let requeues = all.entry(owner_uid(job).to_owned()).or_default();
         if requeues.count == 0 || requeues.next_job.as_deref() == Some(job.uid()) {
             tracing::info!(job = %job.key(), "requeueing a Job whose pod cannot start");
@@ -94,6 +97,7 @@ pub async fn delete_if_due(ctx: &Context, job: &MoverJob) -> Result<bool, Error>
     let Some(requeue) = Box::pin(Requeue::of(ctx, job)).await? else {
         return Ok(false);
     };
+
     // With foreground deletion, a pod on a lost node would keep the Job counting toward the limit.
     crate::jobs::delete(ctx, &job.job, PropagationPolicy::Background).await?;
     requeue.record(ctx, &job.job);
@@ -115,14 +119,15 @@ pub(super) fn check_backoff(ctx: &Context, mover: &Mover) -> Result<(), Blocked>
 /// Notes that a Job was created. Only the first Job after a requeue continues the backoff and the startup deadline.
 pub(crate) fn record_start(ctx: &Context, mover: &Mover, job_uid: &str) {
     let mut all = ctx.wait_list.requeues.lock();
-    if waiting_object(mover).is_some()
-        && let Some(requeues) = all.get_mut(&mover.owner.uid)
-        && requeues
-            .next_job
-            .get_or_insert_with(|| job_uid.to_owned())
-            .as_str()
-            != job_uid
-    {
+    if waiting_object(mover).is_none() {
+        return;
+    }
+    let Some(requeues) = all.get_mut(&mover.owner.uid) else {
+        return;
+    };
+
+    let first_job = requeues.next_job.get_or_insert_with(|| job_uid.to_owned());
+    if first_job.as_str() != job_uid {
         all.remove(&mover.owner.uid);
     }
 }

@@ -22,6 +22,13 @@ pub(crate) enum Class {
     Rollback,
 }
 
+/// A concurrency limit that a repository sets.
+struct Limit {
+    max_jobs: usize,
+    /// The name of the field in `spec.concurrency`.
+    field: &'static str,
+}
+
 impl Class {
     const ALL: [Self; 4] = [Self::Backup, Self::Restore, Self::Verification, Self::Rollback];
 
@@ -39,14 +46,15 @@ impl Class {
         format!("{}/{}", self.as_str(), repository.unique_id().unwrap_or_default())
     }
 
-    /// The repository's limit and the name of its field. `None` if there is no limit.
-    fn limit(self, repository: &RepositoryView) -> Option<(usize, &'static str)> {
+    /// `None` if the repository has no limit for this class.
+    fn limit(self, repository: &RepositoryView) -> Option<Limit> {
         let Concurrency {
             max_concurrent_jobs,
             max_concurrent_restores,
             max_concurrent_verifications,
             max_concurrent_delete_jobs: _, // The repository lock allows only one.
         } = repository.spec.concurrency.clone().unwrap_or_default();
+
         let (limit, field) = match self {
             Self::Backup => (max_concurrent_jobs, "maxConcurrentJobs"),
             Self::Restore => (
@@ -59,7 +67,11 @@ impl Class {
             ),
             Self::Rollback => return None,
         };
-        (limit > 0).then_some((limit as usize, field))
+
+        (limit > 0).then_some(Limit {
+            max_jobs: limit as usize,
+            field,
+        })
     }
 }
 
@@ -75,6 +87,7 @@ pub(super) struct Slot {
 }
 
 impl Slot {
+    /// `None` if the Job counts toward no limit.
     pub fn of_job(ctx: &Context, job: &JobView) -> Option<Self> {
         // A tenant can keep its Job suspended or, with a finalizer, terminating. Such a Job gets no further pod.
         let is_deleted = job.metadata.deletion_timestamp.is_some();
@@ -86,6 +99,7 @@ impl Slot {
         if job.is_terminal() || (is_halted && !is_pod_stopping) {
             return None;
         }
+
         let (class, unique_id) = job.annotation(names::CONCURRENCY_SLOT)?.split_once('/')?;
         let tenant = job.tenant(&ctx.settings.namespace);
         Some(Self {
@@ -145,31 +159,37 @@ pub(super) struct Capacity<'a> {
 impl Capacity<'_> {
     /// Returns how a Job of `namespace` would be counted, or the limit that it has to wait for.
     pub fn admit(&self, namespace: &str) -> Result<Slot, Blocked> {
-        let in_namespace = || self.slots.iter().filter(|slot| slot.namespace == namespace);
-        let class = if self.request.is_rollback && in_namespace().all(|slot| slot.class != Class::Rollback) {
-            Class::Rollback
-        } else {
-            self.check_repository()?;
-            self.request.class
-        };
+        let in_namespace = self.slots.iter().filter(|slot| slot.namespace == namespace);
+        let class =
+            if self.request.is_rollback && in_namespace.clone().all(|slot| slot.class != Class::Rollback) {
+                Class::Rollback
+            } else {
+                self.check_repository()?;
+                self.request.class
+            };
+
         let central_operation = self.repository.central.then_some(self.request.operation);
         if central_operation.is_some() {
-            let same = in_namespace().filter(|slot| slot.central_operation == central_operation);
+            let same = in_namespace
+                .clone()
+                .filter(|slot| slot.central_operation == central_operation);
             central::check_slots(self.ctx, same.count())?;
         }
-        if let Some((limit @ 2.., field)) = class.limit(self.repository)
+
+        // One namespace may not use the last slot of a ClusterRepository.
+        let in_repository = in_namespace.filter(|slot| slot.is_in(self.ctx, self.repository, class));
+        if let Some(Limit { max_jobs, field }) = class.limit(self.repository)
+            && max_jobs > 1
             && self.repository.key.namespace().is_none()
-            && in_namespace()
-                .filter(|slot| slot.is_in(self.ctx, self.repository, class))
-                .count()
-                >= limit - 1
+            && in_repository.count() >= max_jobs - 1
         {
             return Err(self.waiting(&format!(
-                "spec.concurrency.{field} of {} is {limit}, of which one namespace may use {}",
+                "spec.concurrency.{field} of {} is {max_jobs}, of which one namespace may use {}",
                 self.repository.key,
-                limit - 1
+                max_jobs - 1
             )));
         }
+
         Ok(Slot {
             class,
             namespace: namespace.to_owned(),
@@ -186,18 +206,19 @@ impl Capacity<'_> {
     /// Checks the limits that all namespaces share.
     fn check_repository(&self) -> Result<(), Blocked> {
         let class = self.request.class;
-        let same_class = || self.slots.iter().filter(|slot| slot.class == class);
-        if let Some((limit, field)) = class.limit(self.repository)
-            && same_class()
-                .filter(|slot| slot.is_in(self.ctx, self.repository, class))
-                .count()
-                >= limit
+        let in_repository = self
+            .slots
+            .iter()
+            .filter(|slot| slot.is_in(self.ctx, self.repository, class));
+        if let Some(Limit { max_jobs, field }) = class.limit(self.repository)
+            && in_repository.count() >= max_jobs
         {
             let repository = &self.repository.key;
-            return Err(self.waiting(&format!("spec.concurrency.{field} of {repository} is {limit}")));
+            return Err(self.waiting(&format!("spec.concurrency.{field} of {repository} is {max_jobs}")));
         }
+
         if let Some(limit) = cluster_limit(self.ctx, class)
-            && same_class().count() >= limit
+            && self.slots.iter().filter(|slot| slot.class == class).count() >= limit
         {
             return Err(self.waiting(&format!("the Helm value maxConcurrentJobs is {limit}")));
         }
