@@ -38,7 +38,7 @@ pub enum Stage {
     TwoNodes,
     /// Scenarios on a cluster whose pods and Services have only IPv6 addresses.
     Ipv6,
-    /// The demo, disaster recovery, migration and faults.
+    /// The demo, disaster recovery, migration, faults and file servers.
     Drills,
     /// The release files, doctests, and each crate on its own.
     Release,
@@ -204,6 +204,10 @@ pub fn drills(context: &Context) -> Result<Outcome> {
     all.run("soak", unmet, || {
         devtools(context, &["drill", "soak", "--minutes=15"])
     });
+
+    let needs = [Need::Kopia, Need::Root, Need::StorageServers];
+    let unmet = needs.into_iter().find_map(|need| need.unmet(args));
+    all.run("nfs", unmet, || devtools(context, &["drill", "nfs"]));
     Ok(all.outcome)
 }
 
