@@ -127,7 +127,7 @@ pub async fn apply(
         error: progress.errors.first().map(|first| {
             format!(
                 "{failed} objects could not be written and {skipped} were not attempted. The scan will be \
-             repeated. First error: {first}"
+                 repeated. First error: {first}"
             )
         }),
         rescan: progress.rescan,
@@ -202,17 +202,15 @@ impl Progress {
             results.push(migrated::record(ctx, view, scan.repository).await);
         }
 
-        // A replica has the same unique ID, but can lag behind the original.
-        let is_here = |view: &SnapshotView| !storage::is_read_elsewhere(&ctx.cache, view, scan.repository);
         let mut missing = vanished::missing(scan);
-        missing.retain(|view| is_here(view));
+        missing.retain(|view| is_in_scanned_storage(ctx, scan, view));
         for view in &plan.relisted {
-            if is_here(view) {
+            if is_in_scanned_storage(ctx, scan, view) {
                 results.push(pin_sync::clear_vanished(ctx, view).await);
             }
         }
         for (view, listed) in &plan.pin_changes {
-            if is_here(view) {
+            if is_in_scanned_storage(ctx, scan, view) {
                 results.push(pin_sync::record(ctx, view, listed, scan.started).await);
             }
         }
@@ -390,6 +388,11 @@ impl Progress {
         }
         Ok(())
     }
+}
+
+/// A replica has the same unique ID, but can lag behind the original.
+fn is_in_scanned_storage(ctx: &Context, scan: &Scan<'_>, view: &SnapshotView) -> bool {
+    !storage::is_read_elsewhere(&ctx.cache, view, scan.repository)
 }
 
 /// Whether the cache has each of these Snapshots with its status.

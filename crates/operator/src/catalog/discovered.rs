@@ -98,7 +98,7 @@ pub fn status(
         }
         Some(other) => format!(
             "This backup was found in the repository; created by cluster {other}. Deleting this \
-                 object does not delete the data."
+             object does not delete the data."
         ),
     };
 

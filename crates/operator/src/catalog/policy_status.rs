@@ -130,15 +130,15 @@ fn pause_message(paused: &PauseReason) -> String {
         }
         PauseReason::StatusPending(key) | PauseReason::StatusLost(key) => format!(
             "Adoption of existing backups is paused: Snapshot {key} has no status, so its data could \
-                 be adopted without its deletion policy and pin. Restore its status, or delete it with \
-                 the skip-snapshot-cleanup annotation, then request a scan by changing the repository's \
-                 catalog-scan-requested-at annotation."
+             be adopted without its deletion policy and pin. Restore its status, or delete it with \
+             the skip-snapshot-cleanup annotation, then request a scan by changing the repository's \
+             catalog-scan-requested-at annotation."
         ),
         PauseReason::Renamed(key) => format!(
             "Adoption of existing backups is paused: Snapshot {key} has no start time and its ID is \
-                 not in the repository, so its data may exist under a new ID. If the data is gone, delete \
-                 the Snapshot, then request a scan by changing the repository's catalog-scan-requested-at \
-                 annotation."
+             not in the repository, so its data may exist under a new ID. If the data is gone, delete \
+             the Snapshot, then request a scan by changing the repository's catalog-scan-requested-at \
+             annotation."
         ),
     }
 }

@@ -154,8 +154,8 @@ async fn report_pin_state(
     let other = duplicate.map(|key| key.to_string()).unwrap_or_default();
     let message = format!(
         "Cannot change the pin in the repository: Snapshot {other} has the same snapshot \
-     ID, which pinning would change. spec.pin still protects this Snapshot from retention. Delete one of \
-     the two Snapshots."
+         ID, which pinning would change. spec.pin still protects this Snapshot from retention. Delete one of \
+         the two Snapshots."
     );
     update(ctx, view, |status| {
         if let Some(pin) = &mut status.pin {

@@ -344,8 +344,8 @@ fn timed_out(facts: &RepositoryFacts, at: Timestamp) -> RepositoryStep {
     let longer = health::extended_deadline(seconds).max(seconds);
     let message = format!(
         "Connecting to the repository timed out after {seconds} s. The backend may be \
-     slow or unresponsive, or the node was still pulling the image. The next attempt has a deadline of \
-     {longer} s."
+         slow or unresponsive, or the node was still pulling the image. The next attempt has a deadline of \
+         {longer} s."
     );
     let reason = if view.unique_id().is_some() {
         RepositoryReason::ProbeDeadlineExceeded

@@ -55,6 +55,7 @@ pub fn not_reached(
     now: Timestamp,
 ) {
     let mut health = probed(status, view, now);
+
     // With rejected credentials the server responded, but the repository is still inaccessible.
     if reason.is_unreachable() || reason == RepositoryReason::CredentialsRefused {
         health.consecutive_probe_failures = health.consecutive_probe_failures.saturating_add(1);

@@ -133,7 +133,7 @@ pub async fn reconcile(
     let failure = if action == ManagedAction::Create && existing.as_deref().is_some_and(|m| !m.is_managed()) {
         Some(
             "a Maintenance for another repository has that name. Rename it, or create a Maintenance for \
-         this repository yourself."
+             this repository yourself."
                 .to_owned(),
         )
     } else {

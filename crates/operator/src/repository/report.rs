@@ -103,7 +103,7 @@ pub fn parameters(
 
     let message = format!(
         "Cannot apply or verify spec.parameters. Backups continue, and every health \
-     probe retries. {cause}"
+         probe retries. {cause}"
     );
     conditions::set(
         list,

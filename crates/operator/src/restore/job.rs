@@ -19,7 +19,9 @@ use kube::ResourceExt as _;
 /// changes no longer affect it.
 #[must_use]
 pub fn name(facts: &RestoreFacts) -> String {
-    if let (Stage::HandingOver, Some(job)) = (facts.stage(), &facts.status().job) {
+    if facts.stage() == Stage::HandingOver
+        && let Some(job) = &facts.status().job
+    {
         return job.name.clone();
     }
 

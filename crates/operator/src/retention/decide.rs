@@ -99,7 +99,7 @@ impl TargetFacts {
         {
             let message = format!(
                 "This namespace may not use {repository}. Use a Repository in this namespace, or a ClusterRepository \
-             whose spec.allowedNamespaces includes this namespace."
+                 whose spec.allowedNamespaces includes this namespace."
             );
             return Some((Reason::NamespaceNotAllowed, message));
         }

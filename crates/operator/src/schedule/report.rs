@@ -132,7 +132,6 @@ pub async fn report(
         if let Some(snapshot) = succeeded {
             record_success(status, observed, snapshot, now);
         }
-
         status.observed_generation = generation;
 
         let list = &mut status.conditions;

@@ -97,7 +97,7 @@ pub fn ownership_error(
         } else {
             format!(
                 "Snapshots with hostname {hostname} in a ClusterRepository belong to namespace \
-             {owning_namespace}, not {namespace}. Create the Restore in that namespace."
+                 {owning_namespace}, not {namespace}. Create the Restore in that namespace."
             )
         }
     })
