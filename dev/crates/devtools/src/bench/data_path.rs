@@ -111,6 +111,9 @@ pub fn run(harness: &Harness, limits: &Limits, args: &Args) -> Result<()> {
             rollback_jobs::directories(fixtures.on_s3(engine)?, args.directories, runs, limits)
         });
     }
+    part("directories-large-restic", EngineKind::Restic, &|| {
+        rollback_jobs::large_listings(&fixtures.on_s3(EngineKind::Restic)?, runs)
+    });
     part("changed-chunks-restic", EngineKind::Restic, &|| {
         rollback_jobs::changed_chunks(&fixtures.on_s3(EngineKind::Restic)?, runs, limits)
     });

@@ -3,7 +3,8 @@
 use std::fs::{self, File};
 use std::io::{Read as _, Seek as _, SeekFrom};
 use std::ops::Range;
-use std::path::Path;
+use std::os::unix::fs::symlink;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::Result;
@@ -26,6 +27,26 @@ pub fn write_many(root: &Path, numbers: Range<u32>, length: impl Fn(usize) -> us
         let mut contents = vec![0; length(number as usize)];
         random.read_exact(&mut contents)?;
         fs::write(directory.join(format!("{number:06}")), contents)?;
+    }
+    Ok(())
+}
+
+/// Creates `count` dangling symlinks, 10 per directory. Each target has `bytes` of random data, as hexadecimal names.
+pub fn write_symlinks(root: &Path, count: u32, bytes: u32) -> Result<()> {
+    let mut random = File::open(RANDOM)?;
+    let mut data = vec![0; bytes as usize];
+
+    for number in 0..count {
+        random.read_exact(&mut data)?;
+        let (names, _) = data.as_chunks::<16>();
+        let target: PathBuf = names
+            .iter()
+            .map(|name| format!("{:032x}", u128::from_le_bytes(*name)))
+            .collect();
+
+        let directory = root.join(format!("{:04}", number / 10));
+        fs::create_dir_all(&directory)?;
+        symlink(target, directory.join(format!("link-{number}")))?;
     }
     Ok(())
 }
@@ -74,7 +95,7 @@ pub fn flush() -> Result<()> {
 pub fn compare(source: &Path, restored: &Path) -> Result<()> {
     sh::run(
         "verify the restored files",
-        sh::cmd("diff", ["-rq"]).args([source, restored]),
+        sh::cmd("diff", ["-rq", "--no-dereference"]).args([source, restored]),
     )
     .map(drop)
 }

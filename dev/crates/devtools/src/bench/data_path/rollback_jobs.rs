@@ -161,6 +161,32 @@ pub(super) fn directories(mut setup: Setup, count: u32, runs: usize, limits: &Li
     Ok(report)
 }
 
+/// Rolls back one changed file of a volume whose directory listings exceed the 32 MiB that Restic's tree cache keeps in
+/// memory. The result is about the number of times that the restore Job downloads them.
+pub(super) fn large_listings(setup: &Setup, runs: usize) -> Result<Report> {
+    // Restic stores a symlink's target in the listing, so few entries make 49 MiB that cannot be compressed.
+    const SYMLINKS: u32 = 32_000;
+    const TARGET_BYTES: u32 = 1_600;
+
+    files::write_symlinks(&setup.source(), SYMLINKS, TARGET_BYTES)?;
+    files::write_changing(&setup.source())?;
+    let mut volume = Volume::back_up(setup)?;
+
+    let mut report = Report::default();
+    for _ in 0..runs {
+        files::write_changing(&setup.source())?;
+        volume.run(RollbackJob::SafetyBackup)?;
+
+        let bytes = volume.run(RollbackJob::Restore)?;
+        report.sample(
+            "Download / listings",
+            "x",
+            bytes / f64::from(SYMLINKS * TARGET_BYTES),
+        );
+    }
+    Ok(report)
+}
+
 /// Writes a script that appends a line to `calls` and then runs `program`.
 fn counting_wrapper(program: &Path, calls: &Path) -> Result<PathBuf> {
     let script = calls.with_extension("sh");
