@@ -24,6 +24,9 @@ const IDLE_SECONDS_ON_PVC: u64 = 120;
 const FAILED_LIFETIME_SECONDS: i64 = 300;
 
 /// Reconciles a Restore whose `spec.target.browse` is `browse`.
+///
+/// # Errors
+/// [`Error::Conflict`] if the object has changed, or the error of an API request. Obstacles are reported in conditions.
 pub async fn reconcile(ctx: &Context, restore: Arc<Restore>, browse: &Browse) -> Result<Next, Error> {
     let now = ctx.clock.now();
     let facts = Box::pin(restore::observe(ctx, restore)).await?;

@@ -25,6 +25,9 @@ use holdfast_runtime::queue::Next;
 use std::sync::Arc;
 
 /// Reconciles the backup of one Snapshot. Returns `None` if there is nothing left to do.
+///
+/// # Errors
+/// [`Error::Conflict`] if the object has changed, or the error of an API request. Obstacles are reported in conditions.
 pub async fn reconcile(ctx: &Context, view: Arc<SnapshotView>) -> Result<Option<Next>, Error> {
     let now = ctx.clock.now();
     let step = match Box::pin(split::reconcile(ctx, &view)).await {

@@ -17,6 +17,9 @@ use holdfast_core::server::{ServerFacts, decide};
 use holdfast_runtime::queue::Next;
 
 /// Reconciles the web UI of one Repository or ClusterRepository.
+///
+/// # Errors
+/// [`Error::Conflict`] if the object has changed, or the error of an API request. Obstacles are reported in conditions.
 pub async fn reconcile(ctx: &Context, key: &RepositoryKey) -> Result<Next, Error> {
     if !ctx.cache.is_synced() {
         return Ok(Next::AwaitChange);

@@ -24,6 +24,9 @@ const BACKUP_CAPABILITIES: &[&str] = &["DAC_OVERRIDE"];
 const RESTORE_CAPABILITIES: &[&str] = &["CHOWN", "DAC_OVERRIDE", "FOWNER", "FSETID", "SETFCAP"];
 
 /// Whether the namespace allows privileged movers.
+///
+/// # Errors
+/// If the Namespace cannot be read.
 pub async fn is_allowed(ctx: &Context, namespace: &str) -> Result<bool, Error> {
     let api: Api<PartialObjectMeta<Namespace>> = Api::all(ctx.client.clone());
     let found = find(&api, namespace).await?;

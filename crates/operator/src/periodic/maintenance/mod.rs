@@ -23,6 +23,9 @@ use holdfast_runtime::queue::Next;
 use std::sync::Arc;
 
 /// Reconciles one Maintenance.
+///
+/// # Errors
+/// [`Error::Conflict`] if the object has changed, or the error of an API request. Obstacles are reported in conditions.
 pub async fn reconcile(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
     if !ctx.cache.is_synced() {
         return Ok(Next::AwaitChange);

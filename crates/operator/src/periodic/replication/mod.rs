@@ -25,6 +25,9 @@ use std::sync::Arc;
 const RESYNC: SignedDuration = SignedDuration::from_mins(10);
 
 /// Reconciles one RepositoryReplication.
+///
+/// # Errors
+/// [`Error::Conflict`] if the object has changed, or the error of an API request. Obstacles are reported in conditions.
 pub async fn reconcile(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
     if !ctx.cache.is_synced() {
         return Ok(Next::AwaitChange);

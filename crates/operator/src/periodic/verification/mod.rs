@@ -46,6 +46,9 @@ impl Mode {
 }
 
 /// Reconciles the verification of one SnapshotPolicy.
+///
+/// # Errors
+/// [`Error::Conflict`] if the object has changed, or the error of an API request. Obstacles are reported in conditions.
 pub async fn reconcile(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
     let object = Dirty::Policy(key.clone());
     let _slot = limits::ReleaseOnDrop(ctx, object.clone());
