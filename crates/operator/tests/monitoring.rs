@@ -3,8 +3,8 @@
 use holdfast_api::ledger::BackupStoreStatus;
 use holdfast_core::reasons::Reason;
 use holdfast_operator::metrics::{
-    BackupMetrics, BackupResult, BatchOutcome, DeletionOutcome, MaintenanceMode, MaintenanceResult,
-    MemberOutcome, ProbeOutcome,
+    BackupMetrics, BackupResult, BatchOutcome, DeletionOutcome, LockTimes, MaintenanceMode,
+    MaintenanceResult, MemberOutcome, ProbeOutcome,
 };
 use holdfast_quota::metrics::Limits;
 use holdfast_quota_core::convert;
@@ -94,7 +94,13 @@ fn scrape() -> String {
         Some(1),
     );
     metrics.maintenance_configured(&repository, true);
-    metrics.object_lock(&repository, Some((1, 1)));
+    metrics.object_lock(
+        &repository,
+        Some(LockTimes {
+            protected_until: 1,
+            period_seconds: 1,
+        }),
+    );
     metrics.runtime.leader(true);
     metrics.runtime.foreign(true);
     let quota = &exported.quota;

@@ -8,7 +8,7 @@ use holdfast_api::shared::RepositoryRef;
 use holdfast_api::{Snapshot, SnapshotPolicy};
 use holdfast_cache::health::PvcState;
 use holdfast_core::command::Command;
-use holdfast_core::history::{Backup, Choice, Facts, History, Loss, LossKind};
+use holdfast_core::history::{Backup, BackupList, Choice, Facts, History, Loss, LossKind};
 use holdfast_core::units;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
@@ -115,7 +115,7 @@ impl<'a> PvcHistory<'a> {
 
     /// The open losses whose data `backup` lacks, oldest first.
     pub fn lost_before(&self, backup: &Snapshot) -> Vec<Lost<'a>> {
-        match self.history.choose(started(backup), true) {
+        match self.history.choose(started(backup), BackupList::Complete) {
             Choice::Two { .. } => self
                 .losses()
                 .into_iter()

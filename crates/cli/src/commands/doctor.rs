@@ -62,7 +62,7 @@ pub async fn run(connection: &connect::Args, args: &Args, style: Style) -> Resul
     let diagnosis = if args.filename.is_empty() {
         check_cluster(&connection.connect()?, args).await?
     } else {
-        let (findings, notes) = manifests::check(&args.filename)?;
+        let manifests::Checked { findings, notes } = manifests::check(&args.filename)?;
         Diagnosis {
             findings,
             notes,

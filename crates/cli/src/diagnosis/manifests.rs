@@ -24,11 +24,19 @@ struct Checker {
     objects: usize,
 }
 
-/// Returns the findings and a note. Objects of other API groups are ignored.
+/// The result of [`check`].
+#[derive(Debug)]
+pub struct Checked {
+    pub findings: Vec<Finding>,
+    /// Says what was checked.
+    pub notes: Vec<String>,
+}
+
+/// Checks the files and directories, or standard input for `-`. Objects of other API groups are ignored.
 ///
 /// # Errors
 /// If a path is unreadable, or there is no backup object, which usually means that the path is wrong.
-pub fn check(paths: &[PathBuf]) -> Result<(Vec<Finding>, Vec<String>)> {
+pub fn check(paths: &[PathBuf]) -> Result<Checked> {
     let mut checker = Checker::default();
     for path in paths {
         checker.path(path)?;
@@ -43,7 +51,10 @@ pub fn check(paths: &[PathBuf]) -> Result<(Vec<Finding>, Vec<String>)> {
         "Checked {} objects. References to Secrets, PVCs and other objects were not checked.",
         checker.objects
     );
-    Ok((checker.findings, vec![note]))
+    Ok(Checked {
+        findings: checker.findings,
+        notes: vec![note],
+    })
 }
 
 impl Checker {

@@ -21,8 +21,14 @@ fn last_scheduled<'a>(backups: impl Iterator<Item = &'a Snapshot>) -> Option<&'a
         .rfind(|backup| snapshots::view_of(backup).is_ok_and(|view| was_scheduled(&view)))
 }
 
+/// The settings of a policy and its schedules, and a backup that the policy took.
+pub struct Record<'a> {
+    pub backup: &'a Snapshot,
+    pub protection: RecordedProtection,
+}
+
 /// The last settings with a schedule that a PVC's `backups` record, and the backup that records them.
-pub fn record<'a>(backups: &[&'a Snapshot]) -> Option<(&'a Snapshot, RecordedProtection)> {
+pub fn record<'a>(backups: &[&'a Snapshot]) -> Option<Record<'a>> {
     let listed = backups
         .iter()
         .copied()
@@ -30,13 +36,13 @@ pub fn record<'a>(backups: &[&'a Snapshot]) -> Option<(&'a Snapshot, RecordedPro
     let backup = last_scheduled(listed)?;
 
     let protection = RecordedProtection::decode(snapshots::discovered(backup)?.protection.as_ref()?)?;
-    Some((backup, protection))
+    Some(Record { backup, protection })
 }
 
 /// The last policy that backed up the PVC on a schedule. It may no longer exist.
 pub fn last_policy(index: &Index<'_>, pvc: &ObjectName) -> Option<ObjectName> {
     let recorded = index.scheduled.get(pvc)?.policy.clone();
-    let name = recorded.or_else(|| Some(record(index.backups_of(pvc))?.1.policy))?;
+    let name = recorded.or_else(|| Some(record(index.backups_of(pvc))?.protection.policy))?;
     Some(ObjectName::new::<SnapshotPolicy>(pvc.namespace.as_deref(), &name))
 }
 

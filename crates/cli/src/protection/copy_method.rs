@@ -13,15 +13,20 @@ use crate::client::objects;
 
 const DEFAULT_CLASS: &str = "snapshot.storage.kubernetes.io/is-default-class";
 
+/// A copy method, with its explanation.
+#[derive(Debug)]
+pub struct Choice {
+    pub method: CopyMethod,
+    /// What a backup reads, such as `a point-in-time VolumeSnapshot`.
+    pub reads: String,
+}
+
 /// `Snapshot` if the operator will find a VolumeSnapshotClass for every PVC, and else `Direct`, with an explanation.
 /// `classes` is `None` if the user may not list them.
 ///
 /// # Errors
 /// If the choice depends on classes that the user may not list.
-pub fn choose(
-    pvcs: &[&PersistentVolumeClaim],
-    classes: Option<&[DynamicObject]>,
-) -> Result<(CopyMethod, String)> {
+pub fn choose(pvcs: &[&PersistentVolumeClaim], classes: Option<&[DynamicObject]>) -> Result<Choice> {
     ensure!(
         classes.is_some() || !pvcs.iter().all(|pvc| may_be_csi(pvc)),
         "cannot choose how to read the volume, because you may not list VolumeSnapshotClasses. Add `--copy-method \
@@ -53,11 +58,17 @@ pub fn choose(
         }
     }
 
-    Ok((CopyMethod::Snapshot, "a point-in-time VolumeSnapshot".to_owned()))
+    Ok(Choice {
+        method: CopyMethod::Snapshot,
+        reads: "a point-in-time VolumeSnapshot".to_owned(),
+    })
 }
 
-fn direct(why: &str) -> (CopyMethod, String) {
-    (CopyMethod::Direct, format!("the live volume, because {why}"))
+fn direct(why: &str) -> Choice {
+    Choice {
+        method: CopyMethod::Direct,
+        reads: format!("the live volume, because {why}"),
+    }
 }
 
 fn is_default(class: &DynamicObject) -> bool {
@@ -83,9 +94,14 @@ pub fn can_read(
             {
                 usable.retain(|class| class.name_any() == *name);
             }
-            !matches!(choose(pvcs, usable.as_deref()), Ok((CopyMethod::Direct, _)))
+            may_have_snapshots(pvcs, usable.as_deref())
         }
     }
+}
+
+/// False only if the storage of one of the PVCs is known to have no usable VolumeSnapshotClass.
+pub fn may_have_snapshots(pvcs: &[&PersistentVolumeClaim], classes: Option<&[DynamicObject]>) -> bool {
+    !choose(pvcs, classes).is_ok_and(|choice| choice.method == CopyMethod::Direct)
 }
 
 /// Whether a CSI driver may have provisioned the PVC. Its name has no slash, unlike that of most other provisioners.
@@ -130,7 +146,7 @@ mod tests {
             (vec![class("csi", ""), class("csi", "true")], CopyMethod::Snapshot),
         ] {
             assert_eq!(
-                choose(&[&pvc], Some(classes.as_slice())).unwrap().0,
+                choose(&[&pvc], Some(classes.as_slice())).unwrap().method,
                 expected,
                 "{classes:?}"
             );
@@ -138,6 +154,9 @@ mod tests {
         let error = choose(&[&pvc], None).unwrap_err().to_string();
         assert!(error.contains("--copy-method snapshot"), "{error}");
         let without_driver = PersistentVolumeClaim::default();
-        assert_eq!(choose(&[&without_driver], None).unwrap().0, CopyMethod::Direct);
+        assert_eq!(
+            choose(&[&without_driver], None).unwrap().method,
+            CopyMethod::Direct
+        );
     }
 }

@@ -173,10 +173,7 @@ impl Storage {
     /// The recorded copy method, or `Direct` if the storage of the PVCs is known not to support it.
     pub fn copy_method(&self, recorded: CopyMethod, pvcs: &[&PersistentVolumeClaim]) -> CopyMethod {
         let is_possible = match recorded {
-            CopyMethod::Snapshot => !matches!(
-                copy_method::choose(pvcs, self.snapshot_classes.as_deref()),
-                Ok((CopyMethod::Direct, _))
-            ),
+            CopyMethod::Snapshot => copy_method::may_have_snapshots(pvcs, self.snapshot_classes.as_deref()),
             CopyMethod::Clone => pvcs.iter().all(|pvc| copy_method::may_be_csi(pvc)),
             CopyMethod::Direct | CopyMethod::Unknown => true,
         };

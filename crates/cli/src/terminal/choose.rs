@@ -7,7 +7,7 @@ use holdfast_api::Snapshot;
 use holdfast_api::listing::Listing;
 use holdfast_api::restore::ResolvedRestore;
 use holdfast_core::command::Command;
-use holdfast_core::history::Choice;
+use holdfast_core::history::{BackupList, Choice};
 use jiff::Timestamp;
 use kube::ResourceExt as _;
 use tokio::time::{Instant, sleep};
@@ -184,9 +184,14 @@ fn may_have_unlisted_backup(history: &PvcHistory<'_>, newest: &Snapshot, lists: 
     let is_listed = lists
         .iter()
         .all(|list| snapshots::repository(newest) != Some(list.repository.as_str()));
+    let list = if is_listed {
+        BackupList::Complete
+    } else {
+        BackupList::Incomplete
+    };
 
     matches!(
-        history.history.choose(snapshots::started(newest), is_listed),
+        history.history.choose(snapshots::started(newest), list),
         Choice::ListIncomplete(_)
     )
 }

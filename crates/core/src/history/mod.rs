@@ -93,6 +93,13 @@ pub enum LossKind {
     Shrunk,
 }
 
+/// Whether every backup of a PVC is known to be in its [`History`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum BackupList {
+    Complete,
+    Incomplete,
+}
+
 /// The result of [`History::choose`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Choice<'a> {
@@ -200,9 +207,8 @@ impl History {
     }
 
     /// Chooses the newest backup that started by `as_of`, or else the newest of the [candidates](Self::candidates).
-    /// `is_listed` says whether every backup of the PVC is known to be among the facts.
     #[must_use]
-    pub fn choose(&self, as_of: Option<Timestamp>, is_listed: bool) -> Choice<'_> {
+    pub fn choose(&self, as_of: Option<Timestamp>, list: BackupList) -> Choice<'_> {
         let newest = match as_of {
             Some(time) => self.backups.iter().rfind(|backup| backup.started_at <= time),
             None => self.candidates().last(),
@@ -212,7 +218,7 @@ impl History {
             (Some(newer), Some(earlier)) if earlier.backup.started_at < newer.started_at => {
                 Choice::Two { earlier, newer }
             }
-            _ if !is_listed => Choice::ListIncomplete(newest),
+            _ if list == BackupList::Incomplete => Choice::ListIncomplete(newest),
             (Some(backup), _) => Choice::One(backup),
             (None, _) => Choice::None,
         }

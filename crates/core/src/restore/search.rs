@@ -89,7 +89,7 @@ pub fn search<'a>(candidates: &'a [Candidate], wanted: &Wanted) -> Choice<'a> {
             oldest: history.backups().first().map(|backup| backup.started_at),
         };
     };
-    let earlier = match history.choose(Some(snapshot.start), true) {
+    let earlier = match history.choose(Some(snapshot.start), history::BackupList::Complete) {
         history::Choice::Two { earlier, .. } => Some(earlier.backup.started_at),
         history::Choice::One(_) | history::Choice::None | history::Choice::ListIncomplete(_) => None,
     };

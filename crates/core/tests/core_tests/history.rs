@@ -1,7 +1,7 @@
 //! Tests which backup has a PVC's data, by simulating what backups and restores record.
 
 use holdfast_core::health::{Facts, Kind, evaluate};
-use holdfast_core::history::{Backup, Choice, Lineage, LossKind, Provenance, Restored, Volume};
+use holdfast_core::history::{Backup, BackupList, Choice, Lineage, LossKind, Provenance, Restored, Volume};
 use jiff::{SignedDuration, Timestamp};
 
 /// Something that happens to a PVC.
@@ -267,7 +267,12 @@ fn backup_after_an_open_loss_is_one_of_two_candidates() {
         (&[Prune(2)], None, false, "incomplete"),
     ] {
         let history = after(&[&reinstalled, events].concat()).history(at(20));
-        let answer = match history.choose(as_of.map(at), is_listed) {
+        let list = if is_listed {
+            BackupList::Complete
+        } else {
+            BackupList::Incomplete
+        };
+        let answer = match history.choose(as_of.map(at), list) {
             Choice::One(backup) => backup.id.clone(),
             Choice::Two { earlier, newer } => format!("{} or {}", earlier.backup.id, newer.id),
             Choice::None => "none".to_owned(),

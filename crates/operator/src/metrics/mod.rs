@@ -142,6 +142,14 @@ fn gauge_value(count: impl TryInto<i64>) -> i64 {
     count.try_into().unwrap_or(i64::MAX)
 }
 
+/// The S3 object locks of a repository.
+#[derive(Debug, Clone, Copy)]
+pub struct LockTimes {
+    /// The Unix time until which all data is locked, or 0 if it is not locked yet.
+    pub protected_until: i64,
+    pub period_seconds: i64,
+}
+
 /// The metrics of the backup controllers.
 pub struct BackupMetrics {
     /// The registry and the metrics common to all controllers.
@@ -477,10 +485,10 @@ impl BackupMetrics {
     }
 
     /// Sets the Unix time until which data is locked and the lock period in seconds, or removes both gauges.
-    pub fn object_lock(&self, repository: &RepositoryKey, lock: Option<(i64, i64)>) {
+    pub fn object_lock(&self, repository: &RepositoryKey, lock: Option<LockTimes>) {
         let labels = ByRepository::of(repository);
-        set(&self.locked_until, &labels, lock.map(|(until, _)| until));
-        set(&self.lock_period, &labels, lock.map(|(_, period)| period));
+        set(&self.locked_until, &labels, lock.map(|lock| lock.protected_until));
+        set(&self.lock_period, &labels, lock.map(|lock| lock.period_seconds));
     }
 
     /// Sets whether a Maintenance covers the repository object, and initializes the run counters to 0.

@@ -5,6 +5,7 @@
 
 use crate::cache::views::RepositoryView;
 use crate::context::Context;
+use crate::metrics::LockTimes;
 use holdfast_api::format::{BlobRetentionStatus, ObjectLock};
 use holdfast_api::repository::RepositoryStatus;
 use holdfast_core::repository::health::Probe;
@@ -63,11 +64,9 @@ pub fn record(status: &mut RepositoryStatus, view: &RepositoryView, extended_unt
 }
 
 pub fn export_metrics(ctx: &Context, view: &RepositoryView) {
-    let lock = configured(view).map(|ObjectLock { period, .. }| {
-        (
-            protected_until(view).map_or(0, Timestamp::as_second),
-            period.as_secs(),
-        )
+    let lock = configured(view).map(|ObjectLock { period, .. }| LockTimes {
+        protected_until: protected_until(view).map_or(0, Timestamp::as_second),
+        period_seconds: period.as_secs(),
     });
     ctx.metrics.object_lock(&view.key, lock);
 }

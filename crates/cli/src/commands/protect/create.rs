@@ -41,8 +41,11 @@ pub fn plan(
     let keeps = choose::describe_retention(&retention);
     let gap = choose::gap_note(&retention, cron);
 
-    let (method, reads) = match args.copy_method() {
-        Some((method, reads)) => (method, reads.to_owned()),
+    let copy_method::Choice { method, reads } = match args.copy_method() {
+        Some((method, reads)) => copy_method::Choice {
+            method,
+            reads: reads.to_owned(),
+        },
         None => copy_method::choose(pvcs, state.classes.as_deref())?,
     };
     let reference = state.repository(args.repository.as_deref())?;

@@ -83,7 +83,10 @@ pub fn find<'a>(
     for volume in health::volumes(&index, clock::now()) {
         if should_resume(&volume, args)
             && wanted(&volume.health.pvc)
-            && let Some((backup, record)) = record(volume.policy, index.backups_of(&volume.pvc()))
+            && let Some(stopped::Record {
+                backup,
+                protection: record,
+            }) = record(volume.policy, index.backups_of(&volume.pvc()))
             && let Some(pvc) = snapshots::pvc(backup)
         {
             let (_, backups) = by_name
@@ -116,30 +119,27 @@ fn should_resume(volume: &health::Volume<'_>, args: &Args) -> bool {
 }
 
 /// The settings to bring back, and a backup of the PVC. An existing policy knows later edits of its schedules.
-fn record<'a>(
-    policy: Option<&SnapshotPolicy>,
-    backups: &[&'a Snapshot],
-) -> Option<(&'a Snapshot, RecordedProtection)> {
+fn record<'a>(policy: Option<&SnapshotPolicy>, backups: &[&'a Snapshot]) -> Option<stopped::Record<'a>> {
     let Some(policy) = policy else {
         return stopped::record(backups);
     };
 
     let mut schedules = policy.status.as_ref()?.health.as_ref()?.schedules.clone();
     if schedules.is_empty() {
-        schedules = stopped::record(backups)?.1.schedules;
+        schedules = stopped::record(backups)?.protection.schedules;
     }
 
     let newest = backups
         .iter()
         .max_by_key(|backup| (snapshots::is_restore_point(backup), snapshots::started(backup)))?;
-    Some((
-        newest,
-        RecordedProtection {
+    Some(stopped::Record {
+        backup: newest,
+        protection: RecordedProtection {
             policy: policy.name_any(),
             schedules,
             ..RecordedProtection::default()
         },
-    ))
+    })
 }
 
 /// Plans the recorded policy and its schedules. Unlike a recovery, this also creates the objects that a deployment tool

@@ -90,7 +90,7 @@ impl SourceChanges {
             return Ok(None);
         }
 
-        let (method, reads) = copy_method::choose(&added, classes)?;
+        let copy_method::Choice { method, reads } = copy_method::choose(&added, classes)?;
         for repository in policy.repository_refs() {
             create::check_central_movers(state, repository, &self.added, method, &reads)?;
         }

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Result, bail};
-use holdfast_api::policy::CopyMethod;
 use holdfast_api::repository::CatalogStatus;
 use holdfast_api::shared::{RepositoryKind, RepositoryRef};
 use holdfast_api::{ClusterRepository, Repository, Snapshot, SnapshotPolicy, SnapshotSchedule, names};
@@ -147,12 +146,11 @@ impl NamespaceState {
                 continue;
             };
 
-            let remedy = match copy_method::choose(&[pvc], self.classes.as_deref()) {
-                Ok((CopyMethod::Snapshot, _)) | Err(_) => "Use --copy-method snapshot",
-                Ok(_) => {
-                    "Create a default VolumeSnapshotClass for its CSI driver and use --copy-method snapshot, or use \
-                     --copy-method clone if the driver can clone volumes, or move the data to a ReadWriteOnce PVC"
-                }
+            let remedy = if copy_method::may_have_snapshots(&[pvc], self.classes.as_deref()) {
+                "Use --copy-method snapshot"
+            } else {
+                "Create a default VolumeSnapshotClass for its CSI driver and use --copy-method snapshot, or use \
+                 --copy-method clone if the driver can clone volumes, or move the data to a ReadWriteOnce PVC"
             };
             bail!(
                 "PVC {name} is ReadWriteOncePod and {user} mounts it, so no backup pod can read the live volume. {remedy}."
