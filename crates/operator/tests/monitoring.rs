@@ -101,8 +101,8 @@ fn scrape() -> String {
             period_seconds: 1,
         }),
     );
-    metrics.runtime.leader(true);
-    metrics.runtime.foreign(true);
+    metrics.runtime.set_leader(true);
+    metrics.runtime.set_other_operator_active(true);
     let quota = &exported.quota;
     let published = Published {
         unaccounted: Some(1),

@@ -277,7 +277,7 @@ impl QuotaMetrics {
     fn register_admission(&self, registry: &mut Registry) {
         for cause in RejectReason::ALL {
             let reason = cause.reason().as_str();
-            declare(&self.admissions, &ByReason { reason }, true);
+            declare(&self.admissions, &ByReason { reason });
         }
 
         registry.register(

@@ -38,15 +38,11 @@ macro_rules! label {
     };
 }
 
-/// Creates a counter series at 0 if it is missing, or removes the series if `exists` is false.
+/// Creates a counter series at 0 if it is missing.
 ///
 /// PromQL's `increase()` misses the first event of a series that first appears at 1.
-pub fn declare<L: Clone + Eq + Hash>(family: &Family<L, Counter>, labels: &L, exists: bool) {
-    if exists {
-        family.get_or_create(labels).inc_by(0);
-    } else {
-        family.remove(labels);
-    }
+pub fn declare<L: Clone + Eq + Hash>(family: &Family<L, Counter>, labels: &L) {
+    family.get_or_create(labels).inc_by(0);
 }
 
 label! {
@@ -217,12 +213,12 @@ impl Metrics {
     }
 
     /// Sets whether another operator is active.
-    pub fn foreign(&self, active: bool) {
+    pub fn set_other_operator_active(&self, active: bool) {
         self.foreign.set(i64::from(active));
     }
 
     /// Sets whether this replica is the leader.
-    pub fn leader(&self, is_leader: bool) {
+    pub fn set_leader(&self, is_leader: bool) {
         self.leader.set(i64::from(is_leader));
         if !is_leader {
             let hooks = self.on_standby.lock();

@@ -143,8 +143,8 @@ pub fn plain_router(
         async move { response }
     };
     let scrape = move || {
-        metrics.leader(leadership.is_leader());
-        metrics.foreign(foreign.alive().is_some());
+        metrics.set_leader(leadership.is_leader());
+        metrics.set_other_operator_active(foreign.alive().is_some());
         let text = metrics.text();
         async move { ([(header::CONTENT_TYPE, CONTENT_TYPE)], text) }
     };

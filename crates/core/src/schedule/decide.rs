@@ -31,9 +31,9 @@ pub enum Concurrency {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Runs {
     /// Backups that have started.
-    pub begun: u32,
+    pub started: u32,
     /// Backups waiting for a prerequisite.
-    pub parked: u32,
+    pub pending: u32,
     /// Snapshots with an unrecognized phase.
     pub unreadable: u32,
 }
@@ -236,15 +236,15 @@ fn turn(concurrency: Concurrency, runs: Runs) -> Turn {
     match concurrency {
         Concurrency::Unknown => Turn::Wait(ScheduleWait::UnknownConcurrencyPolicy),
         Concurrency::Forbid if runs.unreadable > 0 => unreadable,
-        Concurrency::Forbid if runs.begun > 0 || runs.parked > 0 => {
+        Concurrency::Forbid if runs.started > 0 || runs.pending > 0 => {
             Turn::Wait(ScheduleWait::PreviousRunActive)
         }
         Concurrency::Forbid => Turn::Run,
-        Concurrency::Allow if runs.parked > 0 => Turn::Wait(ScheduleWait::PreviousRunPending),
+        Concurrency::Allow if runs.pending > 0 => Turn::Wait(ScheduleWait::PreviousRunPending),
         Concurrency::Allow => Turn::Run,
         Concurrency::Replace if runs.unreadable > 0 => unreadable,
-        Concurrency::Replace if runs.parked > 0 => Turn::Wait(ScheduleWait::ReplacementHeld),
-        Concurrency::Replace if runs.begun > 0 => Turn::Replace,
+        Concurrency::Replace if runs.pending > 0 => Turn::Wait(ScheduleWait::ReplacementHeld),
+        Concurrency::Replace if runs.started > 0 => Turn::Replace,
         Concurrency::Replace => Turn::Run,
     }
 }

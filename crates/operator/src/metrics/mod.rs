@@ -314,38 +314,47 @@ impl BackupMetrics {
     /// Creates the series with fixed label values, so that they start at 0.
     fn declare_fixed_series(&self) {
         for &outcome in BatchOutcome::ALL {
-            declare(&self.batch_jobs, &ByBatchOutcome { outcome }, true);
+            declare(&self.batch_jobs, &ByBatchOutcome { outcome });
         }
         for &outcome in MemberOutcome::ALL {
-            declare(&self.batch_members, &ByMemberOutcome { outcome }, true);
+            declare(&self.batch_members, &ByMemberOutcome { outcome });
         }
         for &outcome in ProbeOutcome::ALL {
-            declare(&self.probe_failures, &ByProbeOutcome { outcome }, true);
+            declare(&self.probe_failures, &ByProbeOutcome { outcome });
         }
         for &result in BackupResult::ALL {
             drop(self.restores.get_or_create(&ByResult { result }));
         }
     }
 
-    /// Initializes a policy's backup counters to 0, or removes the counters if the policy no longer exists.
-    pub fn declare_policy(&self, namespace: &str, policy: &str, exists: bool) {
-        for &result in BackupResult::ALL {
-            let labels = Completed {
-                result,
-                namespace: namespace.to_owned(),
-                policy: policy.to_owned(),
-            };
-            declare(&self.completed, &labels, exists);
+    /// Initializes a policy's backup counters to 0.
+    pub fn declare_policy(&self, namespace: &str, policy: &str) {
+        for labels in Self::backup_series(namespace, policy) {
+            declare(&self.completed, &labels);
         }
     }
 
-    fn declare_maintenance(&self, repository: &RepositoryKey, exists: bool) {
-        for &mode in MaintenanceMode::ALL {
-            for &result in MaintenanceResult::ALL {
-                let run = MaintenanceRun::of(repository, mode, result);
-                declare(&self.maintenance_runs, &run, exists);
-            }
+    /// Removes the backup counters of a policy that no longer exists.
+    pub fn remove_policy_counters(&self, namespace: &str, policy: &str) {
+        for labels in Self::backup_series(namespace, policy) {
+            self.completed.remove(&labels);
         }
+    }
+
+    fn backup_series(namespace: &str, policy: &str) -> impl Iterator<Item = Completed> {
+        BackupResult::ALL.iter().map(move |&result| Completed {
+            result,
+            namespace: namespace.to_owned(),
+            policy: policy.to_owned(),
+        })
+    }
+
+    fn maintenance_series(repository: &RepositoryKey) -> impl Iterator<Item = MaintenanceRun> {
+        MaintenanceMode::ALL.iter().flat_map(move |&mode| {
+            MaintenanceResult::ALL
+                .iter()
+                .map(move |&result| MaintenanceRun::of(repository, mode, result))
+        })
     }
 
     /// Counts a deleted Snapshot, in the general counter and in the one for its outcome.
@@ -394,7 +403,7 @@ impl BackupMetrics {
 
     /// Initializes a repository object's counter of reappeared snapshots to 0.
     pub fn declare_reappeared(&self, repository: &RepositoryKey) {
-        declare(&self.reappeared, &ByRepository::of(repository), true);
+        declare(&self.reappeared, &ByRepository::of(repository));
     }
 
     /// Counts deleted snapshots that reappeared.
@@ -439,7 +448,9 @@ impl BackupMetrics {
         self.backend_unavailable.remove(&labels);
         self.maintenance_reclaimed.remove(&labels);
         self.maintenance_configured.remove(&labels);
-        self.declare_maintenance(repository, false);
+        for labels in Self::maintenance_series(repository) {
+            self.maintenance_runs.remove(&labels);
+        }
     }
 
     /// Counts a failed probe. `failures` is the consecutive count; `open` means the repository is degraded or
@@ -493,7 +504,9 @@ impl BackupMetrics {
 
     /// Sets whether a Maintenance covers the repository object, and initializes the run counters to 0.
     pub fn maintenance_configured(&self, repository: &RepositoryKey, configured: bool) {
-        self.declare_maintenance(repository, true);
+        for labels in Self::maintenance_series(repository) {
+            declare(&self.maintenance_runs, &labels);
+        }
         let labels = ByRepository::of(repository);
         self.maintenance_configured
             .get_or_create(&labels)

@@ -29,7 +29,7 @@ fn the_exported_names_are_the_ones_dashboards_use() {
     metrics.backup(BackupResult::Succeeded, "a", "nightly");
     metrics.scheduled();
     metrics.restored(BackupResult::Failed, 7.0);
-    metrics.runtime.leader(true);
+    metrics.runtime.set_leader(true);
     let text = metrics.runtime.text();
     for line in [
         "kopiur_controller_reconciliations_total{kind=\"Snapshot\"} 1",
@@ -75,9 +75,9 @@ fn gauges_of_deleted_repository_are_removed() {
 fn standby_exports_no_repository_gauges() {
     let metrics = BackupMetrics::new(Arc::default());
     metrics.wave(Some(&repository("a", "main")), 3, 3);
-    metrics.runtime.leader(true);
+    metrics.runtime.set_leader(true);
     assert!(metrics.runtime.text().contains("repo_name"));
-    metrics.runtime.leader(false);
+    metrics.runtime.set_leader(false);
     assert!(!metrics.runtime.text().contains("repo_name"));
 }
 
@@ -108,9 +108,9 @@ fn repository_of_the_same_name_does_not_hide_a_hold() {
 #[test]
 fn counters_start_at_zero_and_are_removed_with_their_object() {
     let metrics = BackupMetrics::new(Arc::default());
-    metrics.declare_policy("a", "nightly", true);
+    metrics.declare_policy("a", "nightly");
     metrics.backup(BackupResult::Succeeded, "a", "nightly");
-    metrics.declare_policy("a", "nightly", true);
+    metrics.declare_policy("a", "nightly");
     metrics.maintenance_configured(&repository("a", "main"), true);
     let text = metrics.runtime.text();
     for series in [
@@ -124,7 +124,7 @@ fn counters_start_at_zero_and_are_removed_with_their_object() {
     ] {
         assert!(text.contains(series), "{series} is missing from\n{text}");
     }
-    metrics.declare_policy("a", "nightly", false);
+    metrics.remove_policy_counters("a", "nightly");
     metrics.forget_repository(&repository("a", "main"));
     assert!(!metrics.runtime.text().contains(r#"namespace="a""#));
 }

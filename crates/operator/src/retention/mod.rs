@@ -33,8 +33,11 @@ const REQUEUE_LATER: Next = Next::After(Duration::from_secs(60));
 /// Fails if an API request fails, the policy has changed or leadership is lost. A rejected prune is only retried.
 pub async fn reconcile(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
     let policy = ctx.cache.policy(key);
-    ctx.metrics
-        .declare_policy(&key.namespace, &key.name, policy.is_some());
+    if policy.is_some() {
+        ctx.metrics.declare_policy(&key.namespace, &key.name);
+    } else {
+        ctx.metrics.remove_policy_counters(&key.namespace, &key.name);
+    }
     let status = policy.as_ref().and_then(|p| p.status.as_ref());
     let last_backup = status.and_then(|s| s.last_successful_snapshot);
     ctx.metrics.last_backup(&key.namespace, &key.name, last_backup);

@@ -231,14 +231,14 @@ fn count_unfinished(children: &[Arc<SnapshotView>], slot_name: &str) -> Runs {
         .filter(|c| c.metadata.deletion_timestamp.is_none() && c.metadata.name.as_deref() != Some(slot_name));
     for child in others {
         match child.phase() {
-            Some(SnapshotPhase::Running) => runs.begun += 1,
+            Some(SnapshotPhase::Running) => runs.started += 1,
             Some(SnapshotPhase::Pending) if child.awaits_retry_until().is_some() => {}
-            Some(SnapshotPhase::Pending) => runs.parked += 1,
+            Some(SnapshotPhase::Pending) => runs.pending += 1,
             None => {
                 let lost = child.status.as_ref().is_some_and(|s| {
                     holdfast_api::conditions::is_true(&s.conditions, holdfast_api::conditions::STATUS_LOST)
                 });
-                runs.parked += u32::from(!lost);
+                runs.pending += u32::from(!lost);
             }
             Some(SnapshotPhase::Unknown) => runs.unreadable += 1,
             Some(

@@ -90,10 +90,10 @@ struct Cluster {
 impl Cluster {
     fn runs(&self, slot_name: &str) -> Runs {
         let others = || self.existing.iter().filter(|(name, _)| *name != slot_name);
-        let count = |begun: bool| u32::try_from(others().filter(|(_, b)| **b == begun).count()).unwrap();
+        let count = |started: bool| u32::try_from(others().filter(|(_, b)| **b == started).count()).unwrap();
         Runs {
-            begun: count(true),
-            parked: count(false),
+            started: count(true),
+            pending: count(false),
             unreadable: 0,
         }
     }
@@ -114,13 +114,13 @@ impl Cluster {
             let runs = self.facts.policies[0];
             match plan.turns[0] {
                 Turn::Run => {}
-                Turn::Replace => self.existing.retain(|_, begun| !*begun),
+                Turn::Replace => self.existing.retain(|_, started| !*started),
                 Turn::Wait(wait) => prop_assert!(false, "runs and waits: {wait:?}"),
             }
-            let others = runs.begun + runs.parked;
+            let others = runs.started + runs.pending;
             match self.facts.concurrency {
                 Concurrency::Forbid => prop_assert_eq!(others, 0),
-                Concurrency::Allow | Concurrency::Replace => prop_assert_eq!(runs.parked, 0),
+                Concurrency::Allow | Concurrency::Replace => prop_assert_eq!(runs.pending, 0),
                 Concurrency::Unknown => prop_assert!(false),
             }
             let name = snapshot_name("s", slot);
@@ -208,9 +208,9 @@ proptest! {
                     }
                 }
                 ClusterEvent::Crash => cluster.crash = true,
-                ClusterEvent::Begin => cluster.existing.values_mut().for_each(|begun| *begun = true),
+                ClusterEvent::Begin => cluster.existing.values_mut().for_each(|started| *started = true),
                 ClusterEvent::End => {
-                    cluster.existing.retain(|_, begun| !*begun);
+                    cluster.existing.retain(|_, started| !*started);
                     // A slot that was waiting runs now, once.
                     prop_assert!(cluster.settle()? <= 1);
                 }
@@ -218,7 +218,7 @@ proptest! {
             }
         }
         // At most one backup is waiting, and no Snapshot was created twice.
-        prop_assert!(cluster.existing.values().filter(|begun| !**begun).count() <= 1);
+        prop_assert!(cluster.existing.values().filter(|started| !**started).count() <= 1);
         let twice: Vec<_> = cluster.created.iter().filter(|(_, count)| **count > 1).collect();
         prop_assert!(twice.is_empty(), "{twice:?}");
     }
@@ -326,7 +326,7 @@ fn backend_outage_leaves_one_waiting_run() {
                 facts.last = Some(slot);
                 // From now on the backup waits for its repository.
                 facts.policies = vec![Runs {
-                    parked: 1,
+                    pending: 1,
                     ..Runs::default()
                 }];
             } else if plan.wait.is_some() {

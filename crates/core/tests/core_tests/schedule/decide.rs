@@ -14,19 +14,19 @@ fn at(text: &str) -> Timestamp {
     text.parse().unwrap()
 }
 
-const BEGUN: Runs = Runs {
-    begun: 1,
-    parked: 0,
+const STARTED: Runs = Runs {
+    started: 1,
+    pending: 0,
     unreadable: 0,
 };
-const PARKED: Runs = Runs {
-    begun: 0,
-    parked: 1,
+const PENDING: Runs = Runs {
+    started: 0,
+    pending: 1,
     unreadable: 0,
 };
 const UNREADABLE: Runs = Runs {
-    begun: 0,
-    parked: 0,
+    started: 0,
+    pending: 0,
     unreadable: 1,
 };
 
@@ -311,7 +311,7 @@ fn slot_past_starting_deadline_is_skipped() {
 #[test]
 fn forbid_waits_for_the_active_run_and_allow_does_not() {
     let busy = ScheduleFacts {
-        policies: vec![BEGUN],
+        policies: vec![STARTED],
         ..facts()
     };
     let plan = daily(&busy, "2026-01-02T03:00:00Z");
@@ -328,7 +328,7 @@ fn forbid_waits_for_the_active_run_and_allow_does_not() {
         concurrency: Concurrency::Allow,
         policies: vec![Runs {
             unreadable: 1,
-            ..BEGUN
+            ..STARTED
         }],
         ..busy.clone()
     };
@@ -348,7 +348,7 @@ fn forbid_waits_for_the_active_run_and_allow_does_not() {
 #[test]
 fn replace_cancels_started_run() {
     let busy = ScheduleFacts {
-        policies: vec![BEGUN],
+        policies: vec![STARTED],
         concurrency: Concurrency::Replace,
         ..facts()
     };
@@ -370,12 +370,12 @@ fn unstarted_run_skips_later_slots() {
         (Concurrency::Replace, ScheduleWait::ReplacementHeld),
         (Concurrency::Allow, ScheduleWait::PreviousRunPending),
     ] {
-        let parked = ScheduleFacts {
-            policies: vec![PARKED],
+        let pending = ScheduleFacts {
+            policies: vec![PENDING],
             concurrency,
             ..facts()
         };
-        let plan = daily(&parked, "2026-01-02T03:00:00Z");
+        let plan = daily(&pending, "2026-01-02T03:00:00Z");
         assert_eq!((plan.run, plan.wait), (None, Some(wait)));
         assert_eq!(
             (plan.missed, plan.next_slot),
@@ -389,7 +389,7 @@ fn unstarted_run_skips_later_slots() {
 fn slot_waits_only_if_all_policies_are_blocked() {
     let several = |policies| ScheduleFacts { policies, ..facts() };
     let plan = daily(
-        &several(vec![Runs::default(), BEGUN, Runs::default()]),
+        &several(vec![Runs::default(), STARTED, Runs::default()]),
         "2026-01-02T03:00:00Z",
     );
     assert_eq!(
@@ -401,7 +401,7 @@ fn slot_waits_only_if_all_policies_are_blocked() {
         at("2026-01-03T03:00:00Z"),
         "blocked policies skip the slot"
     );
-    let plan = daily(&several(vec![BEGUN, PARKED]), "2026-01-02T03:00:00Z");
+    let plan = daily(&several(vec![STARTED, PENDING]), "2026-01-02T03:00:00Z");
     assert_eq!(
         (plan.run, plan.wait),
         (None, Some(ScheduleWait::PreviousRunActive))
@@ -409,7 +409,7 @@ fn slot_waits_only_if_all_policies_are_blocked() {
     assert_eq!(plan.next_slot, at("2026-01-02T03:00:00Z"));
     let mixed = ScheduleFacts {
         concurrency: Concurrency::Replace,
-        ..several(vec![PARKED, UNREADABLE])
+        ..several(vec![PENDING, UNREADABLE])
     };
     let plan = daily(&mixed, "2026-01-02T03:00:00Z");
     assert_eq!(plan.wait, Some(ScheduleWait::BlockedOnUnreadableRun));

@@ -384,7 +384,7 @@ async fn object_locks_are_extended_when_due_even_during_a_hold() {
     assert_eq!(probe(None).await, plain);
     assert_eq!(status(), protected);
     let metrics = fixture.ctx.metrics.runtime.clone();
-    metrics.leader(true);
+    metrics.set_leader(true);
     fixture.reconcile_repository().await;
     assert!(metrics.text().contains("kopiur_repository_lock_period_seconds{"));
 
