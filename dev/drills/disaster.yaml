@@ -110,6 +110,7 @@ spec:
               cd /data; test -s app.db; rm -f app.db.new
               sqlite3 -cmd '.timeout 10000' app.db "VACUUM INTO 'app.db.new'"
               mv app.db.new app.db.backup
+              sync -f /data
   retention: {keepLatest: 3, keepDaily: 14}
 ---
 # The files belong to several users, so only root can back them up and restore them.
