@@ -58,8 +58,10 @@ pub async fn start(name: &str) -> Result<Scenario> {
     Ok(scenario)
 }
 
-/// A policy for PVC `disk` with the default copy method and these shell scripts as hooks.
+/// A policy for PVC `disk` with the default copy method and these shell scripts as hooks. The volume is synced after `before`,
+/// as `docs/hooks.md` requires.
 pub fn policy(ns: &str, name: &str, before: &str, after: &str) -> Value {
+    let before = format!("{before} && sync -f .");
     let selector = json!({ "matchLabels": { "app": "db" } });
     let hook = |script: &str| json!([{ "workloadExec": { "podSelector": selector, "command": ["sh", "-c", script] } }]);
     let mut policy = objects::policy(ns, name, REPOSITORY, "disk", None);
@@ -67,7 +69,7 @@ pub fn policy(ns: &str, name: &str, before: &str, after: &str) -> Value {
     policy["spec"]["mover"] = json!({ "inheritSecurityContextFrom": { "pvcConsumer": {} } });
     policy["spec"]["staging"] = json!({ "storageClassName": ns });
     policy["spec"]["volumeSnapshotClassName"] = json!(ns);
-    policy["spec"]["hooks"] = json!({ "beforeSnapshot": hook(before), "afterSnapshot": hook(after) });
+    policy["spec"]["hooks"] = json!({ "beforeSnapshot": hook(&before), "afterSnapshot": hook(after) });
     policy
 }
 

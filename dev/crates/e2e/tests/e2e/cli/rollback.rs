@@ -12,6 +12,7 @@ use tokio::process::Child;
 
 use super::{User, plugin};
 
+const BACK_UP: &str = "backup app --timeout 8m";
 const ROLL_BACK: &str = "rollback app --yes --timeout 10m";
 const LOSE_PACK: &str = "find . -type f -size +1000k -exec rm -f {} +";
 
@@ -21,25 +22,35 @@ struct App {
     tenant: User,
     /// The Deployment's pod template, which mounts the PVCs under `/volumes`.
     template: Value,
+    /// The CSI class of the application's PVCs. Without one, they are local directories, which are backed up live.
+    class: Option<&'static str>,
 }
 
 impl App {
     async fn new(name: &str, pvcs: &[&str]) -> Result<Self> {
+        Self::with_class(name, pvcs, objects::selected_csi_class()).await
+    }
+
+    async fn with_class(name: &str, pvcs: &[&str], class: Option<&'static str>) -> Result<Self> {
         let scenario = Scenario {
             lab: Lab::for_test().await?,
             namespace: format!("{name}-{}", suffix()),
         };
         let Scenario { lab, namespace: ns } = &scenario;
         lab.create(objects::namespace(ns, "e2e")).await?;
-        for pvc in pvcs.iter().chain(&["vault"]) {
-            lab.create(objects::pvc(ns, pvc)).await?;
+        for name in pvcs {
+            lab.create(pvc_of_class(ns, name, class)).await?;
         }
+        lab.create(objects::pvc(ns, "vault")).await?;
         lab.create(objects::secret(ns, SECRET, objects::PASSWORD)).await?;
         lab.create(objects::repository(ns, REPOSITORY, "vault", SECRET, None))
             .await?;
         let mut policy = objects::policy(ns, "app", REPOSITORY, pvcs[0], None);
         policy["spec"]["sources"] = pvcs.iter().map(|pvc| json!({ "pvc": { "name": pvc } })).collect();
         policy["spec"]["groupBy"] = json!("None");
+        if class.is_some() {
+            policy["spec"]["copyMethod"] = json!("Snapshot");
+        }
         lab.create(policy).await?;
         let pvcs: Vec<_> = pvcs.iter().map(|pvc| (*pvc).to_owned()).collect();
         let mut template =
@@ -55,6 +66,7 @@ impl App {
             scenario,
             tenant,
             template,
+            class,
         };
         app.deploy().await?;
         app.scenario.repository_ready().await?;
@@ -94,11 +106,18 @@ impl App {
             .await
     }
 
+    /// Makes the files part of the next VolumeSnapshot. A rollback's safety backup must not need this.
+    async fn sync(&self) -> Result<()> {
+        if self.class.is_some() {
+            self.exec("sync -f *").await?;
+        }
+        Ok(())
+    }
+
+    /// Backs up the running application.
     async fn back_up(&self) -> Result<()> {
-        self.tenant
-            .expect("backup app --timeout 8m", 0, "succeeded")
-            .await
-            .map(drop)
+        self.sync().await?;
+        self.tenant.expect(BACK_UP, 0, "succeeded").await.map(drop)
     }
 
     /// The objects that `kubectl get` finds with these arguments, as `kind/name`.
@@ -206,6 +225,12 @@ impl App {
     }
 }
 
+fn pvc_of_class(namespace: &str, name: &str, class: Option<&str>) -> Value {
+    let mut pvc = objects::pvc(namespace, name);
+    pvc["spec"]["storageClassName"] = json!(class);
+    pvc
+}
+
 /// The first command that a message has on a line of its own.
 fn remedy(message: &str) -> Result<&str> {
     let line = message.lines().find(|line| line.starts_with("    kubectl "));
@@ -215,7 +240,7 @@ fn remedy(message: &str) -> Result<&str> {
 #[tokio::test]
 #[ignore = "slow, needs cluster, local-cluster, sqlite"]
 async fn backup_is_not_merged_with_the_write_ahead_log_of_a_crashed_database() -> Result<()> {
-    let app = App::new("sqlite", &["db"]).await?;
+    let app = App::with_class("sqlite", &["db"], None).await?;
     // SQLite gives its other files the owner of the database.
     app.exec("touch db/a.db").await?;
     let file = app.directory("db").await?.join("a.db");
@@ -247,7 +272,7 @@ async fn backup_is_not_merged_with_the_write_ahead_log_of_a_crashed_database() -
 #[tokio::test]
 #[ignore = "slow, needs cluster, local-cluster, kopia"]
 async fn rollback_without_room_for_copies_of_hard_links_is_refused_before_the_stop() -> Result<()> {
-    let app = App::new("no-room", &["small"]).await?;
+    let app = App::with_class("no-room", &["small"], None).await?;
     app.limit_size("small", "24Mi").await?;
     app.exec("cd small && for n in $(seq 7); do head -c 2097152 /dev/urandom > $n && ln $n $n.link; done")
         .await?;
@@ -367,10 +392,10 @@ async fn rollback_names_a_cron_job_to_suspend_and_says_how_to_finish_after_ctrl_
     let message = app.interrupt(child).await?;
     assert!(message.contains("deployment/app stays stopped"), "{message}");
     // A scheduled backup stores the unwanted files meanwhile.
-    app.back_up().await?;
+    app.tenant.expect(BACK_UP, 0, "succeeded").await?;
     app.shell(&format!("{} --yes --timeout 10m", remedy(&message)?))
         .await?;
-    assert_eq!(app.exec("cat wiki/*").await?, "old\n");
+    assert_eq!(app.exec("cat $(find wiki -type f | sort)").await?, "old\n");
     app.scenario.end().await
 }
 
@@ -418,11 +443,12 @@ async fn finished_rollback_stays_finished_after_a_rollout_is_undone() -> Result<
 async fn missing_pack_neither_breaks_the_undo_nor_stops_the_application() -> Result<()> {
     let app = App::new("missing-pack", &["wiki"]).await?;
     app.exec("echo old > wiki/page").await?;
+    app.sync().await?;
     app.tenant
         .expect("backup app --name first --timeout 8m", 0, "succeeded")
         .await?;
     let files = app
-        .exec("head -c 3000000 /dev/urandom > wiki/large && md5sum wiki/*")
+        .exec("head -c 3000000 /dev/urandom > wiki/large && md5sum $(find wiki -type f | sort)")
         .await?;
     app.back_up().await?;
     app.on_repository(LOSE_PACK).await?;
@@ -431,12 +457,12 @@ async fn missing_pack_neither_breaks_the_undo_nor_stops_the_application() -> Res
         .expect("rollback snapshot/first --yes --timeout 10m", 0, "To undo")
         .await?;
     app.undo(&output, "To undo").await?;
-    assert_eq!(app.exec("md5sum wiki/*").await?, files);
+    assert_eq!(app.exec("md5sum $(find wiki -type f | sort)").await?, files);
 
     app.on_repository(LOSE_PACK).await?;
     let refusal = app.refused(ROLL_BACK).await?;
     assert!(refusal.contains("damaged"), "{refusal}");
-    assert_eq!(app.exec("md5sum wiki/*").await?, files);
+    assert_eq!(app.exec("md5sum $(find wiki -type f | sort)").await?, files);
     app.scenario.end().await
 }
 
@@ -447,7 +473,7 @@ async fn missing_pack_is_found_while_the_application_has_its_volume_exclusively(
     app.exec("head -c 3000000 /dev/urandom > wiki/large").await?;
     app.back_up().await?;
     app.kubectl("delete deployment/app pvc/wiki --timeout=5m").await?;
-    let mut pvc = objects::pvc(&app.scenario.namespace, "wiki");
+    let mut pvc = pvc_of_class(&app.scenario.namespace, "wiki", app.class);
     pvc["spec"]["accessModes"] = json!(["ReadWriteOncePod"]);
     app.scenario.lab.create(pvc).await?;
     app.deploy().await?;
@@ -463,12 +489,8 @@ async fn missing_pack_is_found_while_the_application_has_its_volume_exclusively(
 async fn application_can_use_its_files_after_its_user_has_changed() -> Result<()> {
     const USE_FILES: &str =
         "cat wiki/private/key && echo new | tee wiki/private/key wiki/private/more > wiki/top";
-    let mut app = App::new("new-user", &["wiki"]).await?;
     // The kubelet applies `fsGroup` only to a CSI volume.
-    app.kubectl("delete deployment/app pvc/wiki --timeout=5m").await?;
-    let mut pvc = objects::pvc(&app.scenario.namespace, "wiki");
-    pvc["spec"]["storageClassName"] = json!(objects::csi_class());
-    app.scenario.lab.create(pvc).await?;
+    let mut app = App::with_class("new-user", &["wiki"], Some(objects::csi_class())).await?;
     let run_as = |app: &mut App, id: u32| {
         let pod = &mut app.template["spec"]["securityContext"];
         for field in ["runAsUser", "runAsGroup", "fsGroup"] {
@@ -527,7 +549,7 @@ async fn backups_stay_usable_after_the_policy_has_moved_to_another_repository() 
     app.tenant
         .expect(&format!("{ROLL_BACK} --at {before}"), 0, "To undo")
         .await?;
-    assert_eq!(app.exec("ls wiki").await?, "page\n");
+    assert_eq!(app.exec("ls wiki | grep -v lost+found").await?, "page\n");
     app.scenario.end().await
 }
 
@@ -570,9 +592,12 @@ async fn file_written_after_an_interrupted_rollback_is_in_the_next_safety_backup
 
     let line = format!("rollback snapshot/{oldest} --yes --timeout 10m");
     let output = app.tenant.expect(&line, 0, "To undo").await?;
-    assert_eq!(app.exec("cat wiki/*").await?, "1\n");
+    assert_eq!(app.exec("cat $(find wiki -type f | sort)").await?, "1\n");
     app.undo(&output, "To undo").await?;
-    assert_eq!(app.exec("cat wiki/*").await?, "precious\n2\n");
+    assert_eq!(
+        app.exec("cat $(find wiki -type f | sort)").await?,
+        "precious\n2\n"
+    );
     app.scenario.end().await
 }
 
@@ -622,7 +647,11 @@ async fn rollback_cancels_a_dead_ones_restore_and_marks_its_backup_of_the_half_r
         .tenant
         .expect(ROLL_BACK, 0, "back to the partly restored files")
         .await?;
-    assert_eq!(app.exec("ls -A wiki && cat wiki/page").await?, "page\nold\n");
+    assert_eq!(
+        app.exec("ls -A wiki | grep -v lost+found && cat wiki/page")
+            .await?,
+        "page\nold\n"
+    );
     assert!(app.kubectl("get kopiarestore/app").await.is_err());
     app.tenant
         .expect("snapshots", 0, "SafetyBackup,Incomplete")
@@ -709,7 +738,7 @@ async fn lost_data_is_an_error_until_it_is_rolled_back_or_accepted() -> Result<(
     app.back_up().await?;
 
     delete_pvc().await?;
-    lab.create(objects::pvc(namespace, "wiki")).await?;
+    lab.create(pvc_of_class(namespace, "wiki", app.class)).await?;
     app.deploy().await?;
     let findings = doctor(6, "PvcRecreated").await?;
     ensure!(paste(&findings, "holdfast ls", "").await?.contains("page"));

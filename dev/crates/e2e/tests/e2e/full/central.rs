@@ -121,8 +121,10 @@ impl Tenant {
             .await
     }
 
-    /// Returns the snapshot ID.
+    /// Syncs the application's files and backs them up. Returns the snapshot ID.
     async fn back_up(&self, name: &str) -> Result<String> {
+        self.run("kubectl exec app -- sync -f .").await?;
+
         self.user
             .create(objects::snapshot(self.ns(), name, "disk"))
             .await?;
@@ -322,7 +324,7 @@ async fn restored_volume_is_handed_to_the_tenant() -> Result<()> {
         let selector = json!({ "matchLabels": { "app": "db" } });
         let hook = |script: &str| json!([{ "workloadExec": { "podSelector": selector, "command": ["sh", "-c", script] } }]);
         // The file exists only between the hooks, and only the application can read it.
-        let hooks = json!({ "beforeSnapshot": hook("umask 077; echo paused > key"), "afterSnapshot": hook("rm key") });
+        let hooks = json!({ "beforeSnapshot": hook("umask 077; echo paused > key; sync -f ."), "afterSnapshot": hook("rm key") });
         alice.patch("snapshotpolicy disk", json!({ "spec": { "hooks": hooks } })).await?;
         alice.scenario.policies_observed().await?;
         alice.back_up("one").await?;

@@ -13,7 +13,8 @@ use serde_json::{Value, json};
 /// Writes one counter to both volumes, except while it is asked to pause.
 const COUNT: &str = "while sleep 0.2; do if test -e a/pause; then touch a/paused; \
                      else n=$((n + 1)); echo $n > a/count; echo $n > b/count; fi; done";
-const PAUSE: &str = "echo pause >> a/log; touch a/pause; until test -e a/paused; do sleep 0.1; done";
+const PAUSE: &str =
+    "echo pause >> a/log; touch a/pause; until test -e a/paused; do sleep 0.1; done; sync -f a b";
 const RESUME: &str = "echo resume >> a/log; rm a/pause a/paused";
 
 fn stateful_set(wiki: &Wiki) -> Value {

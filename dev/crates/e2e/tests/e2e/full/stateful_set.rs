@@ -13,10 +13,12 @@ use std::time::Duration;
 
 /// Each replica appends `<pod>@<incarnation>` to a file on its volume, and prints the file.
 fn stateful_set(scenario: &Scenario, replicas: u32, incarnation: &str) -> Value {
-    let script =
-        format!("echo $POD@{incarnation} >> /data/starts && echo $(cat /data/starts) && exec sleep 3600");
+    let script = format!(
+        "echo $POD@{incarnation} >> /data/starts && sync /data/starts && echo $(cat /data/starts) && exec sleep 3600"
+    );
     let mut claim = restores::populated_pvc(&scenario.namespace, "data", "db");
     claim["metadata"] = json!({ "name": "data" });
+    claim["spec"]["storageClassName"] = json!(objects::selected_csi_class());
     json!({
         "apiVersion": "apps/v1", "kind": "StatefulSet",
         "metadata": { "name": "db", "namespace": scenario.namespace },
@@ -67,6 +69,9 @@ async fn each_replica_gets_its_own_data_back() -> Result<()> {
     policy["spec"]["groupBy"] = json!("None");
     policy["spec"]["sources"] =
         json!([{ "pvcSelector": { "labelSelector": { "matchLabels": { "app": "db" } } } }]);
+    if objects::selected_csi_class().is_some() {
+        policy["spec"]["copyMethod"] = json!("Snapshot");
+    }
     lab.create(policy).await?;
     let source = json!({ "fromPolicy": { "name": "db" } });
     lab.create(restores::restore(ns, "db", source, json!({ "populator": {} })))

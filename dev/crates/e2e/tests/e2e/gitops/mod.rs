@@ -47,7 +47,7 @@ impl Application {
         this.flux.sync().await?;
         this.exec(
             "echo original >page; mkdir .venv; echo module >.venv/module; \
-             echo Signature: 8a477f597d28d172789f06886806bc55 >.venv/CACHEDIR.TAG",
+             echo Signature: 8a477f597d28d172789f06886806bc55 >.venv/CACHEDIR.TAG; sync -f .",
         )
         .await?;
         let protect = "protect deployment/wiki --schedule @yearly --dry-run -o yaml";

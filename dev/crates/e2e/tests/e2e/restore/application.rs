@@ -49,6 +49,15 @@ impl Wiki {
         pvc
     }
 
+    /// A policy that reads the live PVC `wiki`. A selected class may refuse a second, read-only mount.
+    pub fn direct_policy(&self) -> Value {
+        let mut policy = objects::policy(&self.scenario.namespace, "wiki", REPOSITORY, "wiki", None);
+        if objects::selected_csi_class().is_some() {
+            policy["spec"]["sources"][0]["readOnly"] = json!(false);
+        }
+        policy
+    }
+
     pub async fn kubectl(&self, arguments: &str) -> Result<String> {
         let Scenario { lab, namespace } = &self.scenario;
         let line = format!("kubectl -n {namespace} {arguments}");

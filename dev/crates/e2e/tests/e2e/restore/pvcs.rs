@@ -32,7 +32,7 @@ async fn wait_until_pods_are_rejected(s: &Scenario, pvc: &str) -> Result<()> {
 
 /// The pod `app`. It prints the ID on its volume, and creates one if the volume is empty.
 fn pod(s: &Scenario, pvc: &str) -> Value {
-    let script = "cd /volumes/* && { [ -s id ] || cat /proc/sys/kernel/random/uuid > id; } && cat id && exec sleep 3600";
+    let script = "cd /volumes/* && { [ -s id ] || cat /proc/sys/kernel/random/uuid > id; } && sync id && cat id && exec sleep 3600";
     let mut job = objects::shell_job(&s.namespace, "app", &s.lab.tools_image, &[pvc.to_owned()], script);
     let mut spec = job["spec"]["template"]["spec"].take();
     spec["restartPolicy"] = json!("Always");

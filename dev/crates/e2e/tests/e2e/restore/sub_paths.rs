@@ -5,8 +5,7 @@ use super::application::Wiki;
 use crate::cli::User;
 use anyhow::Result;
 use holdfast_api::names;
-use holdfast_e2e::scenario::REPOSITORY;
-use holdfast_e2e::{objects, restores};
+use holdfast_e2e::restores;
 use serde_json::{Value, json};
 
 const INSTALL: &str = "echo page > index && echo secret > data/key && chmod 600 data/key && chmod 700 data && chown -R 999:999 .";
@@ -41,8 +40,7 @@ async fn files_of_one_owner_come_back_without_root() -> Result<()> {
     let ns = &scenario.namespace;
     restores::admit(lab, ns, "baseline").await?;
     lab.create(wiki.pvc("wiki")).await?;
-    lab.create(objects::policy(ns, "wiki", REPOSITORY, "wiki", None))
-        .await?;
+    lab.create(wiki.direct_policy()).await?;
     lab.create(deployment(ns, &lab.tools_image)).await?;
     let original = wiki.exec(&format!("{INSTALL} && {LIST}")).await?;
     scenario.repository_ready().await?;

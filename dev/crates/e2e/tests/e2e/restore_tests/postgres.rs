@@ -23,7 +23,8 @@ async fn database(name: &str, user: i64, mounts: &[(&str, &str)]) -> Result<Read
     pod["volumes"] = json!([{ "name": "socket", "emptyDir": {} }]);
     pod["securityContext"] = objects::pod_security(user);
     let mut start =
-        "sh -ec 'initdb --wal-segsize=1; echo jit=off >> $PGDATA/postgresql.conf; postgres'".to_owned();
+        "sh -ec 'initdb --wal-segsize=1; echo jit=off >> $PGDATA/postgresql.conf; sync -f $PGDATA; postgres'"
+            .to_owned();
     if user == 0 {
         restores::admit(&scenario.lab, namespace, "baseline").await?;
         scenario
@@ -86,6 +87,11 @@ async fn dump_on_a_separate_pvc_is_tested_and_loaded() -> Result<()> {
     let reader = database("dump", 999, &[DATA, ("dump", "/dump")]).await?;
     let scenario = &reader.scenario;
     let policy = code_blocks("database", "Back up a dump", "yaml")?;
+    // The guide's setting for storage that refuses a second, read-only mount.
+    let policy = match objects::selected_csi_class() {
+        Some(_) => policy.replace("# readOnly: false", "readOnly: false"),
+        None => policy,
+    };
     reader
         .run(&format!("kubectl apply -f - <<EOF\n{policy}EOF"))
         .await?;

@@ -52,12 +52,13 @@ async fn stateful_set_is_rolled_back_and_the_rollback_is_undone() -> Result<()> 
     as_root(
         s,
         "v0-wiki-0",
-        "mkdir lost+found && chown 0:0 lost+found && chmod 700 lost+found",
+        "mkdir -p lost+found && chown 0:0 lost+found && chmod 700 lost+found",
     )
     .await?;
     let mut policy = default_policy(ns, "v0-wiki-0");
     policy["spec"]["files"] = json!({ "ignoreRules": ["/lost+found", "/excluded"] });
     lab.create(policy).await?;
+    wiki.exec("sync -f .").await?;
     s.back_up("one", "wiki").await?;
 
     let changed = wiki
@@ -156,7 +157,7 @@ async fn restart_between_the_hooks_fails_the_backup() -> Result<()> {
         .await?;
     wiki.exec(FILL).await?;
     let hook = |command: Value| json!([{ "workloadExec": { "podSelector": { "matchLabels": { "app": "wiki" } }, "command": command } }]);
-    let mut policy = objects::policy(&s.namespace, "wiki", REPOSITORY, "wiki", None);
+    let mut policy = wiki.direct_policy();
     policy["spec"]["hooks"] = json!({
         "beforeSnapshot": hook(json!(["touch", "crash"])),
         "afterSnapshot": hook(json!(["true"])),

@@ -40,6 +40,7 @@ impl Application {
         app.exec(&format!("{} && echo dump > dump.sql", layout.install_script()))
             .await?;
         app.write("first").await?;
+        app.sync().await?;
         app.protect(&app.plugin("protect deployment/app")).await?;
         Ok(app)
     }
@@ -97,8 +98,17 @@ impl Application {
         }
     }
 
+    /// Makes the files part of the next VolumeSnapshot. [`Layout::Root`] is on storage that has none.
+    async fn sync(&self) -> Result<()> {
+        if self.layout != Layout::Root {
+            self.exec("sync -f .").await?;
+        }
+        Ok(())
+    }
+
     /// Takes a backup, and checks that it is of the application's PVC.
     pub async fn back_up(&self, name: &str) -> Result<()> {
+        self.sync().await?;
         self.run(&self.plugin(&format!("backup {APP} --name {name}")))
             .await?;
         let snapshot = self.scenario.snapshot(name).await?;

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 /// The name of the Deployment, its PVC and its policy.
 pub const APP: &str = "app";
 /// Prints the checksum of every file. The container `main` runs it when it starts.
-pub const CHECKSUMS: &str = "find . -type f -exec md5sum {} + | sort";
+pub const CHECKSUMS: &str = "find . -name lost+found -prune -o -type f -exec md5sum {} + | sort";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Layout {
@@ -36,7 +36,7 @@ impl Layout {
     pub fn install_script(self) -> &'static str {
         match self {
             Self::OwnUser | Self::Root | Self::RootWithoutCapabilities => "mkdir main",
-            Self::DropsRoot => "mkdir -m 700 main lost+found && chown 999:999 main",
+            Self::DropsRoot => "mkdir -p -m 700 main lost+found && chown 999:999 main",
             Self::SeveralUsers => "mkdir main web broker && chown 1000:1000 web && chown 1883:1883 broker",
         }
     }
