@@ -44,7 +44,7 @@ const MAX_CONCURRENT_JOBS: u32 = 8;
 
 const DEFAULT_NAME: &str = "backups";
 /// Seconds after which the operator, which polls Secrets, has noticed a change.
-const NOTICE_WAIT: u32 = 30;
+const SECRET_NOTICE_SECONDS: u32 = 30;
 
 const CLEAR_TEXT_WARNING: &str = "The Secrets are in clear text: encrypt them before you commit them. Keep a copy of the \
     password outside the cluster, because the backups cannot be read without it.";
@@ -125,102 +125,167 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
         connection,
     } = Target::read(connection, args).await?;
     let connection = &connection;
-    let namespace = connection.namespace.as_str();
     let flags = &args.flags;
-    let name = target::name(args);
+    let plan = Plan::new(connection, &target, args, old).await?;
 
-    let mut wanted = target.adapt(repository(args, namespace, name, old.as_ref())?)?;
-    if old.is_none() {
-        let scope = wanted.namespace();
-        mover_resources::set_requests(connection, scope.as_deref(), &mut wanted.spec).await?;
-    }
-
-    let given = args
-        .password_file
-        .as_deref()
-        .map(secrets::read_password)
-        .transpose()?;
-    let replaced = unused_password::find(connection, &target, old.as_ref(), given.as_deref()).await?;
-    if let Some(secret) = &replaced {
-        wanted.spec.encryption.password_secret_ref.name = unused_password::replacement_name(name, secret);
-    }
-    target.validate(&wanted)?;
-
-    let connected = old.as_ref().filter(|old| has_connected(old));
-    if let Some(old) = connected {
-        ensure_same_storage(old, &wanted.spec)?;
-    }
-    let spec = connected.map_or(&wanted.spec, |old| &old.spec);
-
-    let reference = &spec.encryption.password_secret_ref;
-    let existing = objects::find::<Secret>(connection, &reference.name).await?;
-    let stored = existing
-        .as_ref()
-        .map(|secret| secrets::value(secret, &reference.key));
-    let choice = secrets::PasswordChoice {
-        stored,
-        given,
-        has_backups: args.existing || connected.is_some(),
-    };
-    let password = choice
-        .decide(&reference.name, namespace)?
-        .map(|password| secrets::password_secret(namespace, spec, &password));
-
-    // The environment may hold a user's personal keys, which must not replace keys that work.
-    let is_ready = old.as_ref().and_then(Run::outcome) == Some(Outcome::Succeeded);
-    let keys = match spec.backend.storage().secret() {
-        Some(needed) if !is_ready => secrets::credentials(connection, needed, args).await?,
-        Some(_) | None => None,
-    };
-
-    if old.is_none() && flags.dry_run != Some(DryRun::Client) {
+    if plan.old.is_none() && flags.dry_run != Some(DryRun::Client) {
         // Admission checks the Repository first, so that a rejection leaves no Secret behind.
-        target.create(connection, &wanted, RequestMode::DryRun).await?;
+        target
+            .create(connection, &plan.wanted, RequestMode::DryRun)
+            .await?;
     }
-    if let Some(holders) = target.key_holders(&wanted, namespace) {
+    if let Some(holders) = target.key_holders(&plan.wanted, &connection.namespace) {
         flags.say(&format!("{holders}\n"))?;
     }
 
     if flags.dry_run.is_some() {
-        if password.is_none() {
-            flags.say(&format!(
-                "Secret {} already holds the password, and is left out. Keep its manifest in Git: a new namespace \
-                 or cluster cannot read the backups without it.",
-                reference.name
-            ))?;
+        return plan.preview(&target, flags);
+    }
+
+    let repository = Box::pin(plan.apply(connection, &target, flags)).await?;
+    report(connection, &target, args, repository).await
+}
+
+/// The objects that `init` writes.
+struct Plan {
+    /// The repository before the command, if it exists.
+    old: Option<Repository>,
+    wanted: Repository,
+    password: PasswordSecret,
+    /// A password Secret that was never used, and that `password` replaces.
+    replaced_password: Option<Secret>,
+    /// The storage credentials to create or update.
+    credentials: Option<Secret>,
+}
+
+/// The Secret that holds the repository's password after the command.
+enum PasswordSecret {
+    Existing { name: String },
+    New(Box<Secret>),
+}
+
+impl Plan {
+    /// Compares the arguments with the cluster, without changing anything.
+    async fn new(
+        connection: &Connection,
+        target: &Target,
+        args: &Args,
+        old: Option<Repository>,
+    ) -> Result<Self> {
+        let name = target::name(args);
+        let mut wanted = target.adapt(wanted_repository(
+            args,
+            &connection.namespace,
+            name,
+            old.as_ref(),
+        )?)?;
+        if old.is_none() {
+            let scope = wanted.namespace();
+            mover_resources::set_requests(connection, scope.as_deref(), &mut wanted.spec).await?;
         }
 
+        let given_password = args
+            .password_file
+            .as_deref()
+            .map(secrets::read_password)
+            .transpose()?;
+        let replaced_password =
+            unused_password::find(connection, target, old.as_ref(), given_password.as_deref()).await?;
+        if let Some(secret) = &replaced_password {
+            wanted.spec.encryption.password_secret_ref.name = unused_password::replacement_name(name, secret);
+        }
+        target.validate(&wanted)?;
+
+        // A repository that has connected keeps its spec.
+        let connected = old.as_ref().filter(|old| has_connected(old));
+        if let Some(old) = connected {
+            ensure_same_storage(old, &wanted.spec)?;
+        }
+        let spec = connected.map_or(&wanted.spec, |old| &old.spec);
+
+        let reference = &spec.encryption.password_secret_ref;
+        let existing = objects::find::<Secret>(connection, &reference.name).await?;
+        let choice = secrets::PasswordChoice {
+            stored: existing
+                .as_ref()
+                .map(|secret| secrets::value(secret, &reference.key)),
+            given: given_password,
+            has_backups: args.existing || connected.is_some(),
+        };
+        let password = PasswordSecret::choose(choice, &connection.namespace, spec)?;
+
+        // The environment may hold a user's personal keys, which must not replace keys that work.
+        let credentials = match spec.backend.storage().secret() {
+            Some(_) if old.as_ref().is_some_and(is_ready) => None,
+            Some(needed) => secrets::credentials(connection, needed, args).await?,
+            None => None,
+        };
+
+        Ok(Self {
+            old,
+            wanted,
+            password,
+            replaced_password,
+            credentials,
+        })
+    }
+
+    fn preview(&self, target: &Target, flags: &Flags) -> Result<String> {
+        let mut new_secrets: Vec<&Secret> = Vec::new();
+        match &self.password {
+            PasswordSecret::New(secret) => new_secrets.push(secret),
+            PasswordSecret::Existing { name } => flags.say(&format!(
+                "Secret {name} already holds the password, and is left out. Keep its manifest in Git: a new namespace \
+                 or cluster cannot read the backups without it."
+            ))?,
+        }
+        new_secrets.extend(self.credentials.as_ref());
+
         // The reference to an existing password is printed in full.
-        let explicit: &[&str] = if old.is_some() {
+        let explicit: &[&str] = if self.old.is_some() {
             &["/passwordSecretRef/key"]
         } else {
             &[]
         };
-        return preview(
-            password.iter().chain(&keys),
-            target.manifest(&wanted, explicit)?,
-            flags,
-        );
+        let repository = target.manifest(&self.wanted, explicit)?;
+        preview(new_secrets.into_iter(), repository, flags)
     }
 
-    if let Some(password) = &password {
-        let created = runs::create(connection, password, RequestMode::Persist).await?;
-        unused_password::record(&mut wanted, &created);
-    }
-    if let Some(keys) = &keys {
-        secrets::store_credentials(connection, keys).await?;
-    }
+    /// Writes the Secrets and then the repository, which it returns.
+    async fn apply(mut self, connection: &Connection, target: &Target, flags: &Flags) -> Result<Repository> {
+        if let PasswordSecret::New(secret) = &self.password {
+            let created = runs::create(connection, &**secret, RequestMode::Persist).await?;
+            unused_password::record(&mut self.wanted, &created);
+        }
+        if let Some(credentials) = &self.credentials {
+            secrets::store_credentials(connection, credentials).await?;
+        }
 
-    let repository: Repository = match &old {
-        None => target.create(connection, &wanted, RequestMode::Persist).await?,
-        Some(old) if is_ready => old.clone(),
-        Some(old) => retry(connection, &target, old, &wanted, flags).await?,
-    };
-    if let Some(secret) = &replaced {
-        unused_password::delete(connection, secret, &repository).await?;
-    }
+        let repository = match &self.old {
+            None => {
+                target
+                    .create(connection, &self.wanted, RequestMode::Persist)
+                    .await?
+            }
+            Some(old) if is_ready(old) => old.clone(),
+            Some(old) => retry(connection, target, old, &self.wanted, flags).await?,
+        };
 
-    report(connection, &target, args, repository).await
+        if let Some(secret) = &self.replaced_password {
+            unused_password::delete(connection, secret, &repository).await?;
+        }
+        Ok(repository)
+    }
+}
+
+impl PasswordSecret {
+    fn choose(choice: secrets::PasswordChoice<'_>, namespace: &str, spec: &RepositorySpec) -> Result<Self> {
+        let name = &spec.encryption.password_secret_ref.name;
+        Ok(match choice.decide(name, namespace)? {
+            Some(password) => Self::New(Box::new(secrets::password_secret(namespace, spec, &password))),
+            None => Self::Existing { name: name.clone() },
+        })
+    }
 }
 
 /// The output of `--dry-run`: the new Secrets, followed by the repository.
@@ -297,7 +362,7 @@ async fn wait_until_listed(
         .await?;
     }
 
-    if repository.outcome() != Some(Outcome::Succeeded) {
+    if !is_ready(&repository) {
         let quotas = objects::list(connection, Some(&connection.namespace), None)
             .await
             .unwrap_or_default();
@@ -374,6 +439,10 @@ async fn try_other_engine(
     Ok(first)
 }
 
+fn is_ready(repository: &Repository) -> bool {
+    repository.outcome() == Some(Outcome::Succeeded)
+}
+
 fn has_connected(repository: &Repository) -> bool {
     repository
         .status
@@ -382,7 +451,12 @@ fn has_connected(repository: &Repository) -> bool {
 }
 
 /// The Repository to create. It keeps the engine, the password and the mover settings of an `old` one.
-fn repository(args: &Args, namespace: &str, name: &str, old: Option<&Repository>) -> Result<Repository> {
+fn wanted_repository(
+    args: &Args,
+    namespace: &str,
+    name: &str,
+    old: Option<&Repository>,
+) -> Result<Repository> {
     let credentials = args
         .credentials_secret
         .clone()
@@ -499,7 +573,7 @@ async fn retry(
     objects::patch::<Secret>(connection, password, &touch, RequestMode::Persist).await?;
 
     spinner::describe("Waiting for the operator to connect again.");
-    for _ in 0..NOTICE_WAIT {
+    for _ in 0..SECRET_NOTICE_SECONDS {
         let is_observed = conditions::get(current.conditions(), conditions::READY)
             .is_none_or(|ready| ready.observed_generation == current.metadata.generation);
         let is_new =
@@ -549,7 +623,7 @@ mod tests {
 
     fn repository(line: &str) -> Repository {
         let args = Line::parse_from(line.split(' ')).args;
-        let repository = super::repository(&args, "shop", "backups", None).unwrap();
+        let repository = super::wanted_repository(&args, "shop", "backups", None).unwrap();
         runs::validate(&repository).unwrap();
         repository
     }

@@ -30,7 +30,12 @@ pub fn preview(connection: &connect::Args, args: &Args) -> Result<String> {
     };
 
     let flags = &args.flags;
-    let mut repository = target.adapt(super::repository(args, namespace, target::name(args), None)?)?;
+    let mut repository = target.adapt(super::wanted_repository(
+        args,
+        namespace,
+        target::name(args),
+        None,
+    )?)?;
     repository.spec.mover_defaults.get_or_insert_default().resources = mover_resources::requests(&[]);
     target.validate(&repository)?;
     let spec = &repository.spec;
