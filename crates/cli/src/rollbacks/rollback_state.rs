@@ -53,19 +53,20 @@ pub struct RollbackRun {
 
 impl RollbackRun {
     /// A run that starts now.
-    pub fn new(user: &RestoreUser, no_safety_backup: bool) -> Self {
-        let flags = [
-            user.argument(),
-            no_safety_backup.then(|| "--no-safety-backup".to_owned()),
-        ];
+    pub fn new(user: &RestoreUser) -> Self {
         let now = clock::now();
 
         Self {
             id: format!("rollback-{}", now.strftime("%y%m%d-%H%M%S%3f")),
             started_at: now,
             sources: Vec::new(),
-            flags: flags.into_iter().flatten().collect(),
+            flags: user.argument().into_iter().collect(),
         }
+    }
+
+    /// Records that the run takes no safety backup.
+    pub fn skip_safety_backup(&mut self) {
+        self.flags.push("--no-safety-backup".to_owned());
     }
 
     /// Adds the backup that was chosen for one PVC. Only the single backup of a run can have flags.

@@ -202,7 +202,7 @@ impl ExistingPvc<'_> {
     /// The ways to get a whole backup back although the PVC has data.
     pub fn alternatives(&self) -> String {
         let replace = if self.is_original {
-            let command = RollbackRun::new(&self.args.user, false)
+            let command = RollbackRun::new(&self.args.user)
                 .with_backup(&self.source.selection)
                 .command(&self.connection.namespace);
             format!("roll back, which stops the application and can be undone:\n    {command}")

@@ -188,6 +188,7 @@ impl<'a> Rollback<'a> {
         let mut announced = String::new();
         loop {
             let pods = objects::list::<Pod>(self.connection, Some(&self.connection.namespace), None).await?;
+            // The pods of dry runs come last, so that they do not hide a pod that is announced.
             let Some(pod) = pods
                 .iter()
                 .filter(|pod| may_write(pod, &pvcs))
@@ -352,7 +353,7 @@ impl<'a> Rollback<'a> {
                 message
             }
             Halt::Restarted(title) => {
-                let has_restores = self.safety_backups.get().is_some();
+                let has_restores = self.has_begun_restoring();
                 is_written |= has_restores;
                 if is_written {
                     self.stop().await?;
@@ -393,14 +394,19 @@ impl<'a> Rollback<'a> {
         ))
     }
 
+    /// Whether this run may have created a Restore, and so may have written to a volume.
+    fn has_begun_restoring(&self) -> bool {
+        self.safety_backups.get().is_some()
+    }
+
     /// What a later command needs if this one dies now.
     fn state(&self, workload: &Workload) -> RollbackState {
         let mut written = self.leftovers.written.clone();
-        let taken = self.safety_backups.get();
-        if taken.is_some() {
+        if self.has_begun_restoring() {
             written.extend(pvcs(self.plans).into_iter().map(str::to_owned));
         }
 
+        let taken = self.safety_backups.get();
         let first = self.leftovers.first_safety_backup.as_ref();
         RollbackState {
             replicas: workload.usual_replicas(),
@@ -450,7 +456,7 @@ impl<'a> Rollback<'a> {
     }
 
     /// Whether this rollback restores the backup.
-    fn restores(&self, backup: &Snapshot) -> bool {
+    fn is_source(&self, backup: &Snapshot) -> bool {
         let mut sources = self
             .plans
             .iter()
@@ -466,7 +472,7 @@ impl<'a> Rollback<'a> {
             .leftovers
             .first_safety_backup
             .as_ref()
-            .filter(|first| !self.restores(first));
+            .filter(|first| !self.is_source(first));
 
         let mut text = String::new();
         if let Some(snapshot) = taken.first() {

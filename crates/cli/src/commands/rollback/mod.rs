@@ -129,7 +129,11 @@ pub async fn plan<'a>(
     options: &Options<'_>,
     volumes: Vec<Volume>,
 ) -> Result<Planned<'a>> {
-    let run = RollbackRun::new(options.user, options.no_safety_backup);
+    let mut run = RollbackRun::new(options.user);
+    if options.no_safety_backup {
+        run.skip_safety_backup();
+    }
+
     permissions::check_rbac(connection, options).await?;
 
     let pvcs: Vec<&str> = volumes.iter().map(|volume| volume.pvc.as_str()).collect();

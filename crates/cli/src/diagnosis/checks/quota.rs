@@ -12,13 +12,15 @@ use crate::diagnosis::inventory::Inventory;
 use crate::diagnosis::remedies::kubectl;
 use crate::diagnosis::{Finding, Step};
 
-/// One finding for each limit that is reached.
+/// One finding for each limit that is used up.
 pub fn findings(inventory: &Inventory) -> Vec<Finding> {
-    let reached = inventory
-        .limits()
-        .into_iter()
-        .filter(|limit| limit.used.is_some_and(|used| used >= limit.hard));
-    reached.map(|limit| finding(inventory, &limit)).collect()
+    let used_up = inventory.limits().into_iter().filter(is_used_up);
+    used_up.map(|limit| finding(inventory, &limit)).collect()
+}
+
+/// Unlike [`Limit::is_reached`], this counts the recycle bin, as the ResourceQuota's status does.
+fn is_used_up(limit: &Limit) -> bool {
+    limit.used.is_some_and(|used| used >= limit.hard)
 }
 
 fn finding(inventory: &Inventory, limit: &Limit) -> Finding {

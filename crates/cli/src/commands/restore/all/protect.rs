@@ -95,39 +95,26 @@ pub async fn run(
     report: &RefCell<Report>,
 ) -> Result<()> {
     let namespace = plan.name();
-    let mut others = plan.restored();
-    if others.is_empty() {
+    let restored = plan.restored();
+    if restored.is_empty() {
         return Ok(());
     }
 
     let connection = &recovery.connection.in_namespace(namespace);
     let current = NamespaceObjects::read(connection, Vec::new()).await?;
+    // The quotas only decide whether a policy gets a persistent cache, which is not worth failing a recovery for.
     let quotas = objects::list(connection, Some(namespace), None)
         .await
         .unwrap_or_default();
 
     // The records are those that the user has seen, even if a scan has found others since.
     let policies = plan.lost_policies();
-    others.retain(|choice| {
-        ready.contains(&choice.pvc)
-            && !current.is_protected(choice.pvc)
-            && policies.iter().all(|lost| !lost.backups.contains_key(choice.pvc))
-    });
-
-    if recovery.consent.is_original_gone && others.iter().any(|choice| scan_omitted_settings(choice, plan)) {
-        let reason = "The scan lacks the settings of a policy, so restored PVCs get no backups. Run the protect commands above.";
-        recovery.tally.fail(
-            Subject::Namespace {
-                name: namespace,
-                pvcs: 0,
-            },
-            reason,
-        );
-    }
-    report
-        .borrow_mut()
-        .unrecorded
-        .extend(protect_commands(&others, &current.policies, namespace));
+    let unrecorded: Vec<_> = restored
+        .into_iter()
+        .filter(|choice| ready.contains(&choice.pvc) && !current.is_protected(choice.pvc))
+        .filter(|choice| policies.iter().all(|lost| !lost.backups.contains_key(choice.pvc)))
+        .collect();
+    report_unrecorded(recovery, plan, &unrecorded, &current, report);
 
     for lost in &policies {
         let pvcs: Vec<_> = lost
@@ -149,6 +136,39 @@ pub async fn run(
         }
     }
     Ok(())
+}
+
+/// Reports the restored PVCs that have neither a policy nor recorded settings.
+fn report_unrecorded(
+    recovery: &Recovery<'_>,
+    plan: &Plan<'_>,
+    unrecorded: &[&Choice<'_>],
+    current: &NamespaceObjects,
+    report: &RefCell<Report>,
+) {
+    let namespace = plan.name();
+    if recovery.consent.is_original_gone
+        && unrecorded
+            .iter()
+            .any(|choice| scan_omitted_settings(choice, plan))
+    {
+        let reason = "The scan lacks the settings of a policy, so restored PVCs get no backups. Run the protect commands above.";
+        fail_protection(recovery, namespace, reason);
+    }
+
+    report
+        .borrow_mut()
+        .unrecorded
+        .extend(protect_commands(unrecorded, &current.policies, namespace));
+}
+
+/// Makes the command fail without counting a PVC as left out, because the data is restored.
+fn fail_protection(recovery: &Recovery<'_>, namespace: &str, reason: &str) {
+    let subject = Subject::Namespace {
+        name: namespace,
+        pvcs: 0,
+    };
+    recovery.tally.fail(subject, reason);
 }
 
 /// Holdfast records both the volume and the settings in a backup, but a scan has limited room for settings.
@@ -192,13 +212,7 @@ async fn recover_policy(
         let reason = format!(
             "Policy {name} was not recovered: {error:#}\nTo use the default settings instead:\n    {default}"
         );
-        recovery.tally.fail(
-            Subject::Namespace {
-                name: namespace,
-                pvcs: 0,
-            },
-            reason,
-        );
+        fail_protection(recovery, namespace, &reason);
         return Vec::new();
     }
     report
