@@ -7,7 +7,7 @@
 use crate::failure::{Failed, operation_failed};
 use crate::location;
 use crate::log::log;
-use holdfast_engine::kopia::{Connection, Replica};
+use holdfast_engine::kopia::{BlobTimes, Connection, Replica};
 use holdfast_engine::{Listing, Password, Repository, SnapshotInfo};
 use holdfast_protocol::outcome::OperationResult;
 use holdfast_protocol::replication::{DeleteExtra, Replicated, Replication, digest, snapshot_key};
@@ -39,7 +39,13 @@ pub(crate) fn run(
     }
 
     log(&format!("copying to {at}"));
-    replica.copy(request.parallel, request.times)?;
+    let times = if request.times {
+        BlobTimes::Original
+    } else {
+        BlobTimes::Current
+    };
+    replica.copy(request.parallel, times)?;
+
     let mut added = replica.repository.blobs()?;
     added.retain(|id, _| !replica.existing.contains_key(id));
 

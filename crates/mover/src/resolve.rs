@@ -33,25 +33,20 @@ pub(crate) fn run(
 
     // Without a snapshot, the Restore may leave its volume empty. Only a complete listing shows whether the PVC has
     // backups under another name.
-    if wanted.path.is_some()
-        && matches!(
-            result,
-            OperationResult::Restore(RestoreResult::Resolved { found: None, .. })
-        )
-    {
+    if wanted.path.is_some() && matches!(result, RestoreResult::Resolved { found: None, .. }) {
         listing = repository.list()?;
         result = resolve_in(&listing, cluster, wanted)?;
     }
 
-    if let OperationResult::Restore(RestoreResult::Resolved {
+    if let RestoreResult::Resolved {
         found: Some(found), ..
-    }) = &mut result
+    } = &mut result
         && let Some(snapshot) = listing.find(&found.snapshot_id)
         && let Some(owners) = read_owners(repository, snapshot, &wanted.selection)
     {
         found.owners = owners;
     }
-    Ok(result)
+    Ok(OperationResult::Restore(result))
 }
 
 /// Lists at least the snapshots that can match the query.
@@ -188,12 +183,14 @@ pub(crate) fn resolve_in(
     listing: &Listing,
     cluster: &str,
     query: &SnapshotQuery,
-) -> Result<OperationResult, Failed> {
+) -> Result<RestoreResult, Failed> {
     let result = match &query.snapshot_id {
         Some(id) => select_by_id(listing, cluster, query, id)?,
         None => select_by_time(listing, cluster, query)?,
     };
-    Ok(report(result))
+
+    log_result(&result);
+    Ok(result)
 }
 
 /// Whether the snapshot has the query's user name and host name, and its path if the query has one.
@@ -216,7 +213,7 @@ fn select_by_id(
         .collect();
     let found = of_identity.iter().find(|info| info.id == id);
     if found.is_none() {
-        all_readable(listing)?;
+        ensure_all_readable(listing)?;
     }
 
     Ok(RestoreResult::Resolved {
@@ -229,7 +226,7 @@ fn select_by_id(
 }
 
 fn select_by_time(listing: &Listing, cluster: &str, query: &SnapshotQuery) -> Result<RestoreResult, Failed> {
-    all_readable(listing)?;
+    ensure_all_readable(listing)?;
 
     let mut has_binned = false;
     let mut failed = 0;
@@ -317,11 +314,10 @@ fn other_identities(
         .collect()
 }
 
-/// Logs the result of a query and wraps it for the operator.
-fn report(result: RestoreResult) -> OperationResult {
+fn log_result(result: &RestoreResult) {
     if let RestoreResult::Resolved {
         found: Some(found), ..
-    } = &result
+    } = result
     {
         log(&format!("resolved to backup {}", found.snapshot_id));
     } else if matches!(result, RestoreResult::OnlyBinned) {
@@ -329,11 +325,10 @@ fn report(result: RestoreResult) -> OperationResult {
     } else {
         log("no backup matches");
     }
-    OperationResult::Restore(result)
 }
 
 /// Fails if any snapshot is unreadable, because it could be the requested one.
-pub(crate) fn all_readable(listing: &Listing) -> Result<(), Failed> {
+pub(crate) fn ensure_all_readable(listing: &Listing) -> Result<(), Failed> {
     match listing.unreadable.as_slice() {
         [] => Ok(()),
         [first, ..] => {

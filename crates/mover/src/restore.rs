@@ -17,7 +17,7 @@ use crate::ownership;
 use crate::post::ResultsClient;
 use crate::preflight::{self, TargetState};
 use crate::progress::with_progress;
-use crate::resolve::{all_readable, find_by_id};
+use crate::resolve::{ensure_all_readable, find_by_id};
 use crate::settings::Settings;
 use crate::tree;
 use holdfast_core::units;
@@ -545,7 +545,7 @@ fn pick(listing: &Listing, item: &RestoreItem) -> Result<SnapshotInfo, Failed> {
         return Ok(snapshot.clone());
     }
 
-    all_readable(listing)?;
+    ensure_all_readable(listing)?;
     let message = format!(
         "backup {} of {} is no longer in the repository. Restore a different backup",
         item.snapshot_id, item.source.path
@@ -747,9 +747,7 @@ mod tests {
         let query = serde_json::json!({ "username": "p", "hostname": "n" });
         let mut wanted: SnapshotQuery = serde_json::from_value(query).expect("a query");
         wanted.as_of = Some(jiff::Timestamp::MIN);
-        let Ok(OperationResult::Restore(RestoreResult::Resolved { oldest, .. })) =
-            resolve_in(&listing, "c", &wanted)
-        else {
+        let Ok(RestoreResult::Resolved { oldest, .. }) = resolve_in(&listing, "c", &wanted) else {
             panic!("no result");
         };
         assert_eq!(oldest, Some(listing.snapshots[1].start));
@@ -764,9 +762,9 @@ mod tests {
         for (failed, expected) in [(&["b"][..], (Some("a"), 1)), (&["a", "b"][..], (None, 2))] {
             let query = serde_json::json!({ "username": "p", "hostname": "n", "failed": failed });
             let wanted: SnapshotQuery = serde_json::from_value(query).expect("a query");
-            let Ok(OperationResult::Restore(RestoreResult::Resolved {
+            let Ok(RestoreResult::Resolved {
                 found, of_identity, ..
-            })) = resolve_in(&listing, "c", &wanted)
+            }) = resolve_in(&listing, "c", &wanted)
             else {
                 panic!("no result");
             };
@@ -795,7 +793,7 @@ mod tests {
                 others,
             };
             match resolve_in(&listing, "c", &wanted) {
-                Ok(OperationResult::Restore(RestoreResult::Resolved { others, .. })) => others,
+                Ok(RestoreResult::Resolved { others, .. }) => others,
                 Ok(other) => panic!("{other:?}"),
                 Err(failed) => panic!("{:?}", failed.failure),
             }
@@ -840,9 +838,7 @@ mod tests {
             others: None,
         };
         let found = |listing: &Listing, id: Option<&str>| match resolve_in(listing, "c", &wanted(id)) {
-            Ok(OperationResult::Restore(RestoreResult::Resolved { found, .. })) => {
-                Ok(found.map(|found| found.snapshot_id))
-            }
+            Ok(RestoreResult::Resolved { found, .. }) => Ok(found.map(|found| found.snapshot_id)),
             Ok(other) => panic!("{other:?}"),
             Err(failed) => Err(failed.failure.class),
         };

@@ -62,7 +62,7 @@ use jiff::Timestamp;
 use layout::Contents;
 pub use layout::FORMAT;
 use output::{Manifest, Row, Status};
-pub use replica::{Blobs, Replica};
+pub use replica::{BlobTimes, Blobs, Replica};
 use source_check::SourceCheck;
 use source_scan::{Exclusions, Scanned};
 use std::collections::BTreeSet;

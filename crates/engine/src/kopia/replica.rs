@@ -19,6 +19,15 @@ const CONTEXT: &str = "cannot replicate to the destination";
 /// The size in bytes of each blob, by ID.
 pub type Blobs = BTreeMap<String, u64>;
 
+/// The modification times that copied blobs get.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum BlobTimes {
+    /// Those in the source, if the replica's storage supports that.
+    Original,
+    /// The time of the copy.
+    Current,
+}
+
 impl Connection {
     /// Lists all blobs.
     ///
@@ -167,23 +176,26 @@ impl<'a> Replica<'a> {
         }
     }
 
-    /// Copies the blobs that the replica lacks. With `times`, blobs keep their modification times if the storage supports
-    /// that.
+    /// Copies the blobs that the replica lacks.
     ///
     /// # Errors
     /// If either storage fails. The next call continues where this one stopped.
-    pub fn copy(&self, parallel: u32, times: bool) -> Result<(), EngineError> {
+    pub fn copy(&self, parallel: u32, times: BlobTimes) -> Result<(), EngineError> {
         if let Some(root) = self.copier.at.directory() {
             fs::create_dir_all(root).map_err(|cause| EngineError::unreadable(root, &cause))?;
         }
 
+        let times_flag = match times {
+            BlobTimes::Original => "--times",
+            BlobTimes::Current => "--no-times",
+        };
         let mut arguments = self.copier.location_arguments("sync-to");
         // The config file has the source's credentials, and the environment has the replica's.
         let config = self.source.session.throttled_config(CONTEXT, Access::ReadOnly)?;
         arguments.extend(["--config-file".into(), config.into()]);
         arguments.extend([
             "--no-update".into(),
-            if times { "--times" } else { "--no-times" }.into(),
+            times_flag.into(),
             format!("--parallel={}", parallel.max(1)).into(),
         ]);
 

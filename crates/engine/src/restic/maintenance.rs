@@ -60,8 +60,9 @@ impl Connection {
         }
 
         self.with_lock(CONTEXT, LockPurpose::Prune, |writer| {
+            let dry_run = false;
             self.reopen(writer.clone())
-                .and_then(|writable| writable.repair_index(&RepairIndexOptions::default(), false))
+                .and_then(|writable| writable.repair_index(&RepairIndexOptions::default(), dry_run))
                 .map_err(|e| failed(CONTEXT, &e))?;
             self.storage.sync(CONTEXT).map(|()| true)
         })

@@ -36,6 +36,9 @@ use std::sync::Arc;
 
 const CONTEXT: &str = "cannot restore the backup";
 
+const OWNER_WRITE: u32 = 0o200;
+const OWNER_ALL: u32 = 0o700;
+
 /// Forwards rustic's count of processed bytes.
 #[derive(Debug, Clone)]
 pub(super) struct ByteProgress {
@@ -172,7 +175,9 @@ impl RestorePlan for Plan<'_> {
             .unless_pruned(CONTEXT, &index_files, restored, |restored| {
                 restored.skipped.is_empty()
             })?;
-        options.sync(&to).map(|()| restored)
+
+        options.sync(&to)?;
+        Ok(restored)
     }
 }
 
@@ -291,7 +296,10 @@ impl<'a> Reader<'a> {
 
         let kept = match options.existing {
             Existing::Replace => Vec::new(),
-            Existing::Reject => check_no_conflicts(nodes, to).map(|()| Vec::new())?,
+            Existing::Reject => {
+                check_no_conflicts(nodes, to)?;
+                Vec::new()
+            }
             Existing::Keep => existing_files(nodes, to)?,
         };
 
@@ -576,6 +584,7 @@ impl<'a> Reader<'a> {
             settings.sparse = serde_json::from_value(serde_json::json!("ByContent")).ok();
         }
 
+        // rustic's errors do not say whether reading the snapshot or writing the target failed.
         let tree_failed = Cell::new(false);
         let nodes = entries(walk).inspect(|entry| tree_failed.set(entry.is_err()));
         let explain = |error: Box<RusticError>| {
@@ -586,7 +595,10 @@ impl<'a> Reader<'a> {
             }
         };
 
-        let destination = LocalDestination::new(target, true, false).map_err(explain)?;
+        let create = true;
+        let expect_file = false;
+        let destination = LocalDestination::new(target, create, expect_file).map_err(explain)?;
+
         let mut patches = Patches::new(&self.indexed, to, options);
         let marked = nodes.clone().map(|entry| -> Entry {
             let (path, mut node) = entry?;
@@ -596,9 +608,10 @@ impl<'a> Reader<'a> {
             })?;
             Ok((path, node))
         });
+        let dry_run = false;
         let plan = self
             .indexed
-            .prepare_restore(&settings, marked, &destination, false)
+            .prepare_restore(&settings, marked, &destination, dry_run)
             .map_err(explain)?;
 
         // rustic counts only the bytes that it writes, and takes the patched files for matching ones.
@@ -656,10 +669,12 @@ fn plan_existing_file(patches: &mut Patches<'_>, to: &Path, path: &Path, node: &
 
     let is_handled = patches.add(path, node)?;
     let modified = Timestamp::try_from(target.symlink_metadata()?.modified()?).ok();
-    node.meta.mtime = match modified {
-        _ if is_handled => modified,
-        Some(_) => None,
-        None => Some(Timestamp::UNIX_EPOCH),
+    node.meta.mtime = if is_handled {
+        modified
+    } else if modified.is_some() {
+        None
+    } else {
+        Some(Timestamp::UNIX_EPOCH)
     };
     Ok(())
 }
@@ -754,8 +769,8 @@ fn try_reuse(
     let has_time = node.meta.mtime.map(whole_seconds) == Some(found.mtime());
     let needs_links = node.meta.links > 1;
 
-    let is_plain = (!needs_links || attempt.is_resumed()) && found.nlink() == 1 && found.mode() & 0o200 != 0;
-    if is_plain {
+    let is_writable_in_place = found.nlink() == 1 && found.mode() & OWNER_WRITE != 0;
+    if is_writable_in_place && (!needs_links || attempt.is_resumed()) {
         // An unchanged file needs no write, so it keeps an owner that the mover could not set again.
         return fs::OpenOptions::new().write(true).open(path).is_ok()
             || (has_time && has_contents(node, path));
@@ -805,8 +820,8 @@ fn prepare_directories(nodes: impl Iterator<Item = Entry>, to: &Path) -> Result<
         }
 
         // An earlier restore may have made the directory read-only.
-        if found.mode() & 0o700 != 0o700 {
-            let _ = fs::set_permissions(&path, fs::Permissions::from_mode(found.mode() | 0o700));
+        if found.mode() & OWNER_ALL != OWNER_ALL {
+            let _ = fs::set_permissions(&path, fs::Permissions::from_mode(found.mode() | OWNER_ALL));
         }
     }
     Ok(())

@@ -8,7 +8,6 @@ use holdfast_engine::{EngineError, ErrorClass, Listing, SnapshotInfo};
 use holdfast_protocol::browse::{
     Backup, Change, FRAME_LIMIT, File, Kind, Request, Response, Wanted, digest, send,
 };
-use holdfast_protocol::outcome::OperationResult;
 use holdfast_protocol::restore::{RestoreResult, SnapshotQuery};
 use std::fmt::Display;
 use std::io::{self, Write};
@@ -99,9 +98,9 @@ impl View<'_> {
         };
 
         match resolve_in(&self.listing, self.cluster, &query) {
-            Ok(OperationResult::Restore(RestoreResult::Resolved {
+            Ok(RestoreResult::Resolved {
                 found: Some(found), ..
-            })) => {
+            }) => {
                 let id = found.snapshot_id;
                 let started = found.start_time;
                 emit(output, &Response::Backup(Backup { id, started }))?;

@@ -4,7 +4,7 @@
 mod servers;
 
 use crate::conformance::{self, Fixture, InDirectory, PASSWORD, back_up, password};
-use holdfast_engine::kopia::Replica;
+use holdfast_engine::kopia::{BlobTimes, Replica};
 use holdfast_engine::{Engine, EngineError, ErrorClass, Location, Password, Repository};
 use holdfast_protocol::backend::BackendAccess;
 use servers::Server;
@@ -117,7 +117,7 @@ fn replicates_in_both_directions(server: &mut Server) {
     let source = &*local.as_kopia().unwrap();
     Replica::open(source, &at, &password())
         .unwrap()
-        .copy(2, true)
+        .copy(2, BlobTimes::Original)
         .unwrap();
     fs::remove_file(&extra).unwrap();
     let replica = Replica::open(source, &at, &password()).unwrap();
@@ -137,7 +137,7 @@ fn replicates_in_both_directions(server: &mut Server) {
     let mut remote = kopia.open(&at, &password()).unwrap();
     let back = Location::Directory(fixture.repository().with_extension("back"));
     let replica = Replica::open(remote.as_kopia().unwrap(), &back, &password()).unwrap();
-    replica.copy(1, false).unwrap();
+    replica.copy(1, BlobTimes::Current).unwrap();
     let listing = replica.repository.list().unwrap();
     assert_eq!(conformance::ids(&listing), [taken[0].id.as_str()]);
     assert_eq!(replica.repository.verify(&listing.snapshots, 100).unwrap(), []);

@@ -11,7 +11,7 @@ mod workload_identity;
 
 use crate::conformance::{self, Fixture, InDirectory, PASSWORD, back_up, password};
 use crate::network::listen;
-use holdfast_engine::kopia::{Kopia, Replica};
+use holdfast_engine::kopia::{BlobTimes, Kopia, Replica};
 use holdfast_engine::restic::Restic;
 use holdfast_engine::{
     Bucket, Engine, EngineError, ErrorClass, Location, Password, Repository, S3Credentials,
@@ -646,7 +646,7 @@ fn kopia_replicates_between_servers_with_different_credentials() {
     fs::write(objects.join("neighbour"), "x").unwrap();
     assert_foreign_object_is_rejected();
     assert!(!objects.join("a-kopia.repository").exists());
-    open().unwrap().copy(2, true).unwrap();
+    open().unwrap().copy(2, BlobTimes::Original).unwrap();
     assert_foreign_object_is_rejected();
 
     let extra = objects.join(format!("a-p{}", "0".repeat(32)));

@@ -3,7 +3,7 @@
 use super::{Kopia, SECRET, bucket, class, serve};
 use crate::conformance::{Fixture, InDirectory, back_up, password};
 use crate::network;
-use holdfast_engine::kopia::Replica;
+use holdfast_engine::kopia::{BlobTimes, Replica};
 use holdfast_engine::restic::Restic;
 use holdfast_engine::{Engine, ErrorClass, Location};
 use holdfast_protocol::backend::BackendAccess;
@@ -128,7 +128,7 @@ fn in_pod(token: &Path, kopia: Option<Kopia>) {
     let source = &*repository.as_kopia().unwrap();
     let copy = fixture.repository().with_extension("copy");
     let replica = Replica::open(source, &copy.as_path().into(), &password()).unwrap();
-    replica.copy(1, false).unwrap();
+    replica.copy(1, BlobTimes::Current).unwrap();
     let copied = kopia.connect(&copy, &password()).unwrap().list().unwrap();
     assert_eq!(copied.snapshots.len(), 1);
 }
