@@ -10,8 +10,9 @@ use crate::ledger::Startup;
 use holdfast_api::names;
 use holdfast_core::reasons::Reason;
 use holdfast_runtime::Error;
+use holdfast_runtime::events::reference_of_kind;
 use holdfast_runtime::store::{Key, Record, Store};
-use k8s_openapi::api::core::v1::ObjectReference;
+use k8s_openapi::api::core::v1::{ConfigMap, ObjectReference};
 use kube::runtime::events::EventType;
 use serde::{Deserialize, Serialize};
 
@@ -163,15 +164,12 @@ async fn report_loss(ctx: &QuotaContext, uid: Option<String>, note: &str) {
     tracing::error!("{note}");
 
     let regarding = ObjectReference {
-        api_version: Some("v1".to_owned()),
-        kind: Some("ConfigMap".to_owned()),
         name: Some(names::LEDGER_MARKER.to_owned()),
         namespace: Some(ctx.settings.namespace.clone()),
         uid,
-        ..ObjectReference::default()
+        ..reference_of_kind::<ConfigMap>()
     };
-    let _ = ctx
-        .events
+    ctx.events
         .publish(
             &regarding,
             EventType::Warning,

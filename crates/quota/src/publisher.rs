@@ -16,9 +16,10 @@ use holdfast_quota_core::admission::lowest_limit;
 use holdfast_quota_core::publish::{self, Published, WarningReason, Write, WriteReason};
 use holdfast_quota_core::{Dimension, amount, tenancy};
 use holdfast_runtime::Error;
+use holdfast_runtime::events::reference_of_kind;
 use holdfast_runtime::queue::Next;
 use holdfast_runtime::write::WriteError;
-use k8s_openapi::api::core::v1::ObjectReference;
+use k8s_openapi::api::core::v1::{ObjectReference, ResourceQuota};
 use kube::api::Api;
 use kube::runtime::events::EventType;
 use parking_lot::MutexGuard;
@@ -304,15 +305,13 @@ async fn emit_event(
     action: &str,
 ) {
     let regarding = ObjectReference {
-        api_version: Some("v1".to_owned()),
-        kind: Some("ResourceQuota".to_owned()),
         name: Some(view.quota.name.clone()),
         namespace: Some(view.namespace.clone()),
         uid: Some(view.uid.clone()),
         resource_version: Some(view.resource_version.clone()),
-        ..ObjectReference::default()
+        ..reference_of_kind::<ResourceQuota>()
     };
-    let _ = ctx.events.publish(&regarding, kind, reason, note, action).await;
+    ctx.events.publish(&regarding, kind, reason, note, action).await;
 }
 
 /// Emits one Warning event per misconfigured key.

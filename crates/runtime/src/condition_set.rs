@@ -46,6 +46,13 @@ impl<'a> ConditionSet<'a> {
         );
     }
 
+    /// Sets a condition that reports a problem to False, if it is True. One that was never True is not added.
+    pub fn resolve(&mut self, kind: &Type, message: &str) {
+        if conditions::is_true(self.list, kind) {
+            self.set(kind, ConditionStatus::False, Reason::AsExpected, message);
+        }
+    }
+
     /// Removes a condition.
     pub fn clear(&mut self, kind: &Type) {
         conditions::clear(self.list, kind);

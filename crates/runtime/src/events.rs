@@ -20,6 +20,16 @@ pub const NOTE_LIMIT: usize = 1_024;
 const NAME_LIMIT: usize = 128;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// A reference with only the API version and the kind of `K`. The caller adds the fields that identify the object.
+#[must_use]
+pub fn reference_of_kind<K: kube::Resource<DynamicType = ()>>() -> ObjectReference {
+    ObjectReference {
+        api_version: Some(K::api_version(&()).into_owned()),
+        kind: Some(K::kind(&()).into_owned()),
+        ..ObjectReference::default()
+    }
+}
+
 /// The result of publishing an event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Published {

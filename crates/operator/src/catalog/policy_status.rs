@@ -9,6 +9,7 @@ use holdfast_api::conditions::ConditionStatus;
 use holdfast_api::policy::SnapshotPolicyStatus;
 use holdfast_api::{SnapshotPolicy, conditions};
 use holdfast_core::reasons::Reason;
+use holdfast_runtime::condition_set::ConditionSet;
 use jiff::Timestamp;
 use kube::runtime::events::EventType;
 
@@ -43,8 +44,7 @@ pub async fn publish(ctx: &Context, report: &PolicyReport, adopted: usize) -> Re
 }
 
 async fn event(ctx: &Context, policy: &SnapshotPolicy, reason: Reason, note: &str, action: &str) {
-    let _ = ctx
-        .events
+    ctx.events
         .publish(policy, EventType::Normal, reason, note, action)
         .await;
 }
@@ -61,8 +61,7 @@ pub fn with_report(
         status.adoption.get_or_insert_default().skipped_by_retention = skipped;
     }
 
-    let generation = report.policy.metadata.generation;
-    let list = &mut status.conditions;
+    let mut list = ConditionSet::new(&mut status.conditions, &report.policy.metadata, now);
     let kind = conditions::ADOPTION_CONFLICT;
     if !report.contested_with.is_empty() {
         let others: Vec<&str> = report.contested_with.iter().map(String::as_str).collect();
@@ -71,25 +70,11 @@ pub fn with_report(
              and {}. Set spec.adoption: Ignore on all but one of these policies.",
             others.join(", ")
         );
-        conditions::set(
-            list,
+        list.set(kind, ConditionStatus::True, Reason::IdentityConflict, &message);
+    } else {
+        list.resolve(
             kind,
-            ConditionStatus::True,
-            Reason::IdentityConflict,
-            &message,
-            generation,
-            now,
-        );
-    } else if conditions::is_true(list, kind) {
-        let message = "No other policy matches the backups that this policy can adopt.";
-        conditions::set(
-            list,
-            kind,
-            ConditionStatus::False,
-            Reason::AsExpected,
-            message,
-            generation,
-            now,
+            "No other policy matches the backups that this policy can adopt.",
         );
     }
 
@@ -97,26 +82,9 @@ pub fn with_report(
     if let Some(paused) = &report.paused {
         let reason = Reason::AdoptionHeld;
         let message = pause_message(paused);
-        conditions::set(
-            list,
-            kind,
-            ConditionStatus::True,
-            reason,
-            &message,
-            generation,
-            now,
-        );
-    } else if conditions::is_true(list, kind) {
-        let message = "Adoption of existing backups is not paused.";
-        conditions::set(
-            list,
-            kind,
-            ConditionStatus::False,
-            Reason::AsExpected,
-            message,
-            generation,
-            now,
-        );
+        list.set(kind, ConditionStatus::True, reason, &message);
+    } else {
+        list.resolve(kind, "Adoption of existing backups is not paused.");
     }
     status
 }

@@ -12,12 +12,14 @@ use crate::{
 use holdfast_api::events;
 use holdfast_api::snapshot::SnapshotPhase;
 use holdfast_core::reasons::Reason;
+use holdfast_runtime::events::reference_of_kind;
 use holdfast_runtime::foreign;
 use holdfast_runtime::leader::Role;
 use holdfast_runtime::metrics::Kind;
 use holdfast_runtime::queue::Next;
 use holdfast_runtime::supervisor::Tasks;
 use holdfast_runtime::worker::work;
+use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::ObjectReference;
 use std::sync::Arc;
 use std::time::Duration;
@@ -137,11 +139,9 @@ async fn resync(ctx: Arc<Context>, end: CancellationToken) {
         let presence = other.borrow_and_update().clone();
         if let foreign::Presence::Alive(evidence) = presence {
             let lease = ObjectReference {
-                api_version: Some("coordination.k8s.io/v1".to_owned()),
-                kind: Some("Lease".to_owned()),
                 name: Some(ctx.settings.leader.lease_name.clone()),
                 namespace: Some(ctx.settings.namespace.clone()),
-                ..ObjectReference::default()
+                ..reference_of_kind::<Lease>()
             };
             let note = format!(
                 "Backups and deletions are paused until the other backup operator stops: {evidence}."

@@ -4,7 +4,7 @@
 use super::member::{Member, NO_RESULT};
 use crate::cache::keys::{self, ObjectKey, RepositoryKey};
 use crate::context::{Context, Error};
-use holdfast_api::conditions::{self, DELETION_BLOCKED, DELETION_HELD};
+use holdfast_api::conditions::{self, ConditionStatus, DELETION_BLOCKED, DELETION_HELD};
 use holdfast_api::diff;
 use holdfast_api::snapshot::{DeletionStatus, SnapshotPhase};
 use holdfast_core::backoff;
@@ -90,10 +90,16 @@ impl StatusUpdate {
         }
     }
 
-    pub fn condition(mut self, kind: &conditions::Type, value: bool, reason: Reason, message: &str) -> Self {
+    pub fn condition(
+        mut self,
+        kind: &conditions::Type,
+        status: ConditionStatus,
+        reason: Reason,
+        message: &str,
+    ) -> Self {
         let list = &mut self.conditions;
         let generation = self.member.metadata().generation;
-        conditions::set(list, kind, value.into(), reason, message, generation, self.now);
+        conditions::set(list, kind, status, reason, message, generation, self.now);
         self
     }
 
@@ -106,14 +112,14 @@ impl StatusUpdate {
         });
 
         let hint = "The deletion needs approval; see the DeletionHeld condition.";
-        self.condition(DELETION_HELD, true, reason, message)
+        self.condition(DELETION_HELD, ConditionStatus::True, reason, message)
             .unblocked(reason, hint)
     }
 
     /// Sets `DeletionBlocked`.
     pub fn blocked(mut self, reason: Reason, message: &str) -> Self {
         self.phase = Some(SnapshotPhase::Deleting);
-        self.condition(DELETION_BLOCKED, true, reason, message)
+        self.condition(DELETION_BLOCKED, ConditionStatus::True, reason, message)
     }
 
     /// Sets `DeletionBlocked` to False if it is True.
@@ -121,7 +127,7 @@ impl StatusUpdate {
         if !conditions::is_true(&self.conditions, DELETION_BLOCKED) {
             return self;
         }
-        self.condition(DELETION_BLOCKED, false, reason, message)
+        self.condition(DELETION_BLOCKED, ConditionStatus::False, reason, message)
     }
 
     /// Assigns the Snapshot to a delete Job that is about to be created.
@@ -143,7 +149,7 @@ impl StatusUpdate {
 
         let message = format!("Assigned to delete Job {job} ({}).", reason.reason());
         if held != HeldCondition::NotHeld {
-            self = self.condition(DELETION_HELD, false, reason.reason(), &message);
+            self = self.condition(DELETION_HELD, ConditionStatus::False, reason.reason(), &message);
         }
         self.unblocked(reason.reason(), &message)
     }

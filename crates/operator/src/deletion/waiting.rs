@@ -12,7 +12,7 @@ use crate::cache::views::SnapshotView;
 use crate::context::{Context, Error};
 use crate::jobs::{self, NoResult};
 use crate::repository_state::acknowledgement::ANNOTATION_KEYS;
-use holdfast_api::conditions::{self, DELETION_BLOCKED};
+use holdfast_api::conditions::{self, ConditionStatus, DELETION_BLOCKED};
 use holdfast_api::names;
 use holdfast_core::deletion::{Decision, DeletionPlan, DeletionVerdict, HeldChange, Wait, messages};
 use holdfast_core::reasons::Reason;
@@ -123,7 +123,12 @@ impl Reconciler<'_> {
             None if decision.verdict == DeletionVerdict::InFlight
                 && self.observed.snapshot_facts(&decision.uid)?.skip =>
             {
-                update.condition(DELETION_BLOCKED, false, decision.reason(), &message())
+                update.condition(
+                    DELETION_BLOCKED,
+                    ConditionStatus::False,
+                    decision.reason(),
+                    &message(),
+                )
             }
             None => update.unblocked(decision.reason(), &message()),
         })

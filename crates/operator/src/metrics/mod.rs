@@ -459,15 +459,7 @@ impl BackupMetrics {
         self.probe_failures
             .get_or_create(&ByProbeOutcome { outcome })
             .inc();
-        self.backend(repository, failures, open);
-    }
 
-    /// Resets the failure gauges.
-    pub fn probe_succeeded(&self, repository: &RepositoryKey) {
-        self.backend(repository, 0, false);
-    }
-
-    fn backend(&self, repository: &RepositoryKey, failures: u32, open: bool) {
         let labels = ByRepository::of(repository);
         self.backend_failures
             .get_or_create(&labels)
@@ -475,6 +467,13 @@ impl BackupMetrics {
         self.backend_unavailable
             .get_or_create(&labels)
             .set(i64::from(open));
+    }
+
+    /// Resets the failure gauges.
+    pub fn probe_succeeded(&self, repository: &RepositoryKey) {
+        let labels = ByRepository::of(repository);
+        self.backend_failures.get_or_create(&labels).set(0);
+        self.backend_unavailable.get_or_create(&labels).set(0);
     }
 
     /// Counts a maintenance run. `freed` is in bytes.
@@ -551,6 +550,13 @@ impl BackupMetrics {
         set(&self.verification_failed, &labels, failed.then_some(1));
     }
 
+    /// Removes the verification gauges of a policy.
+    pub fn remove_verification(&self, namespace: &str, policy: &str) {
+        let labels = ByPolicy::of(namespace, policy);
+        set(&self.last_verified, &labels, None);
+        set(&self.verification_failed, &labels, None);
+    }
+
     /// Sets a RepositoryReplication's gauges. `None` and `false` remove the respective series.
     pub fn replication(&self, namespace: &str, name: &str, at: Option<jiff::Timestamp>, failed: bool) {
         let labels = ByName {
@@ -559,6 +565,16 @@ impl BackupMetrics {
         };
         set(&self.last_replicated, &labels, at.map(|at| at.as_second()));
         set(&self.replication_failed, &labels, failed.then_some(1));
+    }
+
+    /// Removes the gauges of a RepositoryReplication.
+    pub fn remove_replication(&self, namespace: &str, name: &str) {
+        let labels = ByName {
+            namespace: namespace.to_owned(),
+            name: name.to_owned(),
+        };
+        set(&self.last_replicated, &labels, None);
+        set(&self.replication_failed, &labels, None);
     }
 
     /// Counts a Snapshot that a schedule created.

@@ -36,12 +36,12 @@ impl BatchJob {
 /// Returns the queue's delete Jobs, including any that are not in the cache yet.
 pub(crate) async fn delete_jobs(
     ctx: &Context,
-    key: &QueueKey,
+    queue: &QueueKey,
     lease: Option<&DeletionLease>,
     pending: &[Pending],
 ) -> Result<Vec<BatchJob>, Error> {
     let mut views = ctx.cache.batch_jobs();
-    views.retain(|job| belongs_to(ctx, job, key));
+    views.retain(|job| belongs_to(ctx, job, queue));
 
     let mut expected: BTreeSet<ObjectKey> = match lease {
         Some(lease) => lease.job().into_iter().collect(),
@@ -66,12 +66,12 @@ pub(crate) async fn delete_jobs(
 }
 
 /// Whether a delete Job names one of the queue's repository objects, or its unique ID.
-fn belongs_to(ctx: &Context, job: &JobView, key: &QueueKey) -> bool {
+fn belongs_to(ctx: &Context, job: &JobView, queue: &QueueKey) -> bool {
     let repository = job.annotation(names::JOB_OWNER).and_then(parse_repository);
     let unique_id = job.annotation(names::DELETE_REPOSITORY_ID);
 
-    repository.is_some_and(|repository| ctx.cache.queue_of(&repository) == *key)
-        || matches!(key, QueueKey::Physical(id) if unique_id == Some(id))
+    repository.is_some_and(|repository| ctx.cache.queue_of(&repository) == *queue)
+        || matches!(queue, QueueKey::Physical(id) if unique_id == Some(id))
 }
 
 /// The delete Job that a Snapshot's status names.
@@ -84,7 +84,7 @@ fn assigned_job(ctx: &Context, pending: &Pending) -> Option<ObjectKey> {
 }
 
 async fn inspect(ctx: &Context, job: Arc<JobView>) -> Result<Option<BatchJob>, Error> {
-    let (job, not_started) = diagnose(ctx, job).await?;
+    let Diagnosis { job, not_started } = diagnose(ctx, job).await?;
     let annotation = |name| job.annotation(name).unwrap_or_default();
     let Some(repository) = parse_repository(annotation(names::JOB_OWNER)) else {
         tracing::warn!(job = %job.key(), "ignoring a delete Job that names no repository");
@@ -101,22 +101,42 @@ async fn inspect(ctx: &Context, job: Arc<JobView>) -> Result<Option<BatchJob>, E
     }))
 }
 
-/// Returns the Job, marked as finished if only sidecars are left, and the cause if no container can have started.
-async fn diagnose(ctx: &Context, job: Arc<JobView>) -> Result<(Arc<JobView>, Option<NoResult>), Error> {
+/// What a Job's pods show about it.
+struct Diagnosis {
+    /// Marked as finished if only sidecars are left.
+    job: Arc<JobView>,
+    /// See [`BatchJob::not_started`].
+    not_started: Option<NoResult>,
+}
+
+impl Diagnosis {
+    fn possibly_started(job: Arc<JobView>) -> Self {
+        Self {
+            job,
+            not_started: None,
+        }
+    }
+}
+
+async fn diagnose(ctx: &Context, job: Arc<JobView>) -> Result<Diagnosis, Error> {
     if job.is_terminal() {
-        return Ok((job, None));
+        return Ok(Diagnosis::possibly_started(job));
     }
 
     let pods = lock::pods(&ctx.client, &job).await?;
     let started = lock::may_have_started(&job, &pods);
     if started && pods.is_empty() {
-        return Ok((job, None));
+        return Ok(Diagnosis::possibly_started(job));
     }
 
     let observed = jobs::driver::output::diagnose(ctx, job, pods).await?;
     if started {
-        return Ok((observed.job, None));
+        return Ok(Diagnosis::possibly_started(observed.job));
     }
-    let cause = observed.output.outcome().err().cloned();
-    Ok((observed.job, cause))
+
+    let not_started = observed.output.outcome().err().cloned();
+    Ok(Diagnosis {
+        job: observed.job,
+        not_started,
+    })
 }

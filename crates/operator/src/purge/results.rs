@@ -5,7 +5,7 @@
 //! it is deleted last. Every step is idempotent: a Snapshot's failure is counted by the write that clears its
 //! assignment, and a repository's failure once per Job UID.
 
-use super::failures::crash_history;
+use super::failures::{FailedJob, crash_history};
 use super::outcome::{JobOutcome, MemberResult, interpret};
 use super::{BatchJob, prunes};
 use crate::cache::keys::QueueKey;
@@ -264,14 +264,14 @@ impl Reconciler<'_> {
         if let Some(repository) = self.repository(&batch.repository) {
             let jobs = repository.protection().jobs.unwrap_or_default();
             let history = crash_history(&jobs);
-            let uid = Some(batch.job.uid());
+            let uid = batch.job.uid();
             let job = CrashedJob {
                 members: batch.members.len(),
                 isolated: members.iter().any(Member::is_isolated),
             };
             let next = failure.crashed.then(|| split::after_no_result(history, job));
 
-            isolated = if jobs.last_counted_job_uid.as_deref() == uid {
+            isolated = if jobs.last_counted_job_uid.as_deref() == Some(uid) {
                 // An interrupted reconcile already counted this Job; isolating a Snapshot resets the history.
                 failure.crashed && job.members == 1 && history == SplitState::default()
             } else {
@@ -285,7 +285,12 @@ impl Reconciler<'_> {
                 message +=
                     &format!(" The next Jobs delete at most {limit} backups each, to isolate the cause.");
             }
-            self.record_failure(&repository, uid, next, failure.reason, &message)
+
+            let failed = FailedJob {
+                uid,
+                after_crash: next,
+            };
+            self.record_failure(&repository, Some(failed), failure.reason, &message)
                 .await?;
         }
 
@@ -344,7 +349,11 @@ impl Reconciler<'_> {
                     messages::withdrawn(cause).trim_end_matches('.'),
                     obstacle
                 );
-                self.record_failure(&repository, Some(batch.job.uid()), None, cause.reason(), &message)
+                let failed = FailedJob {
+                    uid: batch.job.uid(),
+                    after_crash: None,
+                };
+                self.record_failure(&repository, Some(failed), cause.reason(), &message)
                     .await?;
             }
 

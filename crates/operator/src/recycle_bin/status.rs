@@ -13,6 +13,7 @@ use holdfast_core::command::Command;
 use holdfast_core::deletion::messages;
 use holdfast_core::reasons::Reason;
 use holdfast_core::recycle_bin::Clock;
+use holdfast_runtime::condition_set::ConditionSet;
 use jiff::{SignedDuration, Timestamp};
 
 /// Sources named in a message.
@@ -28,29 +29,11 @@ struct Report {
 
 impl Report {
     /// Sets the condition. One that was never True is not added.
-    fn apply(&self, status: &mut RepositoryStatus, generation: Option<i64>, now: Timestamp) {
-        let list = &mut status.conditions;
+    fn apply(&self, list: &mut ConditionSet<'_>) {
         if let Some(message) = &self.message {
-            conditions::set(
-                list,
-                self.kind,
-                ConditionStatus::True,
-                self.reason,
-                message,
-                generation,
-                now,
-            );
-        } else if conditions::is_true(list, self.kind) {
-            let message = "The recycle bin needs no attention.";
-            conditions::set(
-                list,
-                self.kind,
-                ConditionStatus::False,
-                Reason::AsExpected,
-                message,
-                generation,
-                now,
-            );
+            list.set(self.kind, ConditionStatus::True, self.reason, message);
+        } else {
+            list.resolve(self.kind, "The recycle bin needs no attention.");
         }
     }
 }
@@ -109,8 +92,9 @@ impl Reconciler<'_> {
                     .take_if(|protection| *protection == DeletionProtectionStatus::default());
             }
 
+            let mut list = ConditionSet::new(&mut status.conditions, &view.metadata, now);
             for report in &reports {
-                report.apply(status, view.metadata.generation, now);
+                report.apply(&mut list);
             }
         })
         .await?;

@@ -17,6 +17,7 @@ use holdfast_api::repository::{ConnectionStatus, Create, MaintenanceOwner, Stora
 use holdfast_core::repository::health as core_health;
 use holdfast_protocol::outcome::OperationResult;
 use holdfast_protocol::work::{KopiaFormat, Operation};
+use holdfast_runtime::condition_set::ConditionSet;
 use holdfast_runtime::queue::Next;
 use jiff::Timestamp;
 use kube::api::PropagationPolicy;
@@ -183,7 +184,6 @@ async fn record_connection(
     now: Timestamp,
 ) -> Result<(), Error> {
     let view = &facts.view;
-    let generation = facts.view.metadata.generation;
     let snapshots = connection.snapshots;
     let settings = if facts.inputs_unchanged() {
         ConnectionSettings::Unchanged
@@ -213,8 +213,11 @@ async fn record_connection(
 
         health::reached(status, view, now);
         object_lock::record(status, view, connection.protected_until);
-        report::expiring(status, connection.expiring.as_ref(), generation, now);
-        report::parameters(status, connection.parameters_error.as_deref(), generation, now);
+
+        let mut conditions = ConditionSet::new(&mut status.conditions, &facts.view.metadata, now);
+        report::set_kopia_retention(&mut conditions, connection.expiring.as_ref());
+        report::set_parameters_rejected(&mut conditions, connection.parameters_error.as_deref());
+
         status.maintenance_owner = connection.maintenance_owner.map(|owner| MaintenanceOwner {
             name: owner.name,
             last_run_at: owner.last_run,

@@ -10,6 +10,7 @@ use holdfast_api::conditions::ConditionStatus;
 use holdfast_api::repository::{HealthStatus, RepositoryPhase, RepositoryStatus};
 use holdfast_api::{conditions, names};
 use holdfast_core::reasons::Reason;
+use holdfast_runtime::condition_set::ConditionSet;
 use jiff::Timestamp;
 use kube::runtime::events::EventType;
 
@@ -33,17 +34,8 @@ pub fn reached(status: &mut RepositoryStatus, view: &RepositoryView, now: Timest
 
     let message = "The last probe reached the repository.";
     let kind = conditions::BACKEND_REACHABLE;
-    let generation = view.metadata.generation;
-    let list = &mut status.conditions;
-    conditions::set(
-        list,
-        kind,
-        ConditionStatus::True,
-        Reason::Reachable,
-        message,
-        generation,
-        now,
-    );
+    let mut list = ConditionSet::new(&mut status.conditions, &view.metadata, now);
+    list.set(kind, ConditionStatus::True, Reason::Reachable, message);
 }
 
 /// Records a failed connection.
@@ -61,17 +53,8 @@ pub fn not_reached(
         health.consecutive_probe_failures = health.consecutive_probe_failures.saturating_add(1);
         health.first_failure_at = health.first_failure_at.or(Some(whole_seconds(now)));
         let kind = conditions::BACKEND_REACHABLE;
-        let generation = view.metadata.generation;
-        let list = &mut status.conditions;
-        conditions::set(
-            list,
-            kind,
-            ConditionStatus::False,
-            reason.reason(),
-            message,
-            generation,
-            now,
-        );
+        let mut list = ConditionSet::new(&mut status.conditions, &view.metadata, now);
+        list.set(kind, ConditionStatus::False, reason.reason(), message);
     }
     status.health = Some(health);
 }

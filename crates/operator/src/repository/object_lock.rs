@@ -14,16 +14,18 @@ use jiff::{SignedDuration, Timestamp};
 /// Time limit of one extension, added to the probe's deadline.
 pub const EXTENSION_SECONDS: u32 = 3_600;
 const MAX_PROBE_INTERVAL: SignedDuration = SignedDuration::from_hours(1);
+/// The retention mode with which kopia stops locking new data.
+const MODE_DISABLED: &str = "none";
 
 /// The lock mode and period, if the spec turns on Object Lock.
 pub fn configured(view: &RepositoryView) -> Option<ObjectLock> {
     view.spec.parameters.as_ref()?.object_lock()
 }
 
-/// The mode and period to pass to the mover. `None` leaves the repository's setting unchanged.
+/// The mode, and the period in seconds, to pass to the mover. `None` leaves the repository's setting unchanged.
 pub fn retention(view: &RepositoryView) -> Option<(String, u64)> {
     if view.spec.parameters.as_ref()?.blob_retention.as_ref()?.disabled {
-        return Some(("none".to_owned(), 0));
+        return Some((MODE_DISABLED.to_owned(), 0));
     }
     configured(view).map(|ObjectLock { mode, period }| (mode.to_owned(), period.as_secs().unsigned_abs()))
 }
@@ -53,14 +55,17 @@ pub fn ensure_probes(view: &RepositoryView, mut probe: Probe) -> Probe {
 
 /// Updates `status.blobRetention`. `extended_until` is set if the Job has extended the locks.
 pub fn record(status: &mut RepositoryStatus, view: &RepositoryView, extended_until: Option<Timestamp>) {
-    let lock = configured(view).zip(extended_until.or(protected_until(view)));
-    status.blob_retention = lock.map(
-        |(ObjectLock { mode, period }, protected_until)| BlobRetentionStatus {
-            mode: mode.to_owned(),
-            period_seconds: period.as_secs(),
-            protected_until,
-        },
-    );
+    let until = extended_until.or(protected_until(view));
+    status.blob_retention = until.and_then(|until| retention_status(view, until));
+}
+
+fn retention_status(view: &RepositoryView, protected_until: Timestamp) -> Option<BlobRetentionStatus> {
+    let ObjectLock { mode, period } = configured(view)?;
+    Some(BlobRetentionStatus {
+        mode: mode.to_owned(),
+        period_seconds: period.as_secs(),
+        protected_until,
+    })
 }
 
 pub fn export_metrics(ctx: &Context, view: &RepositoryView) {

@@ -26,13 +26,17 @@ pub async fn write(
     let view = &facts.view;
     let updated = status::update(ctx, view, |status| {
         change(status);
-        fill(status, facts, reason, message, now);
+        set_phase_and_conditions(status, facts, reason, message, now);
         super::index_blobs::set_condition(status, view, now);
     })
     .await?;
 
     super::index_blobs::warn_once(ctx, view, &updated.status).await;
-    let action = match updated.status.phase.filter(|p| Some(*p) != view.status.phase) {
+    if updated.status.phase == view.status.phase {
+        return Ok(());
+    }
+
+    let action = match updated.status.phase {
         Some(RepositoryPhase::Degraded) => "CheckBackend",
         Some(RepositoryPhase::Failed) => "FixSpec",
         _ => return Ok(()),
@@ -43,18 +47,12 @@ pub async fn write(
 
 /// Reports whether kopia's own retention policies would expire this cluster's snapshots. `None` changes
 /// nothing.
-pub fn expiring(
-    status: &mut RepositoryStatus,
-    found: Option<&Expiring>,
-    generation: Option<i64>,
-    now: Timestamp,
-) {
-    let list = &mut status.conditions;
+pub fn set_kopia_retention(list: &mut ConditionSet<'_>, found: Option<&Expiring>) {
     let Some(Expiring { sources, first }) = found else {
         return;
     };
     if *sources == 0 {
-        conditions::clear(list, conditions::KOPIA_RETENTION_ENABLED);
+        list.clear(conditions::KOPIA_RETENTION_ENABLED);
         return;
     }
 
@@ -76,28 +74,14 @@ pub fn expiring(
 
     let kind = conditions::KOPIA_RETENTION_ENABLED;
     let reason = Reason::KopiaRetentionEnabled;
-    conditions::set(
-        list,
-        kind,
-        ConditionStatus::True,
-        reason,
-        &message,
-        generation,
-        now,
-    );
+    list.set(kind, ConditionStatus::True, reason, &message);
 }
 
 /// Reports an error from applying `spec.parameters`, or clears the condition.
-pub fn parameters(
-    status: &mut RepositoryStatus,
-    error: Option<&str>,
-    generation: Option<i64>,
-    now: Timestamp,
-) {
-    let list = &mut status.conditions;
+pub fn set_parameters_rejected(list: &mut ConditionSet<'_>, error: Option<&str>) {
     let kind = conditions::PARAMETERS_REJECTED;
     let Some(cause) = error else {
-        conditions::clear(list, kind);
+        list.clear(kind);
         return;
     };
 
@@ -105,18 +89,10 @@ pub fn parameters(
         "Cannot apply or verify spec.parameters. Backups continue, and every health \
          probe retries. {cause}"
     );
-    conditions::set(
-        list,
-        kind,
-        ConditionStatus::True,
-        Reason::InvalidSpec,
-        &message,
-        generation,
-        now,
-    );
+    list.set(kind, ConditionStatus::True, Reason::InvalidSpec, &message);
 }
 
-fn fill(
+fn set_phase_and_conditions(
     status: &mut RepositoryStatus,
     facts: &RepositoryFacts,
     reason: RepositoryReason,

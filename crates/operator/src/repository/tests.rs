@@ -7,14 +7,21 @@ use super::reason::RepositoryReason;
 use crate::cache::views::{JobState, JobView, RepositoryView};
 use crate::jobs::{Blocked, MoverJob, NoResult, Output};
 use holdfast_api::Repository;
+use holdfast_api::repository::RepositoryStatus;
 use holdfast_core::reasons::Reason;
 use holdfast_protocol::outcome::{Failure, FailureClass, OperationResult, Outcome};
+use holdfast_runtime::condition_set::ConditionSet;
 use jiff::Timestamp;
+use kube::api::ObjectMeta;
 use serde_json::{Value, json};
 use std::sync::Arc;
 
 fn now() -> Timestamp {
     Timestamp::from_second(1_000_000).unwrap()
+}
+
+fn condition_set(status: &mut RepositoryStatus) -> ConditionSet<'_> {
+    ConditionSet::new(&mut status.conditions, &ObjectMeta::default(), now())
 }
 
 fn facts(spec: Value, status: Value) -> RepositoryFacts {
@@ -631,12 +638,12 @@ fn cluster_repository_secrets_may_be_in_any_namespace() {
 #[test]
 fn kopia_retention_is_reported_until_it_is_disabled() {
     use holdfast_protocol::outcome::Expiring;
-    let mut status = holdfast_api::repository::RepositoryStatus::default();
+    let mut status = RepositoryStatus::default();
     let found = Expiring {
         sources: 2,
         first: "wiki@apps:/data".into(),
     };
-    super::report::expiring(&mut status, Some(&found), Some(1), now());
+    super::report::set_kopia_retention(&mut condition_set(&mut status), Some(&found));
     let reported = &status.conditions[0];
     assert_eq!(
         (reported.type_.as_str(), reported.status.as_str()),
@@ -647,9 +654,9 @@ fn kopia_retention_is_reported_until_it_is_disabled() {
         "{}",
         reported.message
     );
-    super::report::expiring(&mut status, None, Some(1), now());
+    super::report::set_kopia_retention(&mut condition_set(&mut status), None);
     assert_eq!(status.conditions.len(), 1, "an unknown state keeps the condition");
-    super::report::expiring(&mut status, Some(&Expiring::default()), Some(1), now());
+    super::report::set_kopia_retention(&mut condition_set(&mut status), Some(&Expiring::default()));
     assert!(status.conditions.is_empty());
 }
 
@@ -657,9 +664,9 @@ fn kopia_retention_is_reported_until_it_is_disabled() {
 fn suggested_command_is_quoted_and_omitted_for_truncated_names() {
     use holdfast_protocol::outcome::{Expiring, SOURCE_LIMIT};
     let reported = |first: String| {
-        let mut status = holdfast_api::repository::RepositoryStatus::default();
+        let mut status = RepositoryStatus::default();
         let found = Expiring { sources: 1, first };
-        super::report::expiring(&mut status, Some(&found), Some(1), now());
+        super::report::set_kopia_retention(&mut condition_set(&mut status), Some(&found));
         status.conditions.remove(0).message
     };
     let quoted = reported("wiki@apps:/it's; reboot".into());
@@ -676,8 +683,8 @@ fn suggested_command_is_quoted_and_omitted_for_truncated_names() {
 
 #[test]
 fn rejected_parameters_are_reported_until_applied() {
-    let mut status = holdfast_api::repository::RepositoryStatus::default();
-    super::report::parameters(&mut status, Some("kopia says why"), Some(1), now());
+    let mut status = RepositoryStatus::default();
+    super::report::set_parameters_rejected(&mut condition_set(&mut status), Some("kopia says why"));
     let reported = &status.conditions[0];
     assert_eq!(
         (reported.type_.as_str(), reported.reason.as_str()),
@@ -688,6 +695,6 @@ fn rejected_parameters_are_reported_until_applied() {
         "{}",
         reported.message
     );
-    super::report::parameters(&mut status, None, Some(1), now());
+    super::report::set_parameters_rejected(&mut condition_set(&mut status), None);
     assert!(status.conditions.is_empty());
 }

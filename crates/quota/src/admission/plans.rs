@@ -14,7 +14,7 @@ use holdfast_api::conditions::ConditionStatus;
 use holdfast_api::{conditions, names};
 use holdfast_core::reasons::Reason;
 use holdfast_quota_core::admission::Request;
-use holdfast_runtime::events::Events;
+use holdfast_runtime::events::{Events, reference_of_kind};
 use holdfast_runtime::write::{WriteError, Writer};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::ObjectReference;
@@ -314,13 +314,11 @@ async fn report(client: &Client, events: &Events, rejected: &RejectedJob, retry:
     };
 
     let regarding = ObjectReference {
-        api_version: Some(format!("{}/{}", names::BACKUPS_GROUP, names::BACKUPS_VERSION)),
-        kind: Some("Plan".to_owned()),
         name: Some(plan.name_any()),
         namespace: Some(namespace.clone()),
         uid: plan.uid(),
         resource_version: plan.resource_version(),
-        field_path: None,
+        ..reference_of_kind::<Plan>()
     };
 
     let name = event_name(&rejected.plan, &plan.uid().unwrap_or_default(), &rejected.job);

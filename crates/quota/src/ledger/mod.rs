@@ -14,12 +14,13 @@ mod write;
 use super::QuotaContext;
 use super::cache::Kind;
 use super::cache::views::{BackupView, StrategyRef};
-use holdfast_api::names;
+use holdfast_api::{Backup, names};
 use holdfast_core::reasons::Reason;
 use holdfast_quota_core::transitions::{self, BackupFact};
 use holdfast_quota_core::{Change, Ledger, Location, Record, RemoveReason, State};
 use holdfast_quota_core::{capability, driver, identity, runs};
 use holdfast_runtime::Error;
+use holdfast_runtime::events::reference_of_kind;
 use holdfast_runtime::queue::Next;
 use k8s_openapi::api::core::v1::ObjectReference;
 use kube::runtime::events::EventType;
@@ -257,8 +258,7 @@ async fn validate_capabilities(ctx: &QuotaContext, strategy: &StrategyRef) {
         names::CAPABILITIES
     );
 
-    let _ = ctx
-        .events
+    ctx.events
         .publish(
             &regarding,
             EventType::Warning,
@@ -271,16 +271,13 @@ async fn validate_capabilities(ctx: &QuotaContext, strategy: &StrategyRef) {
 
 async fn warn_backup(ctx: &QuotaContext, view: &BackupView, reason: Reason, note: &str) {
     let regarding = ObjectReference {
-        api_version: Some(format!("{}/{}", names::BACKUPS_GROUP, names::BACKUPS_VERSION)),
-        kind: Some("Backup".to_owned()),
         name: Some(view.name.to_string()),
         namespace: Some(view.namespace.to_string()),
         uid: Some(view.uid.to_string()),
-        ..ObjectReference::default()
+        ..reference_of_kind::<Backup>()
     };
 
-    let _ = ctx
-        .events
+    ctx.events
         .publish(&regarding, EventType::Warning, reason, note, "Account")
         .await;
 }

@@ -8,10 +8,11 @@ use crate::QuotaContext;
 use crate::ledger::cache::{LedgerWrite, Version};
 use holdfast_api::diff;
 use holdfast_api::ledger::ArtifactStatus;
-use holdfast_api::{Artifact, names};
+use holdfast_api::{Artifact, BackupJob};
 use holdfast_quota_core::convert;
 use holdfast_quota_core::{Change, Record, RemoveReason};
 use holdfast_runtime::Error;
+use holdfast_runtime::events::reference_of_kind;
 use k8s_openapi::api::core::v1::ObjectReference;
 use kube::api::{Api, PropagationPolicy};
 
@@ -69,12 +70,10 @@ async fn report_removal(ctx: &QuotaContext, write: &LedgerWrite, reason: RemoveR
 
     let Some(job) = job else { return };
     let regarding = ObjectReference {
-        api_version: Some(format!("{}/{}", names::BACKUPS_GROUP, names::BACKUPS_VERSION)),
-        kind: Some("BackupJob".to_owned()),
         name: Some(job.name.clone()),
         namespace: Some(namespace.to_owned()),
         uid: Some(job.uid.clone()),
-        ..ObjectReference::default()
+        ..reference_of_kind::<BackupJob>()
     };
     let note = "No controller started this BackupJob within a day, so it does not count against the backup \
                 quota until it starts. Check that the controller for its strategy is running, or delete \
@@ -82,8 +81,7 @@ async fn report_removal(ctx: &QuotaContext, write: &LedgerWrite, reason: RemoveR
 
     // The job and its record are reconciled concurrently; a fixed name deduplicates the event.
     let event = format!("{}.not-started", job.uid);
-    let _ = ctx
-        .events
+    ctx.events
         .publish_once(&event, &regarding, reason.reason(), note, "Account")
         .await;
 }

@@ -47,9 +47,10 @@ pub async fn colocate(
     if let Some(holder) = &holder {
         require_node(&mut mover.settings, holder);
     }
-    mover
-        .annotations
-        .insert(names::SOURCE_NODE.to_owned(), node_of(holder));
+
+    // An empty value records that no pod used the PVC. The annotation's presence turns on `is_misplaced`.
+    let node = holder.map(|holder| holder.node).unwrap_or_default();
+    mover.annotations.insert(names::SOURCE_NODE.to_owned(), node);
     Ok(())
 }
 
@@ -85,7 +86,7 @@ pub async fn follow_volume(
         return Ok(());
     };
 
-    require(&mut mover.settings, &json!(nodes.node_selector_terms));
+    require_node_terms(&mut mover.settings, &json!(nodes.node_selector_terms));
     inherit_tolerations(workloads, mover, pvc).await
 }
 
@@ -113,7 +114,7 @@ pub(crate) fn is_enabled(mover: &Mover) -> bool {
 /// Whether the Job's pod is pending and `pvc` has moved since the Job was created, for example after a node
 /// drain.
 pub async fn is_misplaced(client: &Client, job: &JobView, pvc: &str) -> Result<bool, kube::Error> {
-    let Some(node) = job.annotation(names::SOURCE_NODE) else {
+    let Some(required_node) = job.annotation(names::SOURCE_NODE) else {
         return Ok(false);
     };
 
@@ -124,11 +125,13 @@ pub async fn is_misplaced(client: &Client, job: &JobView, pvc: &str) -> Result<b
         _ => return Ok(false),
     };
 
-    let in_use = node_of(holder(&Workloads::of(client, &job.key().namespace), pvc).await?);
+    let workloads = Workloads::of(client, &job.key().namespace);
+    let pvc_node = holder(&workloads, pvc).await?.map(|holder| holder.node);
+
     // Re-creating a Job resets its deadline, so a workload that only restarts must not trigger it.
     Ok(match pod.spec.as_ref().and_then(|spec| spec.node_name.as_ref()) {
-        Some(assigned) => !in_use.is_empty() && in_use != *assigned,
-        None => !node.is_empty() && in_use != node,
+        Some(pod_node) => pvc_node.is_some_and(|node| node != *pod_node),
+        None => !required_node.is_empty() && pvc_node.as_deref() != Some(required_node),
     })
 }
 
@@ -148,10 +151,6 @@ pub async fn inherit_tolerations(
             .extend(tolerations);
     }
     Ok(())
-}
-
-fn node_of(holder: Option<Holder>) -> String {
-    holder.map(|holder| holder.node).unwrap_or_default()
 }
 
 /// Prefers the access modes of the bound volume to the requested ones. The scheduler handles
@@ -176,7 +175,7 @@ async fn holder(workloads: &Workloads, pvc: &str) -> Result<Option<Holder>, kube
 fn require_node(settings: &mut MoverDefaults, holder: &Holder) {
     let tolerations = settings.tolerations.get_or_insert_default();
     tolerations.extend(holder.tolerations.iter().cloned());
-    require(settings, &json!([node_term(&holder.node)]));
+    require_node_terms(settings, &json!([node_term(&holder.node)]));
 }
 
 /// The node selector term that matches only `node`.
@@ -185,7 +184,7 @@ pub(crate) fn node_term(node: &str) -> Value {
 }
 
 /// Restricts the required node affinity to the nodes that also match one of the node selector terms in `wanted`.
-pub(crate) fn require(settings: &mut MoverDefaults, wanted: &Value) {
+pub(crate) fn require_node_terms(settings: &mut MoverDefaults, wanted: &Value) {
     let MoverAffinity(affinity) = settings.affinity.get_or_insert(MoverAffinity(Value::Null));
     let required = &mut affinity["nodeAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"];
     let mut terms = elements(&required["nodeSelectorTerms"]);

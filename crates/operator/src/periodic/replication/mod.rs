@@ -34,7 +34,7 @@ pub async fn reconcile(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
     }
     let replication = ctx.cache.replication(key);
     let Some(replication) = replication.filter(|r| r.metadata.deletion_timestamp.is_none()) else {
-        ctx.metrics.replication(&key.namespace, &key.name, None, false);
+        ctx.metrics.remove_replication(&key.namespace, &key.name);
         delete_extra::forget(ctx, key).await?;
         return Ok(Next::AwaitChange);
     };

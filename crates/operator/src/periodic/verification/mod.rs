@@ -56,7 +56,7 @@ pub async fn reconcile(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
     let policy = match ctx.cache.policy(key) {
         Some(policy) if ctx.cache.is_synced() && policy.metadata.deletion_timestamp.is_none() => policy,
         _ => {
-            ctx.metrics.verification(&key.namespace, &key.name, None, false);
+            ctx.metrics.remove_verification(&key.namespace, &key.name);
             return Ok(Next::AwaitChange);
         }
     };

@@ -37,7 +37,7 @@ pub async fn apply(
             .flat_map(|volume| &volume.persistent_volume_claim);
         for other in claims.filter(|claim| claim.claim_name != pvc.name) {
             if let Some(terms) = nodes_of(ctx, &mover.owner.key.namespace, &other.claim_name).await? {
-                colocation::require(&mut mover.settings, &json!(terms));
+                colocation::require_node_terms(&mut mover.settings, &json!(terms));
                 // Each further volume would multiply the number of terms.
                 break;
             }
@@ -59,15 +59,15 @@ fn follow_pod(mover: &mut Mover, pod: &PodSpec) {
 
     for (key, value) in pod.node_selector.iter().flatten() {
         let label = json!({ "key": key, "operator": "In", "values": [value] });
-        colocation::require(settings, &json!([{ "matchExpressions": [label] }]));
+        colocation::require_node_terms(settings, &json!([{ "matchExpressions": [label] }]));
     }
     if let Some(node) = &pod.node_name {
-        colocation::require(settings, &json!([colocation::node_term(node)]));
+        colocation::require_node_terms(settings, &json!([colocation::node_term(node)]));
     }
 
     let affinity = json!(pod.affinity);
     if let Some(terms) = affinity["nodeAffinity"][REQUIRED].get("nodeSelectorTerms") {
-        colocation::require(settings, terms);
+        colocation::require_node_terms(settings, terms);
     }
 
     // In the operator's namespace, a tenant's terms would repel other tenants' Jobs.
