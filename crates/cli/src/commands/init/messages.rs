@@ -124,11 +124,40 @@ pub fn password_advice(repository: &Repository, namespace: &str) -> String {
 /// Names the other client that owns the maintenance of `repository`.
 pub fn foreign_owner(all: &[Condition], repository: &ObjectName) -> Option<String> {
     let found = conditions::get(all, conditions::MAINTENANCE_CONFIGURED)?;
-    (found.reason == Reason::MaintainedElsewhere || found.reason == Reason::TakeoverRequired).then(|| {
-        format!(
-            "{} To take over:\n    {}\n",
-            printable(&found.message),
-            diagnosis::take_over(repository)
-        )
-    })
+    if found.reason != Reason::MaintainedElsewhere && found.reason != Reason::TakeoverRequired {
+        return None;
+    }
+
+    let list = Command::new("snapshots")
+        .option("-o", "wide")
+        .scope(repository.namespace.as_deref());
+    Some(format!(
+        "{}\nTo see whether that client still takes backups:\n    {list}\nTo take over:\n    {}\n",
+        printable(&found.message),
+        diagnosis::take_over(repository)
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::diagnosis::inventory::tests::condition;
+
+    #[test]
+    fn other_client_is_inspected_before_its_maintenance_is_taken_over() {
+        let repository = ObjectName::new::<Repository>(Some("shop"), "backups");
+
+        for reason in ["MaintainedElsewhere", "TakeoverRequired"] {
+            let found = condition("MaintenanceConfigured", "False", reason, "");
+            let found: Condition = serde_json::from_value(found).unwrap();
+            let advice = foreign_owner(&[found], &repository).unwrap();
+
+            let commands: Vec<_> = advice
+                .lines()
+                .filter_map(|line| line.strip_prefix("    "))
+                .collect();
+            assert_eq!(commands[0], "kubectl holdfast snapshots -o wide -n shop");
+            assert!(commands[1].starts_with("kubectl patch "), "{advice}");
+        }
+    }
 }
