@@ -68,6 +68,28 @@ accidents! {
     empty_listing:             "Vanished",                ["annotate"],         "v5";
 }
 
+/// Only the deleted backups record the policy's name and settings.
+#[tokio::test(start_paused = true)]
+async fn policy_that_was_deleted_with_its_backups_returns_with_its_settings() {
+    let env = protected().await;
+    deleted_snapshots(&env).await;
+    deleted_policy(&env).await;
+
+    let report = env.run("doctor").await;
+    let (_, remedy) = report.text.split_once("BackupsStopped").unwrap();
+    let printed: Vec<_> = remedy.lines().filter_map(PrintedCommand::parse).collect();
+    assert_eq!(printed[0].verb, "undelete", "{report}");
+    printed[0].run(&env).await;
+
+    // With `--yes`, `protect` does not wait for the scan that follows an undeletion.
+    env.advance("2m").await;
+    printed[1].run(&env).await;
+
+    assert_eq!(env.names("snapshotpolicies"), ["wiki"]);
+    assert_eq!(env.get(POLICY)["spec"]["retention"]["keepLatest"], 10);
+    assert_backups_are_kept_and_continue(&env, "data").await;
+}
+
 async fn deleted_pvc(env: &TestEnv) {
     env.delete(PVC);
     env.settle().await;
