@@ -201,6 +201,9 @@ impl Progress {
         for view in migrated::listed(scan) {
             results.push(migrated::record(ctx, view, scan.repository).await);
         }
+        for (view, listed) in &plan.undeleted {
+            results.push(write::add_recorded_settings(ctx, scan.repository, view, listed).await);
+        }
 
         let mut missing = vanished::missing(scan);
         missing.retain(|view| is_in_scanned_storage(ctx, scan, view));

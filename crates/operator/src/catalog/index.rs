@@ -294,6 +294,13 @@ impl<'a> Index<'a> {
         self.managed.contains(id)
     }
 
+    /// The discovered Snapshot with this ID, if it was undeleted and no scan has added `status.discovered` since.
+    pub fn undeleted(&self, id: &str) -> Option<&Arc<SnapshotView>> {
+        self.discovered_by_id
+            .get(id)
+            .filter(|view| view.annotation(names::UNDELETED_FROM).is_some() && view.discovered().is_none())
+    }
+
     /// Whether any object records the ID.
     pub fn is_recorded(&self, id: &str) -> bool {
         self.recorded.contains_key(id)

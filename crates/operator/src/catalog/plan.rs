@@ -140,6 +140,8 @@ pub struct CatalogPlan<'a> {
     pub create: Vec<(ObjectKey, &'a ListedSnapshot)>,
     /// Discovered Snapshots that still need their status.
     pub complete: Vec<(Arc<SnapshotView>, &'a ListedSnapshot)>,
+    /// Undeleted, discovered Snapshots that lack the settings which their backup records.
+    pub undeleted: Vec<(Arc<SnapshotView>, &'a ListedSnapshot)>,
     pub adopt: Vec<PlannedAdoption<'a>>,
     /// The adoption result for each policy.
     pub reports: Vec<PolicyReport>,
@@ -230,6 +232,13 @@ pub fn plan<'a>(
         let id = listed.snapshot_id.as_str();
         if !adopted.contains(id) && adopt::cascade_was_scanned(&scan.adoption, listed) == Some(false) {
             plan.adopts_next = true;
+        }
+        if let Some(view) = index.undeleted(id)
+            && !adopted.contains(id)
+            && !index.excluded.contains(id)
+            && namespace_for(listed) == view.metadata.namespace
+        {
+            plan.undeleted.push((Arc::clone(view), listed));
         }
         if adopted.contains(id) || index.is_recorded(id) {
             continue;

@@ -142,6 +142,7 @@ fn scan_within(
     let CatalogPlan {
         create,
         complete,
+        undeleted: _,
         adopt: _,
         reports: _,
         remove,

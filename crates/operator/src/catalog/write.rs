@@ -61,6 +61,19 @@ pub async fn complete(
     Ok(Change::Discovered)
 }
 
+/// Gives an undeleted Snapshot the settings of its policy and PVC, which its entry in the recycle bin did not keep.
+pub async fn add_recorded_settings(
+    ctx: &Context,
+    view: &RepositoryView,
+    object: &SnapshotView,
+    listed: &ListedSnapshot,
+) -> Result<(), Error> {
+    let status = discovered::status(view, listed, &ctx.cluster, None, ctx.clock.now());
+    let patch = json!({ "discovered": status["discovered"] });
+    ignore_gone(ctx.writer.update_status(object, patch).await)?;
+    Ok(())
+}
+
 /// Creates the adopted Snapshot, then deletes the discovered one.
 pub async fn adopt(
     ctx: &Context,

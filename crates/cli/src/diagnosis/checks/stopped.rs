@@ -48,12 +48,38 @@ fn finding(index: &Index<'_>, volume: &Volume<'_>, problem: &Problem) -> Finding
     );
     finding.related = volume.related();
     finding.cause = health::cause(problem);
-    if volume.policy.is_some() {
+    if volume.policy.is_none() {
+        finding.related.policy = stopped::last_policy(index, &volume.pvc());
+        finding = with_reconnection(index, volume, finding);
+    }
+
+    with_undeletion(index, finding)
+}
+
+/// Adds a step if all backups of the PVC were deleted too. They record the settings, and a new backup would let them
+/// expire.
+fn with_undeletion(index: &Index<'_>, finding: Finding) -> Finding {
+    let Some(policy) = &finding.related.policy else {
+        return finding;
+    };
+
+    let can_undelete = index
+        .unusual_deletions_of(&finding.object)
+        .iter()
+        .any(|deletion| deletion.policy.as_ref() == Some(&policy.name));
+    if !can_undelete || has_restore_point(index, &finding.object) {
         return finding;
     }
 
-    finding.related.policy = stopped::last_policy(index, &volume.pvc());
-    with_reconnection(index, volume, finding)
+    let undelete = Command::new("undelete").object(policy);
+    finding.with([Step::new(undelete, "first gets the deleted backups back")])
+}
+
+fn has_restore_point(index: &Index<'_>, pvc: &ObjectName) -> bool {
+    index
+        .backups_of(pvc)
+        .iter()
+        .any(|backup| snapshots::is_restore_point(backup))
 }
 
 /// Whether the finding only describes the stop of one of the `owners`.
@@ -138,11 +164,7 @@ fn with_reconnection(index: &Index<'_>, volume: &Volume<'_>, finding: Finding) -
     };
 
     let listings = index.inventory.listings(&volume.health.namespace);
-    let has_reachable_backup = index
-        .backups_of(&volume.pvc())
-        .iter()
-        .any(|backup| snapshots::is_restore_point(backup));
-    if has_reachable_backup || listings.iter().any(|(name, _)| *name == repository.name) {
+    if has_restore_point(index, &volume.pvc()) || listings.iter().any(|(name, _)| *name == repository.name) {
         return finding;
     }
 
