@@ -763,6 +763,14 @@ async fn restore_waits_for_a_backup_that_is_reading_its_pvc() {
     )
     .await;
     assert_eq!((job, ready(&fixture).0.as_str()), (None, "WaitingForBackup"));
+
+    // The result is recorded when the container exits, while its pod still mounts the volume read-only.
+    fixture.server.edit(&snapshot_path("a"), |snapshot| {
+        snapshot["status"]["snapshot"]["kopiaSnapshotID"] = json!("id-a");
+    });
+    fixture.reconcile_restore().await;
+    assert_eq!(ready(&fixture).0, "WaitingForBackup");
+
     fixture.complete_backup("a").await;
     fixture.reconcile_restore().await;
     assert_eq!(ready(&fixture).0, "Running");
