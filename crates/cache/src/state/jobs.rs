@@ -53,7 +53,18 @@ impl State {
             Some(names::OP_BACKUP) => {
                 let snapshot = ObjectKey::new(&key.namespace, named);
                 match self.snapshots.get(&snapshot) {
-                    Some(view) => self.snapshot_changed(&view, dirty),
+                    Some(view) => {
+                        self.snapshot_changed(&view, dirty);
+
+                        // A Restore into the same PVC may be waiting for this Job.
+                        if job.is_terminal()
+                            && let Some(pvc) = view.recorded_pvc()
+                            && let Some(restores) =
+                                self.restores_by_pvc.get(&ObjectKey::new(&key.namespace, pvc))
+                        {
+                            dirty.extend(restores.iter().cloned().map(Dirty::Restore));
+                        }
+                    }
                     None => {
                         dirty.insert(Dirty::Snapshot(snapshot));
                     }

@@ -165,7 +165,8 @@ fn first_writer(ctx: &Context, facts: &RestoreFacts, pvc: &str) -> Option<String
     first.map(|restore| restore.name_any())
 }
 
-/// The name of a Snapshot whose unfinished Job reads `pvc` itself, and not a copy.
+/// The name of a Snapshot whose unfinished Job reads `pvc` itself, and not a copy. A Job counts even if its result is
+/// recorded: until its read-only mount is gone, a second mount of the device can silently become read-only too.
 fn running_backup(ctx: &Context, facts: &RestoreFacts, pvc: &str) -> Option<String> {
     let namespace = facts.namespace();
     let running = ctx.cache.jobs(|job| {
@@ -177,7 +178,7 @@ fn running_backup(ctx: &Context, facts: &RestoreFacts, pvc: &str) -> Option<Stri
     running.iter().find_map(|job| {
         let name = job.annotation(names::JOB_OWNER)?;
         let snapshot = ctx.cache.snapshot(&ObjectKey::new(namespace, name))?;
-        let is_reading = snapshot.snapshot_id().is_none() && !jobs::BackupVolume::is_staged(&snapshot);
+        let is_reading = !jobs::BackupVolume::is_staged(&snapshot);
         (is_reading && snapshot.recorded_pvc() == Some(pvc)).then(|| name.to_owned())
     })
 }
