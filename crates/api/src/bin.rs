@@ -3,6 +3,7 @@
 use crate::names;
 use crate::shared::{Identity, RepositoryRef};
 use crate::snapshot::{DeletionStatus, Stats, Timing};
+use holdfast_core::ids::{RepositoryId, SnapshotId};
 use jiff::Timestamp;
 use kube::{CustomResource, ResourceExt};
 use schemars::JsonSchema;
@@ -96,14 +97,16 @@ pub struct BinnedSnapshot {
     /// Repository or ClusterRepository that holds the data.
     pub repository: RepositoryRef,
     /// Unique ID of the physical repository.
-    pub unique_id: String,
+    #[schemars(with = "String")]
+    pub unique_id: RepositoryId,
     /// Hash of the storage location. A replica has the same unique ID but another location.
     pub storage: String,
     /// The Snapshot recorded no unique ID, so its data may be in another repository.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub unverified: bool,
     /// Snapshot ID in the repository.
-    pub id: String,
+    #[schemars(with = "String")]
+    pub id: SnapshotId,
     /// Username, hostname and path of the backup.
     pub identity: Identity,
     /// Description stored with the backup.

@@ -7,6 +7,7 @@ use crate::shared::{
 };
 use crate::source_options::{Compression, ErrorHandling, Files, Upload};
 use crate::verification::{HandledRequest, Verification, VerificationRun};
+use holdfast_core::ids::{RepositoryId, SnapshotId};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::CustomResource;
@@ -458,11 +459,11 @@ pub struct SnapshotPolicyStatus {
 impl SnapshotPolicyStatus {
     /// The identity recorded for the repository with this unique ID, or else `resolved`.
     #[must_use]
-    pub fn resolved_in(&self, unique_id: Option<&str>) -> Option<&PolicyResolved> {
+    pub fn resolved_in(&self, unique_id: Option<&RepositoryId>) -> Option<&PolicyResolved> {
         let found = self
             .resolved_in_other_repositories
             .iter()
-            .find(|entry| entry.unique_id.as_deref() == unique_id);
+            .find(|entry| entry.unique_id.as_ref() == unique_id);
         found.or(self.resolved.as_ref())
     }
 }
@@ -475,7 +476,8 @@ pub struct PolicyResolved {
     /// Username and hostname in effect.
     pub identity: Option<ResolvedIdentity>,
     /// Unique ID of the repository that the identity applies to.
-    pub unique_id: Option<String>,
+    #[schemars(with = "Option<String>")]
+    pub unique_id: Option<RepositoryId>,
     /// Source path recorded with each backup.
     pub source_path: Option<String>,
     /// Paths of the other entries of `spec.sources`.
@@ -540,7 +542,8 @@ pub struct RetentionStatus {
     pub sizes: Vec<SourceSizes>,
     /// IDs of the backups that are kept because their PVC has lost their data. At most three for each PVC and repository.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub exempt_backups: Vec<String>,
+    #[schemars(with = "Vec<String>")]
+    pub exempt_backups: Vec<SnapshotId>,
 }
 
 /// Recent backup sizes of one lineage of a source in one repository.
@@ -565,7 +568,8 @@ pub struct SourceSizes {
 #[serde(rename_all = "camelCase")]
 pub struct BackupSize {
     /// Snapshot ID in the repository.
-    pub id: String,
+    #[schemars(with = "String")]
+    pub id: SnapshotId,
     /// End of the backup.
     pub ended_at: Timestamp,
     /// Logical size in bytes.

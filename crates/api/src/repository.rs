@@ -8,6 +8,7 @@ use crate::maintenance::RepositoryMaintenance;
 use crate::mover::MoverDefaults;
 use crate::server::{Server, ServerStatus};
 use crate::shared::{LabelSelector, NamespaceDeletePolicy, SecretKeyRef, UnsupportedValue};
+use holdfast_core::ids::RepositoryId;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
@@ -402,7 +403,8 @@ pub struct RepositoryStatus {
     /// Pending, Initializing, Ready, Degraded, Failed.
     pub phase: Option<RepositoryPhase>,
     /// Unique ID read from the repository on first connection. Never updated automatically.
-    pub unique_id: Option<String>,
+    #[schemars(with = "Option<String>")]
+    pub unique_id: Option<RepositoryId>,
     /// Hash of the storage location at the last successful connection. A replica has the same unique ID but another
     /// location.
     pub storage: Option<String>,

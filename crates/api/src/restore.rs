@@ -4,6 +4,7 @@ use crate::mover::MoverSpec;
 use crate::restore_test::TestStatus;
 use crate::shared::{Identity, LocalRef, ProjectionUse, RepositoryRef, UnsupportedValue};
 use crate::snapshot::{FailurePolicy, JobStatus, RunFailure, Timing};
+use holdfast_core::ids::{RepositoryId, SnapshotId};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::CustomResource;
@@ -146,7 +147,8 @@ pub struct FromIdentity {
     /// ID of a specific backup. Cannot be combined with `asOf` or `offset`.
     #[serde(rename = "snapshotID")]
     #[schemars(length(min = 1, max = 64))]
-    pub snapshot_id: Option<String>,
+    #[schemars(with = "Option<String>")]
+    pub snapshot_id: Option<SnapshotId>,
     /// Consider only backups started at or before this time.
     pub as_of: Option<Timestamp>,
     /// Number of backups to go back. 0 selects the latest.
@@ -426,13 +428,15 @@ pub struct ResolvedRestore {
     pub resolution: Resolution,
     /// Snapshot ID in the repository, for both Kopia and Restic.
     #[serde(rename = "kopiaSnapshotID")]
-    pub kopia_snapshot_id: Option<String>,
+    #[schemars(with = "Option<String>")]
+    pub kopia_snapshot_id: Option<SnapshotId>,
     /// The Snapshot object, when one was named.
     pub snapshot_ref: Option<LocalRef>,
     /// Repository or ClusterRepository in use.
     pub repository: Option<RepositoryRef>,
     /// Unique id of the physical repository.
-    pub unique_id: Option<String>,
+    #[schemars(with = "Option<String>")]
+    pub unique_id: Option<RepositoryId>,
     /// Username, hostname and path of the backup.
     pub identity: Option<Identity>,
     /// Start time of the backup.

@@ -3,6 +3,7 @@
 use crate::shared::{
     CascadePolicy, DeletionPolicy, Identity, LocalRef, Origin, PolicyRef, RepositoryRef, UnsupportedValue,
 };
+use holdfast_core::ids::{RepositoryId, SnapshotId};
 use holdfast_core::reasons::Reason;
 use holdfast_core::units;
 use jiff::Timestamp;
@@ -197,7 +198,8 @@ pub enum SnapshotPhase {
 pub struct RecordedSnapshot {
     /// Snapshot ID in the repository, for both Kopia and Restic.
     #[serde(rename = "kopiaSnapshotID")]
-    pub kopia_snapshot_id: String,
+    #[schemars(with = "String")]
+    pub kopia_snapshot_id: SnapshotId,
     /// Username, hostname and path of the backup.
     pub identity: Option<Identity>,
     /// Description stored with the backup.
@@ -379,7 +381,8 @@ pub struct Resolved {
     /// Repository or ClusterRepository in use.
     pub repository: Option<RepositoryRef>,
     /// Unique id of the physical repository.
-    pub unique_id: Option<String>,
+    #[schemars(with = "Option<String>")]
+    pub unique_id: Option<RepositoryId>,
     /// The repository's `status.storage`. If the repository object is deleted, one with the same unique ID and storage
     /// takes its place.
     pub storage: Option<String>,

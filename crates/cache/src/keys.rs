@@ -2,6 +2,7 @@
 
 use holdfast_api::SnapshotPolicy;
 use holdfast_api::shared::{RepositoryKind, RepositoryRef};
+use holdfast_protocol::ids::RepositoryId;
 use std::fmt;
 
 pub use holdfast_core::deletion::RepositoryKey;
@@ -78,7 +79,7 @@ pub fn reference_to(key: &RepositoryKey) -> RepositoryRef {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum QueueKey {
     /// A connected repository, identified by `status.uniqueId`.
-    Physical(String),
+    Physical(RepositoryId),
     /// A repository object that has not connected yet. No delete Job can start.
     Unconnected(RepositoryKey),
     /// Snapshots without a repository. Their finalizers can be removed, but their data cannot be deleted.

@@ -25,6 +25,7 @@ pub mod views;
 
 use holdfast_api::shared::LabelSelector;
 use holdfast_api::{Maintenance, RepositoryReplication, Restore, SnapshotPolicy, SnapshotSchedule, names};
+use holdfast_protocol::ids::SnapshotId;
 use jiff::Timestamp;
 use keys::{ObjectKey, QueueKey, RepositoryKey};
 use kube::ResourceExt as _;
@@ -465,7 +466,7 @@ impl Cache {
     pub fn other_reference(
         &self,
         queue: &QueueKey,
-        snapshot_id: &str,
+        snapshot_id: &SnapshotId,
         except: Option<&ObjectKey>,
     ) -> Option<ObjectKey> {
         self.read().other_reference(queue, snapshot_id, except)
@@ -479,7 +480,7 @@ impl Cache {
 
     /// The Snapshots that reference this snapshot ID, excluding terminating and discovered ones.
     #[must_use]
-    pub fn references(&self, queue: &QueueKey, snapshot_id: &str) -> Vec<Arc<SnapshotView>> {
+    pub fn references(&self, queue: &QueueKey, snapshot_id: &SnapshotId) -> Vec<Arc<SnapshotView>> {
         self.read().references(queue, snapshot_id).collect()
     }
 

@@ -8,6 +8,7 @@ use crate::views::SnapshotView;
 use crate::{Cache, Kind};
 use holdfast_api::DeletedSnapshot;
 use holdfast_api::shared::Identity;
+use holdfast_protocol::ids::RepositoryId;
 use holdfast_protocol::work::SourceId;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -49,7 +50,7 @@ struct SourceEntries {
 #[derive(Default)]
 pub(crate) struct Index {
     entries: BTreeMap<Arc<ObjectKey>, Stored<DeletedSnapshot>>,
-    by_unique_id: HashMap<String, BTreeMap<Arc<SourceKey>, SourceEntries>>,
+    by_unique_id: HashMap<RepositoryId, BTreeMap<Arc<SourceKey>, SourceEntries>>,
     version: u64,
 }
 
@@ -90,7 +91,7 @@ impl Index {
     }
 
     /// Marks a source as changed. Returns whether it has entries.
-    fn touch(&mut self, unique_id: &str, source: &SourceKey) -> bool {
+    fn touch(&mut self, unique_id: &RepositoryId, source: &SourceKey) -> bool {
         self.version += 1;
         let sources = self.by_unique_id.get_mut(unique_id);
         let Some(entries) = sources.and_then(|sources| sources.get_mut(source)) else {
@@ -102,7 +103,7 @@ impl Index {
     }
 
     /// Marks the source of a Snapshot in repository `unique_id` as changed. Returns whether it has entries.
-    pub(crate) fn touch_source_of(&mut self, unique_id: &str, view: &SnapshotView) -> bool {
+    pub(crate) fn touch_source_of(&mut self, unique_id: &RepositoryId, view: &SnapshotView) -> bool {
         if !self.has(unique_id) {
             return false;
         }
@@ -115,7 +116,7 @@ impl Index {
     }
 
     /// Marks the sources with entries in a namespace as changed, and returns the unique IDs of their repositories.
-    pub(crate) fn touch_namespace(&mut self, namespace: &str) -> BTreeSet<String> {
+    pub(crate) fn touch_namespace(&mut self, namespace: &str) -> BTreeSet<RepositoryId> {
         let mut unique_ids = BTreeSet::new();
         for stored in self.with_prefix(namespace, "") {
             let entry = stored.view();
@@ -133,11 +134,11 @@ impl Index {
         self.entries.keys().map(|key| &**key)
     }
 
-    fn has(&self, unique_id: &str) -> bool {
+    fn has(&self, unique_id: &RepositoryId) -> bool {
         self.by_unique_id.contains_key(unique_id)
     }
 
-    pub(crate) fn unique_ids(&self) -> impl Iterator<Item = &String> {
+    pub(crate) fn unique_ids(&self) -> impl Iterator<Item = &RepositoryId> {
         self.by_unique_id.keys()
     }
 
@@ -151,20 +152,20 @@ impl Index {
     }
 
     /// The sources of a repository that have entries, each with its version.
-    fn sources(&self, unique_id: &str) -> Vec<(Arc<SourceKey>, u64)> {
+    fn sources(&self, unique_id: &RepositoryId) -> Vec<(Arc<SourceKey>, u64)> {
         let sources = self.by_unique_id.get(unique_id).into_iter().flatten();
         sources
             .map(|(key, entries)| (Arc::clone(key), entries.version))
             .collect()
     }
 
-    fn of_source(&self, unique_id: &str, source: &SourceKey) -> Vec<Stored<DeletedSnapshot>> {
+    fn of_source(&self, unique_id: &RepositoryId, source: &SourceKey) -> Vec<Stored<DeletedSnapshot>> {
         let found = self.by_unique_id.get(unique_id).and_then(|all| all.get(source));
         let keys = found.into_iter().flat_map(|entries| &entries.keys);
         keys.filter_map(|key| self.entries.get(key).cloned()).collect()
     }
 
-    fn of_repository(&self, unique_id: &str) -> Vec<Stored<DeletedSnapshot>> {
+    fn of_repository(&self, unique_id: &RepositoryId) -> Vec<Stored<DeletedSnapshot>> {
         let sources = self.by_unique_id.get(unique_id).into_iter().flatten();
         let keys = sources.flat_map(|(_, entries)| &entries.keys);
         keys.filter_map(|key| self.entries.get(key).cloned()).collect()
@@ -186,7 +187,7 @@ impl Cache {
 
     /// Whether the bin of the repository with this unique ID has entries.
     #[must_use]
-    pub fn has_bin_entries(&self, unique_id: &str) -> bool {
+    pub fn has_bin_entries(&self, unique_id: &RepositoryId) -> bool {
         self.read().bin.has(unique_id)
     }
 
@@ -199,13 +200,17 @@ impl Cache {
 
     /// All entries in the bin of the repository with this unique ID. Do not call this for every event.
     #[must_use]
-    pub fn bin_entries_of(&self, unique_id: &str) -> Vec<Arc<DeletedSnapshot>> {
+    pub fn bin_entries_of(&self, unique_id: &RepositoryId) -> Vec<Arc<DeletedSnapshot>> {
         let stored = self.read().bin.of_repository(unique_id);
         decode(&stored)
     }
 
     #[must_use]
-    pub fn bin_entries_of_source(&self, unique_id: &str, source: &SourceKey) -> Vec<Arc<DeletedSnapshot>> {
+    pub fn bin_entries_of_source(
+        &self,
+        unique_id: &RepositoryId,
+        source: &SourceKey,
+    ) -> Vec<Arc<DeletedSnapshot>> {
         let stored = self.read().bin.of_source(unique_id, source);
         decode(&stored)
     }
@@ -213,13 +218,13 @@ impl Cache {
     /// The sources of a repository that have bin entries. Each has a version that changes whenever one of its entries
     /// or Snapshots does.
     #[must_use]
-    pub fn bin_sources(&self, unique_id: &str) -> Vec<(Arc<SourceKey>, u64)> {
+    pub fn bin_sources(&self, unique_id: &RepositoryId) -> Vec<(Arc<SourceKey>, u64)> {
         self.read().bin.sources(unique_id)
     }
 
     /// The unique IDs of the repositories whose bin has entries.
     #[must_use]
-    pub fn bin_repositories(&self) -> Vec<String> {
+    pub fn bin_repositories(&self) -> Vec<RepositoryId> {
         self.read().bin.unique_ids().cloned().collect()
     }
 

@@ -20,6 +20,7 @@ use holdfast_api::{
     DeletedSnapshot, Maintenance, RepositoryReplication, Restore, SnapshotPolicy, SnapshotSchedule, names,
     workload,
 };
+use holdfast_protocol::ids::RepositoryId;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::core::ObjectMeta;
@@ -234,7 +235,7 @@ pub struct State {
     pub(super) batch_jobs: BTreeSet<ObjectKey>,
     /// Pending and running Snapshots by policy. Changes to the policy or its repository requeue them.
     unfinished: HashMap<ObjectKey, BTreeSet<ObjectKey>>,
-    by_unique_id: HashMap<String, BTreeSet<RepositoryKey>>,
+    by_unique_id: HashMap<RepositoryId, BTreeSet<RepositoryKey>>,
     pub(super) policies_by_repository: HashMap<RepositoryKey, BTreeSet<ObjectKey>>,
     schedules_by_policy: HashMap<ObjectKey, BTreeSet<ObjectKey>>,
     /// Schedules that select their policies, by namespace.
@@ -286,7 +287,7 @@ fn tested_policy(restore: &Restore) -> Option<ObjectKey> {
 }
 
 /// The deletion queue of a physical repository.
-fn deletion_queue(unique_id: &str) -> Dirty {
+fn deletion_queue(unique_id: &RepositoryId) -> Dirty {
     Dirty::DeletionQueue(QueueKey::Physical(unique_id.to_owned()))
 }
 
@@ -477,12 +478,7 @@ impl State {
                 if before.as_ref() != Some(&view) {
                     self.namespace_changed(&name, dirty);
                     self.access_changed(&name, dirty);
-                    dirty.extend(
-                        self.bin
-                            .touch_namespace(&name)
-                            .iter()
-                            .map(|id| deletion_queue(id)),
-                    );
+                    dirty.extend(self.bin.touch_namespace(&name).iter().map(deletion_queue));
                 }
             }
         }
@@ -626,7 +622,7 @@ impl State {
                 .map(|k| Dirty::DeletionQueue(self.queue_of(k))),
         );
         dirty.insert(Dirty::DeletionQueue(QueueKey::Unresolved));
-        dirty.extend(self.bin.unique_ids().map(|id| deletion_queue(id)));
+        dirty.extend(self.bin.unique_ids().map(deletion_queue));
 
         dirty.extend(self.namespaces.keys().cloned().map(Dirty::Namespace));
         dirty.extend(self.pvcs.keys().cloned().map(Dirty::Pvc));

@@ -7,6 +7,7 @@ use crate::keys::ObjectKey;
 use crate::state::is_finished;
 use crate::views::SnapshotView;
 use holdfast_api::names;
+use holdfast_protocol::ids::{RepositoryId, SnapshotId};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::cell::RefCell;
@@ -52,11 +53,11 @@ pub enum Term<'a> {
     /// The UID of the owning SnapshotSchedule.
     Schedule(&'a str),
     /// The recorded snapshot ID.
-    SnapshotId(&'a str),
+    SnapshotId(&'a SnapshotId),
     /// The backup's start, in whole seconds since the epoch.
     StartSecond(i64),
     /// The recorded unique ID of the repository. `None` matches the Snapshots that record none.
-    UniqueId(Option<&'a str>),
+    UniqueId(Option<&'a RepositoryId>),
     /// The namespace, and the username, hostname and path of the recorded snapshot.
     Source([&'a str; 4]),
 }
@@ -322,10 +323,10 @@ mod tests {
         }
         let queue = QueueKey::Physical(view.recorded_unique_id().unwrap().to_owned());
         let recorded = view.status.as_mut().unwrap().snapshot.as_mut().unwrap();
-        let old_id = std::mem::replace(&mut recorded.kopia_snapshot_id, "pinned".to_owned());
+        let old_id = std::mem::replace(&mut recorded.kopia_snapshot_id, "pinned".into());
         set(&cache, &view);
         assert!(cache.references(&queue, &old_id).is_empty());
-        assert_eq!(cache.references(&queue, "pinned").len(), 1);
+        assert_eq!(cache.references(&queue, &"pinned".into()).len(), 1);
 
         view.metadata.deletion_timestamp = Some(Time(Timestamp::UNIX_EPOCH));
         set(&cache, &view);

@@ -400,7 +400,7 @@ fn terminating_and_discovered_snapshots_do_not_share_data() {
     let cache = cache();
     let me = ObjectKey::new("a", "s");
     cache.apply(Change::Set(snapshot(&Snap::default())), at(1));
-    assert_eq!(cache.other_reference(&queue("u"), "id", Some(&me)), None);
+    assert_eq!(cache.other_reference(&queue("u"), &"id".into(), Some(&me)), None);
     // Tenants can edit the label, so label and status must agree.
     for (origin, recorded) in [("discovered", "manual"), ("manual", "discovered")] {
         let twin = Snap {
@@ -411,7 +411,7 @@ fn terminating_and_discovered_snapshots_do_not_share_data() {
             ..Snap::default()
         };
         cache.apply(Change::Set(snapshot(&twin)), at(1));
-        let sharer = cache.other_reference(&queue("u"), "id", Some(&me));
+        let sharer = cache.other_reference(&queue("u"), &"id".into(), Some(&me));
         assert_eq!(sharer, Some(ObjectKey::new("a", "row")), "{origin} {recorded}");
     }
     let discovered = Snap {
@@ -423,7 +423,7 @@ fn terminating_and_discovered_snapshots_do_not_share_data() {
     };
     cache.apply(Change::Set(snapshot(&discovered)), at(1));
     assert_eq!(
-        cache.other_reference(&queue("u"), "id", Some(&me)),
+        cache.other_reference(&queue("u"), &"id".into(), Some(&me)),
         None,
         "a discovered Snapshot does not count"
     );
@@ -433,7 +433,7 @@ fn terminating_and_discovered_snapshots_do_not_share_data() {
     };
     cache.apply(Change::Set(snapshot(&terminating)), at(1));
     assert_eq!(
-        cache.other_reference(&queue("u"), "id", Some(&me)),
+        cache.other_reference(&queue("u"), &"id".into(), Some(&me)),
         None,
         "a terminating Snapshot does not count"
     );
@@ -444,7 +444,7 @@ fn terminating_and_discovered_snapshots_do_not_share_data() {
     };
     cache.apply(Change::Set(snapshot(&twin)), at(1));
     assert_eq!(
-        cache.other_reference(&queue("u"), "id", Some(&me)),
+        cache.other_reference(&queue("u"), &"id".into(), Some(&me)),
         Some(ObjectKey::new("a", "twin"))
     );
 }
@@ -467,10 +467,10 @@ fn snapshot_shares_data_after_its_repository_object_is_deleted_or_repointed() {
             unreachable!()
         };
         if let Some(resolved) = twin.status.as_mut().and_then(|s| s.resolved.as_mut()) {
-            resolved.unique_id = unique_id.map(str::to_owned);
+            resolved.unique_id = unique_id.map(Into::into);
         }
         cache.apply(Change::Set(Observed::Snapshot(twin)), at(1));
-        cache.other_reference(&queue("u"), "id", Some(&ObjectKey::new("a", "s")))
+        cache.other_reference(&queue("u"), &"id".into(), Some(&ObjectKey::new("a", "s")))
     };
     let twin = Some(ObjectKey::new("a", "twin"));
     assert_eq!(sharer(None, vec![]), twin, "repository object deleted");

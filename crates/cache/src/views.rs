@@ -25,6 +25,7 @@ use holdfast_core::deletion::{Policy, guard};
 use holdfast_core::identity::pattern::Pattern;
 use holdfast_core::identity::pvc_of_path;
 use holdfast_core::reasons::Reason;
+use holdfast_protocol::ids::{RepositoryId, SnapshotId};
 use holdfast_protocol::work::{CacheSizes, SourceId};
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, ObjectMeta, OwnerReference};
@@ -335,7 +336,7 @@ impl SnapshotView {
 
     /// The recorded snapshot id.
     #[must_use]
-    pub fn snapshot_id(&self) -> Option<&str> {
+    pub fn snapshot_id(&self) -> Option<&SnapshotId> {
         let recorded = self.status.as_ref()?.snapshot.as_ref()?;
         Some(&recorded.kopia_snapshot_id)
     }
@@ -376,8 +377,8 @@ impl SnapshotView {
 
     /// Unique ID of the repository that the backup was written to.
     #[must_use]
-    pub fn recorded_unique_id(&self) -> Option<&str> {
-        self.status.as_ref()?.resolved.as_ref()?.unique_id.as_deref()
+    pub fn recorded_unique_id(&self) -> Option<&RepositoryId> {
+        self.status.as_ref()?.resolved.as_ref()?.unique_id.as_ref()
     }
 
     /// Whether a repository scan created this object. Label and status must agree, because tenants can edit
@@ -581,8 +582,8 @@ impl RepositoryView {
 
     /// The unique ID recorded when the repository was first connected.
     #[must_use]
-    pub fn unique_id(&self) -> Option<&str> {
-        self.status.unique_id.as_deref()
+    pub fn unique_id(&self) -> Option<&RepositoryId> {
+        self.status.unique_id.as_ref()
     }
 
     /// The value of an annotation.

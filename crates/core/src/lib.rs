@@ -34,3 +34,5 @@ pub mod retention;
 pub mod schedule;
 pub mod server;
 pub mod units;
+
+pub use holdfast_protocol::ids;

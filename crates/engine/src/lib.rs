@@ -39,9 +39,11 @@ pub use restore::{
 };
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
+use holdfast_protocol::ids::{RepositoryId, SnapshotId};
 use holdfast_protocol::work::EngineKind;
 use jiff::Timestamp;
 use sha2::{Digest as _, Sha256};
+use std::borrow::Borrow;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -140,7 +142,7 @@ pub struct Sizes {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SnapshotInfo {
     /// Full snapshot id.
-    pub id: String,
+    pub id: SnapshotId,
     pub source: SourceId,
     pub start: Timestamp,
     /// End of the backup, if recorded.
@@ -166,29 +168,29 @@ pub struct Listing {
     /// Readable snapshots, sorted by id.
     pub snapshots: Vec<SnapshotInfo>,
     /// Ids of snapshots with unreadable metadata. They count as present.
-    pub unreadable: Vec<String>,
+    pub unreadable: Vec<SnapshotId>,
 }
 
 impl Listing {
     /// Whether the id is in the repository, readable or not.
     #[must_use]
-    pub fn contains(&self, id: &str) -> bool {
+    pub fn contains(&self, id: &SnapshotId) -> bool {
         self.find(id).is_some() || self.unreadable.iter().any(|u| u == id)
     }
 
     /// Whether each of `ids` is a readable snapshot of `source`. False if `ids` is empty.
-    fn has_all(&self, source: &SourceId, ids: &[impl AsRef<str>]) -> bool {
+    fn has_all(&self, source: &SourceId, ids: &[impl Borrow<SnapshotId>]) -> bool {
         !ids.is_empty()
             && ids.iter().all(|id| {
-                self.find(id.as_ref())
+                self.find(id.borrow())
                     .is_some_and(|snapshot| snapshot.source == *source)
             })
     }
 
     /// The readable snapshot with this id.
     #[must_use]
-    pub fn find(&self, id: &str) -> Option<&SnapshotInfo> {
-        let index = self.snapshots.binary_search_by(|s| s.id.as_str().cmp(id)).ok()?;
+    pub fn find(&self, id: &SnapshotId) -> Option<&SnapshotInfo> {
+        let index = self.snapshots.binary_search_by(|s| s.id.cmp(id)).ok()?;
         self.snapshots.get(index)
     }
 }
@@ -197,7 +199,7 @@ impl Listing {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Damage {
     /// Full snapshot id.
-    pub id: String,
+    pub id: SnapshotId,
     /// The first problem found, naming the file if possible.
     pub reason: String,
 }
@@ -265,7 +267,7 @@ pub trait Engine: Send + Sync {
 /// An open repository.
 pub trait Repository: Send {
     /// Identity of the physical repository, stable for its life.
-    fn unique_id(&self) -> &str;
+    fn unique_id(&self) -> &RepositoryId;
 
     /// Reads the repository's current [`Engine::fingerprint`].
     fn fingerprint(&self) -> Option<String> {
@@ -293,7 +295,7 @@ pub trait Repository: Send {
     ///
     /// # Errors
     /// As for [`Repository::list`].
-    fn list_including(&self, source: &SourceId, _ids: &[&str]) -> Result<Listing, EngineError> {
+    fn list_including(&self, source: &SourceId, _ids: &[&SnapshotId]) -> Result<Listing, EngineError> {
         self.list_source(source)
     }
 
@@ -369,14 +371,14 @@ pub trait Repository: Send {
     ///
     /// # Errors
     /// If an id is malformed, or the repository is locked, replaced or unwritable. Any subset may be gone.
-    fn delete(&self, ids: &[String]) -> Result<(), EngineError>;
+    fn delete(&self, ids: &[SnapshotId]) -> Result<(), EngineError>;
 
     /// Adds or removes Holdfast's pin, leaving other pins alone. Changing a pin gives the snapshot a new ID. After a
     /// crash, the old and the new ID can both exist, so check the result with [`Repository::list`].
     ///
     /// # Errors
     /// [`ErrorClass::Failed`] if the snapshot does not exist.
-    fn pin(&self, id: &str, change: PinChange) -> Result<(), EngineError>;
+    fn pin(&self, id: &SnapshotId, change: PinChange) -> Result<(), EngineError>;
 
     /// Works out, without changing anything, how to restore a snapshot that was just listed into the directory `to`,
     /// which need not exist. The plan reports its progress to `meter`.
@@ -402,7 +404,7 @@ pub trait Repository: Send {
     /// [`RestorePlan::execute`].
     fn restore(
         &self,
-        id: &str,
+        id: &SnapshotId,
         to: &Path,
         options: &RestoreOptions,
         meter: &ProgressCounter,
@@ -539,7 +541,7 @@ pub trait Repository: Send {
         &self,
         _groups: &[Vec<&SnapshotInfo>],
         _timeout: std::time::Duration,
-    ) -> BTreeMap<String, u64> {
+    ) -> BTreeMap<SnapshotId, u64> {
         BTreeMap::new()
     }
 

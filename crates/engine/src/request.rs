@@ -1,6 +1,7 @@
 //! Validates the source path and tags of a backup request, for both engines.
 
 use crate::{BackupRequest, EngineError, ErrorClass, TAG_PREFIX, TAG_SAMPLE};
+use holdfast_protocol::ids::SnapshotId;
 use std::fmt::Display;
 use std::path::{Component, Path, PathBuf};
 
@@ -70,7 +71,7 @@ pub(crate) fn escape_braces(rule: &str) -> String {
     escaped
 }
 
-pub(crate) fn unknown_snapshot(context: &str, id: &str) -> EngineError {
+pub(crate) fn unknown_snapshot(context: &str, id: &SnapshotId) -> EngineError {
     let why = format!("backup `{id}` is not in the repository");
     let advice = "Another client may have deleted or rewritten it; list the repository's backups";
     EngineError::new(ErrorClass::Failed, context, why, advice)

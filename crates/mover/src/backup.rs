@@ -14,6 +14,7 @@ use holdfast_engine::survey::Survey;
 use holdfast_engine::{
     BackupRequest, EngineError, ErrorClass, Listing, ProgressCounter, Repository, SnapshotInfo, TAG_OMITTED,
 };
+use holdfast_protocol::ids::SnapshotId;
 use holdfast_protocol::metadata::BackupMetadata;
 use holdfast_protocol::outcome::{Failure, FailureClass, MISSING_LIMIT, OperationResult, TakenSnapshot};
 use holdfast_protocol::restore::Rejection;
@@ -225,7 +226,7 @@ fn find_vanished(repository: &mut dyn Repository, items: &[BackupItem], before: 
 }
 
 /// The IDs of the snapshots of the items' sources that are in `before` but not in `after`.
-fn vanished(items: &[BackupItem], before: &Listing, after: &Listing) -> Vec<String> {
+fn vanished(items: &[BackupItem], before: &Listing, after: &Listing) -> Vec<SnapshotId> {
     before
         .snapshots
         .iter()
@@ -375,6 +376,7 @@ mod tests {
     use super::*;
     use crate::test_support::{snapshot, unexpected_calls};
     use holdfast_engine::PinChange;
+    use holdfast_protocol::ids::RepositoryId;
     use jiff::Timestamp;
     use std::cell::RefCell;
     use std::collections::BTreeMap;
@@ -391,8 +393,8 @@ mod tests {
     }
 
     impl Repository for Expiring {
-        fn unique_id(&self) -> &str {
-            "unique"
+        fn unique_id(&self) -> &RepositoryId {
+            &crate::test_support::REPOSITORY_ID
         }
 
         fn list(&self) -> Result<Listing, EngineError> {
@@ -420,11 +422,11 @@ mod tests {
             Ok(())
         }
 
-        fn delete(&self, ids: &[String]) -> Result<(), EngineError> {
+        fn delete(&self, ids: &[SnapshotId]) -> Result<(), EngineError> {
             panic!("asked to delete {ids:?}");
         }
 
-        fn pin(&self, id: &str, change: PinChange) -> Result<(), EngineError> {
+        fn pin(&self, id: &SnapshotId, change: PinChange) -> Result<(), EngineError> {
             panic!("asked to pin {id}: {change:?}");
         }
 

@@ -9,6 +9,7 @@ use crate::failure::{Failed, failure_of, operation_failed};
 use crate::log::log;
 use crate::plan::{self, BatchPlan};
 use holdfast_engine::{EngineError, ErrorClass, Repository};
+use holdfast_protocol::ids::SnapshotId;
 use holdfast_protocol::outcome::{Failure, MISSING_LIMIT, OperationResult};
 use holdfast_protocol::result_codes::{self, ResultCode};
 use holdfast_protocol::work::BatchMember;
@@ -29,7 +30,7 @@ pub(crate) fn run(
     clusters: &[&str],
     members: &[BatchMember],
     kept: &[Vec<String>],
-    others: &[String],
+    others: &[SnapshotId],
 ) -> Result<OperationResult, Failed> {
     let listing = repository.list()?;
     let plan = plan::plan(members, kept, others, &listing, clusters);
@@ -80,7 +81,7 @@ fn first_failure(
     members: &[BatchMember],
     plan: &BatchPlan,
     codes: &[ResultCode],
-    errors: &BTreeMap<String, EngineError>,
+    errors: &BTreeMap<SnapshotId, EngineError>,
 ) -> Option<Failure> {
     let number = codes.iter().position(|code| *code == ResultCode::Failed)?;
     let id = &members[number].snapshot_id;
@@ -119,10 +120,10 @@ fn explain_skipped_prunes(plan: &BatchPlan) -> String {
 fn delete_bisecting(
     repository: &dyn Repository,
     plan: &BatchPlan,
-) -> Result<BTreeMap<String, EngineError>, Failed> {
+) -> Result<BTreeMap<SnapshotId, EngineError>, Failed> {
     let mut failed = BTreeMap::new();
     let mut relists = 0;
-    let mut queue: VecDeque<Vec<String>> = VecDeque::new();
+    let mut queue: VecDeque<Vec<SnapshotId>> = VecDeque::new();
     if !plan.ids.is_empty() {
         queue.push_back(plan.ids.clone());
     }
@@ -156,7 +157,7 @@ fn delete_bisecting(
 }
 
 /// Turns a panic of the engine into an error, so that the other deletions are still confirmed.
-fn attempt(repository: &dyn Repository, ids: &[String]) -> Result<(), EngineError> {
+fn attempt(repository: &dyn Repository, ids: &[SnapshotId]) -> Result<(), EngineError> {
     catch_unwind(AssertUnwindSafe(|| repository.delete(ids))).unwrap_or_else(|_| {
         Err(EngineError::new(
             ErrorClass::Failed,

@@ -2,6 +2,7 @@
 
 use crate::failure::{Failed, failure};
 use crate::settings::Settings;
+use holdfast_protocol::ids::RepositoryId;
 use holdfast_protocol::outcome::{Failure, FailureClass, OperationResult, Outcome};
 use holdfast_protocol::restore::RestoreResult;
 use holdfast_protocol::result_codes::ResultCode;
@@ -26,10 +27,12 @@ pub(crate) fn read_spec(path: &Path) -> Result<MoverJobSpec, Failure> {
 }
 
 fn unique_id_problem(spec: &MoverJobSpec) -> Option<&'static str> {
-    let unique_id = spec.repository.unique_id.as_deref();
+    let unique_id = spec.repository.unique_id.as_ref();
     if matches!(spec.operation, Operation::Bootstrap { create: true }) && unique_id.is_some() {
         Some("`create` must be false once the repository has a recorded unique id")
-    } else if !matches!(spec.operation, Operation::Bootstrap { .. }) && unique_id.is_none_or(str::is_empty) {
+    } else if !matches!(spec.operation, Operation::Bootstrap { .. })
+        && unique_id.is_none_or(|id| id.is_empty())
+    {
         Some("every operation except bootstrap requires the repository's unique id")
     } else {
         None
@@ -40,7 +43,7 @@ fn invalid(message: String) -> Failure {
     failure(FailureClass::InvalidWork, message)
 }
 
-pub(crate) fn outcome(done: Result<OperationResult, Failed>, unique_id: Option<String>) -> Outcome {
+pub(crate) fn outcome(done: Result<OperationResult, Failed>, unique_id: Option<RepositoryId>) -> Outcome {
     let (result, error) = match done {
         Ok(result) => (result, None),
         Err(failed) => (*failed.result, Some(failed.failure)),

@@ -12,6 +12,7 @@ use crate::settings::Settings;
 use holdfast_core::catalog::PROTECTION_LIMIT;
 use holdfast_engine::{Repository, SnapshotInfo};
 use holdfast_protocol::chunks::{self, ListedMetadata, ListedSnapshot};
+use holdfast_protocol::ids::SnapshotId;
 use holdfast_protocol::metadata::{BackupMetadata, PROTECTION_TAG};
 use holdfast_protocol::outcome::{FailureClass, OperationResult};
 use holdfast_protocol::work::{MeasureBy, ResultsEndpoint};
@@ -44,11 +45,11 @@ struct Candidate<'a> {
     /// The number of newer snapshots of the same source.
     rank: usize,
     size: usize,
-    id: &'a str,
+    id: &'a SnapshotId,
 }
 
 /// The IDs of the snapshots that are listed with their policy's settings. The newest of 1,024 sources fit at any size.
-fn with_protection(snapshots: &[SnapshotInfo]) -> HashSet<String> {
+fn with_protection(snapshots: &[SnapshotInfo]) -> HashSet<SnapshotId> {
     newest_within(snapshots, PROTECTION_BUDGET, |snapshot| {
         let size = snapshot.tags.get(PROTECTION_TAG).map(String::len);
         size.filter(|size| *size <= PROTECTION_LIMIT)
@@ -56,7 +57,7 @@ fn with_protection(snapshots: &[SnapshotInfo]) -> HashSet<String> {
 }
 
 /// The IDs of the snapshots that are listed with what a lookup would find, so that their restores need only one Job.
-fn with_owners(snapshots: &[SnapshotInfo]) -> HashSet<String> {
+fn with_owners(snapshots: &[SnapshotInfo]) -> HashSet<SnapshotId> {
     newest_within(snapshots, OWNERS_BUDGET, |snapshot| {
         records_owners(snapshot).then(|| serde_json::json!(describe(snapshot)).to_string().len())
     })
@@ -68,7 +69,7 @@ fn newest_within(
     snapshots: &[SnapshotInfo],
     limit: usize,
     size: impl Fn(&SnapshotInfo) -> Option<usize>,
-) -> HashSet<String> {
+) -> HashSet<SnapshotId> {
     let mut candidates = Vec::new();
     for group in groups(snapshots, MeasureBy::Source) {
         for (rank, snapshot) in group.into_iter().take(WITH_DETAILS).enumerate() {

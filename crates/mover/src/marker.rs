@@ -11,6 +11,7 @@ use crate::log::log;
 use crate::method::{Method, Strategy};
 use holdfast_engine::files::{FileInfo, FileKind};
 use holdfast_engine::{Attempt, EngineError, ErrorClass, MARKER_PREFIX, Repository, SnapshotInfo};
+use holdfast_protocol::ids::SnapshotId;
 use holdfast_protocol::restore::{RestoreItem, WriteOptions};
 use rustix::fs::{Mode, OFlags};
 use serde::{Deserialize, Serialize};
@@ -34,7 +35,7 @@ pub(crate) struct Marker {
     directory: PathBuf,
     name: OsString,
     /// `None` if the marker is unreadable.
-    snapshot_id: Option<String>,
+    snapshot_id: Option<SnapshotId>,
     /// Paths relative to `root`. The empty path is the whole volume.
     paths: Vec<PathBuf>,
     /// With `skipExisting` on an engine that writes in place: the outermost paths that the target lacked.
@@ -55,7 +56,7 @@ struct ResumeWith {
 struct Contents {
     message: String,
     #[serde(rename = "snapshotID")]
-    snapshot_id: Option<String>,
+    snapshot_id: Option<SnapshotId>,
     paths: Vec<String>,
     missing: Option<BTreeSet<String>>,
     resume_with: Option<ResumeWith>,

@@ -100,7 +100,7 @@ fn find(listing: &Listing, clusters: &[&str], item: &PinItem) -> Result<Snapshot
         }
     };
 
-    let new_id = plan::rewritten_id(&member, listing, clusters, &BTreeSet::from([id.as_str()]));
+    let new_id = plan::rewritten_id(&member, listing, clusters, &BTreeSet::from([id]));
     let rewritten = new_id.and_then(|new_id| listing.find(new_id));
     preferred_copy(recorded.into_iter().chain(rewritten), item).ok_or_else(|| {
         failed(format!(
@@ -146,6 +146,7 @@ mod tests {
     use super::*;
     use crate::test_support::{self, unexpected_calls};
     use holdfast_engine::{BackupRequest, EngineError};
+    use holdfast_protocol::ids::{RepositoryId, SnapshotId};
     use holdfast_protocol::work::SourceId;
     use jiff::Timestamp;
     use std::cell::{Cell, RefCell};
@@ -175,7 +176,7 @@ mod tests {
     fn item(id: &str, on: bool) -> PinItem {
         PinItem {
             uid: "uid".to_owned(),
-            snapshot_id: id.to_owned(),
+            snapshot_id: id.into(),
             source: SourceId {
                 username: "policy".to_owned(),
                 hostname: "ns".to_owned(),
@@ -195,8 +196,8 @@ mod tests {
     }
 
     impl Repository for Fake {
-        fn unique_id(&self) -> &'static str {
-            "fake"
+        fn unique_id(&self) -> &RepositoryId {
+            &crate::test_support::REPOSITORY_ID
         }
         fn list(&self) -> Result<Listing, EngineError> {
             let mut snapshots = self.stored.borrow().clone();
@@ -213,16 +214,16 @@ mod tests {
         ) -> Result<(), EngineError> {
             panic!("asked to back up");
         }
-        fn delete(&self, ids: &[String]) -> Result<(), EngineError> {
+        fn delete(&self, ids: &[SnapshotId]) -> Result<(), EngineError> {
             panic!("asked to delete {ids:?}");
         }
-        fn pin(&self, id: &str, change: PinChange) -> Result<(), EngineError> {
+        fn pin(&self, id: &SnapshotId, change: PinChange) -> Result<(), EngineError> {
             self.writes.set(self.writes.get() + 1);
             if self.drops_writes {
                 return Ok(());
             }
-            for info in self.stored.borrow_mut().iter_mut().filter(|info| info.id == id) {
-                info.id = format!("{id}-{}", self.writes.get());
+            for info in self.stored.borrow_mut().iter_mut().filter(|info| info.id == *id) {
+                info.id = format!("{id}-{}", self.writes.get()).into();
                 info.pinned = change == PinChange::Add;
                 info.pin_is_ours = info.pinned;
             }
@@ -240,7 +241,7 @@ mod tests {
                 set_by_operator,
             }) => {
                 assert_eq!(uid, "uid");
-                Ok((snapshot_id, pinned, set_by_operator))
+                Ok((snapshot_id.into(), pinned, set_by_operator))
             }
             Ok(other) => panic!("{other:?}"),
             Err(failed) => Err(failed.failure.message),

@@ -11,6 +11,7 @@
 //!   recorded this repository.
 
 use holdfast_engine::{Listing, SnapshotInfo};
+use holdfast_protocol::ids::SnapshotId;
 use holdfast_protocol::result_codes::ResultCode;
 use holdfast_protocol::work::BatchMember;
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,9 +32,9 @@ pub(crate) struct BatchPlan {
     /// One action per requested deletion, in order.
     pub(crate) actions: Vec<Action>,
     /// Distinct ids to delete, in request order.
-    pub(crate) ids: Vec<String>,
+    pub(crate) ids: Vec<SnapshotId>,
     /// New ids of rewritten snapshots, by request index. Also included in `ids`.
-    pub(crate) rewritten: BTreeMap<usize, String>,
+    pub(crate) rewritten: BTreeMap<usize, SnapshotId>,
     /// Distinct kept ids that are missing and block a prune.
     pub(crate) missing: Vec<String>,
 }
@@ -42,13 +43,13 @@ pub(crate) struct BatchPlan {
 pub(crate) fn plan(
     members: &[BatchMember],
     kept: &[Vec<String>],
-    others: &[String],
+    others: &[SnapshotId],
     listing: &Listing,
     clusters: &[&str],
 ) -> BatchPlan {
     let groups: Vec<Group<'_>> = kept.iter().map(|ids| Group::new(ids, listing)).collect();
-    let member_ids = members.iter().map(|m| m.snapshot_id.as_str());
-    let recorded: BTreeSet<&str> = member_ids.chain(others.iter().map(String::as_str)).collect();
+    let member_ids = members.iter().map(|m| &m.snapshot_id);
+    let recorded: BTreeSet<&SnapshotId> = member_ids.chain(others.iter()).collect();
 
     let mut rewritten = BTreeMap::new();
     let mut actions = Vec::new();
@@ -87,9 +88,9 @@ pub(crate) fn plan(
 fn ids_to_delete(
     members: &[BatchMember],
     actions: &[Action],
-    rewritten: &BTreeMap<usize, String>,
+    rewritten: &BTreeMap<usize, SnapshotId>,
     listing: &Listing,
-) -> Vec<String> {
+) -> Vec<SnapshotId> {
     let mut ids = Vec::new();
     for (number, member) in members.iter().enumerate() {
         if actions[number] != Action::Delete {
@@ -97,9 +98,9 @@ fn ids_to_delete(
         }
 
         if listing.contains(&member.snapshot_id) {
-            ids.push(member.snapshot_id.as_str());
+            ids.push(&member.snapshot_id);
         }
-        ids.extend(rewritten.get(&number).map(String::as_str));
+        ids.extend(rewritten.get(&number));
     }
     distinct(ids)
 }
@@ -116,17 +117,17 @@ fn missing_kept_ids(members: &[BatchMember], actions: &[Action], groups: &[Group
 }
 
 /// Removes repeated IDs, and keeps the order.
-fn distinct<'a>(ids: impl IntoIterator<Item = &'a str>) -> Vec<String> {
+fn distinct<'a, T: Ord + ToOwned + ?Sized + 'a>(ids: impl IntoIterator<Item = &'a T>) -> Vec<T::Owned> {
     let mut seen = BTreeSet::new();
     ids.into_iter()
         .filter(|id| seen.insert(*id))
-        .map(str::to_owned)
+        .map(T::to_owned)
         .collect()
 }
 
 /// Whether this is a prune of a snapshot that is pinned under either id. Pins do not block a user's deletion.
-fn is_pinned_prune(member: &BatchMember, listing: &Listing, new_id: Option<&str>) -> bool {
-    let known_ids = [Some(member.snapshot_id.as_str()), new_id];
+fn is_pinned_prune(member: &BatchMember, listing: &Listing, new_id: Option<&SnapshotId>) -> bool {
+    let known_ids = [Some(&member.snapshot_id), new_id];
     member.justified_by.is_some()
         && known_ids
             .into_iter()
@@ -144,8 +145,8 @@ pub(crate) fn rewritten_id<'a>(
     member: &BatchMember,
     listing: &'a Listing,
     clusters: &[&str],
-    recorded: &BTreeSet<&str>,
-) -> Option<&'a str> {
+    recorded: &BTreeSet<&SnapshotId>,
+) -> Option<&'a SnapshotId> {
     let listed = listing.find(&member.snapshot_id);
     let mut candidates = listing.snapshots.iter().filter(|candidate| {
         candidate.id != member.snapshot_id
@@ -157,7 +158,7 @@ pub(crate) fn rewritten_id<'a>(
 
     let only = candidates.next()?;
     let is_unique = candidates.next().is_none();
-    (is_unique && !recorded.contains(only.id.as_str())).then_some(only.id.as_str())
+    (is_unique && !recorded.contains(&only.id)).then_some(&only.id)
 }
 
 /// Whether `candidate` is from the same backup run as `member`, whose snapshot may still be `listed` under its recorded ID.
@@ -280,7 +281,7 @@ fn matches_recorded(member: &BatchMember, found: &SnapshotInfo) -> bool {
 pub(crate) fn result_codes(
     members: &[BatchMember],
     plan: &BatchPlan,
-    failed: &BTreeSet<String>,
+    failed: &BTreeSet<SnapshotId>,
     readback: &Listing,
 ) -> Vec<ResultCode> {
     let mut codes = Vec::new();

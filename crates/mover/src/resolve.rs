@@ -9,6 +9,7 @@ use holdfast_core::restore::{Candidate, Choice, FileAccess, SearchScope, Wanted,
 use holdfast_engine::files::FileKind;
 use holdfast_engine::survey::Owners;
 use holdfast_engine::{EngineError, Listing, Repository, SnapshotInfo, SourceId, TAG_OMITTED};
+use holdfast_protocol::ids::SnapshotId;
 use holdfast_protocol::metadata::{BackupMetadata, BackupUser};
 use holdfast_protocol::outcome::{FailureClass, OperationResult};
 use holdfast_protocol::restore::{
@@ -66,7 +67,7 @@ pub(crate) fn find_by_id(
     repository: &dyn Repository,
     listed: &Listing,
     source: &SourceId,
-    id: &str,
+    id: &SnapshotId,
 ) -> Result<Option<SnapshotInfo>, EngineError> {
     if let Some(snapshot) = listed.find(id) {
         return Ok(Some(snapshot.clone()));
@@ -204,14 +205,14 @@ fn select_by_id(
     listing: &Listing,
     cluster: &str,
     query: &SnapshotQuery,
-    id: &str,
+    id: &SnapshotId,
 ) -> Result<RestoreResult, Failed> {
     let of_identity: Vec<_> = listing
         .snapshots
         .iter()
         .filter(|info| has_identity(info, query))
         .collect();
-    let found = of_identity.iter().find(|info| info.id == id);
+    let found = of_identity.iter().find(|info| info.id == *id);
     if found.is_none() {
         ensure_all_readable(listing)?;
     }

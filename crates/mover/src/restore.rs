@@ -25,6 +25,7 @@ use holdfast_engine::{
     Attempt, Attribute, EngineError, ErrorClass, Listing, Mismatch, ProgressCounter, Repository,
     RestoreOptions, RestorePlan, Restored, Skipped, SnapshotInfo,
 };
+use holdfast_protocol::ids::SnapshotId;
 use holdfast_protocol::outcome::{Failure, FailureClass, OperationResult};
 use holdfast_protocol::restore::{
     EXAMPLES_LIMIT, Existing, Rejection, RestoreItem, RestoreResult, Unrestored, example,
@@ -353,7 +354,7 @@ fn while_writing(failure: Failure, item: &RestoreItem, incomplete_files: Incompl
 
 /// If the snapshot `id` lacks a selected path, an error that names the newest snapshot of the source that has it, or else
 /// the paths in this snapshot that have the same file name.
-fn locate_missing(repository: &dyn Repository, id: &str, item: &RestoreItem) -> Option<Failed> {
+fn locate_missing(repository: &dyn Repository, id: &SnapshotId, item: &RestoreItem) -> Option<Failed> {
     let listing = repository.list_source(&item.source).ok()?;
     let reader = repository.reader().ok()?;
 
@@ -446,7 +447,11 @@ fn requires_empty_target(item: &RestoreItem) -> bool {
     item.options.existing == Existing::Reject && !item.options.delete_extra && item.paths.is_empty()
 }
 
-fn to_result(snapshot_id: String, restored: Restored, item: &RestoreItem) -> Result<OperationResult, Failed> {
+fn to_result(
+    snapshot_id: SnapshotId,
+    restored: Restored,
+    item: &RestoreItem,
+) -> Result<OperationResult, Failed> {
     let Restored {
         files,
         bytes,
@@ -554,7 +559,7 @@ fn pick(listing: &Listing, item: &RestoreItem) -> Result<SnapshotInfo, Failed> {
 }
 
 /// Finds the snapshot by id or, because pinning changes ids, as the only one with the same source and start time.
-fn find(listing: &Listing, item: &RestoreItem) -> Option<String> {
+fn find(listing: &Listing, item: &RestoreItem) -> Option<SnapshotId> {
     if let Some(info) = listing.find(&item.snapshot_id)
         && info.source == item.source
     {
@@ -658,7 +663,7 @@ mod tests {
 
     fn info(id: &str, path: &str, start: i64) -> SnapshotInfo {
         SnapshotInfo {
-            id: id.to_owned(),
+            id: id.into(),
             source: SourceId {
                 username: "p".to_owned(),
                 hostname: "n".to_owned(),
@@ -688,7 +693,7 @@ mod tests {
             exclusive: false,
             safety_backup: None,
             uid: "uid".to_owned(),
-            snapshot_id: id.to_owned(),
+            snapshot_id: id.into(),
             source: SourceId {
                 username: "p".to_owned(),
                 hostname: "n".to_owned(),
@@ -823,7 +828,7 @@ mod tests {
     fn unreadable_snapshot_is_not_treated_as_absent() {
         let mut listing = Listing {
             snapshots: vec![info("a", "/a", 1)],
-            unreadable: vec!["bad".to_owned()],
+            unreadable: vec!["bad".into()],
         };
         let wanted = |id: Option<&str>| SnapshotQuery {
             binned: Vec::new(),
@@ -832,7 +837,7 @@ mod tests {
             username: "p".to_owned(),
             hostname: "n".to_owned(),
             path: Some("/a".to_owned()),
-            snapshot_id: id.map(str::to_owned),
+            snapshot_id: id.map(Into::into),
             offset: 0,
             as_of: None,
             others: None,
@@ -842,7 +847,7 @@ mod tests {
             Ok(other) => panic!("{other:?}"),
             Err(failed) => Err(failed.failure.class),
         };
-        let a = Some("a".to_owned());
+        let a = Some(SnapshotId::from("a"));
         let unreachable = FailureClass::BackendUnreachable;
         assert_eq!(found(&listing, Some("a")), Ok(a.clone()), "read by its id");
         assert_eq!(found(&listing, Some("bad")), Err(unreachable));
@@ -861,7 +866,7 @@ mod tests {
             FailureClass::OperationFailed,
             Box::new(OperationResult::Restore(RestoreResult::Rejected { why })),
         );
-        assert_eq!(picked(&listing, "a"), Ok("a".to_owned()));
+        assert_eq!(picked(&listing, "a"), Ok("a".into()));
         let unknown = (unreachable, Box::new(OperationResult::None));
         assert_eq!(picked(&listing, "bad"), Err(unknown.clone()));
         assert_eq!(picked(&listing, "gone"), Err(unknown));
@@ -884,7 +889,7 @@ mod tests {
         };
         let mut strict = item("s", None);
         strict.options.strict_metadata = true;
-        let Err(failed) = to_result("s".to_owned(), restored, &strict) else {
+        let Err(failed) = to_result("s".into(), restored, &strict) else {
             panic!("expected a failure");
         };
         let mut outcome = holdfast_protocol::outcome::Outcome {

@@ -16,6 +16,7 @@ use crate::{
 use holdfast_engine::kopia::{Cache, Connection, Kopia};
 use holdfast_engine::restic::Restic;
 use holdfast_engine::{Engine, ErrorClass, Location, Password, Repository};
+use holdfast_protocol::ids::RepositoryId;
 use holdfast_protocol::outcome::{Failure, FailureClass, OperationResult, Outcome};
 use holdfast_protocol::result_codes::{self, ResultCode};
 use holdfast_protocol::work::{EngineKind, MoverJobSpec, Operation};
@@ -56,7 +57,7 @@ pub(crate) fn perform(settings: &Settings) -> Outcome {
 fn try_perform(
     spec: &MoverJobSpec,
     settings: &Settings,
-    unique_id: &mut Option<String>,
+    unique_id: &mut Option<RepositoryId>,
 ) -> Result<OperationResult, Failed> {
     let password = read_password(&settings.secrets, &spec.repository.password_key)?;
     let engine = engine(spec, settings);
@@ -93,7 +94,7 @@ fn open_and_dispatch(
     password: &Password,
     spec: &MoverJobSpec,
     settings: &Settings,
-    unique_id: &mut Option<String>,
+    unique_id: &mut Option<RepositoryId>,
 ) -> Result<OperationResult, Failed> {
     let error = match engine.open(at, password) {
         Ok(mut repository) => {
@@ -184,7 +185,7 @@ fn dispatch(
     spec: &MoverJobSpec,
     origin: Origin,
     settings: &Settings,
-    unique_id: &mut Option<String>,
+    unique_id: &mut Option<RepositoryId>,
 ) -> Result<OperationResult, Failed> {
     log(&format!("connected, unique id {}", repository.unique_id()));
     *unique_id = Some(repository.unique_id().to_owned());

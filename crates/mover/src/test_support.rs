@@ -1,11 +1,15 @@
 //! Building blocks for the fake repositories of unit tests.
 
 use holdfast_engine::{SnapshotInfo, SourceId};
+use holdfast_protocol::ids::RepositoryId;
+use std::sync::LazyLock;
+
+pub static REPOSITORY_ID: LazyLock<RepositoryId> = LazyLock::new(|| "fake".into());
 
 /// An unpinned, untagged snapshot of `policy@ns`, started at the Unix epoch.
 pub fn snapshot(id: &str, path: &str) -> SnapshotInfo {
     SnapshotInfo {
-        id: id.to_owned(),
+        id: id.into(),
         source: SourceId {
             username: "policy".to_owned(),
             hostname: "ns".to_owned(),

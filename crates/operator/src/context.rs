@@ -7,6 +7,7 @@ use crate::recycle_bin::Review;
 use crate::repository_state::lock::Locks;
 use crate::settings::Settings;
 use futures::stream::{BoxStream, StreamExt as _, TryStreamExt as _};
+use holdfast_protocol::ids::RepositoryId;
 use holdfast_quota::snapshot_quota::SnapshotQuota;
 pub use holdfast_runtime::Error;
 use holdfast_runtime::clock::Clock;
@@ -69,7 +70,7 @@ pub struct Context {
     /// Quota accounting, if it is enabled.
     pub quota: OnceLock<Arc<dyn SnapshotQuota>>,
     /// What earlier reconciles found in each recycle bin, by the repository's unique ID.
-    pub bin_reviews: Mutex<HashMap<String, Review>>,
+    pub bin_reviews: Mutex<HashMap<RepositoryId, Review>>,
     /// What earlier reconciles found out about the PVCs of each repository.
     pub health: Mutex<HashMap<RepositoryKey, Arc<tokio::sync::Mutex<crate::health::Tracker>>>>,
     /// The backup hooks that this process is running.

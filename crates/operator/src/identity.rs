@@ -25,6 +25,7 @@ use holdfast_core::identity::{
     self, Change, Defaults, InForce, InvalidIdentity, Overrides, PolicyContext, SourceIdentity,
 };
 use holdfast_core::reasons::Reason;
+use holdfast_protocol::ids::RepositoryId;
 use holdfast_protocol::work::SourceId;
 use std::sync::Arc;
 
@@ -34,7 +35,7 @@ pub struct Resolved {
     /// The effective identity, and the requested one if it differs.
     pub in_force: InForce,
     /// Unique ID of the repository, if known.
-    pub unique_id: Option<String>,
+    pub unique_id: Option<RepositoryId>,
     /// The source path recorded with the snapshots.
     pub source_path: Option<String>,
     /// The annotation values consumed by this identity change.
@@ -181,7 +182,7 @@ pub fn of(cache: &Cache, key: &ObjectKey, policy: &SnapshotPolicy) -> Result<Res
 
     let wanted = Recorded {
         named: in_force.named().clone(),
-        unique_id: view.and_then(RepositoryView::unique_id).map(str::to_owned),
+        unique_id: view.and_then(RepositoryView::unique_id).cloned(),
         source_path: path(policy),
     };
     // A namespace that may not use the repository must not learn which identities other policies have.
@@ -297,12 +298,12 @@ fn requested(
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Recorded {
     named: SourceIdentity,
-    unique_id: Option<String>,
+    unique_id: Option<RepositoryId>,
     source_path: Option<String>,
 }
 
 /// Reads the status entry for a repository.
-fn recorded(policy: &SnapshotPolicy, unique_id: Option<&str>) -> Option<Recorded> {
+fn recorded(policy: &SnapshotPolicy, unique_id: Option<&RepositoryId>) -> Option<Recorded> {
     let resolved = policy.status.as_ref()?.resolved_in(unique_id)?;
     let ResolvedIdentity { username, hostname } = resolved.identity.as_ref()?;
     Some(Recorded {
@@ -317,7 +318,7 @@ fn recorded(policy: &SnapshotPolicy, unique_id: Option<&str>) -> Option<Recorded
 
 /// Whether the policy's status records this identity and path in this repository.
 fn has_reserved(policy: &SnapshotPolicy, wanted: &Recorded) -> bool {
-    let unique_id = wanted.unique_id.as_deref();
+    let unique_id = wanted.unique_id.as_ref();
     let resolved = policy.status.as_ref().and_then(|s| s.resolved_in(unique_id));
     let mut other_paths = resolved.into_iter().flat_map(|r| &r.other_source_paths);
     recorded(policy, unique_id).is_some_and(|identity| {
@@ -337,7 +338,7 @@ fn recorded_for(
 ) -> Option<Recorded> {
     let unique_id = view.and_then(RepositoryView::unique_id);
     recorded(policy, unique_id)
-        .filter(|recorded| recorded.unique_id.as_deref() == unique_id)
+        .filter(|recorded| recorded.unique_id.as_ref() == unique_id)
         .filter(|recorded| may_keep(cache, key, view, &recorded.named))
 }
 
@@ -405,7 +406,7 @@ fn used_identities(
 /// Compares unique IDs, or repository objects for Snapshots created by Kopiur, which records no unique ID.
 fn is_in(snapshot: &SnapshotView, view: &RepositoryView) -> bool {
     let resolved = snapshot.status.as_ref().and_then(|s| s.resolved.as_ref());
-    match (resolved.and_then(|r| r.unique_id.as_deref()), view.unique_id()) {
+    match (resolved.and_then(|r| r.unique_id.as_ref()), view.unique_id()) {
         (Some(recorded), Some(unique_id)) => recorded == unique_id,
         (None, Some(_)) => snapshot.recorded_repository().as_ref() == Some(&view.key),
         (Some(_) | None, None) => false,

@@ -3,6 +3,7 @@
 //! Each message is one line of JSON. The client sends a [`Request`] and reads [`Response`]s up to `Done`, `Missing`
 //! or `Error`. The first request on a connection is [`Request::Open`].
 
+use crate::ids::SnapshotId;
 use jiff::Timestamp;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -44,19 +45,23 @@ pub enum Request {
     Select(Wanted),
     /// The server replies with a `File` for each entry of a directory, or for `path` itself if it is not a directory.
     List {
-        backup: String,
+        backup: SnapshotId,
         path: String,
         recursive: bool,
     },
     /// The server replies with a `File` for `path` and for everything below it, parents first. Each is followed by its `Data`.
-    Read { backup: String, path: String },
+    Read { backup: SnapshotId, path: String },
     /// The server replies with a `Version` for each backup that has `path`, oldest first, and an `Unreadable` for each that may.
     Find { path: String },
     /// The server replies with a `Version` for each matching entry of each backup, in any order. The pattern is a glob,
     /// which matches in every directory if it has no slash.
     Search { pattern: String },
     /// The server replies with a `Change` for each entry at or below `path` whose type, contents, owner or mode differs.
-    Diff { from: String, to: String, path: String },
+    Diff {
+        from: SnapshotId,
+        to: SnapshotId,
+        path: String,
+    },
 }
 
 /// Selects a backup as a Restore does.
@@ -64,7 +69,7 @@ pub enum Request {
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Wanted {
     /// Selects this snapshot. Otherwise the newest is selected.
-    pub id: Option<String>,
+    pub id: Option<SnapshotId>,
     /// Considers only snapshots started at or before this time.
     pub as_of: Option<Timestamp>,
     /// IDs, shortened by [`crate::work::short_id`], that only `id` can select.
@@ -99,7 +104,7 @@ pub enum Response {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Backup {
     /// Full snapshot ID.
-    pub id: String,
+    pub id: SnapshotId,
     /// Start of the backup.
     pub started: Timestamp,
 }

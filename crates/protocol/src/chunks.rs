@@ -4,6 +4,7 @@
 //! [`Assembly`] returns the listing only if every chunk arrived and the digest matches the Job's termination
 //! message. An identical duplicate chunk is harmless; a differing one invalidates the scan.
 
+use crate::ids::SnapshotId;
 use crate::metadata::{BackupMetadata, PROVENANCE_LIMIT, has_label_syntax, is_label_value};
 use crate::work::SourceId;
 use jiff::Timestamp;
@@ -30,7 +31,7 @@ const MODES_LIMIT: usize = 64;
 #[serde(rename_all = "camelCase")]
 pub struct ListedSnapshot {
     /// Full snapshot id.
-    pub snapshot_id: String,
+    pub snapshot_id: SnapshotId,
     /// Identity of the source.
     pub source: SourceId,
     /// Start of the backup.
@@ -285,7 +286,7 @@ mod tests {
     fn rows(n: usize) -> Vec<ListedSnapshot> {
         (0..n)
             .map(|i| ListedSnapshot {
-                snapshot_id: format!("{i:064x}"),
+                snapshot_id: format!("{i:064x}").into(),
                 source: SourceId {
                     username: "p".into(),
                     hostname: "ns".into(),

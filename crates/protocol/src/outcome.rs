@@ -3,6 +3,7 @@
 //! Only the error text is truncated to fit [`crate::MESSAGE_LIMIT`]. A truncated, empty or unrelated message
 //! fails to decode and confirms nothing.
 
+use crate::ids::{RepositoryId, SnapshotId};
 use crate::restore::RestoreResult;
 use crate::result_codes::{self, ResultCode};
 use jiff::Timestamp;
@@ -17,7 +18,7 @@ pub struct Outcome {
     /// Must equal [`crate::VERSION`].
     pub version: u32,
     /// Unique id of the repository that was connected; absent when the connection failed.
-    pub unique_id: Option<String>,
+    pub unique_id: Option<RepositoryId>,
     /// Why the operation failed; absent on success. If a delete batch also has result codes, they remain
     /// valid and this explains the first failure.
     pub error: Option<Failure>,
@@ -212,7 +213,7 @@ pub enum OperationResult {
         /// UID of the Snapshot object.
         uid: String,
         /// The snapshot's current full id.
-        snapshot_id: String,
+        snapshot_id: SnapshotId,
         /// Whether any client pinned the snapshot.
         pinned: bool,
         /// Whether Holdfast's pin is set.
@@ -255,13 +256,13 @@ pub struct Verification {
     /// Snapshots that cannot be restored completely.
     pub damaged: u64,
     /// Full ids of the newest damaged snapshots, at most [`DAMAGED_LIMIT`].
-    pub damaged_ids: Vec<String>,
+    pub damaged_ids: Vec<SnapshotId>,
     /// Files written by the test restore.
     pub files: u64,
     /// Bytes written by the test restore.
     pub bytes: u64,
     /// Full id of the newest snapshot. Set only if the verification passed.
-    pub newest_id: Option<String>,
+    pub newest_id: Option<SnapshotId>,
     /// Number of files in that snapshot, if its metadata has the total.
     pub newest_files: Option<u64>,
     /// Logical size of that snapshot in bytes, if its metadata has the total.
@@ -278,7 +279,7 @@ pub struct TakenSnapshot {
     /// UID of the Snapshot object.
     pub uid: String,
     /// Full snapshot id.
-    pub snapshot_id: String,
+    pub snapshot_id: SnapshotId,
     /// When the run began, as recorded in the repository.
     pub start_time: Timestamp,
     /// When the run ended.
@@ -404,7 +405,7 @@ mod tests {
     fn batch(result_codes: &str, message: &str) -> Outcome {
         Outcome {
             version: crate::VERSION,
-            unique_id: Some("u".repeat(64)),
+            unique_id: Some("u".repeat(64).into()),
             error: Some(Failure {
                 class: FailureClass::OperationFailed,
                 message: message.to_owned(),
@@ -438,7 +439,7 @@ mod tests {
     fn largest_bootstrap_result_fits() {
         let outcome = Outcome {
             version: crate::VERSION,
-            unique_id: Some("u".repeat(64)),
+            unique_id: Some("u".repeat(64).into()),
             error: None,
             result: OperationResult::Bootstrapped {
                 maintenance_owner: None,

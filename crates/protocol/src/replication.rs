@@ -1,6 +1,7 @@
 //! Input and result of the Job that copies a kopia repository to a second location.
 
 use crate::backend::BackendAccess;
+use crate::ids::SnapshotId;
 use crate::work::SourceId;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -65,7 +66,7 @@ pub enum Replicated {
         /// Number of such snapshots.
         count: u64,
         /// ID of the first.
-        first: String,
+        first: SnapshotId,
         /// Identifies exactly this set of snapshots.
         token: String,
     },

@@ -3,6 +3,7 @@
 //! One Job resolves which snapshot to restore and a second Job restores it, so a retry never selects a
 //! different snapshot.
 
+use crate::ids::SnapshotId;
 use crate::work::SourceId;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -29,7 +30,7 @@ pub struct SnapshotQuery {
     /// Source path. Optional if the identity has only one.
     pub path: Option<String>,
     /// Selects this exact snapshot of the identity.
-    pub snapshot_id: Option<String>,
+    pub snapshot_id: Option<SnapshotId>,
     /// Number of snapshots to go back from the newest.
     #[serde(default)]
     pub offset: u32,
@@ -70,7 +71,7 @@ pub struct RestoreItem {
     /// Identifies the restore across retries: the Restore's UID, or the PVC's with a populator.
     pub uid: String,
     /// Full snapshot id.
-    pub snapshot_id: String,
+    pub snapshot_id: SnapshotId,
     /// The source that the snapshot must have.
     pub source: SourceId,
     /// Start time, used to find a snapshot whose id has changed.
@@ -112,7 +113,7 @@ pub struct RestoreItem {
     pub exclusive: bool,
     /// The ID of the snapshot that a rollback has just taken of the target. The mover checks whether it still describes the
     /// target (`docs/design/engines.md#unchanged-files`).
-    pub safety_backup: Option<String>,
+    pub safety_backup: Option<SnapshotId>,
 }
 
 /// An exception to the check of a snapshot's data (`docs/design/engines.md#data-check`).
@@ -196,7 +197,7 @@ pub enum RestoreResult {
     /// All files were restored.
     Restored {
         /// Id of the snapshot.
-        snapshot_id: String,
+        snapshot_id: SnapshotId,
         /// Number of files.
         files: u64,
         /// Logical size of the files in bytes.
@@ -248,7 +249,7 @@ pub enum Rejection {
 #[serde(rename_all = "camelCase")]
 pub struct ResolvedSnapshot {
     /// Full snapshot id.
-    pub snapshot_id: String,
+    pub snapshot_id: SnapshotId,
     /// Identity of the source.
     pub source: SourceId,
     /// Start of the backup.
@@ -334,7 +335,7 @@ mod tests {
     fn largest_restore_result_fits() {
         let long = "ä".repeat(5_000);
         let answer = RestoreResult::Restored {
-            snapshot_id: "f".repeat(64),
+            snapshot_id: "f".repeat(64).into(),
             files: u64::MAX,
             bytes: u64::MAX,
             not_set: Some(Unrestored {
@@ -348,7 +349,7 @@ mod tests {
         };
         let outcome = Outcome {
             version: crate::VERSION,
-            unique_id: Some("u".repeat(64)),
+            unique_id: Some("u".repeat(64).into()),
             error: None,
             result: OperationResult::Restore(answer),
         };
@@ -361,7 +362,7 @@ mod tests {
     fn largest_resolve_result_fits() {
         let outcome = Outcome {
             version: crate::VERSION,
-            unique_id: Some("u".repeat(64)),
+            unique_id: Some("u".repeat(64).into()),
             error: None,
             result: OperationResult::Restore(RestoreResult::Resolved {
                 found: None,

@@ -3,6 +3,7 @@
 //! Decoding rejects unknown versions, operations and fields. All paths are container paths.
 
 use crate::backend::BackendAccess;
+use crate::ids::{RepositoryId, SnapshotId};
 use crate::restore::{RestoreItem, SnapshotQuery};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -48,7 +49,7 @@ pub struct RepositoryAccess {
     pub password_key: String,
     /// The unique id recorded when the repository was first connected. Absent only for a bootstrap that may
     /// still learn it; every other operation fails with `RepositoryReplaced` on a different id.
-    pub unique_id: Option<String>,
+    pub unique_id: Option<RepositoryId>,
     /// The UID that owns the repository's files. A mover that started as root switches to it and keeps its capabilities,
     /// unless its NFS volume needs root (`docs/design/backups.md#file-servers`).
     pub user: Option<u32>,
@@ -205,7 +206,7 @@ pub enum Operation {
         kept: Vec<Vec<String>>,
         /// Ids that belong to other Snapshots and must not be mistaken for a rewritten id of a deleted one.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
-        others: Vec<String>,
+        others: Vec<SnapshotId>,
     },
     /// Add or remove Holdfast's pin in the repository and confirm the change.
     Pin {
@@ -327,7 +328,7 @@ pub struct BackupItem {
     pub description: Option<String>,
     /// For a safety backup: the ID of the snapshot that the rollback restores. The data that this snapshot lacks is read back.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub rollback_to: Option<String>,
+    pub rollback_to: Option<SnapshotId>,
     /// How the source is read and stored.
     #[serde(default)]
     pub options: BackupOptions,
@@ -351,7 +352,7 @@ pub struct BackupItem {
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct KnownSnapshots {
     /// Full IDs of the source's newest snapshots.
-    pub ids: Vec<String>,
+    pub ids: Vec<SnapshotId>,
     /// No earlier attempt of this backup saved a snapshot before this time.
     pub attempted_since: jiff::Timestamp,
 }
@@ -362,7 +363,7 @@ pub struct KnownSnapshots {
 pub struct BackupCheck {
     /// ID of a snapshot that passed this check after the damage was found. Its data must exist, but is not read again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub intact: Option<String>,
+    pub intact: Option<SnapshotId>,
 }
 
 /// Backup options from the SnapshotPolicy. Absent fields follow the engine and the repository's policies.
@@ -429,7 +430,7 @@ pub struct BatchMember {
     /// UID of the Snapshot object.
     pub uid: String,
     /// Full snapshot id.
-    pub snapshot_id: String,
+    pub snapshot_id: SnapshotId,
     /// The expected source. A snapshot with a different source is not deleted.
     pub source: SourceId,
     /// The expected start time, compared to the second. If absent, only the source is compared.
@@ -449,7 +450,7 @@ pub struct PinItem {
     /// UID of the Snapshot object.
     pub uid: String,
     /// The id in the Snapshot's status, which may be stale.
-    pub snapshot_id: String,
+    pub snapshot_id: SnapshotId,
     /// The expected source. A snapshot with a different source is not changed.
     pub source: SourceId,
     /// The expected start time. If absent, only the exact id matches.

@@ -104,7 +104,7 @@ impl Operator {
 fn listing(n: usize) -> Vec<ListedSnapshot> {
     (0..n)
         .map(|i| ListedSnapshot {
-            snapshot_id: format!("{i:064x}"),
+            snapshot_id: format!("{i:064x}").into(),
             source: SourceId {
                 username: "p".into(),
                 hostname: "tenant".into(),

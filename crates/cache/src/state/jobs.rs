@@ -73,7 +73,7 @@ impl State {
                 if job.is_suspended_for_batch()
                     && let Some(id) = job.annotation(names::BACKUP_REPOSITORY_ID)
                 {
-                    dirty.insert(deletion_queue(id));
+                    dirty.insert(deletion_queue(&id.into()));
                 }
             }
             Some(names::OP_FIRST_MOUNT) => {
@@ -85,7 +85,7 @@ impl State {
                 if job.is_terminal()
                     && let Some(id) = job.annotation(names::PIN_REPOSITORY_ID)
                 {
-                    dirty.insert(deletion_queue(id));
+                    dirty.insert(deletion_queue(&id.into()));
                 }
             }
             Some(names::OP_REPLICATE) => {
@@ -108,7 +108,7 @@ impl State {
                 if job.is_terminal()
                     && let Some(id) = job.annotation(names::MAINTENANCE_REPOSITORY_ID)
                 {
-                    let queue = QueueKey::Physical(id.to_owned());
+                    let queue = QueueKey::Physical(id.into());
                     self.requeue_maintenances(&queue, dirty);
                     dirty.insert(Dirty::DeletionQueue(queue));
                 }

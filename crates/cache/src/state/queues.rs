@@ -7,6 +7,7 @@ use crate::store::Term;
 use crate::views::{RepositoryView, SnapshotView};
 use crate::{Pending, ResolvedTo};
 use holdfast_api::SnapshotPolicy;
+use holdfast_protocol::ids::SnapshotId;
 use std::sync::Arc;
 
 impl State {
@@ -186,7 +187,7 @@ impl State {
     pub(crate) fn other_reference(
         &self,
         queue: &QueueKey,
-        id: &str,
+        id: &SnapshotId,
         except: Option<&ObjectKey>,
     ) -> Option<ObjectKey> {
         self.references(queue, id)
@@ -197,7 +198,7 @@ impl State {
     pub(crate) fn references<'a>(
         &'a self,
         queue: &'a QueueKey,
-        id: &'a str,
+        id: &'a SnapshotId,
     ) -> impl Iterator<Item = Arc<SnapshotView>> {
         let candidates = self.snapshots.candidates(&Term::SnapshotId(id));
         candidates.map(|(_, stored)| stored.view()).filter(move |s| {

@@ -26,7 +26,7 @@ impl State {
 
     pub(super) fn unlink_repository(&mut self, old: &RepositoryView) {
         if let Some(id) = old.unique_id() {
-            unlink(&mut self.by_unique_id, &id.to_owned(), &old.key);
+            unlink(&mut self.by_unique_id, id, &old.key);
         }
     }
 

@@ -11,6 +11,7 @@ use holdfast_api::shared::{Identity, Origin};
 use holdfast_api::{DeletedSnapshot, RestoreSpec, Snapshot, SnapshotPolicy, names};
 use holdfast_core::command::Command;
 use holdfast_core::restore::choose;
+use holdfast_protocol::ids::SnapshotId;
 use jiff::civil::{Date, Time};
 use jiff::tz::TimeZone;
 use jiff::{Span, Timestamp};
@@ -58,7 +59,7 @@ pub struct SelectedBackup {
     /// The policy that took the backup, if it exists.
     pub policy: Option<SnapshotPolicy>,
     /// The snapshot ID, if one snapshot was named and it has data.
-    pub id: Option<String>,
+    pub id: Option<SnapshotId>,
     /// The Snapshot that the command has picked, unless the user named a backup or no Snapshot matches.
     pub proposed: Option<Box<Snapshot>>,
     /// The backup in words.
@@ -95,7 +96,7 @@ impl SelectedBackup {
             spec: spec(source_by_name(snapshot), policy.as_ref()),
             selection: Selection::of_snapshot(snapshot),
             pvc: snapshots::pvc(snapshot).map(str::to_owned),
-            id: snapshots::id(snapshot).map(str::to_owned),
+            id: snapshots::id(snapshot).cloned(),
             proposed: None,
             description: format!("Snapshot {}", snapshot.name_any()),
             is_safety_backup: snapshots::is_safety_backup(snapshot),
@@ -112,7 +113,7 @@ impl SelectedBackup {
 
         let id = chosen
             .kopia_snapshot_id
-            .as_deref()
+            .as_ref()
             .context("the Restore selected no backup")?;
         let identity = chosen.identity.as_ref().context("the backup has no identity")?;
         self.spec.repository.clone_from(&chosen.repository);
@@ -133,7 +134,7 @@ impl SelectedBackup {
 /// identify the backup.
 fn find_stored<'a>(
     all: &'a [Snapshot],
-    id: &str,
+    id: &SnapshotId,
     identity: &Identity,
     start: Option<Timestamp>,
 ) -> Option<&'a Snapshot> {
@@ -471,7 +472,7 @@ fn source_by_name(snapshot: &Snapshot) -> RestoreSource {
     }
 }
 
-fn source_by_id(identity: &Identity, id: &str) -> RestoreSource {
+fn source_by_id(identity: &Identity, id: &SnapshotId) -> RestoreSource {
     RestoreSource {
         identity: Some(FromIdentity {
             username: identity.username.clone(),

@@ -11,6 +11,7 @@ use holdfast_api::snapshot::Discovered;
 use holdfast_api::{Snapshot, conditions, names};
 use holdfast_cache::keys::ObjectKey;
 use holdfast_cache::views::SnapshotView;
+use holdfast_protocol::ids::SnapshotId;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
@@ -35,7 +36,7 @@ pub fn pvc(snapshot: &Snapshot) -> Option<&str> {
 }
 
 /// The snapshot's ID in the repository.
-pub fn id(snapshot: &Snapshot) -> Option<&str> {
+pub fn id(snapshot: &Snapshot) -> Option<&SnapshotId> {
     Some(&snapshot.status.as_ref()?.snapshot.as_ref()?.kopia_snapshot_id)
 }
 

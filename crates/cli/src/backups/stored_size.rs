@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use holdfast_api::repository::StoredSize;
 use holdfast_api::snapshot::{Stats, Timing};
 use holdfast_api::{DeletedSnapshot, Snapshot};
+use holdfast_protocol::ids::{RepositoryId, SnapshotId};
 use jiff::{SignedDuration, Timestamp};
 
 /// How long a measurement is usable. The estimate drifts, because it omits purged backups whose data is still stored.
@@ -13,7 +14,7 @@ const MAX_AGE: SignedDuration = SignedDuration::from_hours(7 * 24);
 
 /// What each backup added, by the repository's unique ID and then by snapshot ID.
 #[derive(Default)]
-pub struct Growth(BTreeMap<String, BTreeMap<String, Addition>>);
+pub struct Growth(BTreeMap<RepositoryId, BTreeMap<SnapshotId, Addition>>);
 
 /// The data that one backup added to its repository.
 struct Addition {
@@ -53,7 +54,13 @@ impl Growth {
         this
     }
 
-    fn add(&mut self, unique_id: &str, snapshot_id: &str, timing: &Timing, stats: Option<&Stats>) {
+    fn add(
+        &mut self,
+        unique_id: &RepositoryId,
+        snapshot_id: &SnapshotId,
+        timing: &Timing,
+        stats: Option<&Stats>,
+    ) {
         let Some(ended_at) = timing.end_time else {
             return;
         };
@@ -68,7 +75,7 @@ impl Growth {
 
     /// The estimated bytes in the repository that has this unique ID. `None` if its measurement is over a week old, or if
     /// it was empty then and the size of a later backup is unknown, as that of a discovered one is.
-    pub fn estimate(&self, unique_id: &str, measured: StoredSize, now: Timestamp) -> Option<i64> {
+    pub fn estimate(&self, unique_id: &RepositoryId, measured: StoredSize, now: Timestamp) -> Option<i64> {
         let since = measured
             .measured_at
             .filter(|at| now.duration_since(*at) <= MAX_AGE)?;
@@ -106,14 +113,17 @@ mod tests {
             measured_at: "2026-01-02T00:00:00Z".parse().ok(),
         };
         let growth = Growth::new(&live, &binned);
-        assert_eq!(growth.estimate("id-main", measured, now()), Some(54_320));
-        assert_eq!(growth.estimate("id-other", measured, now()), Some(50_000));
-        assert_eq!(growth.estimate("id-main", measured, now() + MAX_AGE), None);
+        assert_eq!(growth.estimate(&"id-main".into(), measured, now()), Some(54_320));
+        assert_eq!(growth.estimate(&"id-other".into(), measured, now()), Some(50_000));
+        assert_eq!(
+            growth.estimate(&"id-main".into(), measured, now() + MAX_AGE),
+            None
+        );
 
         let discovered = snapshot("found", |s| s["status"]["timing"]["endTime"] = json!(now()));
         let empty = StoredSize { bytes: 0, ..measured };
         assert_eq!(
-            Growth::new(&[discovered], &[]).estimate("id-main", empty, now()),
+            Growth::new(&[discovered], &[]).estimate(&"id-main".into(), empty, now()),
             None
         );
     }

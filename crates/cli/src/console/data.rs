@@ -6,6 +6,7 @@ use std::rc::Rc;
 use anyhow::Result;
 use holdfast_api::{Restore, SnapshotPolicy, SnapshotSchedule};
 use holdfast_cache::keys::RepositoryKey;
+use holdfast_protocol::ids::SnapshotId;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::authorization::v1::ResourceAttributes;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
@@ -163,7 +164,7 @@ pub struct Readable {
     /// `snapshot/NAME` or `deletedsnapshot/NAME`.
     pub source: String,
     /// The snapshot ID.
-    pub id: String,
+    pub id: SnapshotId,
     pub started: Option<Timestamp>,
     /// Equal for the backups that one browse session serves.
     #[serde(skip)]

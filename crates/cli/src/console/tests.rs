@@ -490,12 +490,12 @@ async fn hostile_names_and_contents_are_escaped() {
     }))
     .unwrap();
     let backup = Backup {
-        id: "id".to_owned(),
+        id: "id".into(),
         started: Timestamp::UNIX_EPOCH,
     };
     let known = [data::Readable {
         source: "snapshot/x".to_owned(),
-        id: "id".to_owned(),
+        id: "id".into(),
         started: None,
         series: String::new(),
     }];
@@ -574,7 +574,7 @@ async fn download_is_an_attachment_and_fails_if_it_is_incomplete() {
         theirs.shutdown().await.unwrap();
         let client = Client::open(ours, "token").await.unwrap();
         let backup = Backup {
-            id: "id".to_owned(),
+            id: "id".into(),
             started: Timestamp::UNIX_EPOCH,
         };
         let check = async {

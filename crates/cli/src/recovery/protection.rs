@@ -148,7 +148,7 @@ pub fn count_pruned<'a>(rules: Option<&Retention>, backups: impl Iterator<Item =
     });
     let completed = usable.map(|snapshot| Completed {
         uid: snapshot.name_any(),
-        id: snapshot.name_any(),
+        id: snapshot.name_any().into(),
         group: format!(
             "{:?}",
             (snapshots::repository(snapshot), snapshots::identity(snapshot))

@@ -3,6 +3,7 @@
 pub mod adopt;
 
 use crate::hash::hex_digest;
+use crate::ids::SnapshotId;
 
 /// Maximum size of the policy settings that a backup records, in bytes of JSON.
 pub const PROTECTION_LIMIT: usize = 16 * 1024;
@@ -12,7 +13,7 @@ const ID_PREFIX_CHARS: usize = 8;
 
 /// The name of the discovered Snapshot for the snapshot `id`: `<repository>-<ID prefix>-<hash>`.
 #[must_use]
-pub fn discovered_name(repository: &str, repository_uid: &str, id: &str) -> String {
+pub fn discovered_name(repository: &str, repository_uid: &str, id: &SnapshotId) -> String {
     let prefix: String = repository.chars().take(REPOSITORY_PREFIX_CHARS).collect();
     let prefix = prefix.trim_end_matches(['-', '.']);
     let id_prefix: String = id

@@ -4,6 +4,7 @@
 //! Every input that can be unknown has an explicit value for that, which never makes a deletion more likely.
 //! Deletion timestamps come from the API server in whole seconds; other times use the operator's clock.
 
+use crate::ids::SnapshotId;
 use crate::purge::ExpiredEntry;
 use crate::purge::exclusive::Writers;
 use crate::restore::RepositoryScope;
@@ -343,7 +344,7 @@ pub enum Resolution {
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct RecordedSnapshot {
     /// `status.snapshot.kopiaSnapshotID`.
-    pub id: String,
+    pub id: SnapshotId,
     /// `username@hostname:path`. Required for deletion, because the mover verifies it first.
     pub source: Option<String>,
     /// Start time, if recorded.

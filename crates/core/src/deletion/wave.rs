@@ -16,6 +16,7 @@ use super::report::undecided;
 use super::requeue::Requeue;
 use super::settings::Settings;
 use super::verdict::{DeleteReason, DeletionVerdict, HeldReason, RetainReason, Rule, Wait};
+use crate::ids::SnapshotId;
 use crate::purge::batch::{self, Candidate, after};
 use crate::purge::{self, ExpiredEntry};
 use jiff::Timestamp;
@@ -48,7 +49,7 @@ use std::collections::{BTreeMap, HashSet};
 /// #     skip: false, pruned_by: PrunedBy::None, pruned_at: None, reannotated: false, policy: Policy::Delete,
 /// #     cascade: Cascade::Retain, owner: Owner::None, namespace_state: NamespaceState::Live,
 /// #     recorded_repository: Some(key.clone()), repository: Resolution::Resolved(key.clone()),
-/// #     snapshot: Some(RecordedSnapshot { id: n.to_string(), source: Some("db@shop:/data".into()), start: None }),
+/// #     snapshot: Some(RecordedSnapshot { id: n.to_string().into(), source: Some("db@shop:/data".into()), start: None }),
 /// #     sharing: Sharing::Alone, mover: OwnMover::None, held: HeldCondition::NotHeld,
 /// #     job_namespace: JobNamespace::Active, attempts: 0, next_attempt_at: None, isolated: false, document_bytes: 0,
 /// # };
@@ -364,14 +365,14 @@ impl<'a> QueueFacts<'a> {
         &self,
         entry: &ExpiredEntry,
         queue: &DeletionQueue,
-        blocked_ids: &HashSet<&str>,
+        blocked_ids: &HashSet<&SnapshotId>,
     ) -> Decision {
         let (verdict, rule) = if self.in_flight.contains(entry.uid.as_str()) {
             (DeletionVerdict::InFlight, Rule::InFlight)
         } else {
             (entry.verdict(queue), Rule::Expiry)
         };
-        let blocked = verdict.deletes() && blocked_ids.contains(entry.snapshot_id.as_str());
+        let blocked = verdict.deletes() && blocked_ids.contains(&entry.snapshot_id);
 
         Decision {
             uid: entry.uid.clone(),
@@ -464,12 +465,12 @@ impl Evaluation<'_> {
 fn block_shared_ids<'a>(
     evaluations: &mut [Evaluation<'a>],
     without_repository: &'a [SnapshotFacts],
-) -> HashSet<&'a str> {
-    fn id(member: &SnapshotFacts) -> Option<&str> {
-        member.snapshot.as_ref().map(|snapshot| snapshot.id.as_str())
+) -> HashSet<&'a SnapshotId> {
+    fn id(member: &SnapshotFacts) -> Option<&SnapshotId> {
+        member.snapshot.as_ref().map(|snapshot| &snapshot.id)
     }
 
-    let blocked_ids: HashSet<&str> = evaluations
+    let blocked_ids: HashSet<&SnapshotId> = evaluations
         .iter()
         .filter(|member| member.is_held_or_waiting())
         .filter_map(|member| id(member.facts))

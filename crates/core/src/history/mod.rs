@@ -11,6 +11,7 @@ mod record;
 pub use exempt::Exemptions;
 pub use provenance::{Lineage, Provenance, Restored};
 
+use crate::ids::SnapshotId;
 use crate::retention::shrink::SizeHistory;
 use jiff::{SignedDuration, Timestamp};
 use lineages::{GivenUp, Grouped, LineageBackups};
@@ -22,7 +23,7 @@ pub struct Backup {
     /// The name of the Snapshot.
     pub name: String,
     /// The ID in the repository.
-    pub id: String,
+    pub id: SnapshotId,
     /// Only backups of one series have comparable sizes, because another policy may exclude other files.
     pub series: String,
     pub started_at: Timestamp,

@@ -1,6 +1,7 @@
 //! Decides whether the result of a verification satisfies the user's `spec.verification.successExpr`.
 
 use crate::identity::expression;
+use crate::ids::SnapshotId;
 use cel::Value;
 use std::collections::HashMap;
 
@@ -9,7 +10,7 @@ pub struct Passed<'a> {
     /// Whether the run restored the newest snapshot.
     pub deep: bool,
     /// ID of the newest snapshot.
-    pub snapshot_id: Option<&'a str>,
+    pub snapshot_id: Option<&'a SnapshotId>,
     /// Number of files in that snapshot.
     pub files: Option<u64>,
     /// Total size of those files in bytes.
@@ -49,7 +50,10 @@ pub fn check_success(text: &str, run: &Passed<'_>) -> Result<(), Rejected> {
     ];
     let variables = [
         ("stats", object(&stats)),
-        ("snapshot", object(&[("id", run.snapshot_id.map(Value::from))])),
+        (
+            "snapshot",
+            object(&[("id", run.snapshot_id.map(|id| Value::from(id.as_str())))]),
+        ),
         ("restored", if run.deep { object(&restored) } else { object(&[]) }),
         ("tier", Value::from(tier)),
     ];

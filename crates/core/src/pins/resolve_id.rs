@@ -6,6 +6,7 @@
 //! whole seconds is too coarse, so the entry must then be tagged for this object. Delete Jobs use a stricter
 //! rule, because they do not know which objects exist.
 
+use crate::ids::SnapshotId;
 use jiff::Timestamp;
 
 /// The snapshot as recorded in a Snapshot object.
@@ -13,7 +14,7 @@ use jiff::Timestamp;
 pub struct Recorded<'a> {
     pub uid: &'a str,
     /// The recorded snapshot ID.
-    pub id: &'a str,
+    pub id: &'a SnapshotId,
     /// Start time reported by the repository.
     pub start: Option<Timestamp>,
     pub cluster: &'a str,
@@ -22,7 +23,7 @@ pub struct Recorded<'a> {
 /// A listed snapshot with the same source.
 #[derive(Debug, Clone, Copy)]
 pub struct Found<'a> {
-    pub id: &'a str,
+    pub id: &'a SnapshotId,
     pub start: Timestamp,
     /// Value of the cluster tag.
     pub cluster: Option<&'a str>,
@@ -43,7 +44,7 @@ pub struct TaggedObject<'a> {
 pub fn resolve_id<'a>(
     recorded: &Recorded<'_>,
     same_source: impl Iterator<Item = Found<'a>> + Clone,
-) -> Option<&'a str> {
+) -> Option<&'a SnapshotId> {
     if let Some(found) = same_source.clone().find(|found| found.id == recorded.id) {
         return Some(found.id);
     }
@@ -78,34 +79,40 @@ mod tests {
         Timestamp::new(50, 7).expect("a time")
     }
 
-    const NEW: Found<'static> = Found {
-        id: "new",
-        start: Timestamp::UNIX_EPOCH,
-        cluster: Some("here"),
-        object: Some(TaggedObject {
-            uid: "u",
-            exists: true,
-        }),
-        recorded: false,
-    };
+    fn id(text: &str) -> &'static SnapshotId {
+        Box::leak(Box::new(text.into()))
+    }
+
+    fn rewritten() -> Found<'static> {
+        Found {
+            id: id("new"),
+            start: Timestamp::UNIX_EPOCH,
+            cluster: Some("here"),
+            object: Some(TaggedObject {
+                uid: "u",
+                exists: true,
+            }),
+            recorded: false,
+        }
+    }
 
     fn resolve(start: Option<Timestamp>, found: &[Found<'static>]) -> Option<&'static str> {
         let recorded = Recorded {
             uid: "u",
-            id: "old",
+            id: id("old"),
             start,
             cluster: "here",
         };
-        resolve_id(&recorded, found.iter().copied())
+        resolve_id(&recorded, found.iter().copied()).map(SnapshotId::as_str)
     }
 
     #[test]
     fn listed_recorded_id_wins() {
         let new = Found {
             start: start(),
-            ..NEW
+            ..rewritten()
         };
-        let old = Found { id: "old", ..new };
+        let old = Found { id: id("old"), ..new };
         assert_eq!(resolve(Some(start()), &[new, old]), Some("old"));
         assert_eq!(resolve(None, &[old]), Some("old"));
     }
@@ -114,7 +121,7 @@ mod tests {
     fn new_id_requires_unambiguous_match() {
         let new = Found {
             start: start(),
-            ..NEW
+            ..rewritten()
         };
         assert_eq!(resolve(Some(start()), &[new]), Some("new"));
         let adopted = Found {
@@ -127,7 +134,13 @@ mod tests {
         assert_eq!(resolve(Some(start()), &[adopted]), Some("new"));
         let rejected = [
             vec![],
-            vec![new, Found { id: "newer", ..new }],
+            vec![
+                new,
+                Found {
+                    id: id("newer"),
+                    ..new
+                },
+            ],
             vec![Found {
                 recorded: true,
                 ..new
@@ -159,7 +172,7 @@ mod tests {
         let coarse = Timestamp::from_second(50).expect("a time");
         let new = Found {
             start: start(),
-            ..NEW
+            ..rewritten()
         };
         assert_eq!(resolve(Some(coarse), &[new]), Some("new"));
         assert_eq!(resolve(Some(coarse), &[Found { object: None, ..new }]), None);

@@ -7,6 +7,7 @@ use crate::deletion::{
     DeleteReason, DeletionQueue, DeletionVerdict, JobNamespace, OrphanReason, RepositoryFacts, RepositoryKey,
     RetainReason, Wait,
 };
+use crate::ids::SnapshotId;
 use jiff::Timestamp;
 
 /// A DeletedSnapshot whose data is due for deletion.
@@ -14,7 +15,7 @@ use jiff::Timestamp;
 pub struct ExpiredEntry {
     /// UID of the DeletedSnapshot, not of its Snapshot.
     pub uid: String,
-    pub snapshot_id: String,
+    pub snapshot_id: SnapshotId,
     /// When the snapshot entered the bin.
     pub deleted_at: Timestamp,
     /// The object through which to delete. `None` if it excludes the namespace or does not have the data.

@@ -4,6 +4,7 @@
 
 use crate::deletion::RepositoryKey;
 use crate::hash::hex_digest_of;
+use crate::ids::RepositoryId;
 
 /// Maximum length of a label value, and therefore of a Job name.
 pub const MAX_NAME: usize = 63;
@@ -54,8 +55,11 @@ pub fn repository_label(repository: &RepositoryKey) -> String {
 /// `holdfast-deletion-queue-<hash>`: the Lease that locks one physical repository
 /// (`docs/design/deletion.md#delete-jobs`).
 #[must_use]
-pub fn queue_lease_name(unique_id: &str) -> String {
-    format!("holdfast-deletion-queue-{}", hex_digest_of([unique_id], 16))
+pub fn queue_lease_name(unique_id: &RepositoryId) -> String {
+    format!(
+        "holdfast-deletion-queue-{}",
+        hex_digest_of([unique_id.as_str()], 16)
+    )
 }
 
 /// Converts `name` to a DNS label of at most `max_len` characters.

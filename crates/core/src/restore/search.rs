@@ -2,13 +2,14 @@
 //! them for a Restore (`docs/design/history.md#choosing-a-backup`).
 
 use crate::history::{self, Backup, History, Provenance};
+use crate::ids::SnapshotId;
 use jiff::Timestamp;
 use std::collections::BTreeSet;
 
 /// A snapshot in a repository listing.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Candidate {
-    pub id: String,
+    pub id: SnapshotId,
     pub username: String,
     pub hostname: String,
     pub path: String,

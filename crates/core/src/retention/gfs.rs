@@ -6,6 +6,7 @@
 //! snapshot end time. The rules are applied again to complete snapshots alone, so a partial snapshot never
 //! displaces one.
 
+use crate::ids::SnapshotId;
 use jiff::{Timestamp, civil::DateTime, tz::TimeZone};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -49,7 +50,7 @@ impl Keep {
 pub struct Completed {
     pub uid: String,
     /// Recorded snapshot id.
-    pub id: String,
+    pub id: SnapshotId,
     /// Source and repository. Retention applies to each group separately.
     pub group: String,
     pub ended_at: Timestamp,
@@ -114,7 +115,7 @@ pub struct Retained {
     pub prune: Vec<String>,
     /// The sorted kept IDs of each group that has prunes. The mover prunes only if these exist in the
     /// repository.
-    pub justification: BTreeMap<String, Vec<String>>,
+    pub justification: BTreeMap<String, Vec<SnapshotId>>,
     /// UIDs kept, newest first.
     pub keep: Vec<String>,
     /// For each UID that is kept, every reason.
@@ -191,14 +192,14 @@ pub fn retain(snapshots: &[Completed], policy: Option<&Keep>) -> Retained {
 
     for (group, members) in groups {
         if members.iter().any(|s| !kept.contains_key(s.uid.as_str())) {
-            let ids: BTreeSet<&str> = members
+            let ids: BTreeSet<&SnapshotId> = members
                 .iter()
                 .filter(|s| kept.contains_key(s.uid.as_str()))
-                .map(|s| s.id.as_str())
+                .map(|s| &s.id)
                 .collect();
             retained
                 .justification
-                .insert(group.to_owned(), ids.into_iter().map(str::to_owned).collect());
+                .insert(group.to_owned(), ids.into_iter().cloned().collect());
         }
     }
 
@@ -221,12 +222,12 @@ fn keep_in_group<'a>(group: &[&'a Completed], policy: &Keep) -> Kept<'a> {
     }
 
     // If one Snapshot is kept, keep every Snapshot that records the same ID.
-    let ids: BTreeSet<&str> = group
+    let ids: BTreeSet<&SnapshotId> = group
         .iter()
         .filter(|s| kept.contains_key(s.uid.as_str()))
-        .map(|s| s.id.as_str())
+        .map(|s| &s.id)
         .collect();
-    for snapshot in group.iter().filter(|s| ids.contains(s.id.as_str())) {
+    for snapshot in group.iter().filter(|s| ids.contains(&s.id)) {
         kept.entry(&snapshot.uid)
             .or_insert_with(|| BTreeSet::from([KeepReason::SameSnapshot]));
     }

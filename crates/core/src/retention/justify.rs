@@ -7,6 +7,7 @@
 //! against the repository.
 
 use super::gfs::{Completed, Retained};
+use crate::ids::SnapshotId;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum number of kept IDs stored with a prune, newest first. They must fit an annotation and a job spec.
@@ -29,25 +30,29 @@ pub enum KeptState {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Justified {
     /// Prune only if the mover finds all these IDs; never empty.
-    By(Vec<String>),
+    By(Vec<SnapshotId>),
     /// Cancel the prune because these IDs vanished or, if empty, because nothing is kept.
-    Void(Vec<String>),
+    Void(Vec<SnapshotId>),
     /// Wait until the current IDs of these snapshots are known.
-    Later(Vec<String>),
+    Later(Vec<SnapshotId>),
 }
 
 /// Checks a prune against the IDs in its annotation, falling back to `kept_now`.
 #[must_use]
-pub fn justify(annotated: &[&str], state_of: impl Fn(&str) -> KeptState, kept_now: Vec<String>) -> Justified {
+pub fn justify(
+    annotated: &[SnapshotId],
+    state_of: impl Fn(&SnapshotId) -> KeptState,
+    kept_now: Vec<SnapshotId>,
+) -> Justified {
     let mut kept = Vec::new();
     let mut vanished = Vec::new();
     let mut in_doubt = Vec::new();
     for id in annotated {
         match state_of(id) {
-            KeptState::Kept => kept.push((*id).to_owned()),
-            KeptState::Vanished => vanished.push((*id).to_owned()),
+            KeptState::Kept => kept.push(id.clone()),
+            KeptState::Vanished => vanished.push(id.clone()),
             KeptState::Gone => {}
-            KeptState::InDoubt => in_doubt.push((*id).to_owned()),
+            KeptState::InDoubt => in_doubt.push(id.clone()),
         }
     }
 
@@ -79,7 +84,7 @@ pub fn justify(annotated: &[&str], state_of: impl Fn(&str) -> KeptState, kept_no
 /// Returns each group's distinct kept IDs, newest first, at most [`LIMIT`]. Partial snapshots are included
 /// only if the group keeps no complete one.
 #[must_use]
-pub fn kept_ids(snapshots: &[Completed], retained: &Retained) -> BTreeMap<String, Vec<String>> {
+pub fn kept_ids(snapshots: &[Completed], retained: &Retained) -> BTreeMap<String, Vec<SnapshotId>> {
     let by_uid: BTreeMap<&str, &Completed> = snapshots.iter().map(|s| (s.uid.as_str(), s)).collect();
     let kept: Vec<&Completed> = retained
         .keep
@@ -93,7 +98,7 @@ pub fn kept_ids(snapshots: &[Completed], retained: &Retained) -> BTreeMap<String
         .collect();
 
     let mut seen = BTreeSet::new();
-    let mut groups: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    let mut groups: BTreeMap<String, Vec<SnapshotId>> = BTreeMap::new();
     for kept in kept
         .into_iter()
         .filter(|s| !s.supplementary || !complete.contains(s.group.as_str()))
@@ -113,11 +118,11 @@ mod tests {
     use crate::retention::{Keep, retain};
     use jiff::Timestamp;
 
-    fn strings(ids: &[&str]) -> Vec<String> {
-        ids.iter().map(|id| (*id).to_owned()).collect()
+    fn snapshot_ids(ids: &[&str]) -> Vec<SnapshotId> {
+        ids.iter().copied().map(SnapshotId::from).collect()
     }
 
-    fn state_from_prefix(id: &str) -> KeptState {
+    fn state_from_prefix(id: &SnapshotId) -> KeptState {
         match id.chars().next() {
             Some('k') => KeptState::Kept,
             Some('v') => KeptState::Vanished,
@@ -128,15 +133,19 @@ mod tests {
 
     #[test]
     fn ids_of_deleted_snapshots_are_dropped() {
-        let by = justify(&["k1", "gone", "k2"], state_from_prefix, strings(&["k9"]));
-        assert_eq!(by, Justified::By(strings(&["k1", "k2"])));
+        let by = justify(
+            &snapshot_ids(&["k1", "gone", "k2"]),
+            state_from_prefix,
+            snapshot_ids(&["k9"]),
+        );
+        assert_eq!(by, Justified::By(snapshot_ids(&["k1", "k2"])));
     }
 
     #[test]
     fn partial_snapshots_justify_only_without_complete_ones() {
         let completed = |id: &str, supplementary| Completed {
             uid: format!("u-{id}"),
-            id: id.to_owned(),
+            id: id.into(),
             group: "g".to_owned(),
             ended_at: Timestamp::UNIX_EPOCH,
             pinned: false,
@@ -156,39 +165,47 @@ mod tests {
 
     #[test]
     fn vanished_kept_snapshot_cancels_prune() {
-        let void = justify(&["k1", "v1", "v2"], state_from_prefix, strings(&["k9"]));
-        assert_eq!(void, Justified::Void(strings(&["v1", "v2"])));
+        let void = justify(
+            &snapshot_ids(&["k1", "v1", "v2"]),
+            state_from_prefix,
+            snapshot_ids(&["k9"]),
+        );
+        assert_eq!(void, Justified::Void(snapshot_ids(&["v1", "v2"])));
     }
 
     #[test]
     fn prune_waits_for_uncertain_ids() {
         assert_eq!(
-            justify(&["k1", "d1"], state_from_prefix, strings(&[])),
-            Justified::Later(strings(&["d1"]))
+            justify(&snapshot_ids(&["k1", "d1"]), state_from_prefix, snapshot_ids(&[])),
+            Justified::Later(snapshot_ids(&["d1"]))
         );
         assert_eq!(
-            justify(&["gone"], state_from_prefix, strings(&["k1", "d1"])),
-            Justified::Later(strings(&["d1"]))
+            justify(
+                &snapshot_ids(&["gone"]),
+                state_from_prefix,
+                snapshot_ids(&["k1", "d1"])
+            ),
+            Justified::Later(snapshot_ids(&["d1"]))
         );
         assert_eq!(
-            justify(&["v1", "d1"], state_from_prefix, strings(&[])),
-            Justified::Void(strings(&["v1"]))
+            justify(&snapshot_ids(&["v1", "d1"]), state_from_prefix, snapshot_ids(&[])),
+            Justified::Void(snapshot_ids(&["v1"]))
         );
     }
 
     #[test]
     fn falls_back_to_current_ids_and_never_prunes_last_snapshot() {
         assert_eq!(
-            justify(&["gone"], state_from_prefix, strings(&["k9"])),
-            Justified::By(strings(&["k9"]))
+            justify(&snapshot_ids(&["gone"]), state_from_prefix, snapshot_ids(&["k9"])),
+            Justified::By(snapshot_ids(&["k9"]))
         );
         // Kopiur's prunes name no IDs.
         assert_eq!(
-            justify(&[], state_from_prefix, strings(&["k9"])),
-            Justified::By(strings(&["k9"]))
+            justify(&[], state_from_prefix, snapshot_ids(&["k9"])),
+            Justified::By(snapshot_ids(&["k9"]))
         );
         assert_eq!(
-            justify(&["gone"], state_from_prefix, Vec::new()),
+            justify(&snapshot_ids(&["gone"]), state_from_prefix, Vec::new()),
             Justified::Void(Vec::new())
         );
         assert_eq!(
@@ -201,7 +218,7 @@ mod tests {
     fn kept_ids_are_newest_first_distinct_and_limited() {
         let snapshot = |n: i64, group: &str, id: String| Completed {
             uid: format!("{group}-{n}"),
-            id,
+            id: id.into(),
             group: group.to_owned(),
             ended_at: Timestamp::from_second(n).expect("time"),
             pinned: false,

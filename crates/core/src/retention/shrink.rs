@@ -2,6 +2,7 @@
 //! so that backups of an accidentally emptied volume cannot displace the last snapshot with data
 //! (`docs/design/history.md#retention`).
 
+use crate::ids::SnapshotId;
 use jiff::{SignedDuration, Timestamp};
 
 /// Number of earlier backups that a new backup is compared with.
@@ -24,7 +25,7 @@ pub fn has_recovered(old: u64, new: u64) -> bool {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Backup {
     /// The snapshot's ID in the repository, which survives re-adoption.
-    pub id: String,
+    pub id: SnapshotId,
     pub ended_at: Timestamp,
     /// Logical size.
     pub bytes: u64,
@@ -138,8 +139,8 @@ impl SizeHistory {
 
     /// Whether retention must keep the snapshot with this ID.
     #[must_use]
-    pub fn is_exempt(&self, id: &str) -> bool {
-        self.exempt.iter().any(|exemption| exemption.backup.id == id)
+    pub fn is_exempt(&self, id: &SnapshotId) -> bool {
+        self.exempt.iter().any(|exemption| exemption.backup.id == *id)
     }
 
     /// Records a new backup. It can start or reset the recovery of each exemption, and exempts the largest recent

@@ -63,7 +63,7 @@ fn take_backup(facts: &Facts, day: u8, bytes: u64) -> Backup {
     let record = facts.history(at(day)).record_backup().unwrap();
     assert_eq!(Provenance::parse(&record.to_string()).as_ref(), Some(&record));
     Backup {
-        id: day.to_string(),
+        id: day.to_string().into(),
         started_at: at(day),
         ended_at: at(day),
         bytes: Some(bytes),
@@ -273,7 +273,7 @@ fn backup_after_an_open_loss_is_one_of_two_candidates() {
             BackupList::Incomplete
         };
         let answer = match history.choose(as_of.map(at), list) {
-            Choice::One(backup) => backup.id.clone(),
+            Choice::One(backup) => backup.id.to_string(),
             Choice::Two { earlier, newer } => format!("{} or {}", earlier.backup.id, newer.id),
             Choice::None => "none".to_owned(),
             Choice::ListIncomplete(_) => "incomplete".to_owned(),

@@ -163,7 +163,7 @@ prop_compose! {
         id in "[a-c]{1,2}", user in "[pq]", host in "[nm]", path in "/pvc/[ab]", start in 0i64..6,
         cluster in option::of("here|there"),
     ) -> Candidate {
-        Candidate { id, username: user, hostname: host, path, pvc: None, start: at(start), size_bytes: None, provenance: None, cluster }
+        Candidate { id: id.into(), username: user, hostname: host, path, pvc: None, start: at(start), size_bytes: None, provenance: None, cluster }
     }
 }
 
@@ -340,7 +340,7 @@ proptest! {
         let mut sorted = all.clone();
         sorted.sort_by(|a, b| a.id.cmp(&b.id));
         let reported = |choice: Choice<'_>| match choice {
-            Choice::Found { snapshot: found, .. } => (found.id.clone(), Some(found.start)),
+            Choice::Found { snapshot: found, .. } => (found.id.to_string(), Some(found.start)),
             Choice::Nothing { of_identity, .. } => (format!("nothing of {of_identity}"), None),
             Choice::Ambiguous(paths) => (paths.join(","), None),
         };

@@ -151,7 +151,7 @@ fn member(index: usize, cache: &Cache, schedule: Schedule, at: u8) -> SnapshotFa
         recorded_repository: Some(key(repository_of(index))),
         repository: Resolution::Resolved(key(repository_of(index))),
         snapshot: Some(RecordedSnapshot {
-            id: format!("s{}", snapshot(index)),
+            id: format!("s{}", snapshot(index)).into(),
             source: Some("p@app:/pvc/data".into()),
             start: Some(time(0)),
         }),

@@ -4,6 +4,7 @@
 
 use crate::Location;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
+use holdfast_protocol::ids::RepositoryId;
 use object_store::ObjectStoreExt as _;
 use object_store::path::Path;
 use serde::Deserialize;
@@ -19,7 +20,7 @@ const ID_TIMEOUT: Duration = Duration::from_secs(2);
 const FINGERPRINT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The id as `kopia repository status` prints it. `None` after any error, and for storage that only kopia can read.
-pub(super) fn unique_id(at: &Location) -> Option<String> {
+pub(super) fn unique_id(at: &Location) -> Option<RepositoryId> {
     parse(&read(at, FORMAT_BLOB, ID_TIMEOUT)?)
 }
 
@@ -73,7 +74,7 @@ fn download(at: &Location, blob: &str, timeout: Duration) -> Option<Vec<u8>> {
     }
 }
 
-fn parse(blob: &[u8]) -> Option<String> {
+fn parse(blob: &[u8]) -> Option<RepositoryId> {
     #[derive(Deserialize)]
     struct Format {
         #[serde(rename = "uniqueID")]
@@ -83,7 +84,7 @@ fn parse(blob: &[u8]) -> Option<String> {
     let format: Format = serde_json::from_slice(blob).ok()?;
     let id = BASE64_STANDARD.decode(format.unique_id).ok()?;
     let digits: Vec<String> = id.iter().map(|byte| format!("{byte:02x}")).collect();
-    (!digits.is_empty()).then(|| digits.concat())
+    (!digits.is_empty()).then(|| digits.concat().into())
 }
 
 #[cfg(test)]

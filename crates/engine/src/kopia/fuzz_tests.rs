@@ -48,7 +48,7 @@ proptest! {
     fn accepted_listing_loses_no_row(stdout in mutated("stdout")) {
         if let Ok(listing) = output::listing("", stdout.as_bytes(), "") {
             for row in serde_json::from_str::<Vec<Value>>(&stdout).unwrap() {
-                prop_assert!(listing.contains(row["id"].as_str().unwrap()));
+                prop_assert!(listing.contains(&row["id"].as_str().unwrap().into()));
             }
         }
     }

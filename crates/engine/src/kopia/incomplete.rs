@@ -7,6 +7,7 @@ use super::command::{Access, Call};
 use super::output::{self, Manifest};
 use super::{Connection, LIST};
 use crate::EngineError;
+use holdfast_protocol::ids::SnapshotId;
 use holdfast_protocol::work::Abandoned;
 use serde_json::Value;
 
@@ -26,7 +27,7 @@ impl Connection {
         );
         let rows: Vec<Value> = output::parse(CONTEXT, &self.session.run_checked(&call)?.stdout)?;
 
-        let ids: Vec<String> = rows
+        let ids: Vec<SnapshotId> = rows
             .into_iter()
             .filter_map(|row| serde_json::from_value::<Manifest>(row).ok())
             .filter(|manifest| !manifest.complete() && clusters.iter().any(|id| manifest.is_from(id)))

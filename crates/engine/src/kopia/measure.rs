@@ -7,6 +7,7 @@ use super::verify::ChunkList;
 use super::{Connection, output};
 use crate::files::{Entry, Reader as _, failed};
 use crate::{EngineError, SnapshotInfo};
+use holdfast_protocol::ids::SnapshotId;
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher as _, RandomState};
 use std::io::{BufRead as _, BufReader};
@@ -113,7 +114,7 @@ impl Connection {
         &self,
         groups: &[Vec<&SnapshotInfo>],
         deadline: Instant,
-    ) -> BTreeMap<String, u64> {
+    ) -> BTreeMap<SnapshotId, u64> {
         let now = Instant::now();
         // One walk is fastest, but a missing object or a timeout loses all of its results.
         let halfway = now + deadline.saturating_duration_since(now) / 2;
@@ -134,7 +135,7 @@ impl Connection {
         &self,
         groups: &[Vec<&SnapshotInfo>],
         deadline: Instant,
-    ) -> Result<BTreeMap<String, u64>, EngineError> {
+    ) -> Result<BTreeMap<SnapshotId, u64>, EngineError> {
         let mut walk = Walk::default();
         for (snapshots, group) in groups.iter().zip(0..) {
             for (snapshot, position) in snapshots.iter().zip(0..) {

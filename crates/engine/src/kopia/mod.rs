@@ -57,6 +57,7 @@ pub use cache::Cache;
 use classify::CommandPhase;
 pub use command::BINARY_VARIABLE;
 use command::{Access, Call, Session};
+use holdfast_protocol::ids::{RepositoryId, SnapshotId};
 use holdfast_protocol::work::{KopiaFormat, Throttle, VerifyTuning};
 use jiff::Timestamp;
 use layout::Contents;
@@ -119,7 +120,7 @@ pub struct Connection {
     session: Session,
     settings: Kopia,
     at: Location,
-    unique_id: String,
+    unique_id: RepositoryId,
     backup_progress: Option<ProgressCounter>,
     tuning: VerifyTuning,
     backup_reads: checks::BackupReads,
@@ -240,7 +241,7 @@ impl Connection {
             session,
             settings: engine.clone(),
             at,
-            unique_id: String::new(),
+            unique_id: RepositoryId::default(),
             backup_progress: None,
             tuning: VerifyTuning::default(),
             backup_reads: checks::BackupReads::default(),
@@ -300,15 +301,15 @@ impl Connection {
             })
     }
 
-    fn read_unique_id(&self, context: &str) -> Result<String, EngineError> {
+    fn read_unique_id(&self, context: &str) -> Result<RepositoryId, EngineError> {
         format_blob::unique_id(&self.at).map_or_else(|| self.status(context, CommandPhase::Connecting), Ok)
     }
 
-    fn status(&self, context: &str, phase: CommandPhase) -> Result<String, EngineError> {
+    fn status(&self, context: &str, phase: CommandPhase) -> Result<RepositoryId, EngineError> {
         let id = self.full_status(context, phase)?.unique_id;
         // A past state gets its own id. Otherwise its listing would be applied to the live repository's Snapshots.
         Ok(match self.at.point_in_time() {
-            Some(time) => format!("{id}-{}", time.as_second()),
+            Some(time) => format!("{id}-{}", time.as_second()).into(),
             None => id,
         })
     }
@@ -489,13 +490,13 @@ impl Connection {
     }
 
     /// Deletes snapshots that are known to exist.
-    fn delete_manifests(&self, context: &str, ids: &[String]) -> Result<(), EngineError> {
+    fn delete_manifests(&self, context: &str, ids: &[SnapshotId]) -> Result<(), EngineError> {
         check_manifest_ids(context, ids)?;
         for chunk in ids.chunks(IDS_PER_CALL) {
             self.writable(context)?;
             let arguments = ["snapshot", "delete", "--delete"]
                 .into_iter()
-                .chain(chunk.iter().map(String::as_str));
+                .chain(chunk.iter().map(SnapshotId::as_str));
             self.session
                 .run_checked(&Call::new(context, Access::ReadWrite, arguments))?;
         }
@@ -534,7 +535,7 @@ impl Connection {
 }
 
 /// kopia treats any other string as an object id and deletes every snapshot with that root.
-fn check_manifest_ids(context: &str, ids: &[String]) -> Result<(), EngineError> {
+fn check_manifest_ids(context: &str, ids: &[SnapshotId]) -> Result<(), EngineError> {
     let Some(id) = ids.iter().find(|id| !output::is_manifest_id(id)) else {
         return Ok(());
     };
@@ -616,7 +617,7 @@ fn validate(request: &BackupRequest) -> Result<(), EngineError> {
 }
 
 impl Repository for Connection {
-    fn unique_id(&self) -> &str {
+    fn unique_id(&self) -> &RepositoryId {
         &self.unique_id
     }
 
@@ -736,7 +737,7 @@ impl Repository for Connection {
         Ok(())
     }
 
-    fn delete(&self, ids: &[String]) -> Result<(), EngineError> {
+    fn delete(&self, ids: &[SnapshotId]) -> Result<(), EngineError> {
         const CONTEXT: &str = "cannot delete backups";
 
         check_manifest_ids(CONTEXT, ids)?;
@@ -746,12 +747,12 @@ impl Repository for Connection {
 
         // A single absent id makes kopia delete none of the ids.
         let listing = self.list()?;
-        let present: BTreeSet<&String> = ids.iter().filter(|id| listing.contains(id)).collect();
-        let present: Vec<String> = present.into_iter().cloned().collect();
+        let present: BTreeSet<&SnapshotId> = ids.iter().filter(|id| listing.contains(id)).collect();
+        let present: Vec<SnapshotId> = present.into_iter().cloned().collect();
         self.delete_manifests(CONTEXT, &present)
     }
 
-    fn pin(&self, id: &str, change: PinChange) -> Result<(), EngineError> {
+    fn pin(&self, id: &SnapshotId, change: PinChange) -> Result<(), EngineError> {
         const CONTEXT: &str = "cannot pin or unpin the backup";
 
         let listing = self.list()?;
@@ -867,7 +868,7 @@ impl Repository for Connection {
         &self,
         groups: &[Vec<&SnapshotInfo>],
         timeout: std::time::Duration,
-    ) -> std::collections::BTreeMap<String, u64> {
+    ) -> std::collections::BTreeMap<SnapshotId, u64> {
         self.measure_groups(groups, std::time::Instant::now() + timeout)
     }
 

@@ -6,6 +6,7 @@
 use crate::{
     EngineError, ErrorClass, Listing, PIN, Sizes, SnapshotInfo, SourceId, TAG_CLUSTER, TAG_SNAPSHOT,
 };
+use holdfast_protocol::ids::{RepositoryId, SnapshotId};
 use jiff::Timestamp;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -39,7 +40,7 @@ pub(super) fn is_hex(text: &str) -> bool {
 #[derive(Debug, Clone, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Manifest {
-    pub(super) id: String,
+    pub(super) id: SnapshotId,
     source: ManifestSource,
     start_time: Timestamp,
     end_time: Option<Timestamp>,
@@ -217,7 +218,7 @@ pub(super) fn unsupported_version(context: &str, why: impl Display) -> EngineErr
 pub(super) fn listing(context: &str, stdout: &[u8], stderr: &str) -> Result<Listing, EngineError> {
     let mut listing = Listing::default();
     for row in parse::<Vec<Value>>(context, stdout)? {
-        let Some(id) = row.get("id").and_then(Value::as_str).map(str::to_owned) else {
+        let Some(id) = row.get("id").and_then(Value::as_str).map(SnapshotId::from) else {
             return Err(unsupported_version(context, "a listed backup has no id"));
         };
         match serde_json::from_value::<Manifest>(row) {
@@ -233,7 +234,7 @@ pub(super) fn listing(context: &str, stdout: &[u8], stderr: &str) -> Result<List
             .and_then(|rest| rest.split_once(':'))
             .map(|(id, _)| id);
         match id {
-            Some(id) => listing.unreadable.push(id.to_owned()),
+            Some(id) => listing.unreadable.push(id.into()),
             None => {
                 let why = format!("the list may be incomplete, kopia reported: {line}");
                 let advice = "Check the repository with `kopia snapshot verify`";
@@ -253,7 +254,7 @@ pub(super) fn listing(context: &str, stdout: &[u8], stderr: &str) -> Result<List
 #[serde(rename_all = "camelCase")]
 pub(super) struct Status {
     #[serde(rename = "uniqueIDHex")]
-    pub(super) unique_id: String,
+    pub(super) unique_id: RepositoryId,
     #[serde(default)]
     pub(super) content_format: ContentFormat,
     #[serde(default)]
@@ -325,7 +326,7 @@ mod tests {
         let stderr =
             "unable to parse snapshot manifest 0cc49d1e7f5e7d437fbe3d326630bc08: content not found\n";
         let listing = listing("it failed", b"[]", stderr).unwrap();
-        assert!(listing.contains("0cc49d1e7f5e7d437fbe3d326630bc08"));
+        assert!(listing.contains(&"0cc49d1e7f5e7d437fbe3d326630bc08".into()));
     }
 
     #[test]

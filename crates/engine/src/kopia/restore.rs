@@ -244,7 +244,7 @@ impl<'a> Plan<'a> {
         options.check_deletion(coverage)?;
 
         let mut source = RestoreSource {
-            name: snapshot.id.clone(),
+            name: snapshot.id.to_string(),
             root: root.map(str::to_owned),
             selected: None,
             files: sizes.files_new.saturating_add(sizes.files_unchanged),

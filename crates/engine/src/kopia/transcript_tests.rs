@@ -154,7 +154,7 @@ fn classifies_and_summarizes_recorded_backend_errors() {
 fn parses_recorded_listings() {
     let all = listing("list");
     assert_eq!((all.snapshots.len(), all.unreadable.len()), (5, 0));
-    let first = all.find("2538cfac0f51c8f3e9eb2251cabb1bb8").unwrap();
+    let first = all.find(&"2538cfac0f51c8f3e9eb2251cabb1bb8".into()).unwrap();
     assert_eq!(first.source.username, "wiki");
     assert_eq!(
         (first.source.hostname.as_str(), first.source.path.as_str()),
@@ -186,8 +186,8 @@ fn failed_delete_removes_nothing() {
 fn pinning_changes_id_but_not_source_or_start() {
     let before = listing("list");
     let after = listing("list after pin");
-    let old = before.find("0cc49d1e7f5e7d437fbe3d326630bc08").unwrap();
-    let new = after.find("a1ba2cf5c9e4cf5846721b102ac32b08").unwrap();
+    let old = before.find(&"0cc49d1e7f5e7d437fbe3d326630bc08".into()).unwrap();
+    let new = after.find(&"a1ba2cf5c9e4cf5846721b102ac32b08".into()).unwrap();
     assert!(!after.contains(&old.id));
     assert_eq!((&old.source, old.start), (&new.source, new.start));
     let pinned = |listing: &Listing| listing.snapshots.iter().filter(|s| s.pinned).count();

@@ -5,6 +5,7 @@ use super::source_errors::WatchedSource;
 use super::writer::Writer;
 use super::{Connection, hex, root_dir};
 use crate::{BackupOptions, BackupRequest, EngineError, ErrorClass, SnapshotInfo, SourceId, request};
+use holdfast_protocol::ids::SnapshotId;
 use jiff::Timestamp;
 use rustic_core::repofile::{IndexId, SnapshotFile};
 use rustic_core::{
@@ -38,7 +39,7 @@ impl ParentGroup {
 }
 
 /// The ID of the newest snapshot of each group.
-fn newest_ids(snapshots: &[SnapshotInfo]) -> BTreeMap<ParentGroup, String> {
+fn newest_ids(snapshots: &[SnapshotInfo]) -> BTreeMap<ParentGroup, SnapshotId> {
     let mut oldest_first: Vec<&SnapshotInfo> = snapshots.iter().collect();
     oldest_first.sort_by(|a, b| a.start.cmp(&b.start).then_with(|| a.id.cmp(&b.id)));
 
@@ -97,7 +98,7 @@ impl Connection {
         writer: &Arc<Writer>,
         request: &BackupRequest,
         cached: &mut Option<BackupIndex>,
-        parent: Option<&String>,
+        parent: Option<&SnapshotId>,
     ) -> Result<SnapshotInfo, EngineError> {
         let was_empty = self
             .opened
@@ -138,7 +139,7 @@ fn back_up_directory(
     writer: &Writer,
     request: &BackupRequest,
     index: &BackupIndex,
-    parent: Option<&String>,
+    parent: Option<&SnapshotId>,
 ) -> Result<SnapshotFile, EngineError> {
     let displayed = request.read_from.display();
     fs::read_dir(&request.read_from).map_err(|cause| unreadable(format!("{displayed}: {cause}")))?;
@@ -163,7 +164,7 @@ fn back_up_directory(
     // Pass the parent snapshot explicitly, so that rustic does not read every snapshot to find it.
     let parents = ParentOptions::default()
         .force(parent.is_none())
-        .parents(parent.cloned().into_iter().collect::<Vec<_>>());
+        .parents(parent.map(String::from).into_iter().collect::<Vec<_>>());
     let options = rustic_core::BackupOptions::default()
         .as_path(Some(PathBuf::from(&request.source.path)))
         .no_scan(true)

@@ -5,8 +5,9 @@ use crate::{
     BackupRequest, EngineError, ErrorClass, PIN, PinChange, Sizes, SnapshotInfo, SourceId, TAG_CLUSTER,
     TAG_PIN, TAG_SNAPSHOT, backend::auth, request,
 };
+use holdfast_protocol::ids::SnapshotId;
 use jiff::{Timestamp, tz::TimeZone};
-use rustic_core::repofile::{DeleteOption, SnapshotFile, SnapshotId};
+use rustic_core::repofile::{DeleteOption, SnapshotFile, SnapshotId as RusticSnapshotId};
 use rustic_core::{RusticError, SnapshotOptions};
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -118,7 +119,7 @@ pub(super) fn snapshot_file(request: &BackupRequest, start: Timestamp) -> Result
 }
 
 /// Converts a snapshot file. The file does not contain its own `id`.
-pub(super) fn info(id: String, file: &SnapshotFile) -> SnapshotInfo {
+pub(super) fn info(id: SnapshotId, file: &SnapshotFile) -> SnapshotInfo {
     let mut cluster = Vec::new();
     let mut snapshot_uid = Vec::new();
     let mut pin_is_ours = false;
@@ -164,7 +165,7 @@ pub(super) fn info(id: String, file: &SnapshotFile) -> SnapshotInfo {
 
 /// The snapshot with Holdfast's pin added or removed; `None` if nothing changes. Delete protection without
 /// Holdfast's tag belongs to another client and is left alone.
-pub(super) fn with_pin(id: SnapshotId, file: &SnapshotFile, change: PinChange) -> Option<SnapshotFile> {
+pub(super) fn with_pin(id: RusticSnapshotId, file: &SnapshotFile, change: PinChange) -> Option<SnapshotFile> {
     let mut file = file.clone();
     let is_protected = file.delete == DeleteOption::Never;
     let tag = format!("{TAG_PIN}={PIN}");
@@ -196,7 +197,7 @@ mod tests {
     use rustic_core::ErrorKind;
 
     fn written(file: &SnapshotFile, change: PinChange) -> Option<SnapshotFile> {
-        with_pin(SnapshotId::default(), file, change)
+        with_pin(RusticSnapshotId::default(), file, change)
     }
 
     #[test]
@@ -204,18 +205,18 @@ mod tests {
         let plain = SnapshotFile::default();
         assert!(written(&plain, PinChange::Remove).is_none());
         let ours = written(&plain, PinChange::Add).unwrap();
-        let snapshot = info("x".to_owned(), &ours);
+        let snapshot = info("x".into(), &ours);
         assert!(snapshot.pinned && snapshot.pin_is_ours);
         assert!(snapshot.tags.is_empty(), "the pin tag is not a user tag");
         assert!(written(&ours, PinChange::Add).is_none());
-        let snapshot = info("x".to_owned(), &written(&ours, PinChange::Remove).unwrap());
+        let snapshot = info("x".into(), &written(&ours, PinChange::Remove).unwrap());
         assert!(!snapshot.pinned && !snapshot.pin_is_ours);
 
         let theirs = SnapshotFile {
             delete: DeleteOption::Never,
             ..SnapshotFile::default()
         };
-        let snapshot = info("x".to_owned(), &theirs);
+        let snapshot = info("x".into(), &theirs);
         assert!(snapshot.pinned && !snapshot.pin_is_ours);
         assert!(written(&theirs, PinChange::Add).is_none() && written(&theirs, PinChange::Remove).is_none());
         // The restic CLI keeps tags but drops delete protection when it rewrites a snapshot.
@@ -223,8 +224,8 @@ mod tests {
             delete: DeleteOption::NotSet,
             ..ours
         };
-        assert!(!info("x".to_owned(), &lost).pin_is_ours);
-        assert!(info("x".to_owned(), &written(&lost, PinChange::Add).unwrap()).pin_is_ours);
+        assert!(!info("x".into(), &lost).pin_is_ours);
+        assert!(info("x".into(), &written(&lost, PinChange::Add).unwrap()).pin_is_ours);
     }
 
     #[test]
@@ -249,9 +250,9 @@ mod tests {
     #[test]
     fn delete_protection_counts_as_pinned() {
         let mut file = SnapshotFile::default();
-        assert!(!info("x".to_owned(), &file).pinned);
+        assert!(!info("x".into(), &file).pinned);
         file.delete = DeleteOption::Never;
-        assert!(info("x".to_owned(), &file).pinned);
+        assert!(info("x".into(), &file).pinned);
     }
 
     #[test]

@@ -4,6 +4,7 @@
 //! is listed but cannot be fetched counts as present.
 
 use crate::{Listing, SnapshotInfo};
+use holdfast_protocol::ids::SnapshotId;
 use rayon::prelude::*;
 use std::collections::BTreeSet;
 
@@ -25,8 +26,8 @@ pub(super) fn with_threads<T: Send>(count: usize, read: impl FnOnce() -> T + Sen
 /// Reads every listed snapshot, and lists again whenever one disappeared before it was read.
 pub(super) fn read_all<I, E>(
     mut list: impl FnMut() -> Result<Vec<I>, E>,
-    read: impl Fn(I) -> Option<Result<SnapshotInfo, String>> + Sync,
-    hex: impl Fn(I) -> String,
+    read: impl Fn(I) -> Option<Result<SnapshotInfo, SnapshotId>> + Sync,
+    hex: impl Fn(I) -> SnapshotId,
 ) -> Result<Listing, E>
 where
     I: Copy + Ord + Send + Sync,
@@ -77,7 +78,7 @@ mod tests {
 
     fn info(id: u32) -> SnapshotInfo {
         SnapshotInfo {
-            id: id.to_string(),
+            id: id.to_string().into(),
             source: SourceId {
                 username: String::new(),
                 hostname: String::new(),
@@ -96,12 +97,12 @@ mod tests {
     }
 
     /// Readable and unreadable ids, given the results of successive listings.
-    fn listed(listings: &[&[u32]], readable: &[u32]) -> (Vec<String>, Vec<String>) {
+    fn listed(listings: &[&[u32]], readable: &[u32]) -> (Vec<SnapshotId>, Vec<SnapshotId>) {
         let mut listings = listings.iter();
         let listing = read_all(
             || Ok::<_, ()>(listings.next().expect("unexpected extra listing").to_vec()),
             |id| readable.contains(&id).then(|| Ok(info(id))),
-            |id| id.to_string(),
+            |id| id.to_string().into(),
         );
         assert!(listings.next().is_none(), "too few listings");
         let listing = listing.unwrap();
@@ -113,8 +114,8 @@ mod tests {
         (ids, listing.unreadable)
     }
 
-    fn texts(ids: &[u32]) -> Vec<String> {
-        ids.iter().map(u32::to_string).collect()
+    fn texts(ids: &[u32]) -> Vec<SnapshotId> {
+        ids.iter().map(|id| id.to_string().into()).collect()
     }
 
     #[test]

@@ -125,6 +125,7 @@ mod tests {
     use super::super::{Connection, Restic, connection_for_tests};
     use super::*;
     use crate::{BackupRequest, Engine, Password, Repository, SourceId};
+    use holdfast_protocol::ids::SnapshotId;
     use std::fs;
     use std::path::Path;
 
@@ -143,7 +144,7 @@ mod tests {
         connection.opened.check(options).unwrap().is_ok().unwrap();
     }
 
-    fn take(connection: &mut Connection, from: &Path, uid: &str) -> String {
+    fn take(connection: &mut Connection, from: &Path, uid: &str) -> SnapshotId {
         let request = BackupRequest {
             read_from: from.to_owned(),
             source: SourceId {
@@ -157,7 +158,7 @@ mod tests {
             description: None,
             options: crate::BackupOptions::default(),
         };
-        let mut id = String::new();
+        let mut id = SnapshotId::default();
         connection
             .back_up(&[request], &mut |_, info| id.clone_from(&info.id))
             .unwrap();

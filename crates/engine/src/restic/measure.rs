@@ -4,6 +4,7 @@ use super::convert::failed;
 use super::tree::Indexed;
 use super::{Connection, catch_panic, parse_id};
 use crate::{EngineError, SnapshotInfo};
+use holdfast_protocol::ids::SnapshotId;
 use rustic_core::repofile::SnapshotFile;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -20,7 +21,7 @@ impl Connection {
         &self,
         groups: &[Vec<&SnapshotInfo>],
         deadline: Instant,
-    ) -> BTreeMap<String, u64> {
+    ) -> BTreeMap<SnapshotId, u64> {
         let Ok(indexed) = self.full_index() else {
             return BTreeMap::new();
         };
@@ -55,7 +56,7 @@ impl Connection {
         indexed: &Indexed,
         snapshots: &[&SnapshotInfo],
         deadline: Instant,
-    ) -> Result<Vec<(String, u64)>, EngineError> {
+    ) -> Result<Vec<(SnapshotId, u64)>, EngineError> {
         let mut trees = BTreeSet::new();
         let mut blobs = BTreeSet::new();
         let mut sizes = Vec::new();

@@ -33,9 +33,10 @@ use crate::{
     RestorePlan, SnapshotInfo, SourceId, request,
 };
 use convert::failed;
+use holdfast_protocol::ids::{RepositoryId, SnapshotId};
 use layout::Contents;
 use lock::LockPurpose;
-use rustic_core::repofile::{ConfigFile, IndexId, RepoFile, SnapshotFile, SnapshotId};
+use rustic_core::repofile::{ConfigFile, IndexId, RepoFile, SnapshotFile, SnapshotId as RusticSnapshotId};
 use rustic_core::{
     ConfigOptions, Credentials, FileType, Id, KeyOptions, OpenStatus, RepositoryBackends, RepositoryOptions,
     RusticResult, WriteBackend,
@@ -56,14 +57,14 @@ type Opened = rustic_core::Repository<OpenStatus>;
 
 struct Connection {
     storage: Storage,
-    unique_id: String,
+    unique_id: RepositoryId,
     opened: Opened,
     opened_at: Instant,
     backup_progress: ProgressCounter,
     /// The listing before a backup. Snapshot files never change, so later listings download only the new files.
     before_backup: Listing,
     /// The snapshot files that this listing omitted, and that the backup therefore never reads.
-    skipped: BTreeSet<SnapshotId>,
+    skipped: BTreeSet<RusticSnapshotId>,
 }
 
 /// Turns a panic inside rustic into an error.
@@ -183,7 +184,7 @@ fn open_failed(context: &str, error: &rustic_core::RusticError) -> EngineError {
 fn connection(storage: Storage, opened: Opened) -> Connection {
     Connection {
         storage,
-        unique_id: opened.config().id.to_hex().as_str().to_owned(),
+        unique_id: opened.config().id.to_hex().as_str().into(),
         opened,
         opened_at: Instant::now(),
         backup_progress: ProgressCounter::default(),
@@ -205,13 +206,13 @@ fn connection_for_tests(at: &Path, password: &Password) -> Connection {
     }
 }
 
-fn hex(id: SnapshotId) -> String {
-    id.to_hex().as_str().to_owned()
+fn hex(id: RusticSnapshotId) -> SnapshotId {
+    id.to_hex().as_str().into()
 }
 
-fn parse_id(context: &str, id: &str) -> Result<SnapshotId, EngineError> {
+fn parse_id(context: &str, id: &str) -> Result<RusticSnapshotId, EngineError> {
     let parsed: Result<Id, _> = id.parse();
-    parsed.map(SnapshotId::from).map_err(|_| {
+    parsed.map(RusticSnapshotId::from).map_err(|_| {
         let why = format!("`{id}` is not a full snapshot ID");
         let advice = "Use the 64-digit id";
         EngineError::new(ErrorClass::Failed, context, why, advice)
@@ -256,7 +257,7 @@ impl Connection {
     }
 
     /// Reads one snapshot: `None` if it was deleted meanwhile, `Err(id)` if it is unreadable.
-    fn read(&self, id: SnapshotId) -> Option<Result<SnapshotInfo, String>> {
+    fn read(&self, id: RusticSnapshotId) -> Option<Result<SnapshotInfo, SnapshotId>> {
         if let Some(info) = self.before_backup.find(&hex(id)) {
             return Some(Ok(info.clone()));
         }
@@ -270,7 +271,7 @@ impl Connection {
     /// Checks the repository's unique id, and reads the snapshot files that `list` returns.
     fn read_snapshots(
         &self,
-        list: impl FnMut() -> RusticResult<Vec<SnapshotId>>,
+        list: impl FnMut() -> RusticResult<Vec<RusticSnapshotId>>,
     ) -> Result<Listing, EngineError> {
         catch_panic(listing::CONTEXT, || {
             self.check_unique_id(listing::CONTEXT)?;
@@ -278,7 +279,7 @@ impl Connection {
         })
     }
 
-    fn list_except(&self, skipped: &BTreeSet<SnapshotId>) -> Result<Listing, EngineError> {
+    fn list_except(&self, skipped: &BTreeSet<RusticSnapshotId>) -> Result<Listing, EngineError> {
         self.read_snapshots(|| Ok(self.opened.list()?.filter(|id| !skipped.contains(id)).collect()))
     }
 
@@ -288,7 +289,7 @@ impl Connection {
         let listing = self.read_snapshots(|| {
             let mut selected = Vec::new();
             for (id, modified) in self.storage.list_with_times(FileType::Snapshot.dirname())? {
-                let id = SnapshotId::from(id);
+                let id = RusticSnapshotId::from(id);
                 if modified >= known.attempted_since || known.ids.contains(&hex(id)) {
                     selected.push(id);
                 } else {
@@ -370,7 +371,7 @@ impl Connection {
         &self,
         context: &str,
         writable: &Opened,
-        id: SnapshotId,
+        id: RusticSnapshotId,
         change: PinChange,
     ) -> Result<(), EngineError> {
         let Ok(old) = self.opened.get_file::<SnapshotFile>(&id) else {
@@ -388,7 +389,7 @@ impl Connection {
             return Ok(());
         };
 
-        let wanted = convert::info(String::new(), &new);
+        let wanted = convert::info(SnapshotId::default(), &new);
         writable
             .save_snapshots(vec![new])
             .map_err(|e| failed(context, &e))?;
@@ -397,7 +398,7 @@ impl Connection {
         let listing = self.list()?;
         let is_listed = listing.snapshots.iter().any(|found| {
             let without_id = SnapshotInfo {
-                id: String::new(),
+                id: SnapshotId::default(),
                 ..found.clone()
             };
             without_id == wanted
@@ -416,7 +417,7 @@ impl Connection {
 }
 
 impl Repository for Connection {
-    fn unique_id(&self) -> &str {
+    fn unique_id(&self) -> &RepositoryId {
         &self.unique_id
     }
 
@@ -432,7 +433,7 @@ impl Repository for Connection {
         self.list_except(&self.skipped)
     }
 
-    fn list_including(&self, source: &SourceId, ids: &[&str]) -> Result<Listing, EngineError> {
+    fn list_including(&self, source: &SourceId, ids: &[&SnapshotId]) -> Result<Listing, EngineError> {
         let files: BTreeSet<_> = ids.iter().flat_map(|id| parse_id(listing::CONTEXT, id)).collect();
         let listing = self.read_snapshots(|| Ok(files.iter().copied().collect()))?;
         if listing.has_all(source, ids) {
@@ -472,14 +473,14 @@ impl Repository for Connection {
         })
     }
 
-    fn delete(&self, ids: &[String]) -> Result<(), EngineError> {
+    fn delete(&self, ids: &[SnapshotId]) -> Result<(), EngineError> {
         const CONTEXT: &str = "cannot delete backups";
 
         let mut parsed = BTreeSet::new();
         for id in ids {
             parsed.insert(parse_id(CONTEXT, id)?);
         }
-        let parsed: Vec<SnapshotId> = parsed.into_iter().collect();
+        let parsed: Vec<RusticSnapshotId> = parsed.into_iter().collect();
 
         self.with_lock(CONTEXT, LockPurpose::Delete, |writer| {
             self.reopen(writer.clone())
@@ -489,7 +490,7 @@ impl Repository for Connection {
         })
     }
 
-    fn pin(&self, id: &str, change: PinChange) -> Result<(), EngineError> {
+    fn pin(&self, id: &SnapshotId, change: PinChange) -> Result<(), EngineError> {
         const CONTEXT: &str = "cannot pin or unpin the backup";
         let parsed = parse_id(CONTEXT, id)?;
         self.with_lock(CONTEXT, LockPurpose::Pin, |writer| {
@@ -589,7 +590,7 @@ impl Repository for Connection {
         Ok(())
     }
 
-    fn measure(&self, groups: &[Vec<&SnapshotInfo>], timeout: Duration) -> BTreeMap<String, u64> {
+    fn measure(&self, groups: &[Vec<&SnapshotInfo>], timeout: Duration) -> BTreeMap<SnapshotId, u64> {
         self.measure_groups(groups, Instant::now() + timeout)
     }
 

@@ -19,8 +19,11 @@ use crate::restore::{
 };
 use crate::selection::{Selectable, SelectedEntries, Selection, make_writable};
 use crate::{EngineError, ErrorClass};
+use holdfast_protocol::ids::SnapshotId;
 use jiff::Timestamp;
-use rustic_core::repofile::{BlobType, IndexId, Node, NodeType, SnapshotFile, SnapshotId};
+use rustic_core::repofile::{
+    BlobType, IndexId, Node, NodeType, SnapshotFile, SnapshotId as RusticSnapshotId,
+};
 use rustic_core::{
     Credentials, ErrorKind, LocalDestination, Progress, ProgressBars, ProgressType, RepositoryBackends,
     RepositoryOptions, RusticError, RusticProgress, RusticResult,
@@ -127,7 +130,7 @@ impl<'a> Plan<'a> {
     /// Implements [`crate::Repository::plan_restore`].
     pub(super) fn new(
         connection: &'a Connection,
-        id: &str,
+        id: &SnapshotId,
         to: &Path,
         options: &RestoreOptions,
         progress: &ProgressCounter,
@@ -184,7 +187,7 @@ impl RestorePlan for Plan<'_> {
 impl Connection {
     fn find_changes(
         &self,
-        id: SnapshotId,
+        id: RusticSnapshotId,
         to: &Path,
         options: &RestoreOptions,
         progress: &ProgressCounter,

@@ -191,7 +191,7 @@ fn holdfast_and_cli_agree(setup: Setup) {
         let mut setup = setup.borrow_mut();
         fs::remove_dir_all(&source).unwrap();
         create(&source, &directory);
-        let id = with_live_files(&source, || setup.back_up(options.clone()).unwrap().id);
+        let id = with_live_files(&source, || setup.back_up(options.clone()).unwrap().id.into());
         assert_both_restore(&setup, &id, "Holdfast");
         let id = with_live_files(&source, || setup.cli_snapshot(&[source.to_str().unwrap()]));
         assert_both_restore(&setup, &id, "CLI");

@@ -65,7 +65,7 @@ impl Setup {
     }
 
     pub fn snapshot(&mut self) -> String {
-        self.back_up(BackupOptions::default()).unwrap().id
+        self.back_up(BackupOptions::default()).unwrap().id.into()
     }
 
     fn restore(
@@ -76,7 +76,7 @@ impl Setup {
         let mut options = RestoreOptions::default();
         configure(&mut options);
         self.repository
-            .restore(id, &self.target(), &options, &ProgressCounter::default())
+            .restore(&id.into(), &self.target(), &options, &ProgressCounter::default())
     }
 
     /// Restores into an empty target with the default options of a Restore.
@@ -117,7 +117,7 @@ impl Setup {
         };
         self.cli(&[command, arguments].concat());
         let snapshots = self.repository.list().unwrap().snapshots;
-        snapshots.into_iter().max_by_key(|s| s.start).unwrap().id
+        snapshots.into_iter().max_by_key(|s| s.start).unwrap().id.into()
     }
 
     /// Restores a snapshot of an absolute path with the CLI and returns the directory with the files.
@@ -129,7 +129,14 @@ impl Setup {
         }
         self.cli(&["restore", id, "--target", to.to_str().unwrap()]);
         let listing = self.repository.list().unwrap();
-        to.join(listing.find(id).unwrap().source.path.trim_start_matches('/'))
+        to.join(
+            listing
+                .find(&id.into())
+                .unwrap()
+                .source
+                .path
+                .trim_start_matches('/'),
+        )
     }
 
     fn assert_deletion_is_rejected(&self, id: &str) {

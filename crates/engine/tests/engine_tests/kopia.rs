@@ -4,6 +4,7 @@ use crate::cli::{KopiaCli, binary, kopia};
 use crate::conformance::{self, Fixture, InDirectory, back_up, password};
 use holdfast_engine::kopia::{Cache, Kopia};
 use holdfast_engine::{Effort, EngineError, ErrorClass, PinChange, Repository, SnapshotInfo, SourceId};
+use holdfast_protocol::ids::SnapshotId;
 use holdfast_protocol::work::{CacheSizes, KopiaFormat};
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -196,7 +197,7 @@ fn global_policy_applies_to_holdfast_sources() {
         request.options.ignore = ignore.map(|rules| rules.iter().map(ToString::to_string).collect());
         request.options.never_compress = never.iter().map(ToString::to_string).collect();
         let mut repository = kopia().connect(&fixture.repository(), &password()).unwrap();
-        let mut id = String::new();
+        let mut id = SnapshotId::default();
         let mut took = |_: usize, info: &SnapshotInfo| id.clone_from(&info.id);
         repository.back_up(&[request], &mut took).unwrap();
         let files = cli.ok(&["ls", "--recursive", &id]);
@@ -268,7 +269,7 @@ fn applies_format_and_parameters() {
         serde_json::from_str::<serde_json::Value>(&status).unwrap()
     };
     let initial = status();
-    assert_eq!(initial["uniqueIDHex"], repository.unique_id());
+    assert_eq!(initial["uniqueIDHex"], repository.unique_id().as_str());
     let format = &initial["contentFormat"];
     assert_eq!(format["encryption"], "CHACHA20-POLY1305-HMAC-SHA256");
     assert_eq!(format["hash"], "BLAKE3-256");

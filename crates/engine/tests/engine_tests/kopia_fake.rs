@@ -5,6 +5,7 @@ use crate::conformance::InDirectory;
 use crate::fake::{FakeKopia, policy, recorded, success};
 use holdfast_engine::kopia::{Cache, FORMAT, Kopia};
 use holdfast_engine::{ErrorClass, Password, PinChange, SourceId};
+use holdfast_protocol::ids::SnapshotId;
 use holdfast_protocol::work::CacheSizes;
 
 const FIRST: &str = "2538cfac0f51c8f3e9eb2251cabb1bb8";
@@ -126,7 +127,7 @@ fn deletes_only_listed_ids_once() {
         &[recorded("delete two present ids in one call")],
     );
     let repository = fake.connect().unwrap();
-    let requested = [SECOND, ABSENT, FIRST, SECOND].map(str::to_owned);
+    let requested = [SECOND, ABSENT, FIRST, SECOND].map(SnapshotId::from);
     repository.delete(&requested).unwrap();
     let deletions = fake.called("snapshot delete");
     assert_eq!(
@@ -136,7 +137,7 @@ fn deletes_only_listed_ids_once() {
         )]
     );
     // The listing overrides exit code 0.
-    assert!(repository.list().unwrap().contains(FIRST));
+    assert!(repository.list().unwrap().contains(&FIRST.into()));
 }
 
 #[test]
@@ -144,7 +145,7 @@ fn absent_or_invalid_ids_run_no_delete() {
     let fake = FakeKopia::new();
     fake.responses("snapshot-list", &[recorded("list")]);
     let repository = fake.connect().unwrap();
-    repository.delete(&[ABSENT.to_owned()]).unwrap();
+    repository.delete(&[ABSENT.into()]).unwrap();
     for invalid in [
         "latest",
         "",
@@ -152,11 +153,7 @@ fn absent_or_invalid_ids_run_no_delete() {
         &FIRST[..31],
         "--all-snapshots-for-source",
     ] {
-        assert!(
-            repository
-                .delete(&[FIRST.to_owned(), invalid.to_owned()])
-                .is_err()
-        );
+        assert!(repository.delete(&[FIRST.into(), invalid.into()]).is_err());
     }
     assert!(fake.called("snapshot delete").is_empty());
 }
@@ -168,12 +165,15 @@ fn pin_uses_holdfast_name_and_listed_id() {
     fake.responses("snapshot-pin", &[recorded("pin rewrites the id")]);
     let repository = fake.connect().unwrap();
     for invalid in [ABSENT, "latest", "", "k5f3a888bfa685b1232139a37c1dd5896"] {
-        assert!(repository.pin(invalid, PinChange::Add).is_err(), "{invalid}");
+        assert!(
+            repository.pin(&invalid.into(), PinChange::Add).is_err(),
+            "{invalid}"
+        );
     }
     // Not pinned by Holdfast, so there is nothing to remove.
-    repository.pin(FIRST, PinChange::Remove).unwrap();
+    repository.pin(&FIRST.into(), PinChange::Remove).unwrap();
     assert!(fake.called("snapshot pin").is_empty());
-    repository.pin(FIRST, PinChange::Add).unwrap();
+    repository.pin(&FIRST.into(), PinChange::Add).unwrap();
     assert_eq!(
         fake.called("snapshot pin"),
         [format!("writing.config snapshot pin {FIRST} --add holdfast")]
@@ -185,7 +185,11 @@ fn failed_pin_is_an_error() {
     let fake = FakeKopia::new();
     fake.responses("snapshot-list", &[recorded("list")]);
     fake.responses("snapshot-pin", &[recorded("delete one absent id")]);
-    let error = fake.connect().unwrap().pin(FIRST, PinChange::Add).unwrap_err();
+    let error = fake
+        .connect()
+        .unwrap()
+        .pin(&FIRST.into(), PinChange::Add)
+        .unwrap_err();
     assert_eq!(error.class(), ErrorClass::Failed);
 }
 
@@ -195,7 +199,7 @@ fn failed_delete_is_an_error() {
     let failed = "delete a present, an absent and a present id in one call: the call fails";
     fake.responses("snapshot-list", &[recorded("list")]);
     fake.responses("snapshot-delete", &[recorded(failed)]);
-    let error = fake.connect().unwrap().delete(&[FIRST.to_owned()]).unwrap_err();
+    let error = fake.connect().unwrap().delete(&[FIRST.into()]).unwrap_err();
     assert_eq!(error.class(), ErrorClass::Failed);
 }
 
@@ -342,7 +346,7 @@ fn changed_unique_id_blocks_deletion() {
     fake.responses("repository-status", &[recorded("status"), other]);
     fake.responses("snapshot-list", &[recorded("list")]);
     fake.responses("snapshot-delete", &[success("")]);
-    let error = fake.connect().unwrap().delete(&[FIRST.to_owned()]).unwrap_err();
+    let error = fake.connect().unwrap().delete(&[FIRST.into()]).unwrap_err();
     assert_eq!(error.class(), ErrorClass::Replaced);
     assert!(fake.called("snapshot delete").is_empty());
 }

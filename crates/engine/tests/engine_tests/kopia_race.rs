@@ -8,6 +8,7 @@ use crate::cli::{KopiaCli, PASSWORD, binary};
 use crate::conformance::InDirectory;
 use holdfast_engine::kopia::Kopia;
 use holdfast_engine::{Listing, Password};
+use holdfast_protocol::ids::SnapshotId;
 use std::fs;
 use std::path::Path;
 use std::sync::RwLock;
@@ -43,14 +44,14 @@ fn no_deletion_is_lost_with_competing_backups() {
     clients[0].ok(&["policy", "set", "--global", "--keep-latest=2147483647"]);
     let mut taken = 0;
     for round in 0..ROUNDS {
-        let old: Vec<String> = list(&repository).snapshots.into_iter().map(|s| s.id).collect();
+        let old: Vec<SnapshotId> = list(&repository).snapshots.into_iter().map(|s| s.id).collect();
         assert_eq!(old.len(), taken, "round {round}: deleted snapshots reappeared");
         let create: Vec<&str> = ["snapshot", "create"]
             .into_iter()
             .chain(sources.iter().map(String::as_str))
             .collect();
         clients[0].ok(&create);
-        let to_delete: Vec<String> = list(&repository)
+        let to_delete: Vec<SnapshotId> = list(&repository)
             .snapshots
             .into_iter()
             .map(|s| s.id)
@@ -86,12 +87,12 @@ fn no_deletion_is_lost_with_competing_backups() {
         taken += BACKUPS;
 
         let now = list(&repository);
-        let reappeared: Vec<&String> = confirmed.iter().filter(|id| now.contains(id)).collect();
+        let reappeared: Vec<&SnapshotId> = confirmed.iter().filter(|id| now.contains(id)).collect();
         assert!(
             reappeared.is_empty(),
             "round {round}: confirmed and listed: {reappeared:?}"
         );
-        let left: Vec<&String> = to_delete.iter().filter(|id| now.contains(id)).collect();
+        let left: Vec<&SnapshotId> = to_delete.iter().filter(|id| now.contains(id)).collect();
         assert!(left.is_empty(), "round {round}: left behind: {left:?}");
         assert_eq!(now.snapshots.len(), taken, "round {round}: every backup is there");
     }

@@ -74,9 +74,9 @@ const REPLAYS: [(&str, Replay); 35] = [
         let kopia = fake_with("snapshot-pin", run);
         kopia.responses("snapshot-list", &[recorded("list"), recorded("list after pin")]);
         let repository = kopia.connect().unwrap();
-        repository.pin(PINNED, PinChange::Add).unwrap();
+        repository.pin(&PINNED.into(), PinChange::Add).unwrap();
         let after = repository.list().unwrap();
-        assert!(!after.contains(PINNED), "the id changed");
+        assert!(!after.contains(&PINNED.into()), "the id changed");
         assert_eq!(after.snapshots.iter().filter(|s| s.pinned).count(), 1);
     }),
     ("list after pin", |run| {
@@ -97,7 +97,7 @@ const REPLAYS: [(&str, Replay); 35] = [
     }),
     ("list after", |run| {
         let after = listed(run);
-        assert_eq!((after.snapshots.len(), after.contains(FIRST)), (3, false));
+        assert_eq!((after.snapshots.len(), after.contains(&FIRST.into())), (3, false));
     }),
     ("restore", |run| assert_eq!(restored(run).unwrap(), 2)),
     ("restore an absent id", |run| {
@@ -203,13 +203,13 @@ fn deleted(run: Response, after: &str, id: &str) -> bool {
     let kopia = fake_with("snapshot-delete", run);
     kopia.responses("snapshot-list", &[recorded("list"), recorded(after)]);
     let repository = kopia.connect().unwrap();
-    repository.delete(&[id.to_owned()]).unwrap();
-    !repository.list().unwrap().contains(id)
+    repository.delete(&[id.into()]).unwrap();
+    !repository.list().unwrap().contains(&id.into())
 }
 
 fn not_deleted(run: Response) {
     let kopia = fake_with("snapshot-delete", run);
-    let error = kopia.connect().unwrap().delete(&[FIRST.to_owned()]).unwrap_err();
+    let error = kopia.connect().unwrap().delete(&[FIRST.into()]).unwrap_err();
     assert_eq!(error.class(), ErrorClass::Failed, "{error}");
 }
 
@@ -220,7 +220,7 @@ fn restored(run: Response) -> Result<u64, ErrorClass> {
 
     // The plan of a restore reads the snapshot's names.
     let listing = listed(recorded("list"));
-    let root = listing.find(FIRST).unwrap().root.as_deref().unwrap();
+    let root = listing.find(&FIRST.into()).unwrap().root.as_deref().unwrap();
     let directory = r#"{"entries":[{"name":"a","type":"f","obj":"ab"}]}"#;
     kopia.responses(&format!("show-{root}"), &[success(directory)]);
 
@@ -228,7 +228,7 @@ fn restored(run: Response) -> Result<u64, ErrorClass> {
         .connect()
         .unwrap()
         .restore(
-            FIRST,
+            &FIRST.into(),
             to.path(),
             &RestoreOptions::default(),
             &ProgressCounter::default(),

@@ -3,6 +3,7 @@
 use crate::conformance::{self, Fixture, InDirectory, PASSWORD, back_up, password};
 use holdfast_engine::restic::Restic;
 use holdfast_engine::{Effort, ErrorClass, ProgressCounter, RestoreOptions};
+use holdfast_protocol::ids::SnapshotId;
 use std::fs;
 use std::process::Command;
 
@@ -18,7 +19,7 @@ fn unreadable_snapshot_file_counts_as_present() {
     let fixture = Fixture::new();
     let mut repository = Restic.create(&fixture.repository(), &password()).unwrap();
     let taken = back_up(&fixture, repository.as_mut(), &["one", "two"]);
-    let record = fixture.repository().join("snapshots").join(&taken[0].id);
+    let record = fixture.repository().join("snapshots").join(taken[0].id.as_str());
     // An I/O error may be temporary, so it has a class that the operator retries.
     fs::remove_file(&record).unwrap();
     fs::create_dir(&record).unwrap();
@@ -177,7 +178,7 @@ fn restores_hard_links_holes_xattrs_and_special_modes() {
         description: None,
         options: Default::default(),
     };
-    let mut id = String::new();
+    let mut id = SnapshotId::default();
     repository
         .back_up(&[request], &mut |_, info| id.clone_from(&info.id))
         .unwrap();

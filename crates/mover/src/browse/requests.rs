@@ -8,6 +8,7 @@ use holdfast_engine::{EngineError, ErrorClass, Listing, SnapshotInfo};
 use holdfast_protocol::browse::{
     Backup, Change, FRAME_LIMIT, File, Kind, Request, Response, Wanted, digest, send,
 };
+use holdfast_protocol::ids::SnapshotId;
 use holdfast_protocol::restore::{RestoreResult, SnapshotQuery};
 use std::fmt::Display;
 use std::io::{self, Write};
@@ -75,7 +76,7 @@ impl View<'_> {
         }
     }
 
-    fn entry(&self, id: &str, path: &Path) -> tree::Found {
+    fn entry(&self, id: &SnapshotId, path: &Path) -> tree::Found {
         let Some(snapshot) = self.listing.find(id) else {
             return Err(failed(format!("the source has no backup {id}")));
         };
@@ -111,7 +112,7 @@ impl View<'_> {
         }
     }
 
-    fn list(&self, id: &str, start: &Path, recursive: bool, output: &mut impl Write) -> Answer {
+    fn list(&self, id: &SnapshotId, start: &Path, recursive: bool, output: &mut impl Write) -> Answer {
         let Some(top) = self.entry(id, start)? else {
             return Ok(self.missing(start));
         };
@@ -156,7 +157,7 @@ impl View<'_> {
         Ok(())
     }
 
-    fn read(&self, id: &str, start: &Path, output: &mut impl Write) -> Answer {
+    fn read(&self, id: &SnapshotId, start: &Path, output: &mut impl Write) -> Answer {
         let Some(top) = self.entry(id, start)? else {
             return Ok(self.missing(start));
         };
@@ -240,7 +241,7 @@ impl View<'_> {
         Ok(Response::Done)
     }
 
-    fn diff(&self, from: &str, to: &str, start: &Path, output: &mut impl Write) -> Answer {
+    fn diff(&self, from: &SnapshotId, to: &SnapshotId, start: &Path, output: &mut impl Write) -> Answer {
         let top = Pair {
             older: self.entry(from, start)?,
             newer: self.entry(to, start)?,

@@ -3,6 +3,7 @@
 use super::*;
 use crate::test_support::{snapshot, unexpected_calls};
 use holdfast_engine::{BackupRequest, Listing, PinChange, SnapshotInfo};
+use holdfast_protocol::ids::{RepositoryId, SnapshotId};
 use holdfast_protocol::work::SourceId;
 use proptest::prelude::*;
 use std::cell::{Cell, RefCell};
@@ -28,10 +29,10 @@ enum FailureMode {
 }
 
 struct Fake {
-    stored: RefCell<BTreeSet<String>>,
-    poison: BTreeSet<String>,
+    stored: RefCell<BTreeSet<SnapshotId>>,
+    poison: BTreeSet<SnapshotId>,
     mode: FailureMode,
-    calls: RefCell<Vec<Vec<String>>>,
+    calls: RefCell<Vec<Vec<SnapshotId>>>,
     lists: Cell<usize>,
     failing_list: Option<usize>,
 }
@@ -45,8 +46,8 @@ fn broken(what: &str) -> EngineError {
     )
 }
 
-fn id(n: usize) -> String {
-    format!("{n:064}")
+fn id(n: usize) -> SnapshotId {
+    format!("{n:064}").into()
 }
 
 impl Fake {
@@ -61,7 +62,7 @@ impl Fake {
         }
     }
 
-    fn remove<'a>(&self, ids: impl IntoIterator<Item = &'a String>) {
+    fn remove<'a>(&self, ids: impl IntoIterator<Item = &'a SnapshotId>) {
         for id in ids {
             self.stored.borrow_mut().remove(id);
         }
@@ -69,8 +70,8 @@ impl Fake {
 }
 
 impl Repository for Fake {
-    fn unique_id(&self) -> &'static str {
-        "fake"
+    fn unique_id(&self) -> &RepositoryId {
+        &crate::test_support::REPOSITORY_ID
     }
 
     fn list(&self) -> Result<Listing, EngineError> {
@@ -94,15 +95,15 @@ impl Repository for Fake {
         Err(broken("no backups here"))
     }
 
-    fn pin(&self, id: &str, change: PinChange) -> Result<(), EngineError> {
+    fn pin(&self, id: &SnapshotId, change: PinChange) -> Result<(), EngineError> {
         panic!("asked to pin {id}: {change:?}");
     }
 
     unexpected_calls!();
 
-    fn delete(&self, ids: &[String]) -> Result<(), EngineError> {
+    fn delete(&self, ids: &[SnapshotId]) -> Result<(), EngineError> {
         self.calls.borrow_mut().push(ids.to_vec());
-        let poisonous = |id: &String| self.poison.contains(id);
+        let poisonous = |id: &SnapshotId| self.poison.contains(id);
         let first_bad = ids.iter().position(poisonous);
         match self.mode {
             FailureMode::FalseSuccess => return Ok(()),
@@ -217,7 +218,7 @@ fn failing_id_is_isolated() {
             let mut expected = vec![ResultCode::Deleted; 200];
             expected[bad] = ResultCode::Failed;
             assert_eq!(result_codes, Some(expected), "{mode:?} {bad}");
-            assert!(message.unwrap().contains(&id(bad)));
+            assert!(message.unwrap().contains(id(bad).as_str()));
             let calls = fake.calls.borrow().len();
             assert!(calls <= 40, "{mode:?} {bad}: {calls} calls");
         }

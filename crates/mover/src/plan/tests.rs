@@ -1,6 +1,7 @@
 //! Tests which snapshots a delete Job may delete and which deletions it confirms.
 #![allow(clippy::unwrap_used)]
 use super::*;
+use holdfast_protocol::ids::SnapshotId;
 use holdfast_protocol::work::SourceId;
 use jiff::Timestamp;
 use proptest::prelude::*;
@@ -12,7 +13,7 @@ const CLUSTER: &[&str] = &["this-cluster"];
 fn member(id: &str) -> BatchMember {
     BatchMember {
         uid: format!("uid-of-{id}"),
-        snapshot_id: id.to_owned(),
+        snapshot_id: id.into(),
         source: SourceId {
             username: "policy".to_owned(),
             hostname: "ns".to_owned(),
@@ -46,7 +47,7 @@ fn plan(members: &[BatchMember], kept: &[Vec<String>], listing: &Listing, cluste
 }
 
 fn ids(plan: &BatchPlan) -> Vec<&str> {
-    plan.ids.iter().map(String::as_str).collect()
+    plan.ids.iter().map(SnapshotId::as_str).collect()
 }
 
 /// Given ids a, gone, c and a listing of a and c, a and c are deleted, `gone` is already done.
@@ -174,7 +175,7 @@ fn other_clusters_snapshot_is_kept_and_untagged_is_deleted() {
 #[test]
 fn unreadable_snapshot_is_neither_deleted_nor_confirmed() {
     let mut listing = listing(&[]);
-    listing.unreadable.push("a".to_owned());
+    listing.unreadable.push("a".into());
     let members = [member("a")];
     let plan = plan(&members, &[], &listing, CLUSTER);
     assert_eq!(ids(&plan), [""; 0]);
@@ -188,9 +189,9 @@ fn unreadable_snapshot_is_neither_deleted_nor_confirmed() {
 fn only_the_read_back_confirms() {
     let members = [member("a"), member("b"), member("gone")];
     let plan = plan(&members, &[], &listing(&["a", "b"]), CLUSTER);
-    let failed = BTreeSet::from(["b".to_owned()]);
+    let failed = BTreeSet::from(["b".into()]);
     let mut readback = listing(&["a", "b"]);
-    readback.unreadable.push("gone".to_owned());
+    readback.unreadable.push("gone".into());
     let still = result_codes(&members, &plan, &failed, &readback);
     assert_eq!(
         still,
@@ -321,7 +322,7 @@ fn kept_id_matches_by_prefix_only() {
 #[test]
 fn unreadable_kept_snapshot_blocks_prune() {
     let mut stored = listing(&["a"]);
-    stored.unreadable.push("kept-1".to_owned());
+    stored.unreadable.push("kept-1".into());
     let plan = plan(&[pruned("a", 0)], &groups(&[&["kept"]]), &stored, CLUSTER);
     assert_eq!(plan.actions, [Action::Keep(ResultCode::Failed)]);
     assert_eq!(plan.missing, [""; 0]);
@@ -388,7 +389,7 @@ proptest! {
         }
         let left: Vec<String> = left.iter().map(u8::to_string).collect();
         let left: Vec<&str> = left.iter().map(String::as_str).collect();
-        let failed = failed.iter().map(u8::to_string).collect();
+        let failed = failed.iter().map(|id| id.to_string().into()).collect();
         let result_codes = result_codes(&members, &plan, &failed, &listing(&left));
         prop_assert_eq!(result_codes.len(), members.len());
         for (member, code) in members.iter().zip(result_codes) {

@@ -28,7 +28,7 @@ fn killed_batch_is_fully_confirmed_on_retry() {
     let deleted_or_absent: String = taken
         .iter()
         .map(|taken| {
-            if left.contains(&taken.snapshot_id) {
+            if left.contains(&taken.snapshot_id.to_string()) {
                 'D'
             } else {
                 'A'

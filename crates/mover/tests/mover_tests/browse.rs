@@ -95,7 +95,7 @@ fn history(fixture: &Fixture) -> Vec<String> {
     spec.cluster = "another-cluster".to_owned();
     taken.extend(fixture.run_spec(&spec).taken());
     assert_eq!(taken.len(), 4);
-    taken.into_iter().map(|taken| taken.snapshot_id).collect()
+    taken.into_iter().map(|taken| taken.snapshot_id.into()).collect()
 }
 
 fn session(idle_seconds: u64) -> Operation {

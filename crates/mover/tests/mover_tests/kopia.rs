@@ -113,7 +113,7 @@ fn creates_backs_up_and_deletes() {
         "existing snapshots are reported again"
     );
     let mut absent = member(&taken[0]);
-    absent.snapshot_id = "0".repeat(32);
+    absent.snapshot_id = "0".repeat(32).into();
     let mut elsewhere = member(&taken[2]);
     elsewhere.source.path = "/pvc/other".to_owned();
     let run = fixture.run(batch(vec![
@@ -126,7 +126,7 @@ fn creates_backs_up_and_deletes() {
     connect(&fixture);
     let left = kopia(&fixture, &["snapshot", "list", "--all", "--json"]);
     assert!(
-        left.contains(&taken[2].snapshot_id) && !left.contains(&taken[0].snapshot_id),
+        left.contains(taken[2].snapshot_id.as_str()) && !left.contains(taken[0].snapshot_id.as_str()),
         "{left}"
     );
     let run = fixture.run(batch(vec![member(&taken[2])]));
@@ -322,7 +322,7 @@ fn pinned_snapshot_is_deleted_under_new_id() {
     let run = fixture.run(batch(vec![precise_member(&taken[0])]));
     assert_eq!((run.result_codes(), run.code), ("D", Some(0)), "{}", run.stdout);
     let rewritten = run.stdout.lines().find(|l| l.contains("rewritten")).unwrap();
-    assert!(rewritten.contains(&taken[0].snapshot_id), "{rewritten}");
+    assert!(rewritten.contains(taken[0].snapshot_id.as_str()), "{rewritten}");
     let left = kopia(&fixture, &["snapshot", "list", "--all", "--json"]);
     let rows: Vec<serde_json::Value> = serde_json::from_str(&left).unwrap();
     assert_eq!(rows.len(), 1, "{left}");

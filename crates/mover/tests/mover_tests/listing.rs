@@ -392,7 +392,9 @@ fn unreadable_snapshot_fails_listing() {
     let fixture = Fixture::new();
     let taken = fixture.back_up(0..2);
     fs::write(
-        fixture.path("repository/snapshots").join(&taken[0].snapshot_id),
+        fixture
+            .path("repository/snapshots")
+            .join(taken[0].snapshot_id.as_str()),
         "damaged",
     )
     .unwrap();
@@ -408,7 +410,7 @@ fn unreadable_snapshot_fails_listing() {
         (run.code, run.class()),
         (Some(1), Some(FailureClass::OperationFailed))
     );
-    assert!(run.message.contains(&taken[0].snapshot_id));
+    assert!(run.message.contains(taken[0].snapshot_id.as_str()));
     assert_eq!(server.requests.try_iter().count(), 0);
 }
 

@@ -3,6 +3,7 @@
 use crate::support::{Fixture, PASSWORD, batch, member};
 use holdfast_engine::restic::Restic;
 use holdfast_engine::{Engine as _, Password};
+use holdfast_protocol::ids::RepositoryId;
 use holdfast_protocol::outcome::{Expiring, FailureClass, OperationResult};
 use holdfast_protocol::work::{BatchMember, Operation, short_id};
 use std::fs;
@@ -62,7 +63,7 @@ fn bootstrap_creates_once_then_connects() {
 }
 
 impl Fixture {
-    fn back_up_all(&self, unique_id: &Option<String>) {
+    fn back_up_all(&self, unique_id: &Option<RepositoryId>) {
         let mut spec = self.spec(Operation::Backup {
             items: vec![self.item("uid-0")],
         });
@@ -277,7 +278,7 @@ fn batch_deletes_only_matching_snapshots() {
     theirs.cluster = "another cluster".to_owned();
     let theirs = fixture.run_spec(&theirs).taken();
     let mut absent = member(&taken[0]);
-    absent.snapshot_id = "0".repeat(64);
+    absent.snapshot_id = "0".repeat(64).into();
     let mut twin = member(&taken[0]);
     twin.uid = "uid-twin".to_owned();
     let mut elsewhere = member(&taken[1]);
@@ -342,11 +343,17 @@ fn prune_is_skipped_when_kept_snapshot_is_missing() {
 fn damaged_snapshot_does_not_block_batch() {
     let fixture = Fixture::new();
     let taken = fixture.back_up(0..3);
-    let damaged = fixture.path("repository/snapshots").join(&taken[1].snapshot_id);
+    let damaged = fixture
+        .path("repository/snapshots")
+        .join(taken[1].snapshot_id.as_str());
     fs::write(&damaged, "damaged").unwrap();
     let run = fixture.run(batch(taken.iter().map(member).collect()));
     assert_eq!((run.result_codes(), run.code), ("DFD", Some(1)));
-    assert!(run.message.contains(&taken[1].snapshot_id), "{}", run.message);
+    assert!(
+        run.message.contains(taken[1].snapshot_id.as_str()),
+        "{}",
+        run.message
+    );
     assert_eq!(fixture.ids(), [taken[1].snapshot_id.clone()]);
 }
 

@@ -22,7 +22,7 @@ fn pin(fixture: &Fixture, taken: &TakenSnapshot, on: bool) -> (String, bool, boo
             set_by_operator,
         } => {
             assert_eq!(*uid, taken.uid);
-            (snapshot_id.clone(), *pinned, *set_by_operator)
+            (snapshot_id.to_string(), *pinned, *set_by_operator)
         }
         other => panic!("no pin: {other:?}"),
     }
@@ -50,7 +50,7 @@ fn pin_and_delete_find_snapshot_by_stale_id(fixture: &Fixture) {
     pruned.justified_by = Some(0);
     let run = fixture.run(Operation::DeleteBatch {
         members: vec![pruned],
-        kept: vec![vec![taken[1].snapshot_id.clone()]],
+        kept: vec![vec![taken[1].snapshot_id.to_string()]],
         others: Vec::new(),
     });
     assert_eq!(

@@ -38,7 +38,7 @@ impl Bucket {
         self.write_file("source", uid);
         let mut item = self.fixture.item(uid);
         item.known = Some(KnownSnapshots {
-            ids: vec![known_id.to_owned()],
+            ids: vec![known_id.into()],
             attempted_since: Timestamp::now() - SignedDuration::from_hours(1),
         });
         self.run(Operation::Backup { items: vec![item] })
@@ -212,7 +212,11 @@ fn restic_jobs_read_no_snapshot_of_another_source() {
     for requests in [backup, restore] {
         assert!(requests.len() <= 60, "{requests:?}");
         for snapshot in &foreign {
-            assert!(!requests.iter().any(|path| path.contains(&snapshot.snapshot_id)));
+            assert!(
+                !requests
+                    .iter()
+                    .any(|path| path.contains(snapshot.snapshot_id.as_str()))
+            );
         }
     }
 }

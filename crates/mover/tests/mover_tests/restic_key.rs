@@ -4,6 +4,7 @@
 use crate::support::{PASSWORD, random_bytes};
 use aes256ctr_poly1305aes::Aes256CtrPoly1305Aes;
 use aes256ctr_poly1305aes::aead::Aead as _;
+use holdfast_protocol::ids::RepositoryId;
 use rustic_core::Id;
 use rustic_core::repofile::{KeyFile, MasterKey};
 use serde_json::{Value, json};
@@ -12,8 +13,8 @@ use std::fs;
 use std::path::Path;
 
 /// Writes the key and the config of a new repository, which is all that it has in a bucket. Returns its unique ID.
-pub fn create_repository(repository: &Path) -> String {
-    let unique_id = Id::random().to_hex().as_str().to_owned();
+pub fn create_repository(repository: &Path) -> RepositoryId {
+    let unique_id = RepositoryId::from(Id::random().to_hex().as_str());
     fs::create_dir(repository.join("keys")).unwrap();
     write_key_and_config(repository, &repository.join("keys/new"), &unique_id);
     unique_id

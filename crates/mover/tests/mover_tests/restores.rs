@@ -302,7 +302,7 @@ fn absent_snapshot_or_wrong_source_is_rejected() {
     item.source.path = "/pvc/another".to_owned();
     let another = fixture.run(Operation::Restore { item });
     assert_eq!((another.code, result(&another)), (Some(1), &why));
-    taken.snapshot_id = "0".repeat(64);
+    taken.snapshot_id = "0".repeat(64).into();
     // With the same start time, the existing snapshot would match as a rewritten copy.
     taken.start_time -= jiff::SignedDuration::from_secs(5);
     let absent = fixture.run(restore_operation(&fixture, &taken, Existing::Reject));

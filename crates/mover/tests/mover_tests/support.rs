@@ -1,6 +1,7 @@
 //! Runs the built mover as a Job would, with every mounted file in a temporary directory.
 
 use holdfast_protocol::backend::BackendAccess;
+use holdfast_protocol::ids::RepositoryId;
 use holdfast_protocol::outcome::{FailureClass, OperationResult, Outcome, TakenSnapshot};
 use holdfast_protocol::work::{
     BackupItem, BatchMember, EngineKind, MoverJobSpec, Operation, RepositoryAccess, ResultsEndpoint, SourceId,
@@ -45,7 +46,7 @@ pub(crate) use on_both_engines;
 /// Temporary repository, source, Secret and token.
 pub struct Fixture {
     pub dir: TempDir,
-    pub unique_id: Option<String>,
+    pub unique_id: Option<RepositoryId>,
     pub engine: EngineKind,
     /// UID that the mover switches to.
     pub user: Option<u32>,

@@ -30,6 +30,7 @@ use holdfast_api::snapshot::{JobStatus, Resolved, ResolvedSource, RunFailure, Sn
 use holdfast_api::source_options::{Compression, ErrorHandling, Files, Upload};
 use holdfast_api::{names, source_options};
 use holdfast_core::reasons::Reason;
+use holdfast_protocol::ids::SnapshotId;
 use holdfast_protocol::metadata::PROTECTION_TAG;
 use holdfast_protocol::work::{BackupItem, BackupOptions, Operation};
 use holdfast_runtime::condition_set::{ConditionSet, State};
@@ -343,7 +344,7 @@ fn resolve(ctx: &Context, view: &SnapshotView, inputs: &BackupInputs) -> Resolve
 
     Resolved {
         repository: Some(keys::reference_to(&repository.key)),
-        unique_id: repository.unique_id().map(str::to_owned),
+        unique_id: repository.unique_id().cloned(),
         storage: repository.status.storage.clone(),
         sources: vec![ResolvedSource {
             pvc: inputs.source.pvc().to_owned(),
@@ -451,7 +452,7 @@ async fn describe_job(
     let source = identity::source_of(&inputs.identity, &inputs.policy);
     let items = vec![BackupItem {
         uid: view.uid().to_owned(),
-        rollback_to: super::safety::rollback_to(view).map(str::to_owned),
+        rollback_to: super::safety::rollback_to(view).map(SnapshotId::from),
         read_from: holdfast_protocol::source_dir(&ctx.cluster),
         check: damage::backup_check(ctx, repository, view, &source),
         known: super::known::snapshots(ctx, repository, view, &source),

@@ -35,7 +35,7 @@ pub(super) fn snapshots(
         .iter()
         .filter_map(|snapshot| snapshot.snapshot_id())
         .take(MAX_IDS)
-        .map(str::to_owned)
+        .cloned()
         .collect();
     let attempted_since = view.metadata.creation_timestamp.as_ref()?.0 - CLOCK_SKEW;
     (!ids.is_empty()).then_some(KnownSnapshots { ids, attempted_since })

@@ -223,12 +223,12 @@ fn succeeded(view: &SnapshotView, inputs: &BackupInputs, now: Timestamp) -> Snap
     });
     status.resolved = Some(Resolved {
         repository: Some(keys::reference_to(&inputs.repository.key)),
-        unique_id: inputs.repository.unique_id().map(str::to_owned),
+        unique_id: inputs.repository.unique_id().cloned(),
         ..Resolved::default()
     });
 
     status.snapshot = Some(RecordedSnapshot {
-        kopia_snapshot_id: view.uid().to_owned(),
+        kopia_snapshot_id: view.uid().into(),
         identity: Some(Identity {
             username: source.username,
             hostname: source.hostname,

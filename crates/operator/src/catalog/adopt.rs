@@ -23,6 +23,7 @@ use holdfast_core::catalog::adopt::{
 use holdfast_core::deletion::Policy;
 use holdfast_core::retention::retain;
 use holdfast_protocol::chunks::ListedSnapshot;
+use holdfast_protocol::ids::SnapshotId;
 use holdfast_protocol::work::SourceId;
 use jiff::Timestamp;
 use kube::ResourceExt as _;
@@ -150,7 +151,7 @@ pub struct Decision<'a> {
 pub fn decide<'a>(
     inputs: &Inputs<'_>,
     unowned: &[&'a ListedSnapshot],
-    protection_of: impl Fn(&str) -> Protection,
+    protection_of: impl Fn(&SnapshotId) -> Protection,
     ambiguities: &Ambiguities,
 ) -> Decision<'a> {
     let mut by_source: HashMap<&SourceId, Vec<&ListedSnapshot>> = HashMap::new();
@@ -333,7 +334,7 @@ fn pruned_immediately(
     inputs: &Inputs<'_>,
     adopter: &AdoptingPolicy,
     selected: &[Adoptee<'_>],
-) -> BTreeSet<String> {
+) -> BTreeSet<SnapshotId> {
     if selected.is_empty() {
         return BTreeSet::new();
     }

@@ -11,6 +11,7 @@ use holdfast_api::shared::DeletionPolicy;
 use holdfast_api::{ClusterRepository, Repository, SnapshotPolicy, conditions};
 use holdfast_core::identity::SourceIdentity;
 use holdfast_protocol::chunks::ListedSnapshot;
+use holdfast_protocol::ids::{RepositoryId, SnapshotId};
 use holdfast_protocol::work::SourceId;
 use jiff::Timestamp;
 use serde_json::{Value, json};
@@ -106,7 +107,7 @@ struct Given {
     adopters: Vec<AdoptingPolicy>,
     snapshots: Vec<Arc<SnapshotView>>,
     journal: Entries,
-    in_flight: HashSet<String>,
+    in_flight: HashSet<SnapshotId>,
     limits: Limits,
     incomplete: bool,
 }
@@ -116,9 +117,11 @@ fn planned<'a>(
     given: &'a Given,
     repository: &'a RepositoryView,
 ) -> CatalogPlan<'a> {
+    static UNIQUE_ID: std::sync::LazyLock<RepositoryId> = std::sync::LazyLock::new(|| "unique".into());
+
     let scan = Scan {
         repository,
-        unique_id: "unique",
+        unique_id: &UNIQUE_ID,
         started: at(STARTED),
         listing,
         snapshots: &given.snapshots,
@@ -140,7 +143,7 @@ fn planned<'a>(
 fn ids(plan: &CatalogPlan<'_>) -> Vec<String> {
     let adopt = plan.adopt.iter();
     adopt
-        .map(|item| item.adoptee.listed.snapshot_id.clone())
+        .map(|item| item.adoptee.listed.snapshot_id.to_string())
         .collect()
 }
 
@@ -212,13 +215,13 @@ fn policy_adopts_only_snapshots_of_its_exact_source() {
     assert_eq!(meta.finalizers.as_ref().unwrap().len(), 1);
     let name = meta.name.as_deref().unwrap();
     assert!(name.starts_with("p-1970") && name.len() <= 63, "{name}");
-    assert_ne!(name, discovered::name(&repository, "mine"));
+    assert_ne!(name, discovered::name(&repository, &"mine".into()));
     // Retention and deletion treat it like any other Snapshot of the policy.
     let view = &cached(&repository, &plan)[0];
     let counted = retention::counted(std::slice::from_ref(view), at(STARTED));
     assert_eq!(counted.len(), 1);
     assert_eq!(counted[0].ended_at, at(STARTED - 3 * DAY));
-    assert_eq!(view.recorded_unique_id(), Some("unique"));
+    assert_eq!(view.recorded_unique_id(), Some(&"unique".into()));
     assert_eq!(view.recorded_repository(), Some(repository.key.clone()));
     assert_eq!(view.policy(), Some(ObjectKey::new("a", "p")));
 }
@@ -250,7 +253,7 @@ fn foreign_recorded_and_recently_deleted_snapshots_are_not_adopted() {
     let given = Given {
         adopters: vec![adopter(|_| {})],
         snapshots: vec![object("recorded", false), object("going", true)],
-        in_flight: HashSet::from(["touched".to_owned()]),
+        in_flight: HashSet::from(["touched".into()]),
         ..Given::default()
     };
     let repository = repository();
@@ -578,7 +581,7 @@ fn adopted_safety_backup_displaces_no_other() {
 fn adoption_replaces_discovered_snapshot_and_resumes_after_a_crash() {
     let listing = [listed("x", 3)];
     let repository = repository();
-    let key = ObjectKey::new("a", discovered::name(&repository, "x"));
+    let key = ObjectKey::new("a", discovered::name(&repository, &"x".into()));
     let mut value = serde_json::to_value(discovered::object(&repository, &key, &listing[0])).unwrap();
     value["metadata"]["uid"] = json!("row");
     value["metadata"]["creationTimestamp"] = json!(at(STARTED - 100).to_string());

@@ -14,6 +14,7 @@ use holdfast_api::{conditions, names};
 use holdfast_core::hash::hex_digest;
 use holdfast_core::jobs::job_name;
 use holdfast_core::reasons::Reason;
+use holdfast_protocol::ids::SnapshotId;
 use jiff::Timestamp;
 use kube::api::ObjectMeta;
 use serde_json::Value;
@@ -60,7 +61,7 @@ pub fn object(repository: &RepositoryView, adoptee: &Adoptee<'_>) -> Snapshot {
 
 /// A placeholder UID for evaluating retention before the object exists.
 #[must_use]
-pub fn uid(id: &str) -> String {
+pub fn uid(id: &SnapshotId) -> String {
     format!("adopted:{id}")
 }
 

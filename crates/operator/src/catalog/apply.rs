@@ -18,6 +18,7 @@ use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, stream};
 use holdfast_api::repository::ScanProgress;
 use holdfast_protocol::chunks::ListedSnapshot;
+use holdfast_protocol::ids::SnapshotId;
 use holdfast_runtime::tasks::{CONCURRENCY, wait_until};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -37,7 +38,7 @@ struct Progress {
     errors: Vec<String>,
     not_attempted: usize,
     /// The IDs of the snapshots that have received an object.
-    created: BTreeSet<String>,
+    created: BTreeSet<SnapshotId>,
     /// The first failed write in each namespace.
     namespace_errors: BTreeMap<String, String>,
 }
@@ -60,7 +61,7 @@ struct PendingWrite<'a> {
 
 struct FinishedWrite {
     adopting_policy: Option<ObjectKey>,
-    snapshot_id: Option<String>,
+    snapshot_id: Option<SnapshotId>,
     result: Result<Change, Error>,
 }
 

@@ -17,6 +17,7 @@ use holdfast_core::catalog::discovered_name;
 use holdfast_core::history::Provenance;
 use holdfast_core::reasons::Reason;
 use holdfast_protocol::chunks::ListedSnapshot;
+use holdfast_protocol::ids::SnapshotId;
 use jiff::Timestamp;
 use kube::api::ObjectMeta;
 use serde_json::{Value, json};
@@ -25,13 +26,13 @@ const MAX_LABEL_LENGTH: usize = 63;
 
 /// Returns `<repository>-<ID prefix>-<hash>`.
 #[must_use]
-pub fn name(repository: &RepositoryView, id: &str) -> String {
+pub fn name(repository: &RepositoryView, id: &SnapshotId) -> String {
     discovered_name(repository.key.name(), repository.uid(), id)
 }
 
 /// Converts a snapshot ID to a valid label value.
 #[must_use]
-pub fn label(id: &str) -> String {
+pub fn label(id: &SnapshotId) -> String {
     let kept: String = id
         .chars()
         .filter(|c| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.'))
@@ -139,7 +140,7 @@ pub fn listed_status(
         }),
         resolved: Some(Resolved {
             repository: Some(keys::reference_to(&repository.key)),
-            unique_id: repository.unique_id().map(str::to_owned),
+            unique_id: repository.unique_id().cloned(),
             storage: repository.status.storage.clone(),
             sources: source.into_iter().collect(),
             ..Resolved::default()

@@ -13,6 +13,7 @@ use holdfast_api::shared::{DeletionPolicy, Origin};
 use holdfast_api::snapshot::SnapshotPhase;
 use holdfast_api::{DeletedSnapshot, conditions, names};
 use holdfast_protocol::chunks::ListedSnapshot;
+use holdfast_protocol::ids::{RepositoryId, SnapshotId};
 use holdfast_protocol::work::SourceId;
 use jiff::Timestamp;
 use std::collections::{HashMap, HashSet};
@@ -36,7 +37,7 @@ fn exact_start(view: &SnapshotView) -> Option<(SourceId, Timestamp)> {
 
 /// Whether `listed` is this object's snapshot under a different ID.
 fn is_same_under_other_id(view: &SnapshotView, listed: &ListedSnapshot) -> bool {
-    view.snapshot_id() != Some(listed.snapshot_id.as_str())
+    view.snapshot_id() != Some(&listed.snapshot_id)
         && !is_discovered(view)
         && fingerprint_of(view)
             .is_some_and(|recorded| recorded == fingerprint(&listed.source, listed.start_time))
@@ -84,7 +85,7 @@ pub struct Ambiguities {
 }
 
 impl Ambiguities {
-    fn add(&mut self, unique_id: &str, view: &SnapshotView, listed_ids: &HashSet<&str>) {
+    fn add(&mut self, unique_id: &RepositoryId, view: &SnapshotView, listed_ids: &HashSet<&SnapshotId>) {
         let elsewhere = view.recorded_unique_id().is_some_and(|u| u != unique_id);
         if elsewhere || is_discovered(view) || is_unfinished_adoption(view) {
             return;
@@ -127,16 +128,16 @@ impl Ambiguities {
 /// Lookup tables for one scan.
 #[derive(Default)]
 pub struct Index<'a> {
-    listed: HashSet<&'a str>,
+    listed: HashSet<&'a SnapshotId>,
     labels: HashSet<String>,
     /// IDs recorded by any object. True if one of them is managed and not terminating.
-    recorded: HashMap<&'a str, bool>,
+    recorded: HashMap<&'a SnapshotId, bool>,
     /// IDs recorded by a managed object, terminating or not.
-    managed: HashSet<&'a str>,
+    managed: HashSet<&'a SnapshotId>,
     /// Adopted Snapshots without a status. Keyed by name because the ID label is truncated.
     unfinished_adoptions: HashMap<ObjectKey, Arc<SnapshotView>>,
     /// IDs outside the limits of `spec.catalog.retain`.
-    pub excluded: HashSet<&'a str>,
+    pub excluded: HashSet<&'a SnapshotId>,
     by_uid: HashMap<&'a str, &'a SnapshotView>,
     /// Fingerprints of managed objects whose ID is not listed.
     renamed: HashSet<String>,
@@ -146,7 +147,7 @@ pub struct Index<'a> {
     /// This repository's discovered Snapshots that are not terminating.
     pub discovered: Vec<Arc<SnapshotView>>,
     /// Discovered Snapshots with a status, by ID.
-    discovered_by_id: HashMap<&'a str, Arc<SnapshotView>>,
+    discovered_by_id: HashMap<&'a SnapshotId, Arc<SnapshotView>>,
     /// Discovered Snapshots without a status, by ID label.
     pub unfinished: HashMap<&'a str, Arc<SnapshotView>>,
     /// Protection of discovered Snapshots, by ID, or by ID label if there is no status.
@@ -159,7 +160,7 @@ pub struct Index<'a> {
 
 impl<'a> Index<'a> {
     pub fn new(scan: &Scan<'a>) -> Self {
-        let ids = scan.listing.iter().map(|listed| listed.snapshot_id.as_str());
+        let ids = scan.listing.iter().map(|listed| &listed.snapshot_id);
         let mut index = Self {
             listed: ids.clone().collect(),
             labels: ids.map(discovered::label).collect(),
@@ -185,7 +186,7 @@ impl<'a> Index<'a> {
     }
 
     fn add_binned(&mut self, entry: &'a DeletedSnapshot) {
-        let id = entry.spec.snapshot.id.as_str();
+        let id = &entry.spec.snapshot.id;
         self.recorded.entry(id).or_default();
         self.managed.insert(id);
         let source = SourceKey::of(entry).source;
@@ -204,7 +205,7 @@ impl<'a> Index<'a> {
     }
 
     /// Indexes an object that records `id` in this repository or in an unknown one.
-    fn add_recorded(&mut self, id: &'a str, view: &Arc<SnapshotView>) {
+    fn add_recorded(&mut self, id: &'a SnapshotId, view: &Arc<SnapshotView>) {
         let active = view.metadata.deletion_timestamp.is_none();
         let managed = !is_discovered(view);
         *self.recorded.entry(id).or_default() |= active && managed;
@@ -220,7 +221,7 @@ impl<'a> Index<'a> {
         if active && managed {
             let by_label = self.successors.entry(discovered::label(id));
             by_label.or_insert_with(|| Arc::clone(view));
-            self.successors.insert(id.to_owned(), Arc::clone(view));
+            self.successors.insert(id.to_string(), Arc::clone(view));
             if view.recorded_unique_id().is_some() && self.listed.contains(id) && view.is_vanished() {
                 self.relisted.push(Arc::clone(view));
             }
@@ -259,9 +260,9 @@ impl<'a> Index<'a> {
     }
 
     /// Applies the catalog limits to the snapshots that are neither managed nor being adopted.
-    pub fn apply_limits(&mut self, scan: &Scan<'a>, adopted: &HashSet<&str>) {
+    pub fn apply_limits(&mut self, scan: &Scan<'a>, adopted: &HashSet<&SnapshotId>) {
         let candidates = scan.listing.iter().filter(|listed| {
-            let id = listed.snapshot_id.as_str();
+            let id = &listed.snapshot_id;
             self.recorded.get(id) != Some(&true) && !adopted.contains(id)
         });
         self.excluded = scan.limits.excluded(candidates);
@@ -269,7 +270,7 @@ impl<'a> Index<'a> {
 
     /// Finds the existing objects involved in adopting a snapshot.
     pub fn adopting(&self, repository: &RepositoryView, adoptee: Adoptee<'a>) -> PlannedAdoption<'a> {
-        let id = adoptee.listed.snapshot_id.as_str();
+        let id = &adoptee.listed.snapshot_id;
         let discovered = self
             .discovered_by_id
             .get(id)
@@ -290,19 +291,19 @@ impl<'a> Index<'a> {
     }
 
     /// Whether a managed object, terminating or not, records the ID.
-    pub fn has_object(&self, id: &str) -> bool {
+    pub fn has_object(&self, id: &SnapshotId) -> bool {
         self.managed.contains(id)
     }
 
     /// The discovered Snapshot with this ID, if it was undeleted and no scan has added `status.discovered` since.
-    pub fn undeleted(&self, id: &str) -> Option<&Arc<SnapshotView>> {
+    pub fn undeleted(&self, id: &SnapshotId) -> Option<&Arc<SnapshotView>> {
         self.discovered_by_id
             .get(id)
             .filter(|view| view.annotation(names::UNDELETED_FROM).is_some() && view.discovered().is_none())
     }
 
     /// Whether any object records the ID.
-    pub fn is_recorded(&self, id: &str) -> bool {
+    pub fn is_recorded(&self, id: &SnapshotId) -> bool {
         self.recorded.contains_key(id)
     }
 
@@ -351,9 +352,9 @@ impl<'a> Index<'a> {
     }
 
     /// Combines the protection of all discovered Snapshots with this ID.
-    pub fn protection(&self, id: &str) -> Protection {
+    pub fn protection(&self, id: &SnapshotId) -> Protection {
         let mut protection = Protection::default();
-        for key in [id, discovered::label(id).as_str()] {
+        for key in [id.as_str(), discovered::label(id).as_str()] {
             protection.add(self.protections.get(key).copied().unwrap_or_default());
         }
         protection
@@ -363,6 +364,7 @@ impl<'a> Index<'a> {
     pub fn removing(&self, discovered: &Arc<SnapshotView>) -> Removal {
         let key = discovered
             .snapshot_id()
+            .map(SnapshotId::as_str)
             .or_else(|| discovered.label(names::SNAPSHOT_ID_LABEL));
         Removal {
             discovered: Arc::clone(discovered),

@@ -7,16 +7,14 @@ use super::plan::{Scan, is_discovered};
 use crate::cache::views::{RepositoryView, SnapshotView};
 use crate::context::{Context, Error};
 use crate::repository_state::snapshot_status;
+use holdfast_protocol::ids::SnapshotId;
 use holdfast_protocol::work::SourceId;
 use std::collections::HashMap;
 
 /// Returns the Snapshots of this repository object that have no unique ID and whose data is listed.
 pub fn listed<'a>(scan: &Scan<'a>) -> Vec<&'a SnapshotView> {
-    let sources: HashMap<&str, &SourceId> = scan
-        .listing
-        .iter()
-        .map(|l| (l.snapshot_id.as_str(), &l.source))
-        .collect();
+    let sources: HashMap<&SnapshotId, &SourceId> =
+        scan.listing.iter().map(|l| (&l.snapshot_id, &l.source)).collect();
 
     let mut views: Vec<&SnapshotView> = scan.snapshots.iter().map(|view| &**view).collect();
     views.retain(|view| {

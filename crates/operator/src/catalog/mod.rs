@@ -45,6 +45,7 @@ use holdfast_api::repository::{RepositoryStatus, StorageStats};
 use holdfast_core::identity::SourceIdentity;
 use holdfast_core::reasons::Reason;
 use holdfast_protocol::chunks::ListedSnapshot;
+use holdfast_protocol::ids::RepositoryId;
 use jiff::Timestamp;
 use plan::{Limits, Scan};
 use std::sync::Arc;
@@ -189,7 +190,7 @@ fn trusted_snapshots(
 }
 
 /// Selects the Snapshots that may be in this repository, and the Snapshots that the listing refers to.
-fn related<'a>(unique_id: &'a str, listing: &'a [ListedSnapshot]) -> Vec<Term<'a>> {
+fn related<'a>(unique_id: &'a RepositoryId, listing: &'a [ListedSnapshot]) -> Vec<Term<'a>> {
     let mut terms = vec![Term::UniqueId(Some(unique_id)), Term::UniqueId(None)];
     for listed in listing {
         terms.push(Term::SnapshotId(&listed.snapshot_id));

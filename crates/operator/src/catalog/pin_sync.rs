@@ -14,6 +14,7 @@ use crate::repository_state::snapshot_status::{
 use holdfast_api::snapshot::SnapshotPhase;
 use holdfast_core::pins::{Found, Recorded, Seen, TaggedObject, resolve_id};
 use holdfast_protocol::chunks::ListedSnapshot;
+use holdfast_protocol::ids::SnapshotId;
 use holdfast_protocol::work::SourceId;
 use jiff::Timestamp;
 use std::cell::LazyCell;
@@ -23,10 +24,10 @@ use std::sync::Arc;
 /// Returns the Snapshots whose pin or ID differs from the listing.
 #[must_use]
 pub fn changes<'a>(scan: &Scan<'a>) -> Vec<(Arc<SnapshotView>, &'a ListedSnapshot)> {
-    let by_id: HashMap<&str, &'a ListedSnapshot> = scan
+    let by_id: HashMap<&SnapshotId, &'a ListedSnapshot> = scan
         .listing
         .iter()
-        .map(|entry| (entry.snapshot_id.as_str(), entry))
+        .map(|entry| (&entry.snapshot_id, entry))
         .collect();
     // Built lazily: an unlisted ID is rare.
     let resolver = LazyCell::new(|| IdResolver::new(scan));
@@ -37,7 +38,7 @@ pub fn changes<'a>(scan: &Scan<'a>) -> Vec<(Arc<SnapshotView>, &'a ListedSnapsho
         .filter_map(|view| {
             let listed = match by_id.get(view.snapshot_id()?) {
                 Some(listed) => *listed,
-                None => *by_id.get(resolver.new_id(view)?.as_str())?,
+                None => *by_id.get(&resolver.new_id(view)?)?,
             };
             differs(view, listed).then(|| (Arc::clone(view), listed))
         })
@@ -49,7 +50,7 @@ struct IdResolver<'a> {
     cluster: &'a str,
     by_source: HashMap<&'a SourceId, Vec<&'a ListedSnapshot>>,
     /// The IDs of managed Snapshots and bin entries.
-    recorded: HashSet<&'a str>,
+    recorded: HashSet<&'a SnapshotId>,
     /// The UIDs of managed Snapshots.
     uids: HashSet<&'a str>,
 }
@@ -62,7 +63,7 @@ impl<'a> IdResolver<'a> {
         }
 
         let managed = scan.snapshots.iter().filter(|view| !is_discovered(view));
-        let binned = scan.binned.iter().map(|entry| entry.spec.snapshot.id.as_str());
+        let binned = scan.binned.iter().map(|entry| &entry.spec.snapshot.id);
         Self {
             cluster: scan.adoption.cluster,
             by_source,
@@ -75,7 +76,7 @@ impl<'a> IdResolver<'a> {
         }
     }
 
-    fn new_id(&self, view: &SnapshotView) -> Option<String> {
+    fn new_id(&self, view: &SnapshotView) -> Option<SnapshotId> {
         let identity = Recorded {
             uid: view.uid(),
             id: view.snapshot_id()?,
@@ -92,9 +93,9 @@ impl<'a> IdResolver<'a> {
                 uid,
                 exists: self.uids.contains(uid),
             }),
-            recorded: self.recorded.contains(entry.snapshot_id.as_str()),
+            recorded: self.recorded.contains(&entry.snapshot_id),
         });
-        resolve_id(&identity, candidates).map(str::to_owned)
+        resolve_id(&identity, candidates).cloned()
     }
 }
 
@@ -107,7 +108,7 @@ fn listing_applies(view: &SnapshotView, scan: &Scan<'_>) -> bool {
 }
 
 fn differs(view: &SnapshotView, listed: &ListedSnapshot) -> bool {
-    view.snapshot_id() != Some(listed.snapshot_id.as_str())
+    view.snapshot_id() != Some(&listed.snapshot_id)
         || observed_pin(view) != listed_pin(listed)
         || pin_result_lost_at(view).is_some()
 }
@@ -128,9 +129,9 @@ pub async fn record(
 ) -> Result<(), Error> {
     let now = ctx.clock.now();
     let generation = view.metadata.generation;
-    if view.snapshot_id() != Some(listed.snapshot_id.as_str()) {
+    if view.snapshot_id() != Some(&listed.snapshot_id) {
         tracing::info!(
-            snapshot = %view.key(), recorded = view.snapshot_id().unwrap_or_default(), now = listed.snapshot_id,
+            snapshot = %view.key(), recorded = view.snapshot_id().unwrap_or_default().as_str(), now = listed.snapshot_id.as_str(),
             "recording the snapshot's new ID"
         );
     }

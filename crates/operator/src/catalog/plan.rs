@@ -18,6 +18,7 @@ use holdfast_api::{DeletedSnapshot, names};
 use holdfast_core::history::{Backup, History, Provenance};
 use holdfast_core::identity::pvc_of_path;
 use holdfast_protocol::chunks::ListedSnapshot;
+use holdfast_protocol::ids::{RepositoryId, SnapshotId};
 use holdfast_protocol::work::SourceId;
 use jiff::{SignedDuration, Timestamp};
 use std::collections::{HashMap, HashSet};
@@ -26,7 +27,7 @@ use std::sync::Arc;
 /// Inputs of the plan.
 pub struct Scan<'a> {
     pub repository: &'a RepositoryView,
-    pub unique_id: &'a str,
+    pub unique_id: &'a RepositoryId,
     /// When the listing Job was created.
     pub started: Timestamp,
     pub listing: &'a [ListedSnapshot],
@@ -35,7 +36,7 @@ pub struct Scan<'a> {
     /// The entries of the recycle bin, possibly with duplicates. Their snapshots are neither discovered nor adopted.
     pub binned: &'a [Arc<DeletedSnapshot>],
     /// IDs that a delete Job may have deleted since the scan started.
-    pub in_flight: &'a HashSet<String>,
+    pub in_flight: &'a HashSet<SnapshotId>,
     pub limits: Limits,
     pub adoption: adopt::Inputs<'a>,
 }
@@ -72,7 +73,7 @@ impl Limits {
     pub(super) fn excluded<'a>(
         self,
         candidates: impl Iterator<Item = &'a ListedSnapshot>,
-    ) -> HashSet<&'a str> {
+    ) -> HashSet<&'a SnapshotId> {
         if self == Self::default() {
             return HashSet::new();
         }
@@ -91,7 +92,7 @@ impl Limits {
                 let one_too_many = self.per_identity.is_some_and(|limit| n >= limit);
                 let too_old = self.oldest.is_some_and(|oldest| listed.start_time < oldest);
                 if (one_too_many || too_old) && !essential.contains(&listed.snapshot_id) {
-                    excluded.insert(listed.snapshot_id.as_str());
+                    excluded.insert(&listed.snapshot_id);
                 }
             }
         }
@@ -101,7 +102,7 @@ impl Limits {
 
 /// The IDs of a PVC's newest backup and of those with lost data. Health and recovery know a PVC only by its Snapshots, so
 /// the limits must not hide these.
-fn essential(of_source: &[&ListedSnapshot]) -> Vec<String> {
+fn essential(of_source: &[&ListedSnapshot]) -> Vec<SnapshotId> {
     let history = history_of(of_source);
     let kept = history.exemptions().backups.into_iter().chain(history.newest());
     kept.map(|backup| backup.id.clone()).collect()
@@ -207,7 +208,7 @@ pub fn plan<'a>(
     let mut seen = HashSet::new();
     let mut unowned: Vec<_> = scan.listing.iter().collect();
     unowned.retain(|listed| {
-        let id = listed.snapshot_id.as_str();
+        let id = &listed.snapshot_id;
         seen.insert(id) && !index.has_object(id) && !index.may_be_recorded(listed)
     });
 
@@ -219,7 +220,7 @@ pub fn plan<'a>(
         |id| index.protection(id),
         &index.ambiguities,
     );
-    let adopted: HashSet<&str> = adoptees.iter().map(|a| a.listed.snapshot_id.as_str()).collect();
+    let adopted: HashSet<&SnapshotId> = adoptees.iter().map(|a| &a.listed.snapshot_id).collect();
     let adoptions = adoptees.into_iter().map(|a| index.adopting(scan.repository, a));
     let mut plan = CatalogPlan {
         adopt: adoptions.collect(),
@@ -229,7 +230,7 @@ pub fn plan<'a>(
 
     index.apply_limits(scan, &adopted);
     for listed in unowned {
-        let id = listed.snapshot_id.as_str();
+        let id = &listed.snapshot_id;
         if !adopted.contains(id) && adopt::cascade_was_scanned(&scan.adoption, listed) == Some(false) {
             plan.adopts_next = true;
         }
@@ -281,7 +282,7 @@ impl<'a> CatalogPlan<'a> {
         self.relisted.retain(|view| !changed.contains(view.uid()));
     }
 
-    fn add_removals(&mut self, scan: &Scan<'a>, index: &Index<'a>, adopted: &HashSet<&str>) {
+    fn add_removals(&mut self, scan: &Scan<'a>, index: &Index<'a>, adopted: &HashSet<&SnapshotId>) {
         for view in &index.discovered {
             // The adoption deletes this object.
             if view.snapshot_id().is_some_and(|id| adopted.contains(id)) {

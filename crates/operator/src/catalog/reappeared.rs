@@ -16,6 +16,7 @@ use holdfast_api::DeletedSnapshot;
 use holdfast_api::shared::DeletionPolicy;
 use holdfast_core::reasons::Reason;
 use holdfast_protocol::chunks::ListedSnapshot;
+use holdfast_protocol::ids::SnapshotId;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
@@ -30,14 +31,14 @@ pub struct Reappeared<'a> {
 #[must_use]
 pub fn find<'a>(
     listing: &'a [ListedSnapshot],
-    deleted: &HashMap<&str, ConfirmedDeletion<'a>>,
+    deleted: &HashMap<&SnapshotId, ConfirmedDeletion<'a>>,
     snapshots: &[Arc<SnapshotView>],
     binned: &[Arc<DeletedSnapshot>],
     journal: &Entries,
 ) -> Vec<Reappeared<'a>> {
     let managed = snapshots.iter().filter(|view| !is_discovered(view));
-    let binned = binned.iter().map(|entry| entry.spec.snapshot.id.as_str());
-    let managed: HashSet<&str> = managed
+    let binned = binned.iter().map(|entry| &entry.spec.snapshot.id);
+    let managed: HashSet<&SnapshotId> = managed
         .filter_map(|view| view.snapshot_id())
         .chain(binned)
         .collect();
@@ -45,7 +46,7 @@ pub fn find<'a>(
     listing
         .iter()
         .filter_map(|listed| {
-            let id = listed.snapshot_id.as_str();
+            let id = &listed.snapshot_id;
             let deletion = deleted.get(id)?;
             let is_new = journal
                 .get(listed)

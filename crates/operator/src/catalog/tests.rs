@@ -9,6 +9,7 @@ use crate::repository_state::journal::Entries;
 use holdfast_api::Repository;
 use holdfast_api::repository::CatalogRetain;
 use holdfast_protocol::chunks::ListedSnapshot;
+use holdfast_protocol::ids::SnapshotId;
 use holdfast_protocol::work::SourceId;
 use jiff::Timestamp;
 use serde_json::{Value, json};
@@ -82,7 +83,7 @@ fn recording(name: &str, id: &str) -> Arc<SnapshotView> {
 /// The discovered Snapshot for an ID, as it would appear in the cache.
 fn discovered_view(id: &str, edit: impl FnOnce(&mut Value)) -> Arc<SnapshotView> {
     let repository = repository();
-    let key = ObjectKey::new("a", discovered::name(&repository, id));
+    let key = ObjectKey::new("a", discovered::name(&repository, &id.into()));
     let built = discovered::object(&repository, &key, &listed(id, None));
     let mut value = serde_json::to_value(built).unwrap();
     value["metadata"]["uid"] = json!(format!("row-{id}"));
@@ -120,10 +121,10 @@ fn scan_within(
     place: impl Fn(&ListedSnapshot) -> Option<String>,
 ) -> Found {
     let repository = repository();
-    let in_flight: HashSet<String> = in_flight.iter().map(|t| (*t).to_owned()).collect();
+    let in_flight: HashSet<SnapshotId> = in_flight.iter().map(|t| (*t).into()).collect();
     let scan = Scan {
         repository: &repository,
-        unique_id: "unique",
+        unique_id: &"unique".into(),
         started: at(STARTED),
         listing,
         snapshots,
@@ -156,7 +157,7 @@ fn scan_within(
     } = plan(&scan, place);
     let name = |view: &Arc<SnapshotView>| view.metadata.name.clone().unwrap();
     Found {
-        create: create.iter().map(|(_, l)| l.snapshot_id.clone()).collect(),
+        create: create.iter().map(|(_, l)| l.snapshot_id.to_string()).collect(),
         complete: complete.iter().map(|(view, _)| name(view)).collect(),
         remove: remove.iter().map(|item| name(&item.discovered)).collect(),
         relisted: relisted.iter().map(name).collect(),
@@ -259,7 +260,7 @@ fn second_snapshot_of_a_backup_is_discovered_unless_renamed() {
 fn discovered_snapshot_is_deleted_when_a_later_scan_does_not_list_it() {
     let discovered = [discovered_view("x", |_| {}), discovered_view("y", |_| {})];
     let found = scan(&[listed("y", None)], &discovered);
-    assert_eq!(found.remove, [discovered::name(&repository(), "x")]);
+    assert_eq!(found.remove, [discovered::name(&repository(), &"x".into())]);
     assert_eq!(found.kept, 1);
     for second in [STARTED, STARTED + 1] {
         let young = discovered_view("x", |o| {
@@ -398,9 +399,9 @@ fn discovered_snapshot_is_retained_and_has_no_finalizer() {
     let message = foreign["conditions"][0]["message"].as_str().unwrap();
     assert!(message.contains("created by cluster"), "{message}");
     for id in ["x", "../..", "", &"A/".repeat(90)] {
-        let name = discovered::name(&repository(), id);
+        let name = discovered::name(&repository(), &id.into());
         assert!(name.len() <= 63 && !name.ends_with('-'), "{name}");
-        assert!(discovered::label(id).len() <= 63);
+        assert!(discovered::label(&id.into()).len() <= 63);
     }
 }
 
@@ -485,7 +486,10 @@ fn limits_keep_the_newest_per_identity_and_count_the_rest() {
     let hidden = limits_of(Some(0), Some(1)).excluded(of_pvc.iter());
     assert_eq!(
         hidden,
-        ["new", "older", "other"].into(),
+        ["new", "older", "other"]
+            .map(SnapshotId::from)
+            .iter()
+            .collect::<HashSet<_>>(),
         "a PVC keeps its newest backup, also if another tool took it"
     );
 

@@ -41,7 +41,7 @@ pub fn find<'a>(
     best_first.sort_by_key(|listed| Reverse((listed.metadata.is_regular(), listed.start_time)));
     let mut found = BTreeMap::<_, Unplaced<'_>>::new();
     for listed in best_first {
-        let (namespace, policy) = match (objects.get(listed.snapshot_id.as_str()), repository_namespace) {
+        let (namespace, policy) = match (objects.get(&listed.snapshot_id), repository_namespace) {
             (None, None) => (missing_namespace(listed), None),
             (Some(view), Some(repository_namespace)) if view.key().namespace != repository_namespace => {
                 (Some(view.key().namespace), view.policy().map(|key| key.name))

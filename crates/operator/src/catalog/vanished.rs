@@ -13,6 +13,7 @@ use futures::{StreamExt, stream};
 use holdfast_api::conditions;
 use holdfast_api::snapshot::SnapshotPhase;
 use holdfast_core::reasons::Reason;
+use holdfast_protocol::ids::SnapshotId;
 use holdfast_runtime::tasks::CONCURRENCY;
 use jiff::{SignedDuration, Timestamp};
 use std::collections::HashSet;
@@ -26,7 +27,7 @@ const MAX_EVENTS: usize = 10;
 /// Returns the Snapshots that are missing from the listing and not yet marked Vanished.
 #[must_use]
 pub fn missing(scan: &Scan<'_>) -> Vec<Arc<SnapshotView>> {
-    let ids: HashSet<&str> = scan.listing.iter().map(|l| l.snapshot_id.as_str()).collect();
+    let ids: HashSet<&SnapshotId> = scan.listing.iter().map(|l| &l.snapshot_id).collect();
     let fingerprints: HashSet<String> = scan
         .listing
         .iter()
@@ -231,10 +232,10 @@ mod tests {
         .unwrap();
         let repository = RepositoryView::namespaced(object);
         let snapshots = [view];
-        let in_flight = in_flight.iter().map(|id| (*id).to_owned()).collect();
+        let in_flight = in_flight.iter().map(|id| (*id).into()).collect();
         let scan = Scan {
             repository: &repository,
-            unique_id: "unique",
+            unique_id: &"unique".into(),
             started: at(STARTED),
             listing,
             snapshots: &snapshots,

@@ -19,6 +19,7 @@ use holdfast_core::deletion::{
     OnNamespaceDelete, OwnMover, Owner, PrunedBy, RecordedAcknowledgement, RecordedSnapshot, RepositoryFacts,
     RepositoryPlan, Resolution, Sharing, SnapshotFacts,
 };
+use holdfast_protocol::ids::RepositoryId;
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use std::sync::Arc;
@@ -169,7 +170,7 @@ pub fn repository(view: &RepositoryView) -> RepositoryFacts {
 
 /// The unique ID of the repository that holds the Snapshot's data, if it differs from the queue's.
 #[must_use]
-pub fn other_unique_id<'a>(view: &'a SnapshotView, queue: &QueueKey) -> Option<&'a str> {
+pub fn other_unique_id<'a>(view: &'a SnapshotView, queue: &QueueKey) -> Option<&'a RepositoryId> {
     let recorded = view.recorded_unique_id()?;
     match queue {
         QueueKey::Physical(id) if id != recorded => Some(recorded),

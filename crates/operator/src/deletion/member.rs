@@ -8,6 +8,7 @@ use holdfast_api::events::Subject;
 use holdfast_api::snapshot::DeletionStatus;
 use holdfast_api::{DeletedSnapshot, names};
 use holdfast_core::reasons::Reason;
+use holdfast_protocol::ids::{RepositoryId, SnapshotId};
 use holdfast_protocol::result_codes::ResultCode;
 use holdfast_protocol::work::{BatchMember, SourceId};
 use jiff::Timestamp;
@@ -27,7 +28,7 @@ pub enum Member {
     Entry {
         entry: Arc<DeletedSnapshot>,
         /// See [`Member::kept_ids`].
-        kept_ids: Vec<String>,
+        kept_ids: Vec<SnapshotId>,
     },
 }
 
@@ -87,7 +88,7 @@ impl Member {
         }
     }
 
-    pub fn snapshot_id(&self) -> Option<&str> {
+    pub fn snapshot_id(&self) -> Option<&SnapshotId> {
         match self {
             Self::Snapshot(view) => view.snapshot_id(),
             Self::Entry { entry, .. } => Some(&entry.spec.snapshot.id),
@@ -109,7 +110,7 @@ impl Member {
     }
 
     /// The unique ID of the repository in which the snapshot is known to have been.
-    pub fn recorded_unique_id(&self) -> Option<&str> {
+    pub fn recorded_unique_id(&self) -> Option<&RepositoryId> {
         match self {
             Self::Snapshot(view) => view.recorded_unique_id(),
             Self::Entry { entry, .. } => {
@@ -120,13 +121,16 @@ impl Member {
     }
 
     /// The snapshots that retention, or the review of the bin, kept in place of this one.
-    pub fn kept_ids(&self) -> Vec<&str> {
+    pub fn kept_ids(&self) -> Vec<SnapshotId> {
         match self {
             Self::Snapshot(view) => {
                 let ids = view.annotation(names::KEPT_SNAPSHOT_IDS).unwrap_or_default();
-                ids.split(',').filter(|id| !id.is_empty()).collect()
+                ids.split(',')
+                    .filter(|id| !id.is_empty())
+                    .map(SnapshotId::from)
+                    .collect()
             }
-            Self::Entry { kept_ids, .. } => kept_ids.iter().map(String::as_str).collect(),
+            Self::Entry { kept_ids, .. } => kept_ids.clone(),
         }
     }
 

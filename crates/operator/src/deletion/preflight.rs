@@ -15,6 +15,7 @@ use crate::context::{Context, Error};
 use crate::repository_state::status;
 use holdfast_api::decode::Decoded;
 use holdfast_core::deletion::{DeletionPlan, wave};
+use holdfast_protocol::ids::SnapshotId;
 use holdfast_protocol::work::SourceId;
 use holdfast_runtime::read::{self, find};
 use holdfast_runtime::tasks::wait_until;
@@ -158,7 +159,7 @@ pub async fn synchronize_entries(ctx: &Context, written: &[Member]) -> bool {
 }
 
 /// The snapshot ID that this object protects from deletion through another object.
-fn protected_id(view: &SnapshotView) -> Option<&str> {
+fn protected_id(view: &SnapshotView) -> Option<&SnapshotId> {
     if view.metadata.deletion_timestamp.is_some() || view.is_discovered() {
         return None;
     }
@@ -168,7 +169,7 @@ fn protected_id(view: &SnapshotView) -> Option<&str> {
 /// The protected snapshot ID, if the delete Job could confuse that snapshot with a snapshot in the batch because both
 /// have the same source and start. `starts` holds the [`source_and_start`] of each Snapshot in the batch.
 /// Does not check which repository the Snapshot uses; callers must skip Snapshots of other repositories.
-fn confusable_id(starts: &HashSet<SourceAndStart>, view: &SnapshotView) -> Option<String> {
+fn confusable_id(starts: &HashSet<SourceAndStart>, view: &SnapshotView) -> Option<SnapshotId> {
     let id = protected_id(view)?;
     let start = view.status.as_ref()?.timing.as_ref()?.start_time?;
     let key = SourceAndStart {
@@ -187,7 +188,7 @@ pub async fn read_snapshots(
     members: &[Member],
     uncached: &mut Uncached,
 ) -> Result<(), Error> {
-    let ids: HashSet<String> = members
+    let ids: HashSet<SnapshotId> = members
         .iter()
         .filter_map(|member| Some(member.snapshot_id()?.to_owned()))
         .collect();

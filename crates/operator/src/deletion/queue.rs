@@ -19,6 +19,7 @@ use holdfast_core::deletion::{
 };
 use holdfast_core::purge::ExpiredEntry;
 use holdfast_core::purge::exclusive::Writers;
+use holdfast_protocol::ids::SnapshotId;
 use jiff::Timestamp;
 use kube::core::ObjectMeta;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
@@ -62,7 +63,7 @@ pub struct Uncached {
     /// Backups running in the repository. Read only if the engine needs exclusive access to delete.
     pub writers: Option<Writers>,
     /// IDs of snapshots to keep that may come from the same backup runs as those being deleted.
-    pub others: Vec<String>,
+    pub others: Vec<SnapshotId>,
     /// Set if all Snapshots were listed.
     pub references: Option<References>,
     /// Owning schedules. `None` if not found.
@@ -79,7 +80,7 @@ pub struct Uncached {
 #[derive(Debug, Clone)]
 pub struct References {
     /// The snapshot IDs being deleted.
-    pub ids: HashSet<String>,
+    pub ids: HashSet<SnapshotId>,
     /// The non-terminating Snapshots that record one of them.
     pub snapshots: Vec<SnapshotView>,
 }
@@ -152,7 +153,7 @@ impl Uncached {
         &self,
         cache: &Cache,
         queue: &QueueKey,
-        id: &str,
+        id: &SnapshotId,
         except: Option<&ObjectKey>,
     ) -> Option<ObjectKey> {
         match &self.references {

@@ -19,6 +19,7 @@ use holdfast_core::deletion::{
     Decision, DeletionPlan, DeletionVerdict, NoDataReason, OrphanReason, Policy, RetainReason,
 };
 use holdfast_core::reasons::Reason;
+use holdfast_protocol::ids::RepositoryId;
 use jiff::SignedDuration;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -163,7 +164,7 @@ impl Reconciler<'_> {
     async fn record_gaps(&mut self, plan: &DeletionPlan, report: &WriteReport) -> Result<Vec<Member>, Error> {
         let namespace_gone = self.ctx.cache.namespace(&self.ctx.settings.namespace) != CachedNamespace::Live;
         let mut blocked = Vec::new();
-        let mut gaps: BTreeMap<String, Vec<Unrecorded>> = BTreeMap::new();
+        let mut gaps: BTreeMap<RepositoryId, Vec<Unrecorded>> = BTreeMap::new();
 
         for uid in report.rejected.union(&report.failed) {
             let Some(member) = self.observed.members.get(uid) else {
@@ -184,7 +185,7 @@ impl Reconciler<'_> {
             }
 
             let unique_id = match self.key {
-                QueueKey::Physical(id) => id.as_str(),
+                QueueKey::Physical(id) => id,
                 QueueKey::Unconnected(_) | QueueKey::Unresolved => {
                     member.recorded_unique_id().unwrap_or_default()
                 }
@@ -201,7 +202,7 @@ impl Reconciler<'_> {
                 Ok(()) => self.report_gap(&members).await?,
                 Err(Error::NotLeader) => return Err(Error::NotLeader),
                 Err(error) => {
-                    tracing::warn!(unique_id, %error, "cannot note in the Lease that retained backups were not recorded");
+                    tracing::warn!(unique_id = unique_id.as_str(), %error, "cannot note in the Lease that retained backups were not recorded");
                     members.retain(|unrecorded| !unrecorded.uninstalling);
                     blocked.extend(members.into_iter().map(|unrecorded| unrecorded.member));
                 }
@@ -211,7 +212,7 @@ impl Reconciler<'_> {
         Ok(blocked)
     }
 
-    async fn record_gap(&mut self, unique_id: &str) -> Result<(), Error> {
+    async fn record_gap(&mut self, unique_id: &RepositoryId) -> Result<(), Error> {
         let lease = match &mut self.lease {
             Some(lease) => lease,
             // An unknown repository has no Lease.

@@ -8,6 +8,7 @@ use crate::repository_state::scan;
 use crate::repository_state::snapshot_status::{listed_again, pin_status, record_pin, set_pinned, update};
 use holdfast_core::backoff;
 use holdfast_core::pins::{PinReason, Seen};
+use holdfast_protocol::ids::SnapshotId;
 use holdfast_protocol::outcome::OperationResult;
 use jiff::Timestamp;
 
@@ -16,7 +17,7 @@ const WARN_AT_ATTEMPT: u32 = 3;
 
 struct PinResult {
     /// The snapshot's ID after the change.
-    snapshot_id: String,
+    snapshot_id: SnapshotId,
     observed: Seen,
 }
 
@@ -64,7 +65,7 @@ async fn record_failure(
 ) -> Result<(), Error> {
     // A Job that connected to the right repository may have changed the ID before it failed.
     let outcome = output.outcome().ok();
-    let id_uncertain = outcome.is_none_or(|o| o.unique_id.as_deref() == view.recorded_unique_id());
+    let id_uncertain = outcome.is_none_or(|o| o.unique_id.as_ref() == view.recorded_unique_id());
 
     // Request the scan before the Job is cleared, so that a conflict repeats the request.
     if id_uncertain
@@ -110,7 +111,7 @@ fn parse_result(view: &SnapshotView, output: &Output) -> Result<PinResult, PinEr
             failure.message.trim_end_matches('.').to_owned(),
         ));
     }
-    if outcome.unique_id.as_deref() != view.recorded_unique_id() {
+    if outcome.unique_id.as_ref() != view.recorded_unique_id() {
         return Err(PinError::OtherRepository);
     }
 

@@ -9,6 +9,7 @@ use crate::jobs::{self, NoResult};
 use crate::repository_state::lease::DeletionLease;
 use crate::repository_state::lock;
 use holdfast_api::names;
+use holdfast_protocol::ids::RepositoryId;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -21,7 +22,7 @@ pub struct BatchJob {
     /// UIDs of the Job's members, in the order of its results.
     pub members: Vec<String>,
     /// Unique ID of the repository that the Job deletes from.
-    pub unique_id: String,
+    pub unique_id: RepositoryId,
     /// Why no container has started. `None` if one may have.
     pub not_started: Option<NoResult>,
 }
@@ -94,7 +95,7 @@ async fn inspect(ctx: &Context, job: Arc<JobView>) -> Result<Option<BatchJob>, E
     let uids = annotation(names::DELETE_MEMBERS).split(',');
     Ok(Some(BatchJob {
         members: uids.filter(|uid| !uid.is_empty()).map(str::to_owned).collect(),
-        unique_id: annotation(names::DELETE_REPOSITORY_ID).to_owned(),
+        unique_id: annotation(names::DELETE_REPOSITORY_ID).into(),
         repository,
         not_started,
         job,

@@ -6,6 +6,7 @@
 use crate::jobs::Output;
 use crate::jobs::driver::output::failure_reason;
 use holdfast_core::reasons::Reason;
+use holdfast_protocol::ids::RepositoryId;
 use holdfast_protocol::outcome::{FailureClass, OperationResult};
 use holdfast_protocol::result_codes::ResultCode;
 
@@ -33,7 +34,7 @@ pub struct MemberResult {
 
 /// Interprets the output of a Job that had to delete `members` snapshots from repository `unique_id`.
 #[must_use]
-pub fn interpret(members: usize, unique_id: &str, output: &Output) -> JobOutcome {
+pub fn interpret(members: usize, unique_id: &RepositoryId, output: &Output) -> JobOutcome {
     let outcome = match output {
         Output::Reported { outcome, .. } => outcome,
         Output::Missing(explanation) => {
@@ -60,7 +61,7 @@ pub fn interpret(members: usize, unique_id: &str, output: &Output) -> JobOutcome
     };
 
     // Absence from a different repository proves nothing.
-    if outcome.unique_id.as_deref() != Some(unique_id) {
+    if outcome.unique_id.as_ref() != Some(unique_id) {
         return JobOutcome::Repository {
             reason: Reason::RepositoryReplaced,
             message: error.unwrap_or_else(|| {

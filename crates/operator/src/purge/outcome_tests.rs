@@ -7,7 +7,7 @@ fn read(unique_id: &str, result_codes: Option<&str>, class: Option<FailureClass>
         exit_ok: class.is_none(),
         outcome: Box::new(Outcome {
             version: holdfast_protocol::VERSION,
-            unique_id: Some(unique_id.to_owned()),
+            unique_id: Some(unique_id.into()),
             error: class.map(|class| Failure {
                 class,
                 message: "disk full".to_owned(),
@@ -37,7 +37,7 @@ fn is_repository(verdict: &JobOutcome, expected: Reason) -> bool {
 
 #[test]
 fn never_recorded_snapshot_is_neither_confirmed_nor_a_repository_failure() {
-    let verdict = interpret(1, "id", &read("id", Some("N"), None));
+    let verdict = interpret(1, &"id".into(), &read("id", Some("N"), None));
     assert_eq!(result_codes(&verdict), [ResultCode::NotInRepository]);
     let JobOutcome::Members { results, .. } = verdict else {
         panic!("expected per-snapshot results")
@@ -49,7 +49,7 @@ fn never_recorded_snapshot_is_neither_confirmed_nor_a_repository_failure() {
 fn each_snapshot_has_its_own_result() {
     let verdict = interpret(
         3,
-        "id",
+        &"id".into(),
         &read("id", Some("DFA"), Some(FailureClass::OperationFailed)),
     );
     assert_eq!(
@@ -65,21 +65,21 @@ fn each_snapshot_has_its_own_result() {
 
 #[test]
 fn an_unreadable_outcome_confirms_nothing() {
-    let verdict = interpret(1, "id", &Output::Missing(crate::jobs::NoResult::NoPod));
+    let verdict = interpret(1, &"id".into(), &Output::Missing(crate::jobs::NoResult::NoPod));
     assert!(is_repository(&verdict, Reason::JobResultMissing));
 }
 
 #[test]
 fn wrong_number_of_results_confirms_nothing() {
     assert!(is_repository(
-        &interpret(3, "id", &read("id", Some("DD"), None)),
+        &interpret(3, &"id".into(), &read("id", Some("DD"), None)),
         Reason::JobResultMissing
     ));
 }
 
 #[test]
 fn results_from_another_repository_confirm_nothing() {
-    let verdict = interpret(2, "id", &read("other", Some("DD"), None));
+    let verdict = interpret(2, &"id".into(), &read("other", Some("DD"), None));
     assert!(is_repository(&verdict, Reason::RepositoryReplaced));
 }
 
@@ -87,13 +87,13 @@ fn results_from_another_repository_confirm_nothing() {
 fn unreachable_repository_counts_against_no_snapshot() {
     let verdict = interpret(
         2,
-        "id",
+        &"id".into(),
         &read("id", Some("FF"), Some(FailureClass::BackendUnreachable)),
     );
     assert!(is_repository(&verdict, Reason::BackendUnreachable));
     let one_worked = interpret(
         2,
-        "id",
+        &"id".into(),
         &read("id", Some("FD"), Some(FailureClass::BackendUnreachable)),
     );
     assert_eq!(
@@ -102,7 +102,7 @@ fn unreachable_repository_counts_against_no_snapshot() {
     );
     let its_own = interpret(
         2,
-        "id",
+        &"id".into(),
         &read("id", Some("FF"), Some(FailureClass::OperationFailed)),
     );
     assert_eq!(result_codes(&its_own).len(), 2);

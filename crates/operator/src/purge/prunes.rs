@@ -18,6 +18,7 @@ use holdfast_core::deletion::{DeleteReason, PrunedBy};
 use holdfast_core::reasons::Reason;
 use holdfast_core::retention::justify::{Justified, KeptState, justify};
 use holdfast_protocol::WORK_LIMIT;
+use holdfast_protocol::ids::{RepositoryId, SnapshotId};
 use holdfast_protocol::work::short_id;
 use holdfast_runtime::tasks::run_all;
 use jiff::Timestamp;
@@ -109,7 +110,7 @@ struct LastPolicy {
 }
 
 impl LastPolicy {
-    fn currently_kept(&mut self, ctx: &Context, view: &SnapshotView) -> Vec<String> {
+    fn currently_kept(&mut self, ctx: &Context, view: &SnapshotView) -> Vec<SnapshotId> {
         let Some(policy) = view.policy() else {
             return Vec::new();
         };
@@ -122,14 +123,14 @@ impl LastPolicy {
     }
 }
 
-fn evaluate(ctx: &Context, queue: &QueueKey, member: &Member, currently_kept: Vec<String>) -> Justified {
+fn evaluate(ctx: &Context, queue: &QueueKey, member: &Member, currently_kept: Vec<SnapshotId>) -> Justified {
     let repositories = ctx.cache.repositories_of(queue);
     let last_scan = repositories
         .iter()
         .filter_map(|repository| repository.status.catalog.as_ref()?.last_scan_started_at)
         .max();
 
-    let state = |id: &str| kept_state(&ctx.cache.references(queue, id), last_scan);
+    let state = |id: &SnapshotId| kept_state(&ctx.cache.references(queue, id), last_scan);
     justify(&member.kept_ids(), state, currently_kept)
 }
 
@@ -151,7 +152,7 @@ fn id_is_uncertain(view: &SnapshotView, last_scan: Option<Timestamp>) -> bool {
     pin_result_lost_at(view).is_some() && !last_scan.is_some_and(|at| pin_is_older_than(view, at))
 }
 
-fn cancellation_message(missing: &[String]) -> String {
+fn cancellation_message(missing: &[SnapshotId]) -> String {
     let named = missing[..missing.len().min(MAX_NAMED)].join(", ");
     match missing.len() {
         0 => "No other backup of the same source remains.".to_owned(),
@@ -164,7 +165,7 @@ fn cancellation_message(missing: &[String]) -> String {
 /// each of the `skipped` prunes that depended on one.
 pub async fn mark_missing(
     ctx: &Context,
-    unique_id: &str,
+    unique_id: &RepositoryId,
     skipped: Vec<&Member>,
     missing: &[String],
 ) -> Result<BTreeMap<String, String>, Error> {
@@ -179,7 +180,7 @@ pub async fn mark_missing(
             .snapshot()
             .map(|view| last_policy.currently_kept(ctx, view));
         let mut ids: BTreeSet<_> = current.unwrap_or_default().into_iter().collect();
-        ids.extend(member.kept_ids().into_iter().map(str::to_owned));
+        ids.extend(member.kept_ids());
 
         let mut lost = Vec::new();
         for id in ids.into_iter().filter(|id| missing.contains(short_id(id))) {

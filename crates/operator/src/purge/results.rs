@@ -21,6 +21,7 @@ use crate::repository_state::{batch_log, lock, usage};
 use holdfast_core::deletion::{Withdraw, messages};
 use holdfast_core::purge::split::{self, CrashedJob, SplitState, SplitStep};
 use holdfast_core::reasons::Reason;
+use holdfast_protocol::ids::SnapshotId;
 use holdfast_protocol::result_codes::ResultCode;
 use holdfast_runtime::tasks::run_all;
 use jiff::Timestamp;
@@ -228,7 +229,7 @@ impl Reconciler<'_> {
 
         tracing::info!(
             object = %member.key(),
-            snapshot_id = member.snapshot_id(),
+            snapshot_id = member.snapshot_id().map(SnapshotId::as_str),
             %job,
             outcome = code.outcome(),
             "the backup is deleted from the repository"

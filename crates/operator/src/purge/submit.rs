@@ -25,6 +25,7 @@ use holdfast_api::names;
 use holdfast_core::deletion::{Batch, DeletionPlan, DeletionVerdict, HeldCondition};
 use holdfast_core::purge::names::repository_label;
 use holdfast_core::reasons::Reason;
+use holdfast_protocol::ids::SnapshotId;
 use holdfast_protocol::work::{self, BatchMember};
 use holdfast_runtime::tasks::{run_all, wait_until};
 use jiff::{SignedDuration, Timestamp};
@@ -523,7 +524,7 @@ async fn assign(ctx: &Context, items: Vec<Item>) -> Result<Assigned, Error> {
 }
 
 /// Describes the delete Job. `others` are similar snapshots that it must not delete.
-fn mover(ctx: &Context, submission: Submission, others: Vec<String>) -> Mover {
+fn mover(ctx: &Context, submission: Submission, others: Vec<SnapshotId>) -> Mover {
     let repository = &submission.repository;
     let items = submission.items;
     let kept = submission.kept;

@@ -27,6 +27,7 @@ use holdfast_core::history::Provenance;
 use holdfast_core::purge::batch;
 use holdfast_core::recycle_bin::{self, Backup, Clock, Loss, Rules, Threshold};
 use holdfast_core::retention::justify;
+use holdfast_protocol::ids::{RepositoryId, SnapshotId};
 use jiff::Timestamp;
 use kube::ResourceExt as _;
 use std::collections::{BTreeMap, HashMap, HashSet};
@@ -37,7 +38,7 @@ const LIMIT: usize = 500;
 
 /// The inputs of a review besides the cache.
 pub struct ReviewInputs<'a> {
-    pub unique_id: &'a str,
+    pub unique_id: &'a RepositoryId,
     pub operator_namespace: &'a str,
     /// The repository's delete Jobs.
     pub jobs: &'a [BatchJob],
@@ -69,7 +70,7 @@ pub struct Expired {
     /// The repository object through which its data is deleted.
     pub repository: RepositoryKey,
     /// IDs that the delete Job must find first. If there are any, the Job also refuses a pinned snapshot.
-    pub kept: Vec<String>,
+    pub kept: Vec<SnapshotId>,
 }
 
 /// The entries of one repository object that cannot expire without approval.
@@ -349,7 +350,7 @@ struct SourceReview<'a> {
     /// The Snapshots with data that is not in the bin, newest first.
     kept: Vec<Arc<SnapshotView>>,
     /// The IDs that a terminating Snapshot still records.
-    pending: HashSet<String>,
+    pending: HashSet<SnapshotId>,
     /// Snapshots that a scan is about to bring back make routine prunes look like a loss. That assessment keeps the
     /// entries from expiring, but is neither stored nor reported.
     is_provisional: bool,
@@ -686,7 +687,7 @@ impl<'a> SourceReview<'a> {
     }
 
     /// What the source keeps now: its managed snapshots, or else any other, or else its held last snapshot.
-    fn kept_ids(&self, expired: Backup, assessed: &[recycle_bin::Entry]) -> Vec<String> {
+    fn kept_ids(&self, expired: Backup, assessed: &[recycle_bin::Entry]) -> Vec<SnapshotId> {
         let usable = self.kept.iter().filter(|view| can_justify(view, expired));
         let (managed, others): (Vec<_>, Vec<_>) = usable.partition(|view| retention::counts(view));
         let views = if managed.is_empty() {
@@ -696,7 +697,7 @@ impl<'a> SourceReview<'a> {
         };
 
         let ids = views.iter().filter_map(|view| view.snapshot_id());
-        let mut ids: Vec<String> = ids.take(justify::LIMIT).map(str::to_owned).collect();
+        let mut ids: Vec<SnapshotId> = ids.take(justify::LIMIT).cloned().collect();
         if ids.is_empty() {
             let mut all = self.staying.iter().zip(assessed);
             let last = all.find(|(_, core)| core.hold == Some(recycle_bin::Hold::LastSnapshot));
@@ -725,12 +726,12 @@ impl<'a> SourceReview<'a> {
     }
 }
 
-fn ids_of(views: &[Arc<SnapshotView>], wanted: fn(&SnapshotView) -> bool) -> HashSet<String> {
+fn ids_of(views: &[Arc<SnapshotView>], wanted: fn(&SnapshotView) -> bool) -> HashSet<SnapshotId> {
     views
         .iter()
         .filter(|view| wanted(view))
         .filter_map(|view| view.snapshot_id())
-        .map(str::to_owned)
+        .cloned()
         .collect()
 }
 

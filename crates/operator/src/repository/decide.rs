@@ -11,12 +11,13 @@ use holdfast_api::repository::{Catalog, RepositoryPhase};
 use holdfast_api::{conditions, names};
 use holdfast_core::backoff;
 use holdfast_core::repository::health::{self, Due};
+use holdfast_protocol::ids::RepositoryId;
 use holdfast_protocol::outcome::{Expiring, FailureClass, MaintenanceOwner, OperationResult};
 use jiff::{SignedDuration, Timestamp};
 
 /// The phase for a reason. A repository has a `unique_id` once it has connected.
 #[must_use]
-pub fn phase(reason: RepositoryReason, unique_id: Option<&str>) -> RepositoryPhase {
+pub fn phase(reason: RepositoryReason, unique_id: Option<&RepositoryId>) -> RepositoryPhase {
     let connected_before = unique_id.is_some();
 
     match reason {
@@ -84,7 +85,7 @@ pub enum RepositoryStep {
 /// The result of a successful bootstrap Job.
 #[derive(Debug, Clone)]
 pub struct Connection {
-    pub unique_id: String,
+    pub unique_id: RepositoryId,
     pub snapshots: u64,
     pub created: bool,
     /// The sources to which kopia's own retention policies apply.
@@ -274,7 +275,7 @@ fn bootstrap_result(facts: &RepositoryFacts, job: &MoverJob, retry_at: Timestamp
         return failed(RepositoryReason::BootstrapJobFailed, UNEXPECTED_RESULT.into());
     };
 
-    if let Some(recorded) = facts.view.unique_id().filter(|id| *id != unique_id) {
+    if let Some(recorded) = facts.view.unique_id().filter(|id| **id != unique_id) {
         let message = format!(
             "The repository in storage was replaced: its unique ID is {unique_id}, but {recorded} \
              was expected. Restore the original, or create a new Repository object for the replacement."

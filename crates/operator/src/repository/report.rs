@@ -101,7 +101,7 @@ fn set_phase_and_conditions(
 ) {
     let connected = reason == RepositoryReason::Connected;
     let connected_before = status.unique_id.is_some();
-    status.phase = Some(phase(reason, status.unique_id.as_deref()));
+    status.phase = Some(phase(reason, status.unique_id.as_ref()));
     status.observed_generation = facts.view.metadata.generation;
     status.backend = Some(facts.view.storage().name().to_owned());
     status.allowed_namespace_count = facts.allowed_namespaces;

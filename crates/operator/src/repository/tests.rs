@@ -92,7 +92,7 @@ fn outcome(unique_id: Option<&str>, error: Option<FailureClass>) -> Output {
         exit_ok: error.is_none(),
         outcome: Box::new(Outcome {
             version: 1,
-            unique_id: unique_id.map(str::to_owned),
+            unique_id: unique_id.map(Into::into),
             error: error.map(|class| Failure {
                 class,
                 message: "why".into(),

@@ -12,6 +12,7 @@ use crate::context::{Context, Error};
 use holdfast_api::{conditions, names};
 use holdfast_core::purge::exclusive::{self, Turn, Writers};
 use holdfast_core::reasons::Reason;
+use holdfast_protocol::ids::RepositoryId;
 use holdfast_runtime::write::WriteError;
 use jiff::Timestamp;
 use serde_json::{Value, json};
@@ -41,7 +42,7 @@ struct ActiveJobs {
 #[derive(Clone, Copy)]
 pub struct Backups<'a> {
     ctx: &'a Context,
-    unique_id: &'a str,
+    unique_id: &'a RepositoryId,
 }
 
 impl<'a> Backups<'a> {
@@ -227,8 +228,9 @@ pub async fn resume_orphaned(ctx: &Context) -> Result<(), Error> {
     let ids: std::collections::BTreeSet<_> = jobs
         .iter()
         .filter_map(|job| job.annotation(names::BACKUP_REPOSITORY_ID))
+        .map(RepositoryId::from)
         .collect();
-    for unique_id in ids {
+    for unique_id in &ids {
         if !lock::has_exclusive_deletes(ctx, unique_id) {
             Backups { ctx, unique_id }.try_resume().await?;
         }

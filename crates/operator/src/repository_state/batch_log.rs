@@ -7,6 +7,7 @@
 use crate::cache::keys::ObjectKey;
 use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};
+use holdfast_protocol::ids::{RepositoryId, SnapshotId};
 use holdfast_protocol::work::SourceId;
 use holdfast_runtime::store::{Key, Record};
 use jiff::{SignedDuration, Timestamp};
@@ -29,7 +30,7 @@ pub struct LogEntry {
     /// Name of the Snapshot object.
     pub name: String,
     /// The snapshot's ID in the repository.
-    pub snapshot: String,
+    pub snapshot: SnapshotId,
     /// The user, host and path that were backed up.
     pub source: SourceId,
     /// When the backup started.
@@ -74,14 +75,14 @@ pub struct BatchLog(Vec<Batch>);
 
 impl BatchLog {
     /// Reads the log from the API server. Fails on a corrupt record, because skipping it would hide recent deletions.
-    pub async fn load(ctx: &Context, unique_id: &str) -> Result<Self, Error> {
+    pub async fn load(ctx: &Context, unique_id: &RepositoryId) -> Result<Self, Error> {
         let records = ctx.store::<Batch>().list(unique_id).await?;
         Ok(Self(records.into_iter().map(|record| record.value).collect()))
     }
 
     /// IDs that a Job may have deleted after `since`. A scan started then says nothing reliable about them.
     #[must_use]
-    pub fn in_flight_since(&self, since: Timestamp) -> HashSet<String> {
+    pub fn in_flight_since(&self, since: Timestamp) -> HashSet<SnapshotId> {
         let cutoff = since.saturating_sub(MAX_JOB_DURATION).unwrap_or(since);
         let recent = self.0.iter().filter(|record| match record.confirmed_at {
             Some(at) => at >= since,
@@ -101,7 +102,7 @@ impl BatchLog {
 
     /// The latest deletion of each snapshot that a scan started at `started` must not list, by snapshot ID.
     #[must_use]
-    pub fn deleted_before(&self, started: Timestamp) -> HashMap<&str, ConfirmedDeletion<'_>> {
+    pub fn deleted_before(&self, started: Timestamp) -> HashMap<&SnapshotId, ConfirmedDeletion<'_>> {
         let in_flight = self.in_flight_since(started);
         let mut deleted = Vec::new();
         for record in &self.0 {
@@ -117,7 +118,7 @@ impl BatchLog {
         deleted.sort_by_key(|deletion| deletion.confirmed_at);
         deleted
             .into_iter()
-            .map(|deletion| (deletion.entry.snapshot.as_str(), deletion))
+            .map(|deletion| (&deletion.entry.snapshot, deletion))
             .collect()
     }
 }
@@ -148,7 +149,7 @@ pub async fn append(
 /// Records, once, the Snapshot UIDs that the Job deleted.
 pub async fn confirm(
     ctx: &Context,
-    unique_id: &str,
+    unique_id: &RepositoryId,
     job: &ObjectKey,
     deleted: &[&str],
     now: Timestamp,

@@ -6,6 +6,7 @@ use crate::cache::views::{RepositoryView, SnapshotView};
 use crate::cache::{Cache, Term};
 use holdfast_api::DeletedSnapshot;
 use holdfast_core::hash::hex_digest;
+use holdfast_protocol::ids::SnapshotId;
 use holdfast_protocol::work::SourceId;
 use std::sync::Arc;
 
@@ -60,7 +61,12 @@ pub fn entries_named(cache: &Cache, namespace: &str, name: &str) -> Vec<Arc<Dele
 
 /// The IDs of a source's snapshots in the bin of this repository object, newest first.
 #[must_use]
-pub fn ids_of(cache: &Cache, repository: &RepositoryView, namespace: &str, source: SourceId) -> Vec<String> {
+pub fn ids_of(
+    cache: &Cache,
+    repository: &RepositoryView,
+    namespace: &str,
+    source: SourceId,
+) -> Vec<SnapshotId> {
     let unique_id = repository.unique_id().unwrap_or_default();
     let storage = storage_id(repository);
     let namespace = namespace.to_owned();
@@ -80,7 +86,7 @@ pub fn has_other_snapshot(
     repository: &RepositoryView,
     namespace: &str,
     source: &SourceId,
-    binned: &[String],
+    binned: &[SnapshotId],
 ) -> bool {
     let term = Term::Source([
         namespace,

@@ -13,6 +13,7 @@ use holdfast_api::conditions::{self, ConditionStatus, DAMAGE_FOUND};
 use holdfast_api::names;
 use holdfast_api::shared::Origin;
 use holdfast_core::reasons::Reason;
+use holdfast_protocol::ids::SnapshotId;
 use holdfast_protocol::outcome::DAMAGED_LIMIT;
 use holdfast_protocol::work::{BackupCheck, SourceId, short_id};
 use holdfast_runtime::condition_set::ConditionSet;
@@ -66,7 +67,7 @@ pub async fn clear(ctx: &Context, repository: &RepositoryKey, found_at: Timestam
 
 /// Whether the last verification of a policy in `namespace` found the snapshot `id` damaged, or more snapshots than it lists.
 #[must_use]
-pub fn was_found_in(ctx: &Context, repository: &RepositoryKey, namespace: &str, id: &str) -> bool {
+pub fn was_found_in(ctx: &Context, repository: &RepositoryKey, namespace: &str, id: &SnapshotId) -> bool {
     if found_at(ctx, repository).is_none() {
         return false;
     }

@@ -10,6 +10,7 @@ use crate::context::{Context, Error};
 use holdfast_api::names;
 use holdfast_core::deletion::QueueLatch;
 use holdfast_core::purge::names::queue_lease_name;
+use holdfast_protocol::ids::RepositoryId;
 use holdfast_runtime::leader::Role;
 use jiff::Timestamp;
 use k8s_openapi::api::coordination::v1::Lease;
@@ -22,7 +23,7 @@ use std::collections::{BTreeMap, BTreeSet};
 #[derive(Debug, Clone)]
 pub struct DeletionLease {
     /// The repository's unique ID.
-    pub unique_id: String,
+    pub unique_id: RepositoryId,
     object: Lease,
 }
 
@@ -39,13 +40,13 @@ impl DeletionLease {
     /// Wraps a listed Lease, unless it is of another kind such as leader election.
     #[must_use]
     pub fn from_object(object: Lease) -> Option<Self> {
-        let unique_id = object.annotations().get(names::DELETE_REPOSITORY_ID)?.clone();
+        let unique_id = RepositoryId::from(object.annotations().get(names::DELETE_REPOSITORY_ID)?);
         let matches = object.name_any().starts_with(names::QUEUE_LEASE_PREFIX);
         matches.then_some(Self { unique_id, object })
     }
 
     /// Reads the Lease without taking it over.
-    pub async fn read(ctx: &Context, unique_id: &str) -> Result<Self, Error> {
+    pub async fn read(ctx: &Context, unique_id: &RepositoryId) -> Result<Self, Error> {
         let name = queue_lease_name(unique_id);
         let api = ctx.api::<Lease>(&ctx.settings.namespace);
         let mut object = api.get_opt(&name).await?.unwrap_or_default();
@@ -56,7 +57,7 @@ impl DeletionLease {
     }
 
     /// Reads the Lease and takes it over if it was last written in another leadership term.
-    pub async fn acquire(ctx: &Context, unique_id: &str) -> Result<Self, Error> {
+    pub async fn acquire(ctx: &Context, unique_id: &RepositoryId) -> Result<Self, Error> {
         let identity = identity(ctx)?;
         let mut lease = Self::read(ctx, unique_id).await?;
         let holder = lease
@@ -213,7 +214,7 @@ impl DeletionLease {
         let labels = lease.labels_mut();
         labels.insert(names::MANAGED_BY_LABEL.to_owned(), names::MANAGED_BY.to_owned());
         let annotations = lease.annotations_mut();
-        annotations.insert(names::DELETE_REPOSITORY_ID.to_owned(), self.unique_id.clone());
+        annotations.insert(names::DELETE_REPOSITORY_ID.to_owned(), self.unique_id.to_string());
         for (name, value) in changes {
             match value {
                 Some(value) => annotations.insert(name.to_owned(), value),

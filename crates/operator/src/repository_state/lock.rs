@@ -14,6 +14,7 @@ use holdfast_api::repository::Engine;
 use holdfast_core::purge::names::repository_label;
 pub use holdfast_core::repository_state::lock::{Deletes, Operation};
 use holdfast_core::repository_state::lock::{Rule, needs_lock, rule};
+use holdfast_protocol::ids::RepositoryId;
 use holdfast_runtime::read;
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
@@ -26,13 +27,13 @@ use tokio::sync::{Mutex, OwnedMutexGuard};
 /// The mutexes of all repositories, by unique ID.
 #[derive(Default)]
 pub struct Locks {
-    repositories: parking_lot::Mutex<HashMap<String, Arc<Mutex<()>>>>,
+    repositories: parking_lot::Mutex<HashMap<RepositoryId, Arc<Mutex<()>>>>,
     /// Serializes counting and creating delete Jobs under the cluster-wide limit. Taken after a repository's lock.
     pub delete_job_limit: Mutex<()>,
 }
 
 impl Locks {
-    async fn lock(&self, unique_id: &str) -> OwnedMutexGuard<()> {
+    async fn lock(&self, unique_id: &RepositoryId) -> OwnedMutexGuard<()> {
         let mutex = {
             let mut all = self.repositories.lock();
             Arc::clone(all.entry(unique_id.to_owned()).or_default())
@@ -73,7 +74,7 @@ pub async fn acquire(
 
 pub(super) async fn acquire_by_id(
     ctx: &Context,
-    unique_id: &str,
+    unique_id: &RepositoryId,
     deletes: Deletes,
     starting: Operation,
 ) -> Result<Result<Guard, Blocker>, Error> {
@@ -100,7 +101,7 @@ pub(super) async fn acquire_by_id(
 
 /// Whether deleting from this repository is safe only while nothing else writes to it.
 #[must_use]
-pub fn has_exclusive_deletes(ctx: &Context, unique_id: &str) -> bool {
+pub fn has_exclusive_deletes(ctx: &Context, unique_id: &RepositoryId) -> bool {
     let repositories = ctx.cache.repositories_of(&queue(unique_id));
     repositories
         .iter()
@@ -112,7 +113,7 @@ fn engine_is_exclusive(engine: Engine) -> bool {
     engine != Engine::Restic
 }
 
-pub(super) fn queue(unique_id: &str) -> QueueKey {
+pub(super) fn queue(unique_id: &RepositoryId) -> QueueKey {
     QueueKey::Physical(unique_id.to_owned())
 }
 
@@ -138,14 +139,18 @@ fn unique_id_annotation(operation: Operation) -> &'static str {
 
 /// Whether the Job is an unfinished `operation` on this repository.
 #[must_use]
-pub fn is_running(job: &JobView, unique_id: &str, operation: Operation) -> bool {
+pub fn is_running(job: &JobView, unique_id: &RepositoryId, operation: Operation) -> bool {
     job.label(names::OP_LABEL) == Some(operation_label(operation))
         && job.annotation(unique_id_annotation(operation)) == Some(unique_id)
         && !job.is_terminal()
 }
 
 /// Describes a Job or pod that is running `operation` on this repository. Absence is confirmed with the API server.
-pub async fn running(ctx: &Context, unique_id: &str, operation: Operation) -> Result<Option<String>, Error> {
+pub async fn running(
+    ctx: &Context,
+    unique_id: &RepositoryId,
+    operation: Operation,
+) -> Result<Option<String>, Error> {
     match operation {
         Operation::Backup | Operation::Pin => {
             let jobs = unfinished_jobs(ctx, None, operation).await?;
@@ -156,7 +161,7 @@ pub async fn running(ctx: &Context, unique_id: &str, operation: Operation) -> Re
     }
 }
 
-async fn running_delete(ctx: &Context, unique_id: &str) -> Result<Option<String>, Error> {
+async fn running_delete(ctx: &Context, unique_id: &RepositoryId) -> Result<Option<String>, Error> {
     if let Some(job) = describe_running(&ctx.cache.batch_jobs(), unique_id, Operation::Delete) {
         return Ok(Some(job));
     }
@@ -169,7 +174,7 @@ async fn running_delete(ctx: &Context, unique_id: &str) -> Result<Option<String>
     Ok(job.filter(|job| !job.is_terminal()).as_ref().map(describe))
 }
 
-async fn running_maintenance(ctx: &Context, unique_id: &str) -> Result<Option<String>, Error> {
+async fn running_maintenance(ctx: &Context, unique_id: &RepositoryId) -> Result<Option<String>, Error> {
     let operation = Operation::Maintenance;
     if let Some(job) = ctx
         .cache
@@ -192,7 +197,7 @@ async fn running_maintenance(ctx: &Context, unique_id: &str) -> Result<Option<St
     Ok(None)
 }
 
-fn describe_running(jobs: &[Arc<JobView>], unique_id: &str, operation: Operation) -> Option<String> {
+fn describe_running(jobs: &[Arc<JobView>], unique_id: &RepositoryId, operation: Operation) -> Option<String> {
     let job = jobs.iter().find(|job| is_running(job, unique_id, operation))?;
     Some(describe(job))
 }
@@ -205,7 +210,7 @@ fn describe(job: &JobView) -> String {
 ///
 /// # Errors
 /// Fails if the repository's Lease or the Job that it names cannot be read.
-pub async fn is_deleting(ctx: &Context, unique_id: &str) -> Result<bool, Error> {
+pub async fn is_deleting(ctx: &Context, unique_id: &RepositoryId) -> Result<bool, Error> {
     if running(ctx, unique_id, Operation::Delete).await?.is_some() {
         return Ok(true);
     }
@@ -220,7 +225,7 @@ pub async fn is_deleting(ctx: &Context, unique_id: &str) -> Result<bool, Error> 
 
 /// A pin Job is recorded in the Snapshot's status before it is created. If the cache misses that update, assigning the
 /// Snapshot to a delete Job fails with a conflict.
-async fn pin_of_pending_deletion(ctx: &Context, unique_id: &str) -> Result<Option<String>, Error> {
+async fn pin_of_pending_deletion(ctx: &Context, unique_id: &RepositoryId) -> Result<Option<String>, Error> {
     for pending in ctx.cache.pending(&queue(unique_id)) {
         let view = pending.snapshot;
         let Some(name) = view.status.as_ref().and_then(|s| s.pin.as_ref()?.job.as_ref()) else {

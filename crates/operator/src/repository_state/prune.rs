@@ -11,6 +11,7 @@ use holdfast_api::bin::Cause;
 use holdfast_api::names::{KEPT_SNAPSHOT_IDS, PRUNE_CAUSE, PRUNED_AT, PRUNED_BY};
 use holdfast_api::shared::DeletionPolicy;
 use holdfast_core::retention::Completed;
+use holdfast_protocol::ids::SnapshotId;
 use holdfast_runtime::write::WriteError;
 use jiff::Timestamp;
 use serde_json::{Value, json};
@@ -64,7 +65,11 @@ pub async fn delete(
 /// The IDs of the remaining snapshots of the same source, newest first. Partial snapshots cannot replace a
 /// complete one.
 #[must_use]
-pub fn remaining_ids(pruned: &SnapshotView, snapshots: &[Arc<SnapshotView>], now: Timestamp) -> Vec<String> {
+pub fn remaining_ids(
+    pruned: &SnapshotView,
+    snapshots: &[Arc<SnapshotView>],
+    now: Timestamp,
+) -> Vec<SnapshotId> {
     let Some(pruned_group) = group(pruned) else {
         return Vec::new();
     };

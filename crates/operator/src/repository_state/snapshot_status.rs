@@ -8,6 +8,7 @@ use holdfast_api::diff;
 use holdfast_api::snapshot::{DisplayValues, PinStatus, SnapshotPhase};
 use holdfast_core::pins::{PinReason, Seen};
 use holdfast_core::reasons::Reason;
+use holdfast_protocol::ids::SnapshotId;
 use holdfast_runtime::condition_set::ConditionSet;
 use jiff::Timestamp;
 
@@ -128,7 +129,7 @@ pub fn observed_pin(view: &SnapshotView) -> Seen {
 /// Records the snapshot ID and pin state read at `read_at`. A condition that reports a failed pin Job is kept.
 pub fn record_pin(
     status: &mut SnapshotStatusView,
-    id: &str,
+    id: &SnapshotId,
     observed: Seen,
     read_at: Timestamp,
     generation: Option<i64>,

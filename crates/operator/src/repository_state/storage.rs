@@ -12,6 +12,7 @@ use holdfast_api::shared::Identity;
 use holdfast_core::command::Command;
 use holdfast_core::identity::SourceIdentity;
 use holdfast_core::reasons::Reason;
+use holdfast_protocol::ids::RepositoryId;
 use std::sync::Arc;
 
 /// What a Snapshot, a bin entry or a Restore records about where a backup is.
@@ -19,7 +20,7 @@ pub struct Address<'a> {
     /// The namespace whose access to repositories applies.
     pub namespace: &'a str,
     pub repository: RepositoryKey,
-    pub unique_id: &'a str,
+    pub unique_id: &'a RepositoryId,
     /// The [`storage_id`], if it is known.
     pub storage: Option<&'a str>,
     pub identity: &'a Identity,

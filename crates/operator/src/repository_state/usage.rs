@@ -14,6 +14,7 @@ use holdfast_api::snapshot::{SnapshotPhase, Stats, Timing};
 use holdfast_api::{DeletedSnapshot, conditions};
 use holdfast_core::reasons::Reason;
 use holdfast_protocol::chunks::ListedSnapshot;
+use holdfast_protocol::ids::{RepositoryId, SnapshotId};
 use holdfast_protocol::work::{MeasureBy, SourceId};
 use holdfast_quota::snapshot_quota::SnapshotQuota;
 use holdfast_quota_core::admission::{Decision, RejectReason};
@@ -143,7 +144,7 @@ fn binned(cache: &Cache, entry: &DeletedSnapshot) -> SnapshotFact {
         keys::resolve(entry.repository(), &snapshot.namespace).and_then(|key| cache.repository(&key));
     let stored = describe(
         repository.as_deref(),
-        (!snapshot.unverified).then_some(snapshot.unique_id.as_str()),
+        (!snapshot.unverified).then_some(&snapshot.unique_id),
         &snapshot.id,
         Some(SourceKey::of(entry).source),
         Some(&snapshot.timing),
@@ -190,8 +191,8 @@ pub fn stored(cache: &Cache, view: &SnapshotView) -> Option<Stored> {
 
 fn describe(
     repository: Option<&RepositoryView>,
-    unique_id: Option<&str>,
-    id: &str,
+    unique_id: Option<&RepositoryId>,
+    id: &SnapshotId,
     source: Option<SourceId>,
     timing: Option<&Timing>,
     stats: Option<&Stats>,
@@ -261,7 +262,7 @@ fn signed(bytes: u64) -> i64 {
 }
 
 /// Reports that a delete Job confirmed the deletion of a namespace's snapshot from the repository `unique_id`.
-pub fn deleted(ctx: &Context, unique_id: &str, namespace: &str, snapshot_id: &str) {
+pub fn deleted(ctx: &Context, unique_id: &RepositoryId, namespace: &str, snapshot_id: &SnapshotId) {
     if let Some(quota) = ctx.quota.get() {
         quota.deleted(namespace, location(unique_id, snapshot_id));
     }

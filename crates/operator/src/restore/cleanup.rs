@@ -18,7 +18,7 @@ pub async fn sync_credentials(
     let consumer = Consumer {
         owner: Owner::of(&*facts.restore),
         repository: facts.repository_key(),
-        unique_id: facts.resolved().and_then(|r| r.unique_id.as_deref()),
+        unique_id: facts.resolved().and_then(|r| r.unique_id.as_ref()),
         setting: facts.restore.spec.credential_projection.clone(),
     };
     Ok(match consumer.sync(ctx, job).await? {

@@ -13,6 +13,7 @@ use holdfast_api::restore::{ResolvedRestore, RestoreStatus, TargetStatus};
 use holdfast_api::workload::is_block;
 use holdfast_core::backoff;
 use holdfast_core::restore::RestoreReason;
+use holdfast_protocol::ids::RepositoryId;
 use holdfast_protocol::restore::SnapshotQuery;
 use jiff::{SignedDuration, Timestamp};
 use std::sync::{Arc, LazyLock};
@@ -83,7 +84,7 @@ pub struct Query {
     /// The start of the last backup with lost data, if it is in a repository that the Job does not search.
     pub loss_elsewhere: Option<jiff::Timestamp>,
     /// The unique ID of the repository to search. A scan or an edit of the policy can change it while the Job runs.
-    pub unique_id: Option<String>,
+    pub unique_id: Option<RepositoryId>,
     /// Why another repository may have the backup, if the Job finds none.
     pub unlisted_elsewhere: Option<String>,
 }

@@ -183,7 +183,7 @@ fn reader(ctx: &Context, facts: &RestoreFacts) -> Option<Arc<RepositoryView>> {
     let address = Address {
         namespace: facts.namespace(),
         repository: facts.repository_key()?,
-        unique_id: resolved.unique_id.as_deref()?,
+        unique_id: resolved.unique_id.as_ref()?,
         storage: None,
         identity: resolved.identity.as_ref()?,
     };

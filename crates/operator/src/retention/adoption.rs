@@ -15,6 +15,7 @@ use holdfast_api::SnapshotPolicy;
 use holdfast_api::repository::CatalogStatus;
 use holdfast_api::shared::AdoptionMode;
 use holdfast_core::reasons::Reason;
+use holdfast_protocol::ids::RepositoryId;
 use holdfast_protocol::work::SourceId;
 use jiff::{SignedDuration, Timestamp};
 use kube::runtime::events::EventType;
@@ -35,7 +36,7 @@ enum Action {
 }
 
 /// One entry of `status.adoption.initialScanTargets`.
-fn describe(source: &SourceId, unique_id: &str) -> String {
+fn describe(source: &SourceId, unique_id: &RepositoryId) -> String {
     format!(
         "{}@{}:{} in {unique_id}",
         source.username, source.hostname, source.path

@@ -21,6 +21,7 @@ use holdfast_api::{SnapshotPolicy, conditions, names};
 use holdfast_core::identity::InForce;
 use holdfast_core::reasons::Reason;
 use holdfast_core::retention::{self, Completed, Keep, KeepReason, Retained, justify, pruned_by};
+use holdfast_protocol::ids::SnapshotId;
 use jiff::Timestamp;
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -139,7 +140,7 @@ pub struct PolicyDecision {
     /// The updated `status.retention.sizes`.
     pub sizes: Vec<SourceSizes>,
     /// The updated `status.retention.exemptBackups`.
-    pub exempt_backups: Vec<String>,
+    pub exempt_backups: Vec<SnapshotId>,
     /// Whether `prune` lacks some of the Snapshots that the rules no longer keep, because they have to wait.
     pub postponed: bool,
     /// The retention result for each Snapshot.
@@ -449,7 +450,7 @@ fn inherited_prunes(
                 .get(&group(view)?)?
                 .iter()
                 .filter(|id| live.iter().any(|snapshot| snapshot.id == **id))
-                .map(String::as_str)
+                .map(SnapshotId::as_str)
                 .collect();
             (!ids.is_empty()).then(|| Prune {
                 view: Arc::clone(view),

@@ -59,9 +59,7 @@ pub(super) fn decide(facts: &PolicyFacts, decision: &mut PolicyDecision, now: Ti
         let history = history_of(facts, &source, &views, now);
         let exemptions = history.exemptions();
         for backup in exemptions.backups {
-            let exempt = views
-                .iter()
-                .filter(|view| view.snapshot_id() == Some(backup.id.as_str()));
+            let exempt = views.iter().filter(|view| view.snapshot_id() == Some(&backup.id));
             uids.extend(exempt.map(|view| view.uid().to_owned()));
             decision.exempt_backups.push(backup.id.clone());
             // Every rule keeps the newest backup.

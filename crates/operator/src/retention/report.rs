@@ -114,7 +114,7 @@ fn identities(facts: &PolicyFacts, before: &SnapshotPolicyStatus) -> Vec<PolicyR
         if let Some(entry) = entries.iter_mut().find(|e| e.unique_id == identity.unique_id) {
             entry.other_source_paths.extend(identity.source_path.clone());
         } else {
-            let previous = before.resolved_in(identity.unique_id.as_deref());
+            let previous = before.resolved_in(identity.unique_id.as_ref());
             entries.push(resolved(identity, previous.cloned().unwrap_or_default()));
         }
     }

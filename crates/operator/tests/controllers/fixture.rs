@@ -190,7 +190,7 @@ impl Fixture {
     }
 
     pub async fn try_reconcile(&self) -> Result<Next, Error> {
-        deletion::reconcile(&self.ctx, &QueueKey::Physical("id".to_owned())).await
+        deletion::reconcile(&self.ctx, &QueueKey::Physical("id".into())).await
     }
 
     /// Creates policy `p` and a pending Snapshot for it.

@@ -317,12 +317,12 @@ async fn prune_waiting_on_lost_pin_result_does_not_block_pin_retry() {
     // The deletion queue finds the pin Job just before submitting, and records that it is waiting.
     fixture.reconcile().await;
     assert!(fixture.job().is_none());
-    assert!(is_deleting(&fixture.ctx, "id").await.unwrap());
+    assert!(is_deleting(&fixture.ctx, &"id".into()).await.unwrap());
     fixture.end(&path, "", false);
     fixture.reconcile_snapshot("a").await;
     fixture.reconcile().await;
     assert!(fixture.job().is_none(), "id-a may be stale");
-    assert!(!is_deleting(&fixture.ctx, "id").await.unwrap());
+    assert!(!is_deleting(&fixture.ctx, &"id".into()).await.unwrap());
     let path = retry_pin_job(&fixture, "a").await;
     fixture.end(&path, &pin_result("a", "id-a", true, true), true);
     fixture.reconcile_snapshot("a").await;

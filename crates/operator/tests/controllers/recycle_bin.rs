@@ -698,7 +698,7 @@ async fn review_of_thousands_of_entries_reads_only_the_sources_that_changed() {
     let mut review = Review::default();
     let mut run = || {
         let inputs = ReviewInputs {
-            unique_id: "id",
+            unique_id: &"id".into(),
             operator_namespace: "holdfast-system",
             jobs: &[],
             settings: &Default::default(),

@@ -15,6 +15,7 @@ use super::{
     StrategyKind, Subject, shares,
 };
 use holdfast_api::names;
+use holdfast_core::ids::{RepositoryId, SnapshotId};
 use jiff::{SignedDuration, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,7 +29,7 @@ const MAX_SOURCE: usize = 2_048;
 
 /// Identifies a snapshot by its repository's unique ID and its own ID.
 #[must_use]
-pub fn location(repository: &str, snapshot: &str) -> Location {
+pub fn location(repository: &RepositoryId, snapshot: &SnapshotId) -> Location {
     Location {
         base_uri: format!("repository://{}", bounded(repository, MAX_ID)),
         key: bounded(snapshot, MAX_ID),
@@ -425,7 +426,7 @@ pub fn deleted(ledger: &Ledger, confirmed: &BTreeSet<Location>, now: Timestamp) 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Listing {
     /// The repository's unique ID.
-    pub repository: String,
+    pub repository: RepositoryId,
     /// See [`Stored::storage`]. A copy of a repository has the same unique ID but says nothing about the original.
     pub storage: Option<String>,
     /// The tenant namespace in which the scan ran, if any. Its users can falsify the listing, so the listing changes
@@ -446,7 +447,7 @@ impl Listing {
 
     /// The records whose snapshot is in the listing if it exists, with their locations.
     fn covered<'a>(&self, ledger: &'a Ledger) -> Vec<(&'a Location, &'a Record)> {
-        let base_uri = location(&self.repository, "").base_uri;
+        let base_uri = location(&self.repository, &SnapshotId::default()).base_uri;
 
         ledger
             .namespaces()

@@ -144,7 +144,7 @@ impl World {
         let completed: Vec<_> = times
             .map(|time| Completed {
                 uid: time.to_string(),
-                id: time.to_string(),
+                id: time.to_string().into(),
                 group: String::new(),
                 ended_at: t(time),
                 pinned: false,
@@ -269,7 +269,10 @@ impl World {
                 version: "0".into(),
                 ..fact(created, Stage::Waiting)
             },
-            replaces: replaced.iter().map(|id| location("r", id)).collect(),
+            replaces: replaced
+                .iter()
+                .map(|id| location(&"r".into(), &id.into()))
+                .collect(),
             previous: self.live(source).last().map(|backup| backup.stored.at.clone()),
         };
         let facts = self.facts();
@@ -303,7 +306,7 @@ impl World {
             blocks.difference(&previous.blocks).count()
         });
         let stored = Stored {
-            at: location("r", &self.now.to_string()),
+            at: location(&"r".into(), &self.now.to_string().into()),
             snapshot: entry(
                 &source.to_string(),
                 Some(t(self.now)),

@@ -212,7 +212,10 @@ impl World {
         let Some(index) = n.checked_rem(self.running.len()) else {
             return;
         };
-        let ((uid, _), at) = (self.running.remove(index), location("r", &self.unique()));
+        let ((uid, _), at) = (
+            self.running.remove(index),
+            location(&"r".into(), &self.unique().into()),
+        );
         self.repository.insert(at.clone(), bytes);
         self.set_stage(
             &uid,
@@ -312,7 +315,7 @@ impl World {
             }
             (HistoryStep::Retain, Some((uid, _)), _) => self.objects.retain(|o| o.uid != uid),
             (HistoryStep::Pin, Some((uid, old)), _) => {
-                let at = location("r", &self.unique());
+                let at = location(&"r".into(), &self.unique().into());
                 let bytes = self.repository.remove(&old).unwrap();
                 self.repository.insert(at.clone(), bytes);
                 self.set_stage(&uid, Stage::Owns(stored(at, bytes)));
@@ -439,7 +442,7 @@ fn each_pruned_snapshot_makes_room_for_one_run() {
 fn pinning_keeps_the_measured_size_and_the_count() {
     let mut world = World::with_snapshots(1);
     let uid = world.objects[0].uid.clone();
-    let pinned = location("r", "pinned");
+    let pinned = location(&"r".into(), &"pinned".into());
     world.repository = [(pinned.clone(), 100)].into();
     world.set_stage(&uid, Stage::Owns(stored(pinned, 1)));
     world.sync();
@@ -570,7 +573,7 @@ fn bucket_listing_skips_repository_files_but_not_their_neighbours() {
 impl World {
     /// Stores a snapshot of `logical` bytes, of which `added` are new, and records it.
     fn back_up(&mut self, logical: i64, added: i64) -> Location {
-        let at = location("r", &self.unique());
+        let at = location(&"r".into(), &self.unique().into());
         let snapshot = entry("source", Some(t(self.now)), Some(logical), Some(added));
         self.create(Stage::Owns(Stored {
             snapshot,
@@ -623,7 +626,7 @@ fn first_snapshot_of_a_source_is_charged_its_stored_bytes_at_once() {
         world.create(Stage::Owns(Stored {
             snapshot: entry("source", Some(t(0)), Some(37), Some(3)),
             first_of_source,
-            ..stored(location("r", "sparse"), 0)
+            ..stored(location(&"r".into(), &"sparse".into()), 0)
         }));
         world.sync();
         assert_eq!(world.ledger.usage(NS).used_size(), charged);

@@ -213,7 +213,7 @@ fn job(lab: &Lab, set: &Set, repository: &Value, n: usize, members: &[Member]) -
                 path: REPOSITORY_DIR.to_owned(),
             },
             password_key: key.clone(),
-            unique_id: Some(unique_id.context("the repository is not connected")?),
+            unique_id: Some(unique_id.context("the repository is not connected")?.into()),
             user: None,
             cache: None,
             kopia: None,

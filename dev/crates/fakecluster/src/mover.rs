@@ -331,7 +331,7 @@ impl Mover<'_> {
                     .all(|id| id != short_id(&backup.id))
         };
         let candidates = backups.iter().filter(is_eligible).map(|backup| Candidate {
-            id: backup.id.clone(),
+            id: backup.id.clone().into(),
             username: backup.source.username.clone(),
             hostname: backup.source.hostname.clone(),
             path: backup.source.path.clone(),

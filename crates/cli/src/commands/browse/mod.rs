@@ -550,7 +550,7 @@ async fn in_former_repositories(
     let mut seen = Vec::new();
     if let Some(read) = all
         .iter()
-        .find(|snapshot| snapshots::id(snapshot) == opened.id.as_deref())
+        .find(|snapshot| snapshots::id(snapshot) == opened.id.as_ref())
     {
         seen.extend(policy_runs::former_repository(read, policy));
     }

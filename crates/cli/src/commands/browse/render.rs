@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use anyhow::Result;
 use holdfast_core::command::Command;
 use holdfast_protocol::browse::{Backup, Change, File, Kind};
+use holdfast_protocol::ids::SnapshotId;
 use holdfast_protocol::work::short_id;
 use serde_json::{Value, json};
 
@@ -13,7 +14,7 @@ use crate::terminal::output::{Output, cell, fitted_table, table};
 use crate::terminal::style::bytes;
 
 /// `snapshot/NAME` or `deletedsnapshot/NAME`, by snapshot ID.
-pub type Names = BTreeMap<String, String>;
+pub type Names = BTreeMap<SnapshotId, String>;
 
 /// Formats one property of a file.
 type Column = fn(&File) -> String;

@@ -32,7 +32,7 @@ fn file(path: &str, kind: Kind, contents: &str) -> File {
 
 fn backup(second: i64) -> Backup {
     Backup {
-        id: format!("id-{second}"),
+        id: format!("id-{second}").into(),
         started: Timestamp::from_second(second).unwrap(),
     }
 }
@@ -130,7 +130,7 @@ async fn lost_connection_leaves_no_partial_file() {
 
 #[test]
 fn versions_and_missing_paths_name_the_newest_backup() {
-    let names = Names::from([("id-2".to_owned(), "deletedsnapshot/b".to_owned())]);
+    let names = Names::from([("id-2".into(), "deletedsnapshot/b".to_owned())]);
     let found = [(1, "old"), (2, "old"), (3, "newer")].map(|(n, text)| render::Version {
         pvc: None,
         backup: backup(n),

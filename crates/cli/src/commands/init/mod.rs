@@ -691,7 +691,7 @@ mod tests {
         for users in [&all[..0], &all[1..], &all[..]] {
             assert!(!unused_password::is_unused(&secret, users));
         }
-        all[0].status.get_or_insert_default().unique_id = Some("id".to_owned());
+        all[0].status.get_or_insert_default().unique_id = Some("id".into());
         assert!(!unused_password::is_unused(&secret, &all[..1]));
     }
 

@@ -12,6 +12,7 @@ use holdfast_api::shared::{RepositoryKind, RepositoryRef};
 use holdfast_api::{Repository, Restore, RestoreSpec, Snapshot, SnapshotPolicy};
 use holdfast_core::command::Command;
 use holdfast_core::reasons::Reason;
+use holdfast_protocol::ids::RepositoryId;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
 
@@ -280,8 +281,8 @@ fn namespaced_repository(spec: &RestoreSpec, policy: Option<&SnapshotPolicy>) ->
 }
 
 /// The ID of the repository's storage. `None` until the repository has connected.
-fn unique_id(repository: &Repository) -> Option<&str> {
-    repository.status.as_ref()?.unique_id.as_deref()
+fn unique_id(repository: &Repository) -> Option<&RepositoryId> {
+    repository.status.as_ref()?.unique_id.as_ref()
 }
 
 /// The name of the Repository in namespace `to` that is connected to the same storage as Repository `name`.

@@ -181,7 +181,7 @@ impl VolumePlan {
             // The safety backup reads back the data that this snapshot lacks.
             snapshot
                 .annotations_mut()
-                .insert(names::SAFETY_BACKUP.to_owned(), id.clone());
+                .insert(names::SAFETY_BACKUP.to_owned(), id.to_string());
         }
 
         let source = &mut self.volume.source;

@@ -158,7 +158,7 @@ impl Context<'_> {
     pub(super) fn create_repository(&self) -> Vec<Step> {
         let repository = &self.repository;
         let status = self.repository_object().and_then(AnyObject::repository_status);
-        let Some(unique_id) = status.and_then(|status| status.unique_id.as_deref()) else {
+        let Some(unique_id) = status.and_then(|status| status.unique_id.as_ref()) else {
             let note = "correct spec.engine or spec.backend, or set spec.create.enabled for a new repository";
             return vec![edit(repository, note)];
         };

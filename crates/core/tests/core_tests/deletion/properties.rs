@@ -109,7 +109,7 @@ fn any_member() -> impl Strategy<Value = SnapshotFacts> {
                 id: if id == 0 {
                     "shared".into()
                 } else {
-                    format!("id-{at}-{snapshot}-{first_seen}")
+                    format!("id-{at}-{snapshot}-{first_seen}").into()
                 },
                 source: (snapshot != 1).then(|| "p@app:/pvc/data".into()),
                 start: None,

@@ -67,7 +67,7 @@ pub fn member(name: &str, at: i64) -> SnapshotFacts {
         recorded_repository: Some(nas()),
         repository: Resolution::Resolved(nas()),
         snapshot: Some(RecordedSnapshot {
-            id: format!("id-{name}"),
+            id: format!("id-{name}").into(),
             source: Some("p@app:/pvc/data".into()),
             start: Some(t(0)),
         }),

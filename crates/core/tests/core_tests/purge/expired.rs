@@ -7,7 +7,7 @@ use holdfast_core::purge::ExpiredEntry;
 fn entry(name: &str, at: i64) -> ExpiredEntry {
     ExpiredEntry {
         uid: format!("uid-{name}"),
-        snapshot_id: format!("id-{name}"),
+        snapshot_id: format!("id-{name}").into(),
         deleted_at: t(at),
         repository: Some(nas()),
         job_namespace: JobNamespace::Active,

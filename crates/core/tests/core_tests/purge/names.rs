@@ -67,7 +67,7 @@ fn an_empty_set_has_no_name() {
 
 #[test]
 fn lease_name_depends_on_unique_id() {
-    let name = queue_lease_name("abc");
+    let name = queue_lease_name(&"abc".into());
     assert!(is_dns_label(&name) && name.starts_with("holdfast-deletion-queue-"));
-    assert_ne!(name, queue_lease_name("abd"));
+    assert_ne!(name, queue_lease_name(&"abd".into()));
 }

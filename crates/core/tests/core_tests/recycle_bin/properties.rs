@@ -66,7 +66,7 @@ impl Source {
         let id = ended_at.as_second().to_string();
         self.live.push(Completed {
             uid: id.clone(),
-            id,
+            id: id.into(),
             group: String::new(),
             ended_at,
             pinned: false,

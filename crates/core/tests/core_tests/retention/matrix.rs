@@ -101,7 +101,7 @@ fn letter(why: KeepReason) -> char {
 fn snapshot(name: &str, ended_at: Timestamp) -> Completed {
     Completed {
         uid: name.to_owned(),
-        id: format!("id-{name}"),
+        id: format!("id-{name}").into(),
         group: "source".into(),
         ended_at,
         pinned: false,

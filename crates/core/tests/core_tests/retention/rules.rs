@@ -13,7 +13,7 @@ fn at(text: &str) -> Timestamp {
 fn snapshot(name: &str, ended_at: &str) -> Completed {
     Completed {
         uid: format!("uid-{name}"),
-        id: format!("id-{name}"),
+        id: format!("id-{name}").into(),
         group: "source".into(),
         ended_at: at(ended_at),
         pinned: false,

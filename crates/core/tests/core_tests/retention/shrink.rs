@@ -27,14 +27,18 @@ impl Source {
         self.now += SignedDuration::from_mins(minutes);
         let id = self.now.to_string();
         let ended_at = self.now;
-        self.snapshots.push(Backup { id, ended_at, bytes });
+        self.snapshots.push(Backup {
+            id: id.into(),
+            ended_at,
+            bytes,
+        });
         self.reconcile();
     }
 
     fn reconcile(&mut self) {
         self.sizes.update(self.snapshots.clone(), self.now);
         let completed = |b: &Backup| Completed {
-            uid: b.id.clone(),
+            uid: b.id.to_string(),
             id: b.id.clone(),
             group: String::new(),
             ended_at: b.ended_at,
@@ -44,7 +48,7 @@ impl Source {
         };
         let completed: Vec<_> = self.snapshots.iter().map(completed).collect();
         let prune = retain(&completed, Some(&self.keep)).prune;
-        self.snapshots.retain(|b| !prune.contains(&b.id));
+        self.snapshots.retain(|b| !prune.contains(&b.id.to_string()));
     }
 
     fn exempt(&self) -> Vec<u64> {
@@ -88,7 +92,7 @@ fn only_the_largest_and_the_most_recent_stay_exempt() {
         (0..11).for_each(|_| source.backup(1, 0));
     }
     assert_eq!(source.exempt(), [1000, 200]);
-    source.snapshots[0].id = "after-pinning".to_owned();
+    source.snapshots[0].id = "after-pinning".into();
     source.reconcile();
     assert_eq!(source.exempt(), [1000, 200]);
 }

@@ -7,6 +7,7 @@ use holdfast_engine::{
     BackupOptions, BackupRequest, Effort, Engine, EngineError, ErrorClass, Existing, Listing, Maintainer,
     Password, PinChange, ProgressCounter, Repository, RestoreOptions, SnapshotInfo, SourceId,
 };
+use holdfast_protocol::ids::SnapshotId;
 use jiff::Timestamp;
 use std::collections::BTreeMap;
 use std::fs;
@@ -170,7 +171,7 @@ pub fn create_never_overwrites(engine: &dyn Engine) {
         ErrorClass::Failed
     );
     let still = engine.connect(&fixture.repository(), &password()).unwrap();
-    assert_eq!(still.unique_id(), unique_id);
+    assert_eq!(still.unique_id(), &unique_id);
     assert_eq!(
         class(engine.create(&fixture.source(), &password())),
         ErrorClass::Failed
@@ -305,7 +306,7 @@ pub fn excluded_files_are_omitted(engine: &dyn Engine) {
         let mut request = fixture.request(uid);
         request.options.ignore = ignore.map(|rules| rules.iter().map(ToString::to_string).collect());
         request.options.ignore_cache_dirs = caches;
-        let mut id = String::new();
+        let mut id = SnapshotId::default();
         repository
             .back_up(&[request], &mut |_, info| id.clone_from(&info.id))
             .unwrap();
@@ -357,7 +358,7 @@ pub fn delete_accepts_absent_and_duplicate_ids(engine: &dyn Engine) {
     let mut repository = engine.create(&fixture.repository(), &password()).unwrap();
     let taken = back_up(&fixture, repository.as_mut(), &["one", "two", "three"]);
     let absent = "0".repeat(taken[0].id.len());
-    let requested = [&taken[0].id, &absent, &taken[1].id, &taken[0].id].map(Clone::clone);
+    let requested = [&taken[0].id, &absent.as_str().into(), &taken[1].id, &taken[0].id].map(Clone::clone);
     repository.delete(&requested).unwrap();
     assert_eq!(ids(&repository.list().unwrap()), [taken[2].id.as_str()]);
     repository.delete(&requested).unwrap();
@@ -417,7 +418,7 @@ pub fn partial_id_deletes_nothing(engine: &dyn Engine) {
     let mut repository = engine.create(&fixture.repository(), &password()).unwrap();
     let taken = back_up(&fixture, repository.as_mut(), &["one"]);
     for part in ["", "latest", &taken[0].id[..8]] {
-        let result = repository.delete(&[part.to_owned()]);
+        let result = repository.delete(&[part.into()]);
         let left = repository.list().unwrap();
         assert_eq!(left.snapshots.len(), 1, "{part:?}: {result:?}");
     }
@@ -540,7 +541,7 @@ pub fn restore_matches_source(engine: &dyn Engine) {
     ] {
         assert_eq!(
             class(repository.restore(
-                &absent,
+                &absent.as_str().into(),
                 &target.join("absent"),
                 &RestoreOptions::default(),
                 &ProgressCounter::default()

@@ -458,7 +458,7 @@ fn restic_backup_downloads_each_snapshot_and_index_file_once() {
         3
     );
     let requested: Vec<_> = paths.try_iter().collect();
-    for id in [&oldest.id, &index_id] {
+    for id in [oldest.id.as_str(), index_id.as_str()] {
         assert_eq!(
             requested.iter().filter(|path| path.contains(id)).count(),
             1,
@@ -478,7 +478,10 @@ fn damaged_snapshot_object_counts_as_present() {
     let at = Location::S3(bucket(server, "repository", "deep/er"));
     let mut repository = Restic.initialize(&at, &password()).unwrap();
     let taken = back_up(&fixture, repository.as_mut(), &["one", "two"]);
-    let record = fixture.repository().join("deep/er/snapshots").join(&taken[0].id);
+    let record = fixture
+        .repository()
+        .join("deep/er/snapshots")
+        .join(taken[0].id.as_str());
     fs::write(record, "damaged").unwrap();
     let listing = repository.list().unwrap();
     assert_eq!(listing.unreadable, [taken[0].id.clone()]);
@@ -494,7 +497,10 @@ fn listed_but_missing_object_counts_as_present() {
     let at = Location::S3(bucket(server, "repository", "deep/er"));
     let mut repository = Restic.initialize(&at, &password()).unwrap();
     let taken = back_up(&fixture, repository.as_mut(), &["one", "two"]);
-    let record = fixture.repository().join("deep/er/snapshots").join(&taken[0].id);
+    let record = fixture
+        .repository()
+        .join("deep/er/snapshots")
+        .join(taken[0].id.as_str());
     fs::remove_file(&record).unwrap();
     std::os::unix::fs::symlink("nowhere", &record).unwrap();
     let listing = repository.list().unwrap();

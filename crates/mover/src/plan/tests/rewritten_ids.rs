@@ -38,7 +38,7 @@ fn stale_id_resolves_to_unique_match() {
     let members = [stale("stale")];
     let plan = plan_rewritten(&members, &stored(vec![snapshot("live", Some("uid-of-stale"))]));
     assert_eq!(ids(&plan), ["live"]);
-    assert_eq!(plan.rewritten, BTreeMap::from([(0, "live".to_owned())]));
+    assert_eq!(plan.rewritten, BTreeMap::from([(0, "live".into())]));
     let code = |left: &[&str]| result_codes(&members, &plan, &BTreeSet::new(), &listing(left))[0];
     assert_eq!(code(&[]), ResultCode::Deleted);
     assert_eq!(
@@ -46,7 +46,7 @@ fn stale_id_resolves_to_unique_match() {
         ResultCode::StillListed,
         "the absent old id confirms nothing"
     );
-    let failed = BTreeSet::from(["live".to_owned()]);
+    let failed = BTreeSet::from(["live".into()]);
     assert_eq!(
         result_codes(&members, &plan, &failed, &listing(&["live"])),
         [ResultCode::Failed]
@@ -162,7 +162,7 @@ fn id_of_another_snapshot_object_is_never_deleted() {
         stored(vec![snapshot("live", None)]),
         stored(vec![snapshot("live", None), snapshot("stale", None)]),
     ] {
-        let others = ["live".to_owned()];
+        let others = ["live".into()];
         let plan = super::super::plan(&[stale("stale")], &[], &others, &stored, CLUSTER);
         assert!(
             !ids(&plan).contains(&"live") && plan.rewritten.is_empty(),

@@ -9,7 +9,7 @@ fn discovered_view(
     edit: impl FnOnce(&mut Value),
 ) -> Arc<SnapshotView> {
     let item = listed(id, 3);
-    let key = ObjectKey::new("a", discovered::name(repository, id));
+    let key = ObjectKey::new("a", discovered::name(repository, &id.into()));
     let mut value = serde_json::to_value(discovered::object(repository, &key, &item)).unwrap();
     value["metadata"]["uid"] = json!(format!("row-{id}"));
     value["metadata"]["creationTimestamp"] = json!(at(STARTED - DAY).to_string());

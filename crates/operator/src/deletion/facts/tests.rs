@@ -166,7 +166,7 @@ fn a_snapshot_of_another_physical_repository_is_elsewhere() {
     let taken = view(|_| {});
     assert_eq!(
         facts::other_unique_id(&taken, &QueueKey::Physical("two".into())),
-        Some("one")
+        Some(&"one".into())
     );
     assert_eq!(
         facts::other_unique_id(&taken, &QueueKey::Physical("one".into())),

@@ -26,7 +26,7 @@ pub async fn request_scan(ctx: &Context, job: &JobView) {
 
     let now = ctx.clock.now();
     let namespace = job.key().namespace;
-    for repository in ctx.cache.repositories_of(&QueueKey::Physical(id.to_owned())) {
+    for repository in ctx.cache.repositories_of(&QueueKey::Physical(id.into())) {
         if repository.key.namespace().is_some_and(|other| other != namespace) {
             continue;
         }

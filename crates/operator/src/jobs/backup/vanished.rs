@@ -60,7 +60,7 @@ fn missing(view: &SnapshotView, output: &Output, others: &[Arc<SnapshotView>]) -
         .filter(|other| other.metadata.deletion_timestamp.is_none() && other.uid() != view.uid())
         .filter(|other| unique_id.is_some() && other.recorded_unique_id() == unique_id)
         .filter(|other| {
-            let id = other.snapshot_id().map(short_id);
+            let id = other.snapshot_id().map(|id| short_id(id));
             id.is_some_and(|id| vanished.iter().any(|missing| missing == id))
         })
         .filter(|other| !other.is_vanished())
@@ -91,7 +91,7 @@ mod tests {
         Output::Reported {
             outcome: Box::new(Outcome {
                 version: holdfast_protocol::VERSION,
-                unique_id: Some("here".to_owned()),
+                unique_id: Some("here".into()),
                 error: None,
                 result: OperationResult::BackedUp {
                     taken: 1,

@@ -20,6 +20,7 @@ use crate::repository_state::access;
 use holdfast_api::names;
 use holdfast_api::shared::ProjectionUse;
 use holdfast_core::reasons::Reason;
+use holdfast_protocol::ids::RepositoryId;
 use holdfast_runtime::read::find;
 use holdfast_runtime::write::WriteError;
 use k8s_openapi::api::core::v1::Secret;
@@ -282,7 +283,7 @@ pub struct Consumer<'a> {
     /// The repository recorded in its status.
     pub repository: Option<RepositoryKey>,
     /// The recorded unique ID of that repository, if already known.
-    pub unique_id: Option<&'a str>,
+    pub unique_id: Option<&'a RepositoryId>,
     /// The current value of `spec.credentialProjection`.
     pub setting: Option<ProjectionUse>,
 }

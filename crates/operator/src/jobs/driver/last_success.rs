@@ -6,6 +6,7 @@ use crate::cache::keys::{QueueKey, RepositoryKey};
 use crate::cache::views::JobView;
 use crate::context::Context;
 use holdfast_api::names;
+use holdfast_protocol::ids::RepositoryId;
 use holdfast_protocol::outcome::OperationResult;
 use jiff::Timestamp;
 use parking_lot::Mutex;
@@ -48,7 +49,7 @@ impl LastSuccess {
 }
 
 /// The unique ID of the repository that a successful Job used until it ended.
-fn reached_id(output: &Output) -> Option<String> {
+fn reached_id(output: &Output) -> Option<RepositoryId> {
     let outcome = output.outcome().ok()?;
     // A browse session has no result, and ends long after its last request. The status records a bootstrap.
     let is_ignored = matches!(

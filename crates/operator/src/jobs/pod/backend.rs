@@ -157,7 +157,7 @@ pub fn access(view: &RepositoryView) -> RepositoryAccess {
         },
         backend: backend_access(view.storage(), REPOSITORY_DIR),
         password_key: view.spec.encryption.password_secret_ref.key.clone(),
-        unique_id: view.unique_id().map(str::to_owned),
+        unique_id: view.unique_id().cloned(),
         user: None,
         cache: None,
         kopia: None,

@@ -174,7 +174,7 @@ fn apply_success_expr(policy: &SnapshotPolicy, result: &Verification, mode: Mode
     };
     let run = Passed {
         deep: mode == Mode::Deep,
-        snapshot_id: result.newest_id.as_deref(),
+        snapshot_id: result.newest_id.as_ref(),
         files,
         bytes,
     };
@@ -188,9 +188,7 @@ fn describe_damage(ctx: &Context, policy: &SnapshotPolicy, result: &Verification
     let snapshots = ctx.cache.snapshots_of_policy(&ObjectKey::of(policy));
     let mut damaged = Vec::new();
     for id in &result.damaged_ids {
-        let snapshot = snapshots
-            .iter()
-            .find(|view| view.snapshot_id() == Some(id.as_str()));
+        let snapshot = snapshots.iter().find(|view| view.snapshot_id() == Some(id));
         damaged.push(match snapshot {
             Some(view) => format!("Snapshot {}", view.key().name),
             None => format!("ID {id}"),

@@ -8,6 +8,7 @@
 use crate::cache::views::SnapshotView;
 use holdfast_api::shared::DeletionPolicy;
 use holdfast_protocol::chunks::ListedSnapshot;
+use holdfast_protocol::ids::SnapshotId;
 use holdfast_protocol::work::SourceId;
 use holdfast_runtime::store::{Record, Stored};
 use jiff::{SignedDuration, Timestamp};
@@ -185,11 +186,11 @@ impl Entries {
 /// The key of a snapshot's entry: its ID, or a hash if the ID is longer than those of the engines. Tenants can make a
 /// Snapshot record any ID.
 #[must_use]
-pub fn entry_key(id: &str) -> String {
+pub fn entry_key(id: &SnapshotId) -> String {
     if id.len() <= MAX_ID_LENGTH {
-        id.to_owned()
+        id.to_string()
     } else {
-        hex::encode(Sha256::digest(id))
+        hex::encode(Sha256::digest(id.as_str()))
     }
 }
 
@@ -318,7 +319,7 @@ mod tests {
 
     fn listed(id: &str, start: i64) -> ListedSnapshot {
         ListedSnapshot {
-            snapshot_id: id.to_owned(),
+            snapshot_id: id.into(),
             source: SourceId {
                 username: "u".into(),
                 hostname: "h".into(),

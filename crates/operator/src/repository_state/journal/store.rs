@@ -5,6 +5,7 @@
 
 use super::entry::{Entries, Entry, Expiry, Shard, SnapshotSet, entry_key, expiry};
 use crate::context::{Context, Error};
+use holdfast_protocol::ids::{RepositoryId, SnapshotId};
 use holdfast_runtime::store::{Key, Stored};
 use holdfast_runtime::tasks::run_all;
 use jiff::Timestamp;
@@ -21,9 +22,9 @@ const RETRIES: usize = 2;
 /// An entry to write.
 pub struct NewEntry {
     /// The repository's unique ID; empty if unknown.
-    pub unique_id: String,
+    pub unique_id: RepositoryId,
     /// The snapshot's ID in the repository.
-    pub snapshot_id: String,
+    pub snapshot_id: SnapshotId,
     /// The settings to save.
     pub entry: Entry,
 }
@@ -36,19 +37,19 @@ pub struct WriteReport {
     /// UIDs of the Snapshots whose entries failed with a transient error.
     pub failed: BTreeSet<String>,
     /// Names of the ConfigMaps that hold the other entries, by the repository's unique ID.
-    pub config_maps: BTreeMap<String, Vec<String>>,
+    pub config_maps: BTreeMap<RepositoryId, Vec<String>>,
 }
 
 /// Identifies one shard of a repository's journal.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct ShardId {
-    unique_id: String,
+    unique_id: RepositoryId,
     number: u8,
 }
 
 /// The result of writing to one shard.
 struct ShardWrite {
-    unique_id: String,
+    unique_id: RepositoryId,
     uids: Vec<String>,
     /// The names of the ConfigMaps that hold the entries.
     result: Result<Vec<String>, Error>,
@@ -67,7 +68,7 @@ fn shard_number(key: &str) -> u8 {
 
 /// Reads the entries of this repository and of snapshots whose repository is unknown. Fails on a corrupt ConfigMap,
 /// because skipping it would lose the records of retained snapshots.
-pub async fn load(ctx: &Context, unique_id: &str) -> Result<Entries, Error> {
+pub async fn load(ctx: &Context, unique_id: &RepositoryId) -> Result<Entries, Error> {
     let store = ctx.store();
     Ok(Entries::new(store.list(unique_id).await?, store.list("").await?))
 }
@@ -132,7 +133,7 @@ fn is_transient(error: &Error) -> bool {
 /// Returns the names of the ConfigMaps that now hold the entries.
 async fn write_shard(
     ctx: &Context,
-    unique_id: &str,
+    unique_id: &RepositoryId,
     number: u8,
     mut remaining: BTreeMap<String, Entry>,
 ) -> Result<Vec<String>, Error> {
@@ -308,8 +309,8 @@ mod tests {
 
     #[test]
     fn every_id_has_a_short_key_in_one_of_sixteen_shards() {
-        assert_eq!(entry_key("0a1b"), "0a1b");
-        assert_eq!(entry_key(&"x".repeat(300)).len(), 64);
+        assert_eq!(entry_key(&"0a1b".into()), "0a1b");
+        assert_eq!(entry_key(&"x".repeat(300).into()).len(), 64);
         let shards: BTreeSet<u8> = (0..500).map(|n| shard_number(&format!("{n:064x}"))).collect();
         assert_eq!(shards.len(), 16);
     }

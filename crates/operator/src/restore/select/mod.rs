@@ -17,6 +17,7 @@ use holdfast_api::restore::{OnMissingSnapshot, Resolution, ResolvedRestore};
 use holdfast_api::shared::{Identity, duration};
 use holdfast_core::reasons::Reason;
 use holdfast_core::restore::{Missing, MissingFacts, OnMissing, RestoreReason, missing};
+use holdfast_protocol::ids::RepositoryId;
 use holdfast_protocol::restore::{ResolvedSnapshot, RestoreResult};
 use jiff::Timestamp;
 
@@ -125,7 +126,7 @@ fn after_lookup(facts: &RestoreFacts, query: &Query, job: &MoverJob, now: Timest
 }
 
 /// The unique ID of the repository that a lookup Job has opened.
-fn searched_unique_id(job: &MoverJob) -> Option<String> {
+fn searched_unique_id(job: &MoverJob) -> Option<RepositoryId> {
     job.output.outcome().ok()?.unique_id.clone()
 }
 

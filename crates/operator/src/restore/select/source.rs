@@ -118,7 +118,7 @@ async fn from_snapshot(ctx: &Context, facts: &RestoreFacts, name: &str) -> Resul
         kopia_snapshot_id: Some(id.to_owned()),
         snapshot_ref: Some(LocalRef { name: key.name }),
         repository: Some(keys::reference_to(&repository)),
-        unique_id: unique_id.map(str::to_owned),
+        unique_id: unique_id.cloned(),
         identity,
         start_time: view
             .status
@@ -439,10 +439,7 @@ fn authorize(
 
     let searched = repository.as_ref().and_then(|key| ctx.cache.repository(key));
     SourceLookup::Query(Box::new(Query {
-        unique_id: searched
-            .as_ref()
-            .and_then(|view| view.unique_id())
-            .map(str::to_owned),
+        unique_id: searched.as_ref().and_then(|view| view.unique_id()).cloned(),
         unlisted_elsewhere: searched
             .and_then(|view| repository::unlisted_elsewhere(&ctx.cache, facts, &view)),
         repository,

@@ -140,7 +140,7 @@ fn next_attempt(facts: &RestoreFacts, snapshot: &ResolvedRestore, now: Timestamp
 }
 
 fn start(facts: &RestoreFacts, snapshot: &ResolvedRestore, view: Arc<RepositoryView>) -> RestoreStep {
-    if let Some(expected) = snapshot.unique_id.as_deref()
+    if let Some(expected) = snapshot.unique_id.as_ref()
         && view.unique_id() != Some(expected)
     {
         let key = &view.key;
@@ -184,7 +184,7 @@ fn rejected(
     match cause {
         // `onMissingSnapshot: Continue` does not apply, because the snapshot did exist.
         Rejection::SnapshotNotFound => {
-            let id = snapshot.kopia_snapshot_id.as_deref().unwrap_or_default();
+            let id = snapshot.kopia_snapshot_id.as_ref().unwrap_or_default();
             let message = format!(
                 "Snapshot {id} was deleted from the repository after it was selected. Create a new \
                  Restore for another backup."

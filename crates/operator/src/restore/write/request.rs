@@ -13,6 +13,7 @@ use holdfast_api::restore::{ResolvedRestore, RestoreOptions};
 use holdfast_api::shared::Identity;
 use holdfast_api::{Restore, names};
 use holdfast_protocol::RESTORE_DIR;
+use holdfast_protocol::ids::SnapshotId;
 use holdfast_protocol::restore::{DataCheck, Existing, RestoreItem, WriteOptions};
 use holdfast_protocol::work::{Operation, SourceId};
 use kube::ResourceExt as _;
@@ -64,7 +65,7 @@ fn safety_backup(
     facts: &RestoreFacts,
     run: &str,
     repository: &RepositoryView,
-) -> Option<String> {
+) -> Option<SnapshotId> {
     let pvc = facts.restore.spec.target.pvc_ref.as_ref()?;
     let snapshots = ctx
         .cache
@@ -74,7 +75,7 @@ fn safety_backup(
         snapshot.label(names::ROLLBACK) == Some(run)
             && snapshot.recorded_unique_id() == repository.unique_id()
     })?;
-    safety.snapshot_id().map(str::to_owned)
+    safety.snapshot_id().cloned()
 }
 
 /// Whether Kubernetes must not replace a failed pod of the Job, because a second pod could overwrite what an application

@@ -49,7 +49,7 @@ fn id_of(snapshot: &Value) -> String {
 
 fn listed(id: &str, start_time: Timestamp) -> ListedSnapshot {
     ListedSnapshot {
-        snapshot_id: id.to_owned(),
+        snapshot_id: id.into(),
         source: SourceId {
             username: "p".into(),
             hostname: "backup".into(),

@@ -18,7 +18,7 @@ const POLICY: &str = "/apis/kopiur.home-operations.com/v1alpha1/namespaces/backu
 
 pub fn listed(name: &str) -> ListedSnapshot {
     ListedSnapshot {
-        snapshot_id: format!("id-{name}"),
+        snapshot_id: format!("id-{name}").into(),
         source: SourceId {
             username: "p".into(),
             hostname: "backup".into(),

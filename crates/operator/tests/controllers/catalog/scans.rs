@@ -18,7 +18,7 @@ const SNAPSHOTS: &str = "/apis/kopiur.home-operations.com/v1alpha1/namespaces/ba
 fn listing(count: usize) -> Vec<ListedSnapshot> {
     (0..count)
         .map(|n| ListedSnapshot {
-            snapshot_id: format!("{n:064x}"),
+            snapshot_id: format!("{n:064x}").into(),
             source: SourceId {
                 username: "p".into(),
                 hostname: "backup".into(),

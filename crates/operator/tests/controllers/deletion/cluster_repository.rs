@@ -316,7 +316,7 @@ async fn namespace_with_an_object_quota_gets_each_newest_backup_and_stops_no_oth
     let mut listing: Vec<_> = (0..100)
         .map(|n| {
             let mut snapshot = listed(&format!("s{n}"));
-            snapshot.snapshot_id = format!("id{n}");
+            snapshot.snapshot_id = format!("id{n}").into();
             snapshot.source.hostname = "backup".into();
             snapshot.start_time = Timestamp::from_second(n).unwrap();
             snapshot

@@ -97,7 +97,7 @@ async fn stuck_delete_job_does_not_block_other_repository() {
     fixture.reconcile().await;
     let hanging = batches(&fixture).remove(0).0;
 
-    let elsewhere = QueueKey::Physical("other-id".to_owned());
+    let elsewhere = QueueKey::Physical("other-id".into());
     for name in ["b", "c"] {
         fixture.snapshot(name, json!({}));
         fixture.server.edit(&snapshot_path(name), |s| {

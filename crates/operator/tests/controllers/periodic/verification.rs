@@ -49,10 +49,10 @@ fn checked(snapshots: u64, damaged: &[&str]) -> String {
     let result = OperationResult::Verified(Verification {
         snapshots,
         damaged: damaged.len() as u64,
-        damaged_ids: damaged.iter().map(|id| (*id).to_owned()).collect(),
+        damaged_ids: damaged.iter().map(|id| (*id).into()).collect(),
         files: 2,
         bytes: 20,
-        newest_id: Some("newest".to_owned()),
+        newest_id: Some("newest".into()),
         newest_files: Some(3),
         newest_bytes: None,
         packs_intact: Some(true),

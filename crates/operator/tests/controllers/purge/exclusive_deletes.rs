@@ -371,7 +371,7 @@ async fn suspension_that_reaches_the_cache_late_requeues_the_deletion_queue() {
         let job: JobView = serde_json::from_value(fixture.server.get(NIGHTLY).unwrap()).unwrap();
         let change = Change::Set(Observed::Job(Box::new(job)));
         let dirty = fixture.ctx.cache.apply(change, Timestamp::now());
-        dirty.contains(&Dirty::DeletionQueue(QueueKey::Physical("id".to_owned())))
+        dirty.contains(&Dirty::DeletionQueue(QueueKey::Physical("id".into())))
     };
     assert!(!requeues(), "the Job is not suspended");
     fixture.server.edit_uncached(NIGHTLY, suspended);

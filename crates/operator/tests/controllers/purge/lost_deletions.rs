@@ -8,14 +8,16 @@ use crate::catalog::reappeared::scan_after;
 use crate::fake_api::objects::Objects;
 use crate::fixture::{Fixture, settle, snapshot_path};
 use holdfast_engine::{
-    BackupRequest, Effort, EngineError, ErrorClass, Listing, Maintainer, Reclaimed, Repository, SnapshotInfo,
+    BackupRequest, Effort, EngineError, ErrorClass, Listing, Maintainer, PinChange, Reclaimed, Repository,
+    SnapshotInfo,
 };
 use holdfast_protocol::chunks::ListedSnapshot;
+use holdfast_protocol::ids::{RepositoryId, SnapshotId};
 use holdfast_protocol::work::SourceId;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, LazyLock, Mutex};
 
 /// A fake engine that loses deletions deterministically.
 #[derive(Clone, Default)]
@@ -51,14 +53,15 @@ impl Kopia {
 }
 
 impl Repository for Kopia {
-    fn unique_id(&self) -> &'static str {
-        "id"
+    fn unique_id(&self) -> &RepositoryId {
+        static ID: LazyLock<RepositoryId> = LazyLock::new(|| "id".into());
+        &ID
     }
 
     fn list(&self) -> Result<Listing, EngineError> {
         let ids = self.ids();
         let snapshots = ids.into_iter().map(|id| SnapshotInfo {
-            id,
+            id: id.into(),
             source: SourceId {
                 username: "p".to_owned(),
                 hostname: "backup".to_owned(),
@@ -93,8 +96,8 @@ impl Repository for Kopia {
         ))
     }
 
-    fn pin(&self, id: &str, on: bool) -> Result<(), EngineError> {
-        panic!("unexpected call: pin {id}: {on}");
+    fn pin(&self, id: &SnapshotId, change: PinChange) -> Result<(), EngineError> {
+        panic!("unexpected call: pin {id}: {change:?}");
     }
 
     fn walk_files(
@@ -124,9 +127,9 @@ impl Repository for Kopia {
     }
 
     /// Succeeds even if deletions are lost.
-    fn delete(&self, ids: &[String]) -> Result<(), EngineError> {
+    fn delete(&self, ids: &[SnapshotId]) -> Result<(), EngineError> {
         let mut inner = self.0.lock().unwrap();
-        for id in ids {
+        for id in ids.iter().map(SnapshotId::as_str) {
             inner.deletions += 1;
             if let Some(times) = inner.undone.get_mut(id).filter(|times| **times > 0) {
                 *times -= 1;
@@ -136,7 +139,7 @@ impl Repository for Kopia {
             inner.present.remove(id);
             if inner.comes_back.remove(id) {
                 inner.lost += 1;
-                inner.back_later.insert(id.clone());
+                inner.back_later.insert(id.to_string());
             }
         }
         Ok(())
@@ -145,7 +148,7 @@ impl Repository for Kopia {
 
 fn listed(id: &str) -> ListedSnapshot {
     ListedSnapshot {
-        snapshot_id: id.to_owned(),
+        snapshot_id: id.into(),
         source: SourceId {
             username: "p".into(),
             hostname: "backup".into(),

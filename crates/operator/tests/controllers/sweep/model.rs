@@ -87,7 +87,7 @@ impl Model {
         // Like the real mover, prune only if all kept snapshots are in the same listing.
         let listed: Vec<String> = self
             .stores
-            .get(&unique_id)
+            .get(unique_id.as_str())
             .into_iter()
             .flatten()
             .cloned()
@@ -112,7 +112,7 @@ impl Model {
         }
         for (member, code) in members.iter().zip(codes.chars()) {
             if matches!(code, 'D' | 'A') {
-                self.confirmed.insert(member.snapshot_id.clone());
+                self.confirmed.insert(member.snapshot_id.to_string());
             }
         }
         let succeeded = codes.chars().all(|l| matches!(l, 'D' | 'A'));

@@ -197,7 +197,7 @@ impl<'a> Incident<'a> {
             let recorded = snapshot
                 .and_then(|snapshot| snapshot.status?.snapshot)
                 .with_context(|| format!("Snapshot {} records no backup", member.name))?;
-            ids.insert(recorded.kopia_snapshot_id);
+            ids.insert(recorded.kopia_snapshot_id.into());
         }
         Ok(ids)
     }

@@ -28,7 +28,7 @@ async fn wait_for_reason(scenario: &Scenario, name: &str, reason: &str) -> Resul
 
 fn id(status: &SnapshotStatus) -> Result<String> {
     let recorded = status.snapshot.as_ref().context("a recorded snapshot")?;
-    Ok(recorded.kopia_snapshot_id.clone())
+    Ok(recorded.kopia_snapshot_id.to_string())
 }
 
 /// The snapshot ids on the repository's volume.

@@ -9,6 +9,7 @@ use crate::repository_state::access;
 use holdfast_api::names;
 use holdfast_api::repository::Concurrency;
 use holdfast_core::reasons::Reason;
+use holdfast_protocol::ids::RepositoryId;
 
 /// Identifies a concurrency limit. The limits are independent of each other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -81,7 +82,7 @@ pub(super) struct Slot {
     pub class: Class,
     /// The namespace of the object that the Job runs for.
     pub namespace: String,
-    unique_id: String,
+    unique_id: RepositoryId,
     /// The operation label, if the Job is a central one.
     central_operation: Option<&'static str>,
 }
@@ -105,7 +106,7 @@ impl Slot {
         Some(Self {
             class: Class::ALL.into_iter().find(|known| known.as_str() == class)?,
             namespace: tenant.map_or_else(|| job.key().namespace, str::to_owned),
-            unique_id: unique_id.to_owned(),
+            unique_id: unique_id.into(),
             central_operation: tenant.and(Profile::of_job(job)).map(|profile| profile.label),
         })
     }

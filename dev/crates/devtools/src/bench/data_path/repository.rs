@@ -220,9 +220,10 @@ impl<'a> Repository<'a> {
         let usage = process::measure(vec![mover])?;
         let outcome = Outcome::decode(&fs::read_to_string(home.join("outcome"))?)?;
         ensure!(outcome.error.is_none(), "the mover failed: {:?}", outcome.error);
-        self.unique_id = self.unique_id.take().or(outcome.unique_id);
+        self.unique_id = self.unique_id.take().or(outcome.unique_id.map(Into::into));
         if let OperationResult::BackedUp { first, .. } = outcome.result {
-            self.snapshot_ids.extend(first.map(|taken| taken.snapshot_id));
+            self.snapshot_ids
+                .extend(first.map(|taken| taken.snapshot_id.into()));
         }
         Ok(usage)
     }

@@ -222,7 +222,10 @@ async fn tenant(lab: &Lab) -> Result<(Scenario, String)> {
         .await?
         .status
         .and_then(|status| status.unique_id);
-    Ok((tenant, unique_id.context("the repository has no unique ID")?))
+    Ok((
+        tenant,
+        unique_id.context("the repository has no unique ID")?.into(),
+    ))
 }
 
 /// Reads an object as etcd stores it.

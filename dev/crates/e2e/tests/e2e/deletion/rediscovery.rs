@@ -37,7 +37,7 @@ fn id(snapshot: &Snapshot) -> Option<String> {
             .snapshot
             .as_ref()?
             .kopia_snapshot_id
-            .clone(),
+            .to_string(),
     )
 }
 

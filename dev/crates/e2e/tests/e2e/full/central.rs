@@ -129,7 +129,7 @@ impl Tenant {
             .create(objects::snapshot(self.ns(), name, "disk"))
             .await?;
         let status = self.scenario.succeeded(name).await?.status.unwrap_or_default();
-        Ok(status.snapshot.context("no snapshot")?.kopia_snapshot_id)
+        Ok(status.snapshot.context("no snapshot")?.kopia_snapshot_id.into())
     }
 
     /// Creates a Restore of the policy's newest backup, after `edit` has changed its spec.

@@ -224,7 +224,7 @@ async fn recorded(scenario: &Scenario, members: &[Member]) -> Result<BTreeSet<St
     let ids: BTreeSet<String> = all
         .into_iter()
         .filter(|s| s.uid().is_some_and(|uid| member_uids.contains(&uid)))
-        .filter_map(|s| Some(s.status?.snapshot?.kopia_snapshot_id))
+        .filter_map(|s| Some(s.status?.snapshot?.kopia_snapshot_id.into()))
         .collect();
     ensure!(
         ids.len() == members.len(),
