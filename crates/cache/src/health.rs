@@ -107,7 +107,8 @@ pub fn facts(pvc: Option<&PvcState>, snapshots: &[Arc<SnapshotView>], now: Times
         .collect();
     backups.sort_by_key(|(backup, _)| backup.started_at);
     // The newest local backup, or else the newest foreign one.
-    let newest = backups.iter().max_by_key(|(backup, _)| !backup.is_foreign);
+    let newest_local = backups.iter().rfind(|(backup, _)| !backup.is_foreign);
+    let newest = newest_local.or(backups.last());
 
     // A backup fails on a half-restored volume. It can copy the volume before it starts, but not before it is requested.
     let intact_at =

@@ -39,17 +39,26 @@ pub fn stored_sizes<'a>(
     policies: impl IntoIterator<Item = &'a SnapshotPolicy>,
 ) -> Sizes {
     let newest = backups.iter().rfind(|backup| !backup.is_foreign);
-    let sizes = newest.and_then(|backup| {
-        let view = snapshots
-            .iter()
-            .find(|view| view.metadata.name.as_ref() == Some(&backup.name))?;
-        let key = view.policy()?;
-        let policy = policies
-            .into_iter()
-            .find(|policy| ObjectKey::of(*policy) == key)?;
-        Some(retention::stored_sizes(policy, &retention::group(view)?))
-    });
-    sizes.unwrap_or_default()
+    newest
+        .and_then(|backup| sizes_in_policy(backup, snapshots, policies))
+        .unwrap_or_default()
+}
+
+/// The sizes that the policy of `backup` has stored. `None` if it is not among `policies`.
+fn sizes_in_policy<'a>(
+    backup: &Backup,
+    snapshots: &[Arc<SnapshotView>],
+    policies: impl IntoIterator<Item = &'a SnapshotPolicy>,
+) -> Option<Sizes> {
+    let view = snapshots
+        .iter()
+        .find(|view| view.metadata.name.as_ref() == Some(&backup.name))?;
+    let key = view.policy()?;
+    let policy = policies
+        .into_iter()
+        .find(|policy| ObjectKey::of(*policy) == key)?;
+
+    Some(retention::stored_sizes(policy, &retention::group(view)?))
 }
 
 /// Converts a Snapshot, whether or not it [is usable](SnapshotView::is_usable). `None` if it has stored no backup.

@@ -126,15 +126,21 @@ pub fn stored_sizes(policy: &SnapshotPolicy, group: &str) -> Sizes {
     let retention = policy.status.iter().flat_map(|status| &status.retention);
     let mut stored: Vec<_> = retention
         .flat_map(|retention| &retention.sizes)
-        .filter(|sizes| sizes.source.split('|').skip(1).eq(group.split('|').skip(1)))
+        .filter(|sizes| without_repository_name(&sizes.source) == without_repository_name(group))
         .collect();
 
-    // While both names exist, a lineage has two entries, of which the last counts.
+    // While both names exist, a lineage has two entries, of which the last counts. Prefer the one with
+    // exemptions, and then the one under the current name.
     stored.sort_by_key(|sizes| (!sizes.exempt.is_empty(), sizes.source == group));
     stored
         .into_iter()
         .map(|sizes| (sizes.lineage.clone(), size_history(sizes)))
         .collect()
+}
+
+/// The unique ID and the path of a [`group`].
+fn without_repository_name(group: &str) -> Option<&str> {
+    group.split_once('|').map(|(_, rest)| rest)
 }
 
 fn size_history(stored: &SourceSizes) -> SizeHistory {

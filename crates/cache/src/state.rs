@@ -316,7 +316,7 @@ impl State {
     /// Removes the objects that the list did not have, and marks the kind as synced.
     fn end_list(&mut self, kind: Kind, dirty: &mut BTreeSet<Dirty>) {
         let seen = self.listing.remove(&kind).unwrap_or_default();
-        for key in self.known(kind) {
+        for key in self.cached_keys(kind) {
             if !seen.contains(&key) {
                 self.remove(&key, dirty);
             }
@@ -404,7 +404,7 @@ impl State {
         }
     }
 
-    fn known(&self, kind: Kind) -> Vec<AnyKey> {
+    fn cached_keys(&self, kind: Kind) -> Vec<AnyKey> {
         match kind {
             Kind::Repository | Kind::ClusterRepository => {
                 let keys = self.repositories.keys().cloned().map(AnyKey::Repository);
@@ -544,7 +544,9 @@ impl State {
                 self.populators.remove(key);
                 let is_temporary =
                     key.name.starts_with(names::PRIME_PREFIX) || key.name.ends_with(names::TEST_COPY_SUFFIX);
-                self.deleted_temporary_pvcs += u64::from(is_temporary);
+                if is_temporary {
+                    self.deleted_temporary_pvcs += 1;
+                }
             }
             AnyKey::Namespace(name) => {
                 if self.namespaces.remove(name).is_some() {
@@ -631,6 +633,7 @@ impl State {
 
         let live = self.snapshots.iter().filter(|(_, stored)| match stored {
             Stored::Decoded(s) => s.metadata.deletion_timestamp.is_none() || s.has_hooks_finalizer(),
+            // A terminating Snapshot is never compressed.
             Stored::Compressed(..) => true,
         });
         dirty.extend(live.map(|(key, _)| Dirty::Snapshot(key.clone())));

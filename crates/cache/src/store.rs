@@ -20,6 +20,8 @@ use zstd::bulk::{Compressor, Decompressor};
 pub(crate) const COMPRESS_FROM: usize = 5_000;
 /// The number of variants of [`Term`].
 const TERMS: usize = 9;
+/// Stands for a term that a Snapshot lacks. No term has this hash.
+const NO_HASH: u64 = 0;
 /// zstd's default level.
 const LEVEL: i32 = 3;
 /// The compression dictionary. Its contents affect only the compression ratio.
@@ -132,7 +134,7 @@ impl<T: Serialize + DeserializeOwned> Stored<T> {
 
 struct Entry {
     stored: Stored,
-    /// The hash of each term, or 0 if the Snapshot lacks the field.
+    /// The hash of each term, or [`NO_HASH`] if the Snapshot lacks the field.
     hashes: [u64; TERMS],
     /// The hash of the UID and resourceVersion.
     version: u64,
@@ -161,7 +163,7 @@ impl Store {
         };
         let entry = Entry {
             stored,
-            hashes: terms(view).map(|term| term.map_or(0, |term| self.hash(&term))),
+            hashes: terms(view).map(|term| term.map_or(NO_HASH, |term| self.hash(&term))),
             version: self.version(view),
             has_acceptance: view.annotation(names::LOSS_ACCEPTED).is_some(),
         };
@@ -179,7 +181,7 @@ impl Store {
         }
 
         let old = self.remove(&key);
-        let hashes = entry.hashes.into_iter().filter(|hash| *hash != 0);
+        let hashes = entry.hashes.into_iter().filter(|hash| *hash != NO_HASH);
         self.index.extend(hashes.map(|hash| (hash, Arc::clone(&key))));
         self.entries.insert(key, entry);
         old
@@ -242,6 +244,7 @@ impl Store {
     }
 
     fn hash(&self, term: &Term<'_>) -> u64 {
+        // Zero is reserved for `NO_HASH`.
         self.hasher.hash_one(term).max(1)
     }
 

@@ -17,6 +17,8 @@ const DAY: SignedDuration = SignedDuration::from_hours(24);
 const MIN_FLOOD_DAYS: usize = 3;
 /// The longest time between two checks of a bin.
 const CHECK_INTERVAL: SignedDuration = SignedDuration::from_hours(1);
+/// Limits the checks, so that entries which expire close together share a delete Job.
+const MAX_CHECKS_PER_WINDOW: i32 = 10;
 /// A longer time since the last check means that the clock jumped, or that nobody could watch the bin.
 const MAX_GAP: SignedDuration = SignedDuration::from_hours(2);
 /// Tolerated difference between the clocks of the operator's replicas.
@@ -269,8 +271,8 @@ fn last_snapshots(entries: &[Entry], kept: &[Backup]) -> Vec<usize> {
         return Vec::new();
     }
 
-    let larger = all.filter(|(_, backup)| !newest.replaces(*backup));
-    let last_good = larger
+    let unreplaced = all.filter(|(_, backup)| !newest.replaces(*backup));
+    let last_good = unreplaced
         .max_by_key(|(_, backup)| backup.rank())
         .map(|(index, _)| index);
     last_good.into_iter().chain([index]).collect()
@@ -365,10 +367,13 @@ impl Clock {
     /// When to check next. `next_expiry` is the earliest expiry among the entries that are neither held nor expired.
     #[must_use]
     pub fn next_check(self, next_expiry: Option<Timestamp>, window: SignedDuration) -> Timestamp {
-        // Check at most ten times per window, so that entries which expire close together share a delete Job.
-        let earliest = after(self.checked_at, (window / 10).max(SignedDuration::from_secs(1)));
-        let wanted = next_expiry.map_or(Timestamp::MAX, |at| at.max(earliest));
-        let wanted = wanted.max(self.paused_until.unwrap_or(wanted));
+        let min_interval = (window / MAX_CHECKS_PER_WINDOW).max(SignedDuration::from_secs(1));
+        let earliest = after(self.checked_at, min_interval);
+
+        let mut wanted = next_expiry.map_or(Timestamp::MAX, |at| at.max(earliest));
+        if let Some(until) = self.paused_until {
+            wanted = wanted.max(until);
+        }
         wanted.min(after(self.checked_at, CHECK_INTERVAL))
     }
 

@@ -10,6 +10,8 @@ use std::collections::BTreeMap;
 
 /// The longest `spec.storage` of an Artifact, in bytes.
 const MAX_STORAGE_LENGTH: usize = 2_048;
+/// How much of the strategy kind begins a record's name, in characters.
+const KIND_PREFIX_CHARS: usize = 40;
 
 /// The API group and kind of a backup strategy, which identify its driver.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -59,7 +61,7 @@ impl Identity {
 
         let StrategyKind { group, kind } = &self.strategy;
         let hash = hex_digest_of([self.namespace.as_str(), group, kind, tag, base_uri, key], 8);
-        format!("{}-{hash}", label_part(kind, 40))
+        format!("{}-{hash}", label_part(kind, KIND_PREFIX_CHARS))
     }
 
     /// The storage location, if known.

@@ -7,6 +7,8 @@ use jiff::{SignedDuration, Timestamp};
 
 /// Delay after the first failure; doubles with each further failure.
 pub const FIRST_RETRY: SignedDuration = SignedDuration::from_secs(60);
+/// Further failures do not lengthen the delay, so that it cannot overflow.
+const MAX_COUNTED_FAILURES: u32 = 16;
 
 /// The history of a store's listings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -44,6 +46,7 @@ pub fn next(history: &ListingHistory, interval: SignedDuration, now: Timestamp) 
         failures => retry(failures).min(interval),
     };
     let due = attempted.checked_add(delay).unwrap_or(now);
+    // The last attempt is in the future if the clock was set back.
     let due = due.min(now.checked_add(delay).unwrap_or(now));
 
     match history.pending_request() {
@@ -54,7 +57,7 @@ pub fn next(history: &ListingHistory, interval: SignedDuration, now: Timestamp) 
 }
 
 fn retry(failures: u32) -> SignedDuration {
-    let factor = 1_i32 << (failures.clamp(1, 16) - 1);
+    let factor = 1_i32 << (failures.clamp(1, MAX_COUNTED_FAILURES) - 1);
     FIRST_RETRY.saturating_mul(factor)
 }
 

@@ -75,11 +75,11 @@ pub fn run_seen(ledger: &Ledger, fact: &RunFact, now: Timestamp) -> Vec<Change> 
     let recorded = ledger
         .get(&fact.job.uid)
         .filter(|record| record.state == State::InFlight);
-    let seen = seen(recorded, fact, now);
+    let updated = updated_run(recorded, fact, now);
 
     if ledger.has_backup_for(&fact.namespace, &fact.job.name, fact.job.created_at) {
         // A run that outlasted its deadline was charged as failed.
-        let timed_out = artifact_of(&seen)
+        let timed_out = artifact_of(&updated)
             .and_then(|identity| ledger.get(&identity.record_name()))
             .filter(|record| record.reason == Reason::FailedRun)
             .map(|record| Change::write(released(record, Reason::Superseded, now)));
@@ -97,7 +97,7 @@ pub fn run_seen(ledger: &Ledger, fact: &RunFact, now: Timestamp) -> Vec<Change> 
             (Some(run), ResultLookup::Absent | ResultLookup::AbsentForNewJob) => {
                 end_without_backup(ledger, run, now)
             }
-            (None, ResultLookup::AbsentForNewJob) => charge(ledger, &seen, Reason::NoBackupRecorded, now)
+            (None, ResultLookup::AbsentForNewJob) => charge(ledger, &updated, Reason::NoBackupRecorded, now)
                 .into_iter()
                 .collect(),
             // The Backup was deleted before tracking began.
@@ -106,7 +106,7 @@ pub fn run_seen(ledger: &Ledger, fact: &RunFact, now: Timestamp) -> Vec<Change> 
     }
 
     if recorded.is_none() && is_missed_failure(ledger, fact, now) {
-        return charge_failed(ledger, &seen, now).into_iter().collect();
+        return charge_failed(ledger, &updated, now).into_iter().collect();
     }
 
     let ended = match (fact.phase, fact.driver) {
@@ -117,14 +117,14 @@ pub fn run_seen(ledger: &Ledger, fact: &RunFact, now: Timestamp) -> Vec<Change> 
         }
         (_, RunState::Failed) => Some(RemoveReason::DriverReportedFailure),
         (Phase::Failed, RunState::Unobserved) => Some(RemoveReason::RunFailed),
-        (_, RunState::Unobserved | RunState::Running) => deadline_passed(&seen, now),
+        (_, RunState::Unobserved | RunState::Running) => deadline_passed(&updated, now),
     };
 
     match (recorded, ended) {
-        (Some(_), Some(reason)) => end_failed(ledger, &seen, reason, now),
+        (Some(_), Some(reason)) => end_failed(ledger, &updated, reason, now),
         (None, Some(_)) => Vec::new(),
-        (Some(run), None) if *run == seen => Vec::new(),
-        (_, None) => vec![Change::write(seen)],
+        (Some(run), None) if *run == updated => Vec::new(),
+        (_, None) => vec![Change::write(updated)],
     }
 }
 
@@ -164,7 +164,7 @@ pub(super) fn end_for_backup(ledger: &Ledger, backup: &BackupFact, now: Timestam
 }
 
 /// The run's record, updated from the observation.
-fn seen(recorded: Option<&Record>, fact: &RunFact, now: Timestamp) -> Record {
+fn updated_run(recorded: Option<&Record>, fact: &RunFact, now: Timestamp) -> Record {
     let subject = Subject::Run {
         namespace: fact.namespace.clone(),
         strategy: fact
@@ -251,9 +251,12 @@ fn is_missed_failure(ledger: &Ledger, fact: &RunFact, now: Timestamp) -> bool {
 
 /// Charges a failed or timed-out run that had started, because it may have left data.
 fn charge_failed(ledger: &Ledger, run: &Record, now: Timestamp) -> Option<Change> {
-    run.times
-        .started_at
-        .and_then(|_| charge(ledger, run, Reason::FailedRun, now))
+    let has_started = run.times.started_at.is_some();
+    if has_started {
+        charge(ledger, run, Reason::FailedRun, now)
+    } else {
+        None
+    }
 }
 
 fn end_failed(ledger: &Ledger, run: &Record, reason: RemoveReason, now: Timestamp) -> Vec<Change> {
@@ -401,8 +404,8 @@ pub fn overdue(ledger: &Ledger, run: &Record, now: Timestamp) -> Vec<Change> {
 /// Ends a run whose outcome is unknown. A run deleted midway may have succeeded, so it is charged.
 #[must_use]
 pub fn end_unobserved(ledger: &Ledger, run: &Record, reason: RemoveReason, now: Timestamp) -> Vec<Change> {
-    let unseen = run.reason == Reason::JobDeleted && run.times.started_at.is_some();
-    if unseen {
+    let may_have_succeeded = run.reason == Reason::JobDeleted && run.times.started_at.is_some();
+    if may_have_succeeded {
         let charged = charge(ledger, run, Reason::NoBackupRecorded, now);
         charged.into_iter().chain([remove(run, reason)]).collect()
     } else {

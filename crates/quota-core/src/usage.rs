@@ -56,6 +56,7 @@ pub struct Usage {
     in_flight: i64,
     unreported: i64,
     shared: i64,
+    /// See [`Self::discount`].
     discounted: Totals,
 }
 

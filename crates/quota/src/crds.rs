@@ -71,7 +71,7 @@ fn interest(name: &str, strategy_groups: &BTreeSet<String>) -> Option<Interest> 
     })
 }
 
-type Slim = Object<SlimSpec, SlimStatus>;
+type SlimCrd = Object<SlimSpec, SlimStatus>;
 
 /// A CRD spec without its large schemas.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -111,7 +111,7 @@ struct SlimCondition {
 }
 
 /// The resource to watch, or `None` while the CRD is not usable.
-fn usable(interest: &Interest, slim: &Slim) -> Option<Watched> {
+fn usable(interest: &Interest, slim: &SlimCrd) -> Option<Watched> {
     let established = slim
         .status
         .iter()
@@ -151,16 +151,16 @@ fn usable(interest: &Interest, slim: &Slim) -> Option<Watched> {
 ///
 /// If the watch of a kind ends or panics.
 pub async fn run(ctx: Arc<QuotaContext>) -> Result<(), Exit> {
-    let slim = ApiResource::from_gvk_with_plural(
+    let resource = ApiResource::from_gvk_with_plural(
         &GroupVersionKind::gvk("apiextensions.k8s.io", "v1", "CustomResourceDefinition"),
         "customresourcedefinitions",
     );
-    let slim: Api<Slim> = Api::all_with(ctx.client.clone(), &slim);
+    let crds: Api<SlimCrd> = Api::all_with(ctx.client.clone(), &resource);
     let config = watcher::Config::default();
     let mut events = super::watch::stream(&ctx, ctx.client.clone(), (), config);
     let mut manager = WatchManager {
         ctx,
-        slim,
+        crds,
         known: BTreeMap::new(),
         listed: None,
         synced: false,
@@ -177,7 +177,7 @@ pub async fn run(ctx: Arc<QuotaContext>) -> Result<(), Exit> {
         tokio::select! {
             Some(exit) = async move { watches.next().await } => return Err(exit),
             event = events.next() => match event {
-                Some(Ok(event)) => manager.seen(event),
+                Some(Ok(event)) => manager.handle_event(event),
                 Some(Err(error)) => {
                     tracing::warn!(%error, "CRD watch failed; retrying");
                     continue;
@@ -188,15 +188,15 @@ pub async fn run(ctx: Arc<QuotaContext>) -> Result<(), Exit> {
         }
 
         if manager.synced {
-            manager.refresh().await;
-            manager.apply().await;
+            manager.fetch_pending().await;
+            manager.update_watches().await;
         }
     }
 }
 
 struct WatchManager {
     ctx: Arc<QuotaContext>,
-    slim: Api<Slim>,
+    crds: Api<SlimCrd>,
     /// The relevant CRDs, by name.
     known: BTreeMap<String, CrdState>,
     /// The names that the running relist has delivered so far.
@@ -215,7 +215,7 @@ impl WatchManager {
         self.known.values().any(|crd| *crd == CrdState::Pending)
     }
 
-    fn seen(
+    fn handle_event(
         &mut self,
         event: watcher::Event<holdfast_api::decode::Decoded<PartialObjectMeta<CustomResourceDefinition>>>,
     ) {
@@ -247,7 +247,7 @@ impl WatchManager {
     }
 
     /// Fetches the CRDs that are not known to be usable.
-    async fn refresh(&mut self) {
+    async fn fetch_pending(&mut self) {
         for (name, crd) in &mut self.known {
             let Some(interest) = interest(name, &self.ctx.settings.strategy_groups) else {
                 continue;
@@ -256,7 +256,7 @@ impl WatchManager {
                 continue;
             }
 
-            match self.slim.get_opt(name).await {
+            match self.crds.get_opt(name).await {
                 Ok(Some(slim)) => {
                     if let Some(watched) = usable(&interest, &slim) {
                         *crd = CrdState::Usable(watched);
@@ -269,7 +269,7 @@ impl WatchManager {
     }
 
     /// Stops the watches of removed CRDs, updates the cache and starts the watches of new CRDs.
-    async fn apply(&mut self) {
+    async fn update_watches(&mut self) {
         let wanted: BTreeMap<Kind, Watched> = self
             .known
             .values()
@@ -327,7 +327,13 @@ mod tests {
         BTreeSet::from([names::STRATEGY_GROUP.to_owned()])
     }
 
-    fn slim(group: &str, kind: &str, plural: &str, versions: serde_json::Value, established: &str) -> Slim {
+    fn slim(
+        group: &str,
+        kind: &str,
+        plural: &str,
+        versions: serde_json::Value,
+        established: &str,
+    ) -> SlimCrd {
         serde_json::from_value(json!({
             "metadata": { "name": format!("{plural}.{group}") },
             "spec": { "group": group, "names": { "kind": kind, "plural": plural }, "versions": versions },

@@ -20,6 +20,7 @@ use holdfast_runtime::events::reference_of_kind;
 use holdfast_runtime::queue::Next;
 use holdfast_runtime::write::WriteError;
 use k8s_openapi::api::core::v1::{ObjectReference, ResourceQuota};
+use kube::Resource as _;
 use kube::api::Api;
 use kube::runtime::events::EventType;
 use parking_lot::MutexGuard;
@@ -73,7 +74,7 @@ impl PublishState {
 
 fn backoff(earlier_denials: u32) -> Duration {
     INITIAL_BACKOFF
-        .saturating_mul(1 << earlier_denials.min(10))
+        .saturating_mul(2_u32.saturating_pow(earlier_denials))
         .min(MAX_BACKOFF)
 }
 
@@ -128,26 +129,35 @@ pub async fn reconcile(ctx: &QuotaContext, namespace: &str) -> Result<Next, Erro
         // Each namespace is requeued when its initial sync completes.
         return Ok(Next::AwaitChange);
     }
-    let Some(view) = ctx.cache.namespace(namespace) else {
-        deleted(ctx, namespace);
+    let Some(namespace_view) = ctx.cache.namespace(namespace) else {
+        update_deleted_namespace(ctx, namespace);
         return Ok(Next::AwaitChange);
     };
 
     let views = ctx.cache.quotas(namespace);
     let published = ctx.published(namespace);
     update_metrics(ctx, namespace, &views, &published);
-    if view.terminating {
+    if namespace_view.terminating {
         return Ok(Next::AwaitChange);
     }
 
-    warn(ctx, namespace, &views).await;
+    warn_about_keys(ctx, namespace, &views).await;
+    update_quotas(ctx, &views, &published).await
+}
+
+/// Writes the usage to each quota that shows another value, unless its writes are backing off.
+async fn update_quotas(
+    ctx: &QuotaContext,
+    views: &[Arc<QuotaView>],
+    published: &Published,
+) -> Result<Next, Error> {
     let mut next = Next::AwaitChange;
-    for view in &views {
+    for view in views {
         let before = ctx.publish_state().published.get(&view.uid).cloned();
         let writes = publish::writes(
             DIMENSIONS,
             std::slice::from_ref(&view.quota),
-            &published,
+            published,
             before.as_ref(),
         );
         if !writes.is_empty()
@@ -160,8 +170,8 @@ pub async fn reconcile(ctx: &QuotaContext, namespace: &str) -> Result<Next, Erro
         for write in &writes {
             match apply(ctx, view, write).await {
                 Ok(()) | Err(WriteError::NotLeader | WriteError::Conflict | WriteError::Gone) => {}
-                Err(WriteError::Api(error)) if is_forbidden(&error) => {
-                    next = next.sooner(Next::After(denied(ctx, view, &error).await));
+                Err(WriteError::Api(error)) if is_denied(&error) => {
+                    next = next.sooner(Next::After(report_denial(ctx, view, &error).await));
                 }
                 Err(error) => return Err(error.into()),
             }
@@ -191,8 +201,8 @@ fn remaining_backoff(ctx: &QuotaContext, view: &QuotaView) -> Option<Duration> {
 async fn apply(ctx: &QuotaContext, view: &QuotaView, write: &Write) -> Result<(), WriteError> {
     let api: Api<WireQuota> = Api::namespaced(ctx.client.clone(), &view.namespace);
     let patch = json!({
-        "apiVersion": "v1",
-        "kind": "ResourceQuota",
+        "apiVersion": ResourceQuota::api_version(&()),
+        "kind": ResourceQuota::kind(&()),
         "metadata": {
             "name": write.quota,
             "namespace": view.namespace,
@@ -213,8 +223,8 @@ async fn apply(ctx: &QuotaContext, view: &QuotaView, write: &Write) -> Result<()
     // Cache the response, so that the old value is not mistaken for drift before the watch catches up.
     ctx.observe(Change::Set(wire::quota(response)));
 
-    let before = ctx.publish_state().denied.remove(&view.uid);
-    if before.is_some() {
+    let was_denied = ctx.publish_state().denied.remove(&view.uid).is_some();
+    if was_denied {
         ctx.metrics.quota.allowed(&view.namespace, &write.quota);
         emit_event(
             ctx,
@@ -261,12 +271,13 @@ async fn report_drift(ctx: &QuotaContext, view: &QuotaView, write: &Write) {
     .await;
 }
 
-fn is_forbidden(error: &kube::Error) -> bool {
+/// Whether RBAC or an admission policy rejected the request, so that an immediate retry would fail too.
+fn is_denied(error: &kube::Error) -> bool {
     matches!(error, kube::Error::Api(status) if status.code == 403 || status.code == 422)
 }
 
 /// Records a denied write and returns the backoff.
-async fn denied(ctx: &QuotaContext, view: &QuotaView, error: &kube::Error) -> Duration {
+async fn report_denial(ctx: &QuotaContext, view: &QuotaView, error: &kube::Error) -> Duration {
     let earlier_denials = ctx.publish_state().record_denial(view);
 
     let name = &view.quota.name;
@@ -315,7 +326,7 @@ async fn emit_event(
 }
 
 /// Emits one Warning event per misconfigured key.
-async fn warn(ctx: &QuotaContext, namespace: &str, views: &[Arc<QuotaView>]) {
+async fn warn_about_keys(ctx: &QuotaContext, namespace: &str, views: &[Arc<QuotaView>]) {
     for view in views {
         let warnings = publish::warnings(DIMENSIONS, &view.quota);
         let current: BTreeSet<_> = warnings
@@ -404,7 +415,7 @@ fn forget_quotas(ctx: &QuotaContext, namespace: &str, views: &[Arc<QuotaView>]) 
 }
 
 /// Updates the metrics of a deleted namespace, whose usage is inherited or stranded.
-fn deleted(ctx: &QuotaContext, namespace: &str) {
+fn update_deleted_namespace(ctx: &QuotaContext, namespace: &str) {
     forget_quotas(ctx, namespace, &[]);
     ctx.metrics.quota.forget(namespace);
 

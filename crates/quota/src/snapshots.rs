@@ -5,7 +5,7 @@
 //! only the Snapshots that are running or have changed since the last comparison.
 
 use super::cache::Kind;
-use super::ledger::{Item, persist};
+use super::ledger::{Item, SYNC_REQUEUE, persist};
 use super::{DIMENSIONS, QuotaContext};
 use crate::snapshot_quota::{SnapshotLookup, SnapshotQuota};
 use futures::future::BoxFuture;
@@ -20,6 +20,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
+/// How long Snapshot events are collected before a comparison.
 const DEBOUNCE: Duration = Duration::from_millis(200);
 /// How often a listing is evaluated again after a write conflict.
 const MAX_ATTEMPTS: usize = 20;
@@ -98,6 +99,7 @@ impl Snapshots {
         self.lookup.get()?(namespace, only)
     }
 
+    /// Changes the state of a namespace, and drops that state if it is empty afterwards.
     fn with<T>(&self, namespace: &str, change: impl FnOnce(&mut Pending) -> T) -> T {
         let mut all = self.namespaces.lock();
         let pending = all.entry(namespace.to_owned()).or_default();
@@ -153,7 +155,7 @@ pub(crate) async fn reconcile(ctx: &QuotaContext, namespace: &str) -> Result<Nex
         pending.deleted.clone()
     });
     let Some(facts) = ctx.snapshots.facts(namespace, None) else {
-        return Ok(Next::After(Duration::from_secs(1)));
+        return Ok(Next::After(SYNC_REQUEUE));
     };
 
     let waiting = facts
@@ -271,7 +273,7 @@ impl SnapshotQuota for QuotaContext {
 
     fn admit(&self, namespace: &str, run: Run) -> Decision {
         let started = Instant::now();
-        let decision = decide(self, namespace, run, None);
+        let decision = decide(self, namespace, run, Purpose::Admit);
         self.metrics
             .quota
             .record_decision(decision.reason(), started.elapsed());
@@ -279,12 +281,21 @@ impl SnapshotQuota for QuotaContext {
     }
 
     fn predict(&self, namespace: &str, run: Run, others: &[SnapshotFact]) -> Decision {
-        decide(self, namespace, run, Some(others))
+        decide(self, namespace, run, Purpose::Predict { assumed: others })
     }
 }
 
-/// Decides whether `run` may start. With `assumed` Snapshots, the decision is a prediction and reserves nothing.
-fn decide(ctx: &QuotaContext, namespace: &str, run: Run, assumed: Option<&[SnapshotFact]>) -> Decision {
+/// What a quota check is for.
+#[derive(Clone, Copy)]
+enum Purpose<'a> {
+    /// Reserve quota if the backup fits.
+    Admit,
+    /// Decide as if the `assumed` Snapshots existed, and reserve nothing.
+    Predict { assumed: &'a [SnapshotFact] },
+}
+
+/// Decides whether `run` may start.
+fn decide(ctx: &QuotaContext, namespace: &str, run: Run, purpose: Purpose<'_>) -> Decision {
     let shared = ctx.cache.tenants().shared_limits(namespace);
 
     // One lock covers all namespaces, so that tenants that share a limit cannot take the same room.
@@ -295,7 +306,9 @@ fn decide(ctx: &QuotaContext, namespace: &str, run: Run, assumed: Option<&[Snaps
     let facts = ctx.snapshots.facts(namespace, only.as_ref());
     let is_synced = facts.is_some();
     let mut facts = facts.unwrap_or_default();
-    facts.extend_from_slice(assumed.unwrap_or_default());
+    if let Purpose::Predict { assumed } = purpose {
+        facts.extend_from_slice(assumed);
+    }
     let tenant = Tenant {
         namespace,
         limited: true,
@@ -303,8 +316,10 @@ fn decide(ctx: &QuotaContext, namespace: &str, run: Run, assumed: Option<&[Snaps
         only: only.as_ref(),
     };
 
-    let mut copy = assumed.is_some().then(|| pending.runs.clone());
-    let runs = copy.as_mut().unwrap_or(&mut pending.runs);
+    let runs = match purpose {
+        Purpose::Admit => &mut pending.runs,
+        Purpose::Predict { .. } => &mut pending.runs.clone(),
+    };
     let decision = ctx.ledger.read(|ledger| {
         let state = |holder| {
             let mut state = ctx.shared_state(ledger, holder, &Reservations::default(), &all);

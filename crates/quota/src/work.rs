@@ -22,6 +22,8 @@ const TICK: Duration = Duration::from_secs(5);
 const COMPARE_INTERVAL: Duration = Duration::from_secs(15);
 /// The interval between routine updates of the marker ConfigMap.
 const MARKER_INTERVAL: Duration = Duration::from_secs(60);
+/// The delay after a failure to compare the marker ConfigMap with the ledger.
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Starts all quota tasks. The workers stop after `end` is cancelled, and the watches when the set is dropped.
 pub fn start(ctx: &Arc<QuotaContext>, end: &CancellationToken) -> Tasks {
@@ -129,7 +131,7 @@ async fn resync_on_leadership(ctx: Arc<QuotaContext>, end: CancellationToken) {
             () = end.cancelled() => return,
             changed = role.changed() => if changed.is_err() { return },
             changed = complete.changed() => if changed.is_err() { return },
-            () = tokio::time::sleep(Duration::from_secs(2)), if failed => {}
+            () = tokio::time::sleep(RETRY_INTERVAL), if failed => {}
         }
     }
 }

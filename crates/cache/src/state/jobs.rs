@@ -48,10 +48,10 @@ impl State {
             tenant.clone_into(&mut key.namespace);
         }
 
-        let named = job.annotation(names::JOB_OWNER).unwrap_or_default();
+        let owner = job.annotation(names::JOB_OWNER).unwrap_or_default();
         match job.label(names::OP_LABEL) {
             Some(names::OP_BACKUP) => {
-                let snapshot = ObjectKey::new(&key.namespace, named);
+                let snapshot = ObjectKey::new(&key.namespace, owner);
                 match self.snapshots.get(&snapshot) {
                     Some(view) => {
                         self.snapshot_changed(&view, dirty);
@@ -77,10 +77,10 @@ impl State {
                 }
             }
             Some(names::OP_FIRST_MOUNT) => {
-                dirty.insert(Dirty::Snapshot(ObjectKey::new(&key.namespace, named)));
+                dirty.insert(Dirty::Snapshot(ObjectKey::new(&key.namespace, owner)));
             }
             Some(names::OP_PIN) => {
-                dirty.insert(Dirty::Snapshot(ObjectKey::new(&key.namespace, named)));
+                dirty.insert(Dirty::Snapshot(ObjectKey::new(&key.namespace, owner)));
                 // Deletions may be waiting for this Job.
                 if job.is_terminal()
                     && let Some(id) = job.annotation(names::PIN_REPOSITORY_ID)
@@ -89,21 +89,21 @@ impl State {
                 }
             }
             Some(names::OP_REPLICATE) => {
-                dirty.insert(Dirty::Replication(ObjectKey::new(&key.namespace, named)));
+                dirty.insert(Dirty::Replication(ObjectKey::new(&key.namespace, owner)));
             }
             Some(names::OP_VERIFY) => {
-                dirty.insert(Dirty::Policy(ObjectKey::new(&key.namespace, named)));
+                dirty.insert(Dirty::Policy(ObjectKey::new(&key.namespace, owner)));
             }
             Some(names::OP_RESTORE | names::OP_RESOLVE) => {
-                dirty.insert(Dirty::Restore(ObjectKey::new(&key.namespace, named)));
+                dirty.insert(Dirty::Restore(ObjectKey::new(&key.namespace, owner)));
             }
             Some(names::OP_BOOTSTRAP | names::OP_LIST) => {
-                if let Some(repository) = keys::parse_repository(named) {
+                if let Some(repository) = keys::parse_repository(owner) {
                     dirty.insert(Dirty::Repository(repository));
                 }
             }
             Some(names::OP_MAINTENANCE) => {
-                dirty.insert(Dirty::Maintenance(ObjectKey::new(&key.namespace, named)));
+                dirty.insert(Dirty::Maintenance(ObjectKey::new(&key.namespace, owner)));
                 // Deletions and other Maintenance objects may be waiting for this Job.
                 if job.is_terminal()
                     && let Some(id) = job.annotation(names::MAINTENANCE_REPOSITORY_ID)
@@ -114,7 +114,7 @@ impl State {
                 }
             }
             Some(names::OP_DELETE_BATCH) => {
-                if let Some(repository) = keys::parse_repository(named) {
+                if let Some(repository) = keys::parse_repository(owner) {
                     dirty.insert(Dirty::DeletionQueue(self.queue_of(&repository)));
                     self.requeue_maintenances(&self.queue_of(&repository), dirty);
                 }

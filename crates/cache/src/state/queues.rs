@@ -134,8 +134,8 @@ impl State {
 
     pub(crate) fn without_repository(&self, queue: &QueueKey) -> Vec<Pending> {
         self.pending_in(&None)
-            .filter(|m| self.queue_of_snapshot(&m.snapshot) != *queue)
-            .filter(|m| !self.is_outsider(queue, &m.snapshot.key().namespace))
+            .filter(|pending| self.queue_of_snapshot(&pending.snapshot) != *queue)
+            .filter(|pending| !self.is_outsider(queue, &pending.snapshot.key().namespace))
             .collect()
     }
 
@@ -144,7 +144,7 @@ impl State {
             && let Some(reference) = status.resolved.as_ref().and_then(|r| r.repository.as_ref())
         {
             return match keys::resolve(reference, &snapshot.key().namespace) {
-                Some(key) => self.exists(key),
+                Some(key) => self.resolve_key(key),
                 None => ResolvedTo::Unknown,
             };
         }
@@ -167,12 +167,12 @@ impl State {
 
         match keys::resolve(reference, namespace) {
             Some(key) if self.excludes(&key, namespace) => ResolvedTo::Gone,
-            Some(key) => self.exists(key),
+            Some(key) => self.resolve_key(key),
             None => ResolvedTo::Unknown,
         }
     }
 
-    fn exists(&self, key: RepositoryKey) -> ResolvedTo {
+    fn resolve_key(&self, key: RepositoryKey) -> ResolvedTo {
         let synced =
             self.synced.contains(&Kind::Repository) && self.synced.contains(&Kind::ClusterRepository);
         if self.repositories.contains_key(&key) {

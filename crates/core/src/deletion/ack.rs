@@ -115,6 +115,7 @@ pub fn used_values(repository: &RepositoryFacts) -> impl Iterator<Item = Timesta
 #[must_use]
 pub fn parse(value: &str) -> Option<Timestamp> {
     const DATE_AND_TIME: &[u8] = b"dddd-dd-ddTdd:dd:dd";
+    const NANOSECOND_DIGITS: usize = 9;
 
     let (head, rest) = value.as_bytes().split_at_checked(DATE_AND_TIME.len())?;
     if !has_shape(head, DATE_AND_TIME) {
@@ -125,7 +126,7 @@ pub fn parse(value: &str) -> Option<Timestamp> {
         None => rest,
         Some(fraction) => {
             let digits = fraction.iter().take_while(|byte| byte.is_ascii_digit()).count();
-            if digits == 0 || digits > 9 {
+            if digits == 0 || digits > NANOSECOND_DIGITS {
                 return None;
             }
             fraction.get(digits..)?

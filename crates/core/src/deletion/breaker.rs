@@ -58,7 +58,7 @@ pub struct Deletion {
     pub latched: bool,
 }
 
-/// Applies rule 9.
+/// Decides whether an external, destructive deletion is held for approval (rule 9).
 #[must_use]
 pub fn evaluate(breaker: Breaker, deletion: Deletion) -> DeletionVerdict {
     if deletion.acknowledged {
@@ -80,11 +80,11 @@ pub fn evaluate(breaker: Breaker, deletion: Deletion) -> DeletionVerdict {
 /// Whether the pending count has reached the threshold.
 #[must_use]
 pub fn is_tripped(breaker: Breaker) -> bool {
-    breaker.threshold != 0 && is_at(breaker.count, breaker.threshold)
+    breaker.threshold != 0 && reaches_threshold(breaker.count, breaker.threshold)
 }
 
 /// A count that overflows `u32` reaches every threshold.
-pub(super) fn is_at(count: usize, threshold: u32) -> bool {
+pub(super) fn reaches_threshold(count: usize, threshold: u32) -> bool {
     u32::try_from(count).map_or(true, |count| count >= threshold)
 }
 

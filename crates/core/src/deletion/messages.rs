@@ -25,6 +25,8 @@ pub const CLI_FIELD_MANAGER: &str = "holdfast-cli";
 
 /// Maximum number of namespaces listed in a message.
 const LISTED_NAMESPACES: usize = 8;
+/// Maximum length of an annotation value that a message quotes.
+const QUOTED_CHARS: usize = 64;
 
 /// The command that acknowledges everything up to `newest`.
 #[must_use]
@@ -140,7 +142,7 @@ fn hold_cause(repository: &RepositoryPlan) -> String {
 /// The message of the event `InvalidMassDeletionAck`.
 #[must_use]
 pub fn invalid_acknowledgement(keys: AnnotationKeys<'_>, value: &str) -> String {
-    let shown: String = value.chars().take(64).collect();
+    let shown: String = value.chars().take(QUOTED_CHARS).collect();
     if parse(value).is_some() {
         return format!(
             "the annotation {} has the value {shown:?}, which was future-dated and has been used before or \
@@ -157,13 +159,13 @@ pub fn invalid_acknowledgement(keys: AnnotationKeys<'_>, value: &str) -> String 
     )
 }
 
-/// Condition and event message for a Snapshot's decision. `wave` is the plan of its repository object.
+/// Condition and event message for a Snapshot's decision. `repository` is the plan of its repository object.
 #[must_use]
 pub fn describe(
     keys: AnnotationKeys<'_>,
     member: &SnapshotFacts,
     decision: &Decision,
-    wave: Option<&RepositoryPlan>,
+    repository: Option<&RepositoryPlan>,
 ) -> String {
     if let Some(wait) = decision.waits_for() {
         return waiting(wait);
@@ -182,11 +184,13 @@ pub fn describe(
         DeletionVerdict::Orphan(reason) => orphaned(keys, reason),
         DeletionVerdict::Retain(reason) => retained(member, reason),
         DeletionVerdict::Wait(wait) => waiting(wait),
-        DeletionVerdict::Held(_) => wave.and_then(|wave| held(keys, wave, member)).unwrap_or_else(|| {
-            "Held by mass-deletion protection; see the repository's MassDeletionHeld condition for \
-             how to approve the deletion."
-                .to_owned()
-        }),
+        DeletionVerdict::Held(_) => repository
+            .and_then(|repository| held(keys, repository, member))
+            .unwrap_or_else(|| {
+                "Held by mass-deletion protection; see the repository's MassDeletionHeld condition for \
+                 how to approve the deletion."
+                    .to_owned()
+            }),
         DeletionVerdict::Delete(reason) => {
             format!(
                 "The backup is being deleted from the repository ({}).",

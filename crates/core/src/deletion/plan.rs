@@ -10,7 +10,7 @@
 //!    create.
 //! 4. Clear latches that are no longer needed and update the repositories' conditions.
 
-use super::breaker::is_at;
+use super::breaker::reaches_threshold;
 use super::facts::{QueueLatch, RecordedAcknowledgement, RepositoryKey};
 use super::verdict::{DeleteReason, DeletionVerdict, Rule, Wait, Withdraw};
 use crate::purge::names::job_name;
@@ -197,7 +197,7 @@ impl RepositoryPlan {
     #[must_use]
     pub fn is_at_threshold(&self) -> bool {
         self.threshold
-            .is_some_and(|threshold| is_at(self.count, threshold))
+            .is_some_and(|threshold| reaches_threshold(self.count, threshold))
     }
 
     /// The `MassDeletionHeld` condition; `None` leaves it unchanged.

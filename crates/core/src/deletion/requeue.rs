@@ -11,7 +11,7 @@ pub(crate) struct Requeue {
     now: Timestamp,
     /// When to repeat a read that no event will replace.
     recheck: Timestamp,
-    at: Option<Timestamp>,
+    earliest: Option<Timestamp>,
 }
 
 impl Requeue {
@@ -19,23 +19,23 @@ impl Requeue {
         Self {
             now,
             recheck,
-            at: None,
+            earliest: None,
         }
     }
 
     pub(crate) fn earliest(&self) -> Option<Timestamp> {
-        self.at
+        self.earliest
     }
 
     /// Requeues at `time`, unless it has passed.
     pub(crate) fn at(&mut self, time: Timestamp) {
         if time > self.now {
-            self.at = Some(self.at.map_or(time, |at| at.min(time)));
+            self.earliest = Some(self.earliest.map_or(time, |at| at.min(time)));
         }
     }
 
     /// Requeues for the wait of one deletion, if no event will end it.
-    pub(crate) fn waits(&mut self, verdict: DeletionVerdict, deferred_by: Option<Wait>) {
+    pub(crate) fn for_wait(&mut self, verdict: DeletionVerdict, deferred_by: Option<Wait>) {
         match verdict.wait().or(deferred_by) {
             Some(Wait::QuietWindow(until) | Wait::BackingOff(until) | Wait::RepositoryBackingOff(until)) => {
                 self.at(until);

@@ -83,7 +83,11 @@ pub fn wave(queue: &DeletionQueue, settings: &Settings, now: Timestamp) -> Delet
     let mut evaluations: Vec<Evaluation<'_>> =
         members.into_iter().map(|member| facts.guard(member)).collect();
     let acknowledgements = facts.acknowledgements(&evaluations, now);
-    let breaker = facts.count(&mut evaluations, &acknowledgements, queue);
+    for member in &mut evaluations {
+        member.acknowledged = member.is_approved_by(&acknowledgements);
+    }
+
+    let breaker = facts.breaker(&evaluations, queue);
     for member in &mut evaluations {
         member.apply_breaker(breaker);
     }
@@ -112,11 +116,11 @@ pub fn wave(queue: &DeletionQueue, settings: &Settings, now: Timestamp) -> Delet
     }
     for entry in &mut entries {
         entry.deferred_by = entry.deferred_by.or(purge_wait(&entry.uid));
-        requeue.waits(entry.verdict, entry.deferred_by);
+        requeue.for_wait(entry.verdict, entry.deferred_by);
     }
     for member in &mut evaluations {
         member.deferred_by = member.deferred_by.or(purge_wait(&member.facts.uid));
-        requeue.waits(member.verdict, member.deferred_by);
+        requeue.for_wait(member.verdict, member.deferred_by);
     }
 
     let plans = facts.repository_plans(&evaluations, acknowledgements, breaker, now);
@@ -288,25 +292,12 @@ impl<'a> QueueFacts<'a> {
             .collect()
     }
 
-    /// Marks acknowledged deletions and counts the others that could be external and destructive.
-    fn count(
-        &self,
-        evaluations: &mut [Evaluation<'_>],
-        acknowledgements: &[Acknowledgement],
-        queue: &DeletionQueue,
-    ) -> Breaker {
-        let mut count = 0;
-        for member in evaluations.iter_mut() {
-            let approved_until = member
-                .repository
-                .and_then(|index| acknowledgements[index].in_force);
-            // An acknowledgement does not cover a Snapshot that records another repository object.
-            member.acknowledged = member.facts.matches_recorded_repository()
-                && approved_until.is_some_and(|until| member.facts.deleted_at <= until);
-            if member.could_be_destructive && !member.acknowledged {
-                count += 1;
-            }
-        }
+    /// The thresholds, and the number of unacknowledged deletions that could be external and destructive.
+    fn breaker(&self, evaluations: &[Evaluation<'_>], queue: &DeletionQueue) -> Breaker {
+        let mut count = evaluations
+            .iter()
+            .filter(|member| member.could_be_destructive && !member.acknowledged)
+            .count();
 
         // Count unresolved Snapshots under the queue's least protective setting.
         let opted_in = self
@@ -430,6 +421,15 @@ impl<'a> QueueFacts<'a> {
 }
 
 impl Evaluation<'_> {
+    /// `acknowledgements` are in the order of [`QueueFacts::repositories`].
+    fn is_approved_by(&self, acknowledgements: &[Acknowledgement]) -> bool {
+        let approved_until = self.repository.and_then(|index| acknowledgements[index].in_force);
+
+        // An acknowledgement does not cover a Snapshot that records another repository object.
+        self.facts.matches_recorded_repository()
+            && approved_until.is_some_and(|until| self.facts.deleted_at <= until)
+    }
+
     /// Applies rule 9 if no earlier rule matched.
     fn apply_breaker(&mut self, breaker: Breaker) {
         match self.guarded {

@@ -17,7 +17,7 @@ use jiff::{SignedDuration, Timestamp};
 /// How long a missing PVC or namespace is an error if no policy names it.
 const MISSING_IS_ERROR_FOR: SignedDuration = SignedDuration::from_hours(7 * 24);
 /// How long a PVC whose policy has no schedule may be without its first backup.
-const FIRST_BACKUP: SignedDuration = SignedDuration::from_hours(24);
+const FIRST_BACKUP_GRACE: SignedDuration = SignedDuration::from_hours(24);
 /// How long a backup may wait for something that usually resolves itself.
 pub const MAX_WAIT: SignedDuration = SignedDuration::from_mins(30);
 
@@ -339,11 +339,11 @@ fn check_age(health: &mut Health, facts: &Facts, volume: &Volume, protection: &P
 
     if facts.backups.is_empty() && facts.held.is_none() {
         // With a schedule, a missing first backup is reported as overdue instead.
-        let first = protection
+        let first_deadline = protection
             .schedules
             .is_empty()
-            .then(|| after(covered, FIRST_BACKUP));
-        let due = succeeded.or(first).filter(|at| health.is_due(*at, now));
+            .then(|| after(covered, FIRST_BACKUP_GRACE));
+        let due = succeeded.or(first_deadline).filter(|at| health.is_due(*at, now));
         health.report(Kind::NoBackup, due.map(Evidence::since));
     }
 }

@@ -37,20 +37,24 @@ impl History {
             }
         }
 
-        let sizes = updated.into_iter().filter_map(|(lineage, mut sizes)| {
+        let mut to_store = Sizes::new();
+        for (lineage, mut sizes) in updated {
             let kept: Vec<_> = lineage
                 .backups
                 .iter()
                 .filter(|backup| backups.contains(backup))
                 .collect();
             limit_to(&mut sizes, &kept);
+
             let id = &lineage.lineage.id;
-            let is_needed = !sizes.recent.is_empty() && (*id == self.current.id || !kept.is_empty());
-            is_needed.then(|| (id.clone(), sizes))
-        });
+            let is_needed = *id == self.current.id || !kept.is_empty();
+            if is_needed && !sizes.recent.is_empty() {
+                to_store.insert(id.clone(), sizes);
+            }
+        }
 
         Exemptions {
-            sizes: sizes.collect(),
+            sizes: to_store,
             backups,
         }
     }

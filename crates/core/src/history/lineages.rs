@@ -158,16 +158,16 @@ fn assign(records: &[Record<'_>]) -> Vec<Lineage> {
     let mut by_uid = BTreeMap::new();
     let mut lineages: Vec<Option<&Lineage>> = Vec::new();
     for record in records {
-        let Some(record) = record.provenance else {
+        let Some(provenance) = record.provenance else {
             lineages.push(None);
             continue;
         };
 
-        let lineage = match record.uids().find_map(|uid| by_uid.get(uid).copied()) {
-            Some(earlier) if record.starts_lineage() => earlier,
-            Some(_) | None => record.lineage.as_ref(),
+        let lineage = match provenance.uids().find_map(|uid| by_uid.get(uid).copied()) {
+            Some(earlier) if provenance.starts_lineage() => earlier,
+            Some(_) | None => provenance.lineage.as_ref(),
         };
-        by_uid.extend(record.uids().map(|uid| (uid, lineage)));
+        by_uid.extend(provenance.uids().map(|uid| (uid, lineage)));
         lineages.push(lineage);
     }
 
@@ -233,6 +233,8 @@ impl LineageBackups {
                 && !is_as_large(newest.bytes, old.bytes)
                 && !self.was_rolled_back(old, newest)
         });
+
+        // The size rule exempts the largest backup. A later one of a similar size has newer data.
         larger
             .filter_map(|old| {
                 series

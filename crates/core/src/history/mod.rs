@@ -336,6 +336,7 @@ impl History {
             .or(Some(newest))
     }
 
+    /// The drops in size that no restore has undone, and the last data of a lineage that the PVC no longer has.
     fn losses_of(&self, lineage: &LineageBackups) -> Vec<Loss> {
         let is_current = lineage.lineage.id == self.current.id;
         let mut lost = self.drops_of(lineage);
@@ -409,6 +410,7 @@ impl History {
         is_filled && lineage.lineage.id == self.current.id
     }
 
+    /// Whether the current lineage began on a volume that may already have had data.
     fn began_on_existing_volume(&self) -> bool {
         let backups = self
             .lineage(&self.current.id)

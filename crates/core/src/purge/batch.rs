@@ -68,7 +68,7 @@ pub(crate) struct Candidate<'a> {
 
 impl Candidate<'_> {
     /// Acknowledged and retried deletions skip the quiet window.
-    fn waits(&self) -> bool {
+    fn needs_quiet_window(&self) -> bool {
         self.attempts == 0 && self.reason != DeleteReason::Acknowledged
     }
 
@@ -86,7 +86,8 @@ struct WindowStarts<'a>(BTreeMap<&'a RepositoryKey, Timestamp>);
 impl<'a> WindowStarts<'a> {
     fn of(candidates: impl Iterator<Item = &'a Candidate<'a>>) -> Self {
         let mut starts = BTreeMap::new();
-        for candidate in candidates.filter(|candidate| candidate.waits() && !candidate.isolated) {
+        for candidate in candidates.filter(|candidate| candidate.needs_quiet_window() && !candidate.isolated)
+        {
             let start = starts
                 .entry(&candidate.repository.key)
                 .or_insert(candidate.first_seen);
@@ -122,14 +123,14 @@ pub(crate) fn quiet_window(
         .map(|candidate| {
             let starts = if candidate.is_external() { &external } else { &all };
             let until = after(starts.get(candidate), settings.quiet_window);
-            (candidate.waits() && until > now).then_some(until)
+            (candidate.needs_quiet_window() && until > now).then_some(until)
         })
         .collect()
 }
 
 /// Builds the next batch from the oldest ready candidate and those that can share its Job, at most `limit`.
 #[must_use]
-pub(crate) fn cut(ready: &[Candidate<'_>], settings: &Settings, limit: Option<usize>) -> Option<Batch> {
+pub(crate) fn select(ready: &[Candidate<'_>], settings: &Settings, limit: Option<usize>) -> Option<Batch> {
     let limit = limit.unwrap_or(usize::MAX).min(settings.max_members).max(1);
     let first = ready.first()?;
 

@@ -45,7 +45,7 @@ pub(crate) fn plan<'a>(
         windows.next().flatten().map(Wait::QuietWindow).or(busy)
     });
 
-    plan.submit = batch::cut(&candidates, settings, queue.max_batch_size);
+    plan.submit = batch::select(&candidates, settings, queue.max_batch_size);
     // Give every ready candidate a reason to wait, and then remove it from those in the batch.
     plan.defer(&mut candidates, |candidate| {
         Some(batch::reason_to_wait(candidate))

@@ -2,6 +2,8 @@
 //!
 //! Root keeps the owners of the files. Any other user becomes the owner of all of them.
 
+const ROOT_UID: i64 = 0;
+
 /// How the containers that write to a volume get access to its files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FileAccess {
@@ -56,7 +58,7 @@ impl Users {
     pub fn choose(&self) -> Option<i64> {
         // Root keeps the recorded owners, so it cannot restore files that need a new owner.
         if self.may_need_root() && !self.needs_new_owner() {
-            Some(0)
+            Some(ROOT_UID)
         } else {
             self.choose_without_root()
         }
@@ -75,15 +77,19 @@ impl Users {
     /// Whether the recorded owners could lock the application out, because it has changed its IDs since the backup.
     #[must_use]
     pub fn needs_new_owner(&self) -> bool {
-        let (Some(former), Some(user)) = (self.former, self.application) else {
+        let Some(former) = self.former else {
             return false;
         };
+        let Some(user) = self.application else {
+            return false;
+        };
+
         if self.access == Some(FileAccess::OneUser) {
             return self.owners.iter().any(|owner| *owner != user);
         }
 
         // An application that still runs as root also seems to have a new user when it gets a non-root sidecar.
-        former > 0 && former != user && self.owners.contains(&former)
+        former > ROOT_UID && former != user && self.owners.contains(&former)
     }
 
     /// The application's user, unless another container could lose access to its files.
@@ -103,7 +109,7 @@ impl Users {
 
         match self.access {
             Some(FileAccess::OneUser) => true,
-            Some(FileAccess::Root) => owner == 0,
+            Some(FileAccess::Root) => owner == ROOT_UID,
             Some(FileAccess::ByOwner) | None => false,
         }
     }
@@ -113,7 +119,7 @@ impl Users {
     /// whole application runs as one non-root user, who also owns every file to restore.
     fn may_need_root(&self) -> bool {
         match (self.access, self.application) {
-            (Some(FileAccess::OneUser), Some(user)) if user > 0 => {
+            (Some(FileAccess::OneUser), Some(user)) if user > ROOT_UID => {
                 self.owners.iter().any(|owner| *owner != user)
             }
             _ => true,
@@ -122,8 +128,8 @@ impl Users {
 
     /// The non-root user who can own all restored files without locking the application out of any, if there is one.
     fn non_root_owner(&self) -> Option<i64> {
-        let application = self.application.filter(|user| *user > 0);
-        let backup = Some(self.backup).filter(|user| *user > 0);
+        let application = self.application.filter(|user| *user > ROOT_UID);
+        let backup = Some(self.backup).filter(|user| *user > ROOT_UID);
         let Some(&first) = self.owners.first() else {
             // The owners are unknown. The backups' user is a safe guess only if access does not depend on the owner.
             if self.access == Some(FileAccess::ByOwner) {
@@ -132,7 +138,7 @@ impl Users {
             return application.or(backup);
         };
 
-        if first > 0 && self.owners.iter().all(|owner| *owner == first) {
+        if first > ROOT_UID && self.owners.iter().all(|owner| *owner == first) {
             return Some(first);
         }
 
@@ -141,7 +147,7 @@ impl Users {
             FileAccess::OneUser => application,
             FileAccess::Root => {
                 // Root can use files of any owner, so only the non-root users have to agree.
-                let owners = self.owners.iter().copied().filter(|owner| *owner > 0);
+                let owners = self.owners.iter().copied().filter(|owner| *owner > ROOT_UID);
                 let mut users = owners.chain(application);
                 match users.next() {
                     Some(user) => users.all(|other| other == user).then_some(user),

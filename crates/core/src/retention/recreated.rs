@@ -60,7 +60,9 @@ pub fn record_prunes(known: &[Pruned], pruning: &[String], now: Timestamp) -> Ve
     let mut surplus = all.len().saturating_sub(MAX_RECORDS);
     all.retain(|record| {
         let evict = surplus > 0 && !pruning.contains(&record.name);
-        surplus -= usize::from(evict);
+        if evict {
+            surplus -= 1;
+        }
         !evict
     });
 

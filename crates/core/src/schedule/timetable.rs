@@ -76,26 +76,31 @@ impl Timetable {
 
     fn find_next(&self, after: Timestamp) -> Option<Timestamp> {
         // Jitter can move an earlier cron time past `after`, so start the search that much earlier.
-        let back = SignedDuration::from_secs(i64::try_from(self.jitter_seconds).unwrap_or(0));
-        let mut moment = after.checked_sub(back).ok()?.to_zoned(self.timezone.clone());
+        let max_jitter = SignedDuration::from_secs(i64::try_from(self.jitter_seconds).unwrap_or(0));
+        let mut moment = after
+            .checked_sub(max_jitter)
+            .ok()?
+            .to_zoned(self.timezone.clone());
 
-        let mut best: Option<Timestamp> = None;
+        let mut earliest: Option<Timestamp> = None;
         loop {
-            moment = match self.cron.find_next_occurrence(&moment, false) {
+            let inclusive = false;
+            moment = match self.cron.find_next_occurrence(&moment, inclusive) {
                 Ok(moment) => moment,
-                Err(_) => return best,
+                // The pattern has no later match.
+                Err(_) => return earliest,
             };
             let at = moment.timestamp();
-            if best.is_some_and(|best| at >= best) {
-                return best;
+            if earliest.is_some_and(|earliest| at >= earliest) {
+                return earliest;
             }
 
             let slot = at.checked_add(self.offset(at)).ok()?;
             if slot > after {
-                best = Some(best.map_or(slot, |best| best.min(slot)));
+                earliest = Some(earliest.map_or(slot, |earliest| earliest.min(slot)));
             }
             if self.jitter_seconds == 0 {
-                return best;
+                return earliest;
             }
         }
     }

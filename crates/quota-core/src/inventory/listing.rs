@@ -130,6 +130,7 @@ impl ListingAccumulator {
             if owners.iter().any(|owner| !owner.released) {
                 owners.retain(|owner| !(owner.derived && owner.released));
             }
+            // The strongest claim comes first: Backups before runs, and then charged before released records.
             owners.sort_by_key(|owner| (!owner.from_backup, owner.released));
         }
 

@@ -184,7 +184,7 @@ fn was_recently_found(record: &Record, complete: &CompletedListing) -> bool {
 fn missed(record: &Record, complete: &CompletedListing, now: Timestamp) -> Option<Record> {
     let scope = &complete.scope;
     let started = complete.started_at;
-    let before = match record.listing.as_deref() {
+    let earlier_misses = match record.listing.as_deref() {
         Some(entry) if entry.last_started_at >= started => return None,
         Some(entry) if entry.store == scope.store => entry.consecutive_misses,
         // Several stores can cover a record. The one that last found the data, or else the first one, decides.
@@ -198,7 +198,7 @@ fn missed(record: &Record, complete: &CompletedListing, now: Timestamp) -> Optio
         return None;
     }
 
-    let consecutive_misses = before.saturating_add(1);
+    let consecutive_misses = earlier_misses.saturating_add(1);
     let mut next = if consecutive_misses >= REQUIRED_MISSES {
         released(record, Reason::NoLongerListed, now)
     } else {

@@ -13,10 +13,11 @@ use std::collections::{BTreeMap, BTreeSet};
 /// A waiting backup asks again every few seconds. One that has stopped asking loses its turn after this time.
 const TURN_TIMEOUT: SignedDuration = SignedDuration::from_mins(1);
 
-const DELETE: &str = ". Delete Snapshots, shorten retention, or ask an administrator to raise the limit";
-const PURGE: &str = ". Deleting Snapshots may not be enough, because data counts until it has left the repository. Ask an \
+const DELETE_ADVICE: &str =
+    ". Delete Snapshots, shorten retention, or ask an administrator to raise the limit";
+const PURGE_ADVICE: &str = ". Deleting Snapshots may not be enough, because data counts until it has left the repository. Ask an \
     administrator to raise the limit, or to purge the data that is no longer needed";
-const RAISE: &str = ". The backup would not fit even if no backups were stored. Wait for any running backups, or ask an \
+const RAISE_ADVICE: &str = ". The backup would not fit even if no backups were stored. Wait for any running backups, or ask an \
     administrator to raise the limit";
 
 /// The limits that apply to a namespace's backups.
@@ -401,14 +402,14 @@ impl LimitCheck<'_> {
     fn advice(&self, deletable: Totals) -> &'static str {
         let without_snapshots = self.decide_after_deleting(deletable, BinAllowance::UpToLimit);
         if !without_snapshots.exceeds_quota() {
-            return DELETE;
+            return DELETE_ADVICE;
         }
 
         let without_any_data = self.decide_after_deleting(Totals::MAX, BinAllowance::Unlimited);
         if without_any_data.exceeds_quota() {
-            RAISE
+            RAISE_ADVICE
         } else {
-            PURGE
+            PURGE_ADVICE
         }
     }
 }

@@ -295,6 +295,7 @@ impl<'a> DesiredRecords<'a> {
                 && let Some(at) = record.location()
             {
                 let mut next = record.clone();
+                // Keep only the references of the Snapshots that this comparison does not cover.
                 next.backups
                     .retain(|_, entry| tenant.only.is_some_and(|names| !names.contains(&entry.name)));
                 if next.is_binned() {

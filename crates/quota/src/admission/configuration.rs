@@ -50,16 +50,16 @@ pub async fn publish(client: Client, certs: Certs, admission: Arc<AdmissionWebho
     let configurations: Api<ValidatingWebhookConfiguration> = Api::all(client);
 
     // A Helm upgrade may clear the bundle and the selectors at any time.
-    let only =
+    let by_name =
         watcher::Config::default().fields(&format!("metadata.name={}", names::QUOTA_WEBHOOK_CONFIGURATION));
-    let mut events = watcher(configurations.clone(), only).default_backoff().boxed();
+    let mut events = watcher(configurations.clone(), by_name).default_backoff().boxed();
     let mut limits = source.limit_changes();
     let mut role = leadership.changed();
 
     let mut observed: Option<ValidatingWebhookConfiguration> = None;
     // The bundle of the last successful comparison, unless something has changed since.
     let mut published: Option<Arc<str>> = None;
-    let mut last_error = String::new();
+    let mut last_error: Option<String> = None;
     loop {
         tokio::select! {
             () = end.cancelled() => return,
@@ -90,12 +90,11 @@ pub async fn publish(client: Client, certs: Certs, admission: Arc<AdmissionWebho
             .await;
             published = outcome.is_ok().then_some(bundle);
 
-            let message = outcome.err().map(|error| error.to_string()).unwrap_or_default();
-            if !message.is_empty() && message != last_error {
-                tracing::warn!(
-                    error = message,
-                    "cannot update the configuration of the quota webhook"
-                );
+            let message = outcome.err().map(|error| error.to_string());
+            if message != last_error
+                && let Some(error) = message.as_deref()
+            {
+                tracing::warn!(error, "cannot update the configuration of the quota webhook");
             }
             last_error = message;
         }

@@ -39,6 +39,8 @@ const MAX_TICKS_PER_NAMESPACE: usize = 100;
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Channel capacity. Fits the Plans of a large cluster that share a schedule. Excess rejections are only logged.
 const CHANNEL_CAPACITY: usize = 8_192;
+/// How much of a Plan's name begins the name of its event, which may have 253 characters.
+const EVENT_PREFIX_CHARS: usize = 200;
 
 /// A rejected scheduled BackupJob.
 #[derive(Debug, Clone)]
@@ -80,12 +82,14 @@ impl PlanNotifier {
 
     /// Queues a rejection without blocking.
     pub fn report(&self, rejected: RejectedJob) {
+        // If the channel is full, the rejection is only logged.
         let _ = self.0.try_send(PlanNotice::Rejected(Box::new(rejected)));
     }
 
     /// Queues an admission without blocking. Half of the channel stays free for rejections.
     pub fn admitted(&self, namespace: &str, plan: &str, job: &str) {
         if scheduled_time(plan, job).is_some() && self.0.capacity() > CHANNEL_CAPACITY / 2 {
+            // If the notice is lost, the Plan's next admission clears its condition.
             let _ = self.0.try_send(PlanNotice::Admitted {
                 namespace: namespace.to_owned(),
                 plan: plan.to_owned(),
@@ -145,7 +149,8 @@ pub async fn run(
     }
 }
 
-fn wants_touch(tick: &Tick, now: Timestamp) -> bool {
+/// Whether annotating the Plan could still make its controller retry the tick.
+fn awaits_retry(tick: &Tick, now: Timestamp) -> bool {
     !tick.touched && now < tick.until
 }
 
@@ -167,7 +172,7 @@ impl TickTracker {
             return;
         }
 
-        for tick in self.ticks.values_mut().filter(|tick| wants_touch(tick, now)) {
+        for tick in self.ticks.values_mut().filter(|tick| awaits_retry(tick, now)) {
             if admission.would_admit(&tick.rejected.request) {
                 tick.touched = touch_plan(&self.client, &self.writer, &tick.rejected, now).await;
             }
@@ -296,7 +301,7 @@ fn scheduled_time(plan: &str, job: &str) -> Option<Timestamp> {
 /// The deterministic event name for one run of a Plan.
 fn event_name(plan: &str, uid: &str, job: &str) -> String {
     let tag = holdfast_core::hash::hex_digest_of([uid, job], 8);
-    let plan: String = plan.chars().take(200).collect();
+    let plan: String = plan.chars().take(EVENT_PREFIX_CHARS).collect();
     format!("{}.{tag}", plan.trim_end_matches(['-', '.']))
 }
 

@@ -22,6 +22,8 @@ pub const TAKEOVER_DELAY: Duration = Duration::from_secs(60);
 const PAGE_SIZE: u32 = 500;
 /// Delay after a failed list.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+/// How often recorded and expired reservations are dropped.
+const CLEANUP_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A BackupJob from an uncached list.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -34,8 +36,13 @@ pub struct ListedJob {
 impl AdmissionWebhook {
     /// Overrides the ledger state while a leader change is in progress.
     pub(super) fn effective_state(&self, ledger_state: LedgerState) -> LedgerState {
-        let listed = self.taken_over.load(Ordering::Acquire);
-        state_in_term(self.leadership.term(), listed, Instant::now(), ledger_state)
+        let listed_in_term = self.taken_over.load(Ordering::Acquire);
+        state_in_term(
+            self.leadership.term(),
+            listed_in_term,
+            Instant::now(),
+            ledger_state,
+        )
     }
 
     /// Completes the takeover for `term` by reserving quota for every listed job that is not recorded.
@@ -60,11 +67,16 @@ impl AdmissionWebhook {
     }
 }
 
-/// The ledger state to use in `term`, given that jobs were last listed in term `listed`.
-fn state_in_term(term: Option<Term>, listed: u64, now: Instant, ledger_state: LedgerState) -> LedgerState {
+/// The ledger state to use in `term`, given that jobs were last listed in `listed_in_term`.
+fn state_in_term(
+    term: Option<Term>,
+    listed_in_term: u64,
+    now: Instant,
+    ledger_state: LedgerState,
+) -> LedgerState {
     let taking_over = match term {
         None => true,
-        Some(term) if term.number != listed => true,
+        Some(term) if term.number != listed_in_term => true,
         Some(term) => match term.takeover {
             Takeover::Quiet => false,
             Takeover::Unannounced => now.saturating_duration_since(term.since) < TAKEOVER_DELAY,
@@ -83,7 +95,7 @@ fn state_in_term(term: Option<Term>, listed: u64, now: Instant, ledger_state: Le
 /// Runs the takeover at the start of each term and expires reservations, until cancelled.
 pub async fn run(admission: Arc<AdmissionWebhook>, client: Client, end: CancellationToken) {
     let mut role = admission.leadership.changed();
-    let mut cleanup = tokio::time::interval(Duration::from_secs(1));
+    let mut cleanup = tokio::time::interval(CLEANUP_INTERVAL);
 
     loop {
         tokio::select! {
@@ -128,6 +140,7 @@ pub async fn run(admission: Arc<AdmissionWebhook>, client: Client, end: Cancella
     }
 }
 
+/// Lists all BackupJobs, uncached. One that cannot be decoded is skipped, so that it cannot block every admission.
 async fn list(client: &Client) -> kube::Result<Vec<ListedJob>> {
     let jobs: Api<holdfast_api::decode::Decoded<BackupJob>> = Api::all(client.clone());
     let mut params = ListParams::default().limit(PAGE_SIZE);

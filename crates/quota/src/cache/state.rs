@@ -181,7 +181,7 @@ pub(super) struct State {
     /// Outcomes of deletion requests, kept after Velero removes the requests.
     requests: HashMap<Location, Request>,
     /// The data locations of the Velero Backups that were observed and then deleted.
-    gone: HashSet<Location>,
+    deleted_locations: HashSet<Location>,
     /// The phase of each object that runs a BackupJob, by the object's UID.
     runs: HashMap<JobName, BTreeMap<String, RunState>>,
     interner: Interner,
@@ -286,14 +286,9 @@ impl State {
             Change::Gone(observed) => {
                 let (kind, key) = key_of(&observed);
                 if let Observed::Job(last) = &observed {
-                    // Only a delete event carries the final state. A job missing from a relist may have started.
-                    if matches!(last.phase, Phase::None | Phase::Pending) && self.jobs.contains_key(&last.uid)
-                    {
-                        self.job_start.insert(Arc::clone(&last.uid), JobStart::Never);
-                    }
-                    self.remember_start(last);
+                    self.remember_final_state(last);
                 }
-                self.gone(&kind, &key, &mut dirty);
+                self.remove(&kind, &key, &mut dirty);
             }
             Change::ListBegins(kind) => {
                 let sync_state = self.sync_states.entry(kind.clone()).or_default();
@@ -303,27 +298,30 @@ impl State {
                 }
                 self.listing.insert(kind, HashSet::new());
             }
-            Change::ListEnds(kind) => {
-                let seen = self.listing.remove(&kind).unwrap_or_default();
-                for key in self.known(&kind) {
-                    if !seen.contains(&key) {
-                        self.gone(&kind, &key, &mut dirty);
-                    }
-                }
-
-                if matches!(kind, Kind::Quota | Kind::Namespace) {
-                    self.limits_version += 1;
-                }
-                self.sync_states.insert(kind, SyncState::Synced);
-            }
-            Change::Installed(installed) => self.installed(installed, &mut dirty),
+            Change::ListEnds(kind) => self.end_list(kind, &mut dirty),
+            Change::Installed(installed) => self.set_installed(installed, &mut dirty),
         }
 
         dirty
     }
 
+    /// Removes the objects that the list did not have, and marks the kind as synced.
+    fn end_list(&mut self, kind: Kind, dirty: &mut BTreeSet<Dirty>) {
+        let seen = self.listing.remove(&kind).unwrap_or_default();
+        for key in self.cached_keys(&kind) {
+            if !seen.contains(&key) {
+                self.remove(&kind, &key, dirty);
+            }
+        }
+
+        if matches!(kind, Kind::Quota | Kind::Namespace) {
+            self.limits_version += 1;
+        }
+        self.sync_states.insert(kind, SyncState::Synced);
+    }
+
     /// Updates sync states after CRD discovery. Removing a CRD is not evidence that data was deleted.
-    fn installed(&mut self, installed: Installed, dirty: &mut BTreeSet<Dirty>) {
+    fn set_installed(&mut self, installed: Installed, dirty: &mut BTreeSet<Dirty>) {
         self.installed_known = true;
 
         let gone: Vec<StrategyKind> = self
@@ -338,8 +336,8 @@ impl State {
         self.strategy_kinds = installed.strategies;
 
         for kind in Kind::FIXED {
-            let always = matches!(kind, Kind::Quota | Kind::Namespace);
-            let is_installed = always || installed.kinds.contains(&kind);
+            let is_builtin = matches!(kind, Kind::Quota | Kind::Namespace);
+            let is_installed = is_builtin || installed.kinds.contains(&kind);
             let sync_state = self.sync_states.entry(kind.clone()).or_default();
             if is_installed {
                 if matches!(sync_state, SyncState::Unknown | SyncState::Absent) {
@@ -379,7 +377,7 @@ impl State {
     }
 
     /// The keys of the cached objects of a kind.
-    fn known(&self, kind: &Kind) -> Vec<Key> {
+    fn cached_keys(&self, kind: &Kind) -> Vec<Key> {
         let uids = |readable: Vec<&Arc<str>>| -> Vec<Key> {
             let unreadable = self.unreadable.get(kind).into_iter().flatten();
             readable
@@ -506,7 +504,7 @@ impl State {
 
     fn set_velero_backup(&mut self, key: Key, view: DriverView, dirty: &mut BTreeSet<Dirty>) {
         let at = velero_location(&view.namespace, &view.name);
-        if self.gone.remove(&at) {
+        if self.deleted_locations.remove(&at) {
             // The object was recreated, so earlier deletion requests do not apply.
             self.requests.remove(&at);
         }
@@ -547,6 +545,14 @@ impl State {
         if rest > 0 {
             self.uploaded.insert(at, rest);
         }
+    }
+
+    /// Only a delete event carries the final state. A job missing from a relist may have started.
+    fn remember_final_state(&mut self, job: &JobView) {
+        if matches!(job.phase, Phase::None | Phase::Pending) && self.jobs.contains_key(&job.uid) {
+            self.job_start.insert(Arc::clone(&job.uid), JobStart::Never);
+        }
+        self.remember_start(job);
     }
 
     fn remember_start(&mut self, job: &JobView) {
@@ -630,7 +636,7 @@ impl State {
     }
 
     /// Removes a deleted object.
-    fn gone(&mut self, kind: &Kind, key: &Key, dirty: &mut BTreeSet<Dirty>) {
+    fn remove(&mut self, kind: &Kind, key: &Key, dirty: &mut BTreeSet<Dirty>) {
         match (kind, key) {
             (Kind::Backup, Key::Uid(uid)) => {
                 let unreadable = self.unreadable.get_mut(kind).is_some_and(|all| all.remove(uid));
@@ -673,7 +679,7 @@ impl State {
             (Kind::VeleroBackup, key) => {
                 if let Some(view) = self.velero_backups.remove(key) {
                     let at = velero_location(&view.namespace, &view.name);
-                    self.gone.insert(at.clone());
+                    self.deleted_locations.insert(at.clone());
                     self.run_changed(&view, None, dirty);
                     dirty.insert(Dirty::Location(at));
                 }
@@ -746,7 +752,7 @@ impl State {
         let key = Key::namespaced(namespace, &at.key);
         let driver_object = if self.velero_backups.contains_key(&key) {
             DriverObject::Exists
-        } else if self.gone.contains(at) {
+        } else if self.deleted_locations.contains(at) {
             DriverObject::Gone
         } else {
             DriverObject::NeverSeen
@@ -771,7 +777,7 @@ impl State {
 
     pub(super) fn forget_location(&mut self, at: &Location) {
         self.requests.remove(at);
-        self.gone.remove(at);
+        self.deleted_locations.remove(at);
     }
 
     pub(super) fn driver_run(&self, namespace: &str, job: &str) -> RunState {

@@ -36,7 +36,7 @@ pub struct Stores {
 
 impl Stores {
     /// Initializes a store's totals from its status until this process has listed it.
-    fn learn(&self, ctx: &QuotaContext, store: &str, status: &BackupStoreStatus) {
+    fn load_status(&self, ctx: &QuotaContext, store: &str, status: &BackupStoreStatus) {
         ctx.metrics.stores.set_from_status(store, status);
 
         let mut all = self.unaccounted.lock();
@@ -49,7 +49,7 @@ impl Stores {
     }
 
     /// Replaces a store's totals after a complete listing.
-    fn found(&self, ctx: &QuotaContext, store: &str, report: StoreReport) {
+    fn set_report(&self, ctx: &QuotaContext, store: &str, report: StoreReport) {
         let mut all = self.unaccounted.lock();
         all.insert(store.to_owned(), report);
         publish(ctx, &all);

@@ -30,6 +30,8 @@ use tracing::Instrument as _;
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// The delay after a failed reconcile.
 const RETRY_INTERVAL: Duration = Duration::from_secs(15);
+/// Prevents a busy loop.
+const MIN_SLEEP: Duration = Duration::from_millis(100);
 /// Bounds each sleep, because the wall clock may jump.
 const MAX_SLEEP: Duration = Duration::from_secs(600);
 /// The interval between progress updates.
@@ -40,11 +42,27 @@ const MAX_RESUME_AGE: SignedDuration = SignedDuration::from_hours(6);
 const WRITE_CONCURRENCY: usize = 8;
 /// Maximum attempts when Artifact writes conflict.
 const MAX_ATTEMPTS: u32 = 20;
+/// The delay after the first conflict, which grows linearly.
+const CONFLICT_DELAY: Duration = Duration::from_millis(100);
+/// The time between listings if `spec.interval` is invalid.
+const DEFAULT_INTERVAL: SignedDuration = SignedDuration::from_hours(6);
+/// A listing restarts after this many failures, in case the continuation token is the cause.
+const FAILURES_PER_RESTART: u32 = 3;
 
 /// An interrupted listing that can be resumed.
 struct Interrupted {
     generation: Option<i64>,
     listing: Listing,
+}
+
+impl Interrupted {
+    fn can_resume(&self, store: &BackupStore, now: Timestamp) -> bool {
+        let failures = store.status.as_ref().map_or(0, |status| status.failures);
+
+        self.generation == store.metadata.generation
+            && now.duration_since(self.listing.started_at) < MAX_RESUME_AGE
+            && !failures.is_multiple_of(FAILURES_PER_RESTART)
+    }
 }
 
 /// Reconciles one store until it is deleted or the task is cancelled.
@@ -93,7 +111,7 @@ pub async fn follow(
             biased;
             () = end.cancelled() => return,
             changed = object.changed() => if changed.is_err() { return },
-            () = tokio::time::sleep(wait.clamp(Duration::from_millis(100), MAX_SLEEP)) => {}
+            () = tokio::time::sleep(wait.clamp(MIN_SLEEP, MAX_SLEEP)) => {}
         }
     }
 }
@@ -146,7 +164,7 @@ async fn reconcile(
     let now = ctx.clock.now();
     let name = store.metadata.name.as_deref().unwrap_or_default();
     let reported = store.status.clone().unwrap_or_default();
-    stores.learn(ctx, name, &reported);
+    stores.load_status(ctx, name, &reported);
 
     if store.spec.suspend {
         *interrupted = None;
@@ -199,7 +217,7 @@ fn annotation<'a>(store: &'a BackupStore, key: &str) -> Option<&'a String> {
 }
 
 fn interval(store: &BackupStore) -> SignedDuration {
-    duration(&store.spec.interval).unwrap_or(SignedDuration::from_hours(6))
+    duration(&store.spec.interval).unwrap_or(DEFAULT_INTERVAL)
 }
 
 /// When the bucket is listed next. The task waits until then, and reports the time in `status.nextListingAt`.
@@ -236,7 +254,7 @@ async fn record_success(
             .collect(),
         is_complete: complete.unaccounted_other.objects == 0,
     };
-    stores.found(ctx, name, reported);
+    stores.set_report(ctx, name, reported);
 
     let now = ctx.clock.now();
     // Report the generation that was listed, even if the spec has changed since.
@@ -281,8 +299,18 @@ async fn open(ctx: &QuotaContext, store: &BackupStore) -> Result<Bucket, Listing
     Bucket::open(&store.spec, keys, certificates.as_deref())
 }
 
+/// Whether the bucket keeps old versions. The answer is informational, so a failure only makes it unknown.
 async fn versioned(ctx: &QuotaContext, store: &BackupStore) -> Option<bool> {
     open(ctx, store).await.ok()?.is_versioned().await
+}
+
+fn begin_listing(ctx: &QuotaContext, scope: Scope, now: Timestamp) -> Listing {
+    let mut namespaces = (*ctx.cache.namespaces()).clone();
+    ctx.ledger.read(|ledger| {
+        // A deleted namespace stays chargeable while it has records.
+        namespaces.extend(ledger.namespaces().map(str::to_owned));
+        Listing::begin(ledger, Scope { namespaces, ..scope }, now)
+    })
 }
 
 /// Lists all remaining pages. Returns `None` on cancellation or loss of leadership.
@@ -298,22 +326,9 @@ async fn list(
 
     let now = ctx.clock.now();
     let generation = store.metadata.generation;
-    let resumed = interrupted.take().filter(|interrupted| {
-        interrupted.generation == generation
-            && now.duration_since(interrupted.listing.started_at) < MAX_RESUME_AGE
-    });
-    // Restart after every third failure, in case the continuation token is the cause.
-    let failures = store.status.as_ref().map_or(0, |status| status.failures);
-    let mut listing = match resumed {
-        Some(interrupted) if !failures.is_multiple_of(3) => interrupted.listing,
-        _ => {
-            let mut namespaces = (*ctx.cache.namespaces()).clone();
-            ctx.ledger.read(|ledger| {
-                // A deleted namespace stays chargeable while it has records.
-                namespaces.extend(ledger.namespaces().map(str::to_owned));
-                Listing::begin(ledger, Scope { namespaces, ..scope }, now)
-            })
-        }
+    let mut listing = match interrupted.take() {
+        Some(earlier) if earlier.can_resume(store, now) => earlier.listing,
+        Some(_) | None => begin_listing(ctx, scope, now),
     };
 
     let mut last_report = Instant::now();
@@ -357,7 +372,7 @@ async fn apply_listing(ctx: &QuotaContext, complete: &CompletedListing) -> Resul
             .ledger
             .decide(|ledger| inventory::evaluate(ledger, complete, now));
         match write_all(ctx, writes).await {
-            Err(Error::Conflict) => tokio::time::sleep(Duration::from_millis(100) * round).await,
+            Err(Error::Conflict) => tokio::time::sleep(CONFLICT_DELAY * round).await,
             done => return done,
         }
     }
@@ -374,6 +389,7 @@ async fn write_all(ctx: &QuotaContext, writes: Vec<crate::ledger::cache::LedgerW
 
     let mut outcome = Ok(());
     while let Some(result) = done.next().await {
+        // Any other error takes precedence over a conflict, which the caller would retry.
         if result.is_err() && matches!(outcome, Ok(()) | Err(Error::Conflict)) {
             outcome = result;
         }

@@ -29,7 +29,7 @@ struct Pending {
 struct Inner {
     resynced: bool,
     /// Wall-clock time at which the initial resync started.
-    since: Option<Timestamp>,
+    resync_started_at: Option<Timestamp>,
     pending: HashMap<Item, Pending>,
     /// The pending items of each namespace, oldest first.
     oldest: HashMap<String, BTreeSet<(Instant, Item)>>,
@@ -56,7 +56,7 @@ impl Backlog {
     /// Marks the start of the initial resync.
     pub fn start_resync(&self, now: Timestamp) {
         *self.lock() = Inner {
-            since: Some(now),
+            resync_started_at: Some(now),
             ..Inner::default()
         };
     }
@@ -64,16 +64,16 @@ impl Backlog {
     /// Whether the initial resync has started.
     #[must_use]
     pub fn has_started(&self) -> bool {
-        self.lock().since.is_some()
+        self.lock().resync_started_at.is_some()
     }
 
     /// Whether an object was created after the initial resync started.
     #[must_use]
     pub fn is_new(&self, created_at: Option<Timestamp>) -> bool {
-        let since = self.lock().since;
-        since
-            .zip(created_at)
-            .is_some_and(|(since, created)| created >= since)
+        let Some(started_at) = self.lock().resync_started_at else {
+            return false;
+        };
+        created_at.is_some_and(|created_at| created_at >= started_at)
     }
 
     /// Marks the initial resync as finished.

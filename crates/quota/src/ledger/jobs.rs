@@ -58,6 +58,7 @@ pub(super) fn run_fact(ctx: &QuotaContext, view: &JobView, result: ResultLookup)
 pub(super) async fn job(ctx: &QuotaContext, uid: &str) -> Result<Next, Error> {
     let now = ctx.clock.now();
     let Some(view) = ctx.cache.job(uid) else {
+        // A job that cannot be decoded still exists.
         if ctx.cache.has_job(uid) {
             return Ok(Next::AwaitChange);
         }

@@ -31,7 +31,7 @@ use std::time::Duration;
 pub(super) use write::persist;
 
 /// The requeue delay while the cache is syncing.
-const SYNC_REQUEUE: Duration = Duration::from_secs(1);
+pub(super) const SYNC_REQUEUE: Duration = Duration::from_secs(1);
 
 /// A work queue key.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -134,6 +134,7 @@ async fn backup(ctx: &QuotaContext, uid: &str) -> Result<Next, Error> {
             ctx.ledger
                 .decide(|ledger| transitions::backup_seen(ledger, &fact, now))
         }
+        // A Backup that cannot be decoded still exists.
         None if ctx.cache.has_backup(uid) => return Ok(Next::AwaitChange),
         // Absence from an unsynced cache does not prove deletion.
         None if !ctx.cache.is_synced(&Kind::Backup) => return Ok(Next::After(SYNC_REQUEUE)),
