@@ -90,6 +90,7 @@ async fn accept_stop(connection: &Connection, name: &str) -> Result<String> {
     let read = async || objects::get::<SnapshotPolicy>(connection, name).await;
     let mut policy = read().await?;
     if stopped_pvcs(&policy).next().is_none() {
+        // The operator may not have published a recent stop yet.
         tokio::time::sleep(health::PUBLISHING_DELAY.unsigned_abs()).await;
         policy = read().await?;
     }
@@ -274,30 +275,11 @@ async fn accept_pvc(connection: &Connection, name: &str, args: &Args) -> Result<
     }
 
     if let Some(pvc) = &observed.pvc {
-        let is_protected = observed
-            .inventory
-            .policy_of(&connection.namespace, name)
-            .is_some();
         if args.always {
             let effect = "may vary in size. A much smaller backup is no longer an error";
             text += &label(connection, pvc, names::SIZE_VARIES_LABEL, effect).await?;
-        } else if is_protected && observed.acceptance().is_none() {
-            for policy in observed.inventory.iter::<SnapshotPolicy>() {
-                if stopped_pvcs(policy).any(|entry| entry.pvc == name) {
-                    text += &accept_stop(connection, &policy.name_any()).await?;
-                }
-            }
-        } else if !is_protected && observed.acceptance().is_none() {
-            // This label also covers later losses, so it is never a side effect of accepting one.
-            let effect = "stays unprotected. No policy backs it up, and its existing backups stay";
-            text += &label(connection, pvc, names::UNPROTECTED_LABEL, effect).await?;
-            // The label is deleted with the PVC, so the operator must copy the acceptance first.
-            if !observed.allows_deletion() {
-                wait_for("confirmed the acceptance", read, Observed::allows_deletion).await?;
-            } else if observed.may_await_scan() {
-                // No Snapshot can confirm the copy.
-                tokio::time::sleep(health::PUBLISHING_DELAY.unsigned_abs()).await;
-            }
+        } else if observed.acceptance().is_none() {
+            text += &accept_lack_of_backups(connection, &observed, pvc).await?;
         }
     }
 
@@ -306,6 +288,43 @@ async fn accept_pvc(connection: &Connection, name: &str, args: &Args) -> Result<
     } else {
         Ok(text)
     }
+}
+
+/// Accepts that the PVC's policies have stopped or, if it has none, labels it as unprotected.
+///
+/// The label also covers later losses, so this must never be a side effect of accepting one.
+async fn accept_lack_of_backups(
+    connection: &Connection,
+    observed: &Observed,
+    pvc: &PersistentVolumeClaim,
+) -> Result<String> {
+    let name = observed.key.name.as_str();
+    if observed
+        .inventory
+        .policy_of(&connection.namespace, name)
+        .is_some()
+    {
+        let mut text = String::new();
+        for policy in observed.inventory.iter::<SnapshotPolicy>() {
+            if stopped_pvcs(policy).any(|entry| entry.pvc == name) {
+                text += &accept_stop(connection, &policy.name_any()).await?;
+            }
+        }
+        return Ok(text);
+    }
+
+    let effect = "stays unprotected. No policy backs it up, and its existing backups stay";
+    let text = label(connection, pvc, names::UNPROTECTED_LABEL, effect).await?;
+
+    // The label is deleted with the PVC, so the operator must copy the acceptance first.
+    if !observed.allows_deletion() {
+        let read = async || Observed::read(connection, name).await;
+        wait_for("confirmed the acceptance", read, Observed::allows_deletion).await?;
+    } else if observed.may_await_scan() {
+        // No Snapshot can confirm the copy.
+        tokio::time::sleep(health::PUBLISHING_DELAY.unsigned_abs()).await;
+    }
+    Ok(text)
 }
 
 async fn accept_loss(
@@ -399,6 +418,7 @@ async fn wait_for<T>(
             if is_done(&state) {
                 return Ok(state);
             }
+            // Each read can list a whole namespace, so the pauses grow with the wait.
             tokio::time::sleep((started.elapsed() / 4).max(MIN_POLL_INTERVAL)).await;
         }
     };

@@ -87,14 +87,14 @@ fn list(
         return format!("{} {scope}.\n", style.good("No deletion is held or recoverable"));
     }
 
-    let each = rows == Rows::PerBackup;
+    let per_backup = rows == Rows::PerBackup;
     let wide = output == Output::Wide;
     let mut groups: BTreeMap<_, Vec<&Deletion>> = BTreeMap::new();
     for (index, deletion) in all.iter().enumerate() {
         let source = (&deletion.namespace, &deletion.policy, &deletion.pvc);
         let key = (
             source,
-            each.then_some(index),
+            per_backup.then_some(index),
             &deletion.repository,
             deletion.state,
             &deletion.cause,
@@ -106,17 +106,17 @@ fn list(
 
     let columns = [
         ("NAMESPACE", namespace.is_none()),
-        ("NAME", each),
-        ("POLICY", wide || !each),
+        ("NAME", per_backup),
+        ("POLICY", wide || !per_backup),
         ("PVC", true),
-        ("BACKUPS", !each),
+        ("BACKUPS", !per_backup),
         ("TAKEN", wide || namespace.is_some()),
         ("SIZE", wide),
         ("CAUSE", true),
         ("STATE", true),
-        (if each { "EXPIRES" } else { "NEXT EXPIRY" }, true),
+        (if per_backup { "EXPIRES" } else { "NEXT EXPIRY" }, true),
     ];
-    let optional: &[&str] = if !each {
+    let optional: &[&str] = if !per_backup {
         &["TAKEN", "NEXT EXPIRY", "CAUSE"]
     } else if all.iter().all(|deletion| deletion.pvc == all[0].pvc) {
         &["PVC", "EXPIRES"]
@@ -135,10 +135,11 @@ fn row(group: &[&Deletion], output: Output, now: Timestamp) -> [String; 10] {
     } else {
         format!("{:?}", first.state)
     };
-    let expires = match group.iter().filter_map(|deletion| deletion.expires_at).min() {
-        _ if first.state.is_held() => "on approval".to_owned(),
+    let next_expiry = group.iter().filter_map(|deletion| deletion.expires_at).min();
+    let expires = match next_expiry {
         Some(at) if first.state == State::Recoverable && output == Output::Wide => minute(at),
         Some(at) if first.state == State::Recoverable => ago(at, now),
+        Some(_) | None if first.state.is_held() => "on approval".to_owned(),
         Some(_) | None => "-".to_owned(),
     };
 

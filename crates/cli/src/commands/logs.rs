@@ -76,7 +76,7 @@ struct JobHistory {
     /// The UIDs of the objects that own the Jobs.
     uids: Vec<String>,
     /// The namespace of the newest Job, if it is a central mover.
-    central: Option<String>,
+    central_namespace: Option<String>,
     /// The newest Snapshot.
     backup: Option<Snapshot>,
     /// The text to print if there is no log.
@@ -89,7 +89,7 @@ impl JobHistory {
         let name = object.name_any();
         let mut history = Self {
             uids: object.uid().into_iter().collect(),
-            central: object.job().and_then(|job| job.namespace.clone()),
+            central_namespace: object.job().and_then(|job| job.namespace.clone()),
             backup: object.get::<Snapshot>().cloned(),
             results: recorded(&object.kind.name, &name, object.conditions()),
         };
@@ -111,7 +111,7 @@ impl JobHistory {
             .iter()
             .rev()
             .find_map(|backup| backup.status.as_ref()?.job.as_ref());
-        history.central = newest_job.and_then(|job| job.namespace.clone());
+        history.central_namespace = newest_job.and_then(|job| job.namespace.clone());
         history.backup = backups.pop();
         if let Some(newest) = &history.backup {
             history.results += &recorded(names::SNAPSHOT_KIND, &newest.name_any(), newest.conditions());
@@ -127,12 +127,12 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     let namespace = object.namespace();
     let JobHistory {
         uids,
-        central,
+        central_namespace,
         backup,
         results,
     } = JobHistory::read(connection, &subject).await?;
 
-    let pod = match &central {
+    let pod = match &central_namespace {
         Some(central) => newest_pod(connection, Some(central), &uids).await.with_context(|| {
             format!(
                 "the repository uses central movers, whose logs are in namespace {central}. For the result and its \

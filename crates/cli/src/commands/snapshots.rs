@@ -51,6 +51,7 @@ fn bin_hint(binned: &[DeletedSnapshot], policy: Option<&str>, namespace: Option<
 
 pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     if !args.scope.all_namespaces {
+        // A user who may not read the repositories still gets the Snapshots.
         for list in incomplete_lists(connection).await.unwrap_or_default() {
             transcript::warn(&list.to_string());
         }
@@ -73,6 +74,7 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     }
     if all.is_empty() {
         note!("No matching backups {}.", args.scope.describe_empty(connection));
+        // The hint is optional, so a failed list only omits it.
         let binned = args
             .scope
             .list::<DeletedSnapshot>(connection)

@@ -195,7 +195,7 @@ pub async fn run(connection: &Connection, args: &Args, namespace_flag: Option<&s
     let waiting = all
         .iter()
         .filter(|deletion| !matches!(deletion.state, State::Deleting | State::Undeleting));
-    let left = waiting
+    let unselected = waiting
         .filter(|deletion| !selected.contains_key(&deletion.uid))
         .count();
 
@@ -205,16 +205,7 @@ pub async fn run(connection: &Connection, args: &Args, namespace_flag: Option<&s
     confirm_quota(connection, &listed, &selected, args).await?;
 
     let mut report = Report::default();
-    let mut requested = Vec::new();
-    for deletion in selected {
-        if deletion.state != State::Undeleting
-            && let Err(error) = request(connection, deletion).await
-        {
-            report.fail(deletion, &error.to_string());
-        } else {
-            requested.push(deletion);
-        }
-    }
+    let requested = request_all(connection, selected, &mut report).await;
 
     // An entry in the operator's namespace comes back in another one.
     let namespace = listed.namespace.filter(|here| {
@@ -227,11 +218,11 @@ pub async fn run(connection: &Connection, args: &Args, namespace_flag: Option<&s
 
     let text = if args.output.is_structured() {
         args.output.serialize(&report)?
-    } else if left == 0 {
+    } else if unselected == 0 {
         report.render()
     } else {
         format!(
-            "{}Other backups that stay deleted: {left}. List them with `{}`, and \
+            "{}Other backups that stay deleted: {unselected}. List them with `{}`, and \
              undelete them by policy or, for routine prunes, by name.\n",
             report.render(),
             Command::new("deletions").scope(namespace)
@@ -248,6 +239,26 @@ pub async fn run(connection: &Connection, args: &Args, namespace_flag: Option<&s
         Command::new("deletions").scope(namespace)
     );
     Err(failure(Code::Partial, message))
+}
+
+/// Requests each undeletion in order, and returns those that are in force. Adds the others to the `report`.
+async fn request_all<'a>(
+    connection: &Connection,
+    selected: Vec<&'a Deletion>,
+    report: &mut Report,
+) -> Vec<&'a Deletion> {
+    let mut requested = Vec::new();
+    for deletion in selected {
+        if deletion.state != State::Undeleting
+            && let Err(error) = request(connection, deletion).await
+        {
+            report.fail(deletion, &error.to_string());
+        } else {
+            requested.push(deletion);
+        }
+    }
+
+    requested
 }
 
 /// The deletions that the arguments select, by UID.
@@ -432,6 +443,14 @@ fn select<'a>(all: &'a [Deletion], object: &str, namespace: &str) -> Result<Vec<
     Ok(found)
 }
 
+/// Whether the operator has written the status of a Snapshot that came back.
+fn has_phase(snapshot: &Snapshot) -> bool {
+    snapshot
+        .status
+        .as_ref()
+        .is_some_and(|status| status.phase.is_some())
+}
+
 impl Report {
     fn fail(&mut self, deletion: &Deletion, error: &str) {
         self.failed.push(Failed {
@@ -455,30 +474,28 @@ impl Report {
             .map(|deletion| deletion.uid)
             .collect();
 
-        requested.retain(|deletion| match returned.get(&deletion.uid) {
-            Some(snapshot)
-                if snapshot
-                    .status
-                    .as_ref()
-                    .is_some_and(|status| status.phase.is_some()) =>
-            {
-                self.undeleted.push(Undeleted {
+        for deletion in std::mem::take(requested) {
+            match returned.get(&deletion.uid) {
+                Some(snapshot) if has_phase(snapshot) => self.undeleted.push(Undeleted {
                     namespace: snapshot.namespace().unwrap_or_default(),
                     name: snapshot.name_any(),
                     policy: snapshots::policy(snapshot).map(str::to_owned),
                     newly_pinned: snapshot.spec.pin && !deletion.pinned,
-                });
-                false
+                }),
+                None if !waiting.contains(&deletion.uid) => {
+                    let is_first_absence = missing.insert(deletion.uid.clone());
+                    if is_first_absence {
+                        requested.push(deletion);
+                    } else {
+                        self.fail(
+                            deletion,
+                            "a delete Job had already started, or the namespace is being deleted",
+                        );
+                    }
+                }
+                Some(_) | None => requested.push(deletion),
             }
-            None if !waiting.contains(&deletion.uid) && !missing.insert(deletion.uid.clone()) => {
-                self.fail(
-                    deletion,
-                    "a delete Job had already started, or the namespace is being deleted",
-                );
-                false
-            }
-            Some(_) | None => true,
-        });
+        }
     }
 
     fn render(&self) -> String {

@@ -4,6 +4,7 @@ use anyhow::{Result, ensure};
 use holdfast_api::SnapshotPolicySpec;
 use holdfast_api::names::STORAGE_PROVISIONER;
 use holdfast_api::policy::CopyMethod;
+use http::StatusCode;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::api::{ApiResource, DynamicObject, GroupVersionKind};
 use kube::{Api, ResourceExt as _};
@@ -118,7 +119,8 @@ pub async fn snapshot_classes(connection: &Connection) -> Result<Option<Vec<Dyna
 
     Ok(match connect::list(&api).await {
         Ok(classes) => Some(classes),
-        Err(kube::Error::Api(status)) if status.code == 404 => Some(Vec::new()),
+        // The CRD is not installed.
+        Err(kube::Error::Api(status)) if status.code == StatusCode::NOT_FOUND => Some(Vec::new()),
         Err(error) if RequestInfo::forbidden(&error) => None,
         Err(error) => return Err(objects::failed("list", &resource.plural, None, error)),
     })

@@ -126,7 +126,7 @@ pub fn quota_remedy(
 ) -> Option<MergePatch> {
     let (_, rejection) = message.split_once("failed quota: ")?;
     let (_, missing) = rejection.split_once("must specify ")?;
-    supply(|key| missing.contains(key), repository, quotas)
+    patch_for_quota(|key| missing.contains(key), repository, quotas)
 }
 
 /// Like [`quota_remedy`], for every compute resource that the quotas limit. A LimitRange can make it unnecessary.
@@ -135,7 +135,7 @@ pub fn required_by(repository: Option<&RepositorySpec>, quotas: &[&ResourceQuota
         .iter()
         .filter_map(|quota| quota.spec.as_ref()?.hard.as_ref());
     let keys: Vec<_> = limits.flat_map(|hard| hard.keys()).collect();
-    supply(
+    patch_for_quota(
         |key| keys.iter().any(|limited| limited.ends_with(key)),
         repository,
         quotas,
@@ -144,7 +144,7 @@ pub fn required_by(repository: Option<&RepositorySpec>, quotas: &[&ResourceQuota
 
 /// Returns the patch that adds the missing requests and limits to the repository's `moverDefaults`. `is_required`
 /// returns whether pods must set a quota key, such as `cpu` or `limits.cpu`.
-fn supply(
+fn patch_for_quota(
     is_required: impl Fn(&str) -> bool,
     repository: Option<&RepositorySpec>,
     quotas: &[&ResourceQuota],

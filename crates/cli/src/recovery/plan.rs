@@ -150,7 +150,9 @@ impl<'a> Step<'a> {
         let state = PvcState::of(pvc);
         self.history.reopen_accepted_losses(&state);
         match (state.volume.provenance.restored, self.history.last_earlier_loss()) {
+            // An earlier command has restored the PVC, and no loss is left.
             (Some(_), None) => return,
+            // The PVC was restored after its last loss, so it is blocked below.
             (Some(restored), Some(lost)) if restored.at > choice::started(lost.snapshot) => {}
             (Some(_), Some(_)) | (None, _) => self.offer_lost_data(&state),
         }
@@ -439,15 +441,16 @@ fn action<'a>(objects: &'a NamespaceObjects, health: &PvcHealth) -> Action<'a> {
 
 /// Why the existing PVC can be neither used nor restored, with the remedy.
 fn obstacle(pvc: &PersistentVolumeClaim) -> Option<&'static str> {
+    if pvc.metadata.deletion_timestamp.is_some() {
+        return Some("The PVC is being deleted. Stop the pods that use it.");
+    }
+
     let has_source = pvc
         .spec
         .as_ref()
         .is_some_and(|spec| spec.data_source_ref.is_some());
 
     match pvc.status.as_ref().and_then(|status| status.phase.as_deref()) {
-        _ if pvc.metadata.deletion_timestamp.is_some() => {
-            Some("The PVC is being deleted. Stop the pods that use it.")
-        }
         Some("Lost") => Some("The PVC has lost its volume. Delete the PVC, and repeat the command."),
         Some("Pending") if has_source => {
             Some("The PVC's data source has not filled it yet. Wait, or see its events.")

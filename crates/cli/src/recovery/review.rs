@@ -35,6 +35,7 @@ pub fn restrict<'a>(test: &mut RecordedTest, names: impl Iterator<Item = &'a str
         .pods
         .drain(..)
         .filter_map(|pod| Subject::new(pod, None, find));
+    // A record has neither the test's name nor its command, so both stay empty.
     test.pods = subjects
         .map(|subject| pod::to_record(pod::build(&subject, "", &[], None)))
         .collect();

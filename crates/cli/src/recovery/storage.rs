@@ -75,6 +75,7 @@ impl Storage {
 
     /// The PVC that a Restore creates for a backup of `bytes`. If the classes are unknown, the recorded one is assumed.
     pub fn predict(&self, recorded: Option<&RecordedVolume>, bytes: Option<i64>) -> NewPvc {
+        // The PVC's name does not affect its storage.
         let request = self.flags.request("", recorded);
         let recorded = recorded.cloned().unwrap_or_default();
         let assumed = (self.classes.is_none() && recorded.provisioned).then(StorageClass::default);
@@ -106,16 +107,19 @@ impl Storage {
 
     /// Says how the StorageClass of the `new` PVC differs from the original's, or why it is in doubt.
     fn class_difference(&self, recorded: Option<&RecordedVolume>, new: &NewPvc) -> Option<String> {
+        if self.classes.is_none() && self.flags.storage_class.is_none() {
+            return Some(
+                "You may not list StorageClasses. If the original class is gone, the default class is used"
+                    .to_owned(),
+            );
+        }
+
         let old_class = recorded
             .and_then(|volume| volume.storage_class_name.as_deref())
             .filter(|name| !name.is_empty());
         let class = new.storage_class_name.as_deref();
 
         match class {
-            _ if self.classes.is_none() && self.flags.storage_class.is_none() => Some(
-                "You may not list StorageClasses. If the original class is gone, the default class is used"
-                    .to_owned(),
-            ),
             None => Some(
                 "The original StorageClass is unavailable, and the cluster has no default class".to_owned(),
             ),

@@ -47,7 +47,7 @@ pub async fn write(
 
     // The test is recorded on the policy first, because a repeated recovery skips a test that exists.
     if let Some(stored) = &stored {
-        restore_test::note(connection, stored, lost.record.test.as_ref()).await?;
+        restore_test::record_on_policy(connection, stored, lost.record.test.as_ref()).await?;
     }
     for test in lost.tests(policy, pvcs)? {
         test.write(connection, stored.as_ref(), RequestMode::DryRun)

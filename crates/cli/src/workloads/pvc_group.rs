@@ -119,6 +119,7 @@ pub async fn resolve(
     all: &[PersistentVolumeClaim],
 ) -> Result<Group> {
     if !argument.contains('/') && all.iter().all(|pvc| pvc.name_any() != argument) {
+        // These lookups only improve the error for a missing PVC, so their own errors are ignored.
         let is_deployment = find::<Deployment>(connection, argument)
             .await
             .is_ok_and(|found| found.is_some());

@@ -122,13 +122,13 @@ pub struct DiffArgs {
 }
 
 /// A connection to the session of the selected source.
-struct Opened {
+struct OpenSession {
     client: Client,
     source: SelectedBackup,
     selected: Option<Backup>,
 }
 
-impl Opened {
+impl OpenSession {
     async fn new(connection: &Connection, args: &Common) -> Result<Self> {
         let mut source = args.backup.resolve(connection).await?;
         choose::review(
@@ -193,13 +193,13 @@ async fn read(client: &mut Client, backup: &Backup, path: &mut String, sink: &mu
 
 /// The path of the versions that a search for `name` found, if it found any. Fails if they have several paths.
 fn only_path(name: &str, found: &[(Backup, File)]) -> Result<Option<String>> {
-    const NAMED: usize = 8;
+    const MAX_SHOWN: usize = 8;
     let paths: BTreeSet<&str> = found.iter().map(|(_, file)| file.path.as_str()).collect();
     ensure!(
         paths.len() <= 1,
         "{} paths have the name {name:?}. Choose one, such as: {:?}",
         paths.len(),
-        paths.iter().take(NAMED).collect::<Vec<_>>()
+        paths.iter().take(MAX_SHOWN).collect::<Vec<_>>()
     );
     Ok(paths.first().map(|path| (*path).to_owned()))
 }
@@ -243,7 +243,12 @@ async fn names(connection: &Connection) -> Result<Names> {
 }
 
 /// Makes the error for a missing path name the newest backup that has it.
-async fn explain<T>(connection: &Connection, backup: &Selection, path: &str, result: Result<T>) -> Result<T> {
+async fn explain_missing_path<T>(
+    connection: &Connection,
+    backup: &Selection,
+    path: &str,
+    result: Result<T>,
+) -> Result<T> {
     let Some(Missing(newest)) = result
         .as_ref()
         .err()
@@ -252,6 +257,7 @@ async fn explain<T>(connection: &Connection, backup: &Selection, path: &str, res
         return result;
     };
 
+    // Without the names, the message selects the backup by its time.
     let names = names(connection).await.unwrap_or_default();
     let message = render::missing(path, newest.as_ref(), &names, |pattern| {
         find_command(backup, pattern).namespace(&connection.namespace)
@@ -268,7 +274,7 @@ fn find_command(backup: &Selection, pattern: &str) -> Command {
 }
 
 pub async fn ls(connection: &Connection, args: &LsArgs) -> Result<String> {
-    let mut opened = Opened::new(connection, &args.common).await?;
+    let mut opened = OpenSession::new(connection, &args.common).await?;
     let backup = opened.backup(connection).await?;
 
     let depth = if args.recursive {
@@ -278,7 +284,7 @@ pub async fn ls(connection: &Connection, args: &LsArgs) -> Result<String> {
     };
     let files = opened.client.list(&backup, &args.path, depth).await;
     render::files(
-        &explain(connection, &args.common.backup, &args.path, files).await?,
+        &explain_missing_path(connection, &args.common.backup, &args.path, files).await?,
         args.output,
     )
 }
@@ -311,7 +317,7 @@ impl Sink for Cat {
 }
 
 pub async fn cat(connection: &Connection, args: &CatArgs) -> Result<String> {
-    let mut opened = Opened::new(connection, &args.common).await?;
+    let mut opened = OpenSession::new(connection, &args.common).await?;
     let backup = opened.backup(connection).await?;
 
     let _pause = spinner::pause();
@@ -321,7 +327,7 @@ pub async fn cat(connection: &Connection, args: &CatArgs) -> Result<String> {
 
     // A closed pipe, as with `head`, is not an error.
     if !sink.pipe_closed {
-        explain(connection, &args.common.backup, &path, result).await?;
+        explain_missing_path(connection, &args.common.backup, &path, result).await?;
     }
     Ok(String::new())
 }
@@ -337,7 +343,7 @@ pub async fn download(connection: &Connection, args: &DownloadArgs) -> Result<St
         "{shown} already exists, and `download` overwrites nothing: name a new destination"
     );
 
-    let mut opened = Opened::new(connection, &args.common).await?;
+    let mut opened = OpenSession::new(connection, &args.common).await?;
     let backup = opened.backup(connection).await?;
     spinner::describe(format!("Downloading to {shown}."));
     let mut sink = Download::new(destination.clone());
@@ -348,7 +354,7 @@ pub async fn download(connection: &Connection, args: &DownloadArgs) -> Result<St
         _ = tokio::signal::ctrl_c() => Err(anyhow!("interrupted")),
     };
 
-    let written = explain(connection, &args.common.backup, &path, result)
+    let written = explain_missing_path(connection, &args.common.backup, &path, result)
         .await
         .and_then(|()| sink.finish());
     if written.is_err() && destination.is_dir() {
@@ -369,7 +375,7 @@ pub async fn download(connection: &Connection, args: &DownloadArgs) -> Result<St
 
 /// Searches the backups of one PVC.
 async fn search(connection: &Connection, args: &Common, path: &str) -> Result<Versions> {
-    let mut opened = Opened::new(connection, args).await?;
+    let mut opened = OpenSession::new(connection, args).await?;
     let mut versions = opened.client.search(path).await?;
 
     for backup in in_former_repositories(connection, &args.backup, &opened.source).await {
@@ -377,7 +383,13 @@ async fn search(connection: &Connection, args: &Common, path: &str) -> Result<Ve
             backup,
             timeout: FORMER_REPOSITORY_TIMEOUT,
         };
-        let search = async { Opened::new(connection, &common).await?.client.search(path).await };
+        let search = async {
+            OpenSession::new(connection, &common)
+                .await?
+                .client
+                .search(path)
+                .await
+        };
         match Box::pin(search).await {
             Ok(earlier) => {
                 versions.found.extend(earlier.found);
@@ -492,7 +504,7 @@ async fn other_backup(
 }
 
 pub async fn diff(connection: &Connection, args: &DiffArgs) -> Result<String> {
-    let mut opened = Opened::new(connection, &args.common).await?;
+    let mut opened = OpenSession::new(connection, &args.common).await?;
     let selected = opened.backup(connection).await?;
     let other = other_backup(connection, &mut opened.client, &selected, args.other.as_deref()).await?;
 
@@ -521,7 +533,7 @@ pub async fn diff(connection: &Connection, args: &DiffArgs) -> Result<String> {
     backups.sort_by_key(|backup| backup.started);
     let [from, to] = backups;
     let changes = opened.client.diff(&from, &to, &args.path).await;
-    let changes = explain(connection, &args.common.backup, &args.path, changes).await?;
+    let changes = explain_missing_path(connection, &args.common.backup, &args.path, changes).await?;
 
     note!(
         "Changes from the backup of {:.0} to the backup of {:.0}: {}",
@@ -542,6 +554,7 @@ async fn in_former_repositories(
         return Vec::new();
     };
 
+    // A failed list must not hide the results from the current repository.
     let mut all = selection.history(connection, policy).await.unwrap_or_default();
     all.retain(|snapshot| {
         snapshots::pvc(snapshot) == opened.pvc.as_deref() && snapshots::is_usable(snapshot)

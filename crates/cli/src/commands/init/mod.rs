@@ -363,6 +363,7 @@ async fn wait_until_listed(
     }
 
     if !is_ready(&repository) {
+        // The quotas only refine the remedy, so a failed list must not replace the repository's error.
         let quotas = objects::list(connection, Some(&connection.namespace), None)
             .await
             .unwrap_or_default();

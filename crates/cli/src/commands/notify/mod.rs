@@ -42,7 +42,8 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
 }
 
 async fn notify(connection: &Connection, args: &Args, endpoints: &Endpoints) -> Result<String> {
-    let is_first_of_hour = clock::now().as_second() / 60 % 60 < INTERVAL_MINUTES;
+    let minute_of_hour = clock::now().as_second() / 60 % 60;
+    let is_first_of_hour = minute_of_hour < INTERVAL_MINUTES;
     let mut state = match State::read(connection).await {
         Ok(state) => state,
         Err(error) => {
@@ -56,7 +57,7 @@ async fn notify(connection: &Connection, args: &Args, endpoints: &Endpoints) -> 
         }
     };
 
-    let stored = state.errors.clone();
+    let stored_errors = state.errors.clone();
     let mut check = Check::run(connection).await;
     check.follow_losses(&mut state.errors);
     let mut changes = Changes::between(&state.errors, &check);
@@ -75,7 +76,7 @@ async fn notify(connection: &Connection, args: &Args, endpoints: &Endpoints) -> 
         endpoints.send(&text).await?;
         state.sent_at = Some(now);
         state.write(connection).await?;
-    } else if state.errors != stored {
+    } else if state.errors != stored_errors {
         state.write(connection).await?;
     }
 

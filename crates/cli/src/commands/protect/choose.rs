@@ -74,7 +74,7 @@ pub fn set_times(times: &mut ScheduleTimes, schedule: Option<&str>, timezone: Op
 
 /// The newest backups that are kept unless `--keep` says otherwise. Without them, a manual backup would replace the
 /// day's scheduled one.
-const LATEST: u32 = 3;
+const DEFAULT_KEEP_LATEST: u32 = 3;
 
 /// `spec.retention` for the values of `--keep`, or the default for the schedule. `latest` is the count of that period if
 /// the values omit it.
@@ -97,7 +97,9 @@ pub fn retention(keep: &[String], schedule: &str, latest: Option<u32>) -> Result
         ensure!(field.replace(count).is_none(), "--keep lists {period} twice");
     }
 
-    retention.keep_latest.get_or_insert(latest.unwrap_or(LATEST));
+    retention
+        .keep_latest
+        .get_or_insert(latest.unwrap_or(DEFAULT_KEEP_LATEST));
     Ok(retention)
 }
 

@@ -42,10 +42,7 @@ pub fn plan(
     let gap = choose::gap_note(&retention, cron);
 
     let copy_method::Choice { method, reads } = match args.copy_method() {
-        Some((method, reads)) => copy_method::Choice {
-            method,
-            reads: reads.to_owned(),
-        },
+        Some(requested) => requested,
         None => copy_method::choose(pvcs, state.classes.as_deref())?,
     };
     let reference = state.repository(args.repository.as_deref())?;

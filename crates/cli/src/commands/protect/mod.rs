@@ -32,6 +32,7 @@ use crate::client::patch::RequestMode;
 use crate::diagnosis::health;
 use crate::diagnosis::index::Index;
 use crate::protection::auto::AutoProtect;
+use crate::protection::copy_method;
 use crate::protection::schedule::NIGHTLY;
 use crate::terminal::backup::{BackupOptions, back_up};
 use crate::terminal::namespaces::NamespaceFlags;
@@ -126,11 +127,15 @@ impl Args {
     }
 
     /// The value of `--copy-method`, and what a backup then reads.
-    fn copy_method(&self) -> Option<(CopyMethod, &'static str)> {
-        Some(match self.copy_method? {
+    fn copy_method(&self) -> Option<copy_method::Choice> {
+        let (method, reads) = match self.copy_method? {
             CopyMethodArg::Snapshot => (CopyMethod::Snapshot, "a point-in-time VolumeSnapshot"),
             CopyMethodArg::Clone => (CopyMethod::Clone, "a clone of the volume"),
             CopyMethodArg::Direct => (CopyMethod::Direct, "the live volume"),
+        };
+        Some(copy_method::Choice {
+            method,
+            reads: reads.to_owned(),
         })
     }
 }
@@ -296,12 +301,12 @@ async fn apply(
 ) -> Result<String> {
     let deadline = flags.deadline();
     let mut written = Vec::new();
-    let mut policies = Vec::new();
+    let mut to_back_up = Vec::new();
     for plan in plans {
         let policy = plan.write(connection, RequestMode::Persist).await?;
         flags.say(&plan.summary)?;
         if plan.takes_backup {
-            policies.push(policy.clone());
+            to_back_up.push(policy.clone());
         }
         written.push(policy);
     }
@@ -309,7 +314,7 @@ async fn apply(
     tests.write(connection, &written, RequestMode::Persist).await?;
     tests.summaries().try_for_each(|summary| flags.say(&summary))?;
 
-    let backups = take_backups(connection, &policies, flags).await?;
+    let backups = take_backups(connection, &to_back_up, flags).await?;
     if tests.policies().is_empty() {
         return Ok(backups);
     }

@@ -50,11 +50,11 @@ impl NamespaceState {
         }
 
         let classes = copy_method::snapshot_classes(connection).await?;
-        let applications = format!("!{},!{}", names::OP_LABEL, names::RESTORE_TEST_LABEL);
+        let pod_selector = format!("!{},!{}", names::OP_LABEL, names::RESTORE_TEST_LABEL);
         Ok(Self {
             namespace: namespace.to_owned(),
             inventory,
-            pods: objects::list(connection, Some(namespace), Some(&applications)).await?,
+            pods: objects::list(connection, Some(namespace), Some(&pod_selector)).await?,
             classes,
             allows_root: allows_root(connection).await,
             avoids_root: false,
@@ -63,6 +63,7 @@ impl NamespaceState {
 
     /// The names of the PVCs that need a policy and have none.
     pub fn unprotected(&self) -> BTreeSet<String> {
+        // The inventory names each as `NAMESPACE/NAME`.
         let all = self.inventory.uncovered_pvcs();
         all.iter()
             .filter_map(|pvc| Some(pvc.split_once('/')?.1.to_owned()))

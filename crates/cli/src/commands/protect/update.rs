@@ -53,19 +53,9 @@ pub fn plan(
     let changes_retention = current.spec.retention != new.retention;
     let changed = changed_settings(&current.spec, new, &sources, schedule.as_ref());
 
-    let mut summary = if changed.is_empty() {
-        format!("The backup settings of policy {name} are unchanged.")
-    } else {
-        format!(
-            "Policy {name} of PVC {} gets new settings: {}.",
-            pvcs.join(", "),
-            changed.join(", ")
-        )
-    };
+    let mut summary = headline(&name, &pvcs, &changed);
     if let Some(schedule) = schedule.as_ref().filter(|schedule| schedule.changes()) {
-        let zone = schedule.object.spec.schedule.timezone.as_ref();
-        let zone = zone.map(|zone| format!(" ({zone})")).unwrap_or_default();
-        summary.push_str(&format!("\n  Schedule: {}{zone}", describe_schedule(cron)));
+        summary.push_str(&schedule_line(&schedule.object));
     }
     summary.push_str(&cache);
     if let Some(retention) = &new.retention
@@ -96,6 +86,27 @@ pub fn plan(
         schedule,
         pvcs,
     })
+}
+
+fn headline(name: &str, pvcs: &[String], changed: &[&str]) -> String {
+    if changed.is_empty() {
+        format!("The backup settings of policy {name} are unchanged.")
+    } else {
+        format!(
+            "Policy {name} of PVC {} gets new settings: {}.",
+            pvcs.join(", "),
+            changed.join(", ")
+        )
+    }
+}
+
+fn schedule_line(schedule: &SnapshotSchedule) -> String {
+    let times = &schedule.spec.schedule;
+    let when = describe_schedule(&times.cron);
+    match &times.timezone {
+        Some(zone) => format!("\n  Schedule: {when} ({zone})"),
+        None => format!("\n  Schedule: {when}"),
+    }
 }
 
 /// The names of the settings that an update changes.
@@ -199,8 +210,8 @@ fn with_flags(state: &NamespaceState, args: &Args, current: &SnapshotPolicy) -> 
     if let Some(argument) = &args.repository {
         set_repository(state, argument, &mut policy)?;
     }
-    if let Some((method, _)) = args.copy_method() {
-        set_copy_method(&mut policy.spec, method);
+    if let Some(requested) = args.copy_method() {
+        set_copy_method(&mut policy.spec, requested.method);
     }
 
     let rules = current.spec.retention.as_ref();

@@ -48,7 +48,7 @@ pub fn of(namespace: &Namespace, ledger: Option<&Ledger>, stores: &[BackupStore]
         .iter()
         .map(|consumer| consumer.name.split('/').next());
     let has_snapshots = parts.logical > 0 || kinds.clone().any(|kind| kind == Some(POLICY_KIND));
-    let has_backups = !has_snapshots || kinds.clone().any(|kind| kind != Some(POLICY_KIND));
+    let has_cozystack_backups = !has_snapshots || kinds.clone().any(|kind| kind != Some(POLICY_KIND));
 
     let mut advice = Vec::new();
     if bin_is_full {
@@ -60,26 +60,33 @@ pub fn of(namespace: &Namespace, ledger: Option<&Ledger>, stores: &[BackupStore]
         advice.push(DELETE.to_owned());
     }
 
-    if has_backups {
-        advice.push(AWAITS_LISTINGS.to_owned());
-        advice.extend(stores.iter().map(request_listing));
-        advice.push(COZYSTACK.to_owned());
-        match ledger.map(|ledger| undeclared_drivers(ledger, &namespace.namespace, stores)) {
-            Some(drivers) if drivers.is_empty() => {}
-            Some(drivers) => {
-                advice.push(format!(
-                    "{UNLISTED} Drivers that no BackupStore names: {}.",
-                    drivers.join(", ")
-                ));
-                let names = stores.iter().filter_map(|store| store.metadata.name.as_ref());
-                advice.extend(names.map(|name| format!("  kubectl edit backupstore {name}")));
-            }
-            // A tenant cannot see which backups are still counted.
-            None => advice.push(UNLISTED.to_owned()),
-        }
+    if has_cozystack_backups {
+        advice.extend(for_cozystack(namespace, ledger, stores));
     }
 
     advice.push(ADMINISTRATOR.to_owned());
+    advice
+}
+
+/// How to free the quota that the backups of Cozystack applications use.
+fn for_cozystack(namespace: &Namespace, ledger: Option<&Ledger>, stores: &[BackupStore]) -> Vec<String> {
+    let mut advice = vec![AWAITS_LISTINGS.to_owned()];
+    advice.extend(stores.iter().map(request_listing));
+    advice.push(COZYSTACK.to_owned());
+
+    match ledger.map(|ledger| undeclared_drivers(ledger, &namespace.namespace, stores)) {
+        Some(drivers) if drivers.is_empty() => {}
+        Some(drivers) => {
+            advice.push(format!(
+                "{UNLISTED} Drivers that no BackupStore names: {}.",
+                drivers.join(", ")
+            ));
+            let names = stores.iter().filter_map(|store| store.metadata.name.as_ref());
+            advice.extend(names.map(|name| format!("  kubectl edit backupstore {name}")));
+        }
+        // A tenant cannot see which backups are still counted.
+        None => advice.push(UNLISTED.to_owned()),
+    }
     advice
 }
 

@@ -65,6 +65,13 @@ fn new_table(header: &[&str]) -> Table {
     table
 }
 
+/// Right-aligns every column after the first, which has the names.
+fn align_amounts(table: &mut Table) {
+    for column in table.column_iter_mut().skip(1) {
+        column.set_cell_alignment(CellAlignment::Right);
+    }
+}
+
 fn overview(namespaces: &[Namespace], output: Output) -> String {
     let wide = output == Output::Wide;
     let header = [
@@ -108,9 +115,7 @@ fn overview(namespaces: &[Namespace], output: Output) -> String {
         table.add_row(&row[..columns]);
     }
 
-    for column in table.column_iter_mut().skip(1) {
-        column.set_cell_alignment(CellAlignment::Right);
-    }
+    align_amounts(&mut table);
     format!("{}\n", if wide { table.trim_fmt() } else { fitted(table) })
 }
 
@@ -196,9 +201,7 @@ fn usage(namespace: &Namespace, output: Output, style: Style) -> String {
                 consumer.count.to_string(),
             ]);
         }
-        for column in table.column_iter_mut().skip(1) {
-            column.set_cell_alignment(CellAlignment::Right);
-        }
+        align_amounts(&mut table);
         text.push_str(&format!(
             "\n{}\n{}\n",
             style.strong("Largest consumers"),
@@ -254,9 +257,7 @@ fn breakdown(namespace: &Namespace, style: Style) -> String {
         table.add_row([format!("  {label}"), value]);
     }
 
-    if let Some(column) = table.column_mut(1) {
-        column.set_cell_alignment(CellAlignment::Right);
-    }
+    align_amounts(&mut table);
     // Drop the empty header row.
     let rendered = table.trim_fmt();
     text.push_str(&format!("{}\n", rendered.trim_start_matches('\n')));
@@ -300,8 +301,8 @@ pub fn largest(items: &[Item]) -> String {
         ]);
     }
 
-    if let Some(column) = table.column_mut(2) {
-        column.set_cell_alignment(CellAlignment::Right);
+    if let Some(sizes) = table.column_mut(2) {
+        sizes.set_cell_alignment(CellAlignment::Right);
     }
     format!("{}\n", table.trim_fmt())
 }

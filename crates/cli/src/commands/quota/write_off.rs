@@ -142,10 +142,10 @@ pub fn plan(ledger: &Ledger, requested: &[String], username: &str, now: Timestam
     plan
 }
 
-/// The JSON output.
+/// The result of the command.
 #[derive(Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
-struct JsonOutput {
+struct WriteOffReport {
     written_off: Vec<report::Item>,
     already: Vec<String>,
     failed: Vec<String>,
@@ -161,29 +161,11 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
     let names = args.names(&ledger, &connection.namespace, clock::now());
 
     let mut plan = plan(&ledger, &names, &username, clock::now());
-    let without_status = objects.iter().filter(|object| {
-        object.status.is_none()
-            && object
-                .metadata
-                .name
-                .as_ref()
-                .is_some_and(|name| names.contains(name))
-    });
-    plan.rejected.extend(without_status.map(|object| {
-        format!(
-            "the quota record (Artifact) {} has no status yet, so it cannot be excluded from the quota: \
-             try again in a moment",
-            object.metadata.name.as_deref().unwrap_or_default()
-        )
-    }));
+    plan.rejected.extend(missing_status_errors(&objects, &names));
     if !plan.rejected.is_empty() {
         return Err(anyhow!("nothing was written off: {}", plan.rejected.join("; ")));
     }
 
-    let mut output = JsonOutput {
-        already: plan.already.clone(),
-        ..JsonOutput::default()
-    };
     if !plan.write.is_empty() {
         for record in &plan.write {
             permissions::require_permissions(
@@ -198,11 +180,44 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
         prompt::confirm(&prompt_text(&plan.write), args.yes)?;
     }
 
+    let output = write_all(&api, &objects, &plan).await;
+    if !output.failed.is_empty() {
+        return Err(write_error(&output));
+    }
+    match args.output {
+        Output::Json | Output::Yaml => args.output.serialize(&output),
+        Output::Table | Output::Wide => Ok(summary(&output, style)),
+    }
+}
+
+/// An error message for each `requested` Artifact that has no status yet.
+fn missing_status_errors(objects: &[Artifact], requested: &[String]) -> Vec<String> {
+    objects
+        .iter()
+        .filter(|object| object.status.is_none())
+        .filter_map(|object| object.metadata.name.as_ref())
+        .filter(|name| requested.contains(name))
+        .map(|name| {
+            format!(
+                "the quota record (Artifact) {name} has no status yet, so it cannot be excluded from the quota: \
+                 try again in a moment"
+            )
+        })
+        .collect()
+}
+
+/// Writes each planned record, also after one has failed.
+async fn write_all(api: &Api<Artifact>, objects: &[Artifact], plan: &WriteOffPlan) -> WriteOffReport {
+    let mut output = WriteOffReport {
+        already: plan.already.clone(),
+        ..WriteOffReport::default()
+    };
+
     for record in &plan.write {
         let object = objects
             .iter()
             .find(|object| object.metadata.name.as_ref() == Some(&record.name));
-        match write(&api, object, record).await {
+        match write(api, object, record).await {
             Ok(()) => {
                 output.bytes = output.bytes.saturating_add(record.size.bytes.unwrap_or(0));
                 output.written_off.push(report::item(record));
@@ -211,13 +226,7 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
         }
     }
 
-    if !output.failed.is_empty() {
-        return Err(write_error(&output));
-    }
-    match args.output {
-        Output::Json | Output::Yaml => args.output.serialize(&output),
-        Output::Table | Output::Wide => Ok(summary(&output, style)),
-    }
+    output
 }
 
 /// Fetches the named Artifacts, or all of them if none is named.
@@ -332,7 +341,7 @@ async fn write(api: &Api<Artifact>, object: Option<&Artifact>, record: &Record) 
     }
 }
 
-fn summary(output: &JsonOutput, style: Style) -> String {
+fn summary(output: &WriteOffReport, style: Style) -> String {
     if output.written_off.is_empty() && output.already.is_empty() {
         return "No quota record (Artifact) matches the selectors.\n".to_owned();
     }
@@ -355,7 +364,7 @@ fn summary(output: &JsonOutput, style: Style) -> String {
     text
 }
 
-fn write_error(output: &JsonOutput) -> anyhow::Error {
+fn write_error(output: &WriteOffReport) -> anyhow::Error {
     let failed = output.failed.join("; ");
     if output.written_off.is_empty() {
         return anyhow!("nothing was written off: {failed}");

@@ -175,6 +175,7 @@ impl<'a> Rollback<'a> {
         self.check_other_pods().await?;
 
         self.lock.renew().await?;
+        // A rollback runs once, so the cell is still empty.
         let _ = self.safety_backups.set(safety_backups);
         for workload in &self.workloads {
             workload.record(self.connection, &self.state(workload)).await?;

@@ -71,23 +71,29 @@ impl<'a> Lock<'a> {
             acquired: Vec::new(),
         };
 
-        lock.expired = lock.read().await?;
-        if !lock.expired.is_empty() {
+        lock.expired = lock.wait_for_expiry().await?;
+        Ok(lock)
+    }
+
+    /// Returns the Leases that do not change for [`LEASE_DURATION`]. Fails as soon as one is renewed or created.
+    async fn wait_for_expiry(&self) -> Result<BTreeMap<String, Lease>> {
+        let mut unchanged = self.read().await?;
+        if !unchanged.is_empty() {
             tell!("Checking whether an earlier rollback is still running.");
         }
 
         let end = Instant::now() + LEASE_DURATION;
-        while !lock.expired.is_empty() && Instant::now() < end {
+        while !unchanged.is_empty() && Instant::now() < end {
             sleep(RENEW_INTERVAL).await;
-            let current = lock.read().await?;
+            let current = self.read().await?;
             for (name, lease) in &current {
-                if lock.expired.get(name) != Some(lease) {
-                    return Err(lock.refusal(name));
+                if unchanged.get(name) != Some(lease) {
+                    return Err(self.refusal(name));
                 }
             }
-            lock.expired = current;
+            unchanged = current;
         }
-        Ok(lock)
+        Ok(unchanged)
     }
 
     /// Fails if another rollback has started since [`Self::check`]. Call [`Self::release`] in either case.

@@ -225,7 +225,8 @@ async fn of_one_run(
             .namespace(&connection.namespace)
     );
 
-    let Some(run) = choose(&backups, &pvcs, selection.at, 0) else {
+    let runs_to_skip = 0;
+    let Some(run) = choose(&backups, &pvcs, selection.at, runs_to_skip) else {
         bail!(
             "no run of SnapshotPolicy {name}{by} has a backup of all its PVCs ({}). Nothing was changed. {use_newest}",
             pvcs.join(", ")

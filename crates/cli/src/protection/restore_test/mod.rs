@@ -105,7 +105,7 @@ impl RestoreTest {
 }
 
 /// Stores or removes the annotation from which the policy's backups record its test.
-pub async fn note(
+pub async fn record_on_policy(
     connection: &Connection,
     policy: &SnapshotPolicy,
     test: Option<&RecordedTest>,

@@ -318,16 +318,18 @@ fn attach(container: &mut Container, subject: &Subject<'_>, volume: &Volume, rep
         .iter()
         .chain(subject.pod.init_containers.iter().flatten());
 
-    let mut taken = Vec::new();
-    for source in all.take(if is_copy { usize::MAX } else { 1 }) {
+    // A volume that is not a copy matters only if the tested container, which is the first, mounts it.
+    let searched = if is_copy { usize::MAX } else { 1 };
+    let mut taken_paths = Vec::new();
+    for source in all.take(searched) {
         let mut mounts = source.volume_mounts.clone().unwrap_or_default();
-        mounts.retain(|mount| mount.name == volume.name && !taken.contains(&&mount.mount_path));
+        mounts.retain(|mount| mount.name == volume.name && !taken_paths.contains(&&mount.mount_path));
         mounts.retain(|mount| replacement.empty_dir.is_none() || !may_be_file(volume, mount));
         let mut devices = source.volume_devices.clone().unwrap_or_default();
         devices.retain(|device| is_copy && device.name == volume.name);
 
         if mounts.is_empty() && devices.is_empty() {
-            taken.extend(
+            taken_paths.extend(
                 source
                     .volume_mounts
                     .iter()
@@ -360,6 +362,7 @@ fn may_be_file(volume: &Volume, mount: &VolumeMount) -> bool {
         .as_ref()
         .map(|host| host.type_.as_deref().unwrap_or_default())
     {
+        // A hostPath without a type can be anything, so only its location gives a hint.
         Some("") => ["/etc/", "/dev"]
             .iter()
             .any(|prefix| mount.mount_path.starts_with(prefix)),

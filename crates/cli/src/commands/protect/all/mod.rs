@@ -64,7 +64,7 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     };
 
     for plan in &mut plans {
-        if let Err(error) = check(&connection.in_namespace(plan.namespace()), args, plan).await {
+        if let Err(error) = finalize_plan(&connection.in_namespace(plan.namespace()), args, plan).await {
             plan.policies.clear();
             plan.problems.push(format!("{error:#}"));
         }
@@ -75,21 +75,9 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
         flags.say(&format!("{notes}\n"))?;
     }
 
-    let mut output = String::new();
-    if count(&plans) > 0 {
-        let table = plan::describe(&plans, flags.output);
-        flags.say(&format!("{}\n\n{settings}\n", table.trim_end()))?;
-        let with_root = decide_root_access(args, &mut plans)?;
-        if flags.dry_run.is_some() {
-            output = preview(connection, &plans, flags).await?;
-        } else if count(&plans) > 0 {
-            confirm(args, &plans)?;
-            Box::pin(apply(connection, &mut plans, &with_root, flags)).await?;
-        }
-    }
-
+    let output = Box::pin(review_and_apply(connection, args, &mut plans, &settings)).await?;
     let resumed = Box::pin(resume_stopped(connection, args, &mut plans)).await;
-    let protected = resumed.succeeded + count(&plans);
+    let protected = resumed.succeeded + count_policies(&plans);
 
     let mut problems = unreadable;
     for plan in plans {
@@ -111,6 +99,33 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     print(&output)?;
     let message = format!("some PVCs stay without a backup. You can repeat the command.\n{details}");
     Err(failure(Code::Partial, message))
+}
+
+/// Shows the planned policies, asks, and writes them. Returns the output of a dry run, which is otherwise empty.
+async fn review_and_apply(
+    connection: &Connection,
+    args: &Args,
+    plans: &mut [NamespacePlan],
+    settings: &str,
+) -> Result<String> {
+    if count_policies(plans) == 0 {
+        return Ok(String::new());
+    }
+
+    let flags = &args.flags;
+    let table = plan::describe(plans, flags.output);
+    flags.say(&format!("{}\n\n{settings}\n", table.trim_end()))?;
+    let with_root = decide_root_access(args, plans)?;
+    if flags.dry_run.is_some() {
+        return preview(connection, plans, flags).await;
+    }
+
+    // The answer about root may have left out every policy.
+    if count_policies(plans) > 0 {
+        confirm(args, plans)?;
+        Box::pin(apply(connection, plans, &with_root, flags)).await?;
+    }
+    Ok(String::new())
 }
 
 /// Prints the last line of a run that has planned or resumed this number of `policies`.
@@ -171,7 +186,7 @@ async fn resume_policy(
 }
 
 /// The number of planned policies.
-fn count(plans: &[NamespacePlan]) -> usize {
+fn count_policies(plans: &[NamespacePlan]) -> usize {
     plans.iter().map(|plan| plan.policies.len()).sum()
 }
 
@@ -266,7 +281,7 @@ async fn read_cluster(
 }
 
 /// Completes the plan with the backups that a scan is about to list, and leaves out what admission would reject.
-async fn check(connection: &Connection, args: &Args, plan: &mut NamespacePlan) -> Result<()> {
+async fn finalize_plan(connection: &Connection, args: &Args, plan: &mut NamespacePlan) -> Result<()> {
     if !plan.state.unprotected().is_empty() && plan.state.inventory.is_being_listed() {
         // The scan may have ended while the command waited for another namespace.
         plan.state = NamespaceState::read(connection).await?;
@@ -290,10 +305,14 @@ async fn check(connection: &Connection, args: &Args, plan: &mut NamespacePlan) -
         plan.notes.push(root::TRYING_WITHOUT_ROOT.to_owned());
     }
 
-    if args.flags.dry_run == Some(DryRun::Client) {
-        return Ok(());
+    if args.flags.dry_run != Some(DryRun::Client) {
+        drop_rejected_policies(connection, plan).await;
     }
+    Ok(())
+}
 
+/// Sends each planned policy as a dry run, and turns a rejection into a problem of the namespace.
+async fn drop_rejected_policies(connection: &Connection, plan: &mut NamespacePlan) {
     let mut admitted = Vec::new();
     for policy in std::mem::take(&mut plan.policies) {
         match policy.write(connection, RequestMode::DryRun).await {
@@ -306,7 +325,6 @@ async fn check(connection: &Connection, args: &Args, plan: &mut NamespacePlan) -
     }
 
     quota::warn_before_backups(connection, &admitted).await;
-    Ok(())
 }
 
 /// Asks once about root, and adapts the plans to the answer. Returns the namespaces in which to allow root.

@@ -186,6 +186,7 @@ fn groups(state: &NamespaceState, workloads: &[Group], lost: &[LostPolicy<'_>]) 
 
     let mut groups = workloads.to_vec();
     for group in &mut groups {
+        // A PVC that its only workload takes is removed from `unprotected`, so it gets no group of its own.
         group
             .pvcs
             .retain(|pvc| users[pvc].len() == 1 && unprotected.remove(pvc));
@@ -230,6 +231,7 @@ fn extend(state: &NamespaceState, args: &Args, group: &Group, taken: &mut BTreeS
         ..group.clone()
     };
 
+    // If the policy cannot be changed, the caller plans a new one, and reports any error that remains.
     let planned = plan::for_groups(state, &args, &[pvcs]).ok()?;
     taken.insert(name).then_some(planned)
 }

@@ -234,7 +234,7 @@ fn yes_leaves_out_only_the_policies_that_need_root() {
         let args = args(flags);
         let mut plans = [NamespacePlan::new(state, Vec::new(), &args)];
         assert_eq!(decide_root_access(&args, &mut plans).unwrap().len(), allowed);
-        assert_eq!(count(&plans), expected);
+        assert_eq!(count_policies(&plans), expected);
         assert_eq!(
             plans[0].problems.concat().contains("--allow-root=shop"),
             allowed == 0

@@ -30,6 +30,7 @@ pub struct TestArgs {
     /// Every week, run this shell command in the application's image on a restored copy of the newest backup. Without
     /// a command, update the existing test after the application has changed.
     #[arg(long, value_name = "COMMAND", num_args = 0..=1, default_missing_value = "", conflicts_with = "all")]
+    // Empty if the flag has no command.
     test: Option<String>,
     /// The container to test. Defaults to the pod's default container, or the first that writes to a protected PVC.
     #[arg(long, value_name = "NAME", requires = "test")]
@@ -53,7 +54,7 @@ pub struct TestPlan {
     /// The names of the tests to remove.
     obsolete: Vec<String>,
     /// What the backups of each changed policy record about its test. `None` if the test is removed.
-    notes: BTreeMap<String, Option<RecordedTest>>,
+    records: BTreeMap<String, Option<RecordedTest>>,
 }
 
 impl TestPlan {
@@ -119,7 +120,7 @@ impl TestPlan {
 
         self.obsolete.extend(existing.iter().map(|test| test.name()));
         if *no_test {
-            self.notes.insert(policy.to_owned(), None);
+            self.records.insert(policy.to_owned(), None);
             return Ok(());
         }
 
@@ -147,7 +148,7 @@ impl TestPlan {
             .or_else(|| previous?.command.clone())
             .with_context(|| format!("policy {policy} has no restore test yet: give --test a command"))?;
 
-        let mut note = RecordedTest {
+        let mut record = RecordedTest {
             script: pod::script(&command),
             ..RecordedTest::default()
         };
@@ -165,15 +166,16 @@ impl TestPlan {
                 .push(PlannedTest::new(&plan.policy.object, &name, &pod, current)?);
             self.obsolete.retain(|other| *other != name);
             if let Some(container) = pod.containers.first() {
-                note.container.clone_from(&container.name);
+                record.container.clone_from(&container.name);
             }
-            note.pods.push(pod::to_record(pod));
+            record.pods.push(pod::to_record(pod));
         }
 
-        if serde_json::to_string(&note)?.len() > SIZE_LIMIT {
-            note.pods.clear();
+        // Without the pods, a recovery can still offer the script for the deployed application.
+        if serde_json::to_string(&record)?.len() > SIZE_LIMIT {
+            record.pods.clear();
         }
-        self.notes.insert(policy.to_owned(), Some(note));
+        self.records.insert(policy.to_owned(), Some(record));
         Ok(())
     }
 
@@ -224,8 +226,8 @@ impl TestPlan {
         }
 
         for policy in policies {
-            if let Some(note) = self.notes.get(&policy.name_any()) {
-                restore_test::note(connection, policy, note.as_ref()).await?;
+            if let Some(record) = self.records.get(&policy.name_any()) {
+                restore_test::record_on_policy(connection, policy, record.as_ref()).await?;
             }
         }
         Ok(())

@@ -21,6 +21,7 @@ pub fn find<'a>(
 ) -> Result<Vec<Subject<'a>>> {
     let mut applications = state.inventory.applications.clone();
     applications.extend(state.pods.iter().cloned().map(Application::from));
+    // `false` sorts first, so the named workloads lead. The sort is stable, so templates stay before pods.
     applications.sort_by_key(|application| {
         !targets
             .iter()

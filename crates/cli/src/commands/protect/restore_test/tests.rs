@@ -297,7 +297,7 @@ fn noted_test_yields_the_same_pod_without_the_application() {
     let mut state = fixture::state();
     deploy(&mut state, &simple_pod("wiki:1"));
     let plan = planned(&state, &["photos"], "--test check$$").unwrap();
-    let note = plan.notes["app"].as_ref().unwrap();
+    let note = plan.records["app"].as_ref().unwrap();
     assert_eq!(
         (note.script.as_str(), note.container.as_str()),
         ("check$$", "wiki")

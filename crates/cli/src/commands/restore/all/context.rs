@@ -59,7 +59,7 @@ impl Recovery<'_> {
     pub fn repeat(&self) -> Command {
         self.command(Repetition {
             namespace: None,
-            is_original_gone: self.consent.is_original_gone,
+            is_original_gone: self.consent.is_original_gone(),
         })
     }
 
@@ -154,12 +154,20 @@ fn count_pvcs(backups: &[Snapshot]) -> usize {
     pvcs.len()
 }
 
+/// What the user has said about the namespace or cluster that took the backups.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+pub enum Original {
+    #[default]
+    Unknown,
+    Gone,
+    /// The recovery is a rehearsal or a copy.
+    StillExists,
+}
+
 /// What the user has confirmed.
 #[derive(Debug, Default)]
 pub struct Consent {
-    pub is_original_gone: bool,
-    /// The user has answered that the original is not gone.
-    pub is_rehearsal: bool,
+    pub original: Original,
     /// The user has confirmed the rows in [`Recovery::shown`].
     pub has_confirmed_plan: bool,
     /// The user has answered no to a question that a PVC's restore depends on.
@@ -168,6 +176,7 @@ pub struct Consent {
     pub namespaces: BTreeSet<String>,
     /// The namespaces whose Jobs may run as root.
     pub root: BTreeSet<String>,
+    /// The namespaces for which the user has declined root.
     pub without_root: BTreeSet<String>,
     /// The confirmed settings, by namespace and policy. They never include [`Setting::Root`].
     pub settings: BTreeMap<(String, String), BTreeSet<Setting>>,
@@ -177,10 +186,18 @@ impl Consent {
     /// What the flags confirm.
     pub fn new(args: &Args) -> Self {
         Self {
-            is_original_gone: args.original_gone,
+            original: if args.original_gone {
+                Original::Gone
+            } else {
+                Original::Unknown
+            },
             root: args.namespaces.allow_root.iter().cloned().collect(),
             ..Self::default()
         }
+    }
+
+    pub fn is_original_gone(&self) -> bool {
+        self.original == Original::Gone
     }
 
     /// The confirmed settings of a policy.

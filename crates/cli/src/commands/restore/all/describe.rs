@@ -230,7 +230,7 @@ fn time(time: Option<Timestamp>) -> String {
 
 /// A row for each PVC of the plan.
 pub fn rows<'a>(plan: &Plan<'a>, storage: &Storage) -> Vec<Row<'a>> {
-    let others = plan.without_choice.iter().map(|pvc| Row {
+    let left_out = plan.without_choice.iter().map(|pvc| Row {
         namespace: plan.name(),
         pvc,
         action: "leave out",
@@ -241,7 +241,7 @@ pub fn rows<'a>(plan: &Plan<'a>, storage: &Storage) -> Vec<Row<'a>> {
     plan.steps
         .iter()
         .map(|step| Row::new(plan, step, storage))
-        .chain(others)
+        .chain(left_out)
         .collect()
 }
 
@@ -262,7 +262,7 @@ pub fn no_choice(plan: &Plan<'_>, pvc: &str) -> String {
 pub fn plans(plans: &[Plan<'_>], shown: &ShownRows, storage: &Storage, layout: Layout) -> String {
     let (plans, complete): (Vec<_>, Vec<_>) = plans.iter().partition(|plan| plan.has_work());
     let unaffected: usize = complete.iter().map(|plan| plan.present() + plan.absent()).sum();
-    let others = match unaffected {
+    let unaffected_note = match unaffected {
         0 => String::new(),
         count => format!(
             "No restore is needed for {} in {}.\n",
@@ -282,7 +282,7 @@ pub fn plans(plans: &[Plan<'_>], shown: &ShownRows, storage: &Storage, layout: L
     }
 
     format!(
-        "{heading}{}{others}{}{}",
+        "{heading}{}{unaffected_note}{}{}",
         pvcs(&rows, layout),
         remarks(&rows, layout),
         policies(&plans, storage, layout)

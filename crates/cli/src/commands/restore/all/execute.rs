@@ -37,7 +37,7 @@ struct Execution<'a> {
     /// Whether each PVC gets its own lines of output.
     is_verbose: bool,
     waiter: Waiter,
-    /// Never held while waiting for a Job.
+    /// Limits the concurrent requests to the API server. Never held while waiting for a Job.
     requests: Semaphore,
     rollbacks: Semaphore,
     finished: RefCell<Vec<Restore>>,
@@ -95,7 +95,7 @@ pub async fn take_over(recovery: &Recovery<'_>, plans: &[Plan<'_>], report: &Rep
         backups,
         ..
     } = recovery;
-    if !consent.is_original_gone && report.is_waiting() {
+    if !consent.is_original_gone() && report.is_waiting() {
         return Ok(());
     }
 
@@ -106,7 +106,7 @@ pub async fn take_over(recovery: &Recovery<'_>, plans: &[Plan<'_>], report: &Rep
             effect,
             follows_from_answer,
         } = takeover;
-        if consent.is_original_gone && follows_from_answer {
+        if consent.is_original_gone() && follows_from_answer {
             let namespace = repository.namespace();
             match repository
                 .kind

@@ -222,22 +222,29 @@ fn describe(recovery: &Recovery<'_>, missing: &[UnplacedNamespace]) -> String {
         );
     }
     text += "Backups do not record the labels, annotations or quotas of a namespace.\n";
+    text.extend(describe_pod_security(recovery, missing));
+    text
+}
 
+/// Explains the label that [`create`] adds with root. `None` if no namespace may get it.
+fn describe_pod_security(recovery: &Recovery<'_>, missing: &[UnplacedNamespace]) -> Option<String> {
     let with_root: Vec<_> = missing
         .iter()
         .filter(|namespace| namespace.needs_root || recovery.consent.root.contains(&namespace.name))
         .map(|namespace| namespace.name.as_str())
         .collect();
-    if !with_root.is_empty() {
-        text += &format!(
-            "If you allow root, namespace {} gets the label {POD_SECURITY_LABEL}=baseline, which rejects privileged \
-             pods and pods with access to the node. To allow such pods afterwards:\n    kubectl label namespace {} \
-             {POD_SECURITY_LABEL}=privileged --overwrite --field-manager={MANAGER}\n",
-            layout.names(&with_root),
-            if let [name] = with_root[..] { name } else { "NAME" }
-        );
-    }
-    text
+    let operand = match with_root[..] {
+        [] => return None,
+        [only] => only,
+        _ => "NAME",
+    };
+
+    Some(format!(
+        "If you allow root, namespace {} gets the label {POD_SECURITY_LABEL}=baseline, which rejects privileged \
+         pods and pods with access to the node. To allow such pods afterwards:\n    kubectl label namespace {operand} \
+         {POD_SECURITY_LABEL}=privileged --overwrite --field-manager={MANAGER}\n",
+        recovery.layout.names(&with_root)
+    ))
 }
 
 /// Creates the namespace, unless it exists.

@@ -116,6 +116,7 @@ pub async fn report_stopped(recovery: &Recovery<'_>, plan: &Plan<'_>) {
         .collect();
     let workloads = workload::find(&recovery.connection.in_namespace(plan.name()), &pvcs).await;
 
+    // The PVCs have their data, so a failed lookup does not fail the recovery. `doctor` also reports such workloads.
     for workload in workloads.unwrap_or_default() {
         if let Some(state) = &workload.rollback {
             let command = state.run.command(plan.name());

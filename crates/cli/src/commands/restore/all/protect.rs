@@ -147,7 +147,7 @@ fn report_unrecorded(
     report: &RefCell<Report>,
 ) {
     let namespace = plan.name();
-    if recovery.consent.is_original_gone
+    if recovery.consent.is_original_gone()
         && unrecorded
             .iter()
             .any(|choice| scan_omitted_settings(choice, plan))
@@ -195,7 +195,7 @@ async fn recover_policy(
     if !lost.has_work() {
         return vec![schedule_state(lost, namespace)];
     }
-    if pvcs.is_empty() || !recovery.consent.is_original_gone {
+    if pvcs.is_empty() || !recovery.consent.is_original_gone() {
         return vec![State::Waiting];
     }
 

@@ -8,7 +8,7 @@ use anyhow::{Result, ensure};
 use holdfast_core::units;
 use jiff::Timestamp;
 
-use super::context::Recovery;
+use super::context::{Original, Recovery};
 use super::describe::{OVERWRITE_EFFECT, Row, how_to_allow_root};
 use super::takeover;
 use super::tally::Subject;
@@ -41,7 +41,7 @@ pub fn ask_all(recovery: &mut Recovery<'_>, plans: &mut Vec<Plan<'_>>) -> Result
     }
     ask_to_overwrite(recovery, plans)?;
 
-    let is_rehearsal = recovery.consent.is_rehearsal;
+    let is_rehearsal = recovery.consent.original == Original::StillExists;
     recovery.consent.has_declined |= plans
         .iter()
         .flat_map(|plan| &plan.steps)
@@ -59,7 +59,7 @@ fn leads_to_backups(plan: &Plan<'_>) -> bool {
 
 /// Asks whether the original is gone, unless that has an answer. `effects` are sentences that each start with a space.
 pub fn ask_about_original(recovery: &mut Recovery<'_>, effects: &str) -> Result<()> {
-    if recovery.consent.is_original_gone || recovery.consent.is_rehearsal || !recovery.can_ask() {
+    if recovery.consent.original != Original::Unknown || !recovery.can_ask() {
         return Ok(());
     }
 
@@ -67,8 +67,11 @@ pub fn ask_about_original(recovery: &mut Recovery<'_>, effects: &str) -> Result<
         "\nBackups start only if the original is permanently gone. In a rehearsal or for a copy, answer no.{effects}"
     ))?;
     let is_gone = prompt::ask("Is the original namespace or cluster permanently gone?")?;
-    recovery.consent.is_original_gone = is_gone;
-    recovery.consent.is_rehearsal = !is_gone;
+    recovery.consent.original = if is_gone {
+        Original::Gone
+    } else {
+        Original::StillExists
+    };
     Ok(())
 }
 
@@ -133,7 +136,7 @@ fn backups_need_root(plan: &Plan<'_>) -> bool {
 }
 
 fn ask_about_root(recovery: &mut Recovery<'_>, plans: &[Plan<'_>]) -> Result<()> {
-    let is_original_gone = recovery.consent.is_original_gone;
+    let is_original_gone = recovery.consent.is_original_gone();
     let needing = plans
         .iter()
         .filter(|plan| restores_need_root(plan) || (is_original_gone && backups_need_root(plan)));
@@ -215,7 +218,7 @@ pub fn apply_overwrite_flag(recovery: &Recovery<'_>, plans: &mut [Plan<'_>]) -> 
             // The safety backup writes to the repository. The flag does not say which backup is right.
             if step.action == Action::AskToOverwrite
                 && recovery.overwrite_flag(namespace, pvc).is_some()
-                && recovery.consent.is_original_gone
+                && recovery.consent.is_original_gone()
                 && step.choice.doubts.is_empty()
                 && !candidates.iter().any(|candidates| candidates.covers(pvc))
             {
@@ -235,7 +238,7 @@ pub fn apply_overwrite_flag(recovery: &Recovery<'_>, plans: &mut [Plan<'_>]) -> 
 /// Asks which PVCs are overwritten. The PVCs of one policy share a question, which names each of them.
 fn ask_to_overwrite(recovery: &Recovery<'_>, plans: &mut [Plan<'_>]) -> Result<()> {
     apply_overwrite_flag(recovery, plans)?;
-    if !recovery.consent.is_original_gone || !recovery.can_ask() {
+    if !recovery.consent.is_original_gone() || !recovery.can_ask() {
         return Ok(());
     }
 
@@ -347,31 +350,56 @@ struct AffectedPolicy<'a> {
     pruned: usize,
 }
 
-/// Asks about each recorded hook, restore test and retention that prunes. Policies with exactly the same content share a
-/// question. No flag confirms a hook or a test, because the repository can change between two commands.
-pub fn confirm_settings(recovery: &mut Recovery<'_>, plans: &[Plan<'_>]) -> Result<()> {
-    let args = recovery.args;
-    let applies = recovery.consent.is_original_gone && args.flags.dry_run.is_none();
-    let mut contents = BTreeMap::<_, Vec<_>>::new();
+/// A recorded setting, with the text that the user reviews.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct SettingContent {
+    setting: Setting,
+    content: String,
+}
+
+/// Whether this run writes policies, instead of only showing their settings.
+fn writes_policies(recovery: &Recovery<'_>) -> bool {
+    recovery.consent.is_original_gone() && recovery.args.flags.dry_run.is_none()
+}
+
+/// The settings that need a confirmation, each with the policies that record it.
+fn settings_to_confirm<'a>(
+    recovery: &Recovery<'_>,
+    plans: &[Plan<'a>],
+) -> Result<BTreeMap<SettingContent, Vec<AffectedPolicy<'a>>>> {
+    let mut settings = BTreeMap::<_, Vec<_>>::new();
     for plan in plans {
         let allows_root = plan.objects.allows_root || recovery.consent.root.contains(plan.name());
         for lost in plan.lost_policies() {
             for &setting in &lost.needs {
-                if setting != Setting::Tests || !applies || lost.can_create_test(allows_root) {
-                    let policies = contents
-                        .entry((setting, lost.describe_setting(setting)?))
-                        .or_default();
-                    policies.push(AffectedPolicy {
-                        namespace: plan.name(),
-                        name: lost.record.policy.clone(),
-                        pruned: lost.pruned,
-                    });
+                // The report has the command that adds such a test once the application is deployed.
+                if setting == Setting::Tests
+                    && writes_policies(recovery)
+                    && !lost.can_create_test(allows_root)
+                {
+                    continue;
                 }
+
+                let content = lost.describe_setting(setting)?;
+                let policies = settings.entry(SettingContent { setting, content }).or_default();
+                policies.push(AffectedPolicy {
+                    namespace: plan.name(),
+                    name: lost.record.policy.clone(),
+                    pruned: lost.pruned,
+                });
             }
         }
     }
+    Ok(settings)
+}
 
-    for ((setting, content), policies) in contents {
+/// Asks about each recorded hook, restore test and retention that prunes. Policies with exactly the same content share a
+/// question. No flag confirms a hook or a test, because the repository can change between two commands.
+pub fn confirm_settings(recovery: &mut Recovery<'_>, plans: &[Plan<'_>]) -> Result<()> {
+    let args = recovery.args;
+    let applies = writes_policies(recovery);
+
+    for (SettingContent { setting, content }, policies) in settings_to_confirm(recovery, plans)? {
         let pruned = policies.iter().map(|policy| policy.pruned).sum();
         let Some(Confirmation {
             heading,

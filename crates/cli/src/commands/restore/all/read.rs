@@ -60,7 +60,7 @@ pub struct Backups {
     /// The Snapshots by namespace.
     pub snapshots: BTreeMap<String, Vec<Snapshot>>,
     /// The start of the oldest usable backup of each PVC, by namespace and name.
-    pvcs: BTreeMap<(String, String), Timestamp>,
+    oldest_by_pvc: BTreeMap<(String, String), Timestamp>,
     /// The start of the newest backup.
     pub newest: Timestamp,
 }
@@ -112,6 +112,7 @@ impl Backups {
 
         let mut hidden = Some(Vec::new());
         if is_forbidden && (args.backup.repository.is_none() || repositories.is_empty()) {
+            // The operator may not have told the namespace of a recent change yet.
             sleep(POLL_INTERVAL).await;
             hidden = usable_repositories(connection).await?;
         }
@@ -124,7 +125,7 @@ impl Backups {
             repositories,
             hidden,
             snapshots: BTreeMap::new(),
-            pvcs: BTreeMap::new(),
+            oldest_by_pvc: BTreeMap::new(),
             newest: Timestamp::default(),
         })
     }
@@ -224,7 +225,7 @@ impl Backups {
         Ok(this)
     }
 
-    /// Sets [`Self::newest`] and [`Self::pvcs`] from the listed backups.
+    /// Sets [`Self::newest`] and [`Self::oldest_by_pvc`] from the listed backups.
     fn record_start_times(&mut self) {
         let unlisted = self.missing().into_iter().map(|namespace| namespace.start_time);
         self.newest = unlisted.max().unwrap_or_default();
@@ -236,7 +237,7 @@ impl Backups {
 
                 if let Some(pvc) = snapshots::pvc(backup) {
                     let oldest = self
-                        .pvcs
+                        .oldest_by_pvc
                         .entry((namespace.clone(), pvc.to_owned()))
                         .or_insert(start);
                     *oldest = start.min(*oldest);
@@ -394,8 +395,8 @@ impl Backups {
         }
 
         let current = Self::list(connection, args).await?;
-        for (key @ (namespace, pvc), oldest) in &current.pvcs {
-            if *oldest < started && !self.pvcs.contains_key(key) {
+        for (key @ (namespace, pvc), oldest) in &current.oldest_by_pvc {
+            if *oldest < started && !self.oldest_by_pvc.contains_key(key) {
                 tally.fail(
                     Subject::Pvc { namespace, name: pvc },
                     "Its backups were listed only after the plan was made.",

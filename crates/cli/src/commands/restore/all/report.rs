@@ -6,6 +6,7 @@ use super::context::Recovery;
 use super::describe::{self, LACKS_DATA, OVERWRITE_EFFECT};
 use super::tally::Subject;
 use crate::backups::choice;
+use crate::backups::history::Candidates;
 use crate::client::text::printable;
 use crate::recovery::plan::{Action, Plan, Step};
 
@@ -28,16 +29,7 @@ pub fn count_left_out(recovery: &Recovery<'_>, plans: &[Plan<'_>]) {
                 name: choice.pvc,
             };
             if let Some(candidates) = undecided.iter().find(|candidates| candidates.covers(choice.pvc)) {
-                let offer = candidates
-                    .offer(|backups| choice::restore_commands(backups, namespace, action.destination()));
-                let mut reason = format!("It needs your decision.\n{offer}");
-                if action.overwrites() {
-                    let accept = Command::new("accept")
-                        .arg(format!("pvc/{}", choice.pvc))
-                        .namespace(namespace);
-                    reason += &format!("\nTo keep the current data instead:\n    {accept}");
-                }
-                tally.fail(subject, reason);
+                tally.fail(subject, how_to_choose(candidates, namespace, choice.pvc, *action));
                 continue;
             }
 
@@ -73,6 +65,21 @@ pub fn count_left_out(recovery: &Recovery<'_>, plans: &[Plan<'_>]) {
     }
 
     count_not_overwritten(recovery, existing);
+}
+
+/// The commands that choose between the earlier and the newer data of a PVC.
+fn how_to_choose(candidates: &Candidates<'_>, namespace: &str, pvc: &str, action: Action<'_>) -> String {
+    let offer =
+        candidates.offer(|backups| choice::restore_commands(backups, namespace, action.destination()));
+    let mut text = format!("It needs your decision.\n{offer}");
+
+    if action.overwrites() {
+        let accept = Command::new("accept")
+            .arg(format!("pvc/{pvc}"))
+            .namespace(namespace);
+        text += &format!("\nTo keep the current data instead:\n    {accept}");
+    }
+    text
 }
 
 /// Reports the backups whose source is not a PVC.

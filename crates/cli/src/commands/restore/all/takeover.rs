@@ -41,55 +41,74 @@ pub fn describe(recovery: &Recovery<'_>, plans: &[Plan<'_>]) -> String {
 pub fn plan<'a>(recovery: &'a Recovery<'_>, plans: &[Plan<'_>]) -> Vec<Takeover<'a>> {
     let mut takeovers = Vec::new();
     for repository in &recovery.backups.repositories {
-        let name = repository.name_any();
         let backups = restored_from(repository, plans);
-        // The answer about one namespace does not apply to the others that share the repository.
-        let is_covered = recovery.args.namespaces.all_namespaces || repository.kind.namespaced;
-
-        let replaced = replaced(repository);
-        let clusters: BTreeSet<_> = backups
-            .iter()
-            .filter_map(|backup| word(choice::cluster(backup)?))
-            .collect();
-        let clusters: Vec<_> = clusters.into_iter().filter(|id| !replaced.contains(id)).collect();
-        if !clusters.is_empty() {
-            takeovers.push(Takeover {
-                repository,
-                effect: format!(
-                    "manage and prune the backups of cluster {} in repository {name}",
-                    clusters.join(", ")
-                ),
-                follows_from_answer: is_covered && clusters.len() == 1 && !would_prune(&name, plans),
-                patch: MergePatch::annotation(
-                    names::REPLACES_CLUSTERS,
-                    [replaced, clusters].concat().join(","),
-                ),
-            });
-        }
-
-        // A Restic repository records no owner, so `init --existing` leaves maintenance to whoever created it. Recorded
-        // settings show that this was Holdfast, and not a tool that still runs.
-        let is_from_holdfast = backups.iter().any(|backup| {
-            snapshots::discovered(backup).is_some_and(|discovered| discovered.protection.is_some())
-        });
-        if is_from_holdfast
-            && let Some(spec) = repository.repository_spec()
-            && spec.engine == Engine::Restic
-            && spec.maintenance.is_none()
-        {
-            let maintenance = RepositoryMaintenance {
-                enabled: true,
-                ..RepositoryMaintenance::default()
-            };
-            takeovers.push(Takeover {
-                repository,
-                effect: format!("run the maintenance of repository {name}"),
-                follows_from_answer: is_covered,
-                patch: MergePatch::of_spec(spec, |spec| spec.maintenance = Some(maintenance)),
-            });
-        }
+        takeovers.extend(plan_pruning(recovery, repository, &backups, plans));
+        takeovers.extend(plan_maintenance(recovery, repository, &backups));
     }
     takeovers
+}
+
+/// The answer about one namespace does not apply to the others that share a ClusterRepository.
+fn answer_covers(recovery: &Recovery<'_>, repository: &AnyObject) -> bool {
+    recovery.args.namespaces.all_namespaces || repository.kind.namespaced
+}
+
+/// Lets this cluster manage the backups of the clusters that took the restored `backups`.
+fn plan_pruning<'a>(
+    recovery: &Recovery<'_>,
+    repository: &'a AnyObject,
+    backups: &[&Snapshot],
+    plans: &[Plan<'_>],
+) -> Option<Takeover<'a>> {
+    let replaced = replaced(repository);
+    let writers: BTreeSet<_> = backups
+        .iter()
+        .filter_map(|backup| word(choice::cluster(backup)?))
+        .collect();
+    let clusters: Vec<_> = writers.into_iter().filter(|id| !replaced.contains(id)).collect();
+    if clusters.is_empty() {
+        return None;
+    }
+
+    let name = repository.name_any();
+    Some(Takeover {
+        repository,
+        effect: format!(
+            "manage and prune the backups of cluster {} in repository {name}",
+            clusters.join(", ")
+        ),
+        follows_from_answer: answer_covers(recovery, repository)
+            && clusters.len() == 1
+            && !would_prune(&name, plans),
+        patch: MergePatch::annotation(names::REPLACES_CLUSTERS, [replaced, clusters].concat().join(",")),
+    })
+}
+
+/// A Restic repository records no owner, so `init --existing` leaves maintenance to whoever created it. Recorded
+/// settings show that this was Holdfast, and not a tool that still runs.
+fn plan_maintenance<'a>(
+    recovery: &Recovery<'_>,
+    repository: &'a AnyObject,
+    backups: &[&Snapshot],
+) -> Option<Takeover<'a>> {
+    let spec = repository.repository_spec()?;
+    let is_from_holdfast = backups.iter().any(|backup| {
+        snapshots::discovered(backup).is_some_and(|discovered| discovered.protection.is_some())
+    });
+    if !is_from_holdfast || spec.engine != Engine::Restic || spec.maintenance.is_some() {
+        return None;
+    }
+
+    let maintenance = RepositoryMaintenance {
+        enabled: true,
+        ..RepositoryMaintenance::default()
+    };
+    Some(Takeover {
+        repository,
+        effect: format!("run the maintenance of repository {}", repository.name_any()),
+        follows_from_answer: answer_covers(recovery, repository),
+        patch: MergePatch::of_spec(spec, |spec| spec.maintenance = Some(maintenance)),
+    })
 }
 
 /// The chosen backups of the restored PVCs that are in the repository.

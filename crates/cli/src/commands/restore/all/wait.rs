@@ -35,6 +35,12 @@ struct Pending {
 }
 
 impl Pending {
+    /// Ends the wait with the Restore's last state, or with the error.
+    fn finish(self, outcome: Result<()>) {
+        // Sending fails only if the caller no longer waits.
+        let _ = self.result.send(outcome.and(Ok(self.restore)));
+    }
+
     /// Records the Restore's state, and returns whether it stays blocked until a user acts.
     fn is_stuck(&mut self) -> bool {
         let elapsed = self.checked.elapsed();
@@ -44,6 +50,17 @@ impl Pending {
             self.startup_time += elapsed;
         }
         self.blocked.needs_fix(&self.restore) || self.startup_time > MAX_STARTUP
+    }
+}
+
+/// Prints why the Restore is blocked. An outage blocks every Restore, so each reason is printed once.
+fn report_obstacle(recovery: &Recovery<'_>, restore: &Restore, reported_reasons: &mut HashSet<String>) {
+    if let Some(ready) = runs::obstacle(restore.conditions())
+        && reported_reasons.insert(ready.reason.clone())
+    {
+        let namespace = restore.namespace().unwrap_or_default();
+        let title = recovery.layout.title(&namespace, &restore.name_any());
+        tell!("Restore {title}: {}", runs::message(restore));
     }
 }
 
@@ -69,6 +86,7 @@ impl Waiter {
     pub fn message(&self) -> String {
         let pending = self.0.borrow();
         let restores = pending.iter().map(|entry| &entry.restore);
+        // `false` sorts first.
         let first = restores.min_by_key(|restore| {
             (
                 runs::obstacle(restore.conditions()).is_none(),
@@ -91,11 +109,11 @@ impl Waiter {
         let is_cluster = recovery.args.namespaces.all_namespaces;
         let scope = (!is_cluster).then_some(recovery.connection.namespace.as_str());
         let mut errors = PollErrors::default();
-        let mut reported = HashSet::new();
-        let mut length = 0;
+        let mut reported_reasons = HashSet::new();
+        let mut listed_count = 0;
 
         loop {
-            tokio::time::sleep(MIN_PAUSE + PAUSE_PER_RESTORE * length).await;
+            tokio::time::sleep(MIN_PAUSE + PAUSE_PER_RESTORE * listed_count).await;
             // A Restore that is added during the request may be missing from the response.
             let known = self.0.borrow().len();
             if known == 0 {
@@ -108,38 +126,29 @@ impl Waiter {
                 Ok(None) => continue,
                 Err(error) => {
                     for pending in self.0.take() {
-                        let _ = pending.result.send(Err(anyhow!("{error:#}")));
+                        pending.finish(Err(anyhow!("{error:#}")));
                     }
                     continue;
                 }
             };
-            length = current.len().try_into().unwrap_or(u32::MAX);
+            listed_count = current.len().try_into().unwrap_or(u32::MAX);
 
             let is_late = deadline.is_some_and(|at| Instant::now() >= at);
             let mut all = self.0.borrow_mut();
             for mut pending in all.drain(..known).collect::<Vec<_>>() {
                 let Some(restore) = current.remove(&pending.restore.uid()) else {
-                    let _ = pending
-                        .result
-                        .send(Err(anyhow!("it was deleted before it finished")));
+                    pending.finish(Err(anyhow!("it was deleted before it finished")));
                     continue;
                 };
 
                 let has_ended = restore.outcome().is_some() || restore_check::needs_user(&restore);
-                // An outage blocks every Restore, and is reported once.
-                if !has_ended
-                    && runs::obstacle(restore.conditions())
-                        .is_some_and(|ready| reported.insert(ready.reason.clone()))
-                {
-                    let title = recovery
-                        .layout
-                        .title(&restore.namespace().unwrap_or_default(), &restore.name_any());
-                    tell!("Restore {title}: {}", runs::message(&restore));
+                if !has_ended {
+                    report_obstacle(recovery, &restore, &mut reported_reasons);
                 }
 
                 pending.restore = restore;
                 if has_ended || is_late || (is_cluster && pending.is_stuck()) {
-                    let _ = pending.result.send(Ok(pending.restore));
+                    pending.finish(Ok(()));
                 } else {
                     all.push(pending);
                 }
