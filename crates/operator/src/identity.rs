@@ -168,16 +168,15 @@ pub fn of(cache: &Cache, key: &ObjectKey, policy: &SnapshotPolicy) -> Result<Res
     let view = view.as_deref();
 
     let requested = requested(cache, key, policy, view);
-    let snapshot_identity = existing_identity(cache, key, policy, view);
+    let existing = existing_identity(cache, key, policy, view);
     let allowed_by = allowed_by(policy, view);
-    let changes = snapshot_identity.is_some()
-        && requested.is_ok()
-        && requested.as_ref().ok() != snapshot_identity.as_ref();
+    let requests_change =
+        existing.is_some() && requested.is_ok() && requested.as_ref().ok() != existing.as_ref();
     let change = match allowed_by {
         Some(_) => Change::Approved,
         None => Change::NotApproved,
     };
-    let in_force = identity::in_force(requested, snapshot_identity, change)
+    let in_force = identity::in_force(requested, existing, change)
         .map_err(|error| IdentityError::Invalid(error.to_string()))?;
 
     let wanted = Recorded {
@@ -198,7 +197,7 @@ pub fn of(cache: &Cache, key: &ObjectKey, policy: &SnapshotPolicy) -> Result<Res
         in_force,
         unique_id: wanted.unique_id,
         source_path: wanted.source_path,
-        allowed_by: if changes { allowed_by } else { None },
+        allowed_by: if requests_change { allowed_by } else { None },
         repository_annotation: view
             .and_then(|view| Approval::IdentityChange.value(&view.metadata))
             .map(str::to_owned),
@@ -344,13 +343,7 @@ fn recorded_for(
 
 /// In a shared repository the hostname determines ownership, so it must match the policy's namespace.
 fn may_keep(cache: &Cache, key: &ObjectKey, view: Option<&RepositoryView>, named: &SourceIdentity) -> bool {
-    view.is_none_or(|view| {
-        let assigned = assigned_namespace(cache, view, named);
-        assigned
-            .as_deref()
-            .unwrap_or(recorded_namespace_of(view, &named.hostname))
-            == key.namespace
-    })
+    view.is_none_or(|view| owning_namespace(cache, view, named, IdentityOrigin::Recorded) == key.namespace)
 }
 
 /// The identity of the policy's existing snapshots: the one in its status, or else that of the newest
@@ -397,7 +390,7 @@ fn used_identities(
         .filter(|snapshot| is_policy_managed(snapshot) && is_in(snapshot, view))
         .filter_map(|snapshot| {
             Some(UsedIdentity {
-                named: snapshot_name(&snapshot)?,
+                named: username_and_hostname(&snapshot)?,
                 started_at: start_time(&snapshot),
             })
         })
@@ -429,7 +422,7 @@ fn snapshot_identity(view: &SnapshotView) -> Option<Identity> {
     of_snapshot
 }
 
-fn snapshot_name(view: &SnapshotView) -> Option<SourceIdentity> {
+fn username_and_hostname(view: &SnapshotView) -> Option<SourceIdentity> {
     snapshot_identity(view).map(|identity| SourceIdentity {
         username: identity.username,
         hostname: identity.hostname,

@@ -125,17 +125,17 @@ fn parse_window(text: &str) -> Result<jiff::SignedDuration, &'static str> {
 
 impl From<&Settings> for QuotaSettings {
     fn from(settings: &Settings) -> Self {
-        let strategy_groups = [holdfast_api::names::STRATEGY_GROUP.to_owned()];
-        let more = settings.quota.strategy_groups.iter();
+        let built_in_groups = [holdfast_api::names::STRATEGY_GROUP.to_owned()];
+        let configured_groups = settings.quota.strategy_groups.iter();
         Self {
             namespace: settings.namespace.clone(),
             pod_name: settings.pod_name.clone(),
             concurrency: settings.reconcile_concurrency.max(1),
             streaming_lists: settings.streaming_lists,
-            strategy_groups: more
+            strategy_groups: configured_groups
                 .filter(|group| !group.is_empty())
                 .cloned()
-                .chain(strategy_groups)
+                .chain(built_in_groups)
                 .collect(),
             debounce: Duration::from_secs(1),
             enforcement: settings.quota.enforcement,

@@ -124,18 +124,19 @@ fn sources(cache: &Cache, policy: &SnapshotPolicy) -> Result<Vec<Source>, (Reaso
         return Err((Reason::InvalidSpec, violation.0));
     }
 
-    let views: Vec<_> = keys::repositories(policy)
+    let repositories: Vec<_> = keys::repositories(policy)
         .filter_map(|key| cache.repository(&key))
         .collect();
     let limit = MAX_TARGETS / spec.repositories.len().max(1);
     // Ask for more PVCs than the limit, because the loop skips named PVCs and repository volumes and must still notice
     // when too many remain.
+    let selected = cache.selected_pvcs(policy, limit + all.len() + repositories.len() + 1);
     for SelectedPvc {
         name: pvc,
         source_index: index,
-    } in cache.selected_pvcs(policy, limit + all.len() + views.len() + 1)
+    } in selected
     {
-        let stores_repository = views
+        let stores_repository = repositories
             .iter()
             .any(|view| view.storage().pvc_name() == Some(pvc.as_str()));
         if is_named(policy, &pvc) || stores_repository {

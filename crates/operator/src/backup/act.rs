@@ -54,7 +54,7 @@ const FAST_POLL: Duration = Duration::from_secs(3);
 const SLOW_POLL: Duration = Duration::from_secs(60);
 
 /// Obstacles that end with a watch event. All others are polled.
-const WATCHED: &[Reason] = &[
+const WATCHED_OBSTACLES: &[Reason] = &[
     Reason::InvalidSpec,
     Reason::PolicyNotReady,
     Reason::Suspended,
@@ -312,7 +312,7 @@ async fn publish_obstacle(ctx: &Context, view: &SnapshotView, reason: Reason, me
 
 /// When to reconcile a backup that is blocked for this reason.
 fn next_check(ctx: &Context, view: &SnapshotView, reason: Reason, now: Timestamp) -> Next {
-    if WATCHED.contains(&reason) || limits::is_queued(ctx, &Dirty::Snapshot(view.key())) {
+    if WATCHED_OBSTACLES.contains(&reason) || limits::is_queued(ctx, &Dirty::Snapshot(view.key())) {
         let until = view.awaits_retry_until();
         return until.map_or(Next::AwaitChange, |until| until.duration_since(now).into());
     }
@@ -621,13 +621,13 @@ async fn monitor(ctx: &Context, view: &SnapshotView, job: &MoverJob, now: Timest
     }
     let projection = backup::credential_consumer(ctx, view).sync(ctx, &job.job).await?;
 
-    let mut state = None;
+    let mut activity = None;
     if suspended {
         let message = format!(
             "Job {key} is suspended because a delete Job needs exclusive access to the repository. \
              It resumes when that Job finishes."
         );
-        state = Some(JobActivity {
+        activity = Some(JobActivity {
             reason: Reason::RepositoryBusy,
             message,
         });
@@ -637,15 +637,6 @@ async fn monitor(ctx: &Context, view: &SnapshotView, job: &MoverJob, now: Timest
             return start_over(ctx, view, job).await;
         }
 
-        let policy = view.policy().and_then(|key| ctx.cache.policy(&key));
-        let overrides = policy.as_ref().and_then(|policy| policy.spec.mover.as_ref());
-        // `monitor` replaces an outdated Job only if it is given the repository. Withhold that if the policy is gone,
-        // because no new Job could be built.
-        let repository = match (&policy, view.recorded_repository()) {
-            (Some(_), Some(key)) => ctx.cache.repository(&key),
-            _ => None,
-        };
-
         // A central Job owns its copy, and repeated hooks discard a clone, so a slow copy would never be ready.
         let would_lose_copy = jobs::central::is_central(ctx, &job.job)
             || (view.has_hooks_finalizer() && BackupVolume::is_staged(view));
@@ -653,14 +644,14 @@ async fn monitor(ctx: &Context, view: &SnapshotView, job: &MoverJob, now: Timest
             return Ok(AFTER_JOB_DELETION);
         }
 
-        let reason = match jobs::monitor(ctx, job, repository.as_deref(), overrides).await? {
+        let reason = match replace_if_outdated(ctx, view, job).await? {
             Progress::Replaced => return Ok(AFTER_JOB_DELETION),
             Progress::Blocked(blocked) => blocked.reason,
             Progress::Running if job.awaits_copy() => Reason::WaitingForVolumeSnapshot,
             Progress::Running if job.is_slow_to_start(now) => Reason::PodNotStarted,
             Progress::Running | Progress::Finished => Reason::Running,
         };
-        state = Some(JobActivity {
+        activity = Some(JobActivity {
             reason,
             message: job.progress_message(),
         });
@@ -672,29 +663,47 @@ async fn monitor(ctx: &Context, view: &SnapshotView, job: &MoverJob, now: Timest
         if BackupVolume::is_staged(view) {
             backup::set_staged(&mut list);
         }
-        match projection {
-            Some(Projection::Current) => {
-                let message = "The repository credentials were copied to this namespace.";
-                list.set(
-                    CREDENTIALS_AVAILABLE,
-                    ConditionStatus::True,
-                    Reason::Projected,
-                    message,
-                );
-            }
-            Some(Projection::Revoked(message)) => {
-                let reason = Reason::CredentialProjectionNotAllowed;
-                list.set(CREDENTIALS_AVAILABLE, ConditionStatus::False, reason, &message);
-            }
-            None => {}
-        }
-        if let Some(JobActivity { reason, message }) = state {
+        set_projection(&mut list, projection);
+        if let Some(JobActivity { reason, message }) = activity {
             list.set_state(State::Reconciling, reason, &message);
         }
     })
     .await?;
 
     Ok(Next::After(progress::interval(job, now)))
+}
+
+/// Calls [`jobs::monitor`] with the current settings of the backup's policy and repository.
+async fn replace_if_outdated(ctx: &Context, view: &SnapshotView, job: &MoverJob) -> Result<Progress, Error> {
+    let policy = view.policy().and_then(|key| ctx.cache.policy(&key));
+    let overrides = policy.as_ref().and_then(|policy| policy.spec.mover.as_ref());
+    // `monitor` replaces an outdated Job only if it is given the repository. Withhold that if the policy is gone,
+    // because no new Job could be built.
+    let repository = match (&policy, view.recorded_repository()) {
+        (Some(_), Some(key)) => ctx.cache.repository(&key),
+        _ => None,
+    };
+
+    jobs::monitor(ctx, job, repository.as_deref(), overrides).await
+}
+
+fn set_projection(list: &mut ConditionSet<'_>, projection: Option<Projection>) {
+    match projection {
+        Some(Projection::Current) => {
+            let message = "The repository credentials were copied to this namespace.";
+            list.set(
+                CREDENTIALS_AVAILABLE,
+                ConditionStatus::True,
+                Reason::Projected,
+                message,
+            );
+        }
+        Some(Projection::Revoked(message)) => {
+            let reason = Reason::CredentialProjectionNotAllowed;
+            list.set(CREDENTIALS_AVAILABLE, ConditionStatus::False, reason, &message);
+        }
+        None => {}
+    }
 }
 
 /// A safety backup must hold everything that its rollback can delete, which is all but these directories.

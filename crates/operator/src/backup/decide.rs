@@ -40,7 +40,7 @@ pub enum BackupStep {
 }
 
 /// Time allowed for the creator of a Snapshot to write its initial status.
-const GRACE: SignedDuration = SignedDuration::from_secs(15);
+const INITIAL_STATUS_GRACE: SignedDuration = SignedDuration::from_secs(15);
 /// When to look again for the status that a schedule is about to write.
 const SCHEDULE_POLL: SignedDuration = SignedDuration::from_secs(2);
 
@@ -93,12 +93,12 @@ fn without_status(facts: &BackupFacts, now: Timestamp) -> BackupStep {
         },
         Origin::Scheduled | Origin::Adopted | Origin::Replicated | Origin::Unknown => {
             let created = view.metadata.creation_timestamp.as_ref();
-            let is_new = created.is_some_and(|time| now.duration_since(time.0) < GRACE);
+            let is_new = created.is_some_and(|time| now.duration_since(time.0) < INITIAL_STATUS_GRACE);
 
             if facts.schedule_will_complete {
                 BackupStep::Wait(SCHEDULE_POLL)
             } else if is_new && !is_status_lost(view) {
-                BackupStep::Wait(GRACE)
+                BackupStep::Wait(INITIAL_STATUS_GRACE)
             } else {
                 BackupStep::StatusLost
             }

@@ -28,6 +28,8 @@ const MAX_MESSAGE_CHARS: usize = 512;
 /// Output passes through the API server and the operator, so a command that writes more than this fails.
 const MAX_STDERR_MIB: u64 = 10;
 const MAX_STDOUT_MIB: u64 = 1024;
+/// How long to keep reading the output of a command that has failed.
+const OUTPUT_TIMEOUT: Duration = Duration::from_secs(1);
 /// An `afterSnapshot` hook whose pod is unreachable is retried for five minutes.
 const RETRIES: u32 = 30;
 const RETRY_DELAY: Duration = Duration::from_secs(10);
@@ -146,7 +148,11 @@ impl HookRunner {
             api: ctx.api(&key.namespace),
             exec: Arc::clone(&self.exec),
             leadership: ctx.leadership.clone(),
-            after: id.post_attempt > 0,
+            list: if id.post_attempt > 0 {
+                HookList::AfterSnapshot
+            } else {
+                HookList::BeforeSnapshot
+            },
         };
 
         let result = Arc::new(OnceLock::new());
@@ -178,24 +184,32 @@ impl HookRunner {
     }
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum HookList {
+    BeforeSnapshot,
+    /// These hooks are retried, and a failure never skips the rest.
+    AfterSnapshot,
+}
+
 /// Runs one list of hooks in the background.
 struct Task {
     api: Api<Pod>,
     exec: Exec,
     leadership: Leadership,
-    /// Whether the list is `afterSnapshot`, whose hooks are retried and never abort it.
-    after: bool,
+    list: HookList,
 }
 
 impl Task {
     async fn run(&self, hooks: &[PlacedHook]) -> Progress {
-        let list = if self.after {
-            "afterSnapshot"
-        } else {
-            "beforeSnapshot"
+        let list = match self.list {
+            HookList::BeforeSnapshot => "beforeSnapshot",
+            HookList::AfterSnapshot => "afterSnapshot",
         };
         let mut failures = Vec::new();
-        let mut retries = if self.after { RETRIES } else { 0 };
+        let mut retries = match self.list {
+            HookList::BeforeSnapshot => 0,
+            HookList::AfterSnapshot => RETRIES,
+        };
 
         for (index, PlacedHook { hook, placement }) in hooks.iter().enumerate() {
             if *placement == Placement::OtherReplica {
@@ -223,7 +237,7 @@ impl Task {
                     .map(|pod| format!(" in pod {}", pod.name_any()))
                     .unwrap_or_default();
                 let message = format!("Hook {list}[{index}] failed{place}: {cause}.");
-                if !self.after && !hook.continue_on_failure {
+                if self.list == HookList::BeforeSnapshot && !hook.continue_on_failure {
                     return Progress::Aborted(message);
                 }
                 failures.push(message);
@@ -308,7 +322,8 @@ async fn exec(api: Api<Pod>, command: Command) -> Result<(), ExecError> {
     }
 
     if has_more {
-        _ = tokio::time::timeout(Duration::from_secs(1), &mut read).await;
+        // The rest of the output only improves the message, so a failure to read it is ignored.
+        _ = tokio::time::timeout(OUTPUT_TIMEOUT, &mut read).await;
     }
     drop(read);
     Err(command_failed(status, &out, &err))

@@ -4,13 +4,12 @@ use super::{decide, hooks, safety, split};
 use crate::cache::keys::{self, ObjectKey};
 use crate::cache::views::{RepositoryView, SnapshotView};
 use crate::context::{Context, Error};
-use crate::identity::{self, IdentityError};
+use crate::identity;
 use crate::jobs::credentials::projection::ProjectionScope;
 use crate::jobs::pod::privileged;
 use crate::jobs::{self, BackupVolume, Blocked, MoverJob, StartError, Workloads, backup, blocked};
 use crate::repository_state::access;
-use crate::targets;
-use crate::targets::{child_name, scheduled_name};
+use crate::targets::{self, child_name, scheduled_name};
 use holdfast_api::mover::MoverSpec;
 use holdfast_api::repository::RepositoryPhase;
 use holdfast_api::shared::Origin;
@@ -117,15 +116,15 @@ fn schedule_will_complete(ctx: &Context, view: &SnapshotView) -> bool {
     };
 
     let slot = schedule.status.as_ref().and_then(|s| s.next_schedule.as_ref());
-    let policy = view.spec.policy_ref.as_ref().map_or("", |p| p.name.as_str());
-    let found = view.policy().and_then(|key| ctx.cache.policy(&key));
-    let targets = found
+    let policy_name = view.spec.policy_ref.as_ref().map_or("", |p| p.name.as_str());
+    let policy = view.policy().and_then(|key| ctx.cache.policy(&key));
+    let targets = policy
         .map(|policy| targets::of(&ctx.cache, &policy))
         .unwrap_or_default();
 
     schedule.metadata.uid.as_ref() == Some(&owner.uid)
         && slot.is_some_and(|slot| {
-            child_name(&schedule, policy, slot.at) == key.name
+            child_name(&schedule, policy_name, slot.at) == key.name
                 || targets
                     .iter()
                     .any(|target| scheduled_name(&schedule, target, slot.at) == key.name)
@@ -178,11 +177,10 @@ async fn inputs(ctx: &Context, view: &SnapshotView) -> Result<BackupInputs, Star
 
     require_ready(view, &repository)?;
     let identity = identity::of(&ctx.cache, &key, &policy).map_err(|error| {
-        let reason = match error {
-            IdentityError::Invalid(_) => Reason::IdentityInvalid,
-            IdentityError::Taken { .. } => Reason::IdentityConflict,
-        };
-        blocked(reason, format!("SnapshotPolicy {key}: {}", error.message()))
+        blocked(
+            error.reason(),
+            format!("SnapshotPolicy {key}: {}", error.message()),
+        )
     })?;
 
     let project_credentials = jobs::check_with_projection(

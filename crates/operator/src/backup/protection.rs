@@ -67,7 +67,7 @@ pub fn record(cache: &Cache, inputs: &BackupInputs) -> Option<RecordedProtection
         copy_method: spec.copy_method,
         user: user(spec.mover.as_ref(), &inputs.mover),
         hooks: spec.hooks.clone(),
-        test: test(cache, policy),
+        test: restore_test(cache, policy),
         unrecorded: unrecorded_fields(policy),
         truncated,
     })
@@ -101,7 +101,7 @@ fn user(configured: Option<&MoverSpec>, effective: &MoverSpec) -> Option<MoverSp
 }
 
 /// The test that `protect` has noted on the policy, unless it was deleted or a deployment tool manages it.
-fn test(cache: &Cache, policy: &SnapshotPolicy) -> Option<RecordedTest> {
+fn restore_test(cache: &Cache, policy: &SnapshotPolicy) -> Option<RecordedTest> {
     let note = policy.annotations().get(names::RESTORE_TEST_SETTINGS)?;
     let key = ObjectKey::of(policy);
     let exists = cache
@@ -110,6 +110,7 @@ fn test(cache: &Cache, policy: &SnapshotPolicy) -> Option<RecordedTest> {
         .any(|test| Manager::of(&test.metadata).is_none());
 
     if exists {
+        // A tenant can edit the annotation, and an invalid one must not stop the backup.
         serde_json::from_str(note).ok()
     } else {
         None

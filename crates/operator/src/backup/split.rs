@@ -32,17 +32,19 @@ pub async fn reconcile(ctx: &Context, view: &SnapshotView) -> Result<bool, Start
         return Ok(false);
     }
 
-    let all = view
-        .policy()
-        .and_then(|key| ctx.cache.policy(&key))
-        .filter(|policy| {
-            policy.metadata.deletion_timestamp.is_none() && validate::policy(&policy.spec).is_empty()
-        })
-        .map(|policy| targets::requested(&ctx.cache, &policy, view))
-        .unwrap_or_default();
-    let Some((first, others)) = all.split_first().filter(|(_, others)| !others.is_empty()) else {
+    let Some(policy) = view.policy().and_then(|key| ctx.cache.policy(&key)) else {
         return Ok(false);
     };
+    if policy.metadata.deletion_timestamp.is_some() || !validate::policy(&policy.spec).is_empty() {
+        return Ok(false);
+    }
+
+    let requested = targets::requested(&ctx.cache, &policy, view);
+    if requested.len() <= 1 {
+        return Ok(false);
+    }
+    let first = &requested[0];
+    let others = &requested[1..];
 
     let api = ctx.api::<Snapshot>(&view.key().namespace);
     let original = read::find(&api, &view.key().name).await?.ok_or(Error::Conflict)?;

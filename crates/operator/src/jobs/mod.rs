@@ -31,7 +31,9 @@ pub(crate) use credentials::prerequisites::Credentials;
 pub use credentials::prerequisites::{
     check_prerequisites, check_storage, check_with_projection, require_secret,
 };
-pub use driver::lifecycle::{check_capacity, delete, pod_template, set_ttl, start, start_if, stop, suspend};
+pub use driver::lifecycle::{
+    STOP_DEADLINE_SECONDS, check_capacity, delete, pod_template, set_ttl, start, start_if, stop, suspend,
+};
 pub use driver::output::{MoverJob, NoResult, Output, UNEXPECTED_RESULT, observe};
 pub use driver::stuck::is_outdated;
 pub use driver::{Inputs, Progress, drive, monitor};

@@ -248,15 +248,7 @@ async fn monitor(ctx: &Context, facts: &RestoreFacts, job: &MoverJob, now: Times
     ctx.results.progress().expect(&id, &job.job.key().namespace);
 
     let writes = facts.stage() != Stage::Selecting;
-    let reason = if let jobs::Progress::Blocked(blocked) = state {
-        blocked.reason.into()
-    } else if job.is_slow_to_start(now) {
-        Reason::PodNotStarted.into()
-    } else if writes {
-        RestoreReason::Restoring
-    } else {
-        RestoreReason::Resolving
-    };
+    let reason = reason_while_running(facts, job, state, now);
     let is_slow = job.output.outcome().is_err() && job.is_past_startup(now);
     let message = if is_slow {
         Some(job.progress_message())
@@ -269,21 +261,7 @@ async fn monitor(ctx: &Context, facts: &RestoreFacts, job: &MoverJob, now: Times
             status.job_uid = Some(job.job.uid().to_owned());
         }
 
-        // A new attempt counts the files of the earlier ones again, so only more than their total is progress.
-        let reached = status
-            .progress
-            .as_ref()
-            .map_or(0, |progress| progress.bytes_restored);
-        if let Some(progress) = ctx.results.progress().of(&id)
-            && (status.retried_failure.is_none() || progress.done() > reached)
-        {
-            status.retried_failure = None;
-            status.progress = Some(RestoreProgress {
-                bytes_restored: progress.done(),
-                bytes_total: progress.total(),
-                files_restored: 0,
-            });
-        }
+        record_progress(ctx, &id, status);
 
         if let Some(message) = message {
             status::set_phase(status, facts, reason, &message, now);
@@ -291,6 +269,42 @@ async fn monitor(ctx: &Context, facts: &RestoreFacts, job: &MoverJob, now: Times
     })
     .await?;
     Ok(PROGRESS_INTERVAL.into())
+}
+
+fn reason_while_running(
+    facts: &RestoreFacts,
+    job: &MoverJob,
+    state: jobs::Progress,
+    now: Timestamp,
+) -> RestoreReason {
+    if let jobs::Progress::Blocked(blocked) = state {
+        blocked.reason.into()
+    } else if job.is_slow_to_start(now) {
+        Reason::PodNotStarted.into()
+    } else if facts.stage() != Stage::Selecting {
+        RestoreReason::Restoring
+    } else {
+        RestoreReason::Resolving
+    }
+}
+
+/// Copies the latest report of the Job with this progress `id` to the status.
+fn record_progress(ctx: &Context, id: &str, status: &mut RestoreStatus) {
+    // A new attempt counts the files of the earlier ones again, so only more than their total is progress.
+    let reached = status
+        .progress
+        .as_ref()
+        .map_or(0, |progress| progress.bytes_restored);
+    if let Some(progress) = ctx.results.progress().of(id)
+        && (status.retried_failure.is_none() || progress.done() > reached)
+    {
+        status.retried_failure = None;
+        status.progress = Some(RestoreProgress {
+            bytes_restored: progress.done(),
+            bytes_total: progress.total(),
+            files_restored: 0,
+        });
+    }
 }
 
 /// Ends the current attempt, and schedules the next one for `at` or after a backoff. Deletes the Job, unless it owns

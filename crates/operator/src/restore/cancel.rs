@@ -7,7 +7,7 @@ use super::facts::RestoreFacts;
 use super::record;
 use crate::cache::keys::ObjectKey;
 use crate::context::{Context, Error};
-use crate::jobs::NoResult;
+use crate::jobs::{MoverJob, NoResult};
 use holdfast_api::health::UnfinishedRestore;
 use holdfast_api::names;
 use holdfast_runtime::queue::Next;
@@ -23,7 +23,7 @@ use std::time::Duration;
 
 /// A waiting Restore is observed more often than this. In a longer gap, a pod may have run unnoticed.
 const MAX_AGE: SignedDuration = SignedDuration::from_secs(15);
-/// How often the pods of a deleted Restore are listed. A finalizer or an unreachable node can keep a pod forever.
+/// How many times the pods of a deleted Restore are listed. A finalizer or an unreachable node can keep a pod forever.
 const MAX_POLLS: u32 = 120;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -43,16 +43,7 @@ impl Observation {
     /// `None` if the PVC has no record of this Restore, or may have been written to.
     fn of(facts: &RestoreFacts, time: Timestamp) -> Option<Self> {
         let is_unstarted = match &facts.job {
-            Some(job) => {
-                job.job
-                    .status
-                    .iter()
-                    .all(|status| status.failed == 0 && status.succeeded == 0)
-                    && job
-                        .output
-                        .outcome()
-                        .is_err_and(|cause| *cause == NoResult::NoPod || cause.is_startup_obstacle())
-            }
+            Some(job) => awaits_first_pod(job),
             None => !facts.has_had_job(),
         };
         if !is_unstarted || facts.stage().snapshot_to_write().is_none() || !record::is_first_writer(facts) {
@@ -68,6 +59,20 @@ impl Observation {
             polls: 0,
         })
     }
+}
+
+/// Whether no pod of the Job is running or has ended.
+fn awaits_first_pod(job: &MoverJob) -> bool {
+    let no_pod_ended = job
+        .job
+        .status
+        .iter()
+        .all(|status| status.failed == 0 && status.succeeded == 0);
+    let is_waiting = job
+        .output
+        .outcome()
+        .is_err_and(|cause| *cause == NoResult::NoPod || cause.is_startup_obstacle());
+    no_pod_ended && is_waiting
 }
 
 /// Remembers whether the Restore has left its PVC untouched so far.

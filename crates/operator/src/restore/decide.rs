@@ -5,7 +5,7 @@ use super::facts::RestoreFacts;
 use super::stage::Stage;
 use super::step::RestoreStep;
 use super::{finish, select, write};
-use crate::jobs::{NoResult, Output};
+use crate::jobs::{NoResult, Output, STOP_DEADLINE_SECONDS};
 use holdfast_api::names;
 use holdfast_api::one_time::Start;
 use holdfast_core::reasons::Reason;
@@ -89,8 +89,8 @@ fn requeue(facts: &RestoreFacts) -> Option<RestoreStep> {
         .as_ref()
         .and_then(|policy| policy.active_deadline_seconds);
     let was_stopped = prime::is_owned_by(facts, &job.job)
-        && job.output == Output::Missing(NoResult::DeadlineExceeded(1))
-        && configured != Some(1);
+        && job.output == Output::Missing(NoResult::DeadlineExceeded(STOP_DEADLINE_SECONDS))
+        && configured != Some(STOP_DEADLINE_SECONDS);
     was_stopped
         .then(|| RestoreStep::Retry(RestoreReason::JobInterrupted, "The Job was stopped.".into(), None))
 }

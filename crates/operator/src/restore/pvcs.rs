@@ -114,7 +114,7 @@ impl From<PersistentVolumeClaim> for Pvc {
 
 /// Returns the PVC unless it is missing or terminating.
 pub async fn get(ctx: &Context, namespace: &str, name: &str) -> Result<Option<Pvc>, Error> {
-    let api: Api<PersistentVolumeClaim> = Api::namespaced(ctx.client.clone(), namespace);
+    let api: Api<PersistentVolumeClaim> = ctx.api(namespace);
     let found = find(&api, name).await?;
     Ok(found
         .filter(|c| c.metadata.deletion_timestamp.is_none())
@@ -134,7 +134,7 @@ pub async fn volume_spec(ctx: &Context, pvc: &Pvc) -> Result<Option<PersistentVo
 /// Lists the PVCs whose `dataSourceRef` names this Restore, oldest first.
 pub async fn requesting(ctx: &Context, restore: &Restore) -> Result<Vec<Pvc>, Error> {
     let ObjectKey { namespace, name } = ObjectKey::of(restore);
-    let api: Api<PersistentVolumeClaim> = Api::namespaced(ctx.client.clone(), &namespace);
+    let api: Api<PersistentVolumeClaim> = ctx.api(&namespace);
     let all = holdfast_runtime::read::list(&api, &ListParams::default()).await?;
     let mut requesting: Vec<Pvc> = all
         .into_iter()

@@ -101,7 +101,7 @@ pub async fn writing(
         super::record::started(ctx, facts, now).await?;
     }
 
-    let record = |status: &mut RestoreStatus| {
+    let set_started = |status: &mut RestoreStatus| {
         // From the first start until the Restore ends, an admission policy keeps new pods off an existing volume.
         status
             .timing
@@ -117,10 +117,10 @@ pub async fn writing(
         && facts.status().job.is_some()
         && facts.recorded_pvc_uid().is_none()
     {
-        status::update(ctx, facts, record).await?;
+        status::update(ctx, facts, set_started).await?;
         return Ok(Next::AwaitChange);
     }
-    Box::pin(record_or_create(ctx, facts, mover, record)).await
+    Box::pin(record_or_create(ctx, facts, mover, set_started)).await
 }
 
 /// Starts a Job in two reconciles: the first writes its name and the changes of `record` to the status, and the next

@@ -91,6 +91,11 @@ pub fn set_phase(
         privileged::set_permitted(&mut list);
     }
 
+    set_referent_available(&mut list, reason, message);
+}
+
+/// Leaves the condition unchanged if `reason` says nothing about the referenced objects.
+fn set_referent_available(list: &mut ConditionSet<'_>, reason: RestoreReason, message: &str) {
     if MISSING_REFERENT.contains(&reason) {
         list.set(
             RESTORE_REFERENT_AVAILABLE,

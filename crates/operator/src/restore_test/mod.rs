@@ -12,7 +12,7 @@ use holdfast_api::Restore;
 use holdfast_api::restore::{Resolution, ResolvedRestore};
 use holdfast_api::restore_test::TestStatus;
 use holdfast_runtime::queue::Next;
-use jiff::SignedDuration;
+use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::batch::v1::Job;
 use kube::ResourceExt as _;
 use kube::api::PropagationPolicy;
@@ -74,16 +74,7 @@ pub async fn reconcile(ctx: &Context, restore: Arc<Restore>) -> Result<Next, Err
             return Ok(Next::AwaitChange);
         }
 
-        if run.skips_current_pvc(&facts)
-            && let Some(source) = &mut facts.source
-        {
-            *source = SourceLookup::Known(Box::new(ResolvedRestore {
-                resolution: Resolution::NoSnapshot,
-                pinned_at: now,
-                ..ResolvedRestore::default()
-            }));
-        }
-
+        leave_retired_pvc_empty(&mut facts, &run, now);
         ignore_other_pvcs(&mut facts, &run);
         after = verdict::next_status(&facts, &run, now);
         step = restore::decide(&facts, now);
@@ -100,6 +91,19 @@ pub async fn reconcile(ctx: &Context, restore: Arc<Restore>) -> Result<Next, Err
     Ok(Box::pin(restore::apply(ctx, &facts, step, now))
         .await?
         .sooner(next))
+}
+
+/// Makes the populator select no snapshot if it is filling the copy of a retired PVC.
+fn leave_retired_pvc_empty(facts: &mut RestoreFacts, run: &Run, now: Timestamp) {
+    if run.skips_current_pvc(facts)
+        && let Some(source) = &mut facts.source
+    {
+        *source = SourceLookup::Known(Box::new(ResolvedRestore {
+            resolution: Resolution::NoSnapshot,
+            pinned_at: now,
+            ..ResolvedRestore::default()
+        }));
+    }
 }
 
 /// Hides the PVCs of earlier and queued runs from the populator.

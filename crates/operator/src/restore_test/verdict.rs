@@ -14,10 +14,10 @@ use kube::ResourceExt as _;
 const STARTUP_LIMIT: SignedDuration = SignedDuration::from_mins(30);
 /// How long a run waits for a restore that only a user can unblock.
 const ERROR_LIMIT: SignedDuration = SignedDuration::from_secs(90);
-/// How often a run tries to reach the repository. With the backoff, these attempts take about half an hour.
+/// How many times a run tries to reach the repository. With the backoff, these attempts take about half an hour.
 const MAX_ATTEMPTS: u32 = 8;
 /// The most characters of a message, which can quote any number of events.
-const MAX_MESSAGE: usize = 2_000;
+const MAX_MESSAGE_CHARS: usize = 2_000;
 
 /// The state of a run. Each string is a message for users.
 enum RunOutcome {
@@ -74,7 +74,8 @@ fn verdict(facts: &RestoreFacts, run: &Run) -> RunOutcome {
     // The exit code of an interrupted command says nothing about the backup, even if it is 0.
     if disruption(run).is_some() {
         let message = "The test's pod was evicted.";
-        return stopped(run).unwrap_or_else(|| RunOutcome::Waiting(message.into(), STARTUP_LIMIT));
+        return failure_without_result(run)
+            .unwrap_or_else(|| RunOutcome::Waiting(message.into(), STARTUP_LIMIT));
     }
     if let Some(cause) = restore_failure(facts, run) {
         return RunOutcome::Failed(cause);
@@ -97,7 +98,7 @@ fn verdict(facts: &RestoreFacts, run: &Run) -> RunOutcome {
         return outcome_of_exit(facts, exit);
     }
 
-    if let Some(failed) = stopped(run) {
+    if let Some(failed) = failure_without_result(run) {
         return failed;
     }
     if command.running.is_some() {
@@ -111,7 +112,7 @@ fn verdict(facts: &RestoreFacts, run: &Run) -> RunOutcome {
             cause.unwrap_or_else(|| run.warnings.join(" "))
         );
         RunOutcome::Waiting(
-            message.trim_end().chars().take(MAX_MESSAGE).collect(),
+            message.trim_end().chars().take(MAX_MESSAGE_CHARS).collect(),
             STARTUP_LIMIT,
         )
     })
@@ -143,7 +144,7 @@ fn disruption(run: &Run) -> Option<&PodCondition> {
 }
 
 /// The failure of a run whose command has no result. `None` until the Job has ended.
-fn stopped(run: &Run) -> Option<RunOutcome> {
+fn failure_without_result(run: &Run) -> Option<RunOutcome> {
     let conditions = run.job.status.as_ref()?.conditions.as_ref()?;
     let end = conditions
         .iter()

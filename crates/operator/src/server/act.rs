@@ -114,7 +114,7 @@ async fn deploy(ui: &Ui<'_>, server: &Server) -> Result<bool, StartError> {
 }
 
 /// The warning about a UI that is writable or has no login.
-fn risk(server: &Server) -> Option<&'static str> {
+fn security_warning(server: &Server) -> Option<&'static str> {
     let anonymous = server.auth.as_ref().is_some_and(|auth| auth.insecure.is_some());
     match (anonymous, server.read_only) {
         (false, true) => None,
@@ -155,7 +155,7 @@ async fn report(
                 "The web UI is running.",
             ),
         }
-        match risk(server) {
+        match security_warning(server) {
             Some(message) => list.set(
                 SERVER_UNPROTECTED,
                 ConditionStatus::True,
@@ -167,7 +167,7 @@ async fn report(
     })
     .await?;
 
-    if let Some(message) = risk(server)
+    if let Some(message) = security_warning(server)
         && conditions::get(&view.status.conditions, SERVER_UNPROTECTED).is_none_or(|c| c.message != message)
     {
         ctx.events

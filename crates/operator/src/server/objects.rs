@@ -203,14 +203,7 @@ impl<'a> Ui<'a> {
                     format!("{context}: an unrelated object has that name. Delete or rename it."),
                 ));
             }
-            Some(old)
-                if old
-                    .annotations()
-                    .get(names::SERVER_SPEC_HASH)
-                    .is_some_and(|old| old == hash) =>
-            {
-                Ok(old)
-            }
+            Some(old) if spec_hash(&old) == Some(hash) => Ok(old),
             Some(old) => {
                 desired.meta_mut().resource_version = old.resource_version();
                 desired.meta_mut().finalizers.clone_from(&old.meta().finalizers);
@@ -248,6 +241,13 @@ fn port(server: &Server) -> u16 {
         .as_ref()
         .and_then(|service| service.port)
         .unwrap_or(PORT)
+}
+
+fn spec_hash(object: &impl ResourceExt) -> Option<&str> {
+    object
+        .annotations()
+        .get(names::SERVER_SPEC_HASH)
+        .map(String::as_str)
 }
 
 fn has_label(object: &impl ResourceExt, key: &str, value: &str) -> bool {

@@ -103,7 +103,7 @@ pub async fn reconcile(ctx: &Context, view: &SnapshotView) -> Result<Option<Next
     match (progress, state.pre_completed_at) {
         (Progress::Running, _) => {}
         (Progress::Finished(failures), _) if state.post_attempts > 0 => {
-            record(ctx, view, &failures, now).await?
+            record_completion(ctx, view, &failures, now).await?
         }
         _ if state.post_attempts > 0 || !active => {
             let capture = if state.volume_snapshot_taken {
@@ -120,7 +120,7 @@ pub async fn reconcile(ctx: &Context, view: &SnapshotView) -> Result<Option<Next
             }
             backup::fail(ctx, view, Reason::HookFailed, message, now).await?
         }
-        (Progress::Finished(failures), None) => record(ctx, view, &failures, now).await?,
+        (Progress::Finished(failures), None) => record_completion(ctx, view, &failures, now).await?,
         (_, Some(paused_at)) => return resume_if_due(ctx, view, state, now.duration_since(paused_at)).await,
     }
 
@@ -225,25 +225,25 @@ async fn resume(
     }
 
     let pvc = view.recorded_pvc().unwrap_or_default();
-    let run = pods::place(&running, &state.pending_after_snapshot, pvc, &state.pods);
-    let state = HooksStatus {
+    let placed_hooks = pods::place(&running, &state.pending_after_snapshot, pvc, &state.pods);
+    let resumed = HooksStatus {
         members,
         post_attempts: state.post_attempts.saturating_add(1),
         volume_snapshot_taken: volume_snapshot_taken && !repeats,
         restarted_pod: restarted.clone().or_else(|| state.restarted_pod.clone()),
         ..state.clone()
     };
-    let id = run_id(view, &state);
+    let id = run_id(view, &resumed);
 
     update(ctx, view, |status| {
-        status.hooks = Some(Box::new(state));
+        status.hooks = Some(Box::new(resumed));
         if let Some(pod) = &restarted {
             let mut list = ConditionSet::new(&mut status.conditions, &view.metadata, ctx.clock.now());
             set_restarted(&mut list, pod);
         }
     })
     .await?;
-    ctx.hooks.spawn(ctx, view.key(), id, run);
+    ctx.hooks.spawn(ctx, view.key(), id, placed_hooks);
 
     if repeats && let Some(pod) = restarted {
         let message =
@@ -256,13 +256,12 @@ async fn resume(
 }
 
 /// Records that the current list of hooks has completed.
-async fn record(
+async fn record_completion(
     ctx: &Context,
     view: &SnapshotView,
     failures: &[String],
     now: Timestamp,
 ) -> Result<(), Error> {
-    let failed = Reason::HookFailed;
     let message = failures.join(" ");
     let mut status = view.status.clone().unwrap_or_default();
     let state = status.hooks.get_or_insert_default();
@@ -273,11 +272,16 @@ async fn record(
         state.pending_after_snapshot.clear();
     }
 
-    let unset = conditions::get(&status.conditions, HOOKS_SUCCEEDED).is_none();
+    let has_no_warning = conditions::get(&status.conditions, HOOKS_SUCCEEDED).is_none();
     let mut list = ConditionSet::new(&mut status.conditions, &view.metadata, now);
     if !failures.is_empty() {
-        list.set(HOOKS_SUCCEEDED, ConditionStatus::False, failed, &message);
-    } else if unset && state.pre_completed_at.is_some() && state.post_completed_at.is_some() {
+        list.set(
+            HOOKS_SUCCEEDED,
+            ConditionStatus::False,
+            Reason::HookFailed,
+            &message,
+        );
+    } else if has_no_warning && state.pre_completed_at.is_some() && state.post_completed_at.is_some() {
         list.set(
             HOOKS_SUCCEEDED,
             ConditionStatus::True,
@@ -294,7 +298,9 @@ async fn record(
     update(ctx, view, |stored| *stored = status).await?;
 
     if !failures.is_empty() {
-        ctx.events.warn(view, failed, &message, "CheckWorkload").await;
+        ctx.events
+            .warn(view, Reason::HookFailed, &message, "CheckWorkload")
+            .await;
     }
     Ok(())
 }

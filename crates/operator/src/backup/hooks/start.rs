@@ -57,12 +57,7 @@ pub async fn before(
         BackupVolume::cleanup(ctx, view).await?;
     }
 
-    let delay = SignedDuration::from_secs(REPEAT_DELAY_SECONDS << previous.pre_attempts.min(MAX_DOUBLINGS));
-    if let Some(remaining) = previous
-        .post_completed_at
-        .map(|at| delay - now.duration_since(at))
-        && remaining.is_positive()
-    {
+    if let Some(remaining) = remaining_delay(&previous, now) {
         return Ok(Some(remaining.into()));
     }
     if !BackupVolume::uses_volume_snapshot(view) {
@@ -89,6 +84,14 @@ pub async fn before(
         }
     }
     Ok(Some(Next::AwaitChange))
+}
+
+/// The time until the backup may pause the application again, if that is still ahead.
+fn remaining_delay(previous: &HooksStatus, now: Timestamp) -> Option<SignedDuration> {
+    let resumed_at = previous.post_completed_at?;
+    let delay = SignedDuration::from_secs(REPEAT_DELAY_SECONDS << previous.pre_attempts.min(MAX_DOUBLINGS));
+    let remaining = delay - now.duration_since(resumed_at);
+    remaining.is_positive().then_some(remaining)
 }
 
 fn commands(hooks: &[Hook]) -> Vec<WorkloadExec> {

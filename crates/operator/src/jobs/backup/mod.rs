@@ -265,10 +265,24 @@ pub async fn record(
     })
     .await?;
 
+    conclude_attempt(ctx, view, job, output, &outcome, retry.as_deref(), now).await
+}
+
+/// Disposes of a Job whose `outcome` is recorded, and publishes that outcome. `retry` is set if another attempt follows.
+async fn conclude_attempt(
+    ctx: &Context,
+    view: &SnapshotView,
+    job: &JobView,
+    output: &Output,
+    outcome: &Result<TakenSnapshot, Failure>,
+    retry: Option<&Interrupted>,
+    now: Timestamp,
+) -> Result<(), Error> {
+    // A change of user is routine, so it gets no event.
     if retry.is_some() && needed_user(view, output).is_some() {
         return Ok(());
     }
-    if let Err(Failure { reason, message }) = &outcome {
+    if let Err(Failure { reason, message }) = outcome {
         if retry.is_some() {
             // A pod that starts late must not read the source after the hooks have resumed the application.
             super::delete(ctx, job, PropagationPolicy::Background).await?;
@@ -293,7 +307,7 @@ pub async fn record(
     } else {
         set_job_ttl(ctx, job).await?;
     }
-    publish_result(ctx, view, &outcome).await;
+    publish_result(ctx, view, outcome).await;
     Ok(())
 }
 
@@ -563,7 +577,7 @@ fn success_message(taken: &TakenSnapshot) -> String {
         .omitted
         .as_ref()
         .map_or_else(String::new, |omitted| format!(" Not stored: {omitted}."));
-    let without = skipped_files(taken).map_or_else(String::new, |skipped_files| format!(" {skipped_files}"));
+    let skipped = skipped_files(taken).map_or_else(String::new, |skipped_files| format!(" {skipped_files}"));
     let incomplete = if taken.incomplete {
         " It is incomplete, because a restore into the volume was unfinished."
     } else {
@@ -571,7 +585,7 @@ fn success_message(taken: &TakenSnapshot) -> String {
     };
 
     format!(
-        "The backup contains {}{added}.{incomplete}{without}{omitted}",
+        "The backup contains {}{added}.{incomplete}{skipped}{omitted}",
         units::bytes(taken.size_bytes)
     )
 }

@@ -114,7 +114,7 @@ fn max_retries(failed: &FailedAttempt<'_>) -> Option<u32> {
     let FailurePolicy {
         backoff_limit,
         pod_startup_deadline_seconds,
-        active_deadline_seconds: _,   // Read by `decide`.
+        active_deadline_seconds: _,   // Read by `latest_start`.
         progress_deadline_seconds: _, // Read by the mover.
     } = failed.limits;
 
@@ -130,9 +130,9 @@ fn max_retries(failed: &FailedAttempt<'_>) -> Option<u32> {
         return Some(0);
     }
 
-    let has_few = !failed.is_scheduled || failed.has_hooks || obstacle == Obstacle::Refusal;
+    let gets_few_retries = !failed.is_scheduled || failed.has_hooks || obstacle == Obstacle::Refusal;
     let configured = backoff_limit.map(i32::unsigned_abs);
-    configured.or(has_few.then_some(FEW_RETRIES))
+    configured.or(gets_few_retries.then_some(FEW_RETRIES))
 }
 
 #[cfg(test)]

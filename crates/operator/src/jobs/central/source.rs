@@ -201,29 +201,14 @@ pub async fn provide(ctx: &Context, job: &JobView) -> Result<(), StartError> {
         return Ok(());
     };
 
-    let name = plan.name;
+    let name = plan.name.clone();
     let key = job.key();
     let claims = staging::api(ctx, &key.namespace, &staging::pvcs());
     if find(&claims, &name).await?.is_some() {
         return Ok(());
     }
 
-    let resource = staging::snapshot_resource("VolumeSnapshotContent", "volumesnapshotcontents");
-    let mut content = DynamicObject::new(&name, &resource).data(json!({ "spec": plan.content }));
-    let labels = [
-        (names::MANAGED_BY_LABEL, Some(names::MANAGED_BY)),
-        (names::TENANT_LABEL, job.label(names::TENANT_LABEL)),
-        (SNAPSHOTTER_LABEL, plan.snapshotter.as_deref()),
-    ];
-    for (label, value) in labels {
-        content
-            .labels_mut()
-            .extend(value.map(|value| (label.to_owned(), value.to_owned())));
-    }
-    content
-        .annotations_mut()
-        .insert(names::CENTRAL_JOB.to_owned(), key.name.clone());
-    create(ctx, &staging::contents(ctx), &content).await?;
+    create(ctx, &staging::contents(ctx), &content_manifest(job, &plan)).await?;
 
     let snapshot = json!({ "source": { "volumeSnapshotContentName": name } });
     for (resource, spec) in [
@@ -238,6 +223,27 @@ pub async fn provide(ctx: &Context, job: &JobView) -> Result<(), StartError> {
         create(ctx, &staging::api(ctx, &key.namespace, &resource), &object).await?;
     }
     Ok(())
+}
+
+/// The VolumeSnapshotContent of `plan`, with the metadata by which [`super::gc`] finds its Job.
+fn content_manifest(job: &JobView, plan: &ImportPlan) -> DynamicObject {
+    let resource = staging::snapshot_resource("VolumeSnapshotContent", "volumesnapshotcontents");
+    let mut content = DynamicObject::new(&plan.name, &resource).data(json!({ "spec": plan.content }));
+
+    let labels = [
+        (names::MANAGED_BY_LABEL, Some(names::MANAGED_BY)),
+        (names::TENANT_LABEL, job.label(names::TENANT_LABEL)),
+        (SNAPSHOTTER_LABEL, plan.snapshotter.as_deref()),
+    ];
+    for (label, value) in labels {
+        content
+            .labels_mut()
+            .extend(value.map(|value| (label.to_owned(), value.to_owned())));
+    }
+    content
+        .annotations_mut()
+        .insert(names::CENTRAL_JOB.to_owned(), job.key().name);
+    content
 }
 
 async fn create(ctx: &Context, api: &Api<DynamicObject>, object: &DynamicObject) -> Result<(), StartError> {

@@ -95,6 +95,12 @@ pub(crate) async fn provide(
         return Ok(());
     };
 
+    mount_inline(pod, reference, pem);
+    Ok(())
+}
+
+/// Stores `pem` in an annotation of the pod, and mounts that in place of the ConfigMap.
+fn mount_inline(pod: &mut PodTemplateSpec, reference: &ConfigMapKeyRef, pem: String) {
     let annotations = pod
         .metadata
         .get_or_insert_default()
@@ -126,5 +132,4 @@ pub(crate) async fn provide(
             });
         }
     }
-    Ok(())
 }

@@ -122,7 +122,31 @@ impl<'a> ProjectedSecret<'a> {
         job_uid: Option<&str>,
     ) -> Result<(), StartError> {
         let credentials = Credentials::read_projected(ctx, repository, &self.key.namespace, scope).await?;
+        let secret = self.manifest(ctx, repository, credentials, job_uid);
 
+        let written = self.write(ctx, &secret).await;
+        if let Err(StartError::Failed(error @ Error::Api(cause))) = &written
+            && error.is_rejection()
+            && let kube::Error::Api(status) = cause.as_ref()
+        {
+            let key = &self.key;
+            let cause = status.message.trim_end_matches('.');
+            let message = format!(
+                "Cannot copy the repository credentials to Secret {key}: {cause}. Check the \
+                 operator's RBAC permissions, admission policies and the namespace's ResourceQuota."
+            );
+            return Err(blocked(Reason::CredentialProjectionNotAllowed, message));
+        }
+        written
+    }
+
+    fn manifest(
+        &self,
+        ctx: &Context,
+        repository: &RepositoryView,
+        credentials: Credentials,
+        job_uid: Option<&str>,
+    ) -> Secret {
         let labels = [
             (names::COMPONENT_LABEL, "credentials"),
             (names::CREDS_SCOPE_LABEL, names::CREDS_SCOPE),
@@ -153,21 +177,7 @@ impl<'a> ProjectedSecret<'a> {
             Some(uid) => controlling_job(self.job, uid),
             None => self.owner.reference(),
         });
-
-        let written = self.write(ctx, &secret).await;
-        if let Err(StartError::Failed(error @ Error::Api(cause))) = &written
-            && error.is_rejection()
-            && let kube::Error::Api(status) = cause.as_ref()
-        {
-            let key = &self.key;
-            let cause = status.message.trim_end_matches('.');
-            let message = format!(
-                "Cannot copy the repository credentials to Secret {key}: {cause}. Check the \
-                 operator's RBAC permissions, admission policies and the namespace's ResourceQuota."
-            );
-            return Err(blocked(Reason::CredentialProjectionNotAllowed, message));
-        }
-        written
+        secret
     }
 
     async fn write(&self, ctx: &Context, desired: &Secret) -> Result<(), StartError> {

@@ -26,6 +26,8 @@ use serde_json::{Value, json};
 const DEFAULT_TTL_SECONDS: i32 = 3600;
 /// The time that a Job gets to complete after its container has succeeded.
 const COMPLETION_SECONDS: i64 = 60;
+/// An `activeDeadlineSeconds` that has already passed, so that the Job controller stops the Job at once.
+pub const STOP_DEADLINE_SECONDS: i64 = 1;
 
 /// Projects the credentials if requested, takes the repository lock and creates the Job. Returns the Job's UID,
 /// also if an earlier reconcile created it. The caller of a delete batch must already hold the lock.
@@ -51,7 +53,7 @@ pub async fn start_if(
         mover.annotate(names::CONCURRENCY_SLOT, class.slot_in(&mover.repository));
     }
 
-    let create = async {
+    let create_under_lock = async {
         let _guard = acquire_lock(ctx, &mover).await?;
         if !precondition.await? {
             return Err(Error::Conflict.into());
@@ -59,7 +61,7 @@ pub async fn start_if(
         Box::pin(create(ctx, &mover)).await
     };
     // Boxed because these futures are large: inlined into every caller, they overflow the stack in debug builds.
-    let created = Box::pin(with_credentials(ctx, &mover, create)).await;
+    let created = Box::pin(with_credentials(ctx, &mover, create_under_lock)).await;
     if let Ok(uid) = &created {
         limits::requeue::record_start(ctx, &mover, uid);
     }
@@ -314,7 +316,12 @@ pub async fn stop(ctx: &Context, job: &JobView) -> Result<(), Error> {
     if job.is_terminal() && !stuck::ended_early(job) {
         return Ok(());
     }
-    patch(ctx, job, json!({ "spec": { "activeDeadlineSeconds": 1 } })).await
+    patch(
+        ctx,
+        job,
+        json!({ "spec": { "activeDeadlineSeconds": STOP_DEADLINE_SECONDS } }),
+    )
+    .await
 }
 
 /// Sets `ttlSecondsAfterFinished`, so that the log stays available for a while. Record the result first.
@@ -337,7 +344,7 @@ pub async fn set_ttl(ctx: &Context, job: &JobView) -> Result<(), Error> {
 /// The `activeDeadlineSeconds` that makes the Job controller end an unfinished Job whose result is recorded.
 async fn final_deadline(ctx: &Context, job: &JobView) -> Result<i64, Error> {
     if !completion::is_completing(ctx, job).await? {
-        return Ok(1);
+        return Ok(STOP_DEADLINE_SECONDS);
     }
 
     // Stopping the Job now would delete its pod and log. The deadline is for a pod that is replaced at the last moment.

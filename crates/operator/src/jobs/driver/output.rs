@@ -354,14 +354,14 @@ async fn next_attempt_obstacle(
         .iter()
         .filter_map(|pod| Some(pod.metadata.creation_timestamp.as_ref()?.0))
         .max();
-    let others = pods
+    let not_failed = pods
         .iter()
         .filter(|pod| phase(pod) != "Failed")
         .cloned()
         .collect();
     let is_slow = created.is_some_and(|at| ctx.clock.now().duration_since(at) > USUAL_STARTUP);
 
-    Ok(match newest_output(others) {
+    Ok(match newest_output(not_failed) {
         Output::Missing(NoResult::NoPod) => rejection_cause(ctx, job, created)
             .await?
             .map(NoResult::PodRejected),
@@ -432,6 +432,7 @@ fn attribute_to_deadline(job: &JobView, output: Output) -> Output {
     }
 }
 
+/// The newest result, or else the newest crash, or else the state of the newest pod.
 fn newest_output(mut pods: Vec<Pod>) -> Output {
     pods.sort_by(|a, b| b.metadata.creation_timestamp.cmp(&a.metadata.creation_timestamp));
     let best = pods

@@ -26,7 +26,7 @@ const NOT_RECORDED: &str = "spec.mover.inheritSecurityContextFrom.snapshot is se
 
 /// Whether the operator chooses a backup's user. With a group of its own, a policy's files in a repository on a volume
 /// are accessible to other movers only through their common user.
-fn is_automatic(spec: &MoverSpec, repository: &RepositoryView) -> bool {
+fn is_user_automatic(spec: &MoverSpec, repository: &RepositoryView) -> bool {
     spec.inherit_security_context_from.is_none()
         && !spec.requests_privileges()
         && spec.own.group().is_none()
@@ -60,7 +60,7 @@ pub fn choose_fallback_user(
     spec: &MoverSpec,
     repository: &RepositoryView,
 ) -> Option<Box<RecordedUser>> {
-    if !is_automatic(spec, repository) {
+    if !is_user_automatic(spec, repository) {
         return None;
     }
     if let Some(user) = retry_user(snapshot) {
@@ -117,7 +117,7 @@ fn previous_backup(
 /// returns `None`.
 #[must_use]
 pub fn default_user(snapshot: &SnapshotView, spec: &MoverSpec, repository: &RepositoryView) -> Option<u32> {
-    if !is_automatic(spec, repository) || retry_user(snapshot).is_some() {
+    if !is_user_automatic(spec, repository) || retry_user(snapshot).is_some() {
         return None;
     }
     u32::try_from(MOVER_UID).ok()
@@ -134,7 +134,7 @@ pub fn as_application(
     repository: &RepositoryView,
 ) -> MoverSpec {
     let mut spec = spec.clone();
-    if is_automatic(&spec, repository) {
+    if is_user_automatic(&spec, repository) {
         let users = fallback_user(snapshot).into_iter().chain(application);
         let uid = users.clone().find_map(|user| non_root(user.uid));
         if let Some(uid) = uid.filter(|uid| *uid != MOVER_UID) {
@@ -231,8 +231,8 @@ pub fn metadata(
 
     // The Job may have kept the repository's primary group, which a restore must not give to the files.
     let mut users = fallback_user(snapshot).into_iter().chain(application);
-    let same = users.find(|user| non_root(user.uid).is_some() && user.uid == uid);
-    let own_group = same.and_then(|user| non_root(user.gid).or(non_root(user.fs_group)).or(user.uid));
+    let user_of_job = users.find(|user| non_root(user.uid).is_some() && user.uid == uid);
+    let own_group = user_of_job.and_then(|user| non_root(user.gid).or(non_root(user.fs_group)).or(user.uid));
     let gid = spec.own.group().or(own_group).or(settings.group());
 
     let user = BackupUser {
@@ -244,9 +244,8 @@ pub fn metadata(
         supplemental_groups: Vec::new(),
     };
 
-    let inherited = spec.inherit_security_context_from.is_some();
     let mut metadata = BackupMetadata::new(pvc, user);
-    if inherited {
+    if spec.inherit_security_context_from.is_some() {
         metadata.mark_user_as_inherited();
     }
     metadata.application = application.cloned().map(to_tag);

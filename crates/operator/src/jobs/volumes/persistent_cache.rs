@@ -79,7 +79,7 @@ pub(crate) async fn provide(
     let scopes = [Scope::Owner(mover.owner.uid.clone()), Scope::Pvc(name)];
     let now = ctx.clock.now();
     let is_skipped = scopes.iter().any(|scope| ctx.skipped_caches.has(scope, now));
-    if !is_skipped && ensure(ctx, &pvc).await? {
+    if !is_skipped && ensure_pvc(ctx, &pvc).await? {
         return Ok(());
     }
 
@@ -98,7 +98,7 @@ pub(crate) async fn provide(
 }
 
 /// Creates the PVC unless it exists. Returns whether a new pod can refer to it.
-async fn ensure(ctx: &Context, pvc: &PersistentVolumeClaim) -> Result<bool, Error> {
+async fn ensure_pvc(ctx: &Context, pvc: &PersistentVolumeClaim) -> Result<bool, Error> {
     let namespace = pvc.namespace().unwrap_or_default();
     let name = pvc.name_any();
     let api = ctx.api::<PersistentVolumeClaim>(&namespace);

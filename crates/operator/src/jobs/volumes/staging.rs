@@ -21,7 +21,7 @@ use serde_json::{Value, json};
 const GROUP: &str = "snapshot.storage.k8s.io";
 const DEFAULT_CLASS: &str = "snapshot.storage.kubernetes.io/is-default-class";
 const DEFAULT_TIMEOUT: SignedDuration = SignedDuration::from_mins(10);
-/// The default while the driver uploads a VolumeSnapshot that has been cut, or copies data into the temporary PVC.
+/// The default while the driver uploads a VolumeSnapshot that has been taken, or copies data into the temporary PVC.
 pub(crate) const DEFAULT_TRANSFER_TIMEOUT: SignedDuration = SignedDuration::from_hours(24);
 
 /// A policy's settings for copying a PVC.
@@ -261,7 +261,7 @@ impl CsiCopy {
             .as_str()
             .map(|text| format!(" Last error: {text}"))
             .unwrap_or_default();
-        let timeout = if is_cut(status) {
+        let timeout = if is_taken(status) {
             self.transfer_timeout()
         } else {
             self.timeout()
@@ -326,7 +326,7 @@ pub(crate) enum Capture {
 }
 
 /// Whether the status of a VolumeSnapshot shows that the driver has fixed its point in time.
-fn is_cut(status: &Value) -> bool {
+fn is_taken(status: &Value) -> bool {
     status["readyToUse"] == true || status["creationTime"].is_string()
 }
 
@@ -338,7 +338,7 @@ pub(crate) async fn capture(ctx: &Context, owner: &Owner) -> Result<Capture, Err
         .filter(|found| is_owned(found, owner) && found.metadata.deletion_timestamp.is_none());
 
     Ok(match found.as_ref().map(|snapshot| &snapshot.data["status"]) {
-        Some(status) if is_cut(status) => Capture::Taken,
+        Some(status) if is_taken(status) => Capture::Taken,
         Some(_) => Capture::Requested,
         None => Capture::Absent,
     })

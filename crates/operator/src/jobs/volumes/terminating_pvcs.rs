@@ -57,18 +57,18 @@ pub async fn release_pvcs(ctx: &Context) -> Result<(), Error> {
         return Ok(());
     }
 
-    let namespaces: BTreeSet<&str> = pvcs.iter().map(|pvc| pvc.namespace.as_str()).collect();
+    let pvc_namespaces: BTreeSet<&str> = pvcs.iter().map(|pvc| pvc.namespace.as_str()).collect();
     let finished = ctx.cache.jobs(|job| {
         job.spec.ttl_seconds_after_finished.is_some()
             && job
                 .metadata
                 .namespace
                 .as_deref()
-                .is_some_and(|namespace| namespaces.contains(namespace))
+                .is_some_and(|namespace| pvc_namespaces.contains(namespace))
     });
 
-    let namespaces: BTreeSet<_> = finished.iter().map(|job| job.key().namespace).collect();
-    for namespace in namespaces {
+    let job_namespaces: BTreeSet<_> = finished.iter().map(|job| job.key().namespace).collect();
+    for namespace in job_namespaces {
         let movers = ListParams::default().labels(names::OP_LABEL);
         let pods: Vec<Pod> = read::list(&ctx.api(&namespace), &movers).await?;
 

@@ -215,24 +215,13 @@ pub async fn record(
 
     let mut status = maintenance.status.clone().unwrap_or_default();
     let failed_before = run_mut(&mut status, parameters.effort).consecutive_failures > 0;
-    let previous = conditions::get(&status.conditions, conditions::LEASE_OWNED).cloned();
+    let takeover_was_reported = conditions::get(&status.conditions, conditions::LEASE_OWNED)
+        .is_some_and(|c| c.reason == Reason::TakeoverRequired);
     apply(&mut status, &parameters, &run_result, now);
     status.last_recorded_job_uid = Some(job.job.uid().to_owned());
 
     let mut list = ConditionSet::new(&mut status.conditions, &maintenance.metadata, now);
-    match &run_result {
-        RunResult::Succeeded { owner: Some(_), .. } => {
-            let text = "This Maintenance is the repository's maintenance owner.";
-            list.set(
-                conditions::LEASE_OWNED,
-                ConditionStatus::True,
-                Reason::AsExpected,
-                text,
-            );
-        }
-        RunResult::NotOwner(_) => list.set(conditions::LEASE_OWNED, ConditionStatus::False, reason, &message),
-        RunResult::Succeeded { owner: None, .. } | RunResult::Failed(..) => {}
-    }
+    set_lease_owned(&mut list, &run_result, reason, &message);
 
     record_in_repository(ctx, repository, job).await?;
     report::write(ctx, maintenance, status, reason, &message).await?;
@@ -242,10 +231,7 @@ pub async fn record(
 
     let event_action = match &run_result {
         RunResult::Failed(..) if !failed_before => Some("ReadCondition"),
-        RunResult::NotOwner(_)
-            if reason == Reason::TakeoverRequired
-                && previous.is_none_or(|c| c.reason != Reason::TakeoverRequired) =>
-        {
+        RunResult::NotOwner(_) if reason == Reason::TakeoverRequired && !takeover_was_reported => {
             Some("TakeOver")
         }
         RunResult::Succeeded { .. } | RunResult::NotOwner(_) | RunResult::Failed(..) => None,
@@ -254,6 +240,23 @@ pub async fn record(
         ctx.events.warn(maintenance, reason, &message, action).await;
     }
     Ok(())
+}
+
+/// Reports whether this Maintenance is the maintenance owner, if the run found that out.
+fn set_lease_owned(list: &mut ConditionSet<'_>, run_result: &RunResult, reason: Reason, message: &str) {
+    match run_result {
+        RunResult::Succeeded { owner: Some(_), .. } => {
+            let text = "This Maintenance is the repository's maintenance owner.";
+            list.set(
+                conditions::LEASE_OWNED,
+                ConditionStatus::True,
+                Reason::AsExpected,
+                text,
+            );
+        }
+        RunResult::NotOwner(_) => list.set(conditions::LEASE_OWNED, ConditionStatus::False, reason, message),
+        RunResult::Succeeded { owner: None, .. } | RunResult::Failed(..) => {}
+    }
 }
 
 /// Sets the repository's `status.storedSize` and `status.maintenanceOwner` to what the Job found.
@@ -270,7 +273,7 @@ async fn record_in_repository(
     };
 
     let now = ctx.clock.now();
-    let (stored_bytes, name, last_run_at) = if let OperationResult::NotOwner {
+    let (stored_bytes, owner_name, last_run_at) = if let OperationResult::NotOwner {
         stored_bytes,
         owner,
         last_run,
@@ -302,7 +305,7 @@ async fn record_in_repository(
         });
     update_latest(ctx, repository, |status| {
         status.stored_size = size.or(status.stored_size);
-        status.maintenance_owner = name.map(|name| MaintenanceOwner {
+        status.maintenance_owner = owner_name.map(|name| MaintenanceOwner {
             name: name.clone(),
             last_run_at,
             observed_at: now,

@@ -93,20 +93,20 @@ pub async fn record_deletions(
     let mut deleted = stored.clone();
     let log = BatchLog::load(ctx, source.unique_id().unwrap_or_default()).await?;
     for (entry, at) in log.submitted() {
-        let key = entry.start_time.map_or_else(
+        let snapshot = entry.start_time.map_or_else(
             || digest(&entry.snapshot),
             |start| snapshot_key(&entry.source, start),
         );
-        let latest = deleted.entry(key).or_default();
+        let latest = deleted.entry(snapshot).or_default();
         *latest = at.as_second().max(*latest);
     }
 
-    let applied = replication
+    let last_applied_at = replication
         .status
         .as_ref()
         .and_then(|s| s.last_delete_extra_at)
         .map_or(0, Timestamp::as_second);
-    deleted.retain(|_, at| *at > applied - OVERLAP_SECONDS);
+    deleted.retain(|_, at| *at > last_applied_at - OVERLAP_SECONDS);
     let deleted: BTreeMap<_, _> = deleted.into_iter().take(DELETED_LIMIT).collect();
 
     if deleted != stored {

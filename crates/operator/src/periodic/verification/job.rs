@@ -42,12 +42,11 @@ pub(super) async fn mover(
     let policy = &*target.reduced();
     let spec = &policy.spec.verification.clone().unwrap_or_default();
     let key = ObjectKey::of(policy);
-    let deep = mode == Mode::Deep;
 
     let repository = usable_repository(ctx, policy, &key)?;
     let resolved =
         identity::of(&ctx.cache, &key, policy).map_err(|error| blocked(error.reason(), error.message()))?;
-    let project = jobs::check_with_projection(
+    let projection = jobs::check_with_projection(
         ctx,
         &repository,
         &key.namespace,
@@ -71,7 +70,7 @@ pub(super) async fn mover(
     let operation = Operation::Verify {
         source: identity::source_of(resolved.in_force.named(), policy),
         read_percent: if damaged { 100 } else { percent },
-        restore_to: deep.then(|| RESTORE_DIR.to_owned()),
+        restore_to: (mode == Mode::Deep).then(|| RESTORE_DIR.to_owned()),
         tuning: VerifyTuning {
             skip_pack_check,
             ..tuning(spec)
@@ -88,10 +87,10 @@ pub(super) async fn mover(
     };
     mover.configure(pod_settings(policy).as_ref(), Some(&failure), None);
 
-    mover.project_credentials = project;
+    mover.project_credentials = projection;
     mover.annotate(names::VERIFICATION_TARGET, target.id());
     mover.annotate(names::RUN_MODE, mode.as_str());
-    if deep {
+    if mode == Mode::Deep {
         mover.scratch = Some(Box::new(scratch_volume(ctx, policy, spec, &repository).await));
     }
     Ok(mover)
@@ -99,9 +98,7 @@ pub(super) async fn mover(
 
 /// Whether the target's last checks found damage, or none has passed since damage was found in its repository.
 fn may_be_damaged(ctx: &Context, target: &Target) -> bool {
-    let mut runs = [Mode::Quick, Mode::Deep]
-        .into_iter()
-        .filter_map(|mode| last_run(target, mode));
+    let mut runs = Mode::ALL.into_iter().filter_map(|mode| last_run(target, mode));
     if runs.any(|run| run.damage.is_some()) {
         return true;
     }

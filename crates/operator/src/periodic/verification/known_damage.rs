@@ -30,7 +30,7 @@ pub(super) fn has_passed(
     let mut configured = modes(&target.policy)
         .into_iter()
         .filter_map(|(mode, _)| run_in(status, target, mode));
-    let mut all = [Mode::Quick, Mode::Deep]
+    let mut all = Mode::ALL
         .into_iter()
         .filter_map(|mode| run_in(status, target, mode));
 

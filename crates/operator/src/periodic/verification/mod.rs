@@ -37,6 +37,8 @@ enum Mode {
 }
 
 impl Mode {
+    const ALL: [Self; 2] = [Self::Quick, Self::Deep];
+
     fn as_str(self) -> &'static str {
         match self {
             Self::Quick => "quick",
@@ -153,7 +155,8 @@ impl PeriodicJob for VerificationJob {
 
     async fn report(&self, ctx: &Context, activity: Activity) -> Result<(), Error> {
         let mut status = self.policy.status.clone().unwrap_or_default();
-        status.manual_verification = handled(&self.policy, &activity).or(status.manual_verification);
+        status.manual_verification =
+            manual_verification(&self.policy, &activity).or(status.manual_verification);
 
         let object = Dirty::Policy(ObjectKey::of(self.object()));
         let obstacle = match activity {
@@ -190,7 +193,7 @@ fn modes(policy: &SnapshotPolicy) -> Vec<(Mode, Option<PeriodicSchedule>)> {
 }
 
 /// The value of `status.manualVerification`. `None` without a request, and while a check is running or queued.
-fn handled(policy: &SnapshotPolicy, activity: &Activity) -> Option<HandledRequest> {
+fn manual_verification(policy: &SnapshotPolicy, activity: &Activity) -> Option<HandledRequest> {
     let error = match activity {
         Activity::Idle(_) => None,
         Activity::Blocked(blocked) if blocked.reason.severity() != Severity::Normal => {
@@ -249,8 +252,11 @@ fn last_run(target: &Target, mode: Mode) -> Option<&VerificationRun> {
 }
 
 fn run_in<'a>(status: &'a SnapshotPolicyStatus, target: &Target, mode: Mode) -> Option<&'a VerificationRun> {
+    if !target.is_whole_policy() {
+        return status.verifications.get(&run_key(target, mode));
+    }
+
     match mode {
-        _ if !target.is_whole_policy() => status.verifications.get(&run_key(target, mode)),
         Mode::Quick => status.quick_verification.as_ref(),
         Mode::Deep => status.deep_verification.as_ref(),
     }

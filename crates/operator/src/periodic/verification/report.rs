@@ -51,9 +51,10 @@ pub async fn record(ctx: &Context, policy: &Arc<SnapshotPolicy>, job: &MoverJob)
     // A Job that started before the damage was found read only a sample, so its success must not count as later.
     let created = job.job.metadata.creation_timestamp.as_ref().map(|time| time.0);
     let found_at = known_damage::found_at(ctx, &target);
-    let passed_at = created
-        .filter(|at| found_at.is_some_and(|found_at| *at < found_at))
-        .unwrap_or(now);
+    let passed_at = match (created, found_at) {
+        (Some(created), Some(found_at)) if created < found_at => created,
+        _ => now,
+    };
 
     // Only a run without a verdict is retried. Another attempt would find the same damage.
     let failures = match verdict {
@@ -82,10 +83,11 @@ pub async fn record(ctx: &Context, policy: &Arc<SnapshotPolicy>, job: &MoverJob)
             Some(format!("Cannot verify the backups of {target}: {error}")),
         ),
     };
-    let warning = error
-        .clone()
-        .map(|text| (Reason::OperationFailed, text))
-        .or(damage.clone().map(|text| (Reason::SnapshotsDamaged, text)));
+    let warning = match (&error, &damage) {
+        (Some(text), _) => Some((Reason::OperationFailed, text.clone())),
+        (None, Some(text)) => Some((Reason::SnapshotsDamaged, text.clone())),
+        (None, None) => None,
+    };
 
     let run = VerificationRun {
         finished_at: now,
@@ -101,11 +103,7 @@ pub async fn record(ctx: &Context, policy: &Arc<SnapshotPolicy>, job: &MoverJob)
         error,
     };
 
-    match mode {
-        _ if !target.is_whole_policy() => _ = status.verifications.insert(run_key(&target, mode), run),
-        Mode::Quick => status.quick_verification = Some(run),
-        Mode::Deep => status.deep_verification = Some(run),
-    }
+    store_run(&mut status, &target, mode, run);
     write(ctx, policy, status, None).await?;
 
     if let Some((reason, message)) = warning {
@@ -114,6 +112,19 @@ pub async fn record(ctx: &Context, policy: &Arc<SnapshotPolicy>, job: &MoverJob)
             .await;
     }
     Ok(())
+}
+
+/// Stores `run` where [`run_in`] reads it.
+fn store_run(status: &mut SnapshotPolicyStatus, target: &targets::Target, mode: Mode, run: VerificationRun) {
+    if !target.is_whole_policy() {
+        status.verifications.insert(run_key(target, mode), run);
+        return;
+    }
+
+    match mode {
+        Mode::Quick => status.quick_verification = Some(run),
+        Mode::Deep => status.deep_verification = Some(run),
+    }
 }
 
 fn record_pack_check(ctx: &Context, policy: &SnapshotPolicy, target: &targets::Target, job: &MoverJob) {
@@ -214,11 +225,11 @@ pub async fn write(
     let mut keys = Vec::new();
     let mut successes = Vec::new();
     for target in targets::active(&ctx.cache, policy) {
-        let passed_at = [Mode::Quick, Mode::Deep]
+        let passed_at = Mode::ALL
             .into_iter()
             .filter_map(|mode| run_in(&status, &target, mode)?.last_success_at);
         successes.push(passed_at.max());
-        keys.extend([Mode::Quick, Mode::Deep].map(|mode| run_key(&target, mode)));
+        keys.extend(Mode::ALL.map(|mode| run_key(&target, mode)));
         runs.extend(
             modes
                 .iter()

@@ -29,11 +29,11 @@ use serde_json::json;
 
 /// Fails the Restore if an unrelated PVC has the requested name.
 pub(super) fn check(facts: &RestoreFacts) -> Option<RestoreStep> {
-    facts
-        .named_pvc
-        .as_ref()
-        .filter(|pvc| !facts.created(pvc))
-        .map(already_exists)
+    let pvc = facts.named_pvc.as_ref()?;
+    if facts.created(pvc) {
+        return None;
+    }
+    Some(already_exists(pvc))
 }
 
 /// Returns a step unless the PVC names the prime PVC's volume, or the prime PVC has no volume yet.

@@ -115,6 +115,7 @@ fn was_attempted(facts: &RestoreFacts, pvc: &Pvc) -> bool {
     facts.populating_uid() == Some(&pvc.uid) || facts.status().finished_pvc_uids.contains(&pvc.uid)
 }
 
+/// Begins with the first candidate that is not blocked, or else with the first blocked one.
 fn begin<'a>(candidates: impl Iterator<Item = &'a Pvc>) -> Option<RestoreStep> {
     let pvc = candidates.min_by_key(|pvc| pvc.is_blocked())?;
     Some(RestoreStep::Begin(Box::new(pvc.clone())))

@@ -23,6 +23,9 @@ use kube::{Resource as _, ResourceExt as _};
 use serde_json::json;
 use std::time::Duration;
 
+/// How long to wait before checking whether a moved volume is bound to the target PVC.
+const REBIND_DELAY: Duration = Duration::from_secs(1);
+
 /// Whether deleting `job` would delete the prime PVC.
 pub fn is_owned_by(facts: &RestoreFacts, job: &JobView) -> bool {
     let mut owners = facts
@@ -190,5 +193,5 @@ pub async fn rebind(
 
     let version = found.metadata.resource_version.unwrap_or_default();
     ctx.writer.patch(&api, volume, &version, patch).await?;
-    Ok(Rebind::Pending(Next::After(Duration::from_secs(1))))
+    Ok(Rebind::Pending(Next::After(REBIND_DELAY)))
 }

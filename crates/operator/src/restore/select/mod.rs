@@ -100,17 +100,7 @@ fn after_lookup(facts: &RestoreFacts, query: &Query, job: &MoverJob, now: Timest
         return RestoreStep::Fail(RestoreReason::AmbiguousIdentity, message);
     }
 
-    let user = &query.wanted.username;
-    let host = &query.wanted.hostname;
-    let path = query.wanted.path.as_deref().unwrap_or("any path");
-    let problem = match oldest {
-        // The time keeps its fraction, so that it selects the snapshot as `asOf`.
-        Some(time) => format!("No backup of {path} is that old: the oldest started at {time}"),
-        None => {
-            format!("The repository has {of_identity} backups of {user}@{host} {path}, and none matches")
-        }
-    };
-
+    let problem = describe_mismatch(query, of_identity, oldest);
     let step = no_snapshot(facts, &problem, of_identity, &others, now);
     if matches!(step, RestoreStep::Select(_))
         && let Some(cause) = &query.unlisted_elsewhere
@@ -128,6 +118,21 @@ fn after_lookup(facts: &RestoreFacts, query: &Query, job: &MoverJob, now: Timest
 /// The unique ID of the repository that a lookup Job has opened.
 fn searched_unique_id(job: &MoverJob) -> Option<RepositoryId> {
     job.output.outcome().ok()?.unique_id.clone()
+}
+
+/// Says why none of the source's backups matches the query.
+fn describe_mismatch(query: &Query, backup_count: u64, oldest: Option<Timestamp>) -> String {
+    let user = &query.wanted.username;
+    let host = &query.wanted.hostname;
+    let path = query.wanted.path.as_deref().unwrap_or("any path");
+
+    match oldest {
+        // The time keeps its fraction, so that it selects the snapshot as `asOf`.
+        Some(time) => format!("No backup of {path} is that old: the oldest started at {time}"),
+        None => {
+            format!("The repository has {backup_count} backups of {user}@{host} {path}, and none matches")
+        }
+    }
 }
 
 /// Converts the snapshot that a Job found into `status.resolved`.

@@ -101,7 +101,7 @@ pub fn former(
         .iter()
         .take(offset)
         .filter(|view| view.recorded_unique_id() != chosen.recorded_unique_id());
-    let offset = u32::try_from(offset - elsewhere.count()).ok()?;
+    let offset_in_repository = u32::try_from(offset - elsewhere.count()).ok()?;
     if may_be_in(chosen, current) {
         return None;
     }
@@ -110,7 +110,7 @@ pub fn former(
         None => Former::Search {
             repository: reader(cache, chosen)?,
             source: chosen.source()?,
-            offset,
+            offset: offset_in_repository,
         },
         Some(cause) => Former::Wait(
             Reason::RepositoryNotReady,

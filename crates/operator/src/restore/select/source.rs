@@ -80,7 +80,7 @@ async fn from_snapshot(ctx: &Context, facts: &RestoreFacts, name: &str) -> Resul
         return Ok(SourceLookup::Pending(Reason::RepositoryNotFound.into(), message));
     };
 
-    let identity = identity(&view);
+    let identity = recorded_identity(&view);
     let repository_view = ctx.cache.repository(&repository);
     if let Some(identity) = &identity
         && let Some(repository_view) = &repository_view
@@ -164,7 +164,7 @@ fn complete_or_look_up(
     };
     let wanted = SnapshotQuery {
         snapshot_id: snapshot.kopia_snapshot_id.clone(),
-        ..newest(identity.username, identity.hostname, Some(identity.source_path))
+        ..query_newest(identity.username, identity.hostname, Some(identity.source_path))
     };
     SourceLookup::Query(Box::new(Query {
         repository: Some(repository),
@@ -177,7 +177,7 @@ fn complete_or_look_up(
 }
 
 /// The identity of the finished snapshot, or else the one that its backup started with.
-fn identity(view: &SnapshotView) -> Option<Identity> {
+fn recorded_identity(view: &SnapshotView) -> Option<Identity> {
     let status = view.status.as_ref()?;
     let recorded = status.snapshot.as_ref().and_then(|s| s.identity.clone());
     recorded.or_else(|| status.resolved.as_ref()?.identity.clone())
@@ -196,7 +196,7 @@ fn from_identity(ctx: &Context, facts: &RestoreFacts, spec: &FromIdentity) -> So
         snapshot_id,
         offset,
         as_of,
-        ..newest(username, hostname, source_path)
+        ..query_newest(username, hostname, source_path)
     };
 
     let mut repository = named_repository(facts);
@@ -294,12 +294,12 @@ fn from_policy(ctx: &Context, facts: &RestoreFacts, spec: &FromPolicy) -> Source
     });
 
     // The cache shows an undelete at once, so the wait needs no Jobs. Without a volume, nothing is left empty.
-    let waits = !binned.is_empty()
+    let awaits_undelete = !binned.is_empty()
         && Target::of(&facts.restore).has_volume()
         && !approval::allows_empty(facts)
         && view
             .is_some_and(|view| !binned::has_other_snapshot(&ctx.cache, &view, namespace, &source, &binned));
-    if waits {
+    if awaits_undelete {
         return SourceLookup::Pending(RestoreReason::OnlyBinned, approval::only_binned_message(facts));
     }
 
@@ -313,8 +313,8 @@ fn from_policy(ctx: &Context, facts: &RestoreFacts, spec: &FromPolicy) -> Source
         offset,
         as_of: *as_of,
         // If the policy was renamed, its old snapshots must prevent an empty volume.
-        others: Some(others(ctx, repository.as_ref(), &policy)),
-        ..newest(source.username, source.hostname, Some(source.path))
+        others: Some(former_identity_scope(ctx, repository.as_ref(), &policy)),
+        ..query_newest(source.username, source.hostname, Some(source.path))
     };
     authorize(ctx, facts, repository, wanted, loss_elsewhere)
 }
@@ -327,7 +327,7 @@ fn invalid_policy(key: &ObjectKey, cause: &str) -> SourceLookup {
 }
 
 /// The query for the newest snapshot of a source.
-fn newest(username: String, hostname: String, path: Option<String>) -> SnapshotQuery {
+fn query_newest(username: String, hostname: String, path: Option<String>) -> SnapshotQuery {
     SnapshotQuery {
         username,
         hostname,
@@ -450,7 +450,11 @@ fn authorize(
 }
 
 /// Limits the search for a policy's former identities to its own namespace.
-fn others(ctx: &Context, repository: Option<&RepositoryKey>, policy: &SnapshotPolicy) -> IdentityScope {
+fn former_identity_scope(
+    ctx: &Context,
+    repository: Option<&RepositoryKey>,
+    policy: &SnapshotPolicy,
+) -> IdentityScope {
     let view = repository.and_then(|key| ctx.cache.repository(key));
     let defaults = view
         .as_ref()

@@ -75,18 +75,14 @@ pub async fn apply(
     )
     .await?;
 
-    // With `skipOwners`, root would become the owner of all files.
-    let mut allows_root = inputs.mover.privileged_mode != Some(false) && keeps_owners(inputs.spec);
-    for namespace in consenting_namespaces(facts) {
-        allows_root &= privileged::is_allowed(ctx, namespace).await?;
-    }
+    let allows_root = may_choose_root(ctx, facts, &inputs).await?;
     let users = inputs.users();
     let chosen = if allows_root {
         users.choose()
     } else {
         users.choose_without_root()
     };
-    let Some(uid) = inputs.named().or(chosen) else {
+    let Some(uid) = inputs.explicit_uid().or(chosen) else {
         return Err(blocked(
             Reason::RestoreNeedsRoot,
             needs_root_message(facts, &users),
@@ -101,22 +97,15 @@ pub async fn apply(
         set_primary_group(&mut user, repository_group);
     }
 
-    let pod = mover.settings.pod_security_context.get_or_insert_default();
-    pod.fs_group = user.fs_group;
-    pod.supplemental_groups = Some(user.supplemental_groups.clone()).filter(|groups| !groups.is_empty());
     mover.privileged = uid == 0;
-    if !mover.privileged {
-        let container = mover.settings.security_context.get_or_insert_default();
-        container.run_as_user = user.uid;
-        container.run_as_group = user.gid;
-    }
+    set_security_contexts(mover, &user);
 
     if let Operation::Restore { item } = &mut mover.document.operation {
         if mover.privileged {
             item.users = inputs.users_to_check(&users);
         } else {
             item.check_repository =
-                inputs.named().is_none() && uid != inputs.defaults.user().unwrap_or(MOVER_UID);
+                inputs.explicit_uid().is_none() && uid != inputs.defaults.user().unwrap_or(MOVER_UID);
             if mover.repository.storage().is_on_volume() && user.gid != Some(repository_group) {
                 item.repository_group = repository_group.try_into().ok();
             }
@@ -126,6 +115,29 @@ pub async fn apply(
         }
     }
     Ok(user)
+}
+
+/// Whether the operator may choose root for a Restore that names no user.
+async fn may_choose_root(ctx: &Context, facts: &RestoreFacts, inputs: &Inputs<'_>) -> Result<bool, Error> {
+    // With `skipOwners`, root would become the owner of all files.
+    let mut allows_root = inputs.mover.privileged_mode != Some(false) && keeps_owners(inputs.spec);
+    for namespace in consenting_namespaces(facts) {
+        allows_root &= privileged::is_allowed(ctx, namespace).await?;
+    }
+    Ok(allows_root)
+}
+
+/// A privileged Job gets only the `fsGroup` and the supplemental groups of `user`.
+fn set_security_contexts(mover: &mut Mover, user: &RecordedUser) {
+    let pod = mover.settings.pod_security_context.get_or_insert_default();
+    pod.fs_group = user.fs_group;
+    pod.supplemental_groups = Some(user.supplemental_groups.clone()).filter(|groups| !groups.is_empty());
+
+    if !mover.privileged {
+        let container = mover.settings.security_context.get_or_insert_default();
+        container.run_as_user = user.uid;
+        container.run_as_group = user.gid;
+    }
 }
 
 /// Makes `gid` the primary group. The former one becomes supplemental, so the Job can still give files to it.
@@ -226,7 +238,7 @@ fn valid_or_root(uid: Option<i64>) -> i64 {
 
 impl Inputs<'_> {
     /// The UID that the Restore names, which is 0 for root.
-    fn named(&self) -> Option<i64> {
+    fn explicit_uid(&self) -> Option<i64> {
         if self.mover.requests_privileges() {
             Some(0)
         } else {
@@ -267,7 +279,7 @@ impl Inputs<'_> {
         } else {
             users.owners.contains(&0)
         };
-        let is_requested = self.named().is_some() || !keeps_owners(self.spec);
+        let is_requested = self.explicit_uid().is_some() || !keeps_owners(self.spec);
 
         users.access == Some(FileAccess::Root) && may_belong_to_root && !is_requested
     }
@@ -387,12 +399,12 @@ fn consenting_namespaces(facts: &RestoreFacts) -> Vec<&str> {
 }
 
 fn needs_root_message(facts: &RestoreFacts, users: &Users) -> String {
-    let owners: BTreeSet<_> = users.owners.iter().collect();
-    let owners: Vec<_> = owners.into_iter().map(i64::to_string).collect();
-    let owners = if owners.is_empty() {
+    let distinct: BTreeSet<_> = users.owners.iter().collect();
+    let uids: Vec<_> = distinct.into_iter().map(i64::to_string).collect();
+    let owners = if uids.is_empty() {
         "unknown".to_owned()
     } else {
-        owners.join(", ")
+        uids.join(", ")
     };
 
     let mut candidates = users.application.iter().chain(&users.owners).copied();

@@ -28,9 +28,9 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// How long an unused grant is remembered. Covers the reconcile that the object's own status update causes.
-const RECENT: Duration = Duration::from_secs(5);
+const RELEASED_GRANT_TTL: Duration = Duration::from_secs(5);
 /// When an object tries again if no grant will requeue it.
-const RETRY: Duration = Duration::from_secs(10);
+const RETRY_DELAY: Duration = Duration::from_secs(10);
 
 /// The objects that are waiting for a concurrency limit, or have a grant and no Job yet.
 #[derive(Default)]
@@ -272,8 +272,8 @@ pub fn postpone_report(ctx: &Context, object: &Dirty, reason: Reason) -> Option<
     let is_recent = state(ctx)
         .released
         .get(object)
-        .is_some_and(|at| at.elapsed() < RECENT);
-    (reason == Reason::ConcurrencyLimitReached && is_recent).then_some(Next::After(RETRY))
+        .is_some_and(|at| at.elapsed() < RELEASED_GRANT_TTL);
+    (reason == Reason::ConcurrencyLimitReached && is_recent).then_some(Next::After(RETRY_DELAY))
 }
 
 /// Whether a grant will requeue the object, so that it does not have to poll.
@@ -326,7 +326,7 @@ impl Drop for ReleaseOnDrop<'_> {
             || (state.grants.contains_key(object)
                 && matches!(object, Dirty::Snapshot(key) if runs_hooks(ctx, key)));
         if !stays && state.remove(object) {
-            state.released.retain(|_, at| at.elapsed() < RECENT);
+            state.released.retain(|_, at| at.elapsed() < RELEASED_GRANT_TTL);
             state.released.insert(object.clone(), Instant::now());
             state.grant(ctx, None);
         }
