@@ -30,19 +30,19 @@ pub(crate) fn record() {
 }
 
 /// Lists a thread or process until it is dropped.
-struct Entry {
+struct Registration {
     list: &'static Mutex<Vec<Pid>>,
     id: Pid,
 }
 
-impl Entry {
+impl Registration {
     fn new(list: &'static Mutex<Vec<Pid>>, id: Pid) -> Self {
         list.lock().push(id);
         Self { list, id }
     }
 }
 
-impl Drop for Entry {
+impl Drop for Registration {
     fn drop(&mut self) {
         let mut list = self.list.lock();
         if let Some(index) = list.iter().position(|id| *id == self.id) {
@@ -54,27 +54,27 @@ impl Drop for Entry {
 /// While this value exists, nothing that its thread does counts as progress. Every loop that polls needs one.
 #[must_use]
 pub struct Idle {
-    _entry: Entry,
+    _registration: Registration,
 }
 
 impl Idle {
     pub fn current_thread() -> Self {
         Self {
-            _entry: Entry::new(&IDLE_THREADS, rustix::thread::gettid()),
+            _registration: Registration::new(&IDLE_THREADS, rustix::thread::gettid()),
         }
     }
 }
 
 /// While this value exists, the work of a child process counts as progress.
 pub(crate) struct Child {
-    _entry: Entry,
+    _registration: Registration,
 }
 
 impl Child {
     pub(crate) fn track(process: &std::process::Child) -> Self {
         record();
         Self {
-            _entry: Entry::new(&CHILDREN, Pid::from_child(process)),
+            _registration: Registration::new(&CHILDREN, Pid::from_child(process)),
         }
     }
 }
@@ -272,10 +272,13 @@ struct SendQueue {
 impl SendQueue {
     /// Parses a row of `/proc/net/tcp`.
     fn parse(line: &str) -> Option<Self> {
+        const QUEUES_COLUMN: usize = 4;
+        const INODE_COLUMN: usize = 9;
+
         let fields: Vec<_> = line.split_whitespace().collect();
-        let (queued, _) = fields.get(4)?.split_once(':')?;
+        let (queued, _) = fields.get(QUEUES_COLUMN)?.split_once(':')?;
         Some(Self {
-            inode: fields.get(9)?.parse().ok()?,
+            inode: fields.get(INODE_COLUMN)?.parse().ok()?,
             bytes: u64::from_str_radix(queued, 16).ok()?,
         })
     }

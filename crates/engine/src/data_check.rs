@@ -2,7 +2,7 @@
 //! (`docs/design/engines.md#data-check`).
 
 use crate::error::DAMAGED_ADVICE;
-use crate::{EngineError, ErrorClass, SnapshotInfo};
+use crate::{EngineError, ErrorClass, READ_ALL, READ_NOTHING, SnapshotInfo};
 use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher as _};
 
@@ -22,7 +22,7 @@ pub enum DataToRead<'a> {
 impl DataToRead<'_> {
     /// The share of the data that the engine's own verification reads.
     pub(crate) fn percent(self) -> u8 {
-        if self == Self::All { 100 } else { 0 }
+        if self == Self::All { READ_ALL } else { READ_NOTHING }
     }
 }
 

@@ -45,6 +45,7 @@ impl Directory {
 
     /// Whether the rules exclude an entry of this directory.
     pub(crate) fn ignores(&self, entry: &Path, is_dir: bool) -> bool {
+        // The innermost directory with a matching rule decides.
         let mut matches = self.rules.iter().rev().map(|rules| rules.matched(entry, is_dir));
         matches
             .find(|rule| !rule.is_none())
@@ -66,6 +67,7 @@ fn rules(directory: &Path, given: &[String], file_names: &[String]) -> Gitignore
     let mut rules = GitignoreBuilder::new(directory);
     // kopia does not read `[^` as a negation.
     for rule in lines.filter(|rule| !rule.contains("[^")) {
+        // An invalid rule is predicted to exclude nothing.
         let _ = rules.add_line(None, &request::escape_braces(rule));
     }
     rules.build().unwrap_or_else(|_| Gitignore::empty())

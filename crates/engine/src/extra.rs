@@ -3,7 +3,7 @@
 //! The engines' own deletion is not used: kopia fails on `lost+found`, rustic ignores errors, both stop at read-only
 //! directories, and both would delete the marker of the running restore.
 
-use crate::files::FileKind;
+use crate::files::{FileKind, OWNER_ALL};
 use crate::restore::Coverage;
 use crate::selection::Writable;
 use crate::survey::{BLOCK, dense_size};
@@ -153,19 +153,20 @@ fn remove(path: &Path) -> io::Result<()> {
         return fs::remove_file(path);
     }
     fs::remove_dir_all(path).or_else(|_| {
-        unlock(path);
+        make_tree_writable(path);
         fs::remove_dir_all(path)
     })
 }
 
 /// Adds owner read, write and execute permission to `root` and each directory under it that the process may change.
-fn unlock(root: &Path) {
+fn make_tree_writable(root: &Path) {
     let mut pending = vec![root.to_owned()];
     while let Some(directory) = pending.pop() {
         if let Ok(found) = directory.symlink_metadata()
             && found.is_dir()
         {
-            let mode = found.permissions().mode() | 0o700;
+            let mode = found.permissions().mode() | OWNER_ALL;
+            // The deletion that follows reports a directory that stays read-only.
             let _ = fs::set_permissions(&directory, fs::Permissions::from_mode(mode));
             pending.extend(
                 fs::read_dir(&directory)

@@ -15,6 +15,11 @@ pub const MAX_NAME_BYTES: usize = 255;
 /// The longest path that a system call accepts (`PATH_MAX` without the final zero), in bytes.
 pub const MAX_PATH_BYTES: usize = 4095;
 
+// Bits of a file's mode.
+pub(crate) const PERMISSION_BITS: u32 = 0o7777;
+pub(crate) const OWNER_ALL: u32 = 0o700;
+pub(crate) const OWNER_WRITE: u32 = 0o200;
+
 /// Receives a path relative to the snapshot's root, and returns whether to enter it if it is a directory.
 pub type Visitor<'a> = &'a mut dyn FnMut(&Path, FileInfo) -> bool;
 
@@ -47,7 +52,7 @@ impl OwnerAndMode {
         Self {
             uid: found.uid(),
             gid: found.gid(),
-            mode: found.mode() & 0o7777,
+            mode: found.mode() & PERMISSION_BITS,
         }
     }
 }

@@ -78,6 +78,11 @@ pub const SYSTEM_DIRECTORIES: [&str; 4] = ["lost+found", ".snapshot", ".zfs", "@
 /// Name prefix of the files that mark an unfinished restore.
 pub const MARKER_PREFIX: &str = ".holdfast-restore-";
 
+/// The percentage with which [`Repository::verify`] reads all data.
+pub const READ_ALL: u8 = 100;
+/// The percentage with which [`Repository::verify`] only checks that the data exists.
+pub const READ_NOTHING: u8 = 0;
+
 /// A secret string. It has no `Display`, and `Debug` prints a placeholder.
 #[derive(Clone)]
 pub struct Password(String);
@@ -464,7 +469,7 @@ pub trait Repository: Send {
         snapshot: &SnapshotInfo,
         _intact: &SnapshotInfo,
     ) -> Result<Option<Damage>, EngineError> {
-        Ok(self.verify(std::slice::from_ref(snapshot), 100)?.pop())
+        Ok(self.verify(std::slice::from_ref(snapshot), READ_ALL)?.pop())
     }
 
     /// Removes damaged data from the index, so that a backup that reads every file uploads it again. Readable data is

@@ -3,7 +3,7 @@
 //! Every path is checked against the snapshot and the target before anything is written. Symlinks are never
 //! followed, and nothing outside the selected paths is overwritten or deleted.
 
-use crate::files::OwnerAndMode;
+use crate::files::{OWNER_ALL, OWNER_WRITE, OwnerAndMode};
 use crate::{EngineError, ErrorClass, Existing, OnResumable, RestoreOptions, Restored};
 use std::collections::BTreeMap;
 use std::fs;
@@ -170,7 +170,7 @@ impl<'a> Writable<'a> {
             .ancestors()
             .find_map(|path| Some((path, path.symlink_metadata().ok()?)))?;
         make_writable(path);
-        (found.mode() & 0o200 == 0).then(|| Self {
+        (found.mode() & OWNER_WRITE == 0).then(|| Self {
             directory: path,
             original: found.permissions(),
         })
@@ -208,9 +208,9 @@ pub(crate) fn set_access(directory: &Path, entry: &impl Selectable, options: &Re
 /// Best effort: if the entry stays read-only, the engine reports the write error.
 pub(crate) fn make_writable(path: &Path) {
     if let Ok(found) = fs::symlink_metadata(path)
-        && found.mode() & 0o200 == 0
+        && found.mode() & OWNER_WRITE == 0
     {
-        let _ = fs::set_permissions(path, fs::Permissions::from_mode(found.mode() | 0o700));
+        let _ = fs::set_permissions(path, fs::Permissions::from_mode(found.mode() | OWNER_ALL));
     }
 }
 
@@ -230,6 +230,8 @@ impl Restored {
         self.files += other.files;
         self.bytes += other.bytes;
         self.skipped.extend(other.skipped);
+
+        // The total is unknown if either part is.
         self.mismatches = self
             .mismatches
             .take()

@@ -31,7 +31,7 @@ pub fn allocated(file: &Metadata) -> u64 {
     file.blocks().saturating_mul(STAT_BLOCK)
 }
 
-/// Counts the entries of each owner and group.
+/// The number of entries, by UID and GID.
 #[derive(Debug, Default)]
 pub struct Owners(BTreeMap<(u32, u32), u64>);
 

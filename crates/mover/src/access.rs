@@ -1,6 +1,6 @@
 //! Checks whether the Job's user has the permissions that a restore or a backup needs.
 
-use crate::credentials::current_user;
+use crate::credentials::{ROOT, current_user};
 use crate::failure::{Failed, failure, operation_failed, rejected};
 use holdfast_engine::SYSTEM_DIRECTORIES;
 use holdfast_protocol::outcome::{FailureClass, OperationResult};
@@ -24,6 +24,7 @@ pub(crate) const OWNER_WRITE: u32 = 0o200;
 pub(crate) const ANY_WRITE: u32 = 0o222;
 const GROUP_READ: u32 = 0o040;
 const STICKY: u32 = 0o1000;
+const PERMISSION_BITS: u32 = 0o7777;
 
 /// The command that lets every Job read a repository, whichever groups its file server accepts.
 pub(crate) const MAKE_READABLE: &str = "chmod -R a+rX .";
@@ -219,7 +220,7 @@ fn better_user(
         return None;
     }
 
-    let entry = denied(source, LIST).find(|entry| ![0, user].contains(&entry.metadata.uid()))?;
+    let entry = denied(source, LIST).find(|entry| ![ROOT, user].contains(&entry.metadata.uid()))?;
     Some(OperationResult::NeedsUser {
         uid: entry.metadata.uid(),
         gid: Some(entry.metadata.gid()),
@@ -260,7 +261,7 @@ pub(crate) fn unwritable(to: &Path, path: &Path) -> Failed {
         path.display(),
         found.uid(),
         found.gid(),
-        found.mode() & 0o7777
+        found.mode() & PERMISSION_BITS
     );
     rejected(Rejection::TargetDenied, message)
 }

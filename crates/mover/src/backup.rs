@@ -139,7 +139,7 @@ struct Pending<'a> {
 
 impl<'a> Pending<'a> {
     fn new(cluster: &str, item: &'a BackupItem) -> Result<Self, Failed> {
-        let request = request(cluster, item)?;
+        let request = build_request(cluster, item)?;
         Ok(Self { item, request })
     }
 
@@ -233,13 +233,15 @@ fn vanished(items: &[BackupItem], before: &Listing, after: &Listing) -> Vec<Snap
         .filter(|old| items.iter().any(|item| item.source == old.source))
         .filter(|old| !after.contains(&old.id) && !has_new_id(old, before, after))
         // A checked backup deletes the damaged snapshot of an earlier attempt.
-        .filter(|old| {
-            items
-                .iter()
-                .all(|item| old.snapshot_uid.as_ref() != Some(&item.uid))
-        })
+        .filter(|old| !is_from_earlier_attempt(old, items))
         .map(|old| old.id.clone())
         .collect()
+}
+
+fn is_from_earlier_attempt(snapshot: &SnapshotInfo, items: &[BackupItem]) -> bool {
+    items
+        .iter()
+        .any(|item| snapshot.snapshot_uid.as_ref() == Some(&item.uid))
 }
 
 /// Whether `old` was rewritten between the two listings, as a pin does.
@@ -282,7 +284,7 @@ pub(crate) fn restore_needs_root(tag: BackupMetadata) -> bool {
 /// Builds the engine's request.
 ///
 /// Fails if the source is half restored. Only a safety backup reads such a source, and is marked as incomplete.
-fn request(cluster: &str, item: &BackupItem) -> Result<BackupRequest, Failed> {
+fn build_request(cluster: &str, item: &BackupItem) -> Result<BackupRequest, Failed> {
     let root = Path::new(&item.read_from);
     let mut request = BackupRequest {
         read_from: item.read_from.clone().into(),

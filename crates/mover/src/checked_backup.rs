@@ -6,8 +6,8 @@
 use crate::log::log;
 use holdfast_engine::survey::Survey;
 use holdfast_engine::{
-    BackupRequest, Damage, DataToRead, EngineError, ErrorClass, Listing, RepairScope, Repository,
-    SnapshotInfo,
+    BackupRequest, Damage, DataToRead, EngineError, ErrorClass, Listing, READ_ALL, READ_NOTHING, RepairScope,
+    Repository, SnapshotInfo,
 };
 use holdfast_protocol::metadata::BackupMetadata;
 use holdfast_protocol::work::BackupItem;
@@ -133,8 +133,12 @@ fn delete_if_damaged(
 ) -> Result<Option<Damage>, EngineError> {
     let snapshots = std::slice::from_ref(snapshot);
     let found = match (scope, intact) {
-        (RepairScope::Missing, _) => repository.verify(snapshots, 0).map(|mut all| all.pop()),
-        (RepairScope::MissingAndCorrupt, None) => repository.verify(snapshots, 100).map(|mut all| all.pop()),
+        (RepairScope::Missing, _) => repository
+            .verify(snapshots, READ_NOTHING)
+            .map(|mut all| all.pop()),
+        (RepairScope::MissingAndCorrupt, None) => {
+            repository.verify(snapshots, READ_ALL).map(|mut all| all.pop())
+        }
         (RepairScope::MissingAndCorrupt, Some(intact)) => repository.verify_changes(snapshot, intact),
     };
 

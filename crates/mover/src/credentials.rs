@@ -9,6 +9,9 @@ use rustix::thread::{
 use std::sync::OnceLock;
 use std::thread;
 
+/// The UID of root.
+pub(crate) const ROOT: u32 = 0;
+
 /// A permanent change from root to another user.
 pub(crate) struct Switch {
     pub(crate) user: u32,
@@ -25,6 +28,7 @@ static SWITCH: OnceLock<Switch> = OnceLock::new();
 /// Without the capability `SETUID`.
 pub(crate) fn switch(to: Switch) -> io::Result<()> {
     become_user(to.user)?;
+    // A process switches at most once, so the cell is empty.
     let _ = SWITCH.set(to);
     Ok(())
 }
@@ -56,7 +60,7 @@ pub(crate) fn obstacle_to_root() -> Option<&'static str> {
 pub(crate) fn as_user<T: Send>(user: u32, action: impl FnOnce() -> T + Send) -> Option<T> {
     let impersonate = move || {
         become_user(user).ok()?;
-        if user != 0 {
+        if user != ROOT {
             drop_capabilities().ok()?;
         }
         Some(action())

@@ -10,6 +10,9 @@ use holdfast_protocol::work::{MoverJobSpec, Operation};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+const EXIT_NO_RETRY: u8 = 0;
+const EXIT_RETRY: u8 = 1;
+
 /// Reads and validates the job spec.
 pub(crate) fn read_spec(path: &Path) -> Result<MoverJobSpec, Failure> {
     let text = std::fs::read_to_string(path).map_err(|cause| {
@@ -101,8 +104,12 @@ pub(crate) fn finish(settings: &Settings, outcome: &Outcome) -> u8 {
             "cannot write the termination message to {}: {cause}",
             settings.termination.display()
         );
-        return 1;
+        return EXIT_RETRY;
     }
 
-    u8::from(!needs_no_retry(outcome))
+    if needs_no_retry(outcome) {
+        EXIT_NO_RETRY
+    } else {
+        EXIT_RETRY
+    }
 }

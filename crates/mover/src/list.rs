@@ -23,7 +23,7 @@ use std::time::Duration;
 const MEASURE_TIMEOUT: Duration = Duration::from_secs(500);
 
 /// How many snapshots of a source are listed with their details. The newest may be in the recycle bin.
-const WITH_DETAILS: usize = 5;
+const DETAILED_PER_SOURCE: usize = 5;
 
 /// The bytes of a listing that the policies' settings may take.
 const PROTECTION_BUDGET: usize = chunks::SCAN_LIMIT / 6;
@@ -49,7 +49,7 @@ struct Candidate<'a> {
 }
 
 /// The IDs of the snapshots that are listed with their policy's settings. The newest of 1,024 sources fit at any size.
-fn with_protection(snapshots: &[SnapshotInfo]) -> HashSet<SnapshotId> {
+fn ids_with_protection(snapshots: &[SnapshotInfo]) -> HashSet<SnapshotId> {
     newest_within(snapshots, PROTECTION_BUDGET, |snapshot| {
         let size = snapshot.tags.get(PROTECTION_TAG).map(String::len);
         size.filter(|size| *size <= PROTECTION_LIMIT)
@@ -57,7 +57,7 @@ fn with_protection(snapshots: &[SnapshotInfo]) -> HashSet<SnapshotId> {
 }
 
 /// The IDs of the snapshots that are listed with what a lookup would find, so that their restores need only one Job.
-fn with_owners(snapshots: &[SnapshotInfo]) -> HashSet<SnapshotId> {
+fn ids_with_owners(snapshots: &[SnapshotInfo]) -> HashSet<SnapshotId> {
     newest_within(snapshots, OWNERS_BUDGET, |snapshot| {
         records_owners(snapshot).then(|| serde_json::json!(describe(snapshot)).to_string().len())
     })
@@ -72,7 +72,7 @@ fn newest_within(
 ) -> HashSet<SnapshotId> {
     let mut candidates = Vec::new();
     for group in groups(snapshots, MeasureBy::Source) {
-        for (rank, snapshot) in group.into_iter().take(WITH_DETAILS).enumerate() {
+        for (rank, snapshot) in group.into_iter().take(DETAILED_PER_SOURCE).enumerate() {
             if let Some(size) = size(snapshot) {
                 candidates.push(Candidate {
                     rank,
@@ -88,6 +88,7 @@ fn newest_within(
     let mut total = 0;
     for candidate in candidates {
         total += candidate.size;
+        // Older snapshots are added only while less than half of the limit is used.
         let allowed = if candidate.rank == 0 { limit } else { limit / 2 };
         if total > allowed {
             break;
@@ -184,8 +185,8 @@ pub(crate) fn run(
 }
 
 fn rows(snapshots: Vec<SnapshotInfo>) -> Vec<ListedSnapshot> {
-    let with_protection = with_protection(&snapshots);
-    let with_owners = with_owners(&snapshots);
+    let with_protection = ids_with_protection(&snapshots);
+    let with_owners = ids_with_owners(&snapshots);
 
     let mut rows = Vec::with_capacity(snapshots.len());
     for mut snapshot in snapshots {
@@ -232,6 +233,6 @@ mod tests {
             ..test_support::snapshot(&n.to_string(), &format!("/{n}"))
         };
         let all: Vec<_> = (0..1100).map(snapshot).collect();
-        assert_eq!(with_protection(&all).len(), 1024);
+        assert_eq!(ids_with_protection(&all).len(), 1024);
     }
 }

@@ -38,7 +38,7 @@ pub(crate) fn run(
         Takeover::Never
     };
 
-    match lease(found(recorded.as_ref()), &ownership.owner, takeover) {
+    match lease(current_owner(recorded.as_ref()), &ownership.owner, takeover) {
         Lease::Owned => {}
         Lease::Claim => {
             log(&format!("setting the maintenance owner to {}", ownership.owner));
@@ -48,6 +48,7 @@ pub(crate) fn run(
             let last_run = recorded.as_ref().and_then(|maintainer| maintainer.last_run);
             let owner = recorded.map(|maintainer| maintainer.name).unwrap_or_default();
             log(&format!("skipping maintenance: the owner is {owner}"));
+            // The owner is reported even if the size is unreadable.
             let stored_bytes = repository.stored_bytes().ok();
             return Ok(OperationResult::NotOwner {
                 stored_bytes,
@@ -69,11 +70,12 @@ pub(crate) fn run(
         marked_bytes: reclaimed.marked_bytes,
         // Maintenance succeeded even if the size is unreadable.
         stored_bytes: repository.stored_bytes().ok(),
+        // Only some repository formats record an owner.
         owner: recorded.map(|_| ownership.owner.clone()),
     })
 }
 
-fn found(recorded: Option<&Maintainer>) -> Found<'_> {
+fn current_owner(recorded: Option<&Maintainer>) -> Found<'_> {
     match recorded {
         None => Found::Unsupported,
         Some(maintainer) if maintainer.name.is_empty() || maintainer.is_default => Found::Unowned,

@@ -372,7 +372,7 @@ impl Marker {
             resume_with: self.resume_with,
         };
 
-        let created = self.change(|path| {
+        let created = self.with_writable_directory(|path| {
             // The application may have put a symlink or a named pipe in its place.
             let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::TRUNC | OFlags::NOFOLLOW | OFlags::NONBLOCK;
             let mut file = File::from(rustix::fs::open(path, flags, Mode::from_raw_mode(0o644))?);
@@ -403,7 +403,7 @@ impl Marker {
         let directory = self.parent();
         let restored_time = directory.metadata().and_then(|found| found.modified());
 
-        if let Err(cause) = self.change(|path| fs::remove_file(path))
+        if let Err(cause) = self.with_writable_directory(|path| fs::remove_file(path))
             && cause.kind() != io::ErrorKind::NotFound
         {
             log(&format!(
@@ -417,13 +417,14 @@ impl Marker {
     }
 
     /// Runs `action` on the marker's path, with a read-only directory made writable meanwhile.
-    fn change(&self, action: impl FnOnce(&Path) -> io::Result<()>) -> io::Result<()> {
+    fn with_writable_directory(&self, action: impl FnOnce(&Path) -> io::Result<()>) -> io::Result<()> {
         let directory = self.parent();
         let read_only_mode = match directory.metadata() {
             Ok(found) if found.mode() & access::OWNER_WRITE == 0 => found.mode(),
             Ok(_) | Err(_) => return action(&self.path()),
         };
 
+        // Only the directory's owner may change its mode. For another user, `action` reports any denial.
         let _ = fs::set_permissions(
             &directory,
             fs::Permissions::from_mode(read_only_mode | access::OWNER_WRITE),

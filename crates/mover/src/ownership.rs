@@ -4,7 +4,7 @@
 //! tells these cases apart.
 
 use crate::access::{self, READ_WRITE};
-use crate::credentials::{self, as_user};
+use crate::credentials::{self, ROOT, as_user};
 use crate::failure::{Failed, rejected};
 use holdfast_protocol::restore::{Rejection, RestoreItem};
 use std::fs::{self, File};
@@ -119,7 +119,7 @@ fn check_access_of_root(directory: &Path, item: &RestoreItem) -> Result<(), Fail
 /// Root cannot create such a file if it is squashed. A directory proves nothing, because administrators create those on
 /// the server.
 fn has_file_of_root(volume: &Path) -> bool {
-    access::entries(volume).any(|entry| entry.metadata.is_file() && entry.metadata.uid() == 0)
+    access::entries(volume).any(|entry| entry.metadata.is_file() && entry.metadata.uid() == ROOT)
 }
 
 /// Like [`check`], as far as the existing files show the result without a write. A server that keeps the Job from
@@ -148,7 +148,7 @@ fn ordinary_users(item: &RestoreItem) -> impl Iterator<Item = u32> {
     item.users
         .iter()
         .copied()
-        .filter(|user| ![0, NOBODY].contains(user))
+        .filter(|user| ![ROOT, NOBODY].contains(user))
 }
 
 fn locked_out(user: u32) -> Failed {

@@ -131,6 +131,7 @@ fn preferred_copy<'a>(
     copies: impl Iterator<Item = &'a SnapshotInfo>,
     item: &PinItem,
 ) -> Option<SnapshotInfo> {
+    // `false` sorts before `true`, and the first of equal keys wins.
     copies
         .min_by_key(|copy| !has_requested_state(copy, item))
         .cloned()

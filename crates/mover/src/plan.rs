@@ -47,7 +47,7 @@ pub(crate) fn plan(
     listing: &Listing,
     clusters: &[&str],
 ) -> BatchPlan {
-    let groups: Vec<Group<'_>> = kept.iter().map(|ids| Group::new(ids, listing)).collect();
+    let groups: Vec<KeptGroup<'_>> = kept.iter().map(|ids| KeptGroup::new(ids, listing)).collect();
     let member_ids = members.iter().map(|m| &m.snapshot_id);
     let recorded: BTreeSet<&SnapshotId> = member_ids.chain(others.iter()).collect();
 
@@ -64,7 +64,7 @@ pub(crate) fn plan(
             decided = if is_pinned_prune(member, listing, new_id) {
                 Action::Keep(ResultCode::Pinned)
             } else {
-                justified(member, &groups)
+                delete_if_justified(member, &groups)
             };
         }
 
@@ -106,12 +106,12 @@ fn ids_to_delete(
 }
 
 /// The value of [`BatchPlan::missing`].
-fn missing_kept_ids(members: &[BatchMember], actions: &[Action], groups: &[Group<'_>]) -> Vec<String> {
+fn missing_kept_ids(members: &[BatchMember], actions: &[Action], groups: &[KeptGroup<'_>]) -> Vec<String> {
     let ids = members
         .iter()
         .zip(actions)
         .filter(|(_, action)| **action == Action::Keep(ResultCode::KeptSnapshotMissing))
-        .filter_map(|(member, _)| group(member, groups))
+        .filter_map(|(member, _)| kept_group(member, groups))
         .flat_map(|group| group.missing.iter().copied());
     distinct(ids)
 }
@@ -194,13 +194,13 @@ pub(crate) fn is_rewritten_copy(first: &SnapshotInfo, other: &SnapshotInfo) -> b
 }
 
 /// The state of one group of snapshots that retention kept.
-struct Group<'a> {
+struct KeptGroup<'a> {
     empty: bool,
     missing: Vec<&'a str>,
     unreadable: bool,
 }
 
-impl<'a> Group<'a> {
+impl<'a> KeptGroup<'a> {
     fn new(ids: &'a [String], listing: &Listing) -> Self {
         let mut group = Self {
             empty: ids.is_empty(),
@@ -226,17 +226,17 @@ impl<'a> Group<'a> {
     }
 }
 
-fn group<'g, 'a>(member: &BatchMember, groups: &'g [Group<'a>]) -> Option<&'g Group<'a>> {
+fn kept_group<'g, 'a>(member: &BatchMember, groups: &'g [KeptGroup<'a>]) -> Option<&'g KeptGroup<'a>> {
     groups.get(usize::try_from(member.justified_by?).ok()?)
 }
 
 /// Allows a prune only if its kept group is present, non-empty and fully listed.
-fn justified(member: &BatchMember, groups: &[Group<'_>]) -> Action {
+fn delete_if_justified(member: &BatchMember, groups: &[KeptGroup<'_>]) -> Action {
     if member.justified_by.is_none() {
         return Action::Delete;
     }
 
-    match group(member, groups) {
+    match kept_group(member, groups) {
         None => Action::Keep(ResultCode::KeptSnapshotMissing),
         Some(group) if group.empty || !group.missing.is_empty() => {
             Action::Keep(ResultCode::KeptSnapshotMissing)

@@ -8,7 +8,7 @@ use crate::failure::{Failed, operation_failed};
 use crate::location;
 use crate::log::log;
 use holdfast_engine::kopia::{BlobTimes, Connection, Replica};
-use holdfast_engine::{Listing, Password, Repository, SnapshotInfo};
+use holdfast_engine::{Listing, Password, READ_NOTHING, Repository, SnapshotInfo};
 use holdfast_protocol::outcome::OperationResult;
 use holdfast_protocol::replication::{DeleteExtra, Replicated, Replication, digest, snapshot_key};
 use holdfast_protocol::work::{EngineKind, SourceId};
@@ -29,11 +29,12 @@ pub(crate) fn run(
         return Err(operation_failed(message).into());
     }
 
-    let previous = replica.snapshots()?;
-    let before = source.list()?;
+    let copy_before = replica.snapshots()?;
+    let source_before = source.list()?;
     // kopia records a deletion in new blobs, so copying alone would hide these snapshots in the destination.
-    if let (Some(rules), Some(previous)) = (&request.delete_extra, &previous)
-        && let Some(missing) = unexplained(previous, &before, rules)
+    if let Some(rules) = &request.delete_extra
+        && let Some(copy_before) = &copy_before
+        && let Some(missing) = unexplained_losses(copy_before, &source_before, rules)
     {
         return Ok(OperationResult::Replicated(missing));
     }
@@ -54,7 +55,7 @@ pub(crate) fn run(
     // A backup that finished during the run need not be in the copy, but must be complete if it is.
     let expected: Vec<_> = intact
         .into_iter()
-        .filter(|s| before.contains(&s.id) || copied.contains(&s.id))
+        .filter(|s| source_before.contains(&s.id) || copied.contains(&s.id))
         .collect();
     check_copy(&replica, &copied, &expected)?;
 
@@ -64,7 +65,7 @@ pub(crate) fn run(
         && damaged == 0
         && !replica.extra.is_empty()
     {
-        if previous.is_none() {
+        if copy_before.is_none() {
             let message = "completed an interrupted copy; the next run applies deleteExtra";
             return Err(operation_failed(message).into());
         }
@@ -97,7 +98,7 @@ fn identity(snapshot: &SnapshotInfo) -> Identity<'_> {
 }
 
 /// Reports the snapshots that only the copy has, unless Holdfast deleted them or a user approved their loss.
-fn unexplained(copy: &Listing, source: &Listing, rules: &DeleteExtra) -> Option<Replicated> {
+fn unexplained_losses(copy: &Listing, source: &Listing, rules: &DeleteExtra) -> Option<Replicated> {
     let present: BTreeSet<_> = source.snapshots.iter().map(identity).collect();
 
     let mut ids = Vec::new();
@@ -137,7 +138,7 @@ fn check_source(source: &Connection) -> Result<SourceHealth, Failed> {
         unreadable,
     } = source.list()?;
     let damaged: BTreeSet<_> = source
-        .verify(&snapshots, 0)?
+        .verify(&snapshots, READ_NOTHING)?
         .into_iter()
         .map(|damage| damage.id)
         .collect();
@@ -152,7 +153,7 @@ fn check_source(source: &Connection) -> Result<SourceHealth, Failed> {
 fn check_copy(replica: &Replica<'_>, listing: &Listing, expected: &[SnapshotInfo]) -> Result<(), Failed> {
     let problem = match expected.iter().find(|snapshot| !listing.contains(&snapshot.id)) {
         Some(absent) => format!("backup {} is not listed", absent.id),
-        None => match replica.repository.verify(expected, 0)?.first() {
+        None => match replica.repository.verify(expected, READ_NOTHING)?.first() {
             Some(damage) => format!("backup {}: {}", damage.id, damage.reason),
             None => return Ok(()),
         },

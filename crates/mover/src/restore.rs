@@ -39,7 +39,7 @@ use std::path::Path;
 /// Maximum log lines about unrestored metadata.
 const MAX_LOG_LINES: usize = 10_000;
 /// The exit code of a container that ran out of memory.
-const KILLED: i32 = 137;
+const OUT_OF_MEMORY_EXIT_CODE: i32 = 137;
 /// Name prefix of a Kopia repository's format file.
 const KOPIA_FORMAT: &str = "kopia.repository";
 /// Entries that every Restic repository has.
@@ -60,7 +60,7 @@ pub(crate) fn run(
     settings: &Settings,
 ) -> Result<OperationResult, Failed> {
     let snapshots = repository.list_including(&item.source, &[&item.snapshot_id])?;
-    let snapshot = pick(&snapshots, item).map_err(|failed| before_writing(failed, item))?;
+    let snapshot = require_snapshot(&snapshots, item).map_err(|failed| before_writing(failed, item))?;
     drop(snapshots);
 
     if item.skip_target {
@@ -99,7 +99,7 @@ struct FilePlan<'a> {
     changes: Box<dyn RestorePlan + 'a>,
     strategy: Strategy,
     marker: Marker,
-    target: Prepared,
+    target: CheckedTarget,
     write_mode: WriteMode,
 }
 
@@ -137,7 +137,7 @@ fn plan_files<'a>(
 ) -> Result<FilePlan<'a>, Failed> {
     let to = Path::new(&item.to);
     let write_mode = WriteMode::of(engine);
-    let target = prepare(to, item, write_mode)?;
+    let target = check_target(to, item, write_mode)?;
     if item.dry_run {
         ownership::predict(item)?;
     }
@@ -170,7 +170,7 @@ fn plan_files<'a>(
         if let Some(id) = &item.safety_backup {
             options.safety_backup = find_by_id(repository, &listing, &item.source, id)?;
         }
-        &pick(&listing, item)?
+        &require_snapshot(&listing, item)?
     } else {
         snapshot
     };
@@ -235,7 +235,7 @@ impl FilePlan<'_> {
 }
 
 /// Removes this restore's `marker`, and those of the unfinished restores whose files it has replaced.
-fn remove_markers(marker: &Marker, target: &Prepared, restored: &Restored, item: &RestoreItem) {
+fn remove_markers(marker: &Marker, target: &CheckedTarget, restored: &Restored, item: &RestoreItem) {
     // A file that `ignoreErrors` skipped may have incomplete contents from an earlier attempt, so the marker then stays.
     let is_complete = restored.skipped.is_empty();
     if is_complete || target.earlier.is_none() {
@@ -253,7 +253,7 @@ fn remove_markers(marker: &Marker, target: &Prepared, restored: &Restored, item:
 fn exit_if_killed(error: &EngineError, item: &RestoreItem) {
     if item.exclusive && error.class() == ErrorClass::Killed {
         eprintln!("{error}");
-        std::process::exit(KILLED);
+        std::process::exit(OUT_OF_MEMORY_EXIT_CODE);
     }
 }
 
@@ -310,10 +310,10 @@ fn while_planning(
 /// earlier attempt has written.
 fn before_writing(mut failed: Failed, item: &RestoreItem) -> Failed {
     // For any other user, the operator adds how to allow root.
-    let why = Rejection::TargetDenied;
-    if *failed.result == OperationResult::Restore(RestoreResult::Rejected { why })
-        && credentials::started_as_root()
-    {
+    let target_denied = OperationResult::Restore(RestoreResult::Rejected {
+        why: Rejection::TargetDenied,
+    });
+    if *failed.result == target_denied && credentials::started_as_root() {
         let remedy = ownership::remedy_for_root(item);
         failed.failure = failed.failure.map(|problem| format!("{problem}. {remedy}"));
     }
@@ -463,7 +463,7 @@ fn to_result(
         return Err(report_skipped(files, &skipped));
     }
 
-    let not_set = mismatches.as_deref().map(count);
+    let not_set = mismatches.as_deref().map(count_mismatches);
     for entry in mismatches.iter().flatten().take(MAX_LOG_LINES) {
         log(&format!(
             "not restored: {}: {}",
@@ -523,7 +523,7 @@ fn report_skipped(files: u64, skipped: &[Skipped]) -> Failed {
     })
 }
 
-fn count(all: &[Mismatch]) -> Unrestored {
+fn count_mismatches(all: &[Mismatch]) -> Unrestored {
     let mut counted = Unrestored::default();
     for entry in all {
         match entry.attribute {
@@ -545,8 +545,8 @@ fn count(all: &[Mismatch]) -> Unrestored {
 }
 
 /// The snapshot to restore, under its current id.
-fn pick(listing: &Listing, item: &RestoreItem) -> Result<SnapshotInfo, Failed> {
-    if let Some(snapshot) = find(listing, item).and_then(|id| listing.find(&id)) {
+fn require_snapshot(listing: &Listing, item: &RestoreItem) -> Result<SnapshotInfo, Failed> {
+    if let Some(snapshot) = current_id(listing, item).and_then(|id| listing.find(&id)) {
         return Ok(snapshot.clone());
     }
 
@@ -559,7 +559,7 @@ fn pick(listing: &Listing, item: &RestoreItem) -> Result<SnapshotInfo, Failed> {
 }
 
 /// Finds the snapshot by id or, because pinning changes ids, as the only one with the same source and start time.
-fn find(listing: &Listing, item: &RestoreItem) -> Option<SnapshotId> {
+fn current_id(listing: &Listing, item: &RestoreItem) -> Option<SnapshotId> {
     if let Some(info) = listing.find(&item.snapshot_id)
         && info.source == item.source
     {
@@ -586,7 +586,7 @@ fn started_at(snapshot: &SnapshotInfo, recorded: Timestamp) -> bool {
 
 /// A target that may be written to.
 #[derive(Debug)]
-struct Prepared {
+struct CheckedTarget {
     /// The markers of other restores.
     others: Vec<Marker>,
     /// The marker of an earlier attempt of this restore.
@@ -602,7 +602,7 @@ fn is_repository(names: &[OsString], to: &Path) -> bool {
 }
 
 /// Checks that the target may be written, without changing it.
-fn prepare(to: &Path, item: &RestoreItem, write_mode: WriteMode) -> Result<Prepared, Failed> {
+fn check_target(to: &Path, item: &RestoreItem, write_mode: WriteMode) -> Result<CheckedTarget, Failed> {
     let names = access::list_target(to)?;
     let item_marker = Marker::of(item);
     let (own, others): (Vec<_>, Vec<_>) = Marker::read_all(to)
@@ -610,7 +610,7 @@ fn prepare(to: &Path, item: &RestoreItem, write_mode: WriteMode) -> Result<Prepa
         .partition(|marker| marker.name() == item_marker.name());
     let earlier = own.into_iter().next();
 
-    // The files that such an attempt left incomplete look like the application's.
+    // If an attempt wrote in place without recording the missing paths, its incomplete files look like the application's.
     let untracked = earlier
         .as_ref()
         .filter(|marker| write_mode == WriteMode::InPlace && !marker.lists_missing());
@@ -619,7 +619,7 @@ fn prepare(to: &Path, item: &RestoreItem, write_mode: WriteMode) -> Result<Prepa
     // The first attempt has passed the checks below. The files that it wrote since could fail them.
     if earlier.is_some() && (requires_empty_target(item) || (item.exclusive && knows_own_files)) {
         log("resuming an earlier attempt of this restore");
-        return Ok(Prepared { others, earlier });
+        return Ok(CheckedTarget { others, earlier });
     }
 
     if is_repository(&names, to) {
@@ -647,7 +647,7 @@ fn prepare(to: &Path, item: &RestoreItem, write_mode: WriteMode) -> Result<Prepa
         return Err(rejected(Rejection::TargetNotEmpty, message));
     }
 
-    Ok(Prepared { others, earlier })
+    Ok(CheckedTarget { others, earlier })
 }
 
 #[cfg(test)]
@@ -736,7 +736,7 @@ mod tests {
             ("gone", None, None),
         ] {
             assert_eq!(
-                find(&listing, &item(id, start)).as_deref(),
+                current_id(&listing, &item(id, start)).as_deref(),
                 found,
                 "{id} {start:?}"
             );
@@ -857,7 +857,7 @@ mod tests {
             "the unreadable snapshot may be newer"
         );
         let picked = |listing: &Listing, id: &str| {
-            pick(listing, &item(id, None))
+            require_snapshot(listing, &item(id, None))
                 .map(|found| found.id)
                 .map_err(|failed| (failed.failure.class, failed.result))
         };
@@ -918,7 +918,7 @@ mod tests {
                 why: Rejection::TargetIsRepository,
             };
             item.to = path.display().to_string();
-            prepare(path, &item, WriteMode::Rename)
+            check_target(path, &item, WriteMode::Rename)
                 .is_err_and(|failed| *failed.result == OperationResult::Restore(why))
         };
         let all = [
@@ -964,7 +964,7 @@ mod tests {
         Marker::of(&item).create().unwrap();
         fs::write(dir.path().join("kopia.repository.f"), "restored by the first try").unwrap();
         assert!(
-            prepare(dir.path(), &item, WriteMode::Rename)
+            check_target(dir.path(), &item, WriteMode::Rename)
                 .ok()
                 .unwrap()
                 .earlier
@@ -980,14 +980,14 @@ mod tests {
             fs::create_dir(dir.path().join(system_dir)).unwrap();
         }
         assert!(
-            prepare(dir.path(), &item, WriteMode::Rename)
+            check_target(dir.path(), &item, WriteMode::Rename)
                 .ok()
                 .unwrap()
                 .earlier
                 .is_none()
         );
         fs::write(dir.path().join("half"), "x").unwrap();
-        let failed = prepare(dir.path(), &item, WriteMode::Rename).err().unwrap();
+        let failed = check_target(dir.path(), &item, WriteMode::Rename).err().unwrap();
         let message = failed.failure.message;
         assert!(message.contains("half"), "{message}");
         let why = Rejection::TargetNotEmpty;
@@ -997,7 +997,7 @@ mod tests {
         );
         Marker::of(&item).create().unwrap();
         assert!(
-            prepare(dir.path(), &item, WriteMode::Rename)
+            check_target(dir.path(), &item, WriteMode::Rename)
                 .ok()
                 .unwrap()
                 .earlier
@@ -1006,7 +1006,7 @@ mod tests {
         let mut other = item;
         other.uid = "another".to_owned();
         assert!(
-            prepare(dir.path(), &other, WriteMode::Rename).is_err(),
+            check_target(dir.path(), &other, WriteMode::Rename).is_err(),
             "marker of a different restore"
         );
     }
@@ -1017,7 +1017,7 @@ mod tests {
         let mut item = item_for(dir.path());
         item.options.existing = Existing::Keep;
         Marker::of(&item).create().unwrap();
-        assert!(prepare(dir.path(), &item, WriteMode::Rename).is_ok());
-        assert!(prepare(dir.path(), &item, WriteMode::InPlace).is_err());
+        assert!(check_target(dir.path(), &item, WriteMode::Rename).is_ok());
+        assert!(check_target(dir.path(), &item, WriteMode::InPlace).is_err());
     }
 }

@@ -23,7 +23,7 @@ use holdfast_protocol::work::{EngineKind, MoverJobSpec, Operation};
 use std::path::Path;
 
 /// The message for a repository that was connected before and is absent now.
-const LOST: &str = "The backups are gone: the storage no longer contains the repository. If its volume is not mounted, \
+const REPOSITORY_LOST: &str = "The backups are gone: the storage no longer contains the repository. If its volume is not mounted, \
     or spec.backend or spec.engine was changed, correct that. Otherwise restore the repository from a copy, or start \
     again with the commands that `kubectl holdfast doctor` prints.";
 
@@ -31,7 +31,7 @@ const LOST: &str = "The backups are gone: the storage no longer contains the rep
 const MIN_FREE_CACHE_PERCENT: u64 = 5;
 const MIN_FREE_CACHE_BYTES: u64 = 256 << 20;
 
-/// Makes the details the message, unless tenants of central movers read it.
+/// Replaces the message with the engine's details, except for a central mover, whose tenants must not read them.
 fn disclose(mut failed: Failed, spec: &MoverJobSpec) -> Failed {
     let Failure { message, details, .. } = &mut failed.failure;
     if !spec.central
@@ -54,16 +54,17 @@ pub(crate) fn perform(settings: &Settings) -> Outcome {
     outcome(done, unique_id)
 }
 
+/// Sets `unique_id` once the repository is open, so that the outcome of a later failure has it too.
 fn try_perform(
     spec: &MoverJobSpec,
     settings: &Settings,
     unique_id: &mut Option<RepositoryId>,
 ) -> Result<OperationResult, Failed> {
     let password = read_password(&settings.secrets, &spec.repository.password_key)?;
-    let engine = engine(spec, settings);
-    let access = &spec.repository;
+    let engine = configure_engine(spec, settings);
+    let repository = &spec.repository;
     let volume = Path::new(holdfast_protocol::REPOSITORY_DIR);
-    let at = location::resolve(&access.backend, access.engine, volume, &settings.backend)?;
+    let at = location::resolve(&repository.backend, repository.engine, volume, &settings.backend)?;
 
     log(&format!(
         "holdfast-mover {}: opening {at}",
@@ -75,7 +76,9 @@ fn try_perform(
         let fingerprint = engine.fingerprint(&at);
         return Ok(OperationResult::Probed { fingerprint });
     }
-    if let (Operation::Restore { item }, Location::Directory(directory)) = (&spec.operation, &at) {
+    if let Operation::Restore { item } = &spec.operation
+        && let Some(directory) = at.directory()
+    {
         access::check_repository(directory, item)?;
     }
 
@@ -111,7 +114,7 @@ fn open_and_dispatch(
 
     if is_absent && spec.repository.unique_id.is_some() {
         log(&format!("details: {error}"));
-        return Err(failure(FailureClass::RepositoryNotInitialized, LOST).into());
+        return Err(failure(FailureClass::RepositoryNotInitialized, REPOSITORY_LOST).into());
     }
     Err(error.into())
 }
@@ -136,7 +139,7 @@ fn checks_data(operation: &Operation) -> bool {
     matches!(operation, Operation::Verify { .. } | Operation::Replicate(_))
 }
 
-fn engine(spec: &MoverJobSpec, settings: &Settings) -> Box<dyn Engine> {
+fn configure_engine(spec: &MoverJobSpec, settings: &Settings) -> Box<dyn Engine> {
     let repository = &spec.repository;
     // An intact copy in a persistent cache would hide damage in the repository.
     let cache = if checks_data(&spec.operation) {

@@ -11,7 +11,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 /// The number of files that a message names.
-const NAMED: usize = 5;
+const MAX_NAMED_FILES: usize = 5;
 
 /// A file or directory that the Job's user may not read.
 struct Denied {
@@ -81,7 +81,7 @@ fn find_denied(root: &Path, report: &str) -> Vec<Denied> {
 fn message(denied: &[Denied], user: u32, remedy: &str) -> String {
     let files: Vec<_> = denied
         .iter()
-        .take(NAMED)
+        .take(MAX_NAMED_FILES)
         .map(|Denied { path, uid, gid, mode }| format!("/{path} (owner {uid}:{gid}, mode {mode:04o})"))
         .collect();
     format!(
@@ -96,7 +96,7 @@ fn common_owner(denied: &[Denied]) -> Option<u32> {
     let can_read = denied
         .iter()
         .all(|file| file.uid == owner && file.mode & access::OWNER_READ != 0);
-    (can_read && owner != 0).then_some(owner)
+    (can_read && owner != credentials::ROOT).then_some(owner)
 }
 
 /// If the Job's `user` is among the `owners` of the source's files too, only root can read them all.

@@ -4,8 +4,8 @@
 use crate::failure::{Failed, operation_failed};
 use crate::log::log;
 use holdfast_engine::{
-    Damage, EngineError, ErrorClass, Existing, Listing, ProgressCounter, Repository, RestoreOptions,
-    Restored, SnapshotInfo,
+    Damage, EngineError, ErrorClass, Existing, Listing, ProgressCounter, READ_ALL, Repository,
+    RestoreOptions, Restored, SnapshotInfo,
 };
 use holdfast_protocol::outcome::{DAMAGED_LIMIT, Failure, FailureClass, OperationResult, Verification};
 use holdfast_protocol::work::{SourceId, VerifyTuning};
@@ -51,7 +51,7 @@ pub(crate) fn run(
             Err(error) => {
                 if error.class() == ErrorClass::Damaged {
                     // Older snapshots may share the damaged data.
-                    damage = repository.verify(&snapshots, 100)?;
+                    damage = repository.verify(&snapshots, READ_ALL)?;
                 }
                 if damage.is_empty() {
                     return Err(error.into());
@@ -68,7 +68,7 @@ pub(crate) fn run(
         damage.retain(|found| pruned.iter().all(|old| old.id != found.id));
     }
     if !damage.is_empty() {
-        return Err(report(result, &damage));
+        return Err(report_damage(result, &damage));
     }
 
     if let Some(id) = listing.unreadable.first() {
@@ -117,7 +117,7 @@ fn describe_newest(result: &mut Verification, newest: &SnapshotInfo) {
     }
 }
 
-fn report(mut result: Verification, damage: &[Damage]) -> Failed {
+fn report_damage(mut result: Verification, damage: &[Damage]) -> Failed {
     for Damage { id, reason } in damage {
         log(&format!("backup {id} is damaged: {reason}"));
     }

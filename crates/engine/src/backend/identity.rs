@@ -2,7 +2,7 @@
 //!
 //! kopia and `object_store` each exchange the token and renew the keys before they expire.
 
-use super::{Error, auth};
+use super::{Error, auth, request_runtime};
 use crate::{EngineError, ErrorClass};
 use object_store::RetryConfig;
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Key, AwsCredentialProvider};
@@ -53,12 +53,20 @@ pub(super) fn token_directories() -> Vec<PathBuf> {
         .collect()
 }
 
+/// The client's settings for one of the [`MECHANISMS`]. `None` unless both of its variables are set.
+fn settings_of(mechanism: [(&str, Key); 2]) -> Option<Vec<(Key, String)>> {
+    mechanism
+        .into_iter()
+        .map(|(name, key)| Some((key, variable(name)?)))
+        .collect()
+}
+
 /// A source of keys that ignores the bucket's TLS options. Fails if the pod has no identity, because both clients
 /// would then use the role of the node.
 pub(super) fn provider() -> Result<AwsCredentialProvider, Error> {
     let settings = MECHANISMS
         .into_iter()
-        .find_map(|[(a, first), (b, second)]| Some([(first, variable(a)?), (second, variable(b)?)]))
+        .find_map(settings_of)
         .ok_or("the pod has neither an IRSA nor an EKS Pod Identity token")?;
     let sts = match variable(REGION) {
         Some(region) if region.starts_with("cn-") => format!("https://sts.{region}.amazonaws.com.cn"),
@@ -91,10 +99,7 @@ fn failed(class: ErrorClass, why: impl Display) -> EngineError {
 /// Exchanges the token once to report any failure, which kopia hides by sending anonymous requests.
 pub(super) fn check() -> Result<(), EngineError> {
     let provider = provider().map_err(|why| failed(ErrorClass::CredentialsRefused, why))?;
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .map_err(|cause| failed(ErrorClass::Failed, cause))?;
+    let runtime = request_runtime().map_err(|cause| failed(ErrorClass::Failed, cause))?;
 
     match runtime
         .block_on(provider.get_credential())

@@ -190,6 +190,11 @@ impl fmt::Display for Location {
     }
 }
 
+/// A runtime on the calling thread, from which blocking code sends requests to remote storage.
+pub(crate) fn request_runtime() -> io::Result<tokio::runtime::Runtime> {
+    tokio::runtime::Builder::new_current_thread().enable_all().build()
+}
+
 /// Appends a path, which need not be UTF-8, to `flag`.
 pub(crate) fn path_flag(flag: &str, path: &Path) -> OsString {
     let mut argument = OsString::from(flag);

@@ -2,7 +2,7 @@
 //!
 //! kopia extends locks only during full maintenance, which also deletes data and therefore cannot always run.
 
-use super::{Bucket, Error};
+use super::{Bucket, Error, request_runtime};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use futures::{StreamExt, TryStreamExt, stream};
 use jiff::Timestamp;
@@ -42,9 +42,7 @@ pub(super) fn extend(
         .map(Ok)
         .try_for_each_concurrent(PARALLEL_REQUESTS, |name| client.lock_with_retries(name));
 
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()?;
+    let runtime = request_runtime()?;
     runtime
         .block_on(async { tokio::time::timeout(timeout, all).await })
         .map_err(|_| format!("{} objects take longer than {} s", names.len(), timeout.as_secs()))?

@@ -1,6 +1,6 @@
 //! Asks an S3 server for a bucket's region, as kopia and restic do.
 
-use super::{Bucket, Error};
+use super::{Bucket, Error, request_runtime};
 use object_store::aws::AwsAuthorizer;
 use object_store::client::{HttpConnector, HttpRequest, HttpRequestBody, ReqwestConnector};
 use serde::Deserialize;
@@ -16,10 +16,7 @@ pub(super) fn discover(bucket: &Bucket) -> Option<String> {
 }
 
 fn ask_with_timeout(bucket: &Bucket) -> Option<String> {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .ok()?;
+    let runtime = request_runtime().ok()?;
     let found = runtime.block_on(async { tokio::time::timeout(TIMEOUT, ask(bucket)).await });
 
     // Dropping the runtime would wait for a DNS query that hangs.

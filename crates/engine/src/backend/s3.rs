@@ -1,6 +1,6 @@
 //! The S3 backend: its credentials, kopia's arguments for it, and its client.
 
-use super::{Error, KopiaStorage, MountedFiles, identity, path_flag, region};
+use super::{Error, KopiaStorage, MountedFiles, identity, path_flag, region, request_runtime};
 use crate::{EngineError, Password};
 use holdfast_protocol::BACKEND_CA;
 use holdfast_protocol::backend::BucketAccess;
@@ -173,9 +173,7 @@ impl Bucket {
     pub(super) fn any_key(&self) -> Result<Option<String>, Error> {
         let store = self.store()?;
         let mut page_token = None;
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()?;
+        let runtime = request_runtime()?;
 
         loop {
             let options = PaginatedListOptions {
@@ -185,8 +183,9 @@ impl Bucket {
             let page = runtime.block_on(store.list_paginated(Some(&self.access.prefix), options))?;
 
             let mut objects = page.result.objects.into_iter();
-            let found = objects
-                .find(|o| o.size > 0 || o.location.as_ref() != self.access.prefix.trim_end_matches('/'));
+            let directory_marker = self.access.prefix.trim_end_matches('/');
+            let found =
+                objects.find(|object| object.size > 0 || object.location.as_ref() != directory_marker);
             page_token = page.page_token;
             if found.is_some() || page_token.is_none() {
                 return Ok(found.map(|object| object.location.to_string()));

@@ -44,11 +44,14 @@ pub struct Cache {
 impl Cache {
     /// Arguments of `repository connect` and `repository create`.
     pub(super) fn arguments(&self) -> impl Iterator<Item = OsString> {
+        let [contents_soft, contents_hard] = self.sizes.contents;
+        let [metadata_soft, metadata_hard] = self.sizes.metadata;
+
         [
-            format!("--content-cache-size-mb={}", self.sizes.contents[0]),
-            format!("--content-cache-size-limit-mb={}", self.sizes.contents[1]),
-            format!("--metadata-cache-size-mb={}", self.sizes.metadata[0]),
-            format!("--metadata-cache-size-limit-mb={}", self.sizes.metadata[1]),
+            format!("--content-cache-size-mb={contents_soft}"),
+            format!("--content-cache-size-limit-mb={contents_hard}"),
+            format!("--metadata-cache-size-mb={metadata_soft}"),
+            format!("--metadata-cache-size-limit-mb={metadata_hard}"),
         ]
         .into_iter()
         .map(OsString::from)

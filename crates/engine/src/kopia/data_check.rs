@@ -3,8 +3,9 @@
 //! kopia's own sample is a percentage of whole files, which is either nothing or everything for a disk image.
 
 use super::command::{Access, Call};
+use super::output::{self, chunk_list, content_id};
 use super::verify::{Chunk, ChunkList, SeenObjects};
-use super::{Connection, IDS_PER_CALL, output};
+use super::{Connection, IDS_PER_CALL};
 use crate::data_check::{CONTEXT, ChunkSample, DataToRead, damaged};
 use crate::files::failed;
 use crate::selection::{Selectable as _, Selection};
@@ -161,8 +162,7 @@ impl Connection {
         let mut batch_bytes = 0;
 
         for (index, (id, bytes)) in chunks.iter().enumerate() {
-            // Older repository formats mark a compressed object with `Z`.
-            batch.push(id.trim_start_matches('Z'));
+            batch.push(content_id(id));
             batch_bytes += bytes;
 
             if batch.len() == BATCH_CHUNKS || batch_bytes >= BATCH_BYTES || index + 1 == chunks.len() {
@@ -178,11 +178,6 @@ impl Connection {
         }
         Ok(())
     }
-}
-
-/// The ID of the object that lists the chunks of a file. `None` if the file is a single chunk.
-fn chunk_list(file: &str) -> Option<&str> {
-    file.strip_prefix('I')
 }
 
 /// Fails if kopia could take one of the IDs, which come from the repository, for a flag or a path.

@@ -131,12 +131,8 @@ impl Connection {
 
         for batch in reader::batches(&objects) {
             let call = reader::show(batch)?.throttled();
-            if batch
-                .iter()
-                .map(|object| object.size)
-                .fold(0, u64::saturating_add)
-                <= BATCH_BYTES
-            {
+            let sizes = batch.iter().map(|object| object.size);
+            if sizes.fold(0, u64::saturating_add) <= BATCH_BYTES {
                 let ids: Vec<_> = batch.iter().filter_map(|object| object.object.to_str()).collect();
                 self.prefetch_contents(&ids);
             }
@@ -185,6 +181,7 @@ fn replace(
 
     let target = to.join(path);
     entry.set_access(&target, &target.symlink_metadata()?, options);
+    // The later comparison of metadata reports a time that could not be set.
     let _ = set_time(&target, entry.mtime);
     Ok(())
 }

@@ -10,17 +10,19 @@ use super::{Connection, layout, maintenance};
 use crate::{EngineError, ErrorClass};
 
 /// Number of blob prefixes that maintenance lists.
-const KINDS: u32 = 3;
+const LISTED_PREFIXES: u32 = 3;
 
 /// Digits of the random part of a name.
-const DIGITS: usize = 32;
+const RANDOM_DIGITS: usize = 32;
 
 /// Whether maintenance would treat `name` as its own. With more parallel listings than prefixes, kopia only
 /// lists packs whose second character is a hex digit.
 pub(super) fn at_risk(name: &str, parallelism: u32) -> bool {
     let pack = name.strip_prefix(['p', 'q']);
     let deleted = name.starts_with('_')
-        || pack.is_some_and(|rest| (1..=KINDS).contains(&parallelism) || rest.get(..1).is_some_and(is_hex));
+        || pack.is_some_and(|rest| {
+            (1..=LISTED_PREFIXES).contains(&parallelism) || rest.get(..1).is_some_and(is_hex)
+        });
     name.starts_with('s') || (deleted && !name.ends_with('/'))
 }
 
@@ -30,7 +32,7 @@ pub(super) fn is_kopia_blob(name: &str) -> bool {
     let (random, session) = name.split_once('-').unwrap_or((name, "s"));
     let random = random.strip_prefix(['p', 'q', 's']);
     name.starts_with("_log_")
-        || (random.is_some_and(|random| random.len() >= DIGITS && is_hex(random))
+        || (random.is_some_and(|random| random.len() >= RANDOM_DIGITS && is_hex(random))
             && session.strip_prefix('s').is_some_and(is_hex))
 }
 

@@ -125,7 +125,7 @@ impl Connection {
             return Ok(());
         }
 
-        self.writable(CONTEXT)?;
+        self.connect_for_writing(CONTEXT)?;
         self.check_unique_id(CONTEXT)?;
         let arguments = ["repository", "set-parameters"]
             .into_iter()

@@ -3,6 +3,7 @@
 //! This is only a shortcut. If it gives no result or an unexpected one, the caller asks kopia, which reports the cause.
 
 use crate::Location;
+use crate::backend::request_runtime;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use holdfast_protocol::ids::RepositoryId;
 use object_store::ObjectStoreExt as _;
@@ -58,10 +59,7 @@ fn download(at: &Location, blob: &str, timeout: Duration) -> Option<Vec<u8>> {
     }
 
     let store = at.object_store().ok()?;
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .ok()?;
+    let runtime = request_runtime().ok()?;
 
     let get = async { store.get(&key).await?.bytes().await };
     let response = runtime.block_on(async { tokio::time::timeout(timeout, get).await });

@@ -6,12 +6,19 @@
 use super::command::{Access, Call};
 use super::output::{self, Manifest};
 use super::{Connection, LIST};
-use crate::EngineError;
+use crate::{EngineError, SnapshotInfo};
 use holdfast_protocol::ids::SnapshotId;
 use holdfast_protocol::work::Abandoned;
 use serde_json::Value;
 
 const CONTEXT: &str = "cannot delete incomplete backups";
+
+/// Whether an incomplete snapshot is unpinned, old enough, and of a source that has no running backup.
+fn is_abandoned(info: &SnapshotInfo, abandoned: &Abandoned) -> bool {
+    !info.pinned
+        && info.end.is_some_and(|end| end < abandoned.saved_before)
+        && !abandoned.active_sources.contains(&info.source.digest())
+}
 
 impl Connection {
     /// Deletes the unpinned incomplete snapshots that movers of `clusters` wrote and that `abandoned` selects. Returns
@@ -32,8 +39,7 @@ impl Connection {
             .filter_map(|row| serde_json::from_value::<Manifest>(row).ok())
             .filter(|manifest| !manifest.complete() && clusters.iter().any(|id| manifest.is_from(id)))
             .map(Manifest::info)
-            .filter(|info| !info.pinned && info.end.is_some_and(|end| end < abandoned.saved_before))
-            .filter(|info| !abandoned.active_sources.contains(&info.source.digest()))
+            .filter(|info| is_abandoned(info, abandoned))
             .map(|info| info.id)
             .collect();
 

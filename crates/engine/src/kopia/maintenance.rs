@@ -129,7 +129,7 @@ impl Connection {
             return Err(EngineError::new(ErrorClass::Failed, CONTEXT, why, advice));
         }
 
-        self.writable(CONTEXT)?;
+        self.connect_for_writing(CONTEXT)?;
         self.check_unique_id(CONTEXT)?;
         let owner = format!("--owner={name}");
         self.session.run_checked(&Call::new(
@@ -155,7 +155,7 @@ impl Connection {
     ) -> Result<Reclaimed, EngineError> {
         const CONTEXT: &str = "cannot run maintenance";
 
-        self.writable(CONTEXT)?;
+        self.connect_for_writing(CONTEXT)?;
         self.check_unique_id(CONTEXT)?;
 
         let wanted = maintainer.unwrap_or(CLIENT_NAME);

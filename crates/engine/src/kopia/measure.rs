@@ -42,15 +42,14 @@ struct Walk {
 impl Walk {
     /// Gives an object to a snapshot. Returns `false` if that snapshot or a newer one already has it.
     fn claim(&mut self, object: &str, group: u32, position: u32) -> bool {
-        // Older repository formats mark a compressed object with `Z`.
-        let hash = self.hasher.hash_one(object.trim_start_matches('Z'));
+        let hash = self.hasher.hash_one(output::content_id(object));
         let owner = self.owners.entry((hash, group)).or_insert(u32::MAX);
         if *owner <= position {
             return false;
         }
 
         *owner = position;
-        if let Some(list) = object.strip_prefix('I') {
+        if let Some(list) = output::chunk_list(object) {
             self.chunk_lists.insert((list.to_owned(), group), position);
         }
         true

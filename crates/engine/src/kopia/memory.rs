@@ -26,7 +26,7 @@ const CGROUP_V1: MemoryFiles = MemoryFiles {
 };
 
 /// A process that loads the manifests or walks a snapshot of 100,000 files needs less than half of this.
-const TWO_PROCESSES: u64 = 384 << 20;
+const TWO_PROCESSES_BYTES: u64 = 384 << 20;
 
 /// Whether the container can allocate `bytes` more. True if it has no limit.
 pub(super) fn is_available(bytes: u64) -> bool {
@@ -50,7 +50,7 @@ fn available(cgroup: &Path) -> Option<u64> {
 
 /// Calls two functions that each run kopia: concurrently if memory allows, otherwise in order.
 pub(super) fn join<A, B: Send>(first: impl FnOnce() -> A, second: impl FnOnce() -> B + Send) -> (A, B) {
-    if !is_available(TWO_PROCESSES) {
+    if !is_available(TWO_PROCESSES_BYTES) {
         return (first(), second());
     }
 

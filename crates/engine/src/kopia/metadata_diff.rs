@@ -4,7 +4,7 @@
 //! restored files. The comparison is bounded; if it cannot finish, the result is unknown rather than empty.
 
 use super::Connection;
-use crate::files::{FileInfo, FileKind, OwnerAndMode, failed};
+use crate::files::{FileInfo, FileKind, OwnerAndMode, PERMISSION_BITS, failed};
 use crate::restore::{posix_mode, whole_seconds};
 use crate::selection::Selectable;
 use crate::{Attribute, EngineError, Existing, Mismatch, RestoreOptions};
@@ -27,7 +27,7 @@ const EARLIEST_SECOND: i64 = i32::MIN as i64;
 
 const SETUID_AND_SETGID: u32 = 0o6000;
 
-/// kopia omits fields that are zero.
+/// An entry of a kopia directory object. kopia omits fields that are zero.
 #[derive(Debug, Clone, Deserialize)]
 pub(super) struct Entry {
     pub(super) name: String,
@@ -43,9 +43,11 @@ pub(super) struct Entry {
     uid: u32,
     #[serde(default)]
     gid: u32,
+    /// The object ID of the contents.
     pub(super) obj: String,
     #[serde(default)]
     size: u64,
+    /// The totals of a directory's contents.
     summ: Option<Summary>,
 }
 
@@ -110,7 +112,7 @@ impl Entry {
         }
 
         let mode = self.mode();
-        if !options.skip_permissions && self.kind != "s" && mode != found.mode() & 0o7777 {
+        if !options.skip_permissions && self.kind != "s" && mode != found.mode() & PERMISSION_BITS {
             differences.push(Attribute::Mode(mode));
         }
 

@@ -158,9 +158,9 @@ impl Engine for Kopia {
             None => None,
         };
 
-        let mut storage = connection.storage("create", Access::ReadWrite);
-        storage.extend(format::create_flags(&self.format));
-        let call = Call::new(CONTEXT, Access::ReadWrite, storage);
+        let mut arguments = connection.connection_arguments("create", Access::ReadWrite);
+        arguments.extend(format::create_flags(&self.format));
+        let call = Call::new(CONTEXT, Access::ReadWrite, arguments);
         let result = connection.session.run(&call)?;
         if !result.success {
             return Err(if at.directory().is_none() && result.stderr.contains(NOT_EMPTY) {
@@ -250,7 +250,7 @@ impl Connection {
     }
 
     /// Arguments of `repository connect` and `repository create`.
-    fn storage(&self, verb: &str, access: Access) -> Vec<OsString> {
+    fn connection_arguments(&self, verb: &str, access: Access) -> Vec<OsString> {
         let mut arguments = self.location_arguments(verb);
         arguments.extend(CONNECTION.map(Into::into));
         if access == Access::Uncached {
@@ -269,7 +269,7 @@ impl Connection {
 
     /// Connects for reading.
     fn open(&self, context: &str, access: Access, phase: CommandPhase) -> Result<(), EngineError> {
-        let mut arguments = self.storage("connect", access);
+        let mut arguments = self.connection_arguments("connect", access);
         arguments.push("--readonly".into());
         self.session
             .run_in(phase, &Call::new(context, access, arguments))
@@ -281,8 +281,8 @@ impl Connection {
         self.at.directory().map_or(Ok(()), layout::require_repository)
     }
 
-    /// Connects for writing, once.
-    fn writable(&self, context: &str) -> Result<(), EngineError> {
+    /// Creates the writable connection, unless it exists.
+    fn connect_for_writing(&self, context: &str) -> Result<(), EngineError> {
         if self.at.point_in_time().is_some() {
             return Err(EngineError::new(
                 ErrorClass::Failed,
@@ -302,10 +302,13 @@ impl Connection {
     }
 
     fn read_unique_id(&self, context: &str) -> Result<RepositoryId, EngineError> {
-        format_blob::unique_id(&self.at).map_or_else(|| self.status(context, CommandPhase::Connecting), Ok)
+        format_blob::unique_id(&self.at).map_or_else(
+            || self.unique_id_from_status(context, CommandPhase::Connecting),
+            Ok,
+        )
     }
 
-    fn status(&self, context: &str, phase: CommandPhase) -> Result<RepositoryId, EngineError> {
+    fn unique_id_from_status(&self, context: &str, phase: CommandPhase) -> Result<RepositoryId, EngineError> {
         let id = self.full_status(context, phase)?.unique_id;
         // A past state gets its own id. Otherwise its listing would be applied to the live repository's Snapshots.
         Ok(match self.at.point_in_time() {
@@ -338,7 +341,7 @@ impl Connection {
 
     /// Like [`Self::check_unique_id`], and proves that kopia can open the repository.
     fn check_status(&self, context: &str) -> Result<(), EngineError> {
-        let now = self.status(context, CommandPhase::Working)?;
+        let now = self.unique_id_from_status(context, CommandPhase::Working)?;
         if now == self.unique_id {
             return Ok(());
         }
@@ -380,6 +383,7 @@ impl Connection {
         output::listing(context, &result.stdout, &result.stderr)
     }
 
+    /// Runs `kopia <command> list`, for blobs or indexes.
     fn ids(&self, context: &str, command: &str) -> Result<Vec<Row>, EngineError> {
         let call = Call::new(
             context,
@@ -493,7 +497,7 @@ impl Connection {
     fn delete_manifests(&self, context: &str, ids: &[SnapshotId]) -> Result<(), EngineError> {
         check_manifest_ids(context, ids)?;
         for chunk in ids.chunks(IDS_PER_CALL) {
-            self.writable(context)?;
+            self.connect_for_writing(context)?;
             let arguments = ["snapshot", "delete", "--delete"]
                 .into_iter()
                 .chain(chunk.iter().map(SnapshotId::as_str));
@@ -646,7 +650,10 @@ impl Repository for Connection {
 
     fn list_after_backup(&mut self, source: &SourceId) -> Result<Listing, EngineError> {
         match self.backup_reads.listing.take() {
-            Some(listing) => self.check_unique_id("cannot list backups").map(|()| listing),
+            Some(listing) => {
+                self.check_unique_id("cannot list backups")?;
+                Ok(listing)
+            }
             None => self.list_source(source),
         }
     }
@@ -693,7 +700,7 @@ impl Repository for Connection {
         } = std::mem::take(&mut self.backup_reads);
 
         self.require_repository()?;
-        self.writable(CONTEXT)?;
+        self.connect_for_writing(CONTEXT)?;
         self.check_unique_id(CONTEXT)?;
 
         let mut applied = None;
@@ -706,7 +713,8 @@ impl Repository for Connection {
 
             let is_device = crate::block::is_device(&request.read_from);
             // Requests for the same source may have different options.
-            if applied != Some((&request.source, &request.options, is_device)) {
+            let policy_inputs = (&request.source, &request.options, is_device);
+            if applied != Some(policy_inputs) {
                 let current = match first_policy.take() {
                     Some((source, current)) if source == request.source => current,
                     Some(_) | None => policy::read(&self.session, &request.source)?,
@@ -717,7 +725,7 @@ impl Repository for Connection {
                     policy::apply
                 };
                 files = apply(&self.session, &request.source, &request.options, current)?;
-                applied = Some((&request.source, &request.options, is_device));
+                applied = Some(policy_inputs);
             }
 
             let created = if is_device {
@@ -764,7 +772,7 @@ impl Repository for Connection {
             return Ok(());
         }
 
-        self.writable(CONTEXT)?;
+        self.connect_for_writing(CONTEXT)?;
         let verb = match change {
             PinChange::Add => "--add",
             PinChange::Remove => "--remove",
@@ -827,7 +835,8 @@ impl Repository for Connection {
     }
 
     fn repair_index(&self, scope: RepairScope) -> Result<bool, EngineError> {
-        self.delete_unreadable_contents(scope).map(|()| true)
+        self.delete_unreadable_contents(scope)?;
+        Ok(true)
     }
 
     fn reclaim(&mut self, effort: Effort, maintainer: Option<&str>) -> Result<Reclaimed, EngineError> {

@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 use std::ffi::OsString;
 
 /// A `keep-latest` value that no source reaches.
-const ALL: u64 = 2_147_483_647;
+const UNLIMITED: u64 = 2_147_483_647;
 
 const SOURCES_PER_CALL: usize = 100;
 
@@ -94,7 +94,7 @@ impl Retention {
             self.keep_monthly,
             self.keep_annual,
         ];
-        latest < ALL && (latest > 0 || others.into_iter().flatten().any(|count| count > 0))
+        latest < UNLIMITED && (latest > 0 || others.into_iter().flatten().any(|count| count > 0))
     }
 }
 
@@ -176,7 +176,9 @@ impl Switch {
 
 impl EffectivePolicy {
     fn keeps_all(&self) -> bool {
-        self.retention.keep_latest.is_some_and(|latest| latest >= ALL)
+        self.retention
+            .keep_latest
+            .is_some_and(|latest| latest >= UNLIMITED)
             && !self.retention.ignore_identical_snapshots
     }
 
@@ -250,8 +252,11 @@ impl EffectivePolicy {
 /// Flags that turn the current ignore rules into the requested plus the inherited rules.
 fn rules(current: &[String], requested: &[String], parent: &[String]) -> Vec<String> {
     if requested.is_empty() {
-        let others = (current != parent).then(|| INHERIT_RULES.to_owned());
-        return others.into_iter().collect();
+        return if current == parent {
+            Vec::new()
+        } else {
+            vec![INHERIT_RULES.to_owned()]
+        };
     }
 
     let wanted: BTreeSet<&String> = requested.iter().chain(copied_rules(parent)).collect();
@@ -314,7 +319,12 @@ pub(super) fn expiring(session: &Session, sources: &[SourceId]) -> Result<Vec<So
     let defined: Vec<DefinedPolicy> = output::parse(CONTEXT, &session.run_checked(&call)?.stdout)?;
     let keeping: BTreeSet<_> = defined
         .iter()
-        .filter(|policy| policy.retention.keep_latest.is_some_and(|count| count >= ALL))
+        .filter(|policy| {
+            policy
+                .retention
+                .keep_latest
+                .is_some_and(|count| count >= UNLIMITED)
+        })
         .map(|DefinedPolicy { target, .. }| (&target.user_name, &target.host, &target.path))
         .collect();
 

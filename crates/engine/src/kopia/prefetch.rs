@@ -10,7 +10,7 @@
 
 use super::command::{Access, Call, Session};
 use super::metadata_diff::Entry;
-use super::{Connection, cache, memory};
+use super::{Connection, cache, memory, output};
 use crate::EngineError;
 use crate::selection::Selectable as _;
 use rustix::process::{Pid, Signal, kill_process};
@@ -68,13 +68,14 @@ impl Connection {
     pub(super) fn prefetch_contents(&self, ids: &[&str]) {
         if self.may_prefetch(ids.len() as u64) && memory::is_available(COMMAND_MEMORY) {
             let call = Call::new(CONTEXT, Access::ReadOnly, ["cache", "prefetch"].iter().chain(ids));
-            let _ = self.session.run_checked(&call).inspect_err(report);
+            let _ = self.session.run_checked(&call).inspect_err(log_failure);
         }
     }
 
     fn content_cache_bytes(&self) -> u64 {
         let sizes = self.settings.cache.as_ref().map(|cache| cache.sizes);
-        u64::from(sizes.unwrap_or_default().contents[1]) << 20
+        let [_, hard_limit_mib] = sizes.unwrap_or_default().contents;
+        u64::from(hard_limit_mib) << 20
     }
 
     /// Finds the packs to prefetch for those files of the directory `root` that `is_needed` selects. Downloads them if
@@ -84,7 +85,9 @@ impl Connection {
         root: &str,
         is_needed: impl Fn(&Path, &Entry) -> bool,
     ) -> Option<Prefetcher<'_>> {
-        self.try_prefetcher(root, is_needed).inspect_err(report).ok()?
+        self.try_prefetcher(root, is_needed)
+            .inspect_err(log_failure)
+            .ok()?
     }
 
     fn try_prefetcher(
@@ -158,7 +161,7 @@ impl Connection {
         self.walk_entries(Some(root), |path, entry| {
             if !entry.is_directory() && is_needed(path, entry) {
                 // A file of several chunks has no content ID, and is large enough to be requested by itself.
-                keys.extend(key(entry.obj.trim_start_matches('Z')));
+                keys.extend(key(output::content_id(&entry.obj)));
                 small_files += u64::from(entry.bytes() < REQUEST_BYTES);
                 bytes = bytes.saturating_add(entry.bytes());
             }
@@ -169,7 +172,7 @@ impl Connection {
     }
 }
 
-fn report(error: &EngineError) {
+fn log_failure(error: &EngineError) {
     eprintln!("{error}. The Job continues without prefetching");
 }
 
@@ -229,7 +232,7 @@ impl Prefetcher<'_> {
         let _paused = Paused::new(restore);
         self.packs.count(&take_misses(&directory, &mut self.counted));
         let batch = self.packs.next_batch(self.batch_bytes(), Pack::is_reached);
-        self.has_failed = self.download(batch).inspect_err(report).is_err();
+        self.has_failed = self.download(batch).inspect_err(log_failure).is_err();
     }
 
     /// The share of the cache that holds packs while the prefetcher follows the restore. The rest is for the contents

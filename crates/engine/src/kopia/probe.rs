@@ -19,11 +19,20 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// as `password`.
 const PROMPT: &[u8] = b"Enter password to create new repository";
 
+/// What kopia finds in readable storage.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Probed {
+    /// kopia was not asked, because Holdfast can inspect this storage itself.
+    Skipped,
+    Empty,
+    HasBlobs,
+}
+
 impl Connection {
-    /// Whether the storage is readable and has no blob. `None` for storage that Holdfast can inspect itself.
-    pub(super) fn probe_is_empty(&self, context: &str) -> Result<Option<bool>, EngineError> {
+    /// Looks for any blob. Fails if the storage is unreadable.
+    pub(super) fn probe_contents(&self, context: &str) -> Result<Probed, EngineError> {
         if !self.at.is_kopia_only() {
-            return Ok(None);
+            return Ok(Probed::Skipped);
         }
 
         let mut call = Call::new(context, Access::ReadOnly, self.location_arguments("create"));
@@ -35,10 +44,10 @@ impl Connection {
             .map_err(|error| name_silent_server(error, context, &self.at))?;
 
         if result.stderr.contains(NOT_EMPTY) {
-            return Ok(Some(false));
+            return Ok(Probed::HasBlobs);
         }
         if result.stdout.starts_with(PROMPT) {
-            return Ok(Some(true));
+            return Ok(Probed::Empty);
         }
 
         let error = classify::failed(context, CommandPhase::Connecting, &result);
@@ -50,9 +59,9 @@ impl Connection {
         Err(EngineError::new(ErrorClass::Unreachable, context, why, &advice))
     }
 
-    /// Fails with [`ErrorClass::NotInitialized`] if [`Self::probe_is_empty`] finds the storage empty.
+    /// Fails with [`ErrorClass::NotInitialized`] if [`Self::probe_contents`] finds the storage empty.
     pub(super) fn probe(&self, context: &str) -> Result<(), EngineError> {
-        if self.probe_is_empty(context)? == Some(true) {
+        if self.probe_contents(context)? == Probed::Empty {
             let class = ErrorClass::NotInitialized;
             let why = format!("{} contains no repository", self.at);
             return Err(EngineError::new(class, context, why, classify::advice(class)));

@@ -58,7 +58,7 @@ impl Connection {
 
             // Packs also appear to be missing when the whole repository is unmounted.
             self.check_reachable()?;
-            self.writable(CONTEXT)?;
+            self.connect_for_writing(CONTEXT)?;
             for ids in ids.chunks(CONTENTS_PER_CALL) {
                 let arguments = ["content", "delete", "--dangerous-commands=enabled"]
                     .iter()

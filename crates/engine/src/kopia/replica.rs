@@ -7,6 +7,7 @@
 use super::classify::CommandPhase;
 use super::command::{Access, Call};
 use super::foreign_objects::is_kopia_blob;
+use super::probe::Probed;
 use super::{Connection, IDS_PER_CALL, Kopia, check_directory, format_blob, layout, output};
 use crate::{EngineError, ErrorClass, Listing, Location, Password, Repository, SYSTEM_DIRECTORIES};
 use serde::Deserialize;
@@ -15,6 +16,9 @@ use std::path::Path;
 use std::{fs, io};
 
 const CONTEXT: &str = "cannot replicate to the destination";
+
+/// kopia stores blobs in directories that are named after the first characters of their IDs.
+const MAX_SHARD_NAME_BYTES: usize = 3;
 
 /// The size in bytes of each blob, by ID.
 pub type Blobs = BTreeMap<String, u64>;
@@ -105,45 +109,43 @@ impl<'a> Replica<'a> {
         let identity = source.at.identity_environment();
         replica.copier.session.storage.environment.extend(identity);
 
-        let is_empty = replica.repository.probe_is_empty(CONTEXT)?;
-        let exists = is_empty != Some(true) && replica.connect()?;
+        replica.inspect(at)?;
+        Ok(replica)
+    }
+
+    /// Fills in [`Self::existing`] and [`Self::extra`]. Fails if the location has anything but a copy of the source.
+    fn inspect(&mut self, at: &Location) -> Result<(), EngineError> {
+        let probed = self.repository.probe_contents(CONTEXT)?;
+        let has_repository = probed != Probed::Empty && self.connect()?;
         let foreign = match at.directory() {
             Some(root) => {
-                foreign_entry(root, exists).map_err(|cause| EngineError::unreadable(root, &cause))?
+                foreign_entry(root, has_repository).map_err(|cause| EngineError::unreadable(root, &cause))?
             }
-            None if exists || is_empty == Some(true) => None,
-            None if is_empty == Some(false) => return Err(occupied(at, "objects but no repository")),
+            None if has_repository || probed == Probed::Empty => None,
+            None if probed == Probed::HasBlobs => return Err(occupied(at, "objects but no repository")),
             None => at.any_object().map_err(|cause| {
-                EngineError::new(
-                    ErrorClass::Unreachable,
-                    CONTEXT,
-                    cause,
-                    "Check spec.destination, including a bucket's region",
-                )
+                let advice = "Check spec.destination, including a bucket's region";
+                EngineError::new(ErrorClass::Unreachable, CONTEXT, cause, advice)
             })?,
         };
 
-        if exists {
-            replica.existing = replica.repository.blobs()?;
-            let wanted = source.blobs()?;
+        if has_repository {
+            self.existing = self.repository.blobs()?;
+            let wanted = self.source.blobs()?;
             // An empty ID is the directory marker of the prefix.
-            let extra = replica
+            let extra = self
                 .existing
                 .keys()
                 .filter(|id| !id.is_empty() && !wanted.contains_key(*id));
-            replica.extra = extra.cloned().collect();
+            self.extra = extra.cloned().collect();
         }
 
-        match foreign
-            .as_ref()
-            .or(replica.extra.iter().find(|id| !is_repository_blob(id)))
-        {
-            Some(name) => Err(occupied(
-                at,
-                &format!("`{name}`, which is not part of the repository"),
-            )),
-            None => Ok(replica),
+        let foreign_blob = self.extra.iter().find(|id| !is_repository_blob(id));
+        if let Some(name) = foreign.as_ref().or(foreign_blob) {
+            let content = format!("`{name}`, which is not part of the repository");
+            return Err(occupied(at, &content));
         }
+        Ok(())
     }
 
     /// Returns whether the location has a repository.
@@ -217,7 +219,7 @@ impl<'a> Replica<'a> {
     pub fn delete_extra(&self) -> Result<Listing, EngineError> {
         // Indexes sort last and go first, so that an interruption leaves no index without its data.
         for chunk in self.extra.rchunks(IDS_PER_CALL) {
-            self.repository.writable(CONTEXT)?;
+            self.repository.connect_for_writing(CONTEXT)?;
             let fixed = [
                 "blob",
                 "delete",
@@ -274,7 +276,7 @@ fn foreign_entry(root: &Path, has_repository: bool) -> io::Result<Option<String>
             || name.starts_with(".shards")
             || name.contains(".f.tmp");
         let holds_blobs = if entry.file_type()?.is_dir() {
-            name.len() <= 3
+            name.len() <= MAX_SHARD_NAME_BYTES
         } else {
             name.ends_with(".f")
         };

@@ -14,7 +14,7 @@ use super::unchanged::{KnownFiles, is_system_directory};
 use super::{Connection, cache, check_manifest_ids, output};
 use crate::error::DAMAGED_ADVICE;
 use crate::extra::Extra;
-use crate::files::{FileKind, OwnerAndMode};
+use crate::files::{FileKind, OWNER_WRITE, OwnerAndMode};
 use crate::restore::Coverage;
 use crate::selection::{Selectable, SelectedEntries, Selection, make_writable, set_access};
 use crate::{
@@ -169,7 +169,9 @@ fn read_only_entries(to: &Path, options: &RestoreOptions) -> HashSet<PathBuf> {
         for entry in fs::read_dir(to.join(&directory)).into_iter().flatten().flatten() {
             let path = directory.join(entry.file_name());
             let is_dir = entry.file_type().is_ok_and(|kind| kind.is_dir());
-            if (is_dir || writes_in_place) && entry.metadata().is_ok_and(|meta| meta.mode() & 0o200 == 0) {
+            if (is_dir || writes_in_place)
+                && entry.metadata().is_ok_and(|meta| meta.mode() & OWNER_WRITE == 0)
+            {
                 found.insert(path.clone());
             }
             if is_dir && !is_system_directory(&path) {
@@ -305,7 +307,8 @@ impl RestorePlan for Plan<'_> {
             })?,
         };
 
-        options.sync(&to).map(|()| restored)
+        options.sync(&to)?;
+        Ok(restored)
     }
 }
 
@@ -323,9 +326,15 @@ impl Connection {
         }
 
         let links = directory_symlinks(to)?;
-        let mut conflict = links.iter().next().cloned();
-        if conflict.is_some() && root.is_some() {
-            conflict = None;
+        if links.is_empty() {
+            return Ok(());
+        }
+
+        let mut conflict = None;
+        if root.is_none() {
+            // A snapshot of a single file has no directories to compare, so any such link counts.
+            conflict = links.iter().next().cloned();
+        } else {
             let parents = parents(links.iter().map(PathBuf::as_path));
             self.walk_entries(root, |path, entry| {
                 if entry.info().kind != FileKind::Symlink && links.contains(path) {
@@ -377,14 +386,14 @@ impl Connection {
         root: Option<&str>,
         mut visit: impl FnMut(&Path, &Entry) -> Result<bool, EngineError>,
     ) -> Result<(), EngineError> {
-        let mut is_rejected = false;
+        let mut has_visitor_failed = false;
         let walked = self.walk(root, |path, entry| {
-            visit(path, entry).inspect_err(|_| is_rejected = true)
+            visit(path, entry).inspect_err(|_| has_visitor_failed = true)
         });
 
         match walked {
             Ok(()) => Ok(()),
-            Err(error) if is_rejected => Err(error),
+            Err(error) if has_visitor_failed => Err(error),
             Err(error) => Err(self.explain_walk_error(error)),
         }
     }
@@ -405,14 +414,15 @@ impl Connection {
 
     /// Whether the snapshot looks like the result of `--stdin-file`: a directory with one root-owned file of mode 0777.
     fn is_stream(&self, root: Option<&str>) -> Result<bool, EngineError> {
-        let mut entries = Vec::new();
-        let walked = self.walk(root, |_, entry| {
-            entries.push(!entry.is_directory() && entry.access() == OwnerAndMode::owned_by_root(0o777));
+        let mut entry_count = 0;
+        let mut has_stream_file = false;
+        self.walk_entries(root, |_, entry| {
+            entry_count += 1;
+            has_stream_file |= !entry.is_directory() && entry.access() == OwnerAndMode::owned_by_root(0o777);
             Ok(false)
-        });
-        walked.map_err(|error| self.explain_walk_error(error))?;
+        })?;
 
-        Ok(entries == [true])
+        Ok(entry_count == 1 && has_stream_file)
     }
 
     fn select(
@@ -424,14 +434,13 @@ impl Connection {
         let selection = Selection::parse(&options.paths)?;
 
         let mut found = BTreeMap::new();
-        let walked = self.walk(root, |path, entry| {
+        self.walk_entries(root, |path, entry| {
             let is_needed = selection.leads_through(path) && path.file_name() == Some(entry.name.as_ref());
             if is_needed {
                 found.insert(path.to_owned(), entry.clone());
             }
             Ok(is_needed)
-        });
-        walked.map_err(|error| self.explain_walk_error(error))?;
+        })?;
 
         for (path, entry) in found.iter().filter(|(path, _)| selection.contains(path)) {
             if entry.is_directory() && to.join(path).is_dir() {
@@ -499,12 +508,15 @@ impl Connection {
         to: &Path,
         options: &RestoreOptions,
     ) -> Result<Prepared, EngineError> {
-        extra.map_or(Ok(()), Extra::delete)?;
+        if let Some(extra) = extra {
+            extra.delete()?;
+        }
 
         let Some(root) = source.root.as_deref() else {
             let parent = to.parent().unwrap_or(to);
             fs::create_dir_all(parent).map_err(|cause| EngineError::target(parent, cause))?;
-            return resume::prepare_file(to, options).map(|()| Prepared::default());
+            resume::prepare_file(to, options)?;
+            return Ok(Prepared::default());
         };
 
         if options.existing == Existing::Replace {
@@ -624,7 +636,8 @@ impl Connection {
             .into_iter()
             .filter(|entry| classify::contains_any(&entry.reason, &SNAPSHOT_READ));
         for entries in [unread.collect(), damaged] {
-            for entry in entries.iter().step_by(entries.len() / MAX_REREADS + 1) {
+            let sample = entries.iter().step_by(entries.len() / MAX_REREADS + 1);
+            for entry in sample {
                 if self.is_readable(&Path::new(root).join(&entry.path)) {
                     return Err(EngineError::readable_again(&entry.path));
                 }

@@ -22,6 +22,9 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::time::SystemTime;
 
+/// The mode bits that no temporary file has. kopia creates it with mode 0600, and `fsGroup` may add the group.
+const NOT_TEMPORARY_BITS: u32 = 0o7117;
+
 /// The files that kopia need not write, because they have the snapshot's contents.
 #[derive(Debug, Default, Clone, Copy)]
 pub(super) struct Finished {
@@ -76,9 +79,8 @@ impl TemporaryFiles {
 
         let user = rustix::process::geteuid().as_raw();
         for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
-            // kopia creates the file with mode 0600, and `fsGroup` may add the group.
             let is_candidate = entry.metadata().is_ok_and(|found| {
-                self.is_recent(&found) && found.uid() == user && found.mode() & 0o7117 == 0
+                self.is_recent(&found) && found.uid() == user && found.mode() & NOT_TEMPORARY_BITS == 0
             });
             if is_candidate {
                 self.candidates.insert(entry.path().into(), false);
@@ -151,6 +153,7 @@ impl Preparation<'_> {
         self.temporary.visit(&target);
 
         match target.symlink_metadata() {
+            // The target lacks the entry, or kopia reports why it is inaccessible.
             Err(_) => {}
             Ok(found) if found.is_dir() => {
                 self.temporary.scan(&target);

@@ -21,7 +21,7 @@ impl Connection {
         let access = if read_only {
             Access::ReadOnly
         } else {
-            self.writable(CONTEXT)?;
+            self.connect_for_writing(CONTEXT)?;
             Access::ReadWrite
         };
 

@@ -12,7 +12,7 @@ use std::{fs, io};
 /// kopia reads an entry with this suffix as a reference to any object in the repository.
 const PLACEHOLDER_SUFFIX: &str = ".kopia-entry";
 
-const RENAME: &str = "Rename it, or use a Restic repository";
+const RENAME_ADVICE: &str = "Rename it, or use a Restic repository";
 
 pub(super) struct SourceCheck<'a> {
     pub(super) root: &'a Path,
@@ -33,7 +33,7 @@ impl SourceCheck<'_> {
         // One level at a time, because recursion could overflow the stack.
         let mut level = vec![self.root.to_owned()];
         while !level.is_empty() {
-            let below: Result<Vec<_>, _> = level.par_iter().map(|path| self.directory(path)).collect();
+            let below: Result<Vec<_>, _> = level.par_iter().map(|path| self.check_directory(path)).collect();
             level = below?.into_iter().flatten().collect();
         }
         Ok(())
@@ -59,13 +59,13 @@ impl SourceCheck<'_> {
             .as_encoded_bytes()
             .ends_with(PLACEHOLDER_SUFFIX.as_bytes())
         {
-            return Err(self.rejected(path, "has a suffix that kopia reserves", RENAME));
+            return Err(self.rejected(path, "has a suffix that kopia reserves", RENAME_ADVICE));
         }
         Ok(())
     }
 
     /// Checks a directory's entries, and returns its subdirectories.
-    fn directory(&self, directory: &Path) -> Result<Vec<PathBuf>, EngineError> {
+    fn check_directory(&self, directory: &Path) -> Result<Vec<PathBuf>, EngineError> {
         self.check_ignore_files(directory)?;
 
         let mut subdirectories = Vec::new();
@@ -79,7 +79,7 @@ impl SourceCheck<'_> {
             self.check_name(&path)?;
             // kopia can store two such names as one, and would then restore a file through a symlink.
             if entry.file_name().to_str().is_none() {
-                return Err(self.rejected(&path, "has a name that is not UTF-8", RENAME));
+                return Err(self.rejected(&path, "has a name that is not UTF-8", RENAME_ADVICE));
             }
 
             let kind = self.accessible(&path, entry.file_type())?;

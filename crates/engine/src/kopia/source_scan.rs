@@ -74,7 +74,7 @@ pub(super) fn scan(
     while !level.is_empty() {
         let scanned: Vec<Findings> = level
             .into_par_iter()
-            .map(|directory| scan.directory(directory))
+            .map(|directory| scan.inspect_directory(directory))
             .collect::<Result<_, _>>()?;
         for findings in scanned {
             found.merge(findings);
@@ -159,13 +159,13 @@ struct Scan<'a> {
 
 impl Scan<'_> {
     /// Inspects a directory and those of its entries that the policy's rules and the ignore files include.
-    fn directory(&self, mut directory: Directory) -> Result<Findings, EngineError> {
+    fn inspect_directory(&self, mut directory: Directory) -> Result<Findings, EngineError> {
         let root = self.root;
         let path = directory.path.as_path();
         let mut found = Findings::default();
 
-        self.ignore_files(path, &mut found)?;
-        self.attributes(path, &mut found);
+        self.inspect_ignore_files(path, &mut found)?;
+        self.inspect_attributes(path, &mut found);
         if self.policy.skips_caches() && is_cache(path) {
             if self.options.ignore_cache_dirs.is_none() {
                 found.note("contents of cache directories", root, path);
@@ -198,7 +198,7 @@ impl Scan<'_> {
                     found.survey.add(&path, &metadata, EngineKind::Kopia);
                 }
                 if !is_dir {
-                    self.file(&path, &metadata, &mut found);
+                    self.inspect_file(&path, &metadata, &mut found);
                 }
             }
             if is_dir {
@@ -214,7 +214,7 @@ impl Scan<'_> {
         SYSTEM_DIRECTORIES.iter().any(|name| relative.starts_with(name))
     }
 
-    fn ignore_files(&self, directory: &Path, found: &mut Findings) -> Result<(), EngineError> {
+    fn inspect_ignore_files(&self, directory: &Path, found: &mut Findings) -> Result<(), EngineError> {
         if !self.is_system(directory) {
             self.check.check_ignore_files(directory)?;
         }
@@ -238,7 +238,7 @@ impl Scan<'_> {
     }
 
     /// Inspects any entry other than a directory.
-    fn file(&self, path: &Path, metadata: &Metadata, found: &mut Findings) {
+    fn inspect_file(&self, path: &Path, metadata: &Metadata, found: &mut Findings) {
         if !metadata.is_file() && !metadata.is_symlink() {
             if self.options.ignore_unknown_types.is_none() {
                 found.note("sockets, pipes and devices", self.root, path);
@@ -250,10 +250,10 @@ impl Scan<'_> {
             found.note("hard links, stored as copies", self.root, path);
         }
 
-        self.attributes(path, found);
+        self.inspect_attributes(path, found);
     }
 
-    fn attributes(&self, path: &Path, found: &mut Findings) {
+    fn inspect_attributes(&self, path: &Path, found: &mut Findings) {
         if crate::attributes::has_own(path).unwrap_or(false) {
             found.note("extended attributes and ACLs", self.root, path);
         }
@@ -273,8 +273,11 @@ fn invalid_names(paths: &[String]) -> EngineError {
 pub(super) fn display(root: &Path, path: &Path) -> String {
     let relative = path.strip_prefix(root).unwrap_or(path).as_os_str();
     let text = relative.as_encoded_bytes().escape_ascii().to_string();
+    if text.is_empty() {
+        return "the root directory".to_owned();
+    }
+
     match text.len().saturating_sub(PATH_LIMIT) {
-        _ if text.is_empty() => "the root directory".to_owned(),
         0 => text,
         excess => format!("…{}", &text[excess..]),
     }

@@ -193,12 +193,12 @@ impl Connection {
 /// Whether the file at `path` has the metadata that kopia would give a new file for `entry`. A new file has no hard links
 /// and no extended attributes, except the ACL that it inherits and the SELinux label of the volume.
 fn equals_restored_file(path: &Path, entry: &Entry, options: &RestoreOptions) -> bool {
-    let is_plain = path.symlink_metadata().is_ok_and(|found| {
+    let has_same_metadata = path.symlink_metadata().is_ok_and(|found| {
         found.nlink() == 1
             && entry.differences(&found, options).is_empty()
             && can_set_owner(found.uid(), found.gid())
     });
-    is_plain
+    has_same_metadata
         && !crate::attributes::has_own(path).unwrap_or(true)
         && !may_have_default_acl(path.parent().unwrap_or(path))
 }

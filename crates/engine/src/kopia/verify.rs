@@ -10,7 +10,7 @@ use super::classify::{self, CommandPhase, DAMAGE};
 use super::command::{Access, Call, FULL_STDERR_LIMIT};
 use super::metadata_diff::Entry;
 use super::{Connection, IDS_PER_CALL, output};
-use crate::{Damage, EngineError, ErrorClass, SnapshotInfo};
+use crate::{Damage, EngineError, ErrorClass, READ_ALL, READ_NOTHING, SnapshotInfo};
 use holdfast_protocol::work::VerifyTuning;
 use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet, HashSet};
@@ -126,7 +126,8 @@ impl Connection {
     ) -> Result<BTreeMap<&'a str, String>, EngineError> {
         let (mut corrupt, read_percent) = match self.truncated_objects()? {
             Some(truncated) => (truncated, read_percent),
-            None => (Corrupt::new(), 100),
+            // Only reading every file shows which of them the truncated packs affect.
+            None => (Corrupt::new(), READ_ALL),
         };
         let errors = self.damage_errors(&roots, read_percent)?;
         if errors.is_empty() && corrupt.is_empty() {
@@ -180,7 +181,7 @@ impl Connection {
         }
 
         // Only the search of the whole snapshot names the file.
-        Ok(self.find_damage(std::slice::from_ref(snapshot), 100)?.pop())
+        Ok(self.find_damage(std::slice::from_ref(snapshot), READ_ALL)?.pop())
     }
 
     /// Visits the files and symlinks of `snapshot` whose objects are not in `seen`, and adds all its objects.
@@ -202,7 +203,7 @@ impl Connection {
     fn are_readable(&self, files: &[String]) -> Result<bool, EngineError> {
         for ids in files.chunks(FILES_PER_CALL) {
             let ids = ids.iter().map(String::as_str).collect();
-            if !self.damage_errors(&ids, 100)?.is_empty() {
+            if !self.damage_errors(&ids, READ_ALL)?.is_empty() {
                 return Ok(false);
             }
         }
@@ -307,7 +308,10 @@ impl Connection {
             return Ok(Some(reason.clone()));
         }
 
-        let missing = self.damage_errors(&BTreeSet::from([root]), 0)?.into_iter().next();
+        let missing = self
+            .damage_errors(&BTreeSet::from([root]), READ_NOTHING)?
+            .into_iter()
+            .next();
         if missing.is_some() || corrupt.is_empty() || !output::is_directory_id(root) {
             return Ok(missing);
         }

@@ -66,6 +66,7 @@ impl Connection {
         for (number, request) in requests.iter().enumerate() {
             let group = ParentGroup::of(&request.source);
             let mut done = if crate::block::is_device(&request.read_from) {
+                // The cached index would lack the blobs that this backup adds.
                 index = None;
                 let file = self.back_up_device(writer, request)?;
                 convert::info(hex(file.id), &file)

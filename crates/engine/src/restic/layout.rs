@@ -47,10 +47,10 @@ fn classify(root: &Path) -> io::Result<Contents> {
     classify_names(names, |name| has_files(&root.join(name)))
 }
 
-/// Classifies by top-level names. `holds` reports whether a data directory contains any file.
+/// Classifies by top-level names. `contains_files` reports whether a data directory contains any file.
 pub(super) fn classify_names<E>(
     names: Vec<String>,
-    mut holds: impl FnMut(&str) -> Result<bool, E>,
+    mut contains_files: impl FnMut(&str) -> Result<bool, E>,
 ) -> Result<Contents, E> {
     if names.iter().any(|name| name == "config") {
         return Ok(Contents::Repository);
@@ -60,7 +60,7 @@ pub(super) fn classify_names<E>(
     let mut has_data = false;
     for name in names {
         if DATA_DIRECTORIES.contains(&name.as_str()) {
-            has_data |= holds(&name)?;
+            has_data |= contains_files(&name)?;
         } else if !LEFTOVERS.contains(&name.as_str()) && !SYSTEM_DIRECTORIES.contains(&name.as_str()) {
             foreign = Some(name);
         }

@@ -24,6 +24,8 @@ pub(super) fn with_threads<T: Send>(count: usize, read: impl FnOnce() -> T + Sen
 }
 
 /// Reads every listed snapshot, and lists again whenever one disappeared before it was read.
+///
+/// `read` returns `None` for a snapshot that has disappeared, and the ID as the error for an unreadable one.
 pub(super) fn read_all<I, E>(
     mut list: impl FnMut() -> Result<Vec<I>, E>,
     read: impl Fn(I) -> Option<Result<SnapshotInfo, SnapshotId>> + Sync,
@@ -41,25 +43,25 @@ where
             unread.par_iter().map(|id| (*id, read(*id))).collect()
         });
 
-        let mut dropped = BTreeSet::new();
+        let mut disappeared = BTreeSet::new();
         for (id, row) in rows {
             match row {
                 Some(Ok(info)) => listing.snapshots.push(info),
                 Some(Err(id)) => listing.unreadable.push(id),
                 None => {
-                    dropped.insert(id);
+                    disappeared.insert(id);
                 }
             }
         }
-        if dropped.is_empty() {
+        if disappeared.is_empty() {
             break;
         }
 
         // A missing snapshot was deleted or rewritten under a new id. If it is still listed, it counts as
         // unreadable.
         let now = list()?;
-        let still = now.iter().copied().filter(|id| dropped.contains(id));
-        listing.unreadable.extend(still.map(&hex));
+        let still_listed = now.iter().copied().filter(|id| disappeared.contains(id));
+        listing.unreadable.extend(still_listed.map(&hex));
         unread = now.into_iter().filter(|id| seen.insert(*id)).collect();
     }
 

@@ -64,7 +64,8 @@ impl Connection {
             self.reopen(writer.clone())
                 .and_then(|writable| writable.repair_index(&RepairIndexOptions::default(), dry_run))
                 .map_err(|e| failed(CONTEXT, &e))?;
-            self.storage.sync(CONTEXT).map(|()| true)
+            self.storage.sync(CONTEXT)?;
+            Ok(true)
         })
     }
 
@@ -111,9 +112,9 @@ impl Connection {
         let after = self.packs()?;
         let gone = before.iter().filter(|(id, _)| !after.contains_key(*id));
         let marked = self.marked()?;
-        let fresh = marked.iter().filter(|(id, _)| !marked_before.contains_key(*id));
+        let newly_marked = marked.iter().filter(|(id, _)| !marked_before.contains_key(*id));
         Ok(Reclaimed {
-            marked_bytes: fresh.map(|(_, length)| length).sum(),
+            marked_bytes: newly_marked.map(|(_, length)| length).sum(),
             freed_bytes: gone.map(|(_, length)| length).sum(),
         })
     }

@@ -1,7 +1,7 @@
 //! Limits the memory that a Restic restore uses for pack data.
 //!
 //! rustic reads twenty packs at once, which can exceed the pod's memory limit. This backend wrapper blocks
-//! reads while more than [`BUDGET`] bytes (or one larger pack) are read but not yet written.
+//! reads while more than [`BUDGET_BYTES`] bytes (or one larger pack) are read but not yet written.
 //!
 //! The limit is approximate: it counts compressed bytes and resets after [`STALL_TIMEOUT`] without progress. The
 //! container image sets `MALLOC_ARENA_MAX` so that threads reuse each other's freed memory.
@@ -13,8 +13,8 @@ use rustic_core::{BytesList, FileType, Id, ReadBackend, RusticResult, WriteBacke
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Bytes.
-const BUDGET: u64 = 96 << 20;
+/// The most pack data that a restore holds in memory.
+const BUDGET_BYTES: u64 = 96 << 20;
 /// After this long without progress, unwritten bytes are assumed to be unused gaps between blobs.
 const STALL_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -40,7 +40,7 @@ impl MemoryBudget {
 
     fn acquire(&self, bytes: u64, stall_timeout: Duration) {
         let mut usage = self.usage();
-        while usage.read + usage.unwritten > 0 && usage.read + usage.unwritten + bytes > BUDGET {
+        while usage.read + usage.unwritten > 0 && usage.read + usage.unwritten + bytes > BUDGET_BYTES {
             let _idle = crate::activity::Idle::current_thread();
             if self.changed.wait_for(&mut usage, stall_timeout).timed_out() {
                 usage.unwritten = 0;
@@ -54,6 +54,11 @@ impl MemoryBudget {
         usage.read = usage.read.saturating_sub(bytes);
         usage.unwritten += bytes;
         self.changed.notify_all();
+    }
+
+    /// Releases all decoded bytes, after a read whose data rustic will not report as written.
+    pub(super) fn release_unwritten(&self) {
+        self.written(u64::MAX);
     }
 
     /// Releases bytes that were written to the target.
@@ -195,7 +200,7 @@ mod tests {
             }
         });
         let peak = peak.load(Ordering::SeqCst);
-        assert!((2 * PACK..=BUDGET).contains(&peak), "{peak}");
+        assert!((2 * PACK..=BUDGET_BYTES).contains(&peak), "{peak}");
         let usage = budget.usage();
         assert_eq!((usage.read, usage.unwritten), (0, 0));
     }
@@ -203,16 +208,16 @@ mod tests {
     #[test]
     fn oversized_pack_and_gaps_do_not_deadlock() {
         let budget = MemoryBudget::default();
-        budget.acquire(BUDGET * 2, Duration::MAX);
-        budget.decoded(BUDGET * 2);
+        budget.acquire(BUDGET_BYTES * 2, Duration::MAX);
+        budget.decoded(BUDGET_BYTES * 2);
         // Only one byte of the pack was needed.
         budget.written(1);
 
         let stall_timeout = Duration::from_millis(50);
         let started = Instant::now();
-        budget.acquire(BUDGET, stall_timeout);
+        budget.acquire(BUDGET_BYTES, stall_timeout);
         assert!(started.elapsed() >= stall_timeout);
         let usage = budget.usage();
-        assert_eq!((usage.read, usage.unwritten), (BUDGET, 0));
+        assert_eq!((usage.read, usage.unwritten), (BUDGET_BYTES, 0));
     }
 }

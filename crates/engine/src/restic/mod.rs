@@ -564,7 +564,7 @@ impl Repository for Connection {
         snapshot: &SnapshotInfo,
         intact: &SnapshotInfo,
     ) -> Result<Option<Damage>, EngineError> {
-        let find_damage = || self.find_damage(std::slice::from_ref(snapshot), 100, Some(intact));
+        let find_damage = || self.find_damage(std::slice::from_ref(snapshot), crate::READ_ALL, Some(intact));
         Ok(self
             .without_lock(verify::CONTEXT, find_damage, Vec::is_empty)?
             .pop())

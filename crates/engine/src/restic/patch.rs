@@ -76,7 +76,8 @@ impl<'a> Patches<'a> {
         let target = self.to.join(path);
         let Ok(mut file) = File::open(&target) else {
             // The mode of a file can allow only writing.
-            return self.discard_contents(&target).map(|()| false);
+            self.discard_contents(&target)?;
+            return Ok(false);
         };
         let size = file.metadata()?.len();
         let differing = self.differing_chunks(&mut file, node)?;
@@ -86,7 +87,8 @@ impl<'a> Patches<'a> {
 
         let differing_bytes: u64 = differing.iter().map(|chunk| chunk.length).sum();
         if differing_bytes == node.meta.size {
-            return self.discard_contents(&target).map(|()| false);
+            self.discard_contents(&target)?;
+            return Ok(false);
         }
 
         open_for_writing(&target)?.set_len(node.meta.size)?;
@@ -148,7 +150,7 @@ impl<'a> Patches<'a> {
     ) -> Result<(), PatchError> {
         let data = self.repository.cat_blob(BlobType::Data, id.to_hex().as_str());
         // The number of threads already bounds the memory.
-        budget.written(u64::MAX);
+        budget.release_unwritten();
         let data = data.map_err(|cause| PatchError::Read {
             path: self.files[destinations[0].file].clone(),
             cause,
@@ -187,6 +189,7 @@ pub(super) fn has_several_chunks(node: &Node) -> bool {
 /// can then patch the file.
 pub(super) fn make_patchable(path: &Path, found: &Metadata) -> bool {
     if found.mode() & OWNER_READ_WRITE != OWNER_READ_WRITE {
+        // Opening the file shows whether this has worked.
         let _ = fs::set_permissions(path, Permissions::from_mode(found.mode() | OWNER_READ_WRITE));
     }
     File::options().read(true).write(true).open(path).is_ok()

@@ -12,7 +12,7 @@ use super::tree::{Indexed, Root, Walk};
 use super::{Connection, catch_panic, files, panic_text, parse_id, root_dir};
 use crate::error::DAMAGED_ADVICE;
 use crate::extra::{Extra, NeededRoom};
-use crate::files::OwnerAndMode;
+use crate::files::{OWNER_ALL, OWNER_WRITE, OwnerAndMode, PERMISSION_BITS};
 use crate::restore::{
     Attempt, Attribute, Coverage, Existing, Mismatch, OnResumable, ProgressCounter, RestoreOptions,
     RestorePlan, Restored, Skipped, can_set_owner, posix_mode, whole_seconds,
@@ -38,9 +38,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 const CONTEXT: &str = "cannot restore the backup";
-
-const OWNER_WRITE: u32 = 0o200;
-const OWNER_ALL: u32 = 0o700;
 
 /// Forwards rustic's count of processed bytes.
 #[derive(Debug, Clone)]
@@ -290,11 +287,12 @@ impl<'a> Reader<'a> {
 
         let mut extra = None;
         if options.delete_extra {
-            let extra = extra.insert(Extra::new(to, root.coverage, options)?);
+            let mut unmatched = Extra::new(to, root.coverage, options)?;
             for entry in nodes.clone() {
                 let (path, node) = entry.map_err(|e| failed(CONTEXT, &e))?;
-                extra.keep(&path, files::info(&node).kind)?;
+                unmatched.keep(&path, files::info(&node).kind)?;
             }
+            extra = Some(unmatched);
         }
 
         let kept = match options.existing {
@@ -511,7 +509,7 @@ impl<'a> Reader<'a> {
         node.content.iter().flatten().try_for_each(|id| {
             let blob = self.indexed.cat_blob(BlobType::Data, id.to_hex().as_str());
             // The blob is discarded, so none of it is waiting to be written.
-            self.budget.written(u64::MAX);
+            self.budget.release_unwritten();
             blob.map(drop)
         })
     }
@@ -913,7 +911,7 @@ fn compare_attributes(
     let is_link = matches!(node.node_type, NodeType::Symlink { .. });
     if let Some(mode) = meta.mode.map(posix_mode)
         && !is_link
-        && mode != found.mode() & 0o7777
+        && mode != found.mode() & PERMISSION_BITS
     {
         report(Attribute::Mode(mode));
     }

@@ -4,6 +4,7 @@
 //! storage provisioner.
 
 use crate::BackupRequest;
+use crate::files::OWNER_ALL;
 use crate::restore::{Existing, RestoreOptions, go_mode, posix_mode};
 use rustic_core::repofile::{Metadata, Node, NodeType};
 use std::fs;
@@ -39,6 +40,6 @@ pub(super) fn set(node: &Node, to: &Path, options: &RestoreOptions) {
         && let Some(mode) = mode
     {
         // Stays writable so that the mover can remove its marker file.
-        let _ = fs::set_permissions(to, fs::Permissions::from_mode(posix_mode(mode) | 0o700));
+        let _ = fs::set_permissions(to, fs::Permissions::from_mode(posix_mode(mode) | OWNER_ALL));
     }
 }

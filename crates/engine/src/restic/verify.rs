@@ -22,6 +22,8 @@ pub(super) const CONTEXT: &str = "cannot verify backups";
 const PARALLEL_READS: usize = 8;
 
 /// The first problem found, as `/<path>: <reason>`. Backend failures are errors.
+///
+/// A finding starts as `: <reason>`, and each entry above the problem prepends `/<name>`.
 type Finding = RusticResult<Option<String>>;
 
 struct Verifier {
@@ -33,7 +35,9 @@ struct Verifier {
     assumes_readable: bool,
     /// Selects the same blobs wherever they are referenced in this run.
     sampler: RandomState,
+    /// The finding of each checked tree.
     trees: BTreeMap<TreeId, Option<String>>,
+    /// The finding of each blob that counts as read.
     sampled: BTreeMap<DataId, Option<String>>,
     /// A sample of the blobs that exist and were not read.
     unread: ChunkSample<DataId>,

@@ -140,17 +140,18 @@ fn serve(
         Err(error) => return send(output.get_mut(), &Response::Error(error.to_string())),
     };
 
-    let mut last = Response::Done;
+    // The first response confirms the authentication.
+    let mut response = Response::Done;
     loop {
-        send(&mut output, &last)?;
+        send(&mut output, &response)?;
         output.flush()?;
         // A failed write may have left a part of a message.
-        if matches!(last, Response::Error(_)) {
+        if matches!(response, Response::Error(_)) {
             return Ok(());
         }
 
         let request: Request = receive(&mut input)?;
-        last = view
+        response = view
             .answer(&request, &mut output)
             .unwrap_or_else(|error| Response::Error(error.to_string()));
     }

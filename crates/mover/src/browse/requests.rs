@@ -83,7 +83,7 @@ impl View<'_> {
         tree::look_up(&*self.reader, &[snapshot], path).remove(0)
     }
 
-    fn missing(&self, path: &Path) -> Response {
+    fn missing_response(&self, path: &Path) -> Response {
         let all: Vec<_> = self.listing.snapshots.iter().collect();
         Response::Missing(tree::newest_with(&*self.reader, &all, path).map(backup))
     }
@@ -114,9 +114,10 @@ impl View<'_> {
 
     fn list(&self, id: &SnapshotId, start: &Path, recursive: bool, output: &mut impl Write) -> Answer {
         let Some(top) = self.entry(id, start)? else {
-            return Ok(self.missing(start));
+            return Ok(self.missing_response(start));
         };
 
+        // The walk visits `top` first, and a directory's listing omits the directory itself.
         let mut skip_top = top.is_directory();
         let mut links = Vec::new();
         tree::walk(&*self.reader, start, top, |path, entry| {
@@ -159,7 +160,7 @@ impl View<'_> {
 
     fn read(&self, id: &SnapshotId, start: &Path, output: &mut impl Write) -> Answer {
         let Some(top) = self.entry(id, start)? else {
-            return Ok(self.missing(start));
+            return Ok(self.missing_response(start));
         };
 
         let mut pending = Vec::new();
@@ -247,7 +248,7 @@ impl View<'_> {
             newer: self.entry(to, start)?,
         };
         if top.is_empty() {
-            return Ok(self.missing(start));
+            return Ok(self.missing_response(start));
         }
 
         tree::walk_pairs(&*self.reader, start, top, |path, pair| {

@@ -52,6 +52,7 @@ pub(super) struct Comparison<'a> {
     restricted: HashMap<PathBuf, Restriction>,
     /// The target's entries that are deleted, with their contents.
     extra: Vec<PathBuf>,
+    /// The device and inode of each visited file that has hard links.
     hard_links: HashSet<(u64, u64)>,
     room: Room,
     /// Whether the user may also delete the files that are overwritten in place.
@@ -256,9 +257,12 @@ impl<'a> Comparison<'a> {
 
     /// Whether the engine would fail at an existing entry, after it has written others.
     fn is_in_the_way(&self, found: &Metadata, info: FileInfo) -> bool {
+        if self.options.delete_extra || self.options.ignore_errors {
+            return false;
+        }
+
         let is_kopia = self.engine == EngineKind::Kopia;
         match (self.options.existing, info.kind) {
-            _ if self.options.delete_extra || self.options.ignore_errors => false,
             (Existing::Reject, _) => false,
             (Existing::Replace, _) if found.is_dir() => true,
             (_, FileKind::Directory) => is_kopia,

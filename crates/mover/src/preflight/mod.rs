@@ -53,7 +53,6 @@ pub(crate) fn check(
 ) -> Result<Method, Failed> {
     let to = Path::new(&item.to);
     let volume = Volume::at(to);
-    let recorded = recorded_savings(snapshot);
 
     if TargetState::of(to)? == TargetState::Empty {
         if !access::can_restore_into(to) {
@@ -63,7 +62,7 @@ pub(crate) fn check(
         // Another tool's snapshot does not record its holes, so an estimate could refuse data that fits. Running out of
         // room on an empty volume destroys nothing.
         if item.options.existing == Existing::Reject
-            && (recorded.is_none() || certainly_fits(snapshot, volume))
+            && (recorded_savings(snapshot).is_none() || certainly_fits(snapshot, volume))
         {
             return Ok(Method::Overwrite);
         }
@@ -75,15 +74,27 @@ pub(crate) fn check(
         Err(_) if item.options.ignore_errors => {}
         walked => walked?,
     }
+
+    choose_method(comparison.finish()?, volume, snapshot, item, engine)
+}
+
+/// Returns a method with which the predicted changes fit the volume, or else a rejection.
+fn choose_method(
+    prediction: Prediction,
+    volume: Volume,
+    snapshot: &SnapshotInfo,
+    item: &RestoreItem,
+    engine: EngineKind,
+) -> Result<Method, Failed> {
     let Prediction {
         room,
         can_delete_files,
-    } = comparison.finish()?;
+    } = prediction;
 
     let options = item.options;
     // kopia does not leave holes in a file that it renames.
     let renames = engine == EngineKind::Kopia && (options.atomic || options.ignore_errors);
-    let mut savings = recorded.unwrap_or_default();
+    let mut savings = recorded_savings(snapshot).unwrap_or_default();
     savings.compressed = room.share_of(
         savings.compressed,
         snapshot.sizes.map_or(0, |sizes| sizes.size_bytes),
