@@ -81,7 +81,13 @@ impl Certs {
             if let Err(error) = self.load_directory(&directory).await {
                 tracing::warn!(%error, ?directory, "cannot load tls.crt, tls.key and ca.crt; retrying");
             }
-            tokio::time::sleep(self.bundle().map_or(RETRY_INTERVAL, |_| POLL_INTERVAL)).await;
+
+            let pause = if self.bundle().is_some() {
+                POLL_INTERVAL
+            } else {
+                RETRY_INTERVAL
+            };
+            tokio::time::sleep(pause).await;
         }
     }
 
@@ -180,8 +186,10 @@ pub async fn run<S: CertStore>(
         role.mark_unchanged();
         let pause = match tokio::time::timeout(REQUEST_TIMEOUT, sync(&store, &names, &leadership)).await {
             Ok(Ok(material)) => {
-                if material.is_some() && material != served {
-                    served = load(&certs, material);
+                if let Some(material) = material
+                    && served.as_ref() != Some(&material)
+                {
+                    served = start_serving(&certs, material);
                 }
                 if served.is_some() {
                     POLL_INTERVAL
@@ -210,8 +218,8 @@ pub async fn run<S: CertStore>(
     }
 }
 
-fn load(certs: &Certs, material: Option<Material>) -> Option<Material> {
-    let material = material?;
+/// Returns `material` if it is now served. Logs why it is not.
+fn start_serving(certs: &Certs, material: Material) -> Option<Material> {
     match certs.load(&material) {
         Ok(()) => {
             tracing::info!(until = %material.leaf.not_after, "serving a new certificate");
@@ -241,6 +249,7 @@ async fn sync<S: CertStore>(
 ) -> Result<Option<Material>, anyhow::Error> {
     let stored = store.get().await?;
     let version = stored.as_ref().map(|stored| stored.version.clone());
+    // Invalid certificates count as missing, so that the leader replaces them.
     let material = stored
         .and_then(|stored| stored.material)
         .filter(|material| material.server_config().is_ok());

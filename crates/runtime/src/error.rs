@@ -67,6 +67,7 @@ impl Error {
             Self::Api(error) => matches!(
                 error.as_ref(),
                 kube::Error::Api(status) if (400..500).contains(&status.code)
+                    // Unauthorized, Not Found, Request Timeout, Conflict and Too Many Requests are not rejections.
                     && !matches!(status.code, 401 | 404 | 408 | 409 | 429)
             ),
             Self::NotLeader | Self::Conflict | Self::Corrupt { .. } | Self::Build(_) | Self::Internal(_) => {

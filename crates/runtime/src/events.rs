@@ -155,7 +155,7 @@ fn classify(error: &kube::Error) -> Published {
         return Published::No;
     };
 
-    let cause = status.details.as_ref().is_some_and(|details| {
+    let in_causes = status.details.as_ref().is_some_and(|details| {
         details
             .causes
             .iter()
@@ -163,13 +163,13 @@ fn classify(error: &kube::Error) -> Published {
     });
     // Older API servers report the cause only in the message.
     let in_message = status.code == 403 && status.message.contains("because it is being terminated");
-    let gone = status.code == 404
+    let is_missing = status.code == 404
         && status
             .details
             .as_ref()
             .is_some_and(|details| details.kind == "namespaces");
 
-    if cause || in_message || gone {
+    if in_causes || in_message || is_missing {
         Published::NamespaceTerminating
     } else {
         Published::No

@@ -145,7 +145,7 @@ impl Foreign {
     }
 
     /// Updates the state from the other operators' leader Leases.
-    pub fn observe_leases(&self, leases: &[Lease], now: Timestamp, clock: Instant) {
+    pub fn observe_leases(&self, leases: &[Lease], now: Timestamp, monotonic_now: Instant) {
         let mut versions = self.0.versions.lock();
         let mut alive = Vec::new();
         for lease in leases {
@@ -153,10 +153,10 @@ impl Foreign {
             let version = lease.resource_version();
             let since = match versions.get(&name) {
                 Some(seen) if seen.version == version => seen.since,
-                Some(_) | None => clock,
+                Some(_) | None => monotonic_now,
             };
             versions.insert(name.clone(), SeenVersion { version, since });
-            if is_renewed(lease, clock.duration_since(since), now) {
+            if is_renewed(lease, monotonic_now.duration_since(since), now) {
                 alive.push(format!("the Lease {name} is being renewed"));
             }
         }
@@ -257,12 +257,12 @@ async fn leases(client: &Client, own: &OwnLease, trusted: &[String]) -> Result<V
         let by_name = ListParams::default().fields(&format!("metadata.name={known}"));
         for lease in super::read::list_decoded(&api, &by_name).await? {
             let location = lease.namespace().unwrap_or_default();
-            let counts = if location == own.namespace {
+            let is_of_other_operator = if location == own.namespace {
                 lease.name_any() != own.name
             } else {
                 trusted.contains(&location)
             };
-            if counts {
+            if is_of_other_operator {
                 found.push(lease.into_object().map_err(kube::Error::SerdeError)?);
             }
         }

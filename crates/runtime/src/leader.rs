@@ -20,6 +20,8 @@ use tokio_util::sync::CancellationToken;
 
 /// A renewal that was cancelled at shutdown may have been applied, so the first release can conflict.
 const RELEASE_ATTEMPTS: usize = 2;
+/// Shortens the retry period after a conflict, which shows that the API server is reachable.
+const CONFLICT_RETRY_DIVISOR: u32 = 4;
 
 /// Reads the clock that tokio's timers use, which tests can pause.
 fn monotonic_now() -> Instant {
@@ -104,11 +106,12 @@ pub struct Leadership(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
+    /// The renew deadline, at which leadership ends. `None` on a standby.
     until: Mutex<Option<Instant>>,
     role: watch::Sender<Role>,
     term: Mutex<Option<Term>>,
     /// Let the Lease expire at shutdown instead of releasing it.
-    keep: AtomicBool,
+    keep_lease: AtomicBool,
 }
 
 impl Leadership {
@@ -124,7 +127,7 @@ impl Leadership {
                 }),
             }),
             role: watch::Sender::new(role),
-            keep: AtomicBool::new(false),
+            keep_lease: AtomicBool::new(false),
         }))
     }
 
@@ -156,7 +159,7 @@ impl Leadership {
 
     /// Lets the Lease expire at shutdown, which signals unfinished work to the next leader.
     pub fn keep_lease(&self) {
-        self.0.keep.store(true, Ordering::Release);
+        self.0.keep_lease.store(true, Ordering::Release);
     }
 
     /// Checks that this replica may write.
@@ -200,9 +203,10 @@ impl Leadership {
         *self.0.until.lock()
     }
 
+    /// Extends leadership to `until`. A standby starts a new term, and counts it in `terms`.
     fn hold(&self, until: Instant, takeover: Takeover, terms: &mut u64) {
-        let fresh = *self.0.role.borrow() == Role::Standby;
-        if fresh {
+        let is_new_term = *self.0.role.borrow() == Role::Standby;
+        if is_new_term {
             // Set the term first, so that it is visible as soon as `is_leader` is true.
             *self.0.term.lock() = Some(Term {
                 number: *terms + 1,
@@ -283,7 +287,7 @@ impl<S: LeaseStore> Candidate<S> {
             tokio::select! {
                 biased;
                 () = end.cancelled() => return,
-                () = self.leadership.expired() => self.lost("the Lease was not renewed within the renew deadline"),
+                () = self.leadership.expired() => self.step_down("the Lease was not renewed within the renew deadline"),
                 () = tokio::time::sleep(pause) => {}
             }
         }
@@ -294,7 +298,7 @@ impl<S: LeaseStore> Candidate<S> {
         let limit = self.settings.attempt_timeout();
         let leadership = self.leadership.clone();
         let outcome = {
-            let attempt = tokio::time::timeout(limit, self.act());
+            let attempt = tokio::time::timeout(limit, self.acquire_or_renew());
             tokio::pin!(attempt);
             let mut has_expired = false;
             loop {
@@ -312,7 +316,7 @@ impl<S: LeaseStore> Candidate<S> {
 
         match outcome {
             Ok(Ok(pause)) => pause,
-            Ok(Err(StoreError::Conflict)) => self.settings.retry_period() / 4,
+            Ok(Err(StoreError::Conflict)) => self.settings.retry_period() / CONFLICT_RETRY_DIVISOR,
             Ok(Err(StoreError::Other(error))) => {
                 tracing::warn!(error, "cannot read or write the leader Lease; trying again");
                 self.settings.retry_period()
@@ -334,7 +338,7 @@ impl<S: LeaseStore> Candidate<S> {
             .filter(|record| record.holder.as_ref() == Some(&self.identity))
     }
 
-    async fn act(&mut self) -> Result<Duration, StoreError> {
+    async fn acquire_or_renew(&mut self) -> Result<Duration, StoreError> {
         // The leader skips the read unless its write conflicts.
         if !self.leadership.is_leader() || self.own_record().is_none() {
             self.read().await?;
@@ -366,7 +370,7 @@ impl<S: LeaseStore> Candidate<S> {
         match self.store.put(&record).await {
             Ok(stored) => {
                 self.view.observe(Some(stored), monotonic_now());
-                self.won(now, step, takeover);
+                self.record_renewal(now, step, takeover);
                 Ok(self.settings.renew_period())
             }
             Err(StoreError::Conflict) => {
@@ -389,12 +393,12 @@ impl<S: LeaseStore> Candidate<S> {
         if let Some(other) = other
             && self.leadership.until().is_some()
         {
-            self.lost(&format!("{other} holds the Lease"));
+            self.step_down(&format!("{other} holds the Lease"));
         }
         Ok(())
     }
 
-    fn won(&mut self, sent: Instant, step: LeaseStep, takeover: Takeover) {
+    fn record_renewal(&mut self, sent: Instant, step: LeaseStep, takeover: Takeover) {
         let until = sent + self.settings.renew_deadline();
         if monotonic_now() >= until {
             return; // The renewal has already expired.
@@ -410,7 +414,7 @@ impl<S: LeaseStore> Candidate<S> {
         }
     }
 
-    fn lost(&self, why: &str) {
+    fn step_down(&self, why: &str) {
         self.leadership.lapse();
         tracing::warn!(why, "lost leadership; continuing as a standby");
     }
@@ -419,7 +423,7 @@ impl<S: LeaseStore> Candidate<S> {
     /// writers have stopped.
     pub async fn release(&mut self) {
         self.leadership.lapse();
-        if self.leadership.0.keep.load(Ordering::Acquire) {
+        if self.leadership.0.keep_lease.load(Ordering::Acquire) {
             tracing::warn!(
                 "letting the leader Lease expire, so that the next leader knows that work was unfinished"
             );

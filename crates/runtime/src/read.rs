@@ -22,7 +22,9 @@ pub async fn find<K: Object>(api: &Api<K>, name: &str) -> kube::Result<Option<K>
         Request::get
     };
     let response = send(api, |url| get(url, name, &GetParams::default())).await;
-    absent(response.and_then(|object: Decoded<K>| object.into_object().map_err(kube::Error::SerdeError)))
+    none_if_not_found(
+        response.and_then(|object: Decoded<K>| object.into_object().map_err(kube::Error::SerdeError)),
+    )
 }
 
 /// Tenants choose names in references. Such a name must neither fail the request nor change its path.
@@ -96,7 +98,7 @@ pub(super) async fn send<K: Object, T: DeserializeOwned>(
     api.clone().into_client().request(request).await
 }
 
-fn absent<K>(response: Result<K, kube::Error>) -> Result<Option<K>, kube::Error> {
+fn none_if_not_found<K>(response: Result<K, kube::Error>) -> Result<Option<K>, kube::Error> {
     match response {
         Ok(object) => Ok(Some(object)),
         Err(kube::Error::Api(status)) if status.code == 404 => Ok(None),
@@ -117,13 +119,13 @@ mod tests {
     #[test]
     fn missing_crd_means_object_not_found() {
         assert!(matches!(
-            absent(response(404, "Failed to parse error data")),
+            none_if_not_found(response(404, "Failed to parse error data")),
             Ok(None)
         ));
-        assert!(matches!(absent(response(404, "NotFound")), Ok(None)));
-        assert!(matches!(absent(Ok(())), Ok(Some(()))));
+        assert!(matches!(none_if_not_found(response(404, "NotFound")), Ok(None)));
+        assert!(matches!(none_if_not_found(Ok(())), Ok(Some(()))));
         // An API server that has not loaded its CRDs yet responds with 503.
-        assert!(absent(response(503, "Failed to parse error data")).is_err());
-        assert!(absent(response(403, "Forbidden")).is_err());
+        assert!(none_if_not_found(response(503, "Failed to parse error data")).is_err());
+        assert!(none_if_not_found(response(403, "Forbidden")).is_err());
     }
 }

@@ -67,6 +67,7 @@ struct Scan {
     namespace: String,
     registered: Instant,
     assembly: Assembly,
+    /// The bytes of each chunk, by its number.
     sizes: BTreeMap<u32, usize>,
     /// One upload at a time per namespace, so that a tenant with a mover token cannot occupy all of [`MAX_BODIES`].
     uploads: Arc<Semaphore>,
@@ -226,6 +227,7 @@ impl Results {
         }
     }
 
+    /// Checks that the scan is registered for `namespace`, and returns the semaphore of that namespace's uploads.
     fn check(&self, scan: &str, namespace: &str, now: Instant) -> Result<Arc<Semaphore>, Rejection> {
         let mut scans = self.scans();
         scans.expire(now);

@@ -93,7 +93,7 @@ pub async fn serve_https(
                 handle.graceful_shutdown(Some(DISCONNECT_GRACE));
                 serving.await?;
             }
-            () = lost(&mut role) => {
+            () = term_ended(&mut role) => {
                 tracing::info!(connections = handle.connection_count(), "lost leadership; closing HTTPS connections");
                 handle.shutdown();
                 serving.await?;
@@ -118,7 +118,7 @@ fn disconnect_on_standby(router: Router, leadership: Leadership, disconnect: Arc
 }
 
 /// Resolves when a term of leadership is over, even if the next one has begun already.
-async fn lost(role: &mut watch::Receiver<Role>) {
+async fn term_ended(role: &mut watch::Receiver<Role>) {
     let term = role.wait_for(|now| *now != Role::Standby).await.map(|term| *term);
     let over = match term {
         Ok(term) => role.wait_for(|now| *now != term).await.is_ok(),

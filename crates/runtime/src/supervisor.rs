@@ -209,6 +209,7 @@ pub async fn supervise<S: LeaseStore + 'static>(
     }
 
     resign.cancel();
+    // A Lease that is not released in time expires by itself.
     _ = timeout(STEP_TIMEOUT, async { candidate.lock().await.release().await }).await;
     result.and(joined.unwrap_or(Ok(())))
 }

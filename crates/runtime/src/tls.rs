@@ -173,7 +173,7 @@ pub fn plan(material: Option<&Material>, names: &[String], now: Timestamp) -> Ce
     };
 
     if let Some(next) = material.next.as_ref().filter(|next| next.not_after > now) {
-        if now >= next.made + OVERLAP || now >= material.current.not_after - LEAF_VALIDITY {
+        if now >= promotion_time(&material.current, next) {
             return CertificateStep::PromoteCa;
         }
     } else if material.current.not_after <= now {
@@ -199,17 +199,21 @@ pub fn plan(material: Option<&Material>, names: &[String], now: Timestamp) -> Ce
         return CertificateStep::RenewLeaf;
     }
 
-    let authority = material
-        .next
-        .as_ref()
-        .map_or(material.current.not_after - CA_RENEW_BEFORE, |next| {
-            (next.made + OVERLAP).min(material.current.not_after - LEAF_VALIDITY)
-        });
-    let mut until = authority.min(leaf.not_after - LEAF_RENEW_BEFORE);
+    let next_ca_step = match &material.next {
+        Some(next) => promotion_time(&material.current, next),
+        None => material.current.not_after - CA_RENEW_BEFORE,
+    };
+    let mut until = next_ca_step.min(leaf.not_after - LEAF_RENEW_BEFORE);
     if let Some(previous) = &material.previous {
         until = until.min(previous.not_after);
     }
     CertificateStep::Keep(until)
+}
+
+/// When the `next` CA starts to sign: after the [`OVERLAP`], or as soon as a new server certificate would outlive the
+/// `current` CA.
+fn promotion_time(current: &Authority, next: &Authority) -> Timestamp {
+    (next.made + OVERLAP).min(current.not_after - LEAF_VALIDITY)
 }
 
 /// The result of [`renew`].

@@ -79,7 +79,7 @@ impl Warnings {
             let leadership = self.leadership.clone();
             tokio::spawn(async move {
                 // After a restart, the initial list arrives before leader election ends.
-                if timeout(ELECTION_TIMEOUT, worker::wait_for(&leadership))
+                if timeout(ELECTION_TIMEOUT, worker::wait_until_leader(&leadership))
                     .await
                     .is_ok()
                 {

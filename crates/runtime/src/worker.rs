@@ -16,6 +16,8 @@ use std::time::{Duration, Instant};
 use tokio_util::sync::CancellationToken;
 use tracing::{Instrument, Span};
 
+const LEADERSHIP_POLL_INTERVAL: Duration = Duration::from_secs(1);
+
 /// Reconciles keys until `end`. A reconcile in progress is allowed to finish.
 pub async fn work<K, F, Fut>(
     leadership: &Leadership,
@@ -34,10 +36,11 @@ pub async fn work<K, F, Fut>(
             biased;
             () = end.cancelled() => return,
             key = async {
-                wait_for(leadership).await;
+                wait_until_leader(leadership).await;
                 queue.take().await
             } => key,
         };
+        // Leadership can have ended during the wait for a key.
         if !leadership.is_leader() {
             queue.done(key.clone(), Next::AwaitChange);
             queue.add(key);
@@ -125,10 +128,11 @@ fn classify(result: Result<Result<Next, Error>, Panicked>) -> Outcome {
 }
 
 /// Returns once this process is the leader.
-pub(super) async fn wait_for(leadership: &Leadership) {
+pub(super) async fn wait_until_leader(leadership: &Leadership) {
     let mut changed = leadership.changed();
     while !leadership.is_leader() {
-        let _ = tokio::time::timeout(Duration::from_secs(1), changed.changed()).await;
+        // Both a change and a timeout lead to the next check.
+        let _ = tokio::time::timeout(LEADERSHIP_POLL_INTERVAL, changed.changed()).await;
     }
 }
 

@@ -152,7 +152,7 @@ impl Writer {
             let result = self.send_status(api, name, version, &status).await;
             let is_invalid =
                 matches!(&result, Err(WriteError::Api(kube::Error::Api(error))) if error.code == 422);
-            if !is_invalid || bound_times(&mut status) == 0 {
+            if !is_invalid || replace_negative_years(&mut status) == 0 {
                 return result;
             }
         }
@@ -337,12 +337,13 @@ struct Located<K> {
     name: String,
     version: String,
 }
+
 /// Replaces the times that RFC 3339 cannot express, and returns their number. A tenant can put such a time in an
 /// annotation, a Job's result or a repository, from where it reaches a status that other tenants depend on.
-fn bound_times(value: &mut Value) -> usize {
+fn replace_negative_years(value: &mut Value) -> usize {
     match value {
-        Value::Object(fields) => fields.values_mut().map(bound_times).sum(),
-        Value::Array(items) => items.iter_mut().map(bound_times).sum(),
+        Value::Object(fields) => fields.values_mut().map(replace_negative_years).sum(),
+        Value::Array(items) => items.iter_mut().map(replace_negative_years).sum(),
         Value::String(text) if text.starts_with('-') && text.parse::<Timestamp>().is_ok() => {
             *text = Timestamp::UNIX_EPOCH.to_string();
             1

@@ -47,11 +47,14 @@ impl Review {
             .max()?;
 
         deletions.retain(|deletion| is_approved_by(deletion, newest));
+        if deletions.is_empty() {
+            return None;
+        }
 
         let (binned, wave): (Vec<_>, Vec<_>) = deletions
             .into_iter()
             .partition(|deletion| deletion.state == State::ExpiryHeld);
-        (!wave.is_empty() || !binned.is_empty()).then(|| Self {
+        Some(Self {
             value: time_value(newest),
             wave,
             binned,

@@ -107,6 +107,7 @@ pub async fn with_central_movers(
             let recorded = usable_repositories(connection).await.unwrap_or_default();
             central_repositories([], recorded.as_deref())
         }
+        // The operator enforces the restriction in any case.
         Err(_) => BTreeSet::new(),
     };
 
@@ -140,6 +141,7 @@ pub async fn repositories_of(connection: &Connection, scope: Option<&str>) -> Re
         Err(error) => return Err(objects::failed("list", "clusterrepositories", None, error)),
     };
 
+    // A tenant may not read its Namespace. Without the labels, every selector is assumed to match.
     let namespace = match scope {
         Some(name) => Api::<Namespace>::all(connection.client.clone())
             .get(name)

@@ -53,16 +53,15 @@ impl<'a> PvcHistory<'a> {
 
         let evaluate = |existing| holdfast_cache::history::of_pvc(existing, &views, policies, clock::now());
         let existing = pvcs.iter().find(|existing| existing.name_any() == pvc);
-        let history = evaluate(existing);
+        let mut history = evaluate(existing);
         let is_of_other_volume = existing.is_some() && history.last_good().is_none();
+        if is_of_other_volume {
+            history = evaluate(None);
+        }
 
         Self {
             pvc,
-            history: if is_of_other_volume {
-                evaluate(None)
-            } else {
-                history
-            },
+            history,
             by_name: backups.map(|snapshot| (snapshot.name_any(), snapshot)).collect(),
             is_of_other_volume,
         }

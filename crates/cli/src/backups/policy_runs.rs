@@ -50,14 +50,15 @@ pub async fn history(
     repository_name: Option<&str>,
 ) -> Result<Vec<Snapshot>> {
     let name = policy.name_any();
-    let first = policy.spec.repository_refs().next().map(|first| &first.name);
-    let current = repository_name.or(first.map(String::as_str));
+    let first_repository = policy.spec.repository_refs().next().map(|first| &first.name);
+    let selected_repository = repository_name.or(first_repository.map(String::as_str));
 
     let mut all = objects::list::<Snapshot>(connection, Some(&connection.namespace), None).await?;
     all.retain(|snapshot| {
         let owner = snapshots::policy(snapshot);
         if former_repository(snapshot, policy).is_none() {
-            return snapshots::repository(snapshot) == current && owner.is_none_or(|owner| owner == name);
+            return snapshots::repository(snapshot) == selected_repository
+                && owner.is_none_or(|owner| owner == name);
         }
 
         // In a former repository, only the username relates a discovered Snapshot to the policy.

@@ -312,7 +312,7 @@ impl Selection {
     /// Selects among the backups of a policy, including those of a repository or a PVC that it no longer names. The
     /// operator finds such a backup only through its Snapshot.
     async fn in_history(&self, connection: &Connection, policy: &SnapshotPolicy) -> Result<SelectedBackup> {
-        let current = self.of_policy(policy);
+        let through_policy = self.of_policy(policy);
         let pvcs = self
             .pvc
             .as_deref()
@@ -321,15 +321,15 @@ impl Selection {
         let all = self.history(connection, policy).await.unwrap_or_default();
 
         let [pvc] = &pvcs[..] else {
-            return current;
+            return through_policy;
         };
         let run = choose(&policy_runs::candidates(&all), &pvcs, self.at, 0);
         let Some(snapshot) = run.iter().flatten().next().map(|chosen| chosen.backup.item) else {
             self.explain_absence(connection, &all, &[pvc]).await?;
-            return current;
+            return through_policy;
         };
 
-        match current {
+        match through_policy {
             Ok(source) if policy_runs::former_repository(snapshot, policy).is_none() => Ok(SelectedBackup {
                 proposed: Some(Box::new(snapshot.clone())),
                 ..source
@@ -348,6 +348,7 @@ impl Selection {
         all: &[Snapshot],
         pvcs: &[&str],
     ) -> Result<()> {
+        // The recycle bin only adds a hint, so a failure to list it is ignored.
         let entries = objects::list::<DeletedSnapshot>(connection, Some(&connection.namespace), None).await;
 
         for pvc in pvcs {

@@ -225,24 +225,31 @@ impl<'a> RequestInfo<'a> {
     /// Names the missing permission and a role that grants it. Admission policy denials are passed through.
     fn forbidden_message(&self, message: &str) -> String {
         let Self { verb, plural, .. } = self;
-        let is_admission_denial = ADMISSION_DENIALS.iter().any(|cause| message.contains(cause));
+        let remedy = if ADMISSION_DENIALS.iter().any(|cause| message.contains(cause)) {
+            message
+        } else {
+            self.permission_advice()
+        };
 
-        let remedy = match (*verb, self.namespace) {
-            _ if is_admission_denial => message,
-            _ if self.is_ledger_resource() => "ask an administrator for the ClusterRole holdfast-accountant",
+        format!("you may not {verb} {plural} {}: {remedy}", self.scope())
+    }
+
+    /// How to get the RBAC permission for the request.
+    fn permission_advice(&self) -> &'static str {
+        if self.is_ledger_resource() {
+            return "ask an administrator for the ClusterRole holdfast-accountant";
+        }
+
+        let is_repository = self.plural.ends_with("repositories");
+        match (self.verb, self.namespace) {
             ("get" | "list", Some(_)) => {
                 "ask an administrator for the ClusterRole view, or choose another namespace with -n"
             }
             ("get" | "list", None) => "ask an administrator for the ClusterRole holdfast-view",
-            ("create" | "update", _) if plural.ends_with("repositories") => {
-                "ask a cluster administrator to run this command"
-            }
-            _ if plural.ends_with("repositories") => {
-                "ask an administrator for the ClusterRole holdfast-approver"
-            }
+            ("create" | "update", _) if is_repository => "ask a cluster administrator to run this command",
+            _ if is_repository => "ask an administrator for the ClusterRole holdfast-approver",
             _ => "ask an administrator for the ClusterRole edit",
-        };
-        format!("you may not {verb} {plural} {}: {remedy}", self.scope())
+        }
     }
 
     /// Converts `error` into a message with a suggested fix.

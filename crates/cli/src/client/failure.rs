@@ -75,7 +75,8 @@ pub fn code_of(error: &anyhow::Error) -> u8 {
 /// Such commands come from the messages of movers, which do not know the namespace.
 pub fn with_namespace(message: &str, namespace: &str) -> String {
     let parts = message.split('`').enumerate().map(|(index, part)| {
-        let is_command = index % 2 == 1 && part.starts_with("kubectl holdfast ");
+        let is_quoted = index % 2 == 1;
+        let is_command = is_quoted && part.starts_with("kubectl holdfast ");
         if is_command && !part.split(' ').any(|word| ["-n", "-A"].contains(&word)) {
             format!("{part} -n {namespace}")
         } else {

@@ -58,6 +58,7 @@ fn read(path: Option<&Path>) -> Result<Option<Kubeconfig>> {
     };
 
     let mut merged: Option<Kubeconfig> = None;
+    // A path that cannot be checked is read, so that its error is reported.
     for path in paths.iter().filter(|path| path.try_exists().unwrap_or(true)) {
         merged = Some(merged.unwrap_or_default().merge(Kubeconfig::read_from(path)?)?);
     }

@@ -178,7 +178,7 @@ pub async fn delete<K: Object>(connection: &Connection, name: &str) -> Result<()
 /// Advice for a name that does not exist, which is usually a typo or a forgotten `-n`. Failed requests are ignored.
 pub async fn alternatives<K: Object>(connection: &Connection, name: &str) -> String {
     let by_name = ListParams::default().fields(&format!("metadata.name={name}"));
-    let elsewhere: Vec<_> = first::<K>(connection, None, by_name)
+    let elsewhere: Vec<_> = first_matches::<K>(connection, None, by_name)
         .await
         .into_iter()
         .filter(|meta| meta.name.as_deref() == Some(name))
@@ -186,7 +186,7 @@ pub async fn alternatives<K: Object>(connection: &Connection, name: &str) -> Str
         .collect();
 
     let namespace = connection.namespace.as_str();
-    let in_namespace = first::<K>(connection, Some(namespace), ListParams::default()).await;
+    let in_namespace = first_matches::<K>(connection, Some(namespace), ListParams::default()).await;
     let names: Vec<_> = in_namespace.into_iter().filter_map(|meta| meta.name).collect();
 
     let resource = format!("{}.{}", K::plural(&()), K::group(&()));
@@ -194,7 +194,7 @@ pub async fn alternatives<K: Object>(connection: &Connection, name: &str) -> Str
 }
 
 /// The metadata of the first few matching objects, or none if they cannot be listed.
-async fn first<K: Object>(
+async fn first_matches<K: Object>(
     connection: &Connection,
     namespace: Option<&str>,
     params: ListParams,

@@ -36,11 +36,11 @@ pub fn upgrade_line(namespace: &str, flags: &str) -> String {
 }
 
 fn is_enabled(deployment: &Deployment, name: &str) -> bool {
-    value(deployment, name) == Some("true")
+    env_value(deployment, name) == Some("true")
 }
 
 /// The value of an environment variable of the operator.
-fn value<'a>(deployment: &'a Deployment, name: &str) -> Option<&'a str> {
+fn env_value<'a>(deployment: &'a Deployment, name: &str) -> Option<&'a str> {
     let pod = deployment.spec.as_ref()?.template.spec.as_ref()?;
     pod.containers
         .iter()
@@ -52,7 +52,7 @@ fn value<'a>(deployment: &'a Deployment, name: &str) -> Option<&'a str> {
 
 /// Whether the operator's Deployment has the Helm values that allow hooks in `namespace`.
 pub fn runs_hooks(deployment: &Deployment, namespace: &str) -> bool {
-    let list = value(deployment, "HOLDFAST_HOOK_NAMESPACES").unwrap_or_default();
+    let list = env_value(deployment, "HOLDFAST_HOOK_NAMESPACES").unwrap_or_default();
     list.split(',')
         .any(|allowed| allowed == "*" || allowed == namespace)
 }

@@ -13,7 +13,7 @@ use crate::backups::deletions::{Deletion, Listing, State};
 use crate::backups::selected_policy::BackupFilter;
 use crate::client::clock;
 use crate::client::connect::Connection;
-use crate::terminal::output::{Output, cell, fitted_table};
+use crate::terminal::output::{Column, Output, cell, fitted_table};
 use crate::terminal::review::{dates, minute, size};
 use crate::terminal::style::{Style, ago};
 
@@ -105,16 +105,16 @@ fn list(
     let cells = groups.values().map(|group| row(group, output, now));
 
     let columns = [
-        ("NAMESPACE", namespace.is_none()),
-        ("NAME", per_backup),
-        ("POLICY", wide || !per_backup),
-        ("PVC", true),
-        ("BACKUPS", !per_backup),
-        ("TAKEN", wide || namespace.is_some()),
-        ("SIZE", wide),
-        ("CAUSE", true),
-        ("STATE", true),
-        (if per_backup { "EXPIRES" } else { "NEXT EXPIRY" }, true),
+        Column::new("NAMESPACE").shown_if(namespace.is_none()),
+        Column::new("NAME").shown_if(per_backup),
+        Column::new("POLICY").shown_if(wide || !per_backup),
+        Column::new("PVC"),
+        Column::new("BACKUPS").shown_if(!per_backup),
+        Column::new("TAKEN").shown_if(wide || namespace.is_some()),
+        Column::new("SIZE").shown_if(wide),
+        Column::new("CAUSE"),
+        Column::new("STATE"),
+        Column::new(if per_backup { "EXPIRES" } else { "NEXT EXPIRY" }),
     ];
     let optional: &[&str] = if !per_backup {
         &["TAKEN", "NEXT EXPIRY", "CAUSE"]

@@ -12,7 +12,7 @@ use crate::backups::selected_policy::SelectedPolicy;
 use crate::client::clock;
 use crate::client::connect::Connection;
 use crate::client::objects;
-use crate::terminal::output::{Output, cell, fitted_table};
+use crate::terminal::output::{Column, Output, cell, fitted_table};
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
@@ -123,7 +123,7 @@ fn render(target: &SelectedPolicy, snapshots: &[Snapshot], output: Output, now: 
         ]
     });
 
-    let columns = ["SNAPSHOT", "PVC", "ENDED", "OUTCOME", "KEPT BY"].map(|heading| (heading, true));
+    let columns = ["SNAPSHOT", "PVC", "ENDED", "OUTCOME", "KEPT BY"].map(Column::new);
     let when = if policy.spec.suspend {
         " once the policy is resumed"
     } else {

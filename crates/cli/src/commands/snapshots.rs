@@ -19,7 +19,7 @@ use crate::backups::snapshots::{
 use crate::client::clock;
 use crate::client::connect::Connection;
 use crate::client::objects::{self, Scope};
-use crate::terminal::output::{self, Output, cell, fitted_table, note};
+use crate::terminal::output::{self, Column, Output, cell, fitted_table, note};
 use crate::terminal::style::{bytes, span};
 use crate::terminal::transcript;
 
@@ -101,22 +101,22 @@ enum TimeColumn {
     Age,
 }
 
-fn columns(args: &Args, time: TimeColumn) -> [(&'static str, bool); 13] {
+fn columns(args: &Args, time: TimeColumn) -> [Column; 13] {
     let wide = args.output == Output::Wide;
     [
-        ("NAMESPACE", args.scope.all_namespaces),
-        ("NAME", true),
-        ("POLICY", true),
-        ("PVC", true),
-        ("STATUS", true),
-        ("STARTED", time == TimeColumn::Started),
-        ("AGE", time == TimeColumn::Age),
-        ("DURATION", true),
-        ("SIZE", true),
-        ("ID", true),
-        ("ADDED", wide),
-        ("REPOSITORY", wide),
-        ("DESCRIPTION", wide),
+        Column::new("NAMESPACE").shown_if(args.scope.all_namespaces),
+        Column::new("NAME"),
+        Column::new("POLICY"),
+        Column::new("PVC"),
+        Column::new("STATUS"),
+        Column::new("STARTED").shown_if(time == TimeColumn::Started),
+        Column::new("AGE").shown_if(time == TimeColumn::Age),
+        Column::new("DURATION"),
+        Column::new("SIZE"),
+        Column::new("ID"),
+        Column::new("ADDED").shown_if(wide),
+        Column::new("REPOSITORY").shown_if(wide),
+        Column::new("DESCRIPTION").shown_if(wide),
     ]
 }
 

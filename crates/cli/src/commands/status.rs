@@ -13,7 +13,7 @@ use crate::diagnosis::inventory::Inventory;
 use crate::diagnosis::operator::OperatorArgs;
 use crate::diagnosis::report::{PvcRow, Report, RepositoryRow};
 use crate::terminal::findings::{by_reason, count, summary};
-use crate::terminal::output::{Output, cell, fitted_table};
+use crate::terminal::output::{Column, Output, cell, fitted_table};
 use crate::terminal::restore_test::age_and_duration;
 use crate::terminal::style::{Style, ago, bytes};
 
@@ -72,13 +72,13 @@ struct Layout {
 impl Layout {
     fn repositories(&self, all: &[RepositoryRow]) -> Option<String> {
         let columns = [
-            ("NAMESPACE", self.all_namespaces),
-            ("REPOSITORY", true),
-            ("KIND", true),
-            ("BACKEND", true),
-            ("STATUS", true),
-            ("STORED", true),
-            ("RECOVERABLE", all.iter().any(|row| row.binned > 0)),
+            Column::new("NAMESPACE").shown_if(self.all_namespaces),
+            Column::new("REPOSITORY"),
+            Column::new("KIND"),
+            Column::new("BACKEND"),
+            Column::new("STATUS"),
+            Column::new("STORED"),
+            Column::new("RECOVERABLE").shown_if(all.iter().any(|row| row.binned > 0)),
         ];
 
         let rows = all.iter().map(|row| {
@@ -105,21 +105,21 @@ impl Layout {
         let has_two_repositories = same_pvc.any(|(a, b)| a.repository != b.repository);
 
         let columns = [
-            ("NAMESPACE", self.all_namespaces),
-            ("PVC", true),
-            ("POLICY", true),
-            ("REPOSITORY", self.wide || has_two_repositories),
-            ("STATUS", true),
-            ("LAST GOOD", true),
-            ("SIZE", true),
-            ("COPY METHOD", self.wide),
-            ("VERIFIED", self.wide),
-            ("TEST PASSED", all.iter().any(|row| row.test.is_some())),
-            ("NEXT", true),
-            ("BACKUPS", true),
-            ("DISCOVERED", self.wide),
-            ("OLDEST", self.wide),
-            (TIMELINE, true),
+            Column::new("NAMESPACE").shown_if(self.all_namespaces),
+            Column::new("PVC"),
+            Column::new("POLICY"),
+            Column::new("REPOSITORY").shown_if(self.wide || has_two_repositories),
+            Column::new("STATUS"),
+            Column::new("LAST GOOD"),
+            Column::new("SIZE"),
+            Column::new("COPY METHOD").shown_if(self.wide),
+            Column::new("VERIFIED").shown_if(self.wide),
+            Column::new("TEST PASSED").shown_if(all.iter().any(|row| row.test.is_some())),
+            Column::new("NEXT"),
+            Column::new("BACKUPS"),
+            Column::new("DISCOVERED").shown_if(self.wide),
+            Column::new("OLDEST").shown_if(self.wide),
+            Column::new(TIMELINE),
         ];
         let mut optional = vec!["NEXT", "POLICY", "BACKUPS", "TEST PASSED", "SIZE"];
         optional.retain(|heading| *heading != "POLICY" || !has_two_policies);
@@ -155,10 +155,10 @@ impl Layout {
 
     fn quotas(&self, all: &[Limit]) -> Option<String> {
         let columns = [
-            ("NAMESPACE", self.all_namespaces),
-            ("QUOTA", true),
-            ("RESOURCE", true),
-            ("USED", true),
+            Column::new("NAMESPACE").shown_if(self.all_namespaces),
+            Column::new("QUOTA"),
+            Column::new("RESOURCE"),
+            Column::new("USED"),
         ];
 
         let rows = all.iter().map(|limit| {
@@ -174,11 +174,11 @@ impl Layout {
 
     fn running(&self, all: &[Running]) -> Option<String> {
         let columns = [
-            ("NAMESPACE", self.all_namespaces),
-            ("RUNNING", true),
-            ("PVC", true),
-            ("STARTED", true),
-            ("PROGRESS", true),
+            Column::new("NAMESPACE").shown_if(self.all_namespaces),
+            Column::new("RUNNING"),
+            Column::new("PVC"),
+            Column::new("STARTED"),
+            Column::new("PROGRESS"),
         ];
 
         let rows = all.iter().map(|run| {
@@ -218,7 +218,7 @@ impl Layout {
 
     fn table<const N: usize>(
         &self,
-        columns: [(&str, bool); N],
+        columns: [Column; N],
         optional: &[&str],
         rows: impl Iterator<Item = [String; N]> + Clone,
     ) -> Option<String> {

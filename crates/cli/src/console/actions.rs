@@ -30,7 +30,7 @@ use crate::terminal::style::Style;
 use crate::workloads::pods::pods_using;
 
 /// How long a request waits for its action, so that a quick one needs no second request.
-const QUICK: Duration = Duration::from_millis(500);
+const RESULT_WAIT: Duration = Duration::from_millis(500);
 /// How often a pending reload of the Activity page checks for progress. A reload resets the keyboard's focus, so the
 /// console answers only when the page would change. The browser keeps the previous page meanwhile.
 const UPDATE_INTERVAL: Duration = Duration::from_secs(10);
@@ -112,13 +112,7 @@ async fn command_line(connection: &Connection, params: &Params) -> Result<Vec<St
                 params.confirmed()?;
                 words.push("--yes".to_owned());
             } else {
-                let name = params.object("to")?;
-                ensure!(!name.contains('/'), "the name of a PVC cannot contain a slash");
-                let existing = objects::find::<PersistentVolumeClaim>(connection, name).await?;
-                ensure!(
-                    existing.is_none(),
-                    "PVC {name} already exists: go back and choose an unused name"
-                );
+                let name = new_pvc_name(connection, params).await?;
                 words.push(format!("--to={name}"));
             }
         }
@@ -126,6 +120,19 @@ async fn command_line(connection: &Connection, params: &Params) -> Result<Vec<St
     }
 
     Ok(words)
+}
+
+/// The field `to`. Fails if that PVC exists, because the user has not confirmed an overwrite.
+async fn new_pvc_name<'a>(connection: &Connection, params: &'a Params) -> Result<&'a str> {
+    let name = params.object("to")?;
+    ensure!(!name.contains('/'), "the name of a PVC cannot contain a slash");
+
+    let existing = objects::find::<PersistentVolumeClaim>(connection, name).await?;
+    ensure!(
+        existing.is_none(),
+        "PVC {name} already exists: go back and choose an unused name"
+    );
+    Ok(name)
 }
 
 /// Starts `work`, which does what the command `words` does, and redirects to its progress.
@@ -152,7 +159,7 @@ pub async fn launch(
             started: clock::now(),
             task: task.clone(),
         });
-        task.wait(QUICK).await;
+        task.wait(RESULT_WAIT).await;
     }
 
     Ok(Reply::redirect(url))
@@ -173,11 +180,11 @@ pub async fn activity(console: &Console, params: &Params) -> Page {
     let running = actions.iter().any(|action| action.task.result().is_none());
     Page::new(
         "activity.html",
-        json!({ "actions": rows, "running": running, "progress": progress(console) }),
+        json!({ "actions": rows, "running": running, "progress": progress_digest(console) }),
     )
 }
 
-/// Waits until the newest running action ends, or the [`progress`] differs from the one that the browser has `shown`.
+/// Waits until the newest running action ends, or the [`progress_digest`] differs from the one that the browser has `shown`.
 async fn wait_for_change(console: &Console, shown: Option<&str>) {
     let unfinished = console
         .actions
@@ -191,7 +198,7 @@ async fn wait_for_change(console: &Console, shown: Option<&str>) {
 
     for _ in 0..MAX_INTERVALS {
         let has_ended = task.wait(UPDATE_INTERVAL).await.is_some();
-        if has_ended || shown != Some(progress(console).as_str()) {
+        if has_ended || shown != Some(progress_digest(console).as_str()) {
             break;
         }
     }
@@ -226,7 +233,7 @@ fn action_row(action: &Action) -> Value {
 }
 
 /// A digest that changes when an action starts, reports a step or progress, or ends.
-fn progress(console: &Console) -> String {
+fn progress_digest(console: &Console) -> String {
     let actions = console.actions.borrow();
     let states: Vec<_> = actions
         .iter()

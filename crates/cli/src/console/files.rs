@@ -188,11 +188,12 @@ async fn compare(
         .map(|version| version.series.clone());
     known.retain(|version| Some(&version.series) == series.as_ref() && version.id != backup.id);
 
-    let newer =
+    // The backups are sorted newest first, so the previous one follows the newer ones.
+    let newer_count =
         known.partition_point(|version| version.started.is_some_and(|started| started > backup.started));
     let other = match params.get("other") {
         Some(name) => known.iter().find(|version| version.source == name),
-        None => known.get(newer).or(known.last()),
+        None => known.get(newer_count).or(known.last()),
     };
     let other = other.context("there is no other backup of the same PVC to compare with")?;
 
@@ -212,7 +213,7 @@ async fn compare(
     };
     let changes = client.diff(from, to, &format!("/{}", params.path())).await?;
 
-    let nearest = &known[newer.saturating_sub(PAGE_SIZE)..known.len().min(newer + PAGE_SIZE)];
+    let nearest = &known[newer_count.saturating_sub(PAGE_SIZE)..known.len().min(newer_count + PAGE_SIZE)];
     Ok(diff(heading, &changes, [from, to], other, nearest, params))
 }
 
@@ -221,14 +222,14 @@ async fn list(client: &mut Client, backup: &Backup, heading: Value, params: &Par
     let path = format!("/{}", params.path());
     let search = params.get("q").map(str::to_lowercase);
 
-    let mut matches = 0_usize;
+    let mut match_count = 0_usize;
     let keep = |file: &File| {
         let Some(search) = search.as_deref() else {
             return true;
         };
         let is_match = name_contains(file, search);
-        matches += usize::from(is_match);
-        is_match && matches <= SEARCH_LIMIT
+        match_count += usize::from(is_match);
+        is_match && match_count <= SEARCH_LIMIT
     };
 
     let depth = if search.is_some() {
@@ -240,7 +241,7 @@ async fn list(client: &mut Client, backup: &Backup, heading: Value, params: &Par
     Ok(directory(
         heading,
         files,
-        matches.saturating_sub(SEARCH_LIMIT),
+        match_count.saturating_sub(SEARCH_LIMIT),
         params,
     ))
 }
@@ -420,11 +421,15 @@ pub fn diff(
     let rows = paged(changes, params, |change| {
         // A removed file is only in the older backup.
         let id = if change.after.is_some() { &to.id } else { &from.id };
-        let mut sources = [params.get("source"), Some(other.source.as_str())];
-        if *id == other.id {
-            sources.reverse();
-        }
-        json!({ "cells": change_row(change), "path": path_of(change), "source": sources[0], "other": sources[1] })
+        let selected = params.get("source");
+        let compared = Some(other.source.as_str());
+        let (source, counterpart) = if *id == other.id {
+            (compared, selected)
+        } else {
+            (selected, compared)
+        };
+
+        json!({ "cells": change_row(change), "path": path_of(change), "source": source, "other": counterpart })
     });
 
     Page::new(

@@ -108,6 +108,7 @@ async fn serve(console: Rc<Console>, listener: tokio::net::TcpListener) -> std::
     let (sender, mut requests) = mpsc::unbounded_channel::<(Request, oneshot::Sender<Response>)>();
     let router = axum::Router::new().fallback(move |request: Request| {
         let (reply, response) = oneshot::channel();
+        // A failure drops `reply`, which gives the error response below.
         let _ = sender.send((request, reply));
         async move {
             response
@@ -121,6 +122,7 @@ async fn serve(console: Rc<Console>, listener: tokio::net::TcpListener) -> std::
         while let Some((request, reply)) = requests.recv().await {
             let console = Rc::clone(&console);
             spawn_local(async move {
+                // The browser may have disconnected.
                 let _ = reply.send(Box::pin(console.respond(request)).await);
             });
         }

@@ -205,6 +205,8 @@ fn repository_rows(data: &Data) -> Vec<Value> {
     let rows = data.status.repositories.iter().take(PAGE_SIZE).map(|row| {
         let key = [&row.kind, row.namespace.as_deref().unwrap_or_default(), &row.name].join("/");
         let backups = contents.remove(&key).unwrap_or_default();
+
+        // The backups are sorted newest first, so the first of each PVC is its newest.
         let mut seen = BTreeSet::new();
         let newest = backups
             .iter()
@@ -299,17 +301,17 @@ pub fn overview(data: &Data, params: &Params) -> Page {
 /// manages.
 pub fn history(data: &Data, params: &Params) -> Result<Page> {
     let namespace = params.get("ns").context("choose a namespace first")?;
-    let name = params.get("policy");
+    let policy_name = params.get("policy");
     let policy = data
         .policies
         .iter()
-        .find(|policy| policy.metadata.name.as_deref() == name);
+        .find(|policy| policy.metadata.name.as_deref() == policy_name);
 
     let of_policy = data
         .listing
         .snapshots
         .iter()
-        .filter(|s| snapshots::policy(s) == name);
+        .filter(|s| snapshots::policy(s) == policy_name);
     let mut pvcs: BTreeSet<_> = of_policy.filter_map(snapshots::pvc).collect();
     pvcs.extend(policy.iter().flat_map(|policy| policy.reported_pvcs()));
     let pvc = params.get("pvc").or(pvcs.first().copied());
@@ -318,26 +320,28 @@ pub fn history(data: &Data, params: &Params) -> Result<Page> {
         .listing
         .snapshots
         .iter()
-        .filter(|snapshot| is_in_history(snapshot, name, pvc))
+        .filter(|snapshot| is_in_history(snapshot, policy_name, pvc))
         .collect();
     let row = data
         .status
         .pvcs
         .iter()
-        .find(|row| row.policy.as_deref() == name && Some(row.pvc.as_str()) == pvc);
+        .find(|row| row.policy.as_deref() == policy_name && Some(row.pvc.as_str()) == pvc);
 
-    let good: Vec<_> = of_pvc
+    let restore_points: Vec<_> = of_pvc
         .iter()
         .copied()
         .filter(|s| snapshots::is_restore_point(s))
         .collect();
-    let newest = default_backup(data, pvc, &good);
+    let newest = default_backup(data, pvc, &restore_points);
 
-    let problems = findings_of(data, namespace, name, pvc);
+    let problems = findings_of(data, namespace, policy_name, pvc);
     let details = policy.map(|policy| policy_details(data, policy, row));
     let restored = last_restore(data, pvc);
     let mut deleted = data.listing.deletions();
-    deleted.retain(|deletion| name.is_some() && deletion.policy.as_deref() == name && can_undelete(deletion));
+    deleted.retain(|deletion| {
+        policy_name.is_some() && deletion.policy.as_deref() == policy_name && can_undelete(deletion)
+    });
 
     Ok(Page::new(
         "history.html",
@@ -347,17 +351,17 @@ pub fn history(data: &Data, params: &Params) -> Result<Page> {
             "state": row.map(|row| &row.state),
             "missing": row.is_some_and(is_missing),
             "running": data.status.running.iter().filter(|run| run.pvc.as_deref() == pvc).collect::<Vec<_>>(),
-            "policy": name,
+            "policy": policy_name,
             "details": details,
             "pvc": pvc,
             "pvcs": pvcs,
             "read_at": data.read_at,
             "problems": first_problems(&problems),
-            "size": chart(&good, size),
-            "duration": chart(&good, duration),
-            "restore_points": good.len(),
+            "size": chart(&restore_points, size),
+            "duration": chart(&restore_points, duration),
+            "restore_points": restore_points.len(),
             "newest": newest.map(|backup| backup.name_any()),
-            "can_browse": good.first().is_some_and(|newest| data.can_browse(&Deletion::of_snapshot(newest))),
+            "can_browse": restore_points.first().is_some_and(|newest| data.can_browse(&Deletion::of_snapshot(newest))),
             "backups": paged(&of_pvc, params, |snapshot| backup_row(data, snapshot)),
         }),
     ))
@@ -468,11 +472,27 @@ fn duration(snapshot: &Snapshot) -> Option<i64> {
     snapshot.status.as_ref()?.timing.as_ref()?.duration_seconds
 }
 
-fn backup_row(data: &Data, snapshot: &Snapshot) -> Value {
+/// The state of a backup in one word. `deletion` describes the same Snapshot.
+fn backup_state(snapshot: &Snapshot, deletion: &Deletion) -> String {
     let status = snapshot.status.as_ref();
     let phase = status
         .and_then(|status| status.phase)
         .unwrap_or(SnapshotPhase::Pending);
+
+    if snapshot.metadata.deletion_timestamp.is_some() {
+        format!("{:?}", deletion.state).replace("Pending", "Deleting")
+    } else if snapshots::is_inconsistent(snapshot) {
+        "Inconsistent".to_owned()
+    } else if !snapshots::is_restore_point(snapshot) && status.is_some_and(|status| status.snapshot.is_some())
+    {
+        "Vanished".to_owned()
+    } else {
+        format!("{phase:?}")
+    }
+}
+
+fn backup_row(data: &Data, snapshot: &Snapshot) -> Value {
+    let status = snapshot.status.as_ref();
     let usable = snapshots::is_restore_point(snapshot);
     let deletion = Deletion::of_snapshot(snapshot);
     let is_deleted = snapshot.metadata.deletion_timestamp.is_some();
@@ -483,20 +503,11 @@ fn backup_row(data: &Data, snapshot: &Snapshot) -> Value {
     };
 
     let needs_quota = runs::needs_quota(snapshot);
-    let state = if is_deleted {
-        format!("{:?}", deletion.state).replace("Pending", "Deleting")
-    } else if snapshots::is_inconsistent(snapshot) {
-        "Inconsistent".to_owned()
-    } else if !usable && status.is_some_and(|status| status.snapshot.is_some()) {
-        "Vanished".to_owned()
-    } else {
-        format!("{phase:?}")
-    };
 
     json!({
         "name": snapshot.name_any(),
         "started": snapshots::started(snapshot),
-        "state": state,
+        "state": backup_state(snapshot, &deletion),
         "usable": usable,
         "size": size(snapshot),
         "duration": duration(snapshot),

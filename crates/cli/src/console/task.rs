@@ -67,9 +67,8 @@ impl<T: Clone + 'static> Task<T> {
     /// Waits up to `limit` for the result.
     pub async fn wait(&self, limit: Duration) -> Option<Result<T, TaskError>> {
         let mut result = self.result.clone();
-        let _ = tokio::time::timeout(limit, result.wait_for(Option::is_some))
-            .await
-            .is_ok();
+        // `Self::result` distinguishes a timeout, a panic and a result.
+        let _ = tokio::time::timeout(limit, result.wait_for(Option::is_some)).await;
         self.result()
     }
 }

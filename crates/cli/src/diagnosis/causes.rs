@@ -117,7 +117,7 @@ pub fn merge(index: &Index<'_>, mut findings: Vec<Finding>) -> Vec<Finding> {
         }
     }
 
-    let causes = causes(index, &findings);
+    let causes = root_positions(index, &findings);
     let mut merged = BTreeMap::new();
     let mut effects = Vec::new();
     for (position, (finding, cause)) in findings.into_iter().zip(causes).enumerate() {
@@ -138,7 +138,7 @@ pub fn merge(index: &Index<'_>, mut findings: Vec<Finding>) -> Vec<Finding> {
 }
 
 /// Returns the position of the root cause of each finding. A root cause has its own position.
-fn causes(index: &Index<'_>, findings: &[Finding]) -> Vec<usize> {
+fn root_positions(index: &Index<'_>, findings: &[Finding]) -> Vec<usize> {
     let subjects = findings.iter().map(|finding| Subject {
         finding,
         object: index.get(&finding.object),
@@ -147,7 +147,7 @@ fn causes(index: &Index<'_>, findings: &[Finding]) -> Vec<usize> {
     // An error never disappears behind a warning.
     subjects.sort_by_key(|(_, subject)| (subject.finding.severity, subject.depth()));
 
-    let mut stated = BTreeMap::new();
+    let mut root_of_fact = BTreeMap::new();
     let mut causes = vec![0; findings.len()];
     for (position, subject) in subjects {
         let shared = subject.shared_problem(subject.finding.namespace());
@@ -155,11 +155,11 @@ fn causes(index: &Index<'_>, findings: &[Finding]) -> Vec<usize> {
         let earlier = explanations
             .iter()
             .chain(&shared)
-            .find_map(|fact| stated.get(fact));
+            .find_map(|fact| root_of_fact.get(fact));
 
         causes[position] = earlier.copied().unwrap_or(position);
         for fact in shared.into_iter().chain(subject.own_facts()) {
-            stated.entry(fact).or_insert(causes[position]);
+            root_of_fact.entry(fact).or_insert(causes[position]);
         }
     }
 

@@ -152,16 +152,23 @@ impl Inventory {
         match scope.namespace(connection) {
             Some(name) => this.read_namespace(connection, name).await?,
             None => match namespaces::labels(connection).await {
+                // Without the labels, no namespace counts as labelled unprotected.
                 Err(error) if failure::is_forbidden(&error) => {}
                 labels => this.namespace_labels = labels?,
             },
         }
 
-        this.quotas = this.optional(connection, scope).await?;
+        let quotas = this
+            .list_if_permitted::<ResourceQuota>(connection, scope, |_| true)
+            .await?;
+        this.quotas = quotas.unwrap_or_default();
+
         if scope.selector.is_none() {
-            let notes = this.notes.clone();
-            this.pvcs = this.optional(connection, scope).await?;
-            this.has_all_pvcs = this.notes == notes;
+            let pvcs = this
+                .list_if_permitted::<PersistentVolumeClaim>(connection, scope, |_| true)
+                .await?;
+            this.has_all_pvcs = pvcs.is_some();
+            this.pvcs = pvcs.unwrap_or_default();
         }
 
         this.read_workloads(connection, scope).await?;
@@ -289,7 +296,8 @@ impl Inventory {
         };
 
         let kind = K::kind(&());
-        for found in self.optional_where(connection, scope, is_needed).await? {
+        let workloads = self.list_if_permitted::<K>(connection, scope, is_needed).await?;
+        for found in workloads.unwrap_or_default() {
             self.rollbacks
                 .extend(Unfinished::of(&kind, found.meta(), replicas(&found)));
             self.applications.push(found.into());
@@ -399,21 +407,13 @@ impl Inventory {
         }
     }
 
-    async fn optional<K: Object + Serialize>(
-        &mut self,
-        connection: &Connection,
-        scope: &Scope,
-    ) -> Result<Vec<K>> {
-        self.optional_where(connection, scope, |_| true).await
-    }
-
-    /// Lists the objects that `keep` accepts. If the user may not list the kind, adds a note instead.
-    async fn optional_where<K: Object + Serialize>(
+    /// Lists the objects that `keep` accepts. If the user may not list the kind, adds a note and returns `None`.
+    async fn list_if_permitted<K: Object + Serialize>(
         &mut self,
         connection: &Connection,
         scope: &Scope,
         keep: impl Fn(&K) -> bool,
-    ) -> Result<Vec<K>> {
+    ) -> Result<Option<Vec<K>>> {
         let namespace = scope.namespace(connection);
         let plural = K::plural(&());
         let pages = Pages::new(scoped::<K>(connection, namespace), ListParams::default());
@@ -421,9 +421,10 @@ impl Inventory {
         match self.budget.list(pages, keep).await {
             Err(error) if RequestInfo::forbidden(&error) => {
                 self.note_forbidden(&plural);
-                Ok(Vec::new())
+                Ok(None)
             }
-            listed => listed.map_err(|error| objects::failed("list", &plural, namespace, error)),
+            Err(error) => Err(objects::failed("list", &plural, namespace, error)),
+            Ok(listed) => Ok(Some(listed)),
         }
     }
 
@@ -489,7 +490,7 @@ impl Inventory {
             covered.extend(pvcs.map(|pvc| (policy.namespace(), pvc.to_owned())));
         }
 
-        for object in self.objects.iter().chain(&self.unused_repositories) {
+        for object in self.all_objects() {
             let backend = object.repository_spec().map(|spec| &spec.backend);
             let destination = object
                 .get::<RepositoryReplication>()

@@ -39,7 +39,7 @@ pub struct Checked {
 pub fn check(paths: &[PathBuf]) -> Result<Checked> {
     let mut checker = Checker::default();
     for path in paths {
-        checker.path(path)?;
+        checker.check_path(path)?;
     }
     ensure!(
         checker.objects > 0 || !checker.findings.is_empty(),
@@ -58,11 +58,11 @@ pub fn check(paths: &[PathBuf]) -> Result<Checked> {
 }
 
 impl Checker {
-    fn path(&mut self, path: &Path) -> Result<()> {
+    fn check_path(&mut self, path: &Path) -> Result<()> {
         let unreadable = || format!("cannot read {}", path.display());
 
         if path == Path::new("-") {
-            self.text(STDIN, &std::io::read_to_string(std::io::stdin())?);
+            self.check_text(STDIN, &std::io::read_to_string(std::io::stdin())?);
         } else if path.is_dir() {
             let mut entries = fs::read_dir(path)
                 .with_context(unreadable)?
@@ -72,18 +72,18 @@ impl Checker {
             for entry in entries {
                 let path = entry.path();
                 if entry.file_type()?.is_dir() || is_manifest(&path) {
-                    self.path(&path)?;
+                    self.check_path(&path)?;
                 }
             }
         } else {
             let bytes = fs::read(path).with_context(unreadable)?;
-            self.text(&path.display().to_string(), &String::from_utf8_lossy(&bytes));
+            self.check_text(&path.display().to_string(), &String::from_utf8_lossy(&bytes));
         }
 
         Ok(())
     }
 
-    fn text(&mut self, file: &str, text: &str) {
+    fn check_text(&mut self, file: &str, text: &str) {
         // A GitOps repository also has templates that are not valid YAML.
         if !text.contains(names::GROUP) {
             return;
@@ -92,7 +92,7 @@ impl Checker {
         match serde_saphyr::from_str_multiple::<Value, Vec<Value>>(text) {
             Ok(documents) => {
                 for document in &documents {
-                    self.object(file, document);
+                    self.check_object(file, document);
                 }
             }
             Err(error) => {
@@ -114,10 +114,10 @@ impl Checker {
         }
     }
 
-    fn object(&mut self, file: &str, object: &Value) {
+    fn check_object(&mut self, file: &str, object: &Value) {
         if let Some(items) = object["items"].as_array() {
             for item in items {
-                self.object(file, item);
+                self.check_object(file, item);
             }
             return;
         }
@@ -254,7 +254,7 @@ mod tests {
             let spec = serde_json::json!({ "policyRef": { "name": "p" }, "schedule": { "cron": cron, "timezone": timezone } });
             let object = serde_json::json!({ "apiVersion": names::API_VERSION, "kind": "SnapshotSchedule", "metadata": {}, "spec": spec });
             let mut checker = Checker::default();
-            checker.object("a.yaml", &object);
+            checker.check_object("a.yaml", &object);
             let field = checker
                 .findings
                 .first()
@@ -278,8 +278,8 @@ mod tests {
             object("SnapshotReplication", "{}"),
         );
         let mut checker = Checker::default();
-        checker.text("a.yaml", &text);
-        checker.text("template.yaml", "{{ unrelated");
+        checker.check_text("a.yaml", &text);
+        checker.check_text("template.yaml", "{{ unrelated");
         let messages: Vec<_> = checker
             .findings
             .iter()
@@ -309,7 +309,7 @@ mod tests {
             "apiVersion": names::API_VERSION, "kind": kind, "metadata": { "name": "x" }, "spec": spec,
         });
         let mut checker = Checker::default();
-        checker.object("a.yaml", &object);
+        checker.check_object("a.yaml", &object);
         checker.findings
     }
 

@@ -5,7 +5,7 @@ use holdfast_api::names;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::batch::v1::CronJob;
-use k8s_openapi::api::coordination::v1::Lease;
+use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
 
 use crate::client::clock;
 use crate::client::connect::Connection;
@@ -107,29 +107,37 @@ fn if_permitted<T>(result: Result<T>) -> Result<Option<T>> {
 }
 
 /// The Lease is the better evidence, because a replica is also available while it cannot become the leader.
+/// `has_replica` is `None` if the user may not read the Deployment.
 fn liveness(has_replica: Option<bool>, lease: Option<Lease>, now: Timestamp) -> Liveness {
-    let has_leader = lease.and_then(|lease| lease.spec).map(|lease| {
-        let skew = if has_replica == Some(false) {
-            SignedDuration::ZERO
-        } else {
-            CLOCK_SKEW
-        };
-        let valid_for = SignedDuration::from_secs(lease.lease_duration_seconds.unwrap_or(0).into()) + skew;
-
-        // An available replica takes over a released Lease within seconds.
-        let is_held =
-            lease.holder_identity.is_some_and(|holder| !holder.is_empty()) || has_replica == Some(true);
-        is_held
-            && lease
-                .renew_time
-                .is_some_and(|at| now.duration_since(at.0) <= valid_for)
-    });
+    let spec = lease.and_then(|lease| lease.spec);
+    let has_leader = spec.map(|spec| shows_leader(&spec, has_replica, now));
 
     match has_leader.or(has_replica) {
         Some(true) => Liveness::Running,
         Some(false) => Liveness::Stopped,
         None => Liveness::Unknown,
     }
+}
+
+/// Whether the Lease has a holder and has not expired. Clock skew is tolerated unless no replica is available.
+fn shows_leader(lease: &LeaseSpec, has_replica: Option<bool>, now: Timestamp) -> bool {
+    let skew = if has_replica == Some(false) {
+        SignedDuration::ZERO
+    } else {
+        CLOCK_SKEW
+    };
+    let valid_for = SignedDuration::from_secs(lease.lease_duration_seconds.unwrap_or(0).into()) + skew;
+    let is_renewed = lease
+        .renew_time
+        .as_ref()
+        .is_some_and(|at| now.duration_since(at.0) <= valid_for);
+
+    let has_holder = lease
+        .holder_identity
+        .as_ref()
+        .is_some_and(|holder| !holder.is_empty());
+    // An available replica takes over a released Lease within seconds.
+    is_renewed && (has_holder || has_replica == Some(true))
 }
 
 #[cfg(test)]

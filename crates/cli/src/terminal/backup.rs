@@ -85,7 +85,7 @@ pub async fn back_up(
     let candidates = policies
         .iter()
         .flat_map(|policy| displaced(policy, &earlier, &finished, clock::now()));
-    for snapshot in pruned(connection, candidates.collect()).await {
+    for snapshot in wait_for_pruning(connection, candidates.collect()).await {
         let line = pruned_message(snapshot);
         if flags.output.is_structured() {
             print_stderr(&line);
@@ -175,8 +175,8 @@ async fn wait_until_blocked(connection: &Connection, snapshot: &Snapshot) -> Str
 
         checks += 1;
         if checks >= BLOCKED_CHECKS {
-            // A progress bar is erased, but the progress lines that replace it without a terminal remain.
-            // The console shows the error above the progress lines.
+            // Without a terminal, the last progress line stays above the error. A progress bar is erased, and the
+            // console shows its progress lines below the error.
             let is_printed = super::progress::draw_target().is_hidden() && !transcript::is_recording();
             let printed = is_printed.then(|| runs::message(&current));
             return blocked_message(&runs::title(snapshot), &printable(&cause), printed.as_deref());
@@ -237,11 +237,12 @@ fn displaced<'a>(
 }
 
 /// Returns the candidates that the operator deletes. It may keep one, for example because the source shrank.
-async fn pruned<'a>(connection: &Connection, candidates: Vec<&'a Snapshot>) -> Vec<&'a Snapshot> {
+async fn wait_for_pruning<'a>(connection: &Connection, candidates: Vec<&'a Snapshot>) -> Vec<&'a Snapshot> {
     let started = Instant::now();
     let mut pruned = Vec::new();
     for snapshot in candidates {
         let api = scoped::<Snapshot>(connection, snapshot.metadata.namespace.as_deref());
+        // Only the report needs the result, so an error skips the candidate.
         while let Ok(found) = api.get_opt(&snapshot.name_any()).await {
             let Some(kept) = found.filter(|found| found.metadata.deletion_timestamp.is_none()) else {
                 pruned.push(snapshot);

@@ -82,7 +82,7 @@ pub async fn review(
         return Ok(());
     }
 
-    // Before the Snapshots are read, because a scan can end at any time.
+    // A scan can end at any time, so its state is read before the Snapshots that it creates.
     let lists = incomplete_lists(connection).await?;
     let namespace = Some(connection.namespace.as_str());
     let all = objects::list::<Snapshot>(connection, namespace, None).await?;
@@ -94,14 +94,14 @@ pub async fn review(
         .await
         .unwrap_or_default();
 
-    let newest: Vec<_> = sources
+    let newest_backups: Vec<_> = sources
         .iter()
         .filter_map(|source| source.proposed.clone())
         .collect();
     let mut histories = Vec::new();
     let mut chosen = Candidate::new();
     let mut is_in_doubt = false;
-    for (pvc, newest) in newest
+    for (pvc, newest) in newest_backups
         .iter()
         .filter_map(|newest| Some((snapshots::pvc(newest)?, &**newest)))
     {
@@ -171,6 +171,15 @@ pub async fn review(
         }
     }
 
+    apply_choice(connection, sources, &chosen).await
+}
+
+/// Replaces each source that the user has not named by the `chosen` backup of its PVC, if there is one.
+async fn apply_choice(
+    connection: &Connection,
+    sources: &mut [SelectedBackup],
+    chosen: &Candidate<'_>,
+) -> Result<()> {
     for source in sources.iter_mut().filter(|source| source.proposed.is_some()) {
         if let Some(snapshot) = source.pvc.as_deref().and_then(|pvc| chosen.get(pvc)) {
             *source = SelectedBackup::read(connection, snapshot).await?;

@@ -58,9 +58,11 @@ impl NamespaceFlags {
             .filter(|name| is_system(name))
             .map(str::to_owned)
             .collect();
+        if system.is_empty() {
+            return Ok(system);
+        }
 
         let is_included = match self.system_namespaces {
-            _ if system.is_empty() => true,
             Some(answer) => answer,
             None if flags.can_ask(yes) => {
                 prompt::ask(&format!("{verb} the system namespaces too ({})?", list(&system)))?

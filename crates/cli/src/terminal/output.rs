@@ -53,16 +53,36 @@ pub fn list(items: &[impl Serialize]) -> Value {
     json!({ "apiVersion": "v1", "kind": "List", "items": items })
 }
 
-/// Formats a table. Each column has a heading and says whether it is shown.
-pub fn table<const N: usize>(
-    columns: [(&str, bool); N],
-    rows: impl IntoIterator<Item = [String; N]>,
-) -> String {
+/// A column of a [`table`].
+#[derive(Debug, Clone, Copy)]
+pub struct Column {
+    heading: &'static str,
+    is_shown: bool,
+}
+
+impl Column {
+    pub fn new(heading: &'static str) -> Self {
+        Self {
+            heading,
+            is_shown: true,
+        }
+    }
+
+    /// Hides the column unless `condition` holds. A hidden column stays hidden.
+    pub fn shown_if(mut self, condition: bool) -> Self {
+        self.is_shown &= condition;
+        self
+    }
+}
+
+/// Formats a table. Each row has a cell for every column, including the hidden ones.
+pub fn table<const N: usize>(columns: [Column; N], rows: impl IntoIterator<Item = [String; N]>) -> String {
     let mut table = Table::new();
     table.load_style(presets::NOTHING);
 
-    for row in std::iter::once(columns.map(|(heading, _)| heading.to_owned())).chain(rows) {
-        let shown = row.iter().zip(columns).filter(|(_, (_, shown))| *shown);
+    let headings = columns.map(|column| column.heading.to_owned());
+    for row in std::iter::once(headings).chain(rows) {
+        let shown = row.iter().zip(columns).filter(|(_, column)| column.is_shown);
         table.add_row(shown.map(|(cell, _)| printable(cell)).collect::<Vec<_>>());
     }
 
@@ -74,7 +94,7 @@ pub fn table<const N: usize>(
 
 /// Formats a [`table`]. Unless `wide` is set, hides the `optional` columns, in their order, until it fits in [`WIDTH`].
 pub fn fitted_table<const N: usize>(
-    mut columns: [(&str, bool); N],
+    mut columns: [Column; N],
     optional: &[&str],
     wide: bool,
     rows: impl IntoIterator<Item = [String; N]>,
@@ -86,7 +106,7 @@ pub fn fitted_table<const N: usize>(
         if wide || fits(&text) {
             break;
         }
-        columns = columns.map(|(heading, is_shown)| (heading, is_shown && heading != *hidden));
+        columns = columns.map(|column| column.shown_if(column.heading != *hidden));
         text = table(columns, rows.clone());
     }
     text
@@ -151,10 +171,12 @@ mod tests {
 
     #[test]
     fn table_hides_columns_and_escape_sequences() {
+        let columns = [
+            Column::new("A"),
+            Column::new("B").shown_if(false),
+            Column::new("C"),
+        ];
         let row = ["one", "two", "x\x1b[2J\ny"].map(str::to_owned);
-        assert_eq!(
-            table([("A", true), ("B", false), ("C", true)], [row]),
-            "A     C\none   x [2J y\n"
-        );
+        assert_eq!(table(columns, [row]), "A     C\none   x [2J y\n");
     }
 }

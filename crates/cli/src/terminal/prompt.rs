@@ -79,7 +79,9 @@ pub fn choose(question: &str, count: usize) -> Result<Option<usize>> {
 fn ask_until<T>(prompt: &str, parse: impl Fn(&str) -> Option<T>) -> Result<Option<T>> {
     loop {
         let answer = read_answer(prompt)?;
-        if answer.is_empty() {
+        // An empty line still has its line break.
+        let has_input_ended = answer.is_empty();
+        if has_input_ended {
             return Err(failure(
                 Code::NotConfirmed,
                 "no answer: nothing was changed".to_owned(),

@@ -106,7 +106,9 @@ pub async fn run(
     for check in &checks {
         objects::delete::<Restore>(connection, &check.name_any()).await?;
     }
-    waited.map(|()| checks)
+
+    waited?;
+    Ok(checks)
 }
 
 /// Adds each created Restore to `checks`, so that the caller can delete it also after an error.

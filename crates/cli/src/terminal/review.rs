@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use crate::backups::deletions::Deletion;
 use crate::backups::snapshots::is_restore_point;
-use crate::terminal::output::{cell, fitted_table};
+use crate::terminal::output::{Column, cell, fitted_table};
 use crate::terminal::style::{Style, bytes};
 
 /// What a deletion takes from each PVC.
@@ -97,17 +97,16 @@ pub fn loss(deleted: &[Deletion], snapshots: &[Snapshot]) -> Loss {
 /// Formats the [`loss`] as a table.
 pub fn render(deleted: &[Deletion], snapshots: &[Snapshot], wide: bool, style: Style) -> String {
     let Loss { rows, warning } = loss(deleted, snapshots);
-    let headings = [
-        "NAMESPACE",
-        "POLICY",
-        "PVC",
-        "DELETED",
-        "TAKEN",
-        "SIZE",
-        "REMAINING",
-        "REMAINING TAKEN",
+    let columns = [
+        Column::new("NAMESPACE"),
+        Column::new("POLICY").shown_if(wide),
+        Column::new("PVC"),
+        Column::new("DELETED"),
+        Column::new("TAKEN"),
+        Column::new("SIZE"),
+        Column::new("REMAINING"),
+        Column::new("REMAINING TAKEN"),
     ];
-    let columns = headings.map(|heading| (heading, wide || heading != "POLICY"));
 
     let mut text = fitted_table(columns, &["SIZE", "REMAINING TAKEN"], wide, rows);
     if let Some(warning) = warning {

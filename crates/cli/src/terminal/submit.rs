@@ -131,8 +131,11 @@ impl Flags {
     }
 
     fn render(&self, objects: &[impl Serialize], lines: String) -> Result<String> {
+        if !self.output.is_structured() {
+            return Ok(lines);
+        }
+
         match objects {
-            _ if !self.output.is_structured() => Ok(lines),
             [only] => self.output.serialize(only),
             several => self.output.serialize(&output::list(several)),
         }

@@ -38,10 +38,14 @@ pub struct Download {
 struct OpenEntry {
     path: PathBuf,
     file: File,
-    /// `None` for a symlink.
-    handle: Option<fs::File>,
+    contents: Contents,
+}
+
+/// Where the received bytes of an entry go.
+enum Contents {
+    File(fs::File),
     /// The part of a symlink's target that has arrived.
-    link: Vec<u8>,
+    LinkTarget(Vec<u8>),
 }
 
 /// What a download wrote.
@@ -118,19 +122,15 @@ impl Download {
     }
 
     fn complete_file(&mut self) -> Result<()> {
-        let Some(OpenEntry {
-            path,
-            file,
-            handle,
-            link,
-        }) = self.current.take()
-        else {
+        let Some(OpenEntry { path, file, contents }) = self.current.take() else {
             return Ok(());
         };
 
-        match handle {
-            Some(handle) => set_metadata(&handle, &file),
-            None => symlink(path_from(&link), &path).with_context(|| format!("cannot create {path:?}"))?,
+        match contents {
+            Contents::File(handle) => set_metadata(&handle, &file),
+            Contents::LinkTarget(target) => {
+                symlink(path_from(&target), &path).with_context(|| format!("cannot create {path:?}"))?
+            }
         }
 
         self.summary.files += 1;
@@ -145,14 +145,14 @@ impl Sink for Download {
 
         let path = self.local_path(file)?;
         let failed = || format!("cannot create {path:?}");
-        let handle = match file.kind {
-            Kind::File => Some(create_private(&path).with_context(failed)?),
+        let contents = match file.kind {
+            Kind::File => Contents::File(create_private(&path).with_context(failed)?),
             Kind::Symlink => {
                 ensure!(
                     file.size <= LINK_LIMIT,
                     "the target of the link {path:?} is too long"
                 );
-                None
+                Contents::LinkTarget(Vec::new())
             }
             Kind::Directory => {
                 create_private_directory(&path).with_context(failed)?;
@@ -168,25 +168,22 @@ impl Sink for Download {
         self.current = Some(OpenEntry {
             path,
             file: file.clone(),
-            handle,
-            link: Vec::new(),
+            contents,
         });
         Ok(())
     }
 
     fn write(&mut self, bytes: &[u8]) -> Result<()> {
-        let OpenEntry {
-            path, handle, link, ..
-        } = self
+        let OpenEntry { path, contents, .. } = self
             .current
             .as_mut()
             .context("the session sent unexpected data")?;
 
-        match handle {
-            Some(handle) => handle
+        match contents {
+            Contents::File(handle) => handle
                 .write_all(bytes)
                 .with_context(|| format!("cannot write {path:?}"))?,
-            None => link.extend_from_slice(bytes),
+            Contents::LinkTarget(target) => target.extend_from_slice(bytes),
         }
         Ok(())
     }
@@ -194,7 +191,10 @@ impl Sink for Download {
 
 impl Drop for Download {
     fn drop(&mut self) {
-        if let Some(current) = self.current.take().filter(|current| current.handle.is_some()) {
+        if let Some(current) = self.current.take()
+            && matches!(current.contents, Contents::File(_))
+        {
+            // The error that ended the download matters more than a failed cleanup.
             let _ = fs::remove_file(current.path);
         }
     }

@@ -160,6 +160,7 @@ pub fn choose(all: &[Snapshot], at: Option<Timestamp>) -> Vec<Choice<'_>> {
     }
 
     let newest = policies.values().flatten().map(|series| series.newest);
+    // A backup with another hostname counts only if the namespace has none of its own.
     let Some(last) = newest.max_by_key(|s| (has_own_hostname(s), started(s))) else {
         return Vec::new();
     };
@@ -180,20 +181,20 @@ fn of_policy<'a>(pvcs: &[Series<'a>], last: &Snapshot) -> Vec<Choice<'a>> {
     let runs = group_into_runs(&backups, None);
 
     // A retired PVC must not take the others back to its last run.
-    let current: Vec<&str> = pvcs
+    let current_pvcs: Vec<&str> = pvcs
         .iter()
         .filter(|series| !series.has_ended(&runs, started(last)))
         .map(|series| series.pvc)
         .collect();
-    let common = restore::choose(&backups, &current, None, 0);
+    let common_run = restore::choose(&backups, &current_pvcs, None, 0);
 
     let choices = pvcs.iter().filter_map(|series| {
-        let in_run = common
+        let in_run = common_run
             .iter()
             .flatten()
             .find(|chosen| chosen.backup.volume == series.pvc);
         // A complete run lacks only the PVCs that the policy no longer had.
-        let is_current = current.contains(&series.pvc) && (in_run.is_some() || common.is_none());
+        let is_current = current_pvcs.contains(&series.pvc) && (in_run.is_some() || common_run.is_none());
         let chosen = match in_run {
             Some(chosen) => *chosen,
             None => restore::choose(&backups, &[series.pvc], None, 0)?.pop()?,
@@ -217,7 +218,7 @@ fn of_policy<'a>(pvcs: &[Series<'a>], last: &Snapshot) -> Vec<Choice<'a>> {
             started: started(snapshot),
             previous: series.previous(),
             newer: chosen.newer.map(|newer| newer.item),
-            lacks_common_run: is_current && common.is_none(),
+            lacks_common_run: is_current && common_run.is_none(),
             doubts,
         })
     });
@@ -244,9 +245,9 @@ impl<'a> Series<'a> {
 
         // Two lost clusters can have written at the same time. Both are foreign here, so only their IDs tell them apart.
         let is_same_cluster = |s: &&Snapshot| cluster(s) == cluster(newest);
-        let first = all.clone().filter(is_same_cluster).map(started).min()?;
-        let (backups, others): (Vec<_>, Vec<_>) =
-            all.partition(|s| owner(s) == owner(newest) && (is_same_cluster(s) || started(s) < first));
+        let cluster_began = all.clone().filter(is_same_cluster).map(started).min()?;
+        let (backups, others): (Vec<_>, Vec<_>) = all
+            .partition(|s| owner(s) == owner(newest) && (is_same_cluster(s) || started(s) < cluster_began));
 
         Some(Self {
             pvc,

@@ -10,14 +10,14 @@ use holdfast_protocol::work::short_id;
 use serde_json::{Value, json};
 
 use crate::backups::browse::protocol::path_of;
-use crate::terminal::output::{Output, cell, fitted_table, table};
+use crate::terminal::output::{Column, Output, cell, fitted_table, table};
 use crate::terminal::style::bytes;
 
 /// `snapshot/NAME` or `deletedsnapshot/NAME`, by snapshot ID.
 pub type Names = BTreeMap<SnapshotId, String>;
 
 /// Formats one property of a file.
-type Column = fn(&File) -> String;
+type Property = fn(&File) -> String;
 
 /// The type in words.
 pub fn kind(file: &File) -> &'static str {
@@ -99,12 +99,12 @@ pub fn files(files: &[File], output: Output) -> Result<String> {
 
     let wide = output == Output::Wide;
     let columns = [
-        ("TYPE", wide),
-        ("MODE", wide),
-        ("OWNER", wide),
-        ("SIZE", true),
-        ("MODIFIED", true),
-        ("PATH", true),
+        Column::new("TYPE").shown_if(wide),
+        Column::new("MODE").shown_if(wide),
+        Column::new("OWNER").shown_if(wide),
+        Column::new("SIZE"),
+        Column::new("MODIFIED"),
+        Column::new("PATH"),
     ];
 
     let rows = files.iter().map(|file| {
@@ -155,15 +155,15 @@ pub fn versions(found: &[Version], names: &Names, output: Output) -> Result<Stri
 
     let wide = output == Output::Wide;
     let columns = [
-        ("BACKUP", true),
-        ("PVC", found.iter().any(|version| version.pvc.is_some())),
-        ("STARTED", true),
-        ("BACKUPS", !wide),
-        ("TYPE", wide),
-        ("SIZE", true),
-        ("MODIFIED", wide),
-        ("FINGERPRINT", wide),
-        ("PATH", true),
+        Column::new("BACKUP"),
+        Column::new("PVC").shown_if(found.iter().any(|version| version.pvc.is_some())),
+        Column::new("STARTED"),
+        Column::new("BACKUPS").shown_if(!wide),
+        Column::new("TYPE").shown_if(wide),
+        Column::new("SIZE"),
+        Column::new("MODIFIED").shown_if(wide),
+        Column::new("FINGERPRINT").shown_if(wide),
+        Column::new("PATH"),
     ];
 
     let runs = found.chunk_by(|a, b| !wide && a.is_same(b));
@@ -189,13 +189,13 @@ pub fn change_row(change: &Change) -> [String; 4] {
     let before = change.before.as_ref();
     let after = change.after.as_ref();
     let (what, show) = match (before, after) {
-        (None, _) => ("added", size as Column),
-        (_, None) => ("removed", size as Column),
-        (Some(a), Some(b)) if a.kind != b.kind => ("type", kind_name as Column),
+        (None, _) => ("added", size as Property),
+        (_, None) => ("removed", size as Property),
+        (Some(a), Some(b)) if a.kind != b.kind => ("type", kind_name as Property),
         (Some(a), Some(b)) if a.kind == Kind::Directory || a.fingerprint == b.fingerprint => {
-            ("permissions", permissions as Column)
+            ("permissions", permissions as Property)
         }
-        (Some(_), Some(_)) => ("modified", size as Column),
+        (Some(_), Some(_)) => ("modified", size as Property),
     };
 
     [
@@ -218,10 +218,10 @@ pub fn changes(changes: &[Change], output: Output) -> Result<String> {
     let rows = changes.iter().map(change_row);
     Ok(table(
         [
-            ("CHANGE", true),
-            ("BEFORE", true),
-            ("AFTER", true),
-            ("PATH", true),
+            Column::new("CHANGE"),
+            Column::new("BEFORE"),
+            Column::new("AFTER"),
+            Column::new("PATH"),
         ],
         rows,
     ))

@@ -101,22 +101,8 @@ fn of_object(
         .map(|error| Finding::new(Error, &name, Reason::UndecodableObject, error));
     let mut findings: Vec<_> = undecodable.into_iter().collect();
 
-    // The conditions of a Restore show no failure while its next attempt runs.
-    if let Some((restore, failure)) = object.get().zip(object.failure())
-        && run_matters
-        && !object.has_failed()
-    {
-        let severity = if is_minor_restore(restore, now) {
-            Warning
-        } else {
-            Error
-        };
-        findings.push(Finding::new(
-            severity,
-            &name,
-            FindingReason::parse(&failure.class),
-            &failure.message,
-        ));
+    if run_matters {
+        findings.extend(retried_restore(object, now));
     }
 
     for condition in object.conditions() {
@@ -148,6 +134,28 @@ fn of_object(
         .retain(|finding| seen.insert(finding.cause.map_or(finding.reason.clone(), FindingReason::Known)));
 
     findings
+}
+
+/// The last failure of a Restore that is being retried. Its conditions show no failure while the next attempt runs.
+fn retried_restore(object: &AnyObject, now: Timestamp) -> Option<Finding> {
+    let restore = object.get::<Restore>()?;
+    let failure = object.failure()?;
+    if object.has_failed() {
+        return None;
+    }
+
+    let severity = if is_minor_restore(restore, now) {
+        Warning
+    } else {
+        Error
+    };
+    let reason = FindingReason::parse(&failure.class);
+    Some(Finding::new(
+        severity,
+        &object.object_name(),
+        reason,
+        &failure.message,
+    ))
 }
 
 /// The message of a condition. Some messages end with a kubectl command that acts without a confirmation. A finding
@@ -193,28 +201,11 @@ impl<'a> Relevance<'a> {
             );
         }
 
-        // A PVC records the restore of a whole backup. A restore of some paths leaves only its Restore.
-        let pvcs = index.inventory.pvcs.iter();
-        let whole = pvcs.filter_map(|pvc| {
-            Some((
-                ObjectName::of(pvc),
-                PvcState::of(pvc).volume.provenance.restored?.at,
-            ))
-        });
-
-        let completed = index.inventory.objects.iter().filter_map(|object| {
-            if object.restore_phase()? != RestorePhase::Completed || object.get::<Restore>()?.spec.dry_run {
-                return None;
-            }
-            index.related(object).pvc.zip(object.started())
-        });
-
-        let oldest_first: BTreeSet<_> = whole.chain(completed).collect();
         Self {
             index,
             policies,
             evidence,
-            restored: oldest_first.into_iter().collect(),
+            restored: last_restore_times(index),
         }
     }
 
@@ -240,10 +231,13 @@ impl<'a> Relevance<'a> {
         let Some(phase) = object.snapshot_phase() else {
             return true;
         };
+        // Only the operator decides whether a failed backup still counts.
+        if object.has_failed() || object.failure().is_some() {
+            return false;
+        }
+
         let mut volumes = self.volumes_of(related.policy.as_ref());
         match phase {
-            // Only the operator decides whether a failed backup still counts.
-            _ if object.has_failed() || object.failure().is_some() => false,
             // A flaw, such as skipped files, matters in the backup that a restore would use.
             SnapshotPhase::Succeeded => volumes
                 .filter_map(|volume| volume.health.last_good_backup.as_ref())
@@ -310,6 +304,29 @@ impl<'a> Relevance<'a> {
             condition.reason == Reason::BackupFailed || condition.reason == Reason::BackupsOverdue
         }
     }
+}
+
+/// When each PVC was last restored.
+fn last_restore_times(index: &Index<'_>) -> BTreeMap<ObjectName, Timestamp> {
+    // A PVC records the restore of a whole backup. A restore of some paths leaves only its Restore.
+    let pvcs = index.inventory.pvcs.iter();
+    let whole = pvcs.filter_map(|pvc| {
+        Some((
+            ObjectName::of(pvc),
+            PvcState::of(pvc).volume.provenance.restored?.at,
+        ))
+    });
+
+    let completed = index.inventory.objects.iter().filter_map(|object| {
+        if object.restore_phase()? != RestorePhase::Completed || object.get::<Restore>()?.spec.dry_run {
+            return None;
+        }
+        index.related(object).pvc.zip(object.started())
+    });
+
+    // The map keeps the last entry of each PVC.
+    let oldest_first: BTreeSet<_> = whole.chain(completed).collect();
+    oldest_first.into_iter().collect()
 }
 
 /// `None` if the condition reports no problem.

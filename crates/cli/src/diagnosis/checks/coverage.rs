@@ -21,7 +21,7 @@ use crate::protection::new_policy::keep_arguments;
 use crate::protection::schedule;
 
 /// Maximum PVCs that a message names.
-const NAMED: usize = 4;
+const MAX_NAMED_PVCS: usize = 4;
 
 /// The findings for unscheduled policies, and then those for unprotected PVCs.
 pub fn findings(index: &Index<'_>, volumes: &[Volume<'_>], now: Timestamp) -> Vec<Finding> {
@@ -35,34 +35,34 @@ pub fn findings(index: &Index<'_>, volumes: &[Volume<'_>], now: Timestamp) -> Ve
 
     // Protecting a PVC that has lost its data is the wrong advice, until it is restored or the loss is accepted.
     let namespace = |name: &str| ObjectName::new::<Namespace>(None, name);
-    let mut troubled: BTreeSet<_> = volumes.iter().map(Volume::pvc).collect();
+    let mut excluded: BTreeSet<_> = volumes.iter().map(Volume::pvc).collect();
     if inventory.is_being_listed() {
-        troubled.extend(inventory.namespace.as_deref().map(namespace));
+        excluded.extend(inventory.namespace.as_deref().map(namespace));
     }
-    troubled.extend(health::missing_namespaces(inventory).map(|(_, missing)| namespace(&missing.name)));
+    excluded.extend(health::missing_namespaces(inventory).map(|(_, missing)| namespace(&missing.name)));
 
     let mut findings = moves::findings(index);
-    findings.retain(|finding| !troubled.contains(&finding.object));
-    troubled.extend(findings.iter().map(|finding| finding.object.clone()));
+    findings.retain(|finding| !excluded.contains(&finding.object));
+    excluded.extend(findings.iter().map(|finding| finding.object.clone()));
 
     let mut pvcs = inventory.unprotected_pvcs();
     pvcs.retain(|pvc| {
-        !troubled.contains(&ObjectName::of(*pvc))
-            && !troubled.contains(&namespace(&pvc.namespace().unwrap_or_default()))
+        !excluded.contains(&ObjectName::of(*pvc))
+            && !excluded.contains(&namespace(&pvc.namespace().unwrap_or_default()))
     });
 
-    let mut others = Vec::new();
+    let mut reported_together = Vec::new();
     for pvc in pvcs {
         match separate_finding(inventory, pvc, now) {
             Some(finding) => findings.push(finding),
-            None => others.push(pvc),
+            None => reported_together.push(pvc),
         }
     }
 
     unscheduled
         .map(no_schedule)
         .chain(findings)
-        .chain(unprotected(inventory, &others))
+        .chain(unprotected(inventory, &reported_together))
         .collect()
 }
 
@@ -91,12 +91,12 @@ fn separate_finding(inventory: &Inventory, pvc: &PersistentVolumeClaim, now: Tim
     let object = ObjectName::of(pvc);
     let namespace = pvc.metadata.namespace.as_ref()?;
     let workload = inventory.workload_of(namespace, &object.name);
-    let has_policy =
+    let can_join_policy =
         workload.is_some_and(|workload| inventory.policy_to_extend(namespace, &workload.name).is_some());
     let policy = workload.and_then(|workload| inventory.policy_of_workload(namespace, &workload.name));
 
     let target = match workload {
-        Some(workload) if has_policy || policy.is_none() => {
+        Some(workload) if can_join_policy || policy.is_none() => {
             format!("{}/{}", workload.kind, workload.name)
         }
         Some(_) | None => object.name.clone(),
@@ -104,7 +104,7 @@ fn separate_finding(inventory: &Inventory, pvc: &PersistentVolumeClaim, now: Tim
     let protect = Command::new("protect").arg(target).namespace(namespace);
 
     let overdue = auto_protect::overdue(inventory, pvc, now);
-    let step = if has_policy {
+    let step = if can_join_policy {
         Step::new(protect, "adds it to the workload's policy")
     } else {
         let settings = overdue.as_ref()?;
@@ -120,7 +120,7 @@ fn separate_finding(inventory: &Inventory, pvc: &PersistentVolumeClaim, now: Tim
         |_| "It was not protected automatically, for example because it needs hooks or has earlier backups.",
     );
     let hooks = policy
-        .filter(|policy| !has_policy && policy.spec.hooks.is_some())
+        .filter(|policy| !can_join_policy && policy.spec.hooks.is_some())
         .map(|policy| {
             format!(
                 "A new policy lacks the hooks of policy {}. To use them, add the PVC to its spec.sources.",
@@ -151,7 +151,7 @@ fn unprotected(inventory: &Inventory, pvcs: &[&PersistentVolumeClaim]) -> Option
         Some(_) => pvc.name_any(),
         None => format!("{}/{}", pvc.namespace().unwrap_or_default(), pvc.name_any()),
     });
-    let names = some_of(&names.collect::<Vec<_>>(), NAMED);
+    let names = some_of(&names.collect::<Vec<_>>(), MAX_NAMED_PVCS);
     let message = match pvcs.len() {
         1 => format!("No policy backs up PVC {names}."),
         count => format!("No policy backs up {count} PVCs: {names}."),
@@ -177,7 +177,7 @@ fn unprotected(inventory: &Inventory, pvcs: &[&PersistentVolumeClaim]) -> Option
         .with((!has_repository).then(|| Step::new(init, init_note)))
         .with([protect.scope(scope).into(), opt_out(&first)]);
 
-    if pvcs.len() > NAMED {
+    if pvcs.len() > MAX_NAMED_PVCS {
         let list = Command::new("status -o wide").scope(scope);
         finding = finding.with([Step::new(list, "names them all")]);
     }
@@ -193,7 +193,8 @@ fn has_repository_for(inventory: &Inventory, pvcs: &[&PersistentVolumeClaim]) ->
         .filter(|object| object.is_repository());
     let served: BTreeSet<_> = repositories.map(|object| &object.meta().namespace).collect();
 
-    served.contains(&None)
+    let has_cluster_repository = served.contains(&None);
+    has_cluster_repository
         || !inventory.offered_repositories().is_empty()
         || pvcs.iter().all(|pvc| served.contains(&pvc.metadata.namespace))
 }

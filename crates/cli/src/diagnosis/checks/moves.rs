@@ -53,7 +53,8 @@ fn finding(inventory: &Inventory, protected: &ProtectedPvcs, pvc: &ObjectName) -
     let moves = protected.moves_to(&pvc.name, &workloads);
     let last = moves
         .iter()
-        .min_by_key(|found| inventory.policy_of(namespace, found.former_pvc).is_none())?;
+        .find(|found| inventory.policy_of(namespace, found.former_pvc).is_some())
+        .or(moves.first())?;
     let policy = inventory.policy_of(namespace, last.former_pvc);
 
     let workload = format!("{}/{}", last.workload.kind, last.workload.name);

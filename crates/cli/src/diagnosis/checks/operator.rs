@@ -28,14 +28,16 @@ pub fn findings(inventory: &Inventory, volumes: &[Volume<'_>], now: Timestamp) -
         .map(ObjectName::of)
         .collect();
 
-    let undone = inventory
+    let unreconciled = inventory
         .objects
         .iter()
         .filter_map(|object| not_reconciled(object, &policies, now));
     let missed = inventory.iter().filter_map(|schedule| missed_run(schedule, now));
 
     let logs = kubectl::operator_logs(&inventory.operator.namespace);
-    let effects = undone.chain(missed).map(|finding| finding.with([logs.clone()]));
+    let effects = unreconciled
+        .chain(missed)
+        .map(|finding| finding.with([logs.clone()]));
     of_deployment(&inventory.operator)
         .into_iter()
         .chain(effects)

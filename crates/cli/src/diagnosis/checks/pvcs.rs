@@ -83,7 +83,7 @@ fn finding(index: &Index<'_>, volume: &Volume<'_>, problem: &Problem) -> Finding
         .clone()
         .or_else(|| volume.repository.clone());
     let source = run.or_else(|| index.get(owner.as_ref()?));
-    let cause = source.map(|object| details(object, finding.cause));
+    let explanation = source.map(|object| details(object, finding.cause));
 
     match health::kind(problem) {
         Some(Kind::Missing) => finding.explain(last_good(volume)).with([
@@ -95,11 +95,13 @@ fn finding(index: &Index<'_>, volume: &Volume<'_>, problem: &Problem) -> Finding
             .with(compare_and_decide(index, volume, kind)),
         Some(Kind::HalfRestored) => match run {
             // A Restore that is being retried continues once its obstacle is gone.
-            Some(restore) if !restore.has_failed() => with_remedy(index, finding.explain(cause), source),
+            Some(restore) if !restore.has_failed() => {
+                with_remedy(index, finding.explain(explanation), source)
+            }
             Some(restore) => {
                 let again = rollbacks::repeat(index.inventory, restore);
                 finding
-                    .explain(cause)
+                    .explain(explanation)
                     .with([again.unwrap_or_else(|| bring_back(index, volume, Kind::HalfRestored))])
             }
             None => finding
@@ -109,13 +111,14 @@ fn finding(index: &Index<'_>, volume: &Volume<'_>, problem: &Problem) -> Finding
         Some(Kind::Held) => with_remedy(index, finding.explain([conditions::DATA_IS_KEPT]), source),
         Some(Kind::TestFailing) => restore_tests::explain_failure(index.inventory, finding, problem),
         Some(Kind::Damaged | Kind::Blocked | Kind::Failing | Kind::Late | Kind::NoBackup | Kind::Stopped) => {
-            let has_several = volume
+            let has_several_repositories = volume
                 .policy
                 .is_some_and(|policy| policy.spec.repository_refs().count() > 1);
-            let which = has_several.then(|| format!("The repository is {}.", volume.health.repository));
+            let repository_note =
+                has_several_repositories.then(|| format!("The repository is {}.", volume.health.repository));
             let explained = finding
-                .explain(which)
-                .explain(cause)
+                .explain(repository_note)
+                .explain(explanation)
                 .explain(reconnection(index, volume));
             with_remedy(index, explained, source)
         }

@@ -95,7 +95,7 @@ pub fn explain_failure(inventory: &Inventory, finding: Finding, problem: &Proble
 
     let policy = finding.related.policy.iter();
     let steps: Vec<_> = policy
-        .flat_map(|policy| [run(policy), update(policy, &finding.object.name)])
+        .flat_map(|policy| [run_now(policy), update_test(policy, &finding.object.name)])
         .collect();
     finding.explain(failure).with(show).with(steps)
 }
@@ -108,13 +108,13 @@ fn protect(policy: &ObjectName, pvc: &str) -> Command {
         .namespace(policy.namespace.as_deref().unwrap_or_default())
 }
 
-fn update(policy: &ObjectName, pvc: &str) -> Step {
+fn update_test(policy: &ObjectName, pvc: &str) -> Step {
     let note =
         "follows changes of the application; --test COMMAND changes the command, --no-test removes the test";
     Step::new(protect(policy, pvc), note)
 }
 
-fn run(policy: &ObjectName) -> Step {
+fn run_now(policy: &ObjectName) -> Step {
     Step::new(Command::new("verify").object(policy), "runs the test now")
 }
 
@@ -124,7 +124,7 @@ fn of_test(inventory: &Inventory, test: &RestoreTest, now: Timestamp) -> Vec<Fin
     let policy = ObjectName::new::<SnapshotPolicy>(namespace, test.policy());
     let cron_job = ObjectName::new::<CronJob>(namespace, &name);
 
-    // `protect` accepts only a PVC that exists.
+    // `protect` accepts only a PVC that exists, so such a PVC sorts first.
     let pvc = test
         .copies()
         .into_keys()
@@ -149,13 +149,13 @@ fn of_test(inventory: &Inventory, test: &RestoreTest, now: Timestamp) -> Vec<Fin
     {
         let message = format!("Restore test {name} was due at {due}, but has no result.");
         let finding = Finding::new(Error, &policy, Reason::RestoreTestOverdue, &message);
-        findings.push(finding.with([kubectl::describe(&cron_job, ""), run(&policy)]));
+        findings.push(finding.with([kubectl::describe(&cron_job, ""), run_now(&policy)]));
     }
 
     if let Some(image) = changed_image(inventory, test, pvc) {
         let message = format!("Restore test {name} does not use the application's current image, {image}.");
         let finding = Finding::new(Warning, &policy, Reason::RestoreTestOutdated, &message);
-        findings.push(finding.with([update(&policy, pvc)]));
+        findings.push(finding.with([update_test(&policy, pvc)]));
     }
 
     findings

@@ -53,7 +53,7 @@ fn finding(inventory: &Inventory, stopped: &Unfinished, now: Timestamp) -> Findi
             "the workload runs again, so first check whether its restores completed",
         )
     });
-    let forget = stopped.is_running.then(|| {
+    let clear_annotation = stopped.is_running.then(|| {
         let line = format!(
             "kubectl annotate {} {}= --overwrite",
             stopped.workload,
@@ -66,7 +66,7 @@ fn finding(inventory: &Inventory, stopped: &Unfinished, now: Timestamp) -> Findi
     Finding::new(severity, &stopped.workload, reason, &reason.message())
         .with(inspect)
         .with([command(stopped)])
-        .with(forget)
+        .with(clear_annotation)
 }
 
 fn is_unfinished(run: &AnyObject) -> bool {

@@ -21,7 +21,7 @@ use crate::client::patch::MergePatch;
 use crate::diagnosis::Step;
 use crate::diagnosis::inventory::Inventory;
 
-const TAKES_OVER: &str = "only if the other client no longer exists";
+const TAKEOVER_NOTE: &str = "only if the other client no longer exists";
 /// How many characters of a damaged repository's unique ID are in the name and location of its replacement.
 const SUFFIX_LENGTH: usize = 6;
 
@@ -34,7 +34,7 @@ pub fn take_over(repository: &ObjectName) -> Step {
     let force = MergePatch::of_spec(&spec, |spec| {
         spec.maintenance.get_or_insert_default().takeover_policy = Some(TakeoverPolicy::Force);
     });
-    patch(repository, &force, TAKES_OVER)
+    patch(repository, &force, TAKEOVER_NOTE)
 }
 
 /// When damage was last found in the repository. `None` unless damage is known.
@@ -84,18 +84,24 @@ pub fn unverified_policies<'a>(inventory: &'a Inventory, repository: &AnyObject)
     }
 
     let mut policies = policies_using(inventory, repository);
-    policies.retain(|policy| {
-        let verified = c::get(policy.conditions(), c::VERIFIED);
-        let status = policy
-            .get::<SnapshotPolicy>()
-            .and_then(|policy| policy.status.as_ref());
-        verified.is_none_or(|verified| verified.reason != Reason::SnapshotsDamaged)
-            && status.is_some_and(|status| {
-                status.last_successful_snapshot.is_some()
-                    && status.last_verified.is_none_or(|time| time < found_at)
-            })
-    });
+    policies.retain(|policy| needs_verification(policy, found_at));
     policies
+}
+
+/// Whether the policy has backups that are not known to be damaged, and were not verified since damage was `found_at`.
+fn needs_verification(policy: &AnyObject, found_at: Timestamp) -> bool {
+    let Some(status) = policy
+        .get::<SnapshotPolicy>()
+        .and_then(|policy| policy.status.as_ref())
+    else {
+        return false;
+    };
+
+    let verified = c::get(policy.conditions(), c::VERIFIED);
+    let is_damaged = verified.is_some_and(|verified| verified.reason == Reason::SnapshotsDamaged);
+    !is_damaged
+        && status.last_successful_snapshot.is_some()
+        && status.last_verified.is_none_or(|time| time < found_at)
 }
 
 impl Context<'_> {
@@ -151,7 +157,7 @@ impl Context<'_> {
         let force = MergePatch::of_spec(&MaintenanceSpec::default(), |spec| {
             spec.ownership.get_or_insert_default().takeover_policy = TakeoverPolicy::Force;
         });
-        patch(maintenance.object_name(), &force, TAKES_OVER)
+        patch(maintenance.object_name(), &force, TAKEOVER_NOTE)
     }
 
     /// Only the repository's own finding offers to start again, because the storage may be back since a run failed.

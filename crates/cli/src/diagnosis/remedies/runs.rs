@@ -4,6 +4,7 @@ use holdfast_api::policy::CopyMethod;
 use holdfast_api::{BackupStore, Maintenance, Restore, Snapshot, SnapshotPolicy, SnapshotPolicySpec, names};
 use holdfast_core::command::Command;
 use holdfast_core::reasons::Reason;
+use jiff::Timestamp;
 
 use super::Context;
 use super::kubectl::{self, delete, describe, edit, patch};
@@ -165,14 +166,7 @@ impl Context<'_> {
         };
 
         // The policy may have newer backups by now.
-        let by_policy = restore.filter(|restore| restore.spec.source.snapshot_ref.is_none());
-        let time = by_policy.and_then(|restore| {
-            let chosen = restore
-                .status
-                .as_ref()
-                .and_then(|status| status.resolved.as_ref()?.start_time);
-            chosen.or_else(|| restore.spec.source.from_policy.as_ref()?.as_of)
-        });
+        let time = restore.and_then(backup_time);
 
         let command = Command::new("restore")
             .object(&source)
@@ -198,4 +192,17 @@ impl Context<'_> {
             None => self.pvc.as_ref().is_some_and(|target| target.name == *pvc),
         })
     }
+}
+
+/// The value of `--at` that selects the Restore's backup again. `None` if the Restore names a Snapshot or has no time.
+fn backup_time(restore: &Restore) -> Option<Timestamp> {
+    if restore.spec.source.snapshot_ref.is_some() {
+        return None;
+    }
+
+    let chosen = restore
+        .status
+        .as_ref()
+        .and_then(|status| status.resolved.as_ref()?.start_time);
+    chosen.or_else(|| restore.spec.source.from_policy.as_ref()?.as_of)
 }

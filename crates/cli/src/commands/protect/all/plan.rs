@@ -22,7 +22,7 @@ use crate::protection::new_policy::keep_arguments;
 use crate::protection::persistent_cache;
 use crate::protection::schedule;
 use crate::recovery::protection::LostPolicy;
-use crate::terminal::output::{Output, cell, fitted_table};
+use crate::terminal::output::{Column, Output, cell, fitted_table};
 use crate::workloads::pvc_group::Group;
 
 /// What the command does in one namespace.
@@ -347,18 +347,17 @@ pub fn describe(namespaces: &[NamespacePlan], output: Output) -> String {
         }
     }
 
-    let headings = [
-        "NAMESPACE",
-        "POLICY",
-        "ACTION",
-        "PVC",
-        "REPOSITORY",
-        "COPY METHOD",
-        "USER",
-        "CACHE",
-    ];
     let has_cache = rows.iter().any(|[.., cache]| cache != "-");
-    let columns = headings.map(|heading| (heading, heading != "CACHE" || has_cache));
+    let columns = [
+        Column::new("NAMESPACE"),
+        Column::new("POLICY"),
+        Column::new("ACTION"),
+        Column::new("PVC"),
+        Column::new("REPOSITORY"),
+        Column::new("COPY METHOD"),
+        Column::new("USER"),
+        Column::new("CACHE").shown_if(has_cache),
+    ];
     let wide = output == Output::Wide;
 
     let mut text = fitted_table(columns, &["COPY METHOD", "POLICY", "ACTION"], wide, rows);
