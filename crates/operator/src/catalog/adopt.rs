@@ -168,7 +168,7 @@ pub fn decide<'a>(
     for adopter in inputs.adopters {
         let key = adopter.key();
         let matching = &policies[&adopter.source];
-        let ambiguity = ambiguities.about(&key, &adopter.source);
+        let ambiguity = ambiguities.pause_reason(&key, &adopter.source);
 
         let mut selected = Vec::new();
         let mut contested = false;
@@ -180,7 +180,7 @@ pub fn decide<'a>(
                 Adoption::Adopt { policy, pinned } => selected.push(Adoptee {
                     listed,
                     policy: Arc::clone(&adopter.policy),
-                    deletion_policy: protection.with(to_api_policy(policy)),
+                    deletion_policy: protection.apply_to(to_api_policy(policy)),
                     pinned: pinned || protection.pin,
                 }),
                 Adoption::Leave(SkipReason::Contested) => contested = true,
@@ -267,7 +267,7 @@ fn evaluate(
         journal_entry,
         pinned: listed.pinned,
         taken_since: taken_since(adopter, listed),
-        retained: cascade_was_scanned(inputs, listed) != Some(true)
+        retained: cascade_stage(inputs, listed) != Some(CascadeStage::Discovered)
             && deleted_under_policy(
                 adopter,
                 listed,
@@ -289,11 +289,19 @@ fn evaluate(
     adopt(&found, &rules)
 }
 
-/// For a snapshot that a schedule cascade retained, whether an earlier scan has discovered it. Its policy adopts it only
-/// then, so that a schedule that is deleted repeatedly has the visible effect that the event announces. `None` if no
-/// policy adopts from the source, so that no second scan is needed.
+/// The progress of a snapshot that was retained when its schedule was deleted. One scan discovers it and the next
+/// adopts it, so that each deletion of a schedule has the visible effect that its event announces.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum CascadeStage {
+    /// This is the first scan since the deletion.
+    AwaitingDiscovery,
+    /// An earlier scan has seen the snapshot, so its policy may adopt it again.
+    Discovered,
+}
+
+/// Returns `None` if no deletion of a schedule retained the snapshot, or if no policy adopts from its source.
 #[must_use]
-pub fn cascade_was_scanned(inputs: &Inputs<'_>, listed: &ListedSnapshot) -> Option<bool> {
+pub fn cascade_stage(inputs: &Inputs<'_>, listed: &ListedSnapshot) -> Option<CascadeStage> {
     let entry = inputs
         .journal
         .get(listed)
@@ -308,7 +316,11 @@ pub fn cascade_was_scanned(inputs: &Inputs<'_>, listed: &ListedSnapshot) -> Opti
 
     let catalog = inputs.repository.status.catalog.as_ref();
     let last_scan = catalog.and_then(|catalog| catalog.last_scan_started_at);
-    Some(last_scan.is_some_and(|started| entry.is_older(started)))
+    if last_scan.is_some_and(|started| entry.is_older(started)) {
+        Some(CascadeStage::Discovered)
+    } else {
+        Some(CascadeStage::AwaitingDiscovery)
+    }
 }
 
 /// Whether the snapshot's object was deleted during this policy's lifetime: either the journal says so, or

@@ -141,9 +141,14 @@ fn newest_first(mut writes: Vec<PendingWrite<'_>>) -> Vec<BoxFuture<'_, Finished
     writes.sort_by_key(|write| Reverse(write.listed.map(|listed| listed.start_time)));
 
     let mut counts = HashMap::<_, usize>::new();
-    let mut rounds = BTreeMap::<_, Vec<_>>::new();
+    let mut rounds = BTreeMap::<usize, Vec<_>>::new();
     for PendingWrite { listed, future } in writes {
-        let round = listed.map(|listed| *counts.entry(&listed.source).and_modify(|n| *n += 1).or_default());
+        let mut round = 0;
+        if let Some(listed) = listed {
+            let count = counts.entry(&listed.source).or_default();
+            *count += 1;
+            round = *count;
+        }
         rounds.entry(round).or_default().push(future);
     }
     rounds.into_values().flatten().collect()
@@ -313,7 +318,7 @@ impl Progress {
                 }
                 self.note_error(&namespace, &write.result);
                 done += 1;
-                self.count(write.adopting_policy, write.result)?;
+                self.record_write(write.adopting_policy, write.result)?;
 
                 if self.errors.len() - earlier_errors >= MAX_FAILURES {
                     // Requests in flight may still succeed.
@@ -323,12 +328,7 @@ impl Progress {
                     break;
                 }
                 if total > PROGRESS_INTERVAL && done % PROGRESS_INTERVAL == 0 {
-                    let done = done as i64;
-                    let total = total as i64;
-                    status::update_latest(ctx, view, |status| {
-                        status.catalog.get_or_insert_default().progress = Some(ScanProgress { done, total });
-                    })
-                    .await?;
+                    report_progress(ctx, view, done, total).await?;
                 }
             }
         }
@@ -336,7 +336,11 @@ impl Progress {
         Ok(())
     }
 
-    fn count(&mut self, policy: Option<ObjectKey>, result: Result<Change, Error>) -> Result<(), Error> {
+    fn record_write(
+        &mut self,
+        policy: Option<ObjectKey>,
+        result: Result<Change, Error>,
+    ) -> Result<(), Error> {
         if let Some(policy) = policy.and_then(|key| self.policies.get_mut(&key)) {
             policy.may_have_created |= !result.as_ref().is_err_and(Error::is_rejection);
             if let Ok(Change::Adopted { key, replaced }) = &result {
@@ -352,6 +356,27 @@ impl Progress {
             Some(Change::Adopted { .. }) | None => {}
         }
         Ok(())
+    }
+
+    /// How a policy's adoption ended. `None` if its retention must stay paused until the next scan.
+    fn adoption_outcome(
+        &self,
+        ctx: &Context,
+        plan: &CatalogPlan<'_>,
+        key: &ObjectKey,
+        progress: &PolicyProgress,
+    ) -> Option<Outcome> {
+        if self.policies.contains_key(key) && !progress.may_have_created {
+            return Some(Outcome::NothingCreated);
+        }
+
+        let planned = plan.adopt.iter().filter(|planned| planned.policy() == *key);
+        if progress.adopted.len() == planned.count() && !progress.inheritance_pending {
+            return Some(Outcome::Created);
+        }
+
+        let policy = ctx.cache.policy(key)?;
+        adoption::is_overdue(&policy, ctx.clock.now()).then_some(Outcome::Created)
     }
 
     /// Also covers policies that an interrupted scan left paused.
@@ -370,16 +395,7 @@ impl Progress {
 
         for key in keys {
             let progress = self.policies.get(&key).cloned().unwrap_or_default();
-            let planned = plan.adopt.iter().filter(|a| a.policy() == key).count();
-            let outcome = if self.policies.contains_key(&key) && !progress.may_have_created {
-                Some(Outcome::NothingCreated)
-            } else if progress.adopted.len() == planned && !progress.inheritance_pending {
-                Some(Outcome::Created)
-            } else {
-                let policy = ctx.cache.policy(&key);
-                let overdue = policy.is_some_and(|p| adoption::is_overdue(&p, ctx.clock.now()));
-                overdue.then_some(Outcome::Created)
-            };
+            let outcome = self.adoption_outcome(ctx, plan, &key, &progress);
 
             // Retention reads the cache, so the cache must have every adopted Snapshot first.
             if let Some(outcome) = outcome
@@ -392,6 +408,21 @@ impl Progress {
         }
         Ok(())
     }
+}
+
+async fn report_progress(
+    ctx: &Context,
+    view: &RepositoryView,
+    done: usize,
+    total: usize,
+) -> Result<(), Error> {
+    status::update_latest(ctx, view, |status| {
+        status.catalog.get_or_insert_default().progress = Some(ScanProgress {
+            done: done as i64,
+            total: total as i64,
+        });
+    })
+    .await
 }
 
 /// A replica has the same unique ID, but can lag behind the original.

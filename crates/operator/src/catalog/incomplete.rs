@@ -13,7 +13,7 @@ use holdfast_api::catalog::{ALL_NAMESPACES, CatalogStatus};
 use holdfast_api::listing::awaiting_scan;
 use std::collections::BTreeSet;
 
-/// Records the namespaces that the cache has seen lose Snapshots, and makes sure that a pending list gets its scan.
+/// Marks the namespaces that have lost Snapshots as incomplete, and schedules a scan if a namespace is waiting for one.
 pub async fn reconcile(ctx: &Context, key: &RepositoryKey) -> Result<(), Error> {
     let unlisted = ctx.cache.unlisted_namespaces(key);
     if let Some(view) = ctx.cache.repository(key)

@@ -68,7 +68,7 @@ impl Protection {
 
     /// Raises `policy` to Retain if the skip annotation is set.
     #[must_use]
-    pub fn with(self, policy: DeletionPolicy) -> DeletionPolicy {
+    pub fn apply_to(self, policy: DeletionPolicy) -> DeletionPolicy {
         if self.skip_cleanup {
             stricter(policy, DeletionPolicy::Retain)
         } else {
@@ -120,7 +120,7 @@ impl Ambiguities {
 
     /// Returns why this policy must not adopt snapshots of this source.
     #[must_use]
-    pub fn about(&self, policy: &ObjectKey, source: &SourceId) -> Option<&PauseReason> {
+    pub fn pause_reason(&self, policy: &ObjectKey, source: &SourceId) -> Option<&PauseReason> {
         self.policies.get(policy).or_else(|| self.sources.get(source))
     }
 }
@@ -130,8 +130,10 @@ impl Ambiguities {
 pub struct Index<'a> {
     listed: HashSet<&'a SnapshotId>,
     labels: HashSet<String>,
-    /// IDs recorded by any object. True if one of them is managed and not terminating.
-    recorded: HashMap<&'a SnapshotId, bool>,
+    /// IDs recorded by any object.
+    recorded: HashSet<&'a SnapshotId>,
+    /// IDs recorded by a managed Snapshot that is not terminating.
+    actively_managed: HashSet<&'a SnapshotId>,
     /// IDs recorded by a managed object, terminating or not.
     managed: HashSet<&'a SnapshotId>,
     /// Adopted Snapshots without a status. Keyed by name because the ID label is truncated.
@@ -142,7 +144,7 @@ pub struct Index<'a> {
     /// Fingerprints of managed objects whose ID is not listed.
     renamed: HashSet<String>,
     /// Sources and sub-second start times of managed objects. Whole seconds could match two backups.
-    exact: HashSet<(SourceId, Timestamp)>,
+    exact_starts: HashSet<(SourceId, Timestamp)>,
     pub ambiguities: Ambiguities,
     /// This repository's discovered Snapshots that are not terminating.
     pub discovered: Vec<Arc<SnapshotView>>,
@@ -187,14 +189,14 @@ impl<'a> Index<'a> {
 
     fn add_binned(&mut self, entry: &'a DeletedSnapshot) {
         let id = &entry.spec.snapshot.id;
-        self.recorded.entry(id).or_default();
+        self.recorded.insert(id);
         self.managed.insert(id);
         let source = SourceKey::of(entry).source;
 
         let start = entry.spec.snapshot.timing.start_time;
         if self.listed.contains(id) {
             if let Some(start) = start.filter(|start| start.subsec_nanosecond() != 0) {
-                self.exact.insert((source, start));
+                self.exact_starts.insert((source, start));
             }
         } else if let Some(start) = start {
             self.renamed.insert(fingerprint(&source, start));
@@ -208,17 +210,18 @@ impl<'a> Index<'a> {
     fn add_recorded(&mut self, id: &'a SnapshotId, view: &Arc<SnapshotView>) {
         let active = view.metadata.deletion_timestamp.is_none();
         let managed = !is_discovered(view);
-        *self.recorded.entry(id).or_default() |= active && managed;
+        self.recorded.insert(id);
 
         if managed {
             self.managed.insert(id);
             if !self.listed.contains(id) {
                 self.renamed.extend(fingerprint_of(view));
             }
-            self.exact.extend(exact_start(view));
+            self.exact_starts.extend(exact_start(view));
         }
 
         if active && managed {
+            self.actively_managed.insert(id);
             let by_label = self.successors.entry(discovered::label(id));
             by_label.or_insert_with(|| Arc::clone(view));
             self.successors.insert(id.to_string(), Arc::clone(view));
@@ -263,13 +266,13 @@ impl<'a> Index<'a> {
     pub fn apply_limits(&mut self, scan: &Scan<'a>, adopted: &HashSet<&SnapshotId>) {
         let candidates = scan.listing.iter().filter(|listed| {
             let id = &listed.snapshot_id;
-            self.recorded.get(id) != Some(&true) && !adopted.contains(id)
+            !self.actively_managed.contains(id) && !adopted.contains(id)
         });
         self.excluded = scan.limits.excluded(candidates);
     }
 
     /// Finds the existing objects involved in adopting a snapshot.
-    pub fn adopting(&self, repository: &RepositoryView, adoptee: Adoptee<'a>) -> PlannedAdoption<'a> {
+    pub fn plan_adoption(&self, repository: &RepositoryView, adoptee: Adoptee<'a>) -> PlannedAdoption<'a> {
         let id = &adoptee.listed.snapshot_id;
         let discovered = self
             .discovered_by_id
@@ -291,7 +294,7 @@ impl<'a> Index<'a> {
     }
 
     /// Whether a managed object, terminating or not, records the ID.
-    pub fn has_object(&self, id: &SnapshotId) -> bool {
+    pub fn is_managed(&self, id: &SnapshotId) -> bool {
         self.managed.contains(id)
     }
 
@@ -304,14 +307,14 @@ impl<'a> Index<'a> {
 
     /// Whether any object records the ID.
     pub fn is_recorded(&self, id: &SnapshotId) -> bool {
-        self.recorded.contains_key(id)
+        self.recorded.contains(id)
     }
 
     /// Whether the snapshot may belong to an object that does not record its ID: the backup result has not
     /// been read yet, or the ID has changed (kopia assigns a new ID when pinning).
     pub fn may_be_recorded(&self, listed: &ListedSnapshot) -> bool {
         let exact_start = (listed.source.clone(), listed.start_time);
-        if self.exact.contains(&exact_start)
+        if self.exact_starts.contains(&exact_start)
             || self
                 .renamed
                 .contains(&fingerprint(&listed.source, listed.start_time))
@@ -361,7 +364,7 @@ impl<'a> Index<'a> {
     }
 
     /// Pairs a discovered Snapshot with the managed object that inherits its protection, if any.
-    pub fn removing(&self, discovered: &Arc<SnapshotView>) -> Removal {
+    pub fn plan_removal(&self, discovered: &Arc<SnapshotView>) -> Removal {
         let key = discovered
             .snapshot_id()
             .map(SnapshotId::as_str)
@@ -375,7 +378,7 @@ impl<'a> Index<'a> {
     /// Whether a discovered Snapshot is no longer listed or has been replaced by a managed object.
     pub fn is_obsolete(&self, discovered: &SnapshotView) -> bool {
         match discovered.snapshot_id() {
-            Some(id) => !self.listed.contains(id) || self.recorded.get(id) == Some(&true),
+            Some(id) => !self.listed.contains(id) || self.actively_managed.contains(id),
             None if discovered.status.is_none() => discovered
                 .label(names::SNAPSHOT_ID_LABEL)
                 .is_none_or(|label| !self.labels.contains(label) || self.successors.contains_key(label)),

@@ -275,15 +275,20 @@ fn is_ignored(ctx: &Context, view: &RepositoryView, listed: &ListedSnapshot) -> 
 /// or else `fallbackNamespace`.
 fn namespace_for(ctx: &Context, view: &RepositoryView, listed: &ListedSnapshot) -> Option<String> {
     let name = original_namespace(ctx, view, listed)?;
-    let catalog = view.spec.catalog.as_ref();
-    let fallback = catalog.and_then(|catalog| catalog.fallback_namespace.clone());
+    if may_use(ctx, view, &name) {
+        return Some(name);
+    }
 
     // A Snapshot never moves, so in the fallback namespace it would hide the PVC from health and from a recovery. In a
     // rebuilt cluster, the backups to recover have another cluster's ID.
     let is_recoverable = listed.metadata.pvc.is_some()
         && (listed.cluster.as_ref() == Some(&ctx.cluster) || is_namespace_name(&name));
-    let mut candidates = std::iter::once(name).chain(if is_recoverable { None } else { fallback });
-    candidates.find(|name| may_use(ctx, view, name))
+    if is_recoverable {
+        return None;
+    }
+
+    let fallback = view.spec.catalog.as_ref()?.fallback_namespace.clone()?;
+    may_use(ctx, view, &fallback).then_some(fallback)
 }
 
 /// The namespace that would get the snapshot's object if a user created and allowed it. The name keeps the suffix of

@@ -5,7 +5,7 @@
 //! It is deleted only if it predates the scan and its snapshot is unlisted, outside the limits, or recorded
 //! by another object.
 
-use super::adopt::{self, Adoptee, PolicyReport};
+use super::adopt::{self, Adoptee, CascadeStage, PolicyReport};
 use super::index::Index;
 use super::{discovered, pin_sync};
 use crate::cache::keys::ObjectKey;
@@ -209,7 +209,7 @@ pub fn plan<'a>(
     let mut unowned: Vec<_> = scan.listing.iter().collect();
     unowned.retain(|listed| {
         let id = &listed.snapshot_id;
-        seen.insert(id) && !index.has_object(id) && !index.may_be_recorded(listed)
+        seen.insert(id) && !index.is_managed(id) && !index.may_be_recorded(listed)
     });
 
     let mut adoptable = unowned.clone();
@@ -221,7 +221,9 @@ pub fn plan<'a>(
         &index.ambiguities,
     );
     let adopted: HashSet<&SnapshotId> = adoptees.iter().map(|a| &a.listed.snapshot_id).collect();
-    let adoptions = adoptees.into_iter().map(|a| index.adopting(scan.repository, a));
+    let adoptions = adoptees
+        .into_iter()
+        .map(|a| index.plan_adoption(scan.repository, a));
     let mut plan = CatalogPlan {
         adopt: adoptions.collect(),
         reports,
@@ -231,7 +233,9 @@ pub fn plan<'a>(
     index.apply_limits(scan, &adopted);
     for listed in unowned {
         let id = &listed.snapshot_id;
-        if !adopted.contains(id) && adopt::cascade_was_scanned(&scan.adoption, listed) == Some(false) {
+        if !adopted.contains(id)
+            && adopt::cascade_stage(&scan.adoption, listed) == Some(CascadeStage::AwaitingDiscovery)
+        {
             plan.adopts_next = true;
         }
         if let Some(view) = index.undeleted(id)
@@ -293,7 +297,7 @@ impl<'a> CatalogPlan<'a> {
             let obsolete = index.is_obsolete(view);
             if created.is_some_and(|t| t.0 < scan.started) && (obsolete || index.is_excluded(view)) {
                 self.not_shown += usize::from(!obsolete);
-                self.remove.push(index.removing(view));
+                self.remove.push(index.plan_removal(view));
             } else if view.status.is_some() {
                 self.kept += 1;
             }

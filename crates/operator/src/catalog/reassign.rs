@@ -48,10 +48,7 @@ pub async fn follow_storage(ctx: &Context, view: &SnapshotView) -> Result<bool, 
 
     let published = conditions::get(view.conditions(), UNREACHABLE).map(|condition| &condition.message);
     let is_published = published == condition.as_ref().map(|(_, message)| message);
-    let moved = owner.filter(|owner| {
-        let locations = owner.status.storage.as_deref().zip(address.storage);
-        owner.key != address.repository || locations.is_some_and(|(current, recorded)| current != recorded)
-    });
+    let moved = owner.filter(|owner| has_moved(&address, owner));
     if is_published && moved.is_none() {
         return Ok(false);
     }
@@ -75,6 +72,12 @@ pub async fn follow_storage(ctx: &Context, view: &SnapshotView) -> Result<bool, 
     })
     .await?;
     Ok(true)
+}
+
+/// Whether the backup's owner is another object, or has another location, than the Snapshot records.
+fn has_moved(address: &Address<'_>, owner: &RepositoryView) -> bool {
+    let locations = owner.status.storage.as_deref().zip(address.storage);
+    owner.key != address.repository || locations.is_some_and(|(current, recorded)| current != recorded)
 }
 
 async fn request_scan(ctx: &Context, repository: Option<&RepositoryView>) -> Result<(), Error> {

@@ -33,11 +33,11 @@ pub fn start(ctx: &Arc<Context>, sink: Sink) -> Tasks {
         sink,
     };
 
-    feed(Kind::Repository).start(&mut tasks, |o| {
-        Observed::Repository(RepositoryView::namespaced(*o).into())
+    feed(Kind::Repository).start(&mut tasks, |object| {
+        Observed::Repository(RepositoryView::namespaced(*object).into())
     });
-    feed(Kind::ClusterRepository).start(&mut tasks, |o| {
-        Observed::Repository(RepositoryView::cluster(*o).into())
+    feed(Kind::ClusterRepository).start(&mut tasks, |object| {
+        Observed::Repository(RepositoryView::cluster(*object).into())
     });
     feed(Kind::Policy).start(&mut tasks, Observed::Policy);
     feed(Kind::Schedule).start(&mut tasks, Observed::Schedule);
@@ -47,11 +47,13 @@ pub fn start(ctx: &Arc<Context>, sink: Sink) -> Tasks {
     feed(Kind::Maintenance).start(&mut tasks, Observed::Maintenance);
     feed(Kind::Replication).start(&mut tasks, Observed::Replication);
     feed(Kind::Job).start(&mut tasks, Observed::Job);
-    feed(Kind::Namespace).start::<PartialObjectMeta<Namespace>>(&mut tasks, |o| {
-        let view = NamespaceView::of(&o.metadata);
-        Observed::Namespace(o.metadata.name.unwrap_or_default(), view)
+    feed(Kind::Namespace).start::<PartialObjectMeta<Namespace>>(&mut tasks, |object| {
+        let view = NamespaceView::of(&object.metadata);
+        Observed::Namespace(object.metadata.name.unwrap_or_default(), view)
     });
-    feed(Kind::Pvc).start::<PersistentVolumeClaim>(&mut tasks, |o| Observed::pvc(ObjectKey::of(&*o), &o));
+    feed(Kind::Pvc).start::<PersistentVolumeClaim>(&mut tasks, |object| {
+        Observed::pvc(ObjectKey::of(&*object), &object)
+    });
 
     let watch = crate::backup::hooks::watch_volume_snapshots(Arc::clone(ctx));
     tasks.service("VolumeSnapshot watch", watch);
@@ -107,11 +109,13 @@ impl Feed {
                     foreign_writes::trim_managed_fields(object.meta_mut(), ctx.clock.now());
                     apply(Change::Set(observe(Box::new(object))));
                 }
-                Ok(Event::InitApply(bad) | Event::Apply(bad)) => {
-                    apply(Change::Unreadable(kind, Box::new(bad.meta().clone())))
+                Ok(Event::InitApply(undecodable) | Event::Apply(undecodable)) => {
+                    apply(Change::Unreadable(kind, Box::new(undecodable.meta().clone())))
                 }
                 Ok(Event::Delete(Decoded(Ok(object)))) => apply(Change::Gone(observe(Box::new(object)))),
-                Ok(Event::Delete(bad)) => apply(Change::GoneUnreadable(kind, ObjectKey::of(&bad))),
+                Ok(Event::Delete(undecodable)) => {
+                    apply(Change::GoneUnreadable(kind, ObjectKey::of(&undecodable)))
+                }
                 Err(error) => {
                     if watch::status_code(&error) == Some(404) && crd_is_missing::<K>(&ctx).await {
                         // After a partial uninstall, the remaining kinds must still sync.

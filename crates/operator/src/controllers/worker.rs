@@ -27,14 +27,14 @@ use tokio_util::sync::CancellationToken;
 
 const PAUSED_REQUEUE: Duration = Duration::from_secs(15);
 
-/// Starts all workers. After `end` is cancelled, they finish their current reconcile and exit.
-pub fn start(ctx: &Arc<Context>, end: &CancellationToken) -> Tasks {
+/// Starts all workers. After `shutdown` is cancelled, they finish their current reconcile and exit.
+pub fn start(ctx: &Arc<Context>, shutdown: &CancellationToken) -> Tasks {
     let mut tasks = Tasks::default();
     // Each row has a work queue, its kind in metrics, its variant of `Dirty`, and its reconciler.
     macro_rules! spawn {
         ($($queue:ident: $kind:ident, $dirty:ident => $reconcile:path;)+) => {$(
             let owned = Arc::clone(ctx);
-            let stop = end.clone();
+            let stop = shutdown.clone();
             tasks.worker(concat!(stringify!($queue), " worker"), async move {
                 let ctx = &*owned;
                 let reconcile = |key| async move {
@@ -70,18 +70,18 @@ pub fn start(ctx: &Arc<Context>, end: &CancellationToken) -> Tasks {
 
     tasks.worker(
         "PVC release",
-        crate::jobs::release_terminating_pvcs(Arc::clone(ctx), end.clone()),
+        crate::jobs::release_terminating_pvcs(Arc::clone(ctx), shutdown.clone()),
     );
     if ctx.settings.central_movers {
         tasks.worker(
             "central garbage collection",
-            crate::jobs::central::gc::run(Arc::clone(ctx), end.clone()),
+            crate::jobs::central::gc::run(Arc::clone(ctx), shutdown.clone()),
         );
     }
-    tasks.worker("backup resync", resync(Arc::clone(ctx), end.clone()));
+    tasks.worker("backup resync", resync(Arc::clone(ctx), shutdown.clone()));
     tasks.worker(
         "garbage collection",
-        collect_garbage(Arc::clone(ctx), end.clone()),
+        collect_garbage(Arc::clone(ctx), shutdown.clone()),
     );
     tasks
 }
@@ -121,13 +121,13 @@ async fn is_paused(ctx: &Context, kind: Kind, key: &Dirty) -> bool {
 }
 
 /// Requeues everything when this replica becomes the leader or another operator stops.
-async fn resync(ctx: Arc<Context>, end: CancellationToken) {
+async fn resync(ctx: Arc<Context>, shutdown: CancellationToken) {
     let mut role = ctx.leadership.changed();
     let mut other = ctx.foreign.changed();
     loop {
         tokio::select! {
             biased;
-            () = end.cancelled() => return,
+            () = shutdown.cancelled() => return,
             Ok(()) = role.changed() => {}
             Ok(()) = other.changed() => {}
         }
@@ -154,12 +154,12 @@ async fn resync(ctx: Arc<Context>, end: CancellationToken) {
 }
 
 /// Periodically deletes the Jobs, Leases and ConfigMaps that a crash left behind.
-async fn collect_garbage(ctx: Arc<Context>, end: CancellationToken) {
+async fn collect_garbage(ctx: Arc<Context>, shutdown: CancellationToken) {
     let mut pause = purge::gc::INITIAL_DELAY;
     loop {
         tokio::select! {
             biased;
-            () = end.cancelled() => return,
+            () = shutdown.cancelled() => return,
             () = tokio::time::sleep(pause) => {}
         }
         pause = purge::gc::INTERVAL;

@@ -16,6 +16,9 @@ use holdfast_runtime::tasks::{run_all, wait_until};
 use kube::runtime::events::EventType;
 use std::collections::{BTreeMap, BTreeSet};
 
+/// How long to wait for the cache to drop a removed member.
+const CACHE_WAIT_SECONDS: u32 = 3;
+
 /// The result of removing one finalizer.
 struct Removal<'a> {
     decision: &'a Decision,
@@ -205,7 +208,10 @@ pub async fn remove(ctx: &Context, member: &Member) -> Result<Written, Error> {
 
 /// Waits briefly for the cache to drop the members, so that the next reconcile does not repeat events and metrics.
 pub async fn wait_until_removed(ctx: &Context, members: &[&Member]) {
-    wait_until(3, || !members.iter().any(|member| is_cached(ctx, member))).await;
+    wait_until(CACHE_WAIT_SECONDS, || {
+        !members.iter().any(|member| is_cached(ctx, member))
+    })
+    .await;
 }
 
 fn is_cached(ctx: &Context, member: &Member) -> bool {

@@ -28,6 +28,9 @@ use std::sync::Arc;
 
 /// How long to wait for the watch to deliver a write before listing all Snapshots instead.
 const BARRIER_SECONDS: u32 = 5;
+/// How long to wait for the watch to deliver a listed deletion before the cache counts as stale.
+const CATCH_UP_SECONDS: u32 = 2;
+const PAGE_SIZE: u32 = 500;
 
 /// The source of a snapshot and the second in which it started. A delete Job uses these to find a snapshot whose ID has
 /// changed.
@@ -211,7 +214,7 @@ pub async fn read_snapshots(
     })
     .await?;
 
-    wait_until(2, || {
+    wait_until(CATCH_UP_SECONDS, || {
         terminating.retain(|deletion| !deletion.is_known(&ctx.cache));
         terminating.is_empty()
     })
@@ -257,6 +260,6 @@ pub async fn cache_has_all_deletions(ctx: &Context, key: &QueueKey) -> Result<bo
 
 async fn for_each_snapshot(ctx: &Context, visit: impl FnMut(Decoded<SnapshotView>)) -> Result<(), Error> {
     let api = Api::all(ctx.client.clone());
-    let params = ListParams::default().limit(500);
+    let params = ListParams::default().limit(PAGE_SIZE);
     Ok(read::for_each(&api, &params, visit).await?)
 }

@@ -13,6 +13,7 @@ use holdfast_api::conditions;
 use holdfast_api::repository::{DeletionProtectionStatus, RepositoryStatus};
 use holdfast_core::deletion::{DeletionPlan, LatchChange, MassDeletionCondition, QueueLatchChange, messages};
 use holdfast_core::reasons::Reason;
+use holdfast_runtime::condition_set::ConditionSet;
 use std::sync::Arc;
 
 impl Reconciler<'_> {
@@ -102,7 +103,6 @@ impl Reconciler<'_> {
             lease.set_latch(self.ctx, None).await?;
         }
 
-        let kind = conditions::MASS_DELETION_HELD;
         let now = self.now;
         for planned in &plan.repositories {
             let Some(view) = self.repository(&planned.key) else {
@@ -119,9 +119,8 @@ impl Reconciler<'_> {
                 if let Some(MassDeletionCondition { held, reason }) = planned.condition()
                     && let Some(message) = messages::mass_deletion(ANNOTATION_KEYS, planned)
                 {
-                    let list = &mut status.conditions;
-                    let generation = view.metadata.generation;
-                    conditions::set(list, kind, held.into(), reason, &message, generation, now);
+                    let mut list = ConditionSet::new(&mut status.conditions, &view.metadata, now);
+                    list.set(conditions::MASS_DELETION_HELD, held.into(), reason, &message);
                 }
             })
             .await?;

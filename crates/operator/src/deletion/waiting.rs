@@ -24,9 +24,9 @@ use kube::runtime::events::EventType;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Short waits are reported immediately for up to this many Snapshots.
-const FEW: usize = 10;
+const SHORT_WAIT_REPORT_LIMIT: usize = 10;
 /// Short waits are reported for all Snapshots once the delete Job is this old.
-const SLOW_JOB: SignedDuration = SignedDuration::from_secs(20);
+const SLOW_JOB_AGE: SignedDuration = SignedDuration::from_secs(20);
 /// Ways of waiting for a later Job. A change from one to another is not worth a write.
 const QUEUED: [Wait; 4] = [
     Wait::BatchRunning,
@@ -70,7 +70,9 @@ impl Reconciler<'_> {
         updated: &BTreeSet<String>,
     ) -> Vec<StatusUpdate> {
         let waits = plan.decisions.iter().filter_map(Decision::waits_for);
-        let short_waits = if waits.filter(|wait| is_short(*wait)).count() <= FEW || self.job_is_slow() {
+        let short_waits = if waits.filter(|wait| is_short(*wait)).count() <= SHORT_WAIT_REPORT_LIMIT
+            || self.job_is_slow()
+        {
             ShortWaits::Report
         } else {
             ShortWaits::Omit
@@ -134,14 +136,14 @@ impl Reconciler<'_> {
         })
     }
 
-    /// Whether the delete Job is older than [`SLOW_JOB`].
+    /// Whether the delete Job is older than [`SLOW_JOB_AGE`].
     pub(crate) fn job_is_slow(&self) -> bool {
         let created = self
             .observed
             .jobs
             .first()
             .and_then(|batch| batch.job.creation_timestamp());
-        created.is_some_and(|time| self.now.duration_since(time.0) > SLOW_JOB)
+        created.is_some_and(|time| self.now.duration_since(time.0) > SLOW_JOB_AGE)
     }
 
     /// Why a slow delete Job has not started.
@@ -153,7 +155,7 @@ impl Reconciler<'_> {
         let batch = self.observed.jobs.first()?;
         let cause = batch.not_started.as_ref()?;
         // A rejection names a different pod on every attempt, which would rewrite every Snapshot of a large batch.
-        if matches!(cause, NoResult::PodRejected(_)) && batch.members.len() > FEW {
+        if matches!(cause, NoResult::PodRejected(_)) && batch.members.len() > SHORT_WAIT_REPORT_LIMIT {
             return Some(format!(
                 "the API server rejected the pod; see the events of Job {}",
                 batch.job.key()

@@ -129,32 +129,40 @@ impl StatefulSets {
         pvc: &ObjectKey,
         facts: &mut Facts,
     ) -> Result<(), Error> {
-        let ordinal = pvc
-            .name
-            .rsplit_once('-')
-            .and_then(|(_, ordinal)| ordinal.parse().ok());
-        if let Some((ordinal, newest)) = ordinal.zip(facts.backups.last())
-            && facts.volume.is_none()
-            && !newest.is_foreign
-            && facts
-                .accepted_before
-                .is_none_or(|accepted| accepted <= newest.started_at)
-            && ctx.cache.namespace(&pvc.namespace) == CachedNamespace::Live
-        {
-            if !self.0.contains_key(&pvc.namespace) {
-                let sets = read::list(&ctx.api(&pvc.namespace), &ListParams::default()).await?;
-                self.0.insert(pvc.namespace.clone(), sets);
-            }
+        let Some(ordinal) = replica_ordinal(&pvc.name) else {
+            return Ok(());
+        };
+        let Some(newest) = facts.backups.last() else {
+            return Ok(());
+        };
 
-            if self.0[&pvc.namespace]
-                .iter()
-                .any(|set| was_scaled_in(set, &pvc.name, ordinal, newest.started_at))
-            {
-                facts.accepted_before = Some(covering(newest.started_at));
-            }
+        let is_accepted = facts
+            .accepted_before
+            .is_some_and(|accepted| accepted > newest.started_at);
+        let is_open_loss = facts.volume.is_none() && !newest.is_foreign && !is_accepted;
+        if !is_open_loss || ctx.cache.namespace(&pvc.namespace) != CachedNamespace::Live {
+            return Ok(());
+        }
+
+        if !self.0.contains_key(&pvc.namespace) {
+            let sets = read::list(&ctx.api(&pvc.namespace), &ListParams::default()).await?;
+            self.0.insert(pvc.namespace.clone(), sets);
+        }
+
+        if self.0[&pvc.namespace]
+            .iter()
+            .any(|set| was_scaled_in(set, &pvc.name, ordinal, newest.started_at))
+        {
+            facts.accepted_before = Some(covering(newest.started_at));
         }
         Ok(())
     }
+}
+
+/// The ordinal in a PVC name of the form `<template>-<StatefulSet>-<ordinal>`.
+fn replica_ordinal(pvc: &str) -> Option<i32> {
+    let (_, ordinal) = pvc.rsplit_once('-')?;
+    ordinal.parse().ok()
 }
 
 /// A StatefulSet without replicas is only stopped, and one that is younger than the backup was installed again. Neither

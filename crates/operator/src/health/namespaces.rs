@@ -94,7 +94,7 @@ impl Scanned {
             }
         }
 
-        health.omitted_namespaces = set(health, missing);
+        health.omitted_namespaces = store_bounded(health, missing);
     }
 }
 
@@ -161,7 +161,7 @@ pub(super) fn update(
         entry.severity = ProblemSeverity::Warning;
     }
 
-    health.omitted_namespaces = set(health, missing).max(health.omitted_namespaces);
+    health.omitted_namespaces = store_bounded(health, missing).max(health.omitted_namespaces);
 }
 
 /// Whether a listed namespace exists again and lacks its Snapshots, or the list has room for omitted ones.
@@ -178,7 +178,7 @@ fn by_name(list: Vec<MissingNamespace>) -> BTreeMap<String, MissingNamespace> {
 }
 
 /// Stores the list, and returns the number of omitted entries.
-fn set(health: &mut RepositoryHealth, missing: BTreeMap<String, MissingNamespace>) -> Option<u32> {
+fn store_bounded(health: &mut RepositoryHealth, missing: BTreeMap<String, MissingNamespace>) -> Option<u32> {
     health.missing_namespaces = missing.into_values().collect();
     health
         .missing_namespaces

@@ -92,34 +92,39 @@ impl Pvc {
 
         facts.accepted_before = health::acceptance(self.state.as_deref(), &self.snapshots, now)
             .max(repository.and_then(|view| acceptance::stored(view, &self.key)));
-        // A deletion leaves no time behind.
+        // Nothing records when a PVC was deleted, so the time comes from the previous result.
         let missing = previous.and_then(|entry| entry.problem(Reason::PvcMissing));
         facts.missing_since = facts.missing_since.or(missing.map(|problem| problem.since));
 
         for restore in cache.restores_into(&self.key) {
             if restore.filled_pvc() == Some(&self.key.name) && is_active(&restore) {
-                let created = restore.creation_timestamp().map_or(now, |time| time.0);
-                let name = restore.metadata.name.clone();
-                let failure = restore
-                    .status
-                    .as_ref()
-                    .and_then(|status| status.retried_failure.as_ref());
-
-                // A restore that is going well is no problem, but it does not yet repair what an earlier one left.
-                facts
-                    .unfinished_restore
-                    .take_if(|unfinished| unfinished.restore == name && unfinished.since >= created);
-                if let Some(failure) = failure {
-                    facts.unfinished_restore = Some(Evidence {
-                        cause: Reason::parse(&failure.class),
-                        restore: name,
-                        ..Evidence::since(created)
-                    });
-                }
+                add_active_restore(&mut facts, &restore, now);
             }
         }
 
         facts
+    }
+}
+
+/// Updates the evidence of an unfinished restore for a Restore that is still filling the PVC.
+fn add_active_restore(facts: &mut Facts, restore: &Restore, now: Timestamp) {
+    let created = restore.creation_timestamp().map_or(now, |time| time.0);
+    let name = restore.metadata.name.clone();
+    let failure = restore
+        .status
+        .as_ref()
+        .and_then(|status| status.retried_failure.as_ref());
+
+    // A restore that is going well is no problem, but it does not yet repair what an earlier one left.
+    facts
+        .unfinished_restore
+        .take_if(|unfinished| unfinished.restore == name && unfinished.since >= created);
+    if let Some(failure) = failure {
+        facts.unfinished_restore = Some(Evidence {
+            cause: Reason::parse(&failure.class),
+            restore: name,
+            ..Evidence::since(created)
+        });
     }
 }
 

@@ -61,7 +61,7 @@ pub async fn reconcile(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
     let mut current = of_targets(ctx, policy, &snapshots, now);
     let stops = stopped::Checker::new(ctx, now);
     for Evaluated { health, entry, .. } in &mut current {
-        health.recheck_by(stops.with_policy(policy, entry).await);
+        health.recheck_by(stops.check_policy(policy, entry).await);
     }
 
     let mut former = Vec::new();
@@ -136,7 +136,7 @@ fn published(policy: &SnapshotPolicy) -> Option<&PolicyHealth> {
     policy.status.as_ref()?.health.as_ref()
 }
 
-fn previous<'a>(policy: &'a SnapshotPolicy, pvc: &str, repository: &str) -> Option<&'a PvcHealth> {
+fn previous_entry<'a>(policy: &'a SnapshotPolicy, pvc: &str, repository: &str) -> Option<&'a PvcHealth> {
     published(policy)?
         .pvcs
         .iter()
@@ -177,7 +177,7 @@ fn of_target(
     let mut other_policies = cache.policies_of_pvc(&pvc_key);
     other_policies.remove(&key);
     let pvc = Pvc::read_for_policy(cache, pvc_key, &key, snapshots, &other_policies);
-    let previous = previous(policy, target.pvc_name(), repository_key.name());
+    let previous = previous_entry(policy, target.pvc_name(), repository_key.name());
 
     // Backups of an earlier policy or in an earlier repository count, unless another entry reports them.
     let repositories: Vec<_> = keys::repositories(policy).collect();
@@ -197,7 +197,7 @@ fn of_target(
     });
     let attempts: Vec<_> = attempts.cloned().collect();
     let mut protection = protection::observe(cache, target, repository.as_deref(), &attempts, now);
-    protection::remember(&mut protection, &facts, &attempts, previous);
+    protection::add_earlier_results(&mut protection, &facts, &attempts, previous);
     facts.protection = Some(protection);
 
     let mut health = evaluate(&facts, now);
@@ -291,7 +291,7 @@ async fn of_former_pvc(
         return Ok(None);
     }
 
-    let previous = previous(policy, name, repository.name());
+    let previous = previous_entry(policy, name, repository.name());
     let mut facts = pvc.facts(
         &ctx.cache,
         ctx.cache.repository(&repository).as_deref(),

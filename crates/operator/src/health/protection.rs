@@ -124,7 +124,7 @@ fn add_attempt(protection: &mut Protection, view: &SnapshotView, now: Timestamp)
 }
 
 /// Adds the successes and the failure whose Snapshots the policy no longer has. Deleting a Snapshot repairs nothing.
-pub fn remember(
+pub fn add_earlier_results(
     protection: &mut Protection,
     facts: &Facts,
     attempts: &[Arc<SnapshotView>],
@@ -140,20 +140,8 @@ pub fn remember(
     let Some(previous) = previous else {
         return;
     };
-    if protection.last_success.is_none() {
-        let emptied = previous
-            .problem(Reason::NoBackup)
-            .or(previous.problem(Reason::SnapshotDeletionHeld));
-        let good = previous.last_good_backup.as_ref().map(|backup| backup.start_time);
-        if facts.backups.is_empty()
-            && let Some(time) = good.or(emptied.map(|problem| problem.since))
-        {
-            // The start is unknown, so this success supersedes no failure.
-            protection.last_success = Some(Success {
-                started_at: Timestamp::MIN,
-                ended_at: time,
-            });
-        }
+    if protection.last_success.is_none() && facts.backups.is_empty() {
+        protection.last_success = published_success(previous);
     }
 
     if let Some(failed) = previous.problem(Reason::BackupFailed)
@@ -171,6 +159,20 @@ pub fn remember(
             ..Evidence::since(failed.since)
         });
     }
+}
+
+/// The success that an earlier result proves, by naming a good backup or by reporting that the backups were deleted.
+fn published_success(previous: &PvcHealth) -> Option<Success> {
+    let good_backup = previous.last_good_backup.as_ref().map(|backup| backup.start_time);
+    let deletion = previous
+        .problem(Reason::NoBackup)
+        .or(previous.problem(Reason::SnapshotDeletionHeld));
+
+    Some(Success {
+        // The start is unknown, so this success supersedes no failure.
+        started_at: Timestamp::MIN,
+        ended_at: good_backup.or(deletion.map(|problem| problem.since))?,
+    })
 }
 
 /// The reason of a condition that is False.

@@ -113,6 +113,7 @@ async fn check_move(ctx: &Context, key: &ObjectKey, state: &PvcState, now: Times
     match stopped::Checker::new(ctx, now).replaces_protected_pvc(key).await {
         Some(true) => metrics::export_move(ctx, key),
         Some(false) => metrics::export_pvc(ctx, key, None),
+        // The workloads could not be listed, so the gauge keeps its value.
         None => {}
     }
     stopped::POLL_INTERVAL.into()

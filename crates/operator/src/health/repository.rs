@@ -92,23 +92,28 @@ pub async fn reconcile(ctx: &Context, key: &RepositoryKey) -> Result<Next, Error
     // A failure of the store must not keep the problems from being published.
     inherited?;
 
-    let namespaces = view
-        .status
-        .pvc_health
-        .iter()
-        .flat_map(|health| &health.missing_namespaces);
-    let warnings = namespaces
-        .map(|entry| warning_at(entry.since))
-        .filter(|at| *at > now);
-    let due = tracker.rechecks.values();
-    let next = warnings
-        .chain(due.copied())
-        .chain(status::rejection_expiry(&view.status))
-        .min();
+    let next = tracker.next_recheck(&view, now);
     Ok(next.map_or(Next::AwaitChange, |at| at.duration_since(now).into()))
 }
 
 impl Tracker {
+    /// The earliest time at which the repository's status changes without an event.
+    fn next_recheck(&self, view: &RepositoryView, now: Timestamp) -> Option<Timestamp> {
+        let namespaces = view
+            .status
+            .pvc_health
+            .iter()
+            .flat_map(|health| &health.missing_namespaces);
+        let warnings = namespaces
+            .map(|entry| warning_at(entry.since))
+            .filter(|at| *at > now);
+
+        warnings
+            .chain(self.rechecks.values().copied())
+            .chain(status::rejection_expiry(&view.status))
+            .min()
+    }
+
     /// The PVCs to evaluate. They stay due until they are evaluated, in case the reconcile is cancelled.
     fn due(&mut self, ctx: &Context, view: &RepositoryView, now: Timestamp) -> Vec<ObjectKey> {
         let scanned = view
@@ -237,7 +242,9 @@ impl Tracker {
             .filter(|entry| !listed.contains(&entry.namespace))
             .collect();
 
-        (health.pvcs, health.omitted_pvcs) = bounds::most_urgent(present.iter().copied());
+        let (pvcs, omitted_pvcs) = bounds::most_urgent(present.iter().copied());
+        health.pvcs = pvcs;
+        health.omitted_pvcs = omitted_pvcs;
         health.summary = bounds::summary(present.iter().copied(), &health.missing_namespaces)
             .unwrap_or_else(|| "None".to_owned());
         metrics::export_repository(ctx, &view.key, &present, &health.missing_namespaces);

@@ -132,7 +132,7 @@ impl<'a> Checker<'a> {
     }
 
     /// Updates the entry of a PVC that the policy names or selects. Returns when to check again.
-    pub async fn with_policy(&self, policy: &SnapshotPolicy, entry: &mut PvcHealth) -> Option<Timestamp> {
+    pub async fn check_policy(&self, policy: &SnapshotPolicy, entry: &mut PvcHealth) -> Option<Timestamp> {
         let cache = &*self.ctx.cache;
         // An entry that awaits a scan is a copy of the previous one.
         entry

@@ -16,11 +16,11 @@ use std::sync::Arc;
 /// Short, because a delete Job may be waiting.
 const DEADLINE_SECONDS: i64 = 600;
 
-/// Records the Job's name in one reconcile and creates the Job in the next.
+/// Records the Job's name in one reconcile and creates the Job in the next. `on` is the desired value of the pin.
 pub async fn start(ctx: &Context, view: &SnapshotView, on: bool) -> Result<(), StartError> {
     let repository = usable_repository(ctx, view)?;
     let setting = backup::credential_consumer(ctx, view).setting;
-    let project =
+    let project_credentials =
         jobs::check_with_projection(ctx, &repository, &view.key().namespace, setting.as_ref()).await?;
 
     let name = name(ctx, view);
@@ -40,7 +40,7 @@ pub async fn start(ctx: &Context, view: &SnapshotView, on: bool) -> Result<(), S
     };
     let mut mover = Mover::new(ctx, &repository, Owner::of(view), name, Operation::Pin { item });
     mover.active_deadline_seconds = Some(DEADLINE_SECONDS);
-    mover.project_credentials = project;
+    mover.project_credentials = project_credentials;
     mover.annotate(names::PIN_TARGET, on);
     mover.annotate(
         names::PIN_REPOSITORY_ID,

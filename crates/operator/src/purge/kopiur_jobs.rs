@@ -22,6 +22,8 @@ use jiff::Timestamp;
 use kube::api::{Api, ListParams};
 
 const MAX_JOB_NAME: usize = 63;
+/// What a truncated name may end in: a dash and a hash of sixteen digits.
+const MAX_HASH_SUFFIX: usize = 17;
 /// Maximum length of the repository name within a batch Job's label.
 const MAX_LABEL_NAME: usize = 40;
 
@@ -72,20 +74,25 @@ pub async fn running(
     }
 
     let repositories: Vec<&RepositoryKey> = observed.repositories.keys().collect();
-    let waits = jobs.into_iter().filter_map(|job| {
-        let created = job
-            .metadata
-            .creation_timestamp
-            .as_ref()
-            .map_or(now, |time| time.0);
-        let until = created.checked_add(MAX_BATCH_WAIT).unwrap_or(Timestamp::MAX);
-        let blocks = until > now && may_use_repository(&ctx.cache, queue, &repositories, &job);
-        blocks.then_some(Running {
-            job,
-            until: Some(until),
-        })
+    jobs.retain(|job| {
+        wait_deadline(job, now) > now && may_use_repository(&ctx.cache, queue, &repositories, job)
     });
-    Ok(waits.max_by_key(|running| running.until))
+
+    let newest = jobs.into_iter().max_by_key(|job| wait_deadline(job, now));
+    Ok(newest.map(|job| Running {
+        until: Some(wait_deadline(&job, now)),
+        job,
+    }))
+}
+
+/// When to stop waiting for a Job that only might use the repository.
+fn wait_deadline(job: &JobView, now: Timestamp) -> Timestamp {
+    let created = job
+        .metadata
+        .creation_timestamp
+        .as_ref()
+        .map_or(now, |time| time.0);
+    created.checked_add(MAX_BATCH_WAIT).unwrap_or(Timestamp::MAX)
 }
 
 /// Whether a Job's namespace may delay this repository's deletions. Any tenant can label a Job as Kopiur's.
@@ -157,10 +164,9 @@ fn name_matches(name: &str, wanted: &str) -> bool {
         return name == wanted;
     }
 
-    // Room for a hash of sixteen digits and its dash.
     name.len() <= MAX_JOB_NAME
         && wanted
-            .get(..MAX_JOB_NAME - 17)
+            .get(..MAX_JOB_NAME - MAX_HASH_SUFFIX)
             .is_some_and(|prefix| name.starts_with(prefix))
 }
 

@@ -17,7 +17,7 @@ use crate::deletion::member_status::{Assignment, StatusUpdate, Written};
 use crate::deletion::queue::{ObservedQueue, Uncached, UnseenDeletion};
 use crate::deletion::{BLOCKED_DELAY, CACHE_DELAY, POLL_DELAY, RETRY_DELAY, Reconciler, preflight};
 use crate::jobs::{self, Mover, Owner, StartError};
-use crate::repository_state::access::slowness;
+use crate::repository_state::access::extra_connect_seconds;
 use crate::repository_state::backups::Backups;
 use crate::repository_state::batch_log::{self, LogEntry};
 use crate::repository_state::lock::{self, Operation};
@@ -36,6 +36,8 @@ use std::sync::Arc;
 const GRACE_PERIOD: SignedDuration = SignedDuration::from_mins(2);
 /// The Job's deadline, to which one second per snapshot is added.
 const BASE_DEADLINE_SECONDS: i64 = 600;
+/// How long to wait for the cache to show a write.
+const CACHE_WAIT_SECONDS: u32 = 2;
 /// A plan names only repositories of the queue that it was made from.
 const UNKNOWN_REPOSITORY: Error = Error::Internal("the repository of a batch is not in its queue");
 
@@ -234,7 +236,8 @@ impl Reconciler<'_> {
             Member::Entry { .. } => ctx.cache.bin_entry(&outdated.key())?.resource_version(),
             Member::Snapshot(_) => ctx.cache.snapshot(&outdated.key())?.resource_version(),
         };
-        if wait_until(2, || version() != outdated.metadata().resource_version).await {
+        let caught_up = || version() != outdated.metadata().resource_version;
+        if wait_until(CACHE_WAIT_SECONDS, caught_up).await {
             return Err(Error::Conflict);
         }
 
@@ -362,7 +365,7 @@ impl Reconciler<'_> {
 
         match jobs::start(ctx, mover(ctx, submission, uncached.others)).await {
             Ok(uid) => {
-                wait_until(2, || {
+                wait_until(CACHE_WAIT_SECONDS, || {
                     ctx.cache.job(&job).is_some_and(|cached| cached.uid() == uid)
                 })
                 .await;
@@ -400,7 +403,7 @@ impl Reconciler<'_> {
                 .clone()
                 .or(pod.creation_timestamp())
                 .map(|time| time.0);
-            self.wait_for(vec![view], since, Reason::RepositoryBusy, &message)
+            self.report_obstacle(vec![view], since, Reason::RepositoryBusy, &message)
                 .await?;
             return Ok(true);
         }
@@ -423,7 +426,7 @@ impl Reconciler<'_> {
         );
 
         let since = running.job.creation_timestamp().map(|time| time.0);
-        self.wait_for(self.repositories(), since, Reason::RepositoryBusy, &message)
+        self.report_obstacle(self.repositories(), since, Reason::RepositoryBusy, &message)
             .await?;
         Ok(true)
     }
@@ -436,7 +439,7 @@ impl Reconciler<'_> {
             deletion.snapshot
         );
 
-        self.wait_for(
+        self.report_obstacle(
             self.repositories(),
             deletion.deleted_at,
             Reason::ClusterStateUnknown,
@@ -446,7 +449,7 @@ impl Reconciler<'_> {
     }
 
     /// Logs an obstacle, and reports it on the repositories once it has outlasted the grace period.
-    async fn wait_for(
+    async fn report_obstacle(
         &mut self,
         repositories: Vec<Arc<RepositoryView>>,
         since: Option<Timestamp>,
@@ -538,14 +541,14 @@ fn mover(ctx: &Context, submission: Submission, others: Vec<SnapshotId>) -> Move
     let owner = Owner::repository(ctx, repository);
     let mut mover = Mover::new(ctx, repository, owner, submission.job_name, operation);
     mover.active_deadline_seconds =
-        Some(slowness(repository).saturating_add(BASE_DEADLINE_SECONDS + items.len() as i64));
+        Some(extra_connect_seconds(repository).saturating_add(BASE_DEADLINE_SECONDS + items.len() as i64));
 
     let label = repository_label(&repository.key);
     mover.labels.insert(names::DELETE_REPO_LABEL.to_owned(), label);
-    let mut annotate = |name: &str, value: &str| mover.annotations.insert(name.to_owned(), value.to_owned());
+
     let uids: Vec<&str> = items.iter().map(|item| item.spec.uid.as_str()).collect();
-    annotate(names::DELETE_MEMBERS, &uids.join(","));
-    annotate(
+    mover.annotate(names::DELETE_MEMBERS, uids.join(","));
+    mover.annotate(
         names::DELETE_REPOSITORY_ID,
         repository.unique_id().unwrap_or_default(),
     );

@@ -546,18 +546,16 @@ pub async fn delete_now(ctx: &Context, view: &SnapshotView) -> Result<Next, Erro
     let repository = view
         .recorded_repository()
         .and_then(|key| ctx.cache.repository(&key));
-    let entry = repository
-        .filter(|repository| facts::other_unique_id(view, &ctx.cache.queue_of(&repository.key)).is_none())
-        .and_then(|repository| {
-            super::entry(
-                view,
-                &repository,
-                Cause::External,
-                SignedDuration::ZERO,
-                ctx.clock.now(),
-            )
-        });
-    let Some(mut entry) = entry else {
+    let Some(repository) = repository else {
+        return Ok(Next::After(RETRY_DELAY));
+    };
+    if facts::other_unique_id(view, &ctx.cache.queue_of(&repository.key)).is_some() {
+        // The repository object no longer points to the storage that has the data.
+        return Ok(Next::After(RETRY_DELAY));
+    }
+
+    let now = ctx.clock.now();
+    let Some(mut entry) = super::entry(view, &repository, Cause::External, SignedDuration::ZERO, now) else {
         return Ok(Next::After(RETRY_DELAY));
     };
 

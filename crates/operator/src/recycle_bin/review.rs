@@ -34,7 +34,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
 /// Actions per reconcile, and expired entries per plan. The rest follows in later reconciles.
-const LIMIT: usize = 500;
+const MAX_PER_RECONCILE: usize = 500;
 
 /// The inputs of a review besides the cache.
 pub struct ReviewInputs<'a> {
@@ -150,12 +150,12 @@ pub struct Findings {
 
 impl Findings {
     fn has_room(&self) -> bool {
-        self.actions.len() < LIMIT && self.expired.len() < LIMIT
+        self.actions.len() < MAX_PER_RECONCILE && self.expired.len() < MAX_PER_RECONCILE
     }
 
     /// Adds an action, unless this reconcile has enough of them.
     fn add_action(&mut self, entry: &Arc<DeletedSnapshot>, action: Action) {
-        if self.actions.len() < LIMIT {
+        if self.actions.len() < MAX_PER_RECONCILE {
             self.actions.push((Arc::clone(entry), action));
         }
     }
@@ -392,7 +392,8 @@ impl<'a> SourceReview<'a> {
         };
 
         let mut entries = cache.bin_entries_of_source(inputs.unique_id, key);
-        // Of several entries for one snapshot, the first stays.
+        // Of several entries for one snapshot, the first stays: one to undelete, else the last to expire, else the
+        // copy in the operator's namespace.
         entries.sort_by_key(|entry| {
             let moved = ObjectKey::of(&**entry).namespace == inputs.operator_namespace;
             std::cmp::Reverse((entry.is_undelete_requested(), entry.spec.expires_at, moved))
@@ -525,7 +526,7 @@ impl<'a> SourceReview<'a> {
             }
 
             if let Some(repository) = through
-                && (findings.expired.len() < LIMIT || is_assigned(entry))
+                && (findings.expired.len() < MAX_PER_RECONCILE || is_assigned(entry))
             {
                 let kept = if entry.is_delete_now_requested() {
                     // A delete Job refuses a pinned snapshot only if the deletion lists kept IDs. Listing the

@@ -46,7 +46,11 @@ pub async fn apply(
         RepositoryStep::Connect { create } => connect(ctx, facts, Operation::Bootstrap { create }, now).await,
         RepositoryStep::Probe => connect(ctx, facts, Operation::Probe, now).await,
         RepositoryStep::Probed { unchanged } => {
-            record_probe(ctx, facts, unchanged, now).await?;
+            if unchanged {
+                record_probe(ctx, &facts.view, now).await?;
+            } else {
+                require_full_connection(ctx, &facts.view).await?;
+            }
             delete_bootstrap_job(ctx, facts).await?;
             Ok(Next::AwaitChange)
         }
@@ -102,7 +106,7 @@ async fn connect(
     mover.backoff_limit = bootstrap
         .and_then(|b| b.failure_policy.as_ref()?.backoff_limit)
         .unwrap_or(0);
-    mover.annotate(names::CONNECTION_SETTINGS_HASH, &facts.inputs);
+    mover.annotate(names::CONNECTION_SETTINGS_HASH, &facts.settings_hash);
     mover.document.repository.kopia = kopia_format(view);
 
     // Extending the locks can take long, so only a probe does it. Backups wait for a first connection, but not for a
@@ -185,7 +189,7 @@ async fn record_connection(
 ) -> Result<(), Error> {
     let view = &facts.view;
     let snapshots = connection.snapshots;
-    let settings = if facts.inputs_unchanged() {
+    let settings = if facts.settings_unchanged() {
         ConnectionSettings::Unchanged
     } else {
         ConnectionSettings::Changed
@@ -206,12 +210,12 @@ async fn record_connection(
             next_attempt_at: None,
             // A slow repository keeps its extended deadline.
             deadline_seconds: status.connection.as_ref().and_then(|c| c.deadline_seconds),
-            settings_hash: Some(facts.inputs.clone()),
+            settings_hash: Some(facts.settings_hash.clone()),
             connected_at: Some(health::whole_seconds(now)),
             fingerprint: connection.fingerprint,
         });
 
-        health::reached(status, view, now);
+        health::record_success(status, view, now);
         object_lock::record(status, view, connection.protected_until);
 
         let mut conditions = ConditionSet::new(&mut status.conditions, &facts.view.metadata, now);
@@ -243,25 +247,23 @@ async fn record_connection(
     Ok(())
 }
 
-/// Records a fingerprint comparison. After a mismatch, a full connection is due at once and finds the cause.
-async fn record_probe(
-    ctx: &Context,
-    facts: &RepositoryFacts,
-    unchanged: bool,
-    now: Timestamp,
-) -> Result<(), Error> {
-    status::update(ctx, &facts.view, |status| {
-        if unchanged {
-            status.health.get_or_insert_default().last_probe_at = Some(health::whole_seconds(now));
-        } else {
-            status.connection.get_or_insert_default().connected_at = None;
-        }
+/// Records a probe that read the expected fingerprint.
+async fn record_probe(ctx: &Context, view: &RepositoryView, now: Timestamp) -> Result<(), Error> {
+    status::update(ctx, view, |status| {
+        status.health.get_or_insert_default().last_probe_at = Some(health::whole_seconds(now));
     })
     .await?;
 
-    if unchanged {
-        ctx.metrics.probe_succeeded(&facts.view.key);
-    }
+    ctx.metrics.probe_succeeded(&view.key);
+    Ok(())
+}
+
+/// Makes a full connection due at once, which finds out why the fingerprint has changed.
+async fn require_full_connection(ctx: &Context, view: &RepositoryView) -> Result<(), Error> {
+    status::update(ctx, view, |status| {
+        status.connection.get_or_insert_default().connected_at = None;
+    })
+    .await?;
     Ok(())
 }
 
@@ -298,11 +300,11 @@ async fn record_failure(
             failures,
             next_attempt_at: Some(retry_at),
             deadline_seconds: (deadline > access::initial_deadline(view)).then_some(deadline),
-            settings_hash: Some(facts.inputs.clone()),
+            settings_hash: Some(facts.settings_hash.clone()),
             connected_at: None,
             fingerprint: None,
         });
-        health::not_reached(status, view, reason, message, now);
+        health::record_failure(status, view, reason, message, now);
     })
     .await?;
 
@@ -379,7 +381,7 @@ async fn record_scan(ctx: &Context, facts: &RepositoryFacts, job: &MoverJob) -> 
                 snapshots,
                 chunks,
                 digest,
-                stored_bytes: _, // Read below.
+                stored_bytes: _, // Read by `record_stored_size`.
             },
         )) => ctx
             .results
@@ -405,6 +407,11 @@ async fn record_scan(ctx: &Context, facts: &RepositoryFacts, job: &MoverJob) -> 
         Err(cause) => catalog::record_failure(ctx, &facts.view, &request, &cause).await?,
     }
 
+    record_stored_size(ctx, facts, job).await
+}
+
+/// Records the size of the repository's storage, if the list Job has measured it.
+async fn record_stored_size(ctx: &Context, facts: &RepositoryFacts, job: &MoverJob) -> Result<(), Error> {
     if let Ok(outcome) = job.output.outcome()
         && let OperationResult::Listed { stored_bytes, .. } = outcome.result
         && let Some(bytes) = stored_bytes.and_then(|bytes| i64::try_from(bytes).ok())

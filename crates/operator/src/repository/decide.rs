@@ -124,7 +124,7 @@ pub fn decide(facts: &RepositoryFacts, now: Timestamp) -> RepositoryStep {
     }
 
     // A changed Secret or spec skips the backoff.
-    if facts.inputs_unchanged()
+    if facts.settings_unchanged()
         && let Some(next) = connection.next_attempt_at
         && backoff::REPOSITORY.waits(next, now)
     {
@@ -216,7 +216,7 @@ fn decide_bootstrap(
     failures: u32,
     now: Timestamp,
 ) -> RepositoryStep {
-    let stale = job.job.annotation(names::CONNECTION_SETTINGS_HASH) != Some(facts.inputs.as_str());
+    let stale = job.job.annotation(names::CONNECTION_SETTINGS_HASH) != Some(facts.settings_hash.as_str());
     if stale || job.job.metadata.deletion_timestamp.is_some() {
         return RepositoryStep::DeleteJob(Box::new(job.clone()));
     }

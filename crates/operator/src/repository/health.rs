@@ -18,19 +18,23 @@ pub fn whole_seconds(now: Timestamp) -> Timestamp {
     Timestamp::from_second(now.as_second()).unwrap_or(now)
 }
 
-fn probed(status: &mut RepositoryStatus, view: &RepositoryView, now: Timestamp) -> HealthStatus {
-    let mut health = status.health.take().unwrap_or_default();
+/// Records the time of a probe and the request that it satisfies. Returns `status.health`.
+fn record_attempt<'a>(
+    status: &'a mut RepositoryStatus,
+    view: &RepositoryView,
+    now: Timestamp,
+) -> &'a mut HealthStatus {
+    let health = status.health.get_or_insert_default();
     health.last_probe_at = Some(whole_seconds(now));
     health.reverify_honored = view.annotation(names::REVERIFY_REQUESTED_AT).map(str::to_owned);
     health
 }
 
 /// Records a successful connection.
-pub fn reached(status: &mut RepositoryStatus, view: &RepositoryView, now: Timestamp) {
-    let mut health = probed(status, view, now);
+pub fn record_success(status: &mut RepositoryStatus, view: &RepositoryView, now: Timestamp) {
+    let health = record_attempt(status, view, now);
     health.consecutive_probe_failures = 0;
     health.first_failure_at = None;
-    status.health = Some(health);
 
     let message = "The last probe reached the repository.";
     let kind = conditions::BACKEND_REACHABLE;
@@ -39,14 +43,14 @@ pub fn reached(status: &mut RepositoryStatus, view: &RepositoryView, now: Timest
 }
 
 /// Records a failed connection.
-pub fn not_reached(
+pub fn record_failure(
     status: &mut RepositoryStatus,
     view: &RepositoryView,
     reason: RepositoryReason,
     message: &str,
     now: Timestamp,
 ) {
-    let mut health = probed(status, view, now);
+    let health = record_attempt(status, view, now);
 
     // With rejected credentials the server responded, but the repository is still inaccessible.
     if reason.is_unreachable() || reason == RepositoryReason::CredentialsRefused {
@@ -56,7 +60,6 @@ pub fn not_reached(
         let mut list = ConditionSet::new(&mut status.conditions, &view.metadata, now);
         list.set(kind, ConditionStatus::False, reason.reason(), message);
     }
-    status.health = Some(health);
 }
 
 /// Updates the metrics for a probe that failed with `reason`. `reported` is the reason in the `Ready` condition.

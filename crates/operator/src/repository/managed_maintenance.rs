@@ -102,10 +102,10 @@ pub async fn reconcile(
     view: &RepositoryView,
     overlaps: &[String],
 ) -> Result<MaintenanceCondition, Error> {
-    let key = select(ctx, view).await?;
+    let key = select_and_delete_duplicates(ctx, view).await?;
     let existing = ctx.cache.maintenance(&key);
     let managed = existing.as_deref().filter(|m| is_managed_for(m, view));
-    let other = other(ctx, view, managed);
+    let other = find_other(ctx, view, managed);
 
     let spec = view.spec.maintenance.as_ref();
     let namespace = spec.and_then(|s| s.namespace.as_deref());
@@ -173,7 +173,7 @@ pub async fn reconcile(
 
 /// Returns the key of the managed Maintenance. Deletes any other that was generated for this repository object, such
 /// as one in a previous `spec.maintenance.namespace`.
-async fn select(ctx: &Context, view: &RepositoryView) -> Result<ObjectKey, Error> {
+async fn select_and_delete_duplicates(ctx: &Context, view: &RepositoryView) -> Result<ObjectKey, Error> {
     let namespace = view.maintenance_namespace(&ctx.settings.namespace);
     let managed = ctx
         .cache
@@ -260,7 +260,7 @@ fn is_managed_for(maintenance: &Maintenance, view: &RepositoryView) -> bool {
 }
 
 /// Finds another Maintenance for the same physical repository. Among managed ones, the oldest wins.
-fn other(ctx: &Context, view: &RepositoryView, managed: Option<&Maintenance>) -> Option<ObjectKey> {
+fn find_other(ctx: &Context, view: &RepositoryView, managed: Option<&Maintenance>) -> Option<ObjectKey> {
     let mut candidates = access::maintenances(ctx, &view.key);
     candidates.retain(|candidate| {
         !is_managed_for(candidate, view)

@@ -21,7 +21,7 @@ pub struct RepositoryFacts {
     /// The first missing prerequisite.
     pub blocked: Option<Blocked>,
     /// Hash of the connection settings and Secret versions. A change triggers a reconnect.
-    pub inputs: String,
+    pub settings_hash: String,
     pub bootstrap: Option<MoverJob>,
     /// Whether the bootstrap pod is waiting for its volumes.
     pub mounting: bool,
@@ -41,14 +41,14 @@ pub struct RepositoryFacts {
 
 impl RepositoryFacts {
     /// Whether the last connection attempt used the current settings and Secrets.
-    pub fn inputs_unchanged(&self) -> bool {
+    pub fn settings_unchanged(&self) -> bool {
         let connection = self.view.status.connection.as_ref();
-        connection.and_then(|c| c.settings_hash.as_ref()) == Some(&self.inputs)
+        connection.and_then(|c| c.settings_hash.as_ref()) == Some(&self.settings_hash)
     }
 
     /// Whether connecting now is only a health probe, which leaves the conditions alone until it has a result.
     pub fn is_probe(&self) -> bool {
-        self.view.unique_id().is_some() && self.inputs_unchanged()
+        self.view.unique_id().is_some() && self.settings_unchanged()
     }
 
     pub fn overlap_message(&self) -> Option<String> {
@@ -103,7 +103,7 @@ pub async fn facts(
         bootstrap,
         list: find_job(ctx, &view, names::OP_LIST).await?,
         last_success: ctx.last_success.get(&view.key),
-        inputs: inputs_hash(&view.spec, &secret_versions)?,
+        settings_hash: settings_hash(&view.spec, &secret_versions)?,
         blocked,
         shared_with: shared.iter().map(|other| other.key.to_string()).collect(),
         maintenance,
@@ -132,7 +132,7 @@ async fn volume_at_risk(
     Ok(policy.is_some_and(|policy| policy != "Retain").then_some(name))
 }
 
-fn inputs_hash(spec: &RepositorySpec, versions: &str) -> Result<String, Error> {
+fn settings_hash(spec: &RepositorySpec, versions: &str) -> Result<String, Error> {
     let engine = spec.engine;
     let backend = serde_json::to_string(&spec.backend)?;
     let secret = &spec.encryption.password_secret_ref;

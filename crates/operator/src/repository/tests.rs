@@ -44,7 +44,7 @@ fn facts(spec: Value, status: Value) -> RepositoryFacts {
         view: Arc::new(RepositoryView::namespaced(object)),
         namespace: "a".into(),
         blocked: None,
-        inputs: "in".into(),
+        settings_hash: "in".into(),
         bootstrap: None,
         mounting: false,
         list: None,
@@ -253,7 +253,7 @@ fn changed_secret_skips_the_backoff() {
         ) || reported_reason(&waiting).is_some()
     );
     let mut changed = facts(json!({}), status);
-    changed.inputs = "other".into();
+    changed.settings_hash = "other".into();
     assert!(matches!(decide(&changed, now()), RepositoryStep::Connect { .. }));
 }
 
@@ -377,7 +377,7 @@ fn connected(health: Value) -> RepositoryFacts {
             }],
         }),
     );
-    f.inputs = "in".into();
+    f.settings_hash = "in".into();
     f
 }
 
@@ -534,7 +534,7 @@ fn definite_error_is_reported_until_a_connection_succeeds() {
             );
             let mut changed = f.clone();
             changed.bootstrap = None;
-            changed.inputs = "another Secret".into();
+            changed.settings_hash = "another Secret".into();
             assert!(matches!(
                 decide(&changed, now()),
                 RepositoryStep::Connect { create: false }

@@ -151,7 +151,7 @@ pub fn initial_deadline(view: &RepositoryView) -> i64 {
 
 /// Extra seconds that a slow repository needs to connect, to be added to the deadline of other Jobs.
 #[must_use]
-pub fn slowness(view: &RepositoryView) -> i64 {
+pub fn extra_connect_seconds(view: &RepositoryView) -> i64 {
     deadline(view).saturating_sub(health::FIRST_DEADLINE).max(0)
 }
 

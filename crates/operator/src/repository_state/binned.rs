@@ -12,11 +12,13 @@ use std::sync::Arc;
 
 /// Leaves room for the hash in a name of at most 253 characters.
 const MAX_PREFIX_CHARS: usize = 240;
+const NAME_HASH_BYTES: usize = 4;
+const STORAGE_ID_BYTES: usize = 8;
 
 /// The name of a Snapshot's entry. Includes a hash of the UID, because Snapshot names can be reused.
 #[must_use]
 pub fn entry_name(view: &SnapshotView) -> String {
-    name_prefix(&view.key().name) + &hex_digest(view.uid(), 4)
+    name_prefix(&view.key().name) + &hex_digest(view.uid(), NAME_HASH_BYTES)
 }
 
 fn name_prefix(name: &str) -> String {
@@ -32,7 +34,7 @@ pub fn storage_id(repository: &RepositoryView) -> String {
     let namespace = storage.pvc_name().and(repository.key.namespace());
     hex_digest(
         serde_json::json!([location, storage.address_details(), namespace]).to_string(),
-        8,
+        STORAGE_ID_BYTES,
     )
 }
 

@@ -343,10 +343,10 @@ pub fn may_have_started(job: &JobView, pods: &[Pod]) -> bool {
     if pods.is_empty() {
         return counted || job.is_terminal();
     }
-    job.is_terminal() || pods.iter().any(pod_started)
+    job.is_terminal() || pods.iter().any(pod_may_have_started)
 }
 
-fn pod_started(pod: &Pod) -> bool {
+fn pod_may_have_started(pod: &Pod) -> bool {
     let Some(status) = &pod.status else {
         return false;
     };

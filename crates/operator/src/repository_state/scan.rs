@@ -19,6 +19,9 @@ use std::collections::BTreeMap;
 const MAX_DELAY: SignedDuration = SignedDuration::from_secs(600);
 /// Delay of a scan that no user waits for: after a delete Job, or after a scan that left work unfinished.
 const RESCAN_DELAY: SignedDuration = SignedDuration::from_secs(600);
+/// The delay after a failed scan. It doubles with each further failure, up to [`MAX_BACKOFF_SECONDS`].
+const FIRST_BACKOFF_SECONDS: i64 = 10;
+const MAX_BACKOFF_SECONDS: i64 = 600;
 /// Maximum backoff of a scan that a user has requested.
 const MAX_REQUESTED_BACKOFF: SignedDuration = SignedDuration::from_secs(60);
 /// Maximum number of names in `status.catalog.incompleteNamespaces`.
@@ -246,9 +249,10 @@ pub fn next_scan(
     })
 }
 
-/// 10 s doubling to 10 minutes.
 fn backoff(failures: u32) -> SignedDuration {
-    SignedDuration::from_secs((10_i64 << failures.saturating_sub(1).min(6)).min(600))
+    let factor = 2_i64.saturating_pow(failures.saturating_sub(1));
+    let seconds = FIRST_BACKOFF_SECONDS.saturating_mul(factor);
+    SignedDuration::from_secs(seconds.min(MAX_BACKOFF_SECONDS))
 }
 
 /// The result of a scan with a complete listing.

@@ -176,28 +176,20 @@ pub fn set_pinned(
     let list = &mut status.conditions;
     let (pinned, message) = match reason {
         PinReason::Pinned => (
-            true,
+            ConditionStatus::True,
             "The backup is pinned in the repository, so retention never prunes it.",
         ),
         PinReason::PinnedInRepository => (
-            true,
+            ConditionStatus::True,
             "The backup was pinned outside Holdfast, so retention never prunes it. To unpin it, use the \
              kopia or restic CLI.",
         ),
-        PinReason::NotPinned => (false, "The backup is not pinned in the repository."),
-        PinReason::PinJobFailed | PinReason::SharedSnapshot => (false, detail),
-        PinReason::PinJobRunning => {
-            conditions::set(
-                list,
-                PINNED,
-                ConditionStatus::Unknown,
-                reason,
-                detail,
-                generation,
-                now,
-            );
-            return;
-        }
+        PinReason::NotPinned => (
+            ConditionStatus::False,
+            "The backup is not pinned in the repository.",
+        ),
+        PinReason::PinJobFailed | PinReason::SharedSnapshot => (ConditionStatus::False, detail),
+        PinReason::PinJobRunning => (ConditionStatus::Unknown, detail),
     };
-    conditions::set(list, PINNED, pinned.into(), reason, message, generation, now);
+    conditions::set(list, PINNED, pinned, reason, message, generation, now);
 }

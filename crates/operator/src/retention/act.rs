@@ -79,12 +79,31 @@ pub async fn apply(
     let mut progress = Progress::default();
     repair_snapshots(ctx, &facts, &decision, &mut progress).await?;
 
-    let prunes = !decision.prune.is_empty() || !decision.inherited_prunes.is_empty();
-    if prunes && !is_current(ctx, &facts.policy).await? {
+    let has_prunes = !decision.prune.is_empty() || !decision.inherited_prunes.is_empty();
+    if has_prunes && !is_current(ctx, &facts.policy).await? {
         return Ok(REQUEUE_SOON);
     }
 
     record_pruned_names(ctx, &mut facts.policy, &decision).await?;
+    prune_snapshots(ctx, &facts, &decision, &mut progress).await?;
+
+    let run = report::RetentionRun {
+        pruned: progress.pruned,
+        completed: decision.evaluated && !decision.postponed && !progress.conflict && !progress.rejected,
+    };
+    let sources = Box::pin(sources::check(ctx, &facts.policy)).await;
+    report::update(ctx, &facts, &decision, &sources, run, now).await?;
+
+    Ok(next_reconcile(&facts, &decision, &sources, &progress, now))
+}
+
+/// Deletes the pruned Snapshots, and then annotates those that Kopiur pruned. Stops if the policy changes.
+async fn prune_snapshots(
+    ctx: &Context,
+    facts: &PolicyFacts,
+    decision: &PolicyDecision,
+    progress: &mut Progress,
+) -> Result<(), Error> {
     let all_prunes = decision.prune.iter().chain(&decision.inherited_prunes);
     for (index, planned) in all_prunes.enumerate() {
         let view = &planned.view;
@@ -95,7 +114,7 @@ pub async fn apply(
         }
 
         if missing_deletion_policy(&facts.policy, view).is_some() {
-            // The patch above may have been rejected, and pruning would then delete data that must be kept.
+            // The repair may have been rejected, and pruning would then delete data that must be kept.
             progress.conflict |= !progress.rejected;
         } else if index < decision.prune.len() {
             let result = prune::delete(ctx, view, prune::BY_RETENTION, Some(planned)).await;
@@ -107,14 +126,7 @@ pub async fn apply(
         }
     }
 
-    let run = report::RetentionRun {
-        pruned: progress.pruned,
-        completed: decision.evaluated && !decision.postponed && !progress.conflict && !progress.rejected,
-    };
-    let sources = Box::pin(sources::check(ctx, &facts.policy)).await;
-    report::update(ctx, &facts, &decision, &sources, run, now).await?;
-
-    Ok(next_reconcile(&facts, &decision, &sources, &progress, now))
+    Ok(())
 }
 
 /// Removes stale prune annotations and writes the default deletion policy into Snapshots that lack one.

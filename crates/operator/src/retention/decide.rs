@@ -283,20 +283,12 @@ fn plan_prunes(
         .chain(safety_backups.map(|view| (view.uid().to_owned(), KeepReason::SafetyBackup)))
         .collect();
 
-    // Retention treats an exempt Snapshot as pinned, but the reported reason is its exemption.
     let mut completed: Vec<Completed> = active.iter().filter_map(|s| completed(s, now)).collect();
     for snapshot in &mut completed {
         snapshot.pinned |= exempt.contains_key(&snapshot.uid);
     }
     let mut retained = retention::retain(&completed, keep.as_ref());
-    for view in active {
-        let Some(exemption) = exempt.get(view.uid()) else {
-            continue;
-        };
-        let reasons = retained.why.entry(view.uid().to_owned()).or_default();
-        reasons.retain(|reason| *reason != KeepReason::Pinned || view.is_kept_by_pin());
-        reasons.insert(*exemption);
-    }
+    explain_exemptions(&mut retained, active, &exempt);
 
     let kept = justify::kept_ids(&completed, &retained);
     // Evaluates retention a second time, so it is built only for a prune.
@@ -318,6 +310,22 @@ fn plan_prunes(
     decision.evaluated = true;
 
     postpone_prunes(facts, decision);
+}
+
+/// Retention treats an exempt Snapshot as pinned. This reports its exemption as the reason instead.
+fn explain_exemptions(
+    retained: &mut Retained,
+    active: &[&Arc<SnapshotView>],
+    exempt: &BTreeMap<String, KeepReason>,
+) {
+    for view in active {
+        let Some(exemption) = exempt.get(view.uid()) else {
+            continue;
+        };
+        let reasons = retained.why.entry(view.uid().to_owned()).or_default();
+        reasons.retain(|reason| *reason != KeepReason::Pinned || view.is_kept_by_pin());
+        reasons.insert(*exemption);
+    }
 }
 
 /// Removes the prunes that have to wait from the decision.

@@ -62,7 +62,7 @@ pub async fn reconcile(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
     }
 
     let now = ctx.clock.now();
-    let when_idle = match adoption::request_scan(ctx, key, &policy, now).await {
+    let next_for_adoption = match adoption::request_scan(ctx, key, &policy, now).await {
         Ok(true) => return Ok(REQUEUE_SOON),
         Ok(false) => Next::AwaitChange,
         Err(Error::NotLeader) => return Err(Error::NotLeader),
@@ -83,7 +83,7 @@ pub async fn reconcile(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
     tracing::debug!(reason = %decision.reason, backups = decision.active, prunes = decision.prune.len(), "evaluated retention");
     let next = act::apply(ctx, facts, decision, now).await?;
     Ok(if next == Next::AwaitChange {
-        when_idle
+        next_for_adoption
     } else {
         next
     })

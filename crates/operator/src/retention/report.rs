@@ -136,7 +136,7 @@ fn identities(facts: &PolicyFacts, before: &SnapshotPolicyStatus) -> Vec<PolicyR
 
 fn resolved(identity: &Resolved, before: PolicyResolved) -> PolicyResolved {
     let name = identity.in_force.named();
-    let used = identity.allowed_by.as_ref();
+    let approvals = identity.allowed_by.as_ref();
     // A repository annotation that predates the policy's first identity must not allow a later change.
     let preexisting = match before.identity {
         None => identity.repository_annotation.clone(),
@@ -151,11 +151,11 @@ fn resolved(identity: &Resolved, before: PolicyResolved) -> PolicyResolved {
         unique_id: identity.unique_id.clone(),
         source_path: identity.source_path.clone(),
         other_source_paths: Vec::new(),
-        last_policy_approval: used
-            .and_then(|used| used.policy.clone())
+        last_policy_approval: approvals
+            .and_then(|approvals| approvals.policy.clone())
             .or(before.last_policy_approval),
-        last_repository_approval: used
-            .and_then(|used| used.repository.clone())
+        last_repository_approval: approvals
+            .and_then(|approvals| approvals.repository.clone())
             .or(preexisting)
             .or(before.last_repository_approval),
     }
@@ -170,9 +170,6 @@ fn set_conditions(list: &mut Vec<Condition>, facts: &PolicyFacts, decision: &Pol
     }
     .set(list, decision.reason, &decision.message, generation, now);
 
-    // These conditions appear only once their problem has occurred.
-    let had_shrunk = conditions::is_true(list, SOURCE_SHRANK);
-    let was_held = conditions::is_true(list, IDENTITY_CHANGE_HELD);
     let mut list = ConditionSet::new(list, &facts.policy.metadata, now);
 
     if let Some(message) = &decision.shrank {
@@ -182,11 +179,9 @@ fn set_conditions(list: &mut Vec<Condition>, facts: &PolicyFacts, decision: &Pol
             Reason::SourceShrank,
             message,
         );
-    } else if had_shrunk && decision.evaluated {
-        list.set(
+    } else if decision.evaluated {
+        list.resolve(
             SOURCE_SHRANK,
-            ConditionStatus::False,
-            Reason::AsExpected,
             "Retention applies to every Snapshot: none is being kept because later backups are much smaller.",
         );
     }
@@ -198,18 +193,11 @@ fn set_conditions(list: &mut Vec<Condition>, facts: &PolicyFacts, decision: &Pol
             Reason::IdentityChangeHeld,
             message,
         );
-    } else if was_held
-        && facts
-            .targets
-            .iter()
-            .any(|target| connected_identity(target).is_some())
+    } else if facts
+        .targets
+        .iter()
+        .any(|target| connected_identity(target).is_some())
     {
-        let message = "Backups use the requested identity.";
-        list.set(
-            IDENTITY_CHANGE_HELD,
-            ConditionStatus::False,
-            Reason::AsExpected,
-            message,
-        );
+        list.resolve(IDENTITY_CHANGE_HELD, "Backups use the requested identity.");
     }
 }

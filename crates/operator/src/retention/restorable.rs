@@ -18,12 +18,12 @@ pub fn set_condition(ctx: &Context, facts: &PolicyFacts, conditions: &mut Vec<Co
     let first_problem = facts
         .targets
         .iter()
-        .filter(|facts| {
+        .filter(|candidate| {
             newest
-                .get(facts.target.pvc_name())
+                .get(candidate.target.pvc_name())
                 .is_some_and(|backup| backup.needs_root)
         })
-        .find_map(|facts| problem(ctx, facts));
+        .find_map(|candidate| problem(ctx, candidate));
 
     let mut list = ConditionSet::new(conditions, &facts.policy.metadata, now);
     match first_problem {

@@ -31,7 +31,7 @@ pub async fn apply(
 ) -> Result<Next, Error> {
     propagate_cascade(ctx, observed).await?;
     let limit = observed.schedule.spec.failed_jobs_history_limit;
-    history::prune(ctx, &history::beyond(&observed.children, limit)).await?;
+    history::prune(ctx, &history::excess_failures(&observed.children, limit)).await?;
     for member in &observed.ready {
         Box::pin(retries::end_overtaken(ctx, member, now)).await?;
     }

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 /// The Snapshots to delete, oldest first.
 #[must_use]
-pub fn beyond(children: &[Arc<SnapshotView>], limit: Option<u32>) -> Vec<Arc<SnapshotView>> {
+pub fn excess_failures(children: &[Arc<SnapshotView>], limit: Option<u32>) -> Vec<Arc<SnapshotView>> {
     let runs: Vec<FailedRun> = children
         .iter()
         .filter(|child| child.phase() == Some(SnapshotPhase::Failed))

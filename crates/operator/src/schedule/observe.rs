@@ -64,25 +64,6 @@ pub fn observe(ctx: &Context, key: &ObjectKey, schedule: Arc<SnapshotSchedule>) 
 
     let policies_suspended = !policies.is_empty() && policies.iter().all(|policy| is_suspended(ctx, policy));
     let effective = defaults::effective(ctx, &schedule, &policies);
-    let created_at = schedule
-        .metadata
-        .creation_timestamp
-        .as_ref()
-        .map_or(Timestamp::UNIX_EPOCH, |t| t.0);
-    let times @ ScheduleTimes {
-        suspend,
-        run_on_create,
-        starting_deadline_seconds,
-        concurrency_policy,
-        // These form the timetable.
-        cron: _,
-        jitter: _,
-        timezone: _,
-    } = &schedule.spec.schedule;
-
-    let status = schedule.status.clone().unwrap_or_default();
-    let next = status.next_schedule.as_ref();
-    let slot = next.map_or(created_at, |s| s.at);
     let health = policies
         .iter()
         .flat_map(|policy| {
@@ -103,27 +84,7 @@ pub fn observe(ctx: &Context, key: &ObjectKey, schedule: Arc<SnapshotSchedule>) 
         })
         .collect();
 
-    let facts = ScheduleFacts {
-        created_at,
-        suspend: *suspend,
-        run_on_create: *run_on_create,
-        starting_deadline: starting_deadline_seconds.map(SignedDuration::from_secs),
-        concurrency: match concurrency_policy {
-            ConcurrencyPolicy::Forbid => Concurrency::Forbid,
-            ConcurrencyPolicy::Allow => Concurrency::Allow,
-            ConcurrencyPolicy::Replace => Concurrency::Replace,
-            ConcurrencyPolicy::Unknown => Concurrency::Unknown,
-        },
-        policies: ready
-            .iter()
-            .map(|member| {
-                count_unfinished(&member.children, &scheduled_name(&schedule, &member.target, slot))
-            })
-            .collect(),
-        recorded_slot: next.map(|s| s.at),
-        last: status.last_schedule.as_ref().map(|s| s.at),
-        timetable_changed: next.is_some_and(|s| !same_timetable(s, times, &effective)),
-    };
+    let facts = schedule_facts(&schedule, &ready, &effective);
 
     let timetable = timetable(&schedule, &effective, &uid);
     ObservedSchedule {
@@ -138,12 +99,58 @@ pub fn observe(ctx: &Context, key: &ObjectKey, schedule: Arc<SnapshotSchedule>) 
     }
 }
 
+fn schedule_facts(
+    schedule: &SnapshotSchedule,
+    ready: &[ScheduledPolicy],
+    effective: &Effective,
+) -> ScheduleFacts {
+    let created_at = schedule
+        .metadata
+        .creation_timestamp
+        .as_ref()
+        .map_or(Timestamp::UNIX_EPOCH, |t| t.0);
+    let times @ ScheduleTimes {
+        suspend,
+        run_on_create,
+        starting_deadline_seconds,
+        concurrency_policy,
+        // These form the timetable.
+        cron: _,
+        jitter: _,
+        timezone: _,
+    } = &schedule.spec.schedule;
+
+    let status = schedule.status.clone().unwrap_or_default();
+    let next = status.next_schedule.as_ref();
+    let slot = next.map_or(created_at, |s| s.at);
+
+    ScheduleFacts {
+        created_at,
+        suspend: *suspend,
+        run_on_create: *run_on_create,
+        starting_deadline: starting_deadline_seconds.map(SignedDuration::from_secs),
+        concurrency: match concurrency_policy {
+            ConcurrencyPolicy::Forbid => Concurrency::Forbid,
+            ConcurrencyPolicy::Allow => Concurrency::Allow,
+            ConcurrencyPolicy::Replace => Concurrency::Replace,
+            ConcurrencyPolicy::Unknown => Concurrency::Unknown,
+        },
+        policies: ready
+            .iter()
+            .map(|member| count_unfinished(&member.children, &scheduled_name(schedule, &member.target, slot)))
+            .collect(),
+        recorded_slot: next.map(|s| s.at),
+        last: status.last_schedule.as_ref().map(|s| s.at),
+        timetable_changed: next.is_some_and(|s| !same_timetable(s, times, effective)),
+    }
+}
+
 /// The policies that a schedule names or selects and that are not being deleted.
 fn policies(ctx: &Context, key: &ObjectKey, schedule: &SnapshotSchedule) -> Vec<Arc<SnapshotPolicy>> {
     let SnapshotScheduleSpec {
         policy_ref,
         policy_selector,
-        schedule: _,                  // Read by `observe`.
+        schedule: _,                  // Read by `schedule_facts`.
         failed_jobs_history_limit: _, // Read by `act`.
         deletion: _,                  // Read by `act`.
     } = &schedule.spec;

@@ -6,7 +6,7 @@ use crate::cache::views::SnapshotView;
 use crate::context::{Context, Error};
 use crate::repository_state::usage;
 use crate::targets::child_name;
-use holdfast_api::conditions::{self, ConditionStatus};
+use holdfast_api::conditions::{ConditionStatus, FANOUT_CAPPED, TIMEZONE_DEFAULT_AMBIGUOUS};
 use holdfast_api::diff;
 use holdfast_api::schedule::{Slot, SnapshotScheduleStatus};
 use holdfast_api::shared::LocalRef;
@@ -14,9 +14,9 @@ use holdfast_api::snapshot::SnapshotPhase;
 use holdfast_core::reasons::Reason;
 use holdfast_core::schedule::status::{Readiness, ready_condition};
 use holdfast_core::schedule::{SchedulePlan, ScheduleWait};
+use holdfast_runtime::condition_set::{ConditionSet, State};
 use holdfast_runtime::queue::Next;
 use jiff::Timestamp;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 
 /// Marks the schedule as stalled, because its spec is invalid or the API server rejects its writes.
 pub async fn stalled(
@@ -35,13 +35,8 @@ pub async fn stalled(
         if reason == Reason::InvalidSchedule {
             status.active_since = None;
         }
-        let list = &mut status.conditions;
-        conditions::Kstatus {
-            ready: false,
-            reconciling: false,
-            stalled: true,
-        }
-        .set(list, reason, why, generation, now);
+        let mut list = ConditionSet::new(&mut status.conditions, &observed.schedule.metadata, now);
+        list.set_state(State::Stalled, reason, why);
     })
     .await?;
     Ok(Next::AwaitChange)
@@ -99,11 +94,11 @@ pub async fn report(
     } = ready_condition(plan.wait, plan.missed);
     if ready
         && !observed.facts.suspend
-        && let Some((state, problem)) = problem(observed)
+        && let Some((cause, details)) = problem(observed)
     {
         ready = false;
-        reason = state;
-        message = problem;
+        reason = cause;
+        message = details;
     }
 
     let is_retired = !observed.health.is_empty() && observed.health.iter().all(|pvc| pvc.entry.retired);
@@ -134,14 +129,10 @@ pub async fn report(
         }
         status.observed_generation = generation;
 
-        let list = &mut status.conditions;
-        report_flags(list, observed, plan.wait, generation, now);
-        conditions::Kstatus {
-            ready,
-            reconciling: !ready,
-            stalled: false,
-        }
-        .set(list, reason, &message, generation, now);
+        let mut list = ConditionSet::new(&mut status.conditions, &observed.schedule.metadata, now);
+        set_problem_conditions(&mut list, observed, plan.wait);
+        let state = if ready { State::Ready } else { State::Reconciling };
+        list.set_state(state, reason, &message);
     })
     .await
 }
@@ -181,76 +172,62 @@ fn problem(observed: &ObservedSchedule) -> Option<(Reason, String)> {
         .into_iter()
         .find(|reason| problem.reason == *reason || problem.cause.as_deref() == Some(reason.as_str()))?;
 
-        let details = match &problem.snapshot {
-            Some(name) => {
-                let child = observed
-                    .children
-                    .iter()
-                    .find(|child| child.metadata.name.as_ref() == Some(name));
-                // The rejection names the quota, its usage and its limit.
-                match child.and_then(|child| usage::exceeded_message(child)) {
-                    Some(rejection) => format!("Snapshot {name}: {rejection}"),
-                    None => format!("See Snapshot {name}."),
-                }
-            }
-            None => "Check the conditions of its latest Snapshot.".to_owned(),
-        };
+        let details = snapshot_details(observed, problem.snapshot.as_deref());
         Some((reason, format!("{} {details}", problem.message)))
     })
 }
 
+/// Points the user to the Snapshot that shows a problem.
+fn snapshot_details(observed: &ObservedSchedule, snapshot: Option<&str>) -> String {
+    let Some(name) = snapshot else {
+        return "Check the conditions of its latest Snapshot.".to_owned();
+    };
+
+    let child = observed
+        .children
+        .iter()
+        .find(|child| child.metadata.name.as_deref() == Some(name));
+    // The rejection names the quota, its usage and its limit.
+    match child.and_then(|child| usage::exceeded_message(child)) {
+        Some(rejection) => format!("Snapshot {name}: {rejection}"),
+        None => format!("See Snapshot {name}."),
+    }
+}
+
 /// Sets the conditions that appear only once their problem has occurred.
-fn report_flags(
-    list: &mut Vec<Condition>,
+fn set_problem_conditions(
+    list: &mut ConditionSet<'_>,
     observed: &ObservedSchedule,
     wait: Option<ScheduleWait>,
-    generation: Option<i64>,
-    now: Timestamp,
 ) {
-    let conflicting = observed.effective.conflicting.join(" and ");
-    let ambiguous = format!(
-        "The repositories of the selected policies have different values for \
-         scheduleDefaults.{conflicting}, so the built-in default applies (UTC, no jitter). Set the \
-         value in spec.schedule."
-    );
-    let flags = [
-        (
-            conditions::TIMEZONE_DEFAULT_AMBIGUOUS,
-            !observed.effective.conflicting.is_empty(),
+    const RESOLVED: &str = "The problem that this condition reported is resolved.";
+
+    if observed.effective.conflicting.is_empty() {
+        list.resolve(TIMEZONE_DEFAULT_AMBIGUOUS, RESOLVED);
+    } else {
+        let conflicting = observed.effective.conflicting.join(" and ");
+        let message = format!(
+            "The repositories of the selected policies have different values for \
+             scheduleDefaults.{conflicting}, so the built-in default applies (UTC, no jitter). Set the \
+             value in spec.schedule."
+        );
+        list.set(
+            TIMEZONE_DEFAULT_AMBIGUOUS,
+            ConditionStatus::True,
             Reason::RepositoryDefaultsDisagree,
-            ambiguous.as_str(),
-        ),
-        (
-            conditions::FANOUT_CAPPED,
-            wait == Some(ScheduleWait::FanoutTooLarge),
+            &message,
+        );
+    }
+
+    if wait == Some(ScheduleWait::FanoutTooLarge) {
+        list.set(
+            FANOUT_CAPPED,
+            ConditionStatus::True,
             Reason::FanoutTooLarge,
             "spec.policySelector matches too many policies for one schedule.",
-        ),
-    ];
-
-    for (kind, active, reason, message) in flags {
-        let was = conditions::is_true(list, kind);
-        if active {
-            conditions::set(
-                list,
-                kind,
-                ConditionStatus::True,
-                reason,
-                message,
-                generation,
-                now,
-            );
-        } else if was {
-            conditions::set(
-                list,
-                kind,
-                ConditionStatus::False,
-                Reason::AsExpected,
-                "The problem that this condition reported is resolved.",
-                generation,
-                now,
-            );
-        }
+        );
+    } else {
+        list.resolve(FANOUT_CAPPED, RESOLVED);
     }
 }
 

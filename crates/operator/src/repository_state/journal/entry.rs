@@ -22,6 +22,7 @@ const MISSING_FOR: SignedDuration = SignedDuration::from_hours(24);
 const CLOCK_SKEW: SignedDuration = SignedDuration::from_mins(10);
 /// The length of the engines' longest snapshot IDs.
 const MAX_ID_LENGTH: usize = 64;
+const FINGERPRINT_BYTES: usize = 8;
 
 /// The settings of a deleted Snapshot object whose data was retained.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -203,7 +204,7 @@ pub fn fingerprint(source: &SourceId, start: Timestamp) -> String {
         path,
     } = source;
     let text = format!("{username}\0{hostname}\0{path}\0{}", start.as_second());
-    hex::encode(&Sha256::digest(text)[..8])
+    hex::encode(&Sha256::digest(text)[..FINGERPRINT_BYTES])
 }
 
 /// The [`fingerprint`] of an object's snapshot.
@@ -296,12 +297,14 @@ pub fn expiry(
     }
 
     let is_present = is_listed || listed.has_fingerprint(entry);
-    let missing_since = match entry.missing_since {
-        _ if is_present => None,
-        Some(since) if started.duration_since(since) >= MISSING_FOR => return Expiry::Remove,
-        Some(since) => Some(since),
-        None => Some(started),
+    let missing_since = if is_present {
+        None
+    } else {
+        entry.missing_since.or(Some(started))
     };
+    if missing_since.is_some_and(|since| started.duration_since(since) >= MISSING_FOR) {
+        return Expiry::Remove;
+    }
 
     if missing_since == entry.missing_since {
         return Expiry::Keep;

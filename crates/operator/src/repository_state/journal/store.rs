@@ -62,6 +62,7 @@ struct Pending {
     uids: Vec<String>,
 }
 
+/// The first hexadecimal digit of the key's hash.
 fn shard_number(key: &str) -> u8 {
     Sha256::digest(key).first().map_or(0, |byte| byte >> 4)
 }
