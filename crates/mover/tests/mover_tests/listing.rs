@@ -15,7 +15,7 @@ use std::net::{SocketAddr, TcpListener};
 use std::process::{Command, Stdio};
 use std::sync::mpsc::{Receiver, channel};
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 const NAME: &str = "holdfast.holdfast-system.svc";
 
@@ -416,6 +416,10 @@ fn unreadable_snapshot_fails_listing() {
 
 #[test]
 fn sigterm_exits_immediately() {
+    const POLL_INTERVAL: Duration = Duration::from_millis(10);
+    // 15 seconds. Waiting for the pending request and its retries would take longer.
+    const EXIT_POLLS: u32 = 1500;
+
     let fixture = Fixture::new();
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let endpoint = ResultsEndpoint {
@@ -429,13 +433,25 @@ fn sigterm_exits_immediately() {
         },
         endpoint,
     );
-    let mut child = fixture.command(&spec).stdout(Stdio::null()).spawn().unwrap();
+    let mut command = fixture.command(&spec);
+    // The mover must still be posting when the signal arrives.
+    command.env("HOLDFAST_RESULTS_PATIENCE_SECONDS", "3600");
+    let mut child = command.stdout(Stdio::null()).spawn().unwrap();
     let (_held, _) = silent.accept().unwrap();
-    let started = Instant::now();
+
     let kill = format!("kill -TERM {}", child.id());
     assert!(Command::new("sh").args(["-c", &kill]).status().unwrap().success());
+
+    // Intervals are counted, so that a pause of the machine uses up only one.
+    for _ in 0..EXIT_POLLS {
+        if child.try_wait().unwrap().is_some() {
+            break;
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
+    // A mover that is still running ends without an exit code.
+    let _ = child.kill();
+
     assert_eq!(child.wait().unwrap().code(), Some(143));
-    // Waiting for the pending request and its retries would take longer.
-    assert!(started.elapsed() < Duration::from_secs(15));
     assert!(!fixture.path("termination").exists(), "nothing is confirmed");
 }

@@ -2,7 +2,7 @@
 
 use crate::bucket::Bucket;
 use crate::restores::restore_item;
-use crate::support::{Fixture, Run, random_bytes, source};
+use crate::support::{Fixture, Run, random_bytes, source, wait_until};
 use holdfast_protocol::outcome::{FailureClass, OperationResult};
 use holdfast_protocol::restore::{DataCheck, Existing, RestoreResult};
 use holdfast_protocol::work::{EngineKind, Operation};
@@ -10,13 +10,16 @@ use holdfast_protocol::{PROBE_ARGUMENT, PROGRESS_DEADLINE};
 use std::fs::{self, File};
 use std::io::{Read as _, Write as _};
 use std::net::{Shutdown, TcpListener, TcpStream};
+use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, sleep};
 use std::time::{Duration, Instant, SystemTime};
 
+/// The mover counts intervals towards this deadline, so a pause of the machine does not cause a stall.
 const DEADLINE: Duration = Duration::from_secs(4);
+const MAX_HEARTBEAT_AGE: Duration = Duration::from_secs(60);
 const FILE_BYTES: usize = 1_500_000;
 
 /// What the network does with the file's contents.
@@ -168,14 +171,19 @@ fn slow_kopia_request_is_not_a_stall() {
     one_slow_request_is_not_a_stall(EngineKind::Kopia);
 }
 
+/// Writes an unreadable lock file and returns its path. Backups wait, because it may be that of a prune.
+fn block_backups(fixture: &Fixture) -> PathBuf {
+    let lock = fixture.path("repository/locks").join("a".repeat(64));
+    fs::create_dir_all(lock.parent().unwrap()).unwrap();
+    fs::write(&lock, "unreadable").unwrap();
+    lock
+}
+
 #[test]
 #[ignore = "slow"]
 fn waiting_for_a_lock_is_not_a_stall() {
     let fixture = Fixture::new();
-    // An unreadable lock file may be that of a prune.
-    let lock = fixture.path("repository/locks").join("a".repeat(64));
-    fs::create_dir_all(lock.parent().unwrap()).unwrap();
-    fs::write(&lock, "unreadable").unwrap();
+    let lock = block_backups(&fixture);
     let mut command = scaled_down(fixture.command(&fixture.spec(backup_of_new_data(&fixture, "a"))));
     let mut mover = command
         .stdout(Stdio::null())
@@ -192,16 +200,29 @@ fn waiting_for_a_lock_is_not_a_stall() {
 fn probe_fails_once_the_heartbeat_is_old() {
     let fixture = Fixture::new();
     let heartbeat = fixture.path("heartbeat");
+    let items = vec![fixture.item("a")];
+    let spec = fixture.spec(Operation::Backup { items });
     let command = || {
-        let mut command = fixture.command(&fixture.spec(Operation::Bootstrap { create: false }));
+        let mut command = fixture.command(&spec);
         command.env("HOLDFAST_HEARTBEAT_PATH", &heartbeat);
         command
     };
     let passes = || command().arg(PROBE_ARGUMENT).output().unwrap().status.success();
     assert!(passes(), "before the first heartbeat");
-    fixture.finish(command());
-    assert!(passes());
-    let old = SystemTime::now() - Duration::from_secs(120);
+
+    // Otherwise the mover could finish before its watchdog thread runs.
+    block_backups(&fixture);
+    let mut mover = command().stdout(Stdio::null()).spawn().unwrap();
+    wait_until("the first heartbeat", || heartbeat.exists());
+    mover.kill().unwrap();
+    mover.wait().unwrap();
+
+    let passed = passes();
+    let written = fs::metadata(&heartbeat).unwrap().modified().unwrap();
+    let age = written.elapsed().unwrap_or_default();
+    assert!(passed || age >= MAX_HEARTBEAT_AGE, "rejected after {age:?}");
+
+    let old = SystemTime::now() - 2 * MAX_HEARTBEAT_AGE;
     File::open(&heartbeat).unwrap().set_modified(old).unwrap();
     assert!(!passes());
 }

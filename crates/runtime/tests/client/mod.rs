@@ -11,6 +11,10 @@ use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName};
 use tokio_rustls::rustls::{ClientConfig, RootCertStore, crypto};
 
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Five seconds, which is less than the server's timeout for idle connections.
+const CLOSE_POLLS: u32 = 50;
+
 /// A TLS connection that trusts one bundle and nothing else.
 pub struct Client(TlsStream<TcpStream>);
 
@@ -59,11 +63,16 @@ impl Client {
     /// Waits for the server to close the connection.
     pub async fn closed(&mut self) -> Result<()> {
         let mut byte = [0];
-        match tokio::time::timeout(Duration::from_secs(5), self.0.read(&mut byte)).await {
-            Ok(Ok(0) | Err(_)) => Ok(()),
-            Ok(Ok(_)) => Err(Error::other("the server sent something")),
-            Err(_) => Err(Error::from(ErrorKind::TimedOut)),
+
+        // Intervals are counted, so that a pause of the machine uses up only one.
+        for _ in 0..CLOSE_POLLS {
+            match tokio::time::timeout(POLL_INTERVAL, self.0.read(&mut byte)).await {
+                Ok(Ok(0) | Err(_)) => return Ok(()),
+                Ok(Ok(_)) => return Err(Error::other("the server sent something")),
+                Err(_) => {}
+            }
         }
+        Err(Error::from(ErrorKind::TimedOut))
     }
 }
 

@@ -22,6 +22,8 @@ pub struct Batch {
     pub name: String,
     /// UIDs of the Snapshots that the Job deletes.
     pub members: BTreeSet<String>,
+    /// The Job's `creationTimestamp`, in whole seconds.
+    pub created: Option<jiff::Timestamp>,
     /// When the Job was first observed.
     pub seen: Instant,
     /// When the Job was observed to finish.
@@ -200,6 +202,7 @@ impl Observed {
                             .collect()
                     })
                     .unwrap_or_default(),
+                created: metadata.creation_timestamp.as_ref().map(|time| time.0),
                 seen: Instant::now(),
                 ended: None,
                 ended_revision: None,

@@ -12,7 +12,7 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::{Api, ListParams};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// More CPU than any node has.
 const UNSCHEDULABLE_CPU: &str = "100000";
@@ -43,21 +43,22 @@ async fn unschedulable_delete_job_is_replaced() -> Result<()> {
             })
         })
         .await?;
-        let stuck = watch.all()[0].seen;
+        let stuck = watch.all()[0].created.context("creationTimestamp")?;
         scenario.cpu_of_new_containers(None).await?;
 
         if objects::deletes_need_exclusive_access() {
             backup_is_deferred(scenario, stuck).await?;
         } else {
-            backup_runs_concurrently(scenario, watch, stuck).await?;
+            backup_runs_concurrently(scenario, watch).await?;
         }
 
         scenario.gone_within("doomed", timeout + TIMEOUT).await?;
-        assert!(stuck.elapsed() >= timeout);
         watch.wait_idle().await?;
         let jobs = watch.all();
         assert_eq!(jobs.len(), 2, "{jobs:?}");
         assert!(!jobs[0].succeeded && jobs[1].succeeded);
+        let replaced = jobs[1].created.context("creationTimestamp")?;
+        assert!(replaced.duration_since(stuck) >= SignedDuration::try_from(timeout)?);
         assert_eq!(watch.peak(), 1, "two delete Jobs overlapped");
         if objects::deletes_need_exclusive_access() {
             let deletions = movers.runs(names::OP_DELETE_BATCH);
@@ -89,19 +90,17 @@ async fn unschedulable_delete_job_is_replaced() -> Result<()> {
 }
 
 /// The backup runs while the delete Job is pending.
-async fn backup_runs_concurrently(scenario: &Scenario, watch: &Watch, stuck: Instant) -> Result<()> {
+async fn backup_runs_concurrently(scenario: &Scenario, watch: &Watch) -> Result<()> {
     scenario.back_up("meanwhile", POLICY).await?;
     assert!(
-        stuck.elapsed() < scenario.lab.timers.delete_start_timeout,
-        "the backup waited {:?}",
-        stuck.elapsed()
+        watch.all()[0].is_alive(),
+        "the delete Job ended before the backup"
     );
-    assert!(watch.all()[0].is_alive(), "the delete Job was replaced too early");
     Ok(())
 }
 
 /// The backup is deferred until the delete Job is withdrawn.
-async fn backup_is_deferred(scenario: &Scenario, stuck: Instant) -> Result<()> {
+async fn backup_is_deferred(scenario: &Scenario, stuck: Timestamp) -> Result<()> {
     let ns = &scenario.namespace;
     let timeout = scenario.lab.timers.delete_start_timeout;
     scenario
@@ -121,10 +120,7 @@ async fn backup_is_deferred(scenario: &Scenario, stuck: Instant) -> Result<()> {
         .await?;
     let jobs: Api<Job> = scenario.lab.api(ns);
     let began = jobs.get("meanwhile").await?.metadata.creation_timestamp;
-    let waited = began
-        .context("creationTimestamp")?
-        .0
-        .duration_since(Timestamp::now() - SignedDuration::try_from(stuck.elapsed())?);
+    let waited = began.context("creationTimestamp")?.0.duration_since(stuck);
     let promised = SignedDuration::try_from(timeout)?;
     // Timestamps are whole seconds, and deleting the Job takes time.
     let about = promised - SignedDuration::from_secs(2)..promised + SignedDuration::from_secs(90);
