@@ -80,9 +80,6 @@ async fn policy_that_was_deleted_with_its_backups_returns_with_its_settings() {
     let printed: Vec<_> = remedy.lines().filter_map(PrintedCommand::parse).collect();
     assert_eq!(printed[0].verb, "undelete", "{report}");
     printed[0].run(&env).await;
-
-    // With `--yes`, `protect` does not wait for the scan that follows an undeletion.
-    env.advance("2m").await;
     printed[1].run(&env).await;
 
     assert_eq!(env.names("snapshotpolicies"), ["wiki"]);

@@ -88,6 +88,19 @@ async fn move_is_an_error_until_the_policy_follows() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn first_remedy_for_the_old_pvc_only_inspects() {
+    let env = protected(&["data"]).await;
+    move_first_volume(&env).await;
+    follow_doctor(&env, "").await;
+    env.advance("20m").await;
+
+    let report = env.ok("doctor").await;
+    let (_, remedy) = report.text.split_once("BackupsStopped").unwrap();
+    let (_, commands) = remedy.split_once("$ ").unwrap();
+    assert!(commands.starts_with("kubectl describe "), "{report}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn move_to_a_pvc_that_needs_no_backups_can_be_accepted() {
     let env = protected(&["data"]).await;
     move_first_volume(&env).await;
