@@ -520,6 +520,7 @@ impl State {
             }
             AnyKey::DeletedSnapshot(key) => {
                 if let Some(old) = self.bin.remove(key) {
+                    self.bin_entry_removed(&old, dirty);
                     dirty.insert(deletion_queue(&old.spec.snapshot.unique_id));
                 }
             }

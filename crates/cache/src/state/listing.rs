@@ -2,11 +2,13 @@
 //! change (`docs/design/history.md#complete-lists`).
 
 use super::{Kind, State, link, unlink};
-use crate::keys::{QueueKey, RepositoryKey};
+use crate::keys::{ObjectKey, QueueKey, RepositoryKey};
 use crate::views::{RepositoryView, SnapshotView};
 use crate::{Cache, Dirty, Term};
+use holdfast_api::DeletedSnapshot;
 use holdfast_api::catalog::ALL_NAMESPACES;
 use holdfast_api::listing::{Listing, awaiting_scan, can_scan};
+use holdfast_protocol::ids::RepositoryId;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -91,10 +93,26 @@ impl State {
             return;
         }
 
-        let namespace = view.key().namespace;
-        for repository in self.usable_repositories(&namespace) {
+        self.mark_unlisted(&view.key().namespace, unique_id, dirty);
+    }
+
+    /// A Snapshot that is undeleted without its policy lacks the recorded settings until a scan adds them.
+    pub(super) fn bin_entry_removed(&mut self, entry: &DeletedSnapshot, dirty: &mut BTreeSet<Dirty>) {
+        let snapshot = &entry.spec.snapshot;
+        let has_policy = snapshot.policy.as_ref().is_some_and(|name| {
+            self.policies
+                .contains_key(&ObjectKey::new(&snapshot.namespace, name))
+        });
+
+        if entry.is_undelete_requested() && !has_policy {
+            self.mark_unlisted(&snapshot.namespace, &snapshot.unique_id, dirty);
+        }
+    }
+
+    fn mark_unlisted(&mut self, namespace: &str, unique_id: &RepositoryId, dirty: &mut BTreeSet<Dirty>) {
+        for repository in self.usable_repositories(namespace) {
             if repository.unique_id() == Some(unique_id) {
-                link(&mut self.unlisted, repository.key.clone(), namespace.clone());
+                link(&mut self.unlisted, repository.key.clone(), namespace.to_owned());
                 dirty.insert(Dirty::Health(repository.key.clone()));
             }
         }

@@ -26,6 +26,7 @@ use crate::client::connect::{Connection, scoped};
 use crate::client::failure::{Code, failure, is_forbidden};
 use crate::client::operator::{DEPLOYMENT, enforces_quota};
 use crate::client::text::printable;
+use crate::diagnosis::health::PUBLISHING_DELAY;
 use crate::terminal::output::{Output, note, print};
 use crate::terminal::spinner;
 use crate::terminal::{prompt, submit, transcript};
@@ -301,6 +302,11 @@ async fn wait(
 
         let listing = Listing::read(connection, namespace).await?;
         report.collect(&mut requested, &mut missing, &listing);
+    }
+
+    // The next command must see that a scan is about to add the settings of a deleted policy.
+    if report.undeleted.iter().any(|backup| backup.policy.is_none()) {
+        tokio::time::sleep(PUBLISHING_DELAY.unsigned_abs()).await;
     }
 
     for deletion in requested {
