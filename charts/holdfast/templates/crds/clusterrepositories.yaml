@@ -130,7 +130,7 @@ spec:
                 - message: "spec.allowedNamespaces.all: false is not allowed: use list: [] to allow no namespace"
                   rule: "!has(self.all) || self.all"
               backend:
-                description: Storage location. Set exactly one of `filesystem` and `s3`.
+                description: Storage location. Set exactly one backend.
                 properties:
                   azure:
                     description: A container in Azure Blob Storage. Kopia only.

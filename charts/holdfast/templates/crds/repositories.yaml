@@ -59,7 +59,7 @@ spec:
               of one namespace.
             properties:
               backend:
-                description: Storage location. Set exactly one of `filesystem` and `s3`.
+                description: Storage location. Set exactly one backend.
                 properties:
                   azure:
                     description: A container in Azure Blob Storage. Kopia only.

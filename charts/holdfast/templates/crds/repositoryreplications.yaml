@@ -1084,7 +1084,7 @@ spec:
                   type: object
                 type: array
               destinationBackend:
-                description: "`s3` or `filesystem`."
+                description: Name of the destination's backend, such as `s3`.
                 nullable: true
                 type: string
               lastDeleteExtraAt:

@@ -1737,6 +1737,28 @@ spec:
                 description: Last good backup and open problems of each PVC.
                 nullable: true
                 properties:
+                  mounts:
+                    additionalProperties:
+                      description: Where a workload used a PVC.
+                      properties:
+                        image:
+                          description: Name of the container's image, without its registry, path or version.
+                          type: string
+                        path:
+                          description: Path in the container.
+                          type: string
+                        workload:
+                          description: Name of the Deployment or StatefulSet.
+                          type: string
+                      required:
+                      - image
+                      - path
+                      - workload
+                      type: object
+                    description: >-
+                      Where a workload first used each PVC in `pvcs`, by the name of the PVC. An
+                      entry outlasts its PVC.
+                    type: object
                   observedGeneration:
                     description: Generation of the policy that was evaluated.
                     format: int64
