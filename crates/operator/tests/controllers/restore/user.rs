@@ -69,8 +69,40 @@ async fn restore_into_a_used_pvc_applies_no_fs_group_to_any_volume() {
     assert_eq!(ids(&job), json!([1000, 1001, null, [1002, 7, 65532]]));
     let volumes = job["spec"]["template"]["spec"]["volumes"].as_array().unwrap();
     let volume = |name: &str| volumes.iter().find(|volume| volume["name"] == name).unwrap();
-    assert_eq!(volume("repository")["persistentVolumeClaim"]["readOnly"], true);
     assert_eq!(volume("secret")["secret"]["defaultMode"], 0o444);
+}
+
+#[tokio::test]
+async fn restore_makes_the_repository_pvc_read_only_only_with_an_fs_group() {
+    let with_fs_group = json!({ "mover": { "podSecurityContext": { "fsGroup": 1002 } } });
+    let without_fs_group = json!({ "selection": { "paths": ["a"] } });
+
+    for (spec, read_only) in [(with_fs_group, json!(true)), (without_fs_group, Value::Null)] {
+        let fixture = with_application();
+        fixture.restore_of(spec);
+        let job = fixture.writing_job().await;
+
+        let volumes = job["spec"]["template"]["spec"]["volumes"].as_array().unwrap();
+        let repository = volumes
+            .iter()
+            .find(|volume| volume["name"] == "repository")
+            .unwrap();
+        assert_eq!(repository["persistentVolumeClaim"]["readOnly"], read_only);
+    }
+}
+
+#[tokio::test]
+async fn restore_into_a_used_pvc_lets_admission_add_only_the_applications_fs_group() {
+    let fixture = with_application();
+    fixture.restore_of(json!({ "selection": { "paths": ["a"] } }));
+    let job = fixture.writing_job().await;
+
+    let pod = &job["spec"]["template"];
+    assert_eq!(pod["metadata"]["annotations"][names::ALLOWED_FS_GROUP], "1002");
+    assert_eq!(
+        pod["spec"]["securityContext"]["fsGroupChangePolicy"],
+        "OnRootMismatch"
+    );
 }
 
 #[tokio::test]
