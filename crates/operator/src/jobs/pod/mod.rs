@@ -129,7 +129,8 @@ struct Groups {
     change_policy: Option<String>,
     /// Additions to the supplemental groups.
     supplemental: Vec<i64>,
-    /// Whether the repository's PVC is read-only, so that the kubelet skips it.
+    /// Whether the repository's PVC is read-only, so that the kubelet skips it. Some drivers cannot mount it that way
+    /// while another Job has it mounted writable.
     skips_repository: bool,
 }
 
@@ -147,7 +148,7 @@ impl Groups {
                 .or(mover.application_fs_group)
                 .and(Some(configured.change_policy)),
             supplemental: Vec::new(),
-            skips_repository: restores,
+            skips_repository: restores && fs_group.is_some(),
         };
 
         if mover.repository.storage().pvc_name().is_some() && !restores {
