@@ -134,10 +134,10 @@ spec:
         && string(object.spec.securityContext.fsGroup)
         == object.metadata.annotations[?'kopiur.home-operations.com/allowed-fs-group'].orValue(''))
       reason: Forbidden
-      message: admission added an fsGroup, which would change the files to back up
+      message: admission added an fsGroup, which would change the files in the volume
       messageExpression: >-
         request.userInfo.username + ' may not create Pod ' + request.namespace + '/' + object.metadata.name
-        + ': admission added an fsGroup, which would change the groups and modes of the files to back up. Exempt pods'
+        + ': admission added an fsGroup, which would change the groups and modes of the files in the volume. Exempt pods'
         + ' with the label kopiur.home-operations.com/op from the webhook or policy that adds it.'
 {{ include "holdfast.binding" (list . "holdfast-mover-pods") }}
 {{- end }}

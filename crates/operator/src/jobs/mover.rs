@@ -53,7 +53,7 @@ pub struct Mover {
     pub scratch: Option<Box<Volume>>,
     /// The PVC to back up.
     pub(crate) source: Option<Source>,
-    /// The `fsGroup` that the source has already. Set only for a temporary copy.
+    /// The `fsGroup` that the volume has already. Set only for a temporary copy, or the existing target of a restore.
     pub(crate) application_fs_group: Option<i64>,
     /// The SELinux level that keeps a live volume accessible to its application.
     pub(crate) selinux_level: Option<String>,
@@ -315,7 +315,9 @@ impl Mover {
             }
         }
         pod_annotations.insert(JOB_SPEC_ANNOTATION.into(), self.input()?);
-        if self.mounts_source(MountMode::Writable) {
+
+        let keeps_target_group = self.target.is_some() && self.application_fs_group.is_some();
+        if self.mounts_source(MountMode::Writable) || keeps_target_group {
             pod_annotations.insert(names::ALLOWED_FS_GROUP.into(), self.allowed_fs_group());
         }
 

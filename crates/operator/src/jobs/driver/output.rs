@@ -69,7 +69,7 @@ pub enum NoResult {
     PodRejected(String),
     /// The pod has an `fsGroup` that [`names::ALLOWED_FS_GROUP`] forbids, so its result does not count.
     #[error(
-        "admission added an fsGroup, which changes the groups and modes of the files to back up. Exempt Holdfast's \
+        "admission added an fsGroup, which changes the groups and modes of the files in the volume. Exempt Holdfast's \
          pods from the webhook that adds it"
     )]
     FsGroupAdded,

@@ -1,5 +1,5 @@
-//! Handles an `fsGroup` that a webhook or OpenShift adds to a pod with a writable source
-//! (`docs/design/backups.md#source-volumes`). The kubelet would change the groups and modes of the files to back up.
+//! Handles an `fsGroup` that a webhook or OpenShift adds to a pod with a writable source or target
+//! (`docs/design/backups.md#source-volumes`). The kubelet would change the groups and modes of the files.
 
 use crate::cache::keys::ObjectKey;
 use holdfast_api::names;

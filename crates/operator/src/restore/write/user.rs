@@ -100,6 +100,11 @@ pub async fn apply(
     mover.privileged = uid == 0;
     set_security_contexts(mover, &user);
 
+    // An fsGroup from a webhook would replace the application's, even in a dry run. OpenShift adds one to every pod.
+    if user.fs_group.is_none() && !inputs.is_new_volume && !mover.openshift {
+        mover.application_fs_group = inputs.workload.fs_group;
+    }
+
     if let Operation::Restore { item } = &mut mover.document.operation {
         if mover.privileged {
             item.users = inputs.users_to_check(&users);
