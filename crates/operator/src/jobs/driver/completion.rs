@@ -6,6 +6,7 @@ use crate::cache::keys::ObjectKey;
 use crate::cache::views::JobView;
 use crate::context::{Context, Error};
 use crate::jobs::pod::application::phase;
+use crate::jobs::pod::source::mounts_live_volume_read_only;
 use futures::StreamExt;
 use holdfast_api::names;
 use k8s_openapi::api::core::v1::Pod;
@@ -31,6 +32,8 @@ pub(super) fn is_imminent(job: &JobView, pods: &[Pod]) -> bool {
         .is_some_and(|label| OPERATIONS.contains(&label))
         && pods.iter().any(has_succeeded)
         && pods.iter().all(|pod| has_succeeded(pod) || has_failed(pod))
+        // A hook, a rollback or a script may start the application as soon as the backup has a result.
+        && !pods.iter().any(mounts_live_volume_read_only)
 }
 
 /// Whether a Job with an early result has done its work and will complete on its own. Lists the Job's pods.

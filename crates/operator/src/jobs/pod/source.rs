@@ -10,9 +10,11 @@ use crate::context::{Context, Error};
 use crate::jobs::volumes::cache_volume;
 use crate::jobs::volumes::staging::CsiCopy;
 use crate::jobs::{Mover, StartError, Workloads, blocked};
+use holdfast_api::names;
 use holdfast_core::reasons::Reason;
 use holdfast_protocol::source_dir;
 use holdfast_protocol::work::Operation;
+use k8s_openapi::api::core::v1::Pod;
 use serde_json::Value;
 
 /// The name of the source's volume in the pod.
@@ -52,6 +54,18 @@ impl Source {
         volume.persistent_volume_claim.get_or_insert_default().read_only = Some(read_only);
         Mount::new(VOLUME, &self.path, volume).read_only()
     }
+}
+
+/// Whether the node mounts the application's own volume read-only for this pod. If the driver mounts the device for each
+/// pod, an application that starts meanwhile gets a read-only file system.
+pub(crate) fn mounts_live_volume_read_only(pod: &Pod) -> bool {
+    let mut volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
+    volumes
+        .find(|volume| volume.name == VOLUME)
+        .and_then(|volume| volume.persistent_volume_claim.as_ref())
+        .is_some_and(|claim| {
+            claim.read_only == Some(true) && !claim.claim_name.starts_with(names::STAGE_PREFIX)
+        })
 }
 
 /// Makes the temporary PVC `name`, whose spec is `claim`, the source of the backup.

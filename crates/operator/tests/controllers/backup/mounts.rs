@@ -392,6 +392,21 @@ async fn writable_live_volume_stays_accessible_to_an_application_without_an_seli
 }
 
 #[tokio::test]
+async fn backup_has_no_result_while_it_mounts_the_live_volume_read_only() {
+    let fixture = on_nfs(json!({ "copyMethod": "Direct" }));
+    advance(&fixture).await;
+    pend(&fixture, 0);
+
+    let exited = json!({ "name": "mover", "state": { "terminated": { "exitCode": 0 } } });
+    fixture.server.edit(&format!("{PODS}/pending"), |pod| {
+        pod["status"] = json!({ "phase": "Running", "containerStatuses": [exited] });
+    });
+    advance(&fixture).await;
+
+    assert_eq!(snapshot(&fixture)["status"]["phase"], "Running");
+}
+
+#[tokio::test]
 async fn failed_attachment_is_quoted_until_that_volume_is_attached() {
     let fixture = on_nfs(json!({ "copyMethod": "Direct" }));
     advance(&fixture).await;

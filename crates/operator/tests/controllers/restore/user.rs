@@ -796,7 +796,7 @@ async fn restore_waits_for_a_backup_that_is_reading_its_pvc() {
     .await;
     assert_eq!((job, ready(&fixture).0.as_str()), (None, "WaitingForBackup"));
 
-    // The result is recorded when the container exits, while its pod still mounts the volume read-only.
+    // With a sidecar, the result is recorded while the pod still mounts the volume read-only.
     fixture.server.edit(&snapshot_path("a"), |snapshot| {
         snapshot["status"]["snapshot"]["kopiaSnapshotID"] = json!("id-a");
     });
