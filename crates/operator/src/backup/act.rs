@@ -163,7 +163,8 @@ pub async fn apply(
             tracing::info!(job = %job.job.key(), "admission added an fsGroup; retrying with a read-only copy");
             let pvc = view.recorded_pvc().unwrap_or_default();
             ctx.read_only_copies
-                .add(ObjectKey::new(view.key().namespace, pvc));
+                .lock()
+                .insert(ObjectKey::new(view.key().namespace, pvc));
 
             next = start_over(ctx, view, &job).await?;
         }

@@ -223,7 +223,8 @@ pub async fn record(
         if let Some(pvc) = view.recorded_pvc() {
             // The read-only mount may be the cause, and a user may remove the need for it.
             ctx.read_only_copies
-                .forget(&ObjectKey::new(view.key().namespace, pvc));
+                .lock()
+                .remove(&ObjectKey::new(view.key().namespace, pvc));
         }
         if let Some(eviction) = Box::pin(eviction(ctx, view, job, output)).await? {
             *failure = eviction;

@@ -1,34 +1,12 @@
 //! Handles an `fsGroup` that a webhook or OpenShift adds to a pod with a writable source or target
 //! (`docs/design/backups.md#source-volumes`). The kubelet would change the groups and modes of the files.
 
-use crate::cache::keys::ObjectKey;
 use holdfast_api::names;
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt as _;
-use parking_lot::Mutex;
-use std::collections::HashSet;
 
 /// Part of the message with which the admission policy `holdfast-mover-pods` rejects such a pod.
 pub(crate) const REJECTION: &str = "admission added an fsGroup";
-
-/// The PVCs whose copies are mounted read-only, because admission added an `fsGroup` to an earlier pod. A restart of the
-/// operator forgets them, which costs each one more copy.
-#[derive(Debug, Default)]
-pub struct ReadOnlyCopies(Mutex<HashSet<ObjectKey>>);
-
-impl ReadOnlyCopies {
-    pub(crate) fn add(&self, pvc: ObjectKey) {
-        self.0.lock().insert(pvc);
-    }
-
-    pub(crate) fn contains(&self, pvc: &ObjectKey) -> bool {
-        self.0.lock().contains(pvc)
-    }
-
-    pub(crate) fn forget(&self, pvc: &ObjectKey) {
-        self.0.lock().remove(pvc);
-    }
-}
 
 /// Whether the pod violates its [`names::ALLOWED_FS_GROUP`]. Such a pod exists only without the admission policies.
 pub(crate) fn is_forbidden(pod: &Pod) -> bool {

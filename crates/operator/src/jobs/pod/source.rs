@@ -107,7 +107,7 @@ fn mode_of_copy(ctx: &Context, mover: &Mover, copy: &CsiCopy, claim: &Value) -> 
     }
 
     let original = ObjectKey::new(&mover.owner.key.namespace, &copy.pvc);
-    if ctx.read_only_copies.contains(&original) {
+    if ctx.read_only_copies.lock().contains(&original) {
         return MountMode::ReadOnlyChecked;
     }
 
