@@ -77,8 +77,10 @@ async fn restore_makes_the_repository_pvc_read_only_only_with_an_fs_group() {
     let with_fs_group = json!({ "mover": { "podSecurityContext": { "fsGroup": 1002 } } });
     let without_fs_group = json!({ "selection": { "paths": ["a"] } });
 
-    for (spec, read_only) in [(with_fs_group, json!(true)), (without_fs_group, Value::Null)] {
-        let fixture = with_application();
+    for (fixture, spec, read_only) in [
+        (Fixture::new(10), with_fs_group, json!(true)),
+        (with_application(), without_fs_group, Value::Null),
+    ] {
         fixture.restore_of(spec);
         let job = fixture.writing_job().await;
 
