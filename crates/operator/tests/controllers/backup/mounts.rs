@@ -427,3 +427,64 @@ async fn failed_attachment_is_quoted_until_that_volume_is_attached() {
         assert_eq!(status.contains("Multi-Attach"), is_quoted, "{status}");
     }
 }
+
+fn mark_as_safety_backup(fixture: &Fixture) {
+    fixture.server.edit(&snapshot_path("a"), |snapshot| {
+        snapshot["metadata"]["annotations"][names::SAFETY_BACKUP] = json!("abc123");
+    });
+}
+
+#[tokio::test]
+async fn safety_backup_leaves_the_file_system_writable_for_an_application_that_starts() {
+    for fixture in [
+        csi(json!({})),
+        on_nfs(json!({ "copyMethod": "Direct" })),
+        on_nfs(json!({ "mover": { "cache": { "mode": "Persistent" } } })),
+    ] {
+        mark_as_safety_backup(&fixture);
+        advance(&fixture).await;
+
+        let job = fixture.job_of("a").unwrap();
+        assert!(is_writable(&job));
+        assert_eq!(security_context(&job)["fsGroup"], Value::Null);
+        assert_eq!(security_context(&job)["seLinuxOptions"]["level"], "s0");
+    }
+}
+
+#[tokio::test]
+async fn safety_backup_that_needs_an_fs_group_mounts_the_volume_read_only() {
+    let mut openshift = on_nfs(json!({}));
+    openshift.ctx.settings.openshift = true;
+
+    let file_share = csi(json!({}));
+    let repository_pvc = "/api/v1/namespaces/backup/persistentvolumeclaims/store";
+    file_share.server.edit(repository_pvc, |pvc| {
+        pvc["spec"]["accessModes"] = json!(["ReadWriteMany"]);
+    });
+
+    for fixture in [openshift, file_share] {
+        mark_as_safety_backup(&fixture);
+        advance(&fixture).await;
+
+        assert!(!is_writable(&fixture.job_of("a").unwrap()));
+    }
+}
+
+#[tokio::test]
+async fn safety_backup_starts_again_read_only_after_admission_has_added_an_fs_group() {
+    for fixture in [on_nfs(json!({})), on_nfs(writable_live_volume())] {
+        mark_as_safety_backup(&fixture);
+        advance(&fixture).await;
+
+        let job = fixture.job_of("a").unwrap();
+        let annotations = &job["spec"]["template"]["metadata"]["annotations"];
+        assert_eq!(annotations[names::ALLOWED_FS_GROUP], "");
+
+        let uid = job["metadata"]["uid"].as_str().unwrap();
+        report(&fixture, uid, "FailedCreate", "admission added an fsGroup");
+        fixture.server.set_created(&path_of(&job), minutes_ago(1));
+        advance(&fixture).await;
+
+        assert!(!is_writable(&fixture.job_of("a").unwrap()));
+    }
+}

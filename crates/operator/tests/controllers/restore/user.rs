@@ -108,6 +108,19 @@ async fn restore_into_a_used_pvc_lets_admission_add_only_the_applications_fs_gro
 }
 
 #[tokio::test]
+async fn restore_lets_admission_add_no_fs_group_if_the_application_runs_without_one() {
+    let fixture = with_application();
+    fixture.server.edit(POD, |pod| {
+        pod["spec"]["securityContext"] = json!({ "runAsUser": 1000 });
+    });
+    fixture.restore_of(json!({ "selection": { "paths": ["a"] } }));
+    let job = fixture.writing_job().await;
+
+    let annotations = &job["spec"]["template"]["metadata"]["annotations"];
+    assert_eq!(annotations[names::ALLOWED_FS_GROUP], "");
+}
+
+#[tokio::test]
 async fn restore_of_a_stopped_application_uses_the_user_recorded_by_the_backup() {
     let fixture = with_application();
     let backup = work(&fixture.backup_job(json!({}), json!({})).await);
