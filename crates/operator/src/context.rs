@@ -65,9 +65,9 @@ pub struct Context {
     pub pack_checks: crate::repository_state::pack_checks::PackChecks,
     /// The persistent caches that kept a pod from starting.
     pub skipped_caches: crate::jobs::volumes::persistent_cache::SkippedCaches,
-    /// The PVCs whose copies are mounted read-only, because admission added an `fsGroup` to an earlier pod. A restart of
-    /// the operator forgets them, which costs each one more copy.
-    pub read_only_copies: Mutex<HashSet<ObjectKey>>,
+    /// The PVCs whose copies and safety backups use a read-only mount, because admission added an `fsGroup` to an earlier
+    /// pod. A restart of the operator forgets them, which costs each one more attempt.
+    pub read_only_sources: Mutex<HashSet<ObjectKey>>,
     /// Quota accounting, if it is enabled.
     pub quota: OnceLock<Arc<dyn SnapshotQuota>>,
     /// What earlier reconciles found in each recycle bin, by the repository's unique ID.
@@ -114,7 +114,7 @@ impl Context {
             last_success: Default::default(),
             pack_checks: Default::default(),
             skipped_caches: Default::default(),
-            read_only_copies: Mutex::default(),
+            read_only_sources: Mutex::default(),
             quota: OnceLock::new(),
             bin_reviews: Mutex::default(),
             health: Mutex::default(),

@@ -2,7 +2,7 @@
 
 use super::decide::BackupStep;
 use super::observe::BackupInputs;
-use super::{hooks, progress, protection, provenance};
+use super::{hooks, progress, protection, provenance, safety};
 use crate::cache::Dirty;
 use crate::cache::keys::{self, ObjectKey};
 use crate::cache::views::{SnapshotStatusView, SnapshotView};
@@ -159,10 +159,10 @@ pub async fn apply(
         BackupStep::Running(job) if provenance::is_outdated(ctx, view) => {
             next = start_over(ctx, view, &job).await?;
         }
-        BackupStep::Running(job) if job.has_forbidden_fs_group() && BackupVolume::is_staged(view) => {
-            tracing::info!(job = %job.job.key(), "admission added an fsGroup; retrying with a read-only copy");
+        BackupStep::Running(job) if job.has_forbidden_fs_group() && has_read_only_fallback(view) => {
+            tracing::info!(job = %job.job.key(), "admission added an fsGroup; retrying with a read-only mount");
             let pvc = view.recorded_pvc().unwrap_or_default();
-            ctx.read_only_copies
+            ctx.read_only_sources
                 .lock()
                 .insert(ObjectKey::new(view.key().namespace, pvc));
 
@@ -218,6 +218,11 @@ fn is_valid_in_label(name: &str) -> bool {
         && name
             .chars()
             .all(|c| c.is_ascii_alphanumeric() || c == '-' || c == '.')
+}
+
+/// Whether the backup can use a read-only mount in place of a writable one, because no application mounts its source.
+fn has_read_only_fallback(view: &SnapshotView) -> bool {
+    BackupVolume::is_staged(view) || view.is_safety_backup()
 }
 
 /// Discards an attempt with its temporary copy, so that the next reconcile starts another.
@@ -453,7 +458,7 @@ async fn describe_job(
     let source = identity::source_of(&inputs.identity, &inputs.policy);
     let items = vec![BackupItem {
         uid: view.uid().to_owned(),
-        rollback_to: super::safety::rollback_to(view).map(SnapshotId::from),
+        rollback_to: safety::rollback_to(view).map(SnapshotId::from),
         read_from: holdfast_protocol::source_dir(&ctx.cluster),
         check: damage::backup_check(ctx, repository, view, &source),
         known: super::known::snapshots(ctx, repository, view, &source),
@@ -504,15 +509,16 @@ async fn create_job(
     now: Timestamp,
 ) -> Result<Next, StartError> {
     let workloads = &inputs.workloads;
-    inputs.source.protect(workloads, &mut mover).await?;
+    let source = Box::pin(safety::choose_mount(ctx, view, &inputs.source, &mut mover)).await?;
+    source.protect(workloads, &mut mover).await?;
 
     if let Some(hooks) = hooks::configured(ctx, view, &inputs.policy.spec)?
-        && let Some(next) = Box::pin(hooks::before(ctx, view, hooks, &inputs.source, &mover, now)).await?
+        && let Some(next) = Box::pin(hooks::before(ctx, view, hooks, &source, &mover, now)).await?
     {
         return Ok(next);
     }
 
-    inputs.source.prepare(ctx, workloads, &mut mover).await?;
+    source.prepare(ctx, workloads, &mut mover).await?;
     let queued = limits::queued_for(ctx, &Dirty::Snapshot(view.key()));
     jobs::start(ctx, mover).await?;
 

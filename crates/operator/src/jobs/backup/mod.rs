@@ -218,14 +218,19 @@ pub async fn record(
     vanished::report(ctx, view, output, now).await?;
 
     let mut outcome = parse_result(view.uid(), output);
+
+    // A read-only mount may have caused the failure, and a user may remove the need for it. A copy may also accept the
+    // fsGroup that a safety backup had to avoid.
+    if (outcome.is_err() || view.is_safety_backup())
+        && let Some(pvc) = view.recorded_pvc()
+    {
+        ctx.read_only_sources
+            .lock()
+            .remove(&ObjectKey::new(view.key().namespace, pvc));
+    }
+
     let mut retry = None;
     if let Err(failure) = &mut outcome {
-        if let Some(pvc) = view.recorded_pvc() {
-            // The read-only mount may be the cause, and a user may remove the need for it.
-            ctx.read_only_copies
-                .lock()
-                .remove(&ObjectKey::new(view.key().namespace, pvc));
-        }
         if let Some(eviction) = Box::pin(eviction(ctx, view, job, output)).await? {
             *failure = eviction;
         }

@@ -14,7 +14,8 @@ use holdfast_api::names;
 use holdfast_core::reasons::Reason;
 use holdfast_protocol::source_dir;
 use holdfast_protocol::work::Operation;
-use k8s_openapi::api::core::v1::Pod;
+use holdfast_runtime::read;
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use serde_json::Value;
 
 /// The name of the source's volume in the pod.
@@ -107,7 +108,7 @@ fn mode_of_copy(ctx: &Context, mover: &Mover, copy: &CsiCopy, claim: &Value) -> 
     }
 
     let original = ObjectKey::new(&mover.owner.key.namespace, &copy.pvc);
-    if ctx.read_only_copies.lock().contains(&original) {
+    if ctx.read_only_sources.lock().contains(&original) {
         return MountMode::ReadOnlyChecked;
     }
 
@@ -124,6 +125,26 @@ fn mode_of_copy(ctx: &Context, mover: &Mover, copy: &CsiCopy, claim: &Value) -> 
 
 fn has_cache_pvc(mover: &Mover) -> bool {
     mover.cache().is_some_and(cache_volume::is_on_pvc)
+}
+
+/// Whether OpenShift or the repository may require the pod to have an `fsGroup`. The drivers of some file shares, such as
+/// SMB, derive a mount option from it. Other PVCs keep the group that the first Job gave them.
+pub(crate) async fn needs_fs_group(ctx: &Context, mover: &Mover) -> Result<bool, Error> {
+    if mover.privileged {
+        return Ok(false);
+    }
+    if mover.openshift {
+        return Ok(true);
+    }
+
+    let Some(name) = mover.repository.storage().pvc_name().map(str::to_owned) else {
+        return Ok(false);
+    };
+    let claims = ctx.api::<PersistentVolumeClaim>(&mover.key().namespace);
+    let claim = read::find(&claims, &name).await?;
+
+    let modes = claim.and_then(|claim| claim.spec?.access_modes);
+    Ok(modes.iter().flatten().any(|mode| mode == "ReadWriteMany"))
 }
 
 /// Makes sure that a writable mount of the live `pvc` leaves the files accessible, with their groups and modes. A
