@@ -19,8 +19,9 @@ pub(crate) fn check(path: &str) -> Result<(), Failed> {
         Ok(table) if !is_skipped(&table, path) => return Ok(()),
         Ok(_) => "The copy may lack recent writes: it is read-only because admission adds an fsGroup to the pod, and \
                   the CSI driver then skips the file system's journal. Exempt Holdfast's pods from the webhook that \
-                  adds the group, or set readOnly: false in the SnapshotPolicy's source to accept that group and its \
-                  modes in the backup."
+                  adds the group, or set readOnly: false in the SnapshotPolicy's source. With that setting, the files \
+                  in the backup become group-writable and get the backup pod's fsGroup, which can differ from the \
+                  webhook's."
             .to_owned(),
         Err(error) => format!("Cannot check how the copy is mounted: {MOUNT_TABLE}: {error}"),
     };

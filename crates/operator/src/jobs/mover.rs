@@ -55,6 +55,8 @@ pub struct Mover {
     pub(crate) source: Option<Source>,
     /// The `fsGroup` that the volume has already. Set only for a temporary copy, or the existing target of a restore.
     pub(crate) application_fs_group: Option<i64>,
+    /// Whether admission may add no `fsGroup` to a restore pod, other than `application_fs_group`.
+    pub(crate) keeps_target_group: bool,
     /// The SELinux level that keeps a live volume accessible to its application.
     pub(crate) selinux_level: Option<String>,
     /// Whether the source or target is a block volume. Set by [`super::volumes::block`].
@@ -167,6 +169,7 @@ impl Mover {
             scratch: None,
             source: None,
             application_fs_group: None,
+            keeps_target_group: false,
             selinux_level: None,
             block: false,
             extra_mounts: Vec::new(),
@@ -316,7 +319,7 @@ impl Mover {
         }
         pod_annotations.insert(JOB_SPEC_ANNOTATION.into(), self.input()?);
 
-        let keeps_target_group = self.target.is_some() && self.application_fs_group.is_some();
+        let keeps_target_group = self.target.is_some() && self.keeps_target_group;
         if self.mounts_source(MountMode::Writable) || keeps_target_group {
             pod_annotations.insert(names::ALLOWED_FS_GROUP.into(), self.allowed_fs_group());
         }

@@ -100,9 +100,11 @@ pub async fn apply(
     mover.privileged = uid == 0;
     set_security_contexts(mover, &user);
 
-    // An fsGroup from a webhook would replace the application's, even in a dry run. OpenShift adds one to every pod.
+    // An fsGroup from a webhook would change the files' groups, even in a dry run. OpenShift adds one to every pod.
     if user.fs_group.is_none() && !inputs.is_new_volume && !mover.openshift {
         mover.application_fs_group = inputs.workload.fs_group;
+        mover.keeps_target_group =
+            inputs.workload.fs_group.is_some() || runs_without_fs_group(facts, workloads).await?;
     }
 
     if let Operation::Restore { item } = &mut mover.document.operation {
@@ -120,6 +122,18 @@ pub async fn apply(
         }
     }
     Ok(user)
+}
+
+/// Whether pods use the target, and none has an `fsGroup`. The template of a stopped application proves nothing, because
+/// a webhook may add the group to its pods too.
+async fn runs_without_fs_group(facts: &RestoreFacts, workloads: &Workloads) -> Result<bool, Error> {
+    let target = Target::of(&facts.restore);
+    let pods = workloads
+        .using(target.pvc_name(facts).unwrap_or_default())
+        .await?;
+
+    let mut contexts = pods.iter().filter_map(|pod| pod.security_context.as_ref());
+    Ok(!pods.is_empty() && contexts.all(|context| context.fs_group.is_none()))
 }
 
 /// Whether the operator may choose root for a Restore that names no user.
