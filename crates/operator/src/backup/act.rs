@@ -44,13 +44,13 @@ use std::time::Duration;
 /// Default `activeDeadlineSeconds` of a backup whose application is paused or stopped until the Job ends.
 const PAUSED_DEADLINE_SECONDS: i64 = 48 * 3600;
 
-/// When to create a Job again after its predecessor was deleted.
+/// Requeue delay between deleting a Job and creating its replacement.
 const AFTER_JOB_DELETION: Next = Next::After(Duration::from_secs(2));
-/// How often an obstacle is checked that no watch reports.
+/// Requeue interval while a backup waits for an unwatched object.
 const POLL: Duration = Duration::from_secs(10);
-/// The same while an application may be paused.
+/// Requeue interval while hooks may have paused the application.
 const FAST_POLL: Duration = Duration::from_secs(3);
-/// The longest time between two checks of a VolumeSnapshot.
+/// Maximum requeue interval while a backup waits for its VolumeSnapshot.
 const SLOW_POLL: Duration = Duration::from_secs(60);
 
 /// Obstacles that end with a watch event. All others are polled.

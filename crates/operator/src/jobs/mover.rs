@@ -403,6 +403,12 @@ impl Mover {
         document.repository.user = privileged::repository_user(self).and_then(|uid| uid.try_into().ok());
         document.repository.password_key = self.password().key;
 
+        if let Operation::Backup { items } = &mut document.operation {
+            for item in items {
+                item.check_journal_replay = self.mounts_source(MountMode::ReadOnlyChecked);
+            }
+        }
+
         let text = serde_json::to_string(&document)?;
         if text.len() > WORK_LIMIT {
             return Err(BuildError::TooLarge(text.len()));

@@ -7,7 +7,7 @@ use crate::cache::keys::ObjectKey;
 use crate::cache::views::JobView;
 use crate::context::{Context, Error};
 use crate::jobs::pod::{TARGET_VOLUME, source};
-use crate::jobs::volumes::cache_volume;
+use crate::jobs::volumes::{cache_volume, staging};
 use crate::jobs::{Workloads, central};
 use holdfast_api::names;
 use holdfast_api::policy::CopyMethod;
@@ -89,7 +89,7 @@ impl Claim {
     }
 
     fn is_copy(&self) -> bool {
-        self.pvc.name_any().starts_with(names::STAGE_PREFIX)
+        staging::is_copy_name(&self.pvc.name_any())
     }
 
     fn volume(&self) -> Option<&str> {

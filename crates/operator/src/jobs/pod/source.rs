@@ -8,12 +8,10 @@ use super::{Groups, Mount, pvc};
 use crate::cache::keys::ObjectKey;
 use crate::context::{Context, Error};
 use crate::jobs::volumes::cache_volume;
-use crate::jobs::volumes::staging::CsiCopy;
+use crate::jobs::volumes::staging::{CsiCopy, is_copy_name};
 use crate::jobs::{Mover, StartError, Workloads, blocked};
-use holdfast_api::names;
 use holdfast_core::reasons::Reason;
 use holdfast_protocol::source_dir;
-use holdfast_protocol::work::Operation;
 use holdfast_runtime::read;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use serde_json::Value;
@@ -64,9 +62,7 @@ pub(crate) fn mounts_live_volume_read_only(pod: &Pod) -> bool {
     volumes
         .find(|volume| volume.name == VOLUME)
         .and_then(|volume| volume.persistent_volume_claim.as_ref())
-        .is_some_and(|claim| {
-            claim.read_only == Some(true) && !claim.claim_name.starts_with(names::STAGE_PREFIX)
-        })
+        .is_some_and(|claim| claim.read_only == Some(true) && !is_copy_name(&claim.claim_name))
 }
 
 /// Makes the temporary PVC `name`, whose spec is `claim`, the source of the backup.
@@ -84,12 +80,6 @@ pub(crate) async fn use_copy(
         .find_map(|pod| pod.security_context.as_ref()?.fs_group);
 
     let mode = mode_of_copy(ctx, mover, copy, claim);
-    if let Operation::Backup { items } = &mut mover.document.operation {
-        for item in items {
-            item.check_journal_replay = mode == MountMode::ReadOnlyChecked;
-        }
-    }
-
     mover.source = Some(Source {
         pvc: name,
         path: source_dir(&ctx.cluster),

@@ -48,6 +48,11 @@ pub fn name(owner: &Owner) -> String {
     format!("{}{}", names::STAGE_PREFIX, owner.uid)
 }
 
+/// Whether a PVC or VolumeSnapshot is named like a temporary copy. A tenant can choose such a name too.
+pub(crate) fn is_copy_name(name: &str) -> bool {
+    name.starts_with(names::STAGE_PREFIX)
+}
+
 pub(crate) fn snapshot_resource(kind: &str, plural: &str) -> ApiResource {
     ApiResource::from_gvk_with_plural(&GroupVersionKind::gvk(GROUP, "v1", kind), plural)
 }
@@ -438,8 +443,7 @@ fn temporary_snapshot_of(content: &DynamicObject) -> Option<SnapshotReference<'_
     let name = reference["name"].as_str()?;
     let uid = reference["uid"].as_str()?;
 
-    let is_temporary =
-        name.starts_with(names::STAGE_PREFIX) && content.name_any() == format!("snapcontent-{uid}");
+    let is_temporary = is_copy_name(name) && content.name_any() == format!("snapcontent-{uid}");
     is_temporary.then_some(SnapshotReference { namespace, name, uid })
 }
 
@@ -476,7 +480,7 @@ pub(crate) async fn stop_retaining(ctx: &Context, volume: &PersistentVolume) -> 
         .iter()
         .any(|status| status.phase.as_deref() == Some("Released"));
     let pvc_name = pvc.name.unwrap_or_default();
-    let is_temporary = pvc_name.starts_with(names::STAGE_PREFIX)
+    let is_temporary = is_copy_name(&pvc_name)
         || pvc_name.ends_with(names::TEST_COPY_SUFFIX)
         || (is_released && pvc_name.starts_with(names::PRIME_PREFIX));
     let is_provisioned_for_pvc = pvc.uid.is_some_and(|uid| name.ends_with(&format!("-{uid}")));
