@@ -127,11 +127,11 @@ pub(crate) async fn needs_fs_group(ctx: &Context, mover: &Mover) -> Result<bool,
         return Ok(true);
     }
 
-    let Some(name) = mover.repository.storage().pvc_name().map(str::to_owned) else {
+    let Some(name) = mover.repository.storage().pvc_name() else {
         return Ok(false);
     };
     let claims = ctx.api::<PersistentVolumeClaim>(&mover.key().namespace);
-    let claim = read::find(&claims, &name).await?;
+    let claim = read::find(&claims, name).await?;
 
     let modes = claim.and_then(|claim| claim.spec?.access_modes);
     Ok(modes.iter().flatten().any(|mode| mode == "ReadWriteMany"))
