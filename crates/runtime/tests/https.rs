@@ -9,6 +9,7 @@ use holdfast_protocol::work::SourceId;
 use holdfast_runtime::certs::{self, Certs};
 use holdfast_runtime::foreign::Foreign;
 use holdfast_runtime::leader::Leadership;
+use holdfast_runtime::metrics::Metrics;
 use holdfast_runtime::results::Results;
 use holdfast_runtime::review::{Authentication, Reviewer, Reviews, Unavailable};
 use holdfast_runtime::server;
@@ -16,7 +17,29 @@ use holdfast_runtime::tls::{Material, renew};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 use tokio_util::sync::CancellationToken;
+
+/// Makes tokio's clock advance only while the test runs, so that a pause of the machine causes no timeout.
+fn use_counted_time() {
+    const TICK: Duration = Duration::from_millis(10);
+
+    tokio::time::pause();
+    let (sender, mut ticks) = tokio::sync::mpsc::channel(1);
+
+    // A blocking task also keeps tokio from skipping to the next timeout while the test waits for a socket.
+    tokio::task::spawn_blocking(move || {
+        while sender.blocking_send(()).is_ok() {
+            std::thread::sleep(TICK);
+        }
+    });
+
+    tokio::spawn(async move {
+        while ticks.recv().await.is_some() {
+            tokio::time::advance(TICK).await;
+        }
+    });
+}
 
 /// A fake TokenReview API with three valid tokens.
 #[derive(Default)]
@@ -125,6 +148,8 @@ fn listing(n: usize) -> Vec<ListedSnapshot> {
 
 #[tokio::test]
 async fn large_listing_is_accepted_only_if_complete() {
+    use_counted_time();
+
     let operator = operator(Leadership::always()).await;
     let rows = listing(10_000);
     let bodies = split(&rows, CHUNK_LIMIT).expect("json");
@@ -165,6 +190,8 @@ async fn large_listing_is_accepted_only_if_complete() {
 
 #[tokio::test]
 async fn only_the_mover_of_the_announced_namespace_may_post() {
+    use_counted_time();
+
     let operator = operator(Leadership::always()).await;
     operator.results.expect("scan", "tenant").expect("announced");
     for (token, status, expected) in [
@@ -194,6 +221,8 @@ async fn only_the_mover_of_the_announced_namespace_may_post() {
 
 #[tokio::test]
 async fn oversized_or_malformed_chunks_are_rejected() {
+    use_counted_time();
+
     let operator = operator(Leadership::always()).await;
     operator.results.expect("scan", "tenant").expect("announced");
     let (status, text) = operator
@@ -217,6 +246,8 @@ async fn oversized_or_malformed_chunks_are_rejected() {
 
 #[tokio::test]
 async fn standby_responds_with_503() {
+    use_counted_time();
+
     let operator = operator(Leadership::standby()).await;
     operator.results.expect("scan", "tenant").expect("announced");
     let (status, text) = operator.post("mover", "scan", 0, b"[]").await;
@@ -232,6 +263,8 @@ async fn standby_responds_with_503() {
 /// Clients reuse connections, and would otherwise stay connected to the standby.
 #[tokio::test]
 async fn only_standby_closes_connection_after_response() {
+    use_counted_time();
+
     for (leadership, status) in [(Leadership::standby(), 503), (Leadership::always(), 204)] {
         let leads = leadership.is_leader();
         let operator = operator(leadership).await;
@@ -252,6 +285,8 @@ async fn only_standby_closes_connection_after_response() {
 
 #[tokio::test]
 async fn leadership_loss_closes_connections_but_not_listener() {
+    use_counted_time();
+
     let operator = operator(Leadership::always()).await;
     operator.results.expect("scan", "tenant").expect("announced");
     let mut busy = operator.client().await;
@@ -263,7 +298,7 @@ async fn leadership_loss_closes_connections_but_not_listener() {
         204
     );
     let mut idle = operator.client().await;
-    tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+    tokio::time::sleep(Duration::from_millis(50)).await;
     operator.leadership.lapse();
     busy.closed().await.expect("a connection that was used is closed");
     idle.closed()
@@ -280,6 +315,8 @@ async fn leadership_loss_closes_connections_but_not_listener() {
 
 #[tokio::test]
 async fn certificate_rotation_keeps_connections_open() {
+    use_counted_time();
+
     let operator = operator(Leadership::always()).await;
     operator.results.expect("scan", "tenant").expect("announced");
     let old = operator.certs.bundle().expect("a bundle");
@@ -310,7 +347,8 @@ async fn certificate_rotation_keeps_connections_open() {
 
 #[tokio::test]
 async fn readiness_follows_cache_and_metrics_follow_leadership() {
-    use holdfast_runtime::metrics::Metrics;
+    use_counted_time();
+
     let (ready, watching) = tokio::sync::watch::channel(false);
     let leadership = Leadership::always();
     let router = server::plain_router(

@@ -11,9 +11,8 @@ use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName};
 use tokio_rustls::rustls::{ClientConfig, RootCertStore, crypto};
 
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Five seconds, which is less than the server's timeout for idle connections.
-const CLOSE_POLLS: u32 = 50;
+/// Less than the server's timeout for idle connections.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A TLS connection that trusts one bundle and nothing else.
 pub struct Client(TlsStream<TcpStream>);
@@ -64,15 +63,11 @@ impl Client {
     pub async fn closed(&mut self) -> Result<()> {
         let mut byte = [0];
 
-        // Intervals are counted, so that a pause of the machine uses up only one.
-        for _ in 0..CLOSE_POLLS {
-            match tokio::time::timeout(POLL_INTERVAL, self.0.read(&mut byte)).await {
-                Ok(Ok(0) | Err(_)) => return Ok(()),
-                Ok(Ok(_)) => return Err(Error::other("the server sent something")),
-                Err(_) => {}
-            }
+        match tokio::time::timeout(CLOSE_TIMEOUT, self.0.read(&mut byte)).await {
+            Ok(Ok(0) | Err(_)) => Ok(()),
+            Ok(Ok(_)) => Err(Error::other("the server sent something")),
+            Err(_) => Err(Error::from(ErrorKind::TimedOut)),
         }
-        Err(Error::from(ErrorKind::TimedOut))
     }
 }
 
