@@ -5,6 +5,7 @@
 
 mod authorization;
 mod backup;
+mod barrier;
 mod catalog_scan;
 mod cli;
 mod credential_projection;

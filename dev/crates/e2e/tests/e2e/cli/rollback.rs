@@ -6,11 +6,12 @@ use std::process::Stdio;
 use anyhow::{Context as _, Result, ensure};
 use holdfast_api::names;
 use holdfast_e2e::scenario::{REPOSITORY, SECRET, Scenario, shell, suffix};
-use holdfast_e2e::{Lab, eventually, objects, pods, restores};
+use holdfast_e2e::{Lab, TIMEOUT, eventually, objects, pods, restores};
 use serde_json::{Value, json};
 use tokio::process::Child;
 
 use super::{User, plugin};
+use crate::barrier;
 
 const BACK_UP: &str = "backup app --timeout 8m";
 const ROLL_BACK: &str = "rollback app --yes --timeout 10m";
@@ -366,7 +367,18 @@ async fn restore_of_a_sub_path_file_names_the_pod_to_restart() -> Result<()> {
 #[tokio::test]
 #[ignore = "needs cluster"]
 async fn rollback_names_a_cron_job_to_suspend_and_says_how_to_finish_after_ctrl_c() -> Result<()> {
-    let app = App::new("interrupted", &["wiki"]).await?;
+    let mut app = App::new("interrupted", &["wiki"]).await?;
+
+    // A pod that is slow to stop keeps the rollback from finishing before the signal. Later pods stop at once.
+    let script = format!(
+        "trap 'if test -e /dev/shm/slow; then {}; fi; exit 0' TERM; sleep 3600 & wait",
+        barrier::WAIT
+    );
+    app.template["spec"]["containers"][0]["command"] = json!(["sh", "-c", script]);
+    app.template["spec"]["terminationGracePeriodSeconds"] = json!(TIMEOUT.as_secs());
+    app.deploy().await?;
+    let slow_pod = app.exec("touch /dev/shm/slow && printf %s $HOSTNAME").await?;
+
     app.exec("echo old > wiki/page").await?;
     app.back_up().await?;
     app.exec("echo new | tee wiki/page wiki/extra").await?;
@@ -379,18 +391,11 @@ async fn rollback_names_a_cron_job_to_suspend_and_says_how_to_finish_after_ctrl_
 
     let mut command = app.tenant.command(&ROLL_BACK.split(' ').collect::<Vec<_>>());
     let child = command.stderr(Stdio::piped()).kill_on_drop(true).spawn()?;
-    eventually("the workload to be stopped", || async {
-        ensure!(
-            app.kubectl("get deployment/app -o json")
-                .await?
-                .contains(names::ROLLBACK),
-            "it is running"
-        );
-        Ok(())
-    })
-    .await?;
+    barrier::reached(&app.scenario, &slow_pod).await?;
     let message = app.interrupt(child).await?;
     assert!(message.contains("deployment/app stays stopped"), "{message}");
+    barrier::release(&app.scenario, &slow_pod).await?;
+
     // A scheduled backup stores the unwanted files meanwhile.
     app.tenant.expect(BACK_UP, 0, "succeeded").await?;
     app.shell(&format!("{} --yes --timeout 10m", remedy(&message)?))

@@ -2,6 +2,7 @@
 
 mod postgres;
 
+use crate::barrier;
 use crate::reader::Reader;
 use anyhow::{Context as _, Result, ensure};
 use holdfast_api::names;
@@ -43,6 +44,23 @@ async fn expect(reader: &Reader, script: &str, parts: &[&str]) -> Result<()> {
         "expected {parts:?}: {output}"
     );
     Ok(())
+}
+
+/// Waits until a restore test has a running pod other than `previous`, and returns the pod's name.
+async fn running_test_pod(scenario: &Scenario, previous: Option<&str>) -> Result<String> {
+    let api = scenario.lab.api::<Pod>(&scenario.namespace);
+    let running = ListParams::default()
+        .labels(names::RESTORE_TEST_LABEL)
+        .fields("status.phase=Running");
+
+    eventually("the test's command to run", || async {
+        let pods = api.list(&running).await?;
+        let mut names = pods.iter().map(|pod| pod.name_any());
+        names
+            .find(|name| Some(name.as_str()) != previous)
+            .context("no pod is running")
+    })
+    .await
 }
 
 /// Waits until the tests have left no Job, pod, PVC or volume.
@@ -108,26 +126,27 @@ async fn evicted_test_runs_again_on_a_new_copy() -> Result<()> {
     let reader = with_repository("evicted").await?;
     let scenario = &reader.scenario;
     scenario.lab.create(wiki(scenario)).await?;
-    let protect = "kubectl holdfast protect deployment/wiki --schedule @yearly -n shop --test 'rm /volumes/data/blob; sleep 20'";
-    let evict = eventually("the test's command to run", || async {
+    let protect = format!(
+        "kubectl holdfast protect deployment/wiki --schedule @yearly -n shop --test 'rm /volumes/data/blob; {}'",
+        barrier::WAIT
+    );
+
+    let evict = async {
+        let first = running_test_pod(scenario, None).await?;
+        barrier::reached(scenario, &first).await?;
         let pods = scenario.lab.api::<Pod>(&scenario.namespace);
-        let running = ListParams::default()
-            .labels(names::RESTORE_TEST_LABEL)
-            .fields("status.phase=Running");
-        let pod = pods
-            .list(&running)
-            .await?
-            .items
-            .pop()
-            .context("no pod is running")?;
-        Ok(pods.evict(&pod.name_any(), &EvictParams::default()).await?)
-    });
+        pods.evict(&first, &EvictParams::default()).await?;
+
+        let second = running_test_pod(scenario, Some(first.as_str())).await?;
+        barrier::release(scenario, &second).await
+    };
+
     let parts = [
         "Command: rm /volumes",
         "days at 06:",
         "wiki-restore-test passed in",
     ];
-    tokio::try_join!(expect(&reader, protect, &parts), evict)?;
+    tokio::try_join!(expect(&reader, &protect, &parts), evict)?;
     only_results_remain(scenario).await?;
     reader.scenario.end().await
 }

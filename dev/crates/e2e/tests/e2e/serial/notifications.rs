@@ -3,7 +3,7 @@
 use crate::reader::Reader;
 use anyhow::{Result, ensure};
 use holdfast_e2e::scenario::{DATA_PVC, POLICY};
-use holdfast_e2e::{Lab, Scenario, kill, objects, pods};
+use holdfast_e2e::{Lab, Scenario, eventually, kill, objects, pods};
 use serde_json::json;
 
 /// Appends the method and body of each request for `/cgi-bin/token` to `/tmp/log`.
@@ -111,18 +111,30 @@ async fn stop_the_operator(reader: &Reader) -> Result<()> {
     reader
         .run(&format!("kubectl scale {operator} --replicas=0"))
         .await?;
-    let checked = tokio::time::timeout(std::time::Duration::from_secs(40), check(reader)).await;
+    let checked = check_once_stopped(reader).await;
     reader
         .run(&format!("kubectl scale {operator} --replicas={replicas}"))
         .await?;
     kill::rolled_out(&reader.scenario.lab).await?;
-    checked??;
+    checked?;
     let received = requests(reader).await?;
     ensure!(
         received.contains("NEW OperatorUnavailable") && has_heartbeat(&received),
         "{received}"
     );
     Ok(())
+}
+
+/// Runs [`check`] after the operator's Lease is released or has expired. Until then, the operator counts as running.
+async fn check_once_stopped(reader: &Reader) -> Result<String> {
+    eventually("the operator to stop", || async {
+        let findings = reader.run("kubectl holdfast doctor -A || true").await?;
+        ensure!(findings.contains("OperatorUnavailable"), "{findings}");
+        Ok(())
+    })
+    .await?;
+
+    tokio::time::timeout(std::time::Duration::from_secs(40), check(reader)).await?
 }
 
 /// Runs the CronJob once, without the guide's first command that clears the state, and returns the log.

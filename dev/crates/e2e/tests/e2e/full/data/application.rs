@@ -1,6 +1,7 @@
 //! Tests that an application can use its volume after a rollback or a move to another namespace.
 
 use super::{checksums, patch, restore, sh, start, status_with};
+use crate::barrier;
 use crate::cli::User;
 use crate::csi;
 use crate::restore::application::{FILL, LIST, PRIVATE, WRITE, Wiki};
@@ -19,6 +20,14 @@ fn default_policy(namespace: &str, pvc: &str) -> Value {
     let mut policy = objects::policy(namespace, "wiki", REPOSITORY, pvc, None);
     policy["spec"]["copyMethod"] = json!(null);
     policy
+}
+
+/// A hook that runs a script in the pod with this `app` label.
+fn hook(app: &str, script: &str) -> Value {
+    json!({ "workloadExec": {
+        "podSelector": { "matchLabels": { "app": app } },
+        "command": ["sh", "-c", script],
+    } })
 }
 
 /// Runs a script as root in the root directory of a PVC.
@@ -153,19 +162,35 @@ async fn restart_between_the_hooks_fails_the_backup() -> Result<()> {
     let wiki = Wiki::new("restarted", "Deployment").await?;
     let s = &wiki.scenario;
     s.lab.create(wiki.pvc("wiki")).await?;
-    wiki.deploy("until test -e crash; do sleep 0.2; done; sleep 0.5; rm crash")
-        .await?;
+    wiki.deploy(barrier::WAIT).await?;
     wiki.exec(FILL).await?;
-    let hook = |command: Value| json!([{ "workloadExec": { "podSelector": { "matchLabels": { "app": "wiki" } }, "command": command } }]);
+
+    // A hook in a second pod delays the backup until the kubelet has reported the restart.
+    let mut gate = objects::idle_deployment(&s.namespace, "gate", &s.lab.tools_image, "wiki");
+    let pod = &mut gate["spec"]["template"]["spec"];
+    pod["volumes"] = json!([]);
+    pod["containers"][0]["volumeMounts"] = json!([]);
+    s.lab.create(gate).await?;
+    s.kubectl("rollout status deployment/gate --timeout=5m").await?;
+
     let mut policy = wiki.direct_policy();
     policy["spec"]["hooks"] = json!({
-        "beforeSnapshot": hook(json!(["touch", "crash"])),
-        "afterSnapshot": hook(json!(["true"])),
+        "beforeSnapshot": [hook("wiki", "true"), hook("gate", barrier::WAIT)],
+        "afterSnapshot": [hook("wiki", "true")],
     });
     s.lab.create(policy).await?;
     s.lab
         .create(objects::snapshot(&s.namespace, "one", "wiki"))
         .await?;
+
+    barrier::reached(s, "deployment/gate").await?;
+    barrier::release(s, "deployment/wiki").await?;
+    s.kubectl(
+        "wait pod -l app=wiki --for=jsonpath='{.status.containerStatuses[0].restartCount}'=1 --timeout=5m",
+    )
+    .await?;
+    barrier::release(s, "deployment/gate").await?;
+
     let status = status_with(s, "Snapshot", "one", r#""phase":"Failed""#).await?;
     assert_eq!(status["failure"]["kopiaErrorClass"], "HookFailed", "{status}");
     let newest = json!({ "source": { "fromPolicy": { "name": "wiki" } } });
