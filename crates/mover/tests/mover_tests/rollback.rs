@@ -93,6 +93,13 @@ fn edit_in_place(path: &Path, byte: u8) -> std::io::Result<()> {
     file.set_modified(modified)
 }
 
+fn set_default_acl(directory: &Path) {
+    // Version 2, with entries for the owner, user 7, the group, the mask and others.
+    let entries = [0x01, 0x02, 0x04, 0x10, 0x20].map(|tag| [tag, 0, 7, 0, 7, 0, 0, 0]);
+    let acl = [&[2, 0, 0, 0], entries.as_flattened()].concat();
+    setxattr(directory, "system.posix_acl_default", &acl, XattrFlags::empty()).unwrap();
+}
+
 fn first_byte(fixture: &Fixture, path: &str) -> char {
     fs::read(fixture.path(path)).unwrap()[0].into()
 }
@@ -210,16 +217,7 @@ fn unchanged_files_get_the_owner_and_the_acl_that_a_full_restore_gives_them() {
     }
     let run = |operation| succeeded(fixture.run_as(1050, operation));
     let chosen = run(backup(&fixture, "first")).taken().remove(0);
-    // Version 2, with entries for the owner, user 7, the group, the mask and others.
-    let entries = [0x01, 0x02, 0x04, 0x10, 0x20].map(|tag| [tag, 0, 7, 0, 7, 0, 0, 0]);
-    let acl = [&[2, 0, 0, 0], entries.as_flattened()].concat();
-    setxattr(
-        fixture.path("source/sub"),
-        "system.posix_acl_default",
-        &acl,
-        XattrFlags::empty(),
-    )
-    .unwrap();
+    set_default_acl(&fixture.path("source/sub"));
     let safety = run(safety_backup(&fixture, &chosen)).taken().remove(0);
     run(restore(&fixture, &chosen, &safety));
     assert_eq!(fixture.path("source/a").metadata().unwrap().uid(), 1050);

@@ -1,10 +1,14 @@
 //! Tests that the downloads and processes of a rollback follow the changed contents.
 
-use super::{backup, edit_in_place, replace_volume, restore, roll_back, safety_backup, succeeded, take};
+use super::{
+    backup, edit_in_place, replace_volume, restore, roll_back, safety_backup, set_default_acl, succeeded,
+    take,
+};
 use crate::bucket::Bucket;
 use crate::support::{Fixture, on_both_engines, random_bytes};
 use holdfast_protocol::outcome::TakenSnapshot;
 use holdfast_protocol::work::{EngineKind, Operation};
+use rustix::fs::{XattrFlags, getxattr, setxattr};
 use std::collections::HashSet;
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::{FileExt as _, MetadataExt as _, PermissionsExt as _, chown};
@@ -65,6 +69,40 @@ fn changed_metadata_causes_no_download(engine: EngineKind) {
     assert!(bytes < FILE_BYTES, "{bytes}");
     assert_eq!(metadata(), original);
     assert_eq!(fs::read(source.join("a")).unwrap()[0], b'a');
+}
+
+#[test]
+#[ignore = "needs kopia"]
+fn kopia_downloads_no_unchanged_file_with_hard_links_or_attributes() {
+    const FILE_BYTES: usize = 500_000;
+    let mut bucket = Bucket::new(EngineKind::Kopia);
+    let source = bucket.fixture.path("source");
+    let files = ["linked", "tagged", "sub/inherits", "second-name"].map(|name| source.join(name));
+    let [linked, tagged, inherits, second_name] = &files;
+    for path in [linked, tagged, inherits] {
+        fs::write(path, random_bytes(FILE_BYTES)).unwrap();
+    }
+    fs::copy(linked, second_name).unwrap();
+    fs::set_permissions(second_name, Permissions::from_mode(0o400)).unwrap();
+
+    let contents = || files.each_ref().map(|path| fs::read(path).unwrap());
+    let modes = || files.each_ref().map(|path| path.metadata().unwrap().mode());
+    let original_contents = contents();
+    let original_modes = modes();
+    let chosen = bucket.run(backup(&bucket.fixture, "first")).taken().remove(0);
+
+    // A deduplication tool links equal files, whatever their modes.
+    fs::remove_file(second_name).unwrap();
+    fs::hard_link(linked, second_name).unwrap();
+    setxattr(tagged, "user.DOSATTRIB", b"x", XattrFlags::empty()).unwrap();
+    set_default_acl(&source.join("sub"));
+
+    let bytes = download_of_rollback(&mut bucket, &chosen);
+    assert!(bytes < FILE_BYTES, "{bytes}");
+    assert!(contents() == original_contents);
+    assert_eq!(modes(), original_modes);
+    assert!(getxattr(tagged, "user.DOSATTRIB", &mut [0_u8; 100][..]).is_err());
+    getxattr(inherits, "system.posix_acl_access", &mut [0_u8; 100][..]).unwrap();
 }
 
 #[test]
