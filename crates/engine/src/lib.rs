@@ -28,6 +28,7 @@ pub mod sample;
 pub mod savings;
 mod selection;
 pub mod survey;
+mod threads;
 
 pub use backend::{Bucket, Location, S3Credentials, Service};
 pub use data_check::DataToRead;

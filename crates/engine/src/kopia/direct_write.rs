@@ -153,10 +153,10 @@ impl Connection {
     }
 }
 
-/// Writes `file` with the next bytes of `contents`.
-fn replace(
+/// Writes `file` with the next bytes of `contents`, which is closed before the new file takes the place of the old one.
+pub(super) fn replace(
     file: &SnapshotFile,
-    contents: &mut impl Read,
+    contents: impl Read,
     to: &Path,
     options: &RestoreOptions,
 ) -> io::Result<()> {
@@ -186,7 +186,7 @@ fn replace(
     Ok(())
 }
 
-fn copy_exactly(from: &mut impl Read, mut to: File, bytes: u64) -> io::Result<()> {
+fn copy_exactly(from: impl Read, mut to: File, bytes: u64) -> io::Result<()> {
     if io::copy(&mut from.take(bytes), &mut to)? != bytes {
         return Err(io::ErrorKind::UnexpectedEof.into());
     }

@@ -23,6 +23,7 @@ mod format_blob;
 mod fuzz_tests;
 mod incomplete;
 mod layout;
+mod local_copy;
 mod maintenance;
 mod measure;
 mod memory;

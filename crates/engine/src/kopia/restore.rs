@@ -372,7 +372,7 @@ impl Connection {
 
         let mut extra = Extra::new(to, coverage, options)?;
         self.walk_entries(source.root.as_deref(), |path, entry| {
-            if source.known.contains(path, entry) {
+            if source.known.can_keep(path, entry) {
                 extra.keep_file(path);
             }
             extra.keep(path, entry.info().kind)
@@ -564,6 +564,10 @@ impl Connection {
         };
 
         progress.add(finished.bytes);
+        let copied = self.copy_unchanged_files(root, &source.known, to, options, progress)?;
+        finished.files += copied.files;
+        finished.bytes += copied.bytes;
+
         if finished.files > 0 {
             eprintln!("{} files need not be written", finished.files);
         }

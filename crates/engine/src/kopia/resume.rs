@@ -184,7 +184,7 @@ impl Preparation<'_> {
     /// changes when it applies `fsGroup`. Returns whether the entry is done.
     fn keep_if_proven(&mut self, path: &Path, entry: &Entry, found: &Metadata) -> io::Result<bool> {
         let target = self.to.join(path);
-        let is_known = self.known.contains(path, entry);
+        let is_known = self.known.can_keep(path, entry);
         if found.is_symlink() {
             return Ok(is_known);
         }

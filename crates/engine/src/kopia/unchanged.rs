@@ -9,7 +9,9 @@ use crate::extra::NeededRoom;
 use crate::files::FileKind;
 use crate::restore::can_set_owner;
 use crate::selection::Selectable as _;
-use crate::{Attempt, BackupRequest, EngineError, RestoreOptions, SYSTEM_DIRECTORIES, TAG_VOLUME_STATE};
+use crate::{
+    Attempt, BackupRequest, EngineError, Existing, RestoreOptions, SYSTEM_DIRECTORIES, TAG_VOLUME_STATE,
+};
 use rayon::prelude::*;
 use sha2::{Digest as _, Sha256};
 use std::collections::HashSet;
@@ -101,9 +103,14 @@ fn hash(path: &Path, details: impl Display) -> u128 {
         .fold(0, |hash, byte| (hash << 8) | u128::from(*byte))
 }
 
-/// The files and symlinks of a target whose contents are known, and that writing the same entry again would not change.
+/// The files and symlinks of a target whose contents are known.
 #[derive(Default)]
-pub(super) struct KnownFiles(HashSet<u128>);
+pub(super) struct KnownFiles {
+    /// The entries that writing the same entry again would not change.
+    to_keep: HashSet<u128>,
+    /// The regular files that differ from a new file, and that a [copy](super::local_copy) therefore replaces.
+    to_copy: HashSet<u128>,
+}
 
 impl KnownFiles {
     /// Covers the path and the contents. The restore sets the metadata of a file that it keeps, but not that of a symlink.
@@ -117,12 +124,21 @@ impl KnownFiles {
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.to_keep.is_empty() && self.to_copy.is_empty()
     }
 
-    /// Whether the target already has the contents of this entry of a snapshot, at the relative `path`.
-    pub(super) fn contains(&self, path: &Path, entry: &Entry) -> bool {
-        !self.is_empty() && self.0.contains(&Self::key(path, entry))
+    pub(super) fn has_files_to_copy(&self) -> bool {
+        !self.to_copy.is_empty()
+    }
+
+    /// Whether the target already has this entry of a snapshot at the relative `path`, apart from its owner, mode and time.
+    pub(super) fn can_keep(&self, path: &Path, entry: &Entry) -> bool {
+        !self.to_keep.is_empty() && self.to_keep.contains(&Self::key(path, entry))
+    }
+
+    /// Whether the file at the relative `path` cannot be kept, but has the contents of this entry of a snapshot.
+    pub(super) fn can_copy(&self, path: &Path, entry: &Entry) -> bool {
+        self.to_copy.contains(&Self::key(path, entry))
     }
 }
 
@@ -159,13 +175,26 @@ impl Connection {
             return Ok(known);
         }
 
+        // A copy needs the old file, and a preparation that has reached every directory.
+        let may_copy =
+            options.existing == Existing::Replace && !options.delete_first && !options.ignore_errors;
+
         self.walk_entries(safety.root.as_deref(), |path, entry| {
             // The volume's state does not cover these.
             if is_system_directory(path) {
                 return Ok(false);
             }
-            if !entry.is_directory() && equals_restored_file(&to.join(path), entry, options) {
-                known.0.insert(KnownFiles::key(path, entry));
+
+            let target = to.join(path);
+            if !entry.is_directory()
+                && let Ok(found) = target.symlink_metadata()
+                && entry.differences(&found, options).is_empty()
+            {
+                if equals_new_file(&target, &found) {
+                    known.to_keep.insert(KnownFiles::key(path, entry));
+                } else if may_copy && found.is_file() && found.len() == entry.bytes() {
+                    known.to_copy.insert(KnownFiles::key(path, entry));
+                }
             }
             Ok(true)
         })?;
@@ -181,7 +210,7 @@ impl Connection {
     fn fits_beside(&self, known: &KnownFiles, root: Option<&str>, to: &Path) -> Result<bool, EngineError> {
         let mut needed = NeededRoom::default();
         self.walk_entries(root, |path, entry| {
-            if !known.contains(path, entry) {
+            if !known.can_keep(path, entry) {
                 needed.add(entry.info().kind);
             }
             Ok(true)
@@ -190,15 +219,11 @@ impl Connection {
     }
 }
 
-/// Whether the file at `path` has the metadata that kopia would give a new file for `entry`. A new file has no hard links
-/// and no extended attributes, except the ACL that it inherits and the SELinux label of the volume.
-fn equals_restored_file(path: &Path, entry: &Entry, options: &RestoreOptions) -> bool {
-    let has_same_metadata = path.symlink_metadata().is_ok_and(|found| {
-        found.nlink() == 1
-            && entry.differences(&found, options).is_empty()
-            && can_set_owner(found.uid(), found.gid())
-    });
-    has_same_metadata
+/// Whether kopia could have created the file `found` at `path`. A new file has no hard links and no extended attributes,
+/// except the ACL that it inherits and the SELinux label of the volume.
+fn equals_new_file(path: &Path, found: &fs::Metadata) -> bool {
+    found.nlink() == 1
+        && can_set_owner(found.uid(), found.gid())
         && !crate::attributes::has_own(path).unwrap_or(true)
         && !may_have_default_acl(path.parent().unwrap_or(path))
 }

@@ -3,6 +3,7 @@
 //! A snapshot that exists throughout is included even if pinning gives it a new id meanwhile. A snapshot that
 //! is listed but cannot be fetched counts as present.
 
+use crate::threads::with_threads;
 use crate::{Listing, SnapshotInfo};
 use holdfast_protocol::ids::SnapshotId;
 use rayon::prelude::*;
@@ -12,16 +13,6 @@ pub(super) const CONTEXT: &str = "cannot list backups";
 
 /// The number of small files that are read at the same time. The storage's latency, not the CPU, limits such reads.
 pub(super) const CONCURRENT_READS: usize = 16;
-
-/// Runs the parallel iterators of `read` on `count` threads. The global pool has one thread for each CPU, but these threads
-/// wait for the storage.
-pub(super) fn with_threads<T: Send>(count: usize, read: impl FnOnce() -> T + Send) -> T {
-    match rayon::ThreadPoolBuilder::new().num_threads(count).build() {
-        Ok(pool) => pool.install(read),
-        // The container may limit the number of threads.
-        Err(_) => read(),
-    }
-}
 
 /// Reads every listed snapshot, and lists again whenever one disappeared before it was read.
 ///

@@ -3,9 +3,9 @@
 //! rustic compares chunks only if a file has the snapshot's size, and it extends each download over the matching chunks that
 //! follow in the pack. It remains better for files without a matching chunk, because it needs fewer requests.
 
-use super::listing::with_threads;
 use super::memory_limit::MemoryBudget;
 use super::tree::Indexed;
+use crate::threads::with_threads;
 use crate::{ProgressCounter, RestoreOptions};
 use rayon::prelude::*;
 use rustic_core::repofile::{BlobType, Node};

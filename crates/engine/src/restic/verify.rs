@@ -3,11 +3,11 @@
 //! rustic's own check reports packs rather than snapshots. Shared trees and blobs are checked only once.
 
 use super::convert::{self, failed};
-use super::listing::with_threads;
 use super::tree::{Indexed, Root};
 use super::{Connection, parse_id};
 use crate::data_check::{self, ChunkSample, DataToRead};
 use crate::selection::Selection;
+use crate::threads::with_threads;
 use crate::{Damage, EngineError, SnapshotInfo};
 use rayon::prelude::*;
 use rustic_core::repofile::{BlobType, Node, SnapshotFile};
