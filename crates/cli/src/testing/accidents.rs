@@ -3,9 +3,12 @@
 //!
 //! Each accident starts from [`protected`]. To add one, write a function that causes it, and add a row to the table.
 
+use std::time::Duration;
+
 use holdfast_api::names;
 use holdfast_protocol::outcome::FailureClass;
 use serde_json::{Value, json};
+use tokio::time::Instant;
 
 use super::history::{create_pvc, files, has_snapshot_with};
 use super::moved_workloads::move_first_volume as move_to_another_pvc;
@@ -75,11 +78,19 @@ async fn policy_that_was_deleted_with_its_backups_returns_with_its_settings() {
     deleted_snapshots(&env).await;
     deleted_policy(&env).await;
 
+    // The operator is slow to report that a scan is about to read the settings.
+    let delay_end = Instant::now() + Duration::from_secs(20);
+    env.server.on_write(move |write, _| {
+        let reports_scan = write.body.to_string().contains("incompleteNamespaces");
+        (reports_scan && Instant::now() < delay_end).then_some(http::StatusCode::INTERNAL_SERVER_ERROR)
+    });
+
     let report = env.run("doctor").await;
     let (_, remedy) = report.text.split_once("BackupsStopped").unwrap();
     let printed: Vec<_> = remedy.lines().filter_map(PrintedCommand::parse).collect();
     assert_eq!(printed[0].verb, "undelete", "{report}");
-    printed[0].run(&env).await;
+    // The second command starts before the cluster has settled, as in a script.
+    env.ok(&format!("undelete {}", printed[0].arguments)).await;
     printed[1].run(&env).await;
 
     assert_eq!(env.names("snapshotpolicies"), ["wiki"]);
