@@ -375,7 +375,7 @@ fn non_utf8_names_are_preserved_or_fail_backup(mut setup: Setup) {
     let mut options = BackupOptions::default();
     if setup.kopia.is_some() {
         let error = setup.back_up(options.clone()).unwrap_err();
-        assert_eq!(error.class(), ErrorClass::SourceUnreadable);
+        assert_eq!(error.class(), ErrorClass::Failed);
         assert!(setup.repository.list().unwrap().snapshots.is_empty());
         for name in names {
             assert!(

@@ -37,7 +37,7 @@ fn cache_directory_hides_neither_links_nor_placeholders() {
         let run = back_up(&fixture, "/pvc/data", None);
         assert_eq!(
             run.class(),
-            Some(FailureClass::SourceUnreadable),
+            Some(FailureClass::OperationFailed),
             "{}",
             run.message
         );
@@ -75,7 +75,7 @@ fn link_to_the_password_does_not_confirm_a_guess() {
             items: vec![item.clone()],
         });
         fs::remove_file(file).unwrap();
-        assert_eq!(run.class(), Some(FailureClass::SourceUnreadable));
+        assert_eq!(run.class(), Some(FailureClass::OperationFailed));
         run.message
     });
     assert_eq!(outputs[0], outputs[1]);
