@@ -673,6 +673,18 @@ async fn confirmation_estimates_the_data_to_read_from_the_larger_of_the_chosen_a
 }
 
 #[tokio::test(start_paused = true)]
+async fn suggested_restore_keeps_the_user_and_each_result_names_its_pvc() {
+    let env = protected_stateful_set().await;
+
+    let output = env.ok("rollback db --user 1000:1000 --yes").await;
+
+    let suggested = output.command("restore");
+    assert!(suggested.contains("--user 1000:1000"), "{output}");
+    output.assert_has("PVC data-db-0: Restored");
+    output.assert_has("PVC data-db-1: Restored");
+}
+
+#[tokio::test(start_paused = true)]
 async fn backups_in_a_former_repository_are_restored_through_the_policy() {
     let env = changed().await;
     env.advance("2h").await;
