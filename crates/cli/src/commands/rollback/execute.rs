@@ -308,6 +308,9 @@ impl<'a> Rollback<'a> {
             let restore =
                 submit::wait_unless(connection, restore, self.deadline, restore_check::needs_user).await?;
             match restore.outcome() {
+                Some(Outcome::Succeeded) if self.plans.len() > 1 => {
+                    tell!("PVC {pvc}: {}", runs::message(&restore));
+                }
                 Some(Outcome::Succeeded) => tell!("{}", runs::message(&restore)),
                 Some(Outcome::Failed) => {}
                 // The Restore would start as soon as the namespace allows root.

@@ -89,7 +89,7 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     }
 
     planned.describe();
-    planned.suggest_single_files();
+    planned.suggest_single_files(&args.user);
     let pvcs = execute::pvcs(&planned.plans).join(", ");
     let question = match planned.other_pvcs.as_slice() {
         [] => format!("Roll back {pvcs}?"),
@@ -280,7 +280,7 @@ impl Planned<'_> {
     }
 
     /// Prints the command that restores single files, for the first volume that allows it while the application runs.
-    fn suggest_single_files(&self) {
+    fn suggest_single_files(&self, user: &RestoreUser) {
         let Some(plan) = self.plans.iter().find(|plan| !plan.volume.is_exclusive) else {
             return;
         };
@@ -291,8 +291,8 @@ impl Planned<'_> {
             .options("--pvc", &backup.pvc)
             .options("--repository", &backup.repository)
             .options("--at", backup.at)
-            .option("--path", "FILE")
-            .namespace(&self.connection.namespace);
+            .option("--path", "FILE");
+        let command = user.add_to(command).namespace(&self.connection.namespace);
         tell!(
             "To restore only a few files of PVC {}, without stopping pods: {command}",
             plan.volume.pvc
