@@ -25,7 +25,7 @@ pub enum ErrorClass {
     Unreachable,
     /// The repository's storage has no space left.
     RepositoryFull,
-    /// Part of the backup source cannot be read.
+    /// Part of the backup source cannot be read. For this class, the plugin advises a backup as root.
     SourceUnreadable,
     /// The restore target cannot be written or has a conflicting entry. Retrying does not help.
     TargetUnwritable,

@@ -27,7 +27,7 @@ impl SourceCheck<'_> {
     /// Checks every directory of a central mover's source.
     ///
     /// # Errors
-    /// [`ErrorClass::SourceUnreadable`] for a placeholder, an ignore file that links out of the volume, a name that is not
+    /// [`ErrorClass::Failed`] for a placeholder, an ignore file that links out of the volume, a name that is not
     /// UTF-8, or an entry that only kopia might be able to read.
     pub(super) fn run(&self) -> Result<(), EngineError> {
         // One level at a time, because recursion could overflow the stack.
@@ -104,7 +104,7 @@ impl SourceCheck<'_> {
 
     fn rejected(&self, path: &Path, problem: &str, remedy: &str) -> EngineError {
         EngineError::explained(
-            ErrorClass::SourceUnreadable,
+            ErrorClass::Failed,
             "kopia cannot back up the volume safely",
             format!("{} {problem}", display(self.root, path)),
             &format!("No backup was saved. {remedy}"),

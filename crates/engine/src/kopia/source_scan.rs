@@ -39,8 +39,8 @@ pub(super) struct Scanned {
 /// Walks the directories that the effective `policy` includes.
 ///
 /// # Errors
-/// [`ErrorClass::SourceUnreadable`] if an included entry has a name that kopia cannot store, or `check` rejects it.
-/// [`ErrorClass::Failed`] if `exclusions` are forbidden, but kopia's policy would exclude a file.
+/// [`ErrorClass::Failed`] if an included entry has a name that kopia cannot store, if `check` rejects an entry, or if
+/// `exclusions` are forbidden but kopia's policy would exclude a file.
 pub(super) fn scan(
     check: &SourceCheck<'_>,
     policy: &Files,
@@ -262,7 +262,7 @@ impl Scan<'_> {
 
 fn invalid_names(paths: &[String]) -> EngineError {
     EngineError::explained(
-        ErrorClass::SourceUnreadable,
+        ErrorClass::Failed,
         format!("kopia cannot store {} names that are not UTF-8", paths.len()),
         paths[..paths.len().min(NAMES_LIMIT)].join(", "),
         "No backup was saved. Rename the files, exclude them with spec.files.ignoreRules, or use a Restic repository",
