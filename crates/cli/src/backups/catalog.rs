@@ -178,6 +178,13 @@ fn may_have_backups_of(
     may_use(repository, namespace, if awaits_scan { None } else { labels })
 }
 
+/// The state of a repository's list of backups.
+#[derive(PartialEq)]
+pub struct RepositoryListing {
+    pub name: String,
+    pub listing: Listing,
+}
+
 /// A repository that has not listed all backups of a namespace.
 pub struct IncompleteList {
     pub repository: String,
@@ -195,11 +202,23 @@ impl fmt::Display for IncompleteList {
     }
 }
 
-/// The incomplete lists of the repositories that the connection's namespace may use, as far as the user can read them.
+/// Those of the namespace's [`listings`] that are incomplete. Fails as that function does.
+pub async fn incomplete_lists(connection: &Connection) -> Result<Vec<IncompleteList>> {
+    let mut all = listings(connection).await?;
+    all.retain(|repository| !repository.listing.is_complete());
+
+    let incomplete = all.into_iter().map(|repository| IncompleteList {
+        repository: repository.name,
+        listing: repository.listing,
+    });
+    Ok(incomplete.collect())
+}
+
+/// The backup listings of the repositories that the connection's namespace may use, as far as the user can read them.
 ///
 /// # Errors
 /// If a request fails for another reason than a missing permission.
-pub async fn incomplete_lists(connection: &Connection) -> Result<Vec<IncompleteList>> {
+pub async fn listings(connection: &Connection) -> Result<Vec<RepositoryListing>> {
     let namespace = connection.namespace.as_str();
     let VisibleRepositories {
         repositories: mut readable,
@@ -215,19 +234,18 @@ pub async fn incomplete_lists(connection: &Connection) -> Result<Vec<IncompleteL
 
     let mut all: Vec<_> = readable
         .iter()
-        .map(|repository| IncompleteList {
-            repository: repository.name_any(),
+        .map(|repository| RepositoryListing {
+            name: repository.name_any(),
             listing: listing(repository, namespace),
         })
         .collect();
     if is_forbidden && let Some(hidden) = usable_repositories(connection).await? {
-        all.extend(hidden.into_iter().map(|repository| IncompleteList {
-            repository: repository.name,
+        all.extend(hidden.into_iter().map(|repository| RepositoryListing {
+            name: repository.name,
             listing: repository.listing,
         }));
     }
 
-    all.retain(|list| !list.listing.is_complete());
     Ok(all)
 }
 

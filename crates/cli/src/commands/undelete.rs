@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
 use holdfast_api::bin::Cause;
+use holdfast_api::listing::Listing as ListingState;
 use holdfast_api::{Snapshot, names};
 use holdfast_core::command::Command;
 use holdfast_core::deletion::RepositoryKey;
@@ -20,13 +21,12 @@ use tokio::time::Instant;
 use crate::backups::deletions::{Deletion, Listing, State};
 use crate::backups::quota::Limit;
 use crate::backups::selected_policy::{BackupFilter, SelectedPolicy};
-use crate::backups::{quota, snapshots};
-use crate::client::arguments;
+use crate::backups::{catalog, quota, snapshots};
 use crate::client::connect::{Connection, scoped};
 use crate::client::failure::{Code, failure, is_forbidden};
 use crate::client::operator::{DEPLOYMENT, enforces_quota};
 use crate::client::text::printable;
-use crate::diagnosis::health::PUBLISHING_DELAY;
+use crate::client::{arguments, objects};
 use crate::terminal::output::{Output, note, print};
 use crate::terminal::spinner;
 use crate::terminal::{prompt, submit, transcript};
@@ -34,6 +34,8 @@ use crate::terminal::{prompt, submit, transcript};
 /// Maximum number of snapshots that table output names for each result.
 const MAX_SHOWN: usize = 20;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Maximum time to wait for the operator to schedule a scan.
+const MAX_SCAN_REQUEST_WAIT: Duration = Duration::from_mins(2);
 
 const EXAMPLES: &str =
     "Routine prunes come back only by name. A repository selects each policy that has a held deletion.
@@ -216,6 +218,7 @@ pub async fn run(connection: &Connection, args: &Args, namespace_flag: Option<&s
     });
     let deadline = submit::deadline(args.timeout);
     wait(connection, namespace, requested, deadline, &mut report).await?;
+    wait_for_scan_requests(connection, &report.undeleted, deadline).await;
 
     let text = if args.output.is_structured() {
         args.output.serialize(&report)?
@@ -304,11 +307,6 @@ async fn wait(
         report.collect(&mut requested, &mut missing, &listing);
     }
 
-    // The next command must see that a scan is about to add the settings of a deleted policy.
-    if report.undeleted.iter().any(|backup| backup.policy.is_none()) {
-        tokio::time::sleep(PUBLISHING_DELAY.unsigned_abs()).await;
-    }
-
     for deletion in requested {
         report.fail(
             deletion,
@@ -316,6 +314,54 @@ async fn wait(
         );
     }
     Ok(())
+}
+
+/// Waits until the status shows the scans that read the settings of deleted policies. Before that, `protect` would use
+/// default settings. A timeout is only a warning, because the backups have been undeleted.
+async fn wait_for_scan_requests(connection: &Connection, undeleted: &[Undeleted], deadline: Option<Instant>) {
+    let limit = Instant::now() + MAX_SCAN_REQUEST_WAIT;
+    let deadline = deadline.map_or(limit, |deadline| deadline.min(limit));
+
+    // One scan covers all backups of a namespace.
+    let last_by_namespace: BTreeMap<&str, &str> = undeleted
+        .iter()
+        .filter(|backup| backup.policy.is_none())
+        .map(|backup| (backup.namespace.as_str(), backup.name.as_str()))
+        .collect();
+
+    for (namespace, name) in last_by_namespace {
+        let connection = connection.in_namespace(namespace);
+
+        // A failed request is repeated.
+        while needs_scan_request(&connection, name).await.unwrap_or(true) {
+            if Instant::now() >= deadline {
+                transcript::warn(&format!(
+                    "the operator has not read the settings of the deleted policy in namespace {namespace} yet. Until \
+                     it has, `protect` uses default settings, which can prune these backups."
+                ));
+                break;
+            }
+
+            spinner::describe("Waiting for the operator to schedule a repository scan.");
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+}
+
+/// Whether Snapshot `name` lacks its recorded settings, and a scan is possible but not yet pending.
+async fn needs_scan_request(connection: &Connection, name: &str) -> Result<bool> {
+    let all = catalog::listings(connection).await?;
+    let is_pending = all
+        .iter()
+        .any(|repository| repository.listing == ListingState::Pending);
+    let can_scan = all.iter().any(|repository| repository.listing.is_complete());
+    if is_pending || !can_scan {
+        return Ok(false);
+    }
+
+    // A scan may have ended since the last poll. If it adopted the backup, the Snapshot is gone.
+    let snapshot = objects::find::<Snapshot>(connection, name).await?;
+    Ok(snapshot.is_some_and(|snapshot| snapshots::discovered(&snapshot).is_none()))
 }
 
 /// Annotates the object. A terminating Snapshot may have moved to the bin since it was listed.

@@ -19,7 +19,8 @@ use tokio::time::{Instant, sleep};
 
 use super::tally::{Subject, Tally};
 use crate::backups::catalog::{
-    VisibleRepositories, catalog, listing, repositories_of, unconfirmed, usable_repositories,
+    RepositoryListing, VisibleRepositories, catalog, listing, repositories_of, unconfirmed,
+    usable_repositories,
 };
 use crate::backups::{runs, snapshots};
 use crate::client::any_object::AnyObject;
@@ -42,13 +43,6 @@ const MAX_WAIT: Duration = Duration::from_mins(5);
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// The most names of other clusters in a message.
 const MAX_CLUSTER_NAMES: usize = 8;
-
-/// The state of a repository's list of backups.
-#[derive(PartialEq)]
-struct RepositoryListing {
-    name: String,
-    listing: Listing,
-}
 
 /// The backups that the command covers.
 pub struct Backups {
