@@ -188,7 +188,11 @@ async fn dispatch(cli: &Cli) -> Result<String> {
         Command::Forecast(command) => forecast::run(&connect()?, command).await,
         Command::Approve(args) => approve::run(&connect()?, args, style).await,
         Command::Undelete(args) => {
-            undelete::run(&connect()?, args, cli.connection.namespace.as_deref()).await
+            let namespace_choice = match cli.connection.namespace {
+                Some(_) => undelete::NamespaceChoice::Explicit,
+                None => undelete::NamespaceChoice::Default,
+            };
+            undelete::run(&connect()?, args, namespace_choice).await
         }
         Command::Purge(args) => purge::run(&connect()?, args).await,
         Command::Quota(args) => quota::run(&connect()?, args, style).await,

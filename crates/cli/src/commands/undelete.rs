@@ -74,6 +74,15 @@ pub struct Args {
     output: Output,
 }
 
+/// How the connection's namespace was chosen.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum NamespaceChoice {
+    /// The user named the namespace, so a ClusterRepository selects only the backups in that namespace.
+    Explicit,
+    /// The namespace is the default of the kubeconfig context.
+    Default,
+}
+
 /// The result of `undelete`.
 #[derive(Debug, Default, Serialize)]
 struct Report {
@@ -184,14 +193,13 @@ fn quota_warnings(limits: &[Limit], selected: &[&Deletion]) -> Vec<String> {
     warnings
 }
 
-/// Requests the undeletion of the selected snapshots, and waits until each has a Snapshot again. `namespace_flag` is
-/// the value of `-n`, if the user gave it.
+/// Requests the undeletion of the selected snapshots, and waits until each has a Snapshot again.
 ///
 /// # Errors
 /// Requests nothing if a name is unknown or ambiguous, or the user declines to exceed the quota.
 /// Fails with [`Code::Partial`] if a snapshot did not come back.
-pub async fn run(connection: &Connection, args: &Args, namespace_flag: Option<&str>) -> Result<String> {
-    let listed = read(connection, args, namespace_flag).await?;
+pub async fn run(connection: &Connection, args: &Args, namespace_choice: NamespaceChoice) -> Result<String> {
+    let listed = read(connection, args, namespace_choice).await?;
     let all = listed.listing.deletions();
     let selected = select_by_arguments(connection, args, &all).await?;
 
@@ -384,7 +392,7 @@ async fn request(connection: &Connection, deletion: &Deletion) -> Result<()> {
 async fn read<'a>(
     connection: &'a Connection,
     args: &Args,
-    namespace_flag: Option<&str>,
+    namespace_choice: NamespaceChoice,
 ) -> Result<ScopedListing<'a>> {
     let here = connection.namespace.as_str();
     let names_shared = args
@@ -392,7 +400,7 @@ async fn read<'a>(
         .iter()
         .any(|object| arguments::repository(object, here).is_ok_and(|key| key.namespace().is_none()));
 
-    if names_shared && namespace_flag.is_some() && !args.all_namespaces {
+    if names_shared && namespace_choice == NamespaceChoice::Explicit && !args.all_namespaces {
         note!("note: only namespace {here} is included; add -A for all namespaces");
     } else if args.all_namespaces || names_shared {
         match Listing::read(connection, None).await {

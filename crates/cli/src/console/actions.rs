@@ -69,7 +69,12 @@ pub async fn run(connection: &Connection, words: &[String]) -> Result<String> {
         Command::Restore(args) => Box::pin(restore::run(connection, &args)).await,
         Command::Rollback(args) => Box::pin(rollback::run(connection, &args)).await,
         Command::Undelete(args) => {
-            Box::pin(undelete::run(connection, &args, Some(&connection.namespace))).await
+            Box::pin(undelete::run(
+                connection,
+                &args,
+                undelete::NamespaceChoice::Explicit,
+            ))
+            .await
         }
         Command::Quota(args) => Box::pin(quota::run(connection, &args, Style::of(&std::io::stdout()))).await,
     }
