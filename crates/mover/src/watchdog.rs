@@ -1,4 +1,4 @@
-//! Ends a run that makes no progress, and shows the kubelet that the process can still do so
+//! Ends an operation that makes no progress, and writes the heartbeat that the readiness probe checks
 //! (`docs/design/backups.md#stalls`).
 //!
 //! A stalled call cannot be cancelled, so a second thread writes the result and exits the process.
@@ -18,13 +18,14 @@ use std::{fs, io, thread};
 
 /// Default `failurePolicy.progressDeadlineSeconds`.
 const DEFAULT_DEADLINE: Duration = Duration::from_secs(30 * 60);
-/// Deletions and pins must report the cause before their Job's deadline of ten minutes.
+/// Stall timeout of deletions and pins, which must report a stall before their Job's deadline of ten minutes.
 const SHORT_DEADLINE: Duration = Duration::from_secs(5 * 60);
-/// Under a bandwidth limit, kopia sleeps before each request for as long as the transfer may take. A pack is smaller.
+/// Upper bound on the size of one storage request, in bytes. Under a bandwidth limit, kopia sleeps before each request
+/// for as long as the transfer may take, and that sleep must not count as a stall.
 const THROTTLED_REQUEST_BYTES: u64 = 64 << 20;
-/// How often progress is measured, at least, before a deadline passes.
-const MIN_MEASUREMENTS: u32 = 10;
-/// The longest time between two measurements.
+/// Minimum number of progress samples per stall timeout.
+const MIN_SAMPLES: u32 = 10;
+/// Maximum interval between two progress samples.
 const MAX_INTERVAL: Duration = Duration::from_secs(10);
 /// The age of the heartbeat at which the readiness probe fails.
 const MAX_HEARTBEAT_AGE: Duration = Duration::from_secs(60);
@@ -38,7 +39,7 @@ pub(crate) fn on_stall(classify: impl Fn(Failure) -> Failed + Send + Sync + 'sta
     let _ = CLASSIFIER.set(Box::new(classify));
 }
 
-/// Starts the thread that watches the rest of the process's life.
+/// Starts the watchdog thread, which runs until the process exits.
 pub(crate) fn start(settings: &Settings) {
     // An invalid job spec is reported later, when the operation reads it.
     let Ok(spec) = read_spec(&settings.work) else {
@@ -77,7 +78,7 @@ fn exit_stalled(deadline: Duration, settings: &Settings) -> ! {
     std::process::exit(code.into())
 }
 
-/// How long the operation may make no progress. `None` for those that wait for clients.
+/// The operation's stall timeout. `None` for an operation that waits for clients.
 fn deadline(spec: &MoverJobSpec, configured: Option<Duration>) -> Option<Duration> {
     let deadline = match spec.operation {
         Operation::Serve { .. } | Operation::Browse { .. } => return None,
@@ -105,7 +106,7 @@ fn wait_for_stall(
     mut has_progressed: impl FnMut() -> io::Result<bool>,
 ) {
     let _idle = Idle::current_thread();
-    let interval = MAX_INTERVAL.min(deadline / MIN_MEASUREMENTS);
+    let interval = MAX_INTERVAL.min(deadline / MIN_SAMPLES);
     let mut unmeasured = Duration::ZERO;
     // Intervals are counted instead of reading a clock, so that a paused node does not cause a stall when it resumes.
     let mut stalled = Duration::ZERO;

@@ -21,7 +21,7 @@ use room::Room;
 use std::path::Path;
 use volume::{Compression, Volume};
 
-/// Whether a restore that fails midway could destroy anything.
+/// Whether the restore target has data that a failed restore could destroy.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum TargetState {
     Empty,
@@ -29,7 +29,7 @@ pub(crate) enum TargetState {
 }
 
 impl TargetState {
-    /// The state of the directory `to`. System directories are not data.
+    /// Inspects the restore target `to`. A target that has only system directories, such as `lost+found`, is empty.
     pub(crate) fn of(to: &Path) -> Result<Self, Failed> {
         let names = access::list_target(to)?;
         if names.iter().all(|name| access::is_system_directory(name)) {

@@ -33,15 +33,15 @@ use crate::recovery::elsewhere;
 use crate::terminal::scan;
 use crate::terminal::transcript::tell;
 
-/// How many namespaces send requests to the API server at once.
+/// Maximum number of namespaces that the command processes concurrently.
 pub const PARALLEL_NAMESPACES: usize = 8;
-/// The age at which a scan is repeated, because the original may have taken backups since.
+/// Age at which the command repeats a scan, because the original cluster may have taken more backups.
 const MAX_SCAN_AGE: SignedDuration = SignedDuration::from_mins(5);
 /// How long the command waits for a scan that it could not request. It then restores what is listed.
 const MAX_WAIT: Duration = Duration::from_mins(5);
-/// The time within which the operator normally tells a namespace of a change.
+/// Interval between reads of the backup listings. The operator normally publishes a change within this time.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// The most names of other clusters in a message.
+/// Maximum number of other clusters that a message names.
 const MAX_CLUSTER_NAMES: usize = 8;
 
 /// The backups that the command covers.
@@ -49,7 +49,7 @@ pub struct Backups {
     /// The namespace, or `None` for all.
     scope: Option<String>,
     pub repositories: Vec<AnyObject>,
-    /// The ClusterRepositories that the user may not read. `None` if the operator has not said which there are.
+    /// The ClusterRepositories that the user may not read. `None` if the operator has not published their names.
     hidden: Option<Vec<UsableRepository>>,
     /// The Snapshots by namespace.
     pub snapshots: BTreeMap<String, Vec<Snapshot>>,
@@ -106,7 +106,7 @@ impl Backups {
 
         let mut hidden = Some(Vec::new());
         if is_forbidden && (args.backup.repository.is_none() || repositories.is_empty()) {
-            // The operator may not have told the namespace of a recent change yet.
+            // The operator may not have published a recent change in the namespace's ConfigMap yet.
             sleep(POLL_INTERVAL).await;
             hidden = usable_repositories(connection).await?;
         }
@@ -157,7 +157,8 @@ impl Backups {
         Ok(())
     }
 
-    /// The lists that are incomplete. [`Self::missing`] reports the namespaces that have yet to be created or allowed.
+    /// Returns the incomplete backup listings. [`Self::missing`] separately reports the namespaces that do not exist or
+    /// may not use the repository.
     fn incomplete(&self) -> Vec<RepositoryListing> {
         let hidden = self.hidden.iter().flatten();
         let mut all: Vec<_> = hidden
@@ -191,6 +192,7 @@ impl Backups {
         all
     }
 
+    /// Whether any backup listing is waiting for a scan.
     fn is_pending(&self) -> bool {
         self.incomplete()
             .iter()
