@@ -11,12 +11,13 @@ use serde::Serialize;
 use serde_json::Value;
 use std::collections::HashMap;
 
-/// Bytes of serialized specs per kind at which the result cache is cleared.
+/// Total size in bytes of the serialized specs at which a kind's result cache is cleared.
 const CACHE_BYTES: usize = 2 << 20;
-/// The stack of the thread that compiles and evaluates CEL rules.
+/// Stack size in bytes of the thread that compiles and evaluates CEL rules.
 const STACK_BYTES: usize = 16 << 20;
 
-/// An unknown value in these fields must not stop backups. The deletion controller keeps the data instead.
+/// Enum fields that accept unknown values, so that such a value does not stop backups. The deletion controller then
+/// keeps the data.
 const OPEN_ENUMS: [&str; 4] = [
     "spec.deletionPolicy",
     "spec.defaultDeletionPolicy",

@@ -1,4 +1,4 @@
-//! Decides whether a Restore waits, fails or leaves its target empty when no snapshot matches.
+//! Decides whether a Restore waits, fails or leaves its target empty when no snapshot matches its `spec.source`.
 
 use jiff::{SignedDuration, Timestamp};
 
@@ -22,19 +22,20 @@ pub enum Missing {
     HasData,
 }
 
-/// A Restore for which no snapshot matches.
+/// The facts about a Restore whose `spec.source` matches no snapshot.
 #[derive(Debug, Clone, Copy)]
 pub struct MissingFacts {
     pub on_missing: OnMissing,
-    /// The creation of the Restore, or of the PVC that it populates.
+    /// The creation time of the Restore, or of the PVC that it populates.
     pub since: Timestamp,
     /// How long after `since` a snapshot may still appear.
     pub wait: SignedDuration,
-    /// Whether snapshots that do not match may be of this volume.
+    /// Whether the repository may have snapshots of this volume that do not match the Restore's `spec.source`, for
+    /// example because they are newer than `asOf` or have another identity. False if a user has approved an empty volume.
     pub has_data: bool,
 }
 
-/// Chooses the action.
+/// Retries until the wait has ended, and then applies `onMissingSnapshot`.
 #[must_use]
 pub fn missing(facts: MissingFacts, now: Timestamp) -> Missing {
     let until = facts.since.checked_add(facts.wait).unwrap_or(Timestamp::MAX);
