@@ -879,6 +879,40 @@ mod tests {
     }
 
     #[test]
+    fn owner_of_a_sub_path_directory_counts_only_in_a_strict_restore() {
+        let target = tempfile::tempdir().unwrap();
+        fs::create_dir(target.path().join("directory")).unwrap();
+        fs::write(target.path().join("file"), "").unwrap();
+        let mut item = item("s", None);
+        item.to = target.path().display().to_string();
+
+        assert_eq!(counted_owners(&item, "directory", Attribute::Owner(0, 0)), 0);
+        assert_eq!(counted_owners(&item, "directory", Attribute::Owner(4711, 0)), 1);
+        assert_eq!(counted_owners(&item, "directory", Attribute::Owner(0, 4711)), 1);
+        assert_eq!(counted_owners(&item, "file", Attribute::Owner(0, 0)), 1);
+
+        item.options.strict_metadata = true;
+        assert_eq!(counted_owners(&item, "directory", Attribute::Owner(0, 0)), 1);
+    }
+
+    /// The number of unrestored owners in the result of a restore with this one mismatch.
+    fn counted_owners(item: &RestoreItem, path: &str, attribute: Attribute) -> u64 {
+        let restored = Restored {
+            mismatches: Some(vec![Mismatch {
+                path: path.to_owned(),
+                attribute,
+            }]),
+            ..Restored::default()
+        };
+
+        let result = to_result("s".into(), restored, item).unwrap_or_else(|failed| *failed.result);
+        let OperationResult::Restore(RestoreResult::Restored { not_set, .. }) = result else {
+            panic!("expected a finished restore");
+        };
+        not_set.unwrap().owners
+    }
+
+    #[test]
     fn metadata_failure_does_not_retry_job() {
         let restored = Restored {
             mismatches: Some(vec![Mismatch {
