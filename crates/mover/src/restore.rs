@@ -34,6 +34,7 @@ use holdfast_protocol::work::{EngineKind, ResultsEndpoint};
 use jiff::Timestamp;
 use std::cmp::Reverse;
 use std::ffi::OsString;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 /// Maximum log lines about unrestored metadata.
@@ -455,7 +456,7 @@ fn to_result(
     let Restored {
         files,
         bytes,
-        mismatches,
+        mut mismatches,
         skipped,
     } = restored;
 
@@ -463,7 +464,6 @@ fn to_result(
         return Err(report_skipped(files, &skipped));
     }
 
-    let not_set = mismatches.as_deref().map(count_mismatches);
     for entry in mismatches.iter().flatten().take(MAX_LOG_LINES) {
         log(&format!(
             "not restored: {}: {}",
@@ -471,6 +471,14 @@ fn to_result(
             entry.attribute.describe()
         ));
     }
+
+    if !item.options.strict_metadata
+        && let Some(all) = &mut mismatches
+    {
+        all.retain(|entry| !is_owner_of_kubelet_directory(entry, Path::new(&item.to)));
+    }
+
+    let not_set = mismatches.as_deref().map(count_mismatches);
     let failure = match &not_set {
         Some(not_set) if item.options.strict_metadata && !not_set.is_empty() => {
             Some(missing_metadata(not_set))
@@ -489,6 +497,19 @@ fn to_result(
         None => Ok(result),
         Some(failure) => Err(Failed::new(failure, result)),
     }
+}
+
+/// Whether the mismatch is only that a directory no longer belongs to root. The kubelet creates `subPath` directories as
+/// root, and an application does not depend on that owner (`docs/design/backups.md#choice-of-user`).
+fn is_owner_of_kubelet_directory(entry: &Mismatch, to: &Path) -> bool {
+    let Attribute::Owner(credentials::ROOT, group) = entry.attribute else {
+        return false;
+    };
+    let Ok(found) = to.join(&entry.path).symlink_metadata() else {
+        return false;
+    };
+
+    found.is_dir() && (group == credentials::ROOT || group == found.gid())
 }
 
 fn missing_metadata(not_set: &Unrestored) -> Failure {
