@@ -276,8 +276,8 @@ pub const CACHE_CREATED_FOR: &str = "kopiur.home-operations.com/created-for";
 pub const POD_STARTUP_SECONDS: &str = "kopiur.home-operations.com/pod-startup-seconds";
 /// Job annotation: seconds that the CSI driver may take to copy the source, before [`POD_STARTUP_SECONDS`] begin.
 pub const COPY_SECONDS: &str = "kopiur.home-operations.com/copy-seconds";
-/// Annotation on a pod that mounts a backup's source writable, and on the backup Job: the only `fsGroup` that admission
-/// may add to that pod, because the volume has it already. Empty if there is none.
+/// Pod annotation: the only `fsGroup` that admission may add, or empty if it may add none. It protects the files in a
+/// backup's writable source or a restore's existing target. A backup Job has the annotation too.
 pub const ALLOWED_FS_GROUP: &str = "kopiur.home-operations.com/allowed-fs-group";
 /// Name prefix of the Jobs with the label value [`OP_FIRST_MOUNT`].
 pub const FIRST_MOUNT_PREFIX: &str = "holdfast-mount-";
