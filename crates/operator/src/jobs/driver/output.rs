@@ -243,7 +243,7 @@ pub async fn observe(ctx: &Context, job: Arc<JobView>) -> Result<MoverJob, Error
 async fn observe_first_mount(ctx: &Context, job: Arc<JobView>) -> Result<MoverJob, Error> {
     let mut waiting = Vec::new();
     let cause = match first_mount::find(ctx, &job) {
-        None => NoResult::Pending("the Job that mounts the temporary copy first does not exist".into()),
+        None => NoResult::Pending("no Job has mounted the temporary copy yet".into()),
         Some(mount) if mount.state() == JobState::Failed => {
             NoResult::Pending(format!("Job {} failed to mount the temporary copy", mount.key()))
         }
