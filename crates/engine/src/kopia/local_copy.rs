@@ -17,7 +17,7 @@ use std::path::Path;
 
 /// The default of `kopia snapshot restore --parallel`. The check of the free room allows for as many temporary files.
 const WRITERS: u32 = 8;
-/// Bounds the memory, because every file of a volume may need a copy.
+/// Maximum number of files queued for copying, to limit memory use.
 const BATCH_FILES: usize = 10_000;
 
 struct Copier<'a> {

@@ -108,7 +108,7 @@ fn hash(path: &Path, details: impl Display) -> u128 {
 pub(super) struct KnownFiles {
     /// The entries that writing the same entry again would not change.
     to_keep: HashSet<u128>,
-    /// The regular files that differ from a new file, and that a [copy](super::local_copy) therefore replaces.
+    /// Files with unchanged contents whose hard links, attributes or owner require a [local copy](super::local_copy).
     to_copy: HashSet<u128>,
 }
 
