@@ -8,6 +8,7 @@ use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 
 const PODS: &str = "/api/v1/namespaces/backup/pods";
+const REPOSITORY_PVC: &str = "/api/v1/namespaces/backup/persistentvolumeclaims/store";
 const IN_PROGRESS: &str = "rpc error: code = Aborted desc = clone from snapshot is pending";
 
 fn minutes_ago(minutes: i64) -> Timestamp {
@@ -457,8 +458,7 @@ async fn safety_backup_that_needs_an_fs_group_mounts_the_volume_read_only() {
     openshift.ctx.settings.openshift = true;
 
     let file_share = csi(json!({}));
-    let repository_pvc = "/api/v1/namespaces/backup/persistentvolumeclaims/store";
-    file_share.server.edit(repository_pvc, |pvc| {
+    file_share.server.edit(REPOSITORY_PVC, |pvc| {
         pvc["spec"]["accessModes"] = json!(["ReadWriteMany"]);
     });
 
@@ -467,6 +467,35 @@ async fn safety_backup_that_needs_an_fs_group_mounts_the_volume_read_only() {
         advance(&fixture).await;
 
         assert!(!is_writable(&fixture.job_of("a").unwrap()));
+    }
+}
+
+#[tokio::test]
+async fn safety_backup_keeps_the_fs_group_for_a_file_share_that_is_read_write_once() {
+    for (driver, fs_group) in [
+        (
+            json!({ "driver": "smb.csi.k8s.io", "volumeHandle": "h" }),
+            json!(65_532),
+        ),
+        (
+            json!({ "driver": "csi", "volumeHandle": "h", "fsType": "ext4" }),
+            Value::Null,
+        ),
+    ] {
+        let fixture = csi(json!({}));
+        fixture.server.edit(REPOSITORY_PVC, |pvc| {
+            pvc["spec"] = json!({ "accessModes": ["ReadWriteOnce"], "volumeName": "store" });
+        });
+        let pvc = fixture.server.get(REPOSITORY_PVC).unwrap();
+        let volume = json!({ "spec": { "csi": driver, "claimRef": { "uid": pvc["metadata"]["uid"] } } });
+        put(&fixture, "/api/v1/persistentvolumes", "store", volume);
+
+        mark_as_safety_backup(&fixture);
+        advance(&fixture).await;
+
+        let job = fixture.job_of("a").unwrap();
+        assert_eq!(security_context(&job)["fsGroup"], fs_group);
+        assert_eq!(is_writable(&job), fs_group.is_null());
     }
 }
 
