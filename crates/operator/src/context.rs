@@ -66,7 +66,7 @@ pub struct Context {
     /// The persistent caches that kept a pod from starting.
     pub skipped_caches: crate::jobs::volumes::persistent_cache::SkippedCaches,
     /// The PVCs whose copies and safety backups use a read-only mount, because admission added an `fsGroup` to an earlier
-    /// pod. A restart of the operator forgets them, which costs each one more attempt.
+    /// pod. Kept in memory only. After an operator restart, the next backup of each PVC is retried once.
     pub read_only_sources: Mutex<HashSet<ObjectKey>>,
     /// Quota accounting, if it is enabled.
     pub quota: OnceLock<Arc<dyn SnapshotQuota>>,

@@ -12,6 +12,7 @@ use crate::jobs::credentials::projection::Projection;
 use crate::jobs::driver::volume_wait::DataVolume;
 use crate::jobs::driver::{first_mount, limits};
 use crate::jobs::pod::privileged;
+use crate::jobs::pod::source::use_live_volume;
 use crate::jobs::{
     self, BackupVolume, Blocked, Mover, MoverJob, NoResult, Owner, Progress, StartError, backup, job_name,
 };
@@ -159,7 +160,7 @@ pub async fn apply(
         BackupStep::Running(job) if provenance::is_outdated(ctx, view) => {
             next = start_over(ctx, view, &job).await?;
         }
-        BackupStep::Running(job) if job.has_forbidden_fs_group() && has_read_only_fallback(view) => {
+        BackupStep::Running(job) if job.needs_read_only_retry() => {
             tracing::info!(job = %job.job.key(), "admission added an fsGroup; retrying with a read-only mount");
             let pvc = view.recorded_pvc().unwrap_or_default();
             ctx.read_only_sources
@@ -218,11 +219,6 @@ fn is_valid_in_label(name: &str) -> bool {
         && name
             .chars()
             .all(|c| c.is_ascii_alphanumeric() || c == '-' || c == '.')
-}
-
-/// Whether the backup can use a read-only mount in place of a writable one, because no application mounts its source.
-fn has_read_only_fallback(view: &SnapshotView) -> bool {
-    BackupVolume::is_staged(view) || view.is_safety_backup()
 }
 
 /// Discards an attempt with its temporary copy, so that the next reconcile starts another.
@@ -509,11 +505,13 @@ async fn create_job(
     now: Timestamp,
 ) -> Result<Next, StartError> {
     let workloads = &inputs.workloads;
-    let source = Box::pin(safety::choose_mount(ctx, view, &inputs.source, &mut mover)).await?;
-    source.protect(workloads, &mut mover).await?;
+    let source = &inputs.source;
+    if let BackupVolume::Direct { pvc, read_only } = source {
+        Box::pin(use_live_volume(ctx, view, workloads, &mut mover, pvc, *read_only)).await?;
+    }
 
     if let Some(hooks) = hooks::configured(ctx, view, &inputs.policy.spec)?
-        && let Some(next) = Box::pin(hooks::before(ctx, view, hooks, &source, &mover, now)).await?
+        && let Some(next) = Box::pin(hooks::before(ctx, view, hooks, source, &mover, now)).await?
     {
         return Ok(next);
     }

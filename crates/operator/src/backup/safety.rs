@@ -5,8 +5,7 @@ use crate::cache::keys::{self, ObjectKey};
 use crate::cache::views::{RepositoryView, SnapshotView};
 use crate::context::{Context, Error};
 use crate::jobs::pod::privileged;
-use crate::jobs::pod::source::needs_fs_group;
-use crate::jobs::{BackupVolume, Mover, StartError, Workloads};
+use crate::jobs::{BackupVolume, StartError, Workloads};
 use crate::repository_state::access;
 use holdfast_api::policy::{CopyMethod, PolicySource};
 use holdfast_api::{SnapshotPolicy, SnapshotPolicySpec, names};
@@ -30,48 +29,10 @@ pub fn volume(view: &SnapshotView, policy: &SnapshotPolicySpec, repository: &Rep
         BackupVolume::Copy(copy) if copy.read_only && !repository.central && rollback_to(view).is_some() => {
             BackupVolume::Direct {
                 pvc: copy.pvc,
-                read_only: true,
+                read_only: copy.read_only,
             }
         }
         volume @ (BackupVolume::Copy(_) | BackupVolume::Direct { .. }) => volume,
-    }
-}
-
-/// Returns `volume` with the mount that the backup uses. A safety backup mounts the live volume writable where it can, as
-/// the other Jobs of its rollback do, so that an application that starts meanwhile does not get a read-only file system
-/// (`docs/design/backups.md#source-volumes`). The mover then gives up a cache that needs an `fsGroup`.
-pub async fn choose_mount(
-    ctx: &Context,
-    view: &SnapshotView,
-    volume: &BackupVolume,
-    mover: &mut Mover,
-) -> Result<BackupVolume, Error> {
-    let mut volume = volume.clone();
-    if view.is_safety_backup()
-        && !mover.block
-        && let BackupVolume::Direct { pvc, read_only } = &mut volume
-    {
-        let key = ObjectKey::new(view.key().namespace, pvc.as_str());
-        let admission_adds_fs_group = ctx.read_only_sources.lock().contains(&key);
-
-        if admission_adds_fs_group {
-            *read_only = true;
-        } else if !needs_fs_group(ctx, mover).await? {
-            *read_only = false;
-            avoid_cache_pvc(mover);
-        }
-    }
-
-    Ok(volume)
-}
-
-/// Moves the cache to an `emptyDir`, because only root can write to a new PVC without an `fsGroup`.
-fn avoid_cache_pvc(mover: &mut Mover) {
-    if !mover.privileged
-        && let Some(cache) = &mut mover.settings.cache
-    {
-        cache.mode = None;
-        cache.storage_class_name = None;
     }
 }
 

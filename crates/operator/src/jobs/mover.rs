@@ -2,6 +2,7 @@
 
 use super::credentials::projection::{ProjectedSecret, ProjectionScope};
 use super::operation::{Cleanup, Profile};
+use super::pod::fs_group::AllowedFsGroup;
 use super::pod::source::{MountMode, Source};
 use super::pod::{backend, privileged};
 use super::volumes::cache_volume;
@@ -53,10 +54,7 @@ pub struct Mover {
     pub scratch: Option<Box<Volume>>,
     /// The PVC to back up.
     pub(crate) source: Option<Source>,
-    /// The `fsGroup` that the volume has already. Set only for a temporary copy, or the existing target of a restore.
-    pub(crate) application_fs_group: Option<i64>,
-    /// Whether admission may add no `fsGroup` to a restore pod, other than `application_fs_group`.
-    pub(crate) keeps_target_group: bool,
+    pub(crate) allowed_fs_group: AllowedFsGroup,
     /// The SELinux level that keeps a live volume accessible to its application.
     pub(crate) selinux_level: Option<String>,
     /// Whether the source or target is a block volume. Set by [`super::volumes::block`].
@@ -168,8 +166,7 @@ impl Mover {
             target: None,
             scratch: None,
             source: None,
-            application_fs_group: None,
-            keeps_target_group: false,
+            allowed_fs_group: AllowedFsGroup::Any,
             selinux_level: None,
             block: false,
             extra_mounts: Vec::new(),
@@ -287,11 +284,9 @@ impl Mover {
         self.source.as_ref().is_some_and(|source| source.mode == mode)
     }
 
-    /// The value of [`names::ALLOWED_FS_GROUP`].
-    fn allowed_fs_group(&self) -> String {
-        self.application_fs_group
-            .map(|group| group.to_string())
-            .unwrap_or_default()
+    /// Whether an `fsGroup` would change files of the source that must keep their groups and modes.
+    pub(crate) fn source_forbids_fs_group(&self) -> bool {
+        self.mounts_source(MountMode::Writable) || self.mounts_source(MountMode::WritableWithoutFallback)
     }
 
     fn job_labels(&self) -> BTreeMap<String, String> {
@@ -319,9 +314,10 @@ impl Mover {
         }
         pod_annotations.insert(JOB_SPEC_ANNOTATION.into(), self.input()?);
 
-        let keeps_target_group = self.target.is_some() && self.keeps_target_group;
-        if self.mounts_source(MountMode::Writable) || keeps_target_group {
-            pod_annotations.insert(names::ALLOWED_FS_GROUP.into(), self.allowed_fs_group());
+        if (self.source_forbids_fs_group() || self.target.is_some())
+            && let Some(group) = self.allowed_fs_group.annotation()
+        {
+            pod_annotations.insert(names::ALLOWED_FS_GROUP.into(), group);
         }
 
         Ok(PodTemplateSpec {
@@ -380,8 +376,11 @@ impl Mover {
     fn job_annotations(&self) -> BTreeMap<String, String> {
         let mut annotations = self.annotations.clone();
         annotations.insert(names::JOB_OWNER.into(), self.owner.works_for.clone());
-        if self.mounts_source(MountMode::Writable) || self.mounts_source(MountMode::ReadOnlyAfterFirstMount) {
-            annotations.insert(names::ALLOWED_FS_GROUP.into(), self.allowed_fs_group());
+
+        let has_read_only_fallback =
+            self.mounts_source(MountMode::Writable) || self.mounts_source(MountMode::ReadOnlyAfterFirstMount);
+        if has_read_only_fallback && let Some(group) = self.allowed_fs_group.annotation() {
+            annotations.insert(names::ALLOWED_FS_GROUP.into(), group);
         }
         if self.profile.cleanup == Cleanup::ConfiguredTtl
             && let Some(seconds) = self.settings.ttl_seconds_after_finished

@@ -220,8 +220,8 @@ pub async fn record(
     let mut outcome = parse_result(view.uid(), output);
 
     // A read-only mount may have caused the failure, and a user may remove the need for it. A copy may also accept the
-    // fsGroup that a safety backup had to avoid.
-    if (outcome.is_err() || view.is_safety_backup())
+    // fsGroup that the live volume had to avoid.
+    if (outcome.is_err() || !BackupVolume::is_staged(view))
         && let Some(pvc) = view.recorded_pvc()
     {
         ctx.read_only_sources

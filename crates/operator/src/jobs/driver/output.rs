@@ -190,9 +190,10 @@ impl MoverJob {
         matches!(self.output, Output::Missing(NoResult::Copying(_)))
     }
 
-    /// Whether admission has added a forbidden `fsGroup` to the pod that mounts the source writable.
+    /// Whether admission has added a forbidden `fsGroup` to the pod, and the backup can use a read-only mount instead.
+    /// Only the Job of such a backup has the annotation itself.
     #[must_use]
-    pub fn has_forbidden_fs_group(&self) -> bool {
+    pub fn needs_read_only_retry(&self) -> bool {
         let is_reported = match self.output.outcome() {
             Err(NoResult::FsGroupAdded) => true,
             Err(NoResult::PodRejected(cause)) => cause.contains(fs_group::REJECTION),

@@ -8,6 +8,26 @@ use kube::ResourceExt as _;
 /// Part of the message with which the admission policy `holdfast-mover-pods` rejects such a pod.
 pub(crate) const REJECTION: &str = "admission added an fsGroup";
 
+/// The `fsGroup` that admission may add to a pod that mounts the source or target writable.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum AllowedFsGroup {
+    Any,
+    None,
+    /// The application's group, which the volume has already.
+    Only(i64),
+}
+
+impl AllowedFsGroup {
+    /// The value of [`names::ALLOWED_FS_GROUP`], if there is a restriction.
+    pub(crate) fn annotation(self) -> Option<String> {
+        match self {
+            Self::Any => None,
+            Self::None => Some(String::new()),
+            Self::Only(group) => Some(group.to_string()),
+        }
+    }
+}
+
 /// Whether the pod violates its [`names::ALLOWED_FS_GROUP`]. Such a pod exists only without the admission policies.
 pub(crate) fn is_forbidden(pod: &Pod) -> bool {
     let Some(allowed) = pod.annotations().get(names::ALLOWED_FS_GROUP) else {

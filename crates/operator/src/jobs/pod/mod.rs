@@ -10,7 +10,8 @@ pub mod security;
 pub(crate) mod selinux;
 pub(crate) mod source;
 
-use self::source::{MountMode, Source};
+use self::fs_group::AllowedFsGroup;
+use self::source::Source;
 use crate::jobs::mover::MOVER_UID;
 use crate::jobs::operation::Access;
 use crate::jobs::volumes::cache_volume;
@@ -141,12 +142,11 @@ impl Groups {
         let default_group = (!mover.privileged && !restores).then_some(MOVER_UID);
         let configured = FsGroupSettings::of(&mover.settings);
         let fs_group = configured.group.or(default_group);
+        let may_have_group = fs_group.is_some() || matches!(mover.allowed_fs_group, AllowedFsGroup::Only(_));
 
         let mut groups = Self {
             fs_group,
-            change_policy: fs_group
-                .or(mover.application_fs_group)
-                .and(Some(configured.change_policy)),
+            change_policy: may_have_group.then_some(configured.change_policy),
             supplemental: Vec::new(),
             skips_repository: restores && fs_group.is_some(),
         };
@@ -154,7 +154,7 @@ impl Groups {
         if mover.repository.storage().pvc_name().is_some() && !restores {
             groups.keep_repository_group(mover);
         }
-        if mover.mounts_source(MountMode::Writable) {
+        if mover.source_forbids_fs_group() {
             groups.supplemental.extend(groups.fs_group.take());
         }
         groups

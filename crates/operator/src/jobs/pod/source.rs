@@ -3,13 +3,16 @@
 //! `persistentVolumeClaim.readOnly` has two effects. The CSI driver mounts the file system read-only, which can skip its
 //! journal or fail, and the kubelet does not apply the pod's `fsGroup`. The container's own mount is always read-only.
 
+use super::fs_group::AllowedFsGroup;
 use super::selinux::share_selinux_level;
 use super::{Groups, Mount, pvc};
 use crate::cache::keys::ObjectKey;
+use crate::cache::views::SnapshotView;
 use crate::context::{Context, Error};
 use crate::jobs::volumes::cache_volume;
 use crate::jobs::volumes::staging::{CsiCopy, is_copy_name};
 use crate::jobs::{Mover, StartError, Workloads, blocked};
+use crate::provenance::read_volume;
 use holdfast_core::reasons::Reason;
 use holdfast_protocol::source_dir;
 use holdfast_runtime::read;
@@ -38,15 +41,35 @@ pub(crate) enum MountMode {
     ReadOnlyAfterFirstMount,
     /// The pod has no `fsGroup`, so the files keep their groups and modes.
     Writable,
+    /// Like `Writable`, for a live volume whose policy rules out a read-only mount.
+    WritableWithoutFallback,
     /// The kubelet may apply the pod's `fsGroup`. Only for a temporary copy.
     WritableWithFsGroup,
+}
+
+/// What a backup reads. `read_only` is the source's `readOnly` in the policy.
+#[derive(Clone, Copy)]
+enum SourceKind {
+    ReadOnlyManyCopy,
+    Copy {
+        read_only: bool,
+    },
+    Live {
+        read_only: bool,
+    },
+    /// The live volume in a safety backup. A writable mount keeps it usable for an application that starts meanwhile.
+    Stopped {
+        keeps_fs_group: bool,
+    },
 }
 
 impl Source {
     pub(super) fn mount(&self) -> Mount {
         let read_only = match self.mode {
             MountMode::ReadOnly | MountMode::ReadOnlyChecked | MountMode::ReadOnlyAfterFirstMount => true,
-            MountMode::Writable | MountMode::WritableWithFsGroup => false,
+            MountMode::Writable | MountMode::WritableWithoutFallback | MountMode::WritableWithFsGroup => {
+                false
+            }
         };
 
         let mut volume = pvc(&self.pvc);
@@ -75,42 +98,59 @@ pub(crate) async fn use_copy(
     claim: &Value,
 ) -> Result<(), Error> {
     let application = workloads.using(&copy.pvc).await?;
-    mover.application_fs_group = application
+    mover.allowed_fs_group = application
         .iter()
-        .find_map(|pod| pod.security_context.as_ref()?.fs_group);
+        .find_map(|pod| pod.security_context.as_ref()?.fs_group)
+        .map_or(AllowedFsGroup::None, AllowedFsGroup::Only);
 
-    let mode = mode_of_copy(ctx, mover, copy, claim);
+    let kind = if claim["accessModes"] == serde_json::json!(["ReadOnlyMany"]) {
+        SourceKind::ReadOnlyManyCopy
+    } else {
+        SourceKind::Copy {
+            read_only: copy.read_only,
+        }
+    };
     mover.source = Some(Source {
         pvc: name,
         path: source_dir(&ctx.cluster),
-        mode,
+        mode: choose_mode(mover, kind, admission_adds_fs_group(ctx, mover, &copy.pvc)),
     });
     Ok(())
 }
 
-/// Chooses the mode that replays the file system journal of a temporary copy.
-fn mode_of_copy(ctx: &Context, mover: &Mover, copy: &CsiCopy, claim: &Value) -> MountMode {
-    if mover.block || claim["accessModes"] == serde_json::json!(["ReadOnlyMany"]) {
+fn admission_adds_fs_group(ctx: &Context, mover: &Mover, pvc: &str) -> bool {
+    let key = ObjectKey::new(&mover.owner.key.namespace, pvc);
+    ctx.read_only_sources.lock().contains(&key)
+}
+
+/// Chooses the mount of every source.
+fn choose_mode(mover: &Mover, kind: SourceKind, admission_adds_fs_group: bool) -> MountMode {
+    // A container has no read-only mount of a device.
+    if mover.block {
         return MountMode::ReadOnly;
     }
-    if !copy.read_only {
-        return MountMode::WritableWithFsGroup;
-    }
 
-    let original = ObjectKey::new(&mover.owner.key.namespace, &copy.pvc);
-    if ctx.read_only_sources.lock().contains(&original) {
-        return MountMode::ReadOnlyChecked;
+    match kind {
+        SourceKind::ReadOnlyManyCopy | SourceKind::Live { read_only: true } => MountMode::ReadOnly,
+        SourceKind::Live { read_only: false } => MountMode::WritableWithoutFallback,
+        SourceKind::Stopped { keeps_fs_group } if keeps_fs_group || admission_adds_fs_group => {
+            MountMode::ReadOnly
+        }
+        SourceKind::Copy { read_only: false } => MountMode::WritableWithFsGroup,
+        SourceKind::Copy { .. } if admission_adds_fs_group => MountMode::ReadOnlyChecked,
+        SourceKind::Copy { .. } if needs_first_mount(mover) => MountMode::ReadOnlyAfterFirstMount,
+        SourceKind::Copy { .. } | SourceKind::Stopped { .. } => MountMode::Writable,
     }
+}
 
+/// Whether another pod must mount a copy writable, because the backup pod has an `fsGroup`.
+fn needs_first_mount(mover: &Mover) -> bool {
     // Only a writable mount replaces the SELinux level of the tenant's namespace.
     let needs_relabeling = mover.openshift && mover.central.is_some();
     // Some drivers, such as those for SMB, derive a mount option from the `fsGroup`, so a repository keeps needing it.
     let has_other_pvc = has_cache_pvc(mover) || mover.repository.storage().pvc_name().is_some();
-    if needs_relabeling || (has_other_pvc && Groups::of(mover).fs_group.is_some()) {
-        return MountMode::ReadOnlyAfterFirstMount;
-    }
 
-    MountMode::Writable
+    needs_relabeling || (has_other_pvc && Groups::of(mover).fs_group.is_some())
 }
 
 fn has_cache_pvc(mover: &Mover) -> bool {
@@ -119,7 +159,7 @@ fn has_cache_pvc(mover: &Mover) -> bool {
 
 /// Whether OpenShift or the repository may require the pod to have an `fsGroup`. The drivers of some file shares, such as
 /// SMB, derive a mount option from it. Other PVCs keep the group that the first Job gave them.
-pub(crate) async fn needs_fs_group(ctx: &Context, mover: &Mover) -> Result<bool, Error> {
+async fn needs_fs_group(ctx: &Context, mover: &Mover) -> Result<bool, Error> {
     if mover.privileged {
         return Ok(false);
     }
@@ -131,22 +171,55 @@ pub(crate) async fn needs_fs_group(ctx: &Context, mover: &Mover) -> Result<bool,
         return Ok(false);
     };
     let claims = ctx.api::<PersistentVolumeClaim>(&mover.key().namespace);
-    let claim = read::find(&claims, name).await?;
+    let claim = read::find(&claims, name).await?.unwrap_or_default();
+    let volume = read_volume(ctx, &claim).await?;
 
-    let modes = claim.and_then(|claim| claim.spec?.access_modes);
-    Ok(modes.iter().flatten().any(|mode| mode == "ReadWriteMany"))
+    // A file share can have any access mode, but never has the file system of a disk.
+    let csi = volume.and_then(|volume| volume.spec?.csi);
+    let may_be_share = csi.is_some_and(|csi| {
+        !matches!(
+            csi.fs_type.as_deref(),
+            Some("ext3" | "ext4" | "xfs" | "btrfs" | "zfs")
+        )
+    });
+    let modes = claim.spec.and_then(|spec| spec.access_modes);
+    Ok(may_be_share || modes.iter().flatten().any(|mode| mode == "ReadWriteMany"))
 }
 
-/// Makes sure that a writable mount of the live `pvc` leaves the files accessible, with their groups and modes. A
-/// repository on a PVC needs no `fsGroup` here, because the Job that connected to it has set its group.
+/// Makes the live `pvc` the source of the backup, so that its files stay accessible and keep their groups and modes. Call
+/// it before hooks pause the application.
 ///
 /// # Errors
-/// [`StartError::Blocked`] if the pod would need or get an `fsGroup`.
-pub(crate) async fn protect_live_volume(
+/// [`StartError::Blocked`] if the policy requires a writable mount, and the pod would need or get an `fsGroup`.
+pub(crate) async fn use_live_volume(
+    ctx: &Context,
+    view: &SnapshotView,
     workloads: &Workloads,
     mover: &mut Mover,
     pvc: &str,
+    read_only: bool,
 ) -> Result<(), StartError> {
+    let kind = if view.is_safety_backup() {
+        let keeps_fs_group = read_only && needs_fs_group(ctx, mover).await?;
+        SourceKind::Stopped { keeps_fs_group }
+    } else {
+        SourceKind::Live { read_only }
+    };
+
+    let mode = choose_mode(mover, kind, admission_adds_fs_group(ctx, mover, pvc));
+    mover.source = Some(Source {
+        pvc: pvc.to_owned(),
+        path: source_dir(&ctx.cluster),
+        mode,
+    });
+    if mode == MountMode::ReadOnly {
+        return Ok(());
+    }
+
+    mover.allowed_fs_group = AllowedFsGroup::None;
+    if view.is_safety_backup() {
+        avoid_cache_pvc(mover);
+    }
     if let Some(cause) = unavoidable_fs_group(mover) {
         let message = format!(
             "Cannot back up PVC {pvc} with copyMethod Direct and readOnly: false, because an fsGroup would change the \
@@ -157,6 +230,16 @@ pub(crate) async fn protect_live_volume(
 
     share_selinux_level(workloads, mover, pvc).await?;
     Ok(())
+}
+
+/// Moves the cache to an `emptyDir`, because only root can write to a new PVC without an `fsGroup`.
+fn avoid_cache_pvc(mover: &mut Mover) {
+    if !mover.privileged
+        && let Some(cache) = &mut mover.settings.cache
+    {
+        cache.mode = None;
+        cache.storage_class_name = None;
+    }
 }
 
 /// Why the pod cannot run without an `fsGroup`, and the remedy.

@@ -8,14 +8,13 @@ use crate::cache::views::{JobView, SnapshotView};
 use crate::context::{Context, Error};
 use crate::jobs::credentials::prerequisites::require_pvc;
 use crate::jobs::pod::colocation;
-use crate::jobs::pod::source::{MountMode, Source, protect_live_volume, use_copy};
+use crate::jobs::pod::source::use_copy;
 use crate::jobs::{Mover, Owner, StartError, Workloads, blocked};
 use holdfast_api::names;
 use holdfast_api::policy::{CopyMethod, SnapshotPolicySpec};
 use holdfast_api::restore::{Restore, RestorePhase};
 use holdfast_api::snapshot::Staged;
 use holdfast_core::reasons::Reason;
-use holdfast_protocol::source_dir;
 use holdfast_runtime::read;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
@@ -27,7 +26,7 @@ pub enum BackupVolume {
     Direct {
         /// The name of the PVC.
         pvc: String,
-        /// Whether the node mounts the volume read-only. The container always does.
+        /// The source's `readOnly` in the policy. `jobs::pod::source` chooses the mount.
         read_only: bool,
     },
     /// Mounts a temporary copy.
@@ -117,21 +116,7 @@ impl BackupVolume {
         copy.inspect(ctx, namespace).await.map(drop)
     }
 
-    /// A block volume stays read-only, because a container has no read-only mount of a device.
-    fn is_live_and_writable(&self, mover: &Mover) -> bool {
-        matches!(self, Self::Direct { read_only: false, .. }) && !mover.block
-    }
-
-    /// Adjusts the mover so that its pod cannot change a live volume, and blocks if that is impossible. Call it before
-    /// hooks pause the application and before [`BackupVolume::prepare`].
-    pub async fn protect(&self, workloads: &Workloads, mover: &mut Mover) -> Result<(), StartError> {
-        if self.is_live_and_writable(mover) {
-            Box::pin(protect_live_volume(workloads, mover, self.pvc())).await?;
-        }
-        Ok(())
-    }
-
-    /// Creates the copy, if any, and adds the volume and its scheduling constraints to the mover.
+    /// Creates the copy, if any, and adds it and the source's scheduling constraints to the mover.
     pub async fn prepare(
         &self,
         ctx: &Context,
@@ -145,17 +130,6 @@ impl BackupVolume {
         match self {
             Self::Direct { pvc, .. } => {
                 colocation::colocate(&ctx.client, workloads, mover, pvc).await?;
-
-                let mode = if self.is_live_and_writable(mover) {
-                    MountMode::Writable
-                } else {
-                    MountMode::ReadOnly
-                };
-                mover.source = Some(Source {
-                    pvc: pvc.clone(),
-                    path: source_dir(&ctx.cluster),
-                    mode,
-                });
             }
             Self::Copy(copy) => {
                 let claim = copy.stage(ctx, &mover.owner).await?;

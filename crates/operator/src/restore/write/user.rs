@@ -7,6 +7,7 @@
 use super::request::write_options;
 use crate::cache::keys::ObjectKey;
 use crate::context::{Context, Error};
+use crate::jobs::pod::fs_group::AllowedFsGroup;
 use crate::jobs::pod::privileged;
 use crate::jobs::pod::security::{groups_of, non_root, restore_settings};
 use crate::jobs::{MOVER_UID, Mover, StartError, Workloads, blocked};
@@ -102,9 +103,11 @@ pub async fn apply(
 
     // An fsGroup from a webhook would change the files' groups, even in a dry run. OpenShift adds one to every pod.
     if user.fs_group.is_none() && !inputs.is_new_volume && !mover.openshift {
-        mover.application_fs_group = inputs.workload.fs_group;
-        mover.keeps_target_group =
-            inputs.workload.fs_group.is_some() || runs_without_fs_group(facts, workloads).await?;
+        if let Some(group) = inputs.workload.fs_group {
+            mover.allowed_fs_group = AllowedFsGroup::Only(group);
+        } else if runs_without_fs_group(facts, workloads).await? {
+            mover.allowed_fs_group = AllowedFsGroup::None;
+        }
     }
 
     if let Operation::Restore { item } = &mut mover.document.operation {
