@@ -98,6 +98,31 @@ async fn policy_that_was_deleted_with_its_backups_returns_with_its_settings() {
     assert_backups_are_kept_and_continue(&env, "data").await;
 }
 
+#[tokio::test(start_paused = true)]
+async fn undelete_waits_for_its_own_repository_while_another_awaits_a_scan() {
+    let env = protected().await;
+    deleted_snapshots(&env).await;
+    deleted_policy(&env).await;
+
+    // The operator is slow to report the scan of the first repository, and never reports on the second.
+    let delay_end = Instant::now() + Duration::from_secs(20);
+    env.server.on_write(move |write, _| {
+        let reports_scan = write.body.to_string().contains("incompleteNamespaces");
+        let is_delayed = reports_scan && Instant::now() < delay_end;
+        let is_second = write.path.contains("/clusterrepositories/second");
+        (is_delayed || is_second).then_some(http::StatusCode::INTERNAL_SERVER_ERROR)
+    });
+    let mut spec = env.get(REPOSITORY)["spec"].take();
+    spec["backend"]["s3"]["bucket"] = json!("second");
+    env.put("clusterrepositories/second", json!({ "spec": spec }));
+
+    let output = env.ok("undelete --all").await;
+
+    let is_pending = env.get(REPOSITORY)["status"]["catalog"]["incompleteNamespaces"]["shop"].is_object();
+    let is_scanned = env.list("snapshots")[0]["status"]["discovered"].is_object();
+    assert!(is_pending || is_scanned, "{output}");
+}
+
 async fn deleted_pvc(env: &TestEnv) {
     env.delete(PVC);
     env.settle().await;
