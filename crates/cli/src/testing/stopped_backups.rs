@@ -172,6 +172,21 @@ async fn suspension_is_an_error_after_a_week_and_its_acceptance_ends_with_it() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn accept_waits_until_the_operator_has_seen_the_suspension() {
+    let env = protected().await;
+    env.stop_operator().await;
+    env.ok("suspend policy/wiki").await;
+
+    let restart = async {
+        tokio::time::sleep(std::time::Duration::from_secs(10)).await;
+        env.start_operator().await;
+    };
+    let (output, ()) = tokio::join!(env.ok("accept policy/wiki"), restart);
+
+    output.assert_has("Accepted that policy wiki");
+}
+
+#[tokio::test(start_paused = true)]
 async fn accepting_a_policy_without_a_schedule_accepts_nothing_else() {
     let env = protected().await;
     delete(&env, &[SCHEDULE]).await;
