@@ -2,7 +2,6 @@
 //! (`docs/design/history.md#complete-lists`).
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 
 use anyhow::Result;
 use holdfast_api::listing::{Listing, UsableRepository, awaiting_scan};
@@ -181,37 +180,51 @@ fn may_have_backups_of(
 /// The state of a repository's list of backups.
 #[derive(PartialEq)]
 pub struct RepositoryListing {
+    pub kind: RepositoryKind,
     pub name: String,
     pub listing: Listing,
 }
 
-/// A repository that has not listed all backups of a namespace.
-pub struct IncompleteList {
-    pub repository: String,
-    pub listing: Listing,
-}
+impl RepositoryListing {
+    pub fn new(repository: &AnyObject, listing: Listing) -> Self {
+        let kind = if repository.kind.is::<ClusterRepository>() {
+            RepositoryKind::ClusterRepository
+        } else {
+            RepositoryKind::Repository
+        };
 
-impl fmt::Display for IncompleteList {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
+        Self {
+            kind,
+            name: repository.name_any(),
+            listing,
+        }
+    }
+
+    /// The warning for a list that is incomplete.
+    pub fn warning(&self) -> String {
+        format!(
             "repository {} has not listed all backups, so there may be newer ones, or ones with lost data. {}",
-            printable(&self.repository),
+            printable(&self.name),
             printable(self.listing.cause().unwrap_or_default())
         )
     }
 }
 
+impl From<UsableRepository> for RepositoryListing {
+    fn from(repository: UsableRepository) -> Self {
+        Self {
+            kind: RepositoryKind::ClusterRepository,
+            name: repository.name,
+            listing: repository.listing,
+        }
+    }
+}
+
 /// Those of the namespace's [`listings`] that are incomplete. Fails as that function does.
-pub async fn incomplete_lists(connection: &Connection) -> Result<Vec<IncompleteList>> {
+pub async fn incomplete_lists(connection: &Connection) -> Result<Vec<RepositoryListing>> {
     let mut all = listings(connection).await?;
     all.retain(|repository| !repository.listing.is_complete());
-
-    let incomplete = all.into_iter().map(|repository| IncompleteList {
-        repository: repository.name,
-        listing: repository.listing,
-    });
-    Ok(incomplete.collect())
+    Ok(all)
 }
 
 /// The backup listings of the repositories that the connection's namespace may use, as far as the user can read them.
@@ -234,16 +247,10 @@ pub async fn listings(connection: &Connection) -> Result<Vec<RepositoryListing>>
 
     let mut all: Vec<_> = readable
         .iter()
-        .map(|repository| RepositoryListing {
-            name: repository.name_any(),
-            listing: listing(repository, namespace),
-        })
+        .map(|repository| RepositoryListing::new(repository, listing(repository, namespace)))
         .collect();
     if is_forbidden && let Some(hidden) = usable_repositories(connection).await? {
-        all.extend(hidden.into_iter().map(|repository| RepositoryListing {
-            name: repository.name,
-            listing: repository.listing,
-        }));
+        all.extend(hidden.into_iter().map(RepositoryListing::from));
     }
 
     Ok(all)

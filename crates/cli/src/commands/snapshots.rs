@@ -53,7 +53,7 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     if !args.scope.all_namespaces {
         // A user who may not read the repositories still gets the Snapshots.
         for list in incomplete_lists(connection).await.unwrap_or_default() {
-            transcript::warn(&list.to_string());
+            transcript::warn(&list.warning());
         }
     }
 

@@ -12,7 +12,7 @@ use jiff::Timestamp;
 use kube::ResourceExt as _;
 use tokio::time::{Instant, sleep};
 
-use crate::backups::catalog::{IncompleteList, incomplete_lists, with_central_movers};
+use crate::backups::catalog::{RepositoryListing, incomplete_lists, with_central_movers};
 use crate::backups::history::{Candidate, Candidates, PvcHistory, summary};
 use crate::backups::selection::SelectedBackup;
 use crate::backups::snapshots::{self, argument, describe};
@@ -40,10 +40,10 @@ pub async fn wait_for_scan(
     loop {
         // An error ends only the wait, because `review` reads the lists again.
         let mut lists = incomplete_lists(connection).await.unwrap_or_default();
-        lists.retain(|list| repository.is_none_or(|name| name == list.repository));
+        lists.retain(|list| repository.is_none_or(|name| name == list.name));
         if Instant::now() >= deadline || lists.iter().all(|list| list.listing != Listing::Pending) {
             for list in lists {
-                transcript::warn(&list.to_string());
+                transcript::warn(&list.warning());
             }
             return has_waited;
         }
@@ -140,7 +140,7 @@ pub async fn review(
     // A command that writes has warned at the end of its wait.
     if matches!(access, Access::Read) {
         for list in lists {
-            transcript::warn(&list.to_string());
+            transcript::warn(&list.warning());
         }
     }
 
@@ -189,10 +189,14 @@ async fn apply_choice(
 }
 
 /// Whether one of the incomplete `lists` may hide a backup that would be chosen instead of `newest`.
-fn may_have_unlisted_backup(history: &PvcHistory<'_>, newest: &Snapshot, lists: &[IncompleteList]) -> bool {
+fn may_have_unlisted_backup(
+    history: &PvcHistory<'_>,
+    newest: &Snapshot,
+    lists: &[RepositoryListing],
+) -> bool {
     let is_listed = lists
         .iter()
-        .all(|list| snapshots::repository(newest) != Some(list.repository.as_str()));
+        .all(|list| snapshots::repository(newest) != Some(list.name.as_str()));
     let list = if is_listed {
         BackupList::Complete
     } else {

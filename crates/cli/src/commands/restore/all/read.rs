@@ -85,7 +85,7 @@ impl Backups {
 
         let this = Self::list(connection, args).await?;
         if this.snapshots.is_empty() && this.missing().is_empty() {
-            if let Some(RepositoryListing { name, listing }) = this.incomplete().first() {
+            if let Some(RepositoryListing { name, listing, .. }) = this.incomplete().first() {
                 let cause = listing.cause().unwrap_or_default();
                 let message =
                     format!("repository {name} has not listed its backups, so nothing was restored. {cause}");
@@ -161,29 +161,19 @@ impl Backups {
     /// may not use the repository.
     fn incomplete(&self) -> Vec<RepositoryListing> {
         let hidden = self.hidden.iter().flatten();
-        let mut all: Vec<_> = hidden
-            .map(|repository| RepositoryListing {
-                name: repository.name.clone(),
-                listing: repository.listing.clone(),
-            })
-            .collect();
+        let mut all: Vec<_> = hidden.cloned().map(RepositoryListing::from).collect();
 
         for repository in &self.repositories {
             let mut namespaces: Vec<_> = catalog(repository).incomplete_namespaces.into_keys().collect();
             namespaces.retain(|name| self.scope.as_ref().is_none_or(|scope| scope == name));
             namespaces.push(ALL_NAMESPACES.to_owned());
             for namespace in &namespaces {
-                all.push(RepositoryListing {
-                    name: repository.name_any(),
-                    listing: listing(repository, namespace),
-                });
+                all.push(RepositoryListing::new(repository, listing(repository, namespace)));
             }
 
             if let Some(obstacle) = runs::obstacle(repository.conditions()) {
-                all.push(RepositoryListing {
-                    name: repository.name_any(),
-                    listing: Listing::Failed(obstacle.message.clone()),
-                });
+                let failed = Listing::Failed(obstacle.message.clone());
+                all.push(RepositoryListing::new(repository, failed));
             }
         }
 
@@ -442,7 +432,7 @@ impl Backups {
     }
 
     fn report_incomplete(&self, tally: &Tally) {
-        for RepositoryListing { name, listing } in self.incomplete() {
+        for RepositoryListing { name, listing, .. } in self.incomplete() {
             let reason = format!(
                 "Not all its backups are listed, so PVCs or newer backups may be missing. {}\nChoose another one with \
                  --repository, or check again:\n    {}",
