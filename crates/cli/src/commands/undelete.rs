@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
 use holdfast_api::bin::Cause;
-use holdfast_api::listing::Listing as ListingState;
+use holdfast_api::shared::RepositoryRef;
 use holdfast_api::{Snapshot, names};
 use holdfast_core::command::Command;
 use holdfast_core::deletion::RepositoryKey;
@@ -99,6 +99,8 @@ struct Undeleted {
     policy: Option<String>,
     /// The operator pinned the Snapshot, because retention would prune it again.
     newly_pinned: bool,
+    #[serde(skip)]
+    repository: Option<RepositoryRef>,
 }
 
 #[derive(Debug, Serialize)]
@@ -330,22 +332,27 @@ async fn wait_for_scan_requests(connection: &Connection, undeleted: &[Undeleted]
     let limit = Instant::now() + MAX_SCAN_REQUEST_WAIT;
     let deadline = deadline.map_or(limit, |deadline| deadline.min(limit));
 
-    // One scan covers all backups of a namespace.
-    let last_by_namespace: BTreeMap<&str, &str> = undeleted
-        .iter()
-        .filter(|backup| backup.policy.is_none())
-        .map(|backup| (backup.namespace.as_str(), backup.name.as_str()))
-        .collect();
+    // One scan covers all backups that a namespace has in a repository.
+    let mut last_backups = BTreeMap::new();
+    for backup in undeleted.iter().filter(|backup| backup.policy.is_none()) {
+        if let Some(repository) = &backup.repository {
+            last_backups.insert((backup.namespace.as_str(), repository), backup.name.as_str());
+        }
+    }
 
-    for (namespace, name) in last_by_namespace {
+    for ((namespace, repository), name) in last_backups {
         let connection = connection.in_namespace(namespace);
 
         // A failed request is repeated.
-        while needs_scan_request(&connection, name).await.unwrap_or(true) {
+        while needs_scan_request(&connection, repository, name)
+            .await
+            .unwrap_or(true)
+        {
             if Instant::now() >= deadline {
                 transcript::warn(&format!(
-                    "the operator has not read the settings of the deleted policy in namespace {namespace} yet. Until \
-                     it has, `protect` uses default settings, which can prune these backups."
+                    "the operator has not read the settings of the deleted policy in namespace {namespace} from \
+                     repository {} yet. Until it has, `protect` uses default settings, which can prune these backups.",
+                    printable(&repository.name)
                 ));
                 break;
             }
@@ -356,14 +363,13 @@ async fn wait_for_scan_requests(connection: &Connection, undeleted: &[Undeleted]
     }
 }
 
-/// Whether Snapshot `name` lacks its recorded settings, and a scan is possible but not yet pending.
-async fn needs_scan_request(connection: &Connection, name: &str) -> Result<bool> {
+/// Whether Snapshot `name` lacks its recorded settings, and a scan of its `repository` is possible but not yet pending.
+async fn needs_scan_request(connection: &Connection, repository: &RepositoryRef, name: &str) -> Result<bool> {
     let all = catalog::listings(connection).await?;
-    let is_pending = all
+    let own = all
         .iter()
-        .any(|repository| repository.listing == ListingState::Pending);
-    let can_scan = all.iter().any(|repository| repository.listing.is_complete());
-    if is_pending || !can_scan {
+        .find(|list| list.kind == repository.kind && list.name == repository.name);
+    if own.is_none_or(|list| !list.listing.is_complete()) {
         return Ok(false);
     }
 
@@ -541,6 +547,7 @@ impl Report {
                     name: snapshot.name_any(),
                     policy: snapshots::policy(snapshot).map(str::to_owned),
                     newly_pinned: snapshot.spec.pin && !deletion.pinned,
+                    repository: snapshots::repository_ref(snapshot).cloned(),
                 }),
                 None if !waiting.contains(&deletion.uid) => {
                     let is_first_absence = missing.insert(deletion.uid.clone());
