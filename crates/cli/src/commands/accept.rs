@@ -88,9 +88,9 @@ fn stopped_pvcs(policy: &SnapshotPolicy) -> impl Iterator<Item = &PvcHealth> {
 /// Accepts that a policy is suspended or has no schedule.
 async fn accept_stop(connection: &Connection, name: &str) -> Result<String> {
     let read = async || objects::get::<SnapshotPolicy>(connection, name).await;
-    let mut policy = read().await?;
+    let mut policy = health::wait_for_policy_status(connection, name).await?;
     if stopped_pvcs(&policy).next().is_none() {
-        // The operator may not have published a recent stop yet.
+        // The policy's status does not show whether the operator has seen a change to a schedule or repository.
         tokio::time::sleep(health::PUBLISHING_DELAY.unsigned_abs()).await;
         policy = read().await?;
     }

@@ -274,8 +274,8 @@ async fn resume_stopped(
 
     let mut unprotected = state.unprotected();
     let mut policies = Vec::new();
-    for lost in stopped {
-        policies.extend(recorded::apply(connection, state, args, &lost).await?);
+    for lost in &stopped {
+        policies.extend(recorded::apply(connection, state, args, lost).await?);
         unprotected.retain(|pvc| is_named(pvc) && !lost.backups.contains_key(pvc.as_str()));
     }
 
@@ -286,7 +286,10 @@ async fn resume_stopped(
         return take_backups(connection, &policies, &args.flags).await.map(Some);
     }
 
-    tokio::time::sleep(health::PUBLISHING_DELAY.unsigned_abs()).await;
+    // Only the status names the PVCs that a policy selects.
+    for lost in stopped {
+        health::wait_for_policy_status(connection, &lost.record.policy).await?;
+    }
     *state = NamespaceState::read(connection).await?;
     Ok(None)
 }

@@ -1,18 +1,51 @@
-//! Tells whether the health that the operator has published may not show the latest change yet.
+//! Tells whether the health that the operator has published may not show the latest change yet, and waits for it.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
-use holdfast_api::Restore;
+use anyhow::Result;
+use holdfast_api::{Restore, SnapshotPolicy};
 use jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt as _;
+use tokio::time::{Instant, sleep};
 
 use super::{Volume, published};
 use crate::client::any_object::AnyObject;
+use crate::client::connect::Connection;
 use crate::client::object_name::ObjectName;
+use crate::client::objects;
 use crate::diagnosis::inventory::Inventory;
 
 /// The time within which the operator normally publishes the effect of a change.
 pub const PUBLISHING_DELAY: SignedDuration = SignedDuration::from_secs(3);
+const MAX_STATUS_WAIT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Waits until the policy's status describes its current spec, and returns the policy. After 30 seconds, returns it with
+/// the status that it has.
+///
+/// # Errors
+/// If the policy cannot be read.
+pub async fn wait_for_policy_status(connection: &Connection, name: &str) -> Result<SnapshotPolicy> {
+    let deadline = Instant::now() + MAX_STATUS_WAIT;
+    loop {
+        let policy = objects::get::<SnapshotPolicy>(connection, name).await?;
+        if has_current_status(&policy) || Instant::now() >= deadline {
+            return Ok(policy);
+        }
+
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// The operator writes the selected PVCs and the health separately, each with the generation that it has observed.
+fn has_current_status(policy: &SnapshotPolicy) -> bool {
+    let generation = policy.metadata.generation;
+    let status = policy.status.as_ref();
+
+    status.is_some_and(|status| status.observed_generation == generation)
+        && published::of_policy(policy).is_some_and(|health| health.observed_generation == generation)
+}
 
 /// Whether the objects show a change that may be too recent for the published health.
 pub fn may_lag(inventory: &Inventory, now: Timestamp) -> bool {
