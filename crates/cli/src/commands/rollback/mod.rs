@@ -264,6 +264,9 @@ impl Planned<'_> {
             ),
             None => tell!("  The rollback reads all data, even if little has changed."),
         }
+        if plans.iter().any(|plan| plan.safety_backup.is_some()) {
+            tell!("  It can read that amount twice: for the safety backup, and again for the restore.");
+        }
 
         for restore in &leftovers.restores {
             tell!(

@@ -30,7 +30,7 @@ pub struct VolumePlan {
     pub volume: Volume,
     /// Start of the backup to restore.
     pub backup_time: Timestamp,
-    /// About how many bytes are read while the application is stopped, if any backup records its size.
+    /// About how many bytes the safety backup and the restore each read at most, if any backup records its size.
     pub bytes_to_read: Option<i64>,
     pub safety_backup: Option<Snapshot>,
     pub restore: Restore,
