@@ -30,7 +30,7 @@ pub struct VolumePlan {
     pub volume: Volume,
     /// Start of the backup to restore.
     pub backup_time: Timestamp,
-    /// About how many bytes the safety backup and the restore each read at most, if any backup records its size.
+    /// The bytes that the safety backup and the restore can each read, estimated from the backups that record a size.
     pub bytes_to_read: Option<i64>,
     pub safety_backup: Option<Snapshot>,
     pub restore: Restore,

@@ -116,7 +116,8 @@ impl BackupVolume {
         copy.inspect(ctx, namespace).await.map(drop)
     }
 
-    /// Creates the copy, if any, and adds it and the source's scheduling constraints to the mover.
+    /// Creates the copy, if any, and adds it and the source's scheduling constraints to the mover. For a live volume,
+    /// call `use_live_volume` first, which adds the mount.
     pub async fn prepare(
         &self,
         ctx: &Context,
