@@ -4,6 +4,7 @@
 mod commands;
 mod files;
 mod history;
+mod latency;
 mod many_snapshots;
 mod new_pvc;
 pub mod process;
@@ -18,13 +19,14 @@ use std::rc::Rc;
 
 use anyhow::{Context, Result};
 use holdfast_devcluster::seaweed::Seaweed;
-use holdfast_protocol::work::EngineKind;
+use holdfast_protocol::work::{EngineKind, KopiaFormat};
 use serde::Deserialize;
 
 use super::harness::Harness;
 use super::report::{Goal, Metric, Report};
 use crate::cluster;
 use crate::progress::print_line;
+use latency::Data;
 use repository::{Client, Operation, PASSWORD, Repository, Setup};
 
 const FILES: u32 = 100_000;
@@ -47,7 +49,17 @@ pub struct Limits {
     /// The S3 requests of a Restic backup or restore beside the snapshots of other PVCs.
     shared_repository_requests: f64,
     /// The multiple of the CLI's time that a Kopia restore from S3 may take.
-    prefetched_restore_ratio: f64,
+    small_files_restore_ratio_kopia: f64,
+    /// The same multiple at 50 ms per request, for a large file or a block volume.
+    latency_ratio_restic: f64,
+    latency_file_ratio_kopia: f64,
+    latency_block_ratio_kopia: f64,
+    /// The S3 requests of a Kopia restore of a known backup of small files.
+    restore_requests_kopia: f64,
+    /// The memory of a restore for each further file.
+    restore_kibibytes_per_file: f64,
+    /// The download of a Restic rollback's restore Job, relative to the size of the directory listings.
+    listings_download_ratio: f64,
     /// The download of a rollback of one file, in percent of the volume's size.
     rollback_download_percent: f64,
     /// The S3 requests of that rollback with each engine. They only detect a regression.
@@ -57,6 +69,8 @@ pub struct Limits {
     rollback_downtime_ratio: f64,
     /// The download of a Restic restore Job after one change in a large file, in percent of the file's size.
     changed_chunks_download_percent: f64,
+    /// The same for Kopia, whose chunks are larger.
+    changed_chunks_download_percent_kopia: f64,
     /// The kopia processes of a rollback's safety backup and restore, with the default number of directories.
     rollback_kopia_processes: f64,
 }
@@ -107,20 +121,32 @@ pub fn run(harness: &Harness, limits: &Limits, args: &Args) -> Result<()> {
         part(&format!("fs-group-{name}"), engine, &|| {
             rollback_jobs::fs_group(&fixtures.on_s3(engine)?, runs, limits)
         });
+        part(&format!("changed-chunks-{name}"), engine, &|| {
+            rollback_jobs::changed_chunks(&fixtures.on_s3(engine)?, runs, limits)
+        });
         part(&format!("directories-{name}"), engine, &|| {
             rollback_jobs::directories(fixtures.on_s3(engine)?, args.directories, runs, limits)
         });
     }
     part("directories-large-restic", EngineKind::Restic, &|| {
-        rollback_jobs::large_listings(&fixtures.on_s3(EngineKind::Restic)?, runs)
+        rollback_jobs::large_listings(&fixtures.on_s3(EngineKind::Restic)?, runs, limits)
     });
-    part("changed-chunks-restic", EngineKind::Restic, &|| {
-        rollback_jobs::changed_chunks(&fixtures.on_s3(EngineKind::Restic)?, runs, limits)
-    });
+    for case in latency_cases(limits) {
+        part(&format!("latency-{}", case.name), case.engine, &|| {
+            let setup = Setup {
+                format: case.format.clone(),
+                ..fixtures.on_s3(case.engine)?
+            };
+            latency::measure(&setup, case.data, runs, case.limit)
+        });
+    }
 
     let kopia = EngineKind::Kopia;
     part("restore-memory-kopia", kopia, &|| {
-        restore_memory(&fixtures.in_scratch(kopia)?, args.files)
+        restore_memory(&fixtures.in_scratch(kopia)?, args.files, limits)
+    });
+    part("restore-requests-kopia", kopia, &|| {
+        latency::requests(&fixtures.on_s3(kopia)?, limits)
     });
     part("many-snapshots-kopia", kopia, &|| {
         many_snapshots::measure(&fixtures.in_scratch(kopia)?, runs)
@@ -141,6 +167,68 @@ pub fn run(harness: &Harness, limits: &Limits, args: &Args) -> Result<()> {
         });
     }
     runtime.block_on(Box::pin(commands::run(&fixtures)))
+}
+
+/// A restore at 50 ms per request.
+struct LatencyCase {
+    name: &'static str,
+    engine: EngineKind,
+    format: Option<KopiaFormat>,
+    data: Data,
+    limit: f64,
+}
+
+fn latency_cases(limits: &Limits) -> [LatencyCase; 6] {
+    use EngineKind::{Kopia, Restic};
+
+    let direct = |name, engine, data, limit| LatencyCase {
+        name,
+        engine,
+        format: None,
+        data,
+        limit,
+    };
+    // With another hash, kopia supplies the data, as it does on the backends that only kopia reaches.
+    let through_kopia = |name, data, limit| LatencyCase {
+        format: Some(KopiaFormat {
+            hash: Some("BLAKE2B-256".to_owned()),
+            ..KopiaFormat::default()
+        }),
+        ..direct(name, Kopia, data, limit)
+    };
+
+    [
+        direct(
+            "file-restic",
+            Restic,
+            Data::LargeFile,
+            limits.latency_ratio_restic,
+        ),
+        direct(
+            "block-restic",
+            Restic,
+            Data::BlockVolume,
+            limits.latency_ratio_restic,
+        ),
+        direct(
+            "file-kopia",
+            Kopia,
+            Data::LargeFile,
+            limits.latency_file_ratio_kopia,
+        ),
+        direct(
+            "block-kopia",
+            Kopia,
+            Data::BlockVolume,
+            limits.latency_block_ratio_kopia,
+        ),
+        through_kopia("file-through-kopia", Data::LargeFile, limits.seconds_ratio),
+        through_kopia(
+            "small-through-kopia",
+            Data::SmallFiles,
+            limits.small_files_restore_ratio_kopia,
+        ),
+    ]
 }
 
 /// Provides each part with its programs and storage.
@@ -196,6 +284,7 @@ impl Fixtures<'_> {
                 EngineKind::Kopia => cluster::tools::kopia()?,
             },
             s3: None,
+            format: None,
             directory: tempfile::TempDir::with_prefix_in("bench-data-path-", parent)?,
         })
     }
@@ -204,7 +293,7 @@ impl Fixtures<'_> {
 fn small_files(setup: &Setup, count: u32, runs: usize, limits: &Limits) -> Result<Report> {
     files::write_small(&setup.source(), count)?;
     let restore_ratio = if setup.s3.is_some() && setup.engine == EngineKind::Kopia {
-        limits.prefetched_restore_ratio
+        limits.small_files_restore_ratio_kopia
     } else {
         limits.seconds_ratio
     };
@@ -274,7 +363,7 @@ fn sample_ratio<'a>(report: &'a mut Report, name: &str, unit: &str, mover: f64, 
 }
 
 /// Restores `count` files of 16 bytes, and then three times as many, to find the memory that each file needs.
-fn restore_memory(setup: &Setup, count: u32) -> Result<Report> {
+fn restore_memory(setup: &Setup, count: u32, limits: &Limits) -> Result<Report> {
     let mut report = Report::default();
     let mut repository = Repository::create(setup, Client::Mover)?;
     let mut peaks = [0.0_f64; 2];
@@ -286,6 +375,8 @@ fn restore_memory(setup: &Setup, count: u32) -> Result<Report> {
         report.sample(name, "MiB", *peak);
     }
     let kibibytes = (peaks[1] - peaks[0]) * 1024.0 / f64::from(2 * count);
-    report.sample("Memory for each further file", "KiB", kibibytes);
+    report
+        .sample("Memory for each further file", "KiB", kibibytes)
+        .goal(Goal::AtMost(limits.restore_kibibytes_per_file));
     Ok(report)
 }

@@ -13,7 +13,7 @@ use anyhow::{Result, ensure};
 use holdfast_devcluster::seaweed::{BUCKET, KEY_ID, Seaweed};
 use holdfast_protocol::metadata::{BackupMetadata, BackupUser};
 use holdfast_protocol::outcome::{OperationResult, Outcome};
-use holdfast_protocol::work::EngineKind;
+use holdfast_protocol::work::{EngineKind, KopiaFormat};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -38,6 +38,8 @@ pub struct Setup {
     /// `None` selects the filesystem backend.
     pub s3: Option<Rc<Seaweed>>,
     pub directory: TempDir,
+    /// The format of new Kopia repositories. `None` is the default.
+    pub format: Option<KopiaFormat>,
 }
 
 impl Setup {
@@ -105,18 +107,22 @@ impl<'a> Repository<'a> {
     pub fn measure(&mut self, operation: Operation) -> Result<Usage> {
         let home = TempDir::new_in(&self.setup.directory)?;
         let target = home.path().join("target");
-        let home = home.path();
         fs::create_dir(&target)?;
-        files::flush()?;
-        let usage = match (self.client, self.setup.engine) {
-            (Client::Mover, _) => self.run_mover(home, self.mover_operation(operation, &target)),
-            (Client::Cli, EngineKind::Restic) => self.run_restic(home, operation, &target),
-            (Client::Cli, EngineKind::Kopia) => self.run_kopia(home, operation, &target),
-        }?;
+        let usage = self.run(home.path(), operation, &target)?;
         if operation == Operation::Restore {
             files::compare(&self.setup.source(), &target)?;
         }
         Ok(usage)
+    }
+
+    /// Runs an operation without checking its result. A restore writes to `target`.
+    pub fn run(&mut self, home: &Path, operation: Operation, target: &Path) -> Result<Usage> {
+        files::flush()?;
+        match (self.client, self.setup.engine) {
+            (Client::Mover, _) => self.run_mover(home, self.mover_operation(operation, target)),
+            (Client::Cli, EngineKind::Restic) => self.run_restic(home, operation, target),
+            (Client::Cli, EngineKind::Kopia) => self.run_kopia(home, operation, target),
+        }
     }
 
     /// Runs one Job of a rollback of the source to its first backup, with the operator's options.
@@ -199,7 +205,7 @@ impl<'a> Repository<'a> {
             "cluster": "benchmark",
             "repository": {
                 "engine": self.setup.engine, "backend": backend,
-                "passwordKey": "KOPIA_PASSWORD", "uniqueId": self.unique_id,
+                "passwordKey": "KOPIA_PASSWORD", "uniqueId": self.unique_id, "kopia": self.setup.format,
             },
             "operation": operation,
         });
@@ -275,7 +281,14 @@ impl<'a> Repository<'a> {
         let mut transfer = self.kopia(home);
         match operation {
             Operation::Backup => transfer.args(["snapshot", "create"]).arg(self.setup.source()),
-            Operation::Restore => transfer.arg("restore").arg(self.setup.source()).arg(target),
+            Operation::Restore => {
+                // Only the mover's backups have a known ID.
+                let backup = self
+                    .snapshot_ids
+                    .last()
+                    .map_or(self.setup.source(), PathBuf::from);
+                transfer.arg("restore").arg(backup).arg(target)
+            }
         };
         process::measure(vec![self.connect_kopia(home), transfer])
     }

@@ -118,7 +118,10 @@ pub(super) fn changed_chunks(setup: &Setup, runs: usize, limits: &Limits) -> Res
     };
 
     // Chunks have random sizes, so each run changes another place.
-    let goal = Some(Goal::MedianAtMost(limits.changed_chunks_download_percent));
+    let goal = Some(Goal::MedianAtMost(match setup.engine {
+        EngineKind::Kopia => limits.changed_chunks_download_percent_kopia,
+        EngineKind::Restic => limits.changed_chunks_download_percent,
+    }));
     let scattered: Vec<_> = (0..16).map(|place| place * size / 16).collect();
     for run in 1..=runs as u64 {
         measure("Appended", &[size], goal)?;
@@ -163,7 +166,7 @@ pub(super) fn directories(mut setup: Setup, count: u32, runs: usize, limits: &Li
 
 /// Rolls back one changed file of a volume whose directory listings exceed the 32 MiB that Restic's tree cache keeps in
 /// memory. The result is about the number of times that the restore Job downloads them.
-pub(super) fn large_listings(setup: &Setup, runs: usize) -> Result<Report> {
+pub(super) fn large_listings(setup: &Setup, runs: usize, limits: &Limits) -> Result<Report> {
     // Restic stores a symlink's target in the listing, so few entries make 49 MiB that cannot be compressed.
     const SYMLINKS: u32 = 32_000;
     const TARGET_BYTES: u32 = 1_600;
@@ -178,11 +181,13 @@ pub(super) fn large_listings(setup: &Setup, runs: usize) -> Result<Report> {
         volume.run(RollbackJob::SafetyBackup)?;
 
         let bytes = volume.run(RollbackJob::Restore)?;
-        report.sample(
-            "Download / listings",
-            "x",
-            bytes / f64::from(SYMLINKS * TARGET_BYTES),
-        );
+        report
+            .sample(
+                "Download / listings",
+                "x",
+                bytes / f64::from(SYMLINKS * TARGET_BYTES),
+            )
+            .goal(Goal::AtMost(limits.listings_download_ratio));
     }
     Ok(report)
 }
