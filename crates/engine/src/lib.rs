@@ -27,6 +27,7 @@ mod restore;
 pub mod sample;
 pub mod savings;
 mod selection;
+mod stale;
 pub mod survey;
 mod threads;
 
@@ -41,7 +42,6 @@ pub use restore::{
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use holdfast_protocol::ids::{RepositoryId, SnapshotId};
-use holdfast_protocol::work::EngineKind;
 use jiff::Timestamp;
 use sha2::{Digest as _, Sha256};
 use std::borrow::Borrow;
@@ -357,13 +357,12 @@ pub trait Repository: Send {
     fn survey_and_back_up(
         &mut self,
         requests: &[BackupRequest],
-        prepare: &dyn Fn(&mut BackupRequest, survey::Survey),
+        prepare: survey::Prepare<'_>,
         taken: &mut dyn FnMut(usize, &SnapshotInfo),
     ) -> Result<(), EngineError> {
         let mut requests = requests.to_vec();
         for request in &mut requests {
-            let survey = survey::Survey::of(&request.read_from, &request.options, EngineKind::Restic);
-            prepare(request, survey);
+            prepare(request, survey::Survey::default(), None);
         }
 
         self.back_up(&requests, taken)

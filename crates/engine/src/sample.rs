@@ -94,9 +94,7 @@ impl SampledFile {
         let path = file.path.strip_prefix(root).ok()?.display();
         let metadata = format!("{seconds} {nanoseconds} {} {path}", file.bytes);
 
-        // The application may have put a symlink or a named pipe in its place.
-        let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK;
-        let opened = File::from(rustix::fs::open(&file.path, flags, Mode::empty()).ok()?);
+        let opened = open(&file.path).ok()?;
 
         Some(Self {
             metadata: checksum(metadata.as_bytes()).ok()?,
@@ -135,6 +133,12 @@ impl Sample {
         });
         stale.map(|stale| stale.file.path.as_path())
     }
+}
+
+/// Opens a file that a scan has found. The application may have put a symlink or a named pipe in its place.
+pub(crate) fn open(path: &Path) -> io::Result<File> {
+    let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK;
+    Ok(rustix::fs::open(path, flags, Mode::empty())?.into())
 }
 
 /// The first 64 bits of the SHA-256 digest, in hexadecimal.

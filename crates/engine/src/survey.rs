@@ -4,7 +4,8 @@
 use crate::exclusions::{Directory, is_cache};
 use crate::sample::Candidates;
 use crate::savings::Savings;
-use crate::{BackupOptions, SYSTEM_DIRECTORIES};
+use crate::stale::{RecentFiles, Risk};
+use crate::{BackupOptions, BackupRequest, SYSTEM_DIRECTORIES, SnapshotInfo};
 use holdfast_protocol::metadata::{BackupUser, OWNERS_LIMIT};
 use holdfast_protocol::work::EngineKind;
 use rayon::prelude::*;
@@ -65,11 +66,16 @@ impl Owners {
     }
 }
 
+/// Completes a request before the engine saves the snapshot. Receives the survey of the source, and the snapshot from
+/// which the engine takes unchanged files.
+pub type Prepare<'a> = &'a dyn Fn(&mut BackupRequest, Survey, Option<&SnapshotInfo>);
+
 /// The result of a scan.
 #[derive(Debug, Default)]
 pub struct Survey {
     /// The files to check for changes that keep the modification time.
     pub candidates: Candidates,
+    pub(crate) recent: RecentFiles,
     pub owners: Owners,
     /// The logical size of the files in bytes.
     pub bytes: u64,
@@ -80,6 +86,16 @@ impl Survey {
     /// Scans the entries under `root`, except the system directories and what `options` or the engine's defaults exclude.
     #[must_use]
     pub fn of(root: &Path, options: &BackupOptions, engine: EngineKind) -> Self {
+        Self::with_risk(root, options, engine, Risk::NoFile)
+    }
+
+    /// Like [`Self::of`], and also collects the files to compare with the backup's parent.
+    pub(crate) fn with_risk(
+        root: &Path,
+        options: &BackupOptions,
+        engine: EngineKind,
+        risk: Risk<'_>,
+    ) -> Self {
         let mut ignore = options.ignore.clone().unwrap_or_default();
         ignore.extend(SYSTEM_DIRECTORIES.map(|name| format!("/{name}")));
         let mut root = Directory::root(root);
@@ -100,7 +116,7 @@ impl Survey {
             let scanned: Vec<_> = level
                 .par_drain(..)
                 .filter(|directory| !(skips_caches && is_cache(&directory.path)))
-                .map(|directory| Self::directory(directory, &ignore_files, engine))
+                .map(|directory| Self::directory(directory, &ignore_files, engine, risk))
                 .collect();
             for (found, subdirectories) in scanned {
                 survey.merge(found);
@@ -114,6 +130,7 @@ impl Survey {
         mut directory: Directory,
         ignore_files: &[String],
         engine: EngineKind,
+        risk: Risk<'_>,
     ) -> (Self, Vec<Directory>) {
         directory.add_rules(&[], ignore_files);
 
@@ -126,7 +143,7 @@ impl Survey {
                 continue;
             }
 
-            survey.add(&path, &found, engine);
+            survey.add(&path, &found, engine, risk);
             if found.is_dir() {
                 subdirectories.push(directory.child(path));
             }
@@ -135,7 +152,7 @@ impl Survey {
     }
 
     /// Counts an entry that the backup includes.
-    pub(crate) fn add(&mut self, path: &Path, found: &Metadata, engine: EngineKind) {
+    pub(crate) fn add(&mut self, path: &Path, found: &Metadata, engine: EngineKind, risk: Risk<'_>) {
         // The owner of a symlink or a socket does not affect access to the data.
         if found.is_dir() || found.is_file() {
             self.owners.add(found.uid(), found.gid(), found.is_dir());
@@ -143,6 +160,7 @@ impl Survey {
 
         if found.is_file() {
             self.candidates.add(path, found);
+            self.recent.add(path, found, risk);
             self.bytes = self.bytes.saturating_add(found.len());
             self.savings += Savings::of(path, found, engine);
         }
@@ -155,5 +173,6 @@ impl Survey {
             *self.owners.0.entry(owner).or_default() += count;
         }
         self.candidates.merge(other.candidates);
+        self.recent.merge(other.recent);
     }
 }

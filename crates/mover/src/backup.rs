@@ -4,13 +4,13 @@
 //! instead of taken again. Each committed snapshot is logged as a JSON line, `{"taken": …}`. Older snapshots
 //! of the same sources that disappear during the run are reported too.
 
-use crate::checked_backup::{self, Prepare, Reading};
+use crate::checked_backup::{self, Reading};
 use crate::failure::{Failed, failure, failure_of};
 use crate::log::log;
 use crate::post::ResultsClient;
 use crate::progress::with_progress;
 use holdfast_core::restore::{FileAccess, Users};
-use holdfast_engine::survey::Survey;
+use holdfast_engine::survey::{Prepare, Survey};
 use holdfast_engine::{
     BackupRequest, EngineError, ErrorClass, Listing, ProgressCounter, Repository, SnapshotInfo, TAG_OMITTED,
 };
@@ -65,9 +65,9 @@ pub(crate) fn run(
 
     let counter = ProgressCounter::default();
     repository.track_backups(counter.clone());
-    let prepare = |request: &mut BackupRequest, survey: Survey| {
+    let prepare = |request: &mut BackupRequest, survey: Survey, parent: Option<&SnapshotInfo>| {
         counter.add_total(survey.bytes);
-        record_survey(request, survey, &before, engine);
+        record_survey(request, survey, parent, engine);
     };
     let done = with_progress(&counter, client, || {
         plan.execute(repository, &before, &prepare, &mut report)
@@ -307,13 +307,18 @@ fn build_request(cluster: &str, item: &BackupItem) -> Result<BackupRequest, Fail
 }
 
 /// Adds what a restore and the next backup have to know about the source to the request's tags.
-fn record_survey(request: &mut BackupRequest, survey: Survey, existing: &Listing, engine: EngineKind) {
+fn record_survey(
+    request: &mut BackupRequest,
+    survey: Survey,
+    parent: Option<&SnapshotInfo>,
+    engine: EngineKind,
+) {
     if let Some(mut metadata) = BackupMetadata::from_tags(&request.tags) {
         metadata.owners = survey.owners.most_common();
         metadata.unallocated = Some(survey.savings.holes);
         metadata.compressed = Some(survey.savings.compressed);
         request.tags.extend([metadata.tag()]);
-        crate::reread::if_stale(request, survey.candidates, existing, engine);
+        crate::reread::if_stale(request, survey.candidates, parent, engine);
     }
 }
 

@@ -4,16 +4,13 @@
 //! damaged, the module deletes it, has the engine forget the unreadable data, and takes it again.
 
 use crate::log::log;
-use holdfast_engine::survey::Survey;
+use holdfast_engine::survey::Prepare;
 use holdfast_engine::{
     BackupRequest, Damage, DataToRead, EngineError, ErrorClass, Listing, READ_ALL, READ_NOTHING, RepairScope,
     Repository, SnapshotInfo,
 };
 use holdfast_protocol::metadata::BackupMetadata;
 use holdfast_protocol::work::BackupItem;
-
-/// Completes a request with the survey of its source, before the engine saves the snapshot.
-pub(crate) type Prepare<'a> = &'a dyn Fn(&mut BackupRequest, Survey);
 
 /// How much of the new snapshot is downloaded. All of its data must exist in either case.
 #[derive(Clone, Copy)]
@@ -67,8 +64,8 @@ pub(crate) fn run(
         }
 
         log("backing up again, to upload the damaged data");
-        snapshot = take(repository, request, &|request, survey| {
-            prepare(request, survey);
+        snapshot = take(repository, request, &|request, survey, parent| {
+            prepare(request, survey, parent);
             request.options.force_hash_percent = Some(100);
         })?;
         if let Some(damage) = delete_if_damaged(repository, &snapshot, intact, scope)? {

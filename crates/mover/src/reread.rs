@@ -3,7 +3,7 @@
 
 use crate::log::log;
 use holdfast_engine::sample::Candidates;
-use holdfast_engine::{BackupRequest, Listing, SnapshotInfo, SourceId, TAG_SAMPLE};
+use holdfast_engine::{BackupRequest, SnapshotInfo, TAG_SAMPLE};
 use holdfast_protocol::metadata::BackupMetadata;
 use holdfast_protocol::work::EngineKind;
 
@@ -12,10 +12,9 @@ use holdfast_protocol::work::EngineKind;
 pub(crate) fn if_stale(
     request: &mut BackupRequest,
     candidates: Candidates,
-    existing: &Listing,
+    previous: Option<&SnapshotInfo>,
     engine: EngineKind,
 ) {
-    let previous = parent_snapshot(&request.source, existing, engine);
     let configured = request.options.force_hash_percent;
 
     // A rollback can bring back other contents with the size and time that its safety backup has. Restic compares the ctime.
@@ -44,19 +43,4 @@ pub(crate) fn if_stale(
         ));
         request.options.force_hash_percent = Some(100);
     }
-}
-
-/// The snapshot from which the engine takes the unchanged files of `source`.
-fn parent_snapshot<'a>(
-    source: &SourceId,
-    existing: &'a Listing,
-    engine: EngineKind,
-) -> Option<&'a SnapshotInfo> {
-    let earlier = existing.snapshots.iter().filter(|snapshot| match engine {
-        EngineKind::Kopia => snapshot.source == *source,
-        EngineKind::Restic => {
-            snapshot.source.hostname == source.hostname && snapshot.source.path == source.path
-        }
-    });
-    earlier.max_by_key(|snapshot| snapshot.start)
 }

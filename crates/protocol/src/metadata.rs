@@ -122,6 +122,16 @@ impl SourceVolume {
     }
 }
 
+/// What a backup read (`docs/design/engines.md#stale-contents-in-a-copy`).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum VolumeRead {
+    /// The volume itself.
+    Live,
+    /// A CSI snapshot or clone that was taken at this time or later.
+    CopiedAfter(jiff::Timestamp),
+}
+
 /// The value of the tag.
 #[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -148,6 +158,8 @@ pub struct BackupMetadata {
     pub owners: Vec<BackupUser>,
     /// The settings of the source PVC.
     pub volume: Option<SourceVolume>,
+    /// Whether the backup read the PVC or a copy. `None` if that is unknown, as in Kopiur's backups.
+    pub read: Option<VolumeRead>,
     /// ID of the run of the policy, which the backups of its other PVCs share.
     pub run: Option<String>,
     /// The backup was taken before a rollback, so only its ID selects it.
@@ -165,7 +177,7 @@ pub struct BackupMetadata {
 }
 
 impl BackupMetadata {
-    /// Metadata without the optional fields.
+    /// Metadata of a backup of the live volume, without the other optional fields.
     #[must_use]
     pub fn new(pvc: &str, user: BackupUser) -> Self {
         Self {
@@ -179,6 +191,7 @@ impl BackupMetadata {
             compressed: None,
             owners: Vec::new(),
             volume: None,
+            read: Some(VolumeRead::Live),
             run: None,
             safety: false,
             incomplete: false,

@@ -3,8 +3,9 @@
 //! Every kopia process spends a third of a second on starting and deriving the key. The checks therefore share their
 //! listings, and independent processes run at the same time.
 
+use super::parents::Parents;
 use super::{Connection, is_unambiguous, memory, policy};
-use crate::{EngineError, ErrorClass, Listing, Repository, SnapshotInfo, SourceId};
+use crate::{EngineError, ErrorClass, Listing, SnapshotInfo, SourceId};
 
 /// Results that one step of a backup passes to the next step, which consumes them.
 #[derive(Default)]
@@ -13,27 +14,30 @@ pub(super) struct BackupReads {
     pub(super) listing: Option<Listing>,
     /// The policy of the source that is backed up first.
     pub(super) policy: Option<(SourceId, policy::Current)>,
+    /// The parents of that source.
+    pub(super) parents: Option<(SourceId, Parents)>,
 }
 
 impl Connection {
-    /// Implements [`Repository::list_before_backup`].
+    /// Implements [`crate::Repository::list_before_backup`].
     pub(super) fn list_and_read_policy(&mut self, source: &SourceId) -> Result<Listing, EngineError> {
         self.require_repository()?;
 
         let session = &self.session;
-        let (listing, current) = memory::join(
-            || self.list_source(source),
+        let (manifests, current) = memory::join(
+            || self.source_manifests(source),
             || is_unambiguous(source).then(|| policy::read(session, source)),
         );
-        let listing = listing?;
+        let manifests = manifests?;
 
         // After an error, the backup reads the policy again and reports the cause.
         let current = current.and_then(Result::ok);
         self.backup_reads = BackupReads {
-            listing: Some(listing.clone()),
+            listing: Some(manifests.listing.clone()),
+            parents: Some((source.clone(), Parents::of(source, &manifests))),
             policy: current.map(|current| (source.clone(), current)),
         };
-        Ok(listing)
+        Ok(manifests.listing)
     }
 
     /// Reads a new snapshot back in a separate process. Returns it with the bytes added since its predecessor, and the

@@ -29,6 +29,7 @@ mod measure;
 mod memory;
 mod metadata_diff;
 mod output;
+mod parents;
 mod policy;
 mod prefetch;
 mod probe;
@@ -48,7 +49,8 @@ mod transcript_tests;
 mod unchanged;
 mod verify;
 
-use crate::survey::Survey;
+use crate::stale::{self, Risk};
+use crate::survey::{Prepare, Survey};
 use crate::{
     BackupRequest, Damage, Effort, Engine, EngineError, ErrorClass, Listing, Location, Maintainer, PIN,
     Password, PinChange, ProgressCounter, Reclaimed, RepairScope, Repository, RestoreOptions, RestorePlan,
@@ -63,7 +65,8 @@ use holdfast_protocol::work::{KopiaFormat, Throttle, VerifyTuning};
 use jiff::Timestamp;
 use layout::Contents;
 pub use layout::FORMAT;
-use output::{Manifest, Row, Status};
+use output::{Manifest, Manifests, Row, Status};
+use parents::Parents;
 pub use replica::{BlobTimes, Blobs, Replica};
 use source_check::SourceCheck;
 use source_scan::{Exclusions, Scanned};
@@ -356,22 +359,34 @@ impl Connection {
     }
 
     /// Lists the snapshots of `scope`, which is `--all` or a source. kopia adds those of the source's parent paths.
-    fn checked_listing(&self, scope: &str) -> Result<Listing, EngineError> {
+    fn checked_manifests(&self, scope: &str) -> Result<Manifests, EngineError> {
         const CONTEXT: &str = "cannot list backups";
 
         self.require_repository()?;
-        let listing = self.list_snapshots(CONTEXT, &[scope])?;
+        let manifests = self.list_manifests(CONTEXT, &[scope])?;
+        let listing = &manifests.listing;
         if listing.snapshots.is_empty() && listing.unreadable.is_empty() {
             self.check_empty(CONTEXT)?;
         }
 
         // Checked last, to prove that the listing came from the expected repository.
         self.check_unique_id(CONTEXT)?;
-        Ok(listing)
+        Ok(manifests)
+    }
+
+    fn source_manifests(&self, source: &SourceId) -> Result<Manifests, EngineError> {
+        if !is_unambiguous(source) {
+            return self.checked_manifests("--all");
+        }
+        self.checked_manifests(&source.to_string())
+    }
+
+    fn list_snapshots(&self, context: &str, extra: &[&str]) -> Result<Listing, EngineError> {
+        Ok(self.list_manifests(context, extra)?.listing)
     }
 
     /// Runs `snapshot list` with additional arguments.
-    fn list_snapshots(&self, context: &str, extra: &[&str]) -> Result<Listing, EngineError> {
+    fn list_manifests(&self, context: &str, extra: &[&str]) -> Result<Manifests, EngineError> {
         let mut call = Call::new(context, Access::ReadOnly, LIST.iter().chain(extra));
         call.stderr_limit = command::FULL_STDERR_LIMIT;
         let result = self.session.run_checked(&call)?;
@@ -381,7 +396,7 @@ impl Connection {
             return Err(EngineError::new(ErrorClass::Failed, context, why, advice));
         }
 
-        output::listing(context, &result.stdout, &result.stderr)
+        output::manifests(context, &result.stdout, &result.stderr)
     }
 
     /// Runs `kopia <command> list`, for blobs or indexes.
@@ -421,12 +436,15 @@ impl Connection {
         ))
     }
 
-    fn create_snapshot(
+    /// Backs up a directory. Returns the result of [`Self::read_back`].
+    fn snapshot_directory(
         &self,
         mut request: BackupRequest,
         files: &policy::Files,
-        prepare: &dyn Fn(&mut BackupRequest, Survey),
-    ) -> Result<SnapshotInfo, EngineError> {
+        parents: &Parents,
+        before: Option<&Listing>,
+        prepare: Prepare<'_>,
+    ) -> Result<(SnapshotInfo, Listing), EngineError> {
         let context = "the backup failed";
         let read_from = fs::read_dir(&request.read_from)
             .and_then(|_| std::path::absolute(&request.read_from))
@@ -446,16 +464,32 @@ impl Connection {
         } else {
             Exclusions::Allowed
         };
-        let Scanned { survey, omitted } = source_scan::scan(&check, files, &request.options, exclusions)?;
+        let risk = parents.risk();
+        let Scanned { mut survey, omitted } =
+            source_scan::scan(&check, files, &request.options, exclusions, risk)?;
+        let recent = std::mem::take(&mut survey.recent);
 
-        prepare(&mut request, survey);
+        request.read_from.clone_from(&read_from);
+        prepare(&mut request, survey, parents.complete.as_ref());
         if is_safety {
             unchanged::read_every_file(&mut request);
         }
+        stale::check(self, &mut request, risk, &recent);
 
-        let arguments = create_arguments(&request, &read_from, omitted);
-        let result = self.run_backup(context, arguments, BackupInput::Directory(&read_from))?;
-        self.created_snapshot(context, &request, &result)
+        let create = |request: &BackupRequest| {
+            let arguments = create_arguments(request, &read_from, omitted.clone());
+            let result = self.run_backup(context, arguments, BackupInput::Directory(&read_from))?;
+            self.read_back(&self.created_snapshot(context, request, &result)?, before)
+        };
+        let (created, after) = create(&request)?;
+        if !stale::applies(&request) || !parents.reused_unchecked(&created, &after) {
+            return Ok((created, after));
+        }
+
+        eprintln!("reading every file, because another backup of this source was saved or deleted meanwhile");
+        self.delete_manifests(context, &[created.id])?;
+        request.options.force_hash_percent = Some(100);
+        create(&request)
     }
 
     /// Checks the output of `snapshot create`. A partial snapshot is deleted, because no Snapshot would own its data.
@@ -631,14 +665,11 @@ impl Repository for Connection {
     }
 
     fn list(&self) -> Result<Listing, EngineError> {
-        self.checked_listing("--all")
+        Ok(self.checked_manifests("--all")?.listing)
     }
 
     fn list_source(&self, source: &SourceId) -> Result<Listing, EngineError> {
-        if !is_unambiguous(source) {
-            return self.list();
-        }
-        self.checked_listing(&source.to_string())
+        Ok(self.source_manifests(source)?.listing)
     }
 
     fn list_before_backup(
@@ -671,6 +702,7 @@ impl Repository for Connection {
             &files,
             &crate::BackupOptions::default(),
             Exclusions::Forbidden,
+            Risk::NoFile,
         )
         .map(drop)
     }
@@ -680,13 +712,13 @@ impl Repository for Connection {
         requests: &[BackupRequest],
         taken: &mut dyn FnMut(usize, &SnapshotInfo),
     ) -> Result<(), EngineError> {
-        self.survey_and_back_up(requests, &|_, _| {}, taken)
+        self.survey_and_back_up(requests, &|_, _, _| {}, taken)
     }
 
     fn survey_and_back_up(
         &mut self,
         requests: &[BackupRequest],
-        prepare: &dyn Fn(&mut BackupRequest, Survey),
+        prepare: Prepare<'_>,
         taken: &mut dyn FnMut(usize, &SnapshotInfo),
     ) -> Result<(), EngineError> {
         const CONTEXT: &str = "the backup failed";
@@ -698,6 +730,7 @@ impl Repository for Connection {
         let checks::BackupReads {
             mut listing,
             policy: mut first_policy,
+            parents: mut first_parents,
         } = std::mem::take(&mut self.backup_reads);
 
         self.require_repository()?;
@@ -729,15 +762,21 @@ impl Repository for Connection {
                 applied = Some(policy_inputs);
             }
 
-            let created = if is_device {
-                let mut request = request.clone();
-                prepare(&mut request, Survey::default());
-                self.snapshot_device(&request)?
-            } else {
-                self.create_snapshot(request.clone(), &files, prepare)?
+            let parents = match first_parents.take() {
+                Some((source, parents)) if source == request.source => parents,
+                Some(_) | None if stale::applies(request) => {
+                    Parents::of(&request.source, &self.source_manifests(&request.source)?)
+                }
+                Some(_) | None => Parents::default(),
             };
 
-            let (done, after) = self.read_back(&created, listing.as_ref())?;
+            let mut request = request.clone();
+            let (done, after) = if is_device {
+                prepare(&mut request, Survey::default(), None);
+                self.read_back(&self.snapshot_device(&request)?, listing.as_ref())?
+            } else {
+                self.snapshot_directory(request, &files, &parents, listing.as_ref(), prepare)?
+            };
             listing = Some(after);
             taken(number, &done);
         }

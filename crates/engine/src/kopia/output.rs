@@ -1,7 +1,7 @@
 //! Parses the JSON output of the kopia CLI.
 //!
 //! A listed snapshot that cannot be parsed counts as present. Incomplete snapshots (checkpoints, interrupted
-//! runs) are ignored; see [`super::incomplete`].
+//! runs) are not part of a listing; see [`super::incomplete`].
 
 use crate::{
     EngineError, ErrorClass, Listing, PIN, Sizes, SnapshotInfo, SourceId, TAG_CLUSTER, TAG_SNAPSHOT,
@@ -220,12 +220,19 @@ pub(super) fn unsupported_version(context: &str, why: impl Display) -> EngineErr
     EngineError::new(ErrorClass::Failed, context, why, advice)
 }
 
+/// The output of `snapshot list --json`, which always includes incomplete snapshots.
+pub(super) struct Manifests {
+    pub(super) listing: Listing,
+    pub(super) incomplete: Vec<SnapshotInfo>,
+}
+
 /// Parses `snapshot list --json --log-level=error`.
 ///
 /// # Errors
 /// [`ErrorClass::Failed`] if a row has no id or stderr has an error that names no manifest, because snapshots
 /// could then be missing.
-pub(super) fn listing(context: &str, stdout: &[u8], stderr: &str) -> Result<Listing, EngineError> {
+pub(super) fn manifests(context: &str, stdout: &[u8], stderr: &str) -> Result<Manifests, EngineError> {
+    let mut incomplete = Vec::new();
     let mut listing = Listing::default();
     for row in parse::<Vec<Value>>(context, stdout)? {
         let Some(id) = row.get("id").and_then(Value::as_str).map(SnapshotId::from) else {
@@ -233,7 +240,7 @@ pub(super) fn listing(context: &str, stdout: &[u8], stderr: &str) -> Result<List
         };
         match serde_json::from_value::<Manifest>(row) {
             Ok(manifest) if manifest.complete() => listing.snapshots.push(manifest.info()),
-            Ok(_) => {}
+            Ok(manifest) => incomplete.push(manifest.info()),
             Err(_) => listing.unreadable.push(id),
         }
     }
@@ -256,7 +263,12 @@ pub(super) fn listing(context: &str, stdout: &[u8], stderr: &str) -> Result<List
     listing.snapshots.sort_by(|a, b| a.id.cmp(&b.id));
     listing.unreadable.sort();
     listing.unreadable.dedup();
-    Ok(listing)
+    Ok(Manifests { listing, incomplete })
+}
+
+#[cfg(test)]
+pub(super) fn listing(context: &str, stdout: &[u8], stderr: &str) -> Result<Listing, EngineError> {
+    Ok(manifests(context, stdout, stderr)?.listing)
 }
 
 /// `repository status --json`.

@@ -8,6 +8,7 @@
 use super::policy::Files;
 use super::source_check::SourceCheck;
 use crate::exclusions::{Directory, is_cache};
+use crate::stale::Risk;
 use crate::survey::Survey;
 use crate::{BackupOptions, EngineError, ErrorClass, SYSTEM_DIRECTORIES};
 use holdfast_protocol::work::EngineKind;
@@ -46,6 +47,7 @@ pub(super) fn scan(
     policy: &Files,
     options: &BackupOptions,
     exclusions: Exclusions,
+    risk: Risk<'_>,
 ) -> Result<Scanned, EngineError> {
     if check.central {
         check.run()?;
@@ -57,6 +59,7 @@ pub(super) fn scan(
         check,
         policy,
         options,
+        risk,
     };
 
     let mut found = Findings::default();
@@ -155,6 +158,7 @@ struct Scan<'a> {
     check: &'a SourceCheck<'a>,
     policy: &'a Files,
     options: &'a BackupOptions,
+    risk: Risk<'a>,
 }
 
 impl Scan<'_> {
@@ -195,7 +199,7 @@ impl Scan<'_> {
             }
             if let Ok(metadata) = entry.metadata() {
                 if !is_system {
-                    found.survey.add(&path, &metadata, EngineKind::Kopia);
+                    found.survey.add(&path, &metadata, EngineKind::Kopia, self.risk);
                 }
                 if !is_dir {
                     self.inspect_file(&path, &metadata, &mut found);

@@ -4,8 +4,11 @@ use super::convert::{self, failed};
 use super::source_errors::WatchedSource;
 use super::writer::Writer;
 use super::{Connection, hex, root_dir};
+use crate::stale::{self, Risk};
+use crate::survey::{Prepare, Survey};
 use crate::{BackupOptions, BackupRequest, EngineError, ErrorClass, SnapshotInfo, SourceId, request};
 use holdfast_protocol::ids::SnapshotId;
+use holdfast_protocol::work::EngineKind;
 use jiff::Timestamp;
 use rustic_core::repofile::{IndexId, SnapshotFile};
 use rustic_core::{
@@ -38,40 +41,45 @@ impl ParentGroup {
     }
 }
 
-/// The ID of the newest snapshot of each group.
-fn newest_ids(snapshots: &[SnapshotInfo]) -> BTreeMap<ParentGroup, SnapshotId> {
+/// The newest snapshot of each group.
+fn newest_snapshots(snapshots: &[SnapshotInfo]) -> BTreeMap<ParentGroup, SnapshotInfo> {
     let mut oldest_first: Vec<&SnapshotInfo> = snapshots.iter().collect();
     oldest_first.sort_by(|a, b| a.start.cmp(&b.start).then_with(|| a.id.cmp(&b.id)));
 
     let mut newest = BTreeMap::new();
     for snapshot in oldest_first {
-        newest.insert(ParentGroup::of(&snapshot.source), snapshot.id.clone());
+        newest.insert(ParentGroup::of(&snapshot.source), snapshot.clone());
     }
     newest
 }
 
 impl Connection {
-    /// Implements [`crate::Repository::back_up`]. As in restic, the parent of a snapshot is the newest one with the same
-    /// hostname and path.
+    /// Implements [`crate::Repository::survey_and_back_up`]. As in restic, the parent of a snapshot is the newest one with
+    /// the same hostname and path.
     pub(super) fn back_up_all(
         &self,
         writer: &Arc<Writer>,
         requests: &[BackupRequest],
+        prepare: Prepare<'_>,
         taken: &mut dyn FnMut(usize, &SnapshotInfo),
     ) -> Result<(), EngineError> {
         let mut snapshots = self.list_except(&self.skipped)?.snapshots;
-        let mut parents = newest_ids(&snapshots);
+        let mut parents = newest_snapshots(&snapshots);
         let mut index = None;
 
         for (number, request) in requests.iter().enumerate() {
             let group = ParentGroup::of(&request.source);
+            let mut request = request.clone();
             let mut done = if crate::block::is_device(&request.read_from) {
+                prepare(&mut request, Survey::default(), None);
                 // The cached index would lack the blobs that this backup adds.
                 index = None;
-                let file = self.back_up_device(writer, request)?;
+                let file = self.back_up_device(writer, &request)?;
                 convert::info(hex(file.id), &file)
             } else {
-                self.back_up_with_index(writer, request, &mut index, parents.get(&group))?
+                let parent = parents.get(&group);
+                self.survey_source(&mut request, parent, prepare);
+                self.back_up_with_index(writer, &request, &mut index, parent.map(|parent| &parent.id))?
             };
 
             let previous = snapshots
@@ -86,11 +94,26 @@ impl Connection {
                 sizes.bytes_new = added;
             }
 
-            parents.insert(group, done.id.clone());
+            parents.insert(group, done.clone());
             taken(number, &done);
             snapshots.push(done);
         }
         Ok(())
+    }
+
+    /// Completes the request for a directory, and decides whether it may reuse the files of `parent`.
+    fn survey_source(
+        &self,
+        request: &mut BackupRequest,
+        parent: Option<&SnapshotInfo>,
+        prepare: Prepare<'_>,
+    ) {
+        let risk = Risk::of(parent);
+        let mut survey = Survey::with_risk(&request.read_from, &request.options, EngineKind::Restic, risk);
+        let recent = std::mem::take(&mut survey.recent);
+
+        prepare(request, survey, parent);
+        stale::check(self, request, risk, &recent);
     }
 
     /// Backs up a directory. Uses the index in `cached`, if any, and leaves it there if it is still complete.

@@ -104,6 +104,11 @@ impl Client {
     /// Each backup adds an index file. rustic reads one per CPU at a time, and a backup loads the index twice. The files
     /// never change and rustic still lists them, so the index stays current. rustic also repeats a failed download.
     pub(super) fn with_cached_index<T>(&self, work: impl FnOnce() -> T) -> T {
+        // A nested call shares the files of the outer call.
+        if !self.index_files.lock().is_empty() {
+            return work();
+        }
+
         let directory = self.child(FileType::Index.dirname());
         let mut files = self.list(&directory, |meta| meta.size).unwrap_or_default();
         files.sort_by_key(|(_, size)| *size);

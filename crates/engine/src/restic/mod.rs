@@ -463,13 +463,22 @@ impl Repository for Connection {
         requests: &[BackupRequest],
         taken: &mut dyn FnMut(usize, &SnapshotInfo),
     ) -> Result<(), EngineError> {
+        self.survey_and_back_up(requests, &|_, _, _| {}, taken)
+    }
+
+    fn survey_and_back_up(
+        &mut self,
+        requests: &[BackupRequest],
+        prepare: crate::survey::Prepare<'_>,
+        taken: &mut dyn FnMut(usize, &SnapshotInfo),
+    ) -> Result<(), EngineError> {
         if requests.is_empty() {
             return Ok(());
         }
 
         self.with_lock(backup::CONTEXT, LockPurpose::Backup, |writer| {
             self.storage
-                .with_cached_index(|| self.back_up_all(writer, requests, taken))
+                .with_cached_index(|| self.back_up_all(writer, requests, prepare, taken))
         })
     }
 

@@ -25,6 +25,7 @@ mod restores;
 mod resume;
 mod rollback;
 mod source_scan;
+mod stale;
 mod stalls;
 mod support;
 mod sweep;

@@ -32,7 +32,7 @@ use holdfast_api::source_options::{Compression, ErrorHandling, Files, Upload};
 use holdfast_api::{names, source_options};
 use holdfast_core::reasons::Reason;
 use holdfast_protocol::ids::SnapshotId;
-use holdfast_protocol::metadata::PROTECTION_TAG;
+use holdfast_protocol::metadata::{PROTECTION_TAG, VolumeRead};
 use holdfast_protocol::work::{BackupItem, BackupOptions, Operation};
 use holdfast_runtime::condition_set::{ConditionSet, State};
 use holdfast_runtime::queue::Next;
@@ -422,6 +422,17 @@ async fn start(
     Box::pin(create_job(ctx, view, inputs, mover, now)).await
 }
 
+/// A Snapshot uses only copies that it owns, so its creation precedes the copy of every attempt.
+fn volume_read(view: &SnapshotView, source: &BackupVolume) -> Option<VolumeRead> {
+    match source {
+        BackupVolume::Direct { .. } => Some(VolumeRead::Live),
+        BackupVolume::Copy(_) => {
+            let created = view.metadata.creation_timestamp.as_ref()?;
+            Some(VolumeRead::CopiedAfter(created.0))
+        }
+    }
+}
+
 /// Describes the backup Job, without its source volume. `claim` is the workload's PVC.
 async fn describe_job(
     ctx: &Context,
@@ -446,6 +457,7 @@ async fn describe_job(
     metadata.safety = view.is_safety_backup();
     metadata.inconsistent = view.restarted_pod().is_some();
     metadata.provenance = provenance;
+    metadata.read = volume_read(view, &inputs.source);
     metadata.volume = claim.map(|claim| jobs::volumes::recorded::record(*claim));
 
     let protection =

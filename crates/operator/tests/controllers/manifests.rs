@@ -113,6 +113,8 @@ fn normalize(mut object: Value) -> String {
         if let Some(tag) = work.pointer_mut("/operation/backup/items/0/tags/kopiur-meta") {
             let mut metadata: Value = serde_json::from_str(tag.as_str().unwrap()).unwrap();
             metadata.as_object_mut().unwrap().remove("provenance").unwrap();
+            // The time of a copy is the Snapshot's creation time.
+            metadata.as_object_mut().unwrap().remove("read");
             *tag = metadata.to_string().into();
         }
     }

@@ -155,6 +155,30 @@ async fn writable_source_lets_fs_group_change_only_the_copy() {
     assert_eq!(source(&pod["containers"][0]["volumeMounts"])["readOnly"], true);
 }
 
+/// What a backup Job records about the volume that it reads.
+pub fn recorded_read(job: &Value) -> Value {
+    let work = work(job);
+    let tag = work["operation"]["backup"]["items"][0]["tags"]["kopiur-meta"].as_str();
+    serde_json::from_str::<Value>(tag.unwrap()).unwrap()["read"].take()
+}
+
+#[tokio::test]
+async fn backup_records_the_earliest_time_of_its_copy() {
+    let created = "2026-01-01T00:00:00Z";
+    for (method, expected) in [
+        ("Snapshot", json!({ "copiedAfter": created })),
+        ("Clone", json!({ "copiedAfter": created })),
+        ("Direct", json!("live")),
+    ] {
+        let fixture = csi(json!({ "copyMethod": method }));
+        fixture.server.edit(&snapshot_path("a"), |snapshot| {
+            snapshot["metadata"]["creationTimestamp"] = json!(created);
+        });
+        advance(&fixture).await;
+        assert_eq!(recorded_read(&fixture.job_of("a").unwrap()), expected, "{method}");
+    }
+}
+
 #[tokio::test]
 async fn default_backup_reads_a_volume_snapshot() {
     let fixture = csi(json!({ "groupBy": "None" }));

@@ -1,6 +1,6 @@
 //! Tests central movers: Jobs that run in the operator's namespace for the objects of the tenant `backup`.
 
-use crate::backup::csi::{SNAPSHOT, SOURCE, csi, put};
+use crate::backup::csi::{SNAPSHOT, SOURCE, csi, put, recorded_read};
 use crate::deletion::cluster_repository::{SHARED, shared};
 use crate::fake_api::Handling;
 use crate::fixture::{Fixture, JOBS, repository_path, settle, snapshot_path};
@@ -357,6 +357,13 @@ async fn deleting_the_namespace_at_any_point_leaks_nothing() {
             assert_clean(&fixture, &format!("scenario {number}, {rounds} rounds"));
         }
     }
+}
+
+#[tokio::test]
+async fn central_backup_records_the_earliest_time_of_its_copy() {
+    let fixture = backup(json!({}));
+    let (_, job) = start(&fixture, names::OP_BACKUP).await;
+    assert!(recorded_read(&job)["copiedAfter"].is_string());
 }
 
 #[tokio::test]

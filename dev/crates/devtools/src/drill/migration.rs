@@ -43,8 +43,8 @@ pub fn run(context: &Context) -> Result<()> {
     let first = site.back_up(NS, "first", "photos")?;
     let stats = &first["stats"];
     ensure!(
-        stats["filesUnchanged"] == FILES && stats["filesNew"] == 1,
-        "the backup is not incremental: {stats}"
+        stats["filesUnchanged"] == 0 && stats["filesNew"] == FILES + 1,
+        "the backup reused files of Kopiur's backup without reading them: {stats}"
     );
     site.wait(NS, "kopiasp/photos", "counts all Snapshots", |s| {
         s["retention"]["activeSnapshotCount"] == OLD_SNAPSHOTS + 1

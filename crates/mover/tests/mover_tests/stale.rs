@@ -1,0 +1,279 @@
+//! Tests that a backup never reuses the outdated contents that an earlier backup read from a copy of the volume.
+
+use crate::kopia::{connect, manifests};
+use crate::restores::restore_item;
+use crate::support::{Fixture, Run, batch, member, on_both_engines, source};
+use holdfast_protocol::metadata::{BackupMetadata, VolumeRead};
+use holdfast_protocol::restore::Existing;
+use holdfast_protocol::work::{BackupItem, EngineKind, Operation};
+use jiff::{SignedDuration, Timestamp};
+use std::fs::{self, File};
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::{Duration, SystemTime};
+
+on_both_engines! {
+    |engine| &Fixture::with(engine);
+    synced_write_that_the_previous_copies_lacked_is_backed_up: "needs root", "needs kopia, root";
+    live_and_safety_backups_check_an_older_parent: "needs root", "slow, needs kopia, root";
+    write_with_an_old_modification_time_is_backed_up: "needs root", "slow, needs kopia, root";
+    parent_that_does_not_record_its_copy_is_not_reused: "needs root", "slow, needs kopia, root";
+    only_files_from_shortly_before_a_copy_are_compared, "slow, needs kopia";
+}
+
+const BLOCK: usize = 4096;
+const TABLE: &str = "base/1/table";
+
+fn succeed(command: &mut Command) {
+    assert!(command.status().unwrap().success(), "{command:?}");
+}
+
+/// The mount point of an ext4 image.
+struct Mount(PathBuf);
+
+impl Mount {
+    fn new(image: &Path) -> Self {
+        let path = image.with_extension("mount");
+        fs::create_dir(&path).unwrap();
+        succeed(Command::new("mount").args(["-o", "loop"]).arg(image).arg(&path));
+        Self(path)
+    }
+}
+
+impl Drop for Mount {
+    fn drop(&mut self) {
+        let _ = Command::new("umount").arg(&self.0).status();
+    }
+}
+
+/// An ext4 volume whose [`TABLE`] was overwritten in place from `A` to `B`, and two unfrozen copies of it.
+struct Volume {
+    live: Mount,
+    /// Has the file's new times with its old contents.
+    stale: Mount,
+    /// Taken after the file was synced.
+    synced: Mount,
+    /// What the operator records for either copy.
+    copied: VolumeRead,
+}
+
+impl Volume {
+    /// `modified` replaces the time of the write, as `cp -p` does.
+    fn new(fixture: &Fixture, modified: Option<SystemTime>) -> Self {
+        let image = fixture.path("live");
+        File::create(&image).unwrap().set_len(16 << 20).unwrap();
+        let mut mkfs = Command::new(holdfast_devcluster::e2fsprogs().unwrap().join("mke2fs"));
+        succeed(
+            mkfs.args(["-q", "-t", "ext4", "-b", "4096", "-I", "256"])
+                .arg(&image),
+        );
+        let live = Mount::new(&image);
+
+        fs::create_dir_all(live.0.join(TABLE).parent().unwrap()).unwrap();
+        let table = File::create(live.0.join(TABLE)).unwrap();
+        table.write_all_at(&[b'A'; 2 * BLOCK], 0).unwrap();
+        table.sync_all().unwrap();
+        table.write_all_at(&[b'B'; 2 * BLOCK], 0).unwrap();
+        if let Some(time) = modified {
+            table.set_modified(time).unwrap();
+        }
+
+        // Syncing another file commits the journal, with the table's times but without its pages.
+        let log = File::create(live.0.join("log")).unwrap();
+        log.write_all_at(b"commit", 0).unwrap();
+        log.sync_all().unwrap();
+
+        let copied = VolumeRead::CopiedAfter(Timestamp::now());
+        let mut disk = read_at_once(&image);
+        // The kernel may write the pages back at any time. If it has, this undoes only that write.
+        for block in disk.chunks_mut(BLOCK).filter(|block| **block == [b'B'; BLOCK]) {
+            block.fill(b'A');
+        }
+        fs::write(fixture.path("stale"), disk).unwrap();
+
+        table.sync_all().unwrap();
+        fs::write(fixture.path("synced"), read_at_once(&image)).unwrap();
+
+        let [stale, synced] = ["stale", "synced"].map(|name| Mount::new(&fixture.path(name)));
+        let time = |mount: &Mount| fs::metadata(mount.0.join(TABLE)).unwrap().modified().unwrap();
+        assert_eq!(time(&stale), time(&synced));
+        assert_eq!(letter(&stale.0), 'A');
+        Self {
+            live,
+            stale,
+            synced,
+            copied,
+        }
+    }
+}
+
+/// Returns the state of a disk at one moment, as a storage system's snapshot does.
+fn read_at_once(image: &Path) -> Vec<u8> {
+    loop {
+        let disk = fs::read(image).unwrap();
+        if disk == fs::read(image).unwrap() {
+            return disk;
+        }
+    }
+}
+
+/// The letter that fills the [`TABLE`] under `root`.
+fn letter(root: &Path) -> char {
+    let contents = fs::read(root.join(TABLE)).unwrap();
+    assert!(contents == [contents[0]; 2 * BLOCK]);
+    contents[0].into()
+}
+
+fn metadata(read: VolumeRead) -> BackupMetadata {
+    let mut metadata = BackupMetadata::new("data", Default::default());
+    metadata.read = Some(read);
+    metadata
+}
+
+fn backup(fixture: &Fixture, uid: &str, root: &Path, metadata: &BackupMetadata) -> Operation {
+    let item = BackupItem {
+        read_from: root.display().to_string(),
+        tags: [metadata.tag()].into(),
+        ..fixture.item(uid)
+    };
+    Operation::Backup { items: vec![item] }
+}
+
+fn run(fixture: &Fixture, operation: Operation) -> Run {
+    let run = fixture.run(operation);
+    assert_eq!(run.code, Some(0), "{}", run.message);
+    run
+}
+
+fn back_up(fixture: &Fixture, uid: &str, root: &Path, read: VolumeRead) -> Run {
+    run(fixture, backup(fixture, uid, root, &metadata(read)))
+}
+
+fn restored_letter(fixture: &Fixture, backup: &Run) -> char {
+    fixture.directory("target", 0o755);
+    let item = restore_item(fixture, &backup.taken()[0], Existing::Reject);
+    run(fixture, Operation::Restore { item });
+
+    let letter = letter(&fixture.path("target"));
+    fs::remove_dir_all(fixture.path("target")).unwrap();
+    letter
+}
+
+fn synced_write_that_the_previous_copies_lacked_is_backed_up(fixture: &Fixture) {
+    let volume = Volume::new(fixture, None);
+    back_up(fixture, "first", &volume.stale.0, volume.copied);
+
+    let inherited = back_up(fixture, "inherited", &volume.stale.0, volume.copied);
+    assert_eq!(inherited.taken()[0].files_unchanged, 2, "{}", inherited.stderr);
+
+    let synced = back_up(fixture, "synced", &volume.synced.0, volume.copied);
+    assert_eq!(restored_letter(fixture, &synced), 'B');
+}
+
+fn live_and_safety_backups_check_an_older_parent(fixture: &Fixture) {
+    let volume = Volume::new(fixture, None);
+    back_up(fixture, "first", &volume.stale.0, volume.copied);
+
+    let live = back_up(fixture, "live", &volume.live.0, VolumeRead::Live);
+    assert_eq!(restored_letter(fixture, &live), 'B');
+    run(fixture, batch(vec![member(&live.taken()[0])]));
+
+    let mut tag = metadata(VolumeRead::Live);
+    tag.safety = true;
+    let safety = run(fixture, backup(fixture, "safety", &volume.live.0, &tag));
+    assert_eq!(restored_letter(fixture, &safety), 'B');
+}
+
+fn write_with_an_old_modification_time_is_backed_up(fixture: &Fixture) {
+    let volume = Volume::new(fixture, Some(SystemTime::UNIX_EPOCH + Duration::from_secs(100)));
+    back_up(fixture, "first", &volume.stale.0, volume.copied);
+
+    let synced = back_up(fixture, "synced", &volume.synced.0, volume.copied);
+    assert_eq!(restored_letter(fixture, &synced), 'B');
+}
+
+fn parent_that_does_not_record_its_copy_is_not_reused(fixture: &Fixture) {
+    let volume = Volume::new(fixture, None);
+    let mut kopiur = metadata(volume.copied);
+    kopiur.read = None;
+    run(fixture, backup(fixture, "foreign", &volume.stale.0, &kopiur));
+
+    let synced = back_up(fixture, "synced", &volume.synced.0, volume.copied);
+    assert_eq!(restored_letter(fixture, &synced), 'B');
+}
+
+fn only_files_from_shortly_before_a_copy_are_compared(fixture: &Fixture) {
+    let root = fixture.path("source");
+    let now = Timestamp::now();
+    let copied_in = |minutes| VolumeRead::CopiedAfter(now + SignedDuration::from_mins(minutes));
+    back_up(fixture, "first", &root, VolumeRead::Live);
+
+    for (uid, read, compares) in [
+        ("after-live-backup", copied_in(16), false),
+        ("after-late-copy", copied_in(5), false),
+        ("after-early-copy", VolumeRead::Live, true),
+    ] {
+        fs::write(root.join("changing"), uid).unwrap();
+        let run = back_up(fixture, uid, &root, read);
+        assert_eq!(run.taken()[0].files_unchanged, 2, "{uid}");
+        assert_eq!(
+            run.stderr.contains("comparing 2 "),
+            compares,
+            "{uid}: {}",
+            run.stderr
+        );
+    }
+}
+
+#[test]
+#[ignore = "needs kopia, root"]
+fn checkpoint_of_an_interrupted_backup_is_not_reused() {
+    let fixture = &Fixture::with(EngineKind::Kopia);
+    let volume = Volume::new(fixture, None);
+    back_up(fixture, "complete", &fixture.path("source"), VolumeRead::Live);
+
+    // kopia reads the table beside a file that never ends, and is killed once a checkpoint has the table.
+    let endless = File::create(volume.stale.0.join(TABLE).with_file_name("endless")).unwrap();
+    endless.set_len(1 << 40).unwrap();
+    let interrupt = format!(
+        r#"case "$*" in *--checkpoint-interval*) ;; *'snapshot create'*)
+            "$0" "$@" --checkpoint-interval=1s --parallel=8 &
+            for _ in $(seq 120); do
+                sleep 1
+                for root in $("$0" snapshot list --all --json | grep -oE 'k[0-9a-f]{{32,}}'); do
+                    "$0" show "$root/{TABLE}" | grep -q A && break 2
+                done
+            done
+            kill -9 $! $$
+        esac"#
+    );
+    let attempt = backup(fixture, "retried", &volume.stale.0, &metadata(volume.copied));
+    let killed = fixture.run_wrapped(&interrupt, attempt);
+    assert!(killed.cause().contains("killed"), "{}", killed.message);
+
+    let retried = back_up(fixture, "retried", &volume.synced.0, volume.copied);
+    assert_eq!(restored_letter(fixture, &retried), 'B');
+}
+
+#[test]
+#[ignore = "needs kopia, root"]
+fn parent_that_appears_just_before_kopia_starts_is_not_reused() {
+    let fixture = &Fixture::with(EngineKind::Kopia);
+    let volume = Volume::new(fixture, None);
+
+    let other_client = format!(
+        r#"case "$*" in *'snapshot create'*)
+            mkdir '{}' 2>/dev/null && "$0" --no-auto-maintenance snapshot create '{}' --override-source={} >/dev/null 2>&1
+        esac"#,
+        fixture.path("once").display(),
+        volume.stale.0.display(),
+        source()
+    );
+    let operation = backup(fixture, "synced", &volume.synced.0, &metadata(volume.copied));
+    let synced = fixture.run_wrapped(&other_client, operation);
+    assert_eq!(restored_letter(fixture, &synced), 'B');
+
+    connect(fixture);
+    assert_eq!(manifests(fixture).len(), 2);
+}
