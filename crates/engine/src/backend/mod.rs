@@ -5,7 +5,6 @@ pub(crate) mod auth;
 mod identity;
 pub(crate) mod lock;
 mod object_lock;
-mod region;
 mod s3;
 mod service;
 
@@ -18,7 +17,7 @@ pub use service::Service;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use std::{fmt, fs, io};
+use std::{fmt, fs, io, thread};
 
 type Error = Box<dyn std::error::Error>;
 
@@ -193,6 +192,23 @@ impl fmt::Display for Location {
 /// A runtime on the calling thread, from which blocking code sends requests to remote storage.
 pub(crate) fn request_runtime() -> io::Result<tokio::runtime::Runtime> {
     tokio::runtime::Builder::new_current_thread().enable_all().build()
+}
+
+/// Sends requests from any thread. `None` if they take longer than `timeout`.
+pub(crate) fn finish_within<T: Send>(
+    timeout: Duration,
+    requests: impl Future<Output = T> + Send,
+) -> Option<T> {
+    let run = || {
+        let runtime = request_runtime().ok()?;
+        let result = runtime.block_on(async { tokio::time::timeout(timeout, requests).await });
+        // Dropping the runtime would wait for a DNS query that hangs.
+        runtime.shutdown_background();
+        result.ok()
+    };
+
+    // Starting a runtime panics on a thread that already runs one, so this uses a new thread.
+    thread::scope(|scope| scope.spawn(run).join()).ok()?
 }
 
 /// Appends a path, which need not be UTF-8, to `flag`.

@@ -1,10 +1,12 @@
 //! The S3 backend: its credentials, kopia's arguments for it, and its client.
 
-use super::{Error, KopiaStorage, MountedFiles, identity, path_flag, region, request_runtime};
+use super::{Error, KopiaStorage, MountedFiles, finish_within, identity, path_flag, request_runtime};
 use crate::{EngineError, Password};
 use holdfast_protocol::BACKEND_CA;
 use holdfast_protocol::backend::BucketAccess;
+use holdfast_s3::region;
 use object_store::aws::{AmazonS3, AmazonS3Builder, AwsCredential, AwsCredentialProvider};
+use object_store::client::{HttpClient, HttpConnector, ReqwestConnector};
 use object_store::list::{PaginatedListOptions, PaginatedListStore};
 use object_store::{Certificate, ClientOptions, RetryConfig, StaticCredentialProvider};
 use std::ffi::OsString;
@@ -41,6 +43,9 @@ pub struct S3Credentials {
 
 /// The age of a failed request up to which it is sent again. A retry reuses the signature, which expires after 15 minutes.
 const RETRY_PERIOD: Duration = Duration::from_secs(10 * 60);
+
+/// The time limit for requests without which an operation can continue.
+const OPTIONAL_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Bucket {
     pub(super) fn load(access: &BucketAccess, files: &MountedFiles<'_>) -> Result<Self, EngineError> {
@@ -124,12 +129,28 @@ impl Bucket {
     /// The bucket with the region that the server names, unless one is configured.
     pub(super) fn with_region(&self) -> Self {
         let mut bucket = self.clone();
-        bucket.access.region = bucket.access.region.or_else(|| region::discover(self));
+        bucket.access.region = bucket.access.region.or_else(|| self.discover_region());
         bucket
     }
 
+    fn discover_region(&self) -> Option<String> {
+        let http = self.http_client().ok()?;
+        let credentials = self.credentials().ok()?;
+        let url = format!("{}/{}", self.url(), self.access.name);
+
+        finish_within(OPTIONAL_REQUEST_TIMEOUT, async {
+            let credential = credentials.get_credential().await.ok()?;
+            region::discover(&http, &credential, &url).await
+        })?
+    }
+
+    /// A client for the requests that `object_store` cannot send.
+    pub(super) fn http_client(&self) -> Result<HttpClient, Error> {
+        Ok(ReqwestConnector::default().connect(&self.client_options()?)?)
+    }
+
     pub(super) fn signing_region(&self) -> &str {
-        self.access.region.as_deref().unwrap_or("us-east-1")
+        self.access.region.as_deref().unwrap_or(region::DEFAULT)
     }
 
     pub(super) fn url(&self) -> String {

@@ -3,14 +3,14 @@
 //! This is only a shortcut. If it gives no result or an unexpected one, the caller asks kopia, which reports the cause.
 
 use crate::Location;
-use crate::backend::request_runtime;
+use crate::backend::finish_within;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use holdfast_protocol::ids::RepositoryId;
 use object_store::ObjectStoreExt as _;
 use object_store::path::Path;
 use serde::Deserialize;
 use std::time::Duration;
-use std::{fs, io, thread};
+use std::{fs, io};
 
 /// The blob with the unique id in plain JSON, and the keys and parameters, which the password encrypts.
 const FORMAT_BLOB: &str = "kopia.repository";
@@ -40,8 +40,7 @@ fn read(at: &Location, blob: &str, timeout: Duration) -> Option<Vec<u8>> {
     }
 
     let Some(root) = at.directory() else {
-        // Starting a runtime panics on a thread that already runs one, so this uses a new thread.
-        return thread::scope(|scope| scope.spawn(|| download(at, blob, timeout)).join()).ok()?;
+        return download(at, blob, timeout);
     };
 
     match fs::read(root.join(format!("{blob}.f"))) {
@@ -59,14 +58,9 @@ fn download(at: &Location, blob: &str, timeout: Duration) -> Option<Vec<u8>> {
     }
 
     let store = at.object_store().ok()?;
-    let runtime = request_runtime().ok()?;
-
     let get = async { store.get(&key).await?.bytes().await };
-    let response = runtime.block_on(async { tokio::time::timeout(timeout, get).await });
-    // Dropping the runtime would wait for a DNS query that hangs.
-    runtime.shutdown_background();
 
-    match response.ok()? {
+    match finish_within(timeout, get)? {
         Ok(content) => Some(content.to_vec()),
         Err(error) => matches!(error, object_store::Error::NotFound { .. }).then(Vec::new),
     }

@@ -9,6 +9,7 @@ use axum::http::StatusCode;
 use axum::http::uri::InvalidUri;
 use holdfast_api::ledger::BackupStoreSpec;
 use holdfast_core::reasons::Reason;
+use holdfast_s3::{ErrorDocument, region};
 use jiff::Timestamp;
 use object_store::aws::{AwsAuthorizer, AwsCredential};
 use object_store::client::{
@@ -18,11 +19,11 @@ use object_store::{Certificate, ClientOptions};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use serde::Deserialize;
 use std::time::Duration;
+use tokio::sync::OnceCell;
 
 /// Timeout of one request, including its body.
 const TIMEOUT: Duration = Duration::from_secs(60);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-const DEFAULT_REGION: &str = "us-east-1";
 /// Attempts per request if the connection fails or the server is overloaded.
 const ATTEMPTS: u32 = 3;
 /// The delay after the first attempt, which grows linearly.
@@ -110,7 +111,8 @@ pub trait Pages: Send + Sync {
 pub struct Bucket {
     client: HttpClient,
     credential: AwsCredential,
-    region: String,
+    /// `spec.region`, or else the region that the server names before the first request.
+    region: OnceCell<String>,
     /// URL of the bucket itself.
     url: String,
 }
@@ -160,7 +162,6 @@ impl Bucket {
             }
         }
 
-        let region = spec.region.clone().unwrap_or_else(|| DEFAULT_REGION.to_owned());
         let client = ReqwestConnector::default().connect(&options).map_err(|error| {
             bad_spec(format!(
                 "cannot create an S3 client from the BackupStore spec: {error}"
@@ -174,7 +175,7 @@ impl Bucket {
                 secret_key: keys.secret,
                 token: None,
             },
-            region,
+            region: OnceCell::new_with(spec.region.clone()),
             url,
         })
     }
@@ -182,6 +183,14 @@ impl Bucket {
     /// Whether versioning is enabled or suspended; `None` if the request is unsupported, forbidden or fails.
     pub async fn is_versioned(&self) -> Option<bool> {
         versioning(&self.get("versioning=").await.ok()?)
+    }
+
+    async fn signing_region(&self) -> &str {
+        let discover = || async {
+            let found = region::discover(&self.client, &self.credential, &self.url).await;
+            found.unwrap_or_else(|| region::DEFAULT.to_owned())
+        };
+        self.region.get_or_init(discover).await
     }
 
     /// Like [`Self::get_once`], but retries after a transient failure.
@@ -202,7 +211,7 @@ impl Bucket {
         *request.uri_mut() = format!("{}?{query}", self.url)
             .parse()
             .map_err(RequestError::InvalidUrl)?;
-        AwsAuthorizer::new(&self.credential, "s3", &self.region)
+        AwsAuthorizer::new(&self.credential, "s3", self.signing_region().await)
             .try_authorize(&mut request, None)
             .map_err(RequestError::Signing)?;
 
@@ -214,7 +223,7 @@ impl Bucket {
             return Ok(body);
         }
 
-        let ErrorResponse { code, message } = quick_xml::de::from_str(&body).unwrap_or_default();
+        let ErrorDocument { code, message } = ErrorDocument::parse(&body);
         let description = format!("{status} {code} {message}").trim_end().to_owned();
         Err(RequestError::Response { status, description })
     }
@@ -233,13 +242,6 @@ fn with_causes(error: &(dyn std::error::Error + 'static)) -> String {
         text.push_str("; if a private CA signed the endpoint's certificate, set spec.caBundle");
     }
     text
-}
-
-#[derive(Default, Deserialize)]
-#[serde(rename_all = "PascalCase", default)]
-struct ErrorResponse {
-    code: String,
-    message: String,
 }
 
 #[derive(Deserialize)]

@@ -119,9 +119,15 @@ async fn respond(
     uri: Uri,
 ) -> (StatusCode, String) {
     let query = uri.query().unwrap_or_default();
-    if !headers.contains_key("authorization") {
+    let Some(authorization) = headers.get("authorization") else {
         return (StatusCode::FORBIDDEN, format!("{uri} is not signed"));
+    };
+    // No BackupStore of these tests names the region.
+    if !authorization.to_str().expect("text").contains("/home/s3/") {
+        let error = "<Error><Code>AuthorizationHeaderMalformed</Code><Region>home</Region></Error>";
+        return (StatusCode::BAD_REQUEST, error.to_owned());
     }
+
     let mut script = script.lock().expect("no panic");
     if query.starts_with("versioning") {
         let (code, body) = script.versioning.clone();

@@ -1,51 +1,35 @@
 //! Asks an S3 server for a bucket's region, as kopia and restic do.
 
-use super::{Bucket, Error, request_runtime};
-use object_store::aws::AwsAuthorizer;
-use object_store::client::{HttpConnector, HttpRequest, HttpRequestBody, ReqwestConnector};
+use object_store::aws::{AwsAuthorizer, AwsCredential};
+use object_store::client::{HttpClient, HttpRequest, HttpRequestBody};
 use serde::Deserialize;
-use std::thread;
-use std::time::Duration;
 
-const TIMEOUT: Duration = Duration::from_secs(10);
+/// The region for which requests are signed if the bucket's is unknown.
+pub const DEFAULT: &str = "us-east-1";
 
-/// `None` if the server names no region or does not answer. The caller's next request reports any error.
-pub(super) fn discover(bucket: &Bucket) -> Option<String> {
-    // Starting a runtime panics on a thread that already runs one, so this uses a new thread.
-    thread::scope(|scope| scope.spawn(|| ask_with_timeout(bucket)).join()).ok()?
-}
-
-fn ask_with_timeout(bucket: &Bucket) -> Option<String> {
-    let runtime = request_runtime().ok()?;
-    let found = runtime.block_on(async { tokio::time::timeout(TIMEOUT, ask(bucket)).await });
-
-    // Dropping the runtime would wait for a DNS query that hangs.
-    runtime.shutdown_background();
-    found.ok()?.ok()?
-}
-
-async fn ask(bucket: &Bucket) -> Result<Option<String>, Error> {
-    let http = ReqwestConnector::default().connect(&bucket.client_options()?)?;
-    let credential = bucket.credentials()?.get_credential().await?;
-
+/// The region of the bucket at `bucket_url`. `None` if the server names no region or a request fails. The caller's next
+/// request reports any error.
+pub async fn discover(http: &HttpClient, credential: &AwsCredential, bucket_url: &str) -> Option<String> {
     // GetBucketLocation needs its own permission. AWS names the region in every response to HeadBucket.
     for (method, query) in [("GET", "?location="), ("HEAD", "")] {
         let mut request = HttpRequest::new(HttpRequestBody::empty());
-        *request.method_mut() = method.parse()?;
-        *request.uri_mut() = format!("{}/{}{query}", bucket.url(), bucket.access.name).parse()?;
-        AwsAuthorizer::new(&credential, "s3", bucket.signing_region()).try_authorize(&mut request, None)?;
+        *request.method_mut() = method.parse().ok()?;
+        *request.uri_mut() = format!("{bucket_url}{query}").parse().ok()?;
+        AwsAuthorizer::new(credential, "s3", DEFAULT)
+            .try_authorize(&mut request, None)
+            .ok()?;
 
-        let (head, body) = http.execute(request).await?.into_parts();
+        let (head, body) = http.execute(request).await.ok()?.into_parts();
         let header = head
             .headers
             .get("x-amz-bucket-region")
             .and_then(|value| value.to_str().ok());
-        let region = named_region(header, &body.bytes().await?);
+        let region = named_region(header, &body.bytes().await.ok()?);
         if region.is_some() || head.status.is_success() {
-            return Ok(region);
+            return region;
         }
     }
-    Ok(None)
+    None
 }
 
 /// The XML documents that name a region.
@@ -60,7 +44,7 @@ enum Document {
 
 fn named_region(header: Option<&str>, body: &[u8]) -> Option<String> {
     let region = match quick_xml::de::from_reader(body) {
-        Ok(Document::LocationConstraint(region)) if region.is_empty() => "us-east-1".to_owned(),
+        Ok(Document::LocationConstraint(region)) if region.is_empty() => DEFAULT.to_owned(),
         // AWS still reports this name for old buckets in Ireland.
         Ok(Document::LocationConstraint(region)) if region == "EU" => "eu-west-1".to_owned(),
         Ok(Document::LocationConstraint(region) | Document::Error { region }) => region,
