@@ -3,8 +3,9 @@
 
 pub(crate) mod auth;
 mod identity;
+mod listing;
 pub(crate) mod lock;
-mod object_lock;
+pub(crate) mod object_lock;
 mod s3;
 mod service;
 
@@ -155,20 +156,6 @@ impl Location {
             Self::Directory(_) => Err("a directory is not an object store".into()),
             Self::S3(bucket) => bucket.with_region().any_key(),
             Self::Service(_) => Err("only kopia can list the backend".into()),
-        }
-    }
-
-    /// Locks the named objects until at least `until`. Never shortens a lock.
-    pub(crate) fn extend_locks(
-        &self,
-        names: &[String],
-        mode: &str,
-        until: Timestamp,
-        timeout: Duration,
-    ) -> Result<(), Error> {
-        match self {
-            Self::Directory(_) | Self::Service(_) => Err("the backend has no object locks".into()),
-            Self::S3(bucket) => object_lock::extend(&bucket.with_region(), names, mode, until, timeout),
         }
     }
 }

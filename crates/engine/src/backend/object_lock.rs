@@ -1,20 +1,29 @@
 //! Extends S3 object locks with `PutObjectRetention`.
 //!
 //! kopia extends locks only during full maintenance, which also deletes data and therefore cannot always run.
+//!
+//! A server that does not know the parameter `retention` takes the request for an upload, and overwrites the object.
+//! Only a [`LockableBucket`] therefore sends it.
 
-use super::{Bucket, Error, request_runtime};
+use super::{Bucket, Error, Location, request_runtime};
+use crate::{EngineError, ErrorClass};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use futures::{StreamExt, TryStreamExt, stream};
+use holdfast_s3::ErrorDocument;
 use jiff::Timestamp;
 use object_store::aws::{AwsAuthorizer, AwsCredentialProvider};
-use object_store::client::{HttpClient, HttpConnector, HttpRequest, ReqwestConnector};
+use object_store::client::{HttpClient, HttpRequest};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 use sha2::{Digest, Sha256};
 use std::time::Duration;
+use tokio::runtime::Runtime;
 
 const PARALLEL_REQUESTS: usize = 32;
 const RETRIES: u64 = 3;
+const CHECK_TIMEOUT: Duration = Duration::from_secs(30);
+const CHECK_ADVICE: &str = "Use a bucket with Object Lock and allow s3:GetBucketObjectLockConfiguration, or set \
+    spec.parameters.blobRetention to {disabled: true}";
 /// The bytes that AWS Signature Version 4 requires to be encoded in a path.
 const ENCODED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'-')
@@ -23,84 +32,118 @@ const ENCODED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'~')
     .remove(b'/');
 
-/// Locks the named objects under the bucket's prefix until at least `until`. Never shortens a lock.
-pub(super) fn extend(
-    bucket: &Bucket,
-    names: &[String],
-    mode: &str,
-    until: Timestamp,
-    timeout: Duration,
-) -> Result<(), Error> {
-    let client = Client {
-        http: ReqwestConnector::default().connect(&bucket.client_options()?)?,
-        credentials: bucket.credentials()?,
-        bucket,
-        mode,
-        until,
-    };
-    let all = stream::iter(names)
-        .map(Ok)
-        .try_for_each_concurrent(PARALLEL_REQUESTS, |name| client.lock_with_retries(name));
-
-    let runtime = request_runtime()?;
-    runtime
-        .block_on(async { tokio::time::timeout(timeout, all).await })
-        .map_err(|_| format!("{} objects take longer than {} s", names.len(), timeout.as_secs()))?
+/// A bucket that has shown that Object Lock is enabled.
+pub(crate) struct LockableBucket {
+    client: Client,
+    runtime: Runtime,
 }
 
-struct Client<'a> {
-    http: HttpClient,
-    credentials: AwsCredentialProvider,
-    bucket: &'a Bucket,
-    mode: &'a str,
-    until: Timestamp,
-}
-
-impl Client<'_> {
-    async fn lock_with_retries(&self, name: &str) -> Result<(), Error> {
-        for attempt in 1..=RETRIES {
-            if self.lock(name).await.is_ok() {
-                return Ok(());
-            }
-            tokio::time::sleep(Duration::from_secs(attempt)).await;
-        }
-
-        self.lock(name)
-            .await
-            .map_err(|error| format!("{error} for {name}").into())
+impl LockableBucket {
+    /// Reads the bucket's Object Lock configuration. Writes nothing.
+    ///
+    /// # Errors
+    /// [`ErrorClass::Failed`] unless the server answers with a configuration in which Object Lock is enabled.
+    pub(crate) fn verify(at: &Location) -> Result<Self, EngineError> {
+        let verified = match at.with_region() {
+            Location::S3(bucket) => Self::connect(bucket),
+            Location::Directory(_) | Location::Service(_) => Err("the backend is not S3".into()),
+        };
+        verified
+            .map_err(|why| EngineError::new(ErrorClass::Failed, "cannot use Object Lock", why, CHECK_ADVICE))
     }
 
-    async fn lock(&self, name: &str) -> Result<(), Error> {
-        let mode = self.mode;
-        let until = self.until;
+    fn connect(bucket: Bucket) -> Result<Self, Error> {
+        let client = Client {
+            http: bucket.http_client()?,
+            credentials: bucket.credentials()?,
+            bucket,
+        };
+        let runtime = request_runtime()?;
+
+        let request = client.send("GET", &client.bucket.access.name, "object-lock", "");
+        let body = runtime
+            .block_on(async { tokio::time::timeout(CHECK_TIMEOUT, request).await })
+            .map_err(|_| "the server does not answer")??;
+
+        // The status proves nothing: a server that ignores the parameter answers with a listing.
+        let configuration: Configuration = quick_xml::de::from_str(&body).unwrap_or_default();
+        if configuration.object_lock_enabled != "Enabled" {
+            return Err("the server does not report that the bucket has it enabled".into());
+        }
+        Ok(Self { client, runtime })
+    }
+
+    /// Locks the named objects under the bucket's prefix until at least `until`. Never shortens a lock.
+    pub(crate) fn extend(
+        &self,
+        names: &[String],
+        mode: &str,
+        until: Timestamp,
+        timeout: Duration,
+    ) -> Result<(), Error> {
+        let all = stream::iter(names)
+            .map(Ok)
+            .try_for_each_concurrent(PARALLEL_REQUESTS, |name| self.client.lock(name, mode, until));
+
+        self.runtime
+            .block_on(async { tokio::time::timeout(timeout, all).await })
+            .map_err(|_| format!("{} objects take longer than {} s", names.len(), timeout.as_secs()))?
+    }
+}
+
+struct Client {
+    http: HttpClient,
+    credentials: AwsCredentialProvider,
+    bucket: Bucket,
+}
+
+impl Client {
+    async fn lock(&self, name: &str, mode: &str, until: Timestamp) -> Result<(), Error> {
+        let path = format!("{}/{}{name}", self.bucket.access.name, self.bucket.access.prefix);
         let body = format!(
             "<Retention xmlns=\"http://s3.amazonaws.com/doc/2006-03-01/\"><Mode>{mode}</Mode>\
              <RetainUntilDate>{until}</RetainUntilDate></Retention>"
         );
-        let Err(error) = self.send("PUT", name, body).await else {
+        let Err(error) = self.send("PUT", &path, "retention", &body).await else {
             return Ok(());
         };
 
         // The server rejects the request if the object already has a longer lock.
-        let current = self.send("GET", name, String::new()).await.unwrap_or_default();
+        let current = self.send("GET", &path, "retention", "").await.unwrap_or_default();
+        let current: Retention = quick_xml::de::from_str(&current).unwrap_or_default();
         let is_as_strict = current
             .mode
             .is_some_and(|found| found == mode || found == "COMPLIANCE");
         if is_as_strict && current.retain_until_date.is_some_and(|date| date >= until) {
             Ok(())
         } else {
-            Err(error)
+            Err(format!("{error} for {name}").into())
         }
     }
 
-    async fn send(&self, method: &str, name: &str, body: String) -> Result<Response, Error> {
-        let path = format!("{}/{}{name}", self.bucket.access.name, self.bucket.access.prefix);
-        let path = utf8_percent_encode(&path, ENCODED);
+    /// Returns the body of a successful response. Repeats the request after a temporary failure.
+    async fn send(&self, method: &str, path: &str, parameter: &str, body: &str) -> Result<String, Error> {
+        let url = format!(
+            "{}/{}?{parameter}=",
+            self.bucket.url(),
+            utf8_percent_encode(path, ENCODED)
+        );
 
-        let checksum = (!body.is_empty()).then(|| BASE64_STANDARD.encode(Sha256::digest(&body)));
-        let mut request = HttpRequest::new(body.into());
+        for attempt in 1..=RETRIES {
+            match self.send_once(method, &url, body).await {
+                Ok(response) if !response.is_temporary_failure() => return response.into_body(),
+                Ok(_) | Err(_) => tokio::time::sleep(Duration::from_secs(attempt)).await,
+            }
+        }
+
+        self.send_once(method, &url, body).await?.into_body()
+    }
+
+    async fn send_once(&self, method: &str, url: &str, body: &str) -> Result<Response, Error> {
+        let checksum = (!body.is_empty()).then(|| BASE64_STANDARD.encode(Sha256::digest(body)));
+        let mut request = HttpRequest::new(body.to_owned().into());
         *request.method_mut() = method.parse()?;
-        *request.uri_mut() = format!("{}/{path}?retention=", self.bucket.url()).parse()?;
+        *request.uri_mut() = url.parse()?;
         if let Some(checksum) = checksum {
             // S3 requires a checksum on this operation.
             request
@@ -116,24 +159,44 @@ impl Client<'_> {
             .try_authorize(&mut request, None)?;
 
         let response = self.http.execute(request).await?;
-        let status = response.status();
-        let body = response.into_body().bytes().await?;
-        let document: Response = quick_xml::de::from_reader(&body[..]).unwrap_or_default();
-
-        if status.is_success() {
-            return Ok(document);
-        }
-        Err(format!("HTTP {} {}", status.as_u16(), document.code.unwrap_or_default()).into())
+        let status = response.status().as_u16();
+        let body = String::from_utf8_lossy(&response.into_body().bytes().await?).into_owned();
+        Ok(Response { status, body })
     }
 }
 
-/// The fields of the `Retention` and `Error` documents. All are absent if the response is not XML.
+struct Response {
+    status: u16,
+    body: String,
+}
+
+impl Response {
+    /// A timeout, a conflict, throttling, or a server error other than "Not Implemented".
+    fn is_temporary_failure(&self) -> bool {
+        matches!(self.status, 408 | 409 | 429 | 500 | 502..)
+    }
+
+    fn into_body(self) -> Result<String, Error> {
+        if (200..300).contains(&self.status) {
+            return Ok(self.body);
+        }
+        Err(format!("HTTP {} {}", self.status, ErrorDocument::parse(&self.body).code).into())
+    }
+}
+
+/// The response to `GetObjectLockConfiguration`.
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Response {
+struct Configuration {
+    object_lock_enabled: String,
+}
+
+/// The response to `GetObjectRetention`.
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Retention {
     mode: Option<String>,
     retain_until_date: Option<Timestamp>,
-    code: Option<String>,
 }
 
 #[cfg(test)]
@@ -146,7 +209,7 @@ mod tests {
             utf8_percent_encode("b/a+é ?/p1-._~", ENCODED).to_string(),
             "b/a%2B%C3%A9%20%3F/p1-._~"
         );
-        let read = |xml: &str| quick_xml::de::from_reader::<_, Response>(xml.as_bytes()).expect(xml);
+        let read = |xml: &str| quick_xml::de::from_reader::<_, Retention>(xml.as_bytes()).expect(xml);
         let lock = read(
             r#"<?xml version="1.0" encoding="UTF-8"?>
             <Retention xmlns="http://s3.amazonaws.com/doc/2006-03-01/"><Mode>GOVERNANCE</Mode>
@@ -154,7 +217,5 @@ mod tests {
         );
         assert_eq!(lock.mode.as_deref(), Some("GOVERNANCE"));
         assert_eq!(lock.retain_until_date, "2030-01-01T00:00:00Z".parse().ok());
-        let error = read("<Error><Code>AccessDenied</Code><Message>no</Message></Error>");
-        assert_eq!(error.code.as_deref(), Some("AccessDenied"));
     }
 }

@@ -1,5 +1,6 @@
 //! The S3 backend: its credentials, kopia's arguments for it, and its client.
 
+use super::listing::CheckedConnector;
 use super::{Error, KopiaStorage, MountedFiles, finish_within, identity, path_flag, request_runtime};
 use crate::{EngineError, Password};
 use holdfast_protocol::BACKEND_CA;
@@ -182,6 +183,7 @@ impl Bucket {
             .with_credentials(self.credentials()?)
             .with_virtual_hosted_style_request(false)
             .with_client_options(options)
+            .with_http_connector(CheckedConnector)
             .with_retry(RetryConfig {
                 max_retries: 5,
                 retry_timeout: RETRY_PERIOD,

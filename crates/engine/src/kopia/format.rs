@@ -3,6 +3,7 @@
 use super::Connection;
 use super::classify::CommandPhase;
 use super::command::{Access, Call};
+use crate::backend::object_lock::LockableBucket;
 use crate::{EngineError, ErrorClass};
 use holdfast_protocol::work::KopiaFormat;
 use jiff::Timestamp;
@@ -30,6 +31,9 @@ pub(super) fn create_flags(format: &KopiaFormat) -> Vec<std::ffi::OsString> {
 
 /// Prefixes of the blobs that kopia locks: packs, indexes and the format. Logs and sessions are not needed.
 const LOCKED_PREFIXES: [&str; 6] = ["p", "q", "x", "n", "kopia.repository", "kopia.blobcfg"];
+
+/// The retention mode with which kopia locks nothing.
+const UNLOCKED: &str = "none";
 
 impl Connection {
     /// Gives a new repository epochs of six hours, unless the user has chosen their length. Every Job downloads one index
@@ -94,7 +98,7 @@ impl Connection {
         }
 
         let retention = status.blob_retention;
-        let current_mode = retention.retention_mode.as_deref().unwrap_or("none");
+        let current_mode = retention.retention_mode.as_deref().unwrap_or(UNLOCKED);
         let current_period = Duration::from_nanos(retention.retention_period);
         if let Some((mode, seconds)) = &format.blob_retention
             && (mode != current_mode || Duration::from_secs(*seconds) != current_period)
@@ -118,6 +122,13 @@ impl Connection {
         };
         if changeable == KopiaFormat::default() {
             return Ok(());
+        }
+
+        if changeable
+            .blob_retention
+            .is_some_and(|(mode, _)| mode != UNLOCKED)
+        {
+            LockableBucket::verify(&self.at)?;
         }
 
         let changes = self.parameter_changes(CONTEXT)?;
@@ -149,7 +160,10 @@ impl Connection {
         let Some((mode, seconds)) = &self.settings.format.blob_retention else {
             return Ok(None);
         };
-        let advice = "Check spec.backend.s3.region and the s3:PutObjectRetention permission";
+        let bucket = LockableBucket::verify(&self.at)?;
+
+        let advice =
+            "Check that the access key has the permissions s3:PutObjectRetention and s3:GetObjectRetention";
         let failed = |why: String| EngineError::new(ErrorClass::Failed, CONTEXT, why, advice);
 
         // Computed before listing: kopia locks any blob written later for at least as long.
@@ -160,8 +174,8 @@ impl Connection {
 
         let names = self.ids(CONTEXT, "blob")?.into_iter().map(|blob| blob.id);
         let names: Vec<String> = names.filter(|name| needs_lock(name)).collect();
-        self.at
-            .extend_locks(&names, mode, until, timeout)
+        bucket
+            .extend(&names, mode, until, timeout)
             .map_err(|cause| failed(cause.to_string()))?;
         Ok(Some(until))
     }

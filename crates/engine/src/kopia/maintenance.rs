@@ -4,9 +4,11 @@
 //! only if it would not delete unrelated objects. kopia compares the owner with the connection's `user@host`,
 //! which is the same in every Job, so this module checks the owner itself and passes `--force`.
 
+use super::classify::CommandPhase;
 use super::command::{Access, Call};
 use super::{Connection, layout, output};
-use crate::{Effort, EngineError, ErrorClass, Maintainer, Reclaimed};
+use crate::backend::object_lock::LockableBucket;
+use crate::{Effort, EngineError, ErrorClass, Location, Maintainer, Reclaimed};
 use jiff::Timestamp;
 use serde::Deserialize;
 use std::collections::BTreeMap;
@@ -20,6 +22,9 @@ pub(super) struct Info {
     /// Number of parallel blob listings during maintenance; 0 is kopia's default.
     #[serde(default)]
     list_parallelism: u32,
+    /// Whether full maintenance extends the object locks. Only another kopia client turns this on.
+    #[serde(default)]
+    extend_object_locks: bool,
     schedule: Schedule,
 }
 
@@ -148,6 +153,15 @@ impl Connection {
         Err(EngineError::new(ErrorClass::Failed, CONTEXT, why, advice))
     }
 
+    /// A copy of a locked repository keeps its lock settings, also in a bucket without Object Lock.
+    fn check_lock_support(&self, context: &str) -> Result<(), EngineError> {
+        let retention = self.full_status(context, CommandPhase::Working)?.blob_retention;
+        if retention.retention_period > 0 && matches!(self.at, Location::S3(_)) {
+            LockableBucket::verify(&self.at)?;
+        }
+        Ok(())
+    }
+
     pub(super) fn run_maintenance(
         &self,
         effort: Effort,
@@ -165,6 +179,9 @@ impl Connection {
             let advice = "Stop maintenance on the other client, then set spec.ownership.takeoverPolicy: \
                 Force on the Maintenance";
             return Err(EngineError::new(ErrorClass::Failed, CONTEXT, why, advice));
+        }
+        if effort == Effort::Full && info.extend_object_locks {
+            self.check_lock_support(CONTEXT)?;
         }
         self.check_no_foreign_objects(CONTEXT, info.list_parallelism)?;
 

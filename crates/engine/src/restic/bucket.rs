@@ -162,37 +162,43 @@ impl Client {
     }
 
     /// Writes `config`, and fails if it exists. Replacing it would make the repository unreadable.
+    ///
+    /// A server may reject or ignore the condition, so this also looks before and after the write. On such a server, two
+    /// simultaneous clients can still both succeed.
     fn create_config(&self, payload: PutPayload) -> RusticResult<()> {
         let key = self.child("config");
+        self.require_absent(&key)?;
+
         let write = self
             .store
             .put_opts(&key, payload.clone(), PutOptions::from(PutMode::Create));
-
         match self.runtime.block_on(write) {
-            Ok(_) => Ok(()),
+            Ok(_) => {}
             Err(cause) if http_status(&cause) == Some(NOT_IMPLEMENTED) => {
-                self.check_and_create(&key, payload)
+                // The client has spent seconds on retries.
+                self.require_absent(&key)?;
+                self.put(&key, payload.clone())?;
             }
-            Err(cause) => Err(backend_error(
-                "The object `{key}` cannot be written.",
-                &key,
-                cause,
-            )),
-        }
-    }
-
-    /// Creates an object on a server without conditional writes. Two simultaneous clients can still both succeed.
-    fn check_and_create(&self, key: &Path, payload: PutPayload) -> RusticResult<()> {
-        if self.size(key)?.is_some() {
-            return Err(created_concurrently(key));
+            Err(cause) => {
+                return Err(backend_error(
+                    "The object `{key}` cannot be written.",
+                    &key,
+                    cause,
+                ));
+            }
         }
 
-        self.put(key, payload.clone())?;
-
-        if self.read(key)? != Some(Bytes::from(payload)) {
-            return Err(created_concurrently(key));
+        if self.read(&key)? != Some(Bytes::from(payload)) {
+            return Err(created_concurrently(&key));
         }
         Ok(())
+    }
+
+    fn require_absent(&self, key: &Path) -> RusticResult<()> {
+        match self.size(key)? {
+            Some(_) => Err(created_concurrently(key)),
+            None => Ok(()),
+        }
     }
 
     fn delete(&self, key: &Path) -> RusticResult<()> {

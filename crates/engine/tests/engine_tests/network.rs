@@ -56,7 +56,8 @@ fn read_request(client: &TcpStream) -> io::Result<String> {
 }
 
 /// Starts an HTTP server. `respond` maps the text of a request to a status code and a body.
-pub fn http(respond: fn(&str) -> (u16, String)) -> SocketAddr {
+pub fn http(respond: impl Fn(&str) -> (u16, String) + Clone + Send + 'static) -> SocketAddr {
+    let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     accept(move |mut client| {
         let (status, body) = respond(&read_request(&client)?);
         let length = body.len();

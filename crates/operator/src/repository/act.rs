@@ -217,6 +217,9 @@ async fn record_connection(
 
         health::record_success(status, view, now);
         object_lock::record(status, view, connection.protected_until);
+        if !facts.is_probe() && connection.parameters_error.is_none() {
+            object_lock::request_first_extension(status, view);
+        }
 
         let mut conditions = ConditionSet::new(&mut status.conditions, &facts.view.metadata, now);
         report::set_kopia_retention(&mut conditions, connection.expiring.as_ref());

@@ -59,6 +59,13 @@ pub fn record(status: &mut RepositoryStatus, view: &RepositoryView, extended_unt
     status.blob_retention = until.and_then(|until| retention_status(view, until));
 }
 
+/// Makes a probe due at once if the existing objects are not yet locked with the current settings.
+pub fn request_first_extension(status: &mut RepositoryStatus, view: &RepositoryView) {
+    if configured(view).is_some() && status.blob_retention.is_none() {
+        status.health.get_or_insert_default().last_probe_at = None;
+    }
+}
+
 fn retention_status(view: &RepositoryView, protected_until: Timestamp) -> Option<BlobRetentionStatus> {
     let ObjectLock { mode, period } = configured(view)?;
     Some(BlobRetentionStatus {

@@ -89,3 +89,30 @@ fn config_of_a_simultaneous_creation_is_noticed_and_kept() {
         assert_eq!(stored, OTHER_CONFIG);
     }
 }
+
+#[test]
+fn config_of_another_client_is_kept_if_the_condition_is_ignored() {
+    let fixture = Fixture::new();
+    fs::create_dir(fixture.repository()).unwrap();
+    let config = fixture.repository().join("config");
+    let proxy = reverse_proxy(
+        serve(fixture.repository().parent().unwrap()),
+        move |request, _| {
+            if request.starts_with("put /repository/keys/") {
+                fs::write(&config, OTHER_CONFIG).unwrap();
+            } else if request.contains("if-none-match:") {
+                // The write then succeeds, as if it had no condition.
+                fs::remove_file(&config).unwrap();
+            }
+            None
+        },
+    );
+
+    let (_, message) = class(Restic.initialize(&Location::S3(bucket(proxy, "repository", "")), &password()));
+
+    assert!(message.contains("at the same time"), "{message}");
+    assert_eq!(
+        fs::read(fixture.repository().join("config")).unwrap(),
+        OTHER_CONFIG.as_bytes()
+    );
+}

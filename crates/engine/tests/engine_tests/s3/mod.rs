@@ -3,6 +3,7 @@
 //! The test server stores a bucket as a directory, so tests can tamper with objects through the filesystem.
 
 mod conditional_writes;
+mod ignored_parameters;
 mod prefetch;
 mod proxy;
 mod restic_locks;
@@ -26,6 +27,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
 const SECRET: &str = "not to be seen anywhere";
+const EMPTY_LISTING: &str = "<ListBucketResult><IsTruncated>false</IsTruncated></ListBucketResult>";
 
 /// S3 servers by the directory they serve.
 #[derive(Default)]
@@ -409,10 +411,9 @@ fn restic_asks_for_a_separate_ca_if_the_server_uses_a_ca_certificate() {
 
 #[test]
 fn restic_discovers_the_region_and_explains_a_wrong_one() {
-    let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     let server = crate::network::http(|request| {
         if request.contains("/home/s3/aws4_request") {
-            return (200, "<ListBucketResult/>".to_owned());
+            return (200, EMPTY_LISTING.to_owned());
         }
         let error = "<Error><Code>AuthorizationHeaderMalformed</Code><Region>home</Region></Error>";
         (400, error.to_owned())

@@ -141,6 +141,47 @@ async fn object_lock_is_checked_and_extended_despite_successful_jobs() {
 }
 
 #[tokio::test]
+async fn changed_lock_setting_is_applied_or_rejected_at_once() {
+    let fixture = due(Value::Null).await;
+    let set_period = |period: &str| {
+        fixture.server.edit(&repository_path(), |r| {
+            r["spec"]["parameters"] = json!({ "blobRetention": { "compliance": { "period": period } } });
+        });
+    };
+    let connect = async |refusal: Option<&str>| {
+        let result = json!({ "created": false, "snapshots": 0, "parametersRefused": refusal });
+        fixture.connects_with(result).await;
+        // Stands for the scan that follows a change of the settings.
+        fixture.server.edit(&repository_path(), |r| {
+            r["status"]["catalog"] = json!({ "lastRefreshAt": Timestamp::now() });
+        });
+    };
+
+    set_period("100h");
+    connect(None).await;
+    assert_eq!(operation(&fixture).await, full_connection());
+    let spec = job_spec(&fixture.connecting().unwrap());
+    assert_eq!(spec["repository"]["kopia"]["extendLocksSeconds"], 3600);
+
+    connect(Some("cannot extend")).await;
+    assert_eq!(
+        operation(&fixture).await,
+        None,
+        "a failure waits for the next probe"
+    );
+
+    set_period("200h");
+    connect(Some("no Object Lock")).await;
+    fixture.assert_cause(
+        &fixture.nas(),
+        "ParametersRejected",
+        "InvalidSpec",
+        "no Object Lock",
+    );
+    assert_eq!(operation(&fixture).await, None);
+}
+
+#[tokio::test]
 async fn job_in_a_tenants_namespace_does_not_postpone_the_probe_of_a_cluster_repository() {
     const JOB: &str = "/apis/batch/v1/namespaces/holdfast-system/jobs/cluster-shared-bootstrap";
     let fixture = projection_fixture();
