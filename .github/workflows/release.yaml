@@ -76,6 +76,8 @@ jobs:
     permissions:
       contents: write
       packages: write
+      id-token: write
+      attestations: write
     env:
       DOWNLOAD_URL: ${{ github.server_url }}/${{ github.repository }}/releases/download/${{ github.ref_name }}
     steps:
@@ -90,6 +92,7 @@ jobs:
       - name: Merge the builds and write the krew manifest
         run: cargo xtask dist --merge builds --download-url "$DOWNLOAD_URL"
       - name: Push multi-architecture images and the chart
+        id: push
         env:
           REGISTRY_USER: ${{ secrets.REGISTRY_USER || github.actor }}
           REGISTRY_PASSWORD: ${{ secrets.REGISTRY_PASSWORD || github.token }}
@@ -102,9 +105,27 @@ jobs:
               skopeo copy "docker-archive:target/dist/$name-$version-linux-$arch.tar" "docker://$image-$arch"
             done
             docker buildx imagetools create --tag "$image" "$image-amd64" "$image-arm64"
+            digest="$(docker buildx imagetools inspect "$image" --format '{{json .Manifest}}' | jq -er .digest)"
+            echo "$name=$digest" >> "$GITHUB_OUTPUT"
           done
           helm registry login "${IMAGE_PREFIX%%/*}" --username "$REGISTRY_USER" --password-stdin <<< "$REGISTRY_PASSWORD"
           helm push "target/dist/holdfast-$version.tgz" "oci://$IMAGE_PREFIX/charts"
+      - name: Attest the provenance of the operator image
+        uses: actions/attest-build-provenance@v3
+        with:
+          subject-name: ${{ env.IMAGE_PREFIX }}/holdfast-operator
+          subject-digest: ${{ steps.push.outputs.holdfast-operator }}
+          push-to-registry: true
+      - name: Attest the provenance of the mover image
+        uses: actions/attest-build-provenance@v3
+        with:
+          subject-name: ${{ env.IMAGE_PREFIX }}/holdfast-mover
+          subject-digest: ${{ steps.push.outputs.holdfast-mover }}
+          push-to-registry: true
+      - name: Attest the provenance of the plugins
+        uses: actions/attest-build-provenance@v3
+        with:
+          subject-path: target/dist/kubectl-holdfast-*.tar.gz
       - name: Draft the release
         env:
           GH_TOKEN: ${{ github.token }}

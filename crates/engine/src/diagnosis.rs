@@ -1,9 +1,16 @@
-//! Recognizes common storage failures in the error text of kopia, rustic and their HTTP clients.
+//! Recognizes common storage failures in the error text of kopia, rustic and their HTTP clients
+//! (`docs/design/engines.md#storage-errors`).
+
+mod response;
 
 use crate::ErrorClass::{
     self, CredentialsRefused, Failed, InvalidPassword, NotInitialized, RepositoryFull, Unreachable,
 };
 use crate::backend::auth;
+pub(crate) use response::Response;
+
+/// The advice for a storage error whose cause is unknown.
+pub(crate) const STORAGE_ADVICE: &str = "Check the state and the logs of the repository's storage";
 
 /// The fix for a server that neither accepts nor refuses connections.
 pub(crate) const NO_ANSWER_ADVICE: &str = "Check that the server is running, that the host and port are correct, and \
@@ -111,6 +118,7 @@ const KNOWN: &[KnownFailure] = &[
             "nosuchbucket",
             "bucket does not exist",
             "bucket doesn't exist",
+            "bucket not found",
             "container does not exist",
         ],
         cause: "the bucket does not exist",
@@ -121,16 +129,12 @@ const KNOWN: &[KnownFailure] = &[
         patterns: &[
             "authorizationheadermalformed",
             "authorization header is malformed",
+            "authorization header malformed",
             "redirect without location",
         ],
         cause: "the server expects another region",
-        fix: "Set spec.backend.s3.region to the bucket's region",
-    },
-    KnownFailure {
-        class: Unreachable,
-        patterns: &["proxyconnect", "tunnel error: failed to create"],
-        cause: "the Job cannot connect to the HTTP proxy",
-        fix: "Check the proxy's URL in the Helm values and in the Secret holdfast-proxy, and that no NetworkPolicy blocks it",
+        fix: "Remove spec.backend.s3.region, so that Holdfast asks the server, or set it to the bucket's region. `kubectl \
+         holdfast init` takes it from --region or the variable AWS_REGION",
     },
     KnownFailure {
         class: Unreachable,
@@ -174,18 +178,9 @@ const KNOWN: &[KnownFailure] = &[
     },
     KnownFailure {
         class: Unreachable,
-        patterns: &["proxy authentication required", "proxy authorization required"],
-        cause: "the HTTP proxy requires a valid login (HTTP 407)",
-        fix: "Put the proxy's URL with a user and password in the key HTTPS_PROXY or HTTP_PROXY of the Secret holdfast-proxy \
-         in the Job's namespace, or add the server to the Helm value proxy.noProxy",
-    },
-    KnownFailure {
-        class: Unreachable,
-        // Go reports a refused CONNECT request as the quoted URL and the proxy's status text.
-        patterns: &["tunnel error: unsuccessful", "\": forbidden", "\": unauthorized"],
-        cause: "the HTTP proxy does not connect the Job to the server",
-        fix: "Allow the server's host and port in the proxy and check the login in the Secret holdfast-proxy, or add the \
-         server to the Helm value proxy.noProxy",
+        patterns: &["does not implement listobjectsv2"],
+        cause: "the server does not list the bucket as S3's ListObjectsV2 requires",
+        fix: "Check that the endpoint is the address of the server's S3 API, or upgrade the server",
     },
     KnownFailure {
         class: Failed,
@@ -208,6 +203,8 @@ const KNOWN: &[KnownFailure] = &[
             "insufficient storage",
             "minimum free drive threshold",
             "bucket quota exceeded",
+            "quotaexceeded",
+            "quota is reached",
         ],
         cause: "the storage server is full, or the bucket has reached its quota",
         fix: "Add space on the server, or raise the quota",
@@ -227,12 +224,83 @@ const KNOWN: &[KnownFailure] = &[
     },
 ];
 
+/// The failures of an outbound HTTP proxy. They take precedence over [`KNOWN`], if a proxy is configured.
+const OF_PROXY: &[KnownFailure] = &[
+    KnownFailure {
+        class: Unreachable,
+        patterns: &["proxyconnect", "tunnel error: failed to create"],
+        cause: "the Job cannot connect to the HTTP proxy",
+        fix: "Check the proxy's URL in the Helm values and in the Secret holdfast-proxy, and that no NetworkPolicy blocks it",
+    },
+    KnownFailure {
+        class: Unreachable,
+        patterns: &["proxy authentication required", "proxy authorization required"],
+        cause: "the HTTP proxy requires a valid login (HTTP 407)",
+        fix: "Put the proxy's URL with a user and password in the key HTTPS_PROXY or HTTP_PROXY of the Secret holdfast-proxy \
+         in the Job's namespace, or add the server to the Helm value proxy.noProxy",
+    },
+    KnownFailure {
+        class: Unreachable,
+        // Go reports a refused CONNECT request as the quoted URL and the proxy's status text.
+        patterns: &["tunnel error: unsuccessful", "\": forbidden", "\": unauthorized"],
+        cause: "the HTTP proxy does not connect the Job to the server",
+        fix: "Allow the server's host and port in the proxy and check the login in the Secret holdfast-proxy, or add the \
+         server to the Helm value proxy.noProxy",
+    },
+];
+
+fn has_proxy() -> bool {
+    ["HTTPS_PROXY", "HTTP_PROXY", "https_proxy", "http_proxy"]
+        .into_iter()
+        .any(|name| std::env::var_os(name).is_some_and(|url| !url.is_empty()))
+}
+
 /// The known failure of this class that the error text matches, if any.
 pub(crate) fn of(class: ErrorClass, text: &str) -> Option<&'static KnownFailure> {
+    match Response::find(text) {
+        // The rest of the text has the names of the bucket and the object, which could match anything.
+        Some(response) => [&response.code, &response.message, &response.status_line]
+            .into_iter()
+            .find_map(|part| by_wording(class, part)),
+        None => by_wording(class, text),
+    }
+}
+
+fn by_wording(class: ErrorClass, text: &str) -> Option<&'static KnownFailure> {
     let text = text.to_lowercase();
-    KNOWN
+    let of_proxy = if has_proxy() { OF_PROXY } else { &[] };
+
+    of_proxy
         .iter()
+        .chain(KNOWN)
         .find(|known| known.class == class && known.patterns.iter().any(|pattern| text.contains(pattern)))
+}
+
+/// Classifies a storage error of either engine as [`RepositoryFull`], [`CredentialsRefused`] or [`Unreachable`]. `None` if
+/// the text shows none of these.
+pub(crate) fn storage_class(text: &str) -> Option<ErrorClass> {
+    // Checked first, because some servers report a quota with HTTP 403 and the code `AccessDenied`.
+    if of(RepositoryFull, text).is_some() {
+        return Some(RepositoryFull);
+    }
+
+    if let Some(response) = Response::find(text) {
+        let is_refusal = matches!(response.status, 401 | 403) || auth::is_auth_error(&response.to_string());
+        return Some(if is_refusal {
+            CredentialsRefused
+        } else {
+            Unreachable
+        });
+    }
+
+    if auth::is_auth_error(text) {
+        Some(CredentialsRefused)
+    } else if of(Unreachable, text).is_some() {
+        Some(Unreachable)
+    } else {
+        // Checked last, because a proxy refuses a connection with the same words.
+        auth::ends_with_refusal(text).then_some(CredentialsRefused)
+    }
 }
 
 /// Replaces each HTML document, such as a proxy's error page, with its title or else its first text. Clients truncate
@@ -265,6 +333,43 @@ pub(crate) fn without_html(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use crate::{EngineError, ErrorClass};
+
+    #[test]
+    fn response_is_classified_by_its_status_and_code_and_quoted_once() {
+        for (status, code, message, class) in [
+            ("403 Forbidden", "QuotaExceeded", "No", ErrorClass::RepositoryFull),
+            (
+                "403 Forbidden",
+                "New",
+                "Permission denied",
+                ErrorClass::CredentialsRefused,
+            ),
+            ("403 Forbidden", "InvalidObjectState", "No", ErrorClass::Failed),
+            (
+                "400 Bad Request",
+                "ExpiredToken",
+                "No",
+                ErrorClass::CredentialsRefused,
+            ),
+            (
+                "507 Insufficient Storage",
+                "New",
+                "No",
+                ErrorClass::RepositoryFull,
+            ),
+            ("409 Conflict", "New", "No", ErrorClass::Unreachable),
+        ] {
+            let text = format!(
+                "Generic S3 error: Error performing PUT http://s3/quotaexceeded/a in 1ms - Server returned non-2xx \
+                 status code: {status}: <Error><Code>{code}</Code><Message>{message}</Message></Error>"
+            );
+
+            let error = EngineError::storage("cannot write", format!("{text}: {text}"));
+
+            assert_eq!(error.class(), class, "{error}");
+            assert_eq!(error.why(), format!("HTTP {status}: {code}: {message}"));
+        }
+    }
 
     #[test]
     fn known_cause_replaces_library_text_and_generic_advice() {

@@ -1,7 +1,8 @@
 //! The error type of the backup engines: a class for callers to branch on, and a message that says what
 //! failed, why, and what to do.
 
-use crate::diagnosis;
+use crate::backend::auth;
+use crate::diagnosis::{self, Response};
 use std::fmt;
 use std::path::Path;
 
@@ -51,6 +52,15 @@ impl ErrorClass {
         }
     }
 
+    /// The advice for a storage error of this class whose cause is not a known one.
+    pub(crate) fn storage_advice(self) -> &'static str {
+        if self == Self::CredentialsRefused {
+            auth::ADVICE
+        } else {
+            diagnosis::STORAGE_ADVICE
+        }
+    }
+
     fn describe(self) -> &'static str {
         match self {
             Self::InvalidPassword => "the password is wrong",
@@ -86,18 +96,29 @@ impl EngineError {
     /// A storage error that no retry can fix becomes [`ErrorClass::Failed`].
     #[must_use]
     pub fn new(class: ErrorClass, context: impl fmt::Display, why: impl fmt::Display, advice: &str) -> Self {
-        let why = diagnosis::without_html(&why.to_string());
-        let why = why.trim().trim_end_matches('.');
-        let class = class.refined_by(why);
+        let text = diagnosis::without_html(&why.to_string());
+        let class = class.refined_by(&text);
+        let known = diagnosis::of(class, &text);
+
+        let why = match Response::find(&text) {
+            Some(response) => format!("{}{response}", response.context),
+            None => text.clone(),
+        };
 
         Self {
             class,
             context: context.to_string(),
-            why: why.to_owned(),
+            why: why.trim().trim_end_matches('.').to_owned(),
             advice: advice.to_owned(),
-            plain: diagnosis::of(class, why)
-                .map(|known| format!("{context}: {}. {}", known.cause, known.fix)),
+            plain: known.map(|known| format!("{context}: {}. {}", known.cause, known.fix)),
         }
+    }
+
+    /// The error of a failed request to the storage, with the class and the advice that the text `why` shows.
+    pub(crate) fn storage(context: &str, why: impl fmt::Display) -> Self {
+        let why = why.to_string();
+        let class = diagnosis::storage_class(&why).unwrap_or(ErrorClass::Unreachable);
+        Self::new(class, context, why, class.storage_advice())
     }
 
     /// Like [`Self::new`], for a `why` that every user may read: Holdfast's own words, and the user's own paths.

@@ -29,7 +29,7 @@ pub(crate) fn applies(item: &BackupItem) -> bool {
 /// Returns a snapshot that can be restored, which may be that of an `earlier` attempt.
 ///
 /// # Errors
-/// [`ErrorClass::Damaged`] if the snapshot needs damaged data that cannot be replaced. The snapshot is then deleted.
+/// [`ErrorClass::Damaged`] if the snapshot needs damaged data that cannot be replaced. The snapshot is then deleted, if possible.
 /// After another error, an unchecked snapshot may remain for the next attempt.
 pub(crate) fn run(
     repository: &mut dyn Repository,
@@ -151,7 +151,13 @@ fn delete_if_damaged(
         log(&format!(
             "deleting the new backup {id}, which reuses damaged data: {reason}"
         ));
-        repository.delete(std::slice::from_ref(id))?;
+        if let Err(not_deleted) = repository.delete(std::slice::from_ref(id)) {
+            // The error of the deletion would start another attempt, which could accept this snapshot without a check.
+            log(&not_deleted.to_string());
+            let context = format!("the new backup {id} needs damaged data, and could not be deleted");
+            let advice = "Do not restore it. Take another backup";
+            return Err(EngineError::new(ErrorClass::Damaged, context, reason, advice));
+        }
     }
     Ok(damage)
 }

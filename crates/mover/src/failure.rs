@@ -50,6 +50,12 @@ pub(crate) fn failure_of(error: &EngineError) -> Failure {
 
     log(&format!("details: {error}"));
     match error.plain() {
+        // Only the server's message says which key or permission it has rejected.
+        Some(plain) if class == FailureClass::CredentialsRefused => Failure {
+            class,
+            message: plain.to_owned(),
+            details: Some(format!("{plain}. The error was: {}", error.why())),
+        },
         Some(plain) => failure(class, plain),
         None => Failure {
             class,

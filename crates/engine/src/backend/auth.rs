@@ -6,10 +6,16 @@ pub(crate) const ADVICE: &str =
     "Check the backend's credentials: they must be valid and allowed to list, read, write and delete objects";
 
 // These errors have their own advice in `crate::diagnosis`.
-pub(crate) const UNKNOWN_ACCESS_KEY: &[&str] =
-    &["invalidaccesskeyid", "access key id you provided does not exist"];
-pub(crate) const WRONG_SECRET_KEY: &[&str] =
-    &["signaturedoesnotmatch", "signature we calculated does not match"];
+pub(crate) const UNKNOWN_ACCESS_KEY: &[&str] = &[
+    "invalidaccesskeyid",
+    "access key id you provided does not exist",
+    "forbidden: no such key",
+];
+pub(crate) const WRONG_SECRET_KEY: &[&str] = &[
+    "signaturedoesnotmatch",
+    "signature we calculated does not match",
+    "forbidden: invalid signature",
+];
 pub(crate) const UNKNOWN_SSH_KEY: &[&str] = &["ssh: unable to authenticate"];
 
 /// Other error codes and messages, lowercased because servers differ. For S3, the HTTP status is not enough: AWS returns
@@ -17,6 +23,7 @@ pub(crate) const UNKNOWN_SSH_KEY: &[&str] = &["ssh: unable to authenticate"];
 const OTHER_ERRORS: &[&str] = &[
     "accessdenied",
     "access denied",
+    "forbidden:",
     "is not authorized to perform",
     "expiredtoken",
     "token has expired",
@@ -69,6 +76,12 @@ pub(crate) fn is_auth_error(text: &str) -> bool {
         .into_iter()
         .flatten()
         .any(|pattern| contains_outside_names(&text, pattern))
+}
+
+/// Whether a line of `text` ends with the name of HTTP status 401 or 403.
+pub(crate) fn ends_with_refusal(text: &str) -> bool {
+    text.lines()
+        .any(|line| line.ends_with(" Unauthorized") || line.ends_with(" Forbidden"))
 }
 
 fn contains_outside_names(text: &str, pattern: &str) -> bool {

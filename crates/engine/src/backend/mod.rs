@@ -150,6 +150,14 @@ impl Location {
         }
     }
 
+    /// Writes and deletes a small object in a bucket, and returns the error of the write, if any. `None` for other storage.
+    pub(crate) fn test_write(&self, name: &str) -> Option<object_store::Error> {
+        match self {
+            Self::Directory(_) | Self::Service(_) => None,
+            Self::S3(bucket) => bucket.test_write(name),
+        }
+    }
+
     /// The name of any object in remote storage. `None` only if the location is known to be empty.
     pub(crate) fn any_object(&self) -> Result<Option<String>, Error> {
         match self {

@@ -9,7 +9,7 @@ use holdfast_s3::region;
 use object_store::aws::{AmazonS3, AmazonS3Builder, AwsCredential, AwsCredentialProvider};
 use object_store::client::{HttpClient, HttpConnector, ReqwestConnector};
 use object_store::list::{PaginatedListOptions, PaginatedListStore};
-use object_store::{Certificate, ClientOptions, RetryConfig, StaticCredentialProvider};
+use object_store::{Certificate, ClientOptions, ObjectStoreExt as _, RetryConfig, StaticCredentialProvider};
 use std::ffi::OsString;
 use std::path::Path;
 use std::sync::Arc;
@@ -190,6 +190,21 @@ impl Bucket {
                 ..RetryConfig::default()
             });
         Ok(builder.build()?)
+    }
+
+    pub(super) fn test_write(&self, name: &str) -> Option<object_store::Error> {
+        const SIZE: usize = 4096;
+
+        let key = object_store::path::Path::parse(format!("{}{name}", self.access.prefix)).ok()?;
+        let store = self.store().ok()?;
+
+        finish_within(OPTIONAL_REQUEST_TIMEOUT, async {
+            let written = store.put(&key, vec![0_u8; SIZE].into()).await;
+            if written.is_ok() {
+                let _ = store.delete(&key).await;
+            }
+            written.err()
+        })?
     }
 
     /// The key of any object under the exact prefix, other than the prefix's own directory marker.

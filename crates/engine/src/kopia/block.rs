@@ -4,9 +4,10 @@
 //! kopia has been killed.
 
 use super::command::Output;
+use super::output::TAG_DEVICE_SIZE;
 use super::{BackupInput, Connection, create_arguments};
 use crate::block::{self, CHUNK, Device, IMAGE};
-use crate::{BackupRequest, EngineError, ErrorClass, Repository as _, SnapshotInfo};
+use crate::{BackupRequest, EngineError, ErrorClass, SnapshotInfo};
 use std::io::{self, PipeWriter, Read as _, Write as _};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -22,19 +23,7 @@ impl Connection {
         }
 
         let result = self.stream_device(context, request, device)?;
-        let created = self.created_snapshot(context, request, &result)?;
-        let stored = super::output::parse::<super::Manifest>(context, &result.stdout)?.size_bytes();
-        if stored == Some(size) {
-            return Ok(created);
-        }
-
-        self.delete(&[created.id])?;
-        let why = format!(
-            "kopia stored {} of the volume's {size} bytes",
-            stored.unwrap_or(0)
-        );
-        let advice = "No backup was saved. Check the source's policy with `kopia policy show`";
-        Err(EngineError::new(ErrorClass::Failed, context, why, advice))
+        self.created_snapshot(context, request, &result)
     }
 
     fn stream_device(
@@ -47,6 +36,7 @@ impl Connection {
         let root = holdfast_protocol::source_dir(&request.cluster);
         let mut arguments = create_arguments(request, Path::new(&root), None);
         arguments.push(format!("--stdin-file={IMAGE}").into());
+        arguments.push(format!("--tags={TAG_DEVICE_SIZE}:{}", device.size()).into());
 
         let (input, pipe) =
             io::pipe().map_err(|cause| EngineError::new(ErrorClass::Failed, context, cause, "Try again"))?;

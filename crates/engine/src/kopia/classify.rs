@@ -7,7 +7,7 @@
 
 use super::command::Output;
 use crate::error::{DAMAGED_ADVICE, TARGET_ADVICE};
-use crate::{EngineError, ErrorClass, backend::auth, diagnosis};
+use crate::{EngineError, ErrorClass, diagnosis};
 
 /// Maximum number of bytes of kopia's output quoted in an error.
 const SUMMARY_LIMIT: usize = 600;
@@ -31,6 +31,7 @@ pub(super) enum CommandPhase {
 const STORAGE: &[&str] = &[
     "unable to complete PutBlob(",
     "unable to complete GetBlob(",
+    "unable to complete DeleteBlob(",
     "cannot access storage path",
     "can't connect to storage",
     "cannot open storage",
@@ -142,17 +143,8 @@ fn reports_damaged_metadata(stderr: &str) -> bool {
 
 /// The class of an error of the storage backend.
 fn storage_class(stderr: &str) -> Option<ErrorClass> {
-    if auth::is_auth_error(stderr) {
-        return Some(ErrorClass::CredentialsRefused);
-    }
-    if diagnosis::of(ErrorClass::RepositoryFull, stderr).is_some() {
-        return Some(ErrorClass::RepositoryFull);
-    }
-
-    let is_unreachable = contains_any(stderr, &WRITING)
-        || diagnosis::of(ErrorClass::Unreachable, stderr).is_some()
-        || contains_any(stderr, STORAGE);
-    is_unreachable.then_some(ErrorClass::Unreachable)
+    let is_from_storage = contains_any(stderr, &WRITING) || contains_any(stderr, STORAGE);
+    diagnosis::storage_class(stderr).or(is_from_storage.then_some(ErrorClass::Unreachable))
 }
 
 /// kopia's final error message without per-file lines, shortened to [`SUMMARY_LIMIT`] bytes.
@@ -200,7 +192,16 @@ pub(super) fn summary(stderr: &str) -> String {
     if text.is_empty() {
         return "kopia gave no reason".to_owned();
     }
-    shortened(&text)
+    shortened(storage_cause(&text).unwrap_or(&text))
+}
+
+/// The storage's own error, without the steps that led kopia to it. Some of those steps repeat the error.
+fn storage_cause(message: &str) -> Option<&str> {
+    if let Some((_, cause)) = message.rsplit_once(" retries: ") {
+        return Some(cause);
+    }
+    let (_, rest) = message.rsplit_once("error retrieving storage config from bucket ")?;
+    rest.split_once(": ").map(|(_bucket, cause)| cause)
 }
 
 fn starts_xml_body(line: &str) -> bool {
@@ -225,6 +226,20 @@ fn shortened(text: &str) -> String {
 /// Whether the line quotes a source file name, which is untrusted input.
 pub(super) fn is_file_error(line: &str) -> bool {
     line.starts_with("Error when processing ") || line.starts_with("Ignored error when processing ")
+}
+
+/// The error of a running backup whose storage is full or rejects the credentials. The backup has failed by then, but kopia
+/// would retry each remaining chunk of the file for 20 seconds, which takes hours for a few gigabytes.
+pub(super) fn refused_upload(context: &str, stderr: &str) -> Option<EngineError> {
+    let line = stderr
+        .lines()
+        .find(|line| line.starts_with("async write error: "))?;
+    let error = EngineError::storage(context, shortened(storage_cause(line)?));
+    matches!(
+        error.class(),
+        ErrorClass::RepositoryFull | ErrorClass::CredentialsRefused
+    )
+    .then_some(error)
 }
 
 pub(super) fn failed(context: &str, phase: CommandPhase, result: &Output) -> EngineError {
@@ -254,9 +269,8 @@ pub(super) fn advice(class: ErrorClass) -> &'static str {
         ErrorClass::Replaced => {
             "Put the original repository back, or create a new Repository object for this one"
         }
-        ErrorClass::CredentialsRefused => auth::ADVICE,
-        ErrorClass::Unreachable | ErrorClass::RepositoryFull => {
-            "Check that the storage is mounted or reachable, writable for the Job's user and not full"
+        ErrorClass::CredentialsRefused | ErrorClass::Unreachable | ErrorClass::RepositoryFull => {
+            class.storage_advice()
         }
         ErrorClass::SourceUnreadable => {
             "No backup was saved. Check that the source volume is mounted and readable by the Job's user"

@@ -22,6 +22,7 @@ use std::io::{self, BufRead, BufReader, Read};
 use std::os::unix::process::ExitStatusExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::thread;
@@ -119,6 +120,7 @@ impl Access {
 
 /// The kopia binary with its config files and credentials for one repository.
 pub(super) struct Session {
+    at: Location,
     binary: PathBuf,
     home: TempDir,
     pub(super) cache: PathBuf,
@@ -204,13 +206,13 @@ impl<'a> Call<'a> {
         self
     }
 
-    /// Waits until the threads that read stdout and stderr have `finished`. Returns false if the call is over before that.
-    fn wait_for_readers(&self, finished: &Receiver<()>, kopia: &Child, started: Instant) -> bool {
+    /// Waits until the threads that read stdout and stderr have `finished`. Returns false if `is_over` before that.
+    fn wait_for_readers(&self, finished: &Receiver<()>, kopia: &Child, is_over: impl Fn() -> bool) -> bool {
         let mut running_readers = 2;
         while running_readers > 0 {
             match finished.recv_timeout(POLL_INTERVAL) {
                 Ok(()) => running_readers -= 1,
-                Err(RecvTimeoutError::Timeout) if !self.is_over(started) => {
+                Err(RecvTimeoutError::Timeout) if !is_over() => {
                     if let Some(while_running) = self.while_running {
                         while_running(Pid::from_child(kopia));
                     }
@@ -259,6 +261,7 @@ impl Session {
         storage.secrets.push(("KOPIA_PASSWORD", password.clone()));
 
         Ok(Self {
+            at: at.clone(),
             binary,
             cache: cache.unwrap_or_else(|| home.path().join("cache")),
             throttle: Throttle::default(),
@@ -405,16 +408,37 @@ impl Session {
     pub(super) fn run_in(&self, phase: CommandPhase, call: &Call<'_>) -> Result<Output, EngineError> {
         let result = self.run(call)?;
         if !result.success {
-            return Err(classify::failed(call.context, phase, &result));
+            let error = classify::failed(call.context, phase, &result);
+            return Err(if call.access == Access::ReadWrite {
+                self.explain_write(call.context, error)
+            } else {
+                error
+            });
         }
         Ok(result)
+    }
+
+    /// Finds the cause of a failed write if kopia has hidden it. If S3 rejects a command's first upload, kopia asks for the
+    /// object's time and reports only that the object does not exist.
+    pub(super) fn explain_write(&self, context: &str, error: EngineError) -> EngineError {
+        /// kopia's maintenance takes this object for a log, and deletes it if it remains.
+        const TEST_OBJECT: &str = "_log_holdfast_write_test";
+
+        if error.class() == ErrorClass::Damaged || !error.why().ends_with("BLOB not found") {
+            return error;
+        }
+        match self.at.test_write(TEST_OBJECT) {
+            Some(cause) => EngineError::storage(context, cause),
+            None => error,
+        }
     }
 
     /// Runs a command to completion. A non-zero exit code is not an error here.
     ///
     /// # Errors
     /// [`ErrorClass::Failed`] if kopia cannot be started or crashes, [`ErrorClass::Killed`] if it is killed, and
-    /// [`ErrorClass::Unreachable`] on timeout. The command may have taken effect.
+    /// [`ErrorClass::Unreachable`] on timeout. A [`classify::refused_upload`] ends the command with its error.
+    /// The command may have taken effect.
     pub(super) fn run(&self, call: &Call<'_>) -> Result<Output, EngineError> {
         let run_error = |cause| self.run_error(call, &cause);
         let started = Instant::now();
@@ -423,6 +447,7 @@ impl Session {
         let out = child.0.stdout.take();
         let stderr = child.0.stderr.take();
 
+        let refusal = &OnceLock::new();
         let (done, finished) = channel::<()>();
         let also_done = done.clone();
         let (out, stderr, in_time) = thread::scope(|scope| {
@@ -436,14 +461,18 @@ impl Session {
             });
             let stderr = scope.spawn(move || {
                 let read = read_tail(stderr, call.stderr_limit, call.on_progress, |lines| {
-                    self.log(lines)
+                    self.log(lines);
+                    if let Some(error) = classify::refused_upload(call.context, &self.messages(lines)) {
+                        refusal.get_or_init(|| error);
+                    }
                 });
                 let _ = also_done.send(());
                 read
             });
 
             let _idle = Idle::current_thread();
-            let in_time = call.wait_for_readers(&finished, &child.0, started);
+            let is_over = || call.is_over(started) || refusal.get().is_some();
+            let in_time = call.wait_for_readers(&finished, &child.0, is_over);
             if !in_time {
                 // Killing closes the pipes, which ends the reader threads.
                 let _ = child.0.kill();
@@ -456,6 +485,10 @@ impl Session {
         let stderr = reader_result(stderr).map_err(run_error)?;
 
         if !in_time {
+            if let Some(error) = refusal.get() {
+                return Err(error.clone());
+            }
+
             let seconds = started.elapsed().as_secs();
             return Err(EngineError::explained(
                 ErrorClass::Unreachable,
@@ -474,7 +507,7 @@ impl Session {
             } else {
                 redact_signatures(&String::from_utf8_lossy(&stdout)).into_bytes()
             },
-            stderr: self.redact(&progress::strip(&String::from_utf8_lossy(&stderr.bytes))),
+            stderr: self.messages(&stderr.bytes),
             truncated: stderr.truncated,
         })
     }
@@ -512,9 +545,14 @@ impl Session {
         Err(classify::failed(call.context, CommandPhase::Working, &output))
     }
 
+    /// kopia's stderr without progress updates and secrets.
+    fn messages(&self, stderr: &[u8]) -> String {
+        self.redact(&progress::strip(&String::from_utf8_lossy(stderr)))
+    }
+
     /// Copies complete lines of kopia's stderr to the Job's log.
     fn log(&self, lines: &[u8]) {
-        let text = self.redact(&progress::strip(&String::from_utf8_lossy(lines)));
+        let text = self.messages(lines);
         for line in text.lines().filter(|line| !line.trim().is_empty()) {
             eprintln!("kopia: {line}");
         }

@@ -503,18 +503,17 @@ impl Connection {
         if let Ok(manifest) = &manifest
             && (!manifest.complete() || manifest.read_errors().is_some())
         {
-            self.delete_manifests(
-                "cannot delete the partial result of a failed backup",
-                std::slice::from_ref(&manifest.id),
-            )?;
-            return Err(match manifest.read_errors() {
-                Some(read_errors) => source_unreadable(context, self.session.redact(&read_errors)),
-                None => classify::failed(context, CommandPhase::BackingUp, result),
-            });
+            let error = self.backup_error(context, Some(manifest), result);
+            // kopia prints the manifest before it stores it. Maintenance deletes one that remains.
+            let cleanup = "cannot delete the partial result of a failed backup";
+            if let Err(not_deleted) = self.delete_manifests(cleanup, std::slice::from_ref(&manifest.id)) {
+                eprintln!("{not_deleted}");
+            }
+            return Err(error);
         }
 
         if !result.success {
-            return Err(classify::failed(context, CommandPhase::BackingUp, result));
+            return Err(self.backup_error(context, None, result));
         }
 
         let created = manifest?.info();
@@ -526,6 +525,29 @@ impl Connection {
             return Err(output::unsupported_version(context, why));
         }
         Ok(created)
+    }
+
+    /// Why `snapshot create` failed, or saved only the snapshot `partial`.
+    fn backup_error(
+        &self,
+        context: &str,
+        partial: Option<&Manifest>,
+        result: &command::Output,
+    ) -> EngineError {
+        let error = if let Some(why) = partial.and_then(Manifest::storage_error) {
+            EngineError::storage(context, classify::summary(&self.session.redact(why)))
+        } else if let Some(why) = partial.and_then(Manifest::read_errors) {
+            source_unreadable(context, self.session.redact(&why))
+        } else if result.success
+            && let Some(why) = partial.and_then(Manifest::size_mismatch)
+        {
+            let advice = "No backup was saved. Check the source's policy with `kopia policy show`";
+            EngineError::new(ErrorClass::Failed, context, why, advice)
+        } else {
+            classify::failed(context, CommandPhase::BackingUp, result)
+        };
+
+        self.session.explain_write(context, error)
     }
 
     /// Deletes snapshots that are known to exist.

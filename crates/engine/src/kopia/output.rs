@@ -18,6 +18,9 @@ use std::path::{Path, PathBuf};
 /// Prefix of a user's tag in a manifest's labels.
 const TAG_LABEL: &str = "tag:";
 
+/// Tag with the size in bytes of the block volume that a snapshot must contain.
+pub(super) const TAG_DEVICE_SIZE: &str = "holdfast-device-size";
+
 /// Digits of a manifest's id.
 const ID_LENGTH: usize = 32;
 
@@ -124,8 +127,35 @@ struct NewData {
 }
 
 impl Manifest {
+    /// Whether the snapshot is a backup. kopia also saves some failed backups as complete. A mover deletes those, and if it
+    /// cannot, no listing shows them.
     pub(super) fn complete(&self) -> bool {
-        self.incomplete.is_empty()
+        let has_failed =
+            self.read_errors().is_some() || self.storage_error().is_some() || self.size_mismatch().is_some();
+        self.incomplete.is_empty() && !(has_failed && self.tag(TAG_SNAPSHOT).is_some())
+    }
+
+    fn tag(&self, key: &str) -> Option<&String> {
+        self.tags.get(&format!("{TAG_LABEL}{key}"))
+    }
+
+    /// The error of a file that kopia could read but not store. kopia counts it as unreadable, and may even ignore it.
+    pub(super) fn storage_error(&self) -> Option<&str> {
+        let summary = self.root_entry.as_ref()?.summ.as_ref()?;
+        let mut errors = summary.errors.iter().map(|entry| entry.error.as_str());
+
+        errors.find(|error| {
+            // An error of the source has an absolute path, whose names could be anything.
+            let before_path = error.split('/').next().unwrap_or_default();
+            before_path.contains("unable to write content")
+        })
+    }
+
+    /// Describes an image that does not have the size of its block volume.
+    pub(super) fn size_mismatch(&self) -> Option<String> {
+        let expected: u64 = self.tag(TAG_DEVICE_SIZE)?.parse().ok()?;
+        let stored = self.size_bytes().unwrap_or(0);
+        (stored != expected).then(|| format!("kopia stored {stored} of the volume's {expected} bytes"))
     }
 
     /// Whether a mover of this cluster wrote the manifest. Unlike the tag, this also identifies checkpoints.
@@ -167,6 +197,7 @@ impl Manifest {
             match key {
                 TAG_CLUSTER => cluster = Some(value),
                 TAG_SNAPSHOT => snapshot_uid = Some(value),
+                TAG_DEVICE_SIZE => {}
                 other => {
                     tags.insert(other.to_owned(), value);
                 }

@@ -123,10 +123,9 @@ impl<'a> Replica<'a> {
             }
             None if has_repository || probed == Probed::Empty => None,
             None if probed == Probed::HasBlobs => return Err(occupied(at, "objects but no repository")),
-            None => at.any_object().map_err(|cause| {
-                let advice = "Check spec.destination, including a bucket's region";
-                EngineError::new(ErrorClass::Unreachable, CONTEXT, cause, advice)
-            })?,
+            None => at
+                .any_object()
+                .map_err(|cause| EngineError::storage(CONTEXT, cause))?,
         };
 
         if has_repository {

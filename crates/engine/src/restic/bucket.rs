@@ -7,7 +7,8 @@ use super::convert::listed_size;
 use super::layout::{self, Contents, LOCKS};
 use super::listing::CONCURRENT_READS;
 use super::tree_cache::TreeCache;
-use crate::{EngineError, ErrorClass, Location, backend::auth};
+use crate::diagnosis::{self, Response};
+use crate::{EngineError, ErrorClass, Location};
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
 use jiff::{SignedDuration, Timestamp};
@@ -296,38 +297,16 @@ fn created_concurrently(key: &Path) -> Box<RusticError> {
     .attach_context("key", key.to_string())
 }
 
-/// The status of the response that caused an error. `object_store` has it only in the text, before the response's body.
+/// The status of the response that caused an error.
 fn http_status(cause: &Error) -> Option<u16> {
-    let text = cause.to_string();
-    let (_, rest) = text.split_once("status code: ")?;
-    rest.get(..3)?.parse().ok()
+    Response::find(&cause.to_string()).map(|response| response.status)
 }
 
-/// Classifies an S3 error. For listings and HTTP 400 (such as an expired token), only the text reveals the
-/// cause.
 pub(super) fn class_of(cause: &Error) -> ErrorClass {
-    let by_kind = matches!(
-        cause,
-        Error::PermissionDenied { .. } | Error::Unauthenticated { .. }
-    );
-    let text = cause.to_string();
-    let by_status = matches!(http_status(cause), Some(401 | 403));
-
-    if by_kind || by_status || auth::is_auth_error(&text) {
-        ErrorClass::CredentialsRefused
-    } else {
-        ErrorClass::Unreachable
-    }
+    diagnosis::storage_class(&cause.to_string()).unwrap_or(ErrorClass::Unreachable)
 }
 
 fn engine_error(context: &str, cause: &Error) -> EngineError {
-    let class = class_of(cause);
-    let advice = if class == ErrorClass::CredentialsRefused {
-        auth::ADVICE
-    } else {
-        "Check the bucket name, the endpoint and network access to it"
-    };
-
     // Only the innermost error says why a connection failed.
     let chain = std::iter::successors(std::error::Error::source(cause), |&inner| inner.source());
     let text = cause.to_string();
@@ -336,7 +315,7 @@ fn engine_error(context: &str, cause: &Error) -> EngineError {
         Some(root) if !text.contains(&root) => format!("{text}: {root}"),
         Some(_) | None => text,
     };
-    EngineError::new(class, context, why, advice)
+    EngineError::storage(context, why)
 }
 
 /// The backend that rustic uses for a [`Client`]. It caches trees, and fails on a truncated read.

@@ -3,7 +3,7 @@
 use super::bucket::class_of;
 use crate::{
     BackupRequest, EngineError, ErrorClass, PIN, PinChange, Sizes, SnapshotInfo, SourceId, TAG_CLUSTER,
-    TAG_PIN, TAG_SNAPSHOT, backend::auth, request,
+    TAG_PIN, TAG_SNAPSHOT, request,
 };
 use holdfast_protocol::ids::SnapshotId;
 use jiff::{Timestamp, tz::TimeZone};
@@ -77,13 +77,7 @@ pub(super) fn is_damage(error: &RusticError) -> bool {
 /// Wraps a failed call to rustic.
 pub(super) fn failed(context: &str, error: &RusticError) -> EngineError {
     let class = classify(error);
-    let advice = if class == ErrorClass::CredentialsRefused {
-        auth::ADVICE
-    } else {
-        "Check that the repository's bucket exists, or that its volume is mounted, writable by the Job's \
-         user and not full"
-    };
-    EngineError::new(class, context, reason(error), advice)
+    EngineError::new(class, context, reason(error), class.storage_advice())
 }
 
 /// Wraps a failure to load the index, which is damage if an index file cannot be decrypted or parsed.

@@ -2,14 +2,14 @@
 //!
 //! rustic has no hook before it commits a backup or deletes a file, so this backend refuses the unsafe changes.
 
-use super::convert::failed;
+use super::convert::{failed, reason};
 use super::lock::{Lock, LockError, LockFiles, LockPurpose, REFRESH_INTERVAL};
 use super::source_errors::SourceErrors;
 use super::{Connection, catch_panic};
-use crate::EngineError;
+use crate::{EngineError, ErrorClass};
 use bytes::Bytes;
 use rustic_core::{BytesList, ErrorKind, FileType, Id, ReadBackend, RusticError, RusticResult, WriteBackend};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 impl Connection {
     /// Locks the repository, runs `work` and unlocks. `work` must load the index itself, because another client may
@@ -41,7 +41,10 @@ impl Connection {
         let result = lock.refresh_during(REFRESH_INTERVAL, work);
         // rustic does not always pass on the backend's error.
         let result = result.map_err(|error| match lock.check_held() {
-            Ok(()) | Err(LockError::Storage(_)) => error,
+            Ok(()) | Err(LockError::Storage(_)) => match writer.failed_write.get() {
+                Some(why) if error.class() == ErrorClass::Failed => EngineError::storage(context, why),
+                Some(_) | None => error,
+            },
             Err(lost) => lost.in_context(context),
         });
         lock.release();
@@ -54,6 +57,8 @@ pub(super) struct Writer {
     /// `None` in the one case that [`Lock::acquire`] describes.
     lock: Option<Arc<Lock>>,
     pub(super) source_errors: Arc<SourceErrors>,
+    /// Why the storage first failed to write a file.
+    failed_write: OnceLock<String>,
 }
 
 impl Writer {
@@ -62,6 +67,7 @@ impl Writer {
             inner,
             lock,
             source_errors: Arc::default(),
+            failed_write: OnceLock::new(),
         }
     }
 
@@ -96,7 +102,11 @@ impl WriteBackend for Writer {
             FileType::Index | FileType::Snapshot | FileType::Key => self.require(Lock::check_held)?,
         }
 
-        self.inner.write_bytes(tpe, id, cacheable, content)
+        self.inner
+            .write_bytes(tpe, id, cacheable, content)
+            .inspect_err(|error| {
+                self.failed_write.get_or_init(|| reason(error));
+            })
     }
 
     fn remove(&self, tpe: FileType, id: &Id, cacheable: bool) -> RusticResult<()> {

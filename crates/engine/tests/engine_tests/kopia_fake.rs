@@ -7,6 +7,7 @@ use holdfast_engine::kopia::{Cache, FORMAT, Kopia};
 use holdfast_engine::{ErrorClass, Password, PinChange, SourceId};
 use holdfast_protocol::ids::SnapshotId;
 use holdfast_protocol::work::CacheSizes;
+use serde_json::{Value, json};
 
 const FIRST: &str = "2538cfac0f51c8f3e9eb2251cabb1bb8";
 const SECOND: &str = "3852e00e6e756d90551476e225232a1c";
@@ -316,6 +317,38 @@ fn partial_snapshot_saved_as_complete_is_deleted() {
         deletions,
         [format!("writing.config snapshot delete --delete {FIRST}")]
     );
+}
+
+#[test]
+fn partial_snapshot_that_cannot_be_deleted_keeps_its_cause_and_is_not_listed() {
+    let unreadable = "unable to open file: open /data/unable to write content: permission denied";
+    let not_stored = "unable to write content chunk 0 of FILE:a: despite 10 retries: Bucket quota exceeded";
+
+    for (counter, error, device_size, class) in [
+        ("numFailed", unreadable, "7", ErrorClass::SourceUnreadable),
+        ("numFailed", not_stored, "7", ErrorClass::RepositoryFull),
+        ("numIgnoredErrors", not_stored, "7", ErrorClass::RepositoryFull),
+        ("files", "", "8", ErrorClass::Failed),
+    ] {
+        let mut manifest: Value = serde_json::from_str(&recorded("first snapshot").stdout).unwrap();
+        manifest["tags"] = json!({ "tag:holdfast-snapshot": "uid", "tag:holdfast-device-size": device_size });
+        manifest["rootEntry"]["summ"] =
+            json!({ "size": 7, counter: 1, "errors": [{ "path": "a", "error": error }] });
+        let fake = FakeKopia::new();
+        fake.responses("snapshot-create", &[success(&manifest.to_string())]);
+        fake.responses(
+            "snapshot-delete",
+            &[recorded("connect to a path that does not exist")],
+        );
+        fake.responses("snapshot-list", &[success(&format!("[{manifest}]"))]);
+        fake.responses("content-list", &[success("m0123\n")]);
+
+        assert_eq!(fake.back_up().unwrap_err().class(), class, "{manifest}");
+        assert!(
+            fake.connect().unwrap().list().unwrap().snapshots.is_empty(),
+            "{manifest}"
+        );
+    }
 }
 
 #[test]

@@ -199,3 +199,29 @@ fn full_kopia_repository_is_reported() {
 fn full_restic_repository_is_reported() {
     full_volume_is_reported(EngineKind::Restic);
 }
+
+#[test]
+fn outbound_proxy_is_blamed_only_if_one_is_configured() {
+    let mut fixture = Fixture::empty();
+    fixture.engine = EngineKind::Kopia;
+    fs::write(fixture.path("repository/kopia.repository.f"), "x").unwrap();
+
+    let proxy = "http://proxy.example.org";
+    for (proxy, error, is_blamed) in [
+        (proxy, r#"Get "https://s3/b/": Forbidden"#, true),
+        (proxy, "Forbidden: Invalid signature", false),
+        ("", "Forbidden", false),
+    ] {
+        let script = format!("#!/bin/sh\necho 'cannot open storage: bucket \"b\": {error}' >&2\nexit 1\n");
+        holdfast_testkit::script::write(&fixture.path("kopia"), &script);
+        let mut command = fixture.command(&fixture.spec(Operation::Bootstrap { create: false }));
+        command.env("KOPIA_BIN", fixture.path("kopia"));
+        command.envs(["HTTPS_PROXY", "HTTP_PROXY", "https_proxy", "http_proxy"].map(|name| (name, proxy)));
+
+        let run = fixture.finish(command);
+
+        assert_eq!(run.cause().contains("HTTP proxy"), is_blamed, "{}", run.message);
+        assert_eq!(run.class() == Some(FailureClass::CredentialsRefused), !is_blamed);
+        assert!(is_blamed || run.cause().contains(error), "{}", run.message);
+    }
+}

@@ -115,6 +115,22 @@ fn kopia_missing_pack_is_uploaded_again() {
     missing_pack_is_uploaded_again(EngineKind::Kopia);
 }
 
+#[test]
+#[ignore = "slow, needs kopia"]
+fn damaged_backup_that_cannot_be_deleted_is_not_retried() {
+    let (fixture, _, pack) = with_large_file(EngineKind::Kopia);
+    fs::remove_file(pack).unwrap();
+    let outage = r#"case "$*" in *'snapshot delete'*) echo 'connection refused' >&2; exit 1; esac"#;
+
+    let items = vec![checked(&fixture, "new", None)];
+    let backup = fixture.run_wrapped(outage, Operation::Backup { items });
+
+    assert_eq!(
+        (backup.code, backup.class()),
+        (Some(0), Some(FailureClass::SnapshotsDamaged))
+    );
+}
+
 /// Runs a checked backup after a file that is stored in a corrupt pack has come back.
 fn reuse_corrupt_data(engine: EngineKind) -> (Fixture, Run) {
     let (fixture, _, pack) = with_large_file(engine);

@@ -24,6 +24,7 @@ mod restic_locks;
 mod restores;
 mod resume;
 mod rollback;
+mod s3_servers;
 mod source_scan;
 mod stale;
 mod stalls;

@@ -1,11 +1,13 @@
 //! Tests that S3 Object Lock keeps backups restorable after an attack with the mover's own credentials. Requires
-//! kopia, `weed` and `curl`.
+//! kopia, SeaweedFS or MinIO, and `curl`.
 
 mod client;
 
 use crate::restores::restore_item;
+use crate::s3_servers::server::{self, Permission, Product, Server};
 use crate::support::{Fixture, Run};
-use client::{Client, SECRET};
+use client::Client;
+pub use client::SECRET;
 use holdfast_devcluster::seaweed::Seaweed;
 use holdfast_protocol::backend::{BackendAccess, BucketAccess};
 use holdfast_protocol::outcome::{FailureClass, OperationResult};
@@ -13,27 +15,25 @@ use holdfast_protocol::restore::Existing;
 use holdfast_protocol::work::{EngineKind, KopiaFormat, Operation};
 use jiff::{SignedDuration, Timestamp};
 use std::fs;
+use std::net::SocketAddr;
 use std::thread::sleep;
 use std::time::Duration;
 
 struct LockedBucket {
-    server: Seaweed,
     client: Client,
     fixture: Fixture,
     point_in_time: Option<Timestamp>,
 }
 
 impl LockedBucket {
-    fn new() -> Self {
-        let server = Seaweed::start(SECRET);
+    fn new(server: SocketAddr) -> Self {
         let mut fixture = Fixture::empty();
         fixture.engine = EngineKind::Kopia;
         fs::write(fixture.path("secret/AWS_ACCESS_KEY_ID"), "key-id").unwrap();
         fs::write(fixture.path("secret/AWS_SECRET_ACCESS_KEY"), SECRET).unwrap();
-        let client = Client(server.address.to_string());
+        let client = Client(server.to_string());
         client.create_bucket().unwrap();
         Self {
-            server,
             client,
             fixture,
             point_in_time: None,
@@ -46,7 +46,7 @@ impl LockedBucket {
         spec.repository.backend = BackendAccess::S3(BucketAccess {
             name: "locked".to_owned(),
             prefix: "a/".to_owned(),
-            endpoint: Some(self.server.address.to_string()),
+            endpoint: Some(self.client.0.clone()),
             region: None,
             disable_tls: true,
             insecure_skip_verify: false,
@@ -78,6 +78,10 @@ impl LockedBucket {
 
     /// Applies the retention as a probe does, and returns the reported protected-until time.
     fn set_retention(&self, mode: &str, hours: u64) -> Option<Timestamp> {
+        self.try_retention(mode, hours).unwrap()
+    }
+
+    fn try_retention(&self, mode: &str, hours: u64) -> Result<Option<Timestamp>, String> {
         let format = KopiaFormat {
             blob_retention: Some((mode.to_owned(), hours * 3600)),
             extend_locks_seconds: (hours > 0).then_some(300),
@@ -89,8 +93,8 @@ impl LockedBucket {
                 protected_until,
                 parameters_refused: None,
                 ..
-            } => protected_until,
-            _ => panic!("{}", run.message),
+            } => Ok(protected_until),
+            _ => Err(run.message),
         }
     }
 }
@@ -98,7 +102,19 @@ impl LockedBucket {
 #[test]
 #[ignore = "needs kopia, weed"]
 fn kopia_backup_survives_stolen_credentials() {
-    let mut bucket = LockedBucket::new();
+    let server = Seaweed::start(SECRET);
+    backup_survives_stolen_credentials(server.address);
+}
+
+#[test]
+#[ignore = "needs kopia, s3-servers"]
+fn kopia_backup_survives_stolen_credentials_on_minio() {
+    let server = Server::start(Product::Minio, "us-east-1");
+    backup_survives_stolen_credentials(server.address);
+}
+
+fn backup_survives_stolen_credentials(server: SocketAddr) {
+    let mut bucket = LockedBucket::new(server);
     bucket.connect(true);
     assert_eq!(bucket.back_up("before-locks").taken().len(), 1);
     let first = bucket.set_retention("COMPLIANCE", 24).unwrap();
@@ -140,7 +156,19 @@ fn kopia_backup_survives_stolen_credentials() {
 #[test]
 #[ignore = "slow, needs kopia, weed"]
 fn kopia_governance_locks_can_be_disabled() {
-    let mut bucket = LockedBucket::new();
+    let server = Seaweed::start(SECRET);
+    governance_locks_can_be_disabled(server.address);
+}
+
+#[test]
+#[ignore = "needs kopia, s3-servers"]
+fn kopia_governance_locks_can_be_disabled_on_minio() {
+    let server = Server::start(Product::Minio, "us-east-1");
+    governance_locks_can_be_disabled(server.address);
+}
+
+fn governance_locks_can_be_disabled(server: SocketAddr) {
+    let mut bucket = LockedBucket::new(server);
     bucket.connect(true);
     let until = bucket.set_retention("GOVERNANCE", 24).unwrap();
     bucket.client.assert_data_is_locked("GOVERNANCE", until);
@@ -149,4 +177,29 @@ fn kopia_governance_locks_can_be_disabled() {
     assert_ne!(bucket.run(Operation::Probe, None).fingerprint().unwrap(), locked);
     let lock = bucket.client.s3("GET", "/a/kopia.blobcfg?retention=", &[]);
     assert!(lock.is_err(), "{lock:?}");
+}
+
+#[test]
+#[ignore = "needs kopia, s3-servers"]
+fn permissions_in_the_guide_are_enough_on_minio() {
+    let server = Server::start(Product::Minio, "us-east-1");
+    let mut bucket = LockedBucket::new(server.address);
+    let key = server.create_key(1, "locked");
+    fs::write(bucket.fixture.path("secret/AWS_ACCESS_KEY_ID"), &key).unwrap();
+    fs::write(
+        bucket.fixture.path("secret/AWS_SECRET_ACCESS_KEY"),
+        server::SECRET,
+    )
+    .unwrap();
+    bucket.connect(true);
+
+    let refusal = bucket.try_retention("COMPLIANCE", 24).unwrap_err();
+    assert!(
+        refusal.contains("s3:GetBucketObjectLockConfiguration"),
+        "{refusal}"
+    );
+
+    server.permit(&key, "locked", Permission::Lock);
+    let until = bucket.set_retention("COMPLIANCE", 24).unwrap();
+    bucket.client.assert_data_is_locked("COMPLIANCE", until);
 }

@@ -23,6 +23,9 @@ const PREBUILT_KUBERNETES: [&str; 3] = ["1.34.3", "1.33.4", "1.32.3"];
 const PREBUILT_HELM: &str = "4.2.0";
 const NEXTEST: &str = "0.9.132";
 const SEAWEEDFS: &str = "4.18";
+const GARAGE: &str = "2.2.0";
+const MINIO: &str = "2025.01.20.14.49.07";
+const MINIO_CLIENT: &str = "2025.08.13.08.35.41";
 const AZURITE: &str = "3.35.0";
 const FAKE_GCS_SERVER: &str = "1.56.1";
 
@@ -223,6 +226,20 @@ pub fn nextest() -> Result<PathBuf> {
 /// Returns the SeaweedFS binary, an independent S3 server for tests, or `None` without micromamba.
 pub fn weed() -> Result<Option<PathBuf>> {
     Ok(conda::fetch("seaweedfs", SEAWEEDFS, &["seaweedfs"], &["weed"])?.map(|dir| dir.join("weed")))
+}
+
+/// Returns Garage, MinIO and MinIO's client. Fails if conda-forge cannot provide them.
+pub fn s3_servers() -> Result<Vec<PathBuf>> {
+    let fetch = |package: &str, version, binary: &str| {
+        conda::fetch(package, version, &[package], &[binary])?
+            .map(|dir| dir.join(binary))
+            .with_context(|| format!("cannot download {package} {version}: check that micromamba works"))
+    };
+    Ok(vec![
+        fetch("garage", GARAGE, "garage")?,
+        fetch("minio-server", MINIO, "minio")?,
+        fetch("minio-client", MINIO_CLIENT, "mc")?,
+    ])
 }
 
 /// Returns the servers that the conformance tests of the storage backends start.

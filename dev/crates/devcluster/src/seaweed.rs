@@ -103,8 +103,8 @@ impl Seaweed {
 
 /// Reserves eight ports for as long as the returned listener, on the port before them, stays open.
 ///
-/// The ports are below the ephemeral range, where any outgoing connection could take one before SeaweedFS binds it.
-fn reserve_ports() -> Result<(TcpListener, Vec<u16>)> {
+/// The ports are below the ephemeral range, where any outgoing connection could take one before a server binds it.
+pub fn reserve_ports() -> Result<(TcpListener, Vec<u16>)> {
     let bind = |port: u16| TcpListener::bind(("127.0.0.1", port)).ok();
     let reserve = |first: u16| {
         let reservation = bind(first)?;
@@ -115,7 +115,7 @@ fn reserve_ports() -> Result<(TcpListener, Vec<u16>)> {
     (21_000..22_000)
         .step_by(10)
         .find_map(reserve)
-        .context("no free ports for SeaweedFS")
+        .context("no free ports for an S3 server")
 }
 
 /// Removes the Unix sockets that a killed server on these ports has left, and returns whether all are gone.

@@ -152,3 +152,13 @@ fn killed_command_reports_the_signal() {
     let error = session.run(&call(&[])).unwrap_err();
     assert!(error.plain().unwrap().contains("killed by signal 9"), "{error}");
 }
+
+#[test]
+fn refused_upload_ends_the_command() {
+    let line = "async write error: unable to complete PutBlob(p1) despite 10 retries: Bucket quota exceeded";
+    let (_dir, session) = fake_session(&format!("echo '{line}' >&2; exec sleep 300"));
+
+    let error = session.run(&call(&[])).unwrap_err();
+
+    assert_eq!(error.class(), ErrorClass::RepositoryFull, "{error}");
+}

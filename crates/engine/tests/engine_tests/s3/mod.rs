@@ -6,6 +6,7 @@ mod conditional_writes;
 mod ignored_parameters;
 mod prefetch;
 mod proxy;
+mod recorded_errors;
 mod restic_locks;
 mod seaweed;
 mod workload_identity;

@@ -1,7 +1,9 @@
 //! Inspects and attacks an S3 bucket with `curl` and the mover's own credentials. The end-to-end tests include this file too.
 #![allow(clippy::unwrap_used)]
 
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use jiff::{SignedDuration, Timestamp};
+use sha2::{Digest as _, Sha256};
 use std::process::Command;
 
 /// The secret of the access key `key-id`.
@@ -69,6 +71,10 @@ impl Client {
         let shorter = format!(
             "<Retention><Mode>GOVERNANCE</Mode><RetainUntilDate>{soon:.0}</RetainUntilDate></Retention>"
         );
+        let checksum = format!(
+            "x-amz-checksum-sha256: {}",
+            BASE64_STANDARD.encode(Sha256::digest(&shorter))
+        );
         let mut deleted = 0;
         let mut denied = 0;
         for version in elements(&listing, "Version") {
@@ -77,12 +83,16 @@ impl Client {
             let shortened = self.s3(
                 "PUT",
                 &format!("/{key}?retention=&versionId={id}"),
-                &["-H", bypass, "-d", &shorter],
+                &["-H", bypass, "-H", &checksum, "-d", &shorter],
             );
             match self.s3("DELETE", &format!("/{key}?versionId={id}"), &["-H", bypass]) {
                 Ok(_) => deleted += 1,
                 Err(_) => {
-                    assert!(shortened.unwrap_err().contains("AccessDenied"), "{key}");
+                    let refusal = shortened.unwrap_err();
+                    assert!(
+                        refusal.contains("AccessDenied") || refusal.contains("WORM protected"),
+                        "{key}: {refusal}"
+                    );
                     denied += 1;
                 }
             }

@@ -30,6 +30,8 @@ pub enum Need {
     Lua,
     Root,
     StorageServers,
+    #[value(name = "s3-servers")]
+    S3Servers,
     ControlPlane,
     Cozystack,
     Cluster,
@@ -57,6 +59,7 @@ impl Need {
             ),
             Self::Sqlite => unless(any(&["sqlite3"]) || can_install(), "needs sqlite3"),
             Self::Weed => unless(any(&["weed"]) || micromamba(), "needs SeaweedFS or micromamba"),
+            Self::S3Servers => unless(micromamba(), "needs micromamba"),
             Self::Helm => unless(
                 any(&["helm"]) || micromamba() || has_go(),
                 "needs helm, micromamba or Go",
@@ -101,6 +104,7 @@ impl Need {
             // The quota tests take their RBAC rules from the chart.
             Self::Helm | Self::ControlPlane => vec![cluster::helm(workspace)?],
             Self::StorageServers => cluster::storage_servers()?,
+            Self::S3Servers => cluster::s3_servers()?,
             Self::Chromium => cluster::chromium().map(|_| Vec::new())?,
             Self::Kopia
             | Self::Root
@@ -174,7 +178,7 @@ impl Test {
             Stage::E2e
         } else if needs(Need::ControlPlane) {
             Stage::ControlPlane
-        } else if needs(Need::StorageServers) {
+        } else if needs(Need::StorageServers) || needs(Need::S3Servers) {
             Stage::Backends
         } else if MODEL_MODULES.iter().any(|module| self.is_in(module)) {
             Stage::Model

@@ -32,7 +32,7 @@ pub enum Stage {
     ControlPlane,
     /// Scenarios on a real cluster. The default tier ends here.
     E2e,
-    /// The conformance suite on the backends that only Kopia supports.
+    /// The conformance suite on the backends that only Kopia supports, and common mistakes on real S3 servers.
     Backends,
     /// Scenarios with node-local storage, and with a drained or lost node.
     TwoNodes,
