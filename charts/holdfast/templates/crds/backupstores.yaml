@@ -181,7 +181,7 @@ spec:
                 maxLength: 1024
                 type: string
               region:
-                description: S3 region. Defaults to `us-east-1`.
+                description: S3 region. By default, the operator asks the server.
                 maxLength: 63
                 nullable: true
                 type: string

@@ -38,7 +38,7 @@ pub struct BackupStoreSpec {
     /// URL of the S3 server, e.g. `https://s3.example.org`.
     #[schemars(length(min = 1, max = 2048))]
     pub endpoint: String,
-    /// S3 region. Defaults to `us-east-1`.
+    /// S3 region. By default, the operator asks the server.
     #[schemars(length(max = 63))]
     pub region: Option<String>,
     /// Use path-style addressing, which most self-hosted servers require. Defaults to true.
