@@ -9,17 +9,14 @@ use crate::cache::views::{SnapshotStatusView, SnapshotView};
 use crate::context::{Context, Error};
 use crate::identity;
 use crate::jobs::credentials::projection::Projection;
-use crate::jobs::driver::volume_wait::DataVolume;
 use crate::jobs::driver::{first_mount, limits};
 use crate::jobs::pod::privileged;
-use crate::jobs::pod::source::use_live_volume;
 use crate::jobs::{
-    self, BackupVolume, Blocked, Mover, MoverJob, NoResult, Owner, Progress, StartError, backup, job_name,
+    self, BackupVolume, Blocked, Mover, MoverJob, Owner, Progress, StartError, backup, job_name,
 };
 use crate::repository_state::prune::missing_deletion_policy;
 use crate::repository_state::snapshot_status::{update, update_conditions};
 use crate::repository_state::{backups, damage};
-use crate::targets;
 use holdfast_api::conditions::{
     self, CREDENTIALS_AVAILABLE, ConditionStatus, MOVER_PERMITTED, SOURCE_PVC_AVAILABLE, SOURCE_STAGED,
     STATUS_LOST,
@@ -160,7 +157,7 @@ pub async fn apply(
         BackupStep::Running(job) if provenance::is_outdated(ctx, view) => {
             next = start_over(ctx, view, &job).await?;
         }
-        BackupStep::Running(job) if job.needs_read_only_retry() => {
+        BackupStep::Running(job) if needs_read_only_retry(view, &job) => {
             tracing::info!(job = %job.job.key(), "admission added an fsGroup; retrying with a read-only mount");
             let pvc = view.recorded_pvc().unwrap_or_default();
             ctx.read_only_sources
@@ -518,9 +515,7 @@ async fn create_job(
 ) -> Result<Next, StartError> {
     let workloads = &inputs.workloads;
     let source = &inputs.source;
-    if let BackupVolume::Direct { pvc, read_only } = source {
-        Box::pin(use_live_volume(ctx, view, workloads, &mut mover, pvc, *read_only)).await?;
-    }
+    Box::pin(source.use_live_volume(ctx, view, workloads, &mut mover)).await?;
 
     if let Some(hooks) = hooks::configured(ctx, view, &inputs.policy.spec)?
         && let Some(next) = Box::pin(hooks::before(ctx, view, hooks, source, &mover, now)).await?
@@ -601,26 +596,10 @@ async fn provide_source(ctx: &Context, job: &MoverJob) -> Result<(), StartError>
     first_mount::advance(ctx, &job.job).await
 }
 
-/// Whether the pod cannot mount the live volume, and the policy has been changed to read it in another way.
-fn is_mount_outdated(ctx: &Context, view: &SnapshotView, job: &MoverJob) -> bool {
-    let Err(NoResult::MountFailed(failure)) = job.output.outcome() else {
-        return false;
-    };
-    let Some(DataVolume::Source { read_only }) = failure.shared else {
-        return false;
-    };
-    let Some(policy) = view.policy().and_then(|key| ctx.cache.policy(&key)) else {
-        return false;
-    };
-    if view.is_safety_backup() || BackupVolume::is_staged(view) {
-        return false;
-    }
-
-    let pvc = view.recorded_pvc().unwrap_or_default().to_owned();
-    let attempted = BackupVolume::Direct { pvc, read_only };
-    let requested = targets::requested(&ctx.cache, &policy, view);
-    let target = requested.iter().find(|target| target.covers(view));
-    target.is_some_and(|target| BackupVolume::from_policy(&target.reduced().spec) != attempted)
+/// Whether admission has added a forbidden `fsGroup`, and the backup may be retried read-only. Any other backup of a live
+/// volume is writable only because its policy requires that.
+fn needs_read_only_retry(view: &SnapshotView, job: &MoverJob) -> bool {
+    job.has_forbidden_fs_group() && (BackupVolume::is_staged(view) || view.is_safety_backup())
 }
 
 /// What the `Ready` condition says about an unfinished Job.
@@ -649,8 +628,8 @@ async fn monitor(ctx: &Context, view: &SnapshotView, job: &MoverJob, now: Timest
             message,
         });
     } else if !has_reason(view, Reason::Running) || job.is_past_startup(now) {
-        if is_mount_outdated(ctx, view, job) || BackupVolume::has_moved(ctx, view, &job.job).await? {
-            tracing::info!(job = %key, "the source volume moved to another node or its settings changed; re-creating the Job");
+        if BackupVolume::has_moved(ctx, view, &job.job).await? {
+            tracing::info!(job = %key, "the source volume moved to another node; re-creating the Job");
             return start_over(ctx, view, job).await;
         }
 

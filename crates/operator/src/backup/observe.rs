@@ -6,6 +6,7 @@ use crate::cache::views::{RepositoryView, SnapshotView};
 use crate::context::{Context, Error};
 use crate::identity;
 use crate::jobs::credentials::projection::ProjectionScope;
+use crate::jobs::driver::live_mount;
 use crate::jobs::pod::privileged;
 use crate::jobs::{self, BackupVolume, Blocked, MoverJob, StartError, Workloads, backup, blocked};
 use crate::repository_state::access;
@@ -193,6 +194,7 @@ async fn inputs(ctx: &Context, view: &SnapshotView) -> Result<BackupInputs, Star
 
     let source = safety::volume(view, &policy.spec, &repository);
     source.check(ctx, &view.key()).await?;
+    live_mount::check_retry(view, &source, &workloads).await?;
     if repository.central {
         Box::pin(jobs::central::source::check(ctx, &namespace, source.pvc())).await?;
     }

@@ -286,7 +286,7 @@ impl Mover {
 
     /// Whether an `fsGroup` would change files of the source that must keep their groups and modes.
     pub(crate) fn source_forbids_fs_group(&self) -> bool {
-        self.mounts_source(MountMode::Writable) || self.mounts_source(MountMode::WritableWithoutFallback)
+        self.mounts_source(MountMode::Writable)
     }
 
     fn job_labels(&self) -> BTreeMap<String, String> {
@@ -377,9 +377,10 @@ impl Mover {
         let mut annotations = self.annotations.clone();
         annotations.insert(names::JOB_OWNER.into(), self.owner.works_for.clone());
 
-        let has_read_only_fallback =
-            self.mounts_source(MountMode::Writable) || self.mounts_source(MountMode::ReadOnlyAfterFirstMount);
-        if has_read_only_fallback && let Some(group) = self.allowed_fs_group.annotation() {
+        // The Job for the first mount copies this annotation to its pod.
+        if self.mounts_source(MountMode::ReadOnlyAfterFirstMount)
+            && let Some(group) = self.allowed_fs_group.annotation()
+        {
             annotations.insert(names::ALLOWED_FS_GROUP.into(), group);
         }
         if self.profile.cleanup == Cleanup::ConfiguredTtl

@@ -267,6 +267,9 @@ pub async fn record(
         }
         if let Err(failure) = &outcome {
             set_failed(status, view, failure, now);
+            if output.is_refused_mount() {
+                set_mount_refused(status, view, failure, now);
+            }
         }
     })
     .await?;
@@ -307,7 +310,7 @@ async fn conclude_attempt(
         }
     }
 
-    if job.is_pod_pending() && matches!(output, Output::Missing(super::NoResult::StartupTimeout(..))) {
+    if job.is_pod_pending() && output.is_failed_start() {
         // The Job has no log to keep. If its pod is on a lost node, it would never finish or release its slot.
         super::delete(ctx, job, PropagationPolicy::Background).await?;
     } else {
@@ -425,6 +428,22 @@ pub fn set_staged(list: &mut ConditionSet<'_>) {
     );
 }
 
+/// Records the refusal for `live_mount::check_retry`. The next attempt resets the condition.
+fn set_mount_refused(
+    status: &mut SnapshotStatusView,
+    view: &SnapshotView,
+    failure: &Failure,
+    now: Timestamp,
+) {
+    let mut list = ConditionSet::new(&mut status.conditions, &view.metadata, now);
+    list.set(
+        conditions::SOURCE_PVC_AVAILABLE,
+        ConditionStatus::False,
+        failure.reason,
+        &failure.message,
+    );
+}
+
 fn set_failed(status: &mut SnapshotStatusView, view: &SnapshotView, failure: &Failure, now: Timestamp) {
     let mut list = ConditionSet::new(&mut status.conditions, &view.metadata, now);
     let Failure { reason, message } = failure;
@@ -525,8 +544,10 @@ async fn next_attempt(
         })));
     }
 
-    let Some(obstacle) = Obstacle::of(failure.reason) else {
-        return Ok(None);
+    let obstacle = match Obstacle::of(failure.reason) {
+        Some(_) if output.is_refused_mount() => Obstacle::RefusedMount,
+        Some(obstacle) => obstacle,
+        None => return Ok(None),
     };
     let failed = FailedAttempt {
         obstacle,
@@ -640,7 +661,7 @@ fn parse_result(uid: &str, output: &Output) -> Result<TakenSnapshot, Failure> {
             super::driver::output::failure_reason(failure.class),
             failure.message.clone(),
         ),
-        Err(cause @ super::NoResult::StartupTimeout(..)) => {
+        Err(cause) if output.is_failed_start() => {
             (Reason::PodNotStarted, format!("The backup Job failed: {cause}."))
         }
         Err(cause @ super::NoResult::DeadlineExceeded(_)) => (

@@ -20,6 +20,8 @@ pub enum Obstacle {
     Refusal,
     /// The pod did not start before its deadline.
     StartupTimeout,
+    /// The node refused the pod the application's volume. The cause may be temporary, but the pod must not wait.
+    RefusedMount,
     /// The pod was evicted, or lost with its node.
     Eviction,
 }
@@ -44,7 +46,7 @@ impl Obstacle {
     pub fn is_of_repository(self) -> bool {
         match self {
             Self::Outage | Self::Refusal => true,
-            Self::StartupTimeout | Self::Eviction => false,
+            Self::StartupTimeout | Self::RefusedMount | Self::Eviction => false,
         }
     }
 }
@@ -119,12 +121,12 @@ fn max_retries(failed: &FailedAttempt<'_>) -> Option<u32> {
     } = failed.limits;
 
     let obstacle = failed.obstacle;
-    let is_final = if obstacle.is_of_repository() {
+    let is_final = match obstacle {
         // The Job has used up the user's limit on its own pods.
-        backoff_limit.is_some()
-    } else {
-        !failed.is_scheduled
-            || (obstacle == Obstacle::StartupTimeout && pod_startup_deadline_seconds.is_some())
+        Obstacle::Outage | Obstacle::Refusal => backoff_limit.is_some(),
+        Obstacle::StartupTimeout => !failed.is_scheduled || pod_startup_deadline_seconds.is_some(),
+        Obstacle::Eviction => !failed.is_scheduled,
+        Obstacle::RefusedMount => false,
     };
     if is_final {
         return Some(0);
@@ -191,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn manual_backup_is_retried_only_if_its_repository_failed() {
+    fn manual_backup_is_retried_after_an_outage_but_not_after_losing_its_pod() {
         for (obstacle, expected) in [(Outage, 3), (Refusal, 3), (StartupTimeout, 0), (Eviction, 0)] {
             assert_eq!(
                 retries(obstacle, false, false, &FailurePolicy::default()).0,

@@ -1,12 +1,12 @@
 //! Takes the result of a Job that a user waits for as soon as its container has exited with code 0
 //! (`docs/design/backups.md#early-results`). Kubernetes marks the Job as complete about two seconds later.
 
+use super::live_mount::LiveMount;
 use super::output::{self, MoverJob};
 use crate::cache::keys::ObjectKey;
 use crate::cache::views::JobView;
 use crate::context::{Context, Error};
 use crate::jobs::pod::application::phase;
-use crate::jobs::pod::source::mounts_live_volume_read_only;
 use futures::StreamExt;
 use holdfast_api::names;
 use k8s_openapi::api::core::v1::Pod;
@@ -27,13 +27,24 @@ const OPERATIONS: [&str; 5] = [
 ];
 
 /// Whether a Job with an early result has done its work in one of its `pods`, and will complete on its own.
-pub(super) fn is_imminent(job: &JobView, pods: &[Pod]) -> bool {
+fn is_imminent(job: &JobView, pods: &[Pod]) -> bool {
     job.label(names::OP_LABEL)
         .is_some_and(|label| OPERATIONS.contains(&label))
         && pods.iter().any(has_succeeded)
         && pods.iter().all(|pod| has_succeeded(pod) || has_failed(pod))
-        // A hook, a rollback or a script may start the application as soon as the backup has a result.
-        && !pods.iter().any(mounts_live_volume_read_only)
+}
+
+/// Whether the result of an active Job may be recorded now. A hook or a script may then start the application at once.
+pub(super) async fn has_early_result(ctx: &Context, job: &JobView, pods: &[Pod]) -> Result<bool, Error> {
+    if !is_imminent(job, pods) {
+        return Ok(false);
+    }
+
+    let succeeded = pods.iter().find(|pod| has_succeeded(pod));
+    match succeeded.and_then(LiveMount::of) {
+        Some(mount) => Ok(!Box::pin(mount.may_block_writes(ctx)).await?),
+        None => Ok(true),
+    }
 }
 
 /// Whether a Job with an early result has done its work and will complete on its own. Lists the Job's pods.

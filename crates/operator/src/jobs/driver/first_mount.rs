@@ -5,7 +5,7 @@
 //! a second Job, whose pod mounts the copy writable and exits. Only then is the parallelism raised.
 
 use super::lifecycle::delete;
-use super::output::pods;
+use super::output::{pods, suggest_exemption};
 use super::stuck::termination;
 use crate::cache::keys::ObjectKey;
 use crate::cache::views::{JobState, JobView};
@@ -98,7 +98,8 @@ async fn create(ctx: &Context, backup: &JobView) -> Result<(), StartError> {
     if !error.is_rejection() {
         return Err(error.into());
     }
-    let message = format!("Cannot create Job {}: {error}", key(backup));
+    let cause = suggest_exemption(&error.to_string());
+    let message = format!("Cannot create Job {}: {cause}", key(backup));
     Err(blocked(Reason::ApiRequestRejected, message))
 }
 

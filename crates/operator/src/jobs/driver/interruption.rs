@@ -41,7 +41,7 @@ pub async fn observe(ctx: &Context, job: &MoverJob) -> Result<Option<Interruptio
 #[must_use]
 pub fn classify(job: &JobView, output: &Output, pods: &[Pod]) -> Option<Interruption> {
     let cause = output.outcome().err();
-    if matches!(cause, Some(NoResult::StartupTimeout(..))) || job.exceeded_deadline() {
+    if output.is_failed_start() || job.exceeded_deadline() {
         return None;
     }
     let Some(pod) = pods.iter().max_by_key(|pod| pod.creation_timestamp()) else {

@@ -237,7 +237,7 @@ async fn submit(ctx: &Context, mover: &Mover, job: &Job) -> Result<String, Start
             error if error.is_rejection() => Err(cannot_create(
                 mover,
                 Reason::ApiRequestRejected,
-                &error.to_string(),
+                &output::suggest_exemption(&error.to_string()),
             )),
             error => Err(error.into()),
         },

@@ -7,6 +7,7 @@ pub mod interruption;
 pub mod last_success;
 pub(super) mod lifecycle;
 pub mod limits;
+pub(crate) mod live_mount;
 pub(super) mod lost_node;
 pub mod output;
 pub(super) mod stuck;

@@ -2,8 +2,9 @@
 //!
 //! Only a message that decodes completely counts as a result.
 
-use super::volume_wait::{self, MountFailure};
-use super::{events, first_mount, stuck};
+use super::live_mount::LiveMount;
+use super::volume_wait::{self, DataVolume, MountFailure};
+use super::{completion, events, first_mount, stuck};
 use crate::cache::views::{JobState, JobView};
 use crate::context::{Context, Error};
 use crate::jobs::pod::application::phase;
@@ -26,6 +27,8 @@ pub const RAISE_DEADLINE: &str = "To allow more time, raise spec.failurePolicy.a
 
 /// A pod that takes longer to start is reported.
 const USUAL_STARTUP: SignedDuration = SignedDuration::from_secs(20);
+/// A pod that waits longer for the application's own volume is checked for a refused mount.
+const USUAL_LIVE_MOUNT: SignedDuration = SignedDuration::from_secs(3);
 
 /// The output of a Job's pods.
 #[derive(Debug, Clone, PartialEq)]
@@ -50,6 +53,19 @@ impl Output {
         }
     }
 
+    /// Whether the node refuses a backup pod the volume that it has mounted for the application.
+    pub(crate) fn is_refused_mount(&self) -> bool {
+        let Self::Missing(NoResult::MountFailed(failure)) = self else {
+            return false;
+        };
+        matches!(failure.shared, Some(DataVolume::Source { .. }))
+    }
+
+    /// Whether the operator no longer waits for the pod to start.
+    pub(crate) fn is_failed_start(&self) -> bool {
+        self.is_refused_mount() || matches!(self, Self::Missing(NoResult::StartupTimeout(..)))
+    }
+
     /// Whether the Job failed because stored data is missing or corrupt.
     #[must_use]
     pub fn reports_damage(&self) -> bool {
@@ -69,8 +85,9 @@ pub enum NoResult {
     PodRejected(String),
     /// The pod has an `fsGroup` that [`names::ALLOWED_FS_GROUP`] forbids, so its result does not count.
     #[error(
-        "admission added an fsGroup, which changes the groups and modes of the files in the volume. Exempt Holdfast's \
-         pods from the webhook that adds it"
+        "admission added an fsGroup, which changes the groups and modes of the files in the volume. Exempt pods \
+         with the label {label} from the webhook that adds it",
+        label = names::OP_LABEL
     )]
     FsGroupAdded,
     /// The kubelet is mounting volumes, setting up the network or pulling the image.
@@ -190,17 +207,14 @@ impl MoverJob {
         matches!(self.output, Output::Missing(NoResult::Copying(_)))
     }
 
-    /// Whether admission has added a forbidden `fsGroup` to the pod, and the backup can use a read-only mount instead.
-    /// Only the Job of such a backup has the annotation itself.
+    /// Whether admission has added a forbidden `fsGroup` to the pod.
     #[must_use]
-    pub fn needs_read_only_retry(&self) -> bool {
-        let is_reported = match self.output.outcome() {
+    pub fn has_forbidden_fs_group(&self) -> bool {
+        match self.output.outcome() {
             Err(NoResult::FsGroupAdded) => true,
             Err(NoResult::PodRejected(cause)) => cause.contains(fs_group::REJECTION),
             Ok(_) | Err(_) => false,
-        };
-
-        is_reported && self.job.annotation(names::ALLOWED_FS_GROUP).is_some()
+        }
     }
 
     /// Describes an unfinished Job for a condition.
@@ -280,10 +294,12 @@ fn is_waiting(pod: &Pod) -> bool {
 }
 
 fn is_overdue(pod: &Pod, now: Timestamp) -> bool {
+    let limit = LiveMount::of(pod).map_or(USUAL_STARTUP, |_| USUAL_LIVE_MOUNT);
     let created = pod.metadata.creation_timestamp.as_ref();
+
     is_waiting(pod)
         && pod.metadata.deletion_timestamp.is_none()
-        && created.is_some_and(|time| now.duration_since(time.0) > USUAL_STARTUP)
+        && created.is_some_and(|time| now.duration_since(time.0) > limit)
 }
 
 /// Names the volume that delays a pod, if any, and marks the Job as finished if it is stuck.
@@ -325,7 +341,12 @@ pub async fn diagnose(ctx: &Context, job: Arc<JobView>, pods: Vec<Pod>) -> Resul
     {
         observed.output = Output::Missing(cause);
     }
-    detect_delays(ctx, &mut observed, &pods).await?;
+
+    if stuck::is_active(&observed.job) && completion::has_early_result(ctx, &observed.job, &pods).await? {
+        stuck::mark_completing(&mut observed);
+    } else {
+        detect_delays(ctx, &mut observed, &pods).await?;
+    }
     if pods.iter().any(fs_group::is_forbidden) {
         observed.output = Output::Missing(NoResult::FsGroupAdded);
     }
@@ -392,7 +413,7 @@ fn explain_rejection(job: &JobView, text: &str) -> String {
     let cause = text.trim_start_matches("Error creating: ").trim_end_matches('.');
     // Events have no structured cause. The text only selects a hint.
     if !cause.contains("PodSecurity") {
-        return cause.to_owned();
+        return suggest_exemption(cause);
     }
 
     format!(
@@ -400,6 +421,22 @@ fn explain_rejection(job: &JobView, text: &str) -> String {
          level. Change the spec or, if namespace {} is trusted, have an administrator set its label \
          pod-security.kubernetes.io/enforce to baseline",
         job.key().namespace
+    )
+}
+
+/// Adds the remedy to the rejection of a Job or pod, if an admission webhook or policy has denied it. The text of such a
+/// rule need not name the field that it requires.
+pub(super) fn suggest_exemption(rejection: &str) -> String {
+    let is_denial = rejection.contains("denied request") || rejection.contains("denied the request");
+    if !is_denial || rejection.contains(names::OP_LABEL) {
+        return rejection.to_owned();
+    }
+
+    format!(
+        "{}. If the rule requires a setting that Holdfast must omit, such as an fsGroup, have an administrator exempt \
+         Jobs and pods with the label {} from it",
+        rejection.trim_end().trim_end_matches('.'),
+        names::OP_LABEL
     )
 }
 

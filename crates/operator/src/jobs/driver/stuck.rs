@@ -60,7 +60,12 @@ pub struct Startup {
     pub copied_at: Option<Timestamp>,
 }
 
-/// Marks an unfinished Job as finished if it is about to complete, only sidecars are left, its node is lost or its
+/// Marks a Job that has an early result as complete.
+pub(super) fn mark_completing(observed: &mut MoverJob) {
+    mark_finished(observed, Ending::Complete, completion::COMPLETING);
+}
+
+/// Marks an unfinished Job as finished if its mount was refused, only sidecars are left, its node is lost or its
 /// startup deadline has passed.
 pub fn detect(observed: &mut MoverJob, pods: &[Pod], startup: Startup, now: Timestamp) {
     let job = &observed.job;
@@ -68,8 +73,8 @@ pub fn detect(observed: &mut MoverJob, pods: &[Pod], startup: Startup, now: Time
         return;
     }
 
-    if completion::is_imminent(job, pods) {
-        return mark_finished(observed, Ending::Complete, completion::COMPLETING);
+    if observed.output.is_refused_mount() {
+        return mark_finished(observed, Ending::Failed, ENDED_EARLY);
     }
     if let Some(code) = pods.iter().find_map(exit_code_behind_sidecar) {
         let ending = if code == 0 {

@@ -2,6 +2,7 @@
 //! (`docs/design/backups.md#slow-copies-and-failed-mounts`). The pod's own status shows neither.
 
 use super::events::{self, message, reason};
+use super::live_mount::LiveMount;
 use super::output::NoResult;
 use crate::cache::keys::ObjectKey;
 use crate::cache::views::JobView;
@@ -14,8 +15,8 @@ use holdfast_api::policy::CopyMethod;
 use holdfast_runtime::read;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Event, PersistentVolume, PersistentVolumeClaim, Pod};
-use kube::ResourceExt as _;
 use kube::api::Api;
+use kube::{Resource, ResourceExt as _};
 use serde_json::json;
 
 /// Kubernetes sets this annotation on a PVC when it asks the driver for a volume.
@@ -35,7 +36,8 @@ const MAX_QUOTE: usize = 1024;
 pub struct MountFailure {
     event: String,
     remedy: String,
-    /// Set if the volume is the Job's source or target, and an application's pod uses it too.
+    /// Set if the volume is the Job's source or target, and an application's pod uses it too. For a source, that
+    /// pod is running on the same node.
     pub shared: Option<DataVolume>,
 }
 
@@ -133,12 +135,27 @@ pub(super) async fn observe(ctx: &Context, job: &JobView, pod: &Pod) -> Result<V
         wait.copied_at = provisioned_at.max(last_postponed.and_then(events::time));
     }
 
-    if let Some(event) = failure {
+    if let Some(unbound) = claim.as_ref().filter(|claim| claim.volume().is_none()) {
+        wait.cause = provisioning_error(ctx, &unbound.pvc)
+            .await?
+            .map(NoResult::Pending);
+    } else if let Some(event) = failure {
         let subject = claim.as_ref().filter(|claim| claim.is_subject_of(event));
-        let failure = explain(ctx, job, event, subject).await?;
+        let failure = explain(ctx, job, pod, event, subject).await?;
         wait.cause = Some(NoResult::MountFailed(Box::new(failure)));
     }
     Ok(wait)
+}
+
+/// Quotes the newest `ProvisioningFailed` event of a PVC, if there is one.
+pub(crate) async fn provisioning_error(ctx: &Context, pvc: &impl Resource) -> Result<Option<String>, Error> {
+    Ok(provisioning_failures(ctx, pvc).await?.last().map(quote))
+}
+
+async fn provisioning_failures(ctx: &Context, pvc: &impl Resource) -> Result<Vec<Event>, Error> {
+    let mut failures = events::about(ctx, pvc).await?;
+    failures.retain(|event| reason(event) == "ProvisioningFailed");
+    Ok(failures)
 }
 
 /// The state of a copy that has no volume. `None` if the driver has not been asked yet, as for an unschedulable pod.
@@ -147,8 +164,7 @@ async fn provisioning(ctx: &Context, pvc: &PersistentVolumeClaim) -> Result<Opti
         return Ok(None);
     }
 
-    let mut errors = events::about(ctx, pvc).await?;
-    errors.retain(|event| reason(event) == "ProvisioningFailed");
+    let errors = provisioning_failures(ctx, pvc).await?;
 
     // Any recent sign of progress counts, so that one temporary error does not discard hours of copying.
     Ok(Some(match errors.last() {
@@ -180,6 +196,7 @@ fn current_failure(events: &[Event]) -> Option<&Event> {
 async fn explain(
     ctx: &Context,
     job: &JobView,
+    pod: &Pod,
     event: &Event,
     subject: Option<&Claim>,
 ) -> Result<MountFailure, Error> {
@@ -202,7 +219,11 @@ async fn explain(
 
     let pvc = claim.pvc.name_any();
     let workloads = Workloads::of(&ctx.client, &namespace);
-    if reason(event) == FAILED_MOUNT && !workloads.using(&pvc).await?.is_empty() {
+    let is_shared = match LiveMount::of(pod) {
+        Some(mount) => !mount.colocated_users(&workloads).await?.is_empty(),
+        None => claim.role == DataVolume::Target && !workloads.using(&pvc).await?.is_empty(),
+    };
+    if reason(event) == FAILED_MOUNT && is_shared {
         failure.remedy = remedy_for_shared(ctx, job, claim);
         failure.shared = Some(claim.role);
     }

@@ -13,7 +13,7 @@ pub(crate) const REJECTION: &str = "admission added an fsGroup";
 pub(crate) enum AllowedFsGroup {
     Any,
     None,
-    /// The application's group, which the volume has already.
+    /// Only the `fsGroup` of the application's pod.
     Only(i64),
 }
 

@@ -10,13 +10,13 @@ use crate::cache::keys::ObjectKey;
 use crate::cache::views::SnapshotView;
 use crate::context::{Context, Error};
 use crate::jobs::volumes::cache_volume;
-use crate::jobs::volumes::staging::{CsiCopy, is_copy_name};
-use crate::jobs::{Mover, StartError, Workloads, blocked};
+use crate::jobs::volumes::staging::CsiCopy;
+use crate::jobs::{BackupVolume, Mover, StartError, Workloads, blocked};
 use crate::provenance::read_volume;
 use holdfast_core::reasons::Reason;
 use holdfast_protocol::source_dir;
 use holdfast_runtime::read;
-use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use serde_json::Value;
 
 /// The name of the source's volume in the pod.
@@ -41,24 +41,23 @@ pub(crate) enum MountMode {
     ReadOnlyAfterFirstMount,
     /// The pod has no `fsGroup`, so the files keep their groups and modes.
     Writable,
-    /// Like `Writable`, for a live volume whose policy rules out a read-only mount.
-    WritableWithoutFallback,
     /// The kubelet may apply the pod's `fsGroup`. Only for a temporary copy.
     WritableWithFsGroup,
 }
 
-/// What a backup reads. `read_only` is the source's `readOnly` in the policy.
+/// The kind of volume that a backup pod mounts. `read_only` is the source's `readOnly` in the policy.
 #[derive(Clone, Copy)]
 enum SourceKind {
     ReadOnlyManyCopy,
     Copy {
         read_only: bool,
+        keeps_fs_group: bool,
     },
     Live {
         read_only: bool,
     },
     /// The live volume in a safety backup. A writable mount keeps it usable for an application that starts meanwhile.
-    Stopped {
+    SafetyBackup {
         keeps_fs_group: bool,
     },
 }
@@ -67,25 +66,13 @@ impl Source {
     pub(super) fn mount(&self) -> Mount {
         let read_only = match self.mode {
             MountMode::ReadOnly | MountMode::ReadOnlyChecked | MountMode::ReadOnlyAfterFirstMount => true,
-            MountMode::Writable | MountMode::WritableWithoutFallback | MountMode::WritableWithFsGroup => {
-                false
-            }
+            MountMode::Writable | MountMode::WritableWithFsGroup => false,
         };
 
         let mut volume = pvc(&self.pvc);
         volume.persistent_volume_claim.get_or_insert_default().read_only = Some(read_only);
         Mount::new(VOLUME, &self.path, volume).read_only()
     }
-}
-
-/// Whether the node mounts the application's own volume read-only for this pod. If the driver mounts the device for each
-/// pod, an application that starts meanwhile gets a read-only file system.
-pub(crate) fn mounts_live_volume_read_only(pod: &Pod) -> bool {
-    let mut volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
-    volumes
-        .find(|volume| volume.name == VOLUME)
-        .and_then(|volume| volume.persistent_volume_claim.as_ref())
-        .is_some_and(|claim| claim.read_only == Some(true) && !is_copy_name(&claim.claim_name))
 }
 
 /// Makes the temporary PVC `name`, whose spec is `claim`, the source of the backup.
@@ -108,6 +95,7 @@ pub(crate) async fn use_copy(
     } else {
         SourceKind::Copy {
             read_only: copy.read_only,
+            keeps_fs_group: keeps_fs_group_with_copy(ctx, mover).await?,
         }
     };
     mover.source = Some(Source {
@@ -132,39 +120,38 @@ fn choose_mode(mover: &Mover, kind: SourceKind, admission_adds_fs_group: bool) -
 
     match kind {
         SourceKind::ReadOnlyManyCopy | SourceKind::Live { read_only: true } => MountMode::ReadOnly,
-        SourceKind::Live { read_only: false } => MountMode::WritableWithoutFallback,
-        SourceKind::Stopped { keeps_fs_group } if keeps_fs_group || admission_adds_fs_group => {
+        SourceKind::Live { read_only: false } => MountMode::Writable,
+        SourceKind::SafetyBackup { keeps_fs_group } if keeps_fs_group || admission_adds_fs_group => {
             MountMode::ReadOnly
         }
-        SourceKind::Copy { read_only: false } => MountMode::WritableWithFsGroup,
+        SourceKind::Copy { read_only: false, .. } => MountMode::WritableWithFsGroup,
         SourceKind::Copy { .. } if admission_adds_fs_group => MountMode::ReadOnlyChecked,
-        SourceKind::Copy { .. } if needs_first_mount(mover) => MountMode::ReadOnlyAfterFirstMount,
-        SourceKind::Copy { .. } | SourceKind::Stopped { .. } => MountMode::Writable,
+        SourceKind::Copy {
+            keeps_fs_group: true, ..
+        } => MountMode::ReadOnlyAfterFirstMount,
+        SourceKind::Copy { .. } | SourceKind::SafetyBackup { .. } => MountMode::Writable,
     }
 }
 
-/// Whether another pod must mount a copy writable, because the backup pod has an `fsGroup`.
-fn needs_first_mount(mover: &Mover) -> bool {
+/// Whether the backup pod has an `fsGroup` that it needs, so that another pod must mount the copy writable.
+async fn keeps_fs_group_with_copy(ctx: &Context, mover: &Mover) -> Result<bool, Error> {
     // Only a writable mount replaces the SELinux level of the tenant's namespace.
     let needs_relabeling = mover.openshift && mover.central.is_some();
-    // Some drivers, such as those for SMB, derive a mount option from the `fsGroup`, so a repository keeps needing it.
-    let has_other_pvc = has_cache_pvc(mover) || mover.repository.storage().pvc_name().is_some();
+    let cache_needs_group = has_cache_pvc(mover) && Groups::of(mover).fs_group.is_some();
 
-    needs_relabeling || (has_other_pvc && Groups::of(mover).fs_group.is_some())
+    Ok(needs_relabeling || cache_needs_group || repository_needs_fs_group(ctx, mover).await?)
 }
 
 fn has_cache_pvc(mover: &Mover) -> bool {
     mover.cache().is_some_and(cache_volume::is_on_pvc)
 }
 
-/// Whether OpenShift or the repository may require the pod to have an `fsGroup`. The drivers of some file shares, such as
-/// SMB, derive a mount option from it. Other PVCs keep the group that the first Job gave them.
-async fn needs_fs_group(ctx: &Context, mover: &Mover) -> Result<bool, Error> {
-    if mover.privileged {
+/// Whether the repository may require an `fsGroup` of a pod whose source could be writable. The drivers of some file
+/// shares, such as SMB, derive a mount option from it. Other PVCs keep the group that the first Job gave them.
+async fn repository_needs_fs_group(ctx: &Context, mover: &Mover) -> Result<bool, Error> {
+    // Root needs no group, and a block source is never writable.
+    if mover.privileged || mover.block {
         return Ok(false);
-    }
-    if mover.openshift {
-        return Ok(true);
     }
 
     let Some(name) = mover.repository.storage().pvc_name() else {
@@ -172,64 +159,76 @@ async fn needs_fs_group(ctx: &Context, mover: &Mover) -> Result<bool, Error> {
     };
     let claims = ctx.api::<PersistentVolumeClaim>(&mover.key().namespace);
     let claim = read::find(&claims, name).await?.unwrap_or_default();
-    let volume = read_volume(ctx, &claim).await?;
+    let modes = claim.spec.as_ref().and_then(|spec| spec.access_modes.as_deref());
+    if modes
+        .unwrap_or_default()
+        .iter()
+        .any(|mode| mode == "ReadWriteMany")
+    {
+        return Ok(true);
+    }
 
     // A file share can have any access mode, but never has the file system of a disk.
+    let volume = read_volume(ctx, &claim).await?;
     let csi = volume.and_then(|volume| volume.spec?.csi);
-    let may_be_share = csi.is_some_and(|csi| {
+    Ok(csi.is_some_and(|csi| {
         !matches!(
             csi.fs_type.as_deref(),
             Some("ext3" | "ext4" | "xfs" | "btrfs" | "zfs")
         )
-    });
-    let modes = claim.spec.and_then(|spec| spec.access_modes);
-    Ok(may_be_share || modes.iter().flatten().any(|mode| mode == "ReadWriteMany"))
+    }))
 }
 
-/// Makes the live `pvc` the source of the backup, so that its files stay accessible and keep their groups and modes. Call
-/// it before hooks pause the application.
-///
-/// # Errors
-/// [`StartError::Blocked`] if the policy requires a writable mount, and the pod would need or get an `fsGroup`.
-pub(crate) async fn use_live_volume(
-    ctx: &Context,
-    view: &SnapshotView,
-    workloads: &Workloads,
-    mover: &mut Mover,
-    pvc: &str,
-    read_only: bool,
-) -> Result<(), StartError> {
-    let kind = if view.is_safety_backup() {
-        let keeps_fs_group = read_only && needs_fs_group(ctx, mover).await?;
-        SourceKind::Stopped { keeps_fs_group }
-    } else {
-        SourceKind::Live { read_only }
-    };
+impl BackupVolume {
+    /// Mounts the application's PVC in the backup pod without changing its files' groups, modes or SELinux level. Does
+    /// nothing for a copy. Call it before hooks pause the application.
+    ///
+    /// # Errors
+    /// [`StartError::Blocked`] if the policy requires a writable mount, and the pod would need or get an `fsGroup`.
+    pub(crate) async fn use_live_volume(
+        &self,
+        ctx: &Context,
+        view: &SnapshotView,
+        workloads: &Workloads,
+        mover: &mut Mover,
+    ) -> Result<(), StartError> {
+        let Self::Direct { ref pvc, read_only } = *self else {
+            return Ok(());
+        };
 
-    let mode = choose_mode(mover, kind, admission_adds_fs_group(ctx, mover, pvc));
-    mover.source = Some(Source {
-        pvc: pvc.to_owned(),
-        path: source_dir(&ctx.cluster),
-        mode,
-    });
-    if mode == MountMode::ReadOnly {
-        return Ok(());
-    }
+        let kind = if view.is_safety_backup() {
+            let is_assigned = mover.openshift && !mover.privileged;
+            let keeps_fs_group = read_only && (is_assigned || repository_needs_fs_group(ctx, mover).await?);
+            SourceKind::SafetyBackup { keeps_fs_group }
+        } else {
+            SourceKind::Live { read_only }
+        };
 
-    mover.allowed_fs_group = AllowedFsGroup::None;
-    if view.is_safety_backup() {
-        avoid_cache_pvc(mover);
-    }
-    if let Some(cause) = unavoidable_fs_group(mover) {
-        let message = format!(
-            "Cannot back up PVC {pvc} with copyMethod Direct and readOnly: false, because an fsGroup would change the \
-             groups and modes of the live files. {cause}"
-        );
-        return Err(blocked(Reason::PolicyNotReady, message));
-    }
+        let mode = choose_mode(mover, kind, admission_adds_fs_group(ctx, mover, pvc));
+        mover.source = Some(Source {
+            pvc: pvc.to_owned(),
+            path: source_dir(&ctx.cluster),
+            mode,
+        });
+        if mode == MountMode::ReadOnly {
+            return Ok(());
+        }
 
-    share_selinux_level(workloads, mover, pvc).await?;
-    Ok(())
+        mover.allowed_fs_group = AllowedFsGroup::None;
+        if view.is_safety_backup() {
+            avoid_cache_pvc(mover);
+        }
+        if let Some(cause) = unavoidable_fs_group(mover) {
+            let message = format!(
+                "Cannot back up PVC {pvc} with copyMethod Direct and readOnly: false, because an fsGroup would change the \
+                 groups and modes of the live files. {cause}"
+            );
+            return Err(blocked(Reason::PolicyNotReady, message));
+        }
+
+        share_selinux_level(workloads, mover, pvc).await?;
+        Ok(())
+    }
 }
 
 /// Moves the cache to an `emptyDir`, because only root can write to a new PVC without an `fsGroup`.

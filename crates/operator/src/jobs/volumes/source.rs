@@ -101,18 +101,14 @@ impl BackupVolume {
     pub async fn check_volume(&self, ctx: &Context, namespace: &str) -> Result<(), StartError> {
         let name = self.pvc();
         let pvc = read::find(&ctx.api::<PersistentVolumeClaim>(namespace), name).await?;
-        let Some(pvc) = pvc.filter(|pvc| pvc.metadata.deletion_timestamp.is_none()) else {
+        if pvc.is_none_or(|pvc| pvc.metadata.deletion_timestamp.is_some()) {
             let message = format!(
                 "PVC {name} does not exist, so it cannot be backed up. Create it, or correct spec.sources."
             );
             return Err(blocked(Reason::SourcePvcMissing, message));
-        };
+        }
 
         let Self::Copy(copy) = self else { return Ok(()) };
-        if pvc.spec.is_none_or(|spec| spec.volume_name.is_none()) {
-            let message = format!("PVC {name} has no volume yet. Backups wait until the PVC is bound.");
-            return Err(blocked(Reason::WaitingForVolume, message));
-        }
         copy.inspect(ctx, namespace).await.map(drop)
     }
 

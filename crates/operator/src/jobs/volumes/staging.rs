@@ -4,6 +4,7 @@
 //! collector deletes them at the latest. Objects with another owner are never used or deleted.
 
 use crate::context::{Context, Error};
+use crate::jobs::driver::volume_wait::provisioning_error;
 use crate::jobs::operation::DEFAULT_STARTUP_SECONDS;
 use crate::jobs::{Mover, Owner, StartError, blocked, managed_metadata};
 use holdfast_api::names;
@@ -122,9 +123,18 @@ impl CsiCopy {
 
     /// Checks that the cluster can copy the PVC.
     pub(crate) async fn inspect(&self, ctx: &Context, namespace: &str) -> Result<CopyableSource, StartError> {
-        let source = api(ctx, namespace, &pvcs()).get(&self.pvc).await?.data;
+        let pvc = api(ctx, namespace, &pvcs()).get(&self.pvc).await?;
+        let source = &pvc.data;
         let Some(volume) = source["spec"]["volumeName"].as_str() else {
-            return Err(self.unsupported("the PVC is not bound yet"));
+            let error = provisioning_error(ctx, &pvc).await?;
+            let cause = error
+                .as_deref()
+                .unwrap_or("some StorageClasses wait for the application's first pod");
+            let message = format!(
+                "PVC {} has no volume yet ({cause}). Backups wait until the PVC is bound.",
+                self.pvc
+            );
+            return Err(blocked(Reason::WaitingForVolume, message));
         };
         let volume = find(&Api::<PersistentVolume>::all(ctx.client.clone()), volume).await?;
         let Some(driver) = volume.and_then(|v| v.spec?.csi).map(|csi| csi.driver) else {
@@ -154,7 +164,7 @@ impl CsiCopy {
             Some(self.choose_snapshot_class(ctx, &driver).await?)
         };
         Ok(CopyableSource {
-            claim: source,
+            claim: pvc.data,
             snapshot_class,
         })
     }

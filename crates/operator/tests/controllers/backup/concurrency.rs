@@ -192,7 +192,7 @@ async fn backup_that_is_requeued_during_a_slow_copy_keeps_waiting_for_it() {
 
 #[tokio::test]
 async fn backup_whose_pod_cannot_start_is_requeued_with_its_copy_and_its_deadline() {
-    let mut fixture = csi::csi(json!({ "copyMethod": "Clone" }));
+    let mut fixture = super::mounts::on_file_share(json!({ "copyMethod": "Clone" }));
     fixture.ctx.settings.max_concurrent_jobs = 1;
     let mut other = fixture.server.get(&snapshot_path("a")).unwrap();
     (other["metadata"]["name"], other["metadata"]["uid"]) = (json!("b"), json!("u-b"));

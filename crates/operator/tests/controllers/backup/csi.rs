@@ -210,7 +210,7 @@ async fn default_backup_reads_a_volume_snapshot() {
     let source = volumes.iter().find(|v| v["name"] == "source-0").unwrap();
     assert_eq!(
         source["persistentVolumeClaim"],
-        json!({ "claimName": NAME, "readOnly": true })
+        json!({ "claimName": NAME, "readOnly": false })
     );
     assert_eq!(
         work(&job)["operation"]["backup"]["items"][0]["source"]["path"],

@@ -26,6 +26,15 @@ fn on_nfs(spec: Value) -> Fixture {
     fixture
 }
 
+/// Like [`csi`], with a repository that may need an `fsGroup`.
+pub fn on_file_share(spec: Value) -> Fixture {
+    let fixture = csi(spec);
+    fixture.server.edit(REPOSITORY_PVC, |pvc| {
+        pvc["spec"]["accessModes"] = json!(["ReadWriteMany"]);
+    });
+    fixture
+}
+
 fn writable_live_volume() -> Value {
     json!({ "copyMethod": "Direct", "sources": [{ "pvc": { "name": "data" }, "readOnly": false }] })
 }
@@ -36,12 +45,19 @@ fn run_application(fixture: &Fixture, security_context: Value) {
         "containers": [{ "name": "main", "volumeMounts": [{ "name": "v", "mountPath": "/data" }] }],
         "volumes": [{ "name": "v", "persistentVolumeClaim": { "claimName": "data" } }],
     });
-    put(
-        fixture,
-        PODS,
-        "app",
-        json!({ "spec": spec, "status": { "phase": "Running" } }),
-    );
+    let status = running_since(minutes_ago(60));
+    put(fixture, PODS, "app", json!({ "spec": spec, "status": status }));
+}
+
+fn running_since(time: Timestamp) -> Value {
+    let container = json!({ "name": "main", "state": { "running": { "startedAt": time } } });
+    json!({ "phase": "Running", "containerStatuses": [container] })
+}
+
+fn edit_application(fixture: &Fixture, change: &Value) {
+    fixture
+        .server
+        .edit(&format!("{PODS}/app"), |pod| merge(pod, change));
 }
 
 fn snapshot(fixture: &Fixture) -> Value {
@@ -140,13 +156,13 @@ fn bind_copy(fixture: &Fixture, at: Timestamp) {
 async fn copy_is_mounted_writable_and_its_fs_group_becomes_supplemental() {
     for method in ["Snapshot", "Clone"] {
         let mover = json!({ "podSecurityContext": { "fsGroup": 568 } });
-        let fixture = on_nfs(json!({ "copyMethod": method, "mover": mover }));
+        let fixture = csi(json!({ "copyMethod": method, "mover": mover }));
         advance(&fixture).await;
 
         let job = fixture.job_of("a").unwrap();
         assert!(is_writable(&job));
         assert_eq!(security_context(&job)["fsGroup"], Value::Null);
-        assert_eq!(security_context(&job)["supplementalGroups"], json!([568]));
+        assert_eq!(security_context(&job)["supplementalGroups"], json!([568, 65_532]));
         assert_eq!(replay_job(&fixture), None);
     }
 }
@@ -154,7 +170,7 @@ async fn copy_is_mounted_writable_and_its_fs_group_becomes_supplemental() {
 #[tokio::test]
 async fn pod_that_needs_an_fs_group_starts_after_another_has_mounted_the_copy() {
     for fixture in [
-        csi(json!({})),
+        on_file_share(json!({})),
         on_nfs(json!({ "mover": { "cache": { "mode": "Persistent" } } })),
         on_nfs(json!({ "mover": { "cache": { "storageClassName": "fast", "capacity": "1Gi" } } })),
     ] {
@@ -185,7 +201,7 @@ async fn pod_that_needs_an_fs_group_starts_after_another_has_mounted_the_copy() 
 
 #[tokio::test]
 async fn copy_is_never_read_if_its_first_mount_fails() {
-    let fixture = csi(json!({}));
+    let fixture = on_file_share(json!({}));
     advance(&fixture).await;
     fixture.end(&path_of(&replay_job(&fixture).unwrap()), "", false);
     advance(&fixture).await;
@@ -214,7 +230,7 @@ async fn read_only_many_copy_and_live_volume_stay_read_only() {
 
 #[tokio::test]
 async fn openshift_assigns_the_user_of_the_pod_that_mounts_the_copy() {
-    for mut fixture in [on_nfs(json!({})), csi(json!({}))] {
+    for mut fixture in [on_nfs(json!({})), on_file_share(json!({}))] {
         fixture.ctx.settings.openshift = true;
         advance(&fixture).await;
 
@@ -229,7 +245,7 @@ async fn openshift_assigns_the_user_of_the_pod_that_mounts_the_copy() {
 async fn webhook_may_add_the_fs_group_of_the_application_only_for_a_copy() {
     for (fixture, allowed) in [
         (on_nfs(json!({})), json!("2000")),
-        (csi(json!({})), json!("2000")),
+        (on_file_share(json!({})), json!("2000")),
         (on_nfs(writable_live_volume()), json!("")),
     ] {
         run_application(&fixture, json!({ "fsGroup": 2000 }));
@@ -277,19 +293,164 @@ async fn failed_mount_is_quoted_and_only_the_live_volume_gets_its_remedy() {
     advance(&fixture).await;
     pend(&fixture, 1);
 
-    for (volume, remedy) in [("repository", "CSI driver"), ("v", "/spec/sources/0/readOnly")] {
+    for (volume, remedy, keeps_job) in [
+        ("repository", "CSI driver", true),
+        ("v", "/spec/sources/0/readOnly", false),
+    ] {
         let error = format!("MountVolume.SetUp failed for volume \"{volume}\" : exit status 32");
         report(&fixture, "pod", "FailedMount", &error);
         advance(&fixture).await;
         fixture.assert_cause(&snapshot(&fixture), "Ready", "PodNotStarted", &error);
         fixture.assert_cause(&snapshot(&fixture), "Ready", "PodNotStarted", remedy);
+        assert_eq!(fixture.job_of("a").is_some(), keeps_job);
     }
 
     fixture.server.edit(&policy_path(), |policy| {
         merge(&mut policy["spec"], &writable_live_volume())
     });
-    advance(&fixture).await;
+    skip_backoff(&fixture).await;
     assert!(is_writable(&fixture.job_of("a").unwrap()));
+}
+
+async fn skip_backoff(fixture: &Fixture) {
+    fixture.server.edit(&snapshot_path("a"), |snapshot| {
+        snapshot["status"]["interrupted"]["nextAttemptAt"] = json!(minutes_ago(1));
+    });
+    advance(fixture).await;
+}
+
+/// Lets the node refuse the live volume to a backup pod that is five seconds old.
+async fn refuse_mount(fixture: &Fixture) {
+    pend(fixture, 0);
+    let created = Timestamp::now() - SignedDuration::from_secs(5);
+    fixture.server.set_created(&format!("{PODS}/pending"), created);
+
+    report(
+        fixture,
+        "pod",
+        "FailedMount",
+        "failed for volume \"v\" : exit status 32",
+    );
+    advance(fixture).await;
+}
+
+#[tokio::test]
+async fn refused_mount_never_leaves_a_job_and_fails_a_manual_backup_after_three_retries() {
+    for spec in [json!({ "copyMethod": "Direct" }), writable_live_volume()] {
+        let fixture = on_nfs(spec);
+        run_application(&fixture, json!({}));
+        advance(&fixture).await;
+
+        for _ in 0..3 {
+            refuse_mount(&fixture).await;
+            assert_eq!(fixture.job_of("a"), None);
+            skip_backoff(&fixture).await;
+        }
+        refuse_mount(&fixture).await;
+
+        assert_eq!(fixture.job_of("a"), None);
+        fixture.assert_cause(&snapshot(&fixture), "Ready", "SnapshotFailed", "exit status 32");
+    }
+}
+
+#[tokio::test]
+async fn refused_read_only_mount_is_not_retried_while_the_application_restarts() {
+    let fixture = on_nfs(json!({ "copyMethod": "Direct" }));
+    run_application(&fixture, json!({}));
+    advance(&fixture).await;
+    refuse_mount(&fixture).await;
+
+    let fixture = fixture.restarted();
+    for phase in ["Succeeded", "Pending"] {
+        edit_application(&fixture, &json!({ "status": { "phase": phase } }));
+        assert_eq!(fixture.job_of("a"), None);
+        skip_backoff(&fixture).await;
+        fixture.assert_cause(&snapshot(&fixture), "Ready", "PodNotStarted", "exit status 32");
+    }
+
+    run_application(&fixture, json!({}));
+    advance(&fixture).await;
+    assert!(fixture.job_of("a").is_some());
+}
+
+#[tokio::test]
+async fn pod_keeps_waiting_for_a_volume_that_the_application_cannot_mount_either() {
+    let fixture = on_nfs(json!({ "copyMethod": "Direct" }));
+    run_application(&fixture, json!({}));
+    edit_application(&fixture, &json!({ "status": { "phase": "Pending" } }));
+    advance(&fixture).await;
+
+    refuse_mount(&fixture).await;
+
+    assert!(fixture.job_of("a").is_some());
+}
+
+#[tokio::test]
+async fn rejection_by_an_admission_rule_names_the_label_of_an_exemption() {
+    for fixture in [on_nfs(json!({})), on_file_share(json!({}))] {
+        advance(&fixture).await;
+
+        let job = replay_job(&fixture).or(fixture.job_of("a")).unwrap();
+        let denial = "ValidatingAdmissionPolicy 'groups' with binding 'groups' denied request: set a group";
+        report(
+            &fixture,
+            job["metadata"]["uid"].as_str().unwrap(),
+            "FailedCreate",
+            denial,
+        );
+        fixture.server.set_created(&format!("{JOBS}/a"), minutes_ago(1));
+        advance(&fixture).await;
+
+        fixture.assert_cause(
+            &snapshot(&fixture),
+            "Ready",
+            "ApiRequestRejected",
+            names::OP_LABEL,
+        );
+    }
+}
+
+#[tokio::test]
+async fn unbound_pvc_is_awaited_with_the_error_of_its_provisioner() {
+    const ERROR: &str = "storageclass.storage.k8s.io \"fast\" not found";
+
+    for (method, reason) in [("Direct", "PodNotStarted"), ("Snapshot", "WaitingForVolume")] {
+        let fixture = on_nfs(json!({ "copyMethod": method }));
+        fixture.server.edit(SOURCE, |pvc| {
+            pvc["metadata"]["namespace"] = json!("backup");
+            pvc["spec"]["volumeName"] = Value::Null;
+        });
+        let pvc = fixture.server.get(SOURCE).unwrap();
+        report(
+            &fixture,
+            pvc["metadata"]["uid"].as_str().unwrap(),
+            "ProvisioningFailed",
+            ERROR,
+        );
+        advance(&fixture).await;
+
+        if method == "Direct" {
+            pend(&fixture, 1);
+            advance(&fixture).await;
+        }
+
+        fixture.assert_cause(&snapshot(&fixture), "Ready", reason, ERROR);
+        assert!(!snapshot(&fixture).to_string().contains("copyMethod: Direct"));
+    }
+}
+
+#[tokio::test]
+async fn live_volume_that_must_be_writable_is_not_retried_read_only() {
+    let fixture = on_nfs(writable_live_volume());
+    advance(&fixture).await;
+
+    let job = fixture.job_of("a").unwrap();
+    let uid = job["metadata"]["uid"].as_str().unwrap();
+    report(&fixture, uid, "FailedCreate", "admission added an fsGroup");
+    fixture.server.set_created(&path_of(&job), minutes_ago(1));
+    advance(&fixture).await;
+
+    fixture.assert_cause(&snapshot(&fixture), "Ready", "ApiRequestRejected", "fsGroup");
 }
 
 #[tokio::test]
@@ -306,7 +467,7 @@ async fn copy_in_progress_is_awaited_for_a_day_unless_a_timeout_is_set() {
         ),
     ] {
         let spec = json!({ "copyMethod": "Clone", "staging": { "timeout": timeout } });
-        for fixture in [csi(spec.clone()), on_nfs(spec)] {
+        for fixture in [on_file_share(spec.clone()), on_nfs(spec)] {
             fixture.runs("a").await;
             provision(&fixture, minutes, error);
             fixture.runs("a").await;
@@ -348,7 +509,7 @@ async fn startup_deadline_begins_when_the_copy_is_complete() {
 #[tokio::test]
 async fn copy_is_mounted_read_only_after_admission_has_added_an_fs_group() {
     for has_admission_policy in [true, false] {
-        for fixture in [on_nfs(json!({})), csi(json!({}))] {
+        for fixture in [on_nfs(json!({})), on_file_share(json!({}))] {
             advance(&fixture).await;
             let first_copy = fixture.server.get(PVC).unwrap();
 
@@ -392,19 +553,57 @@ async fn writable_live_volume_stays_accessible_to_an_application_without_an_seli
     assert_eq!(security_context(&job)["seLinuxOptions"], json!({ "level": "s0" }));
 }
 
-#[tokio::test]
-async fn backup_has_no_result_while_it_mounts_the_live_volume_read_only() {
-    let fixture = on_nfs(json!({ "copyMethod": "Direct" }));
-    advance(&fixture).await;
-    pend(&fixture, 0);
+/// Whether the backup ends when its container exits, while its Job is still active.
+async fn has_early_result(fixture: &Fixture) -> bool {
+    advance(fixture).await;
+    pend(fixture, 1);
 
     let exited = json!({ "name": "mover", "state": { "terminated": { "exitCode": 0 } } });
     fixture.server.edit(&format!("{PODS}/pending"), |pod| {
         pod["status"] = json!({ "phase": "Running", "containerStatuses": [exited] });
     });
-    advance(&fixture).await;
+    advance(fixture).await;
 
-    assert_eq!(snapshot(&fixture)["status"]["phase"], "Running");
+    snapshot(fixture)["status"]["phase"] != "Running"
+}
+
+#[tokio::test]
+async fn read_only_mount_has_an_early_result_only_beside_an_earlier_writable_mount() {
+    let read_only =
+        json!({ "name": "v", "persistentVolumeClaim": { "claimName": "data", "readOnly": true } });
+
+    for (change, expected) in [
+        (json!({}), true),
+        (json!({ "status": { "phase": "Pending" } }), false),
+        (json!({ "status": running_since(minutes_ago(0)) }), false),
+        (json!({ "spec": { "nodeName": "other" } }), false),
+        (json!({ "spec": { "volumes": [read_only] } }), false),
+    ] {
+        let fixture = on_nfs(json!({ "copyMethod": "Direct" }));
+        run_application(&fixture, json!({}));
+        edit_application(&fixture, &change);
+
+        assert_eq!(has_early_result(&fixture).await, expected, "{change}");
+    }
+}
+
+#[tokio::test]
+async fn unused_volume_has_an_early_result_only_if_it_has_no_device() {
+    for (mut spec, expected) in [
+        (json!({ "csi": { "driver": "csi", "volumeHandle": "h" } }), false),
+        (json!({ "hostPath": { "path": "/data" } }), true),
+    ] {
+        let fixture = on_nfs(json!({ "copyMethod": "Direct" }));
+        spec["claimRef"]["uid"] = fixture.server.get(SOURCE).unwrap()["metadata"]["uid"].take();
+        put(
+            &fixture,
+            "/api/v1/persistentvolumes",
+            "v",
+            json!({ "spec": spec }),
+        );
+
+        assert_eq!(has_early_result(&fixture).await, expected, "{spec}");
+    }
 }
 
 #[tokio::test]
@@ -457,12 +656,7 @@ async fn safety_backup_that_needs_an_fs_group_mounts_the_volume_read_only() {
     let mut openshift = on_nfs(json!({}));
     openshift.ctx.settings.openshift = true;
 
-    let file_share = csi(json!({}));
-    file_share.server.edit(REPOSITORY_PVC, |pvc| {
-        pvc["spec"]["accessModes"] = json!(["ReadWriteMany"]);
-    });
-
-    for fixture in [openshift, file_share] {
+    for fixture in [openshift, on_file_share(json!({}))] {
         mark_as_safety_backup(&fixture);
         advance(&fixture).await;
 

@@ -612,6 +612,8 @@ async fn tenant_at_its_limit_waits_but_delays_no_other_tenant() {
     for (tenant, starts) in [("backup", false), ("other", true)] {
         let mut fixture = backup(json!({}));
         fixture.ctx.settings.central_jobs_per_namespace = 1;
+        // On OpenShift, a central backup needs a first mount, which must not count toward the limit.
+        fixture.ctx.settings.openshift = true;
         let labels = json!({ names::OP_LABEL: names::OP_BACKUP, names::TENANT_LABEL: tenant });
         let metadata = json!({ "namespace": "holdfast-system", "labels": labels });
         put(&fixture, CENTRAL_JOBS, "earlier", json!({ "metadata": metadata }));

@@ -156,20 +156,41 @@ async fn clone_is_complete_and_keeps_modes_with_a_cache_on_a_fresh_pvc() -> Resu
 
 #[tokio::test]
 #[ignore = "slow, needs cluster, csi"]
-async fn refused_read_only_mount_has_a_remedy_that_leaves_the_live_volume_unchanged() -> Result<()> {
+async fn refused_read_only_mount_leaves_no_pod_and_its_remedy_changes_no_file() -> Result<()> {
     const LIST: &str = r#"stat -c "%n %a %u %g %Z" . key"#;
     let app = App::start("live-mount", &[]).await?;
     app.configure(json!({ "copyMethod": "Direct" })).await?;
-    let before = app.exec(&format!("{WRITE_KEY} && {LIST}")).await?;
+    app.exec(WRITE_KEY).await?;
 
     let message = app.back_up_until("one", "FailedMount").await?;
+
+    // A pod that still waited, or a retry, would mount the device read-only as soon as the application has stopped.
+    let selector = format!("{}={}", names::OP_LABEL, names::OP_BACKUP);
+    app.scenario.kubectl("scale deployment/app --replicas=0").await?;
+    app.scenario
+        .snapshot_condition("one", conditions::READY, |ready| {
+            ready.message.contains("The retry waits")
+        })
+        .await?;
+    eventually("the backup's pod to be deleted", || async {
+        let pods = app
+            .scenario
+            .kubectl(&format!("get pods -l {selector} -o name"))
+            .await?;
+        ensure!(pods.trim().is_empty(), "{pods}");
+        Ok(())
+    })
+    .await?;
+
+    app.scenario.kubectl("scale deployment/app --replicas=1").await?;
+    let before = app.exec(&format!("touch writable && {LIST}")).await?;
+
     let command = message.split('`').find(|part| part.starts_with("kubectl patch"));
     app.scenario.shell(command.context(message.clone())?).await?;
     app.scenario.succeeded("one").await?;
     assert_eq!(app.exec(LIST).await?, before);
 
     // The same pod is rejected if a mutating webhook adds an fsGroup.
-    let selector = format!("{}={}", names::OP_LABEL, names::OP_BACKUP);
     let pod = app
         .scenario
         .kubectl(&format!("get pods -l {selector} -o jsonpath='{{.items[0]}}'"))
