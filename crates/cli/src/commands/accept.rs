@@ -87,12 +87,11 @@ fn stopped_pvcs(policy: &SnapshotPolicy) -> impl Iterator<Item = &PvcHealth> {
 
 /// Accepts that a policy is suspended or has no schedule.
 async fn accept_stop(connection: &Connection, name: &str) -> Result<String> {
-    let read = async || objects::get::<SnapshotPolicy>(connection, name).await;
     let mut policy = health::wait_for_policy_status(connection, name).await?;
     if stopped_pvcs(&policy).next().is_none() {
         // The policy's status does not show whether the operator has seen a change to a schedule or repository.
         tokio::time::sleep(health::PUBLISHING_DELAY.unsigned_abs()).await;
-        policy = read().await?;
+        policy = objects::get(connection, name).await?;
     }
 
     let Some(since) = stopped_pvcs(&policy)
@@ -106,9 +105,11 @@ async fn accept_stop(connection: &Connection, name: &str) -> Result<String> {
 
     let patch = MergePatch::annotation(names::STOP_ACCEPTED, since);
     objects::patch::<SnapshotPolicy>(connection, name, &patch, RequestMode::Persist).await?;
-    wait_for("confirmed the acceptance", read, |policy| {
-        stopped_pvcs(policy).all(|entry| entry.problem(Reason::BackupsStopped).is_none())
-    })
+    wait_for(
+        "confirmed the acceptance",
+        async || objects::get::<SnapshotPolicy>(connection, name).await,
+        |policy| stopped_pvcs(policy).all(|entry| entry.problem(Reason::BackupsStopped).is_none()),
+    )
     .await?;
 
     Ok(format!(
@@ -220,6 +221,29 @@ impl Observed {
     fn backups(&self) -> impl Iterator<Item = &Snapshot> {
         let all = self.inventory.iter();
         all.filter(|backup| snapshots::pvc(backup) == Some(self.key.name.as_str()))
+    }
+
+    /// The command that frees the storage of the Snapshot `name`. Deleting a discovered Snapshot would keep its data.
+    fn deletion_command(&self, name: &str) -> String {
+        let namespace = &self.key.namespace;
+        let discovered: Vec<&Snapshot> = self
+            .backups()
+            .filter(|backup| snapshots::view_of(backup).is_ok_and(|view| view.is_discovered()))
+            .collect();
+        let Some(named) = discovered.iter().find(|backup| backup.name_any() == name) else {
+            return format!("kubectl delete kopiasnap/{name} -n {namespace}");
+        };
+
+        // Earlier backups share most of its data, and no policy prunes them.
+        let earlier = discovered.iter().filter(|backup| {
+            snapshots::identity(backup) == snapshots::identity(named)
+                && snapshots::started(backup) < snapshots::started(named)
+                && !snapshots::is_pinned(backup)
+        });
+        let purge = Command::new("purge")
+            .arg(name)
+            .args(earlier.map(|backup| backup.name_any()));
+        purge.namespace(namespace).to_string()
     }
 
     /// Whether the PVC may have backups that only the next scan lists, as after the deletion of its policy.
@@ -354,8 +378,10 @@ async fn accept_loss(
     let kept = newest.map(|backup| {
         format!(
             "The last backup with its earlier data is snapshot/{}, from {:.0}.\n\
-             It still uses storage and quota, so delete that Snapshot once you no longer need the data.\n",
-            backup.snapshot, backup.start_time
+             That data still uses storage and quota. Once you no longer need it:\n    {}\n",
+            backup.snapshot,
+            backup.start_time,
+            observed.deletion_command(&backup.snapshot)
         )
     });
     Ok(format!(

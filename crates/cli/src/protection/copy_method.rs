@@ -43,6 +43,15 @@ pub fn choose(pvcs: &[&PersistentVolumeClaim], classes: Option<&[DynamicObject]>
             .annotations()
             .get(STORAGE_PROVISIONER)
             .map_or("", String::as_str);
+        if driver.is_empty() && !classes.is_empty() {
+            let why = format!(
+                "PVC {} was not provisioned dynamically (if it has a CSI volume with snapshots, use `protect \
+                 --copy-method snapshot`)",
+                pvc.name_any()
+            );
+            return Ok(direct(&why));
+        }
+
         let of_driver: Vec<_> = classes
             .iter()
             .filter(|class| class.data["driver"] == driver)

@@ -79,11 +79,7 @@ async fn policy_that_was_deleted_with_its_backups_returns_with_its_settings() {
     deleted_policy(&env).await;
 
     // The operator is slow to report that a scan is about to read the settings.
-    let delay_end = Instant::now() + Duration::from_secs(20);
-    env.server.on_write(move |write, _| {
-        let reports_scan = write.body.to_string().contains("incompleteNamespaces");
-        (reports_scan && Instant::now() < delay_end).then_some(http::StatusCode::INTERNAL_SERVER_ERROR)
-    });
+    delay_scan_report(&env, None);
 
     let report = env.run("doctor").await;
     let (_, remedy) = report.text.split_once("BackupsStopped").unwrap();
@@ -104,14 +100,7 @@ async fn undelete_waits_for_its_own_repository_while_another_awaits_a_scan() {
     deleted_snapshots(&env).await;
     deleted_policy(&env).await;
 
-    // The operator is slow to report the scan of the first repository, and never reports on the second.
-    let delay_end = Instant::now() + Duration::from_secs(20);
-    env.server.on_write(move |write, _| {
-        let reports_scan = write.body.to_string().contains("incompleteNamespaces");
-        let is_delayed = reports_scan && Instant::now() < delay_end;
-        let is_second = write.path.contains("/clusterrepositories/second");
-        (is_delayed || is_second).then_some(http::StatusCode::INTERNAL_SERVER_ERROR)
-    });
+    delay_scan_report(&env, Some("/clusterrepositories/second"));
     let mut spec = env.get(REPOSITORY)["spec"].take();
     spec["backend"]["s3"]["bucket"] = json!("second");
     env.put("clusterrepositories/second", json!({ "spec": spec }));
@@ -121,6 +110,18 @@ async fn undelete_waits_for_its_own_repository_while_another_awaits_a_scan() {
     let is_pending = env.get(REPOSITORY)["status"]["catalog"]["incompleteNamespaces"]["shop"].is_object();
     let is_scanned = env.list("snapshots")[0]["status"]["discovered"].is_object();
     assert!(is_pending || is_scanned, "{output}");
+}
+
+/// Keeps the operator from reporting a pending scan for 20 seconds, and from ever writing to `unwritable_path`.
+fn delay_scan_report(env: &TestEnv, unwritable_path: Option<&'static str>) {
+    let delay_end = Instant::now() + Duration::from_secs(20);
+    env.server.on_write(move |write, _| {
+        let reports_scan = write.body.to_string().contains("incompleteNamespaces");
+        let is_delayed = reports_scan && Instant::now() < delay_end;
+        let is_unwritable = unwritable_path.is_some_and(|path| write.path.contains(path));
+
+        (is_delayed || is_unwritable).then_some(http::StatusCode::INTERNAL_SERVER_ERROR)
+    });
 }
 
 async fn deleted_pvc(env: &TestEnv) {

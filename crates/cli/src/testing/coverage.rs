@@ -60,6 +60,70 @@ async fn labelled_namespace_is_not_protected_and_can_be_deleted() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn accepting_a_removed_application_prints_the_command_that_frees_its_storage() {
+    let env = protected(&["data"]).await;
+    env.ok("backup wiki").await;
+    for object in [
+        "snapshotschedules/wiki",
+        "snapshotpolicies/wiki",
+        "deployments/wiki",
+        "persistentvolumeclaims/data",
+    ] {
+        env.delete(object);
+    }
+    env.settle().await;
+    env.advance("5m").await;
+
+    let purge = env.ok("accept pvc/data").await.command("purge");
+    env.ok(&format!("{purge} --yes")).await;
+    env.advance("10m").await;
+
+    let mut stored = 0;
+    env.edit_backups(|_| stored += 1);
+    assert_eq!(stored, 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn advice_for_the_only_replica_of_a_stateful_set_names_the_workload() {
+    let env = TestEnv::unprotected(&["shop"], &["data-db-0"]).await;
+    env.delete("deployments/wiki");
+
+    let labels = json!({ "app": "db" });
+    let spec = json!({
+        "replicas": 1,
+        "selector": { "matchLabels": labels },
+        "template": { "metadata": { "labels": labels }, "spec": { "containers": [{ "name": "db" }] } },
+        "volumeClaimTemplates": [{ "metadata": { "name": "data" }, "spec": {} }],
+    });
+    env.put("statefulsets/db", json!({ "spec": spec }));
+    env.settle().await;
+
+    env.run("doctor")
+        .await
+        .assert_has("protect statefulset/db -n shop");
+}
+
+#[tokio::test(start_paused = true)]
+async fn protect_explains_the_limits_of_the_copy_method() {
+    for (driver, expected) in [
+        (Some("csi.example.com"), "has not synced"),
+        (None, "was not provisioned dynamically"),
+    ] {
+        let env = TestEnv::unprotected(&["shop"], &["data"]).await;
+        env.put(
+            "volumesnapshotclasses/fast",
+            json!({ "driver": "csi.example.com" }),
+        );
+        let metadata = json!({ "annotations": { names::STORAGE_PROVISIONER: driver } });
+        env.put("persistentvolumeclaims/data", json!({ "metadata": metadata }));
+
+        env.ok("protect deployment/wiki --wait=false")
+            .await
+            .assert_has(expected);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn retired_pvc_is_skipped_and_stays_restorable() {
     let env = protected(&["cache", "data"]).await;
     env.ok("protect deployment/wiki --test true").await;

@@ -41,6 +41,25 @@ async fn commands_wait_through_the_retries_of_a_restore_and_say_why() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn copy_of_a_pvc_whose_class_was_removed_gets_the_default_class() {
+    let env = TestEnv::protected().await;
+    env.put(
+        "persistentvolumeclaims/data",
+        json!({ "spec": { "storageClassName": "removed" } }),
+    );
+    env.ok("backup wiki").await;
+
+    env.ok("restore wiki --to copy --timeout 5m").await;
+    env.forbid("get", "storageclasses");
+    env.ok("restore wiki --to tenant --timeout 5m").await;
+
+    for name in ["copy", "tenant"] {
+        let pvc = env.get(&format!("persistentvolumeclaims/{name}"));
+        assert_eq!(pvc["spec"]["storageClassName"], "standard");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn second_recovery_waits_for_the_restores_of_the_first() {
     let env = TestEnv::protected().await;
     for _ in 0..2 {

@@ -70,6 +70,28 @@ async fn deleted_schedule_or_policy_is_one_error_whose_remedy_brings_back_the_se
 }
 
 #[tokio::test(start_paused = true)]
+async fn protect_fails_while_the_status_of_a_returned_policy_is_stale() {
+    const PROTECT: &str = "protect deployment/wiki --yes --wait=false";
+    let env = protected().await;
+    delete(&env, &[SCHEDULE, POLICY]).await;
+    env.add_application("shop", "wiki", &["data", "index", "new"])
+        .await;
+    env.server.on_write(|write, _| {
+        let is_status = write.path.contains("/snapshotpolicies/wiki/status");
+        is_status.then_some(http::StatusCode::INTERNAL_SERVER_ERROR)
+    });
+
+    let output = env.run(PROTECT).await;
+    assert_ne!(output.code, 0, "{output}");
+    output.assert_has("has not updated the status of policy wiki");
+
+    env.server.on_write(|_, _| None);
+    env.advance("5m").await;
+    env.ok(PROTECT).await;
+    assert_eq!(env.get(POLICY)["spec"]["sources"].as_array().unwrap().len(), 3);
+}
+
+#[tokio::test(start_paused = true)]
 async fn repository_that_is_deleted_with_its_policy_is_one_error_until_both_are_back() {
     for (repository, flags) in [("repositories/nas", ""), ("clusterrepositories/nas", "--cluster")] {
         let env = TestEnv::new().await;

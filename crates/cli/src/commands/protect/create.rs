@@ -20,6 +20,8 @@ use crate::workloads::pvc_group::Group;
 
 pub const LIVE_COPY_WARNING: &str =
     "Files that change during a backup can be inconsistent. A database needs a snapshot or a dump.";
+const UNSYNCED_WRITES_WARNING: &str =
+    "As after a power failure, a backup can lack recent writes that the application has not synced.";
 
 /// Plans the policy for the group's unprotected `pvcs`.
 pub fn plan(
@@ -197,11 +199,13 @@ pub fn schedule(
 }
 
 fn consistency_notes(method: CopyMethod, volumes: usize) -> String {
-    let mut notes = String::new();
-    if method == CopyMethod::Direct {
-        notes.push_str(LIVE_COPY_WARNING);
-        notes.push('\n');
-    }
+    let warning = if method == CopyMethod::Direct {
+        LIVE_COPY_WARNING
+    } else {
+        UNSYNCED_WRITES_WARNING
+    };
+
+    let mut notes = format!("{warning}\n");
     if volumes > 1 {
         notes.push_str(&format!(
             "The {volumes} volumes are not captured at one instant. If the volumes of one pod must match, the policy \

@@ -14,13 +14,15 @@ use holdfast_core::command::Command;
 use holdfast_core::reasons::Reason;
 use holdfast_protocol::ids::RepositoryId;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
-use kube::ResourceExt as _;
+use k8s_openapi::api::storage::v1::StorageClass;
+use kube::{Api, ResourceExt as _};
 
 pub use self::args::Args;
 use self::existing::{ExistingPvc, WriteMode};
 use crate::backups::runs::{self, Run as _};
 use crate::backups::selection::{SelectedBackup, prefer_policy, prefer_snapshot};
-use crate::client::connect::Connection;
+use crate::backups::snapshots;
+use crate::client::connect::{Connection, RequestInfo};
 use crate::client::objects;
 use crate::client::patch::RequestMode;
 use crate::terminal::choose::{self, Access};
@@ -313,19 +315,44 @@ async fn same_repository(connection: &Connection, name: &str, to: &str) -> Resul
 }
 
 async fn new_pvc(connection: &Connection, args: &Args, name: &str, original: Option<&str>) -> Result<NewPvc> {
-    let original = match original {
-        Some(name) => objects::find::<PersistentVolumeClaim>(connection, name).await?,
-        None => None,
+    let storage_class_name = match (&args.storage.storage_class, original) {
+        (None, Some(original)) => inherited_class(connection, original).await?,
+        (requested, _) => requested.clone(),
     };
 
-    // Other tools' snapshots do not record the class. An empty class disables dynamic provisioning.
-    let inherited = original
-        .and_then(|pvc| pvc.spec?.storage_class_name)
-        .filter(|class| !class.is_empty());
     Ok(NewPvc {
         name: name.to_owned(),
-        storage_class_name: args.storage.storage_class.clone().or(inherited),
+        storage_class_name,
         capacity: args.size.clone(),
         ..NewPvc::default()
     })
+}
+
+/// The StorageClass of the PVC `original`, which other tools' backups do not record. With `None`, the operator uses the
+/// recorded class if that exists, and else the default class.
+async fn inherited_class(connection: &Connection, original: &str) -> Result<Option<String>> {
+    let pvc = objects::find::<PersistentVolumeClaim>(connection, original).await?;
+    let class = pvc.and_then(|pvc| pvc.spec?.storage_class_name);
+    // An empty class disables dynamic provisioning.
+    let Some(class) = class.filter(|class| !class.is_empty()) else {
+        return Ok(None);
+    };
+
+    let classes = Api::<StorageClass>::all(connection.client.clone());
+    let is_inherited = match classes.get_opt(&class).await {
+        Ok(found) => found.is_some(),
+        // The operator can check a recorded class for this user.
+        Err(error) if RequestInfo::forbidden(&error) => !has_recorded_class(connection, original).await?,
+        Err(error) => return Err(objects::failed("get", "storageclasses", None, error)),
+    };
+    Ok(is_inherited.then_some(class))
+}
+
+async fn has_recorded_class(connection: &Connection, pvc: &str) -> Result<bool> {
+    let backups = objects::list::<Snapshot>(connection, Some(&connection.namespace), None).await?;
+    let mut of_pvc = backups
+        .iter()
+        .filter(|backup| snapshots::pvc(backup) == Some(pvc));
+
+    Ok(of_pvc.any(|backup| snapshots::volume(backup).is_some()))
 }

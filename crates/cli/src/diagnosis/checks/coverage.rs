@@ -86,6 +86,21 @@ fn no_schedule(policy: &SnapshotPolicy) -> Finding {
     )])
 }
 
+/// The argument of `protect` for a PVC. Naming its workload also covers later replicas, unless the workload has a policy
+/// that the PVC cannot join.
+fn protect_target(inventory: &Inventory, pvc: &ObjectName) -> String {
+    let namespace = pvc.namespace.as_deref().unwrap_or_default();
+    let workload = inventory.workload_of(namespace, &pvc.name).filter(|workload| {
+        inventory.policy_to_extend(namespace, &workload.name).is_some()
+            || inventory.policy_of_workload(namespace, &workload.name).is_none()
+    });
+
+    match workload {
+        Some(workload) => format!("{}/{}", workload.kind, workload.name),
+        None => pvc.name.clone(),
+    }
+}
+
 /// A finding for one PVC, if automatic protection has left it out or if its workload has a policy that it can join.
 fn separate_finding(inventory: &Inventory, pvc: &PersistentVolumeClaim, now: Timestamp) -> Option<Finding> {
     let object = ObjectName::of(pvc);
@@ -95,13 +110,9 @@ fn separate_finding(inventory: &Inventory, pvc: &PersistentVolumeClaim, now: Tim
         workload.is_some_and(|workload| inventory.policy_to_extend(namespace, &workload.name).is_some());
     let policy = workload.and_then(|workload| inventory.policy_of_workload(namespace, &workload.name));
 
-    let target = match workload {
-        Some(workload) if can_join_policy || policy.is_none() => {
-            format!("{}/{}", workload.kind, workload.name)
-        }
-        Some(_) | None => object.name.clone(),
-    };
-    let protect = Command::new("protect").arg(target).namespace(namespace);
+    let protect = Command::new("protect")
+        .arg(protect_target(inventory, &object))
+        .namespace(namespace);
 
     let overdue = auto_protect::overdue(inventory, pvc, now);
     let step = if can_join_policy {
@@ -158,7 +169,7 @@ fn unprotected(inventory: &Inventory, pvcs: &[&PersistentVolumeClaim]) -> Option
     };
 
     let protect = match pvcs.len() {
-        1 => Command::new("protect").arg(&first.name),
+        1 => Command::new("protect").arg(protect_target(inventory, &first)),
         _ => Command::new("protect --all"),
     };
     let has_repository = has_repository_for(inventory, pvcs);

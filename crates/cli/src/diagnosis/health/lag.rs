@@ -1,9 +1,9 @@
-//! Tells whether the health that the operator has published may not show the latest change yet, and waits for it.
+//! Detects a stale health status, and waits for the operator to update it.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use holdfast_api::{Restore, SnapshotPolicy};
 use jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt as _;
@@ -21,19 +21,22 @@ pub const PUBLISHING_DELAY: SignedDuration = SignedDuration::from_secs(3);
 const MAX_STATUS_WAIT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Waits until the policy's status describes its current spec, and returns the policy. After 30 seconds, returns it with
-/// the status that it has.
+/// Waits until the policy's status describes its current spec, and returns the policy.
 ///
 /// # Errors
-/// If the policy cannot be read.
+/// If the policy cannot be read, or its status is still stale after 30 seconds.
 pub async fn wait_for_policy_status(connection: &Connection, name: &str) -> Result<SnapshotPolicy> {
     let deadline = Instant::now() + MAX_STATUS_WAIT;
     loop {
         let policy = objects::get::<SnapshotPolicy>(connection, name).await?;
-        if has_current_status(&policy) || Instant::now() >= deadline {
+        if has_current_status(&policy) {
             return Ok(policy);
         }
 
+        ensure!(
+            Instant::now() < deadline,
+            "the operator has not updated the status of policy {name}: check that it is running, and repeat this command"
+        );
         sleep(POLL_INTERVAL).await;
     }
 }
@@ -43,8 +46,7 @@ fn has_current_status(policy: &SnapshotPolicy) -> bool {
     let generation = policy.metadata.generation;
     let status = policy.status.as_ref();
 
-    status.is_some_and(|status| status.observed_generation == generation)
-        && published::of_policy(policy).is_some_and(|health| health.observed_generation == generation)
+    status.is_some_and(|status| status.observed_generation == generation) && published::is_current(policy)
 }
 
 /// Whether the objects show a change that may be too recent for the published health.

@@ -15,13 +15,16 @@ pub fn by_policies(inventory: &Inventory) -> Vec<Volume<'_>> {
     inventory.iter().flat_map(by_policy).collect()
 }
 
+/// Whether the policy's health describes its current spec.
+pub(super) fn is_current(policy: &SnapshotPolicy) -> bool {
+    of_policy(policy).is_some_and(|health| health.observed_generation == policy.metadata.generation)
+}
+
 fn by_policy(policy: &SnapshotPolicy) -> Vec<Volume<'_>> {
-    let published = of_policy(policy);
-    let is_current = published.is_some_and(|health| health.observed_generation == policy.metadata.generation);
-    let entries = published.map_or(&[][..], |health| &health.pvcs);
+    let entries = of_policy(policy).map_or(&[][..], |health| &health.pvcs);
 
     let reported = entries.iter().map(|entry| Volume {
-        is_evaluated: is_current,
+        is_evaluated: is_current(policy),
         ..unevaluated(policy, entry.clone())
     });
 
