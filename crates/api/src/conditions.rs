@@ -126,7 +126,7 @@ types! {
     SECURITY_CONTEXT_COMPATIBLE: "SecurityContextCompatible", "Snapshot", Some(false), None, "Only set to False, if the backup skipped unreadable files.";
     HOOKS_SUCCEEDED: "HooksSucceeded", "Snapshot", Some(false), None, "The policy's hooks succeeded.";
     CREDENTIALS_AVAILABLE: "CredentialsAvailable", "Snapshot", None, None, "The Secrets of the backup Job exist.";
-    SOURCE_PVC_AVAILABLE: "SourcePvcAvailable", "Snapshot", None, None, "The source PVC exists.";
+    SOURCE_PVC_AVAILABLE: "SourcePvcAvailable", "Snapshot", None, None, "The source PVC exists, and the node has not refused to mount it.";
     SOURCE_STAGED: "SourceStaged", "Snapshot", None, None, "The temporary copy of the source was created.";
     MOVER_PERMITTED: "MoverPermitted", "Snapshot, Restore", None, None, "The namespace allows the requested privileged mover. Absent if no privileges were requested.";
     RESTORE_REFERENT_AVAILABLE: "RestoreReferentAvailable", "Restore", None, None, "The referenced source and target exist.";
