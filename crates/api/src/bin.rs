@@ -212,6 +212,24 @@ impl DeletedSnapshot {
         self.spec.snapshot.pin || self.spec.snapshot.pinned
     }
 
+    /// The start of the backup, if a time may select it: it is neither a safety backup nor inconsistent, and no Job is
+    /// deleting its data.
+    #[must_use]
+    pub fn start_if_usable(&self) -> Option<Timestamp> {
+        let binned = &self.spec.snapshot;
+        if binned.safety_backup || binned.restarted_pod.is_some() || self.has_delete_job() {
+            return None;
+        }
+        binned.timing.start_time
+    }
+
+    /// Whether a Job is deleting the data.
+    #[must_use]
+    pub fn has_delete_job(&self) -> bool {
+        let deletion = self.status.as_ref().and_then(|status| status.deletion.as_ref());
+        deletion.is_some_and(|deletion| deletion.job.is_some() && deletion.outcome.is_none())
+    }
+
     /// When the backup ended or, if that is unknown, started or was deleted.
     #[must_use]
     pub fn ended_at(&self) -> Timestamp {

@@ -265,6 +265,16 @@ impl Problem {
 }
 
 impl PvcHealth {
+    /// Whether a problem says that the PVC is being deleted, and still has its volume.
+    #[must_use]
+    pub fn is_terminating(&self) -> bool {
+        let mut causes = self
+            .problems
+            .iter()
+            .filter_map(|problem| problem.cause.as_deref());
+        causes.any(|cause| cause == Reason::PvcTerminating.as_str())
+    }
+
     /// Converts the result of [`health::evaluate`].
     #[must_use]
     pub fn new(namespace: &str, pvc: &str, repository: &str, health: &Health) -> Self {

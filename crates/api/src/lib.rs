@@ -45,6 +45,7 @@ pub mod shared;
 pub mod snapshot;
 pub mod source_options;
 pub mod strategies;
+pub mod terminating;
 pub mod unsupported;
 pub mod validate;
 pub mod verification;

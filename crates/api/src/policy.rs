@@ -168,13 +168,24 @@ impl SnapshotPolicySpec {
 }
 
 impl SnapshotPolicy {
-    /// The PVCs that the spec names, followed by those that the status reports as selected.
+    /// The PVCs that the spec names, followed by those that the status reports as selected. A selected PVC that is
+    /// being deleted gets no more backups, but is included while its health reports that.
     #[must_use]
     pub fn reported_pvcs(&self) -> Vec<&str> {
         let sources = self.spec.sources.iter();
         let named = sources.filter_map(PolicySource::named_pvc);
         let selected = self.status.iter().flat_map(|status| &status.selected_pvcs);
-        named.chain(selected.map(String::as_str)).collect()
+        let mut pvcs: Vec<&str> = named.chain(selected.map(String::as_str)).collect();
+
+        if self.spec.has_selector() {
+            let health = self.status.iter().flat_map(|status| &status.health);
+            for entry in health.flat_map(|health| &health.pvcs) {
+                if entry.is_terminating() && !pvcs.contains(&entry.pvc.as_str()) {
+                    pvcs.push(&entry.pvc);
+                }
+            }
+        }
+        pvcs
     }
 
     /// Whether the status reports that the PVC is missing and that its loss is accepted.

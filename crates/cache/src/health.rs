@@ -8,6 +8,7 @@ use crate::keys::ObjectKey;
 use crate::views::SnapshotView;
 use holdfast_api::conditions::{self, HasConditions as _};
 use holdfast_api::health::{PvcHealth, ScheduledBackups, UnfinishedRestore, accepted_before};
+use holdfast_api::terminating::TerminatingPvc;
 use holdfast_api::{names, provenance};
 use holdfast_core::health::{Evidence, Facts, Volume, covering, evaluate};
 use jiff::{SignedDuration, Timestamp};
@@ -82,6 +83,7 @@ pub fn of_pvc(
         .filter(|pvc| pvc.metadata.deletion_timestamp.is_none())
         .map(PvcState::of);
     let mut facts = facts(state.as_ref(), snapshots, now);
+    facts.is_terminating = pvc.and_then(TerminatingPvc::of).is_some();
     accept_if_retired(&mut facts, state.as_ref());
     let health = evaluate(&facts, now);
 

@@ -114,7 +114,13 @@ impl Cache {
     /// The PVCs that have a deletion timestamp.
     #[must_use]
     pub fn terminating_pvcs(&self) -> BTreeSet<ObjectKey> {
-        self.read().terminating_pvcs.clone()
+        self.read().terminating_pvcs.keys().cloned().collect()
+    }
+
+    /// The name of the PVC's volume, if the PVC is bound and has a deletion timestamp.
+    #[must_use]
+    pub fn terminating_volume(&self, pvc: &ObjectKey) -> Option<String> {
+        self.read().terminating_pvcs.get(pvc)?.clone()
     }
 
     /// The number of temporary PVCs of Restores and restore tests that were deleted since the operator started.

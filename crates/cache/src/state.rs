@@ -16,6 +16,7 @@ use crate::views::{JobView, RepositoryView, SnapshotView, allows};
 use crate::{Dirty, Pending, recycle_bin, selection};
 use holdfast_api::repository::AllowedNamespaces;
 use holdfast_api::snapshot::SnapshotPhase;
+use holdfast_api::terminating::TerminatingPvc;
 use holdfast_api::{
     DeletedSnapshot, Maintenance, RepositoryReplication, Restore, SnapshotPolicy, SnapshotSchedule, names,
     workload,
@@ -82,8 +83,8 @@ pub enum Observed {
     Namespace(String, NamespaceView),
     /// A PVC that is not being deleted.
     Pvc(ObjectKey, PvcView),
-    /// A PVC that has a deletion timestamp.
-    TerminatingPvc(ObjectKey),
+    /// A PVC that has a deletion timestamp, and the name of its volume if it is bound.
+    TerminatingPvc(ObjectKey, Option<String>),
 }
 
 impl Observed {
@@ -91,7 +92,8 @@ impl Observed {
     #[must_use]
     pub fn pvc(key: ObjectKey, pvc: &PersistentVolumeClaim) -> Self {
         if pvc.metadata.deletion_timestamp.is_some() {
-            return Self::TerminatingPvc(key);
+            let volume = TerminatingPvc::of(pvc).map(|pvc| pvc.volume.to_owned());
+            return Self::TerminatingPvc(key, volume);
         }
         let view = PvcView {
             labels: workload::selectable(&pvc.metadata),
@@ -215,7 +217,8 @@ pub struct State {
     pub(super) replications: HashMap<ObjectKey, Arc<RepositoryReplication>>,
     pub(super) namespaces: HashMap<String, NamespaceView>,
     pub(super) selection: selection::Index,
-    pub(super) terminating_pvcs: BTreeSet<ObjectKey>,
+    /// The PVCs that are being deleted, with the names of their volumes.
+    pub(super) terminating_pvcs: BTreeMap<ObjectKey, Option<String>>,
     pub(super) deleted_temporary_pvcs: u64,
     /// The PVCs that are not being deleted.
     pub(super) pvcs: HashMap<ObjectKey, Arc<PvcState>>,
@@ -382,7 +385,7 @@ impl State {
             Observed::Replication(r) => AnyKey::Replication(ObjectKey::of(r.as_ref())),
             Observed::Job(j) => AnyKey::Job(j.key()),
             Observed::Namespace(name, _) => AnyKey::Namespace(name.clone()),
-            Observed::Pvc(key, _) | Observed::TerminatingPvc(key) => AnyKey::Pvc(key.clone()),
+            Observed::Pvc(key, _) | Observed::TerminatingPvc(key, _) => AnyKey::Pvc(key.clone()),
         }
     }
 
@@ -439,7 +442,7 @@ impl State {
             Kind::Pvc => self
                 .pvcs
                 .keys()
-                .chain(&self.terminating_pvcs)
+                .chain(self.terminating_pvcs.keys())
                 .cloned()
                 .map(AnyKey::Pvc)
                 .collect(),
@@ -468,9 +471,9 @@ impl State {
                 dirty.insert(Dirty::Replication(key));
             }
             Observed::Pvc(key, view) => self.set_live_pvc(&key, view, dirty),
-            Observed::TerminatingPvc(key) => {
+            Observed::TerminatingPvc(key, volume) => {
                 self.set_pvc(&key, None, None, dirty);
-                self.terminating_pvcs.insert(key);
+                self.terminating_pvcs.insert(key, volume);
             }
             Observed::Job(new) => self.set_job(Arc::new(*new), dirty),
             Observed::Namespace(name, view) => {

@@ -60,9 +60,9 @@ impl State {
         state: Option<Arc<PvcState>>,
         dirty: &mut BTreeSet<Dirty>,
     ) {
-        self.terminating_pvcs.remove(key);
+        let had_volume = self.terminating_pvcs.remove(key).flatten().is_some();
         let mut has_changed =
-            self.pvcs.remove(key) != state || self.selection.has_pvc(key) != labels.is_some();
+            self.pvcs.remove(key) != state || self.selection.has_pvc(key) != labels.is_some() || had_volume;
         self.pvcs.extend(state.map(|state| (key.clone(), state)));
 
         for policy in self.selection.set_pvc(key, labels) {

@@ -140,8 +140,7 @@ impl Deletion {
     pub fn of_entry(entry: &DeletedSnapshot) -> Self {
         let binned = &entry.spec.snapshot;
 
-        let deletion = entry.status.as_ref().and_then(|status| status.deletion.as_ref());
-        let state = if deletion.is_some_and(|d| d.job.is_some() && d.outcome.is_none()) {
+        let state = if entry.has_delete_job() {
             State::Deleting
         } else if entry.is_undelete_requested() {
             State::Undeleting

@@ -4,6 +4,7 @@ pub mod approval;
 pub mod browse;
 pub mod catalog;
 pub mod choice;
+pub mod closer;
 pub mod deletions;
 pub mod history;
 pub mod policy_runs;

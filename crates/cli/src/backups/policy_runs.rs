@@ -42,7 +42,7 @@ pub fn former_repository<'a>(snapshot: &'a Snapshot, policy: &SnapshotPolicy) ->
 
 /// The Snapshots among which a backup of the policy is chosen: those in its first repository and in its former
 /// ones, or in the one that `--repository` names. A discovered Snapshot in a current repository is included, because it
-/// may be a newer backup of the policy.
+/// may be a newer backup of the policy, unless another namespace took it.
 pub async fn history(
     connection: &Connection,
     policy: &SnapshotPolicy,
@@ -55,6 +55,10 @@ pub async fn history(
 
     let mut all = objects::list::<Snapshot>(connection, Some(&connection.namespace), None).await?;
     all.retain(|snapshot| {
+        if snapshots::other_hostname(snapshot).is_some_and(|hostname| !has_hostname(policy, hostname)) {
+            return false;
+        }
+
         let owner = snapshots::policy(snapshot);
         if former_repository(snapshot, policy).is_none() {
             return snapshots::repository(snapshot) == selected_repository
@@ -66,4 +70,18 @@ pub async fn history(
         owner == Some(&name) && snapshots::is_of(snapshot, pvc, repository_name)
     });
     Ok(all)
+}
+
+/// Whether the policy uses this hostname in one of its repositories.
+fn has_hostname(policy: &SnapshotPolicy, hostname: &str) -> bool {
+    let statuses = policy.status.iter();
+    statuses
+        .flat_map(|status| {
+            status
+                .resolved
+                .iter()
+                .chain(&status.resolved_in_other_repositories)
+        })
+        .filter_map(|resolved| resolved.identity.as_ref())
+        .any(|identity| identity.hostname == hostname)
 }

@@ -18,6 +18,7 @@ use jiff::{Span, Timestamp};
 use kube::ResourceExt as _;
 
 use crate::backups::choice;
+use crate::backups::closer::{CloserMatch, DeletedRuns, RestorePoint};
 use crate::backups::selected_policy::SelectedPolicy;
 use crate::backups::{deletions, policy_runs, snapshots};
 use crate::client::clock;
@@ -64,6 +65,8 @@ pub struct SelectedBackup {
     pub proposed: Option<Box<Snapshot>>,
     /// The backup in words.
     pub description: String,
+    /// Names the other namespace or host that took the backup, with a leading space. Usually empty.
+    pub origin_note: String,
     /// Whether the backup was named and is the safety backup of a rollback.
     pub is_safety_backup: bool,
     /// Whether that safety backup is of a partly restored volume.
@@ -91,6 +94,9 @@ impl SelectedBackup {
         }
 
         let policy = find_policy(connection, snapshots::policy(snapshot)).await?;
+        let origin_note = snapshots::other_hostname(snapshot)
+            .map(|hostname| format!(" from namespace or host {}", printable(hostname)))
+            .unwrap_or_default();
 
         Ok(Self {
             spec: spec(source_by_name(snapshot), policy.as_ref()),
@@ -98,11 +104,26 @@ impl SelectedBackup {
             pvc: snapshots::pvc(snapshot).map(str::to_owned),
             id: snapshots::id(snapshot).cloned(),
             proposed: None,
-            description: format!("Snapshot {}", snapshot.name_any()),
+            description: format!("Snapshot {}{origin_note}", snapshot.name_any()),
+            origin_note,
             is_safety_backup: snapshots::is_safety_backup(snapshot),
             is_incomplete: snapshots::is_incomplete(snapshot),
             policy,
         })
+    }
+
+    /// Selects a backup that may be deleted, as if the user had named it.
+    pub async fn of_restore_point(connection: &Connection, backup: &RestorePoint) -> Result<Self> {
+        Box::pin(Selection::named(&backup.argument).look_up(connection)).await
+    }
+
+    /// Like [`Self::of_restore_point`], for each backup of a run.
+    pub async fn of_run(connection: &Connection, run: &CloserMatch) -> Result<Vec<Self>> {
+        let mut sources = Vec::new();
+        for backup in &run.backups {
+            sources.push(Self::of_restore_point(connection, backup).await?);
+        }
+        Ok(sources)
     }
 
     /// Keeps the choice that a dry run has made, because a policy could select another backup later.
@@ -267,7 +288,12 @@ impl Selection {
         let pvcs: BTreeSet<_> = all.iter().filter_map(snapshots::pvc).collect();
         let pvcs: Vec<_> = pvcs.into_iter().collect();
         let pvc = match pvcs.as_slice() {
-            [] => return Err(not_found(connection, name).await),
+            [] => {
+                return match self.among_deleted(connection, &all, None, &[name]).await?.pop() {
+                    Some(deleted) => Ok(deleted),
+                    None => Err(not_found(connection, name).await),
+                };
+            }
             [only] => only,
             several => bail!(
                 "policy {name} backed up the PVCs {}: name one of them",
@@ -276,7 +302,9 @@ impl Selection {
         };
 
         let Some(choice) = choice::choose(&all, self.at).pop() else {
-            self.explain_absence(connection, &all, &[pvc]).await?;
+            if let Some(deleted) = self.among_deleted(connection, &all, None, &[pvc]).await?.pop() {
+                return Ok(deleted);
+            }
             bail!(
                 "PVC {pvc} has no backup{}, other than safety backups and inconsistent ones. To list its backups, run \
                  `{}`",
@@ -325,8 +353,8 @@ impl Selection {
         };
         let run = choose(&policy_runs::candidates(&all), &pvcs, self.at, 0);
         let Some(snapshot) = run.iter().flatten().next().map(|chosen| chosen.backup.item) else {
-            self.explain_absence(connection, &all, &[pvc]).await?;
-            return through_policy;
+            let mut deleted = self.among_deleted(connection, &all, Some(policy), &[pvc]).await?;
+            return deleted.pop().map_or(through_policy, Ok);
         };
 
         match through_policy {
@@ -338,42 +366,50 @@ impl Selection {
         }
     }
 
-    /// Warns if the recycle bin has a matching backup of one of the PVCs. Call this if no Snapshot matches.
-    ///
-    /// # Errors
-    /// If a matching Snapshot among `all` is unreachable.
-    pub async fn explain_absence(
+    /// The deleted runs that `--repository` allows, of one policy or (`None`) of all. Fails as [`DeletedRuns::read`] does.
+    pub async fn deleted_runs(
         &self,
         connection: &Connection,
         all: &[Snapshot],
-        pvcs: &[&str],
-    ) -> Result<()> {
-        // The recycle bin only adds a hint, so a failure to list it is ignored.
-        let entries = objects::list::<DeletedSnapshot>(connection, Some(&connection.namespace), None).await;
+        policy: Option<&SnapshotPolicy>,
+    ) -> Result<DeletedRuns> {
+        DeletedRuns::read(connection, all, |backup| {
+            self.repository
+                .as_ref()
+                .is_none_or(|name| *name == backup.repository.name)
+                && policy.is_none_or(|policy| policy.metadata.name == backup.policy)
+        })
+        .await
+    }
 
+    /// Returns the deleted backups of the PVCs if `--at` is their exact time, and otherwise warns about those that match.
+    /// Call this if no Snapshot matches.
+    ///
+    /// # Errors
+    /// If a matching Snapshot among `all` is unreachable, or the recycle bin cannot be read.
+    pub async fn among_deleted(
+        &self,
+        connection: &Connection,
+        all: &[Snapshot],
+        policy: Option<&SnapshotPolicy>,
+        pvcs: &[&str],
+    ) -> Result<Vec<SelectedBackup>> {
         for pvc in pvcs {
             if let Some(backup) = snapshots::newer_unreachable(all, pvc, None, self.at) {
                 bail!("{}", snapshots::explain_unreachable(backup));
             }
-
-            let of_pvc = entries
-                .iter()
-                .flatten()
-                .filter(|entry| deletions::pvc_of(entry) == Some(*pvc) && !entry.spec.snapshot.safety_backup);
-            let newest = of_pvc
-                .filter_map(|entry| Some((entry.spec.snapshot.timing.start_time?, entry.name_any())))
-                .filter(|(start, _)| self.at.is_none_or(|at| *start <= at))
-                .max();
-            if let Some((start, name)) = newest {
-                crate::client::warn(&format!(
-                    "the backup of PVC {pvc} of {start:.0} is in the recycle bin. To bring it back:\n    {}",
-                    Command::new("undelete")
-                        .arg(format!("deletedsnapshot/{name}"))
-                        .namespace(&connection.namespace)
-                ));
-            }
         }
-        Ok(())
+
+        match self
+            .deleted_runs(connection, all, policy)
+            .await?
+            .newest(pvcs, self.at)
+        {
+            Some(run) if run.is_exact => return SelectedBackup::of_run(connection, &run).await,
+            Some(run) => crate::client::warn(&run.describe_undeletion(&connection.namespace)),
+            None => {}
+        }
+        Ok(Vec::new())
     }
 
     /// Selects a backup through `source.fromPolicy`, so that the operator looks it up in the repository.
@@ -430,6 +466,7 @@ impl Selection {
             id: None,
             proposed: None,
             description,
+            origin_note: String::new(),
             is_safety_backup: false,
             is_incomplete: false,
             policy: Some(policy.clone()),
@@ -499,6 +536,7 @@ fn of_entry(entry: &DeletedSnapshot, policy: Option<&SnapshotPolicy>) -> Selecte
         id: Some(binned.id.clone()),
         proposed: None,
         description: format!("the deleted Snapshot {}", binned.name),
+        origin_note: String::new(),
         is_safety_backup: binned.safety_backup,
         is_incomplete: binned.stats.iter().any(|stats| stats.incomplete),
     }

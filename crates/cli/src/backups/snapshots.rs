@@ -106,6 +106,14 @@ pub fn describe(snapshot: &Snapshot) -> String {
     )
 }
 
+/// The backup's hostname, if it is that of another namespace or of a machine outside the cluster.
+pub fn other_hostname(snapshot: &Snapshot) -> Option<&str> {
+    if policy(snapshot).is_some() || view_of(snapshot).ok()?.is_of_own_namespace() {
+        return None;
+    }
+    Some(&identity(snapshot)?.hostname)
+}
+
 /// See [`SnapshotView::is_restore_point`].
 pub fn is_restore_point(snapshot: &Snapshot) -> bool {
     view_of(snapshot).is_ok_and(|view| view.is_restore_point())

@@ -1,15 +1,20 @@
 //! `kubectl holdfast backup`: backs up the selected SnapshotPolicies now.
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, anyhow, ensure};
 use holdfast_api::SnapshotPolicy;
+use holdfast_api::terminating::TerminatingPvc;
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use kube::ResourceExt as _;
 
 use crate::backups::selected_policy::SelectedPolicy;
 use crate::backups::selection::Selection;
 use crate::client::connect::Connection;
-use crate::client::objects::Scope;
+use crate::client::objects::{self, Scope};
 use crate::terminal::backup::{BackupOptions, back_up};
+use crate::terminal::output::print;
 use crate::terminal::quota;
 use crate::terminal::submit::Flags;
+use crate::workloads::volumes::ensure_not_terminating;
 
 const EXAMPLES: &str = "Examples:
   kubectl holdfast backup photos
@@ -35,9 +40,10 @@ pub struct Args {
     flags: Flags,
 }
 
-/// Succeeds only if every source was backed up to every repository.
+/// Succeeds only if every source was backed up to every repository. A PVC that is being deleted stops only the backups of
+/// its own policies.
 pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
-    let Targets { policies, pvc } = match &args.policy {
+    let Targets { mut policies, pvc } = match &args.policy {
         Some(argument) => select(connection, argument).await?,
         None => Targets {
             policies: args.scope.list(connection).await?,
@@ -55,8 +61,36 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
         pin: args.pin,
         description: args.description.as_deref(),
     };
-    quota::warn_before_backups(connection, &policies).await;
-    back_up(connection, &policies, &options, &args.flags).await
+
+    // The operator blocks these backups too, so a user who may not list PVCs gets the same error later.
+    let mut terminating =
+        objects::list::<PersistentVolumeClaim>(connection, args.scope.namespace(connection), None)
+            .await
+            .unwrap_or_default();
+    terminating.retain(|claim| {
+        TerminatingPvc::of(claim).is_some_and(|claim| options.pvc.is_none_or(|name| name == claim.name))
+            && policies.iter().any(|policy| has_source(policy, claim))
+    });
+    policies.retain(|policy| !terminating.iter().any(|claim| has_source(policy, claim)));
+
+    let result = if policies.is_empty() {
+        Ok(String::new())
+    } else {
+        quota::warn_before_backups(connection, &policies).await;
+        back_up(connection, &policies, &options, &args.flags).await
+    };
+    let Err(refusal) = ensure_not_terminating(&terminating) else {
+        return result;
+    };
+
+    print(&result.map_err(|error| anyhow!("{error:#}\n{refusal}"))?)?;
+    Err(refusal)
+}
+
+/// Whether the policy would back up the PVC if it were not being deleted.
+fn has_source(policy: &SnapshotPolicy, pvc: &PersistentVolumeClaim) -> bool {
+    policy.metadata.namespace == pvc.metadata.namespace
+        && policy.active_pvcs().contains(&pvc.name_any().as_str())
 }
 
 /// What to back up.

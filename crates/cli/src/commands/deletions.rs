@@ -192,7 +192,7 @@ fn commands(all: &[Deletion], namespace: Option<&str>, style: Style) -> String {
     if has_unusual || !has_held {
         let undelete = Command::new("undelete POLICY").namespace(namespace.unwrap_or("NAMESPACE"));
         text = format!(
-            "\nTo get back the backups of a policy, except routine prunes, which you can undelete by name:\n    {}\n",
+            "\nTo get back the backups of a policy, except routine prunes:\n    {}\n",
             style.strong(&undelete.to_string())
         );
     }
@@ -202,6 +202,21 @@ fn commands(all: &[Deletion], namespace: Option<&str>, style: Style) -> String {
         .any(|deletion| deletion.cause == Cause::RetentionChange.as_str())
     {
         text.push_str("Correct the policy's retention first. Otherwise its backups come back pinned.\n");
+    }
+
+    if let Some(newest) = all
+        .iter()
+        .rfind(|deletion| deletion.is_routine() && deletion.state == State::Recoverable)
+    {
+        let list = Command::new("deletions -o wide").scope(namespace);
+        let undelete = Command::new("undelete")
+            .arg(format!("deletedsnapshot/{}", newest.name))
+            .namespace(&newest.namespace);
+        text.push_str(&format!(
+            "\nTo get back a routine prune, name it:\n    {}\n    {}\n",
+            style.strong(&list.comment("lists all names").to_string()),
+            style.strong(&undelete.comment("the newest").to_string())
+        ));
     }
 
     let held = all.iter().filter(|deletion| deletion.state.is_held());

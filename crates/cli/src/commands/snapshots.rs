@@ -14,11 +14,12 @@ use crate::backups::catalog::incomplete_lists;
 use crate::backups::history::PvcHistory;
 use crate::backups::selected_policy::BackupFilter;
 use crate::backups::snapshots::{
-    is_incomplete, is_inconsistent, is_safety_backup, policy, pvc, repository, started,
+    is_incomplete, is_inconsistent, is_safety_backup, other_hostname, policy, pvc, repository, started,
 };
 use crate::client::clock;
 use crate::client::connect::Connection;
 use crate::client::objects::{self, Scope};
+use crate::client::text::printable;
 use crate::terminal::output::{self, Column, Output, cell, fitted_table, note};
 use crate::terminal::style::{bytes, span};
 use crate::terminal::transcript;
@@ -197,6 +198,9 @@ fn state(snapshot: &Snapshot, lost: &BTreeSet<ObjectKey>) -> String {
 
     if lost.contains(&ObjectKey::of(snapshot)) {
         state.push_str(",EarlierData");
+    }
+    if let Some(hostname) = other_hostname(snapshot) {
+        state = format!("{state},From:{}", printable(hostname));
     }
     if is_safety_backup(snapshot) {
         // Its name is long, so the usual phase is left out.

@@ -6,6 +6,7 @@ use std::time::Duration;
 use anyhow::{Result, bail, ensure};
 use clap::Parser as _;
 use holdfast_api::Snapshot;
+use holdfast_api::terminating::TerminatingPvc;
 use holdfast_api::workload::is_block;
 use holdfast_protocol::browse::digest;
 use jiff::Timestamp;
@@ -28,6 +29,7 @@ use crate::rollbacks::workload::{self, Workload};
 use crate::terminal::restore_check;
 use crate::terminal::style::Style;
 use crate::workloads::pods::pods_using;
+use crate::workloads::volumes::ReleasedVolumes;
 
 /// How long a request waits for its action, so that a quick one needs no second request.
 const RESULT_WAIT: Duration = Duration::from_millis(500);
@@ -270,9 +272,18 @@ pub async fn restore_form(console: &Console, params: &Params) -> Result<Page> {
     let mut pods = Vec::new();
     let mut workloads = Vec::new();
     let mut block = false;
+    let mut terminating = None;
+    let mut released = Vec::new();
     if let Some(pvc) = &source.pvc {
         let claim = objects::find::<PersistentVolumeClaim>(&connection, pvc).await;
-        block = claim.ok().flatten().as_ref().is_some_and(is_block);
+        if let Ok(Some(claim)) = &claim {
+            block = is_block(claim);
+            terminating = TerminatingPvc::of(claim).map(|pvc| pvc.to_string());
+        } else {
+            released = ReleasedVolumes::read(&connection)
+                .await
+                .describe(&connection.namespace, pvc);
+        }
         pods = pods_using(&connection, &[pvc]).await.unwrap_or_default();
         workloads = workload::find(&connection, &[pvc]).await.unwrap_or_default();
     }
@@ -291,6 +302,9 @@ pub async fn restore_form(console: &Console, params: &Params) -> Result<Page> {
             "pod": pods.first().map(|pod| pod.name_any()),
             "workloads": workloads,
             "block": block,
+            "terminating": terminating,
+            "released": released,
+            "origin": source.origin_note,
             "source": name,
             "path": params.path(),
             "pvc": source.pvc,

@@ -58,7 +58,8 @@ impl<'a> Problem<'a> {
             object: finding.object.arguments(),
             commands: finding.commands.iter().map(ToString::to_string).collect(),
             affected: findings::affected(finding, findings::MAX_NAMES),
-            recover: if finding.reason.is(Reason::PvcMissing) {
+            recover: if finding.reason.is(Reason::PvcMissing) && finding.cause != Some(Reason::PvcTerminating)
+            {
                 finding.namespace()
             } else {
                 None
@@ -182,9 +183,9 @@ fn volume_row(data: &Data, volume: &Volume<'_>) -> Value {
 }
 
 fn is_missing(row: &PvcRow) -> bool {
-    row.problems
-        .iter()
-        .any(|problem| problem.reason == Reason::PvcMissing)
+    row.problems.iter().any(|problem| {
+        problem.reason == Reason::PvcMissing && health::cause(problem) != Some(Reason::PvcTerminating)
+    })
 }
 
 /// The repositories, each with its number of backups and the logical size of the newest backup of each source.

@@ -15,7 +15,7 @@ use crate::diagnosis::inventory::tests::condition;
 use crate::fixtures::{discovered, listing, of_pvc, policy, snapshot};
 use crate::terminal::submit;
 use crate::terminal::transcript::{SharedTranscript, recording};
-use crate::testing::TestEnv;
+use crate::testing::{TestEnv, terminating_pvcs};
 
 const HOST: &str = "127.0.0.1:8080";
 const HOSTILE: &str = "\"><script>alert(1)<\u{202e}'$(reboot)&x=#.html";
@@ -768,5 +768,28 @@ async fn deletions_page_accounts_for_every_backup_that_its_button_leaves_out() {
         "1 backup whose",
     ] {
         assert!(page.contains(expected), "{expected}: {page}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn terminating_pvc_is_restored_only_into_a_new_pvc() {
+    let env = TestEnv::protected().await;
+    terminating_pvcs::delete_while_in_use(&env).await;
+    let form = format!("restore?ns=shop&source=snapshot/{}", env.names("snapshots")[0]);
+    let console = Rc::new(Console::new(env.connection(), Vec::new()).await.unwrap());
+    let browser = Browser { console, env };
+
+    for page in [
+        "?ns=shop",
+        "history?ns=shop&policy=wiki",
+        "recovery?ns=shop",
+        &form,
+    ] {
+        let text = browser.get(page).await;
+        assert!(text.contains(terminating_pvcs::ERROR), "{page}: {text}");
+        assert!(
+            !text.contains("Restore missing PVCs…") && !text.contains("action=\"rollback"),
+            "{page}: {text}"
+        );
     }
 }

@@ -99,6 +99,7 @@ const ORIGINS: [(Origin, &[Reason]); 4] = [
             Reason::PolicyNotReady,
             Reason::BackupsOverdue,
             Reason::SourcePvcMissing,
+            Reason::PvcTerminating,
             Reason::SnapshotsInBin,
             Reason::SnapshotsDamaged,
             Reason::IdentityInvalid,

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use holdfast_api::health::ScheduledBackups;
+use holdfast_api::terminating::TerminatingPvc;
 use holdfast_api::{DeletedSnapshot, Restore, Snapshot, SnapshotPolicy};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::Resource as _;
@@ -22,6 +23,8 @@ pub struct Index<'a> {
     pub unreachable: BTreeMap<ObjectName, &'a str>,
     /// The record of each PVC that has or had scheduled backups.
     pub scheduled: BTreeMap<ObjectName, ScheduledBackups>,
+    /// The PVCs that are being deleted, and still have their volumes.
+    pub terminating: BTreeMap<ObjectName, TerminatingPvc<'a>>,
     /// The Snapshots of each PVC.
     backups: BTreeMap<ObjectName, Vec<&'a Snapshot>>,
     /// The entries that each PVC has in the recycle bin.
@@ -62,7 +65,11 @@ impl<'a> Index<'a> {
             .iter()
             .filter_map(|pvc| Some((ObjectName::of(pvc), ScheduledBackups::of(&pvc.metadata)?)));
 
+        let pvcs = inventory.pvcs.iter();
+        let terminating = pvcs.filter_map(|pvc| Some((ObjectName::of(pvc), TerminatingPvc::of(pvc)?)));
+
         Self {
+            terminating: terminating.collect(),
             scheduled: scheduled.collect(),
             unreachable,
             inventory,

@@ -19,6 +19,7 @@ use kube::{Api, Resource as _, ResourceExt as _};
 use serde::Serialize;
 
 use super::health;
+use super::index::Index;
 use super::operator::Operator;
 use crate::backups::quota::Limit;
 use crate::backups::{catalog, snapshots};
@@ -36,6 +37,7 @@ use crate::protection::restore_test::{self, RestoreTest};
 use crate::protection::schedule::schedules;
 use crate::rollbacks::rollback_state::{self, Unfinished};
 use crate::workloads::namespaces;
+use crate::workloads::volumes::ReleasedVolumes;
 
 /// Maximum concurrent requests for password Secrets.
 const CONCURRENT_GETS: usize = 16;
@@ -61,6 +63,8 @@ pub struct Inventory {
     pub pvcs: Vec<PersistentVolumeClaim>,
     /// Whether `pvcs` is complete, so that any other PVC is known not to exist.
     pub has_all_pvcs: bool,
+    /// [`Self::read_for_report`] reads these if a PVC or namespace has lost its data.
+    pub released: ReleasedVolumes,
     /// The Deployments and StatefulSets. Across all namespaces, only those that a restore test, a rollback or an
     /// unprotected PVC may concern.
     pub applications: Vec<Application>,
@@ -113,8 +117,18 @@ impl Inventory {
         let mut this = Self::read(connection, scope).await?;
         this.read_passwords(connection).await;
         this.note_incomplete_lists();
+        if this.has_loss() {
+            this.released = ReleasedVolumes::read(connection).await;
+        }
         this.operator = Operator::read(connection, operator_namespace).await?;
         Ok(this)
+    }
+
+    /// Whether a namespace or a PVC is missing, or a PVC may lack its earlier data.
+    fn has_loss(&self) -> bool {
+        let volumes = health::volumes(&Index::new(self), clock::now());
+        let mut problems = volumes.iter().flat_map(|volume| &volume.health.problems);
+        problems.any(health::may_have_left_volume) || health::missing_namespaces(self).next().is_some()
     }
 
     /// Like [`Self::read_for_report`], but gives the operator a moment to publish the effect of a change that has just

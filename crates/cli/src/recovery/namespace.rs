@@ -8,7 +8,9 @@ use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
 
 use crate::backups::catalog::with_central_movers;
+use crate::backups::closer::DeletedRuns;
 use crate::backups::restore_user::allows_root;
+use crate::backups::selection::Selection;
 use crate::backups::snapshots::repository_ref;
 use crate::client::connect::Connection;
 use crate::client::objects;
@@ -18,6 +20,8 @@ use crate::client::objects;
 pub struct NamespaceObjects {
     pub namespace: String,
     pub snapshots: Vec<Snapshot>,
+    /// Empty until [`Self::read_deleted`] is called.
+    pub deleted: DeletedRuns,
     pub pvcs: Vec<PersistentVolumeClaim>,
     pub restores: Vec<Restore>,
     pub policies: Vec<SnapshotPolicy>,
@@ -38,6 +42,7 @@ impl NamespaceObjects {
         Ok(Self {
             namespace: connection.namespace.clone(),
             snapshots,
+            deleted: DeletedRuns::default(),
             // In this order, a Restore that finishes meanwhile is seen either running or with its PVC.
             restores: objects::list(connection, namespace, None).await?,
             pvcs: objects::list(connection, namespace, None).await?,
@@ -46,6 +51,14 @@ impl NamespaceObjects {
             allows_root: allows_root(connection).await,
             central_repositories,
         })
+    }
+
+    /// Reads the deleted backups that the `selection` could pass over, which requires `--at`.
+    pub async fn read_deleted(&mut self, connection: &Connection, selection: &Selection) -> Result<()> {
+        if selection.at.is_some() {
+            self.deleted = selection.deleted_runs(connection, &self.snapshots, None).await?;
+        }
+        Ok(())
     }
 
     /// The PVC with this name, if it exists.

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use holdfast_api::health::PvcHealth;
 use holdfast_api::shared::RepositoryRef;
+use holdfast_api::terminating::TerminatingPvc;
 use holdfast_api::{Restore, Snapshot};
 use holdfast_cache::health::PvcState;
 use holdfast_cache::keys::ObjectKey;
@@ -39,6 +40,8 @@ pub enum Action<'a> {
     Skip(&'static str),
     /// The PVC can be neither used nor restored, for this reason.
     Blocked(&'static str),
+    /// The PVC is being deleted, and its volume has newer data than a restore would give it.
+    Terminating(TerminatingPvc<'a>),
 }
 
 impl Action<'_> {
@@ -193,6 +196,8 @@ impl<'a> Step<'a> {
 /// The recovery of one namespace.
 pub struct Plan<'a> {
     pub objects: &'a NamespaceObjects,
+    /// The value of `--at`.
+    pub at: Option<Timestamp>,
     pub steps: Vec<Step<'a>>,
     /// The PVCs that lack their data and have backups, but none that can be chosen.
     pub without_choice: BTreeSet<&'a str>,
@@ -207,6 +212,7 @@ impl<'a> Plan<'a> {
     pub fn new(objects: &'a NamespaceObjects, at: Option<Timestamp>, now: Timestamp) -> Self {
         let mut plan = Self {
             objects,
+            at,
             steps: Vec::new(),
             without_choice: BTreeSet::new(),
             other_present: 0,
@@ -225,10 +231,7 @@ impl<'a> Plan<'a> {
             }
         }
 
-        let mut choices: BTreeMap<_, _> = choice::choose(&objects.snapshots, at)
-            .into_iter()
-            .map(|choice| (choice.pvc, choice))
-            .collect();
+        let mut choices = choose_backups(objects, at);
         for (name, backups) in by_pvc {
             let pvc = objects.pvc(name);
             let key = ObjectKey::new(&objects.namespace, name);
@@ -261,7 +264,9 @@ impl<'a> Plan<'a> {
             let is_undecided = undecided
                 .iter()
                 .any(|candidates| candidates.covers(step.choice.pvc));
-            if is_undecided || !step.choice.doubts.is_empty() {
+            // A recovery restores only Snapshots, and must not substitute one for the backup that the user has chosen.
+            let wants_deleted = step.choice.closer.as_ref().is_some_and(|run| run.is_exact);
+            if is_undecided || wants_deleted || !step.choice.doubts.is_empty() {
                 step.action = Action::AskToRestore;
             }
         }
@@ -340,7 +345,7 @@ impl<'a> Plan<'a> {
             | Action::AskToOverwrite
             | Action::Wait(_) => true,
             Action::Keep => self.objects.was_restored(step.choice.pvc),
-            Action::Skip(_) | Action::Blocked(_) => false,
+            Action::Skip(_) | Action::Blocked(_) | Action::Terminating(_) => false,
         });
         steps.map(|step| &step.choice).collect()
     }
@@ -419,6 +424,24 @@ impl<'a> Plan<'a> {
     }
 }
 
+/// The backup of each PVC that had one at `at`, with any deleted backup that is closer to that time.
+fn choose_backups(objects: &NamespaceObjects, at: Option<Timestamp>) -> BTreeMap<&str, Choice<'_>> {
+    let mut choices = choice::choose(&objects.snapshots, at);
+    if let Some(at) = at {
+        let runs = objects
+            .deleted
+            .closer_than(choices.iter().map(|choice| choice.snapshot), at);
+        for choice in &mut choices {
+            choice.closer = runs
+                .iter()
+                .find(|run| run.backup_of(choice.pvc).is_some())
+                .cloned();
+        }
+    }
+
+    choices.into_iter().map(|choice| (choice.pvc, choice)).collect()
+}
+
 /// The action for a PVC that has no open loss, and whose backup is not in doubt.
 fn action<'a>(objects: &'a NamespaceObjects, health: &PvcHealth) -> Action<'a> {
     let running = objects.restores.iter().find(|restore| {
@@ -430,6 +453,7 @@ fn action<'a>(objects: &'a NamespaceObjects, health: &PvcHealth) -> Action<'a> {
     let is_half_restored = health.problem(Reason::RestoreIncomplete).is_some();
 
     match (running, objects.pvc(&health.pvc)) {
+        (_, Some(pvc)) if let Some(terminating) = TerminatingPvc::of(pvc) => Action::Terminating(terminating),
         (Some(restore), _) => Action::Wait(restore),
         (None, None) if health.retired => Action::Skip(LOSS_ACCEPTED),
         (None, None) => Action::Restore,
@@ -442,7 +466,7 @@ fn action<'a>(objects: &'a NamespaceObjects, health: &PvcHealth) -> Action<'a> {
 /// Why the existing PVC can be neither used nor restored, with the remedy.
 fn obstacle(pvc: &PersistentVolumeClaim) -> Option<&'static str> {
     if pvc.metadata.deletion_timestamp.is_some() {
-        return Some("The PVC is being deleted. Stop the pods that use it.");
+        return Some("The PVC has no volume, and is being deleted. Repeat the command once it is gone.");
     }
 
     let has_source = pvc

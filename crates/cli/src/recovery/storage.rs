@@ -14,6 +14,7 @@ use kube::{Api, ResourceExt as _};
 use crate::client::connect::{self, Connection, RequestInfo};
 use crate::client::objects;
 use crate::protection::copy_method;
+use crate::workloads::volumes::ReleasedVolumes;
 
 const DEFAULT_CLASS: &str = "storageclass.kubernetes.io/is-default-class";
 
@@ -48,10 +49,11 @@ pub struct Storage {
     flags: StorageFlags,
     classes: Option<Vec<StorageClass>>,
     snapshot_classes: Option<Vec<DynamicObject>>,
+    pub released: ReleasedVolumes,
 }
 
 impl Storage {
-    /// Lists the StorageClasses and VolumeSnapshotClasses. A missing permission is not an error.
+    /// Lists the StorageClasses, VolumeSnapshotClasses and released volumes. A missing permission is not an error.
     pub async fn read(connection: &Connection, flags: StorageFlags) -> Result<Self> {
         let classes = match connect::list(&Api::<StorageClass>::all(connection.client.clone())).await {
             Ok(classes) => Some(classes),
@@ -63,6 +65,7 @@ impl Storage {
             flags,
             classes,
             snapshot_classes: copy_method::snapshot_classes(connection).await?,
+            released: ReleasedVolumes::read(connection).await,
         })
     }
 

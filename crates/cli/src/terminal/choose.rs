@@ -1,20 +1,24 @@
-//! Lets the user choose between the earlier and the newer data of a PVC (`docs/design/plugin.md#choosing-a-backup`).
+//! Lets the user choose between the earlier and the newer data of a PVC, and between a kept backup and a closer one that
+//! was deleted (`docs/design/plugin.md#choosing-a-backup`).
 
 use std::time::Duration;
 
 use anyhow::Result;
-use holdfast_api::Snapshot;
 use holdfast_api::listing::Listing;
 use holdfast_api::restore::ResolvedRestore;
+use holdfast_api::{Snapshot, SnapshotPolicy};
 use holdfast_core::command::Command;
 use holdfast_core::history::{BackupList, Choice};
+use holdfast_core::restore::is_exact_time;
 use jiff::Timestamp;
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
 use tokio::time::{Instant, sleep};
 
 use crate::backups::catalog::{RepositoryListing, incomplete_lists, with_central_movers};
+use crate::backups::closer::{CLOSER_MATCH, CloserMatch, OLDER_BACKUP, RestorePoint};
 use crate::backups::history::{Candidate, Candidates, PvcHistory, summary};
-use crate::backups::selection::SelectedBackup;
+use crate::backups::selection::{SelectedBackup, Selection};
 use crate::backups::snapshots::{self, argument, describe};
 use crate::client::connect::Connection;
 use crate::client::failure::{Code, failure};
@@ -57,26 +61,33 @@ pub async fn wait_for_scan(
 }
 
 /// What a command does with its backups.
-pub enum Access<'a> {
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Access {
     Read,
-    Write {
-        /// The user gave `--yes`, and so wants no question.
-        yes: bool,
-        /// The same command with these Snapshots.
-        command: &'a dyn Fn(&[&Snapshot]) -> Command,
-    },
+    /// Writes files, but replaces none.
+    Write,
+    Overwrite,
 }
 
-/// Checks the `sources` that the user has not named against the histories of their PVCs, and replaces them by the user's
-/// choice. `at` is the value of `--at`.
+/// The command whose backups are reviewed.
+pub struct Request<'a> {
+    pub selection: &'a Selection,
+    pub access: Access,
+    /// The user gave `--yes`, and so wants no question.
+    pub yes: bool,
+    /// The same command with these backups, each as `KIND/NAME`.
+    pub command: &'a dyn Fn(&[String]) -> Command,
+}
+
+/// Checks the `sources` that the user has not named against the deleted backups and the histories of their PVCs, and
+/// replaces them by the user's choice.
 ///
 /// # Errors
 /// With [`Code::NotConfirmed`] and a command for each candidate, if a command that writes gets no answer.
 pub async fn review(
     connection: &Connection,
     sources: &mut [SelectedBackup],
-    at: Option<Timestamp>,
-    access: Access<'_>,
+    request: Request<'_>,
 ) -> Result<()> {
     if sources.iter().all(|source| source.proposed.is_none()) {
         return Ok(());
@@ -94,6 +105,135 @@ pub async fn review(
         .await
         .unwrap_or_default();
 
+    let objects = Listed {
+        lists,
+        all,
+        pvcs,
+        policies,
+    };
+    if let Some(at) = request.selection.at {
+        Box::pin(review_deleted(connection, sources, &request, &objects, at)).await?;
+    }
+    review_histories(connection, sources, &request, &objects).await
+}
+
+/// The objects of a namespace that a review considers.
+struct Listed {
+    /// The lists of backups that are incomplete.
+    lists: Vec<RepositoryListing>,
+    all: Vec<Snapshot>,
+    pvcs: Vec<PersistentVolumeClaim>,
+    policies: Vec<SnapshotPolicy>,
+}
+
+impl Listed {
+    fn history<'a>(&'a self, pvc: &'a str) -> PvcHistory<'a> {
+        PvcHistory::new(pvc, &self.all, &self.pvcs, &self.policies)
+    }
+}
+
+/// Handles the deleted backups that match `at` more closely than the proposed ones. One answer covers all PVCs.
+async fn review_deleted(
+    connection: &Connection,
+    sources: &mut [SelectedBackup],
+    request: &Request<'_>,
+    objects: &Listed,
+    at: Timestamp,
+) -> Result<()> {
+    let deleted = request
+        .selection
+        .deleted_runs(connection, &objects.all, None)
+        .await?;
+    let proposed = sources.iter().filter_map(|source| source.proposed.as_deref());
+    let (exact, closer): (Vec<_>, Vec<_>) = deleted
+        .closer_than(proposed, at)
+        .into_iter()
+        .partition(|run| run.is_exact);
+    apply_matches(connection, sources, &exact).await?;
+    if closer.is_empty() {
+        return Ok(());
+    }
+
+    let mut lines: Vec<_> = closer.iter().map(CloserMatch::describe).collect();
+    let use_closer = (request.command)(&arguments(sources, &closer)).comment(CLOSER_MATCH);
+    if request.access != Access::Overwrite {
+        transcript::warn(&format!(
+            "an older backup is used. {} To use it:\n    {use_closer}",
+            lines.join(" ")
+        ));
+        return Ok(());
+    }
+
+    // The printed commands name their backups, and so will not mention a loss.
+    let kept: Vec<_> = sources
+        .iter()
+        .filter_map(|source| source.proposed.as_deref())
+        .collect();
+    lines.extend(
+        kept.iter()
+            .filter_map(|backup| objects.history(snapshots::pvc(backup)?).note(backup)),
+    );
+    let explanation = lines.join("\n");
+    let older = format!("{OLDER_BACKUP}, {}", summary(&kept));
+
+    if !request.yes && prompt::is_possible() {
+        tell!("{explanation}\n  1: {CLOSER_MATCH}\n  2: {older}");
+        match prompt::choose("Which backup do you want?", 2)? {
+            Some(0) => return apply_matches(connection, sources, &closer).await,
+            Some(_) => return Ok(()),
+            None => {}
+        }
+    }
+
+    let use_older = (request.command)(&arguments(sources, &[])).comment(older);
+    let message = format!(
+        "nothing was changed. {explanation}\nChoose the backup to restore:\n    {use_closer}\n    {use_older}"
+    );
+    Err(failure(Code::NotConfirmed, message))
+}
+
+/// The backup in one of the `runs` that stands in for a source that the user has not named.
+fn match_of<'a>(source: &SelectedBackup, runs: &'a [CloserMatch]) -> Option<&'a RestorePoint> {
+    let pvc = snapshots::pvc(source.proposed.as_deref()?)?;
+    runs.iter().find_map(|run| run.backup_of(pvc))
+}
+
+/// Names each source, or the backup that stands in for it in one of the `runs`.
+fn arguments(sources: &[SelectedBackup], runs: &[CloserMatch]) -> Vec<String> {
+    let names = sources
+        .iter()
+        .map(|source| match (match_of(source, runs), &source.proposed) {
+            (Some(backup), _) => backup.argument.clone(),
+            (None, Some(proposed)) => argument(proposed),
+            (None, None) => source.selection.source.clone(),
+        });
+    names.collect()
+}
+
+async fn apply_matches(
+    connection: &Connection,
+    sources: &mut [SelectedBackup],
+    runs: &[CloserMatch],
+) -> Result<()> {
+    for source in sources {
+        if let Some(backup) = match_of(source, runs) {
+            *source = SelectedBackup::of_restore_point(connection, backup).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Handles the proposed backups that lack earlier data, or that an unlisted or unreachable backup may supersede.
+async fn review_histories(
+    connection: &Connection,
+    sources: &mut [SelectedBackup],
+    request: &Request<'_>,
+    objects: &Listed,
+) -> Result<()> {
+    let Listed { lists, all, .. } = objects;
+    let Request { access, yes, .. } = *request;
+    let at = request.selection.at;
+
     let newest_backups: Vec<_> = sources
         .iter()
         .filter_map(|source| source.proposed.clone())
@@ -105,9 +245,9 @@ pub async fn review(
         .iter()
         .filter_map(|newest| Some((snapshots::pvc(newest)?, &**newest)))
     {
-        let history = PvcHistory::new(pvc, &all, &pvcs, &policies);
-        is_in_doubt |= may_have_unlisted_backup(&history, newest, &lists);
-        if let Some(newer) = snapshots::newer_unreachable(&all, pvc, Some(newest), at) {
+        let history = objects.history(pvc);
+        is_in_doubt |= may_have_unlisted_backup(&history, newest, lists);
+        if let Some(newer) = snapshots::newer_unreachable(all, pvc, Some(newest), at) {
             transcript::warn(&format!("the newer {}", snapshots::explain_unreachable(newer)));
             is_in_doubt = true;
         }
@@ -151,8 +291,14 @@ pub async fn review(
         .collect();
     let central = with_central_movers(connection, with_losses).await;
 
+    let command = |backups: &[&Snapshot]| {
+        let named = sources.iter().filter(|source| source.proposed.is_none());
+        let mut names: Vec<_> = backups.iter().copied().map(argument).collect();
+        names.extend(named.map(|source| source.selection.source.clone()));
+        (request.command)(&names)
+    };
     match (access, Candidates::find(&proposed, &central)) {
-        (Access::Write { yes, command }, None) if is_in_doubt => {
+        (Access::Write | Access::Overwrite, None) if is_in_doubt => {
             chosen.extend(proposed.iter().map(|(history, backup)| (history.pvc, *backup)));
             let backups: Vec<_> = chosen.values().copied().collect();
             confirm_newest_listed(&backups, yes, command(&backups))?;
@@ -166,8 +312,8 @@ pub async fn review(
                 transcript::warn(&note);
             }
         }
-        (Access::Write { yes, command }, Some(candidates)) => {
-            chosen.extend(require_choice(&candidates, yes, command)?);
+        (Access::Write | Access::Overwrite, Some(candidates)) => {
+            chosen.extend(require_choice(&candidates, yes, &command)?);
         }
     }
 
@@ -194,9 +340,10 @@ fn may_have_unlisted_backup(
     newest: &Snapshot,
     lists: &[RepositoryListing],
 ) -> bool {
+    let repository = snapshots::repository_ref(newest).map(|found| (found.kind, &found.name));
     let is_listed = lists
         .iter()
-        .all(|list| snapshots::repository(newest) != Some(list.name.as_str()));
+        .all(|list| repository != Some((list.kind, &list.name)));
     let list = if is_listed {
         BackupList::Complete
     } else {
@@ -241,7 +388,7 @@ pub fn review_lookup(source: &SelectedBackup, found: &ResolvedRestore) -> Result
     let Some((earlier, newer)) = found.earlier_data_time.zip(found.start_time) else {
         return Ok(());
     };
-    if from.as_of.is_some_and(|at| at.as_second() == newer.as_second()) {
+    if from.as_of.is_some_and(|at| is_exact_time(at, newer)) {
         return Ok(());
     }
 

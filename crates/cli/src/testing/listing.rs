@@ -189,3 +189,33 @@ async fn restore_waits_for_a_pvc_that_has_no_snapshot_yet() {
         env.clear_faults();
     });
 }
+
+#[tokio::test(start_paused = true)]
+async fn incomplete_list_does_not_concern_a_repository_of_another_kind() {
+    let env = TestEnv::protected().await;
+    let mut spec = env.get("repositories/nas")["spec"].take();
+    spec["backend"]["s3"]["bucket"] = json!("other");
+    spec["allowedNamespaces"] = json!({ "all": true });
+    env.put("clusterrepositories/nas", json!({ "spec": spec }));
+    env.delete("persistentvolumeclaims/data");
+    env.settle().await;
+
+    env.ok("restore wiki --yes")
+        .await
+        .assert_has("has not listed all backups");
+}
+
+#[tokio::test(start_paused = true)]
+async fn backup_of_another_namespace_is_shown_with_that_namespace() {
+    let env = TestEnv::protected().await.replace_cluster().await;
+    env.add_application("clone", "wiki", &["data"]).await;
+    env.init("--existing -n clone").await;
+    env.settle().await;
+
+    env.ok("snapshots -n clone")
+        .await
+        .assert_has("Discovered,From:shop");
+    env.run("rollback pvc/data -n clone")
+        .await
+        .assert_has("from namespace or host shop. Files are OVERWRITTEN");
+}

@@ -6,6 +6,7 @@
 pub mod terminal;
 mod accidents;
 mod auto_protect;
+mod closer_matches;
 mod coverage;
 mod history;
 mod listing;
@@ -18,6 +19,7 @@ mod sessions;
 mod stopped_backups;
 mod storage;
 mod tenant_isolation;
+pub mod terminating_pvcs;
 
 use std::cell::RefCell;
 use std::ops::Deref;

@@ -3,3 +3,4 @@
 pub mod namespaces;
 pub mod pods;
 pub mod pvc_group;
+pub mod volumes;

@@ -40,7 +40,10 @@ fn most_urgent_loss(facts: &Facts, history: &History, now: Timestamp) -> Option<
         return Some(Problem {
             kind: Kind::Missing,
             severity: Severity::Error,
-            evidence: Evidence::since(facts.missing_since.unwrap_or(now)),
+            evidence: Evidence {
+                cause: facts.is_terminating.then_some(Reason::PvcTerminating),
+                ..Evidence::since(facts.missing_since.unwrap_or(now))
+            },
             accept_with: Some(covering(newest.started_at)),
         });
     }

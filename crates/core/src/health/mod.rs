@@ -44,6 +44,8 @@ crate::causes! {
 pub struct Facts {
     /// `None` if the PVC does not exist or is being deleted.
     pub volume: Option<Volume>,
+    /// The PVC is being deleted, and still has its volume.
+    pub is_terminating: bool,
     /// The backups that can be restored, oldest first, without safety backups.
     pub backups: Vec<Backup>,
     /// What retention has stored about the series of the newest backup.
@@ -161,6 +163,9 @@ impl Problem {
     pub fn message(&self, pvc: &str) -> String {
         let since = self.evidence.since;
         match (self.kind, self.evidence.cause) {
+            (Kind::Missing | Kind::Blocked, Some(Reason::PvcTerminating)) => format!(
+                "PVC {pvc} is being deleted, but its volume still has the newest data, so keep its pods running."
+            ),
             (Kind::Missing, _) => format!("PVC {pvc} does not exist, but it has backups."),
             (Kind::HalfRestored, _) => {
                 format!("A restore of PVC {pvc} has not finished, so files may be missing or partly written.")
@@ -266,8 +271,13 @@ pub fn evaluate(facts: &Facts, now: Timestamp) -> Health {
             check_attempts(&mut health, protection, now);
             check_age(&mut health, facts, volume, protection, now);
         } else if facts.backups.is_empty() && !health.is_retired {
+            let cause = if facts.is_terminating {
+                Reason::PvcTerminating
+            } else {
+                Reason::SourcePvcMissing
+            };
             let evidence = Evidence {
-                cause: Some(Reason::SourcePvcMissing),
+                cause: Some(cause),
                 ..Evidence::since(protection.since)
             };
             health.report(Kind::Blocked, Some(evidence));

@@ -105,6 +105,12 @@ pub fn choose<'a, T: Copy>(
     Some(chosen.collect())
 }
 
+/// Whether the time `at` names the backup that began at `start`. Listed times are in whole seconds.
+#[must_use]
+pub fn is_exact_time(at: Timestamp, start: Timestamp) -> bool {
+    at.as_second() == start.as_second()
+}
+
 /// Returns the runs that started by `as_of`, newest first. A time thus never splits a run.
 #[must_use]
 pub fn group_into_runs<'a, T: Copy>(

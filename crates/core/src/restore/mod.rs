@@ -11,7 +11,7 @@ mod reason;
 mod search;
 mod user;
 
-pub use choose::{Backup, Chosen, PolicyRun, choose, group_into_runs};
+pub use choose::{Backup, Chosen, PolicyRun, choose, group_into_runs, is_exact_time};
 pub use missing::{Missing, MissingFacts, OnMissing, missing};
 pub use other_identities::{SearchScope, other_names};
 pub use reason::{ReasonClass, RestoreReason};

@@ -30,6 +30,8 @@ crate::causes! {
         /// The newest snapshot is empty, but an earlier one is not.
         EmptySnapshot => SourceShrank,
         TargetNotFound => PvcNotFound,
+        /// The target, or another PVC of a pod that would have to stop, is being deleted.
+        TargetTerminating => PvcTerminating,
         /// No PVC uses the Restore as its data source.
         WaitingForClaim => WaitingForConsumer,
         WaitingForConsumer => WaitingForConsumer,
@@ -104,6 +106,7 @@ impl RestoreReason {
             | Self::SnapshotMissing
             | Self::AmbiguousIdentity
             | Self::IdentityNotAllowed
+            | Self::TargetTerminating
             | Self::TargetExists
             | Self::TargetNotEmpty
             | Self::TargetIsRepository

@@ -82,6 +82,7 @@ const DETAIL_CONDITIONS: &[(Reason, &conditions::Type)] = &[
     (Reason::StagedClassMismatch, SOURCE_STAGED),
     (Reason::WaitingForVolumeSnapshot, SOURCE_STAGED),
     (Reason::SourcePvcMissing, SOURCE_PVC_AVAILABLE),
+    (Reason::PvcTerminating, SOURCE_PVC_AVAILABLE),
     (Reason::PrivilegedMoverNotPermitted, MOVER_PERMITTED),
 ];
 

@@ -15,6 +15,7 @@ use holdfast_api::mover::MoverSpec;
 use holdfast_api::repository::RepositoryPhase;
 use holdfast_api::shared::Origin;
 use holdfast_api::snapshot::{Snapshot, SnapshotPhase};
+use holdfast_api::terminating::TerminatingPvc;
 use holdfast_api::validate;
 use holdfast_api::{SnapshotPolicy, conditions, names};
 use holdfast_core::identity::SourceIdentity;
@@ -286,6 +287,20 @@ fn explain_missing_target(
     key: &ObjectKey,
     policy: &Arc<SnapshotPolicy>,
 ) -> StartError {
+    // A selector does not match a PVC that is being deleted.
+    let requested = view.spec.pvc.as_ref().map(|pvc| vec![pvc.name.as_str()]);
+    for name in requested.unwrap_or_else(|| policy.reported_pvcs()) {
+        if let Some(volume) = &ctx
+            .cache
+            .terminating_volume(&ObjectKey::new(&key.namespace, name))
+        {
+            return blocked(
+                Reason::PvcTerminating,
+                TerminatingPvc { name, volume }.to_string(),
+            );
+        }
+    }
+
     if let Some((reason, message)) = targets::selection_problem(&ctx.cache, policy)
         && (view.spec.pvc.is_none() || reason != Reason::SourcePvcMissing)
     {

@@ -89,6 +89,7 @@ impl Pvc {
             .cloned()
             .collect();
         let mut facts = health::facts(self.state.as_deref(), &snapshots, now);
+        facts.is_terminating = cache.terminating_volume(&self.key).is_some();
 
         facts.accepted_before = health::acceptance(self.state.as_deref(), &self.snapshots, now)
             .max(repository.and_then(|view| acceptance::stored(view, &self.key)));

@@ -50,9 +50,12 @@ pub fn observe(
         .waits
         .extend(obstacles.filter(|wait| target.is_whole_policy() || wait.cause == Some(Reason::InvalidSpec)));
     // The cache knows sooner than the conditions whether the PVC exists.
-    protection
-        .waits
-        .retain(|wait| wait.cause != Some(Reason::SourcePvcMissing));
+    protection.waits.retain(|wait| {
+        !matches!(
+            wait.cause,
+            Some(Reason::SourcePvcMissing | Reason::PvcTerminating)
+        )
+    });
 
     protection
 }

@@ -61,14 +61,14 @@ pub fn entries_named(cache: &Cache, namespace: &str, name: &str) -> Vec<Arc<Dele
     entries
 }
 
-/// The IDs of a source's snapshots in the bin of this repository object, newest first.
+/// A source's entries in the bin of this repository object, newest first.
 #[must_use]
-pub fn ids_of(
+pub fn entries_of_source(
     cache: &Cache,
     repository: &RepositoryView,
     namespace: &str,
     source: SourceId,
-) -> Vec<SnapshotId> {
+) -> Vec<Arc<DeletedSnapshot>> {
     let unique_id = repository.unique_id().unwrap_or_default();
     let storage = storage_id(repository);
     let namespace = namespace.to_owned();
@@ -76,9 +76,6 @@ pub fn ids_of(
     entries.retain(|entry| entry.spec.snapshot.storage == storage);
     entries.sort_by_key(|entry| std::cmp::Reverse(entry.ended_at()));
     entries
-        .iter()
-        .map(|entry| entry.spec.snapshot.id.clone())
-        .collect()
 }
 
 /// Whether a Snapshot object records data of this source that a restore by time could select, other than `binned`.

@@ -28,6 +28,8 @@ pub struct RestoreFacts {
     pub is_background: bool,
     /// What `spec.source` refers to, until a snapshot is recorded.
     pub source: Option<SourceLookup>,
+    /// Names a backup in the recycle bin that matches `asOf` better than the selected one.
+    pub closer_match: Option<String>,
     /// The repository for the next Job, or why it cannot be used.
     pub repository: Option<Result<Arc<RepositoryView>, Blocked>>,
     /// Which projected credentials the next Job gets, if any.
@@ -40,6 +42,8 @@ pub struct RestoreFacts {
     pub central: Option<String>,
     /// The PVC that `spec.target` names.
     pub named_pvc: Option<Pvc>,
+    /// Explains a deleted PVC whose volume would be lost if a user stopped a pod for this Restore.
+    pub terminating_pvc: Option<String>,
     /// The PVCs whose `dataSourceRef` names the Restore, oldest first.
     pub claims: Vec<Pvc>,
     /// The temporary PVC that receives the data of a new PVC.
@@ -99,12 +103,14 @@ impl RestoreFacts {
             restore,
             is_background: false,
             source: None,
+            closer_match: None,
             repository: None,
             project_credentials: None,
             quota_refusal: None,
             owning_namespace: None,
             central: None,
             named_pvc: None,
+            terminating_pvc: None,
             claims: Vec::new(),
             prime_pvc: None,
             stored_repository: None,

@@ -16,7 +16,7 @@
 
 use super::destination::{Target, prime};
 use super::facts::{RestoreFacts, SourceLookup};
-use super::select::{access, source};
+use super::select::{access, closer, source};
 use super::stage::Stage;
 use super::write::request;
 use super::{job, pvcs};
@@ -68,6 +68,7 @@ async fn observe_progress(ctx: &Context, facts: &mut RestoreFacts, target: Targe
     if facts.stage() == Stage::Selecting {
         facts.source = Some(source::observe(ctx, facts).await?);
     }
+    facts.closer_match = closer::describe(&ctx.cache, facts);
 
     let writes = facts.stage().snapshot_to_write().is_some();
     let needs_lookup = matches!(facts.source, Some(SourceLookup::Query(_)));
@@ -126,7 +127,12 @@ async fn observe_volume_users(
         facts.job = Some(unfinished);
     }
 
-    facts.conflicting_pod = target.conflicting_pod(ctx, facts).await?;
+    if let Some(pod) = target.conflicting_pod(ctx, facts).await? {
+        facts.conflicting_pod = Some(pod.name_any());
+        if facts.terminating_pvc.is_none() && !facts.has_had_job() {
+            facts.terminating_pvc = pvcs::explain_terminating(&ctx.cache, &pod);
+        }
+    }
 
     if let Some(job) = &facts.job {
         facts.interruption = interruption::observe(ctx, job).await?;

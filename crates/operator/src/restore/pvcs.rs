@@ -1,15 +1,17 @@
 //! Reads the target PVCs of a Restore from the API server. The cache keeps only their labels.
 
+use crate::cache::Cache;
 use crate::cache::keys::{ObjectKey, RepositoryKey};
 use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};
 use crate::jobs::pod::colocation::SELECTED_NODE;
 use holdfast_api::reference::is_name;
+use holdfast_api::terminating::TerminatingPvc;
 use holdfast_api::{Restore, names, workload};
 use holdfast_runtime::read::find;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{
-    PersistentVolume, PersistentVolumeClaim, PersistentVolumeClaimSpec, PersistentVolumeSpec,
+    PersistentVolume, PersistentVolumeClaim, PersistentVolumeClaimSpec, PersistentVolumeSpec, Pod,
     VolumeResourceRequirements,
 };
 use k8s_openapi::api::storage::v1::StorageClass;
@@ -119,6 +121,21 @@ pub async fn get(ctx: &Context, namespace: &str, name: &str) -> Result<Option<Pv
     Ok(found
         .filter(|c| c.metadata.deletion_timestamp.is_none())
         .map(Pvc::from))
+}
+
+/// Explains the PVCs of the pod that are being deleted, if it has any.
+#[must_use]
+pub fn explain_terminating(cache: &Cache, pod: &Pod) -> Option<String> {
+    let namespace = pod.namespace()?;
+    let volumes = pod.spec.as_ref()?.volumes.iter().flatten();
+    let messages: Vec<_> = volumes
+        .filter_map(|mounted| {
+            let name = &mounted.persistent_volume_claim.as_ref()?.claim_name;
+            let volume = &cache.terminating_volume(&ObjectKey::new(&namespace, name))?;
+            Some(TerminatingPvc { name, volume }.to_string())
+        })
+        .collect();
+    (!messages.is_empty()).then(|| messages.join(" "))
 }
 
 /// The spec of the PVC's PersistentVolume, if it has one.

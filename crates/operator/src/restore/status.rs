@@ -77,6 +77,11 @@ pub fn set_phase(
         status.queued_seconds = facts.queued_for(now).as_secs().try_into().ok();
     }
 
+    let message = &match &facts.closer_match {
+        Some(closer) => format!("{message} {closer}"),
+        None => message.to_owned(),
+    };
+
     let mut list = ConditionSet::new(&mut status.conditions, &facts.restore.metadata, now);
     if facts.is_background && reason != RestoreReason::InvalidSpec {
         return list.set_state(State::Ready, reason.reason(), message);

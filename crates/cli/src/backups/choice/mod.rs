@@ -12,6 +12,7 @@ use holdfast_core::command::Command;
 use holdfast_core::restore::{self, PolicyRun, group_into_runs};
 use jiff::{SignedDuration, Timestamp};
 
+use crate::backups::closer::CloserMatch;
 use crate::backups::snapshots::describe;
 use crate::backups::{policy_runs, snapshots};
 
@@ -33,11 +34,16 @@ pub struct Choice<'a> {
     /// The policy has other PVCs, and no recorded run covers them all.
     lacks_common_run: bool,
     pub doubts: Vec<Doubt<'a>>,
+    /// A deleted run that matches `--at` more closely. The recovery plan sets this.
+    pub closer: Option<CloserMatch>,
 }
 
 impl<'a> Choice<'a> {
     /// Takes another backup of the PVC.
     pub fn replace(&mut self, snapshot: &'a Snapshot) {
+        if snapshot.metadata.name != self.snapshot.metadata.name {
+            self.closer = None;
+        }
         self.snapshot = snapshot;
         self.started = started(snapshot);
     }
@@ -55,6 +61,10 @@ impl<'a> Choice<'a> {
             remarks.push(format!(
                 "The newer {newer} is from a run that lacks other PVCs of the policy."
             ));
+        }
+        if let Some(closer) = &self.closer {
+            let namespace = self.snapshot.metadata.namespace.as_deref();
+            remarks.push(closer.describe_undeletion(namespace.unwrap_or_default()));
         }
         if self.lacks_common_run {
             remarks
@@ -220,6 +230,7 @@ fn of_policy<'a>(pvcs: &[Series<'a>], last: &Snapshot) -> Vec<Choice<'a>> {
             newer: chosen.newer.map(|newer| newer.item),
             lacks_common_run: is_current && common_run.is_none(),
             doubts,
+            closer: None,
         })
     });
     choices.collect()

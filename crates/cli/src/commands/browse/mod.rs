@@ -13,7 +13,7 @@ use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use holdfast_api::{DeletedSnapshot, Snapshot};
 use holdfast_core::command::Command;
 use holdfast_protocol::browse::{Backup, File, Kind};
-use jiff::SignedDuration;
+use jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt as _;
 
 use crate::backups::browse::download::Download;
@@ -26,7 +26,7 @@ use crate::client::connect::Connection;
 use crate::client::failure::{Code, failure, is_forbidden};
 use crate::client::objects;
 use crate::client::text::printable;
-use crate::terminal::choose::{self, Access};
+use crate::terminal::choose::{self, Access, Request};
 use crate::terminal::output::{Output, note, print};
 use crate::terminal::style::bytes;
 use crate::terminal::{spinner, submit};
@@ -129,15 +129,20 @@ struct OpenSession {
 }
 
 impl OpenSession {
-    async fn new(connection: &Connection, args: &Common) -> Result<Self> {
+    /// `command` is the running command with other backups.
+    async fn new(
+        connection: &Connection,
+        args: &Common,
+        command: &dyn Fn(&[String]) -> Command,
+    ) -> Result<Self> {
         let mut source = args.backup.resolve(connection).await?;
-        choose::review(
-            connection,
-            std::slice::from_mut(&mut source),
-            args.backup.at,
-            Access::Read,
-        )
-        .await?;
+        let request = Request {
+            selection: &args.backup,
+            access: Access::Read,
+            yes: false,
+            command: &|backups| command(backups).namespace(&connection.namespace),
+        };
+        choose::review(connection, std::slice::from_mut(&mut source), request).await?;
 
         let latest = RefCell::new(String::new());
         let report = |message: String| {
@@ -274,7 +279,13 @@ fn find_command(backup: &Selection, pattern: &str) -> Command {
 }
 
 pub async fn ls(connection: &Connection, args: &LsArgs) -> Result<String> {
-    let mut opened = OpenSession::new(connection, &args.common).await?;
+    let command = |backups: &[String]| {
+        Command::new("ls")
+            .args(backups)
+            .arg(&args.path)
+            .flag_if("--recursive", args.recursive)
+    };
+    let mut opened = OpenSession::new(connection, &args.common, &command).await?;
     let backup = opened.backup(connection).await?;
 
     let depth = if args.recursive {
@@ -317,7 +328,8 @@ impl Sink for Cat {
 }
 
 pub async fn cat(connection: &Connection, args: &CatArgs) -> Result<String> {
-    let mut opened = OpenSession::new(connection, &args.common).await?;
+    let command = |backups: &[String]| Command::new("cat").args(backups).arg(&args.path);
+    let mut opened = OpenSession::new(connection, &args.common, &command).await?;
     let backup = opened.backup(connection).await?;
 
     let _pause = spinner::pause();
@@ -343,7 +355,13 @@ pub async fn download(connection: &Connection, args: &DownloadArgs) -> Result<St
         "{shown} already exists, and `download` overwrites nothing: name a new destination"
     );
 
-    let mut opened = OpenSession::new(connection, &args.common).await?;
+    let command = |backups: &[String]| {
+        Command::new("download")
+            .args(backups)
+            .arg(&args.path)
+            .arg(args.destination.display())
+    };
+    let mut opened = OpenSession::new(connection, &args.common, &command).await?;
     let backup = opened.backup(connection).await?;
     spinner::describe(format!("Downloading to {shown}."));
     let mut sink = Download::new(destination.clone());
@@ -375,7 +393,8 @@ pub async fn download(connection: &Connection, args: &DownloadArgs) -> Result<St
 
 /// Searches the backups of one PVC.
 async fn search(connection: &Connection, args: &Common, path: &str) -> Result<Versions> {
-    let mut opened = OpenSession::new(connection, args).await?;
+    let command = |backups: &[String]| Command::new("find").args(backups).arg(path);
+    let mut opened = OpenSession::new(connection, args, &command).await?;
     let mut versions = opened.client.search(path).await?;
 
     for backup in in_former_repositories(connection, &args.backup, &opened.source).await {
@@ -384,7 +403,7 @@ async fn search(connection: &Connection, args: &Common, path: &str) -> Result<Ve
             timeout: FORMER_REPOSITORY_TIMEOUT,
         };
         let search = async {
-            OpenSession::new(connection, &common)
+            OpenSession::new(connection, &common, &command)
                 .await?
                 .client
                 .search(path)
@@ -475,15 +494,22 @@ pub async fn find(connection: &Connection, args: &FindArgs) -> Result<String> {
 /// one, the one before it.
 async fn other_backup(
     connection: &Connection,
-    client: &mut Client,
+    opened: &mut OpenSession,
     selected: &Backup,
-    argument: Option<&str>,
+    args: &DiffArgs,
 ) -> Result<Option<Backup>> {
     let mut wanted = session::newest(connection).await?;
+    let client = &mut opened.client;
 
-    if let Some(text) = argument {
+    if let Some(text) = &args.other {
         if let Ok(time) = parse_at(text) {
             wanted.as_of = Some(time);
+            let kept = client.select(wanted.clone()).await?;
+            let Some(deleted) = deleted_at(connection, args, &opened.source, kept.as_ref(), time).await?
+            else {
+                return Ok(kept);
+            };
+            wanted.id = deleted.id;
         } else {
             wanted.id = Selection::named(text).resolve(connection).await?.id;
             ensure!(
@@ -503,10 +529,46 @@ async fn other_backup(
     client.select(wanted).await
 }
 
+/// The deleted backup of the source's PVC that has exactly this `time`. Warns about any other that is closer than `kept`.
+async fn deleted_at(
+    connection: &Connection,
+    args: &DiffArgs,
+    source: &SelectedBackup,
+    kept: Option<&Backup>,
+    time: Timestamp,
+) -> Result<Option<SelectedBackup>> {
+    let deleted = args
+        .common
+        .backup
+        .deleted_runs(connection, &[], source.policy.as_ref())
+        .await?;
+    let closer = deleted
+        .newest(source.pvc.as_deref().as_slice(), Some(time))
+        .filter(|run| kept.is_none_or(|kept| kept.started < run.start));
+
+    match closer {
+        Some(run) if run.is_exact => Ok(SelectedBackup::of_run(connection, &run).await?.pop()),
+        Some(run) => {
+            crate::client::warn(&format!(
+                "{} To compare with it, use that name instead of the time.",
+                run.describe()
+            ));
+            Ok(None)
+        }
+        None => Ok(None),
+    }
+}
+
 pub async fn diff(connection: &Connection, args: &DiffArgs) -> Result<String> {
-    let mut opened = OpenSession::new(connection, &args.common).await?;
+    let command = |backups: &[String]| {
+        Command::new("diff")
+            .args(backups)
+            .args(&args.other)
+            .option("--path", &args.path)
+    };
+    let mut opened = OpenSession::new(connection, &args.common, &command).await?;
     let selected = opened.backup(connection).await?;
-    let other = other_backup(connection, &mut opened.client, &selected, args.other.as_deref()).await?;
+    let other = other_backup(connection, &mut opened, &selected, args).await?;
 
     let Some(other) = other else {
         if let Some(earlier) = in_former_repositories(connection, &args.common.backup, &opened.source)

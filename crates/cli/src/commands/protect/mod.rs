@@ -41,6 +41,7 @@ use crate::terminal::restore_test::run_tests;
 use crate::terminal::submit::{DryRun, Flags};
 use crate::terminal::{prompt, quota, scan};
 use crate::workloads::pvc_group::{self, Group};
+use crate::workloads::volumes::ensure_not_terminating;
 use plan::{Plan, PolicyPlan};
 use restore_test::TestPlan;
 use state::NamespaceState;
@@ -163,6 +164,9 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     let flags = &args.flags;
     let mut state = NamespaceState::read(connection).await?;
     let groups = resolve_targets(connection, &state, args).await?;
+    let pvcs = groups.iter().flat_map(|group| &group.pvcs);
+    ensure_not_terminating(pvcs.filter_map(|name| state.pvc(name)))?;
+
     if let Some(output) = consider_earlier_backups(connection, &mut state, args, &groups).await? {
         return Ok(output);
     }

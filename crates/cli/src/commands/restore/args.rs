@@ -1,11 +1,9 @@
 //! The flags of `kubectl holdfast restore`.
 
-use holdfast_api::Snapshot;
 use holdfast_core::command::Command;
 
 use crate::backups::restore_user::RestoreUser;
 use crate::backups::selection::Selection;
-use crate::backups::snapshots;
 use crate::recovery::protection::Setting;
 use crate::recovery::storage::StorageFlags;
 use crate::terminal::namespaces::NamespaceFlags;
@@ -86,9 +84,9 @@ pub struct Args {
 
 impl Args {
     /// The command that writes these backups to the same target in the same way.
-    pub fn with_backups(&self, backups: &[&Snapshot]) -> Command {
+    pub fn with_backups(&self, backups: &[String]) -> Command {
         let command = Command::new("restore")
-            .args(backups.iter().copied().map(snapshots::argument))
+            .args(backups)
             .options("--to", &self.to)
             .options("--path", &self.path)
             .flag_if("--overwrite", self.overwrite)
@@ -96,6 +94,7 @@ impl Args {
             .flag_if("--delete-extra", self.delete_extra)
             .options("--size", &self.size)
             .options("--storage-class", &self.storage.storage_class)
+            .flag_if("--dry-run", self.flags.dry_run.is_some())
             .flag_if("--yes", self.yes);
         self.user.add_to(command)
     }

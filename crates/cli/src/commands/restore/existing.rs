@@ -4,6 +4,7 @@ use std::path::{Component, Path, PathBuf};
 
 use anyhow::{Result, bail, ensure};
 use holdfast_api::restore::{PvcRef, RestoreOptions};
+use holdfast_api::terminating::TerminatingPvc;
 use holdfast_api::workload::{is_block, volumes_of};
 use holdfast_api::{Restore, Snapshot};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
@@ -18,7 +19,8 @@ use crate::client::text::printable;
 use crate::rollbacks::rollback_state::RollbackRun;
 use crate::terminal::transcript::{self, tell};
 use crate::terminal::{prompt, restore_check};
-use crate::workloads::pods::pods_using;
+use crate::workloads::pods::{is_using, pods_using};
+use crate::workloads::volumes::ensure_not_terminating;
 
 /// What a restore may do to the files in the PVC.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -83,6 +85,7 @@ impl ExistingPvc<'_> {
     pub async fn prepare(&self, manifest: &mut Restore) -> Result<()> {
         let args = self.args;
         let name = self.pvc.name_any();
+        ensure_not_terminating([&self.pvc])?;
         ensure!(
             self.pvc.metadata.deletion_timestamp.is_none(),
             "PVC {name} is being deleted: wait until it is gone, or choose another name with --to"
@@ -97,6 +100,7 @@ impl ExistingPvc<'_> {
         );
 
         let pods = self.pods().await;
+        self.warn_about_terminating_pvcs(&pods).await;
         if args.path.is_empty()
             && args.flags.dry_run.is_none()
             && let Some(pod) = pods.first()
@@ -174,6 +178,18 @@ impl ExistingPvc<'_> {
         pods_using(self.connection, &[&self.pvc.name_any()])
             .await
             .unwrap_or_default()
+    }
+
+    /// Warns about the other PVCs of these pods that are being deleted, because later messages advise stopping the pods.
+    async fn warn_about_terminating_pvcs(&self, pods: &[Pod]) {
+        let namespace = Some(self.connection.namespace.as_str());
+        let all = objects::list::<PersistentVolumeClaim>(self.connection, namespace, None).await;
+
+        for pvc in all.iter().flatten().filter_map(TerminatingPvc::of) {
+            if pods.iter().any(|pod| is_using(pod, &[pvc.name])) {
+                transcript::warn(&pvc.paragraph());
+            }
+        }
     }
 
     fn describe(&self, mode: WriteMode, pods: &[Pod]) {

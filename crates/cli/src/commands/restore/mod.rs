@@ -25,9 +25,10 @@ use crate::backups::snapshots;
 use crate::client::connect::{Connection, RequestInfo};
 use crate::client::objects;
 use crate::client::patch::RequestMode;
-use crate::terminal::choose::{self, Access};
+use crate::terminal::choose::{self, Access, Request};
 use crate::terminal::submit::{self, Deleted};
 use crate::terminal::{interrupt, restore_check};
+use crate::workloads::volumes::{ensure_not_terminating, warn_if_released};
 
 /// Resolves the backup and the target, asks before writing to an existing PVC, creates the Restore and waits for it.
 ///
@@ -40,12 +41,7 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     }
 
     let source = choose_source(connection, args).await?;
-    let target = args
-        .to
-        .as_ref()
-        .or(source.pvc.as_ref())
-        .context("the Snapshot does not record its PVC: choose a target with --to")?;
-    let (namespace, target) = target.split_once('/').unwrap_or((&connection.namespace, target));
+    let (namespace, target) = target_of(connection, args, &source)?;
     let original = if namespace == connection.namespace {
         source.pvc.as_deref()
     } else {
@@ -102,6 +98,46 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     Ok(text)
 }
 
+/// The namespace and the name of the PVC to write to.
+fn target_of<'a>(
+    connection: &'a Connection,
+    args: &'a Args,
+    source: &'a SelectedBackup,
+) -> Result<(&'a str, &'a str)> {
+    let target = args
+        .to
+        .as_ref()
+        .or(source.pvc.as_ref())
+        .context("the Snapshot does not record its PVC: choose a target with --to")?;
+    Ok(target.split_once('/').unwrap_or((&connection.namespace, target)))
+}
+
+/// Returns what the command does to its target, and warns if a missing target has left a volume behind.
+///
+/// # Errors
+/// If the target is being deleted.
+async fn inspect_target(connection: &Connection, args: &Args, source: &SelectedBackup) -> Result<Access> {
+    let (namespace, name) = target_of(connection, args, source)?;
+    let connection = &connection.in_namespace(namespace);
+    let existing = objects::find::<PersistentVolumeClaim>(connection, name).await?;
+    ensure_not_terminating(&existing)?;
+    if existing.is_none() {
+        warn_if_released(connection, name).await;
+    }
+
+    let replaces_files = matches!(
+        WriteMode::of(args),
+        Some(WriteMode::Overwrite | WriteMode::DeleteExtra)
+    );
+    Ok(if args.flags.dry_run.is_some() {
+        Access::Read
+    } else if existing.is_some() && replaces_files {
+        Access::Overwrite
+    } else {
+        Access::Write
+    })
+}
+
 /// Selects the backup, and names its Snapshot if that avoids a lookup Job. A printed manifest keeps naming the policy,
 /// so that it stays valid after retention has pruned the Snapshot.
 async fn choose_source(connection: &Connection, args: &Args) -> Result<SelectedBackup> {
@@ -119,21 +155,13 @@ async fn choose_source(connection: &Connection, args: &Args) -> Result<SelectedB
     }
     let mut source = source?;
 
-    let command = &|backups: &[&Snapshot]| args.with_backups(backups).namespace(&connection.namespace);
-    let access = match args.flags.dry_run {
-        Some(_) => Access::Read,
-        None => Access::Write {
-            yes: args.yes,
-            command,
-        },
+    let request = Request {
+        selection: &args.backup,
+        access: Box::pin(inspect_target(connection, args, &source)).await?,
+        yes: args.yes,
+        command: &|backups| args.with_backups(backups).namespace(&connection.namespace),
     };
-    choose::review(
-        connection,
-        std::slice::from_mut(&mut source),
-        args.backup.at,
-        access,
-    )
-    .await?;
+    choose::review(connection, std::slice::from_mut(&mut source), request).await?;
     restore_check::warn_if_incomplete(&source);
 
     let namespace = args.to.as_ref().and_then(|to| Some(to.split_once('/')?.0));

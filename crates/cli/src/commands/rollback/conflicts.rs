@@ -6,6 +6,7 @@ use anyhow::{Result, ensure};
 use holdfast_api::{Restore, names};
 use k8s_openapi::api::autoscaling::v2::{HorizontalPodAutoscaler, HorizontalPodAutoscalerSpec};
 use k8s_openapi::api::batch::v1::{CronJob, Job, JobSpec};
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::api::ObjectMeta;
 use kube::{Resource as _, ResourceExt as _};
 
@@ -17,6 +18,7 @@ use crate::client::text::printable;
 use crate::client::{MANAGER, objects};
 use crate::rollbacks::workload::{Workload, patch_command};
 use crate::workloads::pods::{has_volume, pods_using};
+use crate::workloads::volumes::ensure_not_terminating;
 
 /// Something that the user has to stop before a rollback.
 pub struct Conflict {
@@ -56,6 +58,15 @@ pub async fn check(connection: &Connection, workloads: &[Workload], pvcs: &[&str
     }
 
     refuse(&found)
+}
+
+/// Fails if one of the `pvcs`, or any other PVC of the `workloads`, is being deleted. Stopping the pods would delete its volume.
+pub async fn check_terminating(connection: &Connection, workloads: &[Workload], pvcs: &[&str]) -> Result<()> {
+    let all = objects::list::<PersistentVolumeClaim>(connection, Some(&connection.namespace), None).await?;
+    ensure_not_terminating(all.iter().filter(|pvc| {
+        let name = pvc.name_any();
+        pvcs.contains(&name.as_str()) || workloads.iter().any(|workload| workload.uses(&name))
+    }))
 }
 
 /// Fails unless there are no conflicts.

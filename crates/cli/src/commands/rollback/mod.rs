@@ -138,6 +138,7 @@ pub async fn plan<'a>(
 
     let pvcs: Vec<&str> = volumes.iter().map(|volume| volume.pvc.as_str()).collect();
     let workloads = workload::find(connection, &pvcs).await?;
+    conflicts::check_terminating(connection, &workloads, &pvcs).await?;
     let lock = Lock::check(connection, &run.id, &workloads, &pvcs).await?;
     conflicts::check(connection, &workloads, &pvcs).await?;
     let leftovers = Leftovers::find(connection, &workloads, &pvcs).await?;
@@ -247,9 +248,10 @@ impl Planned<'_> {
                 "Files are OVERWRITTEN, and files that are not in the backup are DELETED."
             };
             tell!(
-                "This returns PVC {}/{} to the backup of {backup_time:.0}. {effect}",
+                "This returns PVC {}/{} to the backup of {backup_time:.0}{}. {effect}",
                 connection.namespace,
-                volume.pvc
+                volume.pvc,
+                volume.source.origin_note
             );
         }
 

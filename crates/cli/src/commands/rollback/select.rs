@@ -13,7 +13,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
 
-use super::Args;
+use super::{Args, conflicts};
 use crate::backups::policy_runs;
 use crate::backups::runs::Run as _;
 use crate::backups::selected_policy::SelectedPolicy;
@@ -22,8 +22,9 @@ use crate::backups::snapshots;
 use crate::client::connect::Connection;
 use crate::client::text::printable;
 use crate::client::{arguments, objects};
-use crate::terminal::choose::{Access, review, wait_for_scan};
+use crate::terminal::choose::{Access, Request, review, wait_for_scan};
 use crate::terminal::{submit, transcript};
+use crate::workloads::volumes::{ensure_not_terminating, warn_if_released};
 
 /// An existing PVC and the backup that it returns to.
 pub struct Volume {
@@ -52,23 +53,20 @@ pub async fn volumes(connection: &Connection, args: &Args) -> Result<Vec<Volume>
         sources.extend(backups(connection, &Selection::named(name)).await?);
     }
 
-    let named: Vec<_> = sources
+    // No choice of a backup helps while a PVC is being deleted.
+    let pvcs: Vec<_> = sources
         .iter()
-        .filter(|source| source.proposed.is_none())
-        .map(|source| source.selection.source.clone())
+        .filter_map(|source| source.pvc.as_deref())
         .collect();
-    review(
-        connection,
-        &mut sources,
-        selection.at,
-        Access::Write {
-            yes: args.yes,
-            command: &|backups: &[&Snapshot]| {
-                command_for(args, backups, &named).namespace(&connection.namespace)
-            },
-        },
-    )
-    .await?;
+    conflicts::check_terminating(connection, &[], &pvcs).await?;
+
+    let request = Request {
+        selection,
+        access: Access::Overwrite,
+        yes: args.yes,
+        command: &|backups| command_for(args, backups).namespace(&connection.namespace),
+    };
+    review(connection, &mut sources, request).await?;
     ensure!(
         others.is_empty()
             || sources
@@ -98,11 +96,10 @@ async fn backups_after_scan(connection: &Connection, args: &Args) -> Result<Vec<
     sources
 }
 
-/// The command that rolls back to these `backups`, and to those that the user has already `named`.
-fn command_for(args: &Args, backups: &[&Snapshot], named: &[String]) -> Command {
+/// The command that rolls back to these `backups`.
+fn command_for(args: &Args, backups: &[String]) -> Command {
     let command = Command::new("rollback")
-        .args(backups.iter().copied().map(snapshots::argument))
-        .args(named)
+        .args(backups)
         .flag_if("--no-safety-backup", args.no_safety_backup)
         .flag_if("--yes", args.yes);
     args.user.add_to(command)
@@ -134,9 +131,11 @@ pub async fn volume(connection: &Connection, source: SelectedBackup) -> Result<V
         .context("the Snapshot does not record its PVC: use `restore --to PVC`")?;
 
     let claim = objects::find::<PersistentVolumeClaim>(connection, &pvc).await?;
+    ensure_not_terminating(&claim)?;
     let Some(claim) = claim.filter(|claim| claim.metadata.deletion_timestamp.is_none()) else {
+        warn_if_released(connection, &pvc).await;
         bail!(
-            "PVC {pvc} is missing or being deleted. Nothing was changed. Once it is gone, bring it back with \
+            "PVC {pvc} is missing. Nothing was changed. Bring it back with \
              `{}`. If you deleted it on purpose, run `{}`",
             Command::new("restore")
                 .arg(format!("pvc/{pvc}"))
@@ -204,9 +203,17 @@ async fn of_one_run(
     let mut current = backups.clone();
     current.retain(|backup| pvcs.contains(&backup.volume));
     let runs = group_into_runs(&current, selection.at);
-    if runs.is_empty() {
-        selection.explain_absence(connection, &all, &pvcs).await?;
+    let runs_to_skip = 0;
+    let chosen = choose(&backups, &pvcs, selection.at, runs_to_skip);
+    if chosen.is_none() {
+        let deleted = selection
+            .among_deleted(connection, &all, Some(policy), &pvcs)
+            .await?;
+        if !deleted.is_empty() {
+            return Ok(deleted);
+        }
     }
+
     let newest = runs.first().with_context(|| {
         format!("no run of SnapshotPolicy {name}{by} has a backup of its PVCs. Nothing was changed")
     })?;
@@ -225,8 +232,7 @@ async fn of_one_run(
             .namespace(&connection.namespace)
     );
 
-    let runs_to_skip = 0;
-    let Some(run) = choose(&backups, &pvcs, selection.at, runs_to_skip) else {
+    let Some(run) = chosen else {
         bail!(
             "no run of SnapshotPolicy {name}{by} has a backup of all its PVCs ({}). Nothing was changed. {use_newest}",
             pvcs.join(", ")

@@ -294,7 +294,7 @@ impl<'a> Relevance<'a> {
             object
                 .repository_spec()
                 .is_some_and(|spec| spec.mode == Mode::ReadOnly)
-        } else if condition.reason == Reason::SourcePvcMissing {
+        } else if condition.reason == Reason::SourcePvcMissing || condition.reason == Reason::PvcTerminating {
             object.kind.is::<Snapshot>()
                 || self
                     .volumes_of(Some(&object.object_name()))

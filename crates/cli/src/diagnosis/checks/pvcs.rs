@@ -19,6 +19,7 @@ use crate::diagnosis::index::Index;
 use crate::diagnosis::inventory::Inventory;
 use crate::diagnosis::remedies::{self, kubectl};
 use crate::diagnosis::{Finding, FindingReason, Severity, Step};
+use crate::workloads::volumes::ReleasedVolume;
 
 /// One finding for each problem, most urgent kind first. [`super::stopped`] reports stopped backups.
 pub fn findings(index: &Index<'_>, volumes: &[Volume<'_>]) -> Vec<Finding> {
@@ -68,6 +69,21 @@ fn finding(index: &Index<'_>, volume: &Volume<'_>, problem: &Problem) -> Finding
     let class = run.and_then(|run| Reason::parse(&run.failure()?.class));
     let published = health::cause(problem).filter(|cause| *cause != Reason::SnapshotFailed);
     finding.cause = class.or(published).or(finding.cause);
+
+    // The PVC itself is more recent than its published health.
+    let is_deleted = health::may_have_left_volume(problem);
+    if finding.cause == Some(Reason::PvcTerminating)
+        || (is_deleted && index.terminating.contains_key(&volume.pvc()))
+    {
+        return keep_volume(index, volume, finding);
+    }
+    if is_deleted {
+        let released = index
+            .inventory
+            .released
+            .of(&volume.health.namespace, &volume.health.pvc);
+        finding = offer_released(finding, released);
+    }
 
     // A new backup would end these problems, and let the deleted backups expire.
     if matches!(finding.cause, Some(Reason::NoBackup | Reason::SourcePvcMissing))
@@ -126,6 +142,47 @@ fn finding(index: &Index<'_>, volume: &Volume<'_>, problem: &Problem) -> Finding
             .explain(["Upgrade the plugin to get the remedy."])
             .with(owner.map(|owner| kubectl::describe(owner, ""))),
     }
+}
+
+/// Completes the finding of a PVC that is being deleted. It offers no restore, which would return older data.
+fn keep_volume(index: &Index<'_>, volume: &Volume<'_>, mut finding: Finding) -> Finding {
+    let pvc = volume.pvc();
+    finding.cause = Some(Reason::PvcTerminating);
+
+    let keep = match index.terminating.get(&pvc) {
+        Some(terminating) => {
+            finding.message = terminating.explanation();
+            Step::new(terminating.retain_command(), "keeps the volume")
+        }
+        None => kubectl::describe(&pvc, "shows the volume, whose reclaim policy must become Retain"),
+    };
+    let accept = finding.reason.is(Reason::PvcMissing).then(|| {
+        Step::new(
+            Command::new("accept").object(&pvc),
+            "or, if you deleted the PVC on purpose",
+        )
+    });
+
+    finding.explain(last_good(volume)).with([keep]).with(accept)
+}
+
+/// Adds the volumes that the PVC has left behind. Call this before a restore is offered.
+fn offer_released(finding: Finding, released: &[ReleasedVolume]) -> Finding {
+    let steps = released.iter().map(|volume| {
+        Step::new(
+            volume.rebind_command(),
+            "makes the volume available to a new PVC of this name",
+        )
+    });
+    finding
+        .explain(released.iter().map(ReleasedVolume::explanation))
+        .with(steps)
+}
+
+/// A sentence about the volumes that a deleted namespace has left behind, if there are any.
+fn released_in(inventory: &Inventory, namespace: &str) -> Option<String> {
+    let names = inventory.released.names_in(namespace).join(", ");
+    (!names.is_empty()).then(|| format!("Its Released PersistentVolumes may have newer data: {names}."))
 }
 
 /// Adds the remedy of the finding's cause, if the object that shows the cause is known.
@@ -328,6 +385,7 @@ pub fn missing_namespaces(inventory: &Inventory) -> Vec<Finding> {
             Reason::NamespaceMissing,
             &message,
         )
+        .explain(released_in(inventory, name))
         .with([restore_all(Some(name)), accept_loss(&object)])
     });
     let mut findings: Vec<_> = listed.collect();

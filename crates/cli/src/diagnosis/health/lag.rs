@@ -59,7 +59,7 @@ pub fn may_lag(inventory: &Inventory, now: Timestamp) -> bool {
     volumes.iter().any(|volume| !volume.is_evaluated) || has_unnoticed_deletion(inventory, &volumes)
 }
 
-/// When each condition last changed, each restore test last ended, and each PVC was created.
+/// When each condition last changed, each restore test last ended, and each PVC was created or deleted.
 fn change_times(inventory: &Inventory) -> impl Iterator<Item = Timestamp> {
     let conditions = inventory.objects.iter().flat_map(AnyObject::conditions);
     let transitions = conditions.map(|condition| condition.last_transition_time.0);
@@ -68,9 +68,12 @@ fn change_times(inventory: &Inventory) -> impl Iterator<Item = Timestamp> {
     let test_ends = restores.filter_map(|test| Some(test.test_status().last_run?.end_time));
 
     let pvcs = inventory.pvcs.iter();
-    let creations = pvcs.filter_map(|pvc| Some(pvc.creation_timestamp()?.0));
+    let pvc_changes = pvcs.filter_map(|pvc| {
+        let deleted = pvc.metadata.deletion_timestamp.clone();
+        Some(deleted.or(pvc.creation_timestamp())?.0)
+    });
 
-    transitions.chain(test_ends).chain(creations)
+    transitions.chain(test_ends).chain(pvc_changes)
 }
 
 /// Whether a PVC is gone, and its health does not say so. A deletion leaves no time behind.
@@ -80,7 +83,7 @@ fn has_unnoticed_deletion(inventory: &Inventory, volumes: &[Volume<'_>]) -> bool
     }
 
     let existing: BTreeSet<_> = inventory.pvcs.iter().map(ObjectName::of).collect();
-    volumes
-        .iter()
-        .any(|volume| !existing.contains(&volume.pvc()) && !volume.is_absent())
+    volumes.iter().any(|volume| {
+        !existing.contains(&volume.pvc()) && (!volume.is_absent() || volume.health.is_terminating())
+    })
 }

@@ -81,10 +81,11 @@ impl Volume<'_> {
         }
     }
 
-    /// Whether the published health says that the PVC does not exist.
+    /// Whether the published health says that the PVC does not exist or is being deleted.
     pub fn is_absent(&self) -> bool {
         let mut problems = self.health.problems.iter();
         self.health.retired
+            || self.health.is_terminating()
             || problems.any(|problem| {
                 problem.reason == Reason::PvcMissing || cause(problem) == Some(Reason::SourcePvcMissing)
             })
@@ -111,4 +112,10 @@ pub fn kind(problem: &Problem) -> Option<Kind> {
 /// The underlying failure or wait, if the problem has one that this version knows.
 pub fn cause(problem: &Problem) -> Option<Reason> {
     Reason::parse(problem.cause.as_ref()?)
+}
+
+/// Whether the problem follows from the deletion of a PVC, whose volume may have been retained.
+pub fn may_have_left_volume(problem: &Problem) -> bool {
+    matches!(kind(problem), Some(Kind::Missing | Kind::Recreated))
+        || cause(problem) == Some(Reason::SourcePvcMissing)
 }

@@ -110,6 +110,7 @@ impl Volume<'_> {
 
 fn label(problem: &Problem) -> &str {
     match kind(problem) {
+        _ if cause(problem) == Some(Reason::PvcTerminating) => "Terminating",
         Some(Kind::Missing) => "Missing",
         Some(Kind::HalfRestored) => "Half restored",
         Some(Kind::Recreated) => "Re-created",

@@ -10,12 +10,12 @@ use holdfast_api::backend::{BackendSecret, Storage};
 use holdfast_api::conditions::secret_forbidden;
 use holdfast_api::names;
 use holdfast_api::shared::ProjectionUse;
+use holdfast_api::terminating::TerminatingPvc;
 use holdfast_core::reasons::Reason;
 use holdfast_runtime::read::find;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Secret, ServiceAccount};
 use kube::Api;
-use kube::core::PartialObjectMeta;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Checks the prerequisites of a Job in `namespace` with uncached reads. Returns a version string that changes with the
@@ -141,16 +141,27 @@ async fn require_service_account(ctx: &Context, namespace: &str, name: &str) -> 
     Err(blocked(Reason::ServiceAccountUnavailable, message))
 }
 
-/// Blocks with `reason` if the PVC is missing or terminating.
+/// Returns the PVC, unless it is missing or being deleted. Blocks if a deleted PVC still has its volume.
+pub async fn find_live_pvc(
+    ctx: &Context,
+    namespace: &str,
+    name: &str,
+) -> Result<Option<PersistentVolumeClaim>, StartError> {
+    let pvc = find(&ctx.api::<PersistentVolumeClaim>(namespace), name).await?;
+    if let Some(terminating) = pvc.as_ref().and_then(TerminatingPvc::of) {
+        return Err(blocked(Reason::PvcTerminating, terminating.to_string()));
+    }
+    Ok(pvc.filter(|pvc| pvc.metadata.deletion_timestamp.is_none()))
+}
+
+/// Like [`find_live_pvc`], but blocks with `reason` if there is no PVC.
 pub async fn require_pvc(
     ctx: &Context,
     namespace: &str,
     name: &str,
     reason: Reason,
 ) -> Result<(), StartError> {
-    let api = ctx.api::<PartialObjectMeta<PersistentVolumeClaim>>(namespace);
-    let pvc = find(&api, name).await?;
-    if pvc.is_some_and(|pvc| pvc.metadata.deletion_timestamp.is_none()) {
+    if find_live_pvc(ctx, namespace, name).await?.is_some() {
         return Ok(());
     }
 

@@ -6,7 +6,7 @@ use super::staging::{self, Capture, CsiCopy};
 use crate::cache::keys::ObjectKey;
 use crate::cache::views::{JobView, SnapshotView};
 use crate::context::{Context, Error};
-use crate::jobs::credentials::prerequisites::require_pvc;
+use crate::jobs::credentials::prerequisites::{find_live_pvc, require_pvc};
 use crate::jobs::pod::colocation;
 use crate::jobs::pod::source::use_copy;
 use crate::jobs::{Mover, Owner, StartError, Workloads, blocked};
@@ -15,8 +15,6 @@ use holdfast_api::policy::{CopyMethod, SnapshotPolicySpec};
 use holdfast_api::restore::{Restore, RestorePhase};
 use holdfast_api::snapshot::Staged;
 use holdfast_core::reasons::Reason;
-use holdfast_runtime::read;
-use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
 
 /// How a backup reads its data.
@@ -100,8 +98,7 @@ impl BackupVolume {
     /// Checks that the PVC exists and that the cluster can copy it, without changing anything.
     pub async fn check_volume(&self, ctx: &Context, namespace: &str) -> Result<(), StartError> {
         let name = self.pvc();
-        let pvc = read::find(&ctx.api::<PersistentVolumeClaim>(namespace), name).await?;
-        if pvc.is_none_or(|pvc| pvc.metadata.deletion_timestamp.is_some()) {
+        if find_live_pvc(ctx, namespace, name).await?.is_none() {
             let message = format!(
                 "PVC {name} does not exist, so it cannot be backed up. Create it, or correct spec.sources."
             );

@@ -47,21 +47,21 @@ pub fn can_be_shared(facts: &RestoreFacts) -> bool {
     !facts.targets_block_volume() && modes.all(|mode| mode != "ReadWriteOncePod")
 }
 
-/// The name of another pod that has or is about to get access to that PVC, or that had access since the first attempt
+/// Another pod that has or is about to get access to that PVC, or that had access since the first attempt
 /// started. A terminating pod counts, because an application writes while it shuts down.
-pub async fn conflicting_pod(ctx: &Context, facts: &RestoreFacts) -> Result<Option<String>, Error> {
+pub async fn conflicting_pod(ctx: &Context, facts: &RestoreFacts) -> Result<Option<Pod>, Error> {
     let Some(pvc) = exclusive_pvc(&facts.restore) else {
         return Ok(None);
     };
 
     let no_movers = ListParams::default().labels(&format!("!{}", names::OP_LABEL));
     let pods = read::list(&ctx.api::<Pod>(facts.namespace()), &no_movers).await?;
-    let found = pods.iter().find(|pod| {
+    let found = pods.into_iter().find(|pod| {
         let has_ended = matches!(phase(pod), "Succeeded" | "Failed");
         (!has_ended || was_created_during_restore(facts, pod))
             && pod.spec.iter().any(|spec| uses_pvc(spec, pvc))
     });
-    Ok(found.map(|pod| pod.name_any()))
+    Ok(found)
 }
 
 fn was_created_during_restore(facts: &RestoreFacts, pod: &Pod) -> bool {

@@ -19,20 +19,23 @@ pub mod prime;
 
 use super::facts::RestoreFacts;
 use super::job;
-use super::pvcs::{self, Pvc};
+use super::pvcs::Pvc;
 use super::stage::Stage;
-use super::step::RestoreStep;
+use super::step::{POLL_INTERVAL, RestoreStep};
 use crate::cache::views::JobView;
 use crate::context::{Context, Error};
 use crate::jobs::pod::colocation;
 use crate::jobs::pod::selinux::share_selinux_level;
 use crate::jobs::{Mover, StartError, Workloads, blocked};
 use holdfast_api::restore::{NewPvc, PvcIdentity, PvcRef, RestoreTarget, TargetStatus};
+use holdfast_api::terminating::TerminatingPvc;
 use holdfast_api::{Restore, names};
 use holdfast_core::reasons::Reason;
 use holdfast_core::restore::RestoreReason;
 use holdfast_protocol::work::Operation;
+use holdfast_runtime::read::find;
 use jiff::Timestamp;
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 
 /// Where a Restore puts the files.
 #[derive(Debug, Clone, Copy)]
@@ -211,7 +214,7 @@ impl Target<'_> {
         }
     }
 
-    /// Fails a Restore whose target can never receive the data.
+    /// Fails a Restore whose target can never receive the data. A new PVC waits until a deleted one of its name is gone.
     #[must_use]
     pub fn reject(self, facts: &RestoreFacts) -> Option<RestoreStep> {
         if let Some(repository) = &facts.stored_repository {
@@ -219,6 +222,15 @@ impl Target<'_> {
                 "The target PVC stores the data of {repository}. Nothing was written. Restore to a different PVC."
             );
             return Some(RestoreStep::Fail(RestoreReason::TargetIsRepository, message));
+        }
+
+        if let Some(message) = facts.terminating_pvc.clone() {
+            // A Restore that waited for an existing PVC would overwrite the volume once a user has rescued it.
+            return Some(if self.is_new_volume() {
+                RestoreStep::Wait(Reason::PvcTerminating.into(), message, POLL_INTERVAL)
+            } else {
+                RestoreStep::Fail(RestoreReason::TargetTerminating, message)
+            });
         }
 
         if facts.central.is_some() {
@@ -329,7 +341,7 @@ impl Target<'_> {
             | Self::NewPvcInPlace(NewPvc { name, .. })
             | Self::ExistingPvc(PvcRef { name, .. }) => {
                 if facts.stage() != Stage::Finished {
-                    facts.named_pvc = pvcs::get(ctx, facts.namespace(), name).await?;
+                    observe_named_pvc(ctx, facts, name).await?;
                 }
             }
             Self::None => {}
@@ -338,7 +350,7 @@ impl Target<'_> {
     }
 
     /// Finds a pod that uses a volume which the Restore needs for itself. No pod can mount a prime PVC.
-    pub async fn conflicting_pod(self, ctx: &Context, facts: &RestoreFacts) -> Result<Option<String>, Error> {
+    pub async fn conflicting_pod(self, ctx: &Context, facts: &RestoreFacts) -> Result<Option<Pod>, Error> {
         match self {
             Self::NewPvcInPlace(_) | Self::ExistingPvc(_) => existing_pvc::conflicting_pod(ctx, facts).await,
             Self::NewPvc(_) | Self::Populator | Self::None => Ok(None),
@@ -413,6 +425,21 @@ impl Target<'_> {
         }
         Ok(())
     }
+}
+
+/// Sets `named_pvc`, or else `terminating_pvc`. A PVC that this Restore has created has no data that the backup lacks.
+async fn observe_named_pvc(ctx: &Context, facts: &mut RestoreFacts, name: &str) -> Result<(), Error> {
+    let found = find(&ctx.api::<PersistentVolumeClaim>(facts.namespace()), name).await?;
+    let Some(pvc) = found.map(Pvc::from) else {
+        return Ok(());
+    };
+
+    if pvc.object.metadata.deletion_timestamp.is_none() {
+        facts.named_pvc = Some(pvc);
+    } else if !facts.created(&pvc) {
+        facts.terminating_pvc = TerminatingPvc::of(&pvc.object).map(|pvc| pvc.to_string());
+    }
+    Ok(())
 }
 
 /// Makes the Job of a dry run check only the snapshot, and mount no target.

@@ -93,7 +93,7 @@ pub(super) async fn create(ctx: &Context, facts: &RestoreFacts, new: &NewPvc) ->
 pub(super) fn not_created(pvc: &PersistentVolumeClaim, error: WriteError) -> StartError {
     let name = pvc.name_any();
     let message = if matches!(error, WriteError::Conflict) {
-        format!("Waiting for the previous PVC {name} to be deleted. Delete the pods that still use it.")
+        format!("Waiting for the previous PVC {name} to be deleted.")
     } else {
         match Error::from(error) {
             error if error.is_rejection() => format!("Cannot create PVC {name}: {error}."),

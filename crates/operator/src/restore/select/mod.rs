@@ -3,6 +3,7 @@
 
 pub mod access;
 mod approval;
+pub mod closer;
 mod repository;
 pub mod source;
 
@@ -113,6 +114,14 @@ fn after_lookup(facts: &RestoreFacts, query: &Query, job: &MoverJob, now: Timest
         return RestoreStep::Wait(Reason::RepositoryNotReady.into(), message, POLL_INTERVAL);
     }
     step
+}
+
+/// Whether a lookup Job has ended without a matching snapshot.
+fn has_found_nothing(facts: &RestoreFacts) -> bool {
+    matches!(
+        facts.job.as_ref().and_then(job::result),
+        Some(RestoreResult::Resolved { found: None, .. } | RestoreResult::OnlyBinned)
+    )
 }
 
 /// The unique ID of the repository that a lookup Job has opened.

@@ -18,7 +18,7 @@ use holdfast_api::shared::{Identity, LocalRef};
 use holdfast_api::snapshot::{Snapshot, SnapshotPhase};
 use holdfast_core::identity::SourceIdentity;
 use holdfast_core::reasons::Reason;
-use holdfast_core::restore::RestoreReason;
+use holdfast_core::restore::{RestoreReason, is_exact_time};
 use holdfast_protocol::restore::{IdentityScope, SnapshotQuery};
 use holdfast_protocol::work;
 use holdfast_runtime::read::find;
@@ -289,12 +289,22 @@ fn from_policy(ctx: &Context, facts: &RestoreFacts, spec: &FromPolicy) -> Source
     let loss_elsewhere = view
         .as_ref()
         .and_then(|view| repository::loss_elsewhere(ctx, namespace, spec, view, &source));
-    let binned = view.as_ref().map_or_else(Vec::new, |view| {
-        binned::ids_of(&ctx.cache, view, namespace, source.clone())
+    let entries = view.as_ref().map_or_else(Vec::new, |view| {
+        binned::entries_of_source(&ctx.cache, view, namespace, source.clone())
     });
+    // Its exact time selects a backup even in the recycle bin.
+    let (named, skipped): (Vec<_>, Vec<_>) = entries.iter().partition(|entry| {
+        let times = as_of.zip(entry.start_if_usable());
+        times.is_some_and(|(as_of, start)| is_exact_time(as_of, start))
+    });
+    let binned: Vec<_> = skipped
+        .iter()
+        .map(|entry| entry.spec.snapshot.id.clone())
+        .collect();
 
     // The cache shows an undelete at once, so the wait needs no Jobs. Without a volume, nothing is left empty.
     let awaits_undelete = !binned.is_empty()
+        && named.is_empty()
         && Target::of(&facts.restore).has_volume()
         && !approval::allows_empty(facts)
         && view

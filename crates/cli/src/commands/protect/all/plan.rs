@@ -6,6 +6,7 @@ use anyhow::{Result, bail};
 use holdfast_api::health::ScheduledBackups;
 use holdfast_api::mover::CacheMode;
 use holdfast_api::protection::Manager;
+use holdfast_api::terminating::TerminatingPvc;
 use holdfast_api::{Snapshot, SnapshotPolicy, SnapshotSchedule};
 use holdfast_core::command::Command;
 use kube::ResourceExt as _;
@@ -68,6 +69,13 @@ impl NamespacePlan {
         self.policies.clear();
         self.notes.clear();
         self.problems.clear();
+
+        // The deletion may be intended, so it does not fail the command.
+        let used: BTreeSet<_> = self.workloads.iter().flat_map(|group| &group.pvcs).collect();
+        let terminating = used
+            .into_iter()
+            .filter_map(|name| TerminatingPvc::of(state.pvc(name)?));
+        self.notes.extend(terminating.map(TerminatingPvc::paragraph));
 
         let lost = recorded::find(state, args, |_| true);
         self.has_stopped = !lost.is_empty();

@@ -122,7 +122,7 @@ impl Recovery<'_> {
             .iter()
             .map(|(name, backups)| (name.clone(), count_pvcs(backups)))
             .collect();
-        let results = read_objects(connection, by_namespace).await;
+        let results = read_objects(connection, self.args, by_namespace).await;
 
         let mut all = Vec::new();
         for ((name, pvcs), result) in pvc_counts.into_iter().zip(results) {
@@ -141,10 +141,14 @@ impl Recovery<'_> {
 /// Reads the other objects of each namespace that has these Snapshots. The results are in the order of the map.
 pub async fn read_objects(
     connection: &Connection,
+    args: &Args,
     by_namespace: BTreeMap<String, Vec<Snapshot>>,
 ) -> Vec<Result<NamespaceObjects>> {
     let reads = stream::iter(by_namespace).map(|(name, backups)| async move {
-        NamespaceObjects::read(&connection.in_namespace(&name), backups).await
+        let connection = &connection.in_namespace(&name);
+        let mut objects = NamespaceObjects::read(connection, backups).await?;
+        objects.read_deleted(connection, &args.backup).await?;
+        Ok(objects)
     });
     reads.buffered(PARALLEL_NAMESPACES).collect().await
 }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use holdfast_api::catalog::UnplacedPvc;
 use holdfast_api::restore::NewPvc;
+use holdfast_api::terminating::TerminatingPvc;
 use holdfast_core::command::Command;
 use holdfast_core::units;
 use jiff::Timestamp;
@@ -134,7 +135,7 @@ fn label(action: Action<'_>) -> &'static str {
         Action::Overwrite => "overwrite",
         Action::AskToOverwrite => "ask (exists)",
         Action::Wait(_) => "wait",
-        Action::Skip(_) | Action::Blocked(_) => "leave out",
+        Action::Skip(_) | Action::Blocked(_) | Action::Terminating(_) => "leave out",
     }
 }
 
@@ -151,11 +152,15 @@ impl<'a> Row<'a> {
         if let Action::Skip(reason) | Action::Blocked(reason) = action {
             row.remarks.push((*reason).to_owned());
         }
+        if let Action::Terminating(pvc) = action {
+            row.remarks.push(pvc.to_string());
+        }
         if action.creates() || action.overwrites() {
             row.snapshot = Some(choice.snapshot.name_any());
             row.started = Some(choice.started);
             row.bytes = snapshots::size(choice.snapshot);
-            row.remarks = step.remarks();
+            row.remarks = storage.released.describe(plan.name(), choice.pvc);
+            row.remarks.extend(step.remarks());
         }
 
         if action.creates() {
@@ -188,6 +193,7 @@ impl<'a> Row<'a> {
             return row;
         }
 
+        row.remarks = storage.released.describe(&pvc.namespace, &pvc.pvc);
         row.new = storage.predict(pvc.volume.as_deref(), pvc.size_bytes);
         row.differences = storage.differences(pvc.volume.as_deref(), &row.new);
         if at.is_some_and(|at| at < pvc.start_time) {
@@ -247,9 +253,16 @@ pub fn rows<'a>(plan: &Plan<'a>, storage: &Storage) -> Vec<Row<'a>> {
 
 /// Says why no backup of a PVC can be chosen, and what to do.
 pub fn no_choice(plan: &Plan<'_>, pvc: &str) -> String {
+    if let Some(terminating) = plan.objects.pvc(pvc).and_then(TerminatingPvc::of) {
+        return terminating.to_string();
+    }
     if let Some(backup) = snapshots::newer_unreachable(&plan.objects.snapshots, pvc, None, None) {
         return format!("Its backup {}", snapshots::explain_unreachable(backup));
     }
+    if let Some(deleted) = plan.objects.deleted.newest(&[pvc], plan.at) {
+        return deleted.describe_undeletion(plan.name());
+    }
+
     format!(
         "No backup can be chosen: each is later than --at, a safety backup, inconsistent, missing or being deleted. To \
          list them, run `{}`.",

@@ -97,7 +97,7 @@ async fn show_plan(recovery: &mut Recovery<'_>, missing: &[UnplacedNamespace]) -
         layout,
         ..
     } = *recovery;
-    let existing = read_objects(connection, recovery.backups.snapshots.clone()).await;
+    let existing = read_objects(connection, args, recovery.backups.snapshots.clone()).await;
 
     // The final plan reports the namespaces that cannot be read.
     let mut plans: Vec<_> = existing

@@ -220,6 +220,7 @@ pub fn apply_overwrite_flag(recovery: &Recovery<'_>, plans: &mut [Plan<'_>]) -> 
                 && recovery.overwrite_flag(namespace, pvc).is_some()
                 && recovery.consent.is_original_gone()
                 && step.choice.doubts.is_empty()
+                && step.choice.closer.is_none()
                 && !candidates.iter().any(|candidates| candidates.covers(pvc))
             {
                 step.action = Action::Overwrite;

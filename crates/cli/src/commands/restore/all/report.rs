@@ -5,8 +5,9 @@ use holdfast_core::command::Command;
 use super::context::Recovery;
 use super::describe::{self, LACKS_DATA, OVERWRITE_EFFECT};
 use super::tally::Subject;
-use crate::backups::choice;
+use crate::backups::closer::{CLOSER_MATCH, CloserMatch, OLDER_BACKUP};
 use crate::backups::history::Candidates;
+use crate::backups::{choice, snapshots};
 use crate::client::text::printable;
 use crate::recovery::plan::{Action, Plan, Step};
 
@@ -36,6 +37,10 @@ pub fn count_left_out(recovery: &Recovery<'_>, plans: &[Plan<'_>]) {
             match *action {
                 Action::Skip(reason) => tally.skip(subject, reason),
                 Action::Blocked(reason) => tally.fail(subject, reason),
+                Action::Terminating(pvc) => tally.fail(subject, pvc.paragraph()),
+                Action::AskToOverwrite if let Some(closer) = &choice.closer => {
+                    tally.fail(subject, offer_closer_match(plan, closer));
+                }
                 Action::AskToOverwrite if choice.doubts.is_empty() => {
                     existing.push(ExistingPvc {
                         namespace,
@@ -80,6 +85,28 @@ fn how_to_choose(candidates: &Candidates<'_>, namespace: &str, pvc: &str, action
         text += &format!("\nTo keep the current data instead:\n    {accept}");
     }
     text
+}
+
+/// The commands that roll back to a deleted run, and to the planned one. The text is the same for all PVCs of the run.
+fn offer_closer_match(plan: &Plan<'_>, closer: &CloserMatch) -> String {
+    let (deleted, planned): (Vec<_>, Vec<_>) = plan
+        .choices(Action::overwrites)
+        .into_iter()
+        .filter_map(|choice| {
+            Some((
+                closer.backup_of(choice.pvc)?.argument.clone(),
+                snapshots::argument(choice.snapshot),
+            ))
+        })
+        .unzip();
+    let rollback = |backups: Vec<String>| Command::new("rollback").args(backups).namespace(plan.name());
+
+    format!(
+        "It needs your decision. {} Choose the backup to restore:\n    {}\n    {}",
+        closer.describe(),
+        rollback(deleted).comment(CLOSER_MATCH),
+        rollback(planned).comment(OLDER_BACKUP)
+    )
 }
 
 /// Reports the backups whose source is not a PVC.

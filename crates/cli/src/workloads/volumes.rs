@@ -1,0 +1,126 @@
+//! Finds the volumes of deleted PVCs, which can have newer data than any backup (`docs/design/health.md#terminating-pvcs`).
+
+use std::collections::BTreeMap;
+
+use anyhow::{Result, ensure};
+use holdfast_api::terminating::TerminatingPvc;
+use holdfast_cache::keys::ObjectKey;
+use holdfast_core::command::quote;
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
+use kube::{Api, ResourceExt as _};
+
+use crate::client::connect::{self, Connection, RequestInfo};
+
+/// Fails if any of the PVCs is a [`TerminatingPvc`], with the remedy for each.
+pub fn ensure_not_terminating<'a>(pvcs: impl IntoIterator<Item = &'a PersistentVolumeClaim>) -> Result<()> {
+    let terminating = pvcs.into_iter().filter_map(TerminatingPvc::of);
+    let paragraphs: Vec<_> = terminating.map(TerminatingPvc::paragraph).collect();
+    ensure!(paragraphs.is_empty(), "{}", paragraphs.join("\n"));
+    Ok(())
+}
+
+/// A retained PersistentVolume whose PVC is gone.
+#[derive(Debug)]
+pub struct ReleasedVolume {
+    name: String,
+}
+
+impl ReleasedVolume {
+    /// Says what the volume may have, and how to use it after [`Self::rebind_command`].
+    pub fn explanation(&self) -> String {
+        let name = &self.name;
+        format!(
+            "The Released PersistentVolume {name} belonged to this PVC, and may have newer data than the backups. To \
+             use that data, make the volume available, and re-create the PVC with spec.volumeName: {name}."
+        )
+    }
+
+    /// The command that lets a new PVC bind the volume. The volume stays reserved for the same namespace and name.
+    pub fn rebind_command(&self) -> String {
+        let patch = r#"{"spec":{"claimRef":{"uid":null}}}"#;
+        format!("kubectl patch pv {} --type=merge -p '{patch}'", quote(&self.name))
+    }
+}
+
+/// The released volumes by their former PVC, newest first.
+#[derive(Debug, Default)]
+pub struct ReleasedVolumes(BTreeMap<ObjectKey, Vec<ReleasedVolume>>);
+
+impl ReleasedVolumes {
+    /// Lists the cluster's volumes. The result is empty if the user may not list them. It only informs the user, so any
+    /// other failure is a warning.
+    pub async fn read(connection: &Connection) -> Self {
+        let api = Api::<PersistentVolume>::all(connection.client.clone());
+        let mut volumes = connect::list(&api).await.unwrap_or_else(|error| {
+            if !RequestInfo::forbidden(&error) {
+                crate::client::warn(&format!(
+                    "cannot look for the retained volumes of deleted PVCs: {error}"
+                ));
+            }
+            Vec::new()
+        });
+        volumes.sort_by_key(|volume| volume.creation_timestamp());
+
+        let mut released = Self::default();
+        for volume in volumes.iter().rev() {
+            if let Some(pvc) = former_pvc(volume) {
+                let name = volume.name_any();
+                released.0.entry(pvc).or_default().push(ReleasedVolume { name });
+            }
+        }
+        released
+    }
+
+    /// The volumes that the PVC has left behind.
+    pub fn of(&self, namespace: &str, pvc: &str) -> &[ReleasedVolume] {
+        self.0
+            .get(&ObjectKey::new(namespace, pvc))
+            .map_or(&[], Vec::as_slice)
+    }
+
+    /// The names of the volumes that the PVCs of a namespace have left behind.
+    pub fn names_in(&self, namespace: &str) -> Vec<&str> {
+        let from = self.0.range(ObjectKey::new(namespace, "")..);
+        from.take_while(|(pvc, _)| pvc.namespace == namespace)
+            .flat_map(|(_, volumes)| volumes)
+            .map(|volume| volume.name.as_str())
+            .collect()
+    }
+
+    /// One line for each volume of the PVC, with its command.
+    pub fn describe(&self, namespace: &str, pvc: &str) -> Vec<String> {
+        let volumes = self.of(namespace, pvc).iter();
+        volumes
+            .map(|volume| {
+                format!(
+                    "{} Start with `{}`.",
+                    volume.explanation(),
+                    volume.rebind_command()
+                )
+            })
+            .collect()
+    }
+}
+
+/// Warns about each volume that a missing PVC of the connection's namespace has left behind.
+pub async fn warn_if_released(connection: &Connection, pvc: &str) {
+    let released = ReleasedVolumes::read(connection).await;
+    for line in released.describe(&connection.namespace, pvc) {
+        crate::client::warn(&format!("PVC {pvc}: {line}"));
+    }
+}
+
+/// The PVC that the volume names, if that PVC is gone and Kubernetes keeps the volume.
+fn former_pvc(volume: &PersistentVolume) -> Option<ObjectKey> {
+    let spec = volume.spec.as_ref()?;
+    let is_released = volume.status.as_ref()?.phase.as_deref() == Some("Released");
+    if !is_released || spec.persistent_volume_reclaim_policy.as_deref() != Some("Retain") {
+        return None;
+    }
+
+    let claim = spec.claim_ref.as_ref()?;
+    Some(ObjectKey::new(
+        claim.namespace.as_deref()?,
+        claim.name.as_deref()?,
+    ))
+}
