@@ -1,6 +1,7 @@
 //! `cargo xtask bench data-path`: compares the time and memory of the mover, the program in Holdfast's backup and
 //! restore Jobs, with the restic and kopia CLIs. Only the parts that time the plugin's commands need a cluster.
 
+mod busy_volume;
 mod commands;
 mod files;
 mod history;
@@ -30,6 +31,7 @@ use latency::Data;
 use repository::{Client, Operation, PASSWORD, Repository, Setup};
 
 const FILES: u32 = 100_000;
+const BUSY_FILES: u32 = 1_000;
 const DIRECTORIES: u32 = 6_000;
 const LARGE_MEBIBYTES: u32 = 5 * 1024;
 const ENGINES: [(&str, EngineKind); 2] = [("restic", EngineKind::Restic), ("kopia", EngineKind::Kopia)];
@@ -85,6 +87,9 @@ pub struct Args {
     /// For `data-path`: number of directories in the part `directories`.
     #[arg(long, default_value_t = DIRECTORIES)]
     directories: u32,
+    /// For `data-path`: number of files of 256 KiB in the part `busy-volume`.
+    #[arg(long, default_value_t = BUSY_FILES)]
+    busy_files: u32,
     /// For `data-path`: MiB of the large file.
     #[arg(long, default_value_t = LARGE_MEBIBYTES)]
     large: u32,
@@ -117,6 +122,9 @@ pub fn run(harness: &Harness, limits: &Limits, args: &Args) -> Result<()> {
         part(&format!("large-{name}"), engine, &|| {
             let setup = fixtures.in_directory(engine, &harness.workspace.join("target"))?;
             large_file(&setup, args.large, runs, limits)
+        });
+        part(&format!("busy-volume-{name}"), engine, &|| {
+            busy_volume::measure(&fixtures.on_s3(engine)?, args.busy_files, runs)
         });
         part(&format!("fs-group-{name}"), engine, &|| {
             rollback_jobs::fs_group(&fixtures.on_s3(engine)?, runs, limits)

@@ -11,7 +11,7 @@ use std::rc::Rc;
 
 use anyhow::{Result, ensure};
 use holdfast_devcluster::seaweed::{BUCKET, KEY_ID, Seaweed};
-use holdfast_protocol::metadata::{BackupMetadata, BackupUser};
+use holdfast_protocol::metadata::{BackupMetadata, BackupUser, VolumeRead};
 use holdfast_protocol::outcome::{OperationResult, Outcome};
 use holdfast_protocol::work::{EngineKind, KopiaFormat};
 use serde_json::{Value, json};
@@ -113,6 +113,17 @@ impl<'a> Repository<'a> {
             files::compare(&self.setup.source(), &target)?;
         }
         Ok(usage)
+    }
+
+    /// Backs up the source with the mover, and records that the backup has read `read`.
+    pub fn back_up_as(&mut self, read: Option<VolumeRead>) -> Result<Usage> {
+        let mut metadata = BackupMetadata::new("data", BackupUser::default());
+        metadata.read = read;
+        let mut operation = self.mover_operation(Operation::Backup, &self.setup.source());
+        operation["backup"]["items"][0]["tags"] = [metadata.tag()].into_iter().collect();
+
+        let home = TempDir::new_in(&self.setup.directory)?;
+        self.run_mover(home.path(), operation)
     }
 
     /// Runs an operation without checking its result. A restore writes to `target`.
