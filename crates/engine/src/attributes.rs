@@ -1,9 +1,12 @@
 //! Tells the extended attributes that somebody gave a file from those that the system shows on every file.
 
-use std::ffi::OsStr;
+use std::ffi::{OsStr, OsString};
 use std::io;
 use std::path::Path;
+use xattr::XAttrs;
 
+const ACCESS_ACL: &str = "system.posix_acl_access";
+const DEFAULT_ACL: &str = "system.posix_acl_default";
 /// The container runtime assigns this label when it mounts the volume.
 const SELINUX_LABEL: &str = "security.selinux";
 /// An NFSv4 client lists these on every file. The last two repeat the first, and add the server's audit rules.
@@ -12,27 +15,45 @@ const NFS4_ACL_VIEWS: [&str; 2] = ["system.nfs4_dacl", "system.nfs4_sacl"];
 /// The principals with which an NFSv4 ACL expresses a file's mode.
 const MODE_PRINCIPALS: [&[u8]; 3] = [b"OWNER@", b"GROUP@", b"EVERYONE@"];
 
-/// Whether the entry at `path` has an attribute or ACL that a new file with the same mode would lack.
+/// The attributes and ACLs of the entry at `path` that a new file with the same mode would lack.
 ///
 /// # Errors
 /// If the attributes cannot be read. A filesystem that supports none is no error.
-pub(crate) fn has_own(path: &Path) -> io::Result<bool> {
-    let names = match xattr::list(path) {
-        Err(cause) if cause.kind() == io::ErrorKind::Unsupported => return Ok(false),
+pub(crate) fn own_names(path: &Path) -> io::Result<Vec<OsString>> {
+    without_system_names(xattr::list(path), || xattr::get(path, NFS4_ACL))
+}
+
+/// Like [`own_names`], for the entry that the symlink `path` leads to.
+pub(crate) fn own_names_behind(path: &Path) -> io::Result<Vec<OsString>> {
+    without_system_names(xattr::list_deref(path), || xattr::get_deref(path, NFS4_ACL))
+}
+
+fn without_system_names(
+    listed: io::Result<XAttrs>,
+    read_nfs4_acl: impl Fn() -> io::Result<Option<Vec<u8>>>,
+) -> io::Result<Vec<OsString>> {
+    let names = match listed {
+        Err(cause) if cause.kind() == io::ErrorKind::Unsupported => return Ok(Vec::new()),
         names => names?,
     };
 
+    let mut own = Vec::new();
     for name in names.filter(|name| name != SELINUX_LABEL) {
-        let value = if name == NFS4_ACL {
-            xattr::get(path, &name)?
-        } else {
-            None
-        };
+        let value = if name == NFS4_ACL { read_nfs4_acl()? } else { None };
         if !is_added_by_nfs(&name, &value.unwrap_or_default()) {
-            return Ok(true);
+            own.push(name);
         }
     }
-    Ok(false)
+    Ok(own)
+}
+
+/// Whether new files in `directory` inherit an ACL.
+pub(crate) fn has_default_acl(directory: &Path) -> bool {
+    xattr::list_deref(directory).is_ok_and(|mut names| names.any(|name| name == DEFAULT_ACL))
+}
+
+pub(crate) fn is_acl(name: &OsStr) -> bool {
+    [ACCESS_ACL, DEFAULT_ACL, NFS4_ACL].iter().any(|acl| name == *acl)
 }
 
 /// Whether NFSv4 shows this attribute on a file that has only a mode.

@@ -3,11 +3,13 @@
 //! Both engines cut the image into chunks of a fixed size, because a disk's data never shifts. Memory use does not
 //! depend on the data, apart from the list of chunks (`docs/design/engines.md#block-volumes`).
 
-use crate::files::{Entry, FileKind, Reader};
+use crate::files::Entry;
+use crate::restore::DeviceWriter;
+use crate::source::Source;
 use crate::{BackupRequest, EngineError, ErrorClass, ProgressCounter, Repository, SnapshotInfo};
 use rustix::fs::{Advice, Mode, OFlags};
 use std::fs::File;
-use std::io::{self, Read, Seek as _, SeekFrom, Write};
+use std::io::{self, Read, Seek as _, SeekFrom};
 use std::os::unix::fs::{FileExt as _, FileTypeExt as _};
 use std::path::Path;
 
@@ -24,8 +26,6 @@ const UNFINISHED: &[u8] = b"Holdfast: a restore onto this volume is unfinished.\
 
 /// Bytes that are compared and written at once.
 pub(crate) const CHUNK: usize = 1 << 20;
-/// Bytes written between flushes. Unflushed pages count against the container's memory limit.
-const FLUSH_BYTES: usize = 64 << 20;
 
 /// Whether `path` is a block device, or an image file that stands in for one.
 #[must_use]
@@ -154,7 +154,7 @@ pub(crate) fn unreadable(request: &BackupRequest, cause: &io::Error) -> EngineEr
 
 /// The image in a snapshot of a block volume.
 pub struct Image<'a> {
-    reader: Box<dyn Reader + 'a>,
+    reader: Box<dyn Source + 'a>,
     entry: Entry,
 }
 
@@ -168,7 +168,7 @@ impl<'a> Image<'a> {
         let mut found = None;
         reader.directories(&[&reader.root(snapshot)], &mut |_, entries| {
             let mut entries = entries.into_iter();
-            found = entries.find(|entry| entry.name == IMAGE && matches!(entry.info.kind, FileKind::File(_)));
+            found = entries.find(|entry| entry.name == IMAGE && entry.is_file());
             Ok(())
         })?;
 
@@ -183,7 +183,7 @@ impl<'a> Image<'a> {
     }
 
     /// Writes the image to the start of `device`, which must be large enough, and flushes it. Only chunks that differ
-    /// are written, so a thinly provisioned volume stays thin.
+    /// are written, so a thinly provisioned volume stays thin. `parallel` is as in [`crate::RestoreOptions`].
     ///
     /// # Errors
     /// [`ErrorClass::TargetUnwritable`] if the device fails. See [`ProgressCounter::has_started_writing`] for whether
@@ -192,162 +192,18 @@ impl<'a> Image<'a> {
         &self,
         device: &Device,
         restore_id: &str,
+        parallel: Option<u32>,
         meter: &ProgressCounter,
     ) -> Result<(), EngineError> {
-        meter.add_total(self.size());
-        let mut writer = Writer::new(device, restore_id, meter);
-        let copied = self.reader.contents(&[&self.entry], &mut writer);
-        if let Some(cause) = writer.error.take() {
-            return Err(unwritable(cause));
-        }
-        copied?;
-
-        writer.flush().map_err(unwritable)?;
-        if writer.offset != self.size() {
-            let found = writer.offset;
-            let size = self.size();
-            return Err(damaged(&format!("its image has {found} bytes instead of {size}")));
-        }
-
-        writer.unmark().map_err(unwritable)
+        DeviceWriter::new(&device.file, marker(restore_id), meter).restore(
+            &*self.reader,
+            &self.entry,
+            parallel,
+        )
     }
-}
-
-fn unwritable(cause: io::Error) -> EngineError {
-    let advice = "Check the volume and the free space of its storage pool";
-    EngineError::new(
-        ErrorClass::TargetUnwritable,
-        "cannot write to the block volume",
-        cause,
-        advice,
-    )
 }
 
 fn damaged(why: &str) -> EngineError {
     let advice = "Restore a different backup";
     EngineError::new(ErrorClass::Damaged, "cannot restore the backup", why, advice)
-}
-
-/// Writes a stream to a device in aligned chunks.
-struct Writer<'a> {
-    device: &'a Device,
-    meter: &'a ProgressCounter,
-    /// The incomplete chunk that starts at `offset`.
-    pending: Vec<u8>,
-    existing: Vec<u8>,
-    offset: u64,
-    unflushed: usize,
-    marker: Vec<u8>,
-    /// The bytes of the image that belong in the place of the marker.
-    head: Vec<u8>,
-    is_marked: bool,
-    /// The device's error, which a [`Reader`] would report as its own.
-    error: Option<io::Error>,
-}
-
-impl<'a> Writer<'a> {
-    fn new(device: &'a Device, restore_id: &str, meter: &'a ProgressCounter) -> Self {
-        Self {
-            device,
-            meter,
-            pending: Vec::with_capacity(CHUNK),
-            existing: vec![0; CHUNK],
-            offset: 0,
-            unflushed: 0,
-            marker: marker(restore_id),
-            head: Vec::new(),
-            is_marked: false,
-            error: None,
-        }
-    }
-
-    fn write_pending(&mut self) -> io::Result<()> {
-        let file = &self.device.file;
-        let length = self.pending.len();
-        file.read_exact_at(&mut self.existing[..length], self.offset)?;
-
-        let mut skipped = 0;
-        if self.offset == 0 {
-            skipped = length.min(self.marker.len());
-            self.head = self.pending[..skipped].to_vec();
-        }
-
-        if self.existing[..length] != self.pending[..] {
-            if !self.is_marked {
-                self.meter.start_writing();
-                file.write_all_at(&self.marker[..self.head.len()], 0)?;
-                file.sync_data()?;
-                self.is_marked = true;
-            }
-            file.write_all_at(&self.pending[skipped..], self.offset + skipped as u64)?;
-            self.unflushed += length;
-        }
-
-        if self.unflushed >= FLUSH_BYTES {
-            file.sync_data()?;
-            self.unflushed = 0;
-        }
-
-        self.offset += length as u64;
-        self.meter.add(length as u64);
-        self.pending.clear();
-        Ok(())
-    }
-
-    /// Completes the restore. All other bytes must have been flushed.
-    fn unmark(&self) -> io::Result<()> {
-        if self.is_marked {
-            self.device.file.write_all_at(&self.head, 0)?;
-            self.device.file.sync_all()?;
-        }
-        Ok(())
-    }
-}
-
-impl Write for Writer<'_> {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let length = bytes.len().min(CHUNK - self.pending.len());
-        self.pending.extend_from_slice(&bytes[..length]);
-        if self.pending.len() == CHUNK
-            && let Err(cause) = self.write_pending()
-        {
-            self.error = Some(cause);
-            return Err(io::Error::other("the device failed"));
-        }
-        Ok(length)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        self.write_pending()?;
-        self.device.file.sync_all()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used)]
-    use super::*;
-
-    #[test]
-    fn device_is_marked_from_the_first_change_until_the_restore_completes() {
-        let image = [vec![1; CHUNK], vec![2; CHUNK], vec![3; 512]].concat();
-        for equal_chunks in 0..2 {
-            let file = tempfile::NamedTempFile::new().unwrap();
-            let path = file.path();
-            let meter = ProgressCounter::default();
-            std::fs::write(path, &image[..equal_chunks * CHUNK]).unwrap();
-            file.as_file().set_len(image.len() as u64).unwrap();
-            let device = Device::target(path).unwrap();
-            let mut writer = Writer::new(&device, "id", &meter);
-            writer.write_all(&image[..CHUNK]).unwrap();
-            assert_eq!(is_partly_restored(path), equal_chunks == 0);
-            writer.write_all(&image[CHUNK..]).unwrap();
-            writer.flush().unwrap();
-            assert!(is_partly_restored(path), "{equal_chunks}");
-            assert!(device.is_partly_restored_by("id") && !device.is_partly_restored_by("i"));
-            writer.unmark().unwrap();
-            let is_identical = std::fs::read(path).unwrap() == image;
-            assert!(is_identical && !is_partly_restored(path), "{equal_chunks}");
-        }
-    }
 }

@@ -147,6 +147,17 @@ impl EngineError {
         Self::new(ErrorClass::TargetUnwritable, context, cause, TARGET_ADVICE)
     }
 
+    /// Data of a backup is missing or corrupt.
+    pub(crate) fn damaged(why: impl fmt::Display) -> Self {
+        Self::new(ErrorClass::Damaged, crate::files::CONTEXT, why, DAMAGED_ADVICE)
+    }
+
+    /// The same error, for the entry at the relative `path` of a backup.
+    pub(crate) fn reading(&self, path: &Path) -> Self {
+        let context = format!("cannot read /{} from the backup", path.display());
+        Self::new(self.class, context, &self.why, &self.advice)
+    }
+
     pub(crate) fn not_restored(why: impl fmt::Display) -> Self {
         Self::new(
             ErrorClass::Failed,

@@ -2,7 +2,8 @@
 
 use crate::{EngineError, ErrorClass, SnapshotInfo};
 use jiff::Timestamp;
-use std::ffi::OsString;
+use rustix::fs::FileType;
+use std::ffi::{OsStr, OsString};
 use std::fs::Metadata;
 use std::io::Write;
 use std::os::unix::fs::MetadataExt as _;
@@ -78,6 +79,37 @@ pub struct Entry {
     pub size: u64,
     /// Identifies the contents. Entries of one type with the same object have the same contents.
     pub object: OsString,
+    pub attributes: Vec<ExtendedAttribute>,
+    /// For [`FileKind::Special`], if the backup says how to create it.
+    pub special: Option<SpecialFile>,
+}
+
+/// An extended attribute, which can be an ACL.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ExtendedAttribute {
+    pub name: OsString,
+    pub value: Vec<u8>,
+}
+
+impl ExtendedAttribute {
+    /// Whether the entry that `path` leads to has this attribute.
+    pub(crate) fn is_set_on(&self, path: &Path) -> bool {
+        xattr::get_deref(path, &self.name).is_ok_and(|value| value.as_ref() == Some(&self.value))
+    }
+}
+
+/// A device, socket or pipe.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct SpecialFile {
+    pub kind: FileType,
+    /// The number of a device; otherwise 0.
+    pub device: u64,
+}
+
+impl SpecialFile {
+    pub(crate) fn describes(self, found: &Metadata) -> bool {
+        FileType::from_raw_mode(found.mode()) == self.kind && found.rdev() == self.device
+    }
 }
 
 impl Entry {
@@ -96,6 +128,8 @@ impl Entry {
             info,
             size,
             object,
+            attributes: Vec::new(),
+            special: None,
         }
     }
 
@@ -109,6 +143,16 @@ impl Entry {
             hard_link: None,
         };
         Self::new(OsString::new(), info, 0, object.into())
+    }
+
+    /// Whether the entry is a regular file.
+    #[must_use]
+    pub fn is_file(&self) -> bool {
+        matches!(self.info.kind, FileKind::File(_))
+    }
+
+    pub(crate) fn has_attribute(&self, name: &OsStr) -> bool {
+        self.attributes.iter().any(|attribute| attribute.name == name)
     }
 
     /// Whether the entry is a directory, and not a link to one.

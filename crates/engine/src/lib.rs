@@ -36,8 +36,8 @@ pub use data_check::DataToRead;
 pub use error::{EngineError, ErrorClass};
 pub use holdfast_protocol::work::{BackupOptions, Effort, KnownSnapshots, SourceId};
 pub use restore::{
-    Attempt, Attribute, Existing, Mismatch, OnResumable, ProgressCounter, RestoreOptions, RestorePlan,
-    Restored, Skipped, whole_seconds,
+    Attempt, Attribute, EarlierAttempt, Existing, Mismatch, OnResumable, PlanError, ProgressCounter,
+    RestoreOptions, RestorePlan, Restored, Skipped, is_denied, source, whole_seconds,
 };
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
@@ -389,17 +389,17 @@ pub trait Repository: Send {
     /// which need not exist. The plan reports its progress to `meter`.
     ///
     /// # Errors
-    /// [`ErrorClass::Failed`] if the options do not fit the snapshot, [`ErrorClass::TargetUnwritable`] if an entry of
-    /// the target is in the way, and [`ErrorClass::Damaged`] or [`ErrorClass::Unreachable`] if a directory of the
-    /// snapshot cannot be read.
+    /// A rejection if the target lacks the permissions or the room, or has an entry in the way. [`ErrorClass::Failed`] if
+    /// the options do not fit the snapshot, and [`ErrorClass::Damaged`] or [`ErrorClass::Unreachable`] if one of its
+    /// directories cannot be read.
     fn plan_restore(
         &self,
         _snapshot: &SnapshotInfo,
         _to: &Path,
         _options: &RestoreOptions,
         _meter: &ProgressCounter,
-    ) -> Result<Box<dyn RestorePlan + '_>, EngineError> {
-        Err(EngineError::not_restored("the engine cannot restore"))
+    ) -> Result<Box<dyn RestorePlan + '_>, PlanError> {
+        Err(EngineError::not_restored("the engine cannot restore").into())
     }
 
     /// Finds a snapshot by its ID, plans its restore and executes the plan.
@@ -435,7 +435,7 @@ pub trait Repository: Send {
     ///
     /// # Errors
     /// If the repository's index cannot be read.
-    fn reader(&self) -> Result<Box<dyn files::Reader + '_>, EngineError> {
+    fn reader(&self) -> Result<Box<dyn source::Source + '_>, EngineError> {
         Err(files::failed("the engine cannot read single files"))
     }
 

@@ -8,9 +8,6 @@ use std::ops::AddAssign;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
-/// Restic leaves a hole only for a chunk that has nothing but zeros, so it fills up to 512 KiB at each end of a hole.
-const RESTIC_HOLE_MARGIN: u64 = 1 << 20;
-
 /// The bytes by which restored files can be smaller than their [`dense_size`].
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub struct Savings {
@@ -43,7 +40,6 @@ impl Savings {
         let opened = rustix::fs::open(path, flags, Mode::empty()).ok()?;
 
         let mut holes = 0;
-        let mut filled_by_restic = 0;
         let mut offset = 0;
         while let Ok(hole) = seek(&opened, SeekFrom::Hole(offset))
             && hole < file.len()
@@ -52,7 +48,6 @@ impl Savings {
                 .unwrap_or(dense_size(file.len()))
                 .max(hole + 1);
             holes += offset - hole;
-            filled_by_restic += RESTIC_HOLE_MARGIN.min(offset - hole);
         }
 
         let holes = saved.min(holes);
@@ -61,7 +56,7 @@ impl Savings {
             EngineKind::Kopia => Self { holes, compressed },
             // Restic restores one copy for all hard links.
             EngineKind::Restic => Self {
-                holes: holes.saturating_sub(filled_by_restic) / file.nlink().max(1),
+                holes: holes / file.nlink().max(1),
                 compressed: compressed / file.nlink().max(1),
             },
         })
@@ -78,13 +73,13 @@ mod tests {
         std::fs::write(&file, vec![7; 2 << 20])?;
         file.as_file().set_len(6 << 20)?;
         let found = file.as_file().metadata()?;
-        for (engine, holes) in [(EngineKind::Kopia, 4 << 20), (EngineKind::Restic, 3 << 20)] {
+        for engine in [EngineKind::Kopia, EngineKind::Restic] {
             // A filesystem that halves the data saves 5 MiB.
             let savings = Savings::split(5 << 20, file.path(), &found, engine);
             assert_eq!(
                 savings,
                 Some(Savings {
-                    holes,
+                    holes: 4 << 20,
                     compressed: 1 << 20
                 })
             );

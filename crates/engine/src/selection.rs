@@ -20,7 +20,7 @@ pub(crate) trait Selectable {
 /// Normalized relative paths.
 pub(crate) struct Selection(Vec<PathBuf>);
 
-fn rejected(path: &Path, why: &str) -> EngineError {
+pub(crate) fn rejected(path: &Path, why: &str) -> EngineError {
     EngineError::explained(
         ErrorClass::Failed,
         "cannot restore spec.selection.paths",
@@ -67,6 +67,18 @@ impl Selection {
         self.0.iter().any(|selected| selected == path)
     }
 
+    /// Fails unless `is_in_backup` holds for every selected path.
+    pub(crate) fn require_all(&self, is_in_backup: impl Fn(&Path) -> bool) -> Result<(), EngineError> {
+        let Some(missing) = self.0.iter().find(|path| !is_in_backup(path)) else {
+            return Ok(());
+        };
+        Err(rejected(
+            missing,
+            "is not in the backup, or leads through a symlink. Paths are relative to the volume's \
+             root and cannot contain wildcards",
+        ))
+    }
+
     /// Checks the selection against the snapshot and the target. `entries` holds the snapshot's entries for which
     /// [`Self::leads_through`] is true.
     pub(crate) fn plan<E: Selectable>(
@@ -75,13 +87,7 @@ impl Selection {
         to: &Path,
         options: &RestoreOptions,
     ) -> Result<SelectedEntries<E>, EngineError> {
-        if let Some(missing) = self.0.iter().find(|path| !entries.contains_key(*path)) {
-            return Err(rejected(
-                missing,
-                "is not in the backup, or leads through a symlink. Paths are relative to the volume's \
-                 root and cannot contain wildcards",
-            ));
-        }
+        self.require_all(|path| entries.contains_key(path))?;
 
         let mut selected = Vec::new();
         let mut new_parents = Vec::new();

@@ -2,11 +2,12 @@
 
 use crate::credentials::{ROOT, current_user};
 use crate::failure::{Failed, failure, operation_failed, rejected};
-use holdfast_engine::SYSTEM_DIRECTORIES;
+pub(crate) use holdfast_engine::is_denied;
+use holdfast_engine::{PlanError, SYSTEM_DIRECTORIES};
 use holdfast_protocol::outcome::{FailureClass, OperationResult};
 use holdfast_protocol::restore::{Rejection, RestoreItem, RestoreResult};
 use holdfast_protocol::work::BackupItem;
-use rustix::fs::{Access, AtFlags, CWD, NFS_SUPER_MAGIC, accessat, statfs};
+use rustix::fs::{Access, NFS_SUPER_MAGIC, statfs};
 use rustix::thread::{CapabilitySet, capabilities};
 use std::ffi::{OsStr, OsString};
 use std::fs;
@@ -24,7 +25,6 @@ pub(crate) const OWNER_WRITE: u32 = 0o200;
 pub(crate) const ANY_WRITE: u32 = 0o222;
 const GROUP_READ: u32 = 0o040;
 const STICKY: u32 = 0o1000;
-const PERMISSION_BITS: u32 = 0o7777;
 
 /// The command that lets every Job read a repository, whichever groups its file server accepts.
 pub(crate) const MAKE_READABLE: &str = "chmod -R a+rX .";
@@ -35,20 +35,12 @@ pub(crate) fn is_on_nfs(path: &Path) -> bool {
     filesystem.is_some_and(|found| found.f_type == NFS_SUPER_MAGIC)
 }
 
-/// Whether the Job's user lacks `access` to `path`.
-///
-/// Other errors are left to the engine, which reports them with more context. The kernel checks permissions before
-/// it notices a read-only mount, so a dry run gets the same answer as the restore.
-pub(crate) fn is_denied(path: &Path, access: Access) -> bool {
-    accessat(CWD, path, access, AtFlags::EACCESS) == Err(rustix::io::Errno::ACCESS)
-}
-
 /// Whether permissions allow creating files in `directory`.
 pub(crate) fn is_writable(directory: &Path) -> bool {
     !is_denied(directory, Access::WRITE_OK | Access::EXEC_OK)
 }
 
-/// Whether a restore can create files in `directory`. The engines make the user's own read-only directories writable.
+/// Whether a restore can create files in `directory`. The writer makes the user's own read-only directories writable.
 pub(crate) fn can_restore_into(directory: &Path) -> bool {
     is_writable(directory) || is_own(directory)
 }
@@ -250,20 +242,10 @@ pub(crate) fn list_target(to: &Path) -> Result<Vec<OsString>, Failed> {
 
 /// The rejection for `path`, which is relative to the target `to`. The remedy is added later.
 pub(crate) fn unwritable(to: &Path, path: &Path) -> Failed {
-    let found = match to.join(path).symlink_metadata() {
-        Ok(found) => found,
-        Err(cause) => return unmounted(&to.join(path), &cause),
-    };
-
-    let message = format!(
-        "user {} may not change /{} (owner {}:{}, mode {:04o}) in the target volume. Nothing was written",
-        current_user(),
-        path.display(),
-        found.uid(),
-        found.gid(),
-        found.mode() & PERMISSION_BITS
-    );
-    rejected(Rejection::TargetDenied, message)
+    match to.join(path).symlink_metadata() {
+        Ok(found) => PlanError::denied(path, &found).into(),
+        Err(cause) => unmounted(&to.join(path), &cause),
+    }
 }
 
 fn unmounted(path: &Path, cause: &io::Error) -> Failed {

@@ -104,7 +104,10 @@ impl Plan<'_> {
             }
         });
 
-        match self.image.restore(&self.device, &item.uid, meter) {
+        match self
+            .image
+            .restore(&self.device, &item.uid, item.options.parallel, meter)
+        {
             Ok(()) => Ok(Restored {
                 files: 1,
                 bytes: self.image.size(),

@@ -1,7 +1,7 @@
 //! The error type of every operation, and its constructors.
 
 use crate::log::log;
-use holdfast_engine::{EngineError, ErrorClass};
+use holdfast_engine::{EngineError, ErrorClass, PlanError};
 use holdfast_protocol::outcome::{Failure, FailureClass, OperationResult};
 use holdfast_protocol::restore::{Rejection, RestoreResult};
 
@@ -29,6 +29,15 @@ impl From<Failure> for Failed {
 impl From<EngineError> for Failed {
     fn from(error: EngineError) -> Self {
         failure_of(&error).into()
+    }
+}
+
+impl From<PlanError> for Failed {
+    fn from(error: PlanError) -> Self {
+        match error {
+            PlanError::Rejected { why, .. } => rejected(why, error.to_string()),
+            PlanError::Engine(error) => error.into(),
+        }
     }
 }
 

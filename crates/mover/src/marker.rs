@@ -9,13 +9,12 @@ use crate::access;
 use crate::failure::{Failed, operation_failed};
 use crate::log::log;
 use crate::method::{Method, Strategy};
-use holdfast_engine::files::{FileInfo, FileKind};
-use holdfast_engine::{Attempt, EngineError, ErrorClass, MARKER_PREFIX, Repository, SnapshotInfo};
+use holdfast_engine::{Attempt, EngineError, ErrorClass, MARKER_PREFIX};
 use holdfast_protocol::ids::SnapshotId;
 use holdfast_protocol::restore::{RestoreItem, WriteOptions};
 use rustix::fs::{Mode, OFlags};
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File};
 use std::io::{self, Read as _, Write as _};
@@ -25,7 +24,7 @@ use std::path::{Component, Path, PathBuf};
 /// How many levels below the root a marker can be. Every backup searches them.
 const MAX_DEPTH: usize = 3;
 /// Maximum number of bytes read from a marker.
-const SIZE_LIMIT: u64 = 32 << 20;
+const SIZE_LIMIT: u64 = 1 << 20;
 
 /// An unfinished restore.
 #[derive(Debug, Clone)]
@@ -38,8 +37,6 @@ pub(crate) struct Marker {
     snapshot_id: Option<SnapshotId>,
     /// Paths relative to `root`. The empty path is the whole volume.
     paths: Vec<PathBuf>,
-    /// With `skipExisting` on an engine that writes in place: the outermost paths that the target lacked.
-    missing: Option<BTreeSet<String>>,
     /// Set once a later attempt can continue the restore, which it must do in the same way.
     resume_with: Option<ResumeWith>,
 }
@@ -58,7 +55,6 @@ struct Contents {
     #[serde(rename = "snapshotID")]
     snapshot_id: Option<SnapshotId>,
     paths: Vec<String>,
-    missing: Option<BTreeSet<String>>,
     resume_with: Option<ResumeWith>,
 }
 
@@ -161,15 +157,6 @@ fn can_hold_marker(directory: &Path) -> bool {
     access::can_restore_into(directory) && !access::is_denied(directory, access::LIST)
 }
 
-/// rustic creates a file at its full size and sets the time last. A file of another size is the application's.
-fn is_incomplete(found: &fs::Metadata, info: FileInfo) -> bool {
-    let has_size = matches!(info.kind, FileKind::File(size) if found.len() == size || found.len() == 0);
-    let has_time = info.modified.is_some_and(|at| {
-        at.as_second() == found.mtime() && i64::from(at.subsec_nanosecond()) == found.mtime_nsec()
-    });
-    found.is_file() && has_size && !has_time
-}
-
 impl Marker {
     /// The marker of this restore, which may not exist yet.
     pub(crate) fn of(item: &RestoreItem) -> Self {
@@ -179,7 +166,6 @@ impl Marker {
             name: format!("{MARKER_PREFIX}{}", item.uid).into(),
             snapshot_id: Some(item.snapshot_id.clone()),
             paths: scope(item.paths.iter().map(String::as_str)),
-            missing: None,
             resume_with: None,
         }
     }
@@ -212,7 +198,6 @@ impl Marker {
                     name,
                     snapshot_id: contents.snapshot_id,
                     paths: scope(contents.paths.iter().map(String::as_str)),
-                    missing: contents.missing,
                     resume_with: contents.resume_with,
                 });
             }
@@ -264,11 +249,6 @@ impl Marker {
         self.snapshot_id == other.snapshot_id && other.paths.iter().all(|path| self.includes(path))
     }
 
-    /// Whether the marker tells this restore's files from the application's.
-    pub(crate) fn lists_missing(&self) -> bool {
-        self.missing.is_some()
-    }
-
     /// This marker as it is once a later attempt can continue the restore with this method and these options.
     pub(crate) fn resumable_with(self, method: Method, options: WriteOptions) -> Self {
         Self {
@@ -292,62 +272,6 @@ impl Marker {
         })
     }
 
-    /// Whether another attempt would find the marker and know which files to write again.
-    pub(crate) fn has_stored_missing(&self) -> bool {
-        read_json(&self.path()).is_some_and(|stored| stored.missing.is_some())
-    }
-
-    /// Records which of the snapshot's paths the target lacks, and deletes the incomplete files that the `earlier`
-    /// attempt left under such paths. With [`RestoreItem::exclusive`], it deletes all files there, because a lost node may
-    /// have stored their times without their contents.
-    pub(crate) fn record_missing(
-        &mut self,
-        repository: &dyn Repository,
-        snapshot: &SnapshotInfo,
-        earlier: Option<&Self>,
-        item: &RestoreItem,
-    ) -> Result<(), Failed> {
-        let mut missing = earlier
-            .and_then(|marker| marker.missing.clone())
-            .unwrap_or_default();
-        let mut incomplete = Vec::new();
-
-        repository.walk_files(snapshot, &mut |path, info| {
-            if !self.overlaps(path) {
-                return false;
-            }
-
-            let is_listed = path
-                .ancestors()
-                .any(|path| missing.contains(&*path.to_string_lossy()));
-            let Ok(found) = self.root.join(path).symlink_metadata() else {
-                if !is_listed {
-                    missing.insert(path.to_string_lossy().into_owned());
-                }
-                return false;
-            };
-
-            if is_listed && ((item.exclusive && found.is_file()) || is_incomplete(&found, info)) {
-                incomplete.push(self.root.join(path));
-            }
-            found.is_dir()
-        })?;
-
-        for path in incomplete {
-            fs::remove_file(&path).map_err(|cause| {
-                let message = format!(
-                    "cannot delete {}, which an earlier attempt left incomplete: {cause}. Create a new Restore \
-                     with spec.options.overwriteFiles",
-                    path.display()
-                );
-                operation_failed(message)
-            })?;
-        }
-
-        self.missing = Some(missing);
-        Ok(())
-    }
-
     /// The error message for a new restore that would keep files left by this unfinished restore.
     pub(crate) fn advice(&self) -> String {
         format!(
@@ -368,7 +292,6 @@ impl Marker {
                 .to_owned(),
             snapshot_id: self.snapshot_id.clone(),
             paths: self.paths.iter().map(|path| path.display().to_string()).collect(),
-            missing: self.missing.clone(),
             resume_with: self.resume_with,
         };
 

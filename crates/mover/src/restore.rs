@@ -22,8 +22,8 @@ use crate::settings::Settings;
 use crate::tree;
 use holdfast_core::units;
 use holdfast_engine::{
-    Attempt, Attribute, EngineError, ErrorClass, Listing, Mismatch, ProgressCounter, Repository,
-    RestoreOptions, RestorePlan, Restored, Skipped, SnapshotInfo,
+    Attempt, Attribute, EarlierAttempt, EngineError, ErrorClass, Listing, Mismatch, PlanError,
+    ProgressCounter, Repository, RestoreOptions, RestorePlan, Restored, Skipped, SnapshotInfo,
 };
 use holdfast_protocol::ids::SnapshotId;
 use holdfast_protocol::outcome::{Failure, FailureClass, OperationResult};
@@ -60,8 +60,16 @@ pub(crate) fn run(
     endpoint: Option<&ResultsEndpoint>,
     settings: &Settings,
 ) -> Result<OperationResult, Failed> {
-    let snapshots = repository.list_including(&item.source, &[&item.snapshot_id])?;
+    let ids: Vec<_> = [&item.snapshot_id]
+        .into_iter()
+        .chain(&item.safety_backup)
+        .collect();
+    let snapshots = repository.list_including(&item.source, &ids)?;
     let snapshot = require_snapshot(&snapshots, item).map_err(|failed| before_writing(failed, item))?;
+    let safety_backup = match &item.safety_backup {
+        Some(id) => find_by_id(repository, &snapshots, &item.source, id)?,
+        None => None,
+    };
     drop(snapshots);
 
     if item.skip_target {
@@ -74,7 +82,7 @@ pub(crate) fn run(
     let plan = if block::applies(&snapshot, item)? {
         Plan::Block(block::plan(repository, &snapshot, item)?)
     } else {
-        let files = plan_files(repository, &snapshot, item, engine, &meter);
+        let files = plan_files(repository, &snapshot, safety_backup, item, engine, &meter);
         Plan::Files(Box::new(files.map_err(|failed| before_writing(failed, item))?))
     };
     if item.dry_run {
@@ -101,44 +109,19 @@ struct FilePlan<'a> {
     strategy: Strategy,
     marker: Marker,
     target: CheckedTarget,
-    write_mode: WriteMode,
 }
 
-/// How an engine writes a file into a target that has data.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum WriteMode {
-    /// A complete file is renamed into place, so an interrupted attempt leaves no incomplete one.
-    Rename,
-    InPlace,
-}
-
-impl WriteMode {
-    fn of(engine: EngineKind) -> Self {
-        match engine {
-            EngineKind::Kopia => Self::Rename,
-            EngineKind::Restic => Self::InPlace,
-        }
-    }
-}
-
-/// What a retry that keeps existing files would do with the incomplete files of this attempt.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum IncompleteFiles {
-    Replaced,
-    Kept,
-}
-
-/// Runs every check. The target stays unchanged, except that the incomplete files of an earlier attempt may be deleted.
+/// Runs every check, without changing the target.
 fn plan_files<'a>(
     repository: &'a dyn Repository,
     snapshot: &SnapshotInfo,
+    safety_backup: Option<SnapshotInfo>,
     item: &RestoreItem,
     engine: EngineKind,
     meter: &ProgressCounter,
 ) -> Result<FilePlan<'a>, Failed> {
     let to = Path::new(&item.to);
-    let write_mode = WriteMode::of(engine);
-    let target = check_target(to, item, write_mode)?;
+    let target = check_target(to, item)?;
     if item.dry_run {
         ownership::predict(item)?;
     }
@@ -148,29 +131,18 @@ fn plan_files<'a>(
 
     let earlier = target.earlier.as_ref();
     let strategy = choose_strategy(repository, snapshot, item, engine, earlier)?;
-    let mut marker = Marker::of(item).placed(earlier)?;
-    if earlier.is_none() {
-        preflight::check_data(repository, snapshot, item, TargetState::of(to)?)?;
-    }
+    let marker = Marker::of(item).placed(earlier)?;
 
-    if item.options.existing == Existing::Keep && write_mode == WriteMode::InPlace {
-        match marker.record_missing(repository, snapshot, earlier, item) {
-            // The engine skips the unreadable directories. Without the record, the restore is not resumed.
-            Err(_) if item.options.ignore_errors && earlier.is_none() => {}
-            recorded => recorded?,
-        }
-    }
-
-    let mut options = engine_options(item, earlier, strategy);
+    let options = RestoreOptions {
+        safety_backup,
+        ..engine_options(item, engine, earlier, strategy)
+    };
     // The checks of a volume that has data can take long, and kopia would notice only after the deletions that the
     // snapshot is gone or has a new ID. Restic's plan reads the snapshot again.
     let changes_data =
         options.delete_extra || (item.paths.is_empty() && options.existing != Existing::Reject);
     let snapshot = if engine == EngineKind::Kopia && changes_data && !item.dry_run {
         let listing = repository.list_source(&item.source)?;
-        if let Some(id) = &item.safety_backup {
-            options.safety_backup = find_by_id(repository, &listing, &item.source, id)?;
-        }
         &require_snapshot(&listing, item)?
     } else {
         snapshot
@@ -179,12 +151,16 @@ fn plan_files<'a>(
     let changes = repository
         .plan_restore(snapshot, to, &options, meter)
         .map_err(|error| while_planning(error, repository, snapshot, item))?;
+    // While the plan exists, the check shares its index and listings.
+    if earlier.is_none() {
+        preflight::check_data(repository, snapshot, item, TargetState::of(to)?)?;
+    }
+
     Ok(FilePlan {
         changes,
         strategy,
         marker,
         target,
-        write_mode,
     })
 }
 
@@ -197,12 +173,8 @@ impl FilePlan<'_> {
         }
 
         // From here on, a stall is retried only if any other failure would be.
-        let mut incomplete_files = match self.write_mode {
-            WriteMode::Rename => IncompleteFiles::Replaced,
-            WriteMode::InPlace => IncompleteFiles::Kept,
-        };
         let stalled = item.clone();
-        crate::watchdog::on_stall(move |stall| while_writing(stall, &stalled, incomplete_files));
+        crate::watchdog::on_stall(move |stall| while_writing(stall, &stalled));
 
         let resumable = self
             .marker
@@ -212,10 +184,7 @@ impl FilePlan<'_> {
             Ok(restored) => restored,
             Err(error) => {
                 exit_if_killed(&error, item);
-                if incomplete_files == IncompleteFiles::Kept && self.marker.has_stored_missing() {
-                    incomplete_files = IncompleteFiles::Replaced;
-                }
-                return Err(while_writing(failure_of(&error), item, incomplete_files));
+                return Err(while_writing(failure_of(&error), item));
             }
         };
 
@@ -276,7 +245,8 @@ fn choose_strategy(
         return Ok(resumed);
     }
 
-    let method = if earlier.is_some() && !item.options.delete_extra {
+    // The plan of a Restic restore has its own checks.
+    let method = if engine == EngineKind::Restic || (earlier.is_some() && !item.options.delete_extra) {
         Method::Overwrite
     } else {
         preflight::check(repository, snapshot, item, engine)?
@@ -291,11 +261,14 @@ fn choose_strategy(
 
 /// Explains why the engine could not plan the restore.
 fn while_planning(
-    error: EngineError,
+    error: PlanError,
     repository: &dyn Repository,
     snapshot: &SnapshotInfo,
     item: &RestoreItem,
 ) -> Failed {
+    let PlanError::Engine(error) = error else {
+        return error.into();
+    };
     exit_if_killed(&error, item);
 
     if error.class() == ErrorClass::Failed
@@ -330,7 +303,7 @@ fn before_writing(mut failed: Failed, item: &RestoreItem) -> Failed {
 }
 
 /// Classifies a failure after the first write.
-fn while_writing(failure: Failure, item: &RestoreItem, incomplete_files: IncompleteFiles) -> Failed {
+fn while_writing(failure: Failure, item: &RestoreItem) -> Failed {
     if item.exclusive {
         return failure
             .map(|why| format!("{why}. The target is partly restored"))
@@ -338,12 +311,7 @@ fn while_writing(failure: Failure, item: &RestoreItem, incomplete_files: Incompl
     }
 
     // Overwriting again could destroy what the application has written in the meantime.
-    let can_resume = match item.options.existing {
-        Existing::Reject => true,
-        Existing::Keep => incomplete_files == IncompleteFiles::Replaced,
-        Existing::Replace => false,
-    };
-    if can_resume && item.paths.is_empty() {
+    if item.options.existing != Existing::Replace && item.paths.is_empty() {
         return failure.into();
     }
 
@@ -415,24 +383,35 @@ fn common_suffix_length(first: &Path, second: &Path) -> usize {
     pairs.take_while(|(a, b)| a == b).count()
 }
 
-fn engine_options(item: &RestoreItem, earlier: Option<&Marker>, strategy: Strategy) -> RestoreOptions {
+fn engine_options(
+    item: &RestoreItem,
+    engine: EngineKind,
+    earlier: Option<&Marker>,
+    strategy: Strategy,
+) -> RestoreOptions {
     let Strategy { method, attempt } = strategy;
     let delete_first = method == Method::DeleteFirst;
 
+    let was_empty =
+        item.options.existing == Existing::Reject && (item.exclusive || requires_empty_target(item));
+    let (earlier, existing) = match earlier {
+        None => (EarlierAttempt::None, item.options.existing),
+        Some(_) if was_empty => (EarlierAttempt::IntoEmptyTarget, Existing::Replace),
+        Some(_) => (EarlierAttempt::IntoExistingData, item.options.existing),
+    };
+
     RestoreOptions {
         attempt,
-        existing: match item.options.existing {
-            // The files that exist are from an earlier attempt.
-            Existing::Reject if earlier.is_some() && (item.exclusive || requires_empty_target(item)) => {
-                Existing::Replace
-            }
-            Existing::Reject | Existing::Replace | Existing::Keep => item.options.existing,
-        },
+        earlier,
+        // A dry run shares the volume with the application, but the restore that it stands for will not.
+        exclusive: item.exclusive || (item.dry_run && item.paths.is_empty()),
+        existing,
         delete_extra: item.options.delete_extra,
         delete_first: delete_first && !attempt.is_resumed(),
         marker: Some(Marker::of(item).name().into()),
         owners: item.options.owners,
-        sparse: item.options.sparse && (delete_first || item.options.existing == Existing::Reject),
+        sparse: item.options.sparse
+            && (engine == EngineKind::Restic || delete_first || item.options.existing == Existing::Reject),
         strict_metadata: item.options.strict_metadata,
         ignore_errors: item.options.ignore_errors,
         parallel: item.options.parallel,
@@ -623,7 +602,7 @@ fn is_repository(names: &[OsString], to: &Path) -> bool {
 }
 
 /// Checks that the target may be written, without changing it.
-fn check_target(to: &Path, item: &RestoreItem, write_mode: WriteMode) -> Result<CheckedTarget, Failed> {
+fn check_target(to: &Path, item: &RestoreItem) -> Result<CheckedTarget, Failed> {
     let names = access::list_target(to)?;
     let item_marker = Marker::of(item);
     let (own, others): (Vec<_>, Vec<_>) = Marker::read_all(to)
@@ -631,14 +610,8 @@ fn check_target(to: &Path, item: &RestoreItem, write_mode: WriteMode) -> Result<
         .partition(|marker| marker.name() == item_marker.name());
     let earlier = own.into_iter().next();
 
-    // If an attempt wrote in place without recording the missing paths, its incomplete files look like the application's.
-    let untracked = earlier
-        .as_ref()
-        .filter(|marker| write_mode == WriteMode::InPlace && !marker.lists_missing());
-    let knows_own_files = item.options.existing != Existing::Keep || untracked.is_none();
-
     // The first attempt has passed the checks below. The files that it wrote since could fail them.
-    if earlier.is_some() && (requires_empty_target(item) || (item.exclusive && knows_own_files)) {
+    if earlier.is_some() && (requires_empty_target(item) || item.exclusive) {
         log("resuming an earlier attempt of this restore");
         return Ok(CheckedTarget { others, earlier });
     }
@@ -649,9 +622,8 @@ fn check_target(to: &Path, item: &RestoreItem, write_mode: WriteMode) -> Result<
         return Err(rejected(Rejection::TargetIsRepository, message.to_owned()));
     }
 
-    let mut unfinished = others.iter().chain(untracked);
     if item.options.existing != Existing::Replace
-        && let Some(marker) = unfinished.find(|marker| marker.affects(&item_marker))
+        && let Some(marker) = others.iter().find(|marker| marker.affects(&item_marker))
     {
         return Err(rejected(Rejection::TargetNotEmpty, marker.advice()));
     }
@@ -973,8 +945,7 @@ mod tests {
                 why: Rejection::TargetIsRepository,
             };
             item.to = path.display().to_string();
-            check_target(path, &item, WriteMode::Rename)
-                .is_err_and(|failed| *failed.result == OperationResult::Restore(why))
+            check_target(path, &item).is_err_and(|failed| *failed.result == OperationResult::Restore(why))
         };
         let all = [
             (Existing::Reject, false),
@@ -1018,13 +989,7 @@ mod tests {
         let item = item_for(dir.path());
         Marker::of(&item).create().unwrap();
         fs::write(dir.path().join("kopia.repository.f"), "restored by the first try").unwrap();
-        assert!(
-            check_target(dir.path(), &item, WriteMode::Rename)
-                .ok()
-                .unwrap()
-                .earlier
-                .is_some()
-        );
+        assert!(check_target(dir.path(), &item).ok().unwrap().earlier.is_some());
     }
 
     #[test]
@@ -1034,15 +999,9 @@ mod tests {
         for system_dir in SYSTEM_DIRECTORIES {
             fs::create_dir(dir.path().join(system_dir)).unwrap();
         }
-        assert!(
-            check_target(dir.path(), &item, WriteMode::Rename)
-                .ok()
-                .unwrap()
-                .earlier
-                .is_none()
-        );
+        assert!(check_target(dir.path(), &item).ok().unwrap().earlier.is_none());
         fs::write(dir.path().join("half"), "x").unwrap();
-        let failed = check_target(dir.path(), &item, WriteMode::Rename).err().unwrap();
+        let failed = check_target(dir.path(), &item).err().unwrap();
         let message = failed.failure.message;
         assert!(message.contains("half"), "{message}");
         let why = Rejection::TargetNotEmpty;
@@ -1051,28 +1010,12 @@ mod tests {
             OperationResult::Restore(RestoreResult::Rejected { why })
         );
         Marker::of(&item).create().unwrap();
-        assert!(
-            check_target(dir.path(), &item, WriteMode::Rename)
-                .ok()
-                .unwrap()
-                .earlier
-                .is_some()
-        );
+        assert!(check_target(dir.path(), &item).ok().unwrap().earlier.is_some());
         let mut other = item;
         other.uid = "another".to_owned();
         assert!(
-            check_target(dir.path(), &other, WriteMode::Rename).is_err(),
+            check_target(dir.path(), &other).is_err(),
             "marker of a different restore"
         );
-    }
-
-    #[test]
-    fn skip_existing_resumes_its_own_attempt_without_a_record_only_if_files_are_written_atomically() {
-        let dir = tempfile::tempdir().unwrap();
-        let mut item = item_for(dir.path());
-        item.options.existing = Existing::Keep;
-        Marker::of(&item).create().unwrap();
-        assert!(check_target(dir.path(), &item, WriteMode::Rename).is_ok());
-        assert!(check_target(dir.path(), &item, WriteMode::InPlace).is_err());
     }
 }

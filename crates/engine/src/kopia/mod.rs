@@ -849,7 +849,7 @@ impl Repository for Connection {
         to: &Path,
         options: &RestoreOptions,
         meter: &ProgressCounter,
-    ) -> Result<Box<dyn RestorePlan + '_>, EngineError> {
+    ) -> Result<Box<dyn RestorePlan + '_>, crate::PlanError> {
         Ok(Box::new(restore::Plan::new(self, snapshot, to, options, meter)?))
     }
 
@@ -870,7 +870,7 @@ impl Repository for Connection {
         self.walk_entries(root, |path, entry| Ok(visit(path, entry.info())))
     }
 
-    fn reader(&self) -> Result<Box<dyn crate::files::Reader + '_>, EngineError> {
+    fn reader(&self) -> Result<Box<dyn crate::source::Source + '_>, EngineError> {
         Ok(Box::new(reader::Objects(&self.session)))
     }
 

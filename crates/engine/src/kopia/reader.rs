@@ -4,8 +4,9 @@ use super::command::{Access, Call, Session};
 use super::directories::Directory;
 use super::{metadata_diff, output};
 use crate::files::{CONTEXT, DirectoryVisitor, Entry, Reader, failed};
+use crate::source::{Capabilities, Chunk, ChunkVisitor, LocatedChunk, PackRange, Source};
 use crate::{EngineError, SnapshotInfo};
-use std::io::{self, BufReader, Write};
+use std::io::{self, BufReader, Read as _, Write};
 
 const OBJECTS_PER_CALL: usize = 1_000;
 
@@ -100,6 +101,58 @@ impl Reader for Objects<'_> {
                 copied.map(drop).map_err(|cause| failed(&cause.to_string()))
             })?;
         }
+        Ok(())
+    }
+}
+
+/// Each object is one chunk, which kopia prints in order. Only block volumes are restored from this source.
+impl Source for Objects<'_> {
+    fn capabilities(&self) -> Capabilities {
+        Capabilities {
+            can_compare: false,
+            needs_retries: false,
+            max_parallel_reads: 1,
+            directories_per_call: OBJECTS_PER_CALL,
+        }
+    }
+
+    fn chunks(&self, files: &[&Entry]) -> Vec<Result<Vec<Chunk>, EngineError>> {
+        let whole = |file: &Entry| Chunk {
+            id: file.object.as_encoded_bytes().into(),
+            length: file.size,
+        };
+        files.iter().map(|file| Ok(vec![whole(file)])).collect()
+    }
+
+    fn matches(&self, _chunk: &Chunk, _bytes: &[u8]) -> bool {
+        false
+    }
+
+    fn locate(&self, _chunk: &Chunk) -> Option<PackRange> {
+        None
+    }
+
+    fn read(&self, chunks: &[LocatedChunk<'_>], visit: ChunkVisitor<'_>) -> Result<(), EngineError> {
+        const PIECE_BYTES: u64 = 8 << 20;
+
+        for (index, located) in chunks.iter().enumerate() {
+            let call = show_objects(CONTEXT, &[&String::from_utf8_lossy(&located.chunk.id)])?;
+            self.0.stream(&call.throttled(), |mut output| {
+                loop {
+                    let mut piece = Vec::new();
+                    match (&mut output).take(PIECE_BYTES).read_to_end(&mut piece) {
+                        Ok(0) => return Ok(()),
+                        Ok(_) => visit(index, piece.into())?,
+                        Err(cause) => return Err(failed(&cause.to_string())),
+                    }
+                }
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Each kopia process loads the index itself.
+    fn reload(&self) -> Result<(), EngineError> {
         Ok(())
     }
 }

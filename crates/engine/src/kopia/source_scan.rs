@@ -258,7 +258,7 @@ impl Scan<'_> {
     }
 
     fn inspect_attributes(&self, path: &Path, found: &mut Findings) {
-        if crate::attributes::has_own(path).unwrap_or(false) {
+        if crate::attributes::own_names(path).is_ok_and(|names| !names.is_empty()) {
             found.note("extended attributes and ACLs", self.root, path);
         }
     }

@@ -224,7 +224,7 @@ impl Connection {
 fn equals_new_file(path: &Path, found: &fs::Metadata) -> bool {
     found.nlink() == 1
         && can_set_owner(found.uid(), found.gid())
-        && !crate::attributes::has_own(path).unwrap_or(true)
+        && crate::attributes::own_names(path).is_ok_and(|names| names.is_empty())
         && !may_have_default_acl(path.parent().unwrap_or(path))
 }
 

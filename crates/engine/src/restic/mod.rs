@@ -6,19 +6,18 @@
 mod backup;
 mod block;
 mod bucket;
+mod cipher;
 mod convert;
 mod files;
+mod index;
 mod layout;
 mod listing;
 mod local;
 mod lock;
 mod maintenance;
 mod measure;
-mod memory_limit;
-mod outage;
-mod patch;
+mod progress;
 mod reader;
-mod restore;
 mod root_dir;
 mod source_errors;
 mod storage;
@@ -36,7 +35,8 @@ use convert::failed;
 use holdfast_protocol::ids::{RepositoryId, SnapshotId};
 use layout::Contents;
 use lock::LockPurpose;
-use rustic_core::repofile::{ConfigFile, IndexId, RepoFile, SnapshotFile, SnapshotId as RusticSnapshotId};
+use parking_lot::Mutex;
+use rustic_core::repofile::{ConfigFile, RepoFile, SnapshotFile, SnapshotId as RusticSnapshotId};
 use rustic_core::{
     ConfigOptions, Credentials, FileType, Id, KeyOptions, OpenStatus, RepositoryBackends, RepositoryOptions,
     RusticResult, WriteBackend,
@@ -45,7 +45,7 @@ use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 use storage::Storage;
 
@@ -65,6 +65,7 @@ struct Connection {
     before_backup: Listing,
     /// The snapshot files that this listing omitted, and that the backup therefore never reads.
     skipped: BTreeSet<RusticSnapshotId>,
+    shared_index: Mutex<Weak<index::LoadedIndex>>,
 }
 
 /// Turns a panic inside rustic into an error.
@@ -190,6 +191,7 @@ fn connection(storage: Storage, opened: Opened) -> Connection {
         backup_progress: ProgressCounter::default(),
         before_backup: Listing::default(),
         skipped: BTreeSet::new(),
+        shared_index: Mutex::default(),
     }
 }
 
@@ -307,10 +309,7 @@ impl Connection {
     /// Opens the repository through `backend`, reusing the master key to skip key derivation.
     fn reopen(&self, backend: Arc<dyn WriteBackend>) -> RusticResult<Opened> {
         let options = RepositoryOptions::default().no_cache(true);
-        let bars = restore::ByteProgress {
-            counter: self.backup_progress.clone(),
-            budget: Arc::default(),
-        };
+        let bars = progress::ByteProgress(self.backup_progress.clone());
         rustic_core::Repository::new_with_progress(&options, &RepositoryBackends::new(backend, None), bars)?
             .open(&Credentials::Masterkey(self.opened.key()))
     }
@@ -318,52 +317,6 @@ impl Connection {
     /// Loads the current index for reading.
     fn indexed(&self) -> RusticResult<tree::Indexed> {
         self.reopen(self.storage.backend()?)?.to_indexed()
-    }
-
-    /// Runs `read`, which loads the index and reads data. `is_complete` says whether all of the data was readable.
-    ///
-    /// # Errors
-    /// [`ErrorClass::Unreachable`] instead of damage that a concurrent prune may explain. A prune that moves data
-    /// removes the old index files before the old packs.
-    fn without_lock<T>(
-        &self,
-        context: &str,
-        read: impl FnOnce() -> Result<T, EngineError>,
-        is_complete: impl FnOnce(&T) -> bool,
-    ) -> Result<T, EngineError> {
-        let before = self.index_files(context)?;
-        let result = self.storage.with_cached_index(|| catch_panic(context, read));
-        self.unless_pruned(context, &before, result, is_complete)
-    }
-
-    fn index_files(&self, context: &str) -> Result<BTreeSet<IndexId>, EngineError> {
-        let ids = self.opened.list::<IndexId>();
-        ids.map(Iterator::collect).map_err(|e| failed(context, &e))
-    }
-
-    /// Returns `result`, unless it shows damage and one of the index files from `before` the read is gone.
-    fn unless_pruned<T>(
-        &self,
-        context: &str,
-        before: &BTreeSet<IndexId>,
-        result: Result<T, EngineError>,
-        is_complete: impl FnOnce(&T) -> bool,
-    ) -> Result<T, EngineError> {
-        let found_damage = match &result {
-            Ok(value) => !is_complete(value),
-            Err(error) => error.class() == ErrorClass::Damaged,
-        };
-
-        if found_damage && !before.is_subset(&self.index_files(context)?) {
-            let why = "the repository was pruned while the Job was reading it";
-            return Err(EngineError::explained(
-                ErrorClass::Unreachable,
-                context,
-                why,
-                "Try again when pruning has finished",
-            ));
-        }
-        result
     }
 
     /// Saves the changed snapshot under a new id, checks that it is listed, then deletes the old one.
@@ -514,14 +467,14 @@ impl Repository for Connection {
         to: &Path,
         options: &RestoreOptions,
         meter: &ProgressCounter,
-    ) -> Result<Box<dyn RestorePlan + '_>, EngineError> {
-        Ok(Box::new(restore::Plan::new(
-            self,
-            &snapshot.id,
-            to,
-            options,
-            meter,
-        )?))
+    ) -> Result<Box<dyn RestorePlan + '_>, crate::PlanError> {
+        use crate::files::CONTEXT;
+        self.check_unique_id(CONTEXT)?;
+        let source = reader::Blobs::open(self)?;
+        let layout = catch_panic(CONTEXT, || source.layout(snapshot, to))?;
+
+        let plan = crate::restore::Plan::new(Box::new(source), layout, snapshot, to, options, meter)?;
+        Ok(Box::new(plan))
     }
 
     fn track_backups(&mut self, counter: ProgressCounter) {
@@ -542,18 +495,12 @@ impl Repository for Connection {
         })
     }
 
-    fn reader(&self) -> Result<Box<dyn crate::files::Reader + '_>, EngineError> {
-        use crate::files::CONTEXT;
-        let blobs = catch_panic(CONTEXT, || {
-            self.storage
-                .with_cached_index(|| reader::Blobs::open(self))
-                .map_err(|e| failed(CONTEXT, &e))
-        })?;
-        Ok(Box::new(blobs))
+    fn reader(&self) -> Result<Box<dyn crate::source::Source + '_>, EngineError> {
+        Ok(Box::new(reader::Blobs::open(self)?))
     }
 
     fn verify(&self, snapshots: &[SnapshotInfo], read_percent: u8) -> Result<Vec<Damage>, EngineError> {
-        let find_damage = || self.find_damage(snapshots, read_percent, None);
+        let find_damage = |indexed: &_| self.find_damage(indexed, snapshots, read_percent, None);
         self.without_lock(verify::CONTEXT, find_damage, Vec::is_empty)
     }
 
@@ -564,7 +511,7 @@ impl Repository for Connection {
         read: crate::DataToRead<'_>,
     ) -> Result<(), EngineError> {
         let selection = crate::selection::Selection::parse(paths)?;
-        let check = || self.check_selected_data(snapshot, &selection, read);
+        let check = |indexed: &_| self.check_selected_data(indexed, snapshot, &selection, read);
         self.without_lock(crate::data_check::CONTEXT, check, |()| true)
     }
 
@@ -573,7 +520,14 @@ impl Repository for Connection {
         snapshot: &SnapshotInfo,
         intact: &SnapshotInfo,
     ) -> Result<Option<Damage>, EngineError> {
-        let find_damage = || self.find_damage(std::slice::from_ref(snapshot), crate::READ_ALL, Some(intact));
+        let find_damage = |indexed: &_| {
+            self.find_damage(
+                indexed,
+                std::slice::from_ref(snapshot),
+                crate::READ_ALL,
+                Some(intact),
+            )
+        };
         Ok(self
             .without_lock(verify::CONTEXT, find_damage, Vec::is_empty)?
             .pop())

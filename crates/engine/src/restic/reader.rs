@@ -1,131 +1,312 @@
-//! Reads the directories and files of Restic snapshots.
+//! Supplies the directories and chunks of Restic snapshots.
 //!
 //! The object of an entry is a directory's tree ID, a file's blob IDs separated by spaces, or a link's target.
 
-use super::convert::failed;
+use super::cipher::Cipher;
+use super::convert::{self, failed};
+use super::index::LoadedIndex;
+use super::storage::Storage;
 use super::tree::{Indexed, Root};
 use super::{Connection, catch_panic, files, parse_id};
 use crate::files::{CONTEXT, DirectoryVisitor, Entry, FileKind, Reader};
+use crate::restore::source::{
+    Capabilities, Chunk, ChunkVisitor, Layout, LocatedChunk, MAX_CHUNK_BYTES, PackRange, ProvenFiles, Source,
+};
+use crate::restore::{Loss, copy_contents};
 use crate::{EngineError, SnapshotInfo};
 use bytes::Bytes;
-use rustic_core::repofile::{BlobType, Node, SnapshotFile};
-use rustic_core::{BlobId, Id, RusticResult, TreeId};
+use parking_lot::Mutex;
+use rustic_core::repofile::{Node, SnapshotFile};
+use rustic_core::{DataId, FileType, Id, RusticError, TreeId, WriteBackend};
+use sha2::{Digest as _, Sha256};
+use std::collections::HashMap;
 use std::ffi::OsString;
 use std::io::Write;
 use std::path::Path;
-use std::thread;
+use std::sync::Arc;
+use zstd::bulk::Decompressor;
 
 /// Precedes the snapshot ID in the object of a root, which may have no tree of its own.
 const ROOT: &str = "snapshot ";
-/// Blobs of one file that are in memory at once. A blob has at most 8 MiB.
-const PARALLEL_READS: usize = 8;
+/// Precedes a symlink's target in the ID of its only chunk. The ID of any other chunk is that of its blob, in hex.
+const INLINE: &[u8] = b"=";
 
-pub(super) struct Blobs(Indexed);
+// The values of `PackRange::encoding`.
+const UNCOMPRESSED: u32 = 0;
+const ZSTD: u32 = 1;
 
-impl Blobs {
-    pub(super) fn open(connection: &Connection) -> RusticResult<Self> {
-        connection.indexed().map(Self)
-    }
+pub(super) struct Blobs<'a> {
+    connection: &'a Connection,
+    index: Mutex<Arc<LoadedIndex>>,
+    packs: Arc<dyn WriteBackend>,
+    cipher: Cipher,
+    /// By ID. A pin gives a snapshot a new ID, which must not end its restore.
+    snapshots: Mutex<HashMap<String, SnapshotFile>>,
+}
 
-    fn nodes(&self, directory: &Entry) -> Result<Vec<Node>, EngineError> {
-        let object = directory.object.to_string_lossy();
-        let nodes = match object.strip_prefix(ROOT) {
-            Some(snapshot) => self
-                .0
-                .get_file::<SnapshotFile>(&parse_id(CONTEXT, snapshot)?)
-                .and_then(|file| Root::find(&self.0, &file, Path::new("")))
-                .map(|root| root.children),
-            None => self
-                .0
-                .get_tree(&TreeId::from(parse(&object)?))
-                .map(|tree| tree.nodes),
-        };
-        nodes.map_err(|error| failed(CONTEXT, &error))
-    }
-
-    fn blob(&self, id: &str) -> Result<Bytes, EngineError> {
-        let blob = self.0.get_blob_cached(&BlobId::from(parse(id)?), BlobType::Data);
-        blob.map_err(|error| failed(CONTEXT, &error))
-    }
-
-    /// Reads the blobs at the same time, because each can take a request to an object store.
-    fn blobs(&self, ids: &[&str]) -> Vec<Result<Bytes, EngineError>> {
-        if let [id] = ids {
-            return vec![self.blob(id)];
-        }
-
-        thread::scope(|scope| {
-            let reads: Vec<_> = ids.iter().map(|id| scope.spawn(move || self.blob(id))).collect();
-            let joined = reads.into_iter().map(|read| read.join());
-            joined
-                .map(|blob| blob.unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
-                .collect()
+impl<'a> Blobs<'a> {
+    pub(super) fn open(connection: &'a Connection) -> Result<Self, EngineError> {
+        Ok(Self {
+            connection,
+            index: Mutex::new(connection.shared_index(CONTEXT)?),
+            packs: connection
+                .storage
+                .backend()
+                .map_err(|error| failed(CONTEXT, &error))?,
+            cipher: Cipher::new(connection.opened.key()),
+            snapshots: Mutex::default(),
         })
     }
 
-    fn entry(&self, node: &Node) -> Entry {
-        let (size, object): (u64, OsString) = if node.is_symlink() {
-            let target = node.node_type.to_link().as_os_str();
-            (target.len() as u64, target.to_owned())
-        } else if node.is_dir() {
-            let tree = node.subtree.map(|tree| tree.to_hex().as_str().to_owned());
-            (0, tree.unwrap_or_default().into())
-        } else {
-            let blobs = || node.content.iter().flatten();
-            // The recorded size predates the read, so it is wrong if the file changed during the backup.
-            let size: Option<u64> = blobs()
-                .map(|id| Some(u64::from(self.0.get_index_entry(id).ok()?.data_length())))
-                .sum();
-            let ids: Vec<String> = blobs().map(|id| id.to_hex().as_str().to_owned()).collect();
-            (size.unwrap_or(node.meta.size), ids.join(" ").into())
-        };
+    /// Finds the part of `snapshot` that maps to the directory `to`.
+    pub(super) fn layout(&self, snapshot: &SnapshotInfo, to: &Path) -> Result<Layout, EngineError> {
+        let file = self.snapshot_file(&snapshot.id)?;
+        let find = || Root::find(&self.index().repository, &file, to).map_err(|error| read_failed(&error));
+        let root = find().or_else(|error| Loss::Damaged.read_again(self, error, find)?)?;
 
-        Entry::new(node.name().into_owned(), files::info(node), size, object)
+        let directory = root
+            .directory
+            .filter(|node| node.is_dir() && node.meta.uid.is_some());
+        Ok(Layout {
+            root: self.root(snapshot),
+            root_access: directory.map(|node| files::info(&node).access),
+            coverage: root.coverage,
+            stores_attributes: true,
+            proven: ProvenFiles::default(),
+        })
+    }
+
+    fn index(&self) -> Arc<LoadedIndex> {
+        Arc::clone(&self.index.lock())
+    }
+
+    fn snapshot_file(&self, id: &str) -> Result<SnapshotFile, EngineError> {
+        if let Some(file) = self.snapshots.lock().get(id) {
+            return Ok(file.clone());
+        }
+
+        let file: SnapshotFile = match self.connection.opened.get_file(&parse_id(CONTEXT, id)?) {
+            Ok(file) => file,
+            Err(error) if self.connection.storage.may_exist(id) => return Err(failed(CONTEXT, &error)),
+            Err(_) => {
+                return Err(crate::files::failed(&format!(
+                    "there is no readable backup `{id}`"
+                )));
+            }
+        };
+        self.snapshots.lock().insert(id.to_owned(), file.clone());
+        Ok(file)
+    }
+
+    fn entries(&self, directory: &Entry) -> Result<Vec<Entry>, EngineError> {
+        let repository = &self.index().repository;
+        let object = directory.object.to_string_lossy();
+
+        let nodes = match object.strip_prefix(ROOT) {
+            Some(id) => {
+                Root::find(repository, &self.snapshot_file(id)?, Path::new("")).map(|root| root.children)
+            }
+            None if object.is_empty() => Ok(Vec::new()),
+            None => repository
+                .get_tree(&TreeId::from(parse(object.as_bytes())?))
+                .map(|tree| tree.nodes),
+        };
+        let nodes = nodes.map_err(|error| read_failed(&error))?;
+        Ok(nodes.into_iter().map(|node| entry(repository, &node)).collect())
+    }
+
+    /// Downloads the stored bytes from the start of `first` to the end of `last`.
+    fn download(&self, first: &PackRange, last: &PackRange) -> Result<Bytes, EngineError> {
+        let length = last.end() - first.offset;
+        if length > MAX_CHUNK_BYTES {
+            return Err(EngineError::damaged("a chunk is too long"));
+        }
+
+        let pack = parse(first.pack.as_bytes())?;
+        let is_tree = false;
+        self.packs
+            .read_partial(FileType::Pack, &pack, is_tree, first.offset as u32, length as u32)
+            .map_err(|error| read_failed(&error))
+    }
+
+    /// `None` unless the stored bytes are those of `chunk`.
+    fn decode(
+        &self,
+        chunk: &Chunk,
+        range: &PackRange,
+        stored: &[u8],
+        zstd: &mut Decompressor<'_>,
+    ) -> Option<Vec<u8>> {
+        let mut bytes = self.cipher.decrypt(stored).ok()?;
+        if range.encoding == ZSTD {
+            bytes = zstd
+                .decompress(&bytes, chunk.length.min(MAX_CHUNK_BYTES) as usize)
+                .ok()?;
+        }
+        self.matches(chunk, &bytes).then_some(bytes)
     }
 }
 
-fn parse(id: &str) -> Result<Id, EngineError> {
-    id.parse()
-        .map_err(|_| crate::files::failed("the backup has an invalid object ID"))
+fn entry(repository: &Indexed, node: &Node) -> Entry {
+    let (size, object): (u64, OsString) = if node.is_symlink() {
+        let target = node.node_type.to_link().as_os_str();
+        (target.len() as u64, target.to_owned())
+    } else if node.is_dir() {
+        let tree = node.subtree.map(|tree| tree.to_hex().as_str().to_owned());
+        (0, tree.unwrap_or_default().into())
+    } else {
+        let blobs = || node.content.iter().flatten();
+        // The recorded size predates the read, so it is wrong if the file changed during the backup.
+        let size: Option<u64> = blobs()
+            .map(|id| Some(u64::from(repository.get_index_entry(id).ok()?.data_length())))
+            .sum();
+        let ids: Vec<String> = blobs().map(|id| id.to_hex().as_str().to_owned()).collect();
+        (size.unwrap_or(node.meta.size), ids.join(" ").into())
+    };
+
+    Entry {
+        attributes: files::attributes(node),
+        special: files::special(node),
+        ..Entry::new(node.name().into_owned(), files::info(node), size, object)
+    }
 }
 
-impl Reader for Blobs {
+fn chunks_of(repository: &Indexed, file: &Entry) -> Result<Vec<Chunk>, EngineError> {
+    let object = file.object.as_encoded_bytes();
+    if file.info.kind == FileKind::Symlink {
+        let id = [INLINE, object].concat().into();
+        return Ok(vec![Chunk {
+            id,
+            length: file.size,
+        }]);
+    }
+
+    let mut chunks = Vec::new();
+    for id in object.split(|byte| *byte == b' ').filter(|id| !id.is_empty()) {
+        let indexed = repository.get_index_entry(&DataId::from(parse(id)?));
+        let length = indexed.map_err(|_| not_indexed())?.data_length().into();
+        chunks.push(Chunk {
+            id: id.into(),
+            length,
+        });
+    }
+    Ok(chunks)
+}
+
+fn parse(id: &[u8]) -> Result<Id, EngineError> {
+    let parsed = str::from_utf8(id).ok().and_then(|id| id.parse().ok());
+    parsed.ok_or_else(|| crate::files::failed("the backup has an invalid object ID"))
+}
+
+fn not_indexed() -> EngineError {
+    EngineError::damaged("a chunk is missing from the index")
+}
+
+fn read_failed(error: &RusticError) -> EngineError {
+    if convert::is_damage(error) {
+        EngineError::damaged(convert::reason(error))
+    } else {
+        failed(CONTEXT, error)
+    }
+}
+
+impl Reader for Blobs<'_> {
     fn root(&self, snapshot: &SnapshotInfo) -> Entry {
         Entry::root(&format!("{ROOT}{}", snapshot.id))
     }
 
     fn directories(&self, directories: &[&Entry], visit: DirectoryVisitor<'_>) -> Result<(), EngineError> {
-        catch_panic(CONTEXT, || {
-            for (index, directory) in directories.iter().enumerate() {
-                let nodes = self.nodes(directory)?;
-                visit(index, nodes.iter().map(|node| self.entry(node)).collect())?;
-            }
-            Ok(())
-        })
+        for (index, directory) in directories.iter().enumerate() {
+            visit(index, catch_panic(CONTEXT, || self.entries(directory))?)?;
+        }
+        Ok(())
     }
 
     fn contents(&self, files: &[&Entry], to: &mut dyn Write) -> Result<(), EngineError> {
-        let mut write = |bytes: &[u8]| {
-            to.write_all(bytes)
-                .map_err(|cause| crate::files::failed(&cause.to_string()))
+        copy_contents(self, files, to)
+    }
+}
+
+impl Source for Blobs<'_> {
+    fn capabilities(&self) -> Capabilities {
+        Capabilities {
+            can_compare: true,
+            // The S3 client itself gives up within about two seconds.
+            needs_retries: matches!(self.connection.storage, Storage::Bucket(_)),
+            max_parallel_reads: usize::MAX,
+            directories_per_call: 1,
+        }
+    }
+
+    fn chunks(&self, files: &[&Entry]) -> Vec<Result<Vec<Chunk>, EngineError>> {
+        let index = self.index();
+        files
+            .iter()
+            .map(|file| chunks_of(&index.repository, file))
+            .collect()
+    }
+
+    fn matches(&self, chunk: &Chunk, bytes: &[u8]) -> bool {
+        match chunk.id.strip_prefix(INLINE) {
+            Some(target) => target == bytes,
+            None => parse(&chunk.id).is_ok_and(|id| id == Id::new(Sha256::digest(bytes).into())),
+        }
+    }
+
+    fn locate(&self, chunk: &Chunk) -> Option<PackRange> {
+        let id = DataId::from(parse(&chunk.id).ok()?);
+        let indexed = self.index().repository.get_index_entry(&id).ok()?;
+
+        Some(PackRange {
+            pack: indexed.pack.to_hex().as_str().into(),
+            offset: indexed.location.offset.into(),
+            length: indexed.location.length.into(),
+            encoding: indexed
+                .location
+                .uncompressed_length
+                .map_or(UNCOMPRESSED, |_| ZSTD),
+        })
+    }
+
+    fn read(&self, chunks: &[LocatedChunk<'_>], visit: ChunkVisitor<'_>) -> Result<(), EngineError> {
+        let ranges: Vec<_> = chunks
+            .iter()
+            .filter_map(|located| located.range.as_ref())
+            .collect();
+        let (Some(first), Some(last)) = (ranges.first(), ranges.last()) else {
+            for (index, located) in chunks.iter().enumerate() {
+                let target = located.chunk.id.strip_prefix(INLINE).ok_or_else(not_indexed)?;
+                visit(index, Bytes::copy_from_slice(target))?;
+            }
+            return Ok(());
         };
 
-        catch_panic(CONTEXT, || {
-            for file in files {
-                if file.info.kind == FileKind::Symlink {
-                    write(file.object.as_encoded_bytes())?;
-                    continue;
-                }
+        let downloaded = self.download(first, last)?;
+        let mut zstd = Decompressor::default();
+        for (index, (located, range)) in chunks.iter().zip(&ranges).enumerate() {
+            let stored =
+                downloaded.get((range.offset - first.offset) as usize..(range.end() - first.offset) as usize);
+            let bytes = stored.and_then(|stored| self.decode(located.chunk, range, stored, &mut zstd));
+            let bytes =
+                bytes.ok_or_else(|| EngineError::damaged(format!("pack {} is corrupt", range.pack)))?;
+            visit(index, bytes.into())?;
+        }
+        Ok(())
+    }
 
-                let object = file.object.to_string_lossy();
-                let all: Vec<&str> = object.split_whitespace().collect();
-                for ids in all.chunks(PARALLEL_READS) {
-                    for blob in self.blobs(ids) {
-                        write(&blob?)?;
-                    }
-                }
-            }
-            Ok(())
-        })
+    fn reload(&self) -> Result<(), EngineError> {
+        // Packs also appear to be missing when the whole repository is unmounted.
+        self.connection.check_unique_id(CONTEXT)?;
+        let seen = self.index();
+        if !self.connection.was_pruned(CONTEXT, &seen)? {
+            return Ok(());
+        }
+
+        // Several threads notice the same prune.
+        let mut index = self.index.lock();
+        if Arc::ptr_eq(&index, &seen) {
+            *index = self.connection.load_index(CONTEXT)?;
+        }
+        Ok(())
     }
 }

@@ -1,4 +1,4 @@
-//! Finds the volume's root directory in a Restic snapshot and walks the entries below it.
+//! Finds the volume's root directory in a Restic snapshot.
 //!
 //! restic always records absolute paths in a snapshot, but builds the tree from the paths as they were typed.
 //! `restic backup /data` stores `data/<files>`, while `restic backup .` in `/data` stores `<files>`. The
@@ -7,9 +7,8 @@
 use crate::TAG_SNAPSHOT;
 use crate::restore::Coverage;
 use rustic_core::repofile::{Node, SnapshotFile};
-use rustic_core::{ErrorKind, IndexedFullStatus, RusticError, RusticResult};
-use std::collections::HashSet;
-use std::path::{Path, PathBuf};
+use rustic_core::{IndexedFullStatus, RusticResult};
+use std::path::Path;
 
 pub(super) type Indexed = rustic_core::Repository<IndexedFullStatus>;
 
@@ -27,7 +26,7 @@ pub(super) struct Root {
 
 impl Root {
     /// A root that has no node for its own directory.
-    pub(super) fn of(children: Vec<Node>, coverage: Coverage) -> Self {
+    fn of(children: Vec<Node>, coverage: Coverage) -> Self {
         Self {
             directory: None,
             children,
@@ -81,66 +80,5 @@ impl Root {
             root.coverage = Coverage::Partial;
         }
         Ok(root)
-    }
-}
-
-/// A depth-first walk. Unlike rustic's, it names unreadable entries and can continue after them.
-#[derive(Clone)]
-pub(super) struct Walk<'a> {
-    repository: &'a Indexed,
-    skip: &'a HashSet<PathBuf>,
-    stack: Vec<(PathBuf, std::vec::IntoIter<Node>)>,
-}
-
-impl<'a> Walk<'a> {
-    /// Walks everything under `root` except the paths in `skip` and their descendants.
-    pub(super) fn new(repository: &'a Indexed, root: &Root, skip: &'a HashSet<PathBuf>) -> Self {
-        let stack = vec![(PathBuf::new(), root.children.clone().into_iter())];
-        Self {
-            repository,
-            skip,
-            stack,
-        }
-    }
-
-    fn load(&mut self, path: &Path, mut node: Node) -> RusticResult<Node> {
-        // A name such as `..` or `a/b` could escape the target.
-        if path.file_name() != Some(&*node.name()) {
-            return Err(RusticError::new(ErrorKind::InvalidInput, "Invalid file name."));
-        }
-
-        if node.is_file() {
-            // The recorded size predates the read, so it is wrong if the file changed during the backup.
-            node.meta.size = 0;
-            for id in node.content.iter().flatten() {
-                node.meta.size += u64::from(self.repository.get_index_entry(id)?.data_length());
-            }
-        } else if node.is_dir()
-            && let Some(subtree) = node.subtree
-        {
-            let children = self.repository.get_tree(&subtree)?.nodes;
-            self.stack.push((path.to_owned(), children.into_iter()));
-        }
-        Ok(node)
-    }
-}
-
-impl Iterator for Walk<'_> {
-    type Item = (PathBuf, RusticResult<Node>);
-
-    fn next(&mut self) -> Option<Self::Item> {
-        loop {
-            let (parent, children) = self.stack.last_mut()?;
-            let Some(node) = children.next() else {
-                self.stack.pop();
-                continue;
-            };
-
-            let path = parent.join(node.name());
-            if !self.skip.contains(&path) {
-                let node = self.load(&path, node);
-                return Some((path, node));
-            }
-        }
     }
 }

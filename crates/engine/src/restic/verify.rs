@@ -26,8 +26,8 @@ const PARALLEL_READS: usize = 8;
 /// A finding starts as `: <reason>`, and each entry above the problem prepends `/<name>`.
 type Finding = RusticResult<Option<String>>;
 
-struct Verifier {
-    indexed: Indexed,
+struct Verifier<'a> {
+    indexed: &'a Indexed,
     /// Sizes of the packs in storage. Until they are listed, every pack is assumed to exist.
     packs: Option<BTreeMap<Id, u64>>,
     read_percent: u8,
@@ -47,12 +47,12 @@ impl Connection {
     /// The file contents of the snapshot `intact` must exist, but are not read.
     pub(super) fn find_damage(
         &self,
+        indexed: &Indexed,
         snapshots: &[SnapshotInfo],
         read_percent: u8,
         intact: Option<&SnapshotInfo>,
     ) -> Result<Vec<Damage>, EngineError> {
-        let mut verifier =
-            Verifier::new(self, read_percent).map_err(|e| convert::index_failed(CONTEXT, &e))?;
+        let mut verifier = Verifier::new(indexed, read_percent);
         verifier.list_packs(self).map_err(|e| failed(CONTEXT, &e))?;
         verifier
             .assume_readable(self, intact)
@@ -82,6 +82,7 @@ impl Connection {
     /// Implements [`crate::Repository::check_data`].
     pub(super) fn check_selected_data(
         &self,
+        indexed: &Indexed,
         snapshot: &SnapshotInfo,
         selection: &Selection,
         read: DataToRead<'_>,
@@ -91,7 +92,7 @@ impl Connection {
         let id = parse_id(CONTEXT, &snapshot.id)?;
         let file: SnapshotFile = self.opened.get_file(&id).map_err(|e| failed(CONTEXT, &e))?;
 
-        let verifier = Verifier::new(self, read.percent()).map_err(|e| convert::index_failed(CONTEXT, &e))?;
+        let verifier = Verifier::new(indexed, read.percent());
         let found = verifier.check(self, &file, selection, read).or_else(finding);
         let Some(reason) = found.map_err(|e| failed(CONTEXT, &e))? else {
             return Ok(());
@@ -121,10 +122,10 @@ fn read_blob(indexed: &Indexed, id: &DataId) -> Finding {
     }
 }
 
-impl Verifier {
-    fn new(connection: &Connection, read_percent: u8) -> RusticResult<Self> {
-        Ok(Self {
-            indexed: connection.indexed()?,
+impl<'a> Verifier<'a> {
+    fn new(indexed: &'a Indexed, read_percent: u8) -> Self {
+        Self {
+            indexed,
             packs: None,
             read_percent,
             assumes_readable: false,
@@ -132,7 +133,7 @@ impl Verifier {
             trees: BTreeMap::new(),
             sampled: BTreeMap::new(),
             unread: ChunkSample::new(DataToRead::Nothing),
-        })
+        }
     }
 
     /// The index was read first, so packs that were written meanwhile cannot appear to be missing.
@@ -185,14 +186,14 @@ impl Verifier {
         let ids: Vec<_> = self.unread.within_budget().map(|(id, _)| id).collect();
         with_threads(PARALLEL_READS, || {
             ids.par_iter()
-                .find_map_any(|id| read_blob(&self.indexed, id).transpose())
+                .find_map_any(|id| read_blob(self.indexed, id).transpose())
                 .transpose()
         })
     }
 
     fn check_selection(&mut self, snapshot: &SnapshotFile, selection: &Selection) -> Finding {
         let top = Path::new("");
-        let mut pending = vec![(top.to_owned(), Root::find(&self.indexed, snapshot, top)?.children)];
+        let mut pending = vec![(top.to_owned(), Root::find(self.indexed, snapshot, top)?.children)];
         while let Some((parent, nodes)) = pending.pop() {
             for node in nodes {
                 let path = parent.join(node.name());

@@ -2,7 +2,7 @@
 
 use crate::conformance::{self, Fixture, InDirectory, PASSWORD, back_up, password};
 use holdfast_engine::restic::Restic;
-use holdfast_engine::{Effort, ErrorClass, ProgressCounter, RestoreOptions};
+use holdfast_engine::{Effort, EngineError, ErrorClass, ProgressCounter, RestoreOptions};
 use holdfast_protocol::ids::SnapshotId;
 use std::fs;
 use std::process::Command;
@@ -32,6 +32,7 @@ fn unreadable_snapshot_file_counts_as_present() {
             &ProgressCounter::default(),
         )
         .err()
+.map(EngineError::from)
         .unwrap();
     assert_eq!(error.class(), ErrorClass::Unreachable, "{error}");
     fs::remove_dir(&record).unwrap();

@@ -264,12 +264,6 @@ fn resumed_restore_keeps_existing_files_if_asked_to(scenario: &Scenario) {
     write_with_time(kept.clone(), &[1; FILE_BYTES], backup_time());
     let item = scenario.with(Existing::Keep, false);
     scenario.interrupt(&item, 8);
-    // The attempt ended before it had set this file's time.
-    write_with_time(
-        scenario.target(&file_name(1)),
-        &[0; FILE_BYTES],
-        SystemTime::now(),
-    );
     scenario.restore_all(&item);
     assert!(fs::read(&kept).unwrap() == [1; FILE_BYTES]);
     fs::copy(scenario.fixture().path("source").join(file_name(0)), kept).unwrap();

@@ -300,7 +300,7 @@ fn skip_existing_is_completed_after_the_volume_filled_up(fixture: &Fixture, _: &
     let item = named(fixture, &taken, "r", Existing::Keep, &[]);
     // The application fills the volume after the first attempt has passed its checks.
     let marker = fixture.path("target/.holdfast-restore-r");
-    fs::write(&marker, r#"{"missing":[]}"#).unwrap();
+    fs::write(&marker, "{}").unwrap();
     chown(marker, Some(1000), None).unwrap();
     fs::write(fixture.path("target/filler"), vec![8; 2 << 20]).unwrap();
     let run = fixture.run_as(1000, Operation::Restore { item: item.clone() });

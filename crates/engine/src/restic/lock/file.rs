@@ -1,8 +1,7 @@
 //! Reads and writes restic's lock files: encrypted JSON, named after the SHA-256 hash of the stored bytes.
 
+use crate::restic::cipher::Cipher;
 use crate::restic::storage::Storage;
-use aes256ctr_poly1305aes::Aes256CtrPoly1305Aes;
-use aes256ctr_poly1305aes::aead::Aead;
 use jiff::Timestamp;
 use rustic_core::repofile::MasterKey;
 use rustic_core::{ErrorKind, Id, RusticError, RusticResult};
@@ -12,7 +11,6 @@ use std::error::Error;
 use std::fmt;
 
 const MOVER_USERNAME: &str = "holdfast-mover";
-const NONCE_BYTES: usize = 16;
 /// The first byte of a zstd-compressed file. Any other file is plain JSON.
 const COMPRESSED: u8 = 2;
 const MAX_JSON_BYTES: usize = 64 * 1024;
@@ -58,16 +56,15 @@ impl fmt::Display for LockFile {
 #[derive(Clone)]
 pub(in crate::restic) struct LockFiles {
     storage: Storage,
-    key: aes256ctr_poly1305aes::Key,
+    cipher: Cipher,
 }
 
 impl LockFiles {
     pub(in crate::restic) fn new(storage: Storage, key: MasterKey) -> Self {
-        let key = [key.encrypt, key.mac.k, key.mac.r]
-            .into_iter()
-            .flatten()
-            .collect();
-        Self { storage, key }
+        Self {
+            storage,
+            cipher: Cipher::new(key),
+        }
     }
 
     pub(super) fn list(&self) -> RusticResult<Vec<(Id, Timestamp)>> {
@@ -84,10 +81,7 @@ impl LockFiles {
             return Ok(None);
         };
 
-        let (nonce, encrypted) = stored
-            .split_at_checked(NONCE_BYTES)
-            .ok_or("the file is truncated")?;
-        let mut json = Aes256CtrPoly1305Aes::new(&self.key).decrypt(nonce.into(), encrypted)?;
+        let mut json = self.cipher.decrypt(&stored)?;
         if let [COMPRESSED, compressed @ ..] = &json[..] {
             json = zstd::bulk::decompress(compressed, MAX_JSON_BYTES)?;
         }
@@ -109,10 +103,7 @@ impl LockFiles {
     }
 
     fn encrypt(&self, file: &LockFile) -> Result<Vec<u8>, Box<dyn Error + Send + Sync>> {
-        let nonce: [u8; NONCE_BYTES] = rand::random();
-        let json = serde_json::to_vec(file)?;
-        let encrypted = Aes256CtrPoly1305Aes::new(&self.key).encrypt(&nonce.into(), &json[..])?;
-        Ok([&nonce[..], &encrypted].concat())
+        Ok(self.cipher.encrypt(&serde_json::to_vec(file)?)?)
     }
 
     /// Only logs a failure: the file becomes stale, and a later mover removes it.

@@ -1,7 +1,28 @@
-//! Options, progress and results of a restore, shared by both engines.
+//! Restores a snapshot into a volume (`docs/design/writer.md`).
+//!
+//! An engine is a [`source`] of listings and chunks. The `plan` compares them with the target, and the `writer` executes it.
+//! This file has the options, the progress and the results.
 
+mod download;
+mod local;
+mod plan;
+pub mod source;
+mod target;
+#[cfg(test)]
+mod tests;
+mod walk;
+mod writer;
+
+pub(crate) use download::{Loss, copy_contents};
+pub(crate) use plan::Plan;
+pub use target::is_denied;
+pub(crate) use writer::DeviceWriter;
+
+use crate::error::TARGET_ADVICE;
+use crate::files::OwnerAndMode;
 use crate::{EngineError, ErrorClass, SnapshotInfo};
 pub use holdfast_protocol::restore::Existing;
+use holdfast_protocol::restore::Rejection;
 use jiff::Timestamp;
 use rustix::process::{getegid, geteuid, getgroups};
 use rustix::thread::{CapabilitySet, capabilities};
@@ -9,7 +30,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::SystemTime;
-use std::{fs, io};
+use std::{fmt, fs, io};
 
 /// How a restore relates to other attempts on the same target (`docs/design/engines.md#resuming-a-restore`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -27,6 +48,67 @@ impl Attempt {
     #[must_use]
     pub fn is_resumed(self) -> bool {
         matches!(self, Self::Resumed { .. })
+    }
+}
+
+/// Whether an attempt of the same restore has written to the target before.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum EarlierAttempt {
+    None,
+    /// Every file of the target is from that attempt.
+    IntoEmptyTarget,
+    IntoExistingData,
+}
+
+/// Why a restore has no plan. The target is unchanged.
+#[derive(Debug, Clone, thiserror::Error)]
+pub enum PlanError {
+    /// The target does not allow the restore. Every user may read the texts, and `remedy` can be empty.
+    #[error("{problem}. Nothing was written{}{remedy}", if remedy.is_empty() { "" } else { ". " })]
+    Rejected {
+        why: Rejection,
+        problem: String,
+        remedy: String,
+    },
+    #[error(transparent)]
+    Engine(#[from] EngineError),
+}
+
+impl PlanError {
+    fn rejected(why: Rejection, problem: impl fmt::Display, remedy: impl fmt::Display) -> Self {
+        Self::Rejected {
+            why,
+            problem: problem.to_string(),
+            remedy: remedy.to_string(),
+        }
+    }
+
+    /// The Job's user may not change the entry `found` at the relative `path`. The remedy depends on how that user was
+    /// chosen, so the caller adds it.
+    #[must_use]
+    pub fn denied(path: &Path, found: &fs::Metadata) -> Self {
+        let OwnerAndMode { uid, gid, mode } = OwnerAndMode::of(found);
+        let problem = format!(
+            "user {} may not change /{} (owner {uid}:{gid}, mode {mode:04o}) in the target volume",
+            geteuid().as_raw(),
+            path.display(),
+        );
+        Self::rejected(Rejection::TargetDenied, problem, "")
+    }
+}
+
+/// The result does not claim that nothing was written, because a target can also change after the checks.
+impl From<PlanError> for EngineError {
+    fn from(error: PlanError) -> Self {
+        match error {
+            PlanError::Engine(error) => error,
+            PlanError::Rejected { problem, .. } => Self::explained(
+                ErrorClass::TargetUnwritable,
+                "cannot restore the backup",
+                problem,
+                TARGET_ADVICE,
+            ),
+        }
     }
 }
 
@@ -56,42 +138,68 @@ pub(crate) enum Coverage {
 /// How files are written.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RestoreOptions {
-    /// Except with [`Attempt::Single`], the files are on stable storage when the restore returns. With `paths` or
-    /// `ignore_errors`, the first attempt must use [`Existing::Reject`].
+    /// With `paths` or `ignore_errors`, [`Attempt::First`] requires [`Existing::Reject`].
     pub attempt: Attempt,
-    /// How to treat existing files. Restic applies [`Existing::Reject`] before writing anything, Kopia file by file.
+    pub earlier: EarlierAttempt,
+    /// Whether only the attempts of this restore use the target.
+    pub exclusive: bool,
+    /// How to treat existing files.
     pub existing: Existing,
     /// Delete files that are not in the snapshot, except the [system directories](crate::SYSTEM_DIRECTORIES).
     /// Incompatible with [`Existing::Keep`].
     pub delete_extra: bool,
     /// With `delete_extra`, also delete the regular files that the snapshot replaces, so that their room is free.
     pub delete_first: bool,
-    /// The name of a file, in any directory, that `delete_extra` keeps.
+    /// The name of a file, in any directory, that the restore leaves alone. It also identifies the restore.
     pub marker: Option<PathBuf>,
     /// Restore owners and groups.
     pub owners: bool,
-    /// Write runs of zeros as holes. Only if the target has none of the files, or `delete_first` or an earlier attempt
-    /// deletes them, since holes do not overwrite old data.
+    /// Write blocks of zeros as holes.
     pub sparse: bool,
     /// Makes Kopia stop at the first permission error. Restic always continues and reports it.
     pub strict_metadata: bool,
     /// Skip entries that cannot be read from the repository and list them in [`Restored::skipped`].
     pub ignore_errors: bool,
-    /// Number of files restored at the same time. Kopia only.
+    /// The number of requests, and of files written, at the same time.
     pub parallel: Option<u32>,
-    /// Do not restore modification times. Kopia only.
+    /// Do not restore modification times.
     pub skip_times: bool,
-    /// Do not restore modes. Kopia only.
+    /// Do not restore modes.
     pub skip_permissions: bool,
-    /// Write every file under a temporary name and rename it. Kopia only.
+    /// Write every file under a temporary name and rename it.
     pub atomic: bool,
     /// Files or directories to restore, relative to the snapshot's root. Empty restores everything.
     pub paths: Vec<String>,
-    /// A backup of the target. Kopia leaves the files alone that it proves to be unchanged. Restic compares files itself.
+    /// A backup of the target. Its files may be patched, and Kopia uses it to prove which are unchanged.
     pub safety_backup: Option<SnapshotInfo>,
 }
 
 impl RestoreOptions {
+    /// Whether no application can see an incomplete file. No application uses a volume that has to be empty.
+    fn has_no_other_users(&self) -> bool {
+        self.exclusive
+            || self.earlier == EarlierAttempt::IntoEmptyTarget
+            || (self.existing == Existing::Reject && self.paths.is_empty())
+    }
+
+    /// Whether a file may get its real name only once it is complete.
+    fn needs_complete_files(&self) -> bool {
+        self.atomic || self.ignore_errors
+    }
+
+    /// Whether a file may be deleted before its replacement exists. The user has then given up all current files.
+    fn may_delete_first(&self) -> bool {
+        self.delete_extra && self.paths.is_empty() && !self.needs_complete_files()
+    }
+
+    fn loss(&self) -> Loss {
+        if self.ignore_errors {
+            Loss::Unreadable
+        } else {
+            Loss::Damaged
+        }
+    }
+
     /// Calls `syncfs` for the target `to` of a resumable restore, so that finished files survive a power failure.
     pub(crate) fn sync(&self, to: &Path) -> Result<(), EngineError> {
         if self.attempt == Attempt::Single {
@@ -150,6 +258,8 @@ impl Default for RestoreOptions {
     fn default() -> Self {
         Self {
             attempt: Attempt::Single,
+            earlier: EarlierAttempt::None,
+            exclusive: false,
             existing: Existing::Replace,
             delete_extra: false,
             delete_first: false,
@@ -205,6 +315,10 @@ impl ProgressCounter {
     /// Adds to the total bytes to process.
     pub fn add_total(&self, bytes: u64) {
         self.0.total.fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    fn restart(&self) {
+        self.0.done.store(0, Ordering::Relaxed);
     }
 
     pub(crate) fn add(&self, bytes: u64) {
@@ -299,15 +413,4 @@ pub(crate) fn posix_mode(go: u32) -> u32 {
 pub(crate) fn go_mode(posix: u32) -> u32 {
     let set = SPECIAL_BITS.iter().filter(|(_, bit)| posix & bit != 0);
     set.fold(posix & 0o777, |mode, (bit, _)| mode | bit)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn converts_go_modes_to_posix() {
-        assert_eq!(posix_mode(0o750), 0o750);
-        assert_eq!(posix_mode(0o755 | 1 << 23 | 1 << 22 | 1 << 20 | 1 << 31), 0o7755);
-    }
 }

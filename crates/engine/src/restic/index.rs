@@ -1,0 +1,79 @@
+//! Loads a Restic repository's index for reading, without a lock.
+//!
+//! Readers that exist at the same time share one index and its cached listings, so the plan and the checks of a restore
+//! download them once. No reader outlasts a backup, so the check of a new backup sees what the storage really has.
+
+use super::convert::{self, failed};
+use super::tree::Indexed;
+use super::{Connection, catch_panic};
+use crate::{EngineError, ErrorClass};
+use rustic_core::repofile::IndexId;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+pub(super) struct LoadedIndex {
+    pub(super) repository: Indexed,
+    /// The index files from just before the index was loaded.
+    files: BTreeSet<IndexId>,
+}
+
+impl Connection {
+    /// Returns the index of another reader, or else loads the current one.
+    pub(super) fn shared_index(&self, context: &str) -> Result<Arc<LoadedIndex>, EngineError> {
+        let shared = self.shared_index.lock().upgrade();
+        shared.map_or_else(|| self.load_index(context), Ok)
+    }
+
+    pub(super) fn load_index(&self, context: &str) -> Result<Arc<LoadedIndex>, EngineError> {
+        let files = self.index_files(context)?;
+        let load = || {
+            self.indexed()
+                .map_err(|error| convert::index_failed(context, &error))
+        };
+        let repository = self.storage.with_cached_index(|| catch_panic(context, load))?;
+
+        let index = Arc::new(LoadedIndex { repository, files });
+        *self.shared_index.lock() = Arc::downgrade(&index);
+        Ok(index)
+    }
+
+    /// Whether data may have moved since `index` was loaded. A prune removes the old index files before the old packs.
+    pub(super) fn was_pruned(&self, context: &str, index: &LoadedIndex) -> Result<bool, EngineError> {
+        Ok(!index.files.is_subset(&self.index_files(context)?))
+    }
+
+    /// Runs `read` with the index. `is_complete` says whether all of the data was readable.
+    ///
+    /// # Errors
+    /// [`ErrorClass::Unreachable`] instead of damage that a concurrent prune may explain.
+    pub(super) fn without_lock<T>(
+        &self,
+        context: &str,
+        read: impl FnOnce(&Indexed) -> Result<T, EngineError>,
+        is_complete: impl FnOnce(&T) -> bool,
+    ) -> Result<T, EngineError> {
+        let index = self.shared_index(context)?;
+        let result = catch_panic(context, || read(&index.repository));
+
+        let found_damage = match &result {
+            Ok(value) => !is_complete(value),
+            Err(error) => error.class() == ErrorClass::Damaged,
+        };
+        if found_damage && self.was_pruned(context, &index)? {
+            let why = "the repository was pruned while the Job was reading it";
+            let advice = "Try again when pruning has finished";
+            return Err(EngineError::explained(
+                ErrorClass::Unreachable,
+                context,
+                why,
+                advice,
+            ));
+        }
+        result
+    }
+
+    fn index_files(&self, context: &str) -> Result<BTreeSet<IndexId>, EngineError> {
+        let ids = self.opened.list::<IndexId>();
+        ids.map(Iterator::collect).map_err(|e| failed(context, &e))
+    }
+}

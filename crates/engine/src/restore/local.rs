@@ -1,0 +1,92 @@
+//! Compares what the target already has with the chunks of a backup, without a download.
+
+use super::download::Extent;
+use super::source::{MAX_CHUNK_BYTES, Source};
+use super::target::Handle;
+use crate::files::{Entry, FileKind};
+use rayon::prelude::*;
+use rustix::fs::{OFlags, readlinkat};
+use std::ffi::OsStr;
+use std::fs::{File, Metadata};
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
+
+/// The bytes that `file` has in the place of `extent`. `None` if they cannot be read.
+pub(super) fn read_extent(file: &File, extent: &Extent) -> Option<Vec<u8>> {
+    if extent.chunk.length > MAX_CHUNK_BYTES {
+        return None;
+    }
+
+    let mut bytes = vec![0; extent.chunk.length as usize];
+    file.read_exact_at(&mut bytes, extent.offset).ok()?;
+    Some(bytes)
+}
+
+pub(super) fn is_zero(bytes: &[u8]) -> bool {
+    static ZEROS: [u8; 4096] = [0; 4096];
+    bytes.chunks(ZEROS.len()).all(|part| *part == ZEROS[..part.len()])
+}
+
+/// Whether `found` has the type and size of the file or symlink `entry`.
+pub(super) fn has_size(found: &Metadata, entry: &Entry) -> bool {
+    has_type(found, entry) && found.len() == entry.size
+}
+
+pub(super) fn has_type(found: &Metadata, entry: &Entry) -> bool {
+    match entry.info.kind {
+        FileKind::File(_) => found.is_file(),
+        FileKind::Directory => found.is_dir(),
+        FileKind::Symlink => found.is_symlink(),
+        FileKind::Special => entry.special.is_some_and(|special| special.describes(found)),
+    }
+}
+
+/// Whether `found` has exactly the modification time of `entry`.
+pub(super) fn has_time(found: &Metadata, entry: &Entry) -> bool {
+    let nanoseconds = i128::from(found.mtime()) * 1_000_000_000 + i128::from(found.mtime_nsec());
+    entry
+        .info
+        .modified
+        .is_some_and(|time| time.as_nanosecond() == nanoseconds)
+}
+
+/// An existing entry of the target that has the type of a backup's entry.
+pub(super) struct LocalFile {
+    pub(super) handle: Handle,
+    pub(super) metadata: Metadata,
+}
+
+impl LocalFile {
+    /// Opens `name` in `directory`. `None` if it is absent or unreadable, or has another type than `entry`.
+    pub(super) fn open(directory: &Handle, name: &OsStr, entry: &Entry) -> Option<Self> {
+        let flags = match entry.info.kind {
+            FileKind::File(_) => OFlags::RDONLY,
+            FileKind::Directory | FileKind::Symlink | FileKind::Special => OFlags::PATH,
+        };
+
+        let handle = directory.open(name, flags).ok()?;
+        let metadata = handle.metadata().ok()?;
+        has_type(&metadata, entry).then_some(Self { handle, metadata })
+    }
+
+    /// The bytes in the place of `extent`, in a file's contents or a symlink's target.
+    pub(super) fn read(&self, extent: &Extent) -> Option<Vec<u8>> {
+        if !self.metadata.is_symlink() {
+            return read_extent(&self.handle.0, extent);
+        }
+
+        let target = readlinkat(&self.handle.0, "", Vec::new()).ok()?;
+        let rest = target.as_bytes().get(extent.offset as usize..)?;
+        rest.get(..extent.chunk.length as usize).map(<[u8]>::to_vec)
+    }
+
+    /// Whether the file has each of the `extents`.
+    pub(super) fn compare(&self, source: &dyn Source, extents: &[Extent]) -> Vec<bool> {
+        extents
+            .par_iter()
+            .map(|extent| {
+                self.read(extent)
+                    .is_some_and(|bytes| source.matches(&extent.chunk, &bytes))
+            })
+            .collect()
+    }
+}

@@ -1,0 +1,166 @@
+//! The steps of a restore, and the rule that chooses how a file is written (`docs/design/writer.md#plan`).
+
+use crate::files::Entry;
+use crate::restore::local::{has_size, has_time};
+use crate::restore::{EarlierAttempt, Existing, RestoreOptions};
+use crate::survey::{BLOCK, allocated, dense_size};
+use std::fs::Metadata;
+use std::path::PathBuf;
+
+/// What a restore does with one entry of the backup.
+pub(in crate::restore) struct Step {
+    /// Relative to the target.
+    pub path: PathBuf,
+    pub entry: Entry,
+    /// What the target has at the path, unless that is deleted first.
+    pub found: Option<Metadata>,
+    pub action: Action,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(in crate::restore) enum Action {
+    /// The target has the directory, or an entry that `skipExisting` keeps.
+    Nothing,
+    CreateDirectory,
+    Update(Update),
+    /// Makes the entry a hard link to the file at this path, which an earlier step restores.
+    Link(PathBuf),
+}
+
+/// How an entry other than a directory gets the backup's contents.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::restore) struct Update {
+    /// Whether the existing entry stays if its contents turn out to be equal.
+    pub may_keep: bool,
+    /// How the entry is written otherwise.
+    pub method: Method,
+    /// Whether an earlier attempt has left a temporary file to continue.
+    pub has_temporary: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::restore) enum Method {
+    /// Writes a new file under its real name.
+    Create,
+    /// Writes the differing chunks into the existing file.
+    Patch,
+    /// Deletes the existing file, and writes a new one under its name.
+    Recreate,
+    /// Writes a temporary file, and renames it once it is complete.
+    Rename,
+}
+
+impl Step {
+    /// Whether the existing file will probably be kept. Only estimates of room rely on this.
+    pub fn looks_unchanged(&self) -> bool {
+        let may_keep = match self.action {
+            Action::Update(update) => update.may_keep,
+            Action::Link(_) => true,
+            Action::Nothing | Action::CreateDirectory => false,
+        };
+        let found = self.found.as_ref();
+        may_keep && found.is_some_and(|found| has_size(found, &self.entry) && has_time(found, &self.entry))
+    }
+
+    /// The bytes that exist twice until the entry is renamed into place.
+    pub fn second_copy(&self) -> u64 {
+        match (&self.action, &self.found) {
+            (Action::Update(update), Some(found)) if update.method == Method::Rename => {
+                second_copy(found, &self.entry)
+            }
+            _ => 0,
+        }
+    }
+}
+
+/// The bytes that a temporary file for `entry` needs beyond its growth, which is counted separately.
+pub(super) fn second_copy(found: &Metadata, entry: &Entry) -> u64 {
+    if !found.is_file() {
+        return 0;
+    }
+    allocated(found).min(dense_size(entry.size)).max(BLOCK)
+}
+
+/// What is known about an existing regular file that differs from the backup.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct OldFile {
+    /// The file has one name, the Job may write to it, and a new file would be no different.
+    pub is_patchable: bool,
+    /// The Job may create and delete entries in its directory.
+    pub is_replaceable: bool,
+    pub is_in_safety_backup: bool,
+    pub second_copy_fits: bool,
+}
+
+pub(super) fn method_for_new_file(options: &RestoreOptions) -> Method {
+    // With `skipExisting`, a later attempt keeps every file that has its real name.
+    if options.has_no_other_users() && !options.needs_complete_files() && options.existing != Existing::Keep {
+        Method::Create
+    } else {
+        Method::Rename
+    }
+}
+
+pub(super) fn method_for_old_file(options: &RestoreOptions, old: OldFile) -> Method {
+    let is_expendable = old.is_in_safety_backup || options.earlier == EarlierAttempt::IntoEmptyTarget;
+    let can_rename = old.is_replaceable && old.second_copy_fits;
+    let may_patch = options.has_no_other_users() && !options.needs_complete_files() && old.is_patchable;
+
+    if may_patch && (is_expendable || !can_rename) {
+        Method::Patch
+    } else if old.is_replaceable && !old.second_copy_fits && options.may_delete_first() {
+        Method::Recreate
+    } else {
+        Method::Rename
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The method for a file of a rollback, after `change`.
+    fn method(change: impl FnOnce(&mut RestoreOptions, &mut OldFile)) -> Method {
+        let mut options = RestoreOptions {
+            exclusive: true,
+            delete_extra: true,
+            ..RestoreOptions::default()
+        };
+        let mut old = OldFile {
+            is_patchable: true,
+            is_replaceable: true,
+            is_in_safety_backup: true,
+            second_copy_fits: true,
+        };
+
+        change(&mut options, &mut old);
+        method_for_old_file(&options, old)
+    }
+
+    #[test]
+    fn file_is_patched_only_if_every_condition_holds() {
+        assert_eq!(method(|_, _| {}), Method::Patch);
+
+        assert_eq!(method(|options, _| options.exclusive = false), Method::Rename);
+        assert_eq!(method(|options, _| options.atomic = true), Method::Rename);
+        assert_eq!(method(|options, _| options.ignore_errors = true), Method::Rename);
+        assert_eq!(method(|_, old| old.is_patchable = false), Method::Rename);
+        assert_eq!(method(|_, old| old.is_in_safety_backup = false), Method::Rename);
+    }
+
+    #[test]
+    fn file_without_room_for_a_copy_is_deleted_first_only_as_a_last_resort() {
+        let without_room = |is_patchable, delete_extra| {
+            method(|options, old| {
+                options.delete_extra = delete_extra;
+                old.is_patchable = is_patchable;
+                old.is_in_safety_backup = false;
+                old.second_copy_fits = false;
+            })
+        };
+
+        assert_eq!(without_room(true, true), Method::Patch);
+        assert_eq!(without_room(false, true), Method::Recreate);
+        assert_eq!(without_room(false, false), Method::Rename);
+    }
+}

@@ -1,0 +1,123 @@
+//! Decides what a restore keeps, patches, replaces and deletes, and checks that it has the permissions and the room
+//! (`docs/design/writer.md#plan`). Planning changes nothing.
+
+mod check;
+mod decide;
+mod directory;
+mod room;
+mod volume;
+
+pub(super) use decide::{Action, Method, Step, Update};
+pub(super) use directory::{Change, Comparison};
+pub(super) use room::{Budget, MakeRoom};
+pub(super) use volume::Volume;
+
+use super::source::{Layout, Source};
+use super::walk::Walk;
+use super::{OnResumable, PlanError, ProgressCounter, RestoreOptions, RestorePlan, Restored, writer};
+use crate::selection::Selection;
+use crate::{EngineError, SnapshotInfo};
+use rustix::process::geteuid;
+use rustix::thread::{CapabilitySet, capabilities};
+use std::collections::{HashMap, HashSet};
+use std::io;
+use std::path::{Path, PathBuf};
+
+/// The device and inode that the names of one file share in the backup.
+pub(super) type HardLink = (u64, u64);
+
+/// The user of the Job.
+#[derive(Debug, Clone, Copy)]
+struct User {
+    uid: u32,
+    capabilities: CapabilitySet,
+}
+
+/// What a restore was asked to do.
+pub(super) struct Request<'a> {
+    pub(super) source: Box<dyn Source + 'a>,
+    pub(super) layout: Layout,
+    pub(super) selection: Selection,
+    pub(super) to: PathBuf,
+    pub(super) options: RestoreOptions,
+    pub(super) volume: Volume,
+    user: User,
+}
+
+impl Request<'_> {
+    /// A walk of the selected entries, except those in `skipped`.
+    pub(super) fn walk<'w>(&'w self, skipped: &'w HashSet<PathBuf>) -> Walk<'w> {
+        Walk {
+            source: &*self.source,
+            root: &self.layout.root,
+            selection: &self.selection,
+            loss: self.options.loss(),
+            skipped,
+        }
+    }
+
+    /// The error for a failed access to the relative `path` of the target.
+    pub(super) fn failed(&self, path: &Path, cause: io::Error) -> EngineError {
+        EngineError::target(&self.to.join(path), cause)
+    }
+}
+
+/// What the checks have learned about the whole restore.
+#[derive(Default)]
+pub(super) struct Summary {
+    /// The outermost entries to delete, relative to the target.
+    pub(super) deletions: Vec<PathBuf>,
+    /// By existing inode and file of the backup: how many names they have in common. Only for files with hard links.
+    shared_names: HashMap<(u64, HardLink), u64>,
+    pub(super) budget: Budget,
+    /// The size of the files to keep or write.
+    pub(super) bytes: u64,
+    /// Whether the target has any of those files.
+    pub(super) has_old_files: bool,
+}
+
+/// A restore that has passed its checks.
+pub(crate) struct Plan<'a> {
+    request: Request<'a>,
+    summary: Summary,
+    progress: ProgressCounter,
+}
+
+impl<'a> Plan<'a> {
+    /// Implements [`crate::Repository::plan_restore`].
+    pub(crate) fn new(
+        source: Box<dyn Source + 'a>,
+        layout: Layout,
+        snapshot: &SnapshotInfo,
+        to: &Path,
+        options: &RestoreOptions,
+        progress: &ProgressCounter,
+    ) -> Result<Self, PlanError> {
+        options.check_deletion(layout.coverage)?;
+        let request = Request {
+            source,
+            layout,
+            selection: Selection::parse(&options.paths)?,
+            to: to.to_owned(),
+            options: options.clone(),
+            volume: Volume::at(to),
+            user: User {
+                uid: geteuid().as_raw(),
+                capabilities: capabilities(None).map_or(CapabilitySet::empty(), |sets| sets.effective),
+            },
+        };
+
+        let summary = check::run(&request, snapshot)?;
+        Ok(Self {
+            request,
+            summary,
+            progress: progress.clone(),
+        })
+    }
+}
+
+impl RestorePlan for Plan<'_> {
+    fn execute(self: Box<Self>, on_resumable: OnResumable<'_>) -> Result<Restored, EngineError> {
+        writer::run(&self.request, &self.summary, &self.progress, on_resumable)
+    }
+}

@@ -1,0 +1,357 @@
+//! Adds up the bytes and inodes that a restore needs and frees (`docs/design/writer.md#room`).
+
+use super::Request;
+use super::decide::{Action, Step};
+use super::volume::{Compression, Volume};
+use crate::SnapshotInfo;
+use crate::files::FileKind;
+use crate::restore::{EarlierAttempt, Existing, PlanError, RestoreOptions};
+use crate::savings::Savings;
+use crate::survey::{BLOCK, allocated, dense_size};
+use holdfast_core::units;
+use holdfast_protocol::metadata::BackupMetadata;
+use holdfast_protocol::restore::Rejection;
+use std::collections::HashMap;
+use std::fs::Metadata;
+use std::num::Saturating;
+use std::os::unix::fs::MetadataExt as _;
+
+/// With fewer spare inodes, the temporary files that exist at the same time could use them up.
+const MIN_SPARE_INODES: u64 = 512;
+/// No filesystem stores a directory in fewer bytes.
+const MIN_DIRECTORY_BYTES: u64 = 128;
+/// The marker file, and one temporary file.
+const OWN_INODES: u64 = 2;
+
+/// The sizes in a backup are untrusted, so sums must not overflow.
+type Amount = Saturating<u64>;
+
+/// What the writer does to the files that it replaces, before it writes the first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(in crate::restore) enum MakeRoom {
+    #[default]
+    No,
+    /// Truncates the files that are longer than in the backup, or deletes them if they cannot be patched.
+    Shorten,
+    /// Deletes the files that do not [look unchanged](Step::looks_unchanged).
+    Delete,
+}
+
+/// How a restore fits into its volume.
+#[derive(Debug, Clone, Copy, Default)]
+pub(in crate::restore) struct Budget {
+    pub make_room: MakeRoom,
+    /// The room for second copies.
+    pub spare_bytes: u64,
+}
+
+/// The room that deleting files frees. A file with hard links counts once its last name is deleted.
+#[derive(Debug, Default)]
+struct Freed {
+    bytes: Amount,
+    inodes: u64,
+    /// The number of deleted hard links, by inode.
+    deleted_names: HashMap<u64, u64>,
+}
+
+impl Freed {
+    fn add(&mut self, file: &Metadata) {
+        if !file.is_dir() && file.nlink() > 1 {
+            let names = self.deleted_names.entry(file.ino()).or_default();
+            *names += 1;
+            if *names != file.nlink() {
+                return;
+            }
+        }
+
+        self.bytes += allocated(file);
+        self.inodes += 1;
+    }
+}
+
+/// The changes of one restore. All sizes are in bytes.
+#[derive(Debug, Default)]
+pub(super) struct Room {
+    /// The size of everything that is kept or written, without holes.
+    written: Amount,
+    inodes: u64,
+    new_directories: u64,
+    /// The part of `written` that takes the place of existing files. A file that shrinks may be written last, so it makes
+    /// no room for others.
+    reused: Amount,
+    /// The growth of the files that are new or have no holes now. A backup does not say which files have its holes.
+    dense_growth: Amount,
+    /// What [`MakeRoom::Shorten`] frees.
+    excess: Amount,
+    /// The largest second copy that no other method can avoid.
+    largest_copy: u64,
+    has_undeletable_files: bool,
+    deleted: Freed,
+    deleted_or_replaced: Freed,
+}
+
+impl Room {
+    /// Counts an entry that is deleted before any file is written.
+    pub(super) fn delete(&mut self, old: &Metadata) {
+        self.deleted.add(old);
+        self.deleted_or_replaced.add(old);
+    }
+
+    /// Records that the Job's user may not delete the existing file of `step`.
+    pub(super) fn forbid_deleting_first(&mut self, step: &Step) {
+        self.has_undeletable_files |= !step.looks_unchanged();
+    }
+
+    /// Counts a step that creates or updates an entry.
+    pub(super) fn add(&mut self, step: &Step) {
+        if let Some(old) = &step.found {
+            self.deleted_or_replaced.add(old);
+        }
+        if matches!(step.action, Action::Link(_)) {
+            return;
+        }
+
+        let size = match step.entry.info.kind {
+            FileKind::File(size) => dense_size(size),
+            FileKind::Directory => BLOCK,
+            FileKind::Symlink | FileKind::Special => 0,
+        };
+        self.written += size;
+        self.inodes += 1;
+        self.new_directories += u64::from(step.entry.is_directory());
+
+        // Another name keeps the old contents of a replaced file.
+        let is_reusable = |old: &&Metadata| old.is_file() && (old.nlink() == 1 || step.looks_unchanged());
+        let Some(old) = step.found.as_ref().filter(is_reusable) else {
+            self.dense_growth += size;
+            return;
+        };
+
+        let reused = allocated(old).min(size);
+        self.reused += reused;
+        if allocated(old) >= dense_size(old.len()) {
+            self.dense_growth += size - reused;
+        }
+        if old.len() > step.entry.size {
+            self.excess += allocated(old) - reused;
+        }
+        if !step.looks_unchanged() {
+            self.largest_copy = self.largest_copy.max(step.second_copy());
+        }
+    }
+
+    /// Ends the checks early for a forged backup that lists the same directories over and over.
+    pub(super) fn check_directories(&self, volume: &Volume) -> Result<(), PlanError> {
+        if self.new_directories > volume.total_bytes / MIN_DIRECTORY_BYTES {
+            return Err(no_room(self.written.0, volume.free_bytes, ""));
+        }
+        Ok(())
+    }
+
+    /// Returns how the changes fit into the target, which `is_empty` or has data.
+    ///
+    /// # Errors
+    /// A rejection if they do not fit.
+    pub(super) fn budget(
+        &self,
+        request: &Request<'_>,
+        snapshot: &SnapshotInfo,
+        is_empty: bool,
+    ) -> Result<Budget, PlanError> {
+        let Request { options, volume, .. } = request;
+        let recorded = recorded_savings(snapshot);
+        let total = snapshot.sizes.map_or(0, |sizes| sizes.size_bytes);
+        let savings = self.expected_savings(recorded.unwrap_or_default(), total, options, volume.compression);
+
+        let mut demand = self.demand(MakeRoom::No, savings);
+        if options.may_delete_first() && !self.has_undeletable_files {
+            for make_room in [MakeRoom::Shorten, MakeRoom::Delete] {
+                if demand.peak(self.largest_copy) > volume.free_bytes {
+                    demand = self.demand(make_room, savings);
+                }
+            }
+        }
+        let bytes = demand.peak(self.largest_copy);
+        let inodes = (self.inodes + OWN_INODES).saturating_sub(self.deleted_or_replaced.inodes);
+
+        // Another tool's snapshot does not record its holes, so an estimate could refuse data that fits. Running out of
+        // room on an empty volume destroys nothing. A later attempt needs no more room than the first.
+        let is_guess = is_empty && options.existing == Existing::Reject && recorded.is_none();
+        if !is_guess && options.earlier == EarlierAttempt::None {
+            if bytes > volume.free_bytes {
+                return Err(no_room(bytes, volume.free_bytes, self.explanation(request)));
+            }
+            if inodes > volume.free_inodes {
+                return Err(no_inodes(inodes, volume.free_inodes));
+            }
+        }
+
+        let mut spare = Saturating(volume.free_bytes) + demand.freed - demand.growth;
+        if volume.free_inodes.saturating_sub(inodes) < MIN_SPARE_INODES {
+            spare = Saturating(0);
+        }
+        Ok(Budget {
+            make_room: demand.make_room,
+            // The filesystem's own metadata also needs room.
+            spare_bytes: spare.0 - spare.0 / 16,
+        })
+    }
+
+    /// What the written files save, given the savings that were `recorded` for a snapshot of `total` bytes.
+    fn expected_savings(
+        &self,
+        recorded: Savings,
+        total: u64,
+        options: &RestoreOptions,
+        compression: Compression,
+    ) -> Savings {
+        let is_partial = options.existing == Existing::Keep
+            || (options.existing == Existing::Replace && !options.paths.is_empty());
+        let holes = if !options.sparse {
+            0
+        } else if is_partial {
+            // The holes may be in the other files.
+            recorded
+                .holes
+                .saturating_sub(total.saturating_sub(self.written.0))
+        } else {
+            recorded.holes
+        };
+
+        let compresses = match compression {
+            Compression::Supported => true,
+            Compression::Unknown => options.sparse,
+            Compression::Unsupported => false,
+        };
+        let compressed = if compresses {
+            share(recorded.compressed, self.written.0, total)
+        } else {
+            0
+        };
+        Savings { holes, compressed }
+    }
+
+    fn demand(&self, make_room: MakeRoom, savings: Savings) -> Demand {
+        let stored = self.written - Saturating(savings.holes) - Saturating(savings.compressed);
+        let compressed = share(savings.compressed, self.dense_growth.0, self.written.0);
+        let dense_growth = (self.dense_growth - Saturating(compressed)).min(stored);
+        let growth = (stored - self.reused).max(dense_growth);
+
+        let (growth, freed) = match make_room {
+            MakeRoom::No => (growth, self.deleted.bytes),
+            MakeRoom::Shorten => (growth, self.deleted.bytes + self.excess),
+            MakeRoom::Delete => (stored, self.deleted_or_replaced.bytes),
+        };
+        Demand {
+            make_room,
+            // The marker file takes one block.
+            growth: growth + Saturating(BLOCK),
+            freed,
+        }
+    }
+
+    /// A sentence about room that a user would not expect the restore to need.
+    fn explanation(&self, request: &Request<'_>) -> &'static str {
+        if self.largest_copy > request.volume.free_bytes {
+            ". Each file stays until its replacement is complete"
+        } else if !request.layout.stores_attributes {
+            ". Kopia restores each hard link as a separate copy"
+        } else {
+            ""
+        }
+    }
+}
+
+/// The bytes that a restore adds, and those that it frees before.
+struct Demand {
+    make_room: MakeRoom,
+    growth: Amount,
+    freed: Amount,
+}
+
+impl Demand {
+    /// The free bytes that the restore needs while a second copy of this size exists.
+    fn peak(&self, second_copy: u64) -> u64 {
+        (self.growth + Saturating(second_copy) - self.freed).0
+    }
+}
+
+/// The bytes that `part` of `total` bytes saves, if all of them save `saved` bytes.
+fn share(saved: u64, part: u64, total: u64) -> u64 {
+    let share = u128::from(saved) * u128::from(part.min(total)) / u128::from(total.max(1));
+    share.try_into().unwrap_or(saved)
+}
+
+/// The savings in the snapshot's tag. Another tool's snapshot records none.
+fn recorded_savings(snapshot: &SnapshotInfo) -> Option<Savings> {
+    let tag = BackupMetadata::from_tags(&snapshot.tags)?;
+    Some(Savings {
+        holes: tag.unallocated?,
+        compressed: tag.compressed.unwrap_or(0),
+    })
+}
+
+const LARGER_PVC: &str =
+    "restore into a larger one with `kubectl holdfast restore NAME --to NEW-PVC` (spec.target.pvc)";
+
+fn no_room(needed: u64, free: u64, explanation: &str) -> PlanError {
+    let problem = format!(
+        "the target volume has too little room: the restore needs {} more than it frees, but only {} is \
+         available{explanation}",
+        units::bytes(needed),
+        units::bytes(free),
+    );
+    let mebibytes = needed.saturating_sub(free).div_ceil(1 << 20);
+    let remedy = format!("Expand the PVC by at least {mebibytes}Mi, or {LARGER_PVC}");
+    PlanError::rejected(Rejection::TargetUnsuitable, problem, remedy)
+}
+
+fn no_inodes(needed: u64, free: u64) -> PlanError {
+    let problem = format!(
+        "the target volume has too few inodes: the restore needs {needed} more than it frees, but only {free} are \
+         available"
+    );
+    PlanError::rejected(
+        Rejection::TargetUnsuitable,
+        problem,
+        format!("Expand the PVC, or {LARGER_PVC}"),
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The room for `written` new bytes from a snapshot of 1000 bytes that occupied 400.
+    fn needed(written: u64, compression: Compression, sparse: bool) -> u64 {
+        let room = Room {
+            written: Saturating(written),
+            dense_growth: Saturating(written),
+            ..Room::default()
+        };
+        let recorded = Savings {
+            holes: 0,
+            compressed: 600,
+        };
+        let options = RestoreOptions {
+            sparse,
+            ..RestoreOptions::default()
+        };
+
+        let savings = room.expected_savings(recorded, 1000, &options, compression);
+        room.demand(MakeRoom::No, savings).peak(0) - BLOCK
+    }
+
+    #[test]
+    fn compression_counts_only_where_the_target_may_reproduce_it() {
+        assert_eq!(needed(1000, Compression::Supported, false), 400);
+        assert_eq!(needed(1000, Compression::Unknown, true), 400);
+        assert_eq!(needed(1000, Compression::Unknown, false), 1000);
+        assert_eq!(needed(1000, Compression::Unsupported, true), 1000);
+    }
+
+    #[test]
+    fn selected_paths_compress_like_the_whole_snapshot() {
+        assert_eq!(needed(100, Compression::Supported, true), 40);
+    }
+}

@@ -1,0 +1,142 @@
+//! What an engine supplies to a restore: listings, and the chunks of files (`docs/design/writer.md#source`).
+
+use super::Coverage;
+use crate::EngineError;
+use crate::files::{Entry, OwnerAndMode, Reader};
+use bytes::Bytes;
+use sha2::{Digest as _, Sha256};
+use std::collections::HashSet;
+use std::path::Path;
+
+/// The length of the longest chunk that is held in memory or compared with local bytes. Both formats default to 8 MiB.
+pub const MAX_CHUNK_BYTES: u64 = 64 << 20;
+
+/// A part of a file's contents or of a symlink's target.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub struct Chunk {
+    /// Has a meaning only for the source. Chunks with the same ID have the same bytes.
+    pub id: Box<[u8]>,
+    /// The number of decoded bytes.
+    pub length: u64,
+}
+
+/// Where the repository stores a chunk.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct PackRange {
+    /// The name of the pack.
+    pub pack: Box<str>,
+    /// The position of the first stored byte in the pack.
+    pub offset: u64,
+    /// The number of stored bytes.
+    pub length: u64,
+    /// How this copy of the chunk is compressed, in the source's own terms.
+    pub encoding: u32,
+}
+
+impl PackRange {
+    /// The position after the last stored byte.
+    #[must_use]
+    pub fn end(&self) -> u64 {
+        self.offset.saturating_add(self.length)
+    }
+}
+
+/// A chunk with the result of [`Source::locate`].
+#[derive(Debug, Clone)]
+pub struct LocatedChunk<'a> {
+    pub chunk: &'a Chunk,
+    pub range: Option<PackRange>,
+}
+
+/// Receives a chunk's index in the request, and its verified bytes. A source may deliver a chunk of more than 8 MiB in
+/// consecutive pieces.
+pub type ChunkVisitor<'a> = &'a mut dyn FnMut(usize, Bytes) -> Result<(), EngineError>;
+
+/// What a source can do. The values stay the same for the life of the source.
+#[derive(Debug, Clone, Copy)]
+pub struct Capabilities {
+    /// Whether [`Source::matches`] recognizes every chunk. Otherwise a restore resumes by modification times.
+    pub can_compare: bool,
+    /// Whether a read that finds the storage unreachable is worth repeating for a few seconds.
+    pub needs_retries: bool,
+    /// The most calls of [`Source::read`] that may run at the same time.
+    pub max_parallel_reads: usize,
+    /// How many directories the writer lists at once. With 1, it meets the files in about the order of their packs.
+    pub directories_per_call: usize,
+}
+
+/// The data of a repository. A source decides nothing about the target.
+///
+/// Every method reports missing or corrupt data as [`crate::ErrorClass::Damaged`]. The visitor of
+/// [`Reader::directories`] may take hours, and may call every method.
+pub trait Source: Reader + Sync {
+    fn capabilities(&self) -> Capabilities;
+
+    /// Returns the chunks of each file or symlink, in order. Their lengths add up to [`Entry::size`].
+    fn chunks(&self, files: &[&Entry]) -> Vec<Result<Vec<Chunk>, EngineError>>;
+
+    /// Whether `bytes` are proven to be the contents of `chunk`. Downloads nothing.
+    fn matches(&self, chunk: &Chunk, bytes: &[u8]) -> bool;
+
+    /// Looks `chunk` up in the loaded index. `None` if the source does not read it from a pack, or the index lacks it.
+    fn locate(&self, chunk: &Chunk) -> Option<PackRange>;
+
+    /// Delivers the chunks in any order. Either none has a range, or all are near each other in one pack, sorted by offset,
+    /// so that one request covers them.
+    ///
+    /// # Errors
+    /// At the first chunk that cannot be read or for which `visit` fails.
+    fn read(&self, chunks: &[LocatedChunk<'_>], visit: ChunkVisitor<'_>) -> Result<(), EngineError>;
+
+    /// Reads a chunk for the last time before it is reported as lost. A source that is not the authority on its format
+    /// asks that authority.
+    ///
+    /// # Errors
+    /// As for [`Self::read`].
+    fn read_again(&self, chunk: &LocatedChunk<'_>, visit: ChunkVisitor<'_>) -> Result<(), EngineError> {
+        self.read(std::slice::from_ref(chunk), visit)
+    }
+
+    /// Loads the index again if it has changed, because maintenance moves chunks. Runs after each failed read.
+    ///
+    /// # Errors
+    /// If the repository is unreachable or was replaced, which must not be mistaken for lost data.
+    fn reload(&self) -> Result<(), EngineError>;
+}
+
+/// How a snapshot maps to the target directory.
+pub(crate) struct Layout {
+    /// The directory whose entries are written into the target.
+    pub(crate) root: Entry,
+    /// The owner and mode of the volume's root, if the snapshot records them.
+    pub(crate) root_access: Option<OwnerAndMode>,
+    pub(crate) coverage: Coverage,
+    /// Whether the format stores hard links and extended attributes, including ACLs.
+    pub(crate) stores_attributes: bool,
+    pub(crate) proven: ProvenFiles,
+}
+
+/// The files and symlinks of the target whose contents are known without reading them
+/// (`docs/design/engines.md#unchanged-files`).
+#[derive(Default)]
+pub(crate) struct ProvenFiles(HashSet<[u8; 16]>);
+
+impl ProvenFiles {
+    /// Records that the target has the contents of `entry` at the relative `path`.
+    pub(crate) fn insert(&mut self, path: &Path, entry: &Entry) {
+        self.0.insert(Self::key(path, entry));
+    }
+
+    pub(crate) fn contains(&self, path: &Path, entry: &Entry) -> bool {
+        !self.0.is_empty() && self.0.contains(&Self::key(path, entry))
+    }
+
+    fn key(path: &Path, entry: &Entry) -> [u8; 16] {
+        let digest = Sha256::new()
+            .chain_update(path.as_os_str().as_encoded_bytes())
+            .chain_update(format!("\0{:?}\0", entry.info.kind))
+            .chain_update(entry.object.as_encoded_bytes())
+            .finalize();
+        std::array::from_fn(|index| digest[index])
+    }
+}

@@ -1,0 +1,182 @@
+//! Walks the selected directories of a snapshot without recursion, and rejects entries that no filesystem could have had.
+
+use super::download::Loss;
+use super::source::Source;
+use super::{PlanError, Skipped};
+use crate::EngineError;
+use crate::files::{Entry, FileKind, MAX_PATH_BYTES};
+use crate::selection::Selection;
+use std::collections::HashSet;
+use std::path::{Path, PathBuf};
+
+/// How many directories a walk lists at once if their order does not matter.
+pub(super) const MANY_DIRECTORIES: usize = 5_000;
+
+/// What a walk has reached. Paths are relative to the snapshot's root.
+pub(super) enum Visit<'a> {
+    /// A directory with its selected entries, sorted by name. Its parent was entered before.
+    Enter(&'a Path, Vec<Entry>),
+    /// A directory whose contents have all been visited or skipped.
+    Leave(&'a Path, &'a Entry),
+    /// An entry or the contents of a directory that `ignoreErrors` skips.
+    Skip(Skipped),
+}
+
+pub(super) type Visitor<'a> = &'a mut dyn FnMut(Visit<'_>) -> Result<(), PlanError>;
+
+struct Directory {
+    path: PathBuf,
+    entry: Entry,
+    is_entered: bool,
+}
+
+/// The part of a snapshot that a restore writes.
+pub(super) struct Walk<'a> {
+    pub(super) source: &'a dyn Source,
+    pub(super) root: &'a Entry,
+    pub(super) selection: &'a Selection,
+    pub(super) loss: Loss,
+    /// Entries to leave out, because an earlier walk has skipped them.
+    pub(super) skipped: &'a HashSet<PathBuf>,
+}
+
+impl Walk<'_> {
+    /// Visits the directories depth first, except that up to `batch_size` of them are listed together.
+    ///
+    /// # Errors
+    /// If `visit` fails, the repository is unreachable, or damage may not be skipped.
+    pub(super) fn run(&self, batch_size: usize, visit: Visitor<'_>) -> Result<(), PlanError> {
+        let mut stack = vec![Directory {
+            path: PathBuf::new(),
+            entry: self.root.clone(),
+            is_entered: false,
+        }];
+
+        while !stack.is_empty() {
+            if let Some(directory) = stack.pop_if(|directory| directory.is_entered) {
+                visit(Visit::Leave(&directory.path, &directory.entry))?;
+                continue;
+            }
+
+            let mut batch = Vec::new();
+            for directory in stack.iter_mut().rev().take(batch_size) {
+                if directory.is_entered {
+                    break;
+                }
+                directory.is_entered = true;
+                if !self.skipped.contains(&directory.path) {
+                    batch.push(&*directory);
+                }
+            }
+
+            let subdirectories = self.enter_all(&batch, visit)?;
+            stack.extend(subdirectories.into_iter().rev());
+        }
+        Ok(())
+    }
+
+    /// Lists and enters the directories, and returns their subdirectories.
+    fn enter_all(&self, mut batch: &[&Directory], visit: Visitor<'_>) -> Result<Vec<Directory>, PlanError> {
+        let mut subdirectories = Vec::new();
+
+        while !batch.is_empty() {
+            let entries: Vec<_> = batch.iter().map(|directory| &directory.entry).collect();
+            let mut entered = 0;
+            let mut visited = Ok(());
+            let listed = self.source.directories(&entries, &mut |index, entries| {
+                entered = index + 1;
+                visited = self.enter(&batch[index].path, entries, &mut subdirectories, visit);
+                visited.clone().map_err(EngineError::from)
+            });
+            visited?;
+
+            let Err(error) = listed else { break };
+            let Some((failed, rest)) = batch[entered..].split_first() else {
+                return Err(error.into());
+            };
+            match self
+                .loss
+                .read_again(self.source, error, || self.list(&failed.entry))?
+            {
+                Ok(entries) => self.enter(&failed.path, entries, &mut subdirectories, visit)?,
+                Err(error) => self.skip(failed.path.clone(), &error, visit)?,
+            }
+            batch = rest;
+        }
+        Ok(subdirectories)
+    }
+
+    fn list(&self, directory: &Entry) -> Result<Vec<Entry>, EngineError> {
+        let mut listed = Vec::new();
+        self.source.directories(&[directory], &mut |_, entries| {
+            listed = entries;
+            Ok(())
+        })?;
+        Ok(listed)
+    }
+
+    fn enter(
+        &self,
+        directory: &Path,
+        mut entries: Vec<Entry>,
+        subdirectories: &mut Vec<Directory>,
+        visit: Visitor<'_>,
+    ) -> Result<(), PlanError> {
+        if !self.selection.includes(directory) {
+            entries.retain(|entry| self.selection.leads_through(&directory.join(&entry.name)));
+        }
+        entries.sort_by(|a, b| a.name.cmp(&b.name));
+
+        let mut invalid = HashSet::new();
+        for same_name in entries.chunk_by(|a, b| a.name == b.name) {
+            if let Some(problem) = find_problem(same_name) {
+                let name = &same_name[0].name;
+                let shown = directory.join(format!("{name:?}"));
+                self.skip(shown, &EngineError::damaged(problem), visit)?;
+                invalid.insert(name.clone());
+            }
+        }
+        entries.retain(|entry| !invalid.contains(&entry.name) && !self.is_skipped_file(directory, entry));
+
+        for entry in entries.iter().filter(|entry| entry.is_directory()) {
+            subdirectories.push(Directory {
+                path: directory.join(&entry.name),
+                entry: entry.clone(),
+                is_entered: false,
+            });
+        }
+        visit(Visit::Enter(directory, entries))
+    }
+
+    fn is_skipped_file(&self, directory: &Path, entry: &Entry) -> bool {
+        !self.skipped.is_empty()
+            && !entry.is_directory()
+            && self.skipped.contains(&directory.join(&entry.name))
+    }
+
+    fn skip(&self, path: PathBuf, error: &EngineError, visit: Visitor<'_>) -> Result<(), PlanError> {
+        // Without the parent of a selected path, nothing could be recovered.
+        let is_content = self.selection.includes(&path) && path != Path::new("");
+        if self.loss == Loss::Damaged || !is_content {
+            return Err(error.reading(&path).into());
+        }
+        let reason = error.why().to_owned();
+        visit(Visit::Skip(Skipped { path, reason }))
+    }
+}
+
+/// Why the entries of a directory that have one name cannot be restored.
+fn find_problem(same_name: &[Entry]) -> Option<&'static str> {
+    let [entry] = same_name else {
+        return Some("the directory has several entries with that name");
+    };
+
+    let name = entry.name.as_encoded_bytes();
+    if matches!(name, b"" | b"." | b"..") || name.contains(&b'/') || name.contains(&0) {
+        return Some("the name is invalid");
+    }
+    if entry.info.kind == FileKind::Symlink && !(1..=MAX_PATH_BYTES as u64).contains(&entry.size) {
+        return Some("the symlink's target is empty or too long");
+    }
+    None
+}

@@ -1,0 +1,411 @@
+//! Executes the plan of a restore (`docs/design/writer.md#writer`). All paths are relative to the target.
+
+mod batch;
+mod device;
+mod file;
+mod metadata;
+mod output;
+mod prepare;
+
+pub(crate) use device::DeviceWriter;
+
+use super::download::Downloader;
+use super::local::{has_size, has_time, has_type};
+use super::plan::{Action, Change, Comparison, Request, Step, Summary};
+use super::target::Handle;
+use super::walk::{MANY_DIRECTORIES, Visit};
+use super::{
+    Attempt, Attribute, EarlierAttempt, Existing, Mismatch, OnResumable, ProgressCounter, Restored, Skipped,
+};
+use crate::files::{Entry, FileKind, OWNER_ALL};
+use crate::{EngineError, ErrorClass};
+use batch::Batch;
+use parking_lot::Mutex;
+use rustix::fs::{Mode, RenameFlags, mkdirat, renameat, renameat_with};
+use rustix::io::Errno;
+use std::collections::{BTreeMap, HashSet};
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+
+/// Implements [`super::RestorePlan::execute`].
+pub(super) fn run(
+    request: &Request<'_>,
+    summary: &Summary,
+    progress: &ProgressCounter,
+    on_resumable: OnResumable<'_>,
+) -> Result<Restored, EngineError> {
+    let Request { to, options, .. } = request;
+    let root = fs::create_dir_all(to).and_then(|()| Handle::root(to));
+    let writer = Writer {
+        request,
+        summary,
+        progress,
+        downloader: Downloader::new(&*request.source, options.parallel, options.loss()),
+        root: root.map_err(|cause| EngineError::target(to, cause))?,
+        filesystem: File::open(to).ok(),
+        trusts_times: AtomicBool::new(
+            options.attempt.is_resumed() && !request.source.capabilities().can_compare,
+        ),
+        original_modes: Mutex::default(),
+        new_parents: Mutex::default(),
+        mismatches: Mutex::default(),
+        skipped: Mutex::default(),
+    };
+    progress.add_total(summary.bytes);
+
+    let restored = writer.restore(on_resumable);
+    if restored.is_err() {
+        writer.reset_modes();
+    }
+    restored
+}
+
+struct Writer<'a> {
+    request: &'a Request<'a>,
+    summary: &'a Summary,
+    progress: &'a ProgressCounter,
+    downloader: Downloader<'a>,
+    root: Handle,
+    /// Opened before the first write, because `syncfs` reports only the errors since then.
+    filesystem: Option<File>,
+    /// Whether a file with the backup's size and time is known to have its contents.
+    trusts_times: AtomicBool,
+    /// The read-only directories that are writable during the restore.
+    original_modes: Mutex<BTreeMap<PathBuf, u32>>,
+    /// The directories above selected paths that this attempt has created.
+    new_parents: Mutex<HashSet<PathBuf>>,
+    mismatches: Mutex<Vec<Mismatch>>,
+    /// The reason for each path that `ignoreErrors` has skipped.
+    skipped: Mutex<BTreeMap<PathBuf, String>>,
+}
+
+impl Writer<'_> {
+    fn restore(&self, on_resumable: OnResumable<'_>) -> Result<Restored, EngineError> {
+        for path in &self.summary.deletions {
+            self.delete(path)?;
+        }
+        self.make_room()?;
+        self.become_resumable(on_resumable)?;
+
+        let mut batch = Batch::new(self);
+        self.for_each_change(
+            Some(self.summary),
+            Directories::All,
+            &mut |directory, step| match step.action {
+                Action::Nothing => Ok(()),
+                Action::CreateDirectory => self
+                    .create_directory(directory, &step)
+                    .map_err(self.failed(&step.path)),
+                Action::Update(_) | Action::Link(_) => batch.add(step),
+            },
+        )?;
+        batch.execute()?;
+
+        let mut restored = self.finish_directories()?;
+        self.flush()?;
+
+        let mut mismatches = std::mem::take(&mut *self.mismatches.lock());
+        mismatches.sort_by(|a, b| a.path.cmp(&b.path));
+        restored.mismatches = Some(mismatches);
+        for (path, reason) in std::mem::take(&mut *self.skipped.lock()) {
+            restored.skipped.push(Skipped { path, reason });
+        }
+        Ok(restored)
+    }
+
+    /// Compares the backup with the target. Executes the deletions, and calls `visit` for each step with its directory.
+    fn for_each_change(
+        &self,
+        summary: Option<&Summary>,
+        directories: Directories,
+        visit: &mut dyn FnMut(&Handle, Step) -> Result<(), EngineError>,
+    ) -> Result<(), EngineError> {
+        let mut comparison = Comparison::new(self.request, summary);
+        let batch_size = self.downloader.source.capabilities().directories_per_call;
+
+        let walked = self
+            .request
+            .walk(&self.skipped_paths())
+            .run(batch_size, &mut |event| match event {
+                Visit::Enter(path, entries) => {
+                    let directory = match self.writable_directory(path) {
+                        Err(cause)
+                            if cause.kind() == io::ErrorKind::NotFound
+                                && directories == Directories::Existing =>
+                        {
+                            return Ok(());
+                        }
+                        opened => opened.map_err(self.failed(path))?,
+                    };
+                    comparison.changes(path, &directory, entries, &mut |change| match change {
+                        Change::Delete(name) => Ok(self.delete(&path.join(name))?),
+                        Change::Step(step) => Ok(visit(&directory, *step)?),
+                    })
+                }
+                Visit::Skip(Skipped { path, reason }) => {
+                    self.skipped.lock().insert(path, reason);
+                    Ok(())
+                }
+                Visit::Leave(..) => Ok(()),
+            });
+        Ok(walked?)
+    }
+
+    fn skipped_paths(&self) -> HashSet<PathBuf> {
+        self.skipped.lock().keys().cloned().collect()
+    }
+
+    fn writable_directory(&self, path: &Path) -> io::Result<Handle> {
+        let directory = self.root.directory(path)?;
+        if let Some(mode) = directory.make_writable() {
+            self.original_modes.lock().entry(path.to_owned()).or_insert(mode);
+        }
+        Ok(directory)
+    }
+
+    /// Makes the directories read-only again after a failure.
+    fn reset_modes(&self) {
+        for (path, mode) in self.original_modes.lock().iter().rev() {
+            let _ = self
+                .root
+                .directory(path)
+                .and_then(|directory| directory.set_mode(*mode));
+        }
+    }
+
+    fn delete(&self, path: &Path) -> Result<(), EngineError> {
+        let parent = self.writable_directory(path.parent().unwrap_or(path));
+        let removed = parent.and_then(|parent| parent.remove(path.file_name().unwrap_or_default()));
+
+        super::target::unless_absent(removed).map(drop).map_err(|cause| {
+            let context = format!(
+                "cannot delete {} from the target",
+                self.request.to.join(path).display()
+            );
+            let advice = "Delete it yourself, or set spec.mover.privilegedMode";
+            EngineError::new(ErrorClass::TargetUnwritable, context, cause, advice)
+        })
+    }
+
+    fn create_directory(&self, parent: &Handle, step: &Step) -> io::Result<()> {
+        let Request {
+            options, selection, ..
+        } = self.request;
+        let Step { path, entry, .. } = step;
+        let access = entry.info.access;
+
+        let mode = if options.skip_permissions {
+            OWNER_ALL
+        } else {
+            access.mode | OWNER_ALL
+        };
+        match mkdirat(&parent.0, &entry.name, Mode::from_raw_mode(mode)) {
+            // The application was faster. Opening the directory shows whether it is one.
+            Err(Errno::EXIST) if !options.has_no_other_users() => return Ok(()),
+            created => created?,
+        }
+
+        // A running application must be able to use the directory even if the restore fails.
+        if options.owners && !options.has_no_other_users() {
+            let _ = metadata::set_owner(&parent.directory(entry.name.as_ref())?, access);
+        }
+        if !selection.includes(path) {
+            self.new_parents.lock().insert(path.clone());
+        }
+        Ok(())
+    }
+
+    /// Checks and counts the restored entries, and gives each directory its metadata after its contents.
+    fn finish_directories(&self) -> Result<Restored, EngineError> {
+        let mut restored = Restored::default();
+
+        self.request
+            .walk(&self.skipped_paths())
+            .run(MANY_DIRECTORIES, &mut |event| {
+                match event {
+                    Visit::Enter(path, entries) => {
+                        self.check_entries(path, &entries)?;
+                        for entry in entries.iter().filter(|entry| entry.is_file()) {
+                            restored.files += 1;
+                            restored.bytes = restored.bytes.saturating_add(entry.size);
+                        }
+                    }
+                    Visit::Leave(path, entry) => {
+                        self.finish_directory(path, entry).map_err(self.failed(path))?
+                    }
+                    Visit::Skip(Skipped { path, reason }) => {
+                        self.skipped.lock().insert(path, reason);
+                    }
+                }
+                Ok(())
+            })?;
+        Ok(restored)
+    }
+
+    /// Fails unless the directory at `path` has each of the `entries` with its type and size.
+    fn check_entries(&self, path: &Path, entries: &[Entry]) -> Result<(), EngineError> {
+        let options = &self.request.options;
+        if !options.has_no_other_users() || options.existing == Existing::Keep {
+            return Ok(());
+        }
+
+        let directory = self.root.directory(path).map_err(self.failed(path))?;
+        for entry in entries {
+            let found = directory.find(&entry.name).map_err(self.failed(path))?;
+            let is_restored = match entry.info.kind {
+                // The result reports a special file that could not be created.
+                FileKind::Special => true,
+                // The names of one file record different sizes if it changed during the backup.
+                FileKind::File(_) if entry.info.hard_link.is_none() => {
+                    found.is_some_and(|found| has_size(&found, entry))
+                }
+                FileKind::File(_) | FileKind::Directory | FileKind::Symlink => {
+                    found.is_some_and(|found| has_type(&found, entry))
+                }
+            };
+
+            if !is_restored && options.marker.as_deref() != Some(entry.name.as_ref()) {
+                let cause = io::Error::other("it is missing after the restore, or has another type or size");
+                return Err(self.request.failed(&path.join(&entry.name), cause));
+            }
+        }
+        Ok(())
+    }
+
+    fn finish_directory(&self, path: &Path, entry: &Entry) -> io::Result<()> {
+        let Request {
+            options, selection, ..
+        } = self.request;
+        let directory = self.root.directory(path)?;
+        if let Some(mode) = self.original_modes.lock().remove(path) {
+            directory.set_mode(mode)?;
+        }
+
+        if path == Path::new("") {
+            metadata::restore_root(self.request, &directory);
+        } else if selection.includes(path) {
+            self.set_metadata(path, &directory, entry)?;
+        } else if options.earlier == EarlierAttempt::IntoEmptyTarget || self.new_parents.lock().contains(path)
+        {
+            // The user did not ask for this directory, so what cannot be set is not reported.
+            metadata::restore(self.request, &directory, entry)?;
+        }
+        Ok(())
+    }
+
+    /// Waits until all changes, including those of earlier attempts, would survive a power failure.
+    fn flush(&self) -> Result<(), EngineError> {
+        match self.filesystem.as_ref().map(rustix::fs::syncfs) {
+            Some(Ok(())) => Ok(()),
+            None | Some(Err(Errno::NOSYS)) => {
+                rustix::fs::sync();
+                Ok(())
+            }
+            Some(Err(cause)) => Err(EngineError::target(&self.request.to, io::Error::from(cause))),
+        }
+    }
+
+    /// Gives the complete temporary file of `step` its real name. Only [`Existing::Replace`] overwrites an entry that the
+    /// application has created meanwhile.
+    fn rename_into_place(&self, directory: &Handle, step: &Step) -> io::Result<()> {
+        let existing = self.request.options.existing;
+        let name = &step.entry.name;
+        let temporary = self.request.temporary_name(name);
+        let replace = || renameat(&directory.0, &temporary, &directory.0, name);
+        if existing == Existing::Replace {
+            return Ok(replace()?);
+        }
+
+        let renamed = match renameat_with(
+            &directory.0,
+            &temporary,
+            &directory.0,
+            name,
+            RenameFlags::NOREPLACE,
+        ) {
+            // NFS lacks the flag.
+            Err(Errno::INVAL | Errno::NOSYS) => match directory.find(name)? {
+                Some(_) => Err(Errno::EXIST),
+                None => replace(),
+            },
+            renamed => renamed,
+        };
+        match renamed {
+            Err(Errno::EXIST) if existing == Existing::Keep => directory.remove(&temporary),
+            renamed => Ok(renamed?),
+        }
+    }
+
+    fn remove_temporary(&self, step: &Step) -> io::Result<()> {
+        let name = self.request.temporary_name(&step.entry.name);
+        self.root.parent_of(&step.path)?.remove(&name)
+    }
+
+    /// Whether the existing entry of `step` is known to have the backup's contents, without reading it.
+    fn is_proven(&self, step: &Step) -> bool {
+        let Step {
+            path, entry, found, ..
+        } = step;
+        let Some(found) = found.as_ref().filter(|found| has_size(found, entry)) else {
+            return false;
+        };
+
+        let is_finished =
+            self.trusts_times.load(Ordering::Relaxed) && found.is_file() && has_time(found, entry);
+        is_finished || self.request.layout.proven.contains(path, entry)
+    }
+
+    /// Whether a later attempt may take a file with the backup's time for a finished one.
+    fn resumes_by_time(&self) -> bool {
+        match self.request.options.attempt {
+            Attempt::Single => false,
+            Attempt::First => !self.downloader.source.capabilities().can_compare,
+            Attempt::Resumed { .. } => true,
+        }
+    }
+
+    fn set_metadata(&self, path: &Path, handle: &Handle, entry: &Entry) -> io::Result<()> {
+        self.report(path, metadata::restore(self.request, handle, entry)?);
+        Ok(())
+    }
+
+    fn report(&self, path: &Path, unrestored: Vec<Attribute>) {
+        for attribute in unrestored {
+            let path = path.display().to_string();
+            self.mismatches.lock().push(Mismatch { path, attribute });
+        }
+    }
+
+    /// Adds bytes that the entry of `step` now has to the progress.
+    fn count(&self, step: &Step, bytes: u64) {
+        if step.entry.is_file() {
+            self.progress.add(bytes);
+        }
+    }
+
+    /// Skips the file at `path`, whose data is lost. Fails without `ignoreErrors`.
+    fn skip(&self, path: &Path, error: &EngineError) -> Result<(), EngineError> {
+        if !self.request.options.ignore_errors {
+            return Err(error.reading(path));
+        }
+        self.skipped
+            .lock()
+            .insert(path.to_owned(), error.why().to_owned());
+        Ok(())
+    }
+
+    /// Converts the error of an access to `path`.
+    fn failed(&self, path: &Path) -> impl Fn(io::Error) -> EngineError {
+        move |cause| self.request.failed(path, cause)
+    }
+}
+
+/// Which directories of the backup a pass over the target expects.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Directories {
+    /// The pass creates the missing ones.
+    All,
+    Existing,
+}

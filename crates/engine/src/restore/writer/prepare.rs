@@ -1,0 +1,118 @@
+//! The changes to existing files that some restores need before they write. The usual restore needs none.
+
+use super::batch::Batch;
+use super::output::Output;
+use super::{Directories, Writer, metadata};
+use crate::EngineError;
+use crate::restore::local::has_time;
+use crate::restore::plan::{Action, MakeRoom, Method, Step};
+use crate::restore::target::Handle;
+use crate::restore::{Attempt, OnResumable};
+use jiff::SignedDuration;
+use rustix::fs::OFlags;
+use std::io;
+use std::os::unix::fs::MetadataExt as _;
+use std::sync::atomic::Ordering;
+
+/// A change of time that every filesystem can store.
+const TIME_SHIFT: SignedDuration = SignedDuration::from_secs(4);
+
+impl Writer<'_> {
+    /// Frees the room that the plan relies on (`docs/design/writer.md#room`).
+    pub(super) fn make_room(&self) -> Result<(), EngineError> {
+        let make_room = self.summary.budget.make_room;
+        if make_room == MakeRoom::No {
+            return Ok(());
+        }
+
+        // Without the summary, the steps are those that the checks have added up.
+        self.for_each_change(None, Directories::Existing, &mut |directory, step| {
+            let Step {
+                path,
+                entry,
+                found,
+                action,
+            } = &step;
+            let Some(found) = found.as_ref().filter(|found| found.is_file()) else {
+                return Ok(());
+            };
+            let has_excess = found.len() > entry.size && found.nlink() == 1;
+            let is_patched = matches!(action, Action::Update(update) if update.method == Method::Patch);
+
+            match make_room {
+                MakeRoom::Shorten if has_excess && is_patched => {
+                    Output::open(directory, &entry.name, entry.size)
+                        .map(drop)
+                        .map_err(self.failed(path))
+                }
+                MakeRoom::Shorten if has_excess => self.delete(path),
+                MakeRoom::Delete if !step.looks_unchanged() => self.delete(path),
+                MakeRoom::No | MakeRoom::Shorten | MakeRoom::Delete => Ok(()),
+            }
+        })?;
+
+        // Some filesystems release the blocks only with their next commit.
+        self.flush()
+    }
+
+    /// For a source that cannot compare chunks, makes sure that only files with the backup's contents have its times, and
+    /// then calls `on_resumable` (`docs/design/writer.md#resuming`).
+    pub(super) fn become_resumable(&self, on_resumable: OnResumable<'_>) -> Result<(), EngineError> {
+        let options = &self.request.options;
+        if options.attempt != Attempt::First || !self.resumes_by_time() {
+            return Ok(());
+        }
+
+        if self.summary.has_old_files {
+            self.correct_times()?;
+            self.flush()?;
+        }
+        self.trusts_times.store(true, Ordering::Relaxed);
+        on_resumable()
+    }
+
+    fn correct_times(&self) -> Result<(), EngineError> {
+        let mut batch = Batch::new(self);
+        self.for_each_change(
+            Some(self.summary),
+            Directories::Existing,
+            &mut |directory, step| match self.correct_time(directory, &step) {
+                Ok(true) => Ok(()),
+                Ok(false) | Err(_) => batch.add(step),
+            },
+        )?;
+        batch.execute()?;
+
+        // The restore meets the replaced files again.
+        self.progress.restart();
+        self.mismatches.lock().clear();
+        Ok(())
+    }
+
+    /// Gives an existing file the backup's time if its contents are proven, and another time if they are not. Returns false
+    /// if the file still looks finished without proof.
+    fn correct_time(&self, directory: &Handle, step: &Step) -> io::Result<bool> {
+        let entry = &step.entry;
+        let (Action::Update(_), Some(found), Some(time)) = (&step.action, &step.found, entry.info.modified)
+        else {
+            return Ok(true);
+        };
+        let is_proven = self.is_proven(step);
+        if !found.is_file() || has_time(found, entry) == is_proven {
+            return Ok(true);
+        }
+        // Another name of the file may be outside the restore.
+        if found.nlink() > 1 || self.request.options.skip_times {
+            return Ok(is_proven);
+        }
+
+        let handle = directory.open(&entry.name, OFlags::PATH)?;
+        let shift = if is_proven {
+            SignedDuration::ZERO
+        } else {
+            TIME_SHIFT
+        };
+        metadata::set_time(&handle, time.checked_add(shift).map_err(io::Error::other)?)?;
+        Ok(is_proven || !has_time(&handle.metadata()?, entry))
+    }
+}
