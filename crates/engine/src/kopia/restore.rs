@@ -807,6 +807,8 @@ mod tests {
         assert_eq!(restored_files(run["stderr"].as_str().unwrap()), Some(2));
         assert_eq!(restored_files("Restoring to local filesystem"), None);
         let options = RestoreOptions {
+            earlier: crate::EarlierAttempt::None,
+            exclusive: false,
             attempt: Attempt::Single,
             existing: Existing::Keep,
             delete_extra: false,

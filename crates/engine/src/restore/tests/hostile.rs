@@ -1,0 +1,116 @@
+//! Tests forged listings, and a target that changes during the restore.
+
+use super::memory::{Backup, Event};
+use super::{backup_of, names, rollback, with};
+use crate::files::FileKind;
+use crate::{ErrorClass, RestoreOptions};
+use std::fs;
+use std::os::unix::fs::symlink;
+use tempfile::tempdir;
+
+/// Asserts that a rollback changes nothing, and that `ignoreErrors` restores only the valid entry `file`.
+#[track_caller]
+fn assert_is_damage(backup: &Backup) {
+    let outside = tempdir().unwrap();
+    let target = outside.path().join("target");
+    fs::create_dir_all(target.join("extra")).unwrap();
+
+    let error = backup.restore(&target, &rollback()).unwrap_err();
+    assert_eq!(error.class(), ErrorClass::Damaged, "{error}");
+    assert_eq!(names(&target), ["extra"]);
+
+    let restored = backup
+        .restore(&target, &with(|options| options.ignore_errors = true))
+        .unwrap();
+    assert_eq!(restored.skipped.len(), 1);
+    assert_eq!(names(&target), ["extra", "file"]);
+    assert_eq!(names(outside.path()), ["target"]);
+}
+
+#[test]
+fn name_that_could_leave_its_directory_is_rejected() {
+    for name in [
+        "..",
+        "../escaped",
+        "/absolute",
+        "extra/inner",
+        "trailing/",
+        ".",
+        "",
+        "zero\0",
+    ] {
+        for kind in [FileKind::File(0), FileKind::Directory] {
+            let mut backup = backup_of(b"a");
+            backup.add("", name, kind, b"forged");
+            assert_is_damage(&backup);
+        }
+    }
+}
+
+#[test]
+fn duplicate_names_are_rejected() {
+    let mut backup = Backup::default();
+    for name in ["twice", "file", "twice"] {
+        backup.add_file("", name, b"contents");
+    }
+    assert_is_damage(&backup);
+}
+
+#[test]
+fn symlink_followed_by_a_directory_of_the_same_name_is_rejected() {
+    let mut backup = backup_of(b"a");
+    backup.add("", "twice", FileKind::Symlink, b"..");
+    backup.add_directory("", "twice");
+    backup.add_file("twice", "escaped", b"forged");
+    assert_is_damage(&backup);
+}
+
+#[test]
+fn extreme_depth_is_rejected_before_anything_is_written() {
+    let target = tempdir().unwrap();
+    let mut backup = Backup::default();
+    // The directory contains itself.
+    backup.add_directory("", "d").object = "".into();
+
+    let error = backup.restore(target.path(), &rollback()).unwrap_err();
+    assert!(error.to_string().contains("too long"), "{error}");
+    assert!(names(target.path()).is_empty());
+}
+
+#[test]
+fn file_whose_chunks_have_another_size_is_not_written() {
+    let target = tempdir().unwrap();
+    let mut backup = Backup::default();
+    backup.add_file("", "file", b"contents").size = 3;
+
+    assert_eq!(
+        backup.restore(target.path(), &rollback()).unwrap_err().class(),
+        ErrorClass::Damaged
+    );
+    assert!(names(target.path()).is_empty());
+}
+
+#[test]
+fn directory_that_becomes_a_symlink_during_the_restore_is_not_followed() {
+    let target = tempdir().unwrap();
+    let outside = tempdir().unwrap();
+    let mut backup = Backup::default();
+    backup.add_directory("", "directory");
+    backup.add_file("directory", "file", b"contents");
+
+    let directory = target.path().join("directory");
+    let elsewhere = outside.path().to_owned();
+    backup.before_each(move |event| {
+        if event != Event::List {
+            fs::remove_dir(&directory).unwrap();
+            symlink(&elsewhere, &directory).unwrap();
+        }
+        Ok(())
+    });
+
+    let error = backup
+        .restore(target.path(), &RestoreOptions::default())
+        .unwrap_err();
+    assert_eq!(error.class(), ErrorClass::TargetUnwritable, "{error}");
+    assert!(names(outside.path()).is_empty());
+}
