@@ -5,6 +5,7 @@ use crate::restore::local::{has_size, has_time};
 use crate::restore::{EarlierAttempt, Existing, RestoreOptions};
 use crate::survey::{BLOCK, allocated, dense_size};
 use std::fs::Metadata;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 
 /// What a restore does with one entry of the backup.
@@ -53,11 +54,7 @@ pub(in crate::restore) enum Method {
 impl Step {
     /// Whether the existing file will probably be kept. Only estimates of room rely on this.
     pub fn looks_unchanged(&self) -> bool {
-        let may_keep = match self.action {
-            Action::Update(update) => update.may_keep,
-            Action::Link(_) => true,
-            Action::Nothing | Action::CreateDirectory => false,
-        };
+        let may_keep = matches!(self.action, Action::Update(update) if update.may_keep);
         let found = self.found.as_ref();
         may_keep && found.is_some_and(|found| has_size(found, &self.entry) && has_time(found, &self.entry))
     }
@@ -75,7 +72,8 @@ impl Step {
 
 /// The bytes that a temporary file for `entry` needs beyond its growth, which is counted separately.
 pub(super) fn second_copy(found: &Metadata, entry: &Entry) -> u64 {
-    if !found.is_file() {
+    // All of a changed file with hard links counts as growth.
+    if !found.is_file() || (found.nlink() > 1 && !has_time(found, entry)) {
         return 0;
     }
     allocated(found).min(dense_size(entry.size)).max(BLOCK)
