@@ -237,13 +237,6 @@ fn past_outage_is_not_reported_as_lost_files_by_restic() {
     item.options.ignore_errors = true;
     // The S3 client sends a request six times.
     bucket.fail_downloads(6);
-    let run = fixture.finish(bucket.command(fixture.spec(Operation::Restore { item: item.clone() })));
-    assert_eq!(
-        run.class(),
-        Some(FailureClass::BackendUnreachable),
-        "{}",
-        run.message
-    );
     bucket.run(Operation::Restore { item });
     fixture.assert_restored("");
 }

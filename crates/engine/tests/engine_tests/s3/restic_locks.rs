@@ -218,11 +218,6 @@ fn data_that_restic_prune_moves_during_a_restore_is_not_reported_as_damage() {
     };
     let prune = || restic(fixture.repository(), &["prune", "--max-unused=0"]).unwrap();
     let (result, ()) = pause(&fixture, ("/data/", 1), |server| restore(open(server)), prune);
-    let (class, text) = class(result);
-    assert!(
-        class == ErrorClass::Unreachable && text.contains("pruned"),
-        "{text}"
-    );
-    restore(repository).unwrap();
+    assert_eq!(result.unwrap().skipped, []);
     assert_eq!(fs::read(target.path().join("sub/b")).unwrap(), [b'b'; 500]);
 }
