@@ -250,16 +250,16 @@ pub struct RestoreOptions {
     pub ignore_permission_errors: bool,
     /// Do not restore file ownership.
     pub skip_owners: Option<bool>,
-    /// Write sparse files. Defaults to true. Has no effect if the restore merges files into existing data.
+    /// Write blocks of zeros as holes. Defaults to true.
     pub write_sparse_files: Option<bool>,
-    /// Write each file under a temporary name and rename it, also in an empty target. Must be true. Kopia only.
+    /// Write each file under a temporary name and rename it, even if no application uses the volume.
     pub write_files_atomically: Option<bool>,
-    /// Number of files restored at the same time. Defaults to 8. Kopia only.
+    /// Number of downloads, and of files written, at the same time. Defaults to 8. At most 32 are used.
     #[schemars(range(min = 1, max = 1024))]
     pub parallel: Option<u32>,
-    /// Do not restore modes. New files are accessible only to their owner. Kopia only.
+    /// Do not restore modes. New files are accessible only to their owner.
     pub skip_permissions: Option<bool>,
-    /// Do not restore modification times. Kopia only.
+    /// Do not restore modification times.
     pub skip_times: Option<bool>,
     /// Must be true, and requires `overwriteFiles` or `enableFileDeletion`, which imply it.
     pub overwrite_directories: Option<bool>,
@@ -288,21 +288,6 @@ impl Default for RestoreOptions {
             overwrite_symlinks: None,
             ignore_errors: None,
         }
-    }
-}
-
-impl RestoreOptions {
-    /// The name of the first option in use that a Restic repository does not support.
-    #[must_use]
-    pub fn kopia_only_field(&self) -> Option<&'static str> {
-        [
-            (self.parallel.is_some(), "parallel"),
-            (self.skip_times == Some(true), "skipTimes"),
-            (self.skip_permissions == Some(true), "skipPermissions"),
-            (self.write_files_atomically == Some(true), "writeFilesAtomically"),
-        ]
-        .into_iter()
-        .find_map(|(is_set, name)| is_set.then_some(name))
     }
 }
 

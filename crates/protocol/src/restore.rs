@@ -137,23 +137,23 @@ pub struct WriteOptions {
     pub delete_extra: bool,
     /// Restore owners and groups.
     pub owners: bool,
-    /// Write runs of zeros as holes. Applies only if no existing file is overwritten.
+    /// Write blocks of zeros as holes.
     pub sparse: bool,
     /// Fail if any metadata cannot be restored.
     pub strict_metadata: bool,
     /// Restore the readable files of a damaged snapshot and report the others.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub ignore_errors: bool,
-    /// Number of files restored at the same time. Kopia only.
+    /// Number of downloads, and of files written, at the same time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub parallel: Option<u32>,
-    /// Do not restore modification times. Kopia only.
+    /// Do not restore modification times.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub skip_times: bool,
-    /// Do not restore modes. Kopia only.
+    /// Do not restore modes.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub skip_permissions: bool,
-    /// Write every file under a temporary name and rename it. Kopia only.
+    /// Write every file under a temporary name and rename it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub atomic: bool,
 }

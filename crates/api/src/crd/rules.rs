@@ -518,14 +518,6 @@ pub const RESTORE: &[Rule] = rules! {
     "spec.options" {
         "!(has(self.skipExisting) && self.skipExisting && ((has(self.overwriteFiles) && self.overwriteFiles) || self.enableFileDeletion))"
             => "spec.options.skipExisting cannot be combined with overwriteFiles or enableFileDeletion",
-        "!(has(self.writeSparseFiles) && self.writeSparseFiles && ((has(self.overwriteFiles) && self.overwriteFiles) || (has(self.skipExisting) && self.skipExisting) || self.enableFileDeletion))"
-            => "spec.options.writeSparseFiles needs an empty target and cannot be combined with overwriteFiles, \
-                skipExisting or enableFileDeletion",
-        "!has(self.writeFilesAtomically) || self.writeFilesAtomically"
-            => "spec.options.writeFilesAtomically: false would let kopia write through symlinks in the target: \
-                remove the field",
-        "!(has(self.writeFilesAtomically) && has(self.writeSparseFiles) && self.writeSparseFiles)"
-            => "spec.options.writeFilesAtomically makes kopia ignore writeSparseFiles: remove one of the fields",
         "!has(self.overwriteDirectories) || (self.overwriteDirectories && ((has(self.overwriteFiles) && self.overwriteFiles) || self.enableFileDeletion))"
             => "spec.options.overwriteDirectories must be true and requires overwriteFiles or enableFileDeletion, \
                 because files, directories and symlinks are overwritten together",

@@ -11,7 +11,6 @@ use super::{job, record};
 use crate::cache::views::RepositoryView;
 use crate::jobs::driver::interruption::Interruption;
 use crate::jobs::{MoverJob, NoResult, Output};
-use holdfast_api::repository::Engine;
 use holdfast_api::restore::ResolvedRestore;
 use holdfast_core::restore::{RestoreReason, may_restore};
 use holdfast_protocol::outcome::FailureClass;
@@ -156,14 +155,6 @@ fn start(facts: &RestoreFacts, snapshot: &ResolvedRestore, view: Arc<RepositoryV
         let message = "The backup in status.resolved belongs to another namespace. Nothing was written. \
          Create a new Restore.";
         return RestoreStep::Fail(RestoreReason::IdentityNotAllowed, message.into());
-    }
-
-    if view.spec.engine != Engine::Kopia
-        && let Some(options) = &facts.restore.spec.options
-        && let Some(field) = options.kopia_only_field()
-    {
-        let message = format!("spec.options.{field} requires a Kopia repository: remove the field.");
-        return RestoreStep::Fail(RestoreReason::InvalidSpec, message);
     }
 
     RestoreStep::StartWriting(Box::new(snapshot.clone()), view)

@@ -422,19 +422,6 @@ async fn restore_mounts_referenced_pvc() {
 }
 
 #[tokio::test]
-async fn restore_options_of_kopia_are_rejected_on_restic() {
-    let fixture = Fixture::new(10);
-    fixture.restore_of(json!({ "options": { "skipTimes": true } }));
-    fixture.resolve_snapshot().await;
-    let status = fixture.server.get(&restore_path()).unwrap()["status"].take();
-    assert_eq!(status["phase"], "Failed", "{status}");
-    assert!(
-        status.to_string().contains("skipTimes requires a Kopia"),
-        "{status}"
-    );
-}
-
-#[tokio::test]
 async fn restore_options_are_passed_to_mover() {
     for (options, field, value) in [
         (json!({ "overwriteFiles": true }), "existing", json!("replace")),
@@ -460,9 +447,6 @@ async fn restore_options_are_passed_to_mover() {
     ] {
         let write_options = async |options: Value| {
             let fixture = Fixture::new(10);
-            fixture
-                .server
-                .edit(&repository_path(), |r| r["spec"]["engine"] = json!("Kopia"));
             fixture.restore_of(json!({ "options": options }));
             work(&fixture.writing_job().await)["operation"]["restore"]["item"]["options"].clone()
         };
