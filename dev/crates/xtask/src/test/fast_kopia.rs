@@ -1,8 +1,8 @@
 //! Makes a temporary copy of kopia that derives keys quickly, for the tests that need no cluster.
 //!
 //! Every kopia process derives the repository's key with scrypt, which is nine tenths of its work in a small repository.
-//! Unlike restic, kopia has the cost in its code and not in the repository, and no flag lowers it. The copy differs from
-//! the installed kopia in that one number, so neither can open the other's repositories.
+//! kopia knows only one cost, and no flag lowers it. The copy differs from the installed kopia in that number and in the
+//! algorithm's name, so neither can open the other's repositories. Holdfast's reader takes the cost from the name.
 //!
 //! The scenarios, the full tier and every image use the installed kopia.
 
@@ -51,13 +51,19 @@ impl FastKopia {
 }
 
 fn with_test_cost(mut program: Vec<u8>) -> Option<Vec<u8>> {
-    let original = scrypt_parameters(PRODUCTION_COST);
-    let start = program
-        .windows(original.len())
-        .position(|code| code == original)?;
-
-    program[start..start + original.len()].copy_from_slice(&scrypt_parameters(TEST_COST));
+    for encode in [scrypt_parameters, algorithm_name] {
+        let original = encode(PRODUCTION_COST);
+        let start = program
+            .windows(original.len())
+            .position(|code| code == original)?;
+        program[start..start + original.len()].copy_from_slice(&encode(TEST_COST));
+    }
     Some(program)
+}
+
+/// The name that kopia records in a repository, with the same length for both costs.
+fn algorithm_name(cost: u32) -> Vec<u8> {
+    format!("scrypt-{cost:05}-8-1").into_bytes()
 }
 
 /// The x86-64 instructions that fill in the four fields of kopia's `scryptKeyDeriver`.
@@ -75,7 +81,13 @@ mod tests {
     use super::*;
 
     fn program(cost: u32) -> Vec<u8> {
-        [b"before".to_vec(), scrypt_parameters(cost), b"after".to_vec()].concat()
+        [
+            b"before".to_vec(),
+            scrypt_parameters(cost),
+            algorithm_name(cost),
+            b"after".to_vec(),
+        ]
+        .concat()
     }
 
     #[test]
