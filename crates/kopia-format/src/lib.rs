@@ -1,0 +1,54 @@
+//! Reads a Kopia repository of the default format, and never writes to it (`docs/design/engines.md#reading-kopia-repositories`).
+//!
+//! The format has no specification, so each module names the package of kopia 0.23 that defines its part.
+//!
+//! | Layer | Module | Description |
+//! |---|---|---|
+//! | Blob | `storage` | A file or an S3 object |
+//! | Content | `keys`, `repository` | An encrypted chunk in a *pack* blob. Its ID is a keyed hash of the plaintext |
+//! | Index | `epoch`, `index_blob`, `index` | Says where each content is |
+//! | Object | `object` | A file, a symlink's target or a directory listing, which consists of contents |
+//! | Manifest | `manifest` | The record of a snapshot, which names its root object |
+//!
+//! Everything in a repository is untrusted. No input causes a panic, recursion or unbounded decompression.
+
+mod epoch;
+mod id;
+mod index;
+mod index_blob;
+mod keys;
+mod manifest;
+mod object;
+mod parallel;
+mod repository;
+mod storage;
+#[cfg(test)]
+mod tests;
+
+pub use id::{ContentId, ObjectId};
+pub use index::{Index, IndexBuilder, IndexEntry, Location};
+pub use keys::{FORMAT_BLOB, Keys};
+pub use object::{Chunk, MAX_CHUNK_BYTES, parse_chunk_list, read_objects};
+pub use parallel::try_in_parallel;
+pub use repository::Repository;
+pub use storage::{Blob, DirectoryStorage, Storage};
+
+/// Why something could not be read. No error is proof: only kopia decides that data is lost.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Error {
+    /// The repository uses a format or an algorithm that only kopia reads.
+    #[error("the repository uses {0}")]
+    Unsupported(String),
+    /// Data is missing or invalid. Maintenance can cause this by moving data after the index was loaded.
+    #[error("{0}")]
+    Damaged(String),
+    /// A request to the storage, or to a temporary file, failed.
+    #[error("{0}")]
+    Storage(String),
+}
+
+impl Error {
+    fn invalid(what: &str, why: impl std::fmt::Display) -> Self {
+        Self::Damaged(format!("invalid {what}: {why}"))
+    }
+}
