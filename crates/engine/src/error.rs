@@ -167,16 +167,6 @@ impl EngineError {
         )
     }
 
-    /// The error of a restore with `ignore_errors` that skipped `path` although its data is intact.
-    pub(crate) fn readable_again(path: &Path) -> Self {
-        Self::explained(
-            ErrorClass::Unreachable,
-            "cannot restore the backup",
-            format!("the storage failed temporarily while {} was read", path.display()),
-            "Check the storage backend and the network path to it",
-        )
-    }
-
     /// The cause and its fix without the text of kopia or a library. `None` unless the cause is a known one.
     #[must_use]
     pub fn plain(&self) -> Option<&str> {

@@ -18,7 +18,6 @@ mod diagnosis;
 mod disk_cache;
 mod error;
 mod exclusions;
-mod extra;
 pub mod files;
 pub mod kopia;
 mod request;
@@ -398,7 +397,7 @@ pub trait Repository: Send {
         _to: &Path,
         _options: &RestoreOptions,
         _meter: &ProgressCounter,
-    ) -> Result<Box<dyn RestorePlan + '_>, PlanError> {
+    ) -> Result<RestorePlan<'_>, PlanError> {
         Err(EngineError::not_restored("the engine cannot restore").into())
     }
 

@@ -8,7 +8,6 @@ use holdfast_protocol::outcome::{FailureClass, OperationResult};
 use holdfast_protocol::restore::{Rejection, RestoreItem, RestoreResult};
 use holdfast_protocol::work::BackupItem;
 use rustix::fs::{Access, NFS_SUPER_MAGIC, statfs};
-use rustix::thread::{CapabilitySet, capabilities};
 use std::ffi::{OsStr, OsString};
 use std::fs;
 use std::io;
@@ -24,7 +23,6 @@ pub(crate) const OWNER_READ: u32 = 0o400;
 pub(crate) const OWNER_WRITE: u32 = 0o200;
 pub(crate) const ANY_WRITE: u32 = 0o222;
 const GROUP_READ: u32 = 0o040;
-const STICKY: u32 = 0o1000;
 
 /// The command that lets every Job read a repository, whichever groups its file server accepts.
 pub(crate) const MAKE_READABLE: &str = "chmod -R a+rX .";
@@ -43,13 +41,6 @@ pub(crate) fn is_writable(directory: &Path) -> bool {
 /// Whether a restore can create files in `directory`. The writer makes the user's own read-only directories writable.
 pub(crate) fn can_restore_into(directory: &Path) -> bool {
     is_writable(directory) || is_own(directory)
-}
-
-/// Whether the sticky bit of `directory` keeps the Job's user from removing the entries of other users.
-pub(crate) fn protects_entries(directory: &Path) -> bool {
-    fs::metadata(directory).is_ok_and(|found| found.mode() & STICKY != 0)
-        && !is_own(directory)
-        && !capabilities(None).is_ok_and(|sets| sets.effective.contains(CapabilitySet::FOWNER))
 }
 
 pub(crate) fn is_own(path: &Path) -> bool {

@@ -111,7 +111,7 @@ impl Plan<'_> {
             Ok(()) => Ok(Restored {
                 files: 1,
                 bytes: self.image.size(),
-                mismatches: Some(Vec::new()),
+                mismatches: Vec::new(),
                 skipped: Vec::new(),
             }),
             Err(error) if !meter.has_started_writing() => Err(error.into()),

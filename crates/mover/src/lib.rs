@@ -20,7 +20,6 @@ mod location;
 mod log;
 mod maintain;
 mod marker;
-mod method;
 mod ownership;
 mod pin;
 mod plan;

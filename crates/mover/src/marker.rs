@@ -8,8 +8,7 @@
 use crate::access;
 use crate::failure::{Failed, operation_failed};
 use crate::log::log;
-use crate::method::{Method, Strategy};
-use holdfast_engine::{Attempt, EngineError, ErrorClass, MARKER_PREFIX};
+use holdfast_engine::{EngineError, ErrorClass, MARKER_PREFIX};
 use holdfast_protocol::ids::SnapshotId;
 use holdfast_protocol::restore::{RestoreItem, WriteOptions};
 use rustix::fs::{Mode, OFlags};
@@ -38,13 +37,7 @@ pub(crate) struct Marker {
     /// Paths relative to `root`. The empty path is the whole volume.
     paths: Vec<PathBuf>,
     /// Set once a later attempt can continue the restore, which it must do in the same way.
-    resume_with: Option<ResumeWith>,
-}
-
-#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-struct ResumeWith {
-    method: Method,
-    options: WriteOptions,
+    resume_with: Option<WriteOptions>,
 }
 
 /// The JSON in a marker file.
@@ -55,7 +48,7 @@ struct Contents {
     #[serde(rename = "snapshotID")]
     snapshot_id: Option<SnapshotId>,
     paths: Vec<String>,
-    resume_with: Option<ResumeWith>,
+    resume_with: Option<WriteOptions>,
 }
 
 /// A selected path, relative to the volume's root.
@@ -249,27 +242,17 @@ impl Marker {
         self.snapshot_id == other.snapshot_id && other.paths.iter().all(|path| self.includes(path))
     }
 
-    /// This marker as it is once a later attempt can continue the restore with this method and these options.
-    pub(crate) fn resumable_with(self, method: Method, options: WriteOptions) -> Self {
+    /// This marker as it is once a later attempt can continue the restore with these options.
+    pub(crate) fn resumable_with(self, options: WriteOptions) -> Self {
         Self {
-            resume_with: Some(ResumeWith { method, options }),
+            resume_with: Some(options),
             ..self
         }
     }
 
-    /// How `item` continues this restore, if it can. An edited Restore starts over.
-    pub(crate) fn resume_point(&self, item: &RestoreItem) -> Option<Strategy> {
-        let ResumeWith { method, options } = self.resume_with?;
-        if options != item.options || self.paths != Self::of(item).paths {
-            return None;
-        }
-
-        // Later attempts leave the file alone, so its modification time is when the restore began to write contents.
-        let since = self.path().symlink_metadata().ok()?.modified().ok()?;
-        Some(Strategy {
-            method,
-            attempt: Attempt::Resumed { since },
-        })
+    /// Whether `item` can continue this restore. An edited Restore starts over.
+    pub(crate) fn is_resumable_by(&self, item: &RestoreItem) -> bool {
+        self.resume_with == Some(item.options) && self.paths == Self::of(item).paths
     }
 
     /// The error message for a new restore that would keep files left by this unfinished restore.

@@ -4,7 +4,7 @@
 //! shows an earlier attempt of the same restore. A target that contains a backup repository is always
 //! rejected, and so is a restore that would keep the files of an unfinished one. Metadata that cannot be restored is
 //! logged and counted. A restore that has the volume to itself continues where its last attempt stopped
-//! (`docs/design/engines.md#resuming-a-restore`).
+//! (`docs/design/writer.md#resuming`).
 
 use crate::access;
 use crate::block;
@@ -12,7 +12,6 @@ use crate::credentials;
 use crate::failure::{Failed, failure_of, incomplete, operation_failed, reject_if_permanent, rejected};
 use crate::log::log;
 use crate::marker::Marker;
-use crate::method::{Method, Strategy};
 use crate::ownership;
 use crate::post::ResultsClient;
 use crate::preflight::{self, TargetState};
@@ -30,7 +29,7 @@ use holdfast_protocol::outcome::{Failure, FailureClass, OperationResult};
 use holdfast_protocol::restore::{
     EXAMPLES_LIMIT, Existing, Rejection, RestoreItem, RestoreResult, Unrestored, example,
 };
-use holdfast_protocol::work::{EngineKind, ResultsEndpoint};
+use holdfast_protocol::work::ResultsEndpoint;
 use jiff::Timestamp;
 use std::cmp::Reverse;
 use std::ffi::OsString;
@@ -56,7 +55,6 @@ const RESTIC_PARTS: [&str; 3] = ["config", "keys", "snapshots"];
 pub(crate) fn run(
     repository: &dyn Repository,
     item: &RestoreItem,
-    engine: EngineKind,
     endpoint: Option<&ResultsEndpoint>,
     settings: &Settings,
 ) -> Result<OperationResult, Failed> {
@@ -82,7 +80,7 @@ pub(crate) fn run(
     let plan = if block::applies(&snapshot, item)? {
         Plan::Block(block::plan(repository, &snapshot, item)?)
     } else {
-        let files = plan_files(repository, &snapshot, safety_backup, item, engine, &meter);
+        let files = plan_files(repository, &snapshot, safety_backup, item, &meter);
         Plan::Files(Box::new(files.map_err(|failed| before_writing(failed, item))?))
     };
     if item.dry_run {
@@ -105,8 +103,8 @@ enum Plan<'a> {
 
 /// How one attempt restores files.
 struct FilePlan<'a> {
-    changes: Box<dyn RestorePlan + 'a>,
-    strategy: Strategy,
+    changes: RestorePlan<'a>,
+    attempt: Attempt,
     marker: Marker,
     target: CheckedTarget,
 }
@@ -117,7 +115,6 @@ fn plan_files<'a>(
     snapshot: &SnapshotInfo,
     safety_backup: Option<SnapshotInfo>,
     item: &RestoreItem,
-    engine: EngineKind,
     meter: &ProgressCounter,
 ) -> Result<FilePlan<'a>, Failed> {
     let to = Path::new(&item.to);
@@ -130,24 +127,13 @@ fn plan_files<'a>(
     }
 
     let earlier = target.earlier.as_ref();
-    let strategy = choose_strategy(repository, snapshot, item, engine, earlier)?;
+    let attempt = choose_attempt(item, earlier);
     let marker = Marker::of(item).placed(earlier)?;
 
     let options = RestoreOptions {
         safety_backup,
-        ..engine_options(item, engine, earlier, strategy)
+        ..engine_options(item, earlier, attempt)
     };
-    // The checks of a volume that has data can take long, and kopia would notice only after the deletions that the
-    // snapshot is gone or has a new ID. Restic's plan reads the snapshot again.
-    let changes_data =
-        options.delete_extra || (item.paths.is_empty() && options.existing != Existing::Reject);
-    let snapshot = if engine == EngineKind::Kopia && changes_data && !item.dry_run {
-        let listing = repository.list_source(&item.source)?;
-        &require_snapshot(&listing, item)?
-    } else {
-        snapshot
-    };
-
     let changes = repository
         .plan_restore(snapshot, to, &options, meter)
         .map_err(|error| while_planning(error, repository, snapshot, item))?;
@@ -158,7 +144,7 @@ fn plan_files<'a>(
 
     Ok(FilePlan {
         changes,
-        strategy,
+        attempt,
         marker,
         target,
     })
@@ -167,7 +153,7 @@ fn plan_files<'a>(
 impl FilePlan<'_> {
     /// Marks the target, writes the files, and removes the markers that no longer apply.
     fn execute(self, item: &RestoreItem) -> Result<Restored, Failed> {
-        if !self.strategy.attempt.is_resumed() {
+        if self.attempt != Attempt::Resumed {
             self.mark_target(item)
                 .map_err(|failed| before_writing(failed, item))?;
         }
@@ -176,10 +162,7 @@ impl FilePlan<'_> {
         let stalled = item.clone();
         crate::watchdog::on_stall(move |stall| while_writing(stall, &stalled));
 
-        let resumable = self
-            .marker
-            .clone()
-            .resumable_with(self.strategy.method, item.options);
+        let resumable = self.marker.clone().resumable_with(item.options);
         let restored = match self.changes.execute(&|| resumable.create()) {
             Ok(restored) => restored,
             Err(error) => {
@@ -227,36 +210,20 @@ fn exit_if_killed(error: &EngineError, item: &RestoreItem) {
     }
 }
 
-/// Chooses how this attempt writes, given the marker of an `earlier` one. Runs the checks that no attempt has passed yet.
-fn choose_strategy(
-    repository: &dyn Repository,
-    snapshot: &SnapshotInfo,
-    item: &RestoreItem,
-    engine: EngineKind,
-    earlier: Option<&Marker>,
-) -> Result<Strategy, Failed> {
+/// How this attempt relates to others, given the marker of an `earlier` one.
+fn choose_attempt(item: &RestoreItem, earlier: Option<&Marker>) -> Attempt {
     // Preparing existing files for a later attempt needs the whole volume at once, and may delete a file that
     // `ignoreErrors` could not replace.
     let can_prepare = item.paths.is_empty() && !item.options.ignore_errors;
     let is_resumable = item.exclusive && (can_prepare || item.options.existing == Existing::Reject);
 
-    // A resumed attempt needs no more room than the first one did.
-    if is_resumable && let Some(resumed) = earlier.and_then(|marker| marker.resume_point(item)) {
-        return Ok(resumed);
-    }
-
-    // The plan of a Restic restore has its own checks.
-    let method = if engine == EngineKind::Restic || (earlier.is_some() && !item.options.delete_extra) {
-        Method::Overwrite
-    } else {
-        preflight::check(repository, snapshot, item, engine)?
-    };
-    let attempt = if is_resumable {
-        Attempt::First
-    } else {
+    if !is_resumable {
         Attempt::Single
-    };
-    Ok(Strategy { method, attempt })
+    } else if earlier.is_some_and(|marker| marker.is_resumable_by(item)) {
+        Attempt::Resumed
+    } else {
+        Attempt::First
+    }
 }
 
 /// Explains why the engine could not plan the restore.
@@ -383,15 +350,7 @@ fn common_suffix_length(first: &Path, second: &Path) -> usize {
     pairs.take_while(|(a, b)| a == b).count()
 }
 
-fn engine_options(
-    item: &RestoreItem,
-    engine: EngineKind,
-    earlier: Option<&Marker>,
-    strategy: Strategy,
-) -> RestoreOptions {
-    let Strategy { method, attempt } = strategy;
-    let delete_first = method == Method::DeleteFirst;
-
+fn engine_options(item: &RestoreItem, earlier: Option<&Marker>, attempt: Attempt) -> RestoreOptions {
     let was_empty =
         item.options.existing == Existing::Reject && (item.exclusive || requires_empty_target(item));
     let (earlier, existing) = match earlier {
@@ -407,12 +366,9 @@ fn engine_options(
         exclusive: item.exclusive || (item.dry_run && item.paths.is_empty()),
         existing,
         delete_extra: item.options.delete_extra,
-        delete_first: delete_first && !attempt.is_resumed(),
         marker: Some(Marker::of(item).name().into()),
         owners: item.options.owners,
-        sparse: item.options.sparse
-            && (engine == EngineKind::Restic || delete_first || item.options.existing == Existing::Reject),
-        strict_metadata: item.options.strict_metadata,
+        sparse: item.options.sparse,
         ignore_errors: item.options.ignore_errors,
         parallel: item.options.parallel,
         skip_times: item.options.skip_times,
@@ -443,7 +399,7 @@ fn to_result(
         return Err(report_skipped(files, &skipped));
     }
 
-    for entry in mismatches.iter().flatten().take(MAX_LOG_LINES) {
+    for entry in mismatches.iter().take(MAX_LOG_LINES) {
         log(&format!(
             "not restored: {}: {}",
             entry.path,
@@ -451,26 +407,19 @@ fn to_result(
         ));
     }
 
-    if !item.options.strict_metadata
-        && let Some(all) = &mut mismatches
-    {
-        all.retain(|entry| !is_owner_of_kubelet_directory(entry, Path::new(&item.to)));
+    if !item.options.strict_metadata {
+        mismatches.retain(|entry| !is_owner_of_kubelet_directory(entry, Path::new(&item.to)));
     }
 
-    let not_set = mismatches.as_deref().map(count_mismatches);
-    let failure = match &not_set {
-        Some(not_set) if item.options.strict_metadata && !not_set.is_empty() => {
-            Some(missing_metadata(not_set))
-        }
-        Some(_) | None => None,
-    };
+    let not_set = count_mismatches(&mismatches);
+    let failure = (item.options.strict_metadata && !not_set.is_empty()).then(|| missing_metadata(&not_set));
 
     log(&format!("restored {files} files, {}", units::bytes(bytes)));
     let result = OperationResult::Restore(RestoreResult::Restored {
         snapshot_id,
         files,
         bytes,
-        not_set,
+        not_set: Some(not_set),
     });
     match failure {
         None => Ok(result),
@@ -517,7 +466,7 @@ fn report_skipped(files: u64, skipped: &[Skipped]) -> Failed {
     );
     incomplete(Failure {
         class: FailureClass::SnapshotsDamaged,
-        // The paths come from kopia's error messages, which the tenants of central movers must not read.
+        // The paths come from the repository, whose contents the tenants of central movers must not read in a status.
         details: Some(format!("{message}. First: {examples:?}")),
         message,
     })
@@ -891,10 +840,10 @@ mod tests {
     /// The number of unrestored owners in the result of a restore with this one mismatch.
     fn counted_owners(item: &RestoreItem, path: &str, attribute: Attribute) -> u64 {
         let restored = Restored {
-            mismatches: Some(vec![Mismatch {
+            mismatches: vec![Mismatch {
                 path: path.to_owned(),
                 attribute,
-            }]),
+            }],
             ..Restored::default()
         };
 
@@ -908,10 +857,10 @@ mod tests {
     #[test]
     fn metadata_failure_does_not_retry_job() {
         let restored = Restored {
-            mismatches: Some(vec![Mismatch {
+            mismatches: vec![Mismatch {
                 path: "a".to_owned(),
                 attribute: Attribute::Time,
-            }]),
+            }],
             ..Restored::default()
         };
         let mut strict = item("s", None);

@@ -249,7 +249,7 @@ fn dispatch(
         }
         Operation::Restore { item } => {
             let results = spec.results.as_ref();
-            restore::run(repository, item, spec.repository.engine, results, settings)
+            restore::run(repository, item, results, settings)
         }
         Operation::Maintain {
             effort,

@@ -158,6 +158,14 @@ impl Location {
         }
     }
 
+    /// The client of an S3 location, which can also list by a prefix that is not a directory. Sends no request.
+    pub(crate) fn s3_client(&self) -> Result<object_store::aws::AmazonS3, Error> {
+        match self {
+            Self::Directory(_) | Self::Service(_) => Err("the backend is not S3".into()),
+            Self::S3(bucket) => bucket.store(),
+        }
+    }
+
     /// The name of any object in remote storage. `None` only if the location is known to be empty.
     pub(crate) fn any_object(&self) -> Result<Option<String>, Error> {
         match self {

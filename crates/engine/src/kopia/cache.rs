@@ -1,33 +1,27 @@
-//! Location and size of kopia's local cache.
+//! Configures and fills kopia's local cache.
 //!
 //! Only immutable data is cached, so the size affects the number of backend requests but never a result.
 
-use crate::Sizes;
+use super::command::{Access, Call};
+use super::{Connection, memory};
+use crate::EngineError;
 use holdfast_protocol::work::CacheSizes;
+use serde_json::Value;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-/// The argument of `repository connect` that disables the whole cache. kopia cannot disable only the contents.
-pub(super) const DISABLED: &str = "--content-cache-size-mb=0";
-/// With fewer files, connecting again takes longer than filling the cache.
-const MANY_FILES: u64 = 1_000;
-/// The mean file size below which a second download is cheaper than a cache entry.
-const SMALL_FILE_BYTES: u64 = 64 << 10;
-/// Without a cache, kopia keeps the repository's indexes in memory.
-const MAX_INDEX_BYTES: u64 = 32 << 20;
-
-/// Whether to restore a snapshot without the cache in `directory`, where kopia writes and syncs one file for each
-/// chunk. Large files need the cache, because a disk image can repeat the same chunk thousands of times.
-pub(super) fn should_bypass(directory: &Path, sizes: Sizes) -> bool {
-    let files = sizes.files_new.saturating_add(sizes.files_unchanged);
-    files >= MANY_FILES
-        && sizes.size_bytes / files < SMALL_FILE_BYTES
-        && index_bytes(directory).is_ok_and(|bytes| bytes <= MAX_INDEX_BYTES)
-}
+/// For fewer chunks, starting a process takes longer than requesting each.
+pub(super) const MIN_PREFETCHED_CHUNKS: u64 = 200;
+/// The memory that must be available to prefetch 64 MiB, which needs about two thirds of it.
+pub(super) const PREFETCH_MEMORY: u64 = 256 << 20;
+/// Listing this many bytes of the repository's index takes about as long as requesting one chunk.
+const INDEX_BYTES_PER_CHUNK: u64 = 32 << 10;
+/// A smaller cache cannot hold a pack of the default size while the next pack is downloaded.
+const MIN_PREFETCH_CACHE_BYTES: u64 = 64 << 20;
 
 /// The size of the repository's indexes in the cache `directory`.
-pub(super) fn index_bytes(directory: &Path) -> io::Result<u64> {
+fn index_bytes(directory: &Path) -> io::Result<u64> {
     fs::read_dir(directory.join("indexes"))?
         .map(|entry| Ok(entry?.metadata()?.len()))
         .sum()
@@ -58,29 +52,64 @@ impl Cache {
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+impl Connection {
+    /// The hard limit of the cache for the contents of files.
+    pub(super) fn content_cache_bytes(&self) -> u64 {
+        let sizes = self.settings.cache.as_ref().map(|cache| cache.sizes);
+        let [_, hard_limit_mib] = sizes.unwrap_or_default().contents;
+        u64::from(hard_limit_mib) << 20
+    }
 
-    #[test]
-    fn only_many_small_files_with_small_indexes_bypass_the_cache() -> io::Result<()> {
-        let cache = tempfile::tempdir()?;
-        fs::create_dir(cache.path().join("indexes"))?;
-        let index = fs::File::create(cache.path().join("indexes/a"))?;
-        for (files_new, size_bytes, index_bytes, expected) in [
-            (1_000, 1 << 20, 1, true),
-            (0, 0, 1, false),
-            (1_000, 1 << 30, 1, false),
-            (1_000, 1 << 20, MAX_INDEX_BYTES + 1, false),
-        ] {
-            index.set_len(index_bytes)?;
-            let sizes = Sizes {
-                files_new,
-                size_bytes,
-                ..Sizes::default()
-            };
-            assert_eq!(should_bypass(cache.path(), sizes), expected, "{sizes:?}");
+    /// Creates the connections [`Access::Serving`] and [`Access::Prefetching`]. A kopia process does not count what other
+    /// processes add to the cache later, so each gets a share of the limit.
+    pub(super) fn divide_cache(&self, context: &str) -> Result<(), EngineError> {
+        let quarter = self.content_cache_bytes() / 4;
+        for (access, bytes) in [(Access::Serving, quarter), (Access::Prefetching, 3 * quarter)] {
+            self.session.derive_connection(context, access, |config| {
+                if let Some(Value::Object(caching)) = config.get_mut("caching") {
+                    for limit in ["maxCacheSize", "contentCacheSizeLimitBytes"] {
+                        caching.insert(limit.to_owned(), Value::from(bytes));
+                    }
+                }
+            })?;
         }
         Ok(())
+    }
+
+    /// Whether kopia should download this many chunks into its cache before it reads them.
+    pub(super) fn may_prefetch(&self, chunks: u64) -> bool {
+        chunks >= MIN_PREFETCHED_CHUNKS
+            && chunks >= index_bytes(&self.session.cache).unwrap_or(0) / INDEX_BYTES_PER_CHUNK
+            && self.content_cache_bytes() >= MIN_PREFETCH_CACHE_BYTES
+            && self.at.directory().is_none()
+            // kopia throttles each process separately, so each new process could exceed the limit.
+            && self.session.throttle.download.is_none()
+            && memory::is_available(PREFETCH_MEMORY)
+    }
+
+    /// Downloads these contents into the cache, several at a time and in whole packs, if that is faster than reading each.
+    pub(super) fn prefetch_contents(&self, ids: &[&str]) {
+        if self.may_prefetch(ids.len() as u64) {
+            self.prefetch(Access::ReadOnly, ids.iter().copied());
+        }
+    }
+
+    /// Downloads the packs that hold these contents. kopia makes room by evicting the oldest packs.
+    pub(super) fn prefetch_packs(&self, ids: &[String]) {
+        self.prefetch(
+            Access::Prefetching,
+            ["--hint=blobs"].into_iter().chain(ids.iter().map(String::as_str)),
+        );
+    }
+
+    fn prefetch<'a>(&self, access: Access, arguments: impl Iterator<Item = &'a str>) {
+        let call = Call::new(
+            "cannot prefetch packs",
+            access,
+            ["cache", "prefetch"].into_iter().chain(arguments),
+        );
+        if let Err(error) = self.session.run_checked(&call) {
+            eprintln!("{error}. The Job continues without prefetching");
+        }
     }
 }

@@ -23,8 +23,6 @@ pub(super) enum CommandPhase {
     /// Any other command on an open repository.
     Working,
     BackingUp,
-    /// The connection is read-only, so a write error comes from the restore target.
-    Restoring,
 }
 
 /// Messages that indicate a storage backend error, besides those in [`diagnosis`].
@@ -56,15 +54,6 @@ const WRITING: [&str; 3] = [
 /// Messages that indicate an unreadable backup source.
 const SOURCE: [&str; 2] = ["unable to get local filesystem entry", "unsupported source"];
 
-/// Messages that place a restore error in reading the snapshot rather than in writing the target.
-pub(super) const SNAPSHOT_READ: [&str; 5] = [
-    ": unable to open snapshot file",
-    ": error reading directory",
-    ": error reading link target",
-    ": unexpected content error",
-    ": error getting cached content",
-];
-
 /// Messages that indicate corrupt, truncated or missing repository data.
 pub(super) const DAMAGE: [&str; 6] = [
     ": invalid length",
@@ -80,12 +69,6 @@ pub(super) fn contains_any(text: &str, patterns: &[&str]) -> bool {
 }
 
 pub(super) fn class(phase: CommandPhase, stderr: &str) -> ErrorClass {
-    // Checked first, because a restored file's name could match the patterns below.
-    if phase == CommandPhase::Restoring
-        && let Some(class) = restore_class(stderr)
-    {
-        return class;
-    }
     if reports_damaged_metadata(stderr) {
         return ErrorClass::Damaged;
     }
@@ -111,23 +94,6 @@ pub(super) fn class(phase: CommandPhase, stderr: &str) -> ErrorClass {
         return ErrorClass::SourceUnreadable;
     }
     storage_class(stderr).unwrap_or(ErrorClass::Failed)
-}
-
-/// The class of an error that only a restore can have.
-fn restore_class(stderr: &str) -> Option<ErrorClass> {
-    // kopia retries the id of a deleted snapshot as the id of a single file.
-    if stderr.contains("error copying: copy file: ") && stderr.contains("object not found") {
-        return Some(ErrorClass::Failed);
-    }
-
-    let is_copying = stderr.contains("restore error: ");
-    if is_copying && contains_any(stderr, &DAMAGE) {
-        return Some(ErrorClass::Damaged);
-    }
-
-    let is_from_target =
-        contains_any(stderr, &WRITING) || (is_copying && !contains_any(stderr, &SNAPSHOT_READ));
-    is_from_target.then_some(ErrorClass::TargetUnwritable)
 }
 
 /// Whether the list of snapshots, a snapshot's directories or an index is damaged.
@@ -254,7 +220,7 @@ pub(super) fn failed(context: &str, phase: CommandPhase, result: &Output) -> Eng
     let is_host_key = class == ErrorClass::CredentialsRefused && stderr.contains("knownhosts: ");
     let remedy = if is_host_key {
         HOST_KEY_ADVICE
-    } else if class == ErrorClass::Damaged && phase != CommandPhase::Restoring {
+    } else if class == ErrorClass::Damaged {
         "Restore the repository's missing or corrupt objects from a copy, or start a new repository"
     } else {
         advice(class)
@@ -313,47 +279,10 @@ mod tests {
                 CommandPhase::Connecting,
                 CommandPhase::Working,
                 CommandPhase::BackingUp,
-                CommandPhase::Restoring,
             ] {
                 assert_eq!(class(phase, stderr), ErrorClass::Failed, "{stderr}");
             }
         }
-    }
-
-    #[test]
-    fn unwritable_target_is_not_a_backend_error() {
-        let full = "error restoring: restore error: error copying: copy file: error creating file: write /t/x: no \
-                    space left on device";
-        let read_only = "error restoring: restore error: finish directory: unlinkat //t.kopia-entry: read-only file \
-                         system";
-        let named = full.replace("/t/x", "/t/Access Denied");
-        assert_eq!(
-            class(CommandPhase::Restoring, &named),
-            ErrorClass::TargetUnwritable
-        );
-        for (stderr, of_storage) in [
-            (full, ErrorClass::RepositoryFull),
-            (read_only, ErrorClass::Unreachable),
-        ] {
-            assert_eq!(
-                class(CommandPhase::Restoring, stderr),
-                ErrorClass::TargetUnwritable
-            );
-            assert_eq!(class(CommandPhase::Working, stderr), of_storage);
-            assert_eq!(class(CommandPhase::BackingUp, stderr), of_storage);
-        }
-        let denied = "error restoring: restore error: copy file: open /t/x: permission denied";
-        assert_eq!(
-            class(CommandPhase::Restoring, denied),
-            ErrorClass::TargetUnwritable
-        );
-        let pack = denied.replace("open /t/x", "unexpected content error: open /repository/p");
-        assert_eq!(class(CommandPhase::Restoring, &pack), ErrorClass::Unreachable);
-        let unreachable = "error restoring: unable to get snapshot: error listing blobs: no such device";
-        assert_eq!(
-            class(CommandPhase::Restoring, unreachable),
-            ErrorClass::Unreachable
-        );
     }
 
     #[test]

@@ -13,7 +13,8 @@ use crate::activity::{self, Idle};
 use crate::backend::KopiaStorage;
 use crate::{EngineError, ErrorClass, Location, Password};
 use holdfast_protocol::work::Throttle;
-use rustix::process::{Pid, Signal};
+use parking_lot::Mutex;
+use rustix::process::Signal;
 use serde_json::{Map, Value};
 use std::env;
 use std::ffi::OsString;
@@ -97,10 +98,8 @@ pub(super) fn find() -> Result<PathBuf, EngineError> {
 pub(super) enum Access {
     /// Used for all reads: on a writable connection even a listing compacts manifests.
     ReadOnly,
-    /// Read-only and without a local cache.
-    Uncached,
-    /// Read-only, with the share of the cache that a prefetcher leaves to its restore.
-    Restoring,
+    /// Read-only, with the share of the cache for the chunks that a restore requests one by one.
+    Serving,
     /// Read-only, with the share of the cache that holds prefetched packs.
     Prefetching,
     ReadWrite,
@@ -110,8 +109,7 @@ impl Access {
     fn config(self) -> &'static str {
         match self {
             Access::ReadOnly => "reading.config",
-            Access::Uncached => "uncached.config",
-            Access::Restoring => "restoring.config",
+            Access::Serving => "serving.config",
             Access::Prefetching => "prefetching.config",
             Access::ReadWrite => "writing.config",
         }
@@ -155,13 +153,11 @@ pub(super) struct Call<'a> {
     is_throttled: bool,
     /// Setting this flag ends the command like a timeout.
     pub(super) cancel: Option<&'a AtomicBool>,
-    /// Standard input, for [`Session::run`].
+    /// Standard input.
     pub(super) stdin: Option<&'a io::PipeReader>,
     pub(super) stderr_limit: usize,
     /// Enables progress output and receives the bytes done.
     pub(super) on_progress: Option<&'a (dyn Fn(u64) + Sync)>,
-    /// Called repeatedly with kopia's process while [`Session::run`] waits for it.
-    pub(super) while_running: Option<&'a (dyn Fn(Pid) + Sync)>,
     /// Runs kopia in the [`sandbox`], with these directories readable. Incompatible with `stdin`.
     pub(super) confined_to: Option<Vec<&'a Path>>,
     filter: Option<LineFilter<'a>>,
@@ -183,7 +179,6 @@ impl<'a> Call<'a> {
             stdin: None,
             stderr_limit: STDERR_LIMIT,
             on_progress: None,
-            while_running: None,
             confined_to: None,
             filter: None,
         }
@@ -207,16 +202,12 @@ impl<'a> Call<'a> {
     }
 
     /// Waits until the threads that read stdout and stderr have `finished`. Returns false if `is_over` before that.
-    fn wait_for_readers(&self, finished: &Receiver<()>, kopia: &Child, is_over: impl Fn() -> bool) -> bool {
+    fn wait_for_readers(&self, finished: &Receiver<()>, is_over: impl Fn() -> bool) -> bool {
         let mut running_readers = 2;
         while running_readers > 0 {
             match finished.recv_timeout(POLL_INTERVAL) {
                 Ok(()) => running_readers -= 1,
-                Err(RecvTimeoutError::Timeout) if !is_over() => {
-                    if let Some(while_running) = self.while_running {
-                        while_running(Pid::from_child(kopia));
-                    }
-                }
+                Err(RecvTimeoutError::Timeout) if !is_over() => {}
                 Err(RecvTimeoutError::Timeout | RecvTimeoutError::Disconnected) => return false,
             }
         }
@@ -237,6 +228,22 @@ impl Drop for KillOnDrop {
         if matches!(self.0.try_wait(), Ok(None)) {
             let _ = self.0.kill();
             let _ = self.0.wait();
+        }
+    }
+}
+
+/// A kopia process that runs until this value is dropped.
+pub(super) struct Background {
+    _tracked: activity::Child,
+    child: Mutex<KillOnDrop>,
+}
+
+impl Background {
+    /// Fails if a signal has ended the process.
+    pub(super) fn check_not_killed(&self, context: &str) -> Result<(), EngineError> {
+        match self.child.lock().0.try_wait() {
+            Ok(Some(status)) => check_not_killed(context, status),
+            Ok(None) | Err(_) => Ok(()),
         }
     }
 }
@@ -333,11 +340,6 @@ impl Session {
             }
         }
 
-        // kopia crashes if a connection without a cache gets a cache directory.
-        if call.access != Access::Uncached {
-            command.env("KOPIA_CACHE_DIRECTORY", &self.cache);
-        }
-
         command
             .env("HOME", home)
             .envs(self.storage.environment.iter().cloned())
@@ -347,6 +349,7 @@ impl Session {
                     .iter()
                     .map(|(name, value)| (name, value.expose())),
             )
+            .env("KOPIA_CACHE_DIRECTORY", &self.cache)
             .env("KOPIA_LOG_DIR", home.join("logs"))
             .env("KOPIA_CHECK_FOR_UPDATES", "false")
             .env("KOPIA_PERSIST_CREDENTIALS_ON_CONNECT", "false")
@@ -472,7 +475,7 @@ impl Session {
 
             let _idle = Idle::current_thread();
             let is_over = || call.is_over(started) || refusal.get().is_some();
-            let in_time = call.wait_for_readers(&finished, &child.0, is_over);
+            let in_time = call.wait_for_readers(&finished, is_over);
             if !in_time {
                 // Killing closes the pipes, which ends the reader threads.
                 let _ = child.0.kill();
@@ -534,15 +537,46 @@ impl Session {
             return consumed;
         }
         check_not_killed(call.context, status)?;
+        Err(self.failure(call, &reader_result(stderr).unwrap_or_default()))
+    }
 
-        let stderr = reader_result(stderr).unwrap_or_default();
+    /// Starts a command that keeps running, and waits for a line of stderr that starts with `ready`. Discards later lines.
+    pub(super) fn start(&self, call: &Call<'_>, ready: &str) -> Result<Background, EngineError> {
+        let mut child = self.spawn(call)?;
+        let tracked = activity::Child::track(&child.0);
+        let stderr = child.0.stderr.take().into_iter();
+        let mut lines = stderr
+            .flat_map(|stderr| BufReader::new(stderr).split(b'\n'))
+            .map_while(Result::ok);
+
+        let mut tail = Tail::default();
+        while let Some(line) = lines.next() {
+            if line.starts_with(ready.as_bytes()) {
+                thread::spawn(move || lines.for_each(drop));
+                return Ok(Background {
+                    _tracked: tracked,
+                    child: Mutex::new(child),
+                });
+            }
+            self.log(&line);
+            tail.bytes.extend(line);
+            tail.bytes.push(b'\n');
+            tail.keep_last(STDERR_LIMIT);
+        }
+
+        let status = child.0.wait().map_err(|cause| self.run_error(call, &cause))?;
+        check_not_killed(call.context, status)?;
+        Err(self.failure(call, &tail))
+    }
+
+    fn failure(&self, call: &Call<'_>, stderr: &Tail) -> EngineError {
         let output = Output {
             success: false,
             stdout: Vec::new(),
             stderr: self.redact(&String::from_utf8_lossy(&stderr.bytes)),
             truncated: stderr.truncated,
         };
-        Err(classify::failed(call.context, CommandPhase::Working, &output))
+        classify::failed(call.context, CommandPhase::Working, &output)
     }
 
     /// kopia's stderr without progress updates and secrets.

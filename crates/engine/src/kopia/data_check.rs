@@ -8,7 +8,7 @@ use super::verify::{Chunk, ChunkList, SeenObjects};
 use super::{Connection, IDS_PER_CALL};
 use crate::data_check::{CONTEXT, ChunkSample, DataToRead, damaged};
 use crate::files::failed;
-use crate::selection::{Selectable as _, Selection};
+use crate::selection::Selection;
 use crate::{EngineError, SnapshotInfo};
 use std::collections::{BTreeSet, HashMap};
 use std::io::{self, BufReader};
@@ -72,7 +72,7 @@ impl Connection {
         }
 
         self.read_chunks(&chunks)
-            .map_err(|error| self.explain_walk_error(error))
+            .map_err(|error| self.explain_read_error(error))
     }
 
     /// The IDs and sizes of the chunks to read for [`DataToRead::NotIn`], in the order of their files, because neighbours
@@ -152,7 +152,7 @@ impl Connection {
                 }
                 Ok(())
             });
-            listed.map_err(|error| self.explain_walk_error(error))?;
+            listed.map_err(|error| self.explain_read_error(error))?;
         }
         Ok(())
     }

@@ -1,23 +1,19 @@
-//! Walks the directories of a Kopia snapshot, with many directories for each kopia process.
+//! Walks the directories of a Kopia snapshot for checks and lookups, with many directories for each kopia process.
 //!
-//! A rollback walks two similar snapshots several times. An object ID is a hash of the directory's listing, so a connection
+//! A check walks two similar snapshots several times. An object ID is a hash of the directory's listing, so a connection
 //! caches each listing by its ID and reads it only once.
 
 use super::Connection;
-use super::command::{Access, Call};
-use super::metadata_diff::Entry;
+use super::entry::{Directory, Entry};
 use super::reader::show_objects;
 use crate::EngineError;
 use crate::disk_cache::DiskCache;
 use crate::files::failed;
-use crate::selection::Selectable as _;
 use parking_lot::Mutex;
-use serde::Deserialize;
 use serde::de::IgnoredAny;
 use sha2::{Digest as _, Sha256};
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::path::{Path, PathBuf};
-use std::time::Instant;
 
 const CONTEXT: &str = "cannot read the backup's directories";
 
@@ -27,13 +23,6 @@ const MAX_DIRECTORIES: usize = 5_000;
 const MAX_FILES: u64 = 100_000;
 /// zstd's fastest regular level.
 const COMPRESSION_LEVEL: i32 = 1;
-
-/// A kopia directory object.
-#[derive(Deserialize)]
-pub(super) struct Directory {
-    /// `None` for an empty directory.
-    pub(super) entries: Option<Vec<Entry>>,
-}
 
 /// The JSON of a [`Directory`].
 type Listing = Vec<u8>;
@@ -104,15 +93,9 @@ fn batch<'a>(
     ids
 }
 
-/// The directories that a walk has to enter to reach the relative `paths`, including the empty path of the root.
-pub(super) fn parents<'a>(paths: impl Iterator<Item = &'a Path>) -> HashSet<&'a Path> {
-    paths.flat_map(|path| path.ancestors().skip(1)).collect()
-}
-
 /// The state of one breadth-first walk.
 struct Walk<'a> {
     connection: &'a Connection,
-    deadline: Option<Instant>,
     pending: VecDeque<PendingDirectory>,
     /// The listings of the last batch for which the cache had no room, by object ID.
     uncached: HashMap<String, Listing>,
@@ -131,7 +114,7 @@ impl Walk<'_> {
 
         let unread = self.pending.iter().filter(|pending| !cache.contains(&pending.id));
         let ids = batch(directory, unread);
-        let mut listings = self.connection.read_listings(&ids, self.deadline)?;
+        let mut listings = self.connection.read_listings(&ids)?;
         if ids.len() == 1 {
             cache.insert(&directory.id, &listings[0]);
             return Ok(listings.remove(0));
@@ -150,19 +133,9 @@ impl Walk<'_> {
 
 impl Connection {
     /// Visits a snapshot's entries breadth first, entering the directories for which `visit` returns true.
-    pub(super) fn walk(
+    pub(super) fn walk_entries(
         &self,
         root: Option<&str>,
-        visit: impl FnMut(&Path, &Entry) -> Result<bool, EngineError>,
-    ) -> Result<(), EngineError> {
-        self.walk_until(root, None, visit)
-    }
-
-    /// Like [`Self::walk`], but fails if a kopia process runs past the `deadline`.
-    pub(super) fn walk_until(
-        &self,
-        root: Option<&str>,
-        deadline: Option<Instant>,
         mut visit: impl FnMut(&Path, &Entry) -> Result<bool, EngineError>,
     ) -> Result<(), EngineError> {
         let root = PendingDirectory {
@@ -174,7 +147,6 @@ impl Connection {
         };
         let mut walk = Walk {
             connection: self,
-            deadline,
             pending: VecDeque::from([root]),
             uncached: HashMap::new(),
         };
@@ -196,31 +168,10 @@ impl Connection {
         Ok(())
     }
 
-    /// The entry of the root directory of the snapshot `id`, which no walk visits.
-    pub(super) fn root_entry(&self, id: &str) -> Result<Entry, EngineError> {
-        #[derive(Deserialize)]
-        #[serde(rename_all = "camelCase")]
-        struct Manifest {
-            root_entry: Entry,
-        }
-
-        let call = Call::new(CONTEXT, Access::ReadOnly, ["manifest", "show", id]);
-        let output = self.session.run_checked(&call)?.stdout;
-
-        // kopia prints the manifest's labels as comments.
-        let json: String = String::from_utf8_lossy(&output)
-            .lines()
-            .filter(|line| !line.starts_with("//"))
-            .collect();
-        let manifest: Manifest = super::output::parse(CONTEXT, json.as_bytes())?;
-        Ok(manifest.root_entry)
-    }
-
     /// Runs one process, and returns a listing for each ID.
-    fn read_listings(&self, ids: &[&str], deadline: Option<Instant>) -> Result<Vec<Listing>, EngineError> {
-        let mut call = show_objects(CONTEXT, ids)?;
-        call.timeout = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
-        let output = self.session.run_checked(&call)?.stdout;
+    fn read_listings(&self, ids: &[&str]) -> Result<Vec<Listing>, EngineError> {
+        let shown = self.session.run_checked(&show_objects(CONTEXT, ids)?);
+        let output = shown.map_err(|error| self.explain_read_error(error))?.stdout;
 
         let mut listings = Vec::new();
         let mut values = serde_json::Deserializer::from_slice(&output).into_iter::<IgnoredAny>();

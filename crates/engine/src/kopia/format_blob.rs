@@ -5,15 +5,13 @@
 use crate::Location;
 use crate::backend::finish_within;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
+use holdfast_kopia_format::FORMAT_BLOB;
 use holdfast_protocol::ids::RepositoryId;
 use object_store::ObjectStoreExt as _;
-use object_store::path::Path;
 use serde::Deserialize;
 use std::time::Duration;
 use std::{fs, io};
 
-/// The blob with the unique id in plain JSON, and the keys and parameters, which the password encrypts.
-const FORMAT_BLOB: &str = "kopia.repository";
 /// The blob with the Object Lock settings. Old repositories lack it.
 const RETENTION_BLOB: &str = "kopia.blobcfg";
 /// The time limit for reading the unique id. It is short, because a connected kopia reports the id about as fast.
@@ -50,13 +48,7 @@ fn read(at: &Location, blob: &str, timeout: Duration) -> Option<Vec<u8>> {
 }
 
 fn download(at: &Location, blob: &str, timeout: Duration) -> Option<Vec<u8>> {
-    let name = format!("{}{blob}", at.prefix());
-    let key = Path::parse(&name).ok()?;
-    // Parsing drops a leading slash, which would name the blob of another repository.
-    if key.to_string() != name {
-        return None;
-    }
-
+    let key = super::source::object_key(at.prefix(), blob)?;
     let store = at.object_store().ok()?;
     let get = async { store.get(&key).await?.bytes().await };
 

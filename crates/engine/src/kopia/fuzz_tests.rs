@@ -2,7 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 use super::classify::{self, CommandPhase};
-use super::{foreign_objects, maintenance, metadata_diff, output, progress, restore};
+use super::{entry, foreign_objects, maintenance, output, progress};
 use crate::ErrorClass;
 use proptest::prelude::*;
 use proptest::sample::{Index, select};
@@ -19,8 +19,8 @@ fn mutated(stream: &str) -> impl Strategy<Value = String> + use<> {
     let piece = prop_oneof![
         "(?s).{0,4}",
         "[0-9]{1,22}",
-        "\rProcessed 1 \\([0-9]{1,20}\\..? [KP]?B\\) of ",
-        "\nignored error | on |\nRestored |, ignored [0-9]{1,20} |AccessDenied|İ|:\n",
+        "\r 1 hashing, 1 hashed \\([0-9]{1,20}\\..? [KP]?B\\), 0 cached \\(1 B\\)",
+        "AccessDenied|İ|:\n",
     ];
     let edits = prop::collection::vec((any::<Index>(), 0..4_usize, piece), 0..6);
     (select(texts), edits).prop_map(|(text, edits)| {
@@ -37,9 +37,9 @@ proptest! {
     #[test]
     fn stderr_never_panics_or_makes_an_open_repository_absent(stderr in mutated("stderr")) {
         progress::bytes_done(&stderr);
-        restore::skipped_entries(&progress::strip(&stderr), "/absent".as_ref());
+        progress::strip(&stderr);
         prop_assert!(classify::summary(&stderr).chars().count() <= 601);
-        for phase in [CommandPhase::Working, CommandPhase::BackingUp, CommandPhase::Restoring] {
+        for phase in [CommandPhase::Working, CommandPhase::BackingUp] {
             prop_assert_ne!(classify::class(phase, &stderr), ErrorClass::NotInitialized);
         }
     }
@@ -80,8 +80,8 @@ proptest! {
     fn directory_entries_never_panic(mode in "[0-9]{0,12}|.{0,4}", year in 0..10_000, uid: u32) {
         let mtime = format!("{year:04}-01-01T00:00:00.5Z");
         let entry = json!({ "name": "a", "type": "f", "obj": "", "mode": mode, "mtime": mtime, "uid": uid });
-        let entry: metadata_diff::Entry = serde_json::from_value(entry).unwrap();
-        entry.differences(&std::fs::metadata("/").unwrap(), &crate::RestoreOptions::default());
+        let listing = json!({ "stream": "kopia:directory", "entries": [entry] }).to_string();
+        prop_assert!(entry::parse_listing(listing.as_bytes())?[0].info.access.mode <= 0o7777);
     }
 
     #[test]

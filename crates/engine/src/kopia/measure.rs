@@ -5,7 +5,7 @@ use super::command::{Access, Call};
 use super::reader::Objects;
 use super::verify::ChunkList;
 use super::{Connection, output};
-use crate::files::{Entry, Reader as _, failed};
+use crate::files::{Entry, failed};
 use crate::{EngineError, SnapshotInfo};
 use holdfast_protocol::ids::SnapshotId;
 use std::collections::BTreeMap;

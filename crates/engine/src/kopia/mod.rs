@@ -1,4 +1,4 @@
-//! The Kopia engine, which drives the official kopia CLI as a child process.
+//! The Kopia engine, which drives the official kopia CLI as a child process. Restores read the repository through [`source`].
 //!
 //! - Reads use a read-only connection, and neither index lists nor the format blob are cached.
 //! - Only full manifest ids from a fresh listing are passed to `snapshot delete`.
@@ -14,8 +14,8 @@ mod checks;
 mod classify;
 mod command;
 mod data_check;
-mod direct_write;
 mod directories;
+mod entry;
 mod foreign_objects;
 mod format;
 mod format_blob;
@@ -23,25 +23,21 @@ mod format_blob;
 mod fuzz_tests;
 mod incomplete;
 mod layout;
-mod local_copy;
 mod maintenance;
 mod measure;
 mod memory;
-mod metadata_diff;
 mod output;
 mod parents;
 mod policy;
-mod prefetch;
 mod probe;
 mod progress;
 mod reader;
 mod repair;
 mod replica;
 mod restore;
-mod resume;
 mod sandbox;
 mod server;
-mod skip_rule;
+mod source;
 mod source_check;
 mod source_scan;
 #[cfg(test)]
@@ -75,6 +71,7 @@ use std::ffi::OsString;
 use std::fs;
 use std::io::PipeReader;
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 use std::sync::atomic::AtomicBool;
 
 const IDS_PER_CALL: usize = 200;
@@ -129,6 +126,8 @@ pub struct Connection {
     tuning: VerifyTuning,
     backup_reads: checks::BackupReads,
     directories: directories::DirectoryCache,
+    password: Password,
+    direct: OnceLock<source::Direct>,
 }
 
 impl Engine for Kopia {
@@ -141,7 +140,7 @@ impl Engine for Kopia {
 
         let mut connection = Connection::new(self, at, password)?;
         connection.probe(CONTEXT)?;
-        connection.open(CONTEXT, Access::ReadOnly, CommandPhase::Connecting)?;
+        connection.open(CONTEXT, CommandPhase::Connecting)?;
         connection.unique_id = connection.read_unique_id(CONTEXT)?;
         Ok(Box::new(connection))
     }
@@ -162,7 +161,7 @@ impl Engine for Kopia {
             None => None,
         };
 
-        let mut arguments = connection.connection_arguments("create", Access::ReadWrite);
+        let mut arguments = connection.connection_arguments("create");
         arguments.extend(format::create_flags(&self.format));
         let call = Call::new(CONTEXT, Access::ReadWrite, arguments);
         let result = connection.session.run(&call)?;
@@ -250,18 +249,16 @@ impl Connection {
             tuning: VerifyTuning::default(),
             backup_reads: checks::BackupReads::default(),
             directories: directories::DirectoryCache::default(),
+            password: password.clone(),
+            direct: OnceLock::new(),
         })
     }
 
     /// Arguments of `repository connect` and `repository create`.
-    fn connection_arguments(&self, verb: &str, access: Access) -> Vec<OsString> {
+    fn connection_arguments(&self, verb: &str) -> Vec<OsString> {
         let mut arguments = self.location_arguments(verb);
         arguments.extend(CONNECTION.map(Into::into));
-        if access == Access::Uncached {
-            arguments.push(cache::DISABLED.into());
-        } else {
-            arguments.extend(self.settings.cache.iter().flat_map(Cache::arguments));
-        }
+        arguments.extend(self.settings.cache.iter().flat_map(Cache::arguments));
         arguments
     }
 
@@ -272,11 +269,11 @@ impl Connection {
     }
 
     /// Connects for reading.
-    fn open(&self, context: &str, access: Access, phase: CommandPhase) -> Result<(), EngineError> {
-        let mut arguments = self.connection_arguments("connect", access);
+    fn open(&self, context: &str, phase: CommandPhase) -> Result<(), EngineError> {
+        let mut arguments = self.connection_arguments("connect");
         arguments.push("--readonly".into());
         self.session
-            .run_in(phase, &Call::new(context, access, arguments))
+            .run_in(phase, &Call::new(context, Access::ReadOnly, arguments))
             .map(drop)
     }
 
@@ -356,6 +353,22 @@ impl Connection {
             format!("the repository has unique id {now}, expected {}", self.unique_id),
             classify::advice(ErrorClass::Replaced),
         ))
+    }
+
+    fn check_reachable(&self) -> Result<(), EngineError> {
+        self.require_repository()?;
+        self.check_status("cannot read the repository")
+    }
+
+    /// Tells an outage, which may be over by now, from damage, after kopia has failed to read an object.
+    fn explain_read_error(&self, error: EngineError) -> EngineError {
+        if let Err(unreachable) = self.check_reachable() {
+            unreachable
+        } else if classify::contains_any(error.why(), &classify::DAMAGE) {
+            EngineError::damaged(error.why())
+        } else {
+            error
+        }
     }
 
     /// Lists the snapshots of `scope`, which is `--all` or a source. kopia adds those of the source's parent paths.
@@ -694,6 +707,14 @@ impl Repository for Connection {
         Ok(self.source_manifests(source)?.listing)
     }
 
+    fn list_including(&self, source: &SourceId, ids: &[&SnapshotId]) -> Result<Listing, EngineError> {
+        let listing = self.list_directly(ids);
+        if listing.has_all(source, ids) {
+            return Ok(listing);
+        }
+        self.list_source(source)
+    }
+
     fn list_before_backup(
         &mut self,
         source: &SourceId,
@@ -849,8 +870,8 @@ impl Repository for Connection {
         to: &Path,
         options: &RestoreOptions,
         meter: &ProgressCounter,
-    ) -> Result<Box<dyn RestorePlan + '_>, crate::PlanError> {
-        Ok(Box::new(restore::Plan::new(self, snapshot, to, options, meter)?))
+    ) -> Result<RestorePlan<'_>, crate::PlanError> {
+        self.plan(snapshot, to, options, meter)
     }
 
     fn track_backups(&mut self, counter: ProgressCounter) {
@@ -871,7 +892,10 @@ impl Repository for Connection {
     }
 
     fn reader(&self) -> Result<Box<dyn crate::source::Source + '_>, EngineError> {
-        Ok(Box::new(reader::Objects(&self.session)))
+        Ok(Box::new(source::KopiaSource::new(
+            self,
+            &RestoreOptions::default(),
+        )?))
     }
 
     fn verify(&self, snapshots: &[SnapshotInfo], read_percent: u8) -> Result<Vec<Damage>, EngineError> {

@@ -1,22 +1,12 @@
-//! Parses the progress that `kopia snapshot create` and `restore` print to stderr.
+//! Parses the progress that `kopia snapshot create` prints to stderr.
 //!
-//! Each update follows a carriage return and uses decimal units: `Processed 1 (62 MB) of 6 (360 MB) 27.4 MB/s
-//! (17.2%) remaining 10s.` Input may be cut at any byte.
+//! Each update follows a carriage return and uses decimal units. Input may be cut at any byte.
 
 pub(super) const ARGUMENTS: [&str; 2] = ["--progress", "--progress-update-interval=2s"];
 
-const PREFIX: &str = "Processed ";
-
 /// Bytes processed according to the last complete update.
 pub(super) fn bytes_done(stderr: &str) -> Option<u64> {
-    stderr.rsplit('\r').find_map(|update| {
-        if let Some((done, _)) = backup_update(update) {
-            return Some(done);
-        }
-        let (_, rest) = update.strip_prefix(PREFIX)?.split_once(" (")?;
-        let (size, _) = rest.split_once(") of ")?;
-        bytes(size)
-    })
+    stderr.rsplit('\r').find_map(backup_update).map(|(done, _)| done)
 }
 
 /// Parses ` | 1 hashing, 2 hashed (3 MB), 0 cached (0 B), uploaded 188 B, estimating...` into the bytes done and
@@ -61,29 +51,12 @@ pub(super) fn strip(stderr: &str) -> String {
 
 /// The text that follows an update. kopia's final message follows the last one directly, without a newline.
 fn after_update(update: &str) -> &str {
-    if let Some((_, messages)) = backup_update(update) {
-        return messages;
-    }
-    if !update.starts_with(PREFIX) {
-        return update;
-    }
-
-    // The update ends with the first period that is not a decimal point.
-    let rest = update
-        .match_indices('.')
-        .map(|(at, _)| &update[at + 1..])
-        .find(|rest| !rest.starts_with(|c: char| c.is_ascii_digit()));
-    rest.unwrap_or_default().trim_start_matches(' ')
+    backup_update(update).map_or(update, |(_, messages)| messages)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    /// Recorded from a restore to a volume that was too small.
-    const STDERR: &str = "Restoring to local filesystem (/to) with parallelism=8...\n\
-        \rProcessed 1 (32.8 KB) of 6 (180 MB).\rProcessed 1 (3.8 MB) of 6 (180 MB). \
-        \rProcessed 1 (101.1 MB) of 6 (180 MB) 33.7 MB/s (56.2%) remaining 2s.error restoring: restore error: copy file: no space left on device\n";
 
     #[test]
     fn backup_progress_is_parsed_and_messages_are_kept() {
@@ -98,31 +71,9 @@ mod tests {
 
     #[test]
     fn last_complete_update_wins() {
-        assert_eq!(bytes_done(STDERR), Some(101_100_000));
-        let truncated = &STDERR[..STDERR.find("(101.1").unwrap_or_default() + 4];
-        assert_eq!(bytes_done(truncated), Some(3_800_000));
-        assert_eq!(bytes_done("cessed 1 (3.8 MB) of 6 (180 MB)."), None);
-        assert_eq!(bytes_done("\rProcessed 2 (360 B) of 6 (1.2 TB)."), Some(360));
-        assert_eq!(
-            bytes_done("\rProcessed 2 (1.2 TB) of 6 (1.2 TB)."),
-            Some(1_200_000_000_000)
-        );
-        assert_eq!(bytes_done("\rProcessed 2 (3 bananas) of 6 (1.2 TB)."), None);
+        let stderr =
+            "\r | 1 hashing, 1 hashed (1.2 TB), 0 cached (0 B), uploaded 0 B\r | 1 hashing, 2 hashed (1.3";
+        assert_eq!(bytes_done(stderr), Some(1_200_000_000_000));
         assert_eq!(bytes_done(""), None);
-    }
-
-    #[test]
-    fn stripping_progress_keeps_other_output() {
-        assert_eq!(
-            strip(STDERR),
-            "Restoring to local filesystem (/to) with parallelism=8...\n\
-             error restoring: restore error: copy file: no space left on device\n"
-        );
-        let success = "\rProcessed 7 (360 MB) of 7 (360 MB) 28.9 MB/s (100.0%) remaining 0s.\r\nRestored 6 files, 1 directories and 0 symbolic links (360 MB).\n";
-        assert_eq!(
-            strip(success),
-            "\nRestored 6 files, 1 directories and 0 symbolic links (360 MB).\n"
-        );
-        assert_eq!(strip("nothing special"), "nothing special");
     }
 }

@@ -62,7 +62,7 @@ impl Connection {
         if let Some(root) = self.at.directory() {
             check_directory(CONTEXT, root)?;
         }
-        self.open(CONTEXT, Access::ReadOnly, CommandPhase::Connecting)?;
+        self.open(CONTEXT, CommandPhase::Connecting)?;
         self.check_unique_id(CONTEXT)
     }
 }
@@ -205,8 +205,7 @@ impl<'a> Replica<'a> {
             .run_checked(&Call::new(CONTEXT, Access::ReadOnly, arguments).throttled())?;
 
         if self.existing.is_empty() {
-            self.repository
-                .open(CONTEXT, Access::ReadOnly, CommandPhase::Working)?;
+            self.repository.open(CONTEXT, CommandPhase::Working)?;
         }
         Ok(())
     }

@@ -72,7 +72,6 @@ fn classifies_every_recorded_failure() {
             Working,
             ErrorClass::Failed,
         ),
-        ("restore an absent id", Working, ErrorClass::Failed),
     ];
     let failures: Vec<Run> = runs().into_iter().filter(|r| r.exit != 0).collect();
     assert_eq!(failures.len(), expected.len());

@@ -1,20 +1,16 @@
 //! Proves which files of a volume a Kopia rollback need not write (`docs/design/engines.md#unchanged-files`).
 //!
-//! kopia cannot compare a file with a snapshot, but two snapshots can be compared. A safety backup therefore reads every
-//! file and records the volume's state. While that state is the same, the safety backup describes the volume's contents.
+//! A safety backup reads every file and records the volume's state. While that state is the same, the safety backup describes
+//! the volume's contents, so the restore need not read them again.
 
-use super::Connection;
-use super::metadata_diff::Entry;
-use crate::extra::NeededRoom;
-use crate::files::FileKind;
-use crate::restore::can_set_owner;
-use crate::selection::Selectable as _;
+use crate::files::{Entry, Reader};
+use crate::source::ProvenFiles;
 use crate::{
-    Attempt, BackupRequest, EngineError, Existing, RestoreOptions, SYSTEM_DIRECTORIES, TAG_VOLUME_STATE,
+    BackupRequest, EarlierAttempt, EngineError, RestoreOptions, SYSTEM_DIRECTORIES, TAG_VOLUME_STATE,
+    whole_seconds,
 };
 use rayon::prelude::*;
 use sha2::{Digest as _, Sha256};
-use std::collections::HashSet;
 use std::fmt::Display;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -86,7 +82,7 @@ fn directory_state(root: &Path, directory: &Path) -> io::Result<DirectoryState> 
     })
 }
 
-pub(super) fn is_system_directory(path: &Path) -> bool {
+fn is_system_directory(path: &Path) -> bool {
     SYSTEM_DIRECTORIES.iter().any(|name| path == Path::new(name))
 }
 
@@ -103,134 +99,56 @@ fn hash(path: &Path, details: impl Display) -> u128 {
         .fold(0, |hash, byte| (hash << 8) | u128::from(*byte))
 }
 
-/// The files and symlinks of a target whose contents are known.
-#[derive(Default)]
-pub(super) struct KnownFiles {
-    /// The entries that writing the same entry again would not change.
-    to_keep: HashSet<u128>,
-    /// Files with unchanged contents whose hard links, attributes or owner require a [local copy](super::local_copy).
-    to_copy: HashSet<u128>,
-}
+/// The files and symlinks of `to` that [`RestoreOptions::safety_backup`] describes. Empty without proof.
+///
+/// # Errors
+/// If a directory of the safety backup cannot be read.
+pub(super) fn proven_files(
+    source: &dyn Reader,
+    to: &Path,
+    options: &RestoreOptions,
+) -> Result<ProvenFiles, EngineError> {
+    let mut proven = ProvenFiles::default();
+    let Some(safety) = &options.safety_backup else {
+        return Ok(proven);
+    };
 
-impl KnownFiles {
-    /// Covers the path and the contents. The restore sets the metadata of a file that it keeps, but not that of a symlink.
-    fn key(path: &Path, entry: &Entry) -> u128 {
-        let info = entry.info();
-        if let FileKind::File(size) = info.kind {
-            hash(path, format_args!("{} {size}", entry.obj))
-        } else {
-            hash(path, format_args!("{} {info:?}", entry.obj))
-        }
+    // An application could change a file after the proof, and an earlier attempt has changed the state.
+    if !options.exclusive || options.earlier != EarlierAttempt::None {
+        return Ok(proven);
+    }
+    let recorded = safety.tags.get(TAG_VOLUME_STATE);
+    if !recorded.is_some_and(|recorded| volume_state(to).is_ok_and(|state| state == *recorded)) {
+        eprintln!("the volume may differ from its safety backup, which therefore proves no file unchanged");
+        return Ok(proven);
     }
 
-    pub(super) fn is_empty(&self) -> bool {
-        self.to_keep.is_empty() && self.to_copy.is_empty()
-    }
+    let mut level = vec![(PathBuf::new(), source.root(safety))];
+    while !level.is_empty() {
+        let parents = std::mem::take(&mut level);
+        let directories: Vec<_> = parents.iter().map(|(_, directory)| directory).collect();
 
-    pub(super) fn has_files_to_copy(&self) -> bool {
-        !self.to_copy.is_empty()
-    }
+        source.directories(&directories, &mut |index, entries| {
+            let (parent, _) = &parents[index];
+            for entry in entries {
+                let path = parent.join(&entry.name);
+                // The volume's state does not cover the system directories.
+                if is_system_directory(&path) {
+                    continue;
+                }
 
-    /// Whether the target already has this entry of a snapshot at the relative `path`, apart from its owner, mode and time.
-    pub(super) fn can_keep(&self, path: &Path, entry: &Entry) -> bool {
-        !self.to_keep.is_empty() && self.to_keep.contains(&Self::key(path, entry))
-    }
-
-    /// Whether the file at the relative `path` cannot be kept, but has the contents of this entry of a snapshot.
-    pub(super) fn can_copy(&self, path: &Path, entry: &Entry) -> bool {
-        self.to_copy.contains(&Self::key(path, entry))
-    }
-}
-
-impl Connection {
-    /// The files of `to` that [`RestoreOptions::safety_backup`] describes, for a restore of the whole directory `root`.
-    /// Empty without proof.
-    ///
-    /// # Errors
-    /// If the directories of either snapshot cannot be read.
-    pub(super) fn known_files(
-        &self,
-        root: Option<&str>,
-        to: &Path,
-        options: &RestoreOptions,
-    ) -> Result<KnownFiles, EngineError> {
-        let mut known = KnownFiles::default();
-
-        // Only a first attempt keeps kopia from skipping other files. Later attempts take the known files for finished ones.
-        let applies = options.attempt == Attempt::First
-            && options.delete_extra
-            && options.owners
-            && !options.skip_times
-            && !options.skip_permissions;
-        if !applies {
-            return Ok(known);
-        }
-        let Some(safety) = &options.safety_backup else {
-            return Ok(known);
-        };
-
-        let recorded = safety.tags.get(TAG_VOLUME_STATE);
-        if !recorded.is_some_and(|recorded| volume_state(to).is_ok_and(|state| state == *recorded)) {
-            eprintln!("restoring every file, because the volume may differ from its safety backup");
-            return Ok(known);
-        }
-
-        // A copy needs the old file, and a preparation that has reached every directory.
-        let may_copy =
-            options.existing == Existing::Replace && !options.delete_first && !options.ignore_errors;
-
-        self.walk_entries(safety.root.as_deref(), |path, entry| {
-            // The volume's state does not cover these.
-            if is_system_directory(path) {
-                return Ok(false);
-            }
-
-            let target = to.join(path);
-            if !entry.is_directory()
-                && let Ok(found) = target.symlink_metadata()
-                && entry.differences(&found, options).is_empty()
-            {
-                if equals_new_file(&target, &found) {
-                    known.to_keep.insert(KnownFiles::key(path, entry));
-                } else if may_copy && found.is_file() && found.len() == entry.bytes() {
-                    known.to_copy.insert(KnownFiles::key(path, entry));
+                match to.join(&path).symlink_metadata() {
+                    Ok(found) if found.is_dir() && entry.is_directory() => level.push((path, entry)),
+                    Ok(found) if looks_like(&found, &entry) => proven.insert(&path, &entry),
+                    Ok(_) | Err(_) => {}
                 }
             }
-            Ok(true)
+            Ok(())
         })?;
-
-        if options.delete_first && !self.fits_beside(&known, root, to)? {
-            eprintln!("restoring every file, because the changed files may not fit beside the others");
-            return Ok(KnownFiles::default());
-        }
-        Ok(known)
     }
-
-    /// Whether the other entries of `root` fit in the free room.
-    fn fits_beside(&self, known: &KnownFiles, root: Option<&str>, to: &Path) -> Result<bool, EngineError> {
-        let mut needed = NeededRoom::default();
-        self.walk_entries(root, |path, entry| {
-            if !known.can_keep(path, entry) {
-                needed.add(entry.info().kind);
-            }
-            Ok(true)
-        })?;
-        Ok(needed.is_free(to))
-    }
+    Ok(proven)
 }
 
-/// Whether kopia could have created the file `found` at `path`. A new file has no hard links and no extended attributes,
-/// except the ACL that it inherits and the SELinux label of the volume.
-fn equals_new_file(path: &Path, found: &fs::Metadata) -> bool {
-    found.nlink() == 1
-        && can_set_owner(found.uid(), found.gid())
-        && crate::attributes::own_names(path).is_ok_and(|names| names.is_empty())
-        && !may_have_default_acl(path.parent().unwrap_or(path))
-}
-
-fn may_have_default_acl(directory: &Path) -> bool {
-    match xattr::list(directory) {
-        Ok(mut names) => names.any(|name| name == "system.posix_acl_default"),
-        Err(cause) => cause.kind() != io::ErrorKind::Unsupported,
-    }
+fn looks_like(found: &fs::Metadata, entry: &Entry) -> bool {
+    found.len() == entry.size && Some(found.mtime()) == entry.info.modified.map(whole_seconds)
 }

@@ -8,7 +8,7 @@
 
 use super::classify::{self, CommandPhase, DAMAGE};
 use super::command::{Access, Call, FULL_STDERR_LIMIT};
-use super::metadata_diff::Entry;
+use super::entry::Entry;
 use super::{Connection, IDS_PER_CALL, output};
 use crate::{Damage, EngineError, ErrorClass, READ_ALL, READ_NOTHING, SnapshotInfo};
 use holdfast_protocol::work::VerifyTuning;

@@ -467,14 +467,13 @@ impl Repository for Connection {
         to: &Path,
         options: &RestoreOptions,
         meter: &ProgressCounter,
-    ) -> Result<Box<dyn RestorePlan + '_>, crate::PlanError> {
+    ) -> Result<RestorePlan<'_>, crate::PlanError> {
         use crate::files::CONTEXT;
         self.check_unique_id(CONTEXT)?;
         let source = reader::Blobs::open(self)?;
         let layout = catch_panic(CONTEXT, || source.layout(snapshot, to))?;
 
-        let plan = crate::restore::Plan::new(Box::new(source), layout, snapshot, to, options, meter)?;
-        Ok(Box::new(plan))
+        RestorePlan::new(Box::new(source), layout, snapshot, to, options, meter)
     }
 
     fn track_backups(&mut self, counter: ProgressCounter) {

@@ -14,7 +14,7 @@ mod walk;
 mod writer;
 
 pub(crate) use download::{Loss, copy_contents};
-pub(crate) use plan::Plan;
+pub use plan::RestorePlan;
 pub use target::is_denied;
 pub(crate) use writer::DeviceWriter;
 
@@ -24,31 +24,22 @@ use crate::{EngineError, ErrorClass, SnapshotInfo};
 pub use holdfast_protocol::restore::Existing;
 use holdfast_protocol::restore::Rejection;
 use jiff::Timestamp;
-use rustix::process::{getegid, geteuid, getgroups};
-use rustix::thread::{CapabilitySet, capabilities};
+use rustix::process::geteuid;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::SystemTime;
-use std::{fmt, fs, io};
+use std::{fmt, fs};
 
-/// How a restore relates to other attempts on the same target (`docs/design/engines.md#resuming-a-restore`).
+/// How a restore relates to other attempts on the same target (`docs/design/writer.md#resuming`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Attempt {
     /// The restore neither continues an earlier attempt nor prepares for a later one.
     Single,
     /// The restore calls [`OnResumable`] once a later attempt can continue it.
     First,
-    /// An attempt with the same snapshot and paths made that call at the time `since`, by the target's clock.
+    /// An attempt with the same snapshot and paths made that call.
     /// Only attempts of this restore have written to the target since.
-    Resumed { since: SystemTime },
-}
-
-impl Attempt {
-    #[must_use]
-    pub fn is_resumed(self) -> bool {
-        matches!(self, Self::Resumed { .. })
-    }
+    Resumed,
 }
 
 /// Whether an attempt of the same restore has written to the target before.
@@ -116,16 +107,6 @@ impl From<PlanError> for EngineError {
 /// restored one. An error ends the restore.
 pub type OnResumable<'a> = &'a dyn Fn() -> Result<(), EngineError>;
 
-/// A restore that has passed the engine's checks, and has not changed the target yet.
-pub trait RestorePlan {
-    /// Changes the target. Written contents are not read back.
-    ///
-    /// # Errors
-    /// The class names the origin: [`ErrorClass::TargetUnwritable`], [`ErrorClass::Damaged`] or
-    /// [`ErrorClass::Unreachable`]. The target may be partly written.
-    fn execute(self: Box<Self>, on_resumable: OnResumable<'_>) -> Result<Restored, EngineError>;
-}
-
 /// What the entries that a restore writes into a directory amount to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Coverage {
@@ -148,16 +129,12 @@ pub struct RestoreOptions {
     /// Delete files that are not in the snapshot, except the [system directories](crate::SYSTEM_DIRECTORIES).
     /// Incompatible with [`Existing::Keep`].
     pub delete_extra: bool,
-    /// With `delete_extra`, also delete the regular files that the snapshot replaces, so that their room is free.
-    pub delete_first: bool,
     /// The name of a file, in any directory, that the restore leaves alone. It also identifies the restore.
     pub marker: Option<PathBuf>,
     /// Restore owners and groups.
     pub owners: bool,
     /// Write blocks of zeros as holes.
     pub sparse: bool,
-    /// Makes Kopia stop at the first permission error. Restic always continues and reports it.
-    pub strict_metadata: bool,
     /// Skip entries that cannot be read from the repository and list them in [`Restored::skipped`].
     pub ignore_errors: bool,
     /// The number of requests, and of files written, at the same time.
@@ -200,40 +177,6 @@ impl RestoreOptions {
         }
     }
 
-    /// Calls `syncfs` for the target `to` of a resumable restore, so that finished files survive a power failure.
-    pub(crate) fn sync(&self, to: &Path) -> Result<(), EngineError> {
-        if self.attempt == Attempt::Single {
-            return Ok(());
-        }
-
-        let Ok(directory) = fs::File::open(to) else {
-            // The restored mode of the directory can exclude the Job's user, and `sync` needs no open file.
-            rustix::fs::sync();
-            return Ok(());
-        };
-
-        match rustix::fs::syncfs(directory) {
-            Ok(()) | Err(rustix::io::Errno::NOSYS) => Ok(()),
-            Err(cause) => Err(EngineError::target(to, io::Error::from(cause))),
-        }
-    }
-
-    /// Calls `on_resumable` for a first attempt, once its changes to the target `to` would survive a crash.
-    pub(crate) fn become_resumable(
-        &self,
-        to: &Path,
-        on_resumable: OnResumable<'_>,
-    ) -> Result<(), EngineError> {
-        if self.attempt != Attempt::First {
-            return Ok(());
-        }
-
-        if self.existing == Existing::Replace {
-            self.sync(to)?;
-        }
-        on_resumable()
-    }
-
     /// Rejects `delete_extra` unless the restore reproduces a whole volume.
     pub(crate) fn check_deletion(&self, coverage: Coverage) -> Result<(), EngineError> {
         if !self.delete_extra || (coverage == Coverage::Volume && !self.ignore_errors) {
@@ -262,11 +205,9 @@ impl Default for RestoreOptions {
             exclusive: false,
             existing: Existing::Replace,
             delete_extra: false,
-            delete_first: false,
             marker: None,
             owners: true,
             sparse: false,
-            strict_metadata: false,
             ignore_errors: false,
             parallel: None,
             skip_times: false,
@@ -333,8 +274,8 @@ pub struct Restored {
     pub files: u64,
     /// Logical size of the files in bytes.
     pub bytes: u64,
-    /// Metadata that was not restored; `None` if unknown. May be incomplete with [`Existing::Keep`].
-    pub mismatches: Option<Vec<Mismatch>>,
+    /// Metadata that was not restored. May be incomplete with [`Existing::Keep`].
+    pub mismatches: Vec<Mismatch>,
     /// Entries that [`RestoreOptions::ignore_errors`] skipped. The restore is complete only if this is empty.
     pub skipped: Vec<Skipped>,
 }
@@ -390,14 +331,6 @@ impl Attribute {
 pub fn whole_seconds(time: Timestamp) -> i64 {
     let seconds = time.as_nanosecond().div_euclid(1_000_000_000);
     i64::try_from(seconds).unwrap_or(time.as_second())
-}
-
-/// Whether this process can give a file this owner and group. Otherwise a restored file belongs to the Job's user, which
-/// `--user` relies on.
-pub(crate) fn can_set_owner(uid: u32, gid: u32) -> bool {
-    let mut groups = getgroups().into_iter().flatten().chain([getegid()]);
-    (uid == geteuid().as_raw() && groups.any(|group| group.as_raw() == gid))
-        || capabilities(None).is_ok_and(|sets| sets.effective.contains(CapabilitySet::CHOWN))
 }
 
 /// Setuid, setgid and sticky bits as (Go, POSIX) pairs.

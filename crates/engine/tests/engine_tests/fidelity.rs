@@ -533,7 +533,7 @@ fn selection_changes_only_selected_paths(mut setup: Setup) {
         .restore(&id, |o| (o.paths, o.delete_extra) = (paths, true))
         .unwrap();
     assert_eq!(tree(&target), expected);
-    assert_eq!((restored.files, restored.mismatches), (2, Some(Vec::new())));
+    assert_eq!((restored.files, restored.mismatches), (2, Vec::new()));
 }
 
 fn invalid_selection_writes_nothing(mut setup: Setup) {

@@ -2,10 +2,10 @@
 
 use crate::cli::{KopiaCli, binary, kopia};
 use crate::conformance::{self, Fixture, InDirectory, back_up, password};
-use holdfast_engine::kopia::{Cache, Kopia};
+use holdfast_engine::kopia::Kopia;
 use holdfast_engine::{Effort, EngineError, ErrorClass, PinChange, Repository, SnapshotInfo, SourceId};
 use holdfast_protocol::ids::SnapshotId;
-use holdfast_protocol::work::{CacheSizes, KopiaFormat};
+use holdfast_protocol::work::KopiaFormat;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -393,7 +393,7 @@ fn class<T>(result: Result<T, EngineError>) -> ErrorClass {
     result.err().unwrap().class()
 }
 
-fn files(root: &Path) -> Vec<PathBuf> {
+pub fn files(root: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
     let mut todo = vec![root.to_owned()];
     while let Some(directory) = todo.pop() {
@@ -475,38 +475,4 @@ fn ambiguous_identity_is_rejected() {
         assert_eq!(result.unwrap_err().class(), ErrorClass::Failed);
     }
     assert!(repository.list().unwrap().snapshots.is_empty());
-}
-
-#[test]
-#[ignore = "slow, needs kopia"]
-fn many_small_files_are_restored_without_the_content_cache() {
-    for (count, is_cached) in [(1, true), (1_000, false)] {
-        let fixture = Fixture::new();
-        let [cache, target] = ["cache", "target"].map(|name| fixture.source().with_file_name(name));
-        for number in 0..count {
-            fs::write(fixture.source().join(number.to_string()), "").unwrap();
-        }
-        let kopia = Kopia {
-            cache: Some(Cache {
-                directory: Some(cache.clone()),
-                sizes: CacheSizes {
-                    contents: [10, 20],
-                    metadata: [10, 20],
-                },
-            }),
-            ..kopia()
-        };
-        let mut repository = kopia.create(&fixture.repository(), &password()).unwrap();
-        let id = &back_up(&fixture, repository.as_mut(), &["one"])[0].id;
-        let before = files(&cache.join("contents")).len();
-        let restored = repository
-            .restore(id, &target, &Default::default(), &Default::default())
-            .unwrap();
-        assert_eq!(
-            (restored.files, restored.mismatches),
-            (count + 2, Some(Vec::new()))
-        );
-        assert_eq!(fs::read_to_string(target.join("a")).unwrap(), "a".repeat(1000));
-        assert_eq!(files(&cache.join("contents")).len() > before, is_cached);
-    }
 }

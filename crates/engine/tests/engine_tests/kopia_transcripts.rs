@@ -2,12 +2,12 @@
 //! fails the test.
 
 use crate::fake::{FakeKopia, Response, policy, recorded, runs, success};
-use holdfast_engine::{Effort, ErrorClass, Listing, PinChange, ProgressCounter, Reclaimed, RestoreOptions};
+use holdfast_engine::{Effort, ErrorClass, Listing, PinChange, Reclaimed};
 
 /// Asserts how the engine handles a recorded run.
 type Replay = fn(Response);
 
-const REPLAYS: [(&str, Replay); 35] = [
+const REPLAYS: [(&str, Replay); 33] = [
     ("connect to an empty location", |run| {
         connecting(run, ErrorClass::NotInitialized)
     }),
@@ -98,10 +98,6 @@ const REPLAYS: [(&str, Replay); 35] = [
     ("list after", |run| {
         let after = listed(run);
         assert_eq!((after.snapshots.len(), after.contains(&FIRST.into())), (3, false));
-    }),
-    ("restore", |run| assert_eq!(restored(run).unwrap(), 2)),
-    ("restore an absent id", |run| {
-        assert_eq!(restored(run), Err(ErrorClass::Failed))
     }),
     ("verify", |run| {
         let kopia = fake_with("snapshot-verify", run);
@@ -211,34 +207,6 @@ fn not_deleted(run: Response) {
     let kopia = fake_with("snapshot-delete", run);
     let error = kopia.connect().unwrap().delete(&[FIRST.into()]).unwrap_err();
     assert_eq!(error.class(), ErrorClass::Failed, "{error}");
-}
-
-/// How many files were written.
-fn restored(run: Response) -> Result<u64, ErrorClass> {
-    let to = tempfile::tempdir().unwrap();
-    let kopia = fake_with("snapshot-restore", run);
-
-    // The plan of a restore reads the snapshot's names.
-    let listing = listed(recorded("list"));
-    let root = listing.find(&FIRST.into()).unwrap().root.as_deref().unwrap();
-    let directory = r#"{"entries":[{"name":"a","type":"f","obj":"ab"}]}"#;
-    kopia.responses(&format!("show-{root}"), &[success(directory)]);
-
-    kopia
-        .connect()
-        .unwrap()
-        .restore(
-            &FIRST.into(),
-            to.path(),
-            &RestoreOptions::default(),
-            &ProgressCounter::default(),
-        )
-        .map(|restored| {
-            // The fake writes no files, so the metadata result is unknown.
-            assert_eq!(restored.mismatches, None);
-            restored.files
-        })
-        .map_err(|error| error.class())
 }
 
 /// Bytes freed by the simulated maintenance.

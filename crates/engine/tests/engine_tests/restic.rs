@@ -32,7 +32,7 @@ fn unreadable_snapshot_file_counts_as_present() {
             &ProgressCounter::default(),
         )
         .err()
-.map(EngineError::from)
+        .map(EngineError::from)
         .unwrap();
     assert_eq!(error.class(), ErrorClass::Unreachable, "{error}");
     fs::remove_dir(&record).unwrap();
@@ -190,7 +190,7 @@ fn restores_hard_links_holes_xattrs_and_special_modes() {
     };
     let meter = ProgressCounter::default();
     let restored = repository.restore(&id, &target, &options, &meter).unwrap();
-    assert_eq!(restored.mismatches, Some(vec![]));
+    assert_eq!(restored.mismatches, vec![]);
     assert_eq!((restored.files, meter.done()), (5, meter.total()));
     let stat = |name: &str| fs::symlink_metadata(target.join(name)).unwrap();
     assert_eq!(stat("one").ino(), stat("two").ino());
@@ -215,6 +215,6 @@ fn restores_hard_links_holes_xattrs_and_special_modes() {
             &ProgressCounter::default(),
         )
         .unwrap();
-    assert_eq!((again.mismatches, again.files), (Some(vec![]), 5));
+    assert_eq!((again.mismatches, again.files), (vec![], 5));
     assert_eq!(stat("one").ino(), stat("two").ino());
 }

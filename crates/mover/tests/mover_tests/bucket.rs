@@ -116,8 +116,22 @@ fn relay(from: &TcpStream, to: &TcpStream, counter: Arc<AtomicUsize>) {
 
 impl Bucket {
     pub fn new(engine: EngineKind) -> Self {
-        let mut fixture = Fixture::empty();
-        fixture.engine = engine;
+        Self::serve(Fixture {
+            engine,
+            ..Fixture::empty()
+        })
+    }
+
+    /// Like [`Fixture::through_kopia`].
+    pub fn through_kopia() -> Self {
+        Self::serve(Fixture {
+            engine: EngineKind::Kopia,
+            is_read_through_kopia: true,
+            ..Fixture::empty()
+        })
+    }
+
+    fn serve(fixture: Fixture) -> Self {
         fs::write(fixture.path("secret/AWS_ACCESS_KEY_ID"), KEY_ID).unwrap();
         fs::write(fixture.path("secret/AWS_SECRET_ACCESS_KEY"), SECRET).unwrap();
 

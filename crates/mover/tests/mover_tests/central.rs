@@ -175,6 +175,8 @@ fn no_operation_shows_engine_output_to_tenants() {
             esac"#
         )
     };
+    // A restore asks kopia only about data that it cannot read itself.
+    fs::remove_dir_all(fixture.path("repository/p")).unwrap();
     for (command, operation) in [
         ("repository connect", Operation::Bootstrap { create: false }),
         (
@@ -184,7 +186,7 @@ fn no_operation_shows_engine_output_to_tenants() {
             },
         ),
         (
-            "snapshot restore",
+            " show ",
             Operation::Restore {
                 item: restore_item(&fixture, &taken, Existing::Replace),
             },

@@ -58,14 +58,13 @@ fn jobs_repeat_no_read_and_list_other_sources_only_if_they_find_no_backup() {
 
     fixture.directory("target", 0o755);
     let item = restore_item(&fixture, &taken, Existing::Reject);
-    // Each level of directories needs one `show`.
-    let expected = "repository connect, show, show, snapshot list, snapshot restore";
+    let expected = "repository connect";
     assert_commands(&fixture, Operation::Restore { item }, expected);
     fixture.assert_restored("");
 
     // A small file is read instead of checking the packs of the whole repository.
     let mut item = restore_item(&fixture, &taken, Existing::Replace);
     item.paths = vec!["a".to_owned()];
-    let expected = "content show, repository connect, show, snapshot list, snapshot restore";
+    let expected = "content show, repository connect, show";
     assert_commands(&fixture, Operation::Restore { item }, expected);
 }

@@ -268,13 +268,13 @@ fn back_up_small_files(bucket: &Bucket, files: usize) -> Operation {
 
 #[test]
 #[ignore = "slow, needs kopia"]
-fn restore_of_5000_files_needs_at_most_150_requests() {
-    for engine in [EngineKind::Kopia, EngineKind::Restic] {
+fn restore_of_5000_files_needs_few_requests() {
+    for (engine, limit) in [(EngineKind::Kopia, 30), (EngineKind::Restic, 150)] {
         let bucket = Bucket::new(engine);
         let restore = back_up_small_files(&bucket, 5_000);
         let requests = bucket.requests_of(|| bucket.run(restore));
         println!("{engine:?}: {} requests", requests.len());
-        assert!(requests.len() <= 150, "{requests:?}");
+        assert!(requests.len() <= limit, "{requests:?}");
         bucket.fixture.assert_restored("");
     }
 }
@@ -283,7 +283,7 @@ fn restore_of_5000_files_needs_at_most_150_requests() {
 #[ignore = "slow, needs kopia"]
 fn kopia_restore_that_exceeds_the_cache_downloads_packs_within_its_limit() {
     const FILES: usize = 15_000;
-    let bucket = Bucket::new(EngineKind::Kopia);
+    let bucket = Bucket::through_kopia();
     let mut spec = bucket.fixture.spec(back_up_small_files(&bucket, FILES));
     let sizes = CacheSizes::default();
     spec.repository.cache = Some(sizes);

@@ -16,7 +16,7 @@ use std::process::Command;
 use std::time::{Duration, SystemTime};
 
 on_both_engines! {
-    |engine| &Scenario::new(engine);
+    |engine| &Scenario::new(Bucket::new(engine));
     killed_restore_downloads_only_the_remaining_files, "needs kopia";
     old_files_with_the_size_and_time_of_the_snapshot_are_replaced, "needs kopia";
     resumed_merge_keeps_other_files_and_leaves_none_of_its_own, "needs kopia";
@@ -28,12 +28,33 @@ on_both_engines! {
     long_outage_is_transient_and_the_next_attempt_finishes: "slow", "slow, needs kopia";
 }
 
+/// Runs cases with chunks that cannot be compared, so that they resume by modification times.
+macro_rules! through_kopia {
+    ($($case:ident, $needs:literal;)*) => {
+        mod through_kopia {$(
+            #[test]
+            #[ignore = $needs]
+            fn $case() {
+                super::$case(&super::Scenario::new(super::Bucket::through_kopia()));
+            }
+        )*}
+    };
+}
+
+through_kopia! {
+    killed_restore_downloads_only_the_remaining_files, "slow, needs kopia";
+    old_files_with_the_size_and_time_of_the_snapshot_are_replaced, "needs kopia";
+    resumed_merge_keeps_other_files_and_leaves_none_of_its_own, "slow, needs kopia";
+    edited_restore_does_not_trust_the_files_that_it_kept, "slow, needs kopia";
+    selected_paths_are_resumed_in_a_new_volume, "slow, needs kopia";
+    resumed_rollback_fits_a_nearly_full_volume, "slow, needs kopia, root";
+    long_outage_is_transient_and_the_next_attempt_finishes, "slow, needs kopia";
+}
+
 const FILES: usize = 40;
 const FILE_BYTES: usize = 80 << 10;
-/// The files of one directory share a Restic pack, which is downloaded with one request.
+/// The files of one directory share a pack, which is downloaded with one request, except by kopia.
 const FILES_PER_DIRECTORY: usize = 4;
-/// The fixture's two small files and the symlink. Kopia stores them in the pack of the other files.
-const SMALL_ENTRIES: usize = 3;
 
 /// A snapshot of [`FILES`] random files, the fixture's two small files and a symlink, and an empty target.
 struct Scenario {
@@ -62,8 +83,7 @@ fn backup_time() -> SystemTime {
 }
 
 impl Scenario {
-    fn new(engine: EngineKind) -> Self {
-        let bucket = Bucket::new(engine);
+    fn new(bucket: Bucket) -> Self {
         let fixture = &bucket.fixture;
         let source = fixture.path("source");
         for number in 0..FILES {
@@ -75,13 +95,12 @@ impl Scenario {
         }
         symlink("sub", source.join("current")).unwrap();
         fixture.directory("source/data", 0o750);
-        let mut items = Vec::new();
-        if engine == EngineKind::Restic {
-            items.extend((0..FILES / FILES_PER_DIRECTORY).map(|number| BackupItem {
+        let mut items: Vec<_> = (0..FILES / FILES_PER_DIRECTORY)
+            .map(|number| BackupItem {
                 read_from: source.join(format!("data/{number}")).display().to_string(),
                 ..fixture.item(&number.to_string())
-            }));
-        }
+            })
+            .collect();
         items.push(fixture.item("whole"));
         let taken = bucket.run(Operation::Backup { items }).taken().pop().unwrap();
         fixture.directory("target", 0o755);
@@ -109,9 +128,10 @@ impl Scenario {
 
     /// The number of downloads for this many files.
     fn downloads(&self, files: usize) -> usize {
-        match self.fixture().engine {
-            EngineKind::Kopia => files,
-            EngineKind::Restic => files / FILES_PER_DIRECTORY,
+        if self.fixture().is_read_through_kopia {
+            files
+        } else {
+            files / FILES_PER_DIRECTORY
         }
     }
 
@@ -127,11 +147,11 @@ impl Scenario {
         read("source") == read("target")
     }
 
-    /// Whether the next attempt must skip the file. Restic compares its contents, and Kopia relies on its time.
+    /// Whether the next attempt must skip the file. Without comparable chunks, it relies on the time.
     fn is_finished(&self, number: usize) -> bool {
         let metadata = self.target(&file_name(number)).metadata();
         let has_time = metadata.is_ok_and(|found| found.modified().unwrap() == backup_time());
-        self.has_contents(number) && (has_time || self.fixture().engine == EngineKind::Restic)
+        self.has_contents(number) && (has_time || !self.fixture().is_read_through_kopia)
     }
 
     fn finished_files(&self) -> usize {
@@ -140,13 +160,11 @@ impl Scenario {
 
     /// The most downloads that a restore of the files with these numbers may make.
     fn download_limit(&self, numbers: impl Iterator<Item = usize>) -> usize {
-        match self.fixture().engine {
-            EngineKind::Kopia => numbers.count() + SMALL_ENTRIES,
-            EngineKind::Restic => {
-                let packs: BTreeSet<_> = numbers.map(|number| number / FILES_PER_DIRECTORY).collect();
-                packs.len()
-            }
+        if self.fixture().is_read_through_kopia {
+            return numbers.count();
         }
+        let packs: BTreeSet<_> = numbers.map(|number| number / FILES_PER_DIRECTORY).collect();
+        packs.len()
     }
 
     fn command(&self, item: &RestoreItem) -> Command {
@@ -249,11 +267,6 @@ fn resumed_merge_keeps_other_files_and_leaves_none_of_its_own(scenario: &Scenari
     private(&of_application);
     let merge = scenario.with(Existing::Replace, false);
     scenario.interrupt(&merge, 24);
-    if scenario.fixture().engine == EngineKind::Kopia {
-        let temporary = scenario.target(&format!("{}1234567890", file_name(0)));
-        fs::write(&temporary, "a part").unwrap();
-        private(&temporary);
-    }
     scenario.resume(&merge);
     fs::remove_file(of_application).unwrap();
     scenario.fixture().assert_restored("");
@@ -273,15 +286,6 @@ fn resumed_restore_keeps_existing_files_if_asked_to(scenario: &Scenario) {
 fn edited_restore_does_not_trust_the_files_that_it_kept(scenario: &Scenario) {
     write_with_time(scenario.target(&file_name(0)), &[1; FILE_BYTES], backup_time());
     scenario.interrupt(&scenario.with(Existing::Keep, false), 8);
-    // The kill can leave temporary files of kopia. A restore that starts over keeps them, like any other extra file.
-    let known: Vec<_> = (0..FILES)
-        .map(|number| scenario.target(&file_name(number)))
-        .collect();
-    for path in walk(&scenario.target("data")) {
-        if path.is_file() && !known.contains(&path) {
-            fs::remove_file(path).unwrap();
-        }
-    }
     scenario.restore_all(&scenario.with(Existing::Replace, false));
     scenario.fixture().assert_restored("");
 }
@@ -338,11 +342,11 @@ fn long_outage_is_transient_and_the_next_attempt_finishes(scenario: &Scenario) {
 #[test]
 #[ignore = "needs kopia"]
 fn killed_kopia_ends_the_container_like_an_out_of_memory_kill() {
-    let fixture = Fixture::with(EngineKind::Kopia);
+    let fixture = Fixture::through_kopia();
     let mut item = restore_item(&fixture, &fixture.back_up(0..1)[0], Existing::Reject);
     item.exclusive = true;
     fixture.directory("target", 0o755);
-    let kill = r#"case "$*" in *--flush-files*) kill -9 $$ ;; esac"#;
+    let kill = r#"case "$*" in *'server start'*) kill -9 $$ ;; esac"#;
     let run = fixture.run_wrapped(kill, Operation::Restore { item });
     assert_eq!((run.code, run.message.as_str()), (Some(137), ""));
 }

@@ -154,18 +154,13 @@ fn edit_that_keeps_size_and_time_is_rolled_back_and_can_be_undone(engine: Engine
 #[test]
 #[ignore = "needs kopia"]
 fn interrupted_rollback_writes_the_changed_file_and_leaves_the_other_alone() {
-    let fixture = Fixture::with(EngineKind::Kopia);
+    let fixture = Fixture::through_kopia();
     let chosen = take(&fixture, backup(&fixture, "first"));
     edit_in_place(&fixture.path("source/a"), b'x').unwrap();
     let before = change_time(&fixture, "source/sub/b");
     let safety = take(&fixture, safety_backup(&fixture, &chosen));
-    let fail = "case \"$*\" in *'snapshot restore'*) exit 1;; esac";
-    assert!(
-        fixture
-            .run_wrapped(fail, restore(&fixture, &chosen, &safety))
-            .class()
-            .is_some()
-    );
+    let failed = fixture.run_without_data_packs(restore(&fixture, &chosen, &safety));
+    assert!(failed.class().is_some());
     succeeded(fixture.run(restore(&fixture, &chosen, &safety)));
     assert_eq!(first_byte(&fixture, "source/a"), 'a');
     assert_eq!(change_time(&fixture, "source/sub/b"), before);
@@ -174,7 +169,7 @@ fn interrupted_rollback_writes_the_changed_file_and_leaves_the_other_alone() {
 #[test]
 #[ignore = "needs kopia"]
 fn rollback_without_proof_writes_every_file() {
-    let fixture = Fixture::with(EngineKind::Kopia);
+    let fixture = Fixture::through_kopia();
     let chosen = take(&fixture, backup(&fixture, "first"));
     let assert_full_restore = |safety: &TakenSnapshot| {
         let before = change_time(&fixture, "source/sub/b");

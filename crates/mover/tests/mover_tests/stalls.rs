@@ -250,22 +250,14 @@ fn past_outage_is_not_reported_as_lost_files_by_kopia() {
     let mut item = restore_item(&fixture, &taken, Existing::Reject);
     item.options.ignore_errors = true;
     let root = fixture.path("").display().to_string();
-    let hide_packs_from_restore = format!(
-        r#"case "$*" in
-        *--ignore-errors*) mv {root}/repository/p {root}/hidden ;;
-        *) [ ! -d {root}/hidden ] || mv {root}/hidden {root}/repository/p ;;
-        esac"#
+    std::fs::rename(fixture.path("repository/p"), fixture.path("hidden")).unwrap();
+    // The packs are missing until kopia has looked for them too.
+    let end_outage = format!(
+        r#"case "$*" in *'repository status'*) [ ! -d {root}/hidden ] || mv {root}/hidden {root}/repository/p ;; esac"#
     );
-    let run = fixture.run_wrapped(
-        &hide_packs_from_restore,
-        Operation::Restore { item: item.clone() },
-    );
-    assert_eq!(
-        run.class(),
-        Some(FailureClass::BackendUnreachable),
-        "{}",
-        run.message
-    );
-    assert_eq!(fixture.run(Operation::Restore { item }).class(), None);
+
+    let run = fixture.run_wrapped(&end_outage, Operation::Restore { item });
+
+    assert_eq!(run.class(), None, "{}", run.message);
     fixture.assert_restored("");
 }

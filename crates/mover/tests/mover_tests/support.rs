@@ -3,8 +3,10 @@
 use holdfast_protocol::backend::BackendAccess;
 use holdfast_protocol::ids::RepositoryId;
 use holdfast_protocol::outcome::{FailureClass, OperationResult, Outcome, TakenSnapshot};
+use holdfast_protocol::restore::DataCheck;
 use holdfast_protocol::work::{
-    BackupItem, BatchMember, EngineKind, MoverJobSpec, Operation, RepositoryAccess, ResultsEndpoint, SourceId,
+    BackupItem, BatchMember, EngineKind, KopiaFormat, MoverJobSpec, Operation, RepositoryAccess,
+    ResultsEndpoint, SourceId,
 };
 use std::collections::BTreeMap;
 use std::fs;
@@ -48,6 +50,8 @@ pub struct Fixture {
     pub dir: TempDir,
     pub unique_id: Option<RepositoryId>,
     pub engine: EngineKind,
+    /// Whether a new Kopia repository gets a hash that only kopia computes, so that restores read it through kopia.
+    pub is_read_through_kopia: bool,
     /// UID that the mover switches to.
     pub user: Option<u32>,
     pub central: bool,
@@ -119,6 +123,7 @@ impl Fixture {
             dir,
             unique_id: None,
             engine: EngineKind::Restic,
+            is_read_through_kopia: false,
             user: None,
             central: false,
         }
@@ -135,6 +140,23 @@ impl Fixture {
         fixture.engine = engine;
         fixture.create_repository();
         fixture
+    }
+
+    /// A fixture with a Kopia repository whose chunks the mover can neither read nor compare itself.
+    pub fn through_kopia() -> Self {
+        let mut fixture = Self::empty();
+        fixture.engine = EngineKind::Kopia;
+        fixture.is_read_through_kopia = true;
+        fixture.create_repository();
+        fixture
+    }
+
+    /// Runs the mover while the Kopia repository lacks the contents of all files.
+    pub fn run_without_data_packs(&self, operation: Operation) -> Run {
+        fs::rename(self.path("repository/p"), self.path("hidden")).unwrap();
+        let run = self.run(without_data_check(operation));
+        fs::rename(self.path("hidden"), self.path("repository/p")).unwrap();
+        run
     }
 
     /// Creates an empty repository that is cheap to open in the directory `repository`.
@@ -186,7 +208,10 @@ impl Fixture {
                 unique_id: self.unique_id.clone(),
                 user: self.user,
                 cache: None,
-                kopia: None,
+                kopia: self.is_read_through_kopia.then(|| KopiaFormat {
+                    hash: Some("BLAKE3-256".to_owned()),
+                    ..KopiaFormat::default()
+                }),
                 throttle: None,
             },
             operation,
@@ -350,6 +375,13 @@ impl Fixture {
     pub fn ids(&self) -> Vec<String> {
         ids_in(&self.path("repository"))
     }
+}
+
+pub fn without_data_check(mut operation: Operation) -> Operation {
+    if let Operation::Restore { item } = &mut operation {
+        item.data_check = Some(DataCheck::Skip);
+    }
+    operation
 }
 
 /// Polls `condition`. The time limit only ends a test that would hang.

@@ -14,7 +14,7 @@ pub(super) use volume::Volume;
 
 use super::source::{Layout, Source};
 use super::walk::Walk;
-use super::{OnResumable, PlanError, ProgressCounter, RestoreOptions, RestorePlan, Restored, writer};
+use super::{OnResumable, PlanError, ProgressCounter, RestoreOptions, Restored, writer};
 use crate::selection::Selection;
 use crate::{EngineError, SnapshotInfo};
 use rustix::process::geteuid;
@@ -76,14 +76,14 @@ pub(super) struct Summary {
     pub(super) has_old_files: bool,
 }
 
-/// A restore that has passed its checks.
-pub(crate) struct Plan<'a> {
+/// A restore that has passed its checks, and has not changed the target yet.
+pub struct RestorePlan<'a> {
     request: Request<'a>,
     summary: Summary,
     progress: ProgressCounter,
 }
 
-impl<'a> Plan<'a> {
+impl<'a> RestorePlan<'a> {
     /// Implements [`crate::Repository::plan_restore`].
     pub(crate) fn new(
         source: Box<dyn Source + 'a>,
@@ -114,10 +114,12 @@ impl<'a> Plan<'a> {
             progress: progress.clone(),
         })
     }
-}
 
-impl RestorePlan for Plan<'_> {
-    fn execute(self: Box<Self>, on_resumable: OnResumable<'_>) -> Result<Restored, EngineError> {
+    /// Changes the target. Written contents are not read back.
+    ///
+    /// # Errors
+    /// The class names the origin: the target, damaged data or unreachable storage. The target may be partly written.
+    pub fn execute(self, on_resumable: OnResumable<'_>) -> Result<Restored, EngineError> {
         writer::run(&self.request, &self.summary, &self.progress, on_resumable)
     }
 }

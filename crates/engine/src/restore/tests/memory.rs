@@ -4,7 +4,7 @@ use crate::files::{DirectoryVisitor, Entry, FileInfo, FileKind, OwnerAndMode, Re
 use crate::restore::source::{
     Capabilities, Chunk, ChunkVisitor, Layout, LocatedChunk, PackRange, ProvenFiles, Source,
 };
-use crate::restore::{Coverage, Plan, PlanError, RestorePlan as _, copy_contents};
+use crate::restore::{Coverage, PlanError, RestorePlan, copy_contents};
 use crate::{EngineError, ProgressCounter, RestoreOptions, Restored, SnapshotInfo, SourceId};
 use bytes::Bytes;
 use jiff::Timestamp;
@@ -97,7 +97,7 @@ impl Backup {
         self.hook.as_ref().map_or(Ok(()), |hook| hook(event))
     }
 
-    pub fn plan(&self, to: &Path, options: &RestoreOptions) -> Result<Box<Plan<'_>>, PlanError> {
+    pub fn plan(&self, to: &Path, options: &RestoreOptions) -> Result<RestorePlan<'_>, PlanError> {
         self.plan_with_proof(to, options, ProvenFiles::default())
     }
 
@@ -114,7 +114,7 @@ impl Backup {
             stores_attributes: true,
             proven,
         };
-        Plan::new(
+        RestorePlan::new(
             Box::new(self),
             layout,
             &snapshot(),
@@ -122,7 +122,6 @@ impl Backup {
             options,
             &ProgressCounter::default(),
         )
-        .map(Box::new)
     }
 
     pub fn restore(&self, to: &Path, options: &RestoreOptions) -> Result<Restored, EngineError> {

@@ -174,7 +174,7 @@ impl Case {
         let resumable = directory.join("resumable");
         let mut options = RestoreOptions {
             attempt: if resumable.exists() {
-                Attempt::Resumed { since: TIME.into() }
+                Attempt::Resumed
             } else {
                 Attempt::First
             },

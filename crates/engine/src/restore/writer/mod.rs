@@ -46,7 +46,7 @@ pub(super) fn run(
         root: root.map_err(|cause| EngineError::target(to, cause))?,
         filesystem: File::open(to).ok(),
         trusts_times: AtomicBool::new(
-            options.attempt.is_resumed() && !request.source.capabilities().can_compare,
+            options.attempt == Attempt::Resumed && !request.source.capabilities().can_compare,
         ),
         original_modes: Mutex::default(),
         new_parents: Mutex::default(),
@@ -108,7 +108,7 @@ impl Writer<'_> {
 
         let mut mismatches = std::mem::take(&mut *self.mismatches.lock());
         mismatches.sort_by(|a, b| a.path.cmp(&b.path));
-        restored.mismatches = Some(mismatches);
+        restored.mismatches = mismatches;
         for (path, reason) in std::mem::take(&mut *self.skipped.lock()) {
             restored.skipped.push(Skipped { path, reason });
         }
@@ -362,7 +362,7 @@ impl Writer<'_> {
         match self.request.options.attempt {
             Attempt::Single => false,
             Attempt::First => !self.downloader.source.capabilities().can_compare,
-            Attempt::Resumed { .. } => true,
+            Attempt::Resumed => true,
         }
     }
 

@@ -519,7 +519,7 @@ pub fn restore_matches_source(engine: &dyn Engine) {
         )
         .unwrap();
     assert_eq!(tree(&target), original);
-    assert_eq!(restored.mismatches, Some(Vec::new()), "everything could be set");
+    assert_eq!(restored.mismatches, Vec::new(), "everything could be set");
     // A second restore overwrites changed files and keeps extra files.
     fs::write(target.join("a"), "damaged").unwrap();
     fs::write(target.join("more"), "mine").unwrap();
@@ -629,9 +629,7 @@ pub fn restore_applies_existing_file_options(engine: &dyn Engine) {
     fs::create_dir_all(&target).unwrap();
     fs::write(target.join("a"), "mine").unwrap();
     fs::write(target.join("more"), "mine too").unwrap();
-    // Kopia fails instead of skipping a file that differs.
-    let kept = repository.restore(&taken[0].id, &target, &keep, &ProgressCounter::default());
-    assert!(kept.is_ok() || class(kept) == ErrorClass::TargetUnwritable);
+    restore(&keep);
     assert_eq!(fs::read(target.join("a")).unwrap(), b"mine");
     let reject = RestoreOptions {
         existing: Existing::Reject,

@@ -1,9 +1,10 @@
-//! Tests that Kopia restores of many small files download whole packs.
+//! Tests that a restore through kopia downloads whole packs for many small files.
 
 use super::{bucket, serve_with_errors};
 use crate::conformance::{Fixture, back_up, password};
 use holdfast_engine::kopia::Kopia;
 use holdfast_engine::{Engine, Location, ProgressCounter, RestoreOptions};
+use holdfast_protocol::work::KopiaFormat;
 use holdfast_testkit::script;
 use std::fs;
 use std::path::Path;
@@ -24,6 +25,10 @@ fn wrap(kopia: &Path, directory: &Path) -> Kopia {
     script::wrap(&binary, WRAPPER, kopia);
     Kopia {
         binary: Some(binary),
+        format: KopiaFormat {
+            hash: Some("BLAKE3-256".to_owned()),
+            ..KopiaFormat::default()
+        },
         ..Kopia::default()
     }
 }
@@ -69,7 +74,7 @@ fn packs_are_prefetched_only_for_many_files_and_a_failure_is_harmless() {
         requests.store(0, Ordering::Relaxed);
         let to = scratch.join(name);
         let restored = repository.restore(&id, &to, &options, &ProgressCounter::default());
-        assert_eq!(restored.unwrap().mismatches, Some(Vec::new()), "{name}");
+        assert_eq!(restored.unwrap().mismatches, Vec::new(), "{name}");
         for number in 0..files {
             let text = fs::read_to_string(to.join(format!("many/{number}"))).unwrap();
             assert_eq!(text, number.to_string(), "{name}");

@@ -5,7 +5,7 @@ use super::{
     take,
 };
 use crate::bucket::Bucket;
-use crate::support::{Fixture, on_both_engines, random_bytes};
+use crate::support::{Fixture, on_both_engines, random_bytes, without_data_check};
 use holdfast_protocol::outcome::TakenSnapshot;
 use holdfast_protocol::work::{EngineKind, Operation};
 use rustix::fs::{XattrFlags, getxattr, setxattr};
@@ -75,7 +75,7 @@ fn changed_metadata_causes_no_download(engine: EngineKind) {
 #[ignore = "needs kopia"]
 fn kopia_downloads_no_unchanged_file_with_hard_links_or_attributes() {
     const FILE_BYTES: usize = 500_000;
-    let mut bucket = Bucket::new(EngineKind::Kopia);
+    let mut bucket = Bucket::through_kopia();
     let source = bucket.fixture.path("source");
     let files = ["linked", "tagged", "sub/inherits", "second-name"].map(|name| source.join(name));
     let [linked, tagged, inherits, second_name] = &files;
@@ -165,33 +165,26 @@ fn restic_changes_no_file_in_a_dry_run_or_through_a_hard_link() {
 
 #[test]
 #[ignore = "needs kopia"]
-fn kopia_reads_each_directory_of_both_backups_once() {
-    const DIRECTORIES: usize = 600;
-    let fixture = Fixture::with(EngineKind::Kopia);
-    for number in 0..DIRECTORIES {
+fn kopia_downloads_the_directories_of_both_backups_once() {
+    let bucket = Bucket::new(EngineKind::Kopia);
+    let fixture = &bucket.fixture;
+    for number in 0..100 {
         fixture.directory(&format!("source/{number}"), 0o755);
         fs::write(fixture.path(&format!("source/{number}/{number}")), "a").unwrap();
     }
-    let chosen = take(&fixture, backup(&fixture, "first"));
+    let chosen = bucket.run(backup(fixture, "first")).taken().remove(0);
     edit_in_place(&fixture.path("source/0/0"), b'x').unwrap();
-    let safety = take(&fixture, safety_backup(&fixture, &chosen));
+    let safety = bucket.run(safety_backup(fixture, &chosen)).taken().remove(0);
 
-    let log = fixture.path("calls");
-    let record = format!(
-        "case \"$*\" in *' show k'*) echo \"$*\" >> '{}';; esac",
-        log.display()
-    );
-    succeeded(fixture.run_wrapped(&record, restore(&fixture, &chosen, &safety)));
+    // kopia does the data check, with a cache of its own.
+    let rollback = without_data_check(restore(fixture, &chosen, &safety));
+    let mut requests = bucket.requests_of(|| bucket.run(rollback));
 
-    let calls = fs::read_to_string(log).unwrap();
-    let ids: Vec<_> = calls
-        .split_whitespace()
-        .filter(|word| word.starts_with('k'))
-        .collect();
-    assert_eq!(ids.len(), ids.iter().collect::<HashSet<_>>().len());
+    requests.retain(|path| path.starts_with("/repository/q"));
+    assert!(!requests.is_empty());
     assert_eq!(
-        calls.lines().count(),
-        4,
-        "one process for each level of each backup"
+        requests.len(),
+        requests.iter().collect::<HashSet<_>>().len(),
+        "{requests:?}"
     );
 }

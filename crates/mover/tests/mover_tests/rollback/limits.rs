@@ -19,8 +19,8 @@ on_both_engines! {
 
 #[test]
 #[ignore = "needs kopia"]
-fn failed_rollback_loses_no_file_that_kopia_would_skip_or_cannot_rename() {
-    let fixture = Fixture::with(EngineKind::Kopia);
+fn failed_rollback_loses_no_file_that_looks_unchanged() {
+    let fixture = Fixture::through_kopia();
     let long = format!("source/{}", "n".repeat(255));
     let names = ["source/plain", "source/linked", "source/linked-outside", &long];
     for name in names {
@@ -38,9 +38,7 @@ fn failed_rollback_loses_no_file_that_kopia_would_skip_or_cannot_rename() {
     }
     let safety = take(&fixture, safety_backup(&fixture, &chosen));
 
-    // The IDs of directories start with `k`, so only the contents of files are unreadable.
-    let fail = "case \"$*\" in *'snapshot restore'* | *' show '[0-9a-f]*) exit 1;; esac";
-    let failed = fixture.run_wrapped(fail, restore(&fixture, &chosen, &safety));
+    let failed = fixture.run_without_data_packs(restore(&fixture, &chosen, &safety));
     assert!(failed.class().is_some());
     assert_eq!(names.map(|name| first_byte(&fixture, name)), ['B'; 4]);
 
@@ -103,7 +101,7 @@ fn longest_path_is_rolled_back_and_a_longer_one_fails_the_dry_run(engine: Engine
 
 #[test]
 #[ignore = "slow, needs kopia"]
-fn long_name_with_a_time_after_2262_is_rolled_back_and_hides_no_other_error() {
+fn long_name_with_a_time_after_2262_is_rolled_back() {
     let fixture = Fixture::with(EngineKind::Kopia);
     let source = fixture.path("source");
     let path = source.join("sub").join("n".repeat(255));
@@ -119,14 +117,6 @@ fn long_name_with_a_time_after_2262_is_rolled_back_and_hides_no_other_error() {
     assert_eq!(fs::read(&path).unwrap(), b"A");
     assert_eq!(path.metadata().unwrap().modified().unwrap(), time);
     assert_eq!(source.metadata().unwrap().mode() & 0o777, 0o750);
-
-    let obstruct = format!(
-        "case \"$*\" in *'snapshot restore'*) rm '{0}/a'; mkdir '{0}/a';; esac",
-        source.display()
-    );
-    let item = replace_volume(&fixture, &chosen);
-    let run = fixture.run_wrapped(&obstruct, Operation::Restore { item });
-    assert!(run.class().is_some(), "{}", run.message);
 }
 
 #[test]

@@ -214,13 +214,10 @@ fn stored_properties(path: &Path) -> String {
 /// What a restore may set differently from the original, depending on the engine.
 fn other_properties(path: &Path) -> String {
     let found = path.symlink_metadata().unwrap();
-    // kopia rounds the time of a symlink that it writes up to a microsecond.
-    let precision = if found.is_symlink() { 1_000 } else { 1 };
-    let nanoseconds = found.mtime_nsec().unsigned_abs().next_multiple_of(precision);
     format!(
         "{} links, time {}, {} bytes of attribute names",
         found.nlink(),
-        i128::from(found.mtime()) * 1_000_000_000 + i128::from(nanoseconds),
+        i128::from(found.mtime()) * 1_000_000_000 + i128::from(found.mtime_nsec()),
         llistxattr(path, &mut [0_u8; 100][..]).unwrap(),
     )
 }
@@ -242,15 +239,21 @@ fn describe(root: &Path, properties: fn(&Path) -> String) -> BTreeMap<PathBuf, S
 }
 
 fn rollback_is_exact(engine: EngineKind) {
-    check_generated_histories(engine, 0);
+    check_generated_histories(&Fixture::with(engine), 0);
+}
+
+#[test]
+#[ignore = "slow, needs kopia, root"]
+fn rollback_through_kopia_is_exact() {
+    check_generated_histories(&Fixture::through_kopia(), 0);
 }
 
 fn rollback_that_deletes_files_first_is_exact(engine: EngineKind) {
-    check_generated_histories(engine, 32 << 20);
+    check_generated_histories(&Fixture::with(engine), 32 << 20);
 }
 
 /// The volume also has a sparse file of `hole_bytes`, which decides whether the rollback deletes files first.
-fn check_generated_histories(engine: EngineKind, hole_bytes: u64) {
+fn check_generated_histories(fixture: &Fixture, hole_bytes: u64) {
     // A failure names the few changes of its directory, so shrinking would only take time.
     let config = ProptestConfig {
         cases: 1,
@@ -258,10 +261,9 @@ fn check_generated_histories(engine: EngineKind, hole_bytes: u64) {
         failure_persistence: None,
         ..ProptestConfig::default()
     };
-    proptest!(config, |(generated in prop::collection::vec(histories(engine), DIRECTORIES))| {
-        let fixture = Fixture::with(engine);
+    proptest!(config, |(generated in prop::collection::vec(histories(fixture.engine), DIRECTORIES))| {
         File::create(fixture.path("source/sparse")).unwrap().set_len(hole_bytes).unwrap();
-        compare(&fixture, &generated);
+        compare(fixture, &generated);
     });
 }
 

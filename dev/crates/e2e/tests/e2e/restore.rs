@@ -181,11 +181,8 @@ async fn restores_into_a_new_namespace() -> Result<()> {
     lab.create(again).await?;
     let status = ended(&lab, &ns, "over").await?;
     assert_eq!(status.phase, Some(RestorePhase::Failed));
-    // kopia stops at the first file whose owner it cannot set.
-    if objects::keeps_every_kind_of_file() {
-        assert_eq!(reason(&status), "MetadataNotRestored");
-        assert_eq!(content(&lab, &ns, "back").await?.entries, actual.entries);
-    }
+    assert_eq!(reason(&status), "MetadataNotRestored");
+    assert_eq!(content(&lab, &ns, "back").await?.entries, actual.entries);
 
     // Deleting a Restore keeps its PVC.
     let api: Api<Restore> = lab.api(&ns);

@@ -139,7 +139,6 @@ const MOVER_LAYERS: &[&str] = &[
     "ownership",
     "privileged",
     "tree",
-    "method",
     "marker",
     "preflight",
     "plan",

@@ -1,0 +1,254 @@
+//! Supplies the listings and chunks of Kopia snapshots to restores and browse sessions
+//! (`docs/design/engines.md#reading-kopia-repositories`).
+
+mod chunks;
+mod direct;
+mod server;
+mod storage;
+mod through_kopia;
+
+use super::entry::parse_listing;
+use super::{Connection, output};
+use crate::files::{DirectoryVisitor, Entry, Reader, failed};
+use crate::restore::copy_contents;
+use crate::source::{Capabilities, Chunk, ChunkVisitor, LocatedChunk, PackRange, Source};
+use crate::{EngineError, RestoreOptions, SnapshotInfo};
+use chunks::{BytesOrLoss, ChunkReader, Wanted};
+pub(super) use direct::Direct;
+use holdfast_kopia_format::{Error, ObjectId, parse_chunk_list, read_objects};
+use parking_lot::Mutex;
+use std::io::Write;
+use std::sync::mpsc::sync_channel;
+use std::thread;
+pub(super) use storage::object_key;
+
+/// The size of the listings or chunk lists that are held in memory together.
+const METADATA_BATCH_BYTES: u64 = 16 << 20;
+/// The size that is assumed for one of them if the index is not loaded.
+const ASSUMED_METADATA_BYTES: u64 = 1 << 20;
+/// The size and the number of the decoded chunks that may wait for the writer.
+const QUEUE_BYTES: u64 = 1 << 20;
+const QUEUE_CHUNKS: u64 = 256;
+
+pub(super) struct KopiaSource<'a> {
+    reader: ChunkReader<'a>,
+    /// Whether a read goes on after a lost chunk.
+    ignores_errors: bool,
+    /// The root of a snapshot of a single file. It appears as the only entry of the directory without an object ID.
+    pub(super) single_file: Option<Entry>,
+}
+
+impl<'a> KopiaSource<'a> {
+    pub(super) fn new(connection: &'a Connection, options: &RestoreOptions) -> Result<Self, EngineError> {
+        Ok(Self {
+            reader: ChunkReader::new(connection, options.parallel)?,
+            ignores_errors: options.ignore_errors,
+            single_file: None,
+        })
+    }
+
+    /// Reads listings or chunk lists in batches, as far as the result is consumed. Yields one item for each ID.
+    fn read_metadata(&self, mut ids: &[ObjectId]) -> impl Iterator<Item = BytesOrLoss> {
+        let mut failure = None;
+        let batches = std::iter::from_fn(move || {
+            let mut bytes = 0;
+            let fitting = ids.iter().take_while(|id| {
+                bytes += self.estimate_bytes(id);
+                bytes <= METADATA_BATCH_BYTES
+            });
+            let count = fitting.count().max(1);
+            let batch = ids.split_off(..count)?;
+
+            // During an outage, each further batch would wait for its own retries.
+            let objects = failure.clone().map_or_else(|| self.read_batch(batch), Err);
+            failure = objects.as_ref().err().cloned();
+            Some(objects.unwrap_or_else(|error| vec![Err(error); count]))
+        });
+        batches.flatten()
+    }
+
+    fn estimate_bytes(&self, id: &ObjectId) -> u64 {
+        if id.chunk_list().is_some() {
+            return METADATA_BATCH_BYTES;
+        }
+        let location = self
+            .reader
+            .direct
+            .and_then(|repository| repository.index().locate(id).ok());
+        location.map_or(ASSUMED_METADATA_BYTES, |location| location.plain_bytes.into())
+    }
+
+    fn read_batch(&self, ids: &[ObjectId]) -> Result<Vec<BytesOrLoss>, EngineError> {
+        let objects = read_objects(ids, |ids| {
+            let chunks = Mutex::new(vec![Ok(Vec::new()); ids.len()]);
+            let wanted = ids.iter().enumerate().map(|(position, &id)| Wanted {
+                position,
+                id,
+                bytes: ASSUMED_METADATA_BYTES,
+            });
+            self.reader.read(wanted.collect(), &|position, bytes| {
+                chunks.lock()[position] = bytes.map_err(|loss| Error::Damaged(loss.why().to_owned()));
+                Ok(())
+            })?;
+            Ok::<_, EngineError>(chunks.into_inner())
+        })?;
+        Ok(objects
+            .into_iter()
+            .map(|object| object.map_err(EngineError::damaged))
+            .collect())
+    }
+}
+
+/// Both [`Entry::object`] and [`Chunk::id`] hold the text of an object ID.
+fn parse_id(text: &[u8]) -> Result<ObjectId, EngineError> {
+    String::from_utf8_lossy(text)
+        .parse()
+        .map_err(EngineError::damaged)
+}
+
+fn object_of(entry: &Entry) -> Result<ObjectId, EngineError> {
+    parse_id(entry.object.as_encoded_bytes())
+}
+
+fn chunk(id: ObjectId, length: u64) -> Chunk {
+    Chunk {
+        id: id.to_string().into_bytes().into(),
+        length,
+    }
+}
+
+impl Reader for KopiaSource<'_> {
+    fn root(&self, snapshot: &SnapshotInfo) -> Entry {
+        let root = snapshot.root.as_deref().filter(|id| output::is_directory_id(id));
+        Entry::root(root.unwrap_or_default())
+    }
+
+    fn directories(&self, directories: &[&Entry], visit: DirectoryVisitor<'_>) -> Result<(), EngineError> {
+        if let [root] = directories
+            && root.name.is_empty()
+            && root.object.is_empty()
+        {
+            let file = self
+                .single_file
+                .clone()
+                .ok_or_else(|| failed("the backup has no root directory"))?;
+            return visit(0, vec![file]);
+        }
+
+        let ids: Vec<_> = directories
+            .iter()
+            .map_while(|entry| object_of(entry).ok())
+            .collect();
+        for (index, listing) in self.read_metadata(&ids).enumerate() {
+            let entries = parse_listing(&listing?).map_err(EngineError::damaged)?;
+            visit(index, entries)?;
+        }
+
+        let invalid = directories.get(ids.len());
+        invalid.map_or(Ok(()), |entry| object_of(entry).map(drop))
+    }
+
+    fn contents(&self, files: &[&Entry], to: &mut dyn Write) -> Result<(), EngineError> {
+        copy_contents(self, files, to)
+    }
+}
+
+impl Source for KopiaSource<'_> {
+    fn capabilities(&self) -> Capabilities {
+        Capabilities {
+            can_compare: self.reader.keys.is_some(),
+            // kopia has retried before a read fails.
+            needs_retries: false,
+            max_parallel_reads: usize::MAX,
+            directories_per_call: 1,
+        }
+    }
+
+    fn chunks(&self, files: &[&Entry]) -> Vec<Result<Vec<Chunk>, EngineError>> {
+        let objects: Vec<_> = files.iter().map(|file| object_of(file)).collect();
+        let list_ids: Vec<_> = objects
+            .iter()
+            .flatten()
+            .filter_map(ObjectId::chunk_list)
+            .collect();
+        let mut lists = self.read_metadata(&list_ids);
+
+        let mut describe = |file: &Entry, id: ObjectId| {
+            let Some(list) = id.chunk_list().and_then(|_| lists.next()) else {
+                return Ok(vec![chunk(id, file.size)]);
+            };
+            let parts = parse_chunk_list(&list?).map_err(EngineError::damaged)?;
+            Ok(parts
+                .iter()
+                .map(|part| chunk(part.id, part.length.into()))
+                .collect())
+        };
+        files
+            .iter()
+            .zip(objects)
+            .map(|(file, id)| describe(file, id?))
+            .collect()
+    }
+
+    fn matches(&self, chunk: &Chunk, bytes: &[u8]) -> bool {
+        let (Some(keys), Ok(id)) = (&self.reader.keys, parse_id(&chunk.id)) else {
+            return false;
+        };
+        id.as_content()
+            .is_some_and(|content| keys.matches(content, bytes))
+    }
+
+    fn locate(&self, chunk: &Chunk) -> Option<PackRange> {
+        let index = self.reader.direct?.index();
+        let location = index.locate(&parse_id(&chunk.id).ok()?).ok()?;
+        Some(PackRange {
+            pack: index.pack_name(location.pack).into(),
+            offset: location.offset.into(),
+            length: location.stored_bytes.into(),
+            encoding: location.compression,
+        })
+    }
+
+    /// Looks the chunks up again, so their ranges may be outdated.
+    fn read(&self, chunks: &[LocatedChunk<'_>], visit: ChunkVisitor<'_>) -> Result<(), EngineError> {
+        let mut wanted = Vec::new();
+        for (position, LocatedChunk { chunk, .. }) in chunks.iter().enumerate() {
+            wanted.push(Wanted {
+                position,
+                id: parse_id(&chunk.id)?,
+                bytes: chunk.length,
+            });
+        }
+        let largest = wanted.iter().map(|chunk| chunk.bytes).fold(1, u64::max);
+        let (sender, receiver) = sync_channel(QUEUE_CHUNKS.min(QUEUE_BYTES / largest) as usize);
+
+        // Chunks arrive on several threads, and `visit` must run on this one.
+        thread::scope(|scope| {
+            let download = scope.spawn(move || {
+                self.reader.read(wanted, &|position, bytes| match bytes {
+                    Err(loss) if !self.ignores_errors => Err(loss),
+                    bytes => sender
+                        .send((position, bytes))
+                        .map_err(|_| failed("the restore has ended")),
+                })
+            });
+
+            let mut result = Ok(());
+            for (position, bytes) in receiver {
+                match bytes {
+                    Ok(bytes) => visit(position, bytes.into())?,
+                    Err(loss) => result = Err(loss),
+                }
+            }
+            download
+                .join()
+                .unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
+            result
+        })
+    }
+
+    /// A read has already reloaded the index before it fails.
+    fn reload(&self) -> Result<(), EngineError> {
+        self.reader.check_reachable()
+    }
+}

@@ -1,0 +1,311 @@
+//! The storage from which the engine reads a Kopia repository without kopia: a directory or S3, with a download limit.
+
+use crate::disk_cache::DiskCache;
+use crate::{Location, activity};
+use holdfast_kopia_format::{Blob, DirectoryStorage, Error, Storage};
+use object_store::ObjectStoreExt as _;
+use object_store::aws::AmazonS3;
+use object_store::list::{PaginatedListOptions, PaginatedListStore as _};
+use object_store::path::Path;
+use parking_lot::Mutex;
+use std::fmt::Display;
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+use std::time::{Duration, Instant};
+use tokio::runtime::{Builder, Runtime};
+
+/// The first letters of the packs with the contents of files, and of those with listings, chunk lists and manifests.
+const DATA_PACK: char = 'p';
+const METADATA_PACK: char = 'q';
+
+/// The unit in which metadata is downloaded and cached.
+const BLOCK_BYTES: u64 = 256 << 10;
+/// Under a download limit, a request has the bytes of one second, or at least these.
+const MIN_LIMITED_REQUEST_BYTES: u64 = 1 << 20;
+
+/// `None` if only kopia can read the location. Sends no request.
+pub(super) fn open(at: &Location, limit: &Arc<DownloadLimit>) -> Result<Option<Box<dyn Storage>>, Error> {
+    let limit = Arc::clone(limit);
+    if let Some(root) = at.directory() {
+        let storage = DirectoryStorage::open(root)?;
+        return Ok(Some(Box::new(Limited { storage, limit })));
+    }
+    if at.is_kopia_only() || at.point_in_time().is_some() {
+        return Ok(None);
+    }
+
+    let storage = BucketStorage::new(at)?;
+    Ok(Some(Box::new(MetadataCache::new(Limited { storage, limit }))))
+}
+
+fn failed(cause: impl Display) -> Error {
+    Error::Storage(cause.to_string())
+}
+
+struct BucketStorage {
+    store: AmazonS3,
+    runtime: Runtime,
+    /// Need not end with a slash.
+    prefix: String,
+}
+
+impl BucketStorage {
+    fn new(at: &Location) -> Result<Self, Error> {
+        Ok(Self {
+            store: at.s3_client().map_err(failed)?,
+            runtime: Builder::new_multi_thread()
+                .worker_threads(2)
+                .enable_all()
+                .build()
+                .map_err(failed)?,
+            prefix: at.prefix().to_owned(),
+        })
+    }
+}
+
+/// The key of a blob. `None` if the client would change it: without its leading slash, it is the key of another repository.
+pub(in crate::kopia) fn object_key(prefix: &str, blob: &str) -> Option<Path> {
+    let name = format!("{prefix}{blob}");
+    Path::parse(&name).ok().filter(|key| key.as_ref() == name)
+}
+
+impl Storage for BucketStorage {
+    fn list(&self, prefix: &str) -> Result<Vec<Blob>, Error> {
+        let prefix = format!("{}{prefix}", self.prefix);
+        let mut blobs = Vec::new();
+        let mut page_token = None;
+
+        loop {
+            let options = PaginatedListOptions {
+                page_token,
+                // Other repositories may be below this one.
+                delimiter: Some("/".into()),
+                ..PaginatedListOptions::default()
+            };
+            let page = self
+                .runtime
+                .block_on(self.store.list_paginated(Some(&prefix), options))
+                .map_err(failed)?;
+            blobs.extend(page.result.objects.iter().filter_map(|object| {
+                let name = object.location.as_ref().strip_prefix(&self.prefix)?;
+                Some(Blob {
+                    name: name.to_owned(),
+                    bytes: object.size,
+                })
+            }));
+
+            page_token = page.page_token;
+            if page_token.is_none() {
+                return Ok(blobs);
+            }
+        }
+    }
+
+    fn read(&self, name: &str, range: Range<u64>) -> Result<Vec<u8>, Error> {
+        let key = object_key(&self.prefix, name)
+            .ok_or_else(|| Error::Unsupported("an unusual prefix".to_owned()))?;
+        match self.runtime.block_on(self.store.get_range(&key, range)) {
+            Ok(bytes) => Ok(bytes.into()),
+            Err(object_store::Error::NotFound { .. }) => {
+                Err(Error::Damaged(format!("{name} does not exist")))
+            }
+            Err(cause) => Err(failed(cause)),
+        }
+    }
+}
+
+/// Keeps the average rate of all threads' downloads below a limit.
+pub(super) struct DownloadLimit {
+    bytes_per_second: Option<u64>,
+    /// When the bytes so far are within the limit.
+    free_at: Mutex<Instant>,
+}
+
+impl DownloadLimit {
+    pub(super) fn new(bytes_per_second: Option<u64>) -> Self {
+        Self {
+            bytes_per_second: bytes_per_second.filter(|rate| *rate > 0),
+            free_at: Mutex::new(Instant::now()),
+        }
+    }
+
+    /// Waits until a download of `bytes` is within the limit.
+    pub(super) fn wait(&self, bytes: u64) {
+        let Some(rate) = self.bytes_per_second else { return };
+        let until = {
+            let mut free_at = self.free_at.lock();
+            *free_at = Instant::now().max(*free_at) + Duration::from_secs_f64(bytes as f64 / rate as f64);
+            *free_at
+        };
+
+        while let Some(remaining) = until.checked_duration_since(Instant::now()) {
+            activity::record();
+            thread::sleep(remaining.min(Duration::from_secs(1)));
+        }
+    }
+}
+
+/// Applies a [`DownloadLimit`] to the contents of files.
+struct Limited<S> {
+    storage: S,
+    limit: Arc<DownloadLimit>,
+}
+
+impl<S: Storage> Storage for Limited<S> {
+    fn list(&self, prefix: &str) -> Result<Vec<Blob>, Error> {
+        self.storage.list(prefix)
+    }
+
+    fn read(&self, name: &str, range: Range<u64>) -> Result<Vec<u8>, Error> {
+        let step = match self.limit.bytes_per_second {
+            Some(rate) if name.starts_with(DATA_PACK) => rate.max(MIN_LIMITED_REQUEST_BYTES),
+            Some(_) | None => return self.storage.read(name, range),
+        };
+
+        let mut bytes = Vec::new();
+        for start in range.clone().step_by(step as usize) {
+            let length = step.min(range.end - start);
+            self.limit.wait(length);
+            let part = self.storage.read(name, start..start + length)?;
+            bytes.extend_from_slice(&part);
+            if (part.len() as u64) < length {
+                break;
+            }
+        }
+        Ok(bytes)
+    }
+}
+
+/// Downloads each block of a metadata pack once. A restore walks its snapshot several times, and the listings of
+/// neighbouring directories share blocks.
+struct MetadataCache<S> {
+    storage: S,
+    /// By pack and block number. The last block of a pack is short.
+    blocks: Mutex<DiskCache<(String, u64)>>,
+    is_full: AtomicBool,
+}
+
+impl<S> MetadataCache<S> {
+    fn new(storage: S) -> Self {
+        Self {
+            storage,
+            blocks: Mutex::default(),
+            is_full: AtomicBool::new(false),
+        }
+    }
+}
+
+impl<S: Storage> Storage for MetadataCache<S> {
+    fn list(&self, prefix: &str) -> Result<Vec<Blob>, Error> {
+        self.storage.list(prefix)
+    }
+
+    fn read(&self, name: &str, range: Range<u64>) -> Result<Vec<u8>, Error> {
+        if !name.starts_with(METADATA_PACK) {
+            return self.storage.read(name, range);
+        }
+
+        let key = |number| (name.to_owned(), number);
+        let numbers = range.start / BLOCK_BYTES..range.end.div_ceil(BLOCK_BYTES);
+        let cached: Vec<_> = numbers
+            .map(|number| (number, self.blocks.lock().get(&key(number))))
+            .collect();
+
+        let mut bytes = Vec::new();
+        for run in cached.chunk_by(|(_, a), (_, b)| a.is_none() && b.is_none()) {
+            let (first, block) = &run[0];
+            if let Some(block) = block {
+                bytes.extend_from_slice(block);
+                continue;
+            }
+            if self.is_full.load(Ordering::Relaxed) {
+                return self.storage.read(name, range);
+            }
+
+            let end = first + run.len() as u64;
+            let downloaded = self.storage.read(name, first * BLOCK_BYTES..end * BLOCK_BYTES)?;
+            for (number, block) in (*first..).zip(downloaded.chunks(BLOCK_BYTES as usize)) {
+                if !self.blocks.lock().insert(key(number), block) {
+                    self.is_full.store(true, Ordering::Relaxed);
+                }
+            }
+            bytes.extend(downloaded);
+        }
+
+        let skipped = (range.start % BLOCK_BYTES) as usize;
+        bytes.truncate(skipped + (range.end - range.start) as usize);
+        Ok(bytes.get(skipped..).unwrap_or_default().to_vec())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// One blob under every name, and the ranges that were read.
+    struct Recorded {
+        blob: Vec<u8>,
+        reads: Mutex<Vec<Range<u64>>>,
+    }
+
+    impl Recorded {
+        fn new(bytes: u64) -> Self {
+            Self {
+                blob: (0..bytes).map(|offset| (offset % 251) as u8).collect(),
+                reads: Mutex::default(),
+            }
+        }
+
+        fn part(&self, range: &Range<u64>) -> Vec<u8> {
+            self.blob[range.start as usize..self.blob.len().min(range.end as usize)].to_vec()
+        }
+    }
+
+    impl Storage for Recorded {
+        fn list(&self, _: &str) -> Result<Vec<Blob>, Error> {
+            Ok(Vec::new())
+        }
+
+        fn read(&self, _: &str, range: Range<u64>) -> Result<Vec<u8>, Error> {
+            self.reads.lock().push(range.clone());
+            Ok(self.part(&range))
+        }
+    }
+
+    #[test]
+    fn each_block_of_metadata_is_downloaded_once() -> Result<(), Error> {
+        const BLOCK: u64 = BLOCK_BYTES;
+        let cache = MetadataCache::new(Recorded::new(3 * BLOCK + 10));
+
+        for range in [BLOCK + 5..BLOCK + 9, 7..3 * BLOCK + 20, BLOCK - 1..2 * BLOCK] {
+            assert!(
+                cache.read("q1", range.clone())? == cache.storage.part(&range),
+                "{range:?}"
+            );
+        }
+
+        assert_eq!(
+            *cache.storage.reads.lock(),
+            [BLOCK..2 * BLOCK, 0..BLOCK, 2 * BLOCK..4 * BLOCK]
+        );
+        Ok(())
+    }
+
+    #[test]
+    fn limit_splits_and_delays_a_request() -> Result<(), Error> {
+        const RATE: u64 = MIN_LIMITED_REQUEST_BYTES;
+        let started = Instant::now();
+        let limited = Limited {
+            storage: Recorded::new(RATE + 10),
+            limit: Arc::new(DownloadLimit::new(Some(RATE))),
+        };
+
+        assert!(limited.read("p1", 0..RATE + 10)? == limited.storage.blob);
+
+        assert_eq!(*limited.storage.reads.lock(), [0..RATE, RATE..RATE + 10]);
+        assert!(started.elapsed() >= Duration::from_secs(1));
+        Ok(())
+    }
+}
