@@ -233,8 +233,6 @@ impl Source for Blobs<'_> {
             can_compare: true,
             // The S3 client itself gives up within about two seconds.
             needs_retries: matches!(self.connection.storage, Storage::Bucket(_)),
-            max_parallel_reads: usize::MAX,
-            directories_per_call: 1,
         }
     }
 

@@ -1,6 +1,6 @@
 //! Downloads chunks with parallel, merged requests and bounded memory (`docs/design/writer.md#source`).
 
-use super::source::{Chunk, ChunkVisitor, LocatedChunk, MAX_CHUNK_BYTES, Source};
+use super::source::{Chunk, LocatedChunk, MAX_CHUNK_BYTES, Source};
 use crate::files::{Entry, failed};
 use crate::threads::Threads;
 use crate::{EngineError, ErrorClass};
@@ -126,10 +126,10 @@ pub(super) struct Extent {
 
 /// Receives the chunks of a download, each by its index in the list of wanted chunks. An error ends the download.
 pub(super) trait Destination: Sync {
-    /// Stores `bytes`, which begin at `offset` in the chunk. Each byte arrives once.
-    fn write(&self, index: usize, offset: u64, bytes: &[u8]) -> Result<(), EngineError>;
+    /// Stores the bytes of the chunk, which arrives once.
+    fn write(&self, index: usize, bytes: &[u8]) -> Result<(), EngineError>;
 
-    /// Learns that the rest of the chunk cannot be read.
+    /// Learns that the chunk cannot be read.
     fn lose(&self, _index: usize, error: &EngineError) -> Result<(), EngineError> {
         Err(error.clone())
     }
@@ -190,13 +190,16 @@ impl<'a> Downloader<'a> {
         for (index, &chunk) in wanted.iter().enumerate() {
             let indexes = uses.entry(chunk).or_default();
             if indexes.is_empty() {
-                distinct.push(PendingChunk::new(self.source, chunk));
+                distinct.push(LocatedChunk {
+                    chunk,
+                    range: self.source.locate(chunk),
+                });
             }
             indexes.push(index);
         }
 
         let requests = self.merge(distinct);
-        let readers = self.readers().min(requests.len());
+        let readers = self.parallel.min(requests.len());
         let download = Download {
             downloader: self,
             destination,
@@ -215,23 +218,18 @@ impl<'a> Downloader<'a> {
         download.failure.into_inner().map_or(Ok(()), Err)
     }
 
-    fn readers(&self) -> usize {
-        self.parallel.min(self.source.capabilities().max_parallel_reads)
-    }
-
     /// Groups the chunks into requests by pack. Those without a pack form one request.
-    fn merge<'c>(&self, chunks: Vec<PendingChunk<'c>>) -> Vec<Request<'c>> {
-        let (mut packed, others): (Vec<_>, Vec<_>) = chunks
-            .into_iter()
-            .partition(|pending| pending.located.range.is_some());
-        packed.sort_by(|a, b| a.located.range.cmp(&b.located.range));
+    fn merge<'c>(&self, chunks: Vec<LocatedChunk<'c>>) -> Vec<Request<'c>> {
+        let (mut packed, others): (Vec<_>, Vec<_>) =
+            chunks.into_iter().partition(|pending| pending.range.is_some());
+        packed.sort_by(|a, b| a.range.cmp(&b.range));
 
         let mut requests = Vec::new();
         if !others.is_empty() {
             requests.push(others);
         }
 
-        let max_bytes = REQUEST_BUDGET / self.readers().max(DEFAULT_PARALLEL) as u64;
+        let max_bytes = REQUEST_BUDGET / self.parallel.max(DEFAULT_PARALLEL) as u64;
         for pending in packed {
             match requests.last_mut() {
                 Some(request) if can_extend(request, &pending, max_bytes) => request.push(pending),
@@ -260,27 +258,11 @@ fn lay_out(chunks: Vec<Chunk>, size: u64) -> ValueOrLoss<Vec<Extent>> {
     Ok(extents)
 }
 
-struct PendingChunk<'a> {
-    located: LocatedChunk<'a>,
-    /// The number of leading bytes that the destination already has.
-    written: u64,
-}
-
-impl<'a> PendingChunk<'a> {
-    fn new(source: &dyn Source, chunk: &'a Chunk) -> Self {
-        let range = source.locate(chunk);
-        Self {
-            located: LocatedChunk { chunk, range },
-            written: 0,
-        }
-    }
-}
-
 /// The chunks of one call of [`Source::read`].
-type Request<'a> = Vec<PendingChunk<'a>>;
+type Request<'a> = Vec<LocatedChunk<'a>>;
 
-fn can_extend(request: &[PendingChunk<'_>], next: &PendingChunk<'_>, max_bytes: u64) -> bool {
-    let ranges = [request.first(), request.last(), Some(next)].map(|pending| pending?.located.range.as_ref());
+fn can_extend(request: &[LocatedChunk<'_>], next: &LocatedChunk<'_>, max_bytes: u64) -> bool {
+    let ranges = [request.first(), request.last(), Some(next)].map(|pending| pending?.range.as_ref());
     let [Some(first), Some(last), Some(next)] = ranges else {
         return false;
     };
@@ -291,14 +273,6 @@ fn can_extend(request: &[PendingChunk<'_>], next: &PendingChunk<'_>, max_bytes: 
             .checked_sub(last.end())
             .is_some_and(|gap| gap <= MAX_GAP_BYTES)
         && next.end() - first.offset <= max_bytes
-}
-
-/// Decoded bytes of a chunk that wait to be written.
-struct Piece<'a> {
-    chunk: &'a Chunk,
-    /// The position in the chunk.
-    offset: u64,
-    bytes: Bytes,
 }
 
 /// A running [`Downloader::download`].
@@ -326,9 +300,7 @@ impl<'a> Download<'a> {
 
     fn complete(&self, mut request: Request<'a>) -> Result<(), EngineError> {
         let Downloader { source, loss, .. } = *self.downloader;
-        let read = |chunks: &[LocatedChunk<'_>], visit: ChunkVisitor<'_>| source.read(chunks, visit);
-
-        let Err(error) = with_retries(source, || self.transfer(&mut request, read)) else {
+        let Err(error) = with_retries(source, || self.transfer(&mut request)) else {
             return Ok(());
         };
         if !loss.includes(&error) {
@@ -344,7 +316,7 @@ impl<'a> Download<'a> {
         // One bad chunk must not cost the others of its request.
         for pending in request {
             let mut single = vec![pending];
-            if let Err(error) = self.transfer(&mut single, read) {
+            if let Err(error) = self.transfer(&mut single) {
                 self.confirm_loss(single, error)?;
             }
         }
@@ -356,14 +328,11 @@ impl<'a> Download<'a> {
         let Downloader { source, loss, .. } = *self.downloader;
         let result = loss.confirm(source, error, || {
             self.relocate(&mut single);
-            self.transfer(&mut single, |chunks, visit| source.read_again(&chunks[0], visit))
+            self.transfer(&mut single)
         })?;
 
         if let Err(error) = result {
-            for &index in single
-                .iter()
-                .flat_map(|pending| &self.uses[pending.located.chunk])
-            {
+            for &index in single.iter().flat_map(|pending| &self.uses[pending.chunk]) {
                 self.destination.lose(index, &error)?;
             }
         }
@@ -373,7 +342,7 @@ impl<'a> Download<'a> {
     /// Looks the chunks up again. Returns whether one has moved.
     fn relocate(&self, request: &mut Request<'a>) -> bool {
         let mut has_moved = false;
-        for PendingChunk { located, .. } in request {
+        for located in request {
             let range = self.downloader.source.locate(located.chunk);
             has_moved |= range != located.range;
             located.range = range;
@@ -381,57 +350,41 @@ impl<'a> Download<'a> {
         has_moved
     }
 
-    /// Calls `read` once, writes what it delivers, and removes the finished chunks from `request`.
+    /// Reads from the source once, writes what it delivers, and removes the finished chunks from `request`.
     ///
     /// Only an error of the source is returned. One of the destination goes to [`Self::failure`], so that it is never
     /// taken for lost data.
-    fn transfer(
-        &self,
-        request: &mut Request<'a>,
-        read: impl FnOnce(&[LocatedChunk<'_>], ChunkVisitor<'_>) -> Result<(), EngineError>,
-    ) -> Result<(), EngineError> {
+    fn transfer(&self, request: &mut Request<'a>) -> Result<(), EngineError> {
         if request.is_empty() || self.failure.get().is_some() {
             return Ok(());
         }
 
-        let chunks: Vec<_> = request.iter().map(|pending| pending.located.clone()).collect();
-        let mut delivered = vec![0_u64; chunks.len()];
-        let mut pieces = Vec::new();
+        let mut pending: Vec<_> = request.iter().cloned().map(Some).collect();
+        let mut unwritten = Vec::new();
         let mut unwritten_bytes = 0;
 
-        let result = read(&chunks, &mut |index, bytes| {
-            let pending = &mut request[index];
-            let start = delivered[index];
-            let end = start + bytes.len() as u64;
-            if end > pending.located.chunk.length {
-                return Err(EngineError::damaged("a chunk is longer than the backup records"));
-            }
-            delivered[index] = end;
+        let result = self.downloader.source.read(request, &mut |index, bytes| {
+            let Some(located) = pending[index].take_if(|located| located.chunk.length == bytes.len() as u64)
+            else {
+                return Err(EngineError::damaged(
+                    "a chunk has another length than the backup records",
+                ));
+            };
 
-            // A repeated read starts again at the chunk's first byte.
-            if end > pending.written {
-                unwritten_bytes += bytes.len();
-                pieces.push(Piece {
-                    chunk: pending.located.chunk,
-                    offset: pending.written,
-                    bytes: bytes.slice((pending.written - start) as usize..),
-                });
-                pending.written = end;
-            }
+            unwritten_bytes += bytes.len();
+            unwritten.push((located.chunk, bytes));
             if unwritten_bytes >= WRITE_BYTES {
-                self.write(std::mem::take(&mut pieces));
+                self.write(std::mem::take(&mut unwritten));
                 unwritten_bytes = 0;
             }
             self.failure.get().cloned().map_or(Ok(()), Err)
         });
 
-        self.write(pieces);
-        request.retain(|pending| pending.written < pending.located.chunk.length);
+        self.write(unwritten);
+        *request = pending.into_iter().flatten().collect();
         match result {
             _ if self.failure.get().is_some() => Ok(()),
-            Ok(()) if !request.is_empty() => {
-                Err(EngineError::damaged("a chunk is shorter than the backup records"))
-            }
+            Ok(()) if !request.is_empty() => Err(failed("the engine omitted a chunk")),
             // No chunk is left to blame, so the delivered bytes are in doubt.
             Err(error) if request.is_empty() => {
                 let _ = self.failure.set(error);
@@ -441,12 +394,12 @@ impl<'a> Download<'a> {
         }
     }
 
-    fn write(&self, pieces: Vec<Piece<'a>>) {
+    fn write(&self, chunks: Vec<(&'a Chunk, Bytes)>) {
         let written = self.downloader.threads.run(|| {
-            pieces.par_iter().try_for_each(|piece| {
-                self.uses[piece.chunk]
+            chunks.par_iter().try_for_each(|(chunk, bytes)| {
+                self.uses[*chunk]
                     .par_iter()
-                    .try_for_each(|&index| self.destination.write(index, piece.offset, &piece.bytes))
+                    .try_for_each(|&index| self.destination.write(index, bytes))
             })
         });
 
@@ -460,10 +413,8 @@ impl<'a> Download<'a> {
 struct Buffers(Vec<Mutex<ValueOrLoss<Vec<u8>>>>);
 
 impl Destination for Buffers {
-    fn write(&self, index: usize, offset: u64, bytes: &[u8]) -> Result<(), EngineError> {
-        if let Ok(buffer) = &mut *self.0[index].lock() {
-            buffer[offset as usize..][..bytes.len()].copy_from_slice(bytes);
-        }
+    fn write(&self, index: usize, bytes: &[u8]) -> Result<(), EngineError> {
+        *self.0[index].lock() = Ok(bytes.to_vec());
         Ok(())
     }
 
@@ -506,9 +457,7 @@ fn copy_chunks(
     chunks: &[&Chunk],
     to: &mut dyn Write,
 ) -> Result<(), EngineError> {
-    let buffers = chunks
-        .iter()
-        .map(|chunk| Mutex::new(Ok(vec![0; chunk.length as usize])));
+    let buffers = chunks.iter().map(|_| Mutex::new(Ok(Vec::new())));
     let buffers = Buffers(buffers.collect());
     downloader.download(chunks, &buffers)?;
 

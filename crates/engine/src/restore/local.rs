@@ -81,6 +81,10 @@ impl LocalFile {
 
     /// Whether the file has each of the `extents`.
     pub(super) fn compare(&self, source: &dyn Source, extents: &[Extent]) -> Vec<bool> {
+        if !source.capabilities().can_compare {
+            return vec![false; extents.len()];
+        }
+
         extents
             .par_iter()
             .map(|extent| {

@@ -48,8 +48,7 @@ pub struct LocatedChunk<'a> {
     pub range: Option<PackRange>,
 }
 
-/// Receives a chunk's index in the request, and its verified bytes. A source may deliver a chunk of more than 8 MiB in
-/// consecutive pieces.
+/// Receives a chunk's index in the request, and its verified bytes.
 pub type ChunkVisitor<'a> = &'a mut dyn FnMut(usize, Bytes) -> Result<(), EngineError>;
 
 /// What a source can do. The values stay the same for the life of the source.
@@ -59,10 +58,6 @@ pub struct Capabilities {
     pub can_compare: bool,
     /// Whether a read that finds the storage unreachable is worth repeating for a few seconds.
     pub needs_retries: bool,
-    /// The most calls of [`Source::read`] that may run at the same time.
-    pub max_parallel_reads: usize,
-    /// How many directories the writer lists at once. With 1, it meets the files in about the order of their packs.
-    pub directories_per_call: usize,
 }
 
 /// The data of a repository. A source decides nothing about the target.
@@ -81,21 +76,12 @@ pub trait Source: Reader + Sync {
     /// Looks `chunk` up in the loaded index. `None` if the source does not read it from a pack, or the index lacks it.
     fn locate(&self, chunk: &Chunk) -> Option<PackRange>;
 
-    /// Delivers the chunks in any order. Either none has a range, or all are near each other in one pack, sorted by offset,
+    /// Delivers each chunk once, in any order. Either none has a range, or all are near each other in one pack, sorted by offset,
     /// so that one request covers them.
     ///
     /// # Errors
-    /// At the first chunk that cannot be read or for which `visit` fails.
+    /// If a chunk cannot be read, or `visit` fails. Other chunks may have been delivered.
     fn read(&self, chunks: &[LocatedChunk<'_>], visit: ChunkVisitor<'_>) -> Result<(), EngineError>;
-
-    /// Reads a chunk for the last time before it is reported as lost. A source that is not the authority on its format
-    /// asks that authority.
-    ///
-    /// # Errors
-    /// As for [`Self::read`].
-    fn read_again(&self, chunk: &LocatedChunk<'_>, visit: ChunkVisitor<'_>) -> Result<(), EngineError> {
-        self.read(std::slice::from_ref(chunk), visit)
-    }
 
     /// Loads the index again if it has changed, because maintenance moves chunks. Runs after each failed read.
     ///

@@ -159,8 +159,6 @@ impl Source for KopiaSource<'_> {
             can_compare: self.reader.keys.is_some(),
             // kopia has retried before a read fails.
             needs_retries: false,
-            max_parallel_reads: usize::MAX,
-            directories_per_call: 1,
         }
     }
 

@@ -182,8 +182,6 @@ impl Source for &Backup {
         Capabilities {
             can_compare: !self.is_opaque,
             needs_retries: false,
-            max_parallel_reads: usize::MAX,
-            directories_per_call: if self.is_opaque { 100 } else { 1 },
         }
     }
 

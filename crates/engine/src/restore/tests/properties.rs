@@ -3,7 +3,6 @@
 use super::memory::{Backup, TIME, snapshot};
 use super::{chunks, names, outage};
 use crate::files::FileKind;
-use crate::restore::RestorePlan as _;
 use crate::{Attempt, EarlierAttempt, EngineError, Existing, RestoreOptions};
 use proptest::collection::{btree_map, vec};
 use proptest::prelude::*;

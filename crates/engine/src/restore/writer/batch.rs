@@ -213,10 +213,10 @@ impl<'a> Group<'a> {
 }
 
 impl Destination for Group<'_> {
-    fn write(&self, index: usize, offset: u64, bytes: &[u8]) -> Result<(), EngineError> {
+    fn write(&self, index: usize, bytes: &[u8]) -> Result<(), EngineError> {
         let MissingExtent { file, extent } = self.missing[index];
         let _turn = self.wait_for_turn();
-        file.write(extent.offset + offset, bytes)
+        file.write(extent.offset, bytes)
             .map_err(self.writer.failed(&file.step.path))
     }
 

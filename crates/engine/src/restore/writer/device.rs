@@ -68,6 +68,10 @@ impl<'a> DeviceWriter<'a> {
 
     /// Whether the device is proven to have `extent`, which then counts as done.
     fn keeps(&self, source: &dyn Source, extent: &Extent) -> bool {
+        if !source.capabilities().can_compare {
+            return false;
+        }
+
         // A new volume has only zeros. Downloading the one chunk of zeros costs less than hashing all of them.
         let is_equal = read_extent(self.device, extent)
             .is_some_and(|bytes| !is_zero(&bytes) && source.matches(&extent.chunk, &bytes));
@@ -135,8 +139,8 @@ struct MissingExtents<'a> {
 }
 
 impl Destination for MissingExtents<'_> {
-    fn write(&self, index: usize, offset: u64, bytes: &[u8]) -> Result<(), EngineError> {
-        let start = self.extents[index].offset + offset;
+    fn write(&self, index: usize, bytes: &[u8]) -> Result<(), EngineError> {
+        let start = self.extents[index].offset;
         for (offset, part) in (start..).step_by(CHUNK).zip(bytes.chunks(CHUNK)) {
             self.writer.write_if_different(offset, part).map_err(unwritable)?;
             self.writer.progress.add(part.len() as u64);

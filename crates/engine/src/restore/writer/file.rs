@@ -19,7 +19,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _, symlink};
 use std::sync::Arc;
 
-/// A source delivers a chunk of up to this size in one piece.
+/// A proven file is copied in pieces of this size.
 const PIECE_BYTES: u64 = 8 << 20;
 
 /// An entry that has to be written.

@@ -123,12 +123,12 @@ impl Writer<'_> {
         visit: &mut dyn FnMut(&Handle, Step) -> Result<(), EngineError>,
     ) -> Result<(), EngineError> {
         let mut comparison = Comparison::new(self.request, summary);
-        let batch_size = self.downloader.source.capabilities().directories_per_call;
 
+        // One directory at a time, so that the files are in about the order of their packs.
         let walked = self
             .request
             .walk(&self.skipped_paths())
-            .run(batch_size, &mut |event| match event {
+            .run(1, &mut |event| match event {
                 Visit::Enter(path, entries) => {
                     let directory = match self.writable_directory(path) {
                         Err(cause)
