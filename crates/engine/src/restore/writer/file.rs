@@ -1,6 +1,6 @@
 //! Restores one file, symlink or special file from chunks that arrive in any order.
 //!
-//! Nothing changes in the target before the first chunk is there, and the entry is finished as soon as the last one is.
+//! The entry is opened with its first chunk, and finished as soon as it has the last.
 
 use super::Writer;
 use super::output::Output;
@@ -10,6 +10,7 @@ use crate::restore::download::Extent;
 use crate::restore::local::{LocalFile, has_size, has_type};
 use crate::restore::plan::{Method, Step, Update};
 use crate::restore::target::{Handle, OWNER_READ_WRITE};
+use crate::survey::allocated;
 use parking_lot::Mutex;
 use rayon::prelude::*;
 use rustix::fs::{Mode, mknodat};
@@ -36,6 +37,8 @@ pub(super) struct PendingFile<'a> {
 #[derive(Default)]
 struct State {
     missing_bytes: u64,
+    /// Whether the old file has been read and closed. SMB cannot rename over an open file.
+    is_started: bool,
     /// A regular file, between its first and its last write.
     output: Option<Arc<Output>>,
     link_target: Vec<u8>,
@@ -112,12 +115,39 @@ impl<'a> PendingFile<'a> {
 
     /// Uses what the target already has, and returns the extents that have to be downloaded.
     pub(super) fn start(&self) -> io::Result<Vec<&Extent>> {
-        let in_temporary = self.continue_temporary()?;
-        if self.extents.is_empty() {
-            self.finish()?;
-            return Ok(Vec::new());
+        let missing = self.use_local_data()?;
+        self.release_blocks(&missing)?;
+
+        self.state.lock().is_started = true;
+        self.advance(0)?;
+        Ok(missing)
+    }
+
+    /// Frees the old blocks of the `missing` extents of a sparse file, if filling its holes first could fill the volume.
+    fn release_blocks(&self, missing: &[&Extent]) -> io::Result<()> {
+        let bytes: u64 = missing.iter().map(|extent| extent.chunk.length).sum();
+        let has_holes = self
+            .step
+            .found
+            .as_ref()
+            .is_some_and(|old| allocated(old) < old.len());
+        let may_not_fit =
+            self.has_several_pieces() && has_holes && bytes > self.writer.summary.budget.spare_bytes;
+        if self.update.method != Method::Patch || !may_not_fit {
+            return Ok(());
         }
 
+        let output = self.output()?;
+        for extent in missing {
+            // A filesystem that cannot punch holes keeps the blocks, which are then overwritten.
+            let _ = output.punch_hole(extent.offset, extent.chunk.length);
+        }
+        Ok(())
+    }
+
+    /// Stores the extents that the old or the temporary file has, and returns the others.
+    fn use_local_data(&self) -> io::Result<Vec<&Extent>> {
+        let in_temporary = self.continue_temporary()?;
         let is_proven = self.writer.is_proven(self.step);
         let mut old = None;
         if self.update.method == Method::Rename && (is_proven || self.is_local.contains(&true)) {
@@ -203,7 +233,7 @@ impl<'a> PendingFile<'a> {
 
         let mut state = self.state.lock();
         state.missing_bytes -= bytes;
-        let is_complete = state.missing_bytes == 0;
+        let is_complete = state.is_started && state.missing_bytes == 0;
         drop(state);
 
         if is_complete { self.finish() } else { Ok(()) }

@@ -83,6 +83,11 @@ impl Output {
         Ok(())
     }
 
+    pub(super) fn punch_hole(&self, offset: u64, length: u64) -> io::Result<()> {
+        let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+        Ok(fallocate(&self.handle.0, flags, offset, length)?)
+    }
+
     fn clear(&self, zeros: &Run<'_>) -> io::Result<()> {
         let file = &self.handle.0;
         if !self.has_old_data {
@@ -96,8 +101,7 @@ impl Output {
         let mut old = vec![0; zeros.bytes.len()];
         file.read_exact_at(&mut old, zeros.offset)?;
         for data in runs(zeros.offset, &old).filter(|run| !run.is_zero) {
-            let hole = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
-            if fallocate(file, hole, data.offset, data.bytes.len() as u64).is_err() {
+            if self.punch_hole(data.offset, data.bytes.len() as u64).is_err() {
                 self.write(data.offset, &zeros.bytes[..data.bytes.len()])?;
             }
         }
