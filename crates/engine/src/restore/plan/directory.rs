@@ -351,8 +351,9 @@ impl<'a> Comparison<'a> {
         if !self.has_only_names_of(entry, found) {
             return false;
         }
-        if !listing.restriction.allows(Some(found)) {
-            // A new file is impossible, so the result reports the metadata that differs.
+        let is_from_this_restore = self.request.options.earlier == EarlierAttempt::IntoEmptyTarget;
+        if is_from_this_restore || !listing.restriction.allows(Some(found)) {
+            // A new file would be the same, or is impossible. The result reports the metadata that differs.
             return true;
         }
 
