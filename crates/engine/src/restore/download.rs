@@ -21,6 +21,8 @@ const MAX_PARALLEL: usize = 32;
 const REQUEST_BUDGET: u64 = 96 << 20;
 /// Downloading this many unneeded bytes takes about as long as another request.
 const MAX_GAP_BYTES: u64 = 256 << 10;
+/// The number of wanted chunks that are sorted into requests together. It bounds the memory for a very large file.
+const WINDOW_CHUNKS: usize = 16_384;
 /// A request collects this many decoded bytes before it writes them, so that small files are written in parallel.
 const WRITE_BYTES: usize = 1 << 20;
 /// The decoded bytes that [`copy_contents`] holds to put them in order.
@@ -176,7 +178,7 @@ impl<'a> Downloader<'a> {
         Ok(all)
     }
 
-    /// Passes every `wanted` chunk to `destination`. A chunk that is wanted several times is downloaded once.
+    /// Passes every `wanted` chunk to `destination`. Equal chunks in one window are downloaded once.
     ///
     /// # Errors
     /// If the repository is unreachable, or `destination` fails.
@@ -185,9 +187,21 @@ impl<'a> Downloader<'a> {
         wanted: &[&Chunk],
         destination: &dyn Destination,
     ) -> Result<(), EngineError> {
+        for (number, window) in wanted.chunks(WINDOW_CHUNKS).enumerate() {
+            self.download_window(number * WINDOW_CHUNKS, window, destination)?;
+        }
+        Ok(())
+    }
+
+    fn download_window(
+        &self,
+        first_index: usize,
+        wanted: &[&Chunk],
+        destination: &dyn Destination,
+    ) -> Result<(), EngineError> {
         let mut uses = HashMap::<&Chunk, Vec<usize>>::new();
         let mut distinct = Vec::new();
-        for (index, &chunk) in wanted.iter().enumerate() {
+        for (index, &chunk) in (first_index..).zip(wanted) {
             let indexes = uses.entry(chunk).or_default();
             if indexes.is_empty() {
                 distinct.push(LocatedChunk {
