@@ -137,7 +137,7 @@ fn plan_files<'a>(
     let changes = repository
         .plan_restore(snapshot, to, &options, meter)
         .map_err(|error| while_planning(error, repository, snapshot, item))?;
-    // While the plan exists, the check shares its index and listings.
+    // While the plan exists, a Restic check shares its index and listings. kopia downloads its own.
     if earlier.is_none() {
         preflight::check_data(repository, snapshot, item, TargetState::of(to)?)?;
     }

@@ -176,6 +176,11 @@ impl Source for KopiaSource<'_> {
                 return Ok(vec![chunk(id, file.size)]);
             };
             let parts = parse_chunk_list(&list?).map_err(EngineError::damaged)?;
+
+            // The writer limits a batch by the sizes of its files, so many small ones must not share a long list.
+            if parts.iter().map(|part| u64::from(part.length)).sum::<u64>() != file.size {
+                return Err(EngineError::damaged("its chunks do not add up to its size"));
+            }
             Ok(parts
                 .iter()
                 .map(|part| chunk(part.id, part.length.into()))

@@ -18,7 +18,7 @@ use std::sync::{Arc, OnceLock};
 
 const DEFAULT_PARALLEL: usize = 16;
 /// The size of the chunks that are requested at the same time. kopia holds several copies of each in memory.
-const PARALLEL_BYTES: u64 = 32 << 20;
+const PARALLEL_BYTES: u64 = 64 << 20;
 
 /// The bytes whose transfer takes about as long as one more request.
 const REQUEST_BYTES: u64 = 128 << 10;

@@ -106,7 +106,7 @@ impl Backup {
         to: &Path,
         options: &RestoreOptions,
         proven: ProvenFiles,
-    ) -> Result<Box<Plan<'_>>, PlanError> {
+    ) -> Result<RestorePlan<'_>, PlanError> {
         let layout = Layout {
             root: Entry::root(""),
             root_access: None,
