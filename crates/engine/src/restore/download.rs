@@ -19,6 +19,8 @@ const DEFAULT_PARALLEL: usize = 8;
 const MAX_PARALLEL: usize = 32;
 /// The stored bytes of all running requests.
 const REQUEST_BUDGET: u64 = 96 << 20;
+/// Chunks of up to this size need almost no memory for decoding, so their requests may be twice as large.
+const SMALL_CHUNK_BYTES: u64 = 128 << 10;
 /// Downloading this many unneeded bytes takes about as long as another request.
 const MAX_GAP_BYTES: u64 = 256 << 10;
 /// The number of wanted chunks that are sorted into requests together. It bounds the memory for a very large file.
@@ -276,6 +278,11 @@ fn lay_out(chunks: Vec<Chunk>, size: u64) -> ValueOrLoss<Vec<Extent>> {
 type Request<'a> = Vec<LocatedChunk<'a>>;
 
 fn can_extend(request: &[LocatedChunk<'_>], next: &LocatedChunk<'_>, max_bytes: u64) -> bool {
+    let factor = if next.chunk.length <= SMALL_CHUNK_BYTES {
+        2
+    } else {
+        1
+    };
     let ranges = [request.first(), request.last(), Some(next)].map(|pending| pending?.range.as_ref());
     let [Some(first), Some(last), Some(next)] = ranges else {
         return false;
@@ -286,7 +293,7 @@ fn can_extend(request: &[LocatedChunk<'_>], next: &LocatedChunk<'_>, max_bytes: 
             .offset
             .checked_sub(last.end())
             .is_some_and(|gap| gap <= MAX_GAP_BYTES)
-        && next.end() - first.offset <= max_bytes
+        && next.end() - first.offset <= factor * max_bytes
 }
 
 /// A running [`Downloader::download`].
