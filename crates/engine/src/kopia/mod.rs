@@ -362,9 +362,12 @@ impl Connection {
 
     /// Tells an outage, which may be over by now, from damage, after kopia has failed to read an object.
     fn explain_read_error(&self, error: EngineError) -> EngineError {
+        // The patterns start with the separator of an error chain, of which only the last part may be left.
+        let chain = format!(": {}", error.why());
+
         if let Err(unreachable) = self.check_reachable() {
             unreachable
-        } else if classify::contains_any(error.why(), &classify::DAMAGE) {
+        } else if classify::contains_any(&chain, &classify::DAMAGE) {
             EngineError::damaged(error.why())
         } else {
             error
