@@ -5,6 +5,8 @@
 //! file in every later backup, so the files that changed shortly before the copy are compared with the parent.
 
 use crate::files::{Entry, FileKind, Reader, failed};
+use crate::restore::have_chunks;
+use crate::source::Source;
 use crate::{BackupRequest, EngineError, Repository, SnapshotInfo};
 use holdfast_protocol::metadata::{BackupMetadata, VolumeRead};
 use jiff::{SignedDuration, Timestamp};
@@ -208,8 +210,14 @@ fn has_size_and_time(path: &Path, stored: &Entry) -> bool {
     })
 }
 
-/// Whether every local file equals the parent's entry. Takes all files at once, because each call of a [`Reader`] is slow.
-fn have_same_contents(reader: &dyn Reader, files: &[UnchangedFile<'_>]) -> Result<bool, EngineError> {
+/// Whether every local file equals the parent's entry. Downloads the files only if the source cannot compare chunks.
+fn have_same_contents(source: &dyn Source, files: &[UnchangedFile<'_>]) -> Result<bool, EngineError> {
+    let entries: Vec<&Entry> = files.iter().map(|file| &file.stored).collect();
+    if source.capabilities().can_compare {
+        let paths: Vec<_> = files.iter().map(|file| file.path).collect();
+        return have_chunks(source, &paths, &entries);
+    }
+
     let mut local = Checksum::default();
     for file in files {
         crate::sample::open(file.path)
@@ -218,8 +226,7 @@ fn have_same_contents(reader: &dyn Reader, files: &[UnchangedFile<'_>]) -> Resul
     }
 
     let mut stored = Checksum::default();
-    let entries: Vec<&Entry> = files.iter().map(|file| &file.stored).collect();
-    reader.contents(&entries, &mut stored)?;
+    source.contents(&entries, &mut stored)?;
 
     Ok(local.0.finalize() == stored.0.finalize())
 }

@@ -1,14 +1,16 @@
 //! Compares what the target already has with the chunks of a backup, without a download.
 
-use super::download::Extent;
+use super::download::{Downloader, Extent, Loss};
 use super::source::{MAX_CHUNK_BYTES, Source};
 use super::target::Handle;
+use crate::EngineError;
 use crate::files::{Entry, FileKind};
 use rayon::prelude::*;
 use rustix::fs::{OFlags, readlinkat};
 use std::ffi::OsStr;
 use std::fs::{File, Metadata};
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
+use std::path::Path;
 
 /// The bytes that `file` has in the place of `extent`. `None` if they cannot be read.
 pub(super) fn read_extent(file: &File, extent: &Extent) -> Option<Vec<u8>> {
@@ -19,6 +21,35 @@ pub(super) fn read_extent(file: &File, extent: &Extent) -> Option<Vec<u8>> {
     let mut bytes = vec![0; extent.chunk.length as usize];
     file.read_exact_at(&mut bytes, extent.offset).ok()?;
     Some(bytes)
+}
+
+/// Whether each regular file at one of the `paths` has all chunks of the entry at the same index.
+///
+/// # Errors
+/// If a list of chunks cannot be read.
+pub(crate) fn have_chunks(
+    source: &dyn Source,
+    paths: &[&Path],
+    entries: &[&Entry],
+) -> Result<bool, EngineError> {
+    let downloader = Downloader::new(source, None, Loss::Damaged);
+    let extents: Vec<_> = downloader
+        .extents(entries)?
+        .into_iter()
+        .collect::<Result<_, _>>()?;
+
+    let has_all = |path: &Path, extents: &[Extent]| {
+        let Ok(file) = crate::sample::open(path) else {
+            return false;
+        };
+        extents.par_iter().all(|extent| {
+            read_extent(&file, extent).is_some_and(|bytes| source.matches(&extent.chunk, &bytes))
+        })
+    };
+    let files = paths.par_iter().zip(&extents);
+    Ok(downloader
+        .threads
+        .run(|| files.all(|(path, extents)| has_all(path, extents))))
 }
 
 pub(super) fn is_zero(bytes: &[u8]) -> bool {

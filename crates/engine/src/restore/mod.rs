@@ -14,6 +14,7 @@ mod walk;
 mod writer;
 
 pub(crate) use download::{Loss, copy_contents};
+pub(crate) use local::have_chunks;
 pub use plan::RestorePlan;
 pub use target::is_denied;
 pub(crate) use writer::DeviceWriter;
