@@ -292,8 +292,7 @@ impl Marker {
                 ));
             }
 
-            // Some network file systems cannot sync a directory, and need not.
-            let _ = File::open(self.parent()).and_then(|directory| directory.sync_all());
+            self.sync_directory();
             Ok(())
         });
 
@@ -320,6 +319,13 @@ impl Marker {
 
         // Only the directory's owner may set its time.
         let _ = restored_time.and_then(|time| File::open(directory)?.set_modified(time));
+        // A marker that returned after a power failure would stop the volume's backups.
+        self.sync_directory();
+    }
+
+    fn sync_directory(&self) {
+        // Some network file systems cannot sync a directory, and need not.
+        let _ = File::open(self.parent()).and_then(|directory| directory.sync_all());
     }
 
     /// Runs `action` on the marker's path, with a read-only directory made writable meanwhile.

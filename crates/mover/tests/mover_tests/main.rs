@@ -7,6 +7,7 @@ mod browse;
 mod bucket;
 mod central;
 mod data_check;
+mod ext4;
 mod failed_backups;
 mod file_servers;
 mod known_damage;

@@ -1,5 +1,6 @@
 //! Tests resolving and restoring snapshots with the mover binary.
 
+use crate::ext4::{Mount, read_at_once};
 use crate::support::{Fixture, Run, source};
 use holdfast_protocol::outcome::{OperationResult, TakenSnapshot};
 use holdfast_protocol::restore::{
@@ -378,4 +379,30 @@ fn selection_restores_into_non_empty_target() {
     assert_eq!((run.code, run.class()), (Some(0), None), "{}", run.message);
     assert_eq!(fs::read(fixture.path("target/sub/b")).unwrap().len(), 500);
     assert!(!fixture.path("target/a").exists());
+}
+
+#[test]
+#[ignore = "needs root"]
+fn finished_restore_survives_a_power_failure() {
+    let fixture = Fixture::new();
+    let taken = fixture.back_up(0..1).remove(0);
+    let volume = Mount::empty(&fixture.path("disk"));
+    // The restore keeps this file, which is only in the page cache.
+    fs::copy(fixture.path("source/a"), volume.0.join("a")).unwrap();
+
+    let mut item = restore_item(&fixture, &taken, Existing::Replace);
+    item.to = volume.0.display().to_string();
+    item.exclusive = true;
+    let run = fixture.run(Operation::Restore { item });
+    assert_eq!(run.class(), None, "{}", run.message);
+
+    fs::write(fixture.path("crashed"), read_at_once(&fixture.path("disk"))).unwrap();
+    let crashed = Mount::new(&fixture.path("crashed"));
+    for name in ["a", "sub/b"] {
+        assert_eq!(
+            fs::read(crashed.0.join(name)).unwrap(),
+            fs::read(fixture.path("source").join(name)).unwrap()
+        );
+    }
+    assert!(!crashed.0.join(".holdfast-restore-restore-uid").exists());
 }

@@ -1,5 +1,6 @@
 //! Tests that a backup never reuses the outdated contents that an earlier backup read from a copy of the volume.
 
+use crate::ext4::{Mount, read_at_once};
 use crate::kopia::{connect, manifests};
 use crate::restores::restore_item;
 use crate::support::{Fixture, Run, batch, member, on_both_engines, source};
@@ -9,8 +10,7 @@ use holdfast_protocol::work::{BackupItem, EngineKind, Operation};
 use jiff::{SignedDuration, Timestamp};
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt as _;
-use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 on_both_engines! {
@@ -24,28 +24,6 @@ on_both_engines! {
 
 const BLOCK: usize = 4096;
 const TABLE: &str = "base/1/table";
-
-fn succeed(command: &mut Command) {
-    assert!(command.status().unwrap().success(), "{command:?}");
-}
-
-/// The mount point of an ext4 image.
-struct Mount(PathBuf);
-
-impl Mount {
-    fn new(image: &Path) -> Self {
-        let path = image.with_extension("mount");
-        fs::create_dir(&path).unwrap();
-        succeed(Command::new("mount").args(["-o", "loop"]).arg(image).arg(&path));
-        Self(path)
-    }
-}
-
-impl Drop for Mount {
-    fn drop(&mut self) {
-        let _ = Command::new("umount").arg(&self.0).status();
-    }
-}
 
 /// An ext4 volume whose [`TABLE`] was overwritten in place from `A` to `B`, and two unfrozen copies of it.
 struct Volume {
@@ -62,13 +40,7 @@ impl Volume {
     /// `modified` replaces the time of the write, as `cp -p` does.
     fn new(fixture: &Fixture, modified: Option<SystemTime>) -> Self {
         let image = fixture.path("live");
-        File::create(&image).unwrap().set_len(16 << 20).unwrap();
-        let mut mkfs = Command::new(holdfast_devcluster::e2fsprogs().unwrap().join("mke2fs"));
-        succeed(
-            mkfs.args(["-q", "-t", "ext4", "-b", "4096", "-I", "256"])
-                .arg(&image),
-        );
-        let live = Mount::new(&image);
+        let live = Mount::empty(&image);
 
         fs::create_dir_all(live.0.join(TABLE).parent().unwrap()).unwrap();
         let table = File::create(live.0.join(TABLE)).unwrap();
@@ -104,16 +76,6 @@ impl Volume {
             stale,
             synced,
             copied,
-        }
-    }
-}
-
-/// Returns the state of a disk at one moment, as a storage system's snapshot does.
-fn read_at_once(image: &Path) -> Vec<u8> {
-    loop {
-        let disk = fs::read(image).unwrap();
-        if disk == fs::read(image).unwrap() {
-            return disk;
         }
     }
 }
