@@ -371,7 +371,12 @@ async fn accept_loss(
         for backup in backups.clone() {
             objects::patch::<Snapshot>(connection, &backup.snapshot, &patch, RequestMode::Persist).await?;
         }
-        "is gone"
+        let is_terminating = observed.inventory.pvcs.iter().any(|pvc| pvc.name_any() == name);
+        if is_terminating {
+            "is being deleted"
+        } else {
+            "is gone"
+        }
     };
 
     let newest = backups.max_by_key(|backup| backup.start_time);
