@@ -12,12 +12,14 @@ use crate::jobs::volumes::staging::is_copy_name;
 use crate::jobs::{BackupVolume, StartError, Workloads, blocked};
 use crate::provenance::read_volume;
 use holdfast_api::conditions::{self, SOURCE_PVC_AVAILABLE};
+use holdfast_api::names;
 use holdfast_api::workload::volumes_of;
 use holdfast_core::reasons::Reason;
 use holdfast_runtime::read;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, PersistentVolumeClaimVolumeSource, Pod};
 use kube::ResourceExt as _;
+use kube::api::ListParams;
 
 /// A backup pod whose source is the application's own PVC.
 pub(super) struct LiveMount<'a> {
@@ -35,11 +37,19 @@ impl<'a> LiveMount<'a> {
         (!is_copy_name(&claim.claim_name)).then_some(Self { pod, claim })
     }
 
-    /// The application's running pods that have mounted the PVC on the node of the backup pod.
-    pub(super) async fn colocated_users<'w>(&self, workloads: &'w Workloads) -> Result<Vec<&'w Pod>, Error> {
-        let mut users = running_users(workloads, &self.claim.claim_name).await?;
-        users.retain(|user| node(user) == node(self.pod));
-        Ok(users)
+    /// Whether a pod of the application has mounted the PVC on the same node. That includes a pod that is starting or
+    /// terminating, because a restart is when a waiting backup pod would take the volume.
+    pub(super) async fn is_shared(&self, ctx: &Context) -> Result<bool, Error> {
+        let pods = ctx.api::<Pod>(&self.pod.namespace().unwrap_or_default());
+        let no_movers = ListParams::default().labels(&format!("!{}", names::OP_LABEL));
+
+        let mut users = read::list(&pods, &no_movers).await?;
+        users.retain(|user| {
+            node(user) == node(self.pod) && claims(user, &self.claim.claim_name).next().is_some()
+        });
+        Ok(users
+            .iter()
+            .any(|user| phase(user) == "Running" || runs_init_container(user)))
     }
 
     /// Whether an application that starts during this mount, which has succeeded, may get a read-only file system.
@@ -50,8 +60,11 @@ impl<'a> LiveMount<'a> {
 
         let namespace = self.pod.namespace().unwrap_or_default();
         let workloads = Workloads::of(&ctx.client, &namespace);
-        let users = self.colocated_users(&workloads).await?;
-        if users.iter().any(|user| self.follows_writable_mount(user)) {
+        let users = running_users(&workloads, &self.claim.claim_name).await?;
+        if users
+            .iter()
+            .any(|user| node(user) == node(self.pod) && self.follows_writable_mount(user))
+        {
             return Ok(false);
         }
 
@@ -93,7 +106,8 @@ pub(crate) async fn check_retry(
 
     let message = format!(
         "{refusal} The retry waits until the application runs again or the policy changes, because an application \
-         that starts during this backup could get a read-only file system."
+         that starts during this backup could get a read-only file system. To back up the stopped application, delete \
+         this Snapshot and take a new backup."
     );
     Err(blocked(Reason::PodNotStarted, message))
 }
@@ -114,6 +128,16 @@ async fn running_users<'w>(workloads: &'w Workloads, pvc: &str) -> Result<Vec<&'
 fn claims<'a>(pod: &'a Pod, pvc: &'a str) -> impl Iterator<Item = &'a PersistentVolumeClaimVolumeSource> {
     let volumes = pod.spec.iter().flat_map(move |spec| volumes_of(spec, pvc));
     volumes.filter_map(|volume| volume.persistent_volume_claim.as_ref())
+}
+
+fn runs_init_container(pod: &Pod) -> bool {
+    let containers = pod
+        .status
+        .iter()
+        .flat_map(|status| status.init_container_statuses.iter().flatten());
+    containers
+        .flat_map(|container| &container.state)
+        .any(|state| state.running.is_some())
 }
 
 fn node(pod: &Pod) -> Option<&str> {

@@ -220,7 +220,7 @@ async fn explain(
     let pvc = claim.pvc.name_any();
     let workloads = Workloads::of(&ctx.client, &namespace);
     let is_shared = match LiveMount::of(pod) {
-        Some(mount) => !mount.colocated_users(&workloads).await?.is_empty(),
+        Some(mount) => mount.is_shared(ctx).await?,
         None => claim.role == DataVolume::Target && !workloads.using(&pvc).await?.is_empty(),
     };
     if reason(event) == FAILED_MOUNT && is_shared {

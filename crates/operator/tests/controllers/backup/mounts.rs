@@ -374,6 +374,24 @@ async fn refused_read_only_mount_is_not_retried_while_the_application_restarts()
 }
 
 #[tokio::test]
+async fn mount_that_is_refused_beside_a_starting_application_leaves_no_job() {
+    let fixture = on_nfs(json!({ "copyMethod": "Direct" }));
+    run_application(&fixture, json!({}));
+    let migration = json!({
+        "name": "migrate", "image": "app", "imageID": "", "ready": false, "restartCount": 0, "state": { "running": {} },
+    });
+    edit_application(
+        &fixture,
+        &json!({ "status": { "phase": "Pending", "initContainerStatuses": [migration] } }),
+    );
+    advance(&fixture).await;
+
+    refuse_mount(&fixture).await;
+
+    assert_eq!(fixture.job_of("a"), None);
+}
+
+#[tokio::test]
 async fn pod_keeps_waiting_for_a_volume_that_the_application_cannot_mount_either() {
     let fixture = on_nfs(json!({ "copyMethod": "Direct" }));
     run_application(&fixture, json!({}));
