@@ -36,8 +36,8 @@ impl<'a> TerminatingPvc<'a> {
         format!(
             "PVC {name} is being deleted, but its volume still has the newest data. Keep its pods running until the \
              volume's reclaim policy is Retain, or Kubernetes deletes that data. If you may not change \
-             PersistentVolumes, ask a cluster administrator. Afterwards, stop the pods and bind a new PVC {name} to \
-             PersistentVolume {volume}."
+             PersistentVolumes, ask a cluster administrator. Afterwards, stop the pods, remove spec.claimRef.uid from \
+             PersistentVolume {volume}, and create PVC {name} again with spec.volumeName: {volume}."
         )
     }
 

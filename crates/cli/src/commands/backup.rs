@@ -14,6 +14,7 @@ use crate::terminal::backup::{BackupOptions, back_up};
 use crate::terminal::output::print;
 use crate::terminal::quota;
 use crate::terminal::submit::Flags;
+use crate::terminal::transcript::warn;
 use crate::workloads::volumes::ensure_not_terminating;
 
 const EXAMPLES: &str = "Examples:
@@ -71,7 +72,15 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
         TerminatingPvc::of(claim).is_some_and(|claim| options.pvc.is_none_or(|name| name == claim.name))
             && policies.iter().any(|policy| has_source(policy, claim))
     });
-    policies.retain(|policy| !terminating.iter().any(|claim| has_source(policy, claim)));
+    let is_blocked = |policy: &mut SnapshotPolicy| terminating.iter().any(|claim| has_source(policy, claim));
+    for policy in policies.extract_if(.., is_blocked) {
+        if options.pvc.is_none() && policy.active_pvcs().len() > 1 {
+            warn(&format!(
+                "no PVC of SnapshotPolicy {} was backed up. Name each of its other PVCs as pvc/NAME to back it up",
+                policy.name_any()
+            ));
+        }
+    }
 
     let result = if policies.is_empty() {
         Ok(String::new())
