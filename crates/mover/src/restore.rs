@@ -78,7 +78,7 @@ pub(crate) fn run(
     let client = endpoint.map(|endpoint| ResultsClient::new(endpoint, settings));
     let meter = ProgressCounter::default();
     let plan = if block::applies(&snapshot, item)? {
-        Plan::Block(block::plan(repository, &snapshot, item)?)
+        Plan::Block(Box::new(block::plan(repository, &snapshot, item)?))
     } else {
         let files = plan_files(repository, &snapshot, safety_backup, item, &meter);
         Plan::Files(Box::new(files.map_err(|failed| before_writing(failed, item))?))
@@ -97,7 +97,7 @@ pub(crate) fn run(
 
 /// A restore that has passed its checks. A dry run ends with the plan.
 enum Plan<'a> {
-    Block(block::Plan<'a>),
+    Block(Box<block::Plan<'a>>),
     Files(Box<FilePlan<'a>>),
 }
 
