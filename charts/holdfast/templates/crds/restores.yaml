@@ -716,7 +716,9 @@ spec:
                     nullable: true
                     type: boolean
                   parallel:
-                    description: Number of files restored at the same time. Defaults to 8. Kopia only.
+                    description: >-
+                      Number of downloads, and of files written, at the same time. Defaults to 8. At
+                      most 32 are used.
                     maximum: 1024.0
                     minimum: 1.0
                     nullable: true
@@ -730,23 +732,21 @@ spec:
                     nullable: true
                     type: boolean
                   skipPermissions:
-                    description: Do not restore modes. New files are accessible only to their owner. Kopia only.
+                    description: Do not restore modes. New files are accessible only to their owner.
                     nullable: true
                     type: boolean
                   skipTimes:
-                    description: Do not restore modification times. Kopia only.
+                    description: Do not restore modification times.
                     nullable: true
                     type: boolean
                   writeFilesAtomically:
                     description: >-
-                      Write each file under a temporary name and rename it, also in an empty target.
-                      Must be true. Kopia only.
+                      Write each file under a temporary name and rename it, even if no application
+                      uses the volume.
                     nullable: true
                     type: boolean
                   writeSparseFiles:
-                    description: >-
-                      Write sparse files. Defaults to true. Has no effect if the restore merges files
-                      into existing data.
+                    description: Write blocks of zeros as holes. Defaults to true.
                     nullable: true
                     type: boolean
                 type: object
@@ -755,14 +755,6 @@ spec:
                     spec.options.skipExisting cannot be combined with overwriteFiles or
                     enableFileDeletion
                   rule: "!(has(self.skipExisting) && self.skipExisting && ((has(self.overwriteFiles) && self.overwriteFiles) || self.enableFileDeletion))"
-                - message: >-
-                    spec.options.writeSparseFiles needs an empty target and cannot be combined with
-                    overwriteFiles, skipExisting or enableFileDeletion
-                  rule: "!(has(self.writeSparseFiles) && self.writeSparseFiles && ((has(self.overwriteFiles) && self.overwriteFiles) || (has(self.skipExisting) && self.skipExisting) || self.enableFileDeletion))"
-                - message: "spec.options.writeFilesAtomically: false would let kopia write through symlinks in the target: remove the field"
-                  rule: "!has(self.writeFilesAtomically) || self.writeFilesAtomically"
-                - message: "spec.options.writeFilesAtomically makes kopia ignore writeSparseFiles: remove one of the fields"
-                  rule: "!(has(self.writeFilesAtomically) && has(self.writeSparseFiles) && self.writeSparseFiles)"
                 - message: >-
                     spec.options.overwriteDirectories must be true and requires overwriteFiles or
                     enableFileDeletion, because files, directories and symlinks are overwritten
