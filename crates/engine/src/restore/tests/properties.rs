@@ -290,7 +290,10 @@ impl ChildAttempt {
 
         let was_killed = output.status.signal() == Some(Signal::KILL.as_raw());
         assert!(was_killed || output.status.success(), "{output:?}");
-        assert!(self.directory.join("started").exists(), "{output:?}");
+
+        // An outdated name would select no test. The target cannot show that, because the plan may be interrupted too.
+        let stdout = String::from_utf8_lossy(&output.stdout);
+        assert!(stdout.contains("running 1 test"), "{output:?}");
     }
 
     fn run(self) {
