@@ -77,9 +77,19 @@ async fn first_remedies_keep_the_newest_data() {
     ] {
         env.run(line)
             .await
-            .assert_has("The Released PersistentVolume pvc-");
+            .assert_has("The retained PersistentVolume pvc-");
     }
     let volume = apply_first_remedy(&env).await;
+    env.put(
+        &format!("persistentvolumes/{volume}"),
+        json!({ "status": { "phase": "Available" } }),
+    );
+    for line in ["doctor", "restore --all"] {
+        env.run(line)
+            .await
+            .assert_has("The retained PersistentVolume pvc-");
+    }
+
     create_pvc(&env, "data", json!({ "volumeName": volume }));
 
     assert_eq!(env.findings("").await, [""; 0]);

@@ -30,7 +30,7 @@ impl ReleasedVolume {
     pub fn explanation(&self) -> String {
         let name = &self.name;
         format!(
-            "The Released PersistentVolume {name} belonged to this PVC, and may have newer data than the backups. To \
+            "The retained PersistentVolume {name} belonged to this PVC, and may have newer data than the backups. To \
              use that data, make the volume available, and re-create the PVC with spec.volumeName: {name}."
         )
     }
@@ -113,8 +113,12 @@ pub async fn warn_if_released(connection: &Connection, pvc: &str) {
 /// The PVC that the volume names, if that PVC is gone and Kubernetes keeps the volume.
 fn former_pvc(volume: &PersistentVolume) -> Option<ObjectKey> {
     let spec = volume.spec.as_ref()?;
-    let is_released = volume.status.as_ref()?.phase.as_deref() == Some("Released");
-    if !is_released || spec.persistent_volume_reclaim_policy.as_deref() != Some("Retain") {
+    // After the first step of the remedy, the volume is Available and still has the newest data.
+    let is_unbound = matches!(
+        volume.status.as_ref()?.phase.as_deref()?,
+        "Released" | "Available"
+    );
+    if !is_unbound || spec.persistent_volume_reclaim_policy.as_deref() != Some("Retain") {
         return None;
     }
 

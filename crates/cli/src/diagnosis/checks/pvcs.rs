@@ -171,7 +171,7 @@ fn offer_released(finding: Finding, released: &[ReleasedVolume]) -> Finding {
     let steps = released.iter().map(|volume| {
         Step::new(
             volume.rebind_command(),
-            "makes the volume available to a new PVC of this name",
+            "to keep its data; then re-create the PVC instead of restoring",
         )
     });
     finding
@@ -182,7 +182,7 @@ fn offer_released(finding: Finding, released: &[ReleasedVolume]) -> Finding {
 /// A sentence about the volumes that a deleted namespace has left behind, if there are any.
 fn released_in(inventory: &Inventory, namespace: &str) -> Option<String> {
     let names = inventory.released.names_in(namespace).join(", ");
-    (!names.is_empty()).then(|| format!("Its Released PersistentVolumes may have newer data: {names}."))
+    (!names.is_empty()).then(|| format!("Its retained PersistentVolumes may have newer data: {names}."))
 }
 
 /// Adds the remedy of the finding's cause, if the object that shows the cause is known.
