@@ -5,20 +5,22 @@
 //! only the Snapshots that are running or have changed since the last comparison.
 
 use super::cache::Kind;
+use super::ledger::cache::LedgerWrite;
 use super::ledger::{Item, SYNC_REQUEUE, persist};
 use super::{DIMENSIONS, QuotaContext};
 use crate::snapshot_quota::{SnapshotLookup, SnapshotQuota};
 use futures::future::BoxFuture;
-use holdfast_quota_core::Location;
 use holdfast_quota_core::admission::{Decision, LedgerState};
 use holdfast_quota_core::reservations::Reservations;
 use holdfast_quota_core::snapshots::{self, Limits, Listing, Run, Runs, SnapshotFact, Stage, Tenant};
+use holdfast_quota_core::{Change, Location};
 use holdfast_runtime::Error;
 use holdfast_runtime::queue::Next;
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeSet, HashMap};
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
+use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard};
 
 /// How long Snapshot events are collected before a comparison.
 const DEBOUNCE: Duration = Duration::from_millis(200);
@@ -33,6 +35,8 @@ pub(crate) struct Snapshots {
     lookup: OnceLock<SnapshotLookup>,
     /// Taken before the cache and ledger locks.
     namespaces: Mutex<AllPending>,
+    /// See [`Self::lock_artifacts`].
+    artifact_locks: Mutex<HashMap<String, Arc<AsyncMutex<()>>>>,
 }
 
 /// The state of each namespace that has any.
@@ -110,6 +114,20 @@ impl Snapshots {
         result
     }
 
+    /// Keeps a comparison and a listing from writing the Artifacts of a namespace at the same time.
+    ///
+    /// A comparison moves a charge between two Artifacts with two writes. If a listing made the second write conflict, both
+    /// Artifacts would keep the charge until the next scan.
+    async fn lock_artifacts(&self, namespace: &str) -> OwnedMutexGuard<()> {
+        let lock = {
+            let mut locks = self.artifact_locks.lock();
+            locks.retain(|_, lock| Arc::strong_count(lock) > 1);
+            Arc::clone(locks.entry(namespace.to_owned()).or_default())
+        };
+
+        lock.lock_owned().await
+    }
+
     /// Locks the state of all namespaces.
     pub fn lock(&self) -> MutexGuard<'_, AllPending> {
         self.namespaces.lock()
@@ -145,6 +163,8 @@ pub(crate) fn queue(ctx: &QuotaContext, namespace: &str) {
 
 /// Updates the Artifacts of a namespace from its Snapshots and its confirmed deletions.
 pub(crate) async fn reconcile(ctx: &QuotaContext, namespace: &str) -> Result<Next, Error> {
+    let _artifacts = ctx.snapshots.lock_artifacts(namespace).await;
+
     let limited = ctx.is_limited(namespace) == Some(true);
     let deleted = ctx.snapshots.with(namespace, |pending| {
         if limited {
@@ -218,13 +238,26 @@ async fn apply_listing(ctx: &QuotaContext, mut listing: Listing) -> Result<(), E
         let writes = ctx
             .ledger
             .decide(|ledger| snapshots::listed(ledger, &listing, ctx.clock.now()));
-        match persist(ctx, writes).await {
+        match persist_listing(ctx, writes).await {
             Err(Error::Conflict) => tokio::time::sleep(DEBOUNCE).await,
             result => return result,
         }
     }
 
     Err(Error::Conflict)
+}
+
+/// Locks a namespace for one write at a time, so that a large listing does not delay the charges of new backups.
+async fn persist_listing(ctx: &QuotaContext, writes: Vec<LedgerWrite>) -> Result<(), Error> {
+    for write in writes {
+        let _artifacts = match &write.change {
+            Change::Write(record) => Some(ctx.snapshots.lock_artifacts(record.namespace()).await),
+            Change::Remove { .. } => None,
+        };
+        persist(ctx, vec![write]).await?;
+    }
+
+    Ok(())
 }
 
 impl SnapshotQuota for QuotaContext {
@@ -343,6 +376,82 @@ fn decide(ctx: &QuotaContext, namespace: &str, run: Run, purpose: Purpose<'_>) -
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::{cache, testing};
+    use holdfast_api::names;
+    use holdfast_quota_core::snapshots::{Listed, Stored};
+    use jiff::Timestamp;
+    use serde_json::json;
+
+    const NAMESPACE: &str = "tenant-acme";
+
+    /// A backup of 1,000 bytes that never change. The first has the number 0.
+    fn unchanged_backup(number: i64) -> Stored {
+        let added_bytes = if number == 0 { 1_000 } else { 0 };
+        let taken_at = Timestamp::from_second(number).ok();
+
+        Stored {
+            at: snapshots::location(&"repository".into(), &number.to_string().as_str().into()),
+            snapshot: snapshots::entry("source", taken_at, Some(1_000), Some(added_bytes)),
+            first_of_source: number == 0,
+            storage: None,
+        }
+    }
+
+    fn owner_of(stored: Stored) -> SnapshotFact {
+        SnapshotFact {
+            uid: stored.at.key.clone(),
+            name: stored.at.key.clone(),
+            version: "1".to_owned(),
+            created_at: None,
+            policy: "policy".to_owned(),
+            stage: Stage::Owns(stored),
+            safety_until: None,
+        }
+    }
+
+    fn listing_of(stored: Stored) -> Listing {
+        let listed = Listed {
+            snapshot: stored.snapshot,
+            stored_bytes: Some(1_000),
+            namespace: Some(NAMESPACE.to_owned()),
+            policy: "policy".to_owned(),
+        };
+
+        Listing {
+            repository: "repository".into(),
+            storage: None,
+            only_namespace: None,
+            started_at: Timestamp::now(),
+            snapshots: [(stored.at, listed)].into(),
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn shared_data_is_charged_once_if_a_scan_and_a_backup_finish_together() {
+        let ctx = testing::synced_context(testing::api_server().client());
+        let quota = json!({
+            "metadata": { "name": "backups", "namespace": NAMESPACE },
+            "spec": { "hard": { names::QUOTA_SIZE: "1Mi" } },
+        });
+        let quota = cache::wire::quota(serde_json::from_value(quota).expect("a ResourceQuota"));
+        ctx.observe(cache::Change::Set(quota));
+
+        let facts = Arc::new(Mutex::new(vec![owner_of(unchanged_backup(0))]));
+        let cached = Arc::clone(&facts);
+        ctx.connect(Box::new(move |_, _| Some(cached.lock().clone())));
+        reconcile(&ctx, NAMESPACE).await.expect("reconciled");
+
+        facts.lock().push(owner_of(unchanged_backup(1)));
+        let scan = ctx.listed(listing_of(unchanged_backup(0)));
+        let (_, scanned) = tokio::join!(reconcile(&ctx, NAMESPACE), scan);
+        scanned.expect("applied");
+        reconcile(&ctx, NAMESPACE).await.expect("reconciled");
+
+        let sizes: Vec<i64> = ctx
+            .ledger
+            .read(|ledger| ledger.records().filter_map(|record| record.size.bytes).collect());
+        assert_eq!((sizes.len(), sizes.iter().sum::<i64>()), (2, 1_000));
+    }
 
     #[test]
     fn quota_check_reads_only_snapshots_changed_since_the_last_comparison() {

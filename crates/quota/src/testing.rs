@@ -1,6 +1,9 @@
 //! Set-up that the unit tests share.
 
 use crate::QuotaContext;
+use crate::cache::{Change, Kind};
+use crate::crds::Installed;
+use crate::ledger::{Startup, resync};
 use crate::settings::QuotaSettings;
 use holdfast_api::names;
 use holdfast_fakecluster::api::Server;
@@ -45,4 +48,22 @@ pub fn context(client: kube::Client) -> Arc<QuotaContext> {
         Events::new(client, "test"),
         Arc::new(Metrics::new()),
     )
+}
+
+/// A context that has synced with an empty cluster.
+pub fn synced_context(client: kube::Client) -> Arc<QuotaContext> {
+    let ctx = context(client);
+    let kinds = [Kind::Artifact, Kind::Backup, Kind::Job, Kind::Class];
+    ctx.observe(Change::Installed(Installed {
+        kinds: kinds.clone().into(),
+        strategies: BTreeSet::new(),
+    }));
+    for kind in kinds.into_iter().chain([Kind::Quota, Kind::Namespace]) {
+        ctx.observe(Change::ListBegins(kind.clone()));
+        ctx.watch_health.list_begins(&kind);
+        ctx.watch_health.list_ends(&kind);
+        ctx.observe(Change::ListEnds(kind));
+    }
+    resync(&ctx, Startup::Subsequent);
+    ctx
 }

@@ -4,8 +4,7 @@ use super::*;
 use crate::admission::{JobSeen, QuotaSource as _};
 use crate::cache::views::{BackupView, StrategyRef};
 use crate::cache::{Change, Observed};
-use crate::crds::Installed;
-use crate::ledger::{Item, Startup, backup_fact, reconcile, resync};
+use crate::ledger::{Item, backup_fact, reconcile};
 use crate::testing;
 use axum::http::{Method, StatusCode};
 use holdfast_api::names;
@@ -14,7 +13,6 @@ use holdfast_quota_core::transitions::backup_seen;
 use holdfast_quota_core::{Application, Reason, StrategyKind};
 use holdfast_runtime::leader::Leadership;
 use serde_json::json;
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 const NAMESPACE: &str = "tenant-acme";
@@ -45,24 +43,6 @@ fn with_driver_objects(count: Option<usize>) -> kube::Client {
             Handling::Normal
         }
     }))
-}
-
-/// A context that has synced with an empty cluster.
-fn fixture(client: kube::Client) -> Arc<QuotaContext> {
-    let ctx = testing::context(client);
-    let kinds = [Kind::Artifact, Kind::Backup, Kind::Job, Kind::Class];
-    ctx.observe(Change::Installed(Installed {
-        kinds: kinds.clone().into(),
-        strategies: BTreeSet::new(),
-    }));
-    for kind in kinds.into_iter().chain([Kind::Quota, Kind::Namespace]) {
-        ctx.observe(Change::ListBegins(kind.clone()));
-        ctx.watch_health.list_begins(&kind);
-        ctx.watch_health.list_ends(&kind);
-        ctx.observe(Change::ListEnds(kind));
-    }
-    resync(&ctx, Startup::Subsequent);
-    ctx
 }
 
 fn application() -> Arc<Application> {
@@ -118,7 +98,7 @@ fn class(strategy: &str) -> Change {
 #[tokio::test]
 async fn succeeded_job_stays_pending_until_its_backup_is_recorded() {
     let server = testing::api_server();
-    let ctx = fixture(server.client());
+    let ctx = testing::synced_context(server.client());
     ctx.observe(succeeded(SignedDuration::ZERO));
     server.put(
         "/apis/backups.cozystack.io/v1alpha1/namespaces/tenant-acme/backups/db",
@@ -170,7 +150,7 @@ async fn succeeded_job_without_backup_is_charged_unless_it_predates_ledger() {
         (SignedDuration::from_mins(5), false),
     ] {
         let server = testing::api_server();
-        let ctx = fixture(server.client());
+        let ctx = testing::synced_context(server.client());
         ctx.observe(class("Etcd"));
         // Ensure that a new job is created after the resync started.
         tokio::time::sleep(Duration::from_millis(5)).await;
@@ -192,7 +172,7 @@ async fn child_tenant_without_backup_keys_shares_the_limit_of_its_parent() {
     use crate::cache::views::NamespaceView;
     use holdfast_quota_core::admission::{Decision, NameExists, Operation, Request};
     const CHILD: &str = "tenant-acme-dev";
-    let ctx = fixture(testing::api_server().client());
+    let ctx = testing::synced_context(testing::api_server().client());
     for (name, hard) in [
         (NAMESPACE, json!({ names::QUOTA_COUNT: "2" })),
         (CHILD, json!({ "pods": "10" })),
@@ -260,7 +240,7 @@ async fn failed_run_is_dropped_only_if_it_provably_created_no_driver_object() {
     for (driver_objects, charged) in [(Some(0), 0), (Some(1), 1), (None, 1)] {
         // The second job waits for a missing application until the driver's deadline.
         for (phase, ago) in [(Phase::Failed, 1), (Phase::Pending, 21)] {
-            let ctx = fixture(with_driver_objects(driver_objects));
+            let ctx = testing::synced_context(with_driver_objects(driver_objects));
             ctx.observe(class("Etcd"));
             for (phase, ago) in [(Phase::None, 0), (phase, ago)] {
                 ctx.observe(job_in(phase, SignedDuration::from_mins(ago)));
@@ -286,7 +266,7 @@ async fn deleted_job_stops_blocking_once_the_work_of_its_driver_is_gone() {
         ("Job", Some(1), 10, 1, 0),
         ("Etcd", None, 10, 1, 0),
     ] {
-        let ctx = fixture(with_driver_objects(driver_objects));
+        let ctx = testing::synced_context(with_driver_objects(driver_objects));
         ctx.observe(class(strategy));
         ctx.observe(job_in(Phase::Running, SignedDuration::from_mins(1)));
         reconcile(&ctx, &Item::Job(UID.into())).await.expect("reconciled");
