@@ -194,6 +194,25 @@ pub(super) fn is_file_error(line: &str) -> bool {
     line.starts_with("Error when processing ") || line.starts_with("Ignored error when processing ")
 }
 
+/// Whether the error of a file says that kopia could read the file but not store it.
+pub(super) fn is_failed_upload(error: &str) -> bool {
+    // An error of the source has an absolute path, whose names could be anything.
+    let before_path = error.split('/').next().unwrap_or_default();
+    before_path.contains("unable to write content")
+}
+
+/// The storage error for which kopia has skipped a file. Unlike the manifest, stderr names every skipped file.
+pub(super) fn skipped_upload(context: &str, stderr: &str) -> Option<EngineError> {
+    let (_path, error) = stderr
+        .lines()
+        .filter_map(|line| {
+            line.strip_prefix("Ignored error when processing \"")?
+                .split_once("\": ")
+        })
+        .find(|(_path, error)| is_failed_upload(error))?;
+    Some(EngineError::storage(context, summary(error)))
+}
+
 /// The error of a running backup whose storage is full or rejects the credentials. The backup has failed by then, but kopia
 /// would retry each remaining chunk of the file for 20 seconds, which takes hours for a few gigabytes.
 pub(super) fn refused_upload(context: &str, stderr: &str) -> Option<EngineError> {

@@ -440,8 +440,8 @@ impl Session {
     ///
     /// # Errors
     /// [`ErrorClass::Failed`] if kopia cannot be started or crashes, [`ErrorClass::Killed`] if it is killed, and
-    /// [`ErrorClass::Unreachable`] on timeout. A [`classify::refused_upload`] ends the command with its error.
-    /// The command may have taken effect.
+    /// [`ErrorClass::Unreachable`] on timeout. A [`classify::refused_upload`] or [`classify::skipped_upload`] ends the
+    /// command with its error. The command may have taken effect.
     pub(super) fn run(&self, call: &Call<'_>) -> Result<Output, EngineError> {
         let run_error = |cause| self.run_error(call, &cause);
         let started = Instant::now();
@@ -465,7 +465,10 @@ impl Session {
             let stderr = scope.spawn(move || {
                 let read = read_tail(stderr, call.stderr_limit, call.on_progress, |lines| {
                     self.log(lines);
-                    if let Some(error) = classify::refused_upload(call.context, &self.messages(lines)) {
+                    let messages = self.messages(lines);
+                    let failed_upload = classify::refused_upload(call.context, &messages)
+                        .or_else(|| classify::skipped_upload(call.context, &messages));
+                    if let Some(error) = failed_upload {
                         refusal.get_or_init(|| error);
                     }
                 });

@@ -516,8 +516,9 @@ impl Connection {
         result: &command::Output,
     ) -> Result<SnapshotInfo, EngineError> {
         let manifest = output::parse::<Manifest>(context, &result.stdout);
+        let has_skipped_upload = classify::skipped_upload(context, &result.stderr).is_some();
         if let Ok(manifest) = &manifest
-            && (!manifest.complete() || manifest.read_errors().is_some())
+            && (!manifest.complete() || manifest.read_errors().is_some() || has_skipped_upload)
         {
             let error = self.backup_error(context, Some(manifest), result);
             // kopia prints the manifest before it stores it. Maintenance deletes one that remains.
@@ -552,6 +553,8 @@ impl Connection {
     ) -> EngineError {
         let error = if let Some(why) = partial.and_then(Manifest::storage_error) {
             EngineError::storage(context, classify::summary(&self.session.redact(why)))
+        } else if let Some(error) = classify::skipped_upload(context, &result.stderr) {
+            error
         } else if let Some(why) = partial.and_then(Manifest::read_errors) {
             source_unreadable(context, self.session.redact(&why))
         } else if result.success
@@ -607,7 +610,9 @@ impl Connection {
             call.stderr_limit = command::FULL_STDERR_LIMIT;
             call = call.with_progress(&on_progress);
         }
-        self.session.run(&call)
+        self.session
+            .run(&call)
+            .map_err(|error| self.session.explain_write(context, error))
     }
 }
 

@@ -144,11 +144,7 @@ impl Manifest {
         let summary = self.root_entry.as_ref()?.summ.as_ref()?;
         let mut errors = summary.errors.iter().map(|entry| entry.error.as_str());
 
-        errors.find(|error| {
-            // An error of the source has an absolute path, whose names could be anything.
-            let before_path = error.split('/').next().unwrap_or_default();
-            before_path.contains("unable to write content")
-        })
+        errors.find(|error| super::classify::is_failed_upload(error))
     }
 
     /// Describes an image that does not have the size of its block volume.

@@ -352,6 +352,23 @@ fn partial_snapshot_that_cannot_be_deleted_keeps_its_cause_and_is_not_listed() {
 }
 
 #[test]
+fn ignored_storage_error_that_the_manifest_omits_fails_the_backup() {
+    let unreadable = "unable to open file: open /data/unable to write content: permission denied";
+    let not_stored = "unable to write content chunk 0 of FILE:a: despite 10 retries: connection refused";
+
+    for (cause, class) in [(unreadable, None), (not_stored, Some(ErrorClass::Unreachable))] {
+        let mut created = recorded("first snapshot");
+        created.stderr = format!("\n ! Ignored error when processing \"d/a\": {cause}\n");
+        let fake = FakeKopia::new();
+        fake.responses("snapshot-create", &[created]);
+        fake.responses("snapshot-list", &[recorded("list")]);
+        fake.responses("snapshot-delete", &[success("")]);
+
+        assert_eq!(fake.back_up().err().map(|error| error.class()), class, "{cause}");
+    }
+}
+
+#[test]
 fn empty_listing_is_verified() {
     let packs = r#"[{"id":"kopia.repository"},{"id":"q0123"}]"#;
     for (manifests, blobs, accepted) in [
