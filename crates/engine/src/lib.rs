@@ -367,6 +367,12 @@ pub trait Repository: Send {
         self.back_up(&requests, taken)
     }
 
+    /// Whether the attempt that saved `snapshot` may have rejected it for missing or outdated files, and failed to delete
+    /// it. `listing` has the snapshots of its source.
+    fn may_be_partial(&self, _snapshot: &SnapshotInfo, _listing: &Listing) -> bool {
+        false
+    }
+
     /// Makes later backups add the source bytes that they have processed, changed or not, to `counter`. The backup of
     /// a block volume also adds the volume's size to the total.
     fn track_backups(&mut self, _counter: ProgressCounter) {}

@@ -1,6 +1,6 @@
 //! The backup operation: takes one snapshot per Snapshot object.
 //!
-//! Retries are idempotent: a snapshot already tagged with this cluster and the object's UID is reported
+//! Retries are idempotent: a snapshot already tagged with this cluster and the object's UID is checked and reported
 //! instead of taken again. Each committed snapshot is logged as a JSON line, `{"taken": …}`. Older snapshots
 //! of the same sources that disappear during the run are reported too.
 
@@ -22,7 +22,7 @@ use holdfast_protocol::work::{BackupItem, EngineKind, SourceId, short_id};
 use std::collections::BTreeSet;
 use std::path::Path;
 
-/// Takes the snapshots that do not exist yet, in item order.
+/// Takes the snapshots that do not exist yet: first those that need a check, and otherwise in item order.
 ///
 /// Lists the source to find the snapshots of an earlier attempt, backs up the other items, and lists it again to
 /// detect snapshots that disappeared meanwhile.
@@ -50,16 +50,13 @@ pub(crate) fn run(
     let mut report = Report::new(items, &before);
     let mut plan = Plan::default();
     for item in items {
-        if checked_backup::applies(item) {
-            plan.checked.push(Pending::new(cluster, item)?);
-        } else if let Some(earlier) = checked_backup::oldest_of(&before, cluster, &item.uid) {
-            log(&format!(
-                "a backup for {} already exists; skipping this one",
-                item.uid
-            ));
-            report.add(item, earlier);
+        let pending = Pending::new(cluster, item)?;
+        // An earlier attempt may have ended before it could check or delete its snapshot.
+        let is_saved = !checked_backup::saved_for(&pending.request, &before).is_empty();
+        if is_saved || checked_backup::applies(item) {
+            plan.checked.push(pending);
         } else {
-            plan.unchecked.push(Pending::new(cluster, item)?);
+            plan.unchecked.push(pending);
         }
     }
 
@@ -98,12 +95,17 @@ struct Plan<'a> {
 impl Plan<'_> {
     /// Takes the snapshots, and adds each to `report` once it is committed.
     fn execute(
-        mut self,
+        self,
         repository: &mut dyn Repository,
         before: &Listing,
         prepare: Prepare<'_>,
         report: &mut Report,
     ) -> Result<(), EngineError> {
+        for pending in &self.checked {
+            let snapshot = pending.take_checked(repository, before, prepare)?;
+            report.add(pending.item, &snapshot);
+        }
+
         let requests: Vec<_> = self
             .unchecked
             .iter()
@@ -115,17 +117,19 @@ impl Plan<'_> {
             report.add(self.unchecked[index].item, snapshot);
         });
 
-        match done {
-            // The backup has found new damage, so the remaining items need the check too.
-            Err(error) if error.class() == ErrorClass::Damaged => {
-                self.checked.extend(self.unchecked.drain(saved..))
-            }
-            other => other?,
+        if !done
+            .as_ref()
+            .is_err_and(|error| error.class() == ErrorClass::Damaged)
+        {
+            return done;
         }
 
-        for pending in &self.checked {
-            let snapshot = pending.take_checked(repository, before, prepare)?;
-            report.add(pending.item, &snapshot);
+        // The backup has found new damage, possibly after it saved a snapshot. The remaining items need the check too.
+        for Pending { item, request } in &self.unchecked[saved..] {
+            let earlier = checked_backup::find(repository, request)?;
+            let snapshot =
+                checked_backup::run(repository, request, earlier, Reading::AllExcept(None), prepare)?;
+            report.add(item, &snapshot);
         }
         Ok(())
     }
@@ -156,18 +160,10 @@ impl<'a> Pending<'a> {
         };
         let reading = match &item.check {
             Some(check) => Reading::AllExcept(check.intact.as_ref().and_then(|id| before.find(id))),
-            None if checked_backup::applies(item) => Reading::BeforeRollback(rollback_to.as_ref()),
-            None => Reading::AllExcept(None),
+            None => Reading::SampleExcept(rollback_to.as_ref()),
         };
 
-        let earlier = if checked_backup::applies(item) {
-            checked_backup::oldest_of(before, &request.cluster, &item.uid).cloned()
-        } else {
-            // The backup that found the damage may have saved a snapshot.
-            checked_backup::find(repository, request)?
-        };
-
-        checked_backup::run(repository, request, earlier, reading, prepare)
+        checked_backup::resume(repository, request, before, reading, prepare)
     }
 }
 

@@ -1,4 +1,5 @@
-//! Takes a safety backup, or any backup in a repository that is known to be damaged (`docs/design/engines.md#known-damage`).
+//! Takes a safety backup, a backup that an earlier attempt has saved, or any backup in a repository that is known to be
+//! damaged (`docs/design/engines.md#known-damage`).
 //!
 //! Both engines reuse stored data without looking at it. This module therefore checks the new snapshot. If it is
 //! damaged, the module deletes it, has the engine forget the unreadable data, and takes it again.
@@ -16,7 +17,7 @@ use holdfast_protocol::work::BackupItem;
 #[derive(Clone, Copy)]
 pub(crate) enum Reading<'a> {
     /// Up to 1 GiB that the snapshot of a rollback, if it is known, lacks. Everything is read only if that part is corrupt.
-    BeforeRollback(Option<&'a SnapshotInfo>),
+    SampleExcept(Option<&'a SnapshotInfo>),
     /// Everything that this intact snapshot, if any, does not have.
     AllExcept(Option<&'a SnapshotInfo>),
 }
@@ -47,7 +48,7 @@ pub(crate) fn run(
     for scope in [RepairScope::Missing, RepairScope::MissingAndCorrupt] {
         let intact = match reading {
             Reading::AllExcept(intact) => intact,
-            Reading::BeforeRollback(chosen) => {
+            Reading::SampleExcept(chosen) => {
                 match repository.check_data(&snapshot, &[], DataToRead::NotIn(chosen)) {
                     Ok(()) => break,
                     Err(error) if error.class() == ErrorClass::Damaged => None,
@@ -64,10 +65,7 @@ pub(crate) fn run(
         }
 
         log("backing up again, to upload the damaged data");
-        snapshot = take(repository, request, &|request, survey, parent| {
-            prepare(request, survey, parent);
-            request.options.force_hash_percent = Some(100);
-        })?;
+        snapshot = take_every_file(repository, request, prepare)?;
         if let Some(damage) = delete_if_damaged(repository, &snapshot, intact, scope)? {
             return Err(beyond_repair(&damage));
         }
@@ -77,23 +75,69 @@ pub(crate) fn run(
     Ok(snapshot)
 }
 
-/// Lists the request's source, and returns the snapshot that an attempt of the request has saved.
+/// Lists the request's source, and returns the last snapshot that an attempt of the request has saved.
 pub(crate) fn find(
     repository: &dyn Repository,
     request: &BackupRequest,
 ) -> Result<Option<SnapshotInfo>, EngineError> {
     let listing = repository.list_source(&request.source)?;
-    Ok(oldest_of(&listing, &request.cluster, &request.snapshot_uid).cloned())
+    Ok(saved_for(request, &listing).pop().cloned())
 }
 
-/// The snapshot that `cluster` took for the Snapshot object `uid`. If there are several, every attempt reports the oldest.
-pub(crate) fn oldest_of<'a>(listing: &'a Listing, cluster: &str, uid: &str) -> Option<&'a SnapshotInfo> {
-    listing
+/// The snapshots that attempts of the request have saved, oldest first.
+pub(crate) fn saved_for<'a>(request: &BackupRequest, listing: &'a Listing) -> Vec<&'a SnapshotInfo> {
+    let mut saved: Vec<_> = listing
         .snapshots
         .iter()
-        .filter(|snapshot| snapshot.cluster.as_deref() == Some(cluster))
-        .filter(|snapshot| snapshot.snapshot_uid.as_deref() == Some(uid))
-        .min_by_key(|snapshot| snapshot.start)
+        .filter(|snapshot| snapshot.cluster.as_ref() == Some(&request.cluster))
+        .filter(|snapshot| snapshot.snapshot_uid.as_ref() == Some(&request.snapshot_uid))
+        .collect();
+    saved.sort_by_key(|snapshot| snapshot.start);
+    saved
+}
+
+/// Like [`run`], with the oldest complete snapshot of an earlier attempt in `before`, if there is one.
+///
+/// A snapshot that may be partial is kept. Its pod may have been evicted after the operator recorded it.
+pub(crate) fn resume(
+    repository: &mut dyn Repository,
+    request: &BackupRequest,
+    before: &Listing,
+    reading: Reading<'_>,
+    prepare: Prepare<'_>,
+) -> Result<SnapshotInfo, EngineError> {
+    let saved = saved_for(request, before);
+    let complete = saved
+        .iter()
+        .find(|earlier| !repository.may_be_partial(earlier, before));
+
+    let snapshot = match complete {
+        Some(&earlier) => {
+            log(&format!(
+                "checking the backup {} of an earlier attempt",
+                earlier.id
+            ));
+            Some(earlier.clone())
+        }
+        None if saved.is_empty() => None,
+        None => {
+            log("backing up again, because the backup of an earlier attempt may be partial");
+            Some(take_every_file(repository, request, prepare)?)
+        }
+    };
+    run(repository, request, snapshot, reading, prepare)
+}
+
+/// Takes a snapshot that reuses no file of its parent.
+fn take_every_file(
+    repository: &mut dyn Repository,
+    request: &BackupRequest,
+    prepare: Prepare<'_>,
+) -> Result<SnapshotInfo, EngineError> {
+    take(repository, request, &|request, survey, parent| {
+        prepare(request, survey, parent);
+        request.options.force_hash_percent = Some(100);
+    })
 }
 
 fn take(
@@ -152,7 +196,7 @@ fn delete_if_damaged(
             "deleting the new backup {id}, which reuses damaged data: {reason}"
         ));
         if let Err(not_deleted) = repository.delete(std::slice::from_ref(id)) {
-            // The error of the deletion would start another attempt, which could accept this snapshot without a check.
+            // The error of the deletion would start another attempt, whose sample could miss the damage.
             log(&not_deleted.to_string());
             let context = format!("the new backup {id} needs damaged data, and could not be deleted");
             let advice = "Do not restore it. Take another backup";

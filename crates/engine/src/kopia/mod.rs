@@ -491,6 +491,9 @@ impl Connection {
             unchanged::read_every_file(&mut request);
         }
         stale::check(self, &mut request, risk, &recent);
+        if stale::applies(&request) {
+            request.tags.extend(parents.tag());
+        }
 
         let create = |request: &BackupRequest| {
             let arguments = create_arguments(request, &read_from, omitted.clone());
@@ -498,7 +501,7 @@ impl Connection {
             self.read_back(&self.created_snapshot(context, request, &result)?, before)
         };
         let (created, after) = create(&request)?;
-        if !stale::applies(&request) || !parents.reused_unchecked(&created, &after) {
+        if !parents::reused_unchecked(&created, &after) {
             return Ok((created, after));
         }
 
@@ -739,6 +742,14 @@ impl Repository for Connection {
             }
             None => self.list_source(source),
         }
+    }
+
+    fn may_be_partial(&self, snapshot: &SnapshotInfo, listing: &Listing) -> bool {
+        // Only the attempt that ran kopia has seen whether the other errors came from the storage.
+        let has_unrecorded_errors = snapshot
+            .sizes
+            .is_some_and(|sizes| sizes.files_failed > output::MAX_RECORDED_ERRORS);
+        has_unrecorded_errors || parents::reused_unchecked(snapshot, listing)
     }
 
     fn check_safety_backup(&self, source: &SourceId, root: &Path) -> Result<(), EngineError> {

@@ -21,6 +21,9 @@ const TAG_LABEL: &str = "tag:";
 /// Tag with the size in bytes of the block volume that a snapshot must contain.
 pub(super) const TAG_DEVICE_SIZE: &str = "holdfast-device-size";
 
+/// The number of errors that a manifest describes (kopia's `MaxFailedEntriesPerDirectorySummary`).
+pub(super) const MAX_RECORDED_ERRORS: u64 = 10;
+
 /// Digits of a manifest's id.
 const ID_LENGTH: usize = 32;
 

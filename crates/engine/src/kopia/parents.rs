@@ -4,6 +4,10 @@
 use super::output::Manifests;
 use crate::stale::Risk;
 use crate::{Listing, SnapshotInfo, SourceId};
+use holdfast_protocol::metadata::BackupMetadata;
+
+/// Tag that identifies the parent whose files the backup has checked.
+const TAG_PARENT: &str = "holdfast-parent";
 
 /// What the next backup of a source reuses.
 #[derive(Default)]
@@ -34,28 +38,35 @@ impl Parents {
         Risk::of(self.complete.as_ref())
     }
 
-    /// Whether `created` may have stale files of another parent than the predicted one, because a snapshot was saved or
-    /// deleted before kopia started. `after` is a listing from after the backup.
-    pub(super) fn reused_unchecked(&self, created: &SnapshotInfo, after: &Listing) -> bool {
-        if created.sizes.is_some_and(|sizes| sizes.files_unchanged == 0) {
-            return false;
-        }
-
-        // A pin changes the ID, but not the root.
-        let is_checked = |other: &SnapshotInfo| {
-            self.complete
-                .as_ref()
-                .is_some_and(|checked| checked.root == other.root)
-        };
-        let earlier = after
-            .snapshots
-            .iter()
-            .filter(|other| other.id != created.id)
-            .filter(|other| is_checked(other) || other.end.is_none_or(|end| end <= created.start));
-
-        let parent = newest(&created.source, earlier);
-        !parent.is_some_and(is_checked) && !matches!(Risk::of(parent), Risk::NoFile)
+    /// The tag that records the predicted parent in the new snapshot.
+    pub(super) fn tag(&self) -> Option<(String, String)> {
+        let parent = self.complete.as_ref()?;
+        Some((TAG_PARENT.to_owned(), tag_value(parent)))
     }
+}
+
+/// Identifies a snapshot by its start, because a pin changes its ID.
+fn tag_value(parent: &SnapshotInfo) -> String {
+    parent.start.as_nanosecond().to_string()
+}
+
+/// Whether `created` may have stale files of another parent than the predicted one, because a snapshot was saved or
+/// deleted before kopia started. `after` is a listing from after the backup.
+pub(super) fn reused_unchecked(created: &SnapshotInfo, after: &Listing) -> bool {
+    let read_every_file = created.sizes.is_some_and(|sizes| sizes.files_unchanged == 0);
+    if read_every_file || BackupMetadata::from_tags(&created.tags).is_none() {
+        return false;
+    }
+
+    let is_checked = |other: &SnapshotInfo| created.tags.get(TAG_PARENT) == Some(&tag_value(other));
+    let earlier = after
+        .snapshots
+        .iter()
+        .filter(|other| other.id != created.id)
+        .filter(|other| is_checked(other) || other.end.is_none_or(|end| end <= created.start));
+
+    let parent = newest(&created.source, earlier);
+    !parent.is_some_and(is_checked) && !matches!(Risk::of(parent), Risk::NoFile)
 }
 
 fn newest<'a>(

@@ -105,6 +105,19 @@ fn missing_pack_is_uploaded_again(engine: EngineKind) {
 }
 
 #[test]
+fn retry_checks_the_earlier_snapshot_although_no_damage_is_known() {
+    let (fixture, _, pack) = with_large_file(EngineKind::Restic);
+    fs::remove_file(pack).unwrap();
+    let unchecked = back_up(&fixture, fixture.item("new"));
+    assert_eq!(unchecked.class(), None, "{}", unchecked.message);
+
+    let retry = back_up(&fixture, fixture.item("new"));
+
+    assert_restorable(&fixture, &retry);
+    assert_eq!(verify(&fixture), (2, 0));
+}
+
+#[test]
 fn restic_missing_pack_is_uploaded_again() {
     missing_pack_is_uploaded_again(EngineKind::Restic);
 }

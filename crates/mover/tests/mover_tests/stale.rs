@@ -218,24 +218,47 @@ fn checkpoint_of_an_interrupted_backup_is_not_reused() {
     assert_eq!(restored_letter(fixture, &retried), 'B');
 }
 
-#[test]
-#[ignore = "needs kopia, root"]
-fn parent_that_appears_just_before_kopia_starts_is_not_reused() {
-    let fixture = &Fixture::with(EngineKind::Kopia);
-    let volume = Volume::new(fixture, None);
-
-    let other_client = format!(
+/// A script that backs up the stale copy just before the first `snapshot create`.
+fn other_client(fixture: &Fixture, volume: &Volume) -> String {
+    format!(
         r#"case "$*" in *'snapshot create'*)
             mkdir '{}' 2>/dev/null && "$0" --no-auto-maintenance snapshot create '{}' --override-source={} >/dev/null 2>&1
         esac"#,
         fixture.path("once").display(),
         volume.stale.0.display(),
         source()
-    );
+    )
+}
+
+#[test]
+#[ignore = "needs kopia, root"]
+fn parent_that_appears_just_before_kopia_starts_is_not_reused() {
+    let fixture = &Fixture::with(EngineKind::Kopia);
+    let volume = Volume::new(fixture, None);
+
     let operation = backup(fixture, "synced", &volume.synced.0, &metadata(volume.copied));
-    let synced = fixture.run_wrapped(&other_client, operation);
+    let synced = fixture.run_wrapped(&other_client(fixture, &volume), operation);
     assert_eq!(restored_letter(fixture, &synced), 'B');
 
     connect(fixture);
     assert_eq!(manifests(fixture).len(), 2);
+}
+
+#[test]
+#[ignore = "slow, needs kopia, root"]
+fn retry_does_not_report_a_snapshot_of_an_unchecked_parent() {
+    let fixture = &Fixture::with(EngineKind::Kopia);
+    let volume = Volume::new(fixture, None);
+
+    let outage = r#"case "$*" in *'snapshot delete'*) echo 'connection refused' >&2; exit 1; esac"#;
+    let script = format!("{outage}\n{}", other_client(fixture, &volume));
+    let attempt = backup(fixture, "live", &volume.live.0, &metadata(VolumeRead::Live));
+    let failed = fixture.run_wrapped(&script, attempt);
+    assert_eq!(failed.code, Some(1), "{}", failed.message);
+
+    let retried = back_up(fixture, "live", &volume.live.0, VolumeRead::Live);
+    assert_eq!(restored_letter(fixture, &retried), 'B');
+
+    connect(fixture);
+    assert_eq!(manifests(fixture).len(), 3, "the retry deletes nothing");
 }
