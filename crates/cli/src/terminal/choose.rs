@@ -376,28 +376,73 @@ fn require_choice<'c, 'a>(
     ))
 }
 
-/// Checks the backup that a dry run has `found` for the `source`, because a repository can show a loss before a scan has
-/// created its Snapshots. A user names a backup that has no Snapshot by its exact start.
+/// Checks the backup that a dry run has `found` for the `source`, because [`review`] sees only backups that have a
+/// Snapshot. A user names any other backup by its exact start. `connection` selects the namespace of the source.
 ///
 /// # Errors
-/// With [`Code::NotConfirmed`] and both start times, if the backup lacks earlier data and the user has not named it.
-pub fn review_lookup(source: &SelectedBackup, found: &ResolvedRestore) -> Result<()> {
-    let Some(from) = &source.spec.source.from_policy else {
+/// With [`Code::NotConfirmed`] and the start of each candidate, if the user has not named the backup, and it lacks
+/// earlier data or would overwrite files despite a closer match. Also if the recycle bin cannot be read.
+pub async fn review_lookup(
+    connection: &Connection,
+    source: &SelectedBackup,
+    found: &ResolvedRestore,
+    access: Access,
+) -> Result<()> {
+    let (Some(from), Some(start)) = (&source.spec.source.from_policy, found.start_time) else {
         return Ok(());
     };
-    let Some((earlier, newer)) = found.earlier_data_time.zip(found.start_time) else {
-        return Ok(());
-    };
-    if from.as_of.is_some_and(|at| is_exact_time(at, newer)) {
+    if from.as_of.is_some_and(|at| is_exact_time(at, start)) {
         return Ok(());
     }
 
+    let closer = match access {
+        Access::Overwrite => Box::pin(closer_than_lookup(connection, source, start)).await?,
+        Access::Read | Access::Write => None,
+    };
+    let flag = |time: Timestamp, label: &str| format!("\n    --at {time:.0}  # {label}");
+    let (problem, mut flags) = match found.earlier_data_time {
+        Some(earlier) => (
+            format!("{} may lack earlier data", source.description),
+            vec![flag(earlier, "the earlier data"), flag(start, "the newer data")],
+        ),
+        None if closer.is_some() => (
+            "a deleted backup is a closer match".to_owned(),
+            vec![flag(start, OLDER_BACKUP)],
+        ),
+        None => return Ok(()),
+    };
+    if let Some(run) = closer {
+        flags.insert(0, flag(run.start, CLOSER_MATCH));
+    }
+
     let message = format!(
-        "nothing was changed, because {} may lack earlier data. Repeat the command with one of these flags:\n    \
-         --at {earlier:.0}  # the earlier data\n    --at {newer:.0}  # the newer data",
-        source.description
+        "nothing was changed, because {problem}. Repeat the command with one of these flags:{}",
+        flags.concat()
     );
     Err(failure(Code::NotConfirmed, message))
+}
+
+/// The deleted backup that is closer to `--at` than the one of `start`. `None` for a proposed Snapshot, about which
+/// [`review`] has asked.
+async fn closer_than_lookup(
+    connection: &Connection,
+    source: &SelectedBackup,
+    start: Timestamp,
+) -> Result<Option<CloserMatch>> {
+    let selection = &source.selection;
+    if source.proposed.is_some() || selection.at.is_none() {
+        return Ok(None);
+    }
+    let (Some(policy), Some(pvc)) = (&source.policy, source.pvc.as_deref()) else {
+        return Ok(None);
+    };
+
+    // A user who may not list Snapshots can still restore from the policy.
+    let all = selection.history(connection, policy).await.unwrap_or_default();
+    let deleted = selection.deleted_runs(connection, &all, Some(policy)).await?;
+    Ok(deleted
+        .newest(&[pvc], selection.at)
+        .filter(|run| run.start > start))
 }
 
 /// Asks whether to use these `backups`, although an unlisted or unreachable one may be the right one. Unless the user

@@ -1,10 +1,12 @@
 //! Checks that `--at` and `asOf` never pass over a backup in the recycle bin without saying so.
 
+use http::StatusCode;
 use jiff::Timestamp;
 use serde_json::json;
 
 use super::TestEnv;
 use super::history::{RECOVER, create_pvc, files, offered};
+use super::listing::reject;
 
 const CLOSER: &str = "# the closer match";
 const OLDER: &str = "# the older backup";
@@ -85,6 +87,38 @@ async fn command_that_overwrites_asks_once_for_all_pvcs() {
     .await;
     env.answer(&rollback, &["1", "yes"]).await;
     assert_eq!(pvcs.map(|pvc| files(&env, pvc)), ["wanted"; 2]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn overwrite_needs_a_choice_if_the_older_backup_has_no_snapshot() {
+    let (env, Times { noted, .. }) = pruned(&["data"]).await;
+    reject(&env, "/shop/snapshots", 0, StatusCode::FORBIDDEN);
+    let oldest = format!("snapshots/{}", env.names("snapshots")[0]);
+    env.put(&oldest, json!({ "spec": { "deletionPolicy": "Retain" } }));
+    env.delete(&oldest);
+    env.settle().await;
+
+    env.ok(&format!("restore wiki --at {noted} --to copy")).await;
+    assert_eq!(files(&env, "copy"), "v1");
+
+    let output = env
+        .run(&format!("restore wiki --path v1 --yes --at {noted}"))
+        .await;
+    assert_eq!(output.code, 4, "{output}");
+
+    let rollback = "rollback wiki --no-safety-backup --yes";
+    let refused = env.run(&format!("{rollback} --at {noted}")).await;
+    assert_eq!(
+        (refused.code, files(&env, "data").as_str()),
+        (4, "broken"),
+        "{refused}"
+    );
+
+    for (label, file) in [(OLDER, "v1"), (CLOSER, "wanted")] {
+        env.ok(&format!("{rollback} {}", offered(&refused, label)[0]))
+            .await;
+        assert_eq!(files(&env, "data"), file);
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -20,7 +20,7 @@ async fn without_shop() -> TestEnv {
 }
 
 /// Answers with `status` when objects are created under this path, after the first `allowed` ones.
-fn reject(env: &TestEnv, path: &'static str, allowed: usize, status: StatusCode) {
+pub fn reject(env: &TestEnv, path: &'static str, allowed: usize, status: StatusCode) {
     let mut count = 0;
     env.server.on_write(move |write, _| {
         let is_match = write.method == Method::POST && write.path.ends_with(path);

@@ -40,7 +40,7 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
         return Box::pin(all::run(connection, args)).await;
     }
 
-    let source = choose_source(connection, args).await?;
+    let (source, access) = choose_source(connection, args).await?;
     let (namespace, target) = target_of(connection, args, &source)?;
     let original = if namespace == connection.namespace {
         source.pvc.as_deref()
@@ -49,6 +49,7 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     };
 
     let mut spec = spec_for_namespace(connection, &source, namespace).await?;
+    let source_connection = connection;
     let connection = &connection.in_namespace(namespace);
     if !args.path.is_empty() {
         spec.selection = Some(restore::Selection {
@@ -79,10 +80,10 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
         return args.flags.preview(connection, &[manifest]).await;
     }
 
-    // If no Snapshot matches, only the repository can show a loss.
+    // If no Snapshot matches, only the repository can show a loss, or which backup is closest.
     if source.proposed.is_none() && !source.is_named() {
         let found = Box::pin(look_up(connection, args, &manifest, target)).await?;
-        choose::review_lookup(&source, &found)?;
+        choose::review_lookup(source_connection, &source, &found, access).await?;
     }
 
     let mut restore: Restore = runs::create(connection, &manifest, RequestMode::Persist).await?;
@@ -139,8 +140,8 @@ async fn inspect_target(connection: &Connection, args: &Args, source: &SelectedB
 }
 
 /// Selects the backup, and names its Snapshot if that avoids a lookup Job. A printed manifest keeps naming the policy,
-/// so that it stays valid after retention has pruned the Snapshot.
-async fn choose_source(connection: &Connection, args: &Args) -> Result<SelectedBackup> {
+/// so that it stays valid after retention has pruned the Snapshot. Also returns what the command does to its target.
+async fn choose_source(connection: &Connection, args: &Args) -> Result<(SelectedBackup, Access)> {
     let mut source = args.backup.resolve(connection).await;
     if args.flags.dry_run.is_none()
         && !source.as_ref().is_ok_and(SelectedBackup::is_named)
@@ -155,9 +156,10 @@ async fn choose_source(connection: &Connection, args: &Args) -> Result<SelectedB
     }
     let mut source = source?;
 
+    let access = Box::pin(inspect_target(connection, args, &source)).await?;
     let request = Request {
         selection: &args.backup,
-        access: Box::pin(inspect_target(connection, args, &source)).await?,
+        access,
         yes: args.yes,
         command: &|backups| args.with_backups(backups).namespace(&connection.namespace),
     };
@@ -173,7 +175,7 @@ async fn choose_source(connection: &Connection, args: &Args) -> Result<SelectedB
     } else if args.flags.dry_run.is_none() {
         prefer_snapshot(&mut source);
     }
-    Ok(source)
+    Ok((source, access))
 }
 
 /// The backup that a dry run of the `manifest` selects. Fails with the operator's message if it selects none.

@@ -172,7 +172,7 @@ impl VolumePlan {
         }
 
         let resolved = status.resolved.context("the Restore selected no backup")?;
-        choose::review_lookup(source, &resolved)?;
+        choose::review_lookup(connection, source, &resolved, choose::Access::Overwrite).await?;
         self.backup_time = resolved.start_time.context("the backup has no start time")?;
         self.bytes_to_read = self.bytes_to_read.max(resolved.size_bytes);
         if let Some(snapshot) = &mut self.safety_backup
