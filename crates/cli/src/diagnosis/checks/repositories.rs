@@ -1,5 +1,6 @@
-//! Finds the problems of repositories that are still `Ready`, and that no condition reports.
+//! Finds the problems of repositories that no condition reports.
 
+use holdfast_api::conditions::{self, PARAMETERS_REJECTED, READY};
 use holdfast_core::reasons::Reason;
 
 use crate::client::any_object::AnyObject;
@@ -8,11 +9,12 @@ use crate::diagnosis::inventory::{Inventory, MissingPassword};
 use crate::diagnosis::remedies::kubectl;
 use crate::diagnosis::{Finding, Severity, Step};
 
-/// The findings for deleted password Secrets and failed scans.
+/// The findings for deleted password Secrets, failed scans and lock settings that are not applied yet.
 pub fn findings(inventory: &Inventory) -> Vec<Finding> {
     let passwords = inventory.missing_passwords.iter().map(missing_password);
     passwords
         .chain(inventory.objects.iter().filter_map(failed_scan))
+        .chain(inventory.objects.iter().filter_map(pending_lock))
         .collect()
 }
 
@@ -58,4 +60,26 @@ fn failed_scan(object: &AnyObject) -> Option<Finding> {
         Finding::new(Severity::Warning, &repository, Reason::OperationFailed, &message)
             .with([kubectl::scan(&repository)]),
     )
+}
+
+/// Reports an Object Lock setting until the operator has locked the existing backups, or a condition says why it cannot.
+fn pending_lock(object: &AnyObject) -> Option<Finding> {
+    let wanted = object.repository_spec()?.parameters.as_ref()?.object_lock()?;
+    let applied = object.repository_status()?.blob_retention.as_ref();
+    if applied.is_some_and(|lock| lock.mode == wanted.mode && lock.period_seconds == wanted.period.as_secs())
+    {
+        return None;
+    }
+
+    let ready = conditions::get(object.conditions(), READY)?;
+    let is_working = ready.reason == Reason::Connected || ready.reason == Reason::Connecting;
+    if !is_working || conditions::is_true(object.conditions(), PARAMETERS_REJECTED) {
+        return None;
+    }
+
+    let repository = object.object_name();
+    let message = "The operator has not applied spec.parameters.blobRetention yet, so the backups may not be locked. \
+                   The storage can still reject the setting.";
+    let describe = kubectl::describe(&repository, "shows Protected Until once the backups are locked");
+    Some(Finding::new(Severity::Warning, &repository, Reason::Connecting, message).with([describe]))
 }

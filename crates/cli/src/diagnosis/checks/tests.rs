@@ -292,3 +292,35 @@ fn problems_without_a_condition_are_found() {
         ]
     );
 }
+
+#[test]
+fn lock_setting_is_a_warning_until_it_is_applied_or_rejected() {
+    let ready = condition("Ready", "True", "Connected", "");
+    let connecting = condition("Ready", "False", "Connecting", "");
+    let unreachable = condition("Ready", "False", "BackendUnreachable", "");
+    let rejected = condition("ParametersRejected", "True", "InvalidSpec", "");
+    let locked =
+        |hours: i64| json!({ "mode": "COMPLIANCE", "periodSeconds": hours * 3600, "protectedUntil": now() });
+
+    for (status, expected) in [
+        (json!({ "conditions": [connecting] }), Some(Warning)),
+        (json!({ "conditions": [ready] }), Some(Warning)),
+        (
+            json!({ "conditions": [ready], "blobRetention": locked(24) }),
+            Some(Warning),
+        ),
+        (
+            json!({ "conditions": [ready], "blobRetention": locked(48) }),
+            None,
+        ),
+        (json!({ "conditions": [ready, rejected] }), None),
+        (json!({ "conditions": [unreachable] }), None),
+    ] {
+        let mut inventory = Inventory::default();
+        let spec = json!({ "parameters": { "blobRetention": { "compliance": { "period": "48h" } } } });
+        inventory.insert("Repository", "vault", 1, spec, status.clone());
+
+        let findings = repositories::findings(&inventory);
+        assert_eq!(findings.first().map(|found| found.severity), expected, "{status}");
+    }
+}
