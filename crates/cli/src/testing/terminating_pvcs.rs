@@ -195,3 +195,14 @@ async fn intended_deletion_has_one_alarm_which_can_be_accepted_at_once() {
     finish_deletion(&env).await;
     assert_eq!(env.findings("").await, [""; 0]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn doctor_gives_the_next_step_once_the_volume_is_retained() {
+    let env = protected(&["data"]).await;
+    delete_while_in_use(&env).await;
+    apply_first_remedy(&env).await;
+
+    let report = env.run("doctor").await;
+    report.assert_has(ERROR).assert_has("is retained");
+    assert!(!report.text.contains("kubectl patch"), "{report}");
+}

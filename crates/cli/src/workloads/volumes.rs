@@ -1,6 +1,6 @@
 //! Finds the volumes of deleted PVCs, which can have newer data than any backup (`docs/design/health.md#terminating-pvcs`).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Result, ensure};
 use holdfast_api::terminating::TerminatingPvc;
@@ -42,9 +42,14 @@ impl ReleasedVolume {
     }
 }
 
-/// The released volumes by their former PVC, newest first.
+/// The volumes that deleted PVCs have left behind, or will leave behind.
 #[derive(Debug, Default)]
-pub struct ReleasedVolumes(BTreeMap<ObjectKey, Vec<ReleasedVolume>>);
+pub struct ReleasedVolumes {
+    /// The released volumes by their former PVC, newest first.
+    by_pvc: BTreeMap<ObjectKey, Vec<ReleasedVolume>>,
+    /// The names of the volumes that outlast their PVC, including those that are still bound.
+    retained: BTreeSet<String>,
+}
 
 impl ReleasedVolumes {
     /// Lists the cluster's volumes. The result is empty if the user may not list them. It only informs the user, so any
@@ -62,25 +67,38 @@ impl ReleasedVolumes {
         volumes.sort_by_key(|volume| volume.creation_timestamp());
 
         let mut released = Self::default();
-        for volume in volumes.iter().rev() {
+        for volume in volumes.iter().rev().filter(|volume| has_retain_policy(volume)) {
+            // A volume that is being deleted disappears with its PVC.
+            if volume.metadata.deletion_timestamp.is_none() {
+                released.retained.insert(volume.name_any());
+            }
             if let Some(pvc) = former_pvc(volume) {
                 let name = volume.name_any();
-                released.0.entry(pvc).or_default().push(ReleasedVolume { name });
+                released
+                    .by_pvc
+                    .entry(pvc)
+                    .or_default()
+                    .push(ReleasedVolume { name });
             }
         }
         released
     }
 
+    /// Whether the volume is known to outlast its PVC.
+    pub fn is_retained(&self, volume: &str) -> bool {
+        self.retained.contains(volume)
+    }
+
     /// The volumes that the PVC has left behind.
     pub fn of(&self, namespace: &str, pvc: &str) -> &[ReleasedVolume] {
-        self.0
+        self.by_pvc
             .get(&ObjectKey::new(namespace, pvc))
             .map_or(&[], Vec::as_slice)
     }
 
     /// The names of the volumes that the PVCs of a namespace have left behind.
     pub fn names_in(&self, namespace: &str) -> Vec<&str> {
-        let from = self.0.range(ObjectKey::new(namespace, "")..);
+        let from = self.by_pvc.range(ObjectKey::new(namespace, "")..);
         from.take_while(|(pvc, _)| pvc.namespace == namespace)
             .flat_map(|(_, volumes)| volumes)
             .map(|volume| volume.name.as_str())
@@ -110,7 +128,12 @@ pub async fn warn_if_released(connection: &Connection, pvc: &str) {
     }
 }
 
-/// The PVC that the volume names, if that PVC is gone and Kubernetes keeps the volume.
+fn has_retain_policy(volume: &PersistentVolume) -> bool {
+    let spec = volume.spec.as_ref();
+    spec.is_some_and(|spec| spec.persistent_volume_reclaim_policy.as_deref() == Some("Retain"))
+}
+
+/// The PVC that the volume names, if that PVC is gone.
 fn former_pvc(volume: &PersistentVolume) -> Option<ObjectKey> {
     let spec = volume.spec.as_ref()?;
     // After the first step of the remedy, the volume is Available and still has the newest data.
@@ -118,7 +141,7 @@ fn former_pvc(volume: &PersistentVolume) -> Option<ObjectKey> {
         volume.status.as_ref()?.phase.as_deref()?,
         "Released" | "Available"
     );
-    if !is_unbound || spec.persistent_volume_reclaim_policy.as_deref() != Some("Retain") {
+    if !is_unbound {
         return None;
     }
 

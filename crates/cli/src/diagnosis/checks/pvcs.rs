@@ -150,6 +150,15 @@ fn keep_volume(index: &Index<'_>, volume: &Volume<'_>, mut finding: Finding) -> 
     finding.cause = Some(Reason::PvcTerminating);
 
     let keep = match index.terminating.get(&pvc) {
+        Some(terminating) if index.inventory.released.is_retained(terminating.volume) => {
+            finding.message = format!(
+                "PVC {} is being deleted, but its volume still has the newest data. PersistentVolume {} is retained. \
+                 If the pods use other PVCs that are being deleted, retain those volumes too. Then stop the pods, and \
+                 run doctor again to see how to bind a new PVC to the volume.",
+                terminating.name, terminating.volume
+            );
+            kubectl::describe(&pvc, "shows the pods that use it")
+        }
         Some(terminating) => {
             finding.message = terminating.explanation();
             Step::new(terminating.retain_command(), "keeps the volume")
