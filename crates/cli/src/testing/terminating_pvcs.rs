@@ -58,6 +58,7 @@ async fn assert_refused(env: &TestEnv, line: &str) {
         .assert_has(ERROR)
         .assert_has("kubectl patch pv pvc-")
         .assert_has("ask a cluster administrator");
+    assert!(!output.text.contains("PVC data: PVC data"), "{output}");
     assert!(!env.take_steps().contains("scale"), "{output}");
 }
 

@@ -375,6 +375,15 @@ pub fn remarks(rows: &[Row<'_>], layout: Layout) -> String {
     differences + &remarks
 }
 
+/// `SUBJECT: TEXT` and a newline. Omits the subject if the text starts with it.
+pub fn line_about(subject: &str, text: &str) -> String {
+    if text.starts_with(&format!("{subject} ")) {
+        format!("{text}\n")
+    } else {
+        format!("{subject}: {text}\n")
+    }
+}
+
 /// One line for each distinct text of the rows, which starts with the PVCs that have it.
 fn group_by_text<'a>(
     rows: &'a [Row<'a>],
@@ -393,7 +402,7 @@ fn group_by_text<'a>(
 
     let lines = groups
         .into_iter()
-        .map(|(text, pvcs)| format!("PVC {}: {}\n", layout.names(pvcs), printable(text)));
+        .map(|(text, pvcs)| line_about(&format!("PVC {}", layout.names(pvcs)), &printable(text)));
     layout.paragraphs(lines)
 }
 
