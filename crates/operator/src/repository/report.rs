@@ -86,8 +86,8 @@ pub fn set_parameters_rejected(list: &mut ConditionSet<'_>, error: Option<&str>)
     };
 
     let message = format!(
-        "Cannot apply or verify spec.parameters. Backups continue, and every health \
-         probe retries. {cause}"
+        "Cannot apply or verify spec.parameters: {}. Backups continue, and every health probe retries.",
+        cause.trim_end_matches('.')
     );
     list.set(kind, ConditionStatus::True, Reason::InvalidSpec, &message);
 }

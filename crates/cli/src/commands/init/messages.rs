@@ -54,10 +54,12 @@ pub fn failure(repository: &Repository, password_file: Option<&Path>, quotas: &[
         );
     }
 
+    // The reason covers both wrong credentials and valid ones that lack a permission.
     let fix = if reason == Some(Reason::CredentialsRefused) {
-        "Correct the environment variables from which init fills the Secret, or the Secret of --credentials-secret"
+        "If the credentials are wrong, correct them in your environment or in the Secret of --credentials-secret. \
+         Otherwise, grant them access on the storage server. Then run init again."
     } else {
-        "Fix that"
+        "Fix that, and run init again."
     };
     let hint = if matches!(repository.spec.backend.storage(), Storage::S3(s3) if s3.endpoint.is_none()) {
         " If the bucket is not on AWS, add --endpoint URL."
@@ -65,7 +67,7 @@ pub fn failure(repository: &Repository, password_file: Option<&Path>, quotas: &[
         ""
     };
     format!(
-        "{kind} {name} at {at} is not ready: {}.\n{fix}, and run init again.{hint}",
+        "{kind} {name} at {at} is not ready: {}.\n{fix}{hint}",
         message.trim_end_matches('.')
     )
 }
