@@ -20,7 +20,8 @@ spec:
         - name: wiki
           image: busybox:1.37
           workingDir: /wiki
-          command: [sh, -c, "umask 077; test -e home.md || echo welcome > home.md; exec sleep 2147483647"]
+          # A VolumeSnapshot can lack writes that are not synced.
+          command: [sh, -c, "umask 077; test -e home.md || echo welcome > home.md; sync home.md .; exec sleep 2147483647"]
           securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
           volumeMounts: [{name: wiki, mountPath: /wiki}]
       volumes: [{name: wiki, persistentVolumeClaim: {claimName: wiki}}]
