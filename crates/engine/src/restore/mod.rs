@@ -271,11 +271,11 @@ impl ProgressCounter {
 /// The result of a restore.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Restored {
-    /// Number of files, counting each hard link.
+    /// Number of files, counting each hard link. With [`Existing::Keep`], only those that this attempt found missing.
     pub files: u64,
     /// Logical size of the files in bytes.
     pub bytes: u64,
-    /// Metadata that was not restored. May be incomplete with [`Existing::Keep`].
+    /// Metadata that was not restored.
     pub mismatches: Vec<Mismatch>,
     /// Entries that [`RestoreOptions::ignore_errors`] skipped. The restore is complete only if this is empty.
     pub skipped: Vec<Skipped>,

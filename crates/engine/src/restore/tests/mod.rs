@@ -204,6 +204,18 @@ fn file_that_the_application_creates_during_the_download_is_not_overwritten() {
 }
 
 #[test]
+fn files_that_skip_existing_keeps_are_not_counted() {
+    let target = tempdir().unwrap();
+    fs::write(target.path().join("file"), "kept").unwrap();
+    let mut backup = backup_of(b"a");
+    backup.add_file("", "missing", b"new");
+
+    let options = with(|options| options.existing = Existing::Keep);
+    let restored = backup.restore(target.path(), &options).unwrap();
+    assert_eq!((restored.files, restored.bytes), (1, 3));
+}
+
+#[test]
 fn conflict_is_found_before_anything_is_removed() {
     let target = tempdir().unwrap();
     fs::write(target.path().join("directory"), "kept").unwrap();

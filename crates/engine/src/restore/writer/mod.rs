@@ -90,11 +90,15 @@ impl Writer<'_> {
         self.become_resumable(on_resumable)?;
 
         let mut batch = Batch::new(self);
+        let mut kept = FileCount::default();
         self.for_each_change(
             Some(self.summary),
             Directories::All,
             &mut |directory, step| match step.action {
-                Action::Nothing => Ok(()),
+                Action::Nothing => {
+                    kept.add(&step.entry);
+                    Ok(())
+                }
                 Action::CreateDirectory => self
                     .create_directory(directory, &step)
                     .map_err(self.failed(&step.path)),
@@ -103,12 +107,18 @@ impl Writer<'_> {
         )?;
         batch.execute()?;
 
-        let mut restored = self.finish_directories()?;
+        let all = self.finish_directories()?;
         self.flush()?;
 
         let mut mismatches = std::mem::take(&mut *self.mismatches.lock());
         mismatches.sort_by(|a, b| a.path.cmp(&b.path));
-        restored.mismatches = mismatches;
+
+        let mut restored = Restored {
+            files: all.files.saturating_sub(kept.files),
+            bytes: all.bytes.saturating_sub(kept.bytes),
+            mismatches,
+            skipped: Vec::new(),
+        };
         for (path, reason) in std::mem::take(&mut *self.skipped.lock()) {
             restored.skipped.push(Skipped { path, reason });
         }
@@ -217,9 +227,9 @@ impl Writer<'_> {
         Ok(())
     }
 
-    /// Checks and counts the restored entries, and gives each directory its metadata after its contents.
-    fn finish_directories(&self) -> Result<Restored, EngineError> {
-        let mut restored = Restored::default();
+    /// Checks and counts the selected entries, and gives each directory its metadata after its contents.
+    fn finish_directories(&self) -> Result<FileCount, EngineError> {
+        let mut count = FileCount::default();
 
         self.request
             .walk(&self.skipped_paths())
@@ -227,9 +237,8 @@ impl Writer<'_> {
                 match event {
                     Visit::Enter(path, entries) => {
                         self.check_entries(path, &entries)?;
-                        for entry in entries.iter().filter(|entry| entry.is_file()) {
-                            restored.files += 1;
-                            restored.bytes = restored.bytes.saturating_add(entry.size);
+                        for entry in &entries {
+                            count.add(entry);
                         }
                     }
                     Visit::Leave(path, entry) => {
@@ -241,7 +250,7 @@ impl Writer<'_> {
                 }
                 Ok(())
             })?;
-        Ok(restored)
+        Ok(count)
     }
 
     /// Fails unless the directory at `path` has each of the `entries` with its type and size.
@@ -399,6 +408,22 @@ impl Writer<'_> {
     /// Converts the error of an access to `path`.
     fn failed(&self, path: &Path) -> impl Fn(io::Error) -> EngineError {
         move |cause| self.request.failed(path, cause)
+    }
+}
+
+/// The number and the logical size of regular files.
+#[derive(Default)]
+struct FileCount {
+    files: u64,
+    bytes: u64,
+}
+
+impl FileCount {
+    fn add(&mut self, entry: &Entry) {
+        if entry.is_file() {
+            self.files += 1;
+            self.bytes = self.bytes.saturating_add(entry.size);
+        }
     }
 }
 
