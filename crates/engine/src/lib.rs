@@ -75,6 +75,14 @@ pub const TAG_PREFIX: &str = "holdfast-";
 /// Directories created by filesystems and file servers. A volume that has only these counts as empty.
 pub const SYSTEM_DIRECTORIES: [&str; 4] = ["lost+found", ".snapshot", ".zfs", "@eaDir"];
 
+/// Whether `path`, relative to a volume's root, is one of the [`SYSTEM_DIRECTORIES`] or is inside one.
+#[must_use]
+pub fn is_in_system_directory(path: impl AsRef<Path>) -> bool {
+    SYSTEM_DIRECTORIES
+        .iter()
+        .any(|name| path.as_ref().starts_with(name))
+}
+
 /// Name prefix of the files that mark an unfinished restore.
 pub const MARKER_PREFIX: &str = ".holdfast-restore-";
 

@@ -3,12 +3,12 @@
 use crate::credentials::{ROOT, current_user};
 use crate::failure::{Failed, failure, operation_failed, rejected};
 pub(crate) use holdfast_engine::is_denied;
-use holdfast_engine::{PlanError, SYSTEM_DIRECTORIES};
+use holdfast_engine::{PlanError, is_in_system_directory};
 use holdfast_protocol::outcome::{FailureClass, OperationResult};
 use holdfast_protocol::restore::{Rejection, RestoreItem, RestoreResult};
 use holdfast_protocol::work::BackupItem;
 use rustix::fs::{Access, NFS_SUPER_MAGIC, statfs};
-use std::ffi::{OsStr, OsString};
+use std::ffi::OsString;
 use std::fs;
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
@@ -47,10 +47,6 @@ pub(crate) fn is_own(path: &Path) -> bool {
     fs::metadata(path).is_ok_and(|found| found.uid() == current_user())
 }
 
-pub(crate) fn is_system_directory(name: &OsStr) -> bool {
-    SYSTEM_DIRECTORIES.iter().any(|system| name == *system)
-}
-
 /// A file or directory on a mounted volume.
 pub(crate) struct Entry {
     pub(crate) path: PathBuf,
@@ -71,7 +67,7 @@ pub(crate) fn entries(root: &Path) -> impl Iterator<Item = Entry> {
 
             if found.is_dir() {
                 let entries = fs::read_dir(&path).into_iter().flatten().flatten();
-                let entries = entries.filter(|entry| !is_system_directory(&entry.file_name()));
+                let entries = entries.filter(|entry| !is_in_system_directory(entry.file_name()));
                 pending.extend(entries.map(|entry| (entry.path(), entry.metadata())));
             }
             return Some(Entry {

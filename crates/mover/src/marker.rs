@@ -8,7 +8,7 @@
 use crate::access;
 use crate::failure::{Failed, operation_failed};
 use crate::log::log;
-use holdfast_engine::{EngineError, ErrorClass, MARKER_PREFIX};
+use holdfast_engine::{EngineError, ErrorClass, MARKER_PREFIX, is_in_system_directory};
 use holdfast_protocol::ids::SnapshotId;
 use holdfast_protocol::restore::{RestoreItem, WriteOptions};
 use rustix::fs::{Mode, OFlags};
@@ -132,7 +132,7 @@ fn locations(root: &Path) -> impl Iterator<Item = Location> {
             if name.to_string_lossy().starts_with(MARKER_PREFIX) {
                 markers.push(name);
             } else if descends
-                && !access::is_system_directory(&name)
+                && !is_in_system_directory(&name)
                 && entry.file_type().is_ok_and(|kind| kind.is_dir())
             {
                 pending.push_back(directory.join(name));

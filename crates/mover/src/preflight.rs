@@ -4,7 +4,7 @@
 use crate::access;
 use crate::failure::Failed;
 use crate::log::log;
-use holdfast_engine::{DataToRead, Repository, SnapshotInfo};
+use holdfast_engine::{DataToRead, Repository, SnapshotInfo, is_in_system_directory};
 use holdfast_protocol::restore::{DataCheck, RestoreItem};
 use std::path::Path;
 
@@ -19,7 +19,7 @@ impl TargetState {
     /// Inspects the restore target `to`. A target that has only system directories, such as `lost+found`, is empty.
     pub(crate) fn of(to: &Path) -> Result<Self, Failed> {
         let names = access::list_target(to)?;
-        if names.iter().all(|name| access::is_system_directory(name)) {
+        if names.iter().all(is_in_system_directory) {
             Ok(Self::Empty)
         } else {
             Ok(Self::HasData)

@@ -1,6 +1,5 @@
 //! The resolve operation: selects the snapshot that a Restore asks for, without writing anything.
 
-use crate::access::is_system_directory;
 use crate::failure::{Failed, failure};
 use crate::log::log;
 use crate::tree;
@@ -8,7 +7,9 @@ use holdfast_core::history::Provenance;
 use holdfast_core::restore::{Candidate, Choice, FileAccess, SearchScope, Wanted, other_names, search};
 use holdfast_engine::files::FileKind;
 use holdfast_engine::survey::Owners;
-use holdfast_engine::{EngineError, Listing, Repository, SnapshotInfo, SourceId, TAG_OMITTED};
+use holdfast_engine::{
+    EngineError, Listing, Repository, SnapshotInfo, SourceId, TAG_OMITTED, is_in_system_directory,
+};
 use holdfast_protocol::ids::SnapshotId;
 use holdfast_protocol::metadata::{BackupMetadata, BackupUser};
 use holdfast_protocol::outcome::{FailureClass, OperationResult};
@@ -110,8 +111,10 @@ fn count_owners(
 ) -> Result<Owners, EngineError> {
     let mut owners = Owners::default();
     repository.walk_files(snapshot, &mut |path, info| {
-        let is_selected = !is_system_directory(path.as_os_str())
-            && selection.iter().any(|selected| path.starts_with(selected));
+        // A system directory counts only if the selection names a path in it.
+        let is_selected = selection.iter().any(|selected| {
+            path.starts_with(selected) && (is_in_system_directory(selected) || !is_in_system_directory(path))
+        });
         if is_selected && matches!(info.kind, FileKind::File(_) | FileKind::Directory) {
             owners.add(info.access.uid, info.access.gid, info.kind == FileKind::Directory);
         }

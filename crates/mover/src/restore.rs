@@ -23,6 +23,7 @@ use holdfast_core::units;
 use holdfast_engine::{
     Attempt, Attribute, EarlierAttempt, EngineError, ErrorClass, Listing, Mismatch, PlanError,
     ProgressCounter, Repository, RestoreOptions, RestorePlan, Restored, Skipped, SnapshotInfo,
+    is_in_system_directory,
 };
 use holdfast_protocol::ids::SnapshotId;
 use holdfast_protocol::outcome::{Failure, FailureClass, OperationResult};
@@ -577,7 +578,7 @@ fn check_target(to: &Path, item: &RestoreItem) -> Result<CheckedTarget, Failed> 
         return Err(rejected(Rejection::TargetNotEmpty, marker.advice()));
     }
 
-    let first = names.iter().find(|name| !access::is_system_directory(name));
+    let first = names.iter().find(|name| !is_in_system_directory(name));
     if requires_empty_target(item)
         && let Some(name) = first
     {

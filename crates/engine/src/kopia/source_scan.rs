@@ -10,7 +10,7 @@ use super::source_check::SourceCheck;
 use crate::exclusions::{Directory, is_cache};
 use crate::stale::Risk;
 use crate::survey::Survey;
-use crate::{BackupOptions, EngineError, ErrorClass, SYSTEM_DIRECTORIES};
+use crate::{BackupOptions, EngineError, ErrorClass, is_in_system_directory};
 use holdfast_protocol::work::EngineKind;
 use rayon::prelude::*;
 use std::collections::BTreeMap;
@@ -215,7 +215,7 @@ impl Scan<'_> {
     /// Whether `path` is a system directory or inside one. These can hold many copies of the volume.
     fn is_system(&self, path: &Path) -> bool {
         let relative = path.strip_prefix(self.root).unwrap_or(path);
-        SYSTEM_DIRECTORIES.iter().any(|name| relative.starts_with(name))
+        is_in_system_directory(relative)
     }
 
     fn inspect_ignore_files(&self, directory: &Path, found: &mut Findings) -> Result<(), EngineError> {

@@ -6,7 +6,7 @@
 use crate::files::{Entry, Reader};
 use crate::source::ProvenFiles;
 use crate::{
-    BackupRequest, EarlierAttempt, EngineError, RestoreOptions, SYSTEM_DIRECTORIES, TAG_VOLUME_STATE,
+    BackupRequest, EarlierAttempt, EngineError, RestoreOptions, TAG_VOLUME_STATE, is_in_system_directory,
     whole_seconds,
 };
 use rayon::prelude::*;
@@ -59,7 +59,7 @@ fn directory_state(root: &Path, directory: &Path) -> io::Result<DirectoryState> 
     for entry in fs::read_dir(root.join(directory))? {
         let entry = entry?;
         let path = directory.join(entry.file_name());
-        if is_system_directory(&path) {
+        if is_in_system_directory(&path) {
             continue;
         }
 
@@ -80,10 +80,6 @@ fn directory_state(root: &Path, directory: &Path) -> io::Result<DirectoryState> 
         hash: state,
         subdirectories,
     })
-}
-
-fn is_system_directory(path: &Path) -> bool {
-    SYSTEM_DIRECTORIES.iter().any(|name| path == Path::new(name))
 }
 
 fn hash(path: &Path, details: impl Display) -> u128 {
@@ -133,7 +129,7 @@ pub(super) fn proven_files(
             for entry in entries {
                 let path = parent.join(&entry.name);
                 // The volume's state does not cover the system directories.
-                if is_system_directory(&path) {
+                if is_in_system_directory(&path) {
                     continue;
                 }
 

@@ -1,16 +1,16 @@
 //! Checks every change of a restore before the first is made (`docs/reference/restores.md#checks-before-writing`).
 
 use super::decide::{Action, Method, Step};
-use super::directory::{Change, Comparison, Listing, Restriction, is_in_system_directory};
+use super::directory::{Change, Comparison, Listing, Restriction};
 use super::room::Room;
 use super::{Request, Summary};
-use crate::SnapshotInfo;
 use crate::files::{Entry, MAX_PATH_BYTES};
 use crate::restore::PlanError;
 use crate::restore::download::Downloader;
 use crate::restore::local::{LocalFile, has_size};
 use crate::restore::target::{Handle, unless_absent};
 use crate::restore::walk::{MANY_DIRECTORIES, Visit};
+use crate::{SnapshotInfo, is_in_system_directory};
 use holdfast_protocol::restore::Rejection;
 use std::collections::HashSet;
 use std::ffi::OsString;
@@ -37,9 +37,7 @@ pub(super) fn run(request: &Request<'_>, snapshot: &SnapshotInfo) -> Result<Summ
         .as_ref()
         .and_then(|root| root.names().ok())
         .unwrap_or_default();
-    let is_empty = root_names
-        .iter()
-        .all(|name| is_in_system_directory(name.as_ref()));
+    let is_empty = root_names.iter().all(is_in_system_directory);
 
     let mut comparison = Comparison::new(request, None);
     let mut checks = Checks {

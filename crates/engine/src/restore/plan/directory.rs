@@ -10,7 +10,7 @@ use crate::restore::local::{has_time, has_type};
 use crate::restore::target::{Handle, TEMPORARY_PREFIX, is_denied, temporary_name, temporary_prefix};
 use crate::restore::{EarlierAttempt, Existing, PlanError};
 use crate::selection::rejected;
-use crate::{MARKER_PREFIX, SYSTEM_DIRECTORIES};
+use crate::{MARKER_PREFIX, is_in_system_directory};
 use holdfast_protocol::restore::Rejection;
 use rustix::fs::Access;
 use rustix::thread::CapabilitySet;
@@ -103,11 +103,6 @@ impl Listing {
         let following = self.names.range(OsString::from(prefix)..);
         following.take_while(move |name| name.as_encoded_bytes().starts_with(prefix.as_bytes()))
     }
-}
-
-/// Whether `path` is a system directory of the volume's root, or is inside one.
-pub(super) fn is_in_system_directory(path: &Path) -> bool {
-    SYSTEM_DIRECTORIES.iter().any(|name| path.starts_with(name))
 }
 
 /// One change to a directory. Each deletion precedes the step that needs its name.
@@ -246,7 +241,7 @@ impl<'a> Comparison<'a> {
         }
 
         if selection.is_everything() {
-            !is_in_system_directory(&parent.join(name))
+            !is_in_system_directory(parent.join(name))
         } else {
             // Only a restore of the whole volume replaces everything that another restore has left unfinished.
             !name.as_encoded_bytes().starts_with(MARKER_PREFIX.as_bytes())
