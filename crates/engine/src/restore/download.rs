@@ -160,7 +160,7 @@ impl<'a> Downloader<'a> {
         }
     }
 
-    /// Returns the chunks of each file or symlink with their offsets. None of them is empty.
+    /// Returns the chunks of each file or symlink with their offsets. No chunk is empty.
     ///
     /// # Errors
     /// If the repository is unreachable.

@@ -39,12 +39,11 @@ pub(crate) fn have_chunks(
         .collect::<Result<_, _>>()?;
 
     let has_all = |path: &Path, extents: &[Extent]| {
-        let Ok(file) = crate::sample::open(path) else {
-            return false;
-        };
-        extents.par_iter().all(|extent| {
-            read_extent(&file, extent).is_some_and(|bytes| source.matches(&extent.chunk, &bytes))
-        })
+        let file = crate::sample::open(path)
+            .ok()
+            .map(Handle)
+            .and_then(LocalFile::new);
+        file.is_some_and(|file| extents.par_iter().all(|extent| file.has(source, extent)))
     };
     let files = paths.par_iter().zip(&extents);
     Ok(downloader
@@ -87,6 +86,11 @@ pub(super) struct LocalFile {
 }
 
 impl LocalFile {
+    fn new(handle: Handle) -> Option<Self> {
+        let metadata = handle.metadata().ok()?;
+        Some(Self { handle, metadata })
+    }
+
     /// Opens `name` in `directory`. `None` if it is absent or unreadable, or has another type than `entry`.
     pub(super) fn open(directory: &Handle, name: &OsStr, entry: &Entry) -> Option<Self> {
         let flags = match entry.info.kind {
@@ -95,8 +99,7 @@ impl LocalFile {
         };
 
         let handle = directory.open(name, flags).ok()?;
-        let metadata = handle.metadata().ok()?;
-        has_type(&metadata, entry).then_some(Self { handle, metadata })
+        Self::new(handle).filter(|local| has_type(&local.metadata, entry))
     }
 
     /// The bytes in the place of `extent`, in a file's contents or a symlink's target.
@@ -110,6 +113,11 @@ impl LocalFile {
         rest.get(..extent.chunk.length as usize).map(<[u8]>::to_vec)
     }
 
+    fn has(&self, source: &dyn Source, extent: &Extent) -> bool {
+        self.read(extent)
+            .is_some_and(|bytes| source.matches(&extent.chunk, &bytes))
+    }
+
     /// Whether the file has each of the `extents`.
     pub(super) fn compare(&self, source: &dyn Source, extents: &[Extent]) -> Vec<bool> {
         if !source.capabilities().can_compare {
@@ -118,10 +126,7 @@ impl LocalFile {
 
         extents
             .par_iter()
-            .map(|extent| {
-                self.read(extent)
-                    .is_some_and(|bytes| source.matches(&extent.chunk, &bytes))
-            })
+            .map(|extent| self.has(source, extent))
             .collect()
     }
 }
