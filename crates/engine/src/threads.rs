@@ -1,18 +1,27 @@
 //! Runs work that waits for storage on its own threads. The global pool has only one thread for each CPU.
 
 use rayon::{ThreadPool, ThreadPoolBuilder};
+use std::sync::OnceLock;
 
-/// A pool of threads. It is `None` if the container limits the number of threads, and the global pool does the work.
-pub(crate) struct Threads(Option<ThreadPool>);
+/// A pool of threads that start with its first work.
+pub(crate) struct Threads {
+    count: usize,
+    /// `None` if the container limits the number of threads, and the global pool does the work.
+    pool: OnceLock<Option<ThreadPool>>,
+}
 
 impl Threads {
     pub(crate) fn new(count: usize) -> Self {
-        Self(ThreadPoolBuilder::new().num_threads(count).build().ok())
+        Self {
+            count,
+            pool: OnceLock::new(),
+        }
     }
 
     /// Runs the parallel iterators of `work` on these threads.
     pub(crate) fn run<T: Send>(&self, work: impl FnOnce() -> T + Send) -> T {
-        match &self.0 {
+        let start = || ThreadPoolBuilder::new().num_threads(self.count).build().ok();
+        match self.pool.get_or_init(start) {
             Some(pool) => pool.install(work),
             None => work(),
         }
