@@ -65,11 +65,6 @@ pub(crate) fn run(
         .collect();
     let snapshots = repository.list_including(&item.source, &ids)?;
     let snapshot = require_snapshot(&snapshots, item).map_err(|failed| before_writing(failed, item))?;
-    let safety_backup = match &item.safety_backup {
-        Some(id) => find_by_id(repository, &snapshots, &item.source, id)?,
-        None => None,
-    };
-    drop(snapshots);
 
     if item.skip_target {
         preflight::check_data(repository, &snapshot, item, TargetState::HasData)?;
@@ -81,9 +76,15 @@ pub(crate) fn run(
     let plan = if block::applies(&snapshot, item)? {
         Plan::Block(Box::new(block::plan(repository, &snapshot, item)?))
     } else {
+        let safety_backup = match &item.safety_backup {
+            Some(id) => find_by_id(repository, &snapshots, &item.source, id)?,
+            None => None,
+        };
         let files = plan_files(repository, &snapshot, safety_backup, item, &meter);
         Plan::Files(Box::new(files.map_err(|failed| before_writing(failed, item))?))
     };
+    drop(snapshots);
+
     if item.dry_run {
         return Ok(OperationResult::Restore(RestoreResult::Checked));
     }
