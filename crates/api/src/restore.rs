@@ -336,8 +336,7 @@ pub struct RestoreStatus {
     pub finished_pvc_uids: Vec<String>,
     /// Progress of the restore.
     pub progress: Option<RestoreProgress>,
-    /// File metadata that could not be restored. If unset on a completed Restore, the comparison was not
-    /// possible.
+    /// File metadata that could not be restored.
     pub not_restored: Option<NotRestored>,
     /// Start and end of the restore.
     pub timing: Option<Timing>,

@@ -421,7 +421,7 @@ fn to_result(
         snapshot_id,
         files,
         bytes,
-        not_set: Some(not_set),
+        not_set,
     });
     match failure {
         None => Ok(result),
@@ -853,7 +853,7 @@ mod tests {
         let OperationResult::Restore(RestoreResult::Restored { not_set, .. }) = result else {
             panic!("expected a finished restore");
         };
-        not_set.unwrap().owners
+        not_set.owners
     }
 
     #[test]

@@ -202,9 +202,9 @@ pub enum RestoreResult {
         files: u64,
         /// Logical size of the files in bytes.
         bytes: u64,
-        /// Metadata that was not restored; absent if unknown.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        not_set: Option<Unrestored>,
+        /// Metadata that was not restored.
+        #[serde(default)]
+        not_set: Unrestored,
     },
     /// The target may be partly written and the restore must not be repeated automatically. The outcome's error
     /// says why.
@@ -338,14 +338,14 @@ mod tests {
             snapshot_id: "f".repeat(64).into(),
             files: u64::MAX,
             bytes: u64::MAX,
-            not_set: Some(Unrestored {
+            not_set: Unrestored {
                 owners: u64::MAX,
                 modes: u64::MAX,
                 times: u64::MAX,
                 xattrs: u64::MAX,
                 special_files: u64::MAX,
                 examples: vec![example(&long, "extended attribute user.a"); EXAMPLES_LIMIT],
-            }),
+            },
         };
         let outcome = Outcome {
             version: crate::VERSION,

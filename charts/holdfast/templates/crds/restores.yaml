@@ -1177,9 +1177,7 @@ spec:
                 nullable: true
                 type: string
               notRestored:
-                description: >-
-                  File metadata that could not be restored. If unset on a completed Restore, the
-                  comparison was not possible.
+                description: File metadata that could not be restored.
                 nullable: true
                 properties:
                   examples:

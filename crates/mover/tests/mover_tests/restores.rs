@@ -109,7 +109,7 @@ fn resolves_and_restores_from_read_only_repository() {
         snapshot_id: taken.snapshot_id.clone(),
         files: 2,
         bytes: 1500,
-        not_set: Some(Unrestored::default()),
+        not_set: Unrestored::default(),
     };
     assert_eq!(result(&run), &expected);
     let read = |name: &str| fs::read_to_string(fixture.path("target").join(name)).unwrap();
@@ -261,11 +261,11 @@ pub fn assert_reports_unrestored_owner(fixture: &Fixture) {
         snapshot_id: taken.snapshot_id,
         files: 2,
         bytes: 1500,
-        not_set: Some(Unrestored {
+        not_set: Unrestored {
             owners: 1,
             examples: vec!["sub/b: owner 1000:2000".to_owned()],
             ..Unrestored::default()
-        }),
+        },
     };
     assert_eq!((result(&run), run.code), (&expected, Some(0)), "{}", run.stdout);
 }

@@ -235,7 +235,7 @@ fn killed_restore_downloads_only_the_remaining_files(scenario: &Scenario) {
         snapshot_id: scenario.item.snapshot_id.clone(),
         files: FILES as u64 + 2,
         bytes: (FILES * FILE_BYTES) as u64 + 1_500,
-        not_set: Some(Unrestored::default()),
+        not_set: Unrestored::default(),
     };
     assert_eq!(result(&run), &expected);
     scenario.fixture().assert_restored("");

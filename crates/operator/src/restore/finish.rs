@@ -50,7 +50,7 @@ fn set_statistics(status: &mut RestoreStatus, written: &Written, now: Timestamp)
         files_restored: signed(written.files),
     });
     status.retried_failure = None;
-    status.not_restored = written.not_set.as_ref().map(not_restored);
+    status.not_restored = Some(not_restored(&written.not_set));
 
     let timing = status.timing.get_or_insert_default();
     timing.end_time = Some(now);
@@ -203,7 +203,10 @@ pub fn summary(facts: &RestoreFacts, status: &RestoreStatus) -> String {
     let owners = status
         .owner_change()
         .map_or_else(String::new, |sentence| format!(" {sentence}"));
-    let caveat = metadata_caveat(facts, status.not_restored.as_ref());
+    let caveat = status
+        .not_restored
+        .as_ref()
+        .map_or_else(String::new, metadata_caveat);
 
     format!(
         "Restored {restored} ({}){unchanged}.{loss}{owners}{caveat}",
@@ -214,12 +217,7 @@ pub fn summary(facts: &RestoreFacts, status: &RestoreStatus) -> String {
 /// A sentence about the unrestored metadata that can affect the application, or nothing.
 ///
 /// Times are only in the status. A non-root Job can never set that of a directory which the kubelet created for a `subPath`.
-fn metadata_caveat(facts: &RestoreFacts, missing: Option<&NotRestored>) -> String {
-    let Some(missing) = missing else {
-        return " Owners, modes and times were not verified. Unless skipExisting is set, see the Job's log."
-            .into();
-    };
-
+fn metadata_caveat(missing: &NotRestored) -> String {
     let subject = match missing.owners + missing.modes + missing.xattrs + missing.special_files {
         0 => return String::new(),
         1 => "1 file attribute or special file was".to_owned(),
@@ -230,11 +228,5 @@ fn metadata_caveat(facts: &RestoreFacts, missing: Option<&NotRestored>) -> Strin
         .first()
         .map_or_else(String::new, |first| format!(" (first: {first})"));
 
-    if facts.skips_existing() {
-        format!(
-            " At least {subject} not restored{example}; see status.notRestored. skipExisting prevents a full check."
-        )
-    } else {
-        format!(" {subject} not restored{example}; see status.notRestored.")
-    }
+    format!(" {subject} not restored{example}; see status.notRestored.")
 }

@@ -68,8 +68,8 @@ pub enum RestoreStep {
 pub struct Written {
     pub files: u64,
     pub bytes: u64,
-    /// File metadata that could not be restored, if the engine reports it.
-    pub not_set: Option<Unrestored>,
+    /// File metadata that could not be restored.
+    pub not_set: Unrestored,
     /// Set if the missing metadata fails the Restore.
     pub failed: Option<String>,
 }

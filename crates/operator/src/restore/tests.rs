@@ -421,7 +421,7 @@ fn restore_job_results_map_to_steps() {
         snapshot_id: "s".into(),
         files: 2,
         bytes: 3,
-        not_set: None,
+        not_set: holdfast_protocol::restore::Unrestored::default(),
     });
     let RestoreStep::Written(written) = end(restored.clone(), None) else {
         panic!("written");
@@ -474,7 +474,7 @@ fn restore_job_results_map_to_steps() {
 }
 
 #[test]
-fn message_distinguishes_unrestored_from_unverified_metadata() {
+fn message_reports_unrestored_metadata_except_times() {
     let message_for = |not_restored: Value| {
         let mut status = resolved_status();
         status["notRestored"] = not_restored;
@@ -488,7 +488,6 @@ fn message_distinguishes_unrestored_from_unverified_metadata() {
     let owners = json!({ "owners": 3, "times": 1, "examples": ["key: owner 7:7"] });
     let expected = "3 file attributes or special files were not restored (first: key: owner 7:7)";
     assert!(message_for(owners).contains(expected));
-    assert!(message_for(Value::Null).contains("were not verified"));
 }
 
 #[test]

@@ -113,7 +113,7 @@ async fn new_pvc_is_a_block_volume_that_fits_the_image() {
             snapshot_id: "s".into(),
             files: 1,
             bytes: 1 << 30,
-            not_set: None,
+            not_set: holdfast_protocol::restore::Unrestored::default(),
         };
         let outcome = json!({ "version": 1, "uniqueId": "id", "result": { "restore": result } });
         fixture.end(&format!("{JOBS}/{RESTORE_JOB}"), &outcome.to_string(), true);

@@ -211,7 +211,7 @@ fn result_of(job: &Value) -> String {
             snapshot_id: "s".into(),
             files: 1,
             bytes: 1,
-            not_set: None,
+            not_set: holdfast_protocol::restore::Unrestored::default(),
         }),
     };
     let outcome = Outcome {
