@@ -21,8 +21,8 @@ use crate::settings::Settings;
 use crate::tree;
 use holdfast_core::units;
 use holdfast_engine::{
-    Attempt, Attribute, EarlierAttempt, EngineError, ErrorClass, Listing, Mismatch, PlanError,
-    ProgressCounter, Repository, RestoreOptions, RestorePlan, Restored, Skipped, SnapshotInfo,
+    Attribute, EarlierAttempt, EngineError, ErrorClass, Listing, Mismatch, PlanError, ProgressCounter,
+    Repository, RestoreOptions, RestorePlan, Restored, Skipped, SnapshotInfo, TrustTimes,
     is_in_system_directory,
 };
 use holdfast_protocol::ids::SnapshotId;
@@ -106,7 +106,7 @@ enum Plan<'a> {
 /// How one attempt restores files.
 struct FilePlan<'a> {
     changes: RestorePlan<'a>,
-    attempt: Attempt,
+    trust_times: TrustTimes,
     marker: Marker,
     target: CheckedTarget,
 }
@@ -129,12 +129,12 @@ fn plan_files<'a>(
     }
 
     let earlier = target.earlier.as_ref();
-    let attempt = choose_attempt(item, earlier);
+    let trust_times = when_to_trust_times(item, earlier);
     let marker = Marker::of(item).placed(earlier)?;
 
     let options = RestoreOptions {
         safety_backup,
-        ..engine_options(item, earlier, attempt)
+        ..engine_options(item, earlier, trust_times)
     };
     let changes = repository
         .plan_restore(snapshot, to, &options, meter)
@@ -146,7 +146,7 @@ fn plan_files<'a>(
 
     Ok(FilePlan {
         changes,
-        attempt,
+        trust_times,
         marker,
         target,
     })
@@ -155,7 +155,7 @@ fn plan_files<'a>(
 impl FilePlan<'_> {
     /// Marks the target, writes the files, and removes the markers that no longer apply.
     fn execute(self, item: &RestoreItem) -> Result<Restored, Failed> {
-        if self.attempt != Attempt::Resumed {
+        if self.trust_times != TrustTimes::FromStart {
             self.mark_target(item)
                 .map_err(|failed| before_writing(failed, item))?;
         }
@@ -212,19 +212,19 @@ fn exit_if_killed(error: &EngineError, item: &RestoreItem) {
     }
 }
 
-/// How this attempt relates to others, given the marker of an `earlier` one.
-fn choose_attempt(item: &RestoreItem, earlier: Option<&Marker>) -> Attempt {
+/// When this attempt can recognize finished files by their times, given the marker of an `earlier` one.
+fn when_to_trust_times(item: &RestoreItem, earlier: Option<&Marker>) -> TrustTimes {
     // Preparing existing files for a later attempt needs the whole volume at once, and may delete a file that
     // `ignoreErrors` could not replace.
     let can_prepare = item.paths.is_empty() && !item.options.ignore_errors;
     let is_resumable = item.exclusive && (can_prepare || item.options.existing == Existing::Reject);
 
     if !is_resumable {
-        Attempt::Single
+        TrustTimes::Never
     } else if earlier.is_some_and(|marker| marker.is_resumable_by(item)) {
-        Attempt::Resumed
+        TrustTimes::FromStart
     } else {
-        Attempt::First
+        TrustTimes::AfterCorrection
     }
 }
 
@@ -352,7 +352,7 @@ fn common_suffix_length(first: &Path, second: &Path) -> usize {
     pairs.take_while(|(a, b)| a == b).count()
 }
 
-fn engine_options(item: &RestoreItem, earlier: Option<&Marker>, attempt: Attempt) -> RestoreOptions {
+fn engine_options(item: &RestoreItem, earlier: Option<&Marker>, trust_times: TrustTimes) -> RestoreOptions {
     let was_empty =
         item.options.existing == Existing::Reject && (item.exclusive || requires_empty_target(item));
     let (earlier, existing) = match earlier {
@@ -362,7 +362,7 @@ fn engine_options(item: &RestoreItem, earlier: Option<&Marker>, attempt: Attempt
     };
 
     RestoreOptions {
-        attempt,
+        trust_times,
         earlier,
         // A dry run shares the volume with the application, but the restore that it stands for will not.
         exclusive: item.exclusive || (item.dry_run && item.paths.is_empty()),

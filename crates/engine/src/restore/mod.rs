@@ -31,16 +31,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::{fmt, fs};
 
-/// How a restore relates to other attempts on the same target (`docs/design/writer.md#resuming`).
+/// Whether modification times show which files are finished. Only a source that cannot compare chunks needs them
+/// (`docs/design/writer.md#resuming`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Attempt {
-    /// The restore neither continues an earlier attempt nor prepares for a later one.
-    Single,
-    /// The restore calls [`OnResumable`] once a later attempt can continue it.
-    First,
+pub enum TrustTimes {
+    Never,
+    /// The restore corrects the times of the existing files, and then calls [`OnResumable`].
+    AfterCorrection,
     /// An attempt with the same snapshot and paths made that call.
     /// Only attempts of this restore have written to the target since.
-    Resumed,
+    FromStart,
 }
 
 /// Whether an attempt of the same restore has written to the target before.
@@ -120,8 +120,8 @@ pub(crate) enum Coverage {
 /// How files are written.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RestoreOptions {
-    /// With `paths` or `ignore_errors`, [`Attempt::First`] requires [`Existing::Reject`].
-    pub attempt: Attempt,
+    /// With `paths` or `ignore_errors`, [`TrustTimes::AfterCorrection`] requires [`Existing::Reject`].
+    pub trust_times: TrustTimes,
     pub earlier: EarlierAttempt,
     /// Whether only the attempts of this restore use the target.
     pub exclusive: bool,
@@ -201,7 +201,7 @@ impl RestoreOptions {
 impl Default for RestoreOptions {
     fn default() -> Self {
         Self {
-            attempt: Attempt::Single,
+            trust_times: TrustTimes::Never,
             earlier: EarlierAttempt::None,
             exclusive: false,
             existing: Existing::Replace,

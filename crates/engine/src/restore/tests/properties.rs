@@ -3,7 +3,7 @@
 use super::memory::{Backup, TIME, snapshot};
 use super::{chunks, names, outage};
 use crate::files::FileKind;
-use crate::{Attempt, EarlierAttempt, EngineError, Existing, RestoreOptions};
+use crate::{EarlierAttempt, EngineError, Existing, RestoreOptions, TrustTimes};
 use proptest::collection::{btree_map, vec};
 use proptest::prelude::*;
 use proptest::sample::select;
@@ -172,10 +172,10 @@ impl Case {
         let started = directory.join("started");
         let resumable = directory.join("resumable");
         let mut options = RestoreOptions {
-            attempt: if resumable.exists() {
-                Attempt::Resumed
+            trust_times: if resumable.exists() {
+                TrustTimes::FromStart
             } else {
-                Attempt::First
+                TrustTimes::AfterCorrection
             },
             exclusive: true,
             sparse: self.is_sparse,
@@ -195,7 +195,7 @@ impl Case {
             Kind::RollbackWithoutSafetyBackup => options.delete_extra = true,
             Kind::SkipExisting => options.existing = Existing::Keep,
             Kind::SelectedPaths => {
-                options.attempt = Attempt::Single;
+                options.trust_times = TrustTimes::Never;
                 options.exclusive = false;
                 options.paths = DIRECTORIES[..2].iter().map(ToString::to_string).collect();
                 // Each attempt is a new Restore.

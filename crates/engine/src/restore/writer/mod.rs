@@ -15,7 +15,8 @@ use super::plan::{Action, Change, Comparison, Request, Step, Summary};
 use super::target::Handle;
 use super::walk::{MANY_DIRECTORIES, Visit};
 use super::{
-    Attempt, Attribute, EarlierAttempt, Existing, Mismatch, OnResumable, ProgressCounter, Restored, Skipped,
+    Attribute, EarlierAttempt, Existing, Mismatch, OnResumable, ProgressCounter, Restored, Skipped,
+    TrustTimes,
 };
 use crate::files::{Entry, FileKind, OWNER_ALL};
 use crate::{EngineError, ErrorClass};
@@ -46,7 +47,7 @@ pub(super) fn run(
         root: root.map_err(|cause| EngineError::target(to, cause))?,
         filesystem: File::open(to).ok(),
         trusts_times: AtomicBool::new(
-            options.attempt == Attempt::Resumed && !request.source.capabilities().can_compare,
+            options.trust_times == TrustTimes::FromStart && !request.source.capabilities().can_compare,
         ),
         original_modes: Mutex::default(),
         new_parents: Mutex::default(),
@@ -368,10 +369,10 @@ impl Writer<'_> {
 
     /// Whether a later attempt may take a file with the backup's time for a finished one.
     fn resumes_by_time(&self) -> bool {
-        match self.request.options.attempt {
-            Attempt::Single => false,
-            Attempt::First => !self.downloader.source.capabilities().can_compare,
-            Attempt::Resumed => true,
+        match self.request.options.trust_times {
+            TrustTimes::Never => false,
+            TrustTimes::AfterCorrection => !self.downloader.source.capabilities().can_compare,
+            TrustTimes::FromStart => true,
         }
     }
 

@@ -7,7 +7,7 @@ use crate::EngineError;
 use crate::restore::local::has_time;
 use crate::restore::plan::{Action, MakeRoom, Method, Step};
 use crate::restore::target::Handle;
-use crate::restore::{Attempt, OnResumable};
+use crate::restore::{OnResumable, TrustTimes};
 use jiff::SignedDuration;
 use rustix::fs::OFlags;
 use std::io;
@@ -59,7 +59,7 @@ impl Writer<'_> {
     /// then calls `on_resumable` (`docs/design/writer.md#resuming`).
     pub(super) fn become_resumable(&self, on_resumable: OnResumable<'_>) -> Result<(), EngineError> {
         let options = &self.request.options;
-        if options.attempt != Attempt::First || !self.resumes_by_time() {
+        if options.trust_times != TrustTimes::AfterCorrection || !self.resumes_by_time() {
             return Ok(());
         }
 
