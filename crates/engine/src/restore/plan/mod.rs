@@ -115,6 +115,12 @@ impl<'a> RestorePlan<'a> {
         })
     }
 
+    /// Makes this the plan for a volume that has `bytes` of room for second copies.
+    #[cfg(test)]
+    pub(super) fn set_spare_bytes(&mut self, bytes: u64) {
+        self.summary.budget.spare_bytes = bytes;
+    }
+
     /// Changes the target. Written contents are not read back.
     ///
     /// # Errors

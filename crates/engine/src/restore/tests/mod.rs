@@ -6,13 +6,19 @@ mod hostile;
 mod memory;
 mod properties;
 
-use super::source::ProvenFiles;
+use super::download::{Destination, Downloader};
+use super::source::{Chunk, ProvenFiles};
 use super::*;
 use crate::files::ExtendedAttribute;
 use memory::{Backup, CHUNK_BYTES, CHUNKS_PER_PACK, Event, TIME, snapshot};
+use parking_lot::{Condvar, Mutex};
+use rustix::fs::inotify::{self, CreateFlags, ReadFlags, WatchFlags};
+use std::collections::HashSet;
 use std::fs::{self, File};
+use std::mem::MaybeUninit;
 use std::os::unix::fs::MetadataExt as _;
 use std::sync::atomic::Ordering::SeqCst;
+use std::time::Duration;
 use tempfile::tempdir;
 
 /// One chunk for each byte of `fills`.
@@ -128,6 +134,146 @@ fn later_attempt_continues_the_temporary_file_of_a_large_file() {
     assert!(fs::read(&path).unwrap() == chunks(b"abcd"));
     assert_eq!(backup.delivered.load(SeqCst), 1);
     assert_eq!(names(target.path()), ["file"]);
+}
+
+#[test]
+fn later_attempt_patches_its_own_file_although_the_server_has_changed_the_metadata() {
+    let target = tempdir().unwrap();
+    let path = target.path().join("file");
+    fs::write(&path, chunks(b"a")).unwrap();
+    // Like another owner, this attribute makes any other restore replace the file. Setting it does not need root.
+    xattr::set(&path, "user.server", b"1").unwrap();
+    let partial = File::open(&path).unwrap();
+
+    let options = with(|options| options.earlier = EarlierAttempt::IntoEmptyTarget);
+    backup_of(b"ab").restore(target.path(), &options).unwrap();
+    assert!(fs::read(&path).unwrap() == chunks(b"ab"));
+    assert_eq!(partial.metadata().unwrap().nlink(), 1);
+}
+
+/// SMB cannot rename over an open file, and NFS would keep it under a hidden name.
+#[test]
+fn files_are_closed_before_the_rename() {
+    let target = tempdir().unwrap();
+    // The last chunk comes from the old file.
+    fs::write(target.path().join("file"), chunks(b"abc")).unwrap();
+    let watcher = inotify::init(CreateFlags::NONBLOCK | CreateFlags::CLOEXEC).unwrap();
+    inotify::add_watch(&watcher, target.path(), WatchFlags::CLOSE | WatchFlags::MOVED_TO).unwrap();
+
+    backup_of(b"ab")
+        .restore(target.path(), &RestoreOptions::default())
+        .unwrap();
+
+    let mut buffer = [MaybeUninit::uninit(); 4096];
+    let mut reader = inotify::Reader::new(&watcher, &mut buffer);
+    let mut events = Vec::new();
+    while let Ok(event) = reader.next() {
+        if event.file_name() == Some(c"file") {
+            events.push(event.events());
+        }
+    }
+    assert_eq!(events.last(), Some(&ReadFlags::MOVED_TO), "{events:?}");
+}
+
+#[test]
+fn outdated_blocks_of_a_sparse_file_are_freed_first_only_if_room_is_short() {
+    for (spare_bytes, expected) in [(0, b"a\0\0\0"), (1 << 20, b"aX\0\0")] {
+        let target = tempdir().unwrap();
+        let path = target.path().join("file");
+        fs::write(&path, chunks(b"aX")).unwrap();
+        let old = File::options().write(true).open(&path).unwrap();
+        old.set_len(4 * CHUNK_BYTES as u64).unwrap();
+
+        let mut backup = backup_of(b"abbb");
+        fail_at_chunk(&mut backup, b'b', outage());
+        let mut plan = backup.plan(target.path(), &rollback()).unwrap();
+        plan.set_spare_bytes(spare_bytes);
+
+        plan.execute(&|| Ok(())).unwrap_err();
+        assert!(fs::read(&path).unwrap() == chunks(expected), "{spare_bytes}");
+    }
+}
+
+#[test]
+fn very_long_list_of_chunks_is_downloaded_in_parts() {
+    const COUNT: usize = 40_000;
+
+    struct Indexes(Mutex<Vec<usize>>);
+
+    impl Destination for Indexes {
+        fn write(&self, index: usize, _: &[u8]) -> Result<(), EngineError> {
+            self.0.lock().push(index);
+            Ok(())
+        }
+    }
+
+    let mut backup = Backup::default();
+    backup.add_file("", "file", b"a");
+    let source = &backup;
+    let chunk = Chunk {
+        id: b"a".as_slice().into(),
+        length: 1,
+    };
+    let wanted = vec![&chunk; COUNT];
+
+    let written = Indexes(Mutex::default());
+    Downloader::new(&source, None, Loss::Damaged)
+        .download(&wanted, &written)
+        .unwrap();
+
+    let mut indexes = written.0.into_inner();
+    indexes.sort_unstable();
+    assert!(indexes.into_iter().eq(0..COUNT));
+    assert_eq!(backup.delivered.load(SeqCst), 3, "once for each part");
+}
+
+#[test]
+fn parallel_sets_the_number_of_concurrent_requests() {
+    let fills: Vec<u8> = (0..12 * CHUNKS_PER_PACK as u8).collect();
+
+    // One number is below the default, and one is above it.
+    for parallel in [1_usize, 10] {
+        let target = tempdir().unwrap();
+        let mut backup = backup_of(&fills);
+        let readers = Mutex::new(HashSet::new());
+        let arrived = Condvar::new();
+
+        // No request finishes before the expected number has started.
+        backup.before_each(move |event| {
+            if event != Event::List {
+                let mut readers = readers.lock();
+                readers.insert(std::thread::current().id());
+                arrived.notify_all();
+                arrived.wait_while_for(&mut readers, |all| all.len() < parallel, Duration::from_secs(50));
+                assert_eq!(readers.len(), parallel);
+            }
+            Ok(())
+        });
+
+        let options = with(|options| options.parallel = Some(parallel as u32));
+        backup.restore(target.path(), &options).unwrap();
+        assert_eq!(backup.delivered.load(SeqCst), fills.len());
+    }
+}
+
+#[test]
+fn selected_hard_links_share_a_file_and_other_names_do_not_change() {
+    let target = tempdir().unwrap();
+    let path = |name: &str| target.path().join(name);
+    let mut backup = Backup::default();
+    for name in ["excluded", "existing", "missing"] {
+        backup.add_file("", name, b"backup").info.hard_link = Some((1, 1));
+    }
+    fs::write(path("excluded"), "live").unwrap();
+    fs::hard_link(path("excluded"), path("existing")).unwrap();
+
+    let options = with(|options| options.paths = vec!["existing".to_owned(), "missing".to_owned()]);
+    backup.restore(target.path(), &options).unwrap();
+
+    let inode = |name: &str| path(name).metadata().unwrap().ino();
+    assert_eq!(inode("existing"), inode("missing"));
+    assert_eq!(fs::read(path("existing")).unwrap(), b"backup");
+    assert_eq!(fs::read(path("excluded")).unwrap(), b"live");
 }
 
 #[test]
