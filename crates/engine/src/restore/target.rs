@@ -114,7 +114,10 @@ impl Handle {
                 self.make_tree_writable(name);
                 fs::remove_dir_all(&path)
             }),
-            Some(_) => fs::remove_file(&path),
+            Some(_) => match fs::remove_file(&path) {
+                Err(cause) if is_deleted_on_close(name, &cause) => Ok(()),
+                removed => removed,
+            },
         };
         unless_absent(removed).map(drop)
     }
@@ -129,6 +132,12 @@ impl Handle {
             }
         }
     }
+}
+
+/// Whether deleting `name` has failed because the file is already deleted, but still open. An NFS client gives such a file
+/// a hidden name, and removes that when the application closes the file.
+fn is_deleted_on_close(name: &OsStr, cause: &io::Error) -> bool {
+    cause.kind() == io::ErrorKind::ResourceBusy && name.as_encoded_bytes().starts_with(b".nfs")
 }
 
 /// Turns the error for a missing entry into `None`.
