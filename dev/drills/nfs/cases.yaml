@@ -106,6 +106,28 @@ cases:
         with: {spec: {<<: *rollback, mover: {privilegedMode: true}}}
       - run: test "$(cat file)" = 'a line of file'; can_write 1000 $data file
 
+  - name: names-that-differ-only-in-case-on-smb
+    engines: [Restic]
+    repository: local
+    volume: smb
+    steps:
+      - *one-user
+      - apply: repositories/nas
+      - apply: snapshotpolicies/app
+      - run: write 65534 644 file
+      - apply: snapshots/first
+      - run: mv file FILE; write 65534 644 FILE
+      - apply: restores/overwrite
+        with: {spec: {target: {pvcRef: {name: data}}, options: {overwriteFiles: true}}}
+      - run: test "$(cat ./*)" = 'a line of file'; mv ./* File
+      - {apply: restores/rollback, with: {spec: *rollback}}
+      - run: test "$(ls)" = file; write 65534 644 FILE
+      - apply: snapshots/both
+      - apply: restores/merged
+        with: {spec: {source: {snapshotRef: {name: both}}, target: {pvc: {name: new}}, mover: {privilegedMode: false}}}
+        status: {phase: Failed}
+        says: case-sensitive
+
   - name: one-user-on-all-squash
     engines: [Kopia]
     repository: all_squash

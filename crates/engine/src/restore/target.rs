@@ -140,6 +140,12 @@ fn is_deleted_on_close(name: &OsStr, cause: &io::Error) -> bool {
     cause.kind() == io::ErrorKind::ResourceBusy && name.as_encoded_bytes().starts_with(b".nfs")
 }
 
+/// Equal for names that a case-insensitive filesystem, such as an SMB share, may take for the same. Only a lookup shows
+/// whether it does.
+pub(super) fn fold_case(name: &OsStr) -> String {
+    name.to_string_lossy().to_uppercase()
+}
+
 /// Turns the error for a missing entry into `None`.
 pub(super) fn unless_absent<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {

@@ -7,14 +7,16 @@ use super::{HardLink, Request, Summary};
 use crate::attributes;
 use crate::files::{Entry, OwnerAndMode};
 use crate::restore::local::{has_time, has_type};
-use crate::restore::target::{Handle, TEMPORARY_PREFIX, is_denied, temporary_name, temporary_prefix};
+use crate::restore::target::{
+    Handle, TEMPORARY_PREFIX, fold_case, is_denied, temporary_name, temporary_prefix,
+};
 use crate::restore::{EarlierAttempt, Existing, PlanError};
 use crate::selection::rejected;
 use crate::{MARKER_PREFIX, is_in_system_directory};
 use holdfast_protocol::restore::Rejection;
 use rustix::fs::Access;
 use rustix::thread::CapabilitySet;
-use std::collections::{BTreeSet, HashMap, hash_map};
+use std::collections::{BTreeSet, HashMap, HashSet, hash_map};
 use std::ffi::{OsStr, OsString};
 use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt as _;
@@ -165,16 +167,21 @@ impl<'a> Comparison<'a> {
             .map(|entry| listing.names.remove(&entry.name))
             .collect();
         let continued = self.sort_out_temporary_files(&mut listing, &entries, visit)?;
+
+        let mut other_names = HashSet::new();
         for name in std::mem::take(&mut listing.names) {
             if self.is_extra(parent, &name) {
                 visit(Change::Delete(name))?;
+            } else {
+                other_names.insert(fold_case(&name));
             }
         }
 
         for (entry, is_listed) in entries.into_iter().zip(is_listed) {
             let path = parent.join(&entry.name);
+            let may_exist = is_listed || other_names.contains(&fold_case(&entry.name));
             let mut found = match directory {
-                Some(directory) if is_listed => directory
+                Some(directory) if may_exist => directory
                     .find(&entry.name)
                     .map_err(|cause| request.failed(&path, cause))?,
                 Some(_) | None => None,
