@@ -4,6 +4,7 @@
 
 mod conditional_writes;
 mod ignored_parameters;
+mod kopia_restores;
 mod prefetch;
 mod proxy;
 mod recorded_errors;
@@ -63,6 +64,25 @@ fn with_tls(inner: SocketAddr) -> (SocketAddr, String) {
         let _ = tls::serve(listener, &certificate, &key, inner).await;
     });
     (outside, generated.cert.pem())
+}
+
+/// Runs the current test again in a process that has only these environment variables.
+fn run_in_child(variables: &[(&str, &str)]) {
+    let child = std::process::Command::new(std::env::current_exe().unwrap())
+        .args(["--include-ignored", "--nocapture", "--exact"])
+        // The test harness names the thread after the test.
+        .arg(std::thread::current().name().unwrap())
+        .env_clear()
+        .envs(holdfast_devcluster::tools::kopia().map(|binary| ("KOPIA_BIN", binary)))
+        .envs(variables.iter().copied())
+        .output()
+        .unwrap();
+
+    let [stdout, stderr] = [&child.stdout, &child.stderr].map(|text| String::from_utf8_lossy(text));
+    assert!(
+        child.status.success() && stdout.contains("1 passed"),
+        "{variables:?}: {stdout}{stderr}"
+    );
 }
 
 fn bucket(server: SocketAddr, name: &str, prefix: &str) -> Bucket {

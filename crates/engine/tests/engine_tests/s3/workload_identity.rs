@@ -1,6 +1,7 @@
 //! Tests the exchange of a pod's token for S3 keys, against a local STS endpoint and a local Pod Identity agent.
 
-use super::{Kopia, SECRET, bucket, class, serve};
+use super::kopia_restores::{assert_restores, open_for_direct_reads};
+use super::{Kopia, SECRET, bucket, class, run_in_child, serve};
 use crate::conformance::{Fixture, InDirectory, back_up, password};
 use crate::network;
 use holdfast_engine::kopia::{BlobTimes, Replica};
@@ -8,7 +9,6 @@ use holdfast_engine::restic::Restic;
 use holdfast_engine::{Engine, ErrorClass, Location};
 use holdfast_protocol::backend::BackendAccess;
 use std::path::Path;
-use std::process::Command;
 use std::{env, fs};
 
 /// Set in the child process. Holds the path of the token, or nothing if the pod has no identity.
@@ -63,7 +63,7 @@ fn token_is_exchanged_for_keys(kopia: Option<Kopia>) {
     let (proxy, certificate) = network::impersonate("sts.eu-north-1.amazonaws.com", network::http(sts));
     fs::write(&ca, certificate).unwrap();
     let agent_url = format!("http://{}/v1/credentials", network::http(agent));
-    for variables in [
+    for mut variables in [
         vec![(CHILD, "")],
         vec![
             (CHILD, token.as_str()),
@@ -76,25 +76,12 @@ fn token_is_exchanged_for_keys(kopia: Option<Kopia>) {
             ("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", token.as_str()),
         ],
     ] {
-        let child = Command::new(env::current_exe().unwrap())
-            .args(["--include-ignored", "--nocapture", "--exact"])
-            // The test harness names the thread after the test.
-            .arg(std::thread::current().name().unwrap())
-            .env_clear()
-            .envs(holdfast_devcluster::tools::kopia().map(|binary| ("KOPIA_BIN", binary)))
-            .envs([
-                ("HTTPS_PROXY", proxy.as_str()),
-                ("SSL_CERT_FILE", ca.as_str()),
-                ("AWS_REGION", "eu-north-1"),
-            ])
-            .envs(variables.iter().copied())
-            .output()
-            .unwrap();
-        let [stdout, stderr] = [&child.stdout, &child.stderr].map(|text| String::from_utf8_lossy(text));
-        assert!(
-            child.status.success() && stdout.contains("1 passed"),
-            "{variables:?}: {stdout}{stderr}"
-        );
+        variables.extend([
+            ("HTTPS_PROXY", proxy.as_str()),
+            ("SSL_CERT_FILE", ca.as_str()),
+            ("AWS_REGION", "eu-north-1"),
+        ]);
+        run_in_child(&variables);
     }
 }
 
@@ -123,8 +110,12 @@ fn in_pod(token: &Path, kopia: Option<Kopia>) {
     let (found, text) = class(Restic.open(&load("restic/").unwrap(), &password()));
     assert_eq!(found, ErrorClass::NotInitialized, "{text}");
     let Some(kopia) = kopia else { return };
-    let mut repository = kopia.initialize(&load("kopia/").unwrap(), &password()).unwrap();
-    back_up(&fixture, repository.as_mut(), &["one"]);
+    let at = load("kopia/").unwrap();
+    let mut repository = kopia.initialize(&at, &password()).unwrap();
+    let snapshot = back_up(&fixture, repository.as_mut(), &["one"]).remove(0);
+    let direct = open_for_direct_reads(kopia.clone(), &at);
+    assert_restores(&fixture, direct.as_ref(), &snapshot);
+
     let source = &*repository.as_kopia().unwrap();
     let copy = fixture.repository().with_extension("copy");
     let replica = Replica::open(source, &copy.as_path().into(), &password()).unwrap();
