@@ -20,7 +20,14 @@ const FINGERPRINT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The id as `kopia repository status` prints it. `None` after any error, and for storage that only kopia can read.
 pub(super) fn unique_id(at: &Location) -> Option<RepositoryId> {
-    parse(&read(at, FORMAT_BLOB, ID_TIMEOUT)?)
+    read_with_id(at).map(|(_, id)| id)
+}
+
+/// The format blob and its id. `None` as for [`unique_id`].
+pub(super) fn read_with_id(at: &Location) -> Option<(Vec<u8>, RepositoryId)> {
+    let blob = read(at, FORMAT_BLOB, ID_TIMEOUT)?;
+    let id = parse(&blob)?;
+    Some((blob, id))
 }
 
 /// Implements [`crate::Engine::fingerprint`].

@@ -122,6 +122,8 @@ pub struct Connection {
     settings: Kopia,
     at: Location,
     unique_id: RepositoryId,
+    /// The blob from which `unique_id` was read. `None` if kopia reported the id.
+    format_blob: Option<Vec<u8>>,
     backup_progress: Option<ProgressCounter>,
     tuning: VerifyTuning,
     backup_reads: checks::BackupReads,
@@ -141,7 +143,7 @@ impl Engine for Kopia {
         let mut connection = Connection::new(self, at, password)?;
         connection.probe(CONTEXT)?;
         connection.open(CONTEXT, CommandPhase::Connecting)?;
-        connection.unique_id = connection.read_unique_id(CONTEXT)?;
+        connection.record_unique_id(CONTEXT)?;
         Ok(Box::new(connection))
     }
 
@@ -175,7 +177,7 @@ impl Engine for Kopia {
 
         connection.shorten_epochs();
         connection.session.derive_read_only(CONTEXT)?;
-        connection.unique_id = connection.read_unique_id(CONTEXT)?;
+        connection.record_unique_id(CONTEXT)?;
         Ok(Box::new(connection))
     }
 
@@ -245,6 +247,7 @@ impl Connection {
             settings: engine.clone(),
             at,
             unique_id: RepositoryId::default(),
+            format_blob: None,
             backup_progress: None,
             tuning: VerifyTuning::default(),
             backup_reads: checks::BackupReads::default(),
@@ -302,11 +305,15 @@ impl Connection {
             })
     }
 
-    fn read_unique_id(&self, context: &str) -> Result<RepositoryId, EngineError> {
-        format_blob::unique_id(&self.at).map_or_else(
-            || self.unique_id_from_status(context, CommandPhase::Connecting),
-            Ok,
-        )
+    fn record_unique_id(&mut self, context: &str) -> Result<(), EngineError> {
+        match format_blob::read_with_id(&self.at) {
+            Some((blob, id)) => {
+                self.format_blob = Some(blob);
+                self.unique_id = id;
+            }
+            None => self.unique_id = self.unique_id_from_status(context, CommandPhase::Connecting)?,
+        }
+        Ok(())
     }
 
     fn unique_id_from_status(&self, context: &str, phase: CommandPhase) -> Result<RepositoryId, EngineError> {

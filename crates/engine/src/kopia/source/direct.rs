@@ -43,7 +43,10 @@ impl Direct {
             return Ok(());
         };
 
-        let format_blob = storage.read(FORMAT_BLOB, 0..MAX_FORMAT_BLOB_BYTES)?;
+        let format_blob = match &connection.format_blob {
+            Some(blob) => blob.clone(),
+            None => storage.read(FORMAT_BLOB, 0..MAX_FORMAT_BLOB_BYTES)?,
+        };
         let keys = self
             .keys
             .insert(Keys::unlock(&format_blob, connection.password.expose()))

@@ -107,3 +107,14 @@ fn download_limit_splits_the_requests_of_a_restore() {
     let for_packs = requests.iter().filter(|path| path.starts_with("/repository/p"));
     assert_eq!(for_packs.count(), 2, "{requests:?}");
 }
+
+#[test]
+#[ignore = "slow, needs kopia"]
+fn restore_does_not_download_the_format_blob_again() {
+    let requests = requests_of_restore(None);
+
+    assert!(
+        !requests.iter().any(|path| path.contains("kopia.repository")),
+        "{requests:?}"
+    );
+}
