@@ -5,7 +5,7 @@
 //! | Layer | Module | Description |
 //! |---|---|---|
 //! | Blob | `storage` | A file or an S3 object |
-//! | Content | `keys`, `repository` | An encrypted chunk in a *pack* blob. Its ID is a keyed hash of the plaintext |
+//! | Content | `keys`, `repository` | kopia's term for a chunk. It is encrypted in a *pack* blob, and its ID is a keyed hash of the plaintext |
 //! | Index | `epoch`, `index_blob`, `index` | Says where each content is |
 //! | Object | `object` | A file, a symlink's target or a directory listing, which consists of contents |
 //! | Manifest | `manifest` | The record of a snapshot, which names its root object |

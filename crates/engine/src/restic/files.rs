@@ -1,40 +1,9 @@
-//! Lists the files in a Restic snapshot, with the paths that a restore would give them.
+//! Converts the metadata of a Restic node to the types that both engines share.
 
-use super::Connection;
-use super::tree::Root;
-use crate::files::{ExtendedAttribute, FileInfo, FileKind, OwnerAndMode, SpecialFile, Visitor};
+use crate::files::{ExtendedAttribute, FileInfo, FileKind, OwnerAndMode, SpecialFile};
 use crate::restore::posix_mode;
-use rustic_core::RusticResult;
-use rustic_core::repofile::{Node, NodeType, SnapshotFile, SnapshotId};
+use rustic_core::repofile::{Node, NodeType};
 use rustix::fs::FileType;
-use std::collections::VecDeque;
-use std::path::{Path, PathBuf};
-
-impl Connection {
-    pub(super) fn visit_files(&self, id: SnapshotId, visit: Visitor<'_>) -> RusticResult<()> {
-        let file: SnapshotFile = self.opened.get_file(&id)?;
-        let indexed = self.indexed()?;
-
-        // The target affects only `coverage`, which a list does not need.
-        let mut nodes = Root::find(&indexed, &file, Path::new(""))?.children;
-        let mut directory = PathBuf::new();
-        let mut pending = VecDeque::new();
-        loop {
-            for node in nodes {
-                let path = directory.join(node.name());
-                if visit(&path, info(&node)) && node.is_dir() {
-                    pending.extend(node.subtree.map(|tree| (path, tree)));
-                }
-            }
-
-            let Some((path, tree)) = pending.pop_front() else {
-                return Ok(());
-            };
-            directory = path;
-            nodes = indexed.get_tree(&tree)?.nodes;
-        }
-    }
-}
 
 pub(super) fn info(node: &Node) -> FileInfo {
     let kind = if node.is_file() {

@@ -485,13 +485,7 @@ impl Repository for Connection {
         snapshot: &SnapshotInfo,
         visit: crate::files::Visitor<'_>,
     ) -> Result<(), EngineError> {
-        use crate::files::CONTEXT;
-        let id = parse_id(CONTEXT, &snapshot.id)?;
-        catch_panic(CONTEXT, || {
-            self.storage
-                .with_cached_index(|| self.visit_files(id, visit))
-                .map_err(|e| failed(CONTEXT, &e))
-        })
+        reader::Blobs::open(self)?.walk(snapshot, visit)
     }
 
     fn reader(&self) -> Result<Box<dyn crate::source::Source + '_>, EngineError> {

@@ -8,7 +8,7 @@ use super::index::LoadedIndex;
 use super::storage::Storage;
 use super::tree::{Indexed, Root};
 use super::{Connection, catch_panic, files, parse_id};
-use crate::files::{CONTEXT, DirectoryVisitor, Entry, FileKind, Reader};
+use crate::files::{CONTEXT, DirectoryVisitor, Entry, FileKind, Reader, Visitor};
 use crate::restore::source::{
     Capabilities, Chunk, ChunkVisitor, Layout, LocatedChunk, MAX_CHUNK_BYTES, PackRange, ProvenFiles, Source,
 };
@@ -19,10 +19,10 @@ use parking_lot::Mutex;
 use rustic_core::repofile::{Node, SnapshotFile};
 use rustic_core::{DataId, FileType, Id, RusticError, TreeId, WriteBackend};
 use sha2::{Digest as _, Sha256};
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 use std::ffi::OsString;
 use std::io::Write;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use zstd::bulk::Decompressor;
 
@@ -74,6 +74,20 @@ impl<'a> Blobs<'a> {
             stores_attributes: true,
             proven: ProvenFiles::default(),
         })
+    }
+
+    /// Implements [`crate::Repository::walk_files`].
+    pub(super) fn walk(&self, snapshot: &SnapshotInfo, visit: Visitor<'_>) -> Result<(), EngineError> {
+        let mut pending = VecDeque::from([(PathBuf::new(), self.root(snapshot))]);
+        while let Some((parent, directory)) = pending.pop_front() {
+            for child in catch_panic(CONTEXT, || self.entries(&directory))? {
+                let path = parent.join(&child.name);
+                if visit(&path, child.info) && child.is_directory() {
+                    pending.push_back((path, child));
+                }
+            }
+        }
+        Ok(())
     }
 
     fn index(&self) -> Arc<LoadedIndex> {
