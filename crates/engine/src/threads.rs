@@ -2,6 +2,7 @@
 
 use rayon::{ThreadPool, ThreadPoolBuilder};
 use std::sync::OnceLock;
+use std::thread;
 
 /// A pool of threads that start with its first work.
 pub(crate) struct Threads {
@@ -31,4 +32,16 @@ impl Threads {
 /// Runs the parallel iterators of `work` on `count` new threads.
 pub(crate) fn with_threads<T: Send>(count: usize, work: impl FnOnce() -> T + Send) -> T {
     Threads::new(count).run(work)
+}
+
+/// Calls `first` on this thread while `second` runs on a new one.
+pub(crate) fn join<A, B: Send>(first: impl FnOnce() -> A, second: impl FnOnce() -> B + Send) -> (A, B) {
+    thread::scope(|scope| {
+        let second = scope.spawn(second);
+        let first = first();
+        match second.join() {
+            Ok(second) => (first, second),
+            Err(panic) => std::panic::resume_unwind(panic),
+        }
+    })
 }

@@ -1,8 +1,8 @@
 //! Decides whether the container has enough memory to run kopia processes at the same time.
 
+use crate::threads;
 use std::fs;
 use std::path::Path;
-use std::thread;
 
 const CGROUP: &str = "/sys/fs/cgroup";
 
@@ -53,15 +53,7 @@ pub(super) fn join<A, B: Send>(first: impl FnOnce() -> A, second: impl FnOnce() 
     if !is_available(TWO_PROCESSES_BYTES) {
         return (first(), second());
     }
-
-    thread::scope(|scope| {
-        let second = scope.spawn(second);
-        let first = first();
-        match second.join() {
-            Ok(second) => (first, second),
-            Err(panic) => std::panic::resume_unwind(panic),
-        }
-    })
+    threads::join(first, second)
 }
 
 #[cfg(test)]

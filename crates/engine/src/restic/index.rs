@@ -6,7 +6,8 @@
 use super::convert::{self, failed};
 use super::tree::Indexed;
 use super::{Connection, catch_panic};
-use crate::{EngineError, ErrorClass};
+use crate::{EngineError, ErrorClass, threads};
+use rustic_core::RusticError;
 use rustic_core::repofile::IndexId;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -25,11 +26,17 @@ impl Connection {
     }
 
     pub(super) fn load_index(&self, context: &str) -> Result<Arc<LoadedIndex>, EngineError> {
-        let files = self.index_files(context)?;
-        let load = || {
-            self.indexed()
-                .map_err(|error| convert::index_failed(context, &error))
+        let index_failed = |error: Box<RusticError>| convert::index_failed(context, &error);
+        let reopen = || {
+            let opened = self.storage.backend().and_then(|backend| self.reopen(backend));
+            opened.map_err(index_failed)
         };
+
+        let (opened, files) = threads::join(|| catch_panic(context, reopen), || self.index_files(context));
+        let files = files?;
+        let opened = opened?;
+
+        let load = || opened.to_indexed().map_err(index_failed);
         let repository = self.storage.with_cached_index(|| catch_panic(context, load))?;
 
         let index = Arc::new(LoadedIndex { repository, files });

@@ -469,8 +469,10 @@ impl Repository for Connection {
         meter: &ProgressCounter,
     ) -> Result<RestorePlan<'_>, crate::PlanError> {
         use crate::files::CONTEXT;
-        self.check_unique_id(CONTEXT)?;
-        let source = reader::Blobs::open(self)?;
+        let (source, checked) =
+            crate::threads::join(|| reader::Blobs::open(self), || self.check_unique_id(CONTEXT));
+        checked?;
+        let source = source?;
         let layout = catch_panic(CONTEXT, || source.layout(snapshot, to))?;
 
         RestorePlan::new(Box::new(source), layout, snapshot, to, options, meter)
