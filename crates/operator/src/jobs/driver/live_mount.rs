@@ -6,20 +6,18 @@
 
 use crate::cache::views::SnapshotView;
 use crate::context::{Context, Error};
-use crate::jobs::pod::application::phase;
+use crate::jobs::pod::application::{list_non_mover_pods, phase};
 use crate::jobs::pod::source;
 use crate::jobs::volumes::staging::is_copy_name;
 use crate::jobs::{BackupVolume, StartError, Workloads, blocked};
 use crate::provenance::read_volume;
 use holdfast_api::conditions::{self, SOURCE_PVC_AVAILABLE};
-use holdfast_api::names;
 use holdfast_api::workload::volumes_of;
 use holdfast_core::reasons::Reason;
 use holdfast_runtime::read;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, PersistentVolumeClaimVolumeSource, Pod};
 use kube::ResourceExt as _;
-use kube::api::ListParams;
 
 /// A backup pod whose source is the application's own PVC.
 pub(super) struct LiveMount<'a> {
@@ -41,9 +39,8 @@ impl<'a> LiveMount<'a> {
     /// terminating, because a restart is when a waiting backup pod would take the volume.
     pub(super) async fn is_shared(&self, ctx: &Context) -> Result<bool, Error> {
         let pods = ctx.api::<Pod>(&self.pod.namespace().unwrap_or_default());
-        let no_movers = ListParams::default().labels(&format!("!{}", names::OP_LABEL));
 
-        let mut users = read::list(&pods, &no_movers).await?;
+        let mut users = list_non_mover_pods(&pods).await?;
         users.retain(|user| {
             node(user) == node(self.pod) && claims(user, &self.claim.claim_name).next().is_some()
         });
