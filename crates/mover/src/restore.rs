@@ -206,7 +206,7 @@ fn remove_markers(marker: &Marker, target: &CheckedTarget, restored: &Restored, 
 
 /// With cgroup v1, the kernel kills only kopia. The operator counts the containers that end in this way.
 fn exit_if_killed(error: &EngineError, item: &RestoreItem) {
-    if item.exclusive && error.class() == ErrorClass::Killed {
+    if item.exclusive && !item.dry_run && error.class() == ErrorClass::Killed {
         eprintln!("{error}");
         std::process::exit(OUT_OF_MEMORY_EXIT_CODE);
     }
@@ -364,8 +364,7 @@ fn engine_options(item: &RestoreItem, earlier: Option<&Marker>, trust_times: Tru
     RestoreOptions {
         trust_times,
         earlier,
-        // A dry run shares the volume with the application, but the restore that it stands for will not.
-        exclusive: item.exclusive || (item.dry_run && item.paths.is_empty()),
+        exclusive: item.exclusive,
         existing,
         delete_extra: item.options.delete_extra,
         marker: Some(Marker::of(item).name().into()),

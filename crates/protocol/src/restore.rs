@@ -109,6 +109,7 @@ pub struct RestoreItem {
     /// Only attempts of this restore have written to the target since the first one started, and the previous attempt has
     /// ended. The mover then continues where that attempt stopped, and reports a failure after the first write with its
     /// own class instead of [`RestoreResult::Incomplete`]. All attempts must have the same `uid`, snapshot and options.
+    /// A dry run has the value of the restore that it stands for.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub exclusive: bool,
     /// The ID of the snapshot that a rollback has just taken of the target. The mover checks whether it still describes the

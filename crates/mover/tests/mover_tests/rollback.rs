@@ -243,6 +243,7 @@ fn rollback_of_one_file_downloads_a_small_part_of_the_volume(engine: EngineKind)
     let before = downloaded();
     let mut item = replace_volume(fixture, &chosen);
     (item.dry_run, item.check_safety_backup) = (true, true);
+    item.exclusive = true;
     bucket.run(Operation::Restore { item });
     let safety = bucket.run(safety_backup(fixture, &chosen)).taken().remove(0);
     bucket.run(restore(fixture, &chosen, &safety));

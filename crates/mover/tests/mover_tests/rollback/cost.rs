@@ -151,6 +151,7 @@ fn restic_changes_no_file_in_a_dry_run_or_through_a_hard_link() {
 
     let mut item = replace_volume(&fixture, &chosen);
     item.dry_run = true;
+    item.exclusive = true;
     succeeded(fixture.run(Operation::Restore { item }));
     assert_eq!(fs::read_to_string(fixture.path("source/a")).unwrap(), grown);
 

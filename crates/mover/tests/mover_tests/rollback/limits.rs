@@ -95,6 +95,7 @@ fn longest_path_is_rolled_back_and_a_longer_one_fails_the_dry_run(engine: Engine
 
     item.to = fixture.path("source/sub").display().to_string();
     item.dry_run = true;
+    item.exclusive = true;
     let run = fixture.run(Operation::Restore { item });
     assert!(run.cause().contains("too long"), "{}", run.message);
 }

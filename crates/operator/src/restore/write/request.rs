@@ -104,6 +104,8 @@ pub fn item(facts: &RestoreFacts, resolved: &ResolvedRestore) -> RestoreItem {
     let snapshot_id = resolved.kopia_snapshot_id.clone().unwrap_or_default();
     // A partial restore can only be resumed from the same snapshot.
     let resume_key = format!("{} {snapshot_id}", facts.populating_uid().unwrap_or_default());
+    // A dry run shares the volume with the application, but the restore that it stands for will not.
+    let checks_whole_volume = restore.spec.dry_run && restore.spec.selection.is_none();
 
     RestoreItem {
         uid: format!("{uid}-{}", short_hash(&resume_key)),
@@ -130,7 +132,7 @@ pub fn item(facts: &RestoreFacts, resolved: &ResolvedRestore) -> RestoreItem {
         safety_backup: None,
         dry_run: restore.spec.dry_run,
         check_safety_backup: restore.annotations().contains_key(names::SAFETY_BACKUP),
-        exclusive: Target::of(restore).is_exclusive(restore),
+        exclusive: Target::of(restore).is_exclusive(restore) || checks_whole_volume,
     }
 }
 

@@ -2,7 +2,7 @@
 
 use crate::backup::csi::put;
 use crate::fixture::Fixture;
-use crate::jobs::pod_fields::restore_path;
+use crate::jobs::pod_fields::{restore_path, work};
 use crate::periodic::advance_clock;
 use serde_json::json;
 
@@ -26,6 +26,22 @@ async fn pod_that_starts_meanwhile_fails_only_the_restore_of_a_whole_volume() {
         fixture.reconcile_restore().await;
         let restore = fixture.server.get(&restore_path()).unwrap();
         assert_eq!(restore["status"]["phase"], phase, "{restore}");
+    }
+}
+
+#[tokio::test]
+async fn dry_run_plans_for_exclusive_use_only_of_a_whole_volume() {
+    for (spec, expected) in [
+        (json!({ "dryRun": true }), true),
+        (json!({ "dryRun": true, "selection": { "paths": ["a"] } }), false),
+    ] {
+        let fixture = Fixture::new(10);
+        fixture.restore_of(spec);
+
+        let request = work(&fixture.writing_job().await);
+
+        let item = &request["operation"]["restore"]["item"];
+        assert_eq!(item["exclusive"] == true, expected, "{item}");
     }
 }
 
