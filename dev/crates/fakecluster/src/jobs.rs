@@ -2,7 +2,7 @@
 
 use crate::api::objects::Objects;
 use crate::api::update::text;
-use crate::controllers::{claim_of, create_pod, pod_status, run_pod};
+use crate::controllers::{NODE, claim_of, create_pod, pod_status, run_pod};
 use crate::keys::{self, beside, items, name};
 use crate::mover::{Fault, Files, Mover, Op, Storage};
 use holdfast_protocol::work::MoverJobSpec;
@@ -154,7 +154,10 @@ fn fail_mount(objects: &mut Objects, job: &Value, pod_name: &str, cause: &str) {
         "Pending",
         &json!({ "waiting": { "reason": "ContainerCreating" } }),
     );
-    objects.merge(&pod_key, &json!({ "status": status }));
+    objects.merge(
+        &pod_key,
+        &json!({ "spec": { "nodeName": NODE }, "status": status }),
+    );
     objects.merge(&keys::of(job), &json!({ "status": { "active": 1 } }));
 
     let volume = data_volume(objects, &pod).unwrap_or_default();

@@ -320,7 +320,8 @@ async fn check_that_cannot_mount_the_volume_ends_and_says_how_to_stop_the_applic
     let env = changed().await;
     env.set_fault(Op::Check, Fault::FailMount("device already mounted"));
 
-    expect(&env, "rollback wiki --timeout 10m", "Nothing was changed", "")
+    // The check must end before its startup deadline, because a waiting pod could take the volume.
+    expect(&env, "rollback wiki --timeout 2m", "Nothing was changed", "")
         .await
         .assert_has("device already mounted")
         .assert_has("    kubectl scale deployment/wiki -n shop --replicas=0")

@@ -1,4 +1,4 @@
-//! Keeps a backup pod's mount of the application's own volume from harming the application
+//! Keeps a mover's mount of the application's own volume from harming the application
 //! (`docs/design/backups.md#refused-mounts`).
 //!
 //! Some drivers mount the device for each pod. They refuse a read-only mount beside a writable one, and give a read-only
@@ -35,20 +35,6 @@ impl<'a> LiveMount<'a> {
         (!is_copy_name(&claim.claim_name)).then_some(Self { pod, claim })
     }
 
-    /// Whether a pod of the application has mounted the PVC on the same node. That includes a pod that is starting or
-    /// terminating, because a restart is when a waiting backup pod would take the volume.
-    pub(super) async fn is_shared(&self, ctx: &Context) -> Result<bool, Error> {
-        let pods = ctx.api::<Pod>(&self.pod.namespace().unwrap_or_default());
-
-        let mut users = list_non_mover_pods(&pods).await?;
-        users.retain(|user| {
-            node(user) == node(self.pod) && claims(user, &self.claim.claim_name).next().is_some()
-        });
-        Ok(users
-            .iter()
-            .any(|user| phase(user) == "Running" || runs_init_container(user)))
-    }
-
     /// Whether an application that starts during this mount, which has succeeded, may get a read-only file system.
     pub(super) async fn may_block_writes(&self, ctx: &Context) -> Result<bool, Error> {
         if self.claim.read_only != Some(true) {
@@ -80,6 +66,18 @@ impl<'a> LiveMount<'a> {
 
         is_writable && times.is_some_and(|(started, created)| started <= created.0)
     }
+}
+
+/// Whether a pod of the application has mounted `pvc` on the node of `mover`. That includes a pod that is starting or
+/// terminating, because a restart is when a waiting mover would take the volume.
+pub(super) async fn is_shared(ctx: &Context, mover: &Pod, pvc: &str) -> Result<bool, Error> {
+    let pods = ctx.api::<Pod>(&mover.namespace().unwrap_or_default());
+
+    let mut users = list_non_mover_pods(&pods).await?;
+    users.retain(|user| node(user) == node(mover) && claims(user, pvc).next().is_some());
+    Ok(users
+        .iter()
+        .any(|user| phase(user) == "Running" || runs_init_container(user)))
 }
 
 /// Checks that the retry of a refused read-only mount cannot take the volume while the application restarts.

@@ -2,14 +2,14 @@
 //! (`docs/design/backups.md#slow-copies-and-failed-mounts`). The pod's own status shows neither.
 
 use super::events::{self, message, reason};
-use super::live_mount::LiveMount;
+use super::live_mount;
 use super::output::NoResult;
 use crate::cache::keys::ObjectKey;
 use crate::cache::views::JobView;
 use crate::context::{Context, Error};
+use crate::jobs::central;
 use crate::jobs::pod::{TARGET_VOLUME, source};
 use crate::jobs::volumes::{cache_volume, staging};
-use crate::jobs::{Workloads, central};
 use holdfast_api::names;
 use holdfast_api::policy::CopyMethod;
 use holdfast_runtime::read;
@@ -36,8 +36,7 @@ const MAX_QUOTE: usize = 1024;
 pub struct MountFailure {
     event: String,
     remedy: String,
-    /// Set if the volume is the Job's source or target, and an application's pod uses it too. For a source, that
-    /// pod is running on the same node.
+    /// Set if the volume is the Job's source or target, and an application's pod has mounted it on the same node.
     pub shared: Option<DataVolume>,
 }
 
@@ -218,12 +217,7 @@ async fn explain(
     };
 
     let pvc = claim.pvc.name_any();
-    let workloads = Workloads::of(&ctx.client, &namespace);
-    let is_shared = match LiveMount::of(pod) {
-        Some(mount) => mount.is_shared(ctx).await?,
-        None => claim.role == DataVolume::Target && !workloads.using(&pvc).await?.is_empty(),
-    };
-    if reason(event) == FAILED_MOUNT && is_shared {
+    if reason(event) == FAILED_MOUNT && live_mount::is_shared(ctx, pod, &pvc).await? {
         failure.remedy = remedy_for_shared(ctx, job, claim);
         failure.shared = Some(claim.role);
     }

@@ -32,6 +32,13 @@ pub fn decide(facts: &RestoreFacts, snapshot: &ResolvedRestore, now: Timestamp) 
         return next_attempt(facts, snapshot, now);
     };
 
+    if facts.restore.spec.dry_run
+        && let Output::Missing(cause) = &job.output
+        && let Some(step) = unstarted_dry_run(cause)
+    {
+        return step;
+    }
+
     let error = job::error_message(job);
     match job::result(job) {
         // A rejection is final, so the Job's retries are not awaited.
@@ -55,11 +62,6 @@ pub fn decide(facts: &RestoreFacts, snapshot: &ResolvedRestore, now: Timestamp) 
             RestoreStep::Finish(RestoreReason::RestoreSucceeded, message.into())
         }
         Some(RestoreResult::NeedsGroup { gid }) => RestoreStep::RetryWithGroup(gid),
-        _ if let Output::Missing(NoResult::StartupTimeout(seconds, cause)) = &job.output
-            && facts.restore.spec.dry_run =>
-        {
-            unstarted_dry_run(*seconds, cause)
-        }
         _ if let Some(interruption) = &facts.interruption
             && target.is_exclusive(&facts.restore) =>
         {
@@ -77,17 +79,23 @@ pub fn decide(facts: &RestoreFacts, snapshot: &ResolvedRestore, now: Timestamp) 
     }
 }
 
-/// Fails a dry run whose pod has reached its startup deadline.
-fn unstarted_dry_run(seconds: i64, cause: &NoResult) -> RestoreStep {
-    let reason = if matches!(cause, NoResult::MountFailed(failure) if failure.shared.is_some()) {
-        RestoreReason::TargetNotShareable
+/// Fails a dry run whose pod has reached its startup deadline, or was refused the application's volume and could take it
+/// later (`docs/design/backups.md#refused-mounts`).
+fn unstarted_dry_run(cause: &NoResult) -> Option<RestoreStep> {
+    let (deadline, cause) = if let NoResult::StartupTimeout(seconds, obstacle) = cause {
+        (Some(*seconds), &**obstacle)
     } else {
-        RestoreReason::RestoreFailed
+        (None, cause)
     };
-    RestoreStep::Fail(
-        reason,
-        format!("The check did not start within {seconds} s, because {cause}."),
-    )
+
+    if matches!(cause, NoResult::MountFailed(failure) if failure.shared.is_some()) {
+        let message = format!("The check did not start, because {cause}.");
+        return Some(RestoreStep::Fail(RestoreReason::TargetNotShareable, message));
+    }
+
+    let seconds = deadline?;
+    let message = format!("The check did not start within {seconds} s, because {cause}.");
+    Some(RestoreStep::Fail(RestoreReason::RestoreFailed, message))
 }
 
 /// Schedules another attempt on a volume that the Restore has to itself.

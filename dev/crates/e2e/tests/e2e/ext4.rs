@@ -221,7 +221,6 @@ async fn volume_that_allows_one_pod_is_rolled_back_after_the_application_is_stop
     app.scenario.succeeded("one").await?;
     app.exec("echo changed > key").await?;
 
-    // The first rollback gives up on the mount only after five minutes.
     let user = User::new(&app.scenario)?;
     user.follow_remedy(&app.scenario, ROLL_BACK, MOUNT_ERROR).await?;
     user.expect(ROLL_BACK, 0, "was rolled back").await?;
