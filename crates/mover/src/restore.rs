@@ -181,11 +181,28 @@ impl FilePlan<'_> {
     fn mark_target(&self, item: &RestoreItem) -> Result<(), Failed> {
         self.marker.create()?;
 
-        let checked = ownership::check(&self.marker.parent(), item);
+        let checked = ownership::check(&self.marker.parent(), item).and_then(|()| self.check_case());
         if checked.is_err() && self.target.earlier.is_none() {
             self.marker.remove();
         }
         checked
+    }
+
+    /// Rejects a volume that would merge two names of the backup. The marker shows whether the volume ignores case.
+    fn check_case(&self) -> Result<(), Failed> {
+        let Some(path) = self.changes.case_collision() else {
+            return Ok(());
+        };
+        let upper_case = self.marker.parent().join(self.marker.name().to_ascii_uppercase());
+        if upper_case.symlink_metadata().is_err() {
+            return Ok(());
+        }
+
+        let message = format!(
+            "the target volume ignores case, and {path:?} differs from another name in the backup only in case. Nothing \
+             was written. Restore to a case-sensitive volume, or select only one of the names with --path"
+        );
+        Err(rejected(Rejection::TargetUnsuitable, message))
     }
 }
 

@@ -123,10 +123,12 @@ cases:
       - {apply: restores/rollback, with: {spec: *rollback}}
       - run: test "$(ls)" = file; write 65534 644 FILE
       - apply: snapshots/both
+      - run: write 65534 644 extra; remember changed
       - apply: restores/merged
-        with: {spec: {source: {snapshotRef: {name: both}}, target: {pvc: {name: new}}, mover: {privilegedMode: false}}}
-        status: {phase: Failed}
+        with: {spec: {<<: *rollback, source: {snapshotRef: {name: both}}}}
+        status: {phase: Failed, targetUnchanged: true}
         says: case-sensitive
+      - run: compare changed $data
 
   - name: one-user-on-all-squash
     engines: [Kopia]

@@ -8,7 +8,7 @@ use crate::files::{Entry, MAX_PATH_BYTES};
 use crate::restore::PlanError;
 use crate::restore::download::Downloader;
 use crate::restore::local::{LocalFile, has_size};
-use crate::restore::target::{Handle, unless_absent};
+use crate::restore::target::{Handle, fold_case, unless_absent};
 use crate::restore::walk::{MANY_DIRECTORIES, Visit};
 use crate::{SnapshotInfo, is_in_system_directory};
 use holdfast_protocol::restore::Rejection;
@@ -109,6 +109,12 @@ impl Checks<'_> {
         path: &Path,
         entries: Vec<Entry>,
     ) -> Result<(), PlanError> {
+        if self.summary.case_collision.is_none() {
+            let mut seen = HashSet::new();
+            let repeated = entries.iter().find(|entry| !seen.insert(fold_case(&entry.name)));
+            self.summary.case_collision = repeated.map(|entry| path.join(&entry.name));
+        }
+
         let handle = self.open(path)?;
         let listing = match &handle {
             Some(handle) => Listing::read(self.request, path, handle)?,

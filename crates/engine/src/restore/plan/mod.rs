@@ -74,6 +74,8 @@ pub(super) struct Summary {
     pub(super) bytes: u64,
     /// Whether the target has any of those files.
     pub(super) has_old_files: bool,
+    /// See [`RestorePlan::case_collision`].
+    case_collision: Option<PathBuf>,
 }
 
 /// A restore that has passed its checks, and has not changed the target yet.
@@ -119,6 +121,13 @@ impl<'a> RestorePlan<'a> {
     #[cfg(test)]
     pub(super) fn set_spare_bytes(&mut self, bytes: u64) {
         self.summary.budget.spare_bytes = bytes;
+    }
+
+    /// The first relative path that differs only in case from another one of the restore. A volume that ignores case would
+    /// merge the two.
+    #[must_use]
+    pub fn case_collision(&self) -> Option<&Path> {
+        self.summary.case_collision.as_deref()
     }
 
     /// Changes the target. Written contents are not read back.

@@ -362,6 +362,19 @@ fn files_that_skip_existing_keeps_are_not_counted() {
 }
 
 #[test]
+fn names_that_differ_only_in_case_are_reported_and_stay_distinct() {
+    let target = tempdir().unwrap();
+    let mut backup = backup_of(b"a");
+    backup.add_file("", "FILE", b"other");
+
+    let plan = backup.plan(target.path(), &rollback()).unwrap();
+    assert!(plan.case_collision().is_some());
+
+    plan.execute(&|| Ok(())).unwrap();
+    assert_eq!(names(target.path()), ["FILE", "file"]);
+}
+
+#[test]
 fn conflict_is_found_before_anything_is_removed() {
     let target = tempdir().unwrap();
     fs::write(target.path().join("directory"), "kept").unwrap();

@@ -12,7 +12,7 @@ pub(crate) use device::DeviceWriter;
 use super::download::Downloader;
 use super::local::{has_size, has_time, has_type};
 use super::plan::{Action, Change, Comparison, Request, Step, Summary};
-use super::target::{Handle, fold_case};
+use super::target::Handle;
 use super::walk::{MANY_DIRECTORIES, Visit};
 use super::{
     Attribute, EarlierAttempt, Existing, Mismatch, OnResumable, ProgressCounter, Restored, Skipped,
@@ -150,7 +150,6 @@ impl Writer<'_> {
                         }
                         opened => opened.map_err(self.failed(path))?,
                     };
-                    self.check_distinct_names(path, &directory, &entries)?;
                     comparison.changes(path, &directory, entries, &mut |change| match change {
                         Change::Delete(name) => Ok(self.delete(&path.join(name))?),
                         Change::Step(step) => Ok(visit(&directory, *step)?),
@@ -253,42 +252,6 @@ impl Writer<'_> {
                 Ok(())
             })?;
         Ok(count)
-    }
-
-    /// Fails if the `directory` at `path` ignores case, and would merge two of the `entries` into one.
-    fn check_distinct_names(
-        &self,
-        path: &Path,
-        directory: &Handle,
-        entries: &[Entry],
-    ) -> Result<(), EngineError> {
-        let mut seen = HashSet::new();
-        let Some(entry) = entries.iter().find(|entry| !seen.insert(fold_case(&entry.name))) else {
-            return Ok(());
-        };
-        if !self.ignores_case(directory, entry).map_err(self.failed(path))? {
-            return Ok(());
-        }
-
-        Err(EngineError::new(
-            ErrorClass::Failed,
-            format!("cannot restore {:?}", path.join(&entry.name)),
-            "another name in the backup differs from it only in case, and the volume ignores case",
-            "Restore to a case-sensitive volume, or select only one of the names with --path",
-        ))
-    }
-
-    /// Whether the temporary file of `entry` can be found under its name in upper case.
-    fn ignores_case(&self, directory: &Handle, entry: &Entry) -> io::Result<bool> {
-        let name = self.request.temporary_name(&entry.name);
-        // An earlier attempt may have left the file. If the directory is unwritable, the restore adds no name to it.
-        let is_created = output::Output::create(directory, &name, 0).is_ok();
-
-        let found = directory.find(&name.to_ascii_uppercase());
-        if is_created {
-            directory.remove(&name)?;
-        }
-        Ok(found?.is_some())
     }
 
     /// Fails unless the directory at `path` has each of the `entries` with its type and size.
