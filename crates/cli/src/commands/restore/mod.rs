@@ -260,7 +260,7 @@ fn report(args: &Args, restore: Restore, target: &str) -> Result<String> {
         && let Some(taken) = taken
     {
         text.push_str(&format!(
-            "The data in PVC {target} was restored from the backup of {taken:.0}.\n"
+            "The restored data in PVC {target} is from the backup of {taken:.0}.\n"
         ));
         text.extend(omissions.map(|sentence| sentence + "\n"));
     }
