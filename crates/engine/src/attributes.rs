@@ -1,5 +1,6 @@
 //! Tells the extended attributes that somebody gave a file from those that the system shows on every file.
 
+use crate::files::ExtendedAttribute;
 use std::ffi::{OsStr, OsString};
 use std::io;
 use std::path::Path;
@@ -26,6 +27,15 @@ pub(crate) fn own_names(path: &Path) -> io::Result<Vec<OsString>> {
 /// Like [`own_names`], for the entry that the symlink `path` leads to.
 pub(crate) fn own_names_behind(path: &Path) -> io::Result<Vec<OsString>> {
     without_system_names(xattr::list_deref(path), || xattr::get_deref(path, NFS4_ACL))
+}
+
+/// The attributes of [`own_names`] that the Job's user can read, with their values.
+pub(crate) fn read_own(path: &Path) -> Vec<ExtendedAttribute> {
+    let read = |name: OsString| {
+        let value = xattr::get(path, &name).ok()??;
+        Some(ExtendedAttribute { name, value })
+    };
+    own_names(path).into_iter().flatten().filter_map(read).collect()
 }
 
 fn without_system_names(

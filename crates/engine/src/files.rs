@@ -65,7 +65,7 @@ pub struct FileInfo {
     pub access: OwnerAndMode,
     /// Modification time, if recorded.
     pub modified: Option<Timestamp>,
-    /// The device and inode of a file whose names the engine restores as hard links.
+    /// The device and inode of a file that had several names, if the format records them.
     pub hard_link: Option<(u64, u64)>,
 }
 

@@ -111,8 +111,7 @@ impl Plan<'_> {
             Ok(()) => Ok(Restored {
                 files: 1,
                 bytes: self.image.size(),
-                mismatches: Vec::new(),
-                skipped: Vec::new(),
+                ..Restored::default()
             }),
             Err(error) if !meter.has_started_writing() => Err(error.into()),
             Err(error) => Err(while_writing(failure_of(&error), item)),

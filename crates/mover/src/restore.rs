@@ -409,6 +409,8 @@ fn to_result(
     let Restored {
         files,
         bytes,
+        kept_files,
+        kept_attributes,
         mut mismatches,
         skipped,
     } = restored;
@@ -429,7 +431,11 @@ fn to_result(
         mismatches.retain(|entry| !is_owner_of_kubelet_directory(entry, Path::new(&item.to)));
     }
 
-    let not_set = count_mismatches(&mismatches);
+    let not_set = Unrestored {
+        kept_files,
+        kept_attributes,
+        ..count_mismatches(&mismatches)
+    };
     let failure = (item.options.strict_metadata && !not_set.is_empty()).then(|| missing_metadata(&not_set));
 
     log(&format!("restored {files} files, {}", units::bytes(bytes)));

@@ -292,13 +292,19 @@ pub struct Unrestored {
     pub xattrs: u64,
     /// Devices, sockets and pipes that could not be created.
     pub special_files: u64,
+    /// Existing files that [`Existing::Keep`] left as they were.
+    #[serde(default)]
+    pub kept_files: u64,
+    /// Files and directories that kept their extended attributes or ACLs, which the backup could not store.
+    #[serde(default)]
+    pub kept_attributes: u64,
     /// Up to [`EXAMPLES_LIMIT`] entries of the form `path: attribute`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub examples: Vec<String>,
 }
 
 impl Unrestored {
-    /// Whether all metadata was restored.
+    /// Whether all metadata was restored, except what the restore kept on purpose.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         let Self {
@@ -307,6 +313,8 @@ impl Unrestored {
             times,
             xattrs,
             special_files,
+            kept_files: _,
+            kept_attributes: _,
             examples: _,
         } = self;
         owners + modes + times + xattrs + special_files == 0
@@ -345,6 +353,8 @@ mod tests {
                 times: u64::MAX,
                 xattrs: u64::MAX,
                 special_files: u64::MAX,
+                kept_files: u64::MAX,
+                kept_attributes: u64::MAX,
                 examples: vec![example(&long, "extended attribute user.a"); EXAMPLES_LIMIT],
             },
         };

@@ -79,6 +79,11 @@ pub(super) fn has_time(found: &Metadata, entry: &Entry) -> bool {
         .is_some_and(|time| time.as_nanosecond() == nanoseconds)
 }
 
+/// Whether `found` has the type, size and modification time of `entry`. That does not prove equal contents.
+pub(super) fn has_size_and_time(found: &Metadata, entry: &Entry) -> bool {
+    has_size(found, entry) && has_time(found, entry)
+}
+
 /// An existing entry of the target that has the type of a backup's entry.
 pub(super) struct LocalFile {
     pub(super) handle: Handle,

@@ -275,6 +275,10 @@ pub struct Restored {
     pub files: u64,
     /// Logical size of the files in bytes.
     pub bytes: u64,
+    /// Number of the backup's files that [`Existing::Keep`] did not restore, because their names existed.
+    pub kept_files: u64,
+    /// Number of files and directories that kept their extended attributes or ACLs, which the backup could not store.
+    pub kept_attributes: u64,
     /// Metadata that was not restored.
     pub mismatches: Vec<Mismatch>,
     /// Entries that [`RestoreOptions::ignore_errors`] skipped. The restore is complete only if this is empty.

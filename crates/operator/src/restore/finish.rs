@@ -31,7 +31,7 @@ pub async fn written(
         return end_with(ctx, facts, after, RestoreReason::MetadataNotRestored, cause, now).await;
     }
     if !Target::of(&facts.restore).uses_prime() {
-        let message = summary(facts, &after);
+        let message = summary(facts, &after) + &kept_caveat(&written.not_set);
         return end_with(ctx, facts, after, RestoreReason::RestoreSucceeded, &message, now).await;
     }
 
@@ -212,6 +212,22 @@ pub fn summary(facts: &RestoreFacts, status: &RestoreStatus) -> String {
         "Restored {restored} ({}){unchanged}.{loss}{owners}{caveat}",
         units::bytes(progress.bytes_restored)
     )
+}
+
+/// Sentences about what an existing PVC has kept instead of getting it from the backup, or nothing.
+fn kept_caveat(not_set: &Unrestored) -> String {
+    let mut caveat = String::new();
+    if not_set.kept_files > 0 {
+        let files = units::count(signed(not_set.kept_files), "existing file");
+        caveat += &format!(" Kept {files}, which may differ from the backup.");
+    }
+    if not_set.kept_attributes > 0 {
+        let paths = units::count(signed(not_set.kept_attributes), "path");
+        caveat += &format!(
+            " The extended attributes and ACLs of {paths} were kept and not rolled back, because Kopia does not store them."
+        );
+    }
+    caveat
 }
 
 /// A sentence about the unrestored metadata that can affect the application, or nothing.

@@ -141,24 +141,22 @@ impl Checks<'_> {
             entry,
             found,
             action,
+            ..
         } = step;
         self.check_server_snapshots(path)?;
         if self.request.selection.contains(path) {
             self.selected.insert(path.clone());
         }
+        self.summary.kept_attributes += u64::from(step.keeps_attributes);
         if *action == Action::Nothing {
             return Ok(());
         }
 
         match found {
             None => self.check_length(path)?,
-            Some(found) => {
-                self.summary.has_old_files = true;
-                if let Some(link) = entry.info.hard_link {
-                    *self.summary.shared_names.entry((found.ino(), link)).or_default() += 1;
-                }
-            }
+            Some(_) => self.summary.has_old_files = true,
         }
+        self.summary.links.add(step);
 
         if let Some(parent) = parent
             && let Err(denied) = self.check_change(path, found.as_ref(), parent)

@@ -1,7 +1,8 @@
 //! The steps of a restore, and the rule that chooses how a file is written (`docs/design/writer.md#plan`).
 
+use super::links::LinkGroup;
 use crate::files::Entry;
-use crate::restore::local::{has_size, has_time};
+use crate::restore::local::{has_size_and_time, has_time};
 use crate::restore::{EarlierAttempt, Existing, RestoreOptions};
 use crate::survey::{BLOCK, allocated, dense_size};
 use std::fs::Metadata;
@@ -16,6 +17,13 @@ pub(in crate::restore) struct Step {
     /// What the target has at the path, unless that is deleted first.
     pub found: Option<Metadata>,
     pub action: Action,
+    /// Whether `entry` has attributes or ACLs from the existing entry, because the backup could not record any. They
+    /// survive even if the file is written again.
+    pub keeps_attributes: bool,
+    /// The names that are one file after the restore.
+    pub link_group: Option<LinkGroup>,
+    /// For [`Action::Link`]: whether the link exists, and its file looks unchanged.
+    pub is_unchanged_link: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -52,11 +60,25 @@ pub(in crate::restore) enum Method {
 }
 
 impl Step {
+    /// A step that does nothing.
+    pub fn new(path: PathBuf, entry: Entry, found: Option<Metadata>) -> Self {
+        Self {
+            path,
+            entry,
+            found,
+            action: Action::Nothing,
+            keeps_attributes: false,
+            link_group: None,
+            is_unchanged_link: false,
+        }
+    }
+
     /// Whether the existing file will probably be kept. Only estimates of room rely on this.
     pub fn looks_unchanged(&self) -> bool {
         let may_keep = matches!(self.action, Action::Update(update) if update.may_keep);
         let found = self.found.as_ref();
-        may_keep && found.is_some_and(|found| has_size(found, &self.entry) && has_time(found, &self.entry))
+        self.is_unchanged_link
+            || (may_keep && found.is_some_and(|found| has_size_and_time(found, &self.entry)))
     }
 
     /// The bytes that exist twice until the entry is renamed into place.

@@ -3,10 +3,11 @@
 //! An entry that disappears meanwhile counts as absent, because the application may be running.
 
 use super::decide::{self, Action, Method, OldFile, Step, Update};
-use super::{HardLink, Request, Summary};
+use super::links::{Inode, LinkGroup, inode};
+use super::{Request, Summary};
 use crate::attributes;
 use crate::files::{Entry, OwnerAndMode};
-use crate::restore::local::{has_time, has_type};
+use crate::restore::local::{has_size_and_time, has_time, has_type};
 use crate::restore::target::{
     Handle, TEMPORARY_PREFIX, fold_case, is_denied, temporary_name, temporary_prefix,
 };
@@ -16,7 +17,7 @@ use crate::{MARKER_PREFIX, is_in_system_directory};
 use holdfast_protocol::restore::Rejection;
 use rustix::fs::Access;
 use rustix::thread::CapabilitySet;
-use std::collections::{BTreeSet, HashMap, HashSet, hash_map};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::ffi::{OsStr, OsString};
 use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt as _;
@@ -119,8 +120,18 @@ pub(in crate::restore) struct Comparison<'a> {
     request: &'a Request<'a>,
     /// `None` during the checks, which assume that no second copy fits.
     summary: Option<&'a Summary>,
-    /// The path under which each file with hard links is restored.
-    first_names: HashMap<HardLink, PathBuf>,
+    first_names: HashMap<LinkGroup, FirstName>,
+    /// The existing files that were found with several names. Replacing a name lowers the count that the next one shows.
+    linked: HashSet<Inode>,
+    /// The existing files that a group will probably keep.
+    claimed: HashSet<Inode>,
+}
+
+/// The name under which a file with hard links is restored.
+struct FirstName {
+    path: PathBuf,
+    /// The inode number of the existing file, if that looks unchanged.
+    unchanged_inode: Option<u64>,
 }
 
 impl<'a> Comparison<'a> {
@@ -129,6 +140,8 @@ impl<'a> Comparison<'a> {
             request,
             summary,
             first_names: HashMap::new(),
+            linked: HashSet::new(),
+            claimed: HashSet::new(),
         }
     }
 
@@ -179,7 +192,8 @@ impl<'a> Comparison<'a> {
 
         for (entry, is_listed) in entries.into_iter().zip(is_listed) {
             let path = parent.join(&entry.name);
-            let may_exist = is_listed || other_names.contains(&fold_case(&entry.name));
+            let may_exist =
+                is_listed || (!other_names.is_empty() && other_names.contains(&fold_case(&entry.name)));
             let mut found = match directory {
                 Some(directory) if may_exist => directory
                     .find(&entry.name)
@@ -193,21 +207,17 @@ impl<'a> Comparison<'a> {
                 found = None;
             }
 
-            let mut action = self.action(&path, &entry, directory.zip(found.as_ref()), &listing);
-            if continued.contains(&entry.name) {
-                match &mut action {
+            let mut step = Step::new(path, entry, found);
+            self.decide(&mut step, directory, &listing);
+            if continued.contains(&step.entry.name) {
+                match &mut step.action {
                     Action::Update(update) => update.has_temporary = true,
                     Action::Nothing | Action::CreateDirectory | Action::Link(_) => {
-                        visit(Change::Delete(request.temporary_name(&entry.name)))?;
+                        visit(Change::Delete(request.temporary_name(&step.entry.name)))?;
                     }
                 }
             }
-            visit(Change::Step(Box::new(Step {
-                path,
-                entry,
-                found,
-                action,
-            })))?;
+            visit(Change::Step(Box::new(step)))?;
         }
         Ok(())
     }
@@ -294,28 +304,87 @@ impl<'a> Comparison<'a> {
         Ok(only_one_is_directory && options.existing == Existing::Replace)
     }
 
-    /// `existing` is the entry's directory in the target, and what that has under the entry's name.
-    fn action(
-        &mut self,
-        path: &Path,
-        entry: &Entry,
-        existing: Option<(&Handle, &Metadata)>,
-        listing: &Listing,
-    ) -> Action {
-        let options = &self.request.options;
-        if existing.is_some() && (entry.is_directory() || options.existing == Existing::Keep) {
-            return Action::Nothing;
+    /// Completes a new `step` for an entry of `directory`.
+    fn decide(&mut self, step: &mut Step, directory: Option<&Handle>, listing: &Listing) {
+        if step.found.is_some() && self.request.options.existing == Existing::Keep {
+            return;
         }
-        if entry.is_directory() {
-            return Action::CreateDirectory;
+        if let Some(directory) = directory {
+            self.keep_attributes(step, directory);
+        }
+        if step.entry.is_directory() {
+            if step.found.is_none() {
+                step.action = Action::CreateDirectory;
+            }
+            return;
         }
 
-        if let Some(link) = entry.info.hard_link {
-            match self.first_names.entry(link) {
-                hash_map::Entry::Occupied(first) => return Action::Link(first.get().clone()),
-                hash_map::Entry::Vacant(first) => first.insert(path.to_owned()),
-            };
+        step.link_group = self.link_group(step);
+        if let Some(first) = step.link_group.and_then(|group| self.first_names.get(&group)) {
+            let found = step.found.as_ref();
+            step.is_unchanged_link = found.is_some_and(|found| first.unchanged_inode == Some(found.ino()));
+            step.action = Action::Link(first.path.clone());
+            return;
         }
+
+        step.action = Action::Update(self.update(step, directory, listing));
+        self.record_first_name(step);
+    }
+
+    /// Adds the attributes of an unchanged file or of a directory to its entry, if the backup could not record them
+    /// (`docs/design/writer.md#metadata-that-a-backup-cannot-store`).
+    fn keep_attributes(&self, step: &mut Step, directory: &Handle) {
+        if let Some(found) = &step.found
+            && self.request.keeps_unrecorded_metadata()
+            && self.request.selection.includes(&step.path)
+            && (found.is_dir() || has_size_and_time(found, &step.entry))
+        {
+            step.entry.attributes = attributes::read_own(&directory.child(&step.entry.name));
+            step.keeps_attributes = !step.entry.attributes.is_empty();
+        }
+    }
+
+    fn link_group(&mut self, step: &Step) -> Option<LinkGroup> {
+        if !self.request.keeps_unrecorded_metadata() {
+            return LinkGroup::in_backup(&step.entry);
+        }
+        if let Some(summary) = self.summary
+            && let Some(group) = summary.links.group_of_replaced(&step.path)
+        {
+            return Some(group);
+        }
+
+        let found = step.found.as_ref()?;
+        if found.nlink() > 1 {
+            self.linked.insert(inode(found));
+        } else if !self.linked.contains(&inode(found)) {
+            return None;
+        }
+        LinkGroup::in_target(&step.entry, found)
+    }
+
+    fn record_first_name(&mut self, step: &Step) {
+        let Some(group) = step.link_group else {
+            return;
+        };
+
+        let mut first = FirstName {
+            path: step.path.clone(),
+            unchanged_inode: None,
+        };
+        if let Some(found) = &step.found
+            && step.looks_unchanged()
+        {
+            first.unchanged_inode = Some(found.ino());
+            self.claimed.insert(inode(found));
+        }
+        self.first_names.insert(group, first);
+    }
+
+    fn update(&self, step: &Step, directory: Option<&Handle>, listing: &Listing) -> Update {
+        let options = &self.request.options;
+        let entry = &step.entry;
+        let existing = directory.zip(step.found.as_ref());
 
         let mut update = Update {
             may_keep: false,
@@ -326,14 +395,15 @@ impl<'a> Comparison<'a> {
             None => update.method = decide::method_for_new_file(options),
             Some((directory, found)) if has_type(found, entry) => {
                 let location = directory.child(&entry.name);
-                update.may_keep = self.may_keep(&location, entry, found, listing);
+                update.may_keep =
+                    self.may_keep_links(step, found) && self.may_keep(&location, entry, found, listing);
                 if found.is_file() {
                     let old = OldFile {
                         is_patchable: update.may_keep
                             && found.nlink() == 1
                             && self.may_write(&location, found),
                         is_replaceable: listing.restriction.allows(Some(found)),
-                        is_in_safety_backup: self.is_in_safety_backup(found),
+                        is_in_safety_backup: self.is_in_safety_backup(found) && !step.keeps_attributes,
                         second_copy_fits: decide::second_copy(found, entry) <= self.spare_bytes(),
                     };
                     update.method = decide::method_for_old_file(options, old);
@@ -341,7 +411,7 @@ impl<'a> Comparison<'a> {
             }
             Some(_) => {}
         }
-        Action::Update(update)
+        update
     }
 
     fn spare_bytes(&self) -> u64 {
@@ -350,9 +420,6 @@ impl<'a> Comparison<'a> {
 
     /// Whether the entry `found` at `location` can end up like a new one, once it has the contents of `entry`.
     fn may_keep(&self, location: &Path, entry: &Entry, found: &Metadata, listing: &Listing) -> bool {
-        if !self.has_only_names_of(entry, found) {
-            return false;
-        }
         let is_from_this_restore = self.request.options.earlier == EarlierAttempt::IntoEmptyTarget;
         if is_from_this_restore || !listing.restriction.allows(Some(found)) {
             // A new file would be the same, or is impossible. The result reports the metadata that differs.
@@ -371,21 +438,30 @@ impl<'a> Comparison<'a> {
         };
 
         (can_set_metadata || needs_no_change())
-            && !listing.passes_on_acl
+            && (!listing.passes_on_acl || has_size_and_time(found, entry))
             && attributes::own_names(location)
                 .is_ok_and(|names| names.iter().all(|name| entry.has_attribute(name)))
     }
 
-    /// Whether every hard link of `found` is a selected name of `entry`.
-    fn has_only_names_of(&self, entry: &Entry, found: &Metadata) -> bool {
-        match (entry.info.hard_link, self.summary) {
-            _ if found.nlink() == 1 => true,
-            (None, _) => false,
-            (Some(link), Some(summary)) => {
-                summary.shared_names.get(&(found.ino(), link)) == Some(&found.nlink())
+    /// Whether the other names of the file `found` allow `step` to keep it.
+    fn may_keep_links(&self, step: &Step, found: &Metadata) -> bool {
+        if found.nlink() == 1 {
+            return true;
+        }
+        let Some(group) = step.link_group else {
+            return false;
+        };
+
+        let changes_no_name = self.request.keeps_unrecorded_metadata()
+            && has_time(found, &step.entry)
+            && OwnerAndMode::of(found) == step.entry.info.access;
+        match self.summary {
+            Some(summary) => changes_no_name || summary.links.has_all_names(group, found),
+            // The checks are still counting the names. Their estimate gives the file to the first group that it suits.
+            None => {
+                (changes_no_name || self.request.selection.is_everything())
+                    && !self.claimed.contains(&inode(found))
             }
-            // The checks are still counting the names, and need only an estimate.
-            (Some(_), None) => self.request.selection.is_everything(),
         }
     }
 
@@ -404,6 +480,11 @@ impl<'a> Comparison<'a> {
 }
 
 impl Request<'_> {
+    /// Whether the target may have attributes, ACLs and hard links about which the backup says nothing.
+    pub(in crate::restore) fn keeps_unrecorded_metadata(&self) -> bool {
+        !self.layout.stores_attributes && self.options.earlier != EarlierAttempt::IntoEmptyTarget
+    }
+
     /// The name under which this restore builds the file `name`.
     pub(in crate::restore) fn temporary_name(&self, name: &OsStr) -> OsString {
         temporary_name(name, self.options.marker.as_deref())

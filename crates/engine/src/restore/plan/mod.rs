@@ -4,6 +4,7 @@
 mod check;
 mod decide;
 mod directory;
+mod links;
 mod room;
 mod volume;
 
@@ -19,12 +20,9 @@ use crate::selection::Selection;
 use crate::{EngineError, SnapshotInfo};
 use rustix::process::geteuid;
 use rustix::thread::{CapabilitySet, capabilities};
-use std::collections::{HashMap, HashSet};
+use std::collections::HashSet;
 use std::io;
 use std::path::{Path, PathBuf};
-
-/// The device and inode that the names of one file share in the backup.
-pub(super) type HardLink = (u64, u64);
 
 /// The user of the Job.
 #[derive(Debug, Clone, Copy)]
@@ -67,8 +65,9 @@ impl Request<'_> {
 pub(super) struct Summary {
     /// The outermost entries to delete, relative to the target.
     pub(super) deletions: Vec<PathBuf>,
-    /// By existing inode and file of the backup: how many names they have in common. Only for files with hard links.
-    shared_names: HashMap<(u64, HardLink), u64>,
+    links: links::ExistingLinks,
+    /// See [`Restored::kept_attributes`].
+    pub(super) kept_attributes: u64,
     pub(super) budget: Budget,
     /// The size of the files to keep or write.
     pub(super) bytes: u64,

@@ -255,7 +255,7 @@ impl Room {
         if self.largest_copy > request.volume.free_bytes {
             ". Each file stays until its replacement is complete"
         } else if !request.layout.stores_attributes {
-            ". Kopia restores each hard link as a separate copy"
+            ". Kopia restores each hard link that the volume lacks as a separate copy"
         } else {
             ""
         }

@@ -9,6 +9,7 @@ use crate::{EngineError, ProgressCounter, RestoreOptions, Restored, SnapshotInfo
 use bytes::Bytes;
 use jiff::Timestamp;
 use rustix::process::{getegid, geteuid};
+use sha2::{Digest as _, Sha256};
 use std::collections::HashMap;
 use std::ffi::OsString;
 use std::io::Write;
@@ -40,6 +41,8 @@ pub(super) struct Backup {
     chunks: Vec<Vec<u8>>,
     /// Makes this a source that cannot compare chunks.
     pub is_opaque: bool,
+    /// Makes this a format that stores no attributes, ACLs or hard links.
+    pub omits_attributes: bool,
     hook: Option<Hook>,
     /// How often maintenance has moved all chunks, and how many of those moves the index has.
     pub moves: AtomicUsize,
@@ -51,7 +54,11 @@ pub(super) struct Backup {
 impl Backup {
     /// Adds an entry to the directory at the path `parent`, without checking its name.
     pub fn add(&mut self, parent: &str, name: &str, kind: FileKind, contents: &[u8]) -> &mut Entry {
-        let object = OsString::from(Path::new(parent).join(name));
+        let object = if kind == FileKind::Directory {
+            OsString::from(Path::new(parent).join(name))
+        } else {
+            format!("{:?}", &Sha256::digest(contents)[..]).into()
+        };
         self.contents.entry(object.clone()).or_insert(contents.to_vec());
         self.chunks
             .extend(contents.chunks(CHUNK_BYTES).map(<[u8]>::to_vec));
@@ -111,7 +118,7 @@ impl Backup {
             root: Entry::root(""),
             root_access: None,
             coverage: Coverage::Volume,
-            stores_attributes: true,
+            stores_attributes: !self.omits_attributes,
             proven,
         };
         RestorePlan::new(

@@ -4,7 +4,7 @@
 //! again, because a new ctime makes the next backup read the file.
 
 use crate::attributes;
-use crate::files::{Entry, OWNER_ALL, OWNER_WRITE, OwnerAndMode, PERMISSION_BITS};
+use crate::files::{Entry, ExtendedAttribute, OWNER_ALL, OWNER_WRITE, OwnerAndMode, PERMISSION_BITS};
 use crate::restore::local::has_time;
 use crate::restore::plan::Request;
 use crate::restore::target::Handle;
@@ -28,10 +28,10 @@ pub(super) fn restore(request: &Request<'_>, handle: &Handle, entry: &Entry) -> 
     if options.owners && !has_owner(&before, access) {
         let _ = set_owner(handle, access);
     }
-    let mut unrestored = Vec::new();
     if request.layout.stores_attributes {
-        unrestored = restore_attributes(handle, entry, &before, options);
+        remove_other_attributes(handle, entry, options);
     }
+    let unset = set_attributes(handle, missing_attributes(request, handle, entry), options);
 
     let restores_mode = !options.skip_permissions && !before.is_symlink();
     if restores_mode && handle.metadata()?.mode() & PERMISSION_BITS != access.mode {
@@ -60,49 +60,72 @@ pub(super) fn restore(request: &Request<'_>, handle: &Handle, entry: &Entry) -> 
         differences.push(Attribute::Time);
     }
 
-    differences.extend(unrestored);
+    differences.extend(unset.into_iter().map(unrestored));
     Ok(differences)
 }
 
-/// Makes the extended attributes those of `entry`, and returns the ones that still differ.
-fn restore_attributes(
-    handle: &Handle,
-    entry: &Entry,
-    found: &Metadata,
-    options: &RestoreOptions,
-) -> Vec<Attribute> {
+/// Removes the extended attributes that `entry` lacks.
+fn remove_other_attributes(handle: &Handle, entry: &Entry, options: &RestoreOptions) {
     let path = handle.path();
-    let mut surplus = attributes::own_names_behind(&path).unwrap_or_default();
-    surplus.retain(|name| !entry.has_attribute(name));
-
-    let mut missing: Vec<_> = entry.attributes.iter().collect();
-    missing.retain(|wanted| {
-        !attributes::is_added_by_nfs(&wanted.name, &wanted.value) && !wanted.is_set_on(&path)
-    });
-    if options.skip_permissions {
-        surplus.retain(|name| !attributes::is_acl(name));
-        missing.retain(|wanted| !attributes::is_acl(&wanted.name));
-    }
-    if surplus.is_empty() && missing.is_empty() {
-        return Vec::new();
-    }
-
-    // Even the owner needs write permission. The caller sets the mode afterwards.
-    if found.mode() & OWNER_WRITE == 0 && !options.skip_permissions {
-        let _ = handle.set_mode(found.mode() | OWNER_WRITE);
-    }
-    for name in surplus {
-        // An attribute that cannot be removed is one that the filesystem gives to every new file.
-        let _ = xattr::remove_deref(&path, name);
-    }
-
-    let mut unrestored = Vec::new();
-    for wanted in missing {
-        if xattr::set_deref(&path, &wanted.name, &wanted.value).is_err() || !wanted.is_set_on(&path) {
-            unrestored.push(Attribute::Xattr(wanted.name.to_string_lossy().into_owned()));
+    for name in attributes::own_names_behind(&path).unwrap_or_default() {
+        let is_skipped = options.skip_permissions && attributes::is_acl(&name);
+        if !is_skipped && !entry.has_attribute(&name) {
+            allow_attribute_change(handle, options);
+            // An attribute that cannot be removed is one that the filesystem gives to every new file.
+            let _ = xattr::remove_deref(&path, name);
         }
     }
-    unrestored
+}
+
+/// The extended attributes of `entry` that `handle` should have and lacks.
+fn missing_attributes<'a>(
+    request: &Request<'_>,
+    handle: &Handle,
+    entry: &'a Entry,
+) -> Vec<&'a ExtendedAttribute> {
+    // `skipPermissions` does not apply to an ACL that the plan took from the existing file.
+    let skips_acls = request.options.skip_permissions && request.layout.stores_attributes;
+
+    entry
+        .attributes
+        .iter()
+        .filter(|wanted| !(skips_acls && attributes::is_acl(&wanted.name)))
+        .filter(|wanted| !attributes::is_added_by_nfs(&wanted.name, &wanted.value))
+        .filter(|wanted| !wanted.is_set_on(&handle.path()))
+        .collect()
+}
+
+/// Sets the `missing` attributes, and returns those that are still missing.
+fn set_attributes<'a>(
+    handle: &Handle,
+    mut missing: Vec<&'a ExtendedAttribute>,
+    options: &RestoreOptions,
+) -> Vec<&'a ExtendedAttribute> {
+    // An ACL can take away the write permission that the other attributes need.
+    missing.sort_by_key(|wanted| attributes::is_acl(&wanted.name));
+    if !missing.is_empty() {
+        allow_attribute_change(handle, options);
+    }
+
+    missing.retain(|wanted| {
+        let path = handle.path();
+        xattr::set_deref(&path, &wanted.name, &wanted.value).is_err() || !wanted.is_set_on(&path)
+    });
+    missing
+}
+
+/// Even the owner needs write permission to change an attribute. The mode is restored afterwards.
+fn allow_attribute_change(handle: &Handle, options: &RestoreOptions) {
+    if !options.skip_permissions
+        && let Ok(found) = handle.metadata()
+        && found.mode() & OWNER_WRITE == 0
+    {
+        let _ = handle.set_mode(found.mode() | OWNER_WRITE);
+    }
+}
+
+fn unrestored(attribute: &ExtendedAttribute) -> Attribute {
+    Attribute::Xattr(attribute.name.to_string_lossy().into_owned())
 }
 
 /// Gives the volume's root its recorded owner and mode. A failure is not reported, because the root usually belongs to the

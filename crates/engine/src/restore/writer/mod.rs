@@ -19,7 +19,7 @@ use super::{
     TrustTimes,
 };
 use crate::files::{Entry, FileKind, OWNER_ALL};
-use crate::{EngineError, ErrorClass};
+use crate::{EngineError, ErrorClass, attributes};
 use batch::Batch;
 use parking_lot::Mutex;
 use rustix::fs::{Mode, RenameFlags, mkdirat, renameat, renameat_with};
@@ -117,6 +117,8 @@ impl Writer<'_> {
         let mut restored = Restored {
             files: all.files.saturating_sub(kept.files),
             bytes: all.bytes.saturating_sub(kept.bytes),
+            kept_files: kept.files,
+            kept_attributes: self.summary.kept_attributes + u64::from(self.keeps_attributes_of_root()),
             mismatches,
             skipped: Vec::new(),
         };
@@ -162,6 +164,14 @@ impl Writer<'_> {
                 Visit::Leave(..) => Ok(()),
             });
         Ok(walked?)
+    }
+
+    /// Like [`Step::keeps_attributes`] for the root, which has no step. That of a new volume has only what the storage gave it.
+    fn keeps_attributes_of_root(&self) -> bool {
+        self.summary.has_old_files
+            && self.request.keeps_unrecorded_metadata()
+            && self.request.selection.is_everything()
+            && !attributes::read_own(&self.request.to).is_empty()
     }
 
     fn skipped_paths(&self) -> HashSet<PathBuf> {
@@ -267,13 +277,8 @@ impl Writer<'_> {
             let is_restored = match entry.info.kind {
                 // The result reports a special file that could not be created.
                 FileKind::Special => true,
-                // The names of one file record different sizes if it changed during the backup.
-                FileKind::File(_) if entry.info.hard_link.is_none() => {
-                    found.is_some_and(|found| has_size(&found, entry))
-                }
-                FileKind::File(_) | FileKind::Directory | FileKind::Symlink => {
-                    found.is_some_and(|found| has_type(&found, entry))
-                }
+                FileKind::File(_) => found.is_some_and(|found| has_size(&found, entry)),
+                FileKind::Directory | FileKind::Symlink => found.is_some_and(|found| has_type(&found, entry)),
             };
 
             if !is_restored && options.marker.as_deref() != Some(entry.name.as_ref()) {

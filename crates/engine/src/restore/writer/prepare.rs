@@ -32,6 +32,7 @@ impl Writer<'_> {
                 entry,
                 found,
                 action,
+                ..
             } = &step;
             let Some(found) = found.as_ref().filter(|found| found.is_file()) else {
                 return Ok(());
@@ -46,7 +47,7 @@ impl Writer<'_> {
                         .map_err(self.failed(path))
                 }
                 MakeRoom::Shorten if has_excess => self.delete(path),
-                MakeRoom::Delete if !step.looks_unchanged() => self.delete(path),
+                MakeRoom::Delete if !step.looks_unchanged() && !step.keeps_attributes => self.delete(path),
                 MakeRoom::No | MakeRoom::Shorten | MakeRoom::Delete => Ok(()),
             }
         })?;
@@ -93,16 +94,23 @@ impl Writer<'_> {
     /// if the file still looks finished without proof.
     fn correct_time(&self, directory: &Handle, step: &Step) -> io::Result<bool> {
         let entry = &step.entry;
-        let (Action::Update(_), Some(found), Some(time)) = (&step.action, &step.found, entry.info.modified)
-        else {
+        let (Some(found), Some(time)) = (&step.found, entry.info.modified) else {
             return Ok(true);
         };
+        let may_be_trusted_later = match step.action {
+            Action::Update(_) => true,
+            // A link that only the target shows is a separate file once its first name is replaced.
+            Action::Link(_) => entry.info.hard_link.is_none(),
+            Action::Nothing | Action::CreateDirectory => false,
+        };
+
         let is_proven = self.is_proven(step);
-        if !found.is_file() || has_time(found, entry) == is_proven {
+        if !may_be_trusted_later || !found.is_file() || has_time(found, entry) == is_proven {
             return Ok(true);
         }
-        // Another name of the file may be outside the restore.
-        if found.nlink() > 1 || self.request.options.skip_times {
+        // Another name of the file may be outside the restore, and a file with another time would lose its attributes.
+        let is_linked = found.nlink() > 1 || matches!(step.action, Action::Link(_));
+        if is_linked || step.keeps_attributes || self.request.options.skip_times {
             return Ok(is_proven);
         }
 

@@ -1,0 +1,77 @@
+//! Decides which names of a restore become hard links to one file (`docs/design/writer.md#hard-links`).
+
+use super::decide::Step;
+use crate::files::Entry;
+use crate::restore::local::has_type;
+use sha2::{Digest as _, Sha256};
+use std::collections::HashMap;
+use std::fmt::Debug;
+use std::fs::Metadata;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+/// The device and the inode number of an existing file.
+pub(super) type Inode = (u64, u64);
+
+pub(super) fn inode(found: &Metadata) -> Inode {
+    (found.dev(), found.ino())
+}
+
+/// Identifies names that share an inode, and to which the backup gives equal contents, time, owner and mode. The inode
+/// alone is not enough, because a filesystem can reuse its number during a backup.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(in crate::restore) struct LinkGroup([u8; 16]);
+
+impl LinkGroup {
+    /// The group of `entry`, if the backup records that it has other names.
+    pub(super) fn in_backup(entry: &Entry) -> Option<Self> {
+        entry.info.hard_link.map(|inode| Self::new(inode, entry))
+    }
+
+    /// The group of `entry` among the names of the existing file `found`. `None` if their types differ.
+    pub(super) fn in_target(entry: &Entry, found: &Metadata) -> Option<Self> {
+        // A file that the restore has written can have the number of one that it has replaced.
+        let identity = (inode(found), found.created().ok());
+        has_type(found, entry).then(|| Self::new(identity, entry))
+    }
+
+    fn new(inode: impl Debug, entry: &Entry) -> Self {
+        let digest = Sha256::new()
+            .chain_update(format!("{inode:?} {:?}\0", entry.info))
+            .chain_update(entry.object.as_encoded_bytes())
+            .finalize();
+        Self(std::array::from_fn(|index| digest[index]))
+    }
+}
+
+/// What the checks have learned about the existing names of each [`LinkGroup`].
+#[derive(Default)]
+pub(super) struct ExistingLinks {
+    /// How many names of an inode number are in a group.
+    counts: HashMap<(u64, LinkGroup), u64>,
+    /// The groups that only the target shows, for the names that may be deleted to make room.
+    replaced: HashMap<PathBuf, LinkGroup>,
+}
+
+impl ExistingLinks {
+    pub(super) fn add(&mut self, step: &Step) {
+        let (Some(group), Some(found)) = (step.link_group, &step.found) else {
+            return;
+        };
+
+        *self.counts.entry((found.ino(), group)).or_default() += 1;
+        if step.entry.info.hard_link.is_none() && !step.looks_unchanged() {
+            self.replaced.insert(step.path.clone(), group);
+        }
+    }
+
+    /// Whether `group` has every name of the file `found`.
+    pub(super) fn has_all_names(&self, group: LinkGroup, found: &Metadata) -> bool {
+        self.counts.get(&(found.ino(), group)) == Some(&found.nlink())
+    }
+
+    /// The group that the checks have found for the changed file at `path`.
+    pub(super) fn group_of_replaced(&self, path: &Path) -> Option<LinkGroup> {
+        self.replaced.get(path).copied()
+    }
+}
