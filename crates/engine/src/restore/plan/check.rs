@@ -185,13 +185,17 @@ impl Checks<'_> {
     /// Whether the step is certain to need no change to its `directory`. Reads the file if nothing else shows that.
     fn keeps_inode(&self, step: &Step, directory: &Handle) -> Result<bool, PlanError> {
         let Step { path, entry, .. } = step;
-        let (Action::Update(update), Some(found)) = (&step.action, &step.found) else {
+        let Some(found) = &step.found else {
             return Ok(false);
         };
-        if update.method == Method::Patch {
-            return Ok(true);
-        }
-        if !update.may_keep || found.nlink() > 1 || !has_size(found, entry) {
+        let may_keep = match &step.action {
+            Action::Update(update) if update.method == Method::Patch => return Ok(true),
+            Action::Update(update) => update.may_keep,
+            Action::Link(_) => step.is_unchanged_link,
+            Action::Nothing | Action::CreateDirectory => false,
+        };
+        let keeps_links = found.nlink() == 1 || self.request.keeps_all_links(found, entry);
+        if !may_keep || !keeps_links || !has_size(found, entry) {
             return Ok(false);
         }
 

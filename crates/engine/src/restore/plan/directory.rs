@@ -452,9 +452,7 @@ impl<'a> Comparison<'a> {
             return false;
         };
 
-        let changes_no_name = self.request.keeps_unrecorded_metadata()
-            && has_time(found, &step.entry)
-            && OwnerAndMode::of(found) == step.entry.info.access;
+        let changes_no_name = self.request.keeps_all_links(found, &step.entry);
         match self.summary {
             Some(summary) => changes_no_name || summary.links.has_all_names(group, found),
             // The checks are still counting the names. Their estimate gives the file to the first group that it suits.
@@ -483,6 +481,13 @@ impl Request<'_> {
     /// Whether the target may have attributes, ACLs and hard links about which the backup says nothing.
     pub(in crate::restore) fn keeps_unrecorded_metadata(&self) -> bool {
         !self.layout.stores_attributes && self.options.earlier != EarlierAttempt::IntoEmptyTarget
+    }
+
+    /// Whether the file `found` can keep all its names if it has the contents of `entry`, because none of them changes.
+    pub(super) fn keeps_all_links(&self, found: &Metadata, entry: &Entry) -> bool {
+        self.keeps_unrecorded_metadata()
+            && has_time(found, entry)
+            && OwnerAndMode::of(found) == entry.info.access
     }
 
     /// The name under which this restore builds the file `name`.
