@@ -6,8 +6,8 @@
 use crate::files::{Entry, Reader};
 use crate::source::ProvenFiles;
 use crate::{
-    BackupRequest, EarlierAttempt, EngineError, RestoreOptions, TAG_VOLUME_STATE, is_in_system_directory,
-    whole_seconds,
+    BackupRequest, EarlierAttempt, EngineError, MARKER_PREFIX, RestoreOptions, TAG_VOLUME_STATE,
+    is_in_system_directory, whole_seconds,
 };
 use rayon::prelude::*;
 use sha2::{Digest as _, Sha256};
@@ -119,6 +119,7 @@ pub(super) fn proven_files(
         return Ok(proven);
     }
 
+    let mut has_marker = false;
     let mut level = vec![(PathBuf::new(), source.root(safety))];
     while !level.is_empty() {
         let parents = std::mem::take(&mut level);
@@ -127,6 +128,10 @@ pub(super) fn proven_files(
         source.directories(&directories, &mut |index, entries| {
             let (parent, _) = &parents[index];
             for entry in entries {
+                has_marker |= entry
+                    .name
+                    .as_encoded_bytes()
+                    .starts_with(MARKER_PREFIX.as_bytes());
                 let path = parent.join(&entry.name);
                 // The volume's state does not cover the system directories.
                 if is_in_system_directory(&path) {
@@ -141,6 +146,11 @@ pub(super) fn proven_files(
             }
             Ok(())
         })?;
+
+        // After a failed restore, the safety backup may have read cached pages that never reached the storage.
+        if has_marker {
+            return Ok(ProvenFiles::default());
+        }
     }
     Ok(proven)
 }

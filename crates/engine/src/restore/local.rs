@@ -6,7 +6,7 @@ use super::target::Handle;
 use crate::EngineError;
 use crate::files::{Entry, FileKind};
 use rayon::prelude::*;
-use rustix::fs::{OFlags, readlinkat};
+use rustix::fs::{Advice, OFlags, fadvise, readlinkat};
 use std::ffi::OsStr;
 use std::fs::{File, Metadata};
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
@@ -123,8 +123,12 @@ impl LocalFile {
             .is_some_and(|bytes| source.matches(&extent.chunk, &bytes))
     }
 
-    /// Whether the file has each of the `extents`.
+    /// Whether the file has each of the `extents` on its storage.
     pub(super) fn compare(&self, source: &dyn Source, extents: &[Extent]) -> Vec<bool> {
+        // Linux keeps a page that it has failed to store, and never tries again. This drops such pages, also for the reads
+        // of a later patch. A page that is still dirty stays, and the restore's final flush reports its fate.
+        let _ = fadvise(&self.handle.0, 0, None, Advice::DontNeed);
+
         if !source.capabilities().can_compare {
             return vec![false; extents.len()];
         }
