@@ -9,7 +9,7 @@ use xattr::XAttrs;
 const ACCESS_ACL: &str = "system.posix_acl_access";
 const DEFAULT_ACL: &str = "system.posix_acl_default";
 /// The container runtime assigns this label when it mounts the volume.
-const SELINUX_LABEL: &str = "security.selinux";
+pub(crate) const SELINUX_LABEL: &str = "security.selinux";
 /// An NFSv4 client lists these on every file. The last two repeat the first, and add the server's audit rules.
 const NFS4_ACL: &str = "system.nfs4_acl";
 const NFS4_ACL_VIEWS: [&str; 2] = ["system.nfs4_dacl", "system.nfs4_sacl"];
@@ -64,6 +64,20 @@ pub(crate) fn has_default_acl(directory: &Path) -> bool {
 
 pub(crate) fn is_acl(name: &OsStr) -> bool {
     [ACCESS_ACL, DEFAULT_ACL, NFS4_ACL].iter().any(|acl| name == *acl)
+}
+
+/// The permissions (0 to 7) that `attribute` gives a file's own group, if it is a POSIX access ACL.
+///
+/// The value is a version of four bytes, and entries of eight: tag, permissions and ID (`linux/posix_acl_xattr.h`).
+pub(crate) fn group_permissions(attribute: &ExtendedAttribute) -> Option<u32> {
+    const GROUP_TAG: [u8; 2] = 4_u16.to_le_bytes();
+    if attribute.name != ACCESS_ACL {
+        return None;
+    }
+
+    let (entries, _) = attribute.value.get(4..)?.as_chunks::<8>();
+    let entry = entries.iter().find(|entry| entry.starts_with(&GROUP_TAG))?;
+    Some(u32::from(entry[2] & 0o7))
 }
 
 /// Whether NFSv4 shows this attribute on a file that has only a mode.

@@ -68,7 +68,10 @@ impl<'a> Blobs<'a> {
             .directory
             .filter(|node| node.is_dir() && node.meta.uid.is_some());
         Ok(Layout {
-            root: self.root(snapshot),
+            root: Entry {
+                attributes: directory.iter().flat_map(files::attributes).collect(),
+                ..self.root(snapshot)
+            },
             root_access: directory.map(|node| files::info(&node).access),
             coverage: root.coverage,
             stores_attributes: true,

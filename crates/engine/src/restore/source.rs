@@ -92,7 +92,7 @@ pub trait Source: Reader + Sync {
 
 /// How a snapshot maps to the target directory.
 pub(crate) struct Layout {
-    /// The directory whose entries are written into the target.
+    /// The directory whose entries are written into the target, with the extended attributes of the volume's root.
     pub(crate) root: Entry,
     /// The owner and mode of the volume's root, if the snapshot records them.
     pub(crate) root_access: Option<OwnerAndMode>,

@@ -2,9 +2,9 @@
 //!
 //! The entry is opened with its first chunk, and finished as soon as it has the last.
 
-use super::Writer;
 use super::output::Output;
-use crate::files::{FileKind, PERMISSION_BITS};
+use super::{Writer, metadata};
+use crate::files::{FileKind, OwnerAndMode};
 use crate::restore::Attribute;
 use crate::restore::download::Extent;
 use crate::restore::local::{LocalFile, has_size, has_type};
@@ -318,7 +318,7 @@ impl<'a> PendingFile<'a> {
         if request.options.skip_permissions
             && let Some(old) = found.as_ref().filter(|old| old.is_file())
         {
-            let _ = output.handle.set_mode(old.mode() & PERMISSION_BITS);
+            metadata::set_mode(&output.handle, OwnerAndMode::of(old), &[])?;
         }
         self.writer.set_metadata(path, &output.handle, entry)
     }

@@ -15,6 +15,11 @@ use std::fs::Metadata;
 use std::io;
 use std::os::unix::fs::{MetadataExt as _, chown};
 
+// Bits of a file's mode.
+const SETUID: u32 = 0o4000;
+const SETGID: u32 = 0o2000;
+const GROUP_ALL: u32 = 0o070;
+
 /// Sets the metadata of `entry` on `handle`, and returns the attributes that could not be set.
 ///
 /// # Errors
@@ -25,8 +30,8 @@ pub(super) fn restore(request: &Request<'_>, handle: &Handle, entry: &Entry) -> 
     let before = handle.metadata()?;
 
     // A new owner clears the setuid bit and file capabilities, and an ACL changes the mode. That decides the order.
-    if options.owners && !has_owner(&before, access) {
-        let _ = set_owner(handle, access);
+    if options.owners {
+        set_owner_or_group(handle, &before, access);
     }
     if request.layout.stores_attributes {
         remove_other_attributes(handle, entry, options);
@@ -34,8 +39,8 @@ pub(super) fn restore(request: &Request<'_>, handle: &Handle, entry: &Entry) -> 
     let unset = set_attributes(handle, missing_attributes(request, handle, entry), options);
 
     let restores_mode = !options.skip_permissions && !before.is_symlink();
-    if restores_mode && handle.metadata()?.mode() & PERMISSION_BITS != access.mode {
-        let _ = handle.set_mode(access.mode);
+    if restores_mode {
+        set_mode(handle, access, &unset)?;
     }
     let time = if options.skip_times {
         None
@@ -62,6 +67,37 @@ pub(super) fn restore(request: &Request<'_>, handle: &Handle, entry: &Entry) -> 
 
     differences.extend(unset.into_iter().map(unrestored));
     Ok(differences)
+}
+
+/// Tries to set the mode of `access`, except for the bits that would grant more than they did with the owner and group of
+/// `access`, and with the attributes that are `unset`.
+///
+/// # Errors
+/// If the metadata cannot be read.
+pub(super) fn set_mode(
+    handle: &Handle,
+    access: OwnerAndMode,
+    unset: &[&ExtendedAttribute],
+) -> io::Result<()> {
+    let found = handle.metadata()?;
+    let mut mode = access.mode;
+
+    // On a directory, these bits grant nothing.
+    if !found.is_dir() && found.uid() != access.uid {
+        mode &= !SETUID;
+    }
+    if !found.is_dir() && found.gid() != access.gid {
+        mode &= !SETGID;
+    }
+    // With an ACL, the group's bits are the limit for all named users and groups (acl(5)).
+    if let Some(permissions) = unset.iter().copied().find_map(attributes::group_permissions) {
+        mode &= !GROUP_ALL | (permissions << 3);
+    }
+
+    if found.mode() & PERMISSION_BITS != mode {
+        let _ = handle.set_mode(mode);
+    }
+    Ok(())
 }
 
 /// Removes the extended attributes that `entry` lacks.
@@ -128,29 +164,53 @@ fn unrestored(attribute: &ExtendedAttribute) -> Attribute {
     Attribute::Xattr(attribute.name.to_string_lossy().into_owned())
 }
 
-/// Gives the volume's root its recorded owner and mode. A failure is not reported, because the root usually belongs to the
-/// storage provisioner.
-pub(super) fn restore_root(request: &Request<'_>, root: &Handle) {
-    let options = &request.options;
-    let Some(access) = request.layout.root_access else {
-        return;
+/// Gives the volume's root its recorded metadata, and returns the extended attributes that could not be set. Another
+/// owner or mode is not reported, because the root usually belongs to the storage provisioner.
+///
+/// # Errors
+/// If the metadata cannot be read.
+pub(super) fn restore_root(request: &Request<'_>, root: &Handle) -> io::Result<Vec<Attribute>> {
+    let Request { layout, options, .. } = request;
+    let Some(mut access) = layout.root_access else {
+        return Ok(Vec::new());
     };
-    if !options.owners || options.existing == Existing::Keep || !request.selection.is_everything() {
-        return;
+    if options.existing == Existing::Keep || !request.selection.is_everything() {
+        return Ok(Vec::new());
     }
 
-    // Setting the mode without also setting the owner could lock the application out.
-    if set_owner(root, access).is_ok() && !options.skip_permissions {
-        // The root stays writable, so that the mover can remove its marker file.
-        let _ = root.set_mode(access.mode | OWNER_ALL);
+    // Changing the mode or an ACL without also setting the owner could lock the application out.
+    let is_owner_set = options.owners && set_owner(root, access).is_ok();
+    // The root of a new volume keeps what the provisioner gave it.
+    if is_owner_set && layout.stores_attributes && options.delete_extra {
+        remove_other_attributes(root, &layout.root, options);
     }
+
+    let (settable, mut unset): (Vec<_>, Vec<_>) = missing_attributes(request, root, &layout.root)
+        .into_iter()
+        .filter(|wanted| wanted.name != attributes::SELINUX_LABEL)
+        .partition(|wanted| is_owner_set || !attributes::is_acl(&wanted.name));
+    unset.extend(set_attributes(root, settable, options));
+
+    if is_owner_set && !options.skip_permissions {
+        // The root stays writable, so that the mover can remove its marker file.
+        access.mode |= OWNER_ALL;
+        set_mode(root, access, &unset)?;
+    }
+    Ok(unset.into_iter().map(unrestored).collect())
 }
 
 fn has_owner(found: &Metadata, access: OwnerAndMode) -> bool {
     (found.uid(), found.gid()) == (access.uid, access.gid)
 }
 
-pub(super) fn set_owner(handle: &Handle, access: OwnerAndMode) -> io::Result<()> {
+/// Gives the entry `found` as much of its ownership as the Job may. Every user may choose among its own groups.
+pub(super) fn set_owner_or_group(handle: &Handle, found: &Metadata, access: OwnerAndMode) {
+    if !has_owner(found, access) && set_owner(handle, access).is_err() && found.gid() != access.gid {
+        let _ = chown(handle.path(), None, Some(access.gid));
+    }
+}
+
+fn set_owner(handle: &Handle, access: OwnerAndMode) -> io::Result<()> {
     chown(handle.path(), Some(access.uid), Some(access.gid))
 }
 

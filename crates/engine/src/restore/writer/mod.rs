@@ -230,7 +230,8 @@ impl Writer<'_> {
 
         // A running application must be able to use the directory even if the restore fails.
         if options.owners && !options.has_no_other_users() {
-            let _ = metadata::set_owner(&parent.directory(entry.name.as_ref())?, access);
+            let directory = parent.directory(entry.name.as_ref())?;
+            metadata::set_owner_or_group(&directory, &directory.metadata()?, access);
         }
         if !selection.includes(path) {
             self.new_parents.lock().insert(path.clone());
@@ -299,7 +300,7 @@ impl Writer<'_> {
         }
 
         if path == Path::new("") {
-            metadata::restore_root(self.request, &directory);
+            self.report(Path::new("."), metadata::restore_root(self.request, &directory)?);
         } else if selection.includes(path) {
             self.set_metadata(path, &directory, entry)?;
         } else if options.earlier == EarlierAttempt::IntoEmptyTarget || self.new_parents.lock().contains(path)
