@@ -50,7 +50,7 @@ pub(super) fn run(
             options.trust_times == TrustTimes::FromStart && !request.source.capabilities().can_compare,
         ),
         original_modes: Mutex::default(),
-        new_parents: Mutex::default(),
+        new_directories: Mutex::default(),
         mismatches: Mutex::default(),
         skipped: Mutex::default(),
     };
@@ -75,8 +75,8 @@ struct Writer<'a> {
     trusts_times: AtomicBool,
     /// The read-only directories that are writable during the restore.
     original_modes: Mutex<BTreeMap<PathBuf, u32>>,
-    /// The directories above selected paths that this attempt has created.
-    new_parents: Mutex<HashSet<PathBuf>>,
+    /// The outermost directories that this attempt has created, among those that would keep their metadata had they existed.
+    new_directories: Mutex<HashSet<PathBuf>>,
     mismatches: Mutex<Vec<Mismatch>>,
     /// The reason for each path that `ignoreErrors` has skipped.
     skipped: Mutex<BTreeMap<PathBuf, String>>,
@@ -211,10 +211,21 @@ impl Writer<'_> {
     }
 
     fn create_directory(&self, parent: &Handle, step: &Step) -> io::Result<()> {
-        let Request {
-            options, selection, ..
-        } = self.request;
-        let Step { path, entry, .. } = step;
+        let is_created = if self.request.options.existing == Existing::Keep {
+            self.create_directory_with_metadata(parent, step)?
+        } else {
+            self.create_plain_directory(parent, &step.entry)?
+        };
+
+        if is_created && self.keeps_existing_directory(&step.path) && !self.is_new_directory(&step.path) {
+            self.new_directories.lock().insert(step.path.clone());
+        }
+        Ok(())
+    }
+
+    /// Returns false if the application was faster. Opening the directory later shows whether it is one.
+    fn create_plain_directory(&self, parent: &Handle, entry: &Entry) -> io::Result<bool> {
+        let options = &self.request.options;
         let access = entry.info.access;
 
         let mode = if options.skip_permissions {
@@ -223,8 +234,7 @@ impl Writer<'_> {
             access.mode | OWNER_ALL
         };
         match mkdirat(&parent.0, &entry.name, Mode::from_raw_mode(mode)) {
-            // The application was faster. Opening the directory shows whether it is one.
-            Err(Errno::EXIST) if !options.has_no_other_users() => return Ok(()),
+            Err(Errno::EXIST) if !options.has_no_other_users() => return Ok(false),
             created => created?,
         }
 
@@ -233,10 +243,31 @@ impl Writer<'_> {
             let directory = parent.directory(entry.name.as_ref())?;
             metadata::set_owner_or_group(&directory, &directory.metadata()?, access);
         }
-        if !selection.includes(path) {
-            self.new_parents.lock().insert(path.clone());
-        }
-        Ok(())
+        Ok(true)
+    }
+
+    /// Gives a new directory its metadata before its name, because a later attempt with `skipExisting` leaves it as it
+    /// is. Returns false if the application was faster.
+    fn create_directory_with_metadata(&self, parent: &Handle, step: &Step) -> io::Result<bool> {
+        let temporary = self.request.temporary_name(&step.entry.name);
+        mkdirat(&parent.0, &temporary, Mode::from_raw_mode(OWNER_ALL))?;
+        // What could not be set is reported when the directory is finished.
+        metadata::restore(self.request, &parent.directory(temporary.as_ref())?, &step.entry)?;
+
+        let is_free = parent.find(&step.entry.name)?.is_none();
+        self.rename_into_place(parent, step)?;
+        Ok(is_free)
+    }
+
+    /// Whether a directory that existed at `path` keeps its metadata.
+    fn keeps_existing_directory(&self, path: &Path) -> bool {
+        self.request.options.existing == Existing::Keep || !self.request.selection.includes(path)
+    }
+
+    fn is_new_directory(&self, path: &Path) -> bool {
+        let created = self.new_directories.lock();
+        self.request.options.earlier == EarlierAttempt::IntoEmptyTarget
+            || path.ancestors().any(|directory| created.contains(directory))
     }
 
     /// Checks and counts the selected entries, and gives each directory its metadata after its contents.
@@ -291,9 +322,6 @@ impl Writer<'_> {
     }
 
     fn finish_directory(&self, path: &Path, entry: &Entry) -> io::Result<()> {
-        let Request {
-            options, selection, ..
-        } = self.request;
         let directory = self.root.directory(path)?;
         if let Some(mode) = self.original_modes.lock().remove(path) {
             directory.set_mode(mode)?;
@@ -301,12 +329,12 @@ impl Writer<'_> {
 
         if path == Path::new("") {
             self.report(Path::new("."), metadata::restore_root(self.request, &directory)?);
-        } else if selection.includes(path) {
-            self.set_metadata(path, &directory, entry)?;
-        } else if options.earlier == EarlierAttempt::IntoEmptyTarget || self.new_parents.lock().contains(path)
-        {
-            // The user did not ask for this directory, so what cannot be set is not reported.
-            metadata::restore(self.request, &directory, entry)?;
+        } else if !self.keeps_existing_directory(path) || self.is_new_directory(path) {
+            let unrestored = metadata::restore(self.request, &directory, entry)?;
+            // The user did not ask for the parents of a selected path.
+            if self.request.selection.includes(path) {
+                self.report(path, unrestored);
+            }
         }
         Ok(())
     }
