@@ -375,8 +375,8 @@ pub trait Repository: Send {
         self.back_up(&requests, taken)
     }
 
-    /// Whether the attempt that saved `snapshot` may have rejected it for missing or outdated files, and failed to delete
-    /// it. `listing` has the snapshots of its source.
+    /// Whether `snapshot` may lack files or have outdated contents. A backup deletes such a snapshot, but can be
+    /// interrupted first. `listing` has the snapshots of the same source.
     fn may_be_partial(&self, _snapshot: &SnapshotInfo, _listing: &Listing) -> bool {
         false
     }

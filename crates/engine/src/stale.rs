@@ -11,7 +11,7 @@ use crate::{BackupRequest, EngineError, Repository, SnapshotInfo};
 use holdfast_protocol::metadata::{BackupMetadata, VolumeRead};
 use jiff::{SignedDuration, Timestamp};
 use sha2::{Digest as _, Sha256};
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 use std::fs::Metadata;
 use std::io::{self, Read as _, Write};
 use std::os::unix::fs::MetadataExt as _;
@@ -104,9 +104,9 @@ impl RecentFiles {
     }
 }
 
-/// Whether the request records what it reads, as every backup of a PVC does. No later backup trusts any other.
-pub(crate) fn applies(request: &BackupRequest) -> bool {
-    BackupMetadata::from_tags(&request.tags).is_some()
+/// Whether a backup with these `tags` records what it reads, as every backup of a PVC does. No later backup trusts any other.
+pub(crate) fn applies(tags: &BTreeMap<String, String>) -> bool {
+    BackupMetadata::from_tags(tags).is_some()
 }
 
 /// Makes the request read every file, unless the parent is known to have the contents of all files that it would skip.
@@ -116,7 +116,7 @@ pub(crate) fn check(
     risk: Risk<'_>,
     recent: &RecentFiles,
 ) {
-    if !applies(request) || request.options.force_hash_percent == Some(100) {
+    if !applies(&request.tags) || request.options.force_hash_percent == Some(100) {
         return;
     }
 

@@ -53,7 +53,7 @@ pub(crate) struct Entry {
     pub(crate) metadata: fs::Metadata,
 }
 
-/// `root` and the files and directories under it that the Job's user can reach, except the system directories.
+/// `root` and the files and directories under it that the Job's user can reach, except its system directories.
 pub(crate) fn entries(root: &Path) -> impl Iterator<Item = Entry> {
     // Only the root may be a symlink.
     let mut pending = vec![(root.to_owned(), root.metadata())];
@@ -67,7 +67,8 @@ pub(crate) fn entries(root: &Path) -> impl Iterator<Item = Entry> {
 
             if found.is_dir() {
                 let entries = fs::read_dir(&path).into_iter().flatten().flatten();
-                let entries = entries.filter(|entry| !is_in_system_directory(entry.file_name()));
+                let entries =
+                    entries.filter(|entry| path != root || !is_in_system_directory(entry.file_name()));
                 pending.extend(entries.map(|entry| (entry.path(), entry.metadata())));
             }
             return Some(Entry {

@@ -1,8 +1,8 @@
-//! Takes a safety backup, a backup that an earlier attempt has saved, or any backup in a repository that is known to be
-//! damaged (`docs/design/engines.md#known-damage`).
+//! Takes a backup and checks that it can be restored (`docs/design/engines.md#known-damage`).
 //!
-//! Both engines reuse stored data without looking at it. This module therefore checks the new snapshot. If it is
-//! damaged, the module deletes it, has the engine forget the unreadable data, and takes it again.
+//! Both engines reuse stored data without reading it, so a new snapshot can be damaged. This module then deletes the
+//! snapshot, removes the unreadable data from the index, and backs up again. The check applies to safety backups, to
+//! snapshots that an earlier attempt has saved, and to all backups in a repository with known damage.
 
 use crate::log::log;
 use holdfast_engine::survey::Prepare;

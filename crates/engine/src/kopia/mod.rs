@@ -498,7 +498,7 @@ impl Connection {
             unchanged::read_every_file(&mut request);
         }
         stale::check(self, &mut request, risk, &recent);
-        if stale::applies(&request) {
+        if stale::applies(&request.tags) {
             request.tags.extend(parents.tag());
         }
 
@@ -833,7 +833,7 @@ impl Repository for Connection {
 
             let parents = match first_parents.take() {
                 Some((source, parents)) if source == request.source => parents,
-                Some(_) | None if stale::applies(request) => {
+                Some(_) | None if stale::applies(&request.tags) => {
                     Parents::of(&request.source, &self.source_manifests(&request.source)?)
                 }
                 Some(_) | None => Parents::default(),

@@ -2,9 +2,8 @@
 //! not report them. The rule is that of its `FindPreviousManifests`.
 
 use super::output::Manifests;
-use crate::stale::Risk;
+use crate::stale::{self, Risk};
 use crate::{Listing, SnapshotInfo, SourceId};
-use holdfast_protocol::metadata::BackupMetadata;
 
 /// Tag that identifies the parent whose files the backup has checked.
 const TAG_PARENT: &str = "holdfast-parent";
@@ -50,11 +49,11 @@ fn tag_value(parent: &SnapshotInfo) -> String {
     parent.start.as_nanosecond().to_string()
 }
 
-/// Whether `created` may have stale files of another parent than the predicted one, because a snapshot was saved or
-/// deleted before kopia started. `after` is a listing from after the backup.
+/// Whether kopia may have taken files of `created` from a parent that was not checked for stale contents. That happens if
+/// a snapshot is saved or deleted between the check and kopia's start. `after` is a listing from after the backup.
 pub(super) fn reused_unchecked(created: &SnapshotInfo, after: &Listing) -> bool {
     let read_every_file = created.sizes.is_some_and(|sizes| sizes.files_unchanged == 0);
-    if read_every_file || BackupMetadata::from_tags(&created.tags).is_none() {
+    if read_every_file || !stale::applies(&created.tags) {
         return false;
     }
 

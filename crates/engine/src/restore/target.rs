@@ -140,8 +140,8 @@ fn is_deleted_on_close(name: &OsStr, cause: &io::Error) -> bool {
     cause.kind() == io::ErrorKind::ResourceBusy && name.as_encoded_bytes().starts_with(b".nfs")
 }
 
-/// Equal for names that a case-insensitive filesystem, such as an SMB share, may take for the same. Only a lookup shows
-/// whether it does.
+/// A key for comparing names without regard to case. Only a lookup shows whether a filesystem, such as an SMB share, takes
+/// two names with one key for the same.
 pub(super) fn fold_case(name: &OsStr) -> String {
     name.to_string_lossy().to_uppercase()
 }
