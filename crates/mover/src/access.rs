@@ -243,3 +243,21 @@ fn unmounted(path: &Path, cause: &io::Error) -> Failed {
     );
     operation_failed(message).into()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn system_directories_are_skipped_only_in_the_root() -> io::Result<()> {
+        let root = tempfile::tempdir()?;
+        let is_listed = |path: &str| entries(root.path()).any(|entry| entry.path == root.path().join(path));
+        for path in ["lost+found", "data/lost+found"] {
+            fs::create_dir_all(root.path().join(path))?;
+        }
+
+        assert!(!is_listed("lost+found"));
+        assert!(is_listed("data/lost+found"));
+        Ok(())
+    }
+}

@@ -3,6 +3,7 @@
 
 mod cost;
 mod limits;
+mod metadata;
 mod properties;
 
 use crate::bucket::Bucket;
@@ -205,23 +206,18 @@ fn rollback_that_deletes_files_first_keeps_an_unchanged_sparse_file(engine: Engi
 
 #[test]
 #[ignore = "slow, needs kopia, root"]
-fn unchanged_files_get_the_owner_and_the_acl_that_a_full_restore_gives_them() {
+fn unchanged_file_of_another_user_gets_the_jobs_owner_and_keeps_its_attributes() {
     let (fixture, _) = Fixture::with_two_users(EngineKind::Kopia);
     for path in ["source", "source/sub", "source/sub/b"] {
         chown(fixture.path(path), Some(1050), Some(2000)).unwrap();
     }
     let run = |operation| succeeded(fixture.run_as(1050, operation));
     let chosen = run(backup(&fixture, "first")).taken().remove(0);
-    set_default_acl(&fixture.path("source/sub"));
+    setxattr(fixture.path("source/a"), "user.note", b"x", XattrFlags::empty()).unwrap();
     let safety = run(safety_backup(&fixture, &chosen)).taken().remove(0);
     run(restore(&fixture, &chosen, &safety));
     assert_eq!(fixture.path("source/a").metadata().unwrap().uid(), 1050);
-    getxattr(
-        fixture.path("source/sub/b"),
-        "system.posix_acl_access",
-        &mut [0_u8; 100][..],
-    )
-    .unwrap();
+    getxattr(fixture.path("source/a"), "user.note", &mut [0_u8; 100][..]).unwrap();
 }
 
 fn rollback_of_one_file_downloads_a_small_part_of_the_volume(engine: EngineKind) {

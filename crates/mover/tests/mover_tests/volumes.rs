@@ -33,7 +33,7 @@ macro_rules! on_both_engines {
 
 on_both_engines!(
     "needs kopia, root";
-    hard_links_are_restored_or_refused_before_deleting,
+    hard_links_need_room_only_once,
     sparse_files_are_rolled_back_sparsely,
     dry_run_changes_nothing,
     safety_backup_holds_every_file_or_fails,
@@ -459,15 +459,12 @@ fn back_up_target(fixture: &Fixture) -> TakenSnapshot {
         .remove(0)
 }
 
-fn hard_links_are_restored_or_refused_before_deleting(fixture: &Fixture, _: &TakenSnapshot) {
+fn hard_links_need_room_only_once(fixture: &Fixture, _: &TakenSnapshot) {
     let _volume = SmallVolume::at(fixture.path("target"));
     fs::write(fixture.path("target/one"), vec![7; 3 << 20]).unwrap();
     fs::hard_link(fixture.path("target/one"), fixture.path("target/two")).unwrap();
     let item = rollback(fixture, &back_up_target(fixture));
-    match fixture.engine {
-        EngineKind::Kopia => assert_refused(fixture, item, Rejection::TargetUnsuitable),
-        EngineKind::Restic => succeed(fixture, item),
-    }
+    succeed(fixture, item);
     assert_eq!(fs::metadata(fixture.path("target/one")).unwrap().nlink(), 2);
     assert!(fs::read(fixture.path("target/two")).unwrap() == vec![7; 3 << 20]);
 }

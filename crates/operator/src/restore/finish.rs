@@ -246,3 +246,24 @@ fn metadata_caveat(missing: &NotRestored) -> String {
 
     format!(" {subject} not restored{example}; see status.notRestored.")
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn message_reports_what_was_kept() {
+        assert_eq!(kept_caveat(&Unrestored::default()), "");
+
+        let caveat = kept_caveat(&Unrestored {
+            kept_files: 2,
+            kept_attributes: 1,
+            ..Unrestored::default()
+        });
+        assert!(caveat.contains("Kept 2 existing files"), "{caveat}");
+        assert!(
+            caveat.contains("of 1 path were kept and not rolled back"),
+            "{caveat}"
+        );
+    }
+}

@@ -3,6 +3,7 @@
 use super::decide::Step;
 use crate::files::Entry;
 use crate::restore::local::has_type;
+use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use std::collections::HashMap;
 use std::fmt::Debug;
@@ -19,7 +20,7 @@ pub(super) fn inode(found: &Metadata) -> Inode {
 
 /// Identifies names that share an inode, and to which the backup gives equal contents, time, owner and mode. The inode
 /// alone is not enough, because a filesystem can reuse its number during a backup.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(in crate::restore) struct LinkGroup([u8; 16]);
 
 impl LinkGroup {

@@ -4,6 +4,7 @@
 
 mod hostile;
 mod memory;
+mod metadata;
 mod properties;
 
 use super::download::{Destination, Downloader};
@@ -350,7 +351,7 @@ fn file_that_the_application_creates_during_the_download_is_not_overwritten() {
 }
 
 #[test]
-fn files_that_skip_existing_keeps_are_not_counted() {
+fn files_that_skip_existing_keeps_are_counted_separately() {
     let target = tempdir().unwrap();
     fs::write(target.path().join("file"), "kept").unwrap();
     let mut backup = backup_of(b"a");
@@ -358,7 +359,7 @@ fn files_that_skip_existing_keeps_are_not_counted() {
 
     let options = with(|options| options.existing = Existing::Keep);
     let restored = backup.restore(target.path(), &options).unwrap();
-    assert_eq!((restored.files, restored.bytes), (1, 3));
+    assert_eq!((restored.files, restored.bytes, restored.kept_files), (1, 3, 1));
 }
 
 #[test]

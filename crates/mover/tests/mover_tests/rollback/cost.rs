@@ -42,9 +42,7 @@ fn changed_metadata_causes_no_download(engine: EngineKind) {
     for path in &files {
         fs::write(path, random_bytes(FILE_BYTES)).unwrap();
     }
-    if engine == EngineKind::Restic {
-        fs::hard_link(fs_group, source.join("second-name")).unwrap();
-    }
+    fs::hard_link(fs_group, source.join("second-name")).unwrap();
     let metadata = || {
         let found = files.each_ref().map(|path| path.metadata().unwrap());
         found.map(|file| {
@@ -101,8 +99,8 @@ fn kopia_downloads_no_unchanged_file_with_hard_links_or_attributes() {
     assert!(bytes < FILE_BYTES, "{bytes}");
     assert!(contents() == original_contents);
     assert_eq!(modes(), original_modes);
-    assert!(getxattr(tagged, "user.DOSATTRIB", &mut [0_u8; 100][..]).is_err());
-    getxattr(inherits, "system.posix_acl_access", &mut [0_u8; 100][..]).unwrap();
+    getxattr(tagged, "user.DOSATTRIB", &mut [0_u8; 100][..]).unwrap();
+    assert!(getxattr(inherits, "system.posix_acl_access", &mut [0_u8; 100][..]).is_err());
 }
 
 #[test]

@@ -12,11 +12,12 @@ use rustix::fs::{XattrFlags, llistxattr, setxattr};
 use sha2::{Digest as _, Sha256};
 use std::collections::BTreeMap;
 use std::ffi::OsString;
-use std::fs::{self, File};
+use std::fs::{self, File, Metadata};
 use std::io;
 use std::os::unix::ffi::OsStringExt as _;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _, PermissionsExt as _, lchown, symlink};
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 on_both_engines! {
     |engine| engine;
@@ -171,8 +172,6 @@ impl History {
             Change::Time(time) => set_time(path, time),
             Change::Owner(uid, gid) => lchown(path, Some(uid), Some(gid)),
             Change::Mode(mode) => fs::set_permissions(path, fs::Permissions::from_mode(mode)),
-            // No Kopia restore changes the attributes of an existing directory.
-            Change::Attribute if path.is_dir() => Ok(()),
             Change::Attribute => Ok(setxattr(path, "user.note", b"x", XattrFlags::empty())?),
         }
     }
@@ -211,19 +210,66 @@ fn stored_properties(path: &Path) -> String {
     )
 }
 
-/// What a restore may set differently from the original, depending on the engine.
-fn other_properties(path: &Path) -> String {
-    let found = path.symlink_metadata().unwrap();
-    format!(
-        "{} links, time {}, {} bytes of attribute names",
-        found.nlink(),
-        i128::from(found.mtime()) * 1_000_000_000 + i128::from(found.mtime_nsec()),
-        llistxattr(path, &mut [0_u8; 100][..]).unwrap(),
-    )
+fn time(path: &Path) -> SystemTime {
+    path.symlink_metadata().unwrap().modified().unwrap()
+}
+
+fn link_count(path: &Path) -> u64 {
+    path.symlink_metadata().unwrap().nlink()
+}
+
+fn has_attribute(path: &Path) -> bool {
+    llistxattr(path, &mut [0_u8; 100][..]).unwrap() > 0
+}
+
+/// What a Kopia rollback takes from the volume instead of the backup.
+struct Unrecorded {
+    found: Metadata,
+    has_attribute: bool,
+}
+
+impl Unrecorded {
+    fn of(path: &Path) -> Self {
+        Self {
+            found: path.symlink_metadata().unwrap(),
+            has_attribute: has_attribute(path),
+        }
+    }
+}
+
+/// Asserts that the rolled back `directory` has those attributes and links from `before` that fit the backup, and no others.
+fn assert_unrecorded_is_kept(directory: &Path, before: &BTreeMap<PathBuf, Unrecorded>, history: &History) {
+    let after = describe(directory, Unrecorded::of);
+    let stored = describe(directory, |path| (stored_properties(path), time(path)));
+    let old = |path: &PathBuf| {
+        before
+            .get(path)
+            .filter(|old| old.found.file_type() == after[path].found.file_type())
+    };
+    let size_and_time = |entry: &Unrecorded| (entry.found.len(), entry.found.modified().unwrap());
+
+    for (path, new) in &after {
+        let keeps_attribute = old(path).is_some_and(|old| {
+            old.has_attribute && (new.found.is_dir() || size_and_time(old) == size_and_time(new))
+        });
+        assert_eq!(new.has_attribute, keeps_attribute, "{path:?} {history:?}");
+
+        for other in after.keys().filter(|other| *other != path) {
+            let was_linked = old(path)
+                .zip(old(other))
+                .is_some_and(|(a, b)| a.found.ino() == b.found.ino());
+            let is_linked = new.found.ino() == after[other].found.ino();
+            assert_eq!(
+                is_linked,
+                was_linked && stored[path] == stored[other],
+                "{path:?} {other:?} {history:?}"
+            );
+        }
+    }
 }
 
 /// The `properties` of each entry under `root`.
-fn describe(root: &Path, properties: fn(&Path) -> String) -> BTreeMap<PathBuf, String> {
+fn describe<T>(root: &Path, properties: fn(&Path) -> T) -> BTreeMap<PathBuf, T> {
     let mut all = BTreeMap::new();
     let mut pending = vec![root.to_owned()];
     while let Some(directory) = pending.pop() {
@@ -280,8 +326,11 @@ fn compare(fixture: &Fixture, histories: &[History]) {
     }
     let chosen = take(fixture, backup(fixture, "first"));
 
+    let mut before_rollback = Vec::new();
     for (number, history) in histories.iter().enumerate() {
-        history.apply_all(&directory("source", number), &history.after_backup);
+        let source = directory("source", number);
+        history.apply_all(&source, &history.after_backup);
+        before_rollback.push(describe(&source, Unrecorded::of));
     }
     roll_back(fixture, &chosen);
 
@@ -303,9 +352,22 @@ fn compare(fixture: &Fixture, histories: &[History]) {
             "{history:?}"
         );
         assert_eq!(
-            describe(&rolled_back, other_properties),
-            describe(&restored, other_properties),
+            describe(&rolled_back, time),
+            describe(&restored, time),
             "{history:?}"
         );
+
+        match fixture.engine {
+            EngineKind::Kopia => assert_unrecorded_is_kept(&rolled_back, &before_rollback[number], history),
+            EngineKind::Restic => {
+                let links_and_attributes =
+                    |root: &Path| describe(root, |path| (link_count(path), has_attribute(path)));
+                assert_eq!(
+                    links_and_attributes(&rolled_back),
+                    links_and_attributes(&restored),
+                    "{history:?}"
+                );
+            }
+        }
     }
 }

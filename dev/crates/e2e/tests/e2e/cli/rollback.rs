@@ -277,8 +277,10 @@ async fn rollback_without_room_for_copies_of_hard_links_is_refused_before_the_st
     app.limit_size("small", "24Mi").await?;
     app.exec("cd small && for n in $(seq 7); do head -c 2097152 /dev/urandom > $n && ln $n $n.link; done")
         .await?;
-    let files = app.exec("md5sum small/*").await?;
     app.back_up().await?;
+    // A rollback would keep the links if they still existed.
+    app.exec("rm small/*.link").await?;
+    let files = app.exec("md5sum small/*").await?;
 
     let refusal = app.refused(ROLL_BACK).await?;
     assert!(refusal.contains("Expand the PVC"), "{refusal}");
