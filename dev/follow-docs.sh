@@ -2,7 +2,7 @@
 # Runs the commands that the documentation gives a new user, against the current kubectl context.
 #
 #   follow-docs.sh install         builds the images, installs them on kind, and installs the plugin
-#   follow-docs.sh readme FLAG...  runs the README, from `init` to the recovery of deleted namespaces
+#   follow-docs.sh readme FLAG...  runs the README, and the guides that protect and recover a whole cluster
 #
 # `readme` needs a disposable cluster with the chart's default values: it protects every PVC, and deletes the namespaces
 # `shop` and `blog` and the ClusterRepository `shared`. It adds each FLAG, such as --endpoint=URL, to `init`. It needs an
@@ -12,12 +12,14 @@ set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
 # Prints the shell blocks of the page $1 without comments, from the section $2 up to the section $3, or else up to the next
-# section. Fails if there are none.
+# section. Each line of a text block is the output of the preceding command, and gets the prefix "> ". Fails if there
+# are no blocks.
 commands() {
   awk -v first="## $2" -v end="${3:+## $3}" '
     /^## / { selected = ($0 == first) || (selected && end != "" && $0 != end) }
-    /^```/ { in_block = ($0 == "```sh"); next }
-    selected && in_block { sub(/ +# .*/, ""); print }
+    /^```/ { language = substr($0, 4); next }
+    selected && language == "sh" { sub(/ +# .*/, ""); print }
+    selected && language == "text" && NF { print "> " $0 }
   ' "$1" | grep . || { echo "$1 has no commands under \"$2\"" >&2; return 1; }
 }
 
@@ -56,13 +58,36 @@ answer_yes() {
   printf 'yes\n%.0s' {1..8} | TERM=dumb script --quiet --return --command "$1" /dev/null
 }
 
+# Removes what differs between runs from a command's output: times, sizes and the widths of columns.
+normalize() {
+  sed -E 's/[0-9]{4}-[0-9]{2}-[0-9 :TZ-]+Z/TIME/g; s/\b([0-9]{3,}|[0-9]+(k|Ki))\b/SIZE/g; s/-+/-/g; s/ +/ /g; s/^ | $//g'
+}
+
+# Repeats the read-only command $1 until it prints the line $2, because the operator updates a status in the background.
+expect_output() {
+  local deadline=$((SECONDS + 180)) expected output
+  expected=$(normalize <<< "$2")
+
+  until output=$(eval "$1" 2>&1 | normalize) && grep -qxF -- "$expected" <<< "$output"; do
+    if ((SECONDS > deadline)); then
+      printf '`%s` does not print the documented line:\n%s\nIt prints:\n%s\n' "$1" "$expected" "$output" >&2
+      return 1
+    fi
+    sleep 1
+  done
+}
+
 # Runs each line of $1, with what happens to the application before the command and what must be true after it.
 run_lines() {
-  local line
+  local line previous_command
   while read -r -u 3 line; do
     line=${line//my-bucket/${BUCKET:-my-bucket}}
     echo "+ [${SECONDS}s] $line"
     case $line in
+      "> "*)
+        expect_output "$previous_command" "${line#> }"
+        continue
+        ;;
       "export AWS_"* | "kubectl holdfast ui"*) ;;
       "kubectl rollout status "*)
         eval "$line"
@@ -91,13 +116,22 @@ run_lines() {
         eval "$line"
         ;;
     esac
+    previous_command=$line
   done 3<<< "$1"
 }
 
 follow_readme() {
   local init_flags=("$@") protection recovery namespace
-  protection=$(commands README.md "Protect a volume" "Recover from a disaster")
-  recovery=$(commands README.md "Recover from a disaster")
+  protection=$(
+    commands README.md "Protect a volume" "Recover from a disaster" &&
+      commands docs/protect.md "Protect the whole cluster" &&
+      commands docs/protect.md "Protect new PVCs automatically"
+  )
+  # The guide repeats the README's commands for the namespace `shop`.
+  recovery=$(
+    commands docs/disaster-recovery.md "Recover every PVC" | grep -v -- '-n shop' &&
+      commands README.md "Recover from a disaster"
+  )
 
   # The commands write files, so they run in a copy of what they need from the checkout.
   directory=$(mktemp -d)

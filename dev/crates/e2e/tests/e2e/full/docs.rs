@@ -40,17 +40,12 @@ async fn follow(lab: &Lab, page: &str) -> Result<()> {
     Ok(())
 }
 
-/// The tutorial, with the steps of the quota guide that continue it before its cleanup.
 fn tutorial() -> Result<String> {
-    let tutorial = std::fs::read_to_string(checkout()?.join("docs/tutorial.md"))?;
-    let guide = std::fs::read_to_string(checkout()?.join("docs/quota.md"))?;
-    let (steps, _) = tutorial.split_once("## Clean up").context("no cleanup")?;
-    let (_, quota_steps) = guide.split_once("## Try a limit").context("no quota steps")?;
-    Ok(format!("{steps}{quota_steps}"))
+    Ok(std::fs::read_to_string(checkout()?.join("docs/tutorial.md"))?)
 }
 
 #[tokio::test]
-#[ignore = "slow, needs cluster, kopia"]
+#[ignore = "slow, needs cluster, kopia, helm"]
 async fn tutorial_works_as_written() -> Result<()> {
     let lab = Lab::for_test().await?;
     remove_namespace(&lab, "holdfast-example").await?;
