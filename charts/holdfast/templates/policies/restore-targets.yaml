@@ -1,6 +1,7 @@
 {{- if and .Values.backup.enabled .Values.admissionPolicies.enabled }}
 # Keeps new pods off a PVC while a Restore writes the whole volume. The policy sees every new pod, so it fails
 # open, for example if the Restore CRD is missing. The operator fails the Restore if a pod gets through.
+# The Restore of a rollback counts from its creation, because the application's other PVCs may be restored already.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
@@ -27,7 +28,9 @@ spec:
       expression: >-
         (params.?status.?target.?inPlace.orValue(false)
         || (has(params.spec.target.pvcRef) && !has(params.spec.selection) && !params.spec.?dryRun.orValue(false)))
-        && params.?status.?timing.?startTime.hasValue() && !(params.status.phase in ['Completed', 'Failed'])
+        && (params.?status.?timing.?startTime.hasValue()
+        || params.metadata.?labels[?'kopiur.home-operations.com/rollback'].hasValue())
+        && !(params.?status.?phase.orValue('') in ['Completed', 'Failed'])
   variables:
     - name: pvc
       expression: "string(has(params.spec.target.pvcRef) ? params.spec.target.pvcRef.name : params.spec.target.pvc.name)"

@@ -5,6 +5,7 @@
 use crate::api::objects::Objects;
 use crate::api::update::text;
 use crate::keys::{self, beside, items, name};
+use holdfast_api::names;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
@@ -100,7 +101,7 @@ fn provision(objects: &mut Objects, claim: &Value) {
         return objects.merge(&keys::of(claim), &json!({ "status": { "phase": "Pending" } }));
     };
     let pending = json!({
-        "metadata": { "annotations": { holdfast_api::names::STORAGE_PROVISIONER: class["provisioner"] } },
+        "metadata": { "annotations": { names::STORAGE_PROVISIONER: class["provisioner"] } },
         "spec": { "storageClassName": name(class) },
         "status": { "phase": "Pending" },
     });
@@ -155,6 +156,9 @@ pub fn scale_workloads(objects: &mut Objects) -> Vec<u64> {
 pub fn run_pod(objects: &mut Objects, owner: &Value, name: &str) -> bool {
     let key = beside(owner, "pods", name);
     if objects.find(&key).is_null() {
+        if is_rejected(objects, owner, name) {
+            return false;
+        }
         create_pod(objects, owner, name);
     }
     let pod = objects.find(&key);
@@ -174,6 +178,46 @@ pub fn run_pod(objects: &mut Objects, owner: &Value, name: &str) -> bool {
         objects.merge(&key, &json!({ "spec": { "nodeName": NODE }, "status": status }));
     }
     can_start
+}
+
+/// Whether the chart's admission policy `holdfast-restore-targets` rejects this pod of `owner`.
+fn is_rejected(objects: &Objects, owner: &Value, pod_name: &str) -> bool {
+    let pod = &owner["spec"]["template"];
+    if pod["metadata"]["labels"][names::OP_LABEL].is_string() {
+        return false;
+    }
+
+    let named = items(&pod["spec"]["volumes"])
+        .iter()
+        .filter_map(|volume| volume["persistentVolumeClaim"]["claimName"].as_str());
+    let generated = items(&owner["spec"]["volumeClaimTemplates"])
+        .iter()
+        .map(|template| format!("{}-{pod_name}", name(template)));
+    let claims: BTreeSet<_> = named.map(str::to_owned).chain(generated).collect();
+
+    objects
+        .of("restores")
+        .filter(|restore| restore["metadata"]["namespace"] == owner["metadata"]["namespace"])
+        .filter_map(guarded_pvc)
+        .any(|pvc| claims.contains(pvc))
+}
+
+/// The PVC that no new pod may use because of this Restore.
+fn guarded_pvc(restore: &Value) -> Option<&str> {
+    let (spec, status) = (&restore["spec"], &restore["status"]);
+    let has_begun = status["timing"]["startTime"].is_string()
+        || restore["metadata"]["labels"][names::ROLLBACK].is_string();
+    if !has_begun || matches!(status["phase"].as_str(), Some("Completed" | "Failed")) {
+        return None;
+    }
+
+    if status["target"]["inPlace"] == true {
+        spec["target"]["pvc"]["name"].as_str()
+    } else if spec["selection"].is_null() && spec["dryRun"] != true {
+        spec["target"]["pvcRef"]["name"].as_str()
+    } else {
+        None
+    }
 }
 
 /// Creates a pending pod from the template of `owner`.

@@ -1,6 +1,6 @@
 //! Carries out a confirmed rollback: one stop, all safety backups, all restores, and one start.
 
-use std::cell::OnceCell;
+use std::cell::{Cell, OnceCell};
 use std::time::Duration;
 
 use anyhow::{Result, anyhow, ensure};
@@ -8,6 +8,7 @@ use holdfast_api::{Restore, Snapshot, names};
 use holdfast_core::command::Command;
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt as _;
+use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 use super::conflicts;
@@ -28,6 +29,10 @@ use crate::workloads::pods::is_using;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
+/// Only an unfinished Restore keeps pods off its volume, so every message that leaves a workload stopped needs this.
+const SUSPEND_CONTROLLER: &str =
+    "A controller that scales the workload up will start the application unless you suspend that controller.";
+
 /// A confirmed rollback that holds its lock.
 pub struct Rollback<'a> {
     connection: &'a Connection,
@@ -40,6 +45,8 @@ pub struct Rollback<'a> {
     leftovers: Leftovers,
     /// The finished safety backups. Set just before this run's first Restore is created.
     safety_backups: OnceCell<Vec<Snapshot>>,
+    /// Whether something else has scaled a workload up, so that this run had to stop it again.
+    was_scaled_up: Cell<bool>,
 }
 
 /// Why a rollback ends early.
@@ -48,8 +55,6 @@ enum Halt {
     Refused(String),
     /// A volume may be partly restored.
     Failed(String),
-    /// Something else scaled this workload up.
-    Restarted(String),
     /// A timeout or a failed request. The Snapshots and Restores may still be running.
     Unfinished(anyhow::Error),
 }
@@ -92,6 +97,7 @@ impl<'a> Rollback<'a> {
             deadline,
             workloads,
             safety_backups: OnceCell::new(),
+            was_scaled_up: Cell::new(false),
         })
     }
 
@@ -156,13 +162,21 @@ impl<'a> Rollback<'a> {
         self.cancel_restores(writing).await?;
         self.cancel_safety_backups(&self.leftovers.safety_backups).await;
 
-        let result = tokio::select! {
-            result = self.while_stopped() => result,
-            halt = self.watch_for_restart() => return Err(halt),
+        // The watch must not be dropped during a request, which could stop a workload after it has been started.
+        let scaling = Mutex::new(());
+        let work = async {
+            let result = self.while_stopped().await;
+            (result, scaling.lock().await)
+        };
+        let (result, _scaling) = tokio::select! {
+            finished = work => finished,
+            halt = self.watch_workloads(&scaling) => return Err(halt),
         };
 
-        // Polling alone could miss a start just before the end.
-        self.check_stopped().await?;
+        if result.is_err() {
+            // Polling alone could miss a start just before the failure.
+            self.keep_stopped().await?;
+        }
         result?;
         Ok(self.start().await?)
     }
@@ -172,7 +186,7 @@ impl<'a> Rollback<'a> {
         self.check_exclusive_volumes().await?;
         let safety_backups = self.back_up().await?;
 
-        self.check_stopped().await?;
+        self.keep_stopped().await?;
         self.check_other_pods().await?;
 
         self.lock.renew().await?;
@@ -329,18 +343,49 @@ impl<'a> Rollback<'a> {
         }
     }
 
-    async fn check_stopped(&self) -> Result<(), Halt> {
-        let workloads = workload::find(self.connection, &pvcs(self.plans)).await?;
-        match workloads.iter().find(|workload| workload.replicas > 0) {
-            Some(started) => Err(Halt::Restarted(started.title())),
-            None => Ok(()),
+    /// Handles the workloads that something else has scaled up (`docs/design/plugin.md#rollback`).
+    ///
+    /// # Errors
+    /// [`Halt::Refused`] if no volume can have been written to yet. Afterwards, only finishing the rollback gives the
+    /// application consistent data, so the workloads are stopped again.
+    async fn keep_stopped(&self) -> Result<(), Halt> {
+        let current = workload::find(self.connection, &pvcs(self.plans)).await?;
+        let started = current.iter().filter(|workload| workload.replicas > 0);
+
+        for title in started.map(Workload::title) {
+            let cause = format!(
+                "something started {title} during the rollback, probably a GitOps controller or an autoscaler"
+            );
+            if !self.has_begun_restoring() && self.leftovers.written.is_empty() {
+                return Err(Halt::Refused(format!("{cause}: suspend it first.")));
+            }
+
+            // The user has not agreed to stop a workload that was created since. Admission rejects its pods.
+            let Some(workload) = self.workloads.iter().find(|known| known.title() == title) else {
+                continue;
+            };
+            if !self.was_scaled_up.replace(true) {
+                transcript::warn(&format!(
+                    "{cause}. The rollback stops it again and continues. Suspend that controller now, or it will \
+                     start the application on partly restored data if the rollback fails."
+                ));
+            }
+
+            self.lock.renew().await?;
+            workload
+                .stop(self.connection, &self.state(workload), RequestMode::Persist)
+                .await?;
         }
+        Ok(())
     }
 
-    async fn watch_for_restart(&self) -> Halt {
+    /// Repeats [`Self::keep_stopped`], also after a failed request, and holds `scaling` during each call.
+    async fn watch_workloads(&self, scaling: &Mutex<()>) -> Halt {
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
-            if let Err(halt @ Halt::Restarted(_)) = self.check_stopped().await {
+
+            let _scaling = scaling.lock().await;
+            if let Err(halt @ Halt::Refused(_)) = self.keep_stopped().await {
                 return halt;
             }
         }
@@ -357,21 +402,6 @@ impl<'a> Rollback<'a> {
                 is_written = true;
                 message
             }
-            Halt::Restarted(title) => {
-                let has_restores = self.has_begun_restoring();
-                is_written |= has_restores;
-                if is_written {
-                    self.stop().await?;
-                }
-                if has_restores {
-                    self.cancel_restores(self.plans.iter().map(|plan| &plan.restore).collect())
-                        .await?;
-                }
-                format!(
-                    "something started {title} during the rollback, probably a GitOps controller or an autoscaler: \
-                     suspend it first."
-                )
-            }
         };
 
         let planned: Vec<_> = self
@@ -384,8 +414,8 @@ impl<'a> Rollback<'a> {
 
         if is_written {
             return Ok(format!(
-                "{message}\nThe workload stays stopped, because its data may be partly restored. Roll back to \
-                 another backup, or try this one again:\n    {}\n{}",
+                "{message}\nThe workload stays stopped, because its data may be partly restored. \
+                 {SUSPEND_CONTROLLER} Roll back to another backup, or try this one again:\n    {}\n{}",
                 self.run.command(&self.connection.namespace),
                 self.offer_undo()
             ));
@@ -449,7 +479,7 @@ impl<'a> Rollback<'a> {
             .map(|title| format!(", and {title} stays stopped"))
             .collect();
         format!(
-            "The rollback is unfinished{stopped}. To finish it, run:\n    {}",
+            "The rollback is unfinished{stopped}. {SUSPEND_CONTROLLER} To finish the rollback, run:\n    {}",
             self.run.command(&self.connection.namespace)
         )
     }

@@ -32,7 +32,8 @@ impl Leftovers {
     /// Reads the Restores and safety backups of earlier rollbacks of the workloads or PVCs.
     ///
     /// # Errors
-    /// If a PVC other than `pvcs` may be partly restored, because the workloads would start on it.
+    /// If a PVC other than `pvcs` may be partly restored, because the workloads would start on it. Also if only
+    /// a Restore keeps a workload's pods off a partly restored volume, because the rollback would cancel that Restore.
     pub async fn find(connection: &Connection, workloads: &[Workload], pvcs: &[&str]) -> Result<Self> {
         let namespace = Some(connection.namespace.as_str());
         let targets = Targets { workloads, pvcs };
@@ -48,6 +49,8 @@ impl Leftovers {
             .iter()
             .filter(|restore| may_have_written(restore))
             .collect();
+        targets.ensure_stopped(&started, &connection.namespace)?;
+
         let written = targets.written_pvcs(&started);
         if let Some(pvc) = written.iter().find(|pvc| !pvcs.contains(&pvc.as_str())) {
             let command = targets
@@ -100,6 +103,23 @@ impl Targets<'_> {
         self.workloads
             .iter()
             .find_map(|workload| workload.rollback.as_ref())
+    }
+
+    /// Fails if a workload that uses the target of one of the `started` Restores has been scaled up.
+    fn ensure_stopped(&self, started: &[&Restore], namespace: &str) -> Result<()> {
+        for pvc in started.iter().copied().filter_map(target) {
+            let mut users = self.workloads.iter().filter(|workload| workload.uses(pvc));
+            if let Some(workload) = users.find(|workload| workload.replicas > 0) {
+                let title = workload.title();
+                bail!(
+                    "something has scaled {title} up while an interrupted rollback is still restoring PVC {pvc}. \
+                     Cancelling that restore could start the application on partly restored data. Nothing was changed. \
+                     Suspend any controller that scales the workload, and repeat the command after this one:\n    \
+                     kubectl scale {title} -n {namespace} --replicas=0"
+                );
+            }
+        }
+        Ok(())
     }
 
     /// The targets of the `started` Restores, and the PVCs that the stopped workloads record as written.

@@ -1,5 +1,7 @@
 //! Runs `rollback` together with the operator.
 
+mod scale_up;
+
 use holdfast_api::names;
 use holdfast_protocol::outcome::FailureClass::{OperationFailed, SnapshotsDamaged, SourceUnreadable};
 use insta::assert_snapshot;
@@ -432,26 +434,6 @@ async fn workload_is_started_after_a_failure_only_if_the_volume_is_unchanged() {
     .await;
     assert_eq!(contents(&env), "v2");
     assert!(!undo.stdout.contains(&safety), "the undo offers itself: {undo}");
-}
-
-#[tokio::test(start_paused = true)]
-async fn workload_that_is_started_meanwhile_fails_the_rollback() {
-    let env = changed().await;
-    for (step, text, steps) in [
-        ("backup", "was started again", "check, scale 0, backup, scale 2"),
-        (
-            "restore",
-            "stays stopped",
-            "check, scale 0, backup, restore, scale 2, scale 0",
-        ),
-    ] {
-        let (output, ()) = tokio::join!(expect(&env, ROLLBACK, text, steps), async {
-            env.reached(step).await;
-            env.put("deployments/wiki", json!({ "spec": { "replicas": 2 } }));
-        });
-        output.assert_has("GitOps");
-    }
-    expect(&env, ROLLBACK, DONE, WHILE_STOPPED).await;
 }
 
 #[tokio::test(start_paused = true)]

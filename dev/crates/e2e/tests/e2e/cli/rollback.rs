@@ -1,5 +1,7 @@
 //! Tests `rollback` and `restore` on the volumes of a running Deployment.
 
+mod scale_up;
+
 use std::path::PathBuf;
 use std::process::Stdio;
 
