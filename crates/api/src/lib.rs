@@ -27,6 +27,7 @@ pub mod ledger;
 pub mod listing;
 pub mod maintenance;
 pub mod manifest;
+pub mod mounts;
 pub mod mover;
 pub mod names;
 mod new_pvc;

@@ -34,21 +34,19 @@ impl<'a> TerminatingPvc<'a> {
     pub fn explanation(self) -> String {
         let Self { name, volume } = self;
         format!(
-            "PVC {name} is being deleted, but its volume still has the newest data. Keep its pods running until the \
-             volume's reclaim policy is Retain, or Kubernetes deletes that data. If you may not change \
-             PersistentVolumes, ask a cluster administrator. Afterwards, stop the pods, remove spec.claimRef.uid from \
-             PersistentVolume {volume}, and create PVC {name} again with spec.volumeName: {volume}."
+            "PVC {name} is being deleted, but its volume still has the newest data, unless its disk is gone. Keep its \
+             pods running until the volume's reclaim policy is Retain, or Kubernetes deletes that data. If you may not \
+             change PersistentVolumes, ask a cluster administrator. Afterwards, save the PVC's manifest and stop the \
+             pods. Remove spec.claimRef.uid from PersistentVolume {volume}, create PVC {name} again with \
+             spec.volumeName: {volume}, and set the reclaim policy back once the PVC is bound. If the disk is gone, \
+             restore the PVC instead of creating it."
         )
     }
 
     /// The command that makes the volume outlast the PVC.
     #[must_use]
     pub fn retain_command(self) -> String {
-        let patch = r#"{"spec":{"persistentVolumeReclaimPolicy":"Retain"}}"#;
-        format!(
-            "kubectl patch pv {} --type=merge -p '{patch}'",
-            quote(self.volume)
-        )
+        retain_command(self.volume)
     }
 
     /// The explanation for a terminal, with the command on its own line.
@@ -71,4 +69,10 @@ impl fmt::Display for TerminatingPvc<'_> {
             self.retain_command()
         )
     }
+}
+
+/// The command that makes this PersistentVolume outlast its PVC.
+pub(crate) fn retain_command(volume: &str) -> String {
+    let patch = r#"{"spec":{"persistentVolumeReclaimPolicy":"Retain"}}"#;
+    format!("kubectl patch pv {} --type=merge -p '{patch}'", quote(volume))
 }

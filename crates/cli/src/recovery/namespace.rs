@@ -1,5 +1,7 @@
 //! Reads the objects of one namespace from which its recovery is planned.
 
+use std::collections::BTreeMap;
+
 use anyhow::Result;
 use holdfast_api::shared::RepositoryRef;
 use holdfast_api::{Restore, Snapshot, SnapshotPolicy, SnapshotSchedule, workload};
@@ -14,6 +16,7 @@ use crate::backups::selection::Selection;
 use crate::backups::snapshots::repository_ref;
 use crate::client::connect::Connection;
 use crate::client::objects;
+use crate::workloads::unmountable;
 
 /// The objects of one namespace that a recovery considers.
 #[derive(Debug)]
@@ -23,6 +26,8 @@ pub struct NamespaceObjects {
     /// Empty until [`Self::read_deleted`] is called.
     pub deleted: DeletedRuns,
     pub pvcs: Vec<PersistentVolumeClaim>,
+    /// The cause and the remedy for each PVC that its pods cannot mount, by name.
+    pub unmountable: BTreeMap<String, String>,
     pub restores: Vec<Restore>,
     pub policies: Vec<SnapshotPolicy>,
     pub schedules: Vec<SnapshotSchedule>,
@@ -39,13 +44,17 @@ impl NamespaceObjects {
         let repositories = snapshots.iter().filter_map(repository_ref).collect();
         let central_repositories = with_central_movers(connection, repositories).await;
 
+        // In this order, a Restore that finishes meanwhile is seen either running or with its PVC.
+        let restores = objects::list(connection, namespace, None).await?;
+        let pvcs = objects::list(connection, namespace, None).await?;
+
         Ok(Self {
             namespace: connection.namespace.clone(),
             snapshots,
             deleted: DeletedRuns::default(),
-            // In this order, a Restore that finishes meanwhile is seen either running or with its PVC.
-            restores: objects::list(connection, namespace, None).await?,
-            pvcs: objects::list(connection, namespace, None).await?,
+            unmountable: unmountable::find(connection, &pvcs).await,
+            restores,
+            pvcs,
             policies: objects::list(connection, namespace, None).await?,
             schedules: objects::list(connection, namespace, None).await?,
             allows_root: allows_root(connection).await,

@@ -39,7 +39,7 @@ pub enum Action<'a> {
     /// The user chose to leave the PVC out, for this reason.
     Skip(&'static str),
     /// The PVC can be neither used nor restored, for this reason.
-    Blocked(&'static str),
+    Blocked(&'a str),
     /// The PVC is being deleted, and its volume has newer data than a restore would give it.
     Terminating(TerminatingPvc<'a>),
 }
@@ -458,6 +458,7 @@ fn action<'a>(objects: &'a NamespaceObjects, health: &PvcHealth) -> Action<'a> {
         (None, None) if health.retired => Action::Skip(LOSS_ACCEPTED),
         (None, None) => Action::Restore,
         (None, Some(pvc)) if let Some(reason) = obstacle(pvc) => Action::Blocked(reason),
+        (None, Some(_)) if let Some(reason) = objects.unmountable.get(&health.pvc) => Action::Blocked(reason),
         (None, Some(_)) if is_half_restored => Action::AskToOverwrite,
         (None, Some(_)) => Action::Keep,
     }

@@ -10,6 +10,7 @@ mod closer_matches;
 mod coverage;
 mod history;
 mod listing;
+mod lost_disks;
 mod moved_workloads;
 mod properties;
 mod provenance;

@@ -3,4 +3,5 @@
 pub mod namespaces;
 pub mod pods;
 pub mod pvc_group;
+pub mod unmountable;
 pub mod volumes;

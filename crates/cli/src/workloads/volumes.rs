@@ -30,8 +30,9 @@ impl ReleasedVolume {
     pub fn explanation(&self) -> String {
         let name = &self.name;
         format!(
-            "The retained PersistentVolume {name} belonged to this PVC, and may have newer data than the backups. To \
-             use that data, make the volume available, and re-create the PVC with spec.volumeName: {name}."
+            "The retained PersistentVolume {name} belonged to this PVC, and may have newer data than the backups, \
+             unless its disk is gone. To use that data, make the volume available, and re-create the PVC with \
+             spec.volumeName: {name}. If you changed the volume's reclaim policy, set it back once the PVC is bound."
         )
     }
 

@@ -164,7 +164,7 @@ impl Problem {
         let since = self.evidence.since;
         match (self.kind, self.evidence.cause) {
             (Kind::Missing | Kind::Blocked, Some(Reason::PvcTerminating)) => format!(
-                "PVC {pvc} is being deleted, but its volume still has the newest data, so keep its pods running."
+                "PVC {pvc} is being deleted, but its volume still has the newest data, unless its disk is gone, so keep its pods running."
             ),
             (Kind::Missing, _) => format!("PVC {pvc} does not exist, but it has backups."),
             (Kind::HalfRestored, _) => {

@@ -20,6 +20,7 @@ use crate::rollbacks::rollback_state::RollbackRun;
 use crate::terminal::transcript::{self, tell};
 use crate::terminal::{prompt, restore_check};
 use crate::workloads::pods::{is_using, pods_using};
+use crate::workloads::unmountable::ensure_mountable;
 use crate::workloads::volumes::ensure_not_terminating;
 
 /// What a restore may do to the files in the PVC.
@@ -80,8 +81,8 @@ impl ExistingPvc<'_> {
     /// Completes the Restore's manifest, and asks before files are overwritten.
     ///
     /// # Errors
-    /// If the PVC is being deleted, the repository uses central movers, a pod uses a volume that is restored whole,
-    /// the dry run fails, or the user declines.
+    /// If the PVC is being deleted or cannot be mounted, the repository uses central movers, a pod uses a volume
+    /// that is restored whole, the dry run fails, or the user declines.
     pub async fn prepare(&self, manifest: &mut Restore) -> Result<()> {
         let args = self.args;
         let name = self.pvc.name_any();
@@ -101,6 +102,9 @@ impl ExistingPvc<'_> {
 
         let pods = self.pods().await;
         self.warn_about_terminating_pvcs(&pods).await;
+        if args.flags.dry_run.is_none() {
+            ensure_mountable(self.connection, std::slice::from_ref(&self.pvc)).await?;
+        }
         if args.path.is_empty()
             && args.flags.dry_run.is_none()
             && let Some(pod) = pods.first()

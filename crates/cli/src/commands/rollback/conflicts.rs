@@ -18,6 +18,7 @@ use crate::client::text::printable;
 use crate::client::{MANAGER, objects};
 use crate::rollbacks::workload::{Workload, patch_command};
 use crate::workloads::pods::{has_volume, pods_using};
+use crate::workloads::unmountable::ensure_mountable;
 use crate::workloads::volumes::ensure_not_terminating;
 
 /// Something that the user has to stop before a rollback.
@@ -61,12 +62,17 @@ pub async fn check(connection: &Connection, workloads: &[Workload], pvcs: &[&str
 }
 
 /// Fails if one of the `pvcs`, or any other PVC of the `workloads`, is being deleted. Stopping the pods would delete its volume.
-pub async fn check_terminating(connection: &Connection, workloads: &[Workload], pvcs: &[&str]) -> Result<()> {
-    let all = objects::list::<PersistentVolumeClaim>(connection, Some(&connection.namespace), None).await?;
+/// Also fails if the application cannot mount one of the `pvcs`.
+pub async fn check_volumes(connection: &Connection, workloads: &[Workload], pvcs: &[&str]) -> Result<()> {
+    let mut all =
+        objects::list::<PersistentVolumeClaim>(connection, Some(&connection.namespace), None).await?;
     ensure_not_terminating(all.iter().filter(|pvc| {
         let name = pvc.name_any();
         pvcs.contains(&name.as_str()) || workloads.iter().any(|workload| workload.uses(&name))
-    }))
+    }))?;
+
+    all.retain(|pvc| pvcs.contains(&pvc.name_any().as_str()));
+    ensure_mountable(connection, &all).await
 }
 
 /// Fails unless there are no conflicts.

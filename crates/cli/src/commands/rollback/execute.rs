@@ -85,7 +85,7 @@ impl<'a> Rollback<'a> {
                 .eq(confirmed.iter().map(Workload::title)),
             "the workloads that use the volume have changed since the checks. Nothing was changed: run the command again"
         );
-        conflicts::check_terminating(connection, &workloads, &pvcs).await?;
+        conflicts::check_volumes(connection, &workloads, &pvcs).await?;
         conflicts::refuse(&conflicts::other_restores(connection, &pvcs).await?)?;
 
         Ok(Self {

@@ -138,7 +138,7 @@ pub async fn plan<'a>(
 
     let pvcs: Vec<&str> = volumes.iter().map(|volume| volume.pvc.as_str()).collect();
     let workloads = workload::find(connection, &pvcs).await?;
-    conflicts::check_terminating(connection, &workloads, &pvcs).await?;
+    conflicts::check_volumes(connection, &workloads, &pvcs).await?;
     let lock = Lock::check(connection, &run.id, &workloads, &pvcs).await?;
     conflicts::check(connection, &workloads, &pvcs).await?;
     let leftovers = Leftovers::find(connection, &workloads, &pvcs).await?;

@@ -58,7 +58,7 @@ pub async fn volumes(connection: &Connection, args: &Args) -> Result<Vec<Volume>
         .iter()
         .filter_map(|source| source.pvc.as_deref())
         .collect();
-    conflicts::check_terminating(connection, &[], &pvcs).await?;
+    conflicts::check_volumes(connection, &[], &pvcs).await?;
 
     let request = Request {
         selection,

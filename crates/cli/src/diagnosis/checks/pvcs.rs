@@ -152,9 +152,10 @@ fn keep_volume(index: &Index<'_>, volume: &Volume<'_>, mut finding: Finding) -> 
     let keep = match index.terminating.get(&pvc) {
         Some(terminating) if index.inventory.released.is_retained(terminating.volume) => {
             finding.message = format!(
-                "PVC {} is being deleted, but its volume still has the newest data. PersistentVolume {} is retained. \
-                 If the pods use other PVCs that are being deleted, retain those volumes too. Then stop the pods, and \
-                 run doctor again to see how to bind a new PVC to the volume.",
+                "PVC {} is being deleted, but its volume still has the newest data, unless its disk is gone. \
+                 PersistentVolume {} is retained. If the pods use other PVCs that are being deleted, retain those \
+                 volumes too. Then save the PVC's manifest, stop the pods, and run doctor again to see how to bind a \
+                 new PVC to the volume, or to restore the PVC.",
                 terminating.name, terminating.volume
             );
             kubectl::describe(&pvc, "shows the pods that use it")

@@ -10,6 +10,7 @@ use crate::context::{Context, Error};
 use crate::jobs::pod::application::phase;
 use crate::jobs::pod::{CONTAINER, fs_group};
 pub use crate::repository_state::lock::pods;
+use holdfast_api::mounts;
 use holdfast_api::names;
 use holdfast_core::reasons::Reason;
 use holdfast_protocol::outcome::{FailureClass, Outcome};
@@ -236,7 +237,7 @@ impl MoverJob {
         let pods = pods(&ctx.client, &self.job).await?;
         for pod in &pods {
             let events = events::about(ctx, pod).await?;
-            if events.iter().any(|event| events::reason(event) == "Pulling") {
+            if events.iter().any(|event| mounts::reason(event) == "Pulling") {
                 return Ok(false);
             }
         }
@@ -399,9 +400,9 @@ async fn rejection_cause(
     last_pod: Option<Timestamp>,
 ) -> Result<Option<String>, Error> {
     let mut rejections = events::about(ctx, job).await?;
-    rejections.retain(|event| events::reason(event) == "FailedCreate");
+    rejections.retain(|event| mounts::reason(event) == "FailedCreate");
     let newest = rejections.pop().filter(|event| {
-        last_pod.is_none_or(|created| events::time(event).is_some_and(|failed| failed > created))
+        last_pod.is_none_or(|created| mounts::time(event).is_some_and(|failed| failed > created))
     });
 
     Ok(newest

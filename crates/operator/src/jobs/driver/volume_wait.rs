@@ -1,7 +1,7 @@
 //! Finds out from events and PVCs whether a pending pod waits for a slow copy or cannot mount a volume
 //! (`docs/design/backups.md#slow-copies-and-failed-mounts`). The pod's own status shows neither.
 
-use super::events::{self, message, reason};
+use super::events;
 use super::live_mount;
 use super::output::NoResult;
 use crate::cache::keys::ObjectKey;
@@ -10,6 +10,7 @@ use crate::context::{Context, Error};
 use crate::jobs::central;
 use crate::jobs::pod::{TARGET_VOLUME, source};
 use crate::jobs::volumes::{cache_volume, staging};
+use holdfast_api::mounts::{self, FAILED_ATTACH, FAILED_MOUNT, LostDisk, message, quote, reason};
 use holdfast_api::names;
 use holdfast_api::policy::CopyMethod;
 use holdfast_runtime::read;
@@ -23,12 +24,6 @@ use serde_json::json;
 const PROVISIONER: &str = "volume.kubernetes.io/storage-provisioner";
 /// The gRPC codes after which Kubernetes' CSI provisioner assumes that the driver continues in the background.
 const UNFINISHED_CODES: [&str; 4] = ["Aborted", "DeadlineExceeded", "Unavailable", "Canceled"];
-
-const FAILED_MOUNT: &str = "FailedMount";
-const FAILED_ATTACH: &str = "FailedAttachVolume";
-const FAILED_MAP: &str = "FailedMapVolume";
-/// The most characters of an event that a message quotes.
-const MAX_QUOTE: usize = 1024;
 
 /// A volume that Kubernetes cannot attach or mount.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -93,14 +88,19 @@ impl Claim {
         staging::is_copy_name(&self.pvc.name_any())
     }
 
+    /// Whether the operator created the PVC for this Job.
+    fn is_temporary(&self) -> bool {
+        let manager = self.pvc.labels().get(names::MANAGED_BY_LABEL);
+        self.is_copy() || manager.is_some_and(|manager| manager == names::MANAGED_BY)
+    }
+
     fn volume(&self) -> Option<&str> {
         self.pvc.spec.as_ref()?.volume_name.as_deref()
     }
 
-    /// Events have no structured reference to a volume, but quote the name of the PersistentVolume.
     fn is_subject_of(&self, event: &Event) -> bool {
         self.volume()
-            .is_some_and(|name| message(event).contains(&format!("\"{name}\"")))
+            .is_some_and(|name| mounts::names_volume(event, name))
     }
 
     /// Some drivers bind a PVC at once, and postpone the attachment until they have copied the data.
@@ -131,7 +131,7 @@ pub(super) async fn observe(ctx: &Context, job: &JobView, pod: &Pod) -> Result<V
             .and_then(|volume| volume.creation_timestamp())
             .map(|time| time.0);
         let last_postponed = events.iter().rfind(|event| copy.is_postponed_by(event));
-        wait.copied_at = provisioned_at.max(last_postponed.and_then(events::time));
+        wait.copied_at = provisioned_at.max(last_postponed.and_then(mounts::time));
     }
 
     if let Some(unbound) = claim.as_ref().filter(|claim| claim.volume().is_none()) {
@@ -175,20 +175,10 @@ async fn provisioning(ctx: &Context, pvc: &PersistentVolumeClaim) -> Result<Opti
 
 /// The newest failure to attach or mount a volume, unless the pod has overcome it. `events` are sorted by time.
 fn current_failure(events: &[Event]) -> Option<&Event> {
-    // The kubelet turns to the image only after it has mounted every volume.
-    if events
-        .iter()
-        .any(|event| matches!(reason(event), "Pulling" | "Pulled"))
-    {
-        return None;
-    }
-
     // Prefer a volume's own error to the kubelet's summary, which says only that it timed out.
-    events
-        .iter()
-        .filter(|event| matches!(reason(event), FAILED_MOUNT | FAILED_ATTACH | FAILED_MAP))
-        .filter(|event| !events::is_resolved(event, events))
-        .max_by_key(|event| events::volume(event).is_some())
+    mounts::current_failures(events)
+        .into_iter()
+        .max_by_key(|event| mounts::volume(event).is_some())
 }
 
 /// Adds the remedy to a failure. `subject` is set if the event is about the Job's source or target.
@@ -220,6 +210,10 @@ async fn explain(
     if reason(event) == FAILED_MOUNT && live_mount::is_shared(ctx, pod, &pvc).await? {
         failure.remedy = remedy_for_shared(ctx, job, claim);
         failure.shared = Some(claim.role);
+    } else if !claim.is_temporary()
+        && let Some(disk) = LostDisk::of(&claim.pvc)
+    {
+        failure.remedy = format!("{}. {disk}", failure.remedy);
     }
     Ok(failure)
 }
@@ -285,11 +279,4 @@ fn has_code(event: &Event, grpc_code: &str) -> bool {
 
 fn is_unfinished(event: &Event) -> bool {
     UNFINISHED_CODES.iter().any(|code| has_code(event, code))
-}
-
-/// The event's reason and message on one line.
-fn quote(event: &Event) -> String {
-    let words: Vec<&str> = message(event).split_whitespace().collect();
-    let text: String = words.join(" ").chars().take(MAX_QUOTE).collect();
-    format!("{}: {text}", reason(event))
 }

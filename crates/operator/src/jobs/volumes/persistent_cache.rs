@@ -8,6 +8,7 @@ use crate::jobs::driver::output::pods;
 use crate::jobs::pod::application::phase;
 use crate::jobs::pod::colocation::SELECTED_NODE;
 use crate::jobs::{Mover, MoverJob, managed_metadata};
+use holdfast_api::mounts;
 use holdfast_api::names;
 use holdfast_runtime::read::find;
 use holdfast_runtime::write::WriteError;
@@ -227,7 +228,7 @@ async fn mount_failure(ctx: &Context, pod: &Pod, volume: &str) -> Result<Option<
 
     Ok(all
         .iter()
-        .filter(|event| event.type_.as_deref() == Some("Warning") && !events::is_resolved(event, &all))
+        .filter(|event| event.type_.as_deref() == Some("Warning") && !mounts::is_resolved(event, &all))
         .filter_map(|event| event.message.clone())
         .find(|message| message.contains(&quoted)))
 }

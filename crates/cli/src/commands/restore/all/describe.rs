@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use holdfast_api::catalog::UnplacedPvc;
+use holdfast_api::mounts::LostDisk;
 use holdfast_api::restore::NewPvc;
 use holdfast_api::terminating::TerminatingPvc;
 use holdfast_core::command::Command;
@@ -149,8 +150,8 @@ impl<'a> Row<'a> {
             ..Self::default()
         };
 
-        if let Action::Skip(reason) | Action::Blocked(reason) = action {
-            row.remarks.push((*reason).to_owned());
+        if let Action::Skip(reason) | Action::Blocked(reason) = *action {
+            row.remarks.push(reason.to_owned());
         }
         if let Action::Terminating(pvc) = action {
             row.remarks.push(pvc.to_string());
@@ -275,7 +276,7 @@ pub fn no_choice(plan: &Plan<'_>, pvc: &str) -> String {
 pub fn plans(plans: &[Plan<'_>], shown: &ShownRows, storage: &Storage, layout: Layout) -> String {
     let (plans, complete): (Vec<_>, Vec<_>) = plans.iter().partition(|plan| plan.has_work());
     let unaffected: usize = complete.iter().map(|plan| plan.present() + plan.absent()).sum();
-    let unaffected_note = match unaffected {
+    let mut unaffected_note = match unaffected {
         0 => String::new(),
         count => format!(
             "No restore is needed for {} in {}.\n",
@@ -283,6 +284,19 @@ pub fn plans(plans: &[Plan<'_>], shown: &ShownRows, storage: &Storage, layout: L
             units::count(complete.len(), "namespace")
         ),
     };
+
+    // Without a pod that tries to mount the volume, nothing shows that its disk is gone.
+    if plans.is_empty() && complete.iter().any(|plan| plan.present() > 0) {
+        let steps = LostDisk {
+            namespace: match complete.as_slice() {
+                [only] => only.name(),
+                _ => "NAMESPACE",
+            },
+            pvc: "NAME",
+            volume: "VOLUME",
+        };
+        unaffected_note += &format!("This command does not read the volume of a PVC that exists. {steps}.\n");
+    }
 
     let mut rows: Vec<_> = plans.iter().flat_map(|plan| rows(plan, storage)).collect();
     let mut heading = "";

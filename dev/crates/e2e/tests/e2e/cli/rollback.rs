@@ -1,5 +1,6 @@
 //! Tests `rollback` and `restore` on the volumes of a running Deployment.
 
+mod lost_disk;
 mod scale_up;
 
 use std::path::PathBuf;

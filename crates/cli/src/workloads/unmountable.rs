@@ -1,0 +1,79 @@
+//! Finds the bound PVCs that an application cannot mount, and whose disks may be gone (`docs/design/health.md#lost-disks`).
+
+use std::collections::BTreeMap;
+
+use anyhow::{Result, ensure};
+use holdfast_api::mounts::{self, LostDisk};
+use k8s_openapi::api::core::v1::{Event, PersistentVolumeClaim, Pod};
+use kube::ResourceExt as _;
+use kube::api::ListParams;
+
+use crate::client::connect::{Connection, list_matching, scoped};
+use crate::client::text::printable;
+use crate::workloads::pods::{is_using, pods_using};
+
+/// The cause and the remedy for each of the `pvcs` that its pods cannot mount, by the PVC's name. The result is empty if
+/// pods or events cannot be read, because a Job that needs the volume reports the same failure later.
+pub async fn find(connection: &Connection, pvcs: &[PersistentVolumeClaim]) -> BTreeMap<String, String> {
+    let mut found = BTreeMap::new();
+    let disks: Vec<_> = pvcs.iter().filter_map(LostDisk::of).collect();
+    if disks.is_empty() {
+        return found;
+    }
+
+    let names: Vec<_> = disks.iter().map(|disk| disk.pvc).collect();
+    let pods = pods_using(connection, &names).await.unwrap_or_default();
+    for disk in disks {
+        let users: Vec<_> = pods.iter().filter(|pod| is_using(pod, &[disk.pvc])).collect();
+        if let Some(cause) = common_failure(connection, &users, disk.volume).await {
+            let message = format!(
+                "PVC {} cannot be mounted ({cause}). If its storage can be repaired, do that first. {disk}.",
+                disk.pvc
+            );
+            found.insert(disk.pvc.to_owned(), printable(&message));
+        }
+    }
+    found
+}
+
+/// Fails with the remedy for each PVC that [`find`] returns.
+pub async fn ensure_mountable(connection: &Connection, pvcs: &[PersistentVolumeClaim]) -> Result<()> {
+    let messages: Vec<_> = find(connection, pvcs).await.into_values().collect();
+    ensure!(
+        messages.is_empty(),
+        "{}\nNothing was changed.",
+        messages.join("\n")
+    );
+    Ok(())
+}
+
+/// Quotes a failure to mount the PersistentVolume, unless one of the `pods` may have mounted it.
+async fn common_failure(connection: &Connection, pods: &[&Pod], volume: &str) -> Option<String> {
+    if !pods.iter().all(|pod| is_pending(pod)) {
+        return None;
+    }
+
+    let api = scoped::<Event>(connection, Some(&connection.namespace));
+    let mut cause = None;
+    for pod in pods.iter().filter(|pod| is_scheduled(pod)) {
+        let params = ListParams::default().fields(&format!("involvedObject.uid={}", pod.uid()?));
+        let events = list_matching(&api, params).await.ok()?;
+
+        let newest = mounts::current_failures(&events)
+            .into_iter()
+            .filter(|event| mounts::names_volume(event, volume))
+            .max_by_key(|event| mounts::time(event))?;
+        cause = Some(mounts::quote(newest));
+    }
+    cause
+}
+
+fn is_pending(pod: &Pod) -> bool {
+    pod.status
+        .iter()
+        .any(|status| status.phase.as_deref() == Some("Pending"))
+}
+
+fn is_scheduled(pod: &Pod) -> bool {
+    pod.spec.iter().any(|spec| spec.node_name.is_some())
+}
