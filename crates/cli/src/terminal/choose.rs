@@ -157,8 +157,14 @@ async fn review_deleted(
     let mut lines: Vec<_> = closer.iter().map(CloserMatch::describe).collect();
     let use_closer = (request.command)(&arguments(sources, &closer)).comment(CLOSER_MATCH);
     if request.access != Access::Overwrite {
+        // The running command fills its own target, and the printed one would replace nothing there.
+        let how = if request.access == Access::Write {
+            ", set --to to a new PVC in this command"
+        } else {
+            ""
+        };
         transcript::warn(&format!(
-            "an older backup is used. {} To use it:\n    {use_closer}",
+            "an older backup is used. {} To use it{how}:\n    {use_closer}",
             lines.join(" ")
         ));
         return Ok(());

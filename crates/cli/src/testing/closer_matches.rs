@@ -136,6 +136,9 @@ async fn other_commands_warn_and_continue() {
     env.run(&format!("cat wiki v1 --at {noted} --timeout 1s"))
         .await
         .command("cat deletedsnapshot/");
+    env.run(&format!("download wiki a.txt --at {noted} --timeout 1s"))
+        .await
+        .assert_has(&format!(" a.txt ./a-{}.txt ", env.names("deletedsnapshots")[0]));
 
     env.delete("persistentvolumeclaims/data");
     env.ok(&format!("{RECOVER} --at {noted}"))

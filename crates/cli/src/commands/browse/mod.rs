@@ -180,13 +180,13 @@ async fn read(client: &mut Client, backup: &Backup, path: &mut String, sink: &mu
     let Err(error) = client.read(backup, path, sink).await else {
         return Ok(());
     };
-    let is_name = !path.contains(['/', '*', '?', '[', '{']);
+    let is_name = !path.contains('/');
     let is_in_no_backup = matches!(error.downcast_ref(), Some(Missing(None)));
     if !is_name || !is_in_no_backup {
         return Err(error);
     }
 
-    let versions = client.search(path).await?;
+    let versions = client.search(&render::escape(path)).await?;
     let Some(found) = only_path(path, &versions.found)? else {
         return Err(error);
     };
@@ -359,7 +359,7 @@ pub async fn download(connection: &Connection, args: &DownloadArgs) -> Result<St
         Command::new("download")
             .args(backups)
             .arg(&args.path)
-            .arg(args.destination.display())
+            .arg(other_destination(&destination, backups).display())
     };
     let mut opened = OpenSession::new(connection, &args.common, &command).await?;
     let backup = opened.backup(connection).await?;
@@ -389,6 +389,20 @@ pub async fn download(connection: &Connection, args: &DownloadArgs) -> Result<St
         bytes(summary.bytes),
         backup.started
     ))
+}
+
+/// The destination in a printed command that downloads from other `backups`, each `KIND/NAME`. It differs from
+/// `destination`, which the running command creates.
+fn other_destination(destination: &Path, backups: &[String]) -> PathBuf {
+    let mut name = destination.file_stem().unwrap_or_default().to_owned();
+    for backup in backups.iter().filter_map(|backup| backup.rsplit('/').next()) {
+        name.push(format!("-{backup}"));
+    }
+    if let Some(extension) = destination.extension() {
+        name.push(".");
+        name.push(extension);
+    }
+    destination.with_file_name(name)
 }
 
 /// Searches the backups of one PVC.

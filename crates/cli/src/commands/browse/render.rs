@@ -55,7 +55,7 @@ pub fn missing(path: &str, newest: Option<&Backup>, names: &Names, find: impl Fn
         let name = path.trim_end_matches('/').rsplit('/').next().unwrap_or(path);
         return format!(
             "found no backup that has {path:?}. Paths are relative to the volume's root: search for similar names with `{}`",
-            find(&format!("*{name}*"))
+            find(&format!("*{}*", escape(name)))
         );
     };
 
@@ -68,6 +68,11 @@ pub fn missing(path: &str, newest: Option<&Backup>, names: &Names, find: impl Fn
          or list all versions with `{}`",
         find(path)
     )
+}
+
+/// The pattern for `find` that matches this name, even if the name has wildcards or backslashes.
+pub fn escape(name: &str) -> String {
+    globset::escape(name).replace('\\', r"\\")
 }
 
 /// The error if no backup matches. `all` are the source's backups, oldest first, and `binned` the shortened IDs of those

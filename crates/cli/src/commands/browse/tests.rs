@@ -9,8 +9,8 @@ use holdfast_protocol::browse::{Backup, Change, File, Kind, Response, send};
 use jiff::Timestamp;
 use tokio::io::AsyncWriteExt as _;
 
-use super::only_path;
 use super::render::{self, Names};
+use super::{Cat, only_path, read};
 use crate::backups::browse::download::{Download, Summary};
 use crate::backups::browse::protocol::{Client, Disconnected};
 use crate::terminal::output::Output;
@@ -116,6 +116,32 @@ async fn download_never_writes_outside_its_destination() {
 }
 
 #[tokio::test]
+async fn name_with_brackets_is_found_in_its_directory() -> Result<()> {
+    let photo = file("photos/a [1].jpg", Kind::File, "");
+    let mut answers: Vec<u8> = Vec::new();
+    for response in [
+        Response::Done,
+        Response::Missing(None),
+        Response::Version(backup(0), photo.clone()),
+        Response::Done,
+        Response::File(photo.clone()),
+        Response::Done,
+    ] {
+        send(&mut answers, &response)?;
+    }
+    let (ours, mut theirs) = tokio::io::duplex(1 << 16);
+    theirs.write_all(&answers).await?;
+    theirs.shutdown().await?;
+
+    let mut client = Client::open(ours, "token").await?;
+    let mut path = "a [1].jpg".to_owned();
+    read(&mut client, &backup(0), &mut path, &mut Cat::default()).await?;
+
+    assert_eq!(path, photo.path);
+    Ok(())
+}
+
+#[tokio::test]
 async fn lost_connection_leaves_no_partial_file() {
     let directory = tempfile::tempdir().unwrap();
     let to = directory.path().join("new");
@@ -156,6 +182,22 @@ fn versions_and_missing_paths_name_the_newest_backup() {
             holdfast_core::command::Command::new("find wiki").arg(path)
         });
         assert!(message.contains(expected), "{message}");
+    }
+}
+
+#[test]
+fn suggested_pattern_matches_a_name_with_special_characters() {
+    for name in ["a [1].jpg", "{a,b}", "[", r"a\b"] {
+        let message = render::missing(name, None, &Names::new(), |pattern| {
+            holdfast_core::command::Command::new("find wiki").arg(pattern)
+        });
+
+        let words = shell_words::split(message.split('`').nth(1).unwrap()).unwrap();
+        let pattern = globset::Glob::new(words.last().unwrap())
+            .unwrap()
+            .compile_matcher();
+        assert!(pattern.is_match(format!("old {name}")), "{message}");
+        assert!(!pattern.is_match("a 1.jpg"), "{message}");
     }
 }
 
