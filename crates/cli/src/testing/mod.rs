@@ -16,6 +16,7 @@ mod properties;
 mod provenance;
 mod published_health;
 mod restores;
+mod safety_backups;
 mod sessions;
 mod stopped_backups;
 mod storage;

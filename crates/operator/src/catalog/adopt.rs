@@ -325,6 +325,9 @@ pub fn cascade_stage(inputs: &Inputs<'_>, listed: &ListedSnapshot) -> Option<Cas
 
 /// Whether the snapshot's object was deleted during this policy's lifetime: either the journal says so, or
 /// this cluster took the snapshot after the policy was created.
+///
+/// For a safety backup, only the journal counts. A rollback that gives up cancels its safety backup, whose Job may have
+/// saved a snapshot that nobody chose to keep.
 fn deleted_under_policy(
     adopter: &AdoptingPolicy,
     listed: &ListedSnapshot,
@@ -332,7 +335,7 @@ fn deleted_under_policy(
     policy_uid: Option<&str>,
 ) -> bool {
     let taken_by_policy = tagged == Tagged::ThisCluster && taken_since(adopter, listed);
-    taken_by_policy || (policy_uid.is_some() && policy_uid == adopter.uid())
+    (taken_by_policy && !listed.metadata.safety) || (policy_uid.is_some() && policy_uid == adopter.uid())
 }
 
 /// Whether the snapshot may have started after the policy was created.
