@@ -209,6 +209,9 @@ pub const NAMESPACE_LOSS_ACCEPTED_PREFIX: &str = "loss-accepted.kopiur.home-oper
 /// Label on a PVC: `"true"` means that a much smaller backup is no error. Backups record labels, so it survives a recovery.
 pub const SIZE_VARIES_LABEL: &str = "kopiur.home-operations.com/size-varies";
 
+/// The key and value of the annotation that keeps Argo CD from deleting an object.
+pub const ARGO_CD_NO_PRUNE: (&str, &str) = ("argocd.argoproj.io/sync-options", "Prune=false,Delete=false");
+
 /// Kubernetes' annotation on a provisioned PVC: its CSI driver. Tenants can read it, unlike the PersistentVolume.
 pub const STORAGE_PROVISIONER: &str = "volume.kubernetes.io/storage-provisioner";
 /// Label on a restore pod that fills a new PVC. Pods with the same value prefer the same node.

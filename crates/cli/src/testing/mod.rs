@@ -14,6 +14,7 @@ mod lost_disks;
 mod moved_workloads;
 mod properties;
 mod provenance;
+mod pruned_pvcs;
 mod published_health;
 mod restores;
 mod safety_backups;

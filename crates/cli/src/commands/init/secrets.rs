@@ -5,6 +5,7 @@ use std::path::Path;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use holdfast_api::backend::BackendSecret;
+use holdfast_api::names::ARGO_CD_NO_PRUNE;
 use holdfast_api::repository::RepositorySpec;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
@@ -100,7 +101,7 @@ pub fn password_secret(namespace: &str, repository: &RepositorySpec, password: &
 fn secret(namespace: &str, name: &str, values: BTreeMap<String, String>) -> Secret {
     let annotations = [
         ("kustomize.toolkit.fluxcd.io/prune", "disabled"),
-        ("argocd.argoproj.io/sync-options", "Prune=false,Delete=false"),
+        ARGO_CD_NO_PRUNE,
         ("helm.sh/resource-policy", "keep"),
     ];
     Secret {

@@ -16,6 +16,10 @@ use kube::api::ObjectMeta;
 
 const HELM_RELEASE: &str = "meta.helm.sh/release-name";
 const HELM_NAMESPACE: &str = "meta.helm.sh/release-namespace";
+/// kro and `kubectl apply --prune` delete an object with this label if their manifests lack it.
+const APPLY_SET_LABEL: &str = "applyset.kubernetes.io/part-of";
+/// Argo CD can do the same for these labels. They are restored anyway, because selectors may need them.
+const TRACKING_LABELS: [&str; 2] = ["app.kubernetes.io/instance", "argocd.argoproj.io/instance"];
 
 /// What a backup of `pvc` stores about it.
 pub fn record(pvc: PersistentVolumeClaim) -> SourceVolume {
@@ -97,6 +101,15 @@ pub fn metadata(recorded: Option<&RecordedVolume>, namespace: &str, name: &str) 
 
     let labels = metadata.labels.insert(recorded.labels.clone());
     labels.retain(|key, value| is_label(key, value) && !is_reserved(key, value));
+
+    // The PVC may have been lost because it was pruned, and the next sync must not prune it again.
+    labels.remove(APPLY_SET_LABEL);
+    if TRACKING_LABELS.iter().any(|key| labels.contains_key(*key)) {
+        let (key, value) = names::ARGO_CD_NO_PRUNE;
+        let annotations = metadata.annotations.get_or_insert_default();
+        annotations.insert(key.into(), value.into());
+    }
+
     if let Some(release) = recorded.helm_release.as_deref() {
         let annotations = metadata.annotations.get_or_insert_default();
         annotations.insert(HELM_RELEASE.into(), release.into());
