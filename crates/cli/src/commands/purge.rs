@@ -83,7 +83,8 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
         return args.output.serialize(&json!({ "deletions": selected }));
     }
     Ok(format!(
-        "The next delete Job deletes the data. To watch it, and to see any backup that the operator refuses:\n    \
+        "The next delete Job deletes the backups. The storage shrinks only after maintenance, by default in 2 to 6 days \
+         with Kopia and 1 to 2 days with Restic. To watch the Job, and to see any backup that the operator refuses:\n    \
          {}\n    \
          kubectl get events -n {namespace} --field-selector reason=PruneCancelled\n",
         Command::new("deletions").namespace(namespace)

@@ -77,8 +77,8 @@ pub(super) fn decide(facts: &PolicyFacts, decision: &mut PolicyDecision, now: Ti
     let names: Vec<_> = names.into_iter().collect();
     decision.shrank = (!names.is_empty()).then(|| format!(
         "Retention keeps Snapshot {}, because a later backup was much smaller or is of a re-created PVC. Check \
-         whether the volume lost data. The exemption ends when you delete the Snapshot, or seven days after the PVC \
-         has its data back.",
+         whether the volume lost data, or the policy has a new exclusion. The exemption ends when you delete the \
+         Snapshot, or seven days after the PVC has its data back.",
         names.join(" and ")
     ));
     uids

@@ -361,7 +361,10 @@ fn accept(volume: &Volume<'_>, kind: Kind) -> Vec<Step> {
 
     let always = once.clone().flag("--always");
     vec![
-        Step::new(once, "if nothing that you need is missing, as after a compaction"),
+        Step::new(
+            once,
+            "if nothing that you need is missing, as after a compaction or a new exclusion",
+        ),
         Step::new(always, "or, if its size varies, later drops too"),
     ]
 }
