@@ -64,6 +64,14 @@ pub struct BlobRetentionStatus {
     pub protected_until: Timestamp,
 }
 
+impl BlobRetentionStatus {
+    /// Whether the last complete extension used these settings.
+    #[must_use]
+    pub fn matches(&self, lock: ObjectLock) -> bool {
+        self.mode == lock.mode && self.period_seconds == lock.period.as_secs()
+    }
+}
+
 /// Settings of kopia's epochs, the periods whose indexes are compacted together.
 #[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]

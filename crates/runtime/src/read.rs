@@ -2,7 +2,9 @@
 
 use super::write::Object;
 use holdfast_api::decode::Decoded;
+use holdfast_api::names;
 use holdfast_api::reference::MAX_NAME_BYTES;
+use k8s_openapi::api::core::v1::Pod;
 use kube::api::{Api, GetParams, ListParams};
 use kube::core::{ObjectList, Request};
 use serde::de::DeserializeOwned;
@@ -49,6 +51,15 @@ pub async fn list<K: Object>(api: &Api<K>, params: &ListParams) -> kube::Result<
         }
     }
     Ok(objects)
+}
+
+/// Lists every pod that is not a mover, including terminating and finished ones.
+///
+/// # Errors
+/// If a request fails.
+pub async fn list_non_mover_pods(api: &Api<Pod>) -> kube::Result<Vec<Pod>> {
+    let no_movers = ListParams::default().labels(&format!("!{}", names::OP_LABEL));
+    list(api, &no_movers).await
 }
 
 /// Like [`list`], for callers that must account for undecodable objects.

@@ -256,8 +256,7 @@ struct Workloads {
 impl Workloads {
     async fn list(ctx: &Context, namespace: &str) -> Result<Self, kube::Error> {
         let all = ListParams::default();
-        let without_movers = all.clone().labels(&format!("!{}", names::OP_LABEL));
-        let pods = read::list(&ctx.api::<Pod>(namespace), &without_movers).await?;
+        let pods = read::list_non_mover_pods(&ctx.api::<Pod>(namespace)).await?;
         let deployments = read::list(&ctx.api::<Deployment>(namespace), &all).await?;
         let stateful_sets = read::list(&ctx.api::<StatefulSet>(namespace), &all).await?;
 

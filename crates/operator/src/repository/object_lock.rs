@@ -33,8 +33,9 @@ pub fn retention(view: &RepositoryView) -> Option<(String, u64)> {
 /// Ignores a status from other settings: after the period is shortened, new data expires before the recorded time.
 fn protected_until(view: &RepositoryView) -> Option<Timestamp> {
     let status = view.status.blob_retention.as_ref()?;
-    let ObjectLock { mode, period } = configured(view)?;
-    (status.mode == mode && status.period_seconds == period.as_secs()).then_some(status.protected_until)
+    status
+        .matches(configured(view)?)
+        .then_some(status.protected_until)
 }
 
 /// Whether less than three quarters of the period remain. Each extension costs one request per object.

@@ -66,8 +66,7 @@ fn failed_scan(object: &AnyObject) -> Option<Finding> {
 fn pending_lock(object: &AnyObject) -> Option<Finding> {
     let wanted = object.repository_spec()?.parameters.as_ref()?.object_lock()?;
     let applied = object.repository_status()?.blob_retention.as_ref();
-    if applied.is_some_and(|lock| lock.mode == wanted.mode && lock.period_seconds == wanted.period.as_secs())
-    {
+    if applied.is_some_and(|lock| lock.matches(wanted)) {
         return None;
     }
 

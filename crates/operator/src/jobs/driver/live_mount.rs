@@ -6,7 +6,7 @@
 
 use crate::cache::views::SnapshotView;
 use crate::context::{Context, Error};
-use crate::jobs::pod::application::{list_non_mover_pods, phase};
+use crate::jobs::pod::application::phase;
 use crate::jobs::pod::source;
 use crate::jobs::volumes::staging::is_copy_name;
 use crate::jobs::{BackupVolume, StartError, Workloads, blocked};
@@ -73,7 +73,7 @@ impl<'a> LiveMount<'a> {
 pub(super) async fn is_shared(ctx: &Context, mover: &Pod, pvc: &str) -> Result<bool, Error> {
     let pods = ctx.api::<Pod>(&mover.namespace().unwrap_or_default());
 
-    let mut users = list_non_mover_pods(&pods).await?;
+    let mut users = read::list_non_mover_pods(&pods).await?;
     users.retain(|user| node(user) == node(mover) && claims(user, pvc).next().is_some());
     Ok(users
         .iter()

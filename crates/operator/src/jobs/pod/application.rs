@@ -93,7 +93,7 @@ impl Workloads {
     }
 
     async fn list_pods(&self) -> Result<Vec<Pod>, kube::Error> {
-        let mut pods = list_non_mover_pods(&self.api).await?;
+        let mut pods = read::list_non_mover_pods(&self.api).await?;
 
         pods.retain(|pod| {
             pod.metadata.deletion_timestamp.is_none()
@@ -209,12 +209,6 @@ fn access_of(pods: &[Pod], pvc: &str) -> Option<FileAccess> {
         .iter()
         .filter_map(|pod| Some((pod.spec.as_ref()?, pod.status.as_ref())));
     file_access(specs, pvc)
-}
-
-/// Lists every pod that is not a mover, including terminating and finished ones.
-pub(crate) async fn list_non_mover_pods(api: &Api<Pod>) -> Result<Vec<Pod>, kube::Error> {
-    let no_movers = ListParams::default().labels(&format!("!{}", names::OP_LABEL));
-    read::list(api, &no_movers).await
 }
 
 /// The pod's phase. A pod without a status is pending.

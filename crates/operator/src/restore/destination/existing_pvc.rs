@@ -3,7 +3,7 @@
 
 use crate::cache::keys::ObjectKey;
 use crate::context::{Context, Error};
-use crate::jobs::pod::application::{list_non_mover_pods, phase};
+use crate::jobs::pod::application::phase;
 use crate::jobs::{self, Blocked};
 use crate::restore::facts::RestoreFacts;
 use crate::restore::pvcs::Pvc;
@@ -14,6 +14,7 @@ use holdfast_api::{Restore, names};
 use holdfast_core::command::Command;
 use holdfast_core::reasons::Reason;
 use holdfast_core::restore::RestoreReason;
+use holdfast_runtime::read;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt as _;
@@ -52,7 +53,7 @@ pub async fn conflicting_pod(ctx: &Context, facts: &RestoreFacts) -> Result<Opti
         return Ok(None);
     };
 
-    let pods = list_non_mover_pods(&ctx.api::<Pod>(facts.namespace())).await?;
+    let pods = read::list_non_mover_pods(&ctx.api::<Pod>(facts.namespace())).await?;
     let found = pods.into_iter().find(|pod| {
         let has_ended = matches!(phase(pod), "Succeeded" | "Failed");
         (!has_ended || was_created_during_restore(facts, pod))
