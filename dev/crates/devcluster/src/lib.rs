@@ -14,6 +14,7 @@ pub mod csi;
 mod down;
 pub mod image;
 mod ip_family;
+pub mod loop_volume;
 mod netns;
 mod node;
 mod packages;

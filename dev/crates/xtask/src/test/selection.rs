@@ -11,6 +11,7 @@ use clap::ValueEnum;
 use super::stages::Stage;
 use super::{Args, Engine};
 use crate::cluster::Mode;
+use crate::cluster::loop_volume::FileSystem;
 use crate::cluster::preflight::{self, can_install, has_go};
 use crate::{cluster, sh};
 
@@ -29,6 +30,8 @@ pub enum Need {
     Flux,
     Lua,
     Root,
+    Xfs,
+    Btrfs,
     StorageServers,
     #[value(name = "s3-servers")]
     S3Servers,
@@ -67,6 +70,8 @@ impl Need {
             Self::Flux => unless(has_go(), "needs Go, which builds Flux"),
             Self::Lua => unless(any(&["lua5.1"]) || can_install(), "needs lua5.1"),
             Self::Root => unless(preflight::is_privileged(), "needs root with all capabilities"),
+            Self::Xfs => unless(FileSystem::Xfs.can_mount(), "needs to format and mount XFS"),
+            Self::Btrfs => unless(FileSystem::Btrfs.can_mount(), "needs to format and mount btrfs"),
             Self::StorageServers | Self::Chromium | Self::Tinyproxy => {
                 unless(can_install(), "needs root and apt-get")
             }
@@ -108,6 +113,8 @@ impl Need {
             Self::Chromium => cluster::chromium().map(|_| Vec::new())?,
             Self::Kopia
             | Self::Root
+            | Self::Xfs
+            | Self::Btrfs
             | Self::Cozystack
             | Self::Cluster
             | Self::LocalCluster
