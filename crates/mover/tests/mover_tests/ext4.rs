@@ -1,40 +1,12 @@
-//! Mounts ext4 images, and copies them without freezing the file system.
+//! Creates ext4 images, and copies them without freezing the file system.
 
-use std::fs::{self, File};
-use std::path::{Path, PathBuf};
-use std::process::Command;
+use holdfast_devcluster::loop_volume::{FileSystem, LoopVolume};
+use std::fs;
+use std::path::Path;
 
-fn succeed(command: &mut Command) {
-    assert!(command.status().unwrap().success(), "{command:?}");
-}
-
-/// The mount point of an ext4 image.
-pub struct Mount(pub PathBuf);
-
-impl Mount {
-    /// Creates an image of 16 MiB, and mounts it.
-    pub fn empty(image: &Path) -> Self {
-        File::create(image).unwrap().set_len(16 << 20).unwrap();
-        let mut mkfs = Command::new(holdfast_devcluster::e2fsprogs().unwrap().join("mke2fs"));
-        succeed(
-            mkfs.args(["-q", "-t", "ext4", "-b", "4096", "-I", "256"])
-                .arg(image),
-        );
-        Self::new(image)
-    }
-
-    pub fn new(image: &Path) -> Self {
-        let path = image.with_extension("mount");
-        fs::create_dir(&path).unwrap();
-        succeed(Command::new("mount").args(["-o", "loop"]).arg(image).arg(&path));
-        Self(path)
-    }
-}
-
-impl Drop for Mount {
-    fn drop(&mut self) {
-        let _ = Command::new("umount").arg(&self.0).status();
-    }
+/// Creates an image of 16 MiB, and mounts it.
+pub fn empty_volume(image: &Path) -> LoopVolume {
+    LoopVolume::format(image, FileSystem::Ext4, 16).unwrap()
 }
 
 /// Returns the state of a disk at one moment, as a storage system's snapshot does.

@@ -1,7 +1,8 @@
 //! Tests resolving and restoring snapshots with the mover binary.
 
-use crate::ext4::{Mount, read_at_once};
+use crate::ext4::{empty_volume, read_at_once};
 use crate::support::{Fixture, Run, source};
+use holdfast_devcluster::loop_volume::LoopVolume;
 use holdfast_protocol::outcome::{OperationResult, TakenSnapshot};
 use holdfast_protocol::restore::{
     Existing, Rejection, ResolvedSnapshot, RestoreItem, RestoreResult, SnapshotQuery, Unrestored,
@@ -386,23 +387,23 @@ fn selection_restores_into_non_empty_target() {
 fn finished_restore_survives_a_power_failure() {
     let fixture = Fixture::new();
     let taken = fixture.back_up(0..1).remove(0);
-    let volume = Mount::empty(&fixture.path("disk"));
+    let volume = empty_volume(&fixture.path("disk"));
     // The restore keeps this file, which is only in the page cache.
-    fs::copy(fixture.path("source/a"), volume.0.join("a")).unwrap();
+    fs::copy(fixture.path("source/a"), volume.path().join("a")).unwrap();
 
     let mut item = restore_item(&fixture, &taken, Existing::Replace);
-    item.to = volume.0.display().to_string();
+    item.to = volume.path().display().to_string();
     item.exclusive = true;
     let run = fixture.run(Operation::Restore { item });
     assert_eq!(run.class(), None, "{}", run.message);
 
     fs::write(fixture.path("crashed"), read_at_once(&fixture.path("disk"))).unwrap();
-    let crashed = Mount::new(&fixture.path("crashed"));
+    let crashed = LoopVolume::mount(&fixture.path("crashed")).unwrap();
     for name in ["a", "sub/b"] {
         assert_eq!(
-            fs::read(crashed.0.join(name)).unwrap(),
+            fs::read(crashed.path().join(name)).unwrap(),
             fs::read(fixture.path("source").join(name)).unwrap()
         );
     }
-    assert!(!crashed.0.join(".holdfast-restore-restore-uid").exists());
+    assert!(!crashed.path().join(".holdfast-restore-restore-uid").exists());
 }

@@ -1,9 +1,10 @@
 //! Tests that a backup never reuses the outdated contents that an earlier backup read from a copy of the volume.
 
-use crate::ext4::{Mount, read_at_once};
+use crate::ext4::{empty_volume, read_at_once};
 use crate::kopia::{connect, manifests};
 use crate::restores::restore_item;
 use crate::support::{Fixture, Run, batch, member, on_both_engines, source};
+use holdfast_devcluster::loop_volume::LoopVolume;
 use holdfast_protocol::metadata::{BackupMetadata, VolumeRead};
 use holdfast_protocol::restore::Existing;
 use holdfast_protocol::work::{BackupItem, EngineKind, Operation};
@@ -27,11 +28,11 @@ const TABLE: &str = "base/1/table";
 
 /// An ext4 volume whose [`TABLE`] was overwritten in place from `A` to `B`, and two unfrozen copies of it.
 struct Volume {
-    live: Mount,
+    live: LoopVolume,
     /// Has the file's new times with its old contents.
-    stale: Mount,
+    stale: LoopVolume,
     /// Taken after the file was synced.
-    synced: Mount,
+    synced: LoopVolume,
     /// What the operator records for either copy.
     copied: VolumeRead,
 }
@@ -40,10 +41,10 @@ impl Volume {
     /// `modified` replaces the time of the write, as `cp -p` does.
     fn new(fixture: &Fixture, modified: Option<SystemTime>) -> Self {
         let image = fixture.path("live");
-        let live = Mount::empty(&image);
+        let live = empty_volume(&image);
 
-        fs::create_dir_all(live.0.join(TABLE).parent().unwrap()).unwrap();
-        let table = File::create(live.0.join(TABLE)).unwrap();
+        fs::create_dir_all(live.path().join(TABLE).parent().unwrap()).unwrap();
+        let table = File::create(live.path().join(TABLE)).unwrap();
         table.write_all_at(&[b'A'; 2 * BLOCK], 0).unwrap();
         table.sync_all().unwrap();
         table.write_all_at(&[b'B'; 2 * BLOCK], 0).unwrap();
@@ -52,7 +53,7 @@ impl Volume {
         }
 
         // Syncing another file commits the journal, with the table's times but without its pages.
-        let log = File::create(live.0.join("log")).unwrap();
+        let log = File::create(live.path().join("log")).unwrap();
         log.write_all_at(b"commit", 0).unwrap();
         log.sync_all().unwrap();
 
@@ -67,10 +68,15 @@ impl Volume {
         table.sync_all().unwrap();
         fs::write(fixture.path("synced"), read_at_once(&image)).unwrap();
 
-        let [stale, synced] = ["stale", "synced"].map(|name| Mount::new(&fixture.path(name)));
-        let time = |mount: &Mount| fs::metadata(mount.0.join(TABLE)).unwrap().modified().unwrap();
+        let [stale, synced] = ["stale", "synced"].map(|name| LoopVolume::mount(&fixture.path(name)).unwrap());
+        let time = |mount: &LoopVolume| {
+            fs::metadata(mount.path().join(TABLE))
+                .unwrap()
+                .modified()
+                .unwrap()
+        };
         assert_eq!(time(&stale), time(&synced));
-        assert_eq!(letter(&stale.0), 'A');
+        assert_eq!(letter(stale.path()), 'A');
         Self {
             live,
             stale,
@@ -124,34 +130,34 @@ fn restored_letter(fixture: &Fixture, backup: &Run) -> char {
 
 fn synced_write_that_the_previous_copies_lacked_is_backed_up(fixture: &Fixture) {
     let volume = Volume::new(fixture, None);
-    back_up(fixture, "first", &volume.stale.0, volume.copied);
+    back_up(fixture, "first", volume.stale.path(), volume.copied);
 
-    let inherited = back_up(fixture, "inherited", &volume.stale.0, volume.copied);
+    let inherited = back_up(fixture, "inherited", volume.stale.path(), volume.copied);
     assert_eq!(inherited.taken()[0].files_unchanged, 2, "{}", inherited.stderr);
 
-    let synced = back_up(fixture, "synced", &volume.synced.0, volume.copied);
+    let synced = back_up(fixture, "synced", volume.synced.path(), volume.copied);
     assert_eq!(restored_letter(fixture, &synced), 'B');
 }
 
 fn live_and_safety_backups_check_an_older_parent(fixture: &Fixture) {
     let volume = Volume::new(fixture, None);
-    back_up(fixture, "first", &volume.stale.0, volume.copied);
+    back_up(fixture, "first", volume.stale.path(), volume.copied);
 
-    let live = back_up(fixture, "live", &volume.live.0, VolumeRead::Live);
+    let live = back_up(fixture, "live", volume.live.path(), VolumeRead::Live);
     assert_eq!(restored_letter(fixture, &live), 'B');
     run(fixture, batch(vec![member(&live.taken()[0])]));
 
     let mut tag = metadata(VolumeRead::Live);
     tag.safety = true;
-    let safety = run(fixture, backup(fixture, "safety", &volume.live.0, &tag));
+    let safety = run(fixture, backup(fixture, "safety", volume.live.path(), &tag));
     assert_eq!(restored_letter(fixture, &safety), 'B');
 }
 
 fn write_with_an_old_modification_time_is_backed_up(fixture: &Fixture) {
     let volume = Volume::new(fixture, Some(SystemTime::UNIX_EPOCH + Duration::from_secs(100)));
-    back_up(fixture, "first", &volume.stale.0, volume.copied);
+    back_up(fixture, "first", volume.stale.path(), volume.copied);
 
-    let synced = back_up(fixture, "synced", &volume.synced.0, volume.copied);
+    let synced = back_up(fixture, "synced", volume.synced.path(), volume.copied);
     assert_eq!(restored_letter(fixture, &synced), 'B');
 }
 
@@ -159,9 +165,9 @@ fn parent_that_does_not_record_its_copy_is_not_reused(fixture: &Fixture) {
     let volume = Volume::new(fixture, None);
     let mut kopiur = metadata(volume.copied);
     kopiur.read = None;
-    run(fixture, backup(fixture, "foreign", &volume.stale.0, &kopiur));
+    run(fixture, backup(fixture, "foreign", volume.stale.path(), &kopiur));
 
-    let synced = back_up(fixture, "synced", &volume.synced.0, volume.copied);
+    let synced = back_up(fixture, "synced", volume.synced.path(), volume.copied);
     assert_eq!(restored_letter(fixture, &synced), 'B');
 }
 
@@ -196,7 +202,7 @@ fn checkpoint_of_an_interrupted_backup_is_not_reused() {
     back_up(fixture, "complete", &fixture.path("source"), VolumeRead::Live);
 
     // kopia reads the table beside a file that never ends, and is killed once a checkpoint has the table.
-    let endless = File::create(volume.stale.0.join(TABLE).with_file_name("endless")).unwrap();
+    let endless = File::create(volume.stale.path().join(TABLE).with_file_name("endless")).unwrap();
     endless.set_len(1 << 40).unwrap();
     let interrupt = format!(
         r#"case "$*" in *--checkpoint-interval*) ;; *'snapshot create'*)
@@ -210,11 +216,11 @@ fn checkpoint_of_an_interrupted_backup_is_not_reused() {
             kill -9 $! $$
         esac"#
     );
-    let attempt = backup(fixture, "retried", &volume.stale.0, &metadata(volume.copied));
+    let attempt = backup(fixture, "retried", volume.stale.path(), &metadata(volume.copied));
     let killed = fixture.run_wrapped(&interrupt, attempt);
     assert!(killed.cause().contains("killed"), "{}", killed.message);
 
-    let retried = back_up(fixture, "retried", &volume.synced.0, volume.copied);
+    let retried = back_up(fixture, "retried", volume.synced.path(), volume.copied);
     assert_eq!(restored_letter(fixture, &retried), 'B');
 }
 
@@ -225,7 +231,7 @@ fn other_client(fixture: &Fixture, volume: &Volume) -> String {
             mkdir '{}' 2>/dev/null && "$0" --no-auto-maintenance snapshot create '{}' --override-source={} >/dev/null 2>&1
         esac"#,
         fixture.path("once").display(),
-        volume.stale.0.display(),
+        volume.stale.path().display(),
         source()
     )
 }
@@ -236,7 +242,7 @@ fn parent_that_appears_just_before_kopia_starts_is_not_reused() {
     let fixture = &Fixture::with(EngineKind::Kopia);
     let volume = Volume::new(fixture, None);
 
-    let operation = backup(fixture, "synced", &volume.synced.0, &metadata(volume.copied));
+    let operation = backup(fixture, "synced", volume.synced.path(), &metadata(volume.copied));
     let synced = fixture.run_wrapped(&other_client(fixture, &volume), operation);
     assert_eq!(restored_letter(fixture, &synced), 'B');
 
@@ -252,11 +258,11 @@ fn retry_does_not_report_a_snapshot_of_an_unchecked_parent() {
 
     let outage = r#"case "$*" in *'snapshot delete'*) echo 'connection refused' >&2; exit 1; esac"#;
     let script = format!("{outage}\n{}", other_client(fixture, &volume));
-    let attempt = backup(fixture, "live", &volume.live.0, &metadata(VolumeRead::Live));
+    let attempt = backup(fixture, "live", volume.live.path(), &metadata(VolumeRead::Live));
     let failed = fixture.run_wrapped(&script, attempt);
     assert_eq!(failed.code, Some(1), "{}", failed.message);
 
-    let retried = back_up(fixture, "live", &volume.live.0, VolumeRead::Live);
+    let retried = back_up(fixture, "live", volume.live.path(), VolumeRead::Live);
     assert_eq!(restored_letter(fixture, &retried), 'B');
 
     connect(fixture);

@@ -6,6 +6,7 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::OnceLock;
+use std::time::{Duration, Instant};
 
 use anyhow::Result;
 
@@ -97,7 +98,14 @@ impl LoopVolume {
     /// # Errors
     /// If a file of the volume is open, or the mount fails.
     pub fn remount(&self) -> Result<()> {
-        run("unmount the image", &mut cmd("umount", [&self.path]))?;
+        // A process that another thread is starting briefly has a copy of each file that this one had open.
+        let started = Instant::now();
+        while let Err(error) = run("unmount the image", &mut cmd("umount", [&self.path])) {
+            if started.elapsed() > Duration::from_secs(30) {
+                return Err(error);
+            }
+            std::thread::sleep(Duration::from_millis(20));
+        }
         self.attach()
     }
 
