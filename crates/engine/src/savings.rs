@@ -50,8 +50,8 @@ impl Savings {
             holes += offset - hole;
         }
 
-        let holes = saved.min(holes);
-        let compressed = saved - holes;
+        // Preallocated blocks count as allocated, but a restore makes holes of them.
+        let compressed = saved.saturating_sub(holes);
         Some(match engine {
             EngineKind::Kopia => Self { holes, compressed },
             // Restic restores one copy for all hard links.

@@ -15,7 +15,7 @@ mod writer;
 
 pub(crate) use download::{Loss, copy_contents};
 pub(crate) use local::have_chunks;
-pub use plan::RestorePlan;
+pub use plan::{RestorePlan, is_out_of_room};
 pub use target::is_denied;
 pub(crate) use writer::DeviceWriter;
 

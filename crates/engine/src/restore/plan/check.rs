@@ -63,6 +63,7 @@ pub(super) fn run(request: &Request<'_>, snapshot: &SnapshotInfo) -> Result<Summ
         .selection
         .require_all(|path| checks.selected.contains(path))?;
     let budget = checks.room.budget(request, snapshot, is_empty)?;
+    checks.room.check_marker(request, &checks.summary)?;
     Ok(Summary {
         budget,
         ..checks.summary
@@ -173,12 +174,14 @@ impl Checks<'_> {
             self.summary.bytes = self.summary.bytes.saturating_add(entry.size);
             if update.has_temporary
                 && let Some(parent) = parent
-                && let Ok(Some(temporary)) = parent.handle.find(&self.request.temporary_name(&entry.name))
+                && let name = self.request.temporary_name(&entry.name)
+                && let Ok(Some(temporary)) = parent.handle.find(&name)
             {
-                self.room.delete(&temporary);
+                self.room.delete(&path.with_file_name(name), &temporary);
             }
         }
-        self.room.add(step);
+        self.room.add(step, &self.request.volume);
+        self.summary.first_changes.add_step(step);
         Ok(())
     }
 
@@ -246,7 +249,8 @@ impl Checks<'_> {
         self.check_server_snapshots(path)?;
         self.check_change(path, Some(&found), parent)?;
 
-        self.room.delete(&found);
+        self.room.delete(path, &found);
+        self.summary.first_changes.add_deletion(path, &found);
         if found.is_dir() {
             directories.push(path.to_owned());
         }

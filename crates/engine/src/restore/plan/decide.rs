@@ -51,7 +51,7 @@ pub(in crate::restore) struct Update {
 pub(in crate::restore) enum Method {
     /// Writes a new file under its real name.
     Create,
-    /// Writes the differing chunks into the existing file.
+    /// Writes the differing blocks into the existing file.
     Patch,
     /// Deletes the existing file, and writes a new one under its name.
     Recreate,

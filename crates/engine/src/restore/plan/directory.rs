@@ -22,6 +22,7 @@ use std::ffi::{OsStr, OsString};
 use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 const STICKY: u32 = 0o1000;
 
@@ -472,7 +473,9 @@ impl<'a> Comparison<'a> {
         let options = &self.request.options;
         options.safety_backup.as_ref().is_some_and(|safety| {
             options.earlier != EarlierAttempt::None
-                || found.modified().is_ok_and(|time| time <= safety.start.into())
+                || found
+                    .modified()
+                    .is_ok_and(|time| time <= SystemTime::from(safety.start))
         })
     }
 }

@@ -4,22 +4,30 @@
 mod check;
 mod decide;
 mod directory;
+mod first_changes;
 mod links;
+mod measure;
 mod room;
+mod shortage;
 mod volume;
 
 pub(super) use decide::{Action, Method, Step, Update};
 pub(super) use directory::{Change, Comparison};
+pub(super) use first_changes::FirstChange;
 pub(super) use room::{Budget, MakeRoom};
+pub use shortage::is_out_of_room;
 pub(super) use volume::Volume;
 
-use super::source::{Layout, Source};
+use super::source::{Layout, ProvenFiles, Source};
 use super::walk::Walk;
-use super::{OnResumable, PlanError, ProgressCounter, RestoreOptions, Restored, writer};
+use super::{
+    EarlierAttempt, OnResumable, PlanError, ProgressCounter, RestoreOptions, Restored, TrustTimes, writer,
+};
 use crate::selection::Selection;
 use crate::{EngineError, SnapshotInfo};
 use rustix::process::geteuid;
 use rustix::thread::{CapabilitySet, capabilities};
+use std::cell::Cell;
 use std::collections::HashSet;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -39,6 +47,7 @@ pub(super) struct Request<'a> {
     pub(super) to: PathBuf,
     pub(super) options: RestoreOptions,
     pub(super) volume: Volume,
+    pub(super) shortage: shortage::Shortage,
     user: User,
 }
 
@@ -54,9 +63,19 @@ impl Request<'_> {
         }
     }
 
-    /// The error for a failed access to the relative `path` of the target.
+    /// The error for a failed access to the relative `path` of the target. Also records a lack of room.
     pub(super) fn failed(&self, path: &Path, cause: io::Error) -> EngineError {
+        self.shortage.record_failure(path, &cause);
         EngineError::target(&self.to.join(path), cause)
+    }
+
+    /// Makes this the request of a later attempt, to which nothing that was known about the target applies.
+    fn repeat(&mut self) {
+        self.volume = Volume::at(&self.to);
+        self.layout.proven = ProvenFiles::default();
+        if self.options.earlier == EarlierAttempt::None {
+            self.options.earlier = EarlierAttempt::IntoExistingData;
+        }
     }
 }
 
@@ -69,6 +88,7 @@ pub(super) struct Summary {
     /// See [`Restored::kept_attributes`].
     pub(super) kept_attributes: u64,
     pub(super) budget: Budget,
+    pub(super) first_changes: first_changes::FirstChanges,
     /// The size of the files to keep or write.
     pub(super) bytes: u64,
     /// Whether the target has any of those files.
@@ -77,9 +97,16 @@ pub(super) struct Summary {
     case_collision: Option<PathBuf>,
 }
 
+impl Summary {
+    fn can_make_room(&self, options: &RestoreOptions) -> bool {
+        options.may_delete_first() && self.first_changes.iter(&self.deletions).next().is_some()
+    }
+}
+
 /// A restore that has passed its checks, and has not changed the target yet.
 pub struct RestorePlan<'a> {
     request: Request<'a>,
+    snapshot: SnapshotInfo,
     summary: Summary,
     progress: ProgressCounter,
 }
@@ -102,6 +129,7 @@ impl<'a> RestorePlan<'a> {
             to: to.to_owned(),
             options: options.clone(),
             volume: Volume::at(to),
+            shortage: shortage::Shortage::default(),
             user: User {
                 uid: geteuid().as_raw(),
                 capabilities: capabilities(None).map_or(CapabilitySet::empty(), |sets| sets.effective),
@@ -111,6 +139,7 @@ impl<'a> RestorePlan<'a> {
         let summary = check::run(&request, snapshot)?;
         Ok(Self {
             request,
+            snapshot: snapshot.clone(),
             summary,
             progress: progress.clone(),
         })
@@ -129,11 +158,48 @@ impl<'a> RestorePlan<'a> {
         self.summary.case_collision.as_deref()
     }
 
-    /// Changes the target. Written contents are not read back.
+    /// Whether the restore replaces the whole volume, and has a change for [`Self::make_room_until`].
+    #[must_use]
+    pub fn can_make_room(&self) -> bool {
+        self.summary.can_make_room(&self.request.options)
+    }
+
+    /// Makes the planned changes that free room, one at a time, until `is_enough` or none is left. Needs neither a new
+    /// file nor the repository.
+    ///
+    /// # Errors
+    /// If the target cannot be opened or flushed.
+    pub fn make_room_until(&self, is_enough: &dyn Fn() -> bool) -> Result<(), EngineError> {
+        if !self.can_make_room() {
+            return Ok(());
+        }
+        writer::make_first_changes(&self.request, &self.summary, is_enough)
+    }
+
+    /// Changes the target. Written contents are not read back. A restore that replaces the whole volume and runs out of
+    /// room makes up to two more passes, which re-create files.
     ///
     /// # Errors
     /// The class names the origin: the target, damaged data or unreachable storage. The target may be partly written.
-    pub fn execute(self, on_resumable: OnResumable<'_>) -> Result<Restored, EngineError> {
-        writer::run(&self.request, &self.summary, &self.progress, on_resumable)
+    pub fn execute(mut self, on_resumable: OnResumable<'_>) -> Result<Restored, EngineError> {
+        let may_recreate = self.request.options.may_delete_first() && self.summary.has_old_files;
+        let is_resumable = Cell::new(false);
+        let on_resumable = || on_resumable().inspect(|()| is_resumable.set(true));
+        self.progress.add_total(self.summary.bytes);
+
+        loop {
+            match writer::run(&self.request, &self.summary, &self.progress, &on_resumable) {
+                Err(_) if may_recreate && self.request.shortage.escalate() => {}
+                result => return result,
+            }
+            eprintln!("the volume is full, so the restore deletes changed files before it writes them");
+
+            self.request.repeat();
+            if is_resumable.get() {
+                self.request.options.trust_times = TrustTimes::FromStart;
+            }
+            self.progress.restart();
+            self.summary = check::run(&self.request, &self.snapshot)?;
+        }
     }
 }

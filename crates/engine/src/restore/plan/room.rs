@@ -1,13 +1,13 @@
 //! Adds up the bytes and inodes that a restore needs and frees (`docs/design/writer.md#room`).
 
-use super::Request;
 use super::decide::{Action, Step};
 use super::volume::{Compression, Volume};
+use super::{Request, Summary, measure};
 use crate::SnapshotInfo;
 use crate::files::FileKind;
 use crate::restore::{EarlierAttempt, Existing, PlanError, RestoreOptions};
 use crate::savings::Savings;
-use crate::survey::{BLOCK, allocated, dense_size};
+use crate::survey::allocated;
 use holdfast_core::units;
 use holdfast_protocol::metadata::BackupMetadata;
 use holdfast_protocol::restore::Rejection;
@@ -15,19 +15,25 @@ use std::collections::HashMap;
 use std::fs::Metadata;
 use std::num::Saturating;
 use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
 
 /// With fewer spare inodes, the temporary files that exist at the same time could use them up.
 const MIN_SPARE_INODES: u64 = 512;
 /// No filesystem stores a directory in fewer bytes.
 const MIN_DIRECTORY_BYTES: u64 = 128;
-/// The marker file, and one temporary file.
-const OWN_INODES: u64 = 2;
+/// A backup is plainly too large for a volume that would have to compress it more than this.
+const MAX_COMPRESSION_RATIO: u64 = 8;
+/// Deleting this many entries frees a noticeable amount of metadata.
+const MANY_ENTRIES: u64 = 500;
+/// These two limits bound the search for shared blocks.
+const MIN_MEASURED_BYTES: u64 = 64 << 10;
+const MAX_MEASURED_FILES: usize = 50_000;
 
 /// The sizes in a backup are untrusted, so sums must not overflow.
 type Amount = Saturating<u64>;
 
 /// What the writer does to the files that it replaces, before it writes the first.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub(in crate::restore) enum MakeRoom {
     #[default]
     No,
@@ -52,10 +58,12 @@ struct Freed {
     inodes: u64,
     /// The number of deleted hard links, by inode.
     deleted_names: HashMap<u64, u64>,
+    /// The relative paths of the files to search for shared blocks.
+    large_files: Vec<PathBuf>,
 }
 
 impl Freed {
-    fn add(&mut self, file: &Metadata) {
+    fn add(&mut self, path: &Path, file: &Metadata) {
         if !file.is_dir() && file.nlink() > 1 {
             let names = self.deleted_names.entry(file.ino()).or_default();
             *names += 1;
@@ -66,6 +74,16 @@ impl Freed {
 
         self.bytes += allocated(file);
         self.inodes += 1;
+        if file.is_file()
+            && allocated(file) >= MIN_MEASURED_BYTES
+            && self.large_files.len() < MAX_MEASURED_FILES
+        {
+            self.large_files.push(path.to_owned());
+        }
+    }
+
+    fn subtract_shared_blocks(&mut self, to: &Path) {
+        self.bytes -= measure::shared_bytes(to, &self.large_files);
     }
 }
 
@@ -74,9 +92,14 @@ impl Freed {
 pub(super) struct Room {
     /// The size of everything that is kept or written, without holes.
     written: Amount,
+    /// The part of `written` in files that look unchanged. They need no room, however the volume stores them.
+    unchanged: Amount,
+    /// What those files occupy.
+    unchanged_allocated: Amount,
+    /// The number of entries that are new or changed.
     inodes: u64,
     new_directories: u64,
-    /// The part of `written` that takes the place of existing files. A file that shrinks may be written last, so it makes
+    /// The part of `written` that takes the place of changed files. A file that shrinks may be written last, so it makes
     /// no room for others.
     reused: Amount,
     /// The growth of the files that are new or have no holes now. A backup does not say which files have its holes.
@@ -92,9 +115,9 @@ pub(super) struct Room {
 
 impl Room {
     /// Counts an entry that is deleted before any file is written.
-    pub(super) fn delete(&mut self, old: &Metadata) {
-        self.deleted.add(old);
-        self.deleted_or_replaced.add(old);
+    pub(super) fn delete(&mut self, path: &Path, old: &Metadata) {
+        self.deleted.add(path, old);
+        self.deleted_or_replaced.add(path, old);
     }
 
     /// Records that the Job's user may not delete the existing file of `step`.
@@ -103,25 +126,30 @@ impl Room {
     }
 
     /// Counts a step that creates or updates an entry.
-    pub(super) fn add(&mut self, step: &Step) {
-        if let Some(old) = &step.found {
-            self.deleted_or_replaced.add(old);
+    pub(super) fn add(&mut self, step: &Step, volume: &Volume) {
+        if let Some(old) = &step.found
+            && !step.looks_unchanged()
+        {
+            self.deleted_or_replaced.add(&step.path, old);
         }
         if matches!(step.action, Action::Link(_)) {
             return;
         }
 
-        let size = match step.entry.info.kind {
-            FileKind::File(size) => dense_size(size),
-            FileKind::Directory => BLOCK,
-            FileKind::Symlink | FileKind::Special => 0,
-        };
+        let size = volume.size_of(step.entry.info.kind);
         self.written += size;
+        if let Some(old) = &step.found
+            && step.looks_unchanged()
+        {
+            self.unchanged += size;
+            self.unchanged_allocated += allocated(old).min(size);
+            return;
+        }
         self.inodes += 1;
         self.new_directories += u64::from(step.entry.is_directory());
 
         // Another name keeps the old contents of a replaced file.
-        let is_reusable = |old: &&Metadata| old.is_file() && (old.nlink() == 1 || step.looks_unchanged());
+        let is_reusable = |old: &&Metadata| old.is_file() && old.nlink() == 1;
         let Some(old) = step.found.as_ref().filter(is_reusable) else {
             self.dense_growth += size;
             return;
@@ -129,21 +157,20 @@ impl Room {
 
         let reused = allocated(old).min(size);
         self.reused += reused;
-        if allocated(old) >= dense_size(old.len()) {
+        if allocated(old) >= volume.size_of(FileKind::File(old.len())) {
             self.dense_growth += size - reused;
         }
         if old.len() > step.entry.size {
             self.excess += allocated(old) - reused;
         }
-        if !step.looks_unchanged() {
-            self.largest_copy = self.largest_copy.max(step.second_copy());
-        }
+        self.largest_copy = self.largest_copy.max(step.second_copy());
     }
 
     /// Ends the checks early for a forged backup that lists the same directories over and over.
     pub(super) fn check_directories(&self, volume: &Volume) -> Result<(), PlanError> {
         if self.new_directories > volume.total_bytes / MIN_DIRECTORY_BYTES {
-            return Err(no_room(self.written.0, volume.free_bytes, ""));
+            let needed = self.written + Saturating(self.new_directories * MIN_DIRECTORY_BYTES);
+            return Err(no_room(needed.0, volume.free_bytes, ""));
         }
         Ok(())
     }
@@ -151,9 +178,9 @@ impl Room {
     /// Returns how the changes fit into the target, which `is_empty` or has data.
     ///
     /// # Errors
-    /// A rejection if they do not fit.
+    /// A rejection if they do not fit. Otherwise if the backup cannot be read.
     pub(super) fn budget(
-        &self,
+        &mut self,
         request: &Request<'_>,
         snapshot: &SnapshotInfo,
         is_empty: bool,
@@ -161,24 +188,36 @@ impl Room {
         let Request { options, volume, .. } = request;
         let recorded = recorded_savings(snapshot);
         let total = snapshot.sizes.map_or(0, |sizes| sizes.size_bytes);
-        let savings = self.expected_savings(recorded.unwrap_or_default(), total, options, volume.compression);
+        let mut savings =
+            self.expected_savings(recorded.unwrap_or_default(), total, options, volume.compression);
 
-        let mut demand = self.demand(MakeRoom::No, savings);
-        if options.may_delete_first() && !self.has_undeletable_files {
-            for make_room in [MakeRoom::Shorten, MakeRoom::Delete] {
-                if demand.peak(self.largest_copy) > volume.free_bytes {
-                    demand = self.demand(make_room, savings);
-                }
-            }
+        let mut demand = self.choose(request, savings);
+        let added = demand.growth + Saturating(self.largest_copy) + Saturating(volume.creation_bytes());
+        let relies_on_deletions = added.0 > volume.free_bytes;
+        if relies_on_deletions && volume.copies_on_write() {
+            self.deleted.subtract_shared_blocks(&request.to);
+            self.deleted_or_replaced.subtract_shared_blocks(&request.to);
+            demand = self.choose(request, savings);
         }
-        let bytes = demand.peak(self.largest_copy);
-        let inodes = (self.inodes + OWN_INODES).saturating_sub(self.deleted_or_replaced.inodes);
+
+        // The marker file needs an inode, and so does a second copy.
+        let own_inodes = 1 + u64::from(self.largest_copy > 0);
+        let inodes = (self.inodes + own_inodes).saturating_sub(self.deleted_or_replaced.inodes);
 
         // Another tool's snapshot does not record its holes, so an estimate could refuse data that fits. Running out of
         // room on an empty volume destroys nothing. A later attempt needs no more room than the first.
         let is_guess = is_empty && options.existing == Existing::Reject && recorded.is_none();
         if !is_guess && options.earlier == EarlierAttempt::None {
-            if bytes > volume.free_bytes {
+            let limit = self.limit(volume, is_empty);
+            if demand.peak(self.largest_copy) > limit && options.sparse && options.existing != Existing::Keep
+            {
+                // Zeros become holes even if the backup's source had stored them.
+                savings.holes = savings.holes.max(measure::zero_bytes(request)?);
+                demand = self.choose(request, savings);
+            }
+
+            let bytes = demand.peak(self.largest_copy);
+            if bytes > limit {
                 return Err(no_room(bytes, volume.free_bytes, self.explanation(request)));
             }
             if inodes > volume.free_inodes {
@@ -187,7 +226,8 @@ impl Room {
         }
 
         let mut spare = Saturating(volume.free_bytes) + demand.freed - demand.growth;
-        if volume.free_inodes.saturating_sub(inodes) < MIN_SPARE_INODES {
+        spare -= volume.creation_bytes();
+        if volume.free_inodes.saturating_sub(inodes) < MIN_SPARE_INODES || request.shortage.has_occurred() {
             spare = Saturating(0);
         }
         Ok(Budget {
@@ -195,6 +235,68 @@ impl Room {
             // The filesystem's own metadata also needs room.
             spare_bytes: spare.0 - spare.0 / 16,
         })
+    }
+
+    /// Rejects a restore whose marker file certainly does not fit, even after the changes that may precede it.
+    pub(super) fn check_marker(&self, request: &Request<'_>, summary: &Summary) -> Result<(), PlanError> {
+        let Request { options, volume, .. } = request;
+        if options.earlier != EarlierAttempt::None {
+            return Ok(());
+        }
+        let freed = if summary.can_make_room(options) {
+            &self.deleted_or_replaced
+        } else {
+            &Freed::default()
+        };
+
+        let bytes = Saturating(volume.creation_bytes())
+            - freed.bytes
+            - Saturating(freed.inodes * volume.inode_bytes());
+        if bytes.0 > volume.free_bytes {
+            return Err(no_room(bytes.0, volume.free_bytes, ""));
+        }
+        if volume.free_inodes == 0 && freed.inodes == 0 {
+            return Err(no_inodes(1, 0));
+        }
+        Ok(())
+    }
+
+    /// The largest demand that is not refused. An empty volume is refused only if the data certainly cannot fit.
+    fn limit(&self, volume: &Volume, is_empty: bool) -> u64 {
+        let may_have_hidden_room = volume.free_bytes == 0 && self.deleted.inodes >= MANY_ENTRIES;
+        if is_empty && matches!(volume.compression, Compression::Supported) {
+            volume.max_free_bytes.saturating_mul(MAX_COMPRESSION_RATIO)
+        } else if is_empty || may_have_hidden_room {
+            volume.max_free_bytes
+        } else {
+            volume.free_bytes
+        }
+    }
+
+    /// The demand with the mildest way of making room that suffices, or else the smallest demand.
+    fn choose(&self, request: &Request<'_>, savings: Savings) -> Demand {
+        let volume = &request.volume;
+        let with = |make_room| self.demand(make_room, savings, volume);
+        if !request.options.may_delete_first() || self.has_undeletable_files {
+            return with(MakeRoom::No);
+        }
+
+        // Only the download shows how many blocks a patch writes, so that refuses nothing and deletes no file.
+        let patches = if volume.copies_on_write() {
+            self.reused.0
+        } else {
+            0
+        };
+        let mut demand = with(request.shortage.make_room);
+        if self.excess.0 > 0 && demand.peak(self.largest_copy.max(patches)) > volume.free_bytes {
+            demand = with(demand.make_room.max(MakeRoom::Shorten));
+        }
+
+        let deleting = with(MakeRoom::Delete);
+        if demand.peak(self.largest_copy) > volume.free_bytes.max(deleting.peak(self.largest_copy)) {
+            return deleting;
+        }
+        demand
     }
 
     /// What the written files save, given the savings that were `recorded` for a snapshot of `total` bytes.
@@ -231,8 +333,14 @@ impl Room {
         Savings { holes, compressed }
     }
 
-    fn demand(&self, make_room: MakeRoom, savings: Savings) -> Demand {
-        let stored = self.written - Saturating(savings.holes) - Saturating(savings.compressed);
+    /// What the new and the changed files will occupy.
+    fn stored(&self, savings: Savings) -> Amount {
+        let all = self.written - Saturating(savings.holes) - Saturating(savings.compressed);
+        (all - self.unchanged_allocated).min(self.written - self.unchanged)
+    }
+
+    fn demand(&self, make_room: MakeRoom, savings: Savings, volume: &Volume) -> Demand {
+        let stored = self.stored(savings);
         let compressed = share(savings.compressed, self.dense_growth.0, self.written.0);
         let dense_growth = (self.dense_growth - Saturating(compressed)).min(stored);
         let growth = (stored - self.reused).max(dense_growth);
@@ -242,11 +350,14 @@ impl Room {
             MakeRoom::Shorten => (growth, self.deleted.bytes + self.excess),
             MakeRoom::Delete => (stored, self.deleted_or_replaced.bytes),
         };
+
+        // On a full volume, the marker file stays empty.
+        let marker = Saturating(volume.block_bytes.min(volume.free_bytes));
+        let inodes = |count: u64| Saturating(count * volume.inode_bytes());
         Demand {
             make_room,
-            // The marker file takes one block.
-            growth: growth + Saturating(BLOCK),
-            freed,
+            growth: growth + marker + inodes(self.inodes),
+            freed: freed + inodes(self.deleted_or_replaced.inodes),
         }
     }
 
@@ -326,7 +437,6 @@ mod tests {
     fn needed(written: u64, compression: Compression, sparse: bool) -> u64 {
         let room = Room {
             written: Saturating(written),
-            dense_growth: Saturating(written),
             ..Room::default()
         };
         let recorded = Savings {
@@ -339,7 +449,7 @@ mod tests {
         };
 
         let savings = room.expected_savings(recorded, 1000, &options, compression);
-        room.demand(MakeRoom::No, savings).peak(0) - BLOCK
+        room.stored(savings).0
     }
 
     #[test]

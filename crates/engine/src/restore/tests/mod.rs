@@ -187,7 +187,11 @@ fn outdated_blocks_of_a_sparse_file_are_freed_first_only_if_room_is_short() {
 
         let mut backup = backup_of(b"abbb");
         fail_at_chunk(&mut backup, b'b', outage());
-        let mut plan = backup.plan(target.path(), &rollback()).unwrap();
+        let overwrite = RestoreOptions {
+            delete_extra: false,
+            ..rollback()
+        };
+        let mut plan = backup.plan(target.path(), &overwrite).unwrap();
         plan.set_spare_bytes(spare_bytes);
 
         plan.execute(&|| Ok(())).unwrap_err();

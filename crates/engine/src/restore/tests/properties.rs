@@ -4,6 +4,7 @@ use super::memory::{Backup, TIME, snapshot};
 use super::{chunks, names, outage};
 use crate::files::FileKind;
 use crate::{EarlierAttempt, EngineError, Existing, RestoreOptions, TrustTimes};
+use holdfast_devcluster::loop_volume::{FileSystem, LoopVolume};
 use proptest::collection::{btree_map, vec};
 use proptest::prelude::*;
 use proptest::sample::select;
@@ -17,7 +18,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 /// The variable that makes the test program run one [`ChildAttempt`], in JSON.
 const CHILD_ATTEMPT: &str = "HOLDFAST_TEST_ATTEMPT";
@@ -240,7 +241,7 @@ impl Case {
         for (path, node) in &restored {
             assert!(has(&target.join(path), Some(node), LINKED_IN_BACKUP), "{path}");
             let found = target.join(path).symlink_metadata().unwrap();
-            assert_eq!(found.modified().unwrap(), TIME.into(), "{path}");
+            assert_eq!(found.modified().unwrap(), SystemTime::from(TIME), "{path}");
             assert!(found.is_symlink() || found.mode() & 0o7777 == 0o750, "{path}");
 
             // With `skipExisting`, a later attempt cannot know that a name which exists has the backup's contents.
@@ -328,18 +329,38 @@ fn killed_restore_is_resumed_exactly() {
         return serde_json::from_str::<ChildAttempt>(&json).unwrap().run();
     }
 
+    check_generated_cases(&std::env::temp_dir(), 100);
+}
+
+fn check_generated_cases(volume: &Path, count: u32) {
     let config = ProptestConfig {
         failure_persistence: None,
         max_shrink_iters: 100,
-        ..ProptestConfig::with_cases(100)
+        ..ProptestConfig::with_cases(count)
     };
     proptest!(config, |(case in cases(), interruptions in vec(interruptions(), 1..4))| {
-        check(&case, &interruptions);
+        check(volume, &case, &interruptions);
     });
 }
 
-fn check(case: &Case, interruptions: &[Interruption]) {
-    let directory = tempfile::tempdir().unwrap();
+#[test]
+#[ignore = "slow, needs xfs, btrfs"]
+fn killed_restore_is_resumed_exactly_on_every_file_system() {
+    for file_system in [
+        FileSystem::Ext4,
+        FileSystem::Ext4SmallBlocks,
+        FileSystem::Xfs,
+        FileSystem::Btrfs,
+    ] {
+        let directory = tempfile::tempdir().unwrap();
+        let image = directory.path().join("image");
+        let volume = LoopVolume::format(&image, file_system, FileSystem::SMALL_MIB).unwrap();
+        check_generated_cases(volume.path(), 40);
+    }
+}
+
+fn check(volume: &Path, case: &Case, interruptions: &[Interruption]) {
+    let directory = tempfile::tempdir_in(volume).unwrap();
     let target = directory.path().join("target");
     case.create_volume(&target);
 

@@ -128,7 +128,7 @@ impl<'a> Writer<'a> {
 struct Group<'a> {
     writer: &'a Writer<'a>,
     files: &'a [PendingFile<'a>],
-    /// Set if there is room for the second copy of only one small file at a time.
+    /// Set if there is room to write only one small file at a time.
     turn: Option<Mutex<()>>,
     missing: Vec<MissingExtent<'a>>,
 }
@@ -159,7 +159,8 @@ impl<'a> Group<'a> {
         });
         let count = fitting.count().max(1);
 
-        let brief_copies = largest_brief_copy * writer.downloader.parallel as u64;
+        let of_each_thread = largest_brief_copy + writer.request.volume.reserved_while_writing();
+        let brief_copies = of_each_thread * writer.downloader.parallel as u64;
         let is_tight = brief_copies > spare.saturating_sub(lasting_copies);
         Self {
             writer,

@@ -93,6 +93,10 @@ impl<'a> PendingFile<'a> {
             }
         }
 
+        if let Some(old) = &step.found {
+            writer.record_rewrite(old);
+        }
+
         let state = State {
             missing_bytes: step.entry.size,
             has_temporary: update.has_temporary,
@@ -133,7 +137,10 @@ impl<'a> PendingFile<'a> {
             .is_some_and(|old| allocated(old) < old.len());
         let may_not_fit =
             self.has_several_pieces() && has_holes && bytes > self.writer.summary.budget.spare_bytes;
-        if self.update.method != Method::Patch || !may_not_fit {
+        // Shared blocks would not be freed, and their equal bytes would have to be written again.
+        let request = self.writer.request;
+        let prefers_recreating = request.volume.copies_on_write() && request.options.may_delete_first();
+        if self.update.method != Method::Patch || !may_not_fit || prefers_recreating {
             return Ok(());
         }
 

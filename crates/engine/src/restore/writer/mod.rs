@@ -37,9 +37,35 @@ pub(super) fn run(
     progress: &ProgressCounter,
     on_resumable: OnResumable<'_>,
 ) -> Result<Restored, EngineError> {
+    let writer = open(request, summary, progress)?;
+    let restored = writer.restore(on_resumable);
+    if restored.is_err() {
+        writer.reset_modes();
+    }
+    restored
+}
+
+/// Implements [`super::RestorePlan::make_room_until`].
+pub(super) fn make_first_changes(
+    request: &Request<'_>,
+    summary: &Summary,
+    is_enough: &dyn Fn() -> bool,
+) -> Result<(), EngineError> {
+    let progress = ProgressCounter::default();
+    let writer = open(request, summary, &progress)?;
+    let result = writer.make_first_changes(is_enough);
+    writer.reset_modes();
+    result
+}
+
+fn open<'a>(
+    request: &'a Request<'a>,
+    summary: &'a Summary,
+    progress: &'a ProgressCounter,
+) -> Result<Writer<'a>, EngineError> {
     let Request { to, options, .. } = request;
     let root = fs::create_dir_all(to).and_then(|()| Handle::root(to));
-    let writer = Writer {
+    Ok(Writer {
         request,
         summary,
         progress,
@@ -53,14 +79,7 @@ pub(super) fn run(
         new_directories: Mutex::default(),
         mismatches: Mutex::default(),
         skipped: Mutex::default(),
-    };
-    progress.add_total(summary.bytes);
-
-    let restored = writer.restore(on_resumable);
-    if restored.is_err() {
-        writer.reset_modes();
-    }
-    restored
+    })
 }
 
 struct Writer<'a> {

@@ -1,4 +1,4 @@
-//! Writes bytes at any offset of a regular file, and leaves holes for zeros.
+//! Writes bytes at any offset of a regular file. Leaves holes for zeros, and skips the blocks that the file already has.
 
 use crate::restore::local::is_zero;
 use crate::restore::target::{Handle, OWNER_READ_WRITE, is_denied};
@@ -8,33 +8,58 @@ use std::ffi::OsStr;
 use std::fs::File;
 use std::io;
 use std::num::NonZeroU64;
+use std::ops::Range;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 
 /// The size from which a file goes to the disk while it is still being downloaded.
 const LARGE_FILE_BYTES: u64 = 32 << 20;
+/// The size from which XFS allocates blocks beyond the end of a growing file. Those stay allocated in its holes.
+const PREALLOCATED_FILE_BYTES: u64 = 64 << 10;
+/// No common filesystem has smaller blocks.
+const MIN_BLOCK_BYTES: u64 = 1024;
 
 /// Asks the kernel to store bytes that were just written, without waiting. The final flush then has little left to do.
 pub(super) fn start_writeback(file: &File, offset: u64, length: usize) {
     let _ = fadvise(file, offset, NonZeroU64::new(length as u64), Advice::DontNeed);
 }
 
-/// A regular file that is open for writing.
+/// Opens the `existing` regular file for reading and writing, even if it is read-only for its owner.
+pub(super) fn reopen_for_writing(existing: &Handle) -> io::Result<File> {
+    let found = existing.metadata()?;
+    if !found.is_file() {
+        return Err(changed_by_another_process());
+    }
+
+    if is_denied(&existing.path(), Access::READ_OK | Access::WRITE_OK) {
+        existing.set_mode(found.mode() | OWNER_READ_WRITE)?;
+    }
+    File::options().read(true).write(true).open(existing.path())
+}
+
+fn changed_by_another_process() -> io::Error {
+    io::Error::other("another process changed the file during the restore")
+}
+
+/// A regular file that is open for writing. All sizes are in bytes.
 pub(super) struct Output {
     pub(super) handle: Handle,
-    /// The final size in bytes.
+    /// The final size.
     size: u64,
-    /// Whether the bytes that were not written yet can be other than zero.
-    has_old_data: bool,
+    /// From this offset on, the bytes that were not written yet are a hole.
+    old_size: u64,
+    /// The unit of holes and of comparisons.
+    block_size: u64,
 }
 
 impl Output {
     /// Creates the file `name`, which must not exist.
     pub(super) fn create(directory: &Handle, name: &OsStr, size: u64) -> io::Result<Self> {
-        Ok(Self {
-            handle: directory.open(name, OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL)?,
-            size,
-            has_old_data: false,
-        })
+        let handle = directory.open(name, OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL)?;
+        // A small file saves this call, which is a round trip on a network filesystem.
+        if size >= PREALLOCATED_FILE_BYTES {
+            handle.0.set_len(size)?;
+        }
+        Self::new(handle, size, 0)
     }
 
     /// Opens the existing file `name`, and gives it this size.
@@ -44,43 +69,35 @@ impl Output {
     pub(super) fn open(directory: &Handle, name: &OsStr, size: u64) -> io::Result<Self> {
         let existing = directory.open(name, OFlags::PATH)?;
         let found = existing.metadata()?;
-        if !found.is_file() || found.nlink() > 1 {
-            return Err(io::Error::other(
-                "another process changed the file during the restore",
-            ));
+        if found.nlink() > 1 {
+            return Err(changed_by_another_process());
         }
 
-        if is_denied(&existing.path(), Access::READ_OK | Access::WRITE_OK) {
-            existing.set_mode(found.mode() | OWNER_READ_WRITE)?;
-        }
-        let file = File::options().read(true).write(true).open(existing.path())?;
+        let file = reopen_for_writing(&existing)?;
         file.set_len(size)?;
+        // After a failed write, the cache can have pages that never reached the disk. They must not count as equal.
+        let _ = fadvise(&file, 0, None, Advice::DontNeed);
+        Self::new(Handle(file), size, found.len())
+    }
 
+    fn new(handle: Handle, size: u64, old_size: u64) -> io::Result<Self> {
+        let block_size = handle.metadata()?.blksize().clamp(MIN_BLOCK_BYTES, BLOCK);
         Ok(Self {
-            handle: Handle(file),
+            handle,
             size,
-            has_old_data: true,
+            old_size,
+            block_size,
         })
     }
 
+    /// Writes the blocks that differ. With copy on write, an equal block would need room too.
     pub(super) fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        self.handle.0.write_all_at(bytes, offset)?;
-        if self.size >= LARGE_FILE_BYTES {
-            start_writeback(&self.handle.0, offset, bytes.len());
-        }
-        Ok(())
+        self.update(offset, bytes, |_| false)
     }
 
     /// Like [`Self::write`], but allocates no block that has only zeros.
     pub(super) fn write_sparse(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        for run in runs(offset, bytes) {
-            if run.is_zero {
-                self.clear(&run)?;
-            } else {
-                self.write(run.offset, run.bytes)?;
-            }
-        }
-        Ok(())
+        self.update(offset, bytes, is_zero)
     }
 
     pub(super) fn punch_hole(&self, offset: u64, length: u64) -> io::Result<()> {
@@ -88,55 +105,85 @@ impl Output {
         Ok(fallocate(&self.handle.0, flags, offset, length)?)
     }
 
-    fn clear(&self, zeros: &Run<'_>) -> io::Result<()> {
-        let file = &self.handle.0;
-        if !self.has_old_data {
-            if zeros.offset + zeros.bytes.len() as u64 == self.size {
-                file.set_len(self.size)?;
+    fn update(&self, offset: u64, bytes: &[u8], is_hole: fn(&[u8]) -> bool) -> io::Result<()> {
+        let old = self.read_old(offset, bytes.len());
+        let treatment_of = |block: Range<usize>| {
+            let new = &bytes[block.clone()];
+            if old.get(block.clone()) == Some(new) {
+                Treatment::Skip
+            } else if !is_hole(new) {
+                Treatment::Write
+            } else if offset + block.start as u64 >= self.old_size {
+                Treatment::Skip
+            } else {
+                Treatment::Clear
             }
-            return Ok(());
-        }
+        };
 
-        // Not every filesystem can punch holes, and writing all zeros would fill the holes that the file has.
-        let mut old = vec![0; zeros.bytes.len()];
-        file.read_exact_at(&mut old, zeros.offset)?;
-        for data in runs(zeros.offset, &old).filter(|run| !run.is_zero) {
-            if self.punch_hole(data.offset, data.bytes.len() as u64).is_err() {
-                self.write(data.offset, &zeros.bytes[..data.bytes.len()])?;
-            }
+        for run in self.runs(offset, bytes.len(), treatment_of) {
+            self.apply(run.treatment, offset + run.range.start as u64, &bytes[run.range])?;
+        }
+        if self.size >= LARGE_FILE_BYTES {
+            start_writeback(&self.handle.0, offset, bytes.len());
         }
         Ok(())
     }
-}
 
-/// Consecutive blocks that all have data, or all have only zeros.
-struct Run<'a> {
-    /// The position in the file.
-    offset: u64,
-    bytes: &'a [u8],
-    is_zero: bool,
-}
-
-/// Splits the bytes that belong at `offset` of a file at the file's block boundaries.
-fn runs(mut offset: u64, mut rest: &[u8]) -> impl Iterator<Item = Run<'_>> {
-    std::iter::from_fn(move || {
-        if rest.is_empty() {
-            return None;
+    /// The bytes that the file has at `offset`. Empty if they are new or unreadable, as after a checksum error.
+    fn read_old(&self, offset: u64, length: usize) -> Vec<u8> {
+        let mut old = vec![0; self.old_size.saturating_sub(offset).min(length as u64) as usize];
+        if self.handle.0.read_exact_at(&mut old, offset).is_err() {
+            old.clear();
         }
+        old
+    }
 
-        let (first, following) = rest.split_at(rest.len().min((BLOCK - offset % BLOCK) as usize));
-        let starts_with_zeros = is_zero(first);
-        let blocks = following.chunks(BLOCK as usize);
-        let same = blocks.take_while(|block| is_zero(block) == starts_with_zeros);
-        let length = first.len() + same.map(<[u8]>::len).sum::<usize>();
+    fn apply(&self, treatment: Treatment, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        let file = &self.handle.0;
+        let length = bytes.len() as u64;
+        match treatment {
+            Treatment::Skip if offset + length == self.size => file.set_len(self.size),
+            Treatment::Skip => Ok(()),
+            // Not every filesystem can punch holes.
+            Treatment::Clear if self.punch_hole(offset, length).is_ok() => Ok(()),
+            Treatment::Clear | Treatment::Write => file.write_all_at(bytes, offset),
+        }
+    }
 
-        let run = Run {
-            offset,
-            bytes: &rest[..length],
-            is_zero: starts_with_zeros,
-        };
-        offset += length as u64;
-        rest = &rest[length..];
-        Some(run)
-    })
+    /// Splits `length` bytes that belong at `offset` at the block boundaries where their treatment changes.
+    fn runs(&self, offset: u64, length: usize, treatment_of: impl Fn(Range<usize>) -> Treatment) -> Vec<Run> {
+        let mut runs: Vec<Run> = Vec::new();
+        let mut start = 0;
+        while start < length {
+            let rest_of_block = self.block_size - (offset + start as u64) % self.block_size;
+            let end = length.min(start + rest_of_block as usize);
+
+            let treatment = treatment_of(start..end);
+            match runs.last_mut() {
+                Some(run) if run.treatment == treatment => run.range.end = end,
+                Some(_) | None => runs.push(Run {
+                    range: start..end,
+                    treatment,
+                }),
+            }
+            start = end;
+        }
+        runs
+    }
+}
+
+/// What gives a block its new contents.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Treatment {
+    Skip,
+    Write,
+    /// Replaces the block with a hole.
+    Clear,
+}
+
+/// Consecutive blocks that get the same treatment.
+struct Run {
+    /// The position in the new bytes.
+    range: Range<usize>,
+    treatment: Treatment,
 }

@@ -1,32 +1,74 @@
 //! The changes to existing files that some restores need before they write. The usual restore needs none.
 
 use super::batch::Batch;
-use super::output::Output;
+use super::output;
 use super::{Directories, Writer, metadata};
 use crate::EngineError;
 use crate::restore::local::has_time;
-use crate::restore::plan::{Action, MakeRoom, Method, Step};
+use crate::restore::plan::{Action, FirstChange, MakeRoom, Method, Step};
 use crate::restore::target::Handle;
 use crate::restore::{OnResumable, TrustTimes};
 use jiff::SignedDuration;
 use rustix::fs::OFlags;
+use std::fs::Metadata;
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
 use std::sync::atomic::Ordering;
 
 /// A change of time that every filesystem can store.
 const TIME_SHIFT: SignedDuration = SignedDuration::from_secs(4);
 
 impl Writer<'_> {
+    /// Frees room for the marker file (`docs/design/writer.md#full-volumes`).
+    pub(super) fn make_first_changes(&self, is_enough: &dyn Fn() -> bool) -> Result<(), EngineError> {
+        for change in self.summary.first_changes.iter(&self.summary.deletions) {
+            // Another change may succeed. The restore repeats this one if it needs it, and then reports the error.
+            let changed = match &change {
+                FirstChange::Delete(path) => self.delete(path).is_ok(),
+                FirstChange::Truncate(path, size) => self.truncate(path, *size).is_ok(),
+            };
+            if !changed {
+                continue;
+            }
+            if is_enough() {
+                break;
+            }
+
+            // Some filesystems release the blocks only with their next commit.
+            self.flush()?;
+            if is_enough() {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Shortens a file that the plan patches. Unlike a patch, this accepts a second name: the provisional marker.
+    fn truncate(&self, path: &Path, size: u64) -> io::Result<()> {
+        let name = path.file_name().unwrap_or_default();
+        let existing = self.root.parent_of(path)?.open(name, OFlags::PATH)?;
+        self.record_rewrite(&existing.metadata()?);
+        output::reopen_for_writing(&existing)?.set_len(size)
+    }
+
+    /// Notes that the file `old` differs from the backup, if re-creating it may later free room.
+    pub(super) fn record_rewrite(&self, old: &Metadata) {
+        if self.request.options.may_delete_first() && self.request.volume.copies_on_write() {
+            self.request.shortage.record_rewrite(old);
+        }
+    }
+
     /// Frees the room that the plan relies on (`docs/design/writer.md#room`).
     pub(super) fn make_room(&self) -> Result<(), EngineError> {
         let make_room = self.summary.budget.make_room;
-        if make_room == MakeRoom::No {
+        let shortage = &self.request.shortage;
+        if make_room == MakeRoom::No && !shortage.has_occurred() {
             return Ok(());
         }
 
         // Without the summary, the steps are those that the checks have added up.
-        self.for_each_change(None, Directories::Existing, &mut |directory, step| {
+        self.for_each_change(None, Directories::Existing, &mut |_, step| {
             let Step {
                 path,
                 entry,
@@ -34,17 +76,20 @@ impl Writer<'_> {
                 action,
                 ..
             } = &step;
-            let Some(found) = found.as_ref().filter(|found| found.is_file()) else {
+            let Some(found) = found.as_ref().filter(|found| !found.is_dir()) else {
                 return Ok(());
             };
+            // A file that the Job's user may not delete can only be patched again.
+            if shortage.recreates(path, found) && self.delete(path).is_ok() {
+                return Ok(());
+            }
+
             let has_excess = found.len() > entry.size && found.nlink() == 1;
             let is_patched = matches!(action, Action::Update(update) if update.method == Method::Patch);
 
             match make_room {
                 MakeRoom::Shorten if has_excess && is_patched => {
-                    Output::open(directory, &entry.name, entry.size)
-                        .map(drop)
-                        .map_err(self.failed(path))
+                    self.truncate(path, entry.size).map_err(self.failed(path))
                 }
                 MakeRoom::Shorten if has_excess => self.delete(path),
                 MakeRoom::Delete if !step.looks_unchanged() && !step.keeps_attributes => self.delete(path),
