@@ -8,7 +8,7 @@
 use crate::access;
 use crate::failure::{Failed, operation_failed};
 use crate::log::log;
-use holdfast_engine::{EngineError, ErrorClass, MARKER_PREFIX, is_in_system_directory};
+use holdfast_engine::{EngineError, ErrorClass, MARKER_PREFIX, is_in_system_directory, is_out_of_room};
 use holdfast_protocol::ids::SnapshotId;
 use holdfast_protocol::restore::{RestoreItem, WriteOptions};
 use rustix::fs::{Mode, OFlags};
@@ -24,6 +24,10 @@ use std::path::{Component, Path, PathBuf};
 const MAX_DEPTH: usize = 3;
 /// Maximum number of bytes read from a marker.
 const SIZE_LIMIT: u64 = 1 << 20;
+/// The name of a hard link that marks a volume while the marker does not fit. A short name is more likely to fit.
+const PROVISIONAL: &str = MARKER_PREFIX;
+/// How many entries of the volume are considered for that link.
+const LINK_CANDIDATES: usize = 1000;
 
 /// An unfinished restore.
 #[derive(Debug, Clone)]
@@ -70,8 +74,8 @@ fn scope<'a>(selected: impl Iterator<Item = &'a str>) -> Vec<PathBuf> {
 }
 
 fn read_json(path: &Path) -> Option<Contents> {
-    // Opening a named pipe would block.
-    if !path.symlink_metadata().ok()?.is_file() {
+    // A provisional marker has the contents of another file, and opening a named pipe would block.
+    if path.ends_with(PROVISIONAL) || !path.symlink_metadata().ok()?.is_file() {
         return None;
     }
 
@@ -102,6 +106,13 @@ pub(crate) fn check_source(root: &Path) -> Result<(), Failed> {
         marker.relative_path()
     );
     Err(operation_failed(message).into())
+}
+
+/// The error for a failure of [`Marker::create`].
+pub(crate) fn not_created(cause: io::Error) -> EngineError {
+    let context = "cannot create the file that marks the volume as partly restored";
+    let advice = "Check that the volume is writable. If it is full, delete a file or expand the PVC";
+    EngineError::new(ErrorClass::TargetUnwritable, context, cause, advice)
 }
 
 /// A directory that can hold markers.
@@ -215,8 +226,64 @@ impl Marker {
         &self.name
     }
 
+    /// Whether an attempt of this restore may have changed the volume. A provisional marker does not name its restore.
     pub(crate) fn exists(&self) -> bool {
-        locations(&self.root).any(|location| location.markers.contains(&self.name))
+        let mut names = locations(&self.root).flat_map(|location| location.markers);
+        names.any(|name| name == self.name || name == PROVISIONAL)
+    }
+
+    /// Whether the file exists, and is also found under its name in upper case.
+    pub(crate) fn shows_that_case_is_ignored(&self) -> bool {
+        let upper_case = self.parent().join(self.name.to_ascii_uppercase());
+        upper_case.symlink_metadata().is_ok()
+    }
+
+    /// The marker that takes the place of this one on a full volume (`docs/design/writer.md#full-volumes`).
+    pub(crate) fn provisional(&self) -> Self {
+        Self {
+            name: PROVISIONAL.into(),
+            ..self.clone()
+        }
+    }
+
+    /// Creates a provisional marker as a hard link to a small file, which needs no inode and usually no block. Returns
+    /// whether it did.
+    pub(crate) fn link(&self) -> bool {
+        let mut files: Vec<_> = access::entries(&self.root).take(LINK_CANDIDATES).collect();
+        files.retain(|file| file.metadata.is_file());
+        files.sort_by_key(|file| file.metadata.len());
+
+        for file in files {
+            match self.with_writable_directory(|path| fs::hard_link(&file.path, path)) {
+                Ok(()) => {
+                    self.sync_directory();
+                    return true;
+                }
+                Err(cause) if cause.kind() == io::ErrorKind::AlreadyExists || is_out_of_room(&cause) => break,
+                // The kernel may forbid a link to another user's file.
+                Err(_) => {}
+            }
+        }
+        false
+    }
+
+    /// Makes the `provisional` marker this one if its other names were deleted, because it then holds their room.
+    pub(crate) fn take_over(&self, provisional: &Self) {
+        let link = provisional.path();
+        if !link
+            .symlink_metadata()
+            .is_ok_and(|found| found.is_file() && found.nlink() == 1)
+        {
+            return;
+        }
+
+        let _ = self.with_writable_directory(|path| {
+            if access::is_denied(&link, access::READ_WRITE) {
+                fs::remove_file(&link)
+            } else {
+                fs::rename(&link, path)
+            }
+        });
     }
 
     /// Whether the relative `path` is one of the restored paths, or is inside or above one.
@@ -268,8 +335,8 @@ impl Marker {
     /// Writes the file.
     ///
     /// # Errors
-    /// If the file cannot be created. The restore must then not change the volume.
-    pub(crate) fn create(&self) -> Result<(), EngineError> {
+    /// If the file cannot be created. [`not_created`] explains that to a user.
+    pub(crate) fn create(&self) -> io::Result<()> {
         let contents = Contents {
             message: "A Holdfast restore into this volume has not finished. Files may be incomplete."
                 .to_owned(),
@@ -278,7 +345,7 @@ impl Marker {
             resume_with: self.resume_with,
         };
 
-        let created = self.with_writable_directory(|path| {
+        self.with_writable_directory(|path| {
             // The application may have put a symlink or a named pipe in its place.
             let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::TRUNC | OFlags::NOFOLLOW | OFlags::NONBLOCK;
             let mut file = File::from(rustix::fs::open(path, flags, Mode::from_raw_mode(0o644))?);
@@ -294,12 +361,6 @@ impl Marker {
 
             self.sync_directory();
             Ok(())
-        });
-
-        created.map_err(|cause| {
-            let context = "cannot create the file that marks the volume as partly restored";
-            let advice = "Check that the volume is writable. If it is full, delete a file or expand the PVC";
-            EngineError::new(ErrorClass::TargetUnwritable, context, cause, advice)
         })
     }
 

@@ -11,7 +11,7 @@ use crate::block;
 use crate::credentials;
 use crate::failure::{Failed, failure_of, incomplete, operation_failed, reject_if_permanent, rejected};
 use crate::log::log;
-use crate::marker::Marker;
+use crate::marker::{self, Marker};
 use crate::ownership;
 use crate::post::ResultsClient;
 use crate::preflight::{self, TargetState};
@@ -23,7 +23,7 @@ use holdfast_core::units;
 use holdfast_engine::{
     Attribute, EarlierAttempt, EngineError, ErrorClass, Listing, Mismatch, PlanError, ProgressCounter,
     Repository, RestoreOptions, RestorePlan, Restored, Skipped, SnapshotInfo, TrustTimes,
-    is_in_system_directory,
+    is_in_system_directory, is_out_of_room,
 };
 use holdfast_protocol::ids::SnapshotId;
 use holdfast_protocol::outcome::{Failure, FailureClass, OperationResult};
@@ -156,16 +156,13 @@ impl FilePlan<'_> {
     /// Marks the target, writes the files, and removes the markers that no longer apply.
     fn execute(self, item: &RestoreItem) -> Result<Restored, Failed> {
         if self.trust_times != TrustTimes::FromStart {
-            self.mark_target(item)
-                .map_err(|failed| before_writing(failed, item))?;
+            self.mark_target(item)?;
         }
-
-        // From here on, a stall is retried only if any other failure would be.
-        let stalled = item.clone();
-        crate::watchdog::on_stall(move |stall| while_writing(stall, &stalled));
+        report_stalls_as_failed_writes(item);
 
         let resumable = self.marker.clone().resumable_with(item.options);
-        let restored = match self.changes.execute(&|| resumable.create()) {
+        let on_resumable = || resumable.create().map_err(marker::not_created);
+        let restored = match self.changes.execute(&on_resumable) {
             Ok(restored) => restored,
             Err(error) => {
                 exit_if_killed(&error, item);
@@ -179,22 +176,66 @@ impl FilePlan<'_> {
 
     /// Creates the marker, unless the application could not use the files that the Job creates.
     fn mark_target(&self, item: &RestoreItem) -> Result<(), Failed> {
-        self.marker.create()?;
+        match self.marker.create() {
+            Ok(()) => {}
+            Err(cause) if is_out_of_room(&cause) && self.changes.can_make_room() => {
+                return self.mark_full_target(item);
+            }
+            Err(cause) => return Err(before_writing(marker::not_created(cause).into(), item)),
+        }
 
-        let checked = ownership::check(&self.marker.parent(), item).and_then(|()| self.check_case());
+        let checked = self.check_volume(&self.marker, item);
         if checked.is_err() && self.target.earlier.is_none() {
             self.marker.remove();
         }
-        checked
+        checked.map_err(|failed| before_writing(failed, item))
     }
 
-    /// Rejects a volume that would merge two names of the backup. The marker shows whether the volume ignores case.
-    fn check_case(&self) -> Result<(), Failed> {
+    /// Makes as few of the planned changes as the marker needs (`docs/design/writer.md#full-volumes`).
+    fn mark_full_target(&self, item: &RestoreItem) -> Result<(), Failed> {
+        let provisional = self.marker.provisional();
+        let is_new = provisional.link();
+        if let Err(failed) = self.check_volume(&provisional, item) {
+            if is_new {
+                provisional.remove();
+            }
+            return Err(before_writing(failed, item));
+        }
+
+        log("the volume is full, so the restore first makes room for its marker file");
+        report_stalls_as_failed_writes(item);
+        let has_room = || {
+            self.marker.take_over(&provisional);
+            let is_full = self.marker.create().is_err_and(|cause| is_out_of_room(&cause));
+            if is_full && !is_new {
+                // The directory may have had no room even for the link.
+                provisional.link();
+            }
+            !is_full
+        };
+        self.changes
+            .make_room_until(&has_room)
+            .and_then(|()| self.marker.create().map_err(marker::not_created))
+            .map_err(|error| while_writing(failure_of(&error), item))?;
+        provisional.remove();
+
+        // These checks are exact only with a new file. Their failure is no rejection, because the marker stays.
+        self.check_volume(&self.marker, item)
+            .map_err(|failed| before_writing(failed, item))
+    }
+
+    /// Runs the checks that try how the volume treats a new file, as far as it has room for one.
+    fn check_volume(&self, marker: &Marker, item: &RestoreItem) -> Result<(), Failed> {
+        ownership::check(&marker.parent(), item)?;
+        self.check_case(marker)
+    }
+
+    /// Rejects a volume that would merge two names of the backup.
+    fn check_case(&self, marker: &Marker) -> Result<(), Failed> {
         let Some(path) = self.changes.case_collision() else {
             return Ok(());
         };
-        let upper_case = self.marker.parent().join(self.marker.name().to_ascii_uppercase());
-        if upper_case.symlink_metadata().is_err() {
+        if !marker.shows_that_case_is_ignored() {
             return Ok(());
         }
 
@@ -204,6 +245,12 @@ impl FilePlan<'_> {
         );
         Err(rejected(Rejection::TargetUnsuitable, message))
     }
+}
+
+/// From this call on, a stall is retried only if any other failure would be.
+fn report_stalls_as_failed_writes(item: &RestoreItem) {
+    let item = item.clone();
+    crate::watchdog::on_stall(move |stall| while_writing(stall, &item));
 }
 
 /// Removes this restore's `marker`, and those of the unfinished restores whose files it has replaced.
@@ -266,8 +313,8 @@ fn while_planning(
     error.into()
 }
 
-/// Classifies a failure before this attempt's first write. It is a rejection unless the repository is unavailable, or an
-/// earlier attempt has written.
+/// Classifies the failure of a check. It is a rejection unless the repository is unavailable, or the restore has already
+/// changed the target.
 fn before_writing(mut failed: Failed, item: &RestoreItem) -> Failed {
     // For any other user, the operator adds how to allow root.
     let target_denied = OperationResult::Restore(RestoreResult::Rejected {
@@ -278,12 +325,11 @@ fn before_writing(mut failed: Failed, item: &RestoreItem) -> Failed {
         failed.failure = failed.failure.map(|problem| format!("{problem}. {remedy}"));
     }
 
-    if reject_if_permanent(&mut failed) && Marker::of(item).exists() {
-        return incomplete(
-            failed
-                .failure
-                .map(|why| format!("{why}. An earlier attempt has written a part of the files")),
-        );
+    if reject_if_permanent(&mut failed) && !item.dry_run && Marker::of(item).exists() {
+        return incomplete(failed.failure.map(|why| {
+            let why = why.replace(". Nothing was written", "");
+            format!("{why}. The target is partly restored")
+        }));
     }
     failed
 }

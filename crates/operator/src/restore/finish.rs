@@ -120,11 +120,19 @@ async fn end_with(
         target.pvc_prime = None;
     }
 
+    after.target_unchanged = failed && write::is_target_unchanged(facts);
+    // A check speaks only for its own attempt, and an earlier one may have written.
+    let message = if failed && !after.target_unchanged {
+        message.replace(". Nothing was written", "")
+    } else {
+        message.to_owned()
+    };
+    let message = message.as_str();
+
     after.failure = failed.then(|| RunFailure {
         class: reason.reason().to_string(),
         message: message.to_owned(),
     });
-    after.target_unchanged = failed && write::is_target_unchanged(facts);
     after.next_attempt_at = None;
     after.retried_failure = None;
 
