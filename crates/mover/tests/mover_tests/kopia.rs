@@ -19,18 +19,22 @@ fn fixture() -> Fixture {
     Fixture::with(EngineKind::Kopia)
 }
 
-/// Runs the kopia CLI as an independent client.
-pub fn kopia(fixture: &Fixture, arguments: &[&str]) -> String {
-    let output = Command::new(binary())
+/// The kopia CLI as an independent client.
+pub fn command(fixture: &Fixture) -> Command {
+    let mut command = Command::new(binary());
+    command
         .env("KOPIA_PASSWORD", PASSWORD)
         .env("KOPIA_CONFIG_PATH", fixture.path("person.config"))
         .env("KOPIA_CACHE_DIRECTORY", fixture.path("person-cache"))
         .env("KOPIA_LOG_DIR", fixture.path("person-logs"))
         .env("KOPIA_CHECK_FOR_UPDATES", "false")
-        .args(["--no-progress", "--no-auto-maintenance"])
-        .args(arguments)
-        .output()
-        .unwrap();
+        .args(["--no-progress", "--no-auto-maintenance"]);
+    command
+}
+
+/// Runs [`command`], and returns its output.
+pub fn kopia(fixture: &Fixture, arguments: &[&str]) -> String {
+    let output = command(fixture).args(arguments).output().unwrap();
     let stderr = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{arguments:?}: {stderr}");
     String::from_utf8(output.stdout).unwrap()

@@ -5,6 +5,7 @@ mod cost;
 mod limits;
 mod metadata;
 mod properties;
+mod room;
 
 use crate::bucket::Bucket;
 use crate::known_damage::{assert_restorable, corrupt};
@@ -94,11 +95,14 @@ fn edit_in_place(path: &Path, byte: u8) -> std::io::Result<()> {
     file.set_modified(modified)
 }
 
-fn set_default_acl(directory: &Path) {
+fn acl() -> Vec<u8> {
     // Version 2, with entries for the owner, user 7, the group, the mask and others.
     let entries = [0x01, 0x02, 0x04, 0x10, 0x20].map(|tag| [tag, 0, 7, 0, 7, 0, 0, 0]);
-    let acl = [&[2, 0, 0, 0], entries.as_flattened()].concat();
-    setxattr(directory, "system.posix_acl_default", &acl, XattrFlags::empty()).unwrap();
+    [&[2, 0, 0, 0], entries.as_flattened()].concat()
+}
+
+fn set_default_acl(directory: &Path) {
+    setxattr(directory, "system.posix_acl_default", &acl(), XattrFlags::empty()).unwrap();
 }
 
 fn first_byte(fixture: &Fixture, path: &str) -> char {

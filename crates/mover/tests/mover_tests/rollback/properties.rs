@@ -189,7 +189,7 @@ fn resize_without_holes(path: &Path, bytes: u64) -> io::Result<()> {
 }
 
 /// What both engines store of an entry.
-fn stored_properties(path: &Path) -> String {
+pub(super) fn stored_properties(path: &Path) -> String {
     let found = path.symlink_metadata().unwrap();
     let contents = if found.is_file() {
         let hash = Sha256::digest(fs::read(path).unwrap());
@@ -269,7 +269,7 @@ fn assert_unrecorded_is_kept(directory: &Path, before: &BTreeMap<PathBuf, Unreco
 }
 
 /// The `properties` of each entry under `root`.
-fn describe<T>(root: &Path, properties: fn(&Path) -> T) -> BTreeMap<PathBuf, T> {
+pub(super) fn describe<T>(root: &Path, properties: fn(&Path) -> T) -> BTreeMap<PathBuf, T> {
     let mut all = BTreeMap::new();
     let mut pending = vec![root.to_owned()];
     while let Some(directory) = pending.pop() {

@@ -1,0 +1,282 @@
+//! Tests restores into ext4, XFS and btrfs volumes that have little or no room.
+
+mod properties;
+mod volume;
+
+use super::succeeded;
+use crate::restores::result;
+use crate::support::{Fixture, Run, on_both_engines, random_bytes};
+use holdfast_devcluster::loop_volume::FileSystem::{Btrfs, Ext4, Ext4SmallBlocks, Xfs};
+use holdfast_protocol::restore::{Rejection, RestoreResult};
+use holdfast_protocol::work::EngineKind;
+use std::fs::{self, File};
+use std::os::unix::fs::MetadataExt as _;
+use std::process::Command;
+use volume::{BALLAST, Backup, KIB, MIB, Volume, succeed};
+
+on_both_engines! {
+    |engine| engine;
+    xfs_that_a_log_has_filled_is_rolled_back: "needs xfs", "needs kopia, xfs";
+    volume_stays_marked_if_no_change_frees_room: "needs xfs", "slow, needs kopia, xfs";
+    ext4_without_inodes_loses_one_file_to_the_marker: "needs root", "slow, needs kopia, root";
+    patch_needs_room_only_for_differing_blocks: "needs btrfs", "slow, needs kopia, btrfs";
+    patch_that_runs_out_of_room_recreates_the_file: "needs btrfs", "needs kopia, btrfs";
+    small_files_fit_where_they_were_backed_up: "needs xfs", "slow, needs kopia, xfs";
+    only_file_of_a_full_volume_makes_room_for_the_marker: "slow, needs xfs", "slow, needs kopia, xfs";
+    many_patches_that_waste_room_are_recreated: "slow, needs btrfs", "slow, needs kopia, btrfs";
+    full_volume_is_unchanged_without_file_deletion: "slow, needs xfs", "slow, needs kopia, xfs";
+    changes_that_cannot_free_enough_for_the_marker_are_not_made: "slow, needs xfs", "slow, needs kopia, xfs";
+    deleting_a_clone_frees_no_room: "slow, needs xfs, btrfs", "slow, needs kopia, xfs, btrfs";
+    empty_volume_is_refused_only_if_the_data_cannot_fit: "slow, needs btrfs", "slow, needs kopia, btrfs";
+    stored_zeros_need_no_room: "slow, needs xfs", "slow, needs kopia, xfs";
+    sparse_file_on_xfs_occupies_only_its_data: "slow, needs xfs", "slow, needs kopia, xfs";
+}
+
+fn random(bytes: u64) -> Vec<u8> {
+    random_bytes(bytes as usize)
+}
+
+#[track_caller]
+fn assert_refused(run: &Run) {
+    let why = Rejection::TargetUnsuitable;
+    assert_eq!(result(run), &RestoreResult::Rejected { why }, "{}", run.message);
+    assert!(run.cause().contains("too little room"), "{}", run.message);
+}
+
+/// Asserts that the failed `run` admits its changes, and that an ordinary backup fails.
+#[track_caller]
+fn assert_partly_restored(volume: &Volume, run: &Run) {
+    assert!(
+        run.cause().contains("The target is partly restored"),
+        "{}",
+        run.message
+    );
+    assert!(!run.message.contains("Nothing was written"), "{}", run.message);
+
+    let backup = volume.try_backup(None);
+    assert!(backup.cause().contains("is unfinished"), "{}", backup.message);
+}
+
+/// Rolls back, and returns whether the file `name` has stayed the same file.
+fn rollback_keeps(volume: &Volume, backup: &Backup, name: &str) -> bool {
+    let created = || volume.path(name).metadata().unwrap().created().unwrap();
+    let before = created();
+    volume.roll_back(backup);
+    created() == before
+}
+
+fn xfs_that_a_log_has_filled_is_rolled_back(engine: EngineKind) {
+    let volume = Volume::new(engine, Xfs, MIB);
+    volume.write("data", &random(100 * KIB));
+    volume.write("log", b"started");
+    let backup = volume.back_up();
+
+    for log in ["log", "new.log"] {
+        volume.use_all_blocks(log);
+        assert!(rollback_keeps(&volume, &backup, "log"));
+    }
+}
+
+fn only_file_of_a_full_volume_makes_room_for_the_marker(engine: EngineKind) {
+    let volume = Volume::new(engine, Xfs, MIB);
+    volume.write_at("image", 2 * MIB, b"end");
+    let backup = volume.back_up();
+
+    volume.write_at("image", 0, &random(512 * KIB));
+    volume.use_all_blocks(BALLAST);
+    volume.roll_back(&backup);
+
+    volume.use_all_blocks("image");
+    assert!(rollback_keeps(&volume, &backup, "image"));
+}
+
+fn volume_stays_marked_if_no_change_frees_room(engine: EngineKind) {
+    let volume = Volume::new(engine, Xfs, MIB);
+    // The provisional marker links to this file, which must not make it look like that of selected paths.
+    volume.write("data", br#"{"paths":["other"]}"#);
+    let backup = volume.back_up();
+    volume.use_all_blocks("log");
+
+    // An open file keeps its blocks.
+    let log = File::open(volume.path("log")).unwrap();
+    let item = volume.rollback_item(&backup);
+    assert_partly_restored(&volume, &volume.run(item.clone()));
+    assert_partly_restored(&volume, &volume.run(item.clone()));
+
+    drop(log);
+    crate::support::wait_until("XFS frees the blocks", || volume.free_bytes() > 512 * KIB);
+    volume.assert_restores(item, &backup);
+}
+
+fn ext4_without_inodes_loses_one_file_to_the_marker(engine: EngineKind) {
+    let volume = Volume::new(engine, Ext4, MIB);
+    volume.write("data", b"kept");
+    let backup = volume.back_up();
+
+    // The restore stops at its first ordinary deletion, because this directory is immutable.
+    fs::create_dir(volume.path("immutable")).unwrap();
+    let chattr = |flag| succeed(Command::new("chattr").arg(flag).arg(volume.path("immutable")));
+    chattr("+i");
+    volume.use_all_inodes("sessions");
+    let count = || fs::read_dir(volume.path("sessions")).unwrap().count();
+    let before = count();
+
+    succeeded(volume.dry_run(&backup));
+    assert_partly_restored(&volume, &volume.run(volume.rollback_item(&backup)));
+    assert_eq!(count(), before - 1);
+
+    chattr("-i");
+    volume.assert_restores(volume.rollback_item(&backup), &backup);
+}
+
+fn full_volume_is_unchanged_without_file_deletion(engine: EngineKind) {
+    let volume = Volume::new(engine, Xfs, MIB);
+    volume.write("log", b"started");
+    let backup = volume.back_up();
+    volume.use_all_blocks("log");
+
+    for dry_run in [true, false] {
+        let mut item = volume.rollback_item(&backup);
+        item.options.delete_extra = false;
+        item.dry_run = dry_run;
+        assert_refused(&volume.run(item));
+    }
+    assert!(volume.path("log").metadata().unwrap().len() > 512 * KIB);
+}
+
+fn changes_that_cannot_free_enough_for_the_marker_are_not_made(engine: EngineKind) {
+    let volume = Volume::new(engine, Xfs, MIB);
+    volume.write("data", b"old");
+    volume.use_all_blocks("log");
+    let backup = volume.back_up();
+    volume.write_at("data", 0, b"new");
+
+    assert_refused(&volume.dry_run(&backup));
+    assert_refused(&volume.run(volume.rollback_item(&backup)));
+    assert_eq!(fs::read(volume.path("data")).unwrap(), b"new");
+}
+
+fn patch_needs_room_only_for_differing_blocks(engine: EngineKind) {
+    let volume = Volume::new(engine, Btrfs, 5 * MIB);
+    volume.write("database", &random(4 * MIB));
+    let backup = volume.back_up();
+
+    for page in 0..15 {
+        volume.write_at("database", page * 256 * KIB, &random(4 * KIB));
+    }
+    volume.leave_free(BALLAST, 256 * KIB);
+    assert!(rollback_keeps(&volume, &backup, "database"));
+}
+
+fn patch_that_runs_out_of_room_recreates_the_file(engine: EngineKind) {
+    roll_back_a_large_change_on_full_btrfs(Fixture::with(engine));
+}
+
+#[test]
+#[ignore = "slow, needs kopia, btrfs"]
+fn second_pass_through_kopia_keeps_the_proven_files() {
+    roll_back_a_large_change_on_full_btrfs(Fixture::through_kopia());
+}
+
+fn roll_back_a_large_change_on_full_btrfs(fixture: Fixture) {
+    let volume = Volume::with_fixture(fixture, Btrfs, 4 * MIB);
+    volume.write("database", &random(2 * MIB));
+    volume.write("unchanged", &random(100 * KIB));
+    let backup = volume.back_up();
+
+    volume.write_at("database", 0, &random(MIB));
+    volume.use_all_blocks(BALLAST);
+    assert!(rollback_keeps(&volume, &backup, "unchanged"));
+}
+
+fn many_patches_that_waste_room_are_recreated(engine: EngineKind) {
+    let volume = Volume::new(engine, Btrfs, 8 * MIB);
+    // Each patch leaves the first block in use, and with it the whole old extent.
+    let write_tables = || {
+        for number in 0..60 {
+            volume.write(&format!("{number}"), &[vec![1; 4096], random(60 * KIB)].concat());
+        }
+    };
+    write_tables();
+    volume.write("deleted", &random(2 * MIB));
+    let backup = volume.back_up();
+
+    volume.clear();
+    write_tables();
+    volume.leave_free(BALLAST, 2 * MIB + 256 * KIB);
+    volume.roll_back(&backup);
+}
+
+fn deleting_a_clone_frees_no_room(engine: EngineKind) {
+    for file_system in [Xfs, Btrfs] {
+        let volume = Volume::new(engine, file_system, 3 * MIB);
+        volume.write("original", &random(2 * MIB));
+        volume.clone_file("original", "clone");
+        let backup = volume.back_up();
+
+        volume.write_at("clone", MIB, b"changed");
+        volume.use_all_blocks("log");
+        volume.roll_back(&backup);
+
+        fs::rename(volume.path("clone"), volume.path("renamed")).unwrap();
+        assert_refused(&volume.dry_run(&backup));
+    }
+}
+
+fn small_files_fit_where_they_were_backed_up(engine: EngineKind) {
+    for file_system in [Xfs, Ext4SmallBlocks] {
+        let volume = Volume::new(engine, file_system, 4 * MIB);
+        for number in 0..300 {
+            volume.write(&format!("{number}/file"), &random(500));
+        }
+        volume.leave_free(BALLAST, 400 * KIB);
+        let backup = volume.back_up();
+
+        volume.assert_restores(volume.rollback_item(&backup), &backup);
+        volume.clear();
+        volume.assert_restores(volume.restore_item(&backup), &backup);
+    }
+}
+
+fn empty_volume_is_refused_only_if_the_data_cannot_fit(engine: EngineKind) {
+    let volume = Volume::new(engine, Btrfs, 16 * MIB);
+    volume.write("text", &vec![b'x'; 12 << 20]);
+    for copy in ["1", "2", "3"] {
+        volume.clone_file("text", copy);
+    }
+    let backup = volume.back_up();
+    volume.clear();
+    volume.leave_free(BALLAST, 12 * MIB);
+    assert_refused(&volume.run(volume.restore_item(&backup)));
+
+    succeed(
+        Command::new("mount")
+            .args(["-o", "remount,compress"])
+            .arg(volume.root()),
+    );
+    volume.assert_restores(volume.restore_item(&backup), &backup);
+}
+
+fn stored_zeros_need_no_room(engine: EngineKind) {
+    let volume = Volume::new(engine, Xfs, 18 * MIB);
+    volume.write("journal", &vec![0; 16 << 20]);
+    let backup = volume.back_up();
+
+    volume.clear();
+    volume.leave_free(BALLAST, MIB);
+    volume.assert_restores(volume.restore_item(&backup), &backup);
+}
+
+fn sparse_file_on_xfs_occupies_only_its_data(engine: EngineKind) {
+    let volume = Volume::new(engine, Xfs, 50 * MIB);
+    volume.open("image").set_len(8 * MIB).unwrap();
+    for number in 0..8 {
+        volume.write_at("image", number * MIB, &random(512 * KIB));
+    }
+    let backup = volume.back_up();
+
+    volume.clear();
+    volume.assert_restores(volume.restore_item(&backup), &backup);
+    let allocated = volume.path("image").metadata().unwrap().blocks() * 512;
+    assert!(allocated <= 4 * MIB + 8 * KIB, "{allocated}");
+}
