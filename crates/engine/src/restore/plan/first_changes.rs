@@ -2,7 +2,7 @@
 
 use super::decide::{Action, Method, Step};
 use crate::MARKER_PREFIX;
-use crate::restore::local::{has_size, has_time};
+use crate::restore::local::has_size_and_time;
 use crate::survey::allocated;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -76,7 +76,7 @@ impl FirstChanges {
     pub(super) fn add_step(&mut self, step: &Step) {
         let Step { path, entry, .. } = step;
         let Some(found) = &step.found else { return };
-        if has_size(found, entry) && has_time(found, entry) {
+        if has_size_and_time(found, entry) {
             return;
         }
 

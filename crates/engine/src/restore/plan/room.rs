@@ -129,6 +129,7 @@ impl Room {
     pub(super) fn add(&mut self, step: &Step, volume: &Volume) {
         if let Some(old) = &step.found
             && !step.looks_unchanged()
+            && !step.keeps_attributes
         {
             self.deleted_or_replaced.add(&step.path, old);
         }

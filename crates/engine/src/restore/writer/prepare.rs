@@ -79,6 +79,10 @@ impl Writer<'_> {
             let Some(found) = found.as_ref().filter(|found| !found.is_dir()) else {
                 return Ok(());
             };
+            // Only the existing file has these attributes.
+            if step.keeps_attributes {
+                return Ok(());
+            }
             // A file that the Job's user may not delete can only be patched again.
             if shortage.recreates(path, found) && self.delete(path).is_ok() {
                 return Ok(());
@@ -92,7 +96,7 @@ impl Writer<'_> {
                     self.truncate(path, entry.size).map_err(self.failed(path))
                 }
                 MakeRoom::Shorten if has_excess => self.delete(path),
-                MakeRoom::Delete if !step.looks_unchanged() && !step.keeps_attributes => self.delete(path),
+                MakeRoom::Delete if !step.looks_unchanged() => self.delete(path),
                 MakeRoom::No | MakeRoom::Shorten | MakeRoom::Delete => Ok(()),
             }
         })?;
