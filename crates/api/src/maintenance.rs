@@ -116,7 +116,7 @@ pub struct MaintenanceSchedule {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct CronSpec {
-    /// Five-field cron expression, or a macro such as `@daily`. `H` is a stable value derived from the object's UID.
+    /// Five-field cron expression, or a macro such as `@daily`. `H` is a stable value derived from the namespace and name.
     #[schemars(length(min = 1, max = 128))]
     pub cron: String,
     /// Maximum delay added to each run, such as `5m`. At most 24h.

@@ -47,7 +47,7 @@ pub struct SnapshotScheduleSpec {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ScheduleTimes {
-    /// Five-field cron expression, or a macro such as `@daily`. `H` is a stable value derived from the schedule's UID.
+    /// Five-field cron expression, or a macro such as `@daily`. `H` is a stable value derived from the namespace and name.
     #[schemars(length(min = 1, max = 128))]
     pub cron: String,
     /// Maximum delay added to each run, such as `5m`. At most 24h. Defaults to the repository's

@@ -387,7 +387,18 @@ pub fn duration(text: &str) -> Option<SignedDuration> {
     (number.is_empty() && !text.is_empty()).then(|| SignedDuration::from_secs(total))
 }
 
-/// Parses the `cron`, `timezone` and `jitter` fields of a schedule. The UID of the object seeds the jitter.
+/// The seed of `H` and the jitter in an object's schedules. It omits the UID, so that re-creating the object moves no run.
+#[must_use]
+pub fn schedule_seed<K: kube::Resource<DynamicType = ()>>(object: &K) -> String {
+    let metadata = object.meta();
+    let namespace = metadata.namespace.as_deref().unwrap_or_default();
+    let name = metadata.name.as_deref().unwrap_or_default();
+
+    // The digest spreads names that differ in only one character.
+    holdfast_core::hash::hex_digest_of([&*K::kind(&()), namespace, name], 16)
+}
+
+/// Parses the `cron`, `timezone` and `jitter` fields of a schedule. `seed` is the object's [`schedule_seed`].
 ///
 /// # Errors
 /// If the cron expression or time zone is invalid, or `jitter` is not a [`duration`] of at most 24 hours.
@@ -395,13 +406,13 @@ pub fn timetable(
     cron: &str,
     timezone: Option<&str>,
     jitter: Option<&str>,
-    uid: &str,
+    seed: &str,
 ) -> Result<Timetable, ScheduleError> {
     let jitter = match jitter {
         Some(text) => duration(text).ok_or(ScheduleError::Jitter)?,
         None => SignedDuration::ZERO,
     };
-    Timetable::new(cron, timezone, jitter, uid)
+    Timetable::new(cron, timezone, jitter, seed)
 }
 
 /// A cron schedule. Time zone and jitter default to the repository's `scheduleDefaults`.
@@ -409,7 +420,7 @@ pub fn timetable(
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct PeriodicSchedule {
-    /// Five-field cron expression, or a macro such as `@daily`. `H` is a stable value derived from the object's UID.
+    /// Five-field cron expression, or a macro such as `@daily`. `H` is a stable value derived from the namespace and name.
     #[schemars(length(min = 1, max = 128))]
     pub cron: String,
     /// Maximum delay added to each run, such as `5m`. At most 24h.

@@ -1,6 +1,6 @@
 //! Parses five-field cron expressions, with Jenkins-style `H` to spread schedules over time.
 //!
-//! `H`, `H/15`, `H(0-29)` and `H(0-29)/10` resolve to stable values derived from the schedule's UID. For the
+//! `H`, `H/15`, `H(0-29)` and `H(0-29)/10` resolve to stable values derived from the schedule's seed. For the
 //! day of the month, `H` picks 1 to 28 so that it occurs in every month.
 
 use crate::hash::fnv1a;
@@ -116,12 +116,12 @@ impl fmt::Display for Field {
     }
 }
 
-/// Parses the cron expression of the schedule with this UID.
+/// Parses the cron expression of a schedule. `seed` determines the values of `H`.
 ///
 /// # Errors
 /// As for [`substitute`], or [`ScheduleError::Cron`] for other syntax errors.
-pub fn parse(pattern: &str, uid: &str) -> Result<Cron, ScheduleError> {
-    let plain = substitute(pattern, uid)?;
+pub fn parse(pattern: &str, seed: &str) -> Result<Cron, ScheduleError> {
+    let plain = substitute(pattern, seed)?;
     CronParser::builder()
         .seconds(Seconds::Disallowed)
         .year(Year::Disallowed)
@@ -135,11 +135,11 @@ pub fn parse(pattern: &str, uid: &str) -> Result<Cron, ScheduleError> {
         })
 }
 
-/// Expands a macro such as `@daily` as a Kubernetes CronJob does, and replaces every `H` with the value derived from `uid`.
+/// Expands a macro such as `@daily` as a Kubernetes CronJob does, and replaces every `H` with the value derived from `seed`.
 ///
 /// # Errors
 /// If there are not exactly five fields or an `H` token is invalid.
-pub fn substitute(pattern: &str, uid: &str) -> Result<String, ScheduleError> {
+pub fn substitute(pattern: &str, seed: &str) -> Result<String, ScheduleError> {
     let pattern = match pattern {
         "@hourly" => "0 * * * *",
         "@daily" | "@midnight" => "0 0 * * *",
@@ -154,19 +154,19 @@ pub fn substitute(pattern: &str, uid: &str) -> Result<String, ScheduleError> {
         return Err(ScheduleError::Fields(fields.len()));
     }
 
-    let seed = fnv1a(uid.bytes());
+    let hash = fnv1a(seed.bytes());
     let mut plain = Vec::with_capacity(fields.len());
     for (field, text) in Field::ALL.into_iter().zip(fields) {
         let tokens: Result<Vec<String>, ScheduleError> = text
             .split(',')
-            .map(|token| substitute_token(token, field, seed))
+            .map(|token| substitute_token(token, field, hash))
             .collect();
         plain.push(tokens?.join(","));
     }
     Ok(plain.join(" "))
 }
 
-fn substitute_token(token: &str, field: Field, seed: u64) -> Result<String, ScheduleError> {
+fn substitute_token(token: &str, field: Field, hash: u64) -> Result<String, ScheduleError> {
     let Some(rest) = token.strip_prefix('H') else {
         return Ok(token.to_owned());
     };
@@ -177,7 +177,7 @@ fn substitute_token(token: &str, field: Field, seed: u64) -> Result<String, Sche
         min: *field.range().start(),
         max: *field.range().end(),
     })?;
-    Ok(hashed.resolve(seed.rotate_right(field.rotation())))
+    Ok(hashed.resolve(hash.rotate_right(field.rotation())))
 }
 
 /// A token of the form `H(from-to)/step`.

@@ -171,7 +171,10 @@ pub fn decide(
     let suspended = facts.suspend.then_some(ScheduleWait::Suspended);
 
     let Some(slot) = facts.pending_slot() else {
-        return Ok(SchedulePlan::idle(suspended, timetable.next_after(now)?));
+        // As in a CronJob, a slot between the creation and the first reconcile still runs.
+        let is_new = facts.recorded_slot.is_none() && facts.last.is_none();
+        let since = if is_new { facts.created_at.min(now) } else { now };
+        return Ok(SchedulePlan::idle(suspended, timetable.next_after(since)?));
     };
     if slot > now {
         return Ok(SchedulePlan::idle(suspended, slot));

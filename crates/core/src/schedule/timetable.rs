@@ -1,6 +1,6 @@
 //! Computes a schedule's run times from its cron expression, time zone and jitter.
 //!
-//! Jitter is derived from the schedule's UID and the cron time, so all replicas agree. A fixed time of day
+//! Jitter is derived from the schedule's seed and the cron time, so all replicas agree. A fixed time of day
 //! runs exactly once on daylight saving transitions. The time zone database is compiled in.
 
 use super::cron::{self, ScheduleError};
@@ -19,7 +19,7 @@ pub const MAX_JITTER: SignedDuration = SignedDuration::from_hours(24);
 /// use holdfast_core::schedule::Timetable;
 /// use jiff::SignedDuration;
 ///
-/// let nightly = Timetable::new("0 3 * * *", Some("Europe/Berlin"), SignedDuration::ZERO, "schedule-uid")?;
+/// let nightly = Timetable::new("0 3 * * *", Some("Europe/Berlin"), SignedDuration::ZERO, "seed")?;
 ///
 /// let next = nightly.next_after("2026-01-01T12:00:00Z".parse()?)?;
 /// assert_eq!(next.to_string(), "2026-01-02T02:00:00Z");
@@ -31,11 +31,11 @@ pub struct Timetable {
     pattern: String,
     timezone: TimeZone,
     jitter_seconds: u64,
-    uid: String,
+    seed: String,
 }
 
 impl Timetable {
-    /// Parses a schedule. The time zone defaults to UTC.
+    /// Parses a schedule. The time zone defaults to UTC. `seed` determines `H` and the jitter.
     ///
     /// # Errors
     /// If the cron expression or time zone is invalid, or `jitter` is outside 0 to [`MAX_JITTER`].
@@ -43,7 +43,7 @@ impl Timetable {
         pattern: &str,
         timezone: Option<&str>,
         jitter: SignedDuration,
-        uid: &str,
+        seed: &str,
     ) -> Result<Self, ScheduleError> {
         if jitter.is_negative() || jitter > MAX_JITTER {
             return Err(ScheduleError::Jitter);
@@ -57,11 +57,11 @@ impl Timetable {
         };
 
         Ok(Self {
-            cron: cron::parse(pattern, uid)?,
+            cron: cron::parse(pattern, seed)?,
             pattern: pattern.to_owned(),
             timezone,
             jitter_seconds: u64::try_from(jitter.as_secs()).unwrap_or(0),
-            uid: uid.to_owned(),
+            seed: seed.to_owned(),
         })
     }
 
@@ -110,7 +110,7 @@ impl Timetable {
         if self.jitter_seconds == 0 {
             return SignedDuration::ZERO;
         }
-        let drawn = fnv1a(self.uid.bytes().chain(at.as_second().to_le_bytes())) % self.jitter_seconds;
+        let drawn = fnv1a(self.seed.bytes().chain(at.as_second().to_le_bytes())) % self.jitter_seconds;
         SignedDuration::from_secs(i64::try_from(drawn).unwrap_or(0))
     }
 }

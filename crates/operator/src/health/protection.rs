@@ -202,7 +202,7 @@ fn schedule(schedule: &SnapshotSchedule) -> Option<Schedule> {
             cron,
             next.timezone.as_deref(),
             next.jitter.as_deref(),
-            &schedule.uid()?,
+            &holdfast_api::shared::schedule_seed(schedule),
         )
         .ok()?,
         active_since: status.active_since?,

@@ -86,7 +86,7 @@ pub fn observe(ctx: &Context, key: &ObjectKey, schedule: Arc<SnapshotSchedule>) 
 
     let facts = schedule_facts(&schedule, &ready, &effective);
 
-    let timetable = timetable(&schedule, &effective, &uid);
+    let timetable = timetable(&schedule, &effective);
     ObservedSchedule {
         schedule,
         ready,
@@ -200,7 +200,7 @@ fn children_of(
         .collect()
 }
 
-fn timetable(schedule: &SnapshotSchedule, effective: &Effective, uid: &str) -> Result<Timetable, String> {
+fn timetable(schedule: &SnapshotSchedule, effective: &Effective) -> Result<Timetable, String> {
     let errors = holdfast_api::validate::schedule(&schedule.spec, schedule.metadata.namespace.as_deref());
     if !errors.is_empty() {
         return Err(errors
@@ -213,7 +213,8 @@ fn timetable(schedule: &SnapshotSchedule, effective: &Effective, uid: &str) -> R
     let times = &schedule.spec.schedule;
     let timezone = effective.timezone.as_deref();
     let jitter = effective.jitter.as_deref();
-    holdfast_api::shared::timetable(&times.cron, timezone, jitter, uid).map_err(|error| {
+    let seed = holdfast_api::shared::schedule_seed(schedule);
+    holdfast_api::shared::timetable(&times.cron, timezone, jitter, &seed).map_err(|error| {
         let message = error.at("spec.schedule");
         if effective.inherited {
             format!("{message}. Unset fields are inherited from the repository's spec.scheduleDefaults")

@@ -159,7 +159,7 @@ fn time_zone_and_jitter_are_checked() {
 }
 
 #[test]
-fn h_is_stable_per_uid() {
+fn h_is_stable_per_seed() {
     assert_eq!(
         substitute("H H H H H", UID).unwrap(),
         "36 21 26 1 0",
@@ -237,6 +237,7 @@ fn jitter_longer_than_interval_loses_no_slots() {
 fn first_reconcile_only_records_next_slot() {
     let plan = daily(
         &ScheduleFacts {
+            created_at: at("2026-01-02T01:59:59Z"),
             recorded_slot: None,
             ..facts()
         },

@@ -3,7 +3,7 @@
 use crate::jobs::Blocked;
 use crate::periodic::timetable;
 use holdfast_api::maintenance::{CronSpec, FULL_CRON, MaintenanceSchedule, QUICK_CRON};
-use holdfast_api::shared::PeriodicSchedule;
+use holdfast_api::shared::{PeriodicSchedule, schedule_seed};
 use holdfast_api::{Maintenance, names};
 use holdfast_core::periodic::maintenance::Effort;
 use holdfast_core::periodic::{LastRun, Recurrence};
@@ -77,7 +77,7 @@ fn parse(maintenance: &Maintenance, effort: Effort, now: Timestamp) -> Result<Ti
         timezone,
     };
 
-    timetable::parse(schedule, None, &maintenance.uid().unwrap_or_default(), now).map_err(|error| {
+    timetable::parse(schedule, None, &schedule_seed(maintenance), now).map_err(|error| {
         // Both modes share the time zone field.
         let message = if matches!(error, ScheduleError::TimeZone(_)) {
             error.at("spec.schedule")

@@ -105,8 +105,8 @@ impl PeriodicJob for ReplicationJob {
         }
 
         let schedule = replication.spec.schedule.clone();
-        let uid = replication.uid().unwrap_or_default();
-        let timetable = timetable::parse(schedule, Some(&source), &uid, ctx.clock.now())
+        let seed = holdfast_api::shared::schedule_seed(replication);
+        let timetable = timetable::parse(schedule, Some(&source), &seed, ctx.clock.now())
             .map_err(|error| blocked(Reason::InvalidSchedule, error.at("spec.schedule")))?;
 
         let status = replication.status.clone().unwrap_or_default();

@@ -212,9 +212,9 @@ fn recurrence(
 ) -> Result<Recurrence, StartError> {
     let policy = &*target.policy;
     let repository = target.repository_key().and_then(|key| ctx.cache.repository(&key));
-    let uid = policy.uid().unwrap_or_default();
+    let seed = holdfast_api::shared::schedule_seed(policy);
     let timetable = schedule
-        .map(|schedule| timetable::parse(schedule, repository.as_deref(), &uid, ctx.clock.now()))
+        .map(|schedule| timetable::parse(schedule, repository.as_deref(), &seed, ctx.clock.now()))
         .transpose()
         .map_err(|error| {
             let path = format!("spec.verification.{}.schedule", mode.as_str());

@@ -129,11 +129,12 @@ async fn due_run_copies_once_and_schedules_the_next() {
     assert_eq!(input(&fixture)["mustExist"], true);
     assert_eq!(finish(&fixture, copied(0)).await, "Succeeded");
     let status = status(&fixture);
+    let replication = fixture.ctx.cache.replication(&ObjectKey::new("backup", "copy"));
     let timetable = Timetable::new(
         "0 3 1 1 *",
         Some("Asia/Kolkata"),
         SignedDuration::from_hours(6),
-        "copy",
+        &holdfast_api::shared::schedule_seed(&*replication.unwrap()),
     );
     assert_eq!(
         status["nextScheduledAt"],

@@ -229,11 +229,14 @@ async fn cron_timezone_and_jitter_determine_the_next_run() {
         .strftime("%-M %-H * * *")
         .to_string();
     let jitter = SignedDuration::from_hours(6);
-    let timetable = holdfast_core::schedule::Timetable::new(&cron, Some("Asia/Kolkata"), jitter, "policy");
-    let expected = timetable.unwrap().next_after(now).unwrap();
     for mode in ["quick", "deep"] {
         let schedule = json!({ "cron": cron, "timezone": "Asia/Kolkata", "jitter": "6h" });
         let fixture = verifying(json!({ mode: { "schedule": schedule } }));
+        let policy = fixture.ctx.cache.policy(&ObjectKey::new("backup", "p")).unwrap();
+        let seed = holdfast_api::shared::schedule_seed(&*policy);
+        let timetable = holdfast_core::schedule::Timetable::new(&cron, Some("Asia/Kolkata"), jitter, &seed);
+        let expected = timetable.unwrap().next_after(now).unwrap();
+
         fixture.server.set_created(&policy_path(), now);
         let Next::After(delay) = reconcile(&fixture).await else {
             panic!("not scheduled")

@@ -33,7 +33,7 @@ async fn made(times: Value, due: Option<SignedDuration>) -> (usize, Value) {
             "apiVersion": "kopiur.home-operations.com/v1alpha1", "kind": "SnapshotSchedule",
             "metadata": {
                 "name": "nightly", "namespace": "backup", "uid": "sched", "generation": 1,
-                "creationTimestamp": "2026-01-01T00:00:00Z",
+                "creationTimestamp": Timestamp::now().strftime("%Y-%m-%dT%H:%M:%SZ").to_string(),
                 "finalizers": ["kopiur.home-operations.com/schedule-cleanup"],
             },
             "spec": { "policyRef": { "name": "p" }, "schedule": times },
