@@ -57,8 +57,8 @@ fn wait_message(wait: ScheduleWait) -> String {
             "spec.schedule.suspend is true, so no backups start. Set it to false to resume."
         }
         ScheduleWait::PolicyNotReady => {
-            "No referenced SnapshotPolicy is ready: it is missing, invalid, suspended or terminating, or \
-             selects no PVC. Check the policy's conditions. The backup starts once a policy is ready."
+            "No referenced SnapshotPolicy is ready: it is missing, invalid, suspended or terminating. \
+             Check the policy's conditions. The backup starts once a policy is ready."
         }
         ScheduleWait::FanoutTooLarge => {
             return format!(

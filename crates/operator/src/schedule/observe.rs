@@ -24,6 +24,8 @@ pub struct ObservedSchedule {
     pub ready: Vec<ScheduledPolicy>,
     /// Whether the schedule has policies, and each is suspended or has only suspended repositories.
     pub policies_suspended: bool,
+    /// Whether a policy is valid and not suspended. It may have no targets.
+    pub has_ready_policy: bool,
     /// The Snapshots that the schedule owns.
     pub children: Vec<Arc<SnapshotView>>,
     /// The health of the PVCs of the schedule's policies.
@@ -74,10 +76,10 @@ pub fn observe(ctx: &Context, key: &ObjectKey, schedule: Arc<SnapshotSchedule>) 
         })
         .collect();
 
-    let ready: Vec<ScheduledPolicy> = policies
-        .into_iter()
-        .filter(|p| is_ready(p))
-        .flat_map(|policy| targets::active(&ctx.cache, &policy))
+    let ready_policies: Vec<_> = policies.iter().filter(|policy| is_ready(policy)).collect();
+    let ready: Vec<ScheduledPolicy> = ready_policies
+        .iter()
+        .flat_map(|policy| targets::active(&ctx.cache, policy))
         .map(|target| ScheduledPolicy {
             children: children_of(&schedule, &target, &children),
             target,
@@ -91,6 +93,7 @@ pub fn observe(ctx: &Context, key: &ObjectKey, schedule: Arc<SnapshotSchedule>) 
         schedule,
         ready,
         policies_suspended,
+        has_ready_policy: !ready_policies.is_empty(),
         children,
         health,
         effective,

@@ -87,30 +87,18 @@ pub async fn report(
     let generation = observed.schedule.metadata.generation;
     let next_slot = slot_of(observed, plan.next_slot);
     let RunHistory { failures, succeeded } = history(&observed.children);
-    let Readiness {
-        mut ready,
-        mut reason,
-        mut message,
-    } = ready_condition(plan.wait, plan.missed);
-    if ready
-        && !observed.facts.suspend
-        && let Some((cause, details)) = problem(observed)
-    {
-        ready = false;
-        reason = cause;
-        message = details;
-    }
 
+    let planned = ready_condition(plan.wait, plan.missed);
+    let problem = problem(observed);
     let is_retired = !observed.health.is_empty() && observed.health.iter().all(|pvc| pvc.entry.retired);
+    let is_stalled = (!planned.ready || problem.is_some()) && !is_retired;
     ctx.metrics
-        .schedule_stalled(&ObjectKey::of(&*observed.schedule), Some(!ready && !is_retired));
-    // The metric still reports the missing backups, but a deliberate pause must not fail a GitOps health check.
-    if !ready && observed.policies_suspended {
-        ready = true;
-        reason = Reason::Suspended;
-        message =
-            "No backups run, because the schedule's policies or their repositories are suspended, or their PVCs are retired.".into();
-    }
+        .schedule_stalled(&ObjectKey::of(&*observed.schedule), Some(is_stalled));
+    let Readiness {
+        ready,
+        reason,
+        message,
+    } = readiness(observed, planned, problem);
 
     write_status(ctx, observed, |status| {
         if let Some(slot) = plan.run {
@@ -137,6 +125,35 @@ pub async fn report(
     .await
 }
 
+/// The `Ready` condition. Deployment tools wait for it, so it is true whenever the schedule's configuration can work. Its
+/// reason still shows why there are no backups (`docs/design/backups.md#schedules`).
+fn readiness(
+    observed: &ObservedSchedule,
+    planned: Readiness,
+    problem: Option<(Reason, String)>,
+) -> Readiness {
+    let (reason, message) = if observed.policies_suspended && (!planned.ready || problem.is_some()) {
+        let message = "No backups run, because the schedule's policies or their repositories are suspended, or their PVCs \
+                       are retired.";
+        (Reason::Suspended, message.to_owned())
+    } else if planned.reason == Reason::PolicyNotReady && observed.has_ready_policy {
+        let message = "The schedule's policies have no PVC to back up. Check their SourcesReady conditions.";
+        (Reason::SourcePvcMissing, message.to_owned())
+    } else if planned.ready
+        && let Some(problem) = problem
+    {
+        problem
+    } else {
+        return planned;
+    };
+
+    Readiness {
+        ready: true,
+        reason,
+        message,
+    }
+}
+
 /// Sets `status.lastSuccessfulSchedule`, unless it already names the Snapshot.
 fn record_success(
     status: &mut SnapshotScheduleStatus,
@@ -161,6 +178,10 @@ fn record_success(
 
 /// The reason and message of the first problem that shows that the schedule produces no backups.
 fn problem(observed: &ObservedSchedule) -> Option<(Reason, String)> {
+    if observed.facts.suspend {
+        return None;
+    }
+
     let mut problems = observed.health.iter().flat_map(|target| &target.entry.problems);
     problems.find_map(|problem| {
         // Other obstacles are common during a rollout, and count only once they make a backup late.

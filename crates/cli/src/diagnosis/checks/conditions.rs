@@ -300,8 +300,7 @@ impl<'a> Relevance<'a> {
                     .volumes_of(Some(&object.object_name()))
                     .any(Volume::is_absent)
         } else {
-            // A schedule summarises the health of its PVCs.
-            condition.reason == Reason::BackupFailed || condition.reason == Reason::BackupsOverdue
+            false
         }
     }
 }

@@ -640,24 +640,23 @@ async fn scheduled_snapshots_follow_policy_deletion_default() {
 }
 
 #[tokio::test]
-async fn schedule_without_successful_backups_is_not_ready() {
+async fn schedule_without_successful_backups_stays_ready_and_shows_the_problem() {
     let fixture = Fixture::new(10);
     fixture.policy_of("web", |_| {});
     fixture.due_schedule(named("Forbid"));
-    let expect = async |ready: &str, reason: &str| {
+    let expect = async |reason: &str| {
         fixture.schedule_now().await;
         let condition = fixture.schedule_condition("Ready");
-        assert_eq!(condition.0, ready, "{condition:?}");
-        assert!(ready == "True" || condition.1 == reason, "{condition:?}");
-        let gauge = format!("schedule=\"nightly\"}} {}", u8::from(ready == "False"));
+        assert_eq!((&*condition.0, &*condition.1), ("True", reason), "{condition:?}");
+        let gauge = format!("schedule=\"nightly\"}} {}", u8::from(reason != "Scheduled"));
         assert!(fixture.ctx.metrics.runtime.text().contains(&gauge));
     };
-    expect("True", "").await;
+    expect("Scheduled").await;
     let child = format!(
         "{GROUP}/snapshots/{}",
         fixture.children()[0]["metadata"]["name"].as_str().unwrap()
     );
-    for (minutes, ready) in [(20, "True"), (40, "False")] {
+    for (minutes, reason) in [(20, "Scheduled"), (40, "BackupsOverdue")] {
         let pvc = "/api/v1/namespaces/backup/persistentvolumeclaims/web".to_owned();
         fixture.server.edit(&schedule_path(), |schedule| {
             schedule["status"]["activeSince"] = json!(Timestamp::now() - SignedDuration::from_mins(minutes));
@@ -667,7 +666,7 @@ async fn schedule_without_successful_backups_is_not_ready() {
                 .server
                 .set_created(&path, Timestamp::now() - SignedDuration::from_mins(minutes));
         }
-        expect(ready, "BackupsOverdue").await;
+        expect(reason).await;
     }
     // A manual backup that succeeded after the stuck run was due does not hide the stall.
     let ago = |minutes| json!(Timestamp::now() - SignedDuration::from_mins(minutes));
@@ -679,13 +678,31 @@ async fn schedule_without_successful_backups_is_not_ready() {
         s["spec"]["policyRef"] = json!({ "name": "web" });
         s["status"] = json!({ "phase": "Succeeded", "timing": { "startTime": ago(38), "endTime": ago(38) } });
     });
-    expect("False", "BackupsOverdue").await;
+    expect("BackupsOverdue").await;
     fixture
         .server
         .edit(&child, |s| s["status"]["phase"] = json!("Failed"));
-    expect("False", "BackupFailed").await;
+    expect("BackupFailed").await;
     fixture.server.edit(&child, |s| {
         s["status"] = json!({ "phase": "Succeeded", "timing": { "endTime": Timestamp::now() } })
     });
-    expect("True", "").await;
+    expect("Scheduled").await;
+}
+
+/// A later step of the same rollout may create the PVCs.
+#[tokio::test]
+async fn due_schedule_needs_a_policy_but_no_pvc_to_be_ready() {
+    let fixture = Fixture::new(10);
+    fixture.due_schedule(named("Forbid"));
+    fixture.schedule_now().await;
+    assert_eq!(fixture.schedule_condition("Ready").0, "False");
+
+    fixture.policy_of("web", |policy| {
+        let selector = json!({ "labelSelector": { "matchLabels": { "app": "db" } } });
+        policy["spec"]["sources"] = json!([{ "pvcSelector": selector }]);
+        policy["spec"]["groupBy"] = json!("None");
+    });
+    fixture.schedule_now().await;
+    let (status, reason, _) = fixture.schedule_condition("Ready");
+    assert_eq!((&*status, &*reason), ("True", "SourcePvcMissing"));
 }

@@ -107,7 +107,7 @@ async fn same_snapshot_is_retried_until_the_obstacle_is_gone_and_reported_once()
         assert!(fixture.ctx.metrics.runtime.text().contains(failures));
         fixture.complete_backup(&name).await;
         assert_eq!(run(&fixture, &name).await["phase"], "Succeeded");
-        assert_eq!(fixture.schedule_condition("Ready").0, "True");
+        assert_eq!(fixture.schedule_condition("Ready").1, "Scheduled");
         assert_eq!(fixture.children().len(), 1);
     }
 }

@@ -193,6 +193,37 @@ async fn flux_and_the_plugin_do_not_undo_each_other() -> Result<()> {
     app.end().await
 }
 
+#[tokio::test]
+#[ignore = "slow, needs cluster, csi, flux, lua"]
+async fn change_is_deployed_while_backups_fail() -> Result<()> {
+    let app = Application::deploy().await?;
+    app.exec("echo secret >unreadable; chmod 0 unreadable; sync -f .")
+        .await?;
+    // In a copy of the volume, an fsGroup could make the file readable.
+    let direct = ("SnapshotPolicy", json!({ "spec": { "copyMethod": "Direct" } }));
+    app.sync(std::slice::from_ref(&direct)).await?;
+
+    app.user.expect("backup wiki --timeout 5m", 1, "").await?;
+    eventually("the schedule to show the failure", || async {
+        let table = app.kubectl("get snapshotschedule/wiki").await?;
+        ensure!(table.contains("BackupFailed"), "{table}");
+        Ok(())
+    })
+    .await?;
+
+    let release = (
+        "Deployment",
+        json!({ "metadata": { "labels": { "release": "two" } } }),
+    );
+    app.sync(&[direct, release]).await?;
+    assert_eq!(
+        app.get("deployment/wiki").await?["metadata"]["labels"]["release"],
+        "two"
+    );
+    app.user.expect("status", 0, "Failing").await?;
+    app.end().await
+}
+
 async fn nothing_drifts(app: &Application) -> Result<()> {
     app.user
         .expect("protect pages --keep daily=1", 1, "Flux manages")

@@ -91,7 +91,7 @@ async fn rejected_pods_and_sidecars_do_not_block_backups() -> Result<()> {
 
 #[tokio::test]
 #[ignore = "slow, needs cluster"]
-async fn schedule_with_unschedulable_pods_is_not_ready() -> Result<()> {
+async fn schedule_with_unschedulable_pods_reports_the_failure() -> Result<()> {
     let s = start("data-stalled").await?;
 
     patch(
