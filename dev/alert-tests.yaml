@@ -126,6 +126,21 @@ tests:
       - eval_time: 51h
         expr: sum without (alertstate, severity) (ALERTS{alertstate="firing"})
         exp_samples: []
+  - name: KopiurBackupStale fires on time although the policy is re-created, and resolves with the next backup
+    interval: 1m
+    input_series:
+      - series: kopiur_pvc_problem{namespace="a", policy="p", pvc="late", reason="BackupsOverdue", level="error"}
+        values: 1x9 stale _x9 1x14 stale
+      - series: kopiur_snapshot_consecutive_failures{namespace="a", policy="p"}
+        values: 0x9 stale _x9 0x30
+    promql_expr_test:
+      - eval_time: 31m
+        expr: sum without (alertstate, severity) (ALERTS{alertstate="firing"})
+        exp_samples:
+          - { labels: '{alertname="KopiurBackupStale", namespace="a", policy="p", pvc="late"}', value: 1 }
+      - eval_time: 36m
+        expr: sum without (alertstate, severity) (ALERTS{alertstate="firing"})
+        exp_samples: []
   - name: A large release of quota and shared data raise alerts
     interval: 1m
     input_series:

@@ -165,8 +165,11 @@
       description: At least three backups of the same source failed in a row.
       runbook_url: docs/runbooks/snapshots-failing.md
   # templates/monitoring/prometheusrule.yaml extends this expression if backupStaleAfterSeconds is set.
+  # The second term keeps the alert from starting over while a policy is being re-created and has no metrics.
   - alert: KopiurBackupStale
-    expr: max by (namespace, policy, pvc) (kopiur_pvc_problem{reason=~"BackupsOverdue|NoBackup"})
+    expr: max by (namespace, policy, pvc) (kopiur_pvc_problem{policy!="", reason=~"BackupsOverdue|NoBackup"})
+      or (max by (namespace, policy, pvc) (max_over_time(kopiur_pvc_problem{policy!="", reason="BackupsOverdue"}[15m]))
+      unless on (namespace, policy) kopiur_snapshot_consecutive_failures)
     for: 30m
     labels:
       severity: warning

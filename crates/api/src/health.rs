@@ -1,7 +1,7 @@
 //! The published health of PVCs, and the annotations that record acceptances (`docs/design/health.md`).
 
 use crate::names;
-use holdfast_core::health::{self, Health};
+use holdfast_core::health::{self, Health, overdue};
 use holdfast_core::reasons::{Reason, Severity};
 use jiff::Timestamp;
 use kube::core::ObjectMeta;
@@ -72,9 +72,127 @@ pub struct PvcHealth {
     pub retired: bool,
     /// Since when the policy has been suspended or without its schedule. Also set if a user has accepted that.
     pub stopped_since: Option<Timestamp>,
+    /// When backups become overdue, for each of at most 8 timetables.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub overdue_clocks: Vec<OverdueClock>,
     /// Open problems, most urgent first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub problems: Vec<Problem>,
+}
+
+/// How long a PVC has waited for a backup from one timetable. Re-creating a schedule or policy does not reset it.
+#[skip_serializing_none]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct OverdueClock {
+    /// Cron expression, time zone and jitter in the schedule's spec.
+    pub times: String,
+    /// End of the last successful backup, or else the time from which backups were expected.
+    pub since: Timestamp,
+    /// When backups become overdue.
+    pub overdue_at: Timestamp,
+    /// Since when no schedule has had these times.
+    pub absent_since: Option<Timestamp>,
+}
+
+impl OverdueClock {
+    /// Maximum length of `times` in bytes, which follows from the limits of a schedule's fields.
+    const TIMES_LIMIT: usize = 256;
+
+    fn new(times: &str, clock: &overdue::Clock) -> Self {
+        Self {
+            times: times.to_owned(),
+            since: clock.since,
+            overdue_at: clock.overdue_at,
+            absent_since: clock.absent_since,
+        }
+    }
+
+    /// Whether a status can hold the clock.
+    fn is_valid(&self) -> bool {
+        let mut times = [self.since, self.overdue_at].into_iter().chain(self.absent_since);
+        self.times.len() <= Self::TIMES_LIMIT && times.all(|time| time >= Timestamp::UNIX_EPOCH)
+    }
+}
+
+impl From<&OverdueClock> for overdue::Clock {
+    fn from(clock: &OverdueClock) -> Self {
+        Self {
+            since: clock.since,
+            overdue_at: clock.overdue_at,
+            absent_since: clock.absent_since,
+        }
+    }
+}
+
+/// A PVC's copy of the clocks in its policies' statuses. Its JSON is the value of [`names::OVERDUE_CLOCKS`].
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct RecordedClocks {
+    /// At most [`Self::LIMIT`], with those of absent policies first.
+    pub entries: Vec<RecordedClock>,
+}
+
+/// The clock of one policy, repository and timetable.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecordedClock {
+    /// Name of the SnapshotPolicy.
+    pub policy: String,
+    /// Name of the Repository or ClusterRepository.
+    pub repository: String,
+    /// The clock as the policy last published it.
+    #[serde(flatten)]
+    pub clock: OverdueClock,
+}
+
+impl RecordedClocks {
+    /// The most clocks that a PVC records. A tenant can write the annotation, and the operator caches it.
+    pub const LIMIT: usize = 32;
+
+    /// Reads the clocks of this PVC, without those that are malformed or older than the PVC.
+    #[must_use]
+    pub fn of(pvc: &ObjectMeta) -> Self {
+        let text = pvc
+            .annotations
+            .as_ref()
+            .and_then(|all| all.get(names::OVERDUE_CLOCKS));
+        let mut recorded: Self = text
+            .and_then(|text| serde_json::from_str(text).ok())
+            .unwrap_or_default();
+
+        let created_at = pvc
+            .creation_timestamp
+            .as_ref()
+            .map(|time| time.0)
+            .unwrap_or_default();
+        recorded.entries.retain(|entry| {
+            let has_valid_names =
+                crate::reference::is_name(&entry.policy) && crate::reference::is_name(&entry.repository);
+            has_valid_names && entry.clock.is_valid() && entry.clock.since >= created_at
+        });
+        recorded.entries.truncate(Self::LIMIT);
+        recorded.entries.shrink_to_fit();
+        recorded
+    }
+
+    /// The clocks of the policy with this name.
+    pub fn of_policy<'a>(&'a self, policy: &'a str) -> impl Iterator<Item = &'a RecordedClock> {
+        self.entries.iter().filter(move |entry| entry.policy == policy)
+    }
+
+    /// Evaluates whether backups are overdue for a PVC without a policy. `record` is that of the same PVC.
+    #[must_use]
+    pub fn without_policy(&self, record: &ScheduledBackups, now: Timestamp) -> Health {
+        let (Some(policy), Some(stop)) = (&record.policy, record.stop) else {
+            return Health::default();
+        };
+
+        let clocks: Vec<_> = self
+            .of_policy(policy)
+            .map(|entry| overdue::Clock::from(&entry.clock))
+            .collect();
+        overdue::without_policy(&clocks, stop.since, now)
+    }
 }
 
 /// A backup that has a PVC's data.
@@ -279,6 +397,7 @@ impl PvcHealth {
     #[must_use]
     pub fn new(namespace: &str, pvc: &str, repository: &str, health: &Health) -> Self {
         let problems = health.problems.iter().map(|problem| Problem::new(pvc, problem));
+        let clocks = health.clocks.iter().take(crate::protection::SCHEDULES_LIMIT);
         Self {
             namespace: namespace.to_owned(),
             pvc: pvc.to_owned(),
@@ -290,8 +409,24 @@ impl PvcHealth {
             }),
             retired: health.is_retired,
             stopped_since: None,
+            overdue_clocks: clocks
+                .map(|(times, clock)| OverdueClock::new(times, clock))
+                .collect(),
             problems: problems.collect(),
         }
+    }
+
+    /// Adds problems at their place in the order of urgency.
+    pub fn add_problems<'a>(&mut self, problems: impl IntoIterator<Item = &'a health::Problem>) {
+        let added = problems
+            .into_iter()
+            .map(|problem| Problem::new(&self.pvc, problem));
+        self.problems.extend(added);
+        self.problems.sort_by_key(|problem| {
+            health::Kind::ALL
+                .iter()
+                .position(|kind| problem.reason == kind.reason())
+        });
     }
 
     /// The open problem with this reason.

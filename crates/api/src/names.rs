@@ -199,6 +199,8 @@ pub const PROVENANCE: &str = "kopiur.home-operations.com/provenance";
 
 /// Annotation on a PVC: the JSON of its [`crate::health::UnfinishedRestore`], until a restore completes.
 pub const RESTORE_UNFINISHED: &str = "kopiur.home-operations.com/restore-unfinished";
+/// Annotation on a PVC: the JSON of its [`crate::health::RecordedClocks`].
+pub const OVERDUE_CLOCKS: &str = "kopiur.home-operations.com/overdue-clocks";
 /// Annotation on a PVC: the JSON of its [`crate::health::ScheduledBackups`].
 pub const SCHEDULED_BACKUPS: &str = "kopiur.home-operations.com/scheduled-backups";
 /// Annotation on a PVC or one of its Snapshots: the user accepts that the PVC lacks the data of the backups that started

@@ -7,7 +7,7 @@ use crate::history;
 use crate::keys::ObjectKey;
 use crate::views::SnapshotView;
 use holdfast_api::conditions::{self, HasConditions as _};
-use holdfast_api::health::{PvcHealth, ScheduledBackups, UnfinishedRestore, accepted_before};
+use holdfast_api::health::{PvcHealth, RecordedClocks, ScheduledBackups, UnfinishedRestore, accepted_before};
 use holdfast_api::terminating::TerminatingPvc;
 use holdfast_api::{names, provenance};
 use holdfast_core::health::{Evidence, Facts, Volume, covering, evaluate};
@@ -35,6 +35,8 @@ pub struct PvcState {
     pub unfinished_restore: Option<UnfinishedRestore>,
     /// The value of [`names::SCHEDULED_BACKUPS`].
     pub scheduled_backups: Option<ScheduledBackups>,
+    /// The value of [`names::OVERDUE_CLOCKS`].
+    pub overdue_clocks: RecordedClocks,
 }
 
 impl PvcState {
@@ -55,6 +57,15 @@ impl PvcState {
             needs_no_backups: has_flag(pvc, names::UNPROTECTED_LABEL),
             unfinished_restore: UnfinishedRestore::of(&pvc.metadata),
             scheduled_backups: ScheduledBackups::of(&pvc.metadata),
+            overdue_clocks: RecordedClocks::of(&pvc.metadata),
+        }
+    }
+
+    /// The state without the clocks, which change with every backup.
+    pub(crate) fn without_clocks(&self) -> Self {
+        Self {
+            overdue_clocks: RecordedClocks::default(),
+            ..self.clone()
         }
     }
 

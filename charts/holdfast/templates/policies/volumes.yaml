@@ -110,7 +110,7 @@ spec:
     # On any other PVC, the operator only records provenance, restores, accepted losses and scheduled backups.
     - name: records
       expression: >-
-        ['provenance', 'restore-unfinished', 'loss-accepted', 'scheduled-backups'].map(name, 'kopiur.home-operations.com/' + name)
+        ['provenance', 'restore-unfinished', 'loss-accepted', 'scheduled-backups', 'overdue-clocks'].map(name, 'kopiur.home-operations.com/' + name)
     - name: onlyRecords
       expression: >-
         ['labels', 'finalizers', 'ownerReferences'].all(field,

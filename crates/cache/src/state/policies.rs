@@ -61,8 +61,19 @@ impl State {
         dirty: &mut BTreeSet<Dirty>,
     ) {
         let had_volume = self.terminating_pvcs.remove(key).flatten().is_some();
-        let mut has_changed =
-            self.pvcs.remove(key) != state || self.selection.has_pvc(key) != labels.is_some() || had_volume;
+        let old = self.pvcs.remove(key);
+        if old
+            .as_ref()
+            .zip(state.as_ref())
+            .is_some_and(|(old, new)| old.overdue_clocks != new.overdue_clocks)
+        {
+            dirty.insert(Dirty::Pvc(key.clone()));
+        }
+
+        // The clocks are a copy of what the policies have published, so no policy or repository needs to see them change.
+        let is_edited =
+            old.as_deref().map(PvcState::without_clocks) != state.as_deref().map(PvcState::without_clocks);
+        let mut has_changed = is_edited || self.selection.has_pvc(key) != labels.is_some() || had_volume;
         self.pvcs.extend(state.map(|state| (key.clone(), state)));
 
         for policy in self.selection.set_pvc(key, labels) {

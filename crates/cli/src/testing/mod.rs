@@ -16,6 +16,7 @@ mod properties;
 mod provenance;
 mod pruned_pvcs;
 mod published_health;
+mod recreated_objects;
 mod restores;
 mod safety_backups;
 mod sessions;

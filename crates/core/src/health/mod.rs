@@ -3,6 +3,7 @@
 //! Statuses, metrics, alerts and the plugin present the result of [`evaluate`]. Nothing that deletes data reads it.
 
 mod loss;
+pub mod overdue;
 pub mod stopped;
 
 pub use crate::history::{Backup, Volume, covering};
@@ -10,7 +11,6 @@ pub use crate::history::{Backup, Volume, covering};
 use crate::history::{self, History, Sizes};
 use crate::reasons::{Reason, Severity};
 use crate::schedule::Timetable;
-use crate::schedule::status::overdue_at;
 use crate::units;
 use jiff::{SignedDuration, Timestamp};
 
@@ -85,6 +85,8 @@ pub struct Protection {
     pub is_suspended: bool,
     /// The schedules that run the policy and are not suspended.
     pub schedules: Vec<Schedule>,
+    /// The previous [`Health::clocks`], without those of suspended schedules.
+    pub clocks: overdue::Clocks,
     /// The last successful backup, even if it can no longer be restored.
     pub last_success: Option<Success>,
     /// The backups that have failed or are being retried, each since its start.
@@ -107,7 +109,11 @@ pub struct Success {
 /// A schedule that is not suspended.
 #[derive(Debug)]
 pub struct Schedule {
+    /// The cron expression, time zone and jitter in the spec, which identify the schedule across re-creations.
+    pub times: String,
     pub timetable: Timetable,
+    /// When the schedule or its policy was created, whichever is later.
+    pub created_at: Timestamp,
     /// When the schedule was created, resumed or given other times.
     pub active_since: Timestamp,
 }
@@ -122,6 +128,8 @@ pub struct Evidence {
     pub snapshot: Option<String>,
     /// The name of a Restore.
     pub restore: Option<String>,
+    /// For overdue backups: the schedule or its policy is absent, or newer than the first missed run.
+    pub is_schedule_replaced: bool,
     /// For a loss: the PVC has returned to data that is older than the lost data.
     pub has_earlier_data: bool,
     /// For a loss: the sizes of the backups, if both are known.
@@ -199,6 +207,11 @@ impl Problem {
             }
             (Kind::Blocked, _) => format!("Backups of PVC {pvc} cannot start."),
             (Kind::Failing, _) => format!("The last backup of PVC {pvc} failed."),
+            (Kind::Late, _) if self.evidence.is_schedule_replaced => format!(
+                "PVC {pvc} has had no successful backup for at least two scheduled runs. Its schedule or policy was \
+                 deleted or re-created in that time, which cancels running backups, so check whether a controller \
+                 keeps replacing it."
+            ),
             (Kind::Late, _) => {
                 format!("PVC {pvc} has had no successful backup for at least two scheduled runs.")
             }
@@ -228,6 +241,8 @@ pub struct Health {
     pub is_retired: bool,
     /// The number of failed backups since the last successful one.
     pub consecutive_failures: usize,
+    /// The input of the next evaluation. Empty while the PVC is missing or its policy is suspended.
+    pub clocks: overdue::Clocks,
     /// When the result can change although the facts do not.
     pub recheck_at: Option<Timestamp>,
 }
@@ -336,17 +351,10 @@ fn check_age(health: &mut Health, facts: &Facts, volume: &Volume, protection: &P
         return;
     }
 
+    overdue::check(health, volume, protection, now);
+
     let covered = protection.since.max(volume.created_at);
     let succeeded = protection.last_success.map(|success| success.ended_at);
-    let deadlines = protection.schedules.iter().filter_map(|schedule| {
-        let since = covered
-            .max(schedule.active_since)
-            .max(succeeded.unwrap_or(covered));
-        overdue_at(&schedule.timetable, since)
-    });
-    let late = deadlines.min().filter(|at| health.is_due(*at, now));
-    health.report(Kind::Late, late.map(Evidence::since));
-
     if facts.backups.is_empty() && facts.held.is_none() {
         // With a schedule, a missing first backup is reported as overdue instead.
         let first_deadline = protection

@@ -6,7 +6,7 @@ use crate::reasons::Severity;
 use jiff::{SignedDuration, Timestamp};
 
 /// How long a schedule or policy may be absent, as while a deployment tool replaces it.
-const MAX_ABSENCE: SignedDuration = SignedDuration::from_mins(15);
+pub(super) const MAX_ABSENCE: SignedDuration = SignedDuration::from_mins(15);
 /// How long backups may be suspended before that is an error.
 const MAX_SUSPENSION: SignedDuration = SignedDuration::from_hours(7 * 24);
 

@@ -27,6 +27,8 @@ fn weekly_backup_is_late_only_after_two_runs() {
     facts.protection = Some(Protection {
         schedules: vec![Schedule {
             timetable: Timetable::new("0 1 * * 1", None, SignedDuration::ZERO, "").unwrap(),
+            times: "0 1 * * 1".to_owned(),
+            created_at: at(1),
             active_since: at(1),
         }],
         last_success: Some(Success {

@@ -6,6 +6,7 @@
 
 mod acceptance;
 mod bounds;
+mod clocks;
 mod inheritance;
 mod metrics;
 pub mod namespaces;

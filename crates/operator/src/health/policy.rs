@@ -1,7 +1,7 @@
 //! Evaluates the PVCs of a SnapshotPolicy, and publishes the result in its `status.health`.
 
 use super::observe::Pvc;
-use super::{acceptance, bounds, metrics, protection, stopped};
+use super::{acceptance, bounds, clocks, metrics, protection, stopped};
 use crate::cache::health::accept_if_retired;
 use crate::cache::history::stored_sizes;
 use crate::cache::keys::{self, ObjectKey};
@@ -13,6 +13,7 @@ use holdfast_api::health::{PolicyHealth, PvcHealth, RecordedMount};
 use holdfast_api::listing::Listing;
 use holdfast_api::{SnapshotPolicy, diff};
 use holdfast_core::health::{Backup, Facts, Health, Kind, evaluate};
+use holdfast_core::reasons::Reason;
 use holdfast_runtime::queue::Next;
 use holdfast_runtime::read;
 use jiff::{SignedDuration, Timestamp};
@@ -198,6 +199,13 @@ fn of_target(
     let attempts: Vec<_> = attempts.cloned().collect();
     let mut protection = protection::observe(cache, target, repository.as_deref(), &attempts, now);
     protection::add_earlier_results(&mut protection, &facts, &attempts, previous);
+    protection.clocks = clocks::read(
+        cache,
+        policy,
+        repository_key.name(),
+        pvc.state.as_deref(),
+        previous,
+    );
     facts.protection = Some(protection);
 
     let mut health = evaluate(&facts, now);
@@ -219,8 +227,11 @@ fn of_target(
         && facts.held.is_none()
         && repository.is_some_and(|view| awaits_scan(ctx, &view, &key.namespace, now))
     {
-        entry = carry_over(previous, facts, now);
-        health.recheck_at = Some(now + SCAN_POLL_INTERVAL);
+        entry = PvcHealth {
+            overdue_clocks: entry.overdue_clocks,
+            ..carry_over(previous, &health, facts, now)
+        };
+        health.recheck_by(Some(now + SCAN_POLL_INTERVAL));
     }
 
     Some(Evaluated {
@@ -232,8 +243,19 @@ fn of_target(
 
 /// The `previous` entry of a PVC whose Snapshots await a scan, with any new loss. Whatever deleted the schedule may have
 /// deleted the PVC too.
-fn carry_over(previous: &PvcHealth, mut facts: Facts, now: Timestamp) -> PvcHealth {
+fn carry_over(previous: &PvcHealth, health: &Health, mut facts: Facts, now: Timestamp) -> PvcHealth {
     let mut entry = previous.clone();
+    // A schedule that is deleted again and again keeps a scan pending, which must not delay this problem.
+    entry
+        .problems
+        .retain(|problem| problem.reason != Reason::BackupsOverdue);
+    entry.add_problems(
+        health
+            .problems
+            .iter()
+            .filter(|problem| problem.kind == Kind::Late),
+    );
+
     let Some(good) = &previous.last_good_backup else {
         return entry;
     };

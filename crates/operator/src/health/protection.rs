@@ -1,5 +1,6 @@
 //! Collects the facts about how a policy backs up, verifies and tests one PVC.
 
+use super::clocks;
 use crate::cache::Cache;
 use crate::cache::keys::ObjectKey;
 use crate::cache::retention::ended_at;
@@ -32,7 +33,7 @@ pub fn observe(
         schedules: cache
             .schedules_of(policy)
             .iter()
-            .filter_map(|view| schedule(view))
+            .filter_map(|view| schedule(view, policy))
             .collect(),
         damage: damage(target, repository),
         failed_test: failed_test(cache, policy),
@@ -188,16 +189,27 @@ fn obstacle(list: &[Condition], kind: &conditions::Type) -> Option<Evidence> {
 }
 
 /// The status has the time zone and jitter that the schedule inherits from its repository.
-fn schedule(schedule: &SnapshotSchedule) -> Option<Schedule> {
-    if schedule.spec.schedule.suspend {
+fn schedule(schedule: &SnapshotSchedule, policy: &SnapshotPolicy) -> Option<Schedule> {
+    let times = &schedule.spec.schedule;
+    if times.suspend {
         return None;
     }
 
     let status = schedule.status.as_ref()?;
     let next = status.next_schedule.as_ref()?;
-    let cron = next.cron.as_ref().unwrap_or(&schedule.spec.schedule.cron);
+    let cron = next.cron.as_ref().unwrap_or(&times.cron);
+    // After an edit, `activeSince` belongs to the earlier times until the schedule has been reconciled.
+    let is_current = *cron == times.cron
+        && (times.timezone.is_none() || times.timezone == next.timezone)
+        && (times.jitter.is_none() || times.jitter == next.jitter);
+    if !is_current {
+        return None;
+    }
 
+    let created = schedule.creation_timestamp().max(policy.creation_timestamp());
     Some(Schedule {
+        times: clocks::times_of(schedule),
+        created_at: created.map(|time| time.0).unwrap_or_default(),
         timetable: holdfast_api::shared::timetable(
             cron,
             next.timezone.as_deref(),

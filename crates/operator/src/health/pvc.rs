@@ -2,7 +2,7 @@
 //! the policy, the Snapshots and the repository object (`docs/design/health.md#stopped-backups`).
 
 use super::observe::Pvc;
-use super::{metrics, stopped};
+use super::{clocks, metrics, stopped};
 use crate::cache::Cache;
 use crate::cache::health::PvcState;
 use crate::cache::keys::{self, ObjectKey};
@@ -22,10 +22,11 @@ use serde_json::json;
 /// How long after a backup the operator looks for the workload of a PVC that has none on record. It does not watch workloads.
 const WORKLOAD_LOOKUP_PERIOD: SignedDuration = SignedDuration::from_mins(2);
 
-/// Updates the PVC's annotation [`names::SCHEDULED_BACKUPS`] and its gauge, and returns when time alone can change them.
+/// Updates the PVC's annotations [`names::SCHEDULED_BACKUPS`] and [`names::OVERDUE_CLOCKS`] and its gauge, and returns when
+/// time alone can change them.
 ///
 /// # Errors
-/// If the annotation cannot be written. The gauge is set regardless.
+/// If an annotation cannot be written. The gauge is set regardless.
 pub async fn reconcile(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
     if !ctx.cache.is_synced() {
         return Ok(Next::AwaitChange);
@@ -35,16 +36,33 @@ pub async fn reconcile(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
         return Ok(Next::AwaitChange);
     };
 
+    let next = reconcile_record(ctx, key, &state).await?;
+
+    let clocks = clocks::to_record(&ctx.cache, key, &state);
+    if state.is_bound && clocks != state.overdue_clocks {
+        annotate(
+            ctx,
+            key,
+            &state,
+            names::OVERDUE_CLOCKS,
+            serde_json::to_string(&clocks)?,
+        )
+        .await?;
+    }
+    Ok(next)
+}
+
+async fn reconcile_record(ctx: &Context, key: &ObjectKey, state: &PvcState) -> Result<Next, Error> {
     let policies = ctx.cache.policies_of_pvc(key);
     if policies.is_empty() {
-        return reconcile_without_policy(ctx, key, &state).await;
+        return reconcile_without_policy(ctx, key, state).await;
     }
 
     metrics::export_pvc(ctx, key, None);
     let of_policy = policies
         .iter()
         .filter_map(|policy| ctx.cache.policy(policy))
-        .find_map(|policy| from_policy(&policy, &key.name, &state));
+        .find_map(|policy| from_policy(&policy, &key.name, state));
     let resumed = state
         .scheduled_backups
         .clone()
@@ -62,7 +80,7 @@ pub async fn reconcile(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
         record.mount = stopped::Checker::new(ctx, now).mount(key).await;
     }
 
-    annotate(ctx, key, &state, &record).await?;
+    write_record(ctx, key, state, &record).await?;
     Ok(Next::AwaitChange)
 }
 
@@ -76,9 +94,14 @@ async fn reconcile_without_policy(ctx: &Context, key: &ObjectKey, state: &PvcSta
 
     let health = evaluate(&pvc.facts(&ctx.cache, None, |_| true, None, now), now);
     let mut entry = PvcHealth::new(&key.namespace, &key.name, &record.repository.name, &health);
+    let of_policy = state
+        .overdue_clocks
+        .of_policy(record.policy.as_deref().unwrap_or_default());
+    let unscheduled_since = clocks::unscheduled_since(of_policy.map(|entry| &entry.clock));
+    let since = record.stop.map(|stop| stop.since).or(unscheduled_since);
     let stop = Stop {
         cause: Cause::NoPolicy,
-        since: record.stop.map_or(now, |stop| stop.since.min(now)),
+        since: since.map_or(now, |since| since.min(now)),
     };
     let next_check = stopped::Checker::new(ctx, now).report(stop, &mut entry).await;
 
@@ -87,13 +110,17 @@ async fn reconcile_without_policy(ctx: &Context, key: &ObjectKey, state: &PvcSta
         .problems
         .retain(|problem| problem.reason == Reason::BackupsStopped);
     record.stop = entry.problems.first().map(recorded_stop);
+    let mut overdue = state.overdue_clocks.without_policy(&record, now);
+    entry.add_problems(&overdue.problems);
 
     // The alert must not depend on the write.
     metrics::export_pvc(ctx, key, Some(&entry));
-    annotate(ctx, key, state, &record).await?;
+    write_record(ctx, key, state, &record).await?;
 
-    let recheck_at = next_check.or(health.recheck_at);
-    Ok(recheck_at.map_or(Next::AwaitChange, |at| at.duration_since(now).into()))
+    overdue.recheck_by(next_check.or(health.recheck_at));
+    Ok(overdue
+        .recheck_at
+        .map_or(Next::AwaitChange, |at| at.duration_since(now).into()))
 }
 
 /// Sets the gauge of a PVC that has never had scheduled backups (`docs/design/health.md#moved-workloads`).
@@ -119,7 +146,7 @@ async fn check_move(ctx: &Context, key: &ObjectKey, state: &PvcState, now: Times
     stopped::POLL_INTERVAL.into()
 }
 
-async fn annotate(
+async fn write_record(
     ctx: &Context,
     key: &ObjectKey,
     state: &PvcState,
@@ -129,9 +156,24 @@ async fn annotate(
         return Ok(());
     }
 
-    let value = serde_json::to_string(record)?;
-    let patch =
-        json!({ "metadata": { "uid": state.uid, "annotations": { names::SCHEDULED_BACKUPS: value } } });
+    annotate(
+        ctx,
+        key,
+        state,
+        names::SCHEDULED_BACKUPS,
+        serde_json::to_string(record)?,
+    )
+    .await
+}
+
+async fn annotate(
+    ctx: &Context,
+    key: &ObjectKey,
+    state: &PvcState,
+    name: &str,
+    value: String,
+) -> Result<(), Error> {
+    let patch = json!({ "metadata": { "uid": state.uid, "annotations": { name: value } } });
     let api = ctx.api::<PersistentVolumeClaim>(&key.namespace);
     ctx.writer
         .patch_unversioned(&api, &key.name, &Patch::Merge(patch))

@@ -1,6 +1,7 @@
 //! Adds the problem `BackupsStopped` to the health of a PVC whose schedule or policy is gone or suspended
 //! (`docs/design/health.md#stopped-backups`).
 
+use super::clocks;
 use super::observe::Pvc;
 use crate::cache::Cache;
 use crate::cache::keys::{self, ObjectKey};
@@ -109,7 +110,11 @@ fn cause(cache: &Cache, policy: &SnapshotPolicy, key: &ObjectKey, entry: &PvcHea
                 .snapshots
                 .iter()
                 .any(|view| was_scheduled(view)));
-    had_scheduled_backups.then_some(Cause::NoSchedule)
+    // A re-created policy has no Snapshots until the next scan, but the PVC's records show the same.
+    let awaits_schedule = !had_schedule(policy)
+        && !entry.overdue_clocks.is_empty()
+        && cache.pvc(key).is_some_and(|pvc| pvc.scheduled_backups.is_some());
+    (had_scheduled_backups || awaits_schedule).then_some(Cause::NoSchedule)
 }
 
 /// A listing of a namespace's workloads, which consecutive checks share.
@@ -153,7 +158,13 @@ impl<'a> Checker<'a> {
             return None;
         }
 
-        let since = published_stop(policy, &entry.repository).unwrap_or(self.now);
+        let unscheduled_since = match cause {
+            Cause::NoSchedule => clocks::unscheduled_since(&entry.overdue_clocks),
+            Cause::NoPolicy | Cause::Suspended => None,
+        };
+        let since = published_stop(policy, &entry.repository)
+            .or(unscheduled_since)
+            .map_or(self.now, |since| since.min(self.now));
         entry.stopped_since = Some(since);
 
         let stop = Stop { cause, since };
@@ -162,6 +173,7 @@ impl<'a> Checker<'a> {
             .get(names::STOP_ACCEPTED)
             .and_then(|time| time.parse().ok());
         if acceptance.is_some_and(|time| stop.is_accepted_by(time, self.now)) {
+            entry.overdue_clocks.clear();
             return None;
         }
 

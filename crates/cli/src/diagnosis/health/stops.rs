@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use holdfast_api::SnapshotPolicy;
-use holdfast_api::health::{PvcHealth, ScheduledBackups};
+use holdfast_api::health::{PvcHealth, RecordedClocks, ScheduledBackups};
 use holdfast_cache::health::{PvcState, facts};
 use holdfast_core::health::{Backup, Health};
 use jiff::Timestamp;
@@ -28,16 +28,23 @@ pub fn add<'a>(index: &Index<'a>, volumes: &mut Vec<Volume<'a>>, now: Timestamp)
         };
 
         if let Some(&position) = positions.get(&name) {
-            let health = &mut volumes[position].health;
-            let stop = stopped::problem(pvc, record, health);
-            health.problems.extend(stop);
+            add_stop(&mut volumes[position].health, pvc, record, now);
         } else {
             volumes.extend(stopped_volume(index, pvc, record, now));
         }
     }
 }
 
-/// A volume whose only problem is the stop in `record`. `None` if there is no stop to report.
+/// Adds the stop in `record`, if it is to be reported. Backups that are overdue stay so while their policy is replaced.
+fn add_stop(health: &mut PvcHealth, pvc: &PersistentVolumeClaim, record: &ScheduledBackups, now: Timestamp) {
+    if let Some(stop) = stopped::problem(pvc, record, health) {
+        let overdue = RecordedClocks::of(&pvc.metadata).without_policy(record, now);
+        health.add_problems(&overdue.problems);
+        health.problems.push(stop);
+    }
+}
+
+/// A volume that has only the problems of [`add_stop`]. `None` if there is no stop to report.
 fn stopped_volume<'a>(
     index: &Index<'a>,
     pvc: &PersistentVolumeClaim,
@@ -52,8 +59,10 @@ fn stopped_volume<'a>(
         ..Health::default()
     };
     let mut health = PvcHealth::new(namespace, &name.name, &record.repository.name, &without_problems);
-    let stop = stopped::problem(pvc, record, &health)?;
-    health.problems.push(stop);
+    add_stop(&mut health, pvc, record, now);
+    if health.problems.is_empty() {
+        return None;
+    }
 
     let last_policy = stopped::last_policy(index, &name);
     Some(Volume {
