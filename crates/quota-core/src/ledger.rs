@@ -111,6 +111,8 @@ pub struct Ledger {
     by_location: Index,
     /// Records in a state that can time out.
     timed: Entries,
+    /// Records that await a measurement.
+    estimated: Entries,
     recent_backups: RecentBackups,
 }
 
@@ -223,6 +225,9 @@ impl Ledger {
         };
         if timed {
             update.apply_to_set(&mut self.timed, entry.clone());
+        }
+        if record.is_estimated() {
+            update.apply_to_set(&mut self.estimated, entry.clone());
         }
 
         let known = self.namespaces.entry(namespace.to_owned()).or_default();
@@ -418,6 +423,11 @@ impl Ledger {
     /// Records in a state that can time out.
     pub fn timed(&self) -> impl Iterator<Item = &Record> {
         resolve(Some(&self.timed))
+    }
+
+    /// Records that await a measurement.
+    pub fn estimated(&self) -> impl Iterator<Item = &Record> {
+        resolve(Some(&self.estimated))
     }
 
     /// Estimates the size of an application's next backup.

@@ -466,6 +466,12 @@ impl Record {
             .is_some_and(|strategy| strategy.group == names::GROUP && strategy.kind == names::SNAPSHOT_KIND)
     }
 
+    /// Whether the charge may count shared data again, and awaits a measurement.
+    #[must_use]
+    pub fn is_estimated(&self) -> bool {
+        self.state.is_charged() && self.size.source == SizeSource::Estimated
+    }
+
     /// The bytes that another backup like this one is expected to add.
     #[must_use]
     pub fn expected_bytes(&self) -> Option<i64> {

@@ -33,12 +33,29 @@ pub(super) fn taken_at(record: &Record) -> Option<Timestamp> {
     record.snapshot.as_ref()?.taken_at
 }
 
-/// A size that no scan has measured.
+/// A size that follows from what backups have reported.
 pub(super) fn reported(bytes: Option<i64>) -> Size {
     bytes.map_or(Size::UNKNOWN, |bytes| Size {
         source: SizeSource::Reported,
         ..Size::measured(bytes)
     })
+}
+
+/// A size that may include data for which another snapshot is charged.
+pub(super) fn estimated(bytes: Option<i64>) -> Size {
+    bytes.map_or(Size::UNKNOWN, |bytes| Size {
+        source: SizeSource::Estimated,
+        ..Size::measured(bytes)
+    })
+}
+
+/// A size that was calculated from the charge of `origin`, and is no more certain.
+fn derived_from(origin: &Record, bytes: i64) -> Size {
+    if origin.is_estimated() {
+        estimated(Some(bytes))
+    } else {
+        reported(Some(bytes))
+    }
 }
 
 /// The records that take over part of the charge of the `deleted` ones.
@@ -76,7 +93,7 @@ pub(super) fn hand_over(ledger: &Ledger, deleted: &[&Record]) -> Vec<Record> {
             carried.insert(key, (bytes - snapshot.added_bytes.unwrap_or(bytes)).max(0));
         } else if bytes > record_bytes {
             increased.push(Record {
-                size: reported(Some(bytes)),
+                size: derived_from(record, bytes),
                 ..record.clone()
             });
         }
@@ -88,12 +105,13 @@ pub(super) fn hand_over(ledger: &Ledger, deleted: &[&Record]) -> Vec<Record> {
 /// Gives a size to the `records` at the locations `new`, and adds the records of their predecessors.
 ///
 /// The source's charge grows by the bytes that the backup added. A snapshot without a charged predecessor gets the
-/// bytes that `new` gives for it.
+/// size that `new` gives for it.
 pub(super) fn estimate(
     ledger: &Ledger,
     namespace: &str,
     records: &mut BTreeMap<Location, Record>,
-    new: BTreeMap<Location, Option<i64>>,
+    new: BTreeMap<Location, Size>,
+    safety_backups: &BTreeSet<&Location>,
 ) {
     if new.is_empty() {
         return;
@@ -103,14 +121,14 @@ pub(super) fn estimate(
     let mut oldest_first: Vec<_> = new.into_iter().collect();
     oldest_first.sort_by_key(|(at, _)| records.get(at).and_then(taken_at));
 
-    for (at, bytes_alone) in oldest_first {
+    for (at, size_alone) in oldest_first {
         let Some(mut record) = records.get(&at).cloned() else {
             continue;
         };
         let Some(source) = source(&record) else {
             continue;
         };
-        record.size = reported(bytes_alone);
+        record.size = size_alone;
 
         let is_newest = newest
             .get(&source)
@@ -120,8 +138,15 @@ pub(super) fn estimate(
                 && let Some(split) = split_charge(&previous, &record)
                 && let Some(previous_at) = previous.location().cloned()
             {
-                record.size = reported(Some(split.new));
-                previous.size = reported(Some(split.previous));
+                // The added bytes around a rollback are often in an older snapshot: a safety backup includes the files
+                // that its policy has come to exclude, and the next backup has the restored data.
+                let is_of_rollback = safety_backups.contains(&at) || safety_backups.contains(&previous_at);
+                record.size = if is_of_rollback && record.expected_bytes() != Some(0) {
+                    estimated(Some(split.new))
+                } else {
+                    derived_from(&previous, split.new)
+                };
+                previous.size = derived_from(&previous, split.previous);
                 records.insert(previous_at, previous);
             }
             newest.insert(source, record.clone());

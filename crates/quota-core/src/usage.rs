@@ -48,6 +48,7 @@ pub struct Usage {
     pending_purge: i128,
     written_off: i128,
     logical: i128,
+    estimated: i128,
     binned: i128,
     binned_count: i64,
     safety: i128,
@@ -92,6 +93,11 @@ impl Usage {
         self.discounted = discounted;
     }
 
+    /// Lowers the used size as far as a measurement could.
+    pub(super) fn remove_estimates(&mut self) {
+        self.attributed -= std::mem::take(&mut self.estimated);
+    }
+
     /// The totals that admission compares with the limits.
     pub(super) fn checked(&self) -> Totals {
         Totals {
@@ -124,6 +130,9 @@ impl Usage {
             State::WrittenOff => self.written_off += bytes,
         }
 
+        if record.is_estimated() {
+            self.estimated += bytes;
+        }
         if record.is_binned() {
             self.binned += bytes;
             if !record.is_size_only() {
@@ -219,6 +228,12 @@ impl Usage {
         saturate(self.logical)
     }
 
+    /// The part of [`Self::used_size`] that may count shared data again, and awaits a measurement.
+    #[must_use]
+    pub fn estimated(&self) -> i64 {
+        saturate(self.estimated)
+    }
+
     /// Number of charged artifacts of unknown size.
     #[must_use]
     pub fn unreported(&self) -> i64 {
@@ -246,6 +261,7 @@ impl Usage {
             pending_purge: self.pending_purge + other.pending_purge,
             written_off: self.written_off + other.written_off,
             logical: self.logical + other.logical,
+            estimated: self.estimated + other.estimated,
             binned: self.binned + other.binned,
             binned_count: self.binned_count + other.binned_count,
             safety: self.safety + other.safety,

@@ -3,21 +3,26 @@
 //! `main` connects the two when both are enabled (`docs/design/quota.md#holdfast-snapshots`).
 
 use futures::future::BoxFuture;
+use holdfast_core::ids::RepositoryId;
 use holdfast_quota_core::Location;
 use holdfast_quota_core::admission::Decision;
 use holdfast_quota_core::snapshots::{Listing, Run, SnapshotFact};
 use holdfast_runtime::Error;
-use std::collections::BTreeSet;
+use jiff::Timestamp;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Returns the cached Snapshots of a namespace, only those with the given names if any are given.
 /// Returns `None` until the cache has synced.
 pub type SnapshotLookup =
     Box<dyn Fn(&str, Option<&BTreeSet<String>>) -> Option<Vec<SnapshotFact>> + Send + Sync>;
 
+/// Receives the name of a namespace that has estimated charges. Must not block.
+pub type EstimateHandler = Box<dyn Fn(&str) + Send + Sync>;
+
 /// Quota accounting as the backup controllers see it.
 pub trait SnapshotQuota: Send + Sync {
     /// Starts charging the Snapshots that `lookup` returns. Call once, before the controllers start.
-    fn connect(&self, lookup: SnapshotLookup);
+    fn connect(&self, lookup: SnapshotLookup, on_estimate: EstimateHandler);
 
     /// Reports each change of a Snapshot in the cache. Does not block.
     fn changed(&self, namespace: &str, name: &str);
@@ -36,6 +41,13 @@ pub trait SnapshotQuota: Send + Sync {
     /// If quota accounting has not finished its initial sync, or an Artifact cannot be written. The scan should then be
     /// repeated.
     fn listed(&self, listing: Listing) -> BoxFuture<'_, Result<(), Error>>;
+
+    /// See [`holdfast_quota_core::snapshots::measurement::estimated_since`].
+    fn estimated_since(
+        &self,
+        repository: &RepositoryId,
+        storage: Option<&str>,
+    ) -> BTreeMap<String, Timestamp>;
 
     /// Whether the namespace has a backup limit or shares an ancestor's; `None` until the cache has synced.
     fn is_limited(&self, namespace: &str) -> Option<bool>;

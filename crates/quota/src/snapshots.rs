@@ -8,16 +8,18 @@ use super::cache::Kind;
 use super::ledger::cache::LedgerWrite;
 use super::ledger::{Item, SYNC_REQUEUE, persist};
 use super::{DIMENSIONS, QuotaContext};
-use crate::snapshot_quota::{SnapshotLookup, SnapshotQuota};
+use crate::snapshot_quota::{EstimateHandler, SnapshotLookup, SnapshotQuota};
 use futures::future::BoxFuture;
+use holdfast_core::ids::RepositoryId;
 use holdfast_quota_core::admission::{Decision, LedgerState};
 use holdfast_quota_core::reservations::Reservations;
 use holdfast_quota_core::snapshots::{self, Limits, Listing, Run, Runs, SnapshotFact, Stage, Tenant};
 use holdfast_quota_core::{Change, Location};
 use holdfast_runtime::Error;
 use holdfast_runtime::queue::Next;
+use jiff::Timestamp;
 use parking_lot::{Mutex, MutexGuard};
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard};
@@ -33,6 +35,7 @@ const MAX_CHANGED: usize = 1_000;
 #[derive(Default)]
 pub(crate) struct Snapshots {
     lookup: OnceLock<SnapshotLookup>,
+    on_estimate: OnceLock<EstimateHandler>,
     /// Taken before the cache and ledger locks.
     namespaces: Mutex<AllPending>,
     /// See [`Self::lock_artifacts`].
@@ -197,6 +200,7 @@ pub(crate) async fn reconcile(ctx: &QuotaContext, namespace: &str) -> Result<Nex
         .ledger
         .decide(|ledger| snapshots::deleted(ledger, &deleted, now));
     persist(ctx, releases).await?;
+    report_estimates(ctx, namespace);
 
     ctx.snapshots.with(namespace, |pending| {
         pending.deleted.retain(|at| !deleted.contains(at));
@@ -219,6 +223,14 @@ pub(crate) async fn reconcile(ctx: &QuotaContext, namespace: &str) -> Result<Nex
     }
 
     Ok(Next::AwaitChange)
+}
+
+fn report_estimates(ctx: &QuotaContext, namespace: &str) {
+    if let Some(on_estimate) = ctx.snapshots.on_estimate.get()
+        && ctx.ledger.read(|ledger| ledger.usage(namespace).estimated()) > 0
+    {
+        on_estimate(namespace);
+    }
 }
 
 async fn apply_listing(ctx: &QuotaContext, mut listing: Listing) -> Result<(), Error> {
@@ -261,7 +273,8 @@ async fn persist_listing(ctx: &QuotaContext, writes: Vec<LedgerWrite>) -> Result
 }
 
 impl SnapshotQuota for QuotaContext {
-    fn connect(&self, lookup: SnapshotLookup) {
+    fn connect(&self, lookup: SnapshotLookup, on_estimate: EstimateHandler) {
+        self.snapshots.on_estimate.get_or_init(|| on_estimate);
         self.snapshots.lookup.get_or_init(|| lookup);
     }
 
@@ -292,6 +305,15 @@ impl SnapshotQuota for QuotaContext {
 
     fn listed(&self, listing: Listing) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(apply_listing(self, listing))
+    }
+
+    fn estimated_since(
+        &self,
+        repository: &RepositoryId,
+        storage: Option<&str>,
+    ) -> BTreeMap<String, Timestamp> {
+        self.ledger
+            .read(|ledger| snapshots::measurement::estimated_since(ledger, repository, storage))
     }
 
     fn is_limited(&self, namespace: &str) -> Option<bool> {
@@ -379,7 +401,6 @@ mod tests {
     use crate::{cache, testing};
     use holdfast_api::names;
     use holdfast_quota_core::snapshots::{Listed, Stored};
-    use jiff::Timestamp;
     use serde_json::json;
 
     const NAMESPACE: &str = "tenant-acme";
@@ -438,7 +459,10 @@ mod tests {
 
         let facts = Arc::new(Mutex::new(vec![owner_of(unchanged_backup(0))]));
         let cached = Arc::clone(&facts);
-        ctx.connect(Box::new(move |_, _| Some(cached.lock().clone())));
+        ctx.connect(
+            Box::new(move |_, _| Some(cached.lock().clone())),
+            Box::new(|_| {}),
+        );
         reconcile(&ctx, NAMESPACE).await.expect("reconciled");
 
         facts.lock().push(owner_of(unchanged_backup(1)));

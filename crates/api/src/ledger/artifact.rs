@@ -201,6 +201,8 @@ pub enum ArtifactState {
 pub enum SizeSource {
     /// The Backup's status.
     Reported,
+    /// The size of a Holdfast backup, which may count shared data again until a scan measures it.
+    Estimated,
     /// A listing of the store.
     Measured,
     /// The bytes are charged through the Artifact of their directory.

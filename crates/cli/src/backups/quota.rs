@@ -3,6 +3,7 @@
 use anyhow::Result;
 use holdfast_api::names;
 use holdfast_quota_core::amount;
+use holdfast_quota_core::snapshots::LimitUsage;
 use k8s_openapi::api::core::v1::ResourceQuota;
 use kube::ResourceExt as _;
 use serde::Serialize;
@@ -27,6 +28,8 @@ pub struct Limit {
     pub used: Option<i64>,
     /// The part of `used` that is in the recycle bin.
     pub binned: i64,
+    /// The part of `used` that recent safety backups have.
+    pub safety: i64,
     pub hard: i64,
 }
 
@@ -36,13 +39,23 @@ impl Limit {
         let breakdown = quota.annotations().get(names::BREAKDOWN);
         let breakdown: Value = breakdown.and_then(|text| text.parse().ok()).unwrap_or_default();
 
-        let size = Self::of(quota, names::QUOTA_SIZE, &breakdown["binned"]);
-        let count = Self::of(quota, names::QUOTA_COUNT, &breakdown["binnedCount"]);
+        let size = Self::of(
+            quota,
+            names::QUOTA_SIZE,
+            &breakdown["binned"],
+            &breakdown["safety"],
+        );
+        let count = Self::of(
+            quota,
+            names::QUOTA_COUNT,
+            &breakdown["binnedCount"],
+            &breakdown["safetyCount"],
+        );
         size.into_iter().chain(count).collect()
     }
 
-    /// The limit on `resource`, if it is set and valid. `binned` is the recycle bin's field in the published breakdown.
-    fn of(quota: &ResourceQuota, resource: &'static str, binned: &Value) -> Option<Self> {
+    /// The limit on `resource`, if it is set and valid. `binned` and `safety` are fields of the published breakdown.
+    fn of(quota: &ResourceQuota, resource: &'static str, binned: &Value, safety: &Value) -> Option<Self> {
         let limits = quota.spec.as_ref()?.hard.as_ref()?;
         // Cozystack's tenant chart adds the prefix.
         let (key, hard) = limits
@@ -59,18 +72,24 @@ impl Limit {
             resource,
             used: used.and_then(|used| amount::units(&used.0).ok()),
             binned: binned.as_i64().unwrap_or(0).max(0),
+            safety: safety.as_i64().unwrap_or(0).max(0),
             hard: amount::limit(&hard.0).ok()?,
         })
     }
 
-    /// The usage that is compared with the limit. It excludes the recycle bin, up to the amount of the limit.
-    fn enforced_usage(&self) -> Option<i64> {
-        Some(self.used? - self.binned.min(self.hard))
+    /// The input of admission's rule. `None` until the operator publishes the usage.
+    fn enforced_usage(&self) -> Option<LimitUsage> {
+        Some(LimitUsage {
+            limit: self.hard,
+            used: self.used?,
+            binned: self.binned,
+            safety: self.safety,
+        })
     }
 
     /// Whether a backup that replaces no other has to wait (`docs/quota.md#at-the-limit`).
     pub fn is_reached(&self) -> bool {
-        self.enforced_usage().is_some_and(|used| used >= self.hard)
+        self.enforced_usage().is_some_and(LimitUsage::is_reached)
     }
 
     /// Whether the backups outside the recycle bin can exceed the limit once backups of these logical sizes leave it.
@@ -96,7 +115,7 @@ impl Limit {
         self.is_reached()
             || self
                 .enforced_usage()
-                .is_some_and(|used| used.saturating_add(added) > self.hard)
+                .is_some_and(|usage| usage.checked().saturating_add(added) > self.hard)
     }
 
     /// Formats a number of bytes or backups.

@@ -686,6 +686,7 @@ mod tests {
                 resource: names::QUOTA_COUNT,
                 used: Some(used),
                 binned,
+                safety: 0,
                 hard: 3,
             };
             update_count(&mut limit, &listing);

@@ -165,7 +165,8 @@ mod tests {
                     name: "quota".into(),
                     resource,
                     used: Some(outside_bin + 30),
-                    binned: 30,
+                    binned: 20,
+                    safety: 10,
                     hard: 100,
                 })
             };

@@ -16,6 +16,7 @@ mod properties;
 mod provenance;
 mod pruned_pvcs;
 mod published_health;
+mod quota;
 mod recreated_objects;
 mod restores;
 mod safety_backups;
@@ -150,13 +151,15 @@ impl TestEnv {
         );
     }
 
-    /// Starts a new operator process, with credential projection and without backup quota, and waits for its cache.
+    /// Starts a new operator process, with credential projection, and waits for its cache. It enforces backup quotas if
+    /// their CRD is installed.
     pub async fn start_operator(&self) {
-        let settings = Settings::parse_from([
+        let mut settings = Settings::parse_from([
             "operator",
             "--credential-projection=true",
             "--reconcile-concurrency=1",
         ]);
+        settings.quota.enforcement = quota::is_installed(self);
         let id = self.get("namespaces/kube-system")["metadata"]["uid"].take();
         let ctx = Arc::new(Context {
             clock: self.clock.clone(),
@@ -175,6 +178,9 @@ impl TestEnv {
             ca: String::new(),
         });
         let mut tasks = controllers::watch::start(&ctx, |ctx, dirty| ctx.queues.add(dirty));
+        if ctx.settings.quota.enforcement {
+            tasks.append(quota::start(&ctx));
+        }
         tasks.append(controllers::start(&ctx, &Default::default()));
         self.operator.replace(Some((ctx, tasks)));
         self.scale_operator(1);

@@ -374,7 +374,8 @@ fn decide_list(facts: &RepositoryFacts, now: Timestamp) -> RepositoryStep {
     let interval = if has_newly_replaced {
         Some(SignedDuration::ZERO)
     } else {
-        view.spec.catalog.as_ref().and_then(Catalog::interval)
+        let periodic = view.spec.catalog.as_ref().and_then(Catalog::interval);
+        periodic.into_iter().chain(facts.measurement_interval).min()
     };
 
     match next_scan(&catalog, view.annotation(names::SCAN_REQUESTED_AT), interval, now) {

@@ -5,10 +5,11 @@ use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};
 use crate::jobs::{self, Blocked, MoverJob, Owner, StartError, short_hash};
 use crate::repository_state::access::allows;
+use crate::repository_state::usage;
 use holdfast_api::names;
 use holdfast_api::repository::{Engine, RepositorySpec};
 use holdfast_runtime::read::find;
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use std::sync::Arc;
 
@@ -26,6 +27,8 @@ pub struct RepositoryFacts {
     /// Whether the bootstrap pod is waiting for its volumes.
     pub mounting: bool,
     pub list: Option<MoverJob>,
+    /// See [`usage::measurement_interval`].
+    pub measurement_interval: Option<SignedDuration>,
     /// When a trusted Job last used the repository successfully.
     pub last_success: Option<Timestamp>,
     /// Other writable objects that point to the same physical repository. Empty for a read-only object.
@@ -102,6 +105,7 @@ pub async fn facts(
         },
         bootstrap,
         list: find_job(ctx, &view, names::OP_LIST).await?,
+        measurement_interval: usage::measurement_interval(ctx, &view),
         last_success: ctx.last_success.get(&view.key),
         settings_hash: settings_hash(&view.spec, &secret_versions)?,
         blocked,

@@ -48,6 +48,7 @@ fn facts(spec: Value, status: Value) -> RepositoryFacts {
         bootstrap: None,
         mounting: false,
         list: None,
+        measurement_interval: None,
         last_success: None,
         shared_with: Vec::new(),
         volume_at_risk: None,

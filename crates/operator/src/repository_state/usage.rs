@@ -16,10 +16,12 @@ use holdfast_core::reasons::Reason;
 use holdfast_protocol::chunks::ListedSnapshot;
 use holdfast_protocol::ids::{RepositoryId, SnapshotId};
 use holdfast_protocol::work::{MeasureBy, SourceId};
-use holdfast_quota::snapshot_quota::SnapshotQuota;
+use holdfast_quota::snapshot_quota::{EstimateHandler, SnapshotLookup, SnapshotQuota};
 use holdfast_quota_core::admission::{Decision, RejectReason};
-use holdfast_quota_core::snapshots::{Listed, Listing, Run, SnapshotFact, Stage, Stored, entry, location};
-use jiff::Timestamp;
+use holdfast_quota_core::snapshots::{
+    Listed, Listing, Run, SnapshotFact, Stage, Stored, entry, location, measurement,
+};
+use jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -27,11 +29,21 @@ use std::sync::Arc;
 /// Makes this operator's Snapshots count against backup quotas. Call before the controllers start.
 pub fn connect(ctx: &Context, quota: Arc<dyn SnapshotQuota>) {
     let cache = Arc::clone(&ctx.cache);
-    quota.connect(Box::new(move |namespace, only| {
+    let lookup: SnapshotLookup = Box::new(move |namespace, only| {
         cache
             .is_synced()
             .then(|| namespace_facts(&cache, namespace, only))
-    }));
+    });
+
+    let cache = Arc::clone(&ctx.cache);
+    let queue = Arc::clone(&ctx.queues.repositories);
+    let on_estimate: EstimateHandler = Box::new(move |namespace| {
+        for repository in cache.repositories_matching(|view| can_measure(view, namespace)) {
+            queue.add(repository.key.clone());
+        }
+    });
+
+    quota.connect(lookup, on_estimate);
     ctx.quota.get_or_init(|| quota);
 }
 
@@ -245,6 +257,27 @@ pub fn measure_by(ctx: &Context, repository: &RepositoryView) -> Option<MeasureB
     } else {
         Some(MeasureBy::Hostname)
     }
+}
+
+/// How long after its last scan the repository must be scanned to measure estimated charges. `None` if it has none.
+#[must_use]
+pub fn measurement_interval(ctx: &Context, repository: &RepositoryView) -> Option<SignedDuration> {
+    let quota = ctx.quota.get()?;
+    let last_scan = repository.status.catalog.as_ref()?.last_refresh_at?;
+
+    quota
+        .estimated_since(repository.unique_id()?, storage(repository).as_deref())
+        .into_iter()
+        .filter(|(namespace, _)| {
+            can_measure(repository, namespace) && quota.is_limited(namespace) == Some(true)
+        })
+        .map(|(_, since)| measurement::interval(since, last_scan))
+        .min()
+}
+
+/// Whether a scan of the repository may change the charges of the namespace.
+fn can_measure(repository: &RepositoryView, namespace: &str) -> bool {
+    repository.key.namespace().is_none_or(|own| own == namespace) && !is_point_in_time(repository)
 }
 
 /// Tells a repository from its replicas, which have the same unique ID.

@@ -13,12 +13,44 @@ use std::collections::{BTreeMap, BTreeSet};
 /// A waiting backup asks again every few seconds. One that has stopped asking loses its turn after this time.
 const TURN_TIMEOUT: SignedDuration = SignedDuration::from_mins(1);
 
+const MEASURE_ADVICE: &str = ". The usage is an estimate that can be too high. Wait until Holdfast has measured the \
+    namespace's repositories, or ask an administrator to raise the limit";
 const DELETE_ADVICE: &str =
     ". Delete Snapshots, shorten retention, or ask an administrator to raise the limit";
 const PURGE_ADVICE: &str = ". Deleting Snapshots may not be enough, because data counts until it has left the repository. Ask an \
     administrator to raise the limit, or to purge the data that is no longer needed";
 const RAISE_ADVICE: &str = ". The backup would not fit even if no backups were stored. Wait for any running backups, or ask an \
     administrator to raise the limit";
+
+/// One limit and the usage under it, all in bytes or all as numbers of backups.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct LimitUsage {
+    pub limit: i64,
+    pub used: i64,
+    /// The part of `used` that is in the recycle bin.
+    pub binned: i64,
+    /// The part of `used` that recent safety backups have.
+    pub safety: i64,
+}
+
+impl LimitUsage {
+    /// The part of the usage that does not count against the limit for a regular backup.
+    fn allowance(self) -> i64 {
+        self.binned.saturating_add(self.safety).min(self.limit)
+    }
+
+    /// The usage that admission compares with the limit.
+    #[must_use]
+    pub fn checked(self) -> i64 {
+        self.used.saturating_sub(self.allowance())
+    }
+
+    /// Whether a regular backup that replaces no other has to wait (`docs/quota.md#at-the-limit`).
+    #[must_use]
+    pub fn is_reached(self) -> bool {
+        self.checked() >= self.limit
+    }
+}
 
 /// The limits that apply to a namespace's backups.
 #[derive(Debug, Clone)]
@@ -387,7 +419,15 @@ impl LimitCheck<'_> {
         let binned = binned.get(dimension);
 
         match (bin, self.kind) {
-            (BinAllowance::UpToLimit, BackupKind::Regular) => binned.saturating_add(safety).min(limit),
+            (BinAllowance::UpToLimit, BackupKind::Regular) => {
+                let usage = LimitUsage {
+                    limit,
+                    used,
+                    binned,
+                    safety,
+                };
+                usage.allowance()
+            }
             (BinAllowance::UpToLimit, BackupKind::Safety { overshoot }) => {
                 let others = used.saturating_sub(binned).saturating_sub(safety);
                 // Without a ceiling, pinning each safety backup would renew the allowance forever.
@@ -398,8 +438,30 @@ impl LimitCheck<'_> {
         }
     }
 
+    /// Whether the backup exceeds a limit only because of charges that a measurement can lower.
+    fn may_fit_once_measured(&self) -> bool {
+        let mut limits = self.limits.clone();
+        for state in &mut limits.states {
+            if let LedgerState::Current(usage) = &mut state.ledger_state {
+                usage.remove_estimates();
+            }
+        }
+
+        let check = LimitCheck {
+            limits: &limits,
+            request: self.request.clone(),
+            kind: self.kind,
+            freed: self.freed,
+        };
+        !check.decide(BinAllowance::UpToLimit).exceeds_quota()
+    }
+
     /// The least drastic remedy that makes room for a backup which exceeds a limit.
     fn advice(&self, deletable: Totals) -> &'static str {
+        if self.may_fit_once_measured() {
+            return MEASURE_ADVICE;
+        }
+
         let without_snapshots = self.decide_after_deleting(deletable, BinAllowance::UpToLimit);
         if !without_snapshots.exceeds_quota() {
             return DELETE_ADVICE;

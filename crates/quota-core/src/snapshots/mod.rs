@@ -5,8 +5,9 @@
 //! objects refer to that snapshot. Only a confirmed deletion or a complete repository listing frees a record.
 
 mod admission;
+pub mod measurement;
 
-pub use admission::{Limits, Run, Runs};
+pub use admission::{LimitUsage, Limits, Run, Runs};
 
 use super::record::SnapshotEntry;
 use super::transitions::released;
@@ -90,11 +91,11 @@ pub struct Stored {
 impl Stored {
     /// The estimated stored bytes of the snapshot on its own. The added bytes of a later snapshot omit the data that
     /// its predecessor had, so its logical size is used.
-    fn bytes_alone(&self) -> Option<i64> {
+    fn size_alone(&self) -> Size {
         if self.first_of_source {
-            self.snapshot.added_bytes.or(self.snapshot.logical_bytes)
+            shares::reported(self.snapshot.added_bytes.or(self.snapshot.logical_bytes))
         } else {
-            self.snapshot.logical_bytes
+            shares::estimated(self.snapshot.logical_bytes)
         }
     }
 }
@@ -276,8 +277,8 @@ struct DesiredRecords<'a> {
     records: BTreeMap<Location, Record>,
     /// The stored records that refer to each Snapshot, by its UID.
     by_uid: BTreeMap<&'a String, Vec<&'a Record>>,
-    /// The snapshots that need a size estimate, with their [`Stored::bytes_alone`].
-    without_size: BTreeMap<Location, Option<i64>>,
+    /// The snapshots that need a size estimate, with their [`Stored::size_alone`].
+    without_size: BTreeMap<Location, Size>,
     /// Names of the records whose snapshot is now charged under another ID.
     renamed: BTreeSet<String>,
     safety_backups: BTreeSet<&'a Location>,
@@ -347,7 +348,7 @@ impl<'a> DesiredRecords<'a> {
             if let Some(old) = previous.iter().find(|old| old.size.bytes.is_some()) {
                 record.size = old.size;
             } else {
-                self.without_size.insert(stored.at.clone(), stored.bytes_alone());
+                self.without_size.insert(stored.at.clone(), stored.size_alone());
             }
         }
 
@@ -383,6 +384,7 @@ impl<'a> DesiredRecords<'a> {
             self.tenant.namespace,
             &mut records,
             self.without_size,
+            &self.safety_backups,
         );
 
         let strategy = strategy();
@@ -423,6 +425,13 @@ pub fn deleted(ledger: &Ledger, confirmed: &BTreeSet<Location>, now: Timestamp) 
     writes(ledger, freed.chain(shares::hand_over(ledger, &records)))
 }
 
+/// The location of the record's snapshot, if it is in this repository and not in another copy of it.
+fn location_in<'a>(record: &'a Record, base_uri: &str, storage: Option<&str>) -> Option<&'a Location> {
+    let at = record.location()?;
+    let is_in_storage = record.storage.is_none() || record.storage.as_deref() == storage;
+    (record.is_snapshot() && is_in_storage && at.base_uri == base_uri).then_some(at)
+}
+
 /// A complete listing of a repository.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Listing {
@@ -454,10 +463,7 @@ impl Listing {
             .namespaces()
             .filter(|namespace| self.may_change(namespace))
             .flat_map(|namespace| ledger.of_namespace(namespace))
-            .filter(|record| record.is_snapshot())
-            .filter(|record| record.storage.is_none() || record.storage == self.storage)
-            .filter_map(|record| Some((record.location()?, record)))
-            .filter(|(at, _)| at.base_uri == base_uri)
+            .filter_map(|record| Some((location_in(record, &base_uri, self.storage.as_deref())?, record)))
             .collect()
     }
 
@@ -564,7 +570,7 @@ fn measured(record: Record, found: &Listed, changed_sources: &BTreeSet<shares::S
         None if snapshot.logical_bytes.is_none() || snapshot.logical_bytes == before.logical_bytes => {
             record.size
         }
-        None => shares::reported(snapshot.logical_bytes),
+        None => shares::estimated(snapshot.logical_bytes),
     };
 
     Record {

@@ -6,6 +6,7 @@ use holdfast_quota_core::admission::{Decision, LedgerState, NamespaceState, Quot
 use holdfast_quota_core::inventory::{self, Layout, ListingAccumulator, Scope};
 use holdfast_quota_core::snapshots::{
     self, Limits, Listed, Listing, Run, Runs, SnapshotFact, Stage, Stored, Tenant, entry, location,
+    measurement,
 };
 use holdfast_quota_core::transitions::{self, WriteOff};
 use holdfast_quota_core::{Change, Ledger, Location, Reason, State};
@@ -631,6 +632,27 @@ fn first_snapshot_of_a_source_is_charged_its_stored_bytes_at_once() {
         world.sync();
         assert_eq!(world.ledger.usage(NS).used_size(), charged);
     }
+}
+
+#[test]
+fn scans_that_measure_nothing_back_off_although_backups_continue() {
+    let mut world = World::default();
+    world.back_up(200, 0);
+    let estimated_since = |world: &World, storage| {
+        measurement::estimated_since(&world.ledger, &"r".into(), Some(storage)).remove(NS)
+    };
+    assert_eq!(estimated_since(&world, "s3://replica/"), None);
+
+    let mut minutes = Vec::new();
+    for _ in 0..13 {
+        let interval = measurement::interval(estimated_since(&world, STORAGE).unwrap(), t(world.now));
+        minutes.push(interval.as_mins());
+        // A backup takes two seconds.
+        world.now += interval.as_secs() - 2;
+        world.back_up(200, 0);
+    }
+    assert_eq!(minutes, [1, 1, 2, 4, 8, 16, 32, 64, 128, 256, 512, 1_024, 1_440]);
+    assert_eq!(world.ledger.usage(NS).estimated(), 200);
 }
 
 #[test]

@@ -16,7 +16,7 @@ use holdfast_protocol::work::{BackupItem, MoverJobSpec, Operation, SourceId, sho
 use holdfast_runtime::results::Results;
 use jiff::Timestamp;
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use tower::ServiceExt as _;
 
 /// The size of each file in bytes, by path.
@@ -250,11 +250,20 @@ impl Mover<'_> {
     }
 
     fn list(&self, backups: &[StoredBackup]) -> Value {
-        let body = backups
-            .iter()
-            .map(StoredBackup::listed)
-            .collect::<Value>()
-            .to_string();
+        let mut rows: Vec<Value> = backups.iter().map(StoredBackup::listed).collect();
+        if matches!(self.spec.operation, Operation::List { measure: Some(_), .. }) {
+            // Files with the same path and size share their data, which counts for the newest backup.
+            let mut seen = BTreeSet::new();
+            for (backup, row) in backups.iter().zip(&mut rows).rev() {
+                let own = backup
+                    .files
+                    .iter()
+                    .filter(|file| seen.insert((&backup.source.hostname, *file)));
+                row["storedBytes"] = json!(own.map(|(_, size)| size).sum::<u64>());
+            }
+        }
+
+        let body = Value::from(rows).to_string();
         let digest = chunks::digest([body.as_bytes()]);
         if let Some((results, endpoint)) = self.results.zip(self.spec.results.as_ref()) {
             let token = format!(

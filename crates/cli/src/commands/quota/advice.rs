@@ -7,6 +7,7 @@ use holdfast_api::ledger::{BackupStore, LayoutPreset};
 use holdfast_api::names::{LIST_REQUESTED_AT, POLICY_KIND};
 use holdfast_core::command::Command;
 use holdfast_quota_core::inventory::COZYSTACK_DRIVERS;
+use holdfast_quota_core::snapshots::LimitUsage;
 use holdfast_quota_core::{Ledger, State};
 use kube::ResourceExt as _;
 
@@ -19,6 +20,10 @@ const DELETE_AND_PURGE: &str = "Backups of PVCs: the usage is at least twice the
     their data has left the recycle bin. A user with the role holdfast-approver can purge it.";
 const BIN_IS_FULL: &str = "Deleting backups makes no room, because the recycle bin has reached the limit. Wait until its \
     backups expire, or ask a user with the role holdfast-approver to purge them. To see them, with their dates:";
+const BIN_EXPIRES: &str =
+    "The backups in the recycle bin stop counting when they expire. To see them, with their dates:";
+const AWAITS_MEASUREMENT: &str = "Backups of PVCs: wait until Holdfast has measured them, which can lower the usage and \
+    usually takes a few minutes. If the estimate remains, check that their repository is ready:";
 const AWAITS_LISTINGS: &str = "Cozystack applications: deleted data counts until two listings of its bucket in a row miss \
     it, which takes 6 to 12 hours by default. An administrator can request each listing at once.";
 /// Cozystack's tenants may not delete Backups or bucket objects, so the advice names who can act.
@@ -37,11 +42,6 @@ pub fn of(namespace: &Namespace, ledger: Option<&Ledger>, stores: &[BackupStore]
     }
 
     let parts = &namespace.parts;
-    let bin_is_full =
-        reaches(parts.binned, namespace.hard_bytes) || reaches(parts.binned_count, namespace.hard_count);
-    let is_twice_the_limit = reaches(namespace.used_bytes, twice(namespace.hard_bytes))
-        || reaches(namespace.used_count, twice(namespace.hard_count));
-
     // A child tenant can have both kinds of backups.
     let kinds = namespace
         .consumers
@@ -51,21 +51,44 @@ pub fn of(namespace: &Namespace, ledger: Option<&Ledger>, stores: &[BackupStore]
     let has_cozystack_backups = !has_snapshots || kinds.clone().any(|kind| kind != Some(POLICY_KIND));
 
     let mut advice = Vec::new();
-    if bin_is_full {
-        let list = Command::new("deletions -o wide").namespace(&namespace.namespace);
-        advice.extend([BIN_IS_FULL.to_owned(), format!("  {list}")]);
-    } else if has_snapshots && is_twice_the_limit {
-        advice.push(DELETE_AND_PURGE.to_owned());
-    } else if has_snapshots {
-        advice.push(DELETE.to_owned());
+    if has_snapshots || parts.binned > 0 {
+        advice.extend(for_snapshots(namespace));
     }
-
     if has_cozystack_backups {
         advice.extend(for_cozystack(namespace, ledger, stores));
     }
 
     advice.push(ADMINISTRATOR.to_owned());
     advice
+}
+
+/// How to free the quota that the backups of PVCs use.
+fn for_snapshots(namespace: &Namespace) -> Vec<String> {
+    let with_command = |text: &str, command: Command| {
+        vec![
+            text.to_owned(),
+            format!("  {}", command.namespace(&namespace.namespace)),
+        ]
+    };
+    let has_full_bin = |usage: LimitUsage| usage.binned > 0 && usage.binned >= usage.limit;
+    let reached = || {
+        namespace
+            .limits_without_estimates()
+            .filter(|usage| usage.is_reached())
+    };
+    let has_room = reached().next().is_none();
+
+    if has_room && namespace.parts.estimated > 0 {
+        with_command(AWAITS_MEASUREMENT, Command::new("doctor"))
+    } else if has_room && namespace.limits().any(has_full_bin) {
+        with_command(BIN_EXPIRES, Command::new("deletions -o wide"))
+    } else if reached().any(has_full_bin) {
+        with_command(BIN_IS_FULL, Command::new("deletions -o wide"))
+    } else if reached().any(|usage| usage.used >= usage.limit.saturating_mul(2)) {
+        vec![DELETE_AND_PURGE.to_owned()]
+    } else {
+        vec![DELETE.to_owned()]
+    }
 }
 
 /// How to free the quota that the backups of Cozystack applications use.
@@ -88,14 +111,6 @@ fn for_cozystack(namespace: &Namespace, ledger: Option<&Ledger>, stores: &[Backu
         None => advice.push(UNLISTED.to_owned()),
     }
     advice
-}
-
-fn reaches(used: i64, limit: Option<i64>) -> bool {
-    used > 0 && limit.is_some_and(|limit| used >= limit)
-}
-
-fn twice(limit: Option<i64>) -> Option<i64> {
-    limit.map(|limit| limit.saturating_mul(2))
 }
 
 /// The indented command that lists the store's bucket now. It has two lines, so that it fits a terminal.

@@ -99,9 +99,10 @@ fn overview(namespaces: &[Namespace], output: Output) -> String {
             UsageSource::Unknown => "?".to_owned(),
         };
         let parts = &namespace.parts;
+        let mark = if parts.estimated > 0 { " (estimate)" } else { "" };
         let row = [
             format!("{}{gone}", namespace.namespace),
-            known(bytes(namespace.used_bytes)),
+            known(bytes(namespace.used_bytes) + mark),
             namespace.hard_bytes.map_or_else(|| "-".to_owned(), bytes),
             known(namespace.used_count.to_string()),
             namespace
@@ -119,15 +120,6 @@ fn overview(namespaces: &[Namespace], output: Output) -> String {
     format!("{}\n", if wide { table.trim_fmt() } else { fitted(table) })
 }
 
-fn is_full(namespace: &Namespace) -> bool {
-    namespace
-        .hard_bytes
-        .is_some_and(|hard| namespace.used_bytes >= hard)
-        || namespace
-            .hard_count
-            .is_some_and(|hard| namespace.used_count >= hard)
-}
-
 /// The limits and the usage of one namespace. `report` also has the ancestors whose limits the namespace shares.
 fn details(namespace: &Namespace, report: &Report, output: Output, style: Style) -> String {
     let mut text = String::new();
@@ -135,13 +127,18 @@ fn details(namespace: &Namespace, report: &Report, output: Output, style: Style)
         .namespaces
         .iter()
         .filter(|tenant| namespace.shares_limits_of.contains(&tenant.namespace));
-    if is_full(namespace) || ancestors.any(is_full) {
+    if namespace.limit_reached || ancestors.any(|ancestor| ancestor.limit_reached) {
         let effect = match report.enforced {
             Some(true) => "Backups that would add to the usage do not run. Restores still run.",
             Some(false) => "Backups still run.",
             None => "The operator has not reported yet whether it enforces the limit.",
         };
         text.push_str(&format!("\n{} {effect}\n", style.bad("The limit is reached.")));
+    } else if namespace.limits().any(|usage| usage.used >= usage.limit) {
+        text.push_str(
+            "\nBackups of PVCs still run, because the recycle bin and safety backups are left out of the check, up to \
+             the amount of the limit.\n",
+        );
     }
 
     for ancestor in &namespace.shares_limits_of {
@@ -179,7 +176,12 @@ fn details(namespace: &Namespace, report: &Report, output: Output, style: Style)
 fn usage(namespace: &Namespace, output: Output, style: Style) -> String {
     let mut text = String::new();
 
-    if namespace.parts.logical > 0 {
+    if namespace.parts.estimated > 0 {
+        text.push_str(&format!(
+            "\n{} of the usage is an estimate, which can count the data that backups share several times.\n",
+            bytes(namespace.parts.estimated)
+        ));
+    } else if namespace.parts.logical > 0 {
         text.push_str(&format!(
             "\nBackups are charged their stored size. Their files add up to {}.\n",
             bytes(namespace.parts.logical)

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use holdfast_api::ledger::BackupStore;
 use holdfast_quota_core::admission::{Quota, lowest_limit};
 use holdfast_quota_core::publish::{Published, warnings};
+use holdfast_quota_core::snapshots::LimitUsage;
 use holdfast_quota_core::tenancy::{Tenants, nearest_existing_ancestor};
 use holdfast_quota_core::unaccounted::{StoreReport, Unaccounted};
 use holdfast_quota_core::{Dimension, Ledger, Record, amount};
@@ -61,6 +62,8 @@ pub struct Namespace {
     pub hard_bytes: Option<i64>,
     /// The lowest count limit.
     pub hard_count: Option<i64>,
+    /// Whether one of these limits makes a backup wait that replaces no other, provided that limits are enforced.
+    pub limit_reached: bool,
     /// The ancestor tenants whose limits also apply.
     pub shares_limits_of: Vec<String>,
     /// The ancestor tenants whose limits the user may not read.
@@ -103,6 +106,12 @@ pub struct Components {
     pub binned: i64,
     /// Number of charged backups that are in the recycle bin.
     pub binned_count: i64,
+    /// The attributed bytes of recent safety backups.
+    pub safety: i64,
+    /// Number of recent safety backups.
+    pub safety_count: i64,
+    /// The charged bytes that may count shared data again, and await a measurement.
+    pub estimated: i64,
     /// Bytes whose deletion was requested.
     pub pending_purge: i64,
     /// Number of artifacts of unknown size.
@@ -235,6 +244,7 @@ fn namespace(cluster: &Cluster, tenants: &Tenants, name: &str, unaccounted: Opti
         used_count: 0,
         hard_bytes: lowest_limit(DIMENSIONS, quotas.iter().copied(), Dimension::Size),
         hard_count: lowest_limit(DIMENSIONS, quotas.iter().copied(), Dimension::Count),
+        limit_reached: false,
         shares_limits_of: tenants
             .shared_limits(name)
             .into_iter()
@@ -261,6 +271,7 @@ fn namespace(cluster: &Cluster, tenants: &Tenants, name: &str, unaccounted: Opti
         None => report.fill_from_quotas(&quotas),
     }
 
+    report.limit_reached = report.limits().any(LimitUsage::is_reached);
     let stores = cluster.stores.as_deref().unwrap_or_default();
     report.advice = super::advice::of(&report, cluster.ledger.as_ref(), stores);
     report
@@ -273,6 +284,32 @@ fn is_enforced(quota: &Quota) -> Option<bool> {
 }
 
 impl Namespace {
+    /// The usage under the size limit and under the count limit, for those that are set.
+    pub fn limits(&self) -> impl Iterator<Item = LimitUsage> + use<> {
+        self.limits_at(self.used_bytes)
+    }
+
+    /// Like [`Self::limits`], with the lowest size that a measurement could find.
+    pub fn limits_without_estimates(&self) -> impl Iterator<Item = LimitUsage> + use<> {
+        self.limits_at(self.used_bytes.saturating_sub(self.parts.estimated))
+    }
+
+    fn limits_at(&self, used_bytes: i64) -> impl Iterator<Item = LimitUsage> + use<> {
+        let size = self.hard_bytes.map(|limit| LimitUsage {
+            limit,
+            used: used_bytes,
+            binned: self.parts.binned,
+            safety: self.parts.safety,
+        });
+        let count = self.hard_count.map(|limit| LimitUsage {
+            limit,
+            used: self.used_count,
+            binned: self.parts.binned_count,
+            safety: self.parts.safety_count,
+        });
+        size.into_iter().chain(count)
+    }
+
     fn fill_from_ledger(&mut self, ledger: &Ledger, tenants: &Tenants, unaccounted: Option<i64>) {
         let published = Published::of(ledger, tenants, &self.namespace, unaccounted);
         let all = published.charged();

@@ -305,6 +305,28 @@ fn deleting_snapshots_is_advised_only_if_it_makes_room() {
 }
 
 #[test]
+fn limit_is_not_reached_while_admission_lets_backups_run() {
+    for (binned, safety, is_reached) in [(12, 0, false), (3, 3, false), (5, 0, true)] {
+        let breakdown = json!({ "binned": binned, "safety": safety, "logical": 15, "enforced": true });
+        let published = resource_quota(
+            json!({ names::QUOTA_SIZE: "10" }),
+            json!({ names::QUOTA_SIZE: "15" }),
+            Some(&breakdown.to_string()),
+        );
+        let cluster = Cluster {
+            quotas: vec![quota(&published).unwrap()],
+            ..Cluster::default()
+        };
+
+        let only = Some("tenant-a");
+        let text = render::text(&report(&cluster, only), only, Output::Table, at(0), Style::PLAIN);
+        assert_eq!(text.contains("do not run"), is_reached, "{text}");
+        assert_eq!(text.contains("Backups of PVCs still run"), !is_reached, "{text}");
+        assert!(!text.contains("makes no room"), "{text}");
+    }
+}
+
+#[test]
 fn deleted_backup_is_explained_before_any_advice_to_delete_more() {
     let advice = report(&cluster(), Some("tenant-a")).namespaces.remove(0).advice;
 

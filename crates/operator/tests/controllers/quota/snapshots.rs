@@ -344,6 +344,7 @@ async fn binned_snapshots_stay_charged_but_do_not_block_the_next_backup() {
 #[tokio::test(start_paused = true)]
 async fn backup_that_waits_for_the_recycle_bin_names_it_with_the_date_and_who_can_purge() {
     let cluster = Cluster::new(1, json!({ QUOTA_SIZE: "45" })).await;
+    cluster.scan(&[(0, 100)]).await;
     cluster.fixture.set_window("48h");
     assert_eq!(cluster.request("a").await, "QuotaExceeded");
     let message = cluster.message("a");
