@@ -67,8 +67,12 @@ fn running_clock(schedule: &Schedule, volume: &Volume, protection: &Protection) 
     let earliest = volume.created_at.max(succeeded.unwrap_or(Timestamp::MIN));
     let latest = earliest.max(protection.since).max(schedule.active_since);
 
+    // Defaults restart a clock only once for each backup. If two repositories disagree, re-creating one changes them.
+    let recorded = protection
+        .clocks
+        .get(&schedule.times)
+        .filter(|clock| clock.since > earliest || !has_new_defaults(schedule, clock));
     // The bounds also make a record harmless that was forged, or copied from another PVC.
-    let recorded = protection.clocks.get(&schedule.times);
     let since = recorded.map_or(latest, |clock| clock.since.clamp(earliest, latest));
 
     Some(Clock {
@@ -76,6 +80,13 @@ fn running_clock(schedule: &Schedule, volume: &Volume, protection: &Protection) 
         overdue_at: overdue_at(&schedule.timetable, since)?,
         absent_since: None,
     })
+}
+
+/// Whether an inherited time zone or jitter has moved the runs since `clock` was recorded. A schedule that was just
+/// re-created does not count, because it may only have received the defaults of a repository that returned after it.
+fn has_new_defaults(schedule: &Schedule, clock: &Clock) -> bool {
+    schedule.active_since > after(schedule.created_at, MAX_ABSENCE)
+        && overdue_at(&schedule.timetable, clock.since) != Some(clock.overdue_at)
 }
 
 /// The recorded clocks that continue if their schedule returns. A new timetable, backup or volume ends them.

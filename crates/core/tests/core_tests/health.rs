@@ -2,6 +2,7 @@
 
 use crate::history::Event::{Delete, Foreign, Own};
 use crate::history::{after, at, kinds};
+use holdfast_core::health::overdue::Clocks;
 use holdfast_core::health::{Evidence, Facts, Kind, Protection, Schedule, Success, evaluate};
 use holdfast_core::reasons::{Reason, Severity};
 use holdfast_core::schedule::Timetable;
@@ -39,6 +40,37 @@ fn weekly_backup_is_late_only_after_two_runs() {
     });
     assert_eq!(kinds(&facts, at(15)), []);
     assert_eq!(kinds(&facts, at(16)), [Kind::Late]);
+}
+
+#[test]
+fn inherited_time_zone_gives_one_grace_period_unless_the_schedule_is_recreated() {
+    const CRON: &str = "0 1 * * *";
+    let clocks_after = |clocks: &Clocks, timezone: &str, created_on, changed_on| {
+        let mut facts = after(&[Own(1)]);
+        facts.protection = Some(Protection {
+            schedules: vec![Schedule {
+                timetable: Timetable::new(CRON, Some(timezone), SignedDuration::ZERO, "").unwrap(),
+                times: CRON.to_owned(),
+                created_at: at(created_on),
+                active_since: at(changed_on),
+            }],
+            clocks: clocks.clone(),
+            last_success: Some(Success {
+                started_at: at(2),
+                ended_at: at(2),
+            }),
+            ..Protection::default()
+        });
+        evaluate(&facts, at(5)).clocks
+    };
+
+    let original = clocks_after(&Clocks::new(), "UTC", 1, 1);
+    assert_eq!(clocks_after(&original, "UTC", 1, 3)[CRON].since, at(2));
+    assert_eq!(clocks_after(&original, "Asia/Tokyo", 3, 3)[CRON].since, at(2));
+
+    let changed = clocks_after(&original, "Asia/Tokyo", 1, 3);
+    assert_eq!(changed[CRON].since, at(3));
+    assert_eq!(clocks_after(&changed, "UTC", 1, 4)[CRON].since, at(3));
 }
 
 #[test]
