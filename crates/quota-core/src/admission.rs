@@ -300,6 +300,8 @@ holdfast_core::causes! {
         ExceededQuota => QuotaExceeded,
         /// A Snapshot would fit if the recycle bin were empty.
         RecycleBinFull => QuotaExceeded,
+        /// A Snapshot may fit once the estimated charges are measured.
+        UsageEstimated => QuotaExceeded,
         /// A backup of the same application is running and its size cannot be estimated.
         SizeUnknown => WaitingForBackup,
         /// The initial sync is not complete.

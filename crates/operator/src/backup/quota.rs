@@ -69,7 +69,10 @@ pub async fn admit(ctx: &Context, view: &SnapshotView, inputs: &BackupInputs) ->
     match quota.admit(&namespace, run) {
         Decision::Admit(_) | Decision::AlreadyExists => Ok(()),
         Decision::Reject {
-            reason: reason @ (RejectReason::ExceededQuota | RejectReason::RecycleBinFull),
+            reason:
+                reason @ (RejectReason::ExceededQuota
+                | RejectReason::RecycleBinFull
+                | RejectReason::UsageEstimated),
             message,
             ..
         } => {
@@ -80,6 +83,8 @@ pub async fn admit(ctx: &Context, view: &SnapshotView, inputs: &BackupInputs) ->
 
             let (subject, remedy) = if reason == RejectReason::RecycleBinFull {
                 ("the recycle bin to be emptied", bin_remedy(ctx, &namespace))
+            } else if reason == RejectReason::UsageEstimated {
+                ("quota", None)
             } else {
                 ("quota", pin_remedy(ctx, &namespace))
             };

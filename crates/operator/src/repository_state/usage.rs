@@ -130,7 +130,11 @@ pub fn safety_backup_refusal(ctx: &Context, namespace: &str, policies: &str) -> 
     let last = Run::new(backups.pop()?);
     match quota.predict(namespace, last, &backups) {
         Decision::Reject {
-            reason: RejectReason::ExceededQuota | RejectReason::RecycleBinFull | RejectReason::LimitUnreadable,
+            reason:
+                RejectReason::ExceededQuota
+                | RejectReason::RecycleBinFull
+                | RejectReason::UsageEstimated
+                | RejectReason::LimitUnreadable,
             message,
             ..
         } => Some(format!(

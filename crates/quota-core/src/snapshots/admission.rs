@@ -169,16 +169,19 @@ impl Runs {
         };
 
         let mut decision = check.decide(BinAllowance::UpToLimit);
+        let awaits_measurement = decision.exceeds_quota() && check.may_fit_once_measured();
         if !is_admitted(&decision) && is_admitted(&check.decide(BinAllowance::Unlimited)) {
             let due = records.floor_due_at(limits.floor);
             decision = self.apply_floor(decision, &run.snapshot, due, now);
-        } else if let Decision::Reject {
-            reason: RejectReason::ExceededQuota,
-            message,
-            ..
-        } = &mut decision
-        {
-            message.push_str(check.advice(records.deletable()));
+        }
+
+        if let Decision::Reject { reason, message, .. } = &mut decision {
+            if awaits_measurement {
+                *reason = RejectReason::UsageEstimated;
+                message.push_str(MEASURE_ADVICE);
+            } else if *reason == RejectReason::ExceededQuota {
+                message.push_str(check.advice(records.deletable()));
+            }
         }
 
         if is_admitted(&decision) {
@@ -458,10 +461,6 @@ impl LimitCheck<'_> {
 
     /// The least drastic remedy that makes room for a backup which exceeds a limit.
     fn advice(&self, deletable: Totals) -> &'static str {
-        if self.may_fit_once_measured() {
-            return MEASURE_ADVICE;
-        }
-
         let without_snapshots = self.decide_after_deleting(deletable, BinAllowance::UpToLimit);
         if !without_snapshots.exceeds_quota() {
             return DELETE_ADVICE;

@@ -388,6 +388,32 @@ async fn backup_that_waits_because_of_a_pin_names_it_and_starts_after_unpinning(
 }
 
 #[tokio::test(start_paused = true)]
+async fn backup_that_waits_because_of_an_estimate_advises_neither_unpinning_nor_purging() {
+    for is_pinned in [true, false] {
+        let cluster = Cluster::new(1, json!({ QUOTA_SIZE: "45" })).await;
+        cluster.fixture.set_window("48h");
+        assert_eq!(cluster.request("a").await, "QuotaExceeded");
+        if is_pinned {
+            let server = &cluster.fixture.server;
+            server.edit(&snapshot_path("s0"), |s| s["spec"]["pin"] = json!(true));
+        } else {
+            cluster.delete("s0");
+            cluster.fixture.reconcile().await;
+            cluster.fixture.reconcile().await;
+        }
+        assert_eq!(cluster.used().await, (100, 1));
+
+        assert_eq!(cluster.reconcile("a").await, "QuotaExceeded");
+        let message = cluster.message("a");
+        assert!(message.contains("The usage is an estimate"), "{message}");
+        assert!(
+            !message.contains("unpin") && !message.contains("purge"),
+            "{message}"
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn write_off_and_approval_are_logged() {
     let cluster = Cluster::new(1, json!({ QUOTA_COUNT: "9" })).await;
     let server = &cluster.fixture.server;
