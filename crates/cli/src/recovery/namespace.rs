@@ -1,7 +1,5 @@
 //! Reads the objects of one namespace from which its recovery is planned.
 
-use std::collections::BTreeMap;
-
 use anyhow::Result;
 use holdfast_api::shared::RepositoryRef;
 use holdfast_api::{Restore, Snapshot, SnapshotPolicy, SnapshotSchedule, workload};
@@ -16,7 +14,7 @@ use crate::backups::selection::Selection;
 use crate::backups::snapshots::repository_ref;
 use crate::client::connect::Connection;
 use crate::client::objects;
-use crate::workloads::unmountable;
+use crate::workloads::unmountable::{self, Mounts};
 
 /// The objects of one namespace that a recovery considers.
 #[derive(Debug)]
@@ -26,8 +24,7 @@ pub struct NamespaceObjects {
     /// Empty until [`Self::read_deleted`] is called.
     pub deleted: DeletedRuns,
     pub pvcs: Vec<PersistentVolumeClaim>,
-    /// The cause and the remedy for each PVC that its pods cannot mount, by name.
-    pub unmountable: BTreeMap<String, String>,
+    pub mounts: Mounts,
     pub restores: Vec<Restore>,
     pub policies: Vec<SnapshotPolicy>,
     pub schedules: Vec<SnapshotSchedule>,
@@ -52,7 +49,7 @@ impl NamespaceObjects {
             namespace: connection.namespace.clone(),
             snapshots,
             deleted: DeletedRuns::default(),
-            unmountable: unmountable::find(connection, &pvcs).await,
+            mounts: unmountable::find(connection, &pvcs).await,
             restores,
             pvcs,
             policies: objects::list(connection, namespace, None).await?,

@@ -365,6 +365,14 @@ impl<'a> Plan<'a> {
         self.other_present + self.choices(|action| action == Action::Keep).len()
     }
 
+    /// Whether a PVC is left as it is, although no running pod shows that its disk still exists.
+    pub fn keeps_unused_pvc(&self) -> bool {
+        let in_use = &self.objects.mounts.in_use;
+        self.steps
+            .iter()
+            .any(|step| step.action == Action::Keep && !in_use.contains(step.choice.pvc))
+    }
+
     /// The number of all other PVCs.
     pub fn absent(&self) -> usize {
         self.without_choice.len() + self.choices(|action| action != Action::Keep).len()
@@ -458,7 +466,9 @@ fn action<'a>(objects: &'a NamespaceObjects, health: &PvcHealth) -> Action<'a> {
         (None, None) if health.retired => Action::Skip(LOSS_ACCEPTED),
         (None, None) => Action::Restore,
         (None, Some(pvc)) if let Some(reason) = obstacle(pvc) => Action::Blocked(reason),
-        (None, Some(_)) if let Some(reason) = objects.unmountable.get(&health.pvc) => Action::Blocked(reason),
+        (None, Some(_)) if let Some(reason) = objects.mounts.failures.get(&health.pvc) => {
+            Action::Blocked(reason)
+        }
         (None, Some(_)) if is_half_restored => Action::AskToOverwrite,
         (None, Some(_)) => Action::Keep,
     }

@@ -97,7 +97,8 @@ async fn volume_that_a_pod_has_mounted_is_not_reported() {
     let env = TestEnv::protected().await;
     let volume = volume(&env);
     add_pending_pod(&env, &volume, &["FailedMount"]);
-    env.ok("restore --all").await;
+    let output = env.ok("restore --all").await;
+    assert!(!output.text.contains("kubectl delete"), "{output}");
 
     stop_application(&env).await;
     for (subject, reasons) in [

@@ -1,6 +1,6 @@
 //! Finds the bound PVCs that an application cannot mount, and whose disks may be gone (`docs/design/health.md#lost-disks`).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Result, ensure};
 use holdfast_api::mounts::{self, LostDisk};
@@ -12,10 +12,19 @@ use crate::client::connect::{Connection, list_matching, scoped};
 use crate::client::text::printable;
 use crate::workloads::pods::{is_using, pods_using};
 
-/// The cause and the remedy for each of the `pvcs` that its pods cannot mount, by the PVC's name. The result is empty if
-/// pods or events cannot be read, because a Job that needs the volume reports the same failure later.
-pub async fn find(connection: &Connection, pvcs: &[PersistentVolumeClaim]) -> BTreeMap<String, String> {
-    let mut found = BTreeMap::new();
+/// What the pods of a namespace show about the volumes of its PVCs.
+#[derive(Debug, Default)]
+pub struct Mounts {
+    /// The names of the PVCs that a running pod has mounted.
+    pub in_use: BTreeSet<String>,
+    /// The cause and the remedy for each PVC that its pods cannot mount, by the PVC's name.
+    pub failures: BTreeMap<String, String>,
+}
+
+/// Checks the pods of the `pvcs`. The result has no failures if pods or events cannot be read, because a Job that needs
+/// the volume reports the same failure later.
+pub async fn find(connection: &Connection, pvcs: &[PersistentVolumeClaim]) -> Mounts {
+    let mut found = Mounts::default();
     let disks: Vec<_> = pvcs.iter().filter_map(LostDisk::of).collect();
     if disks.is_empty() {
         return found;
@@ -25,20 +34,26 @@ pub async fn find(connection: &Connection, pvcs: &[PersistentVolumeClaim]) -> BT
     let pods = pods_using(connection, &names).await.unwrap_or_default();
     for disk in disks {
         let users: Vec<_> = pods.iter().filter(|pod| is_using(pod, &[disk.pvc])).collect();
-        if let Some(cause) = common_failure(connection, &users, disk.volume).await {
+        // The pod of a lost node keeps its phase, but is evicted.
+        if users
+            .iter()
+            .any(|pod| !is_pending(pod) && pod.metadata.deletion_timestamp.is_none())
+        {
+            found.in_use.insert(disk.pvc.to_owned());
+        } else if let Some(cause) = common_failure(connection, &users, disk.volume).await {
             let message = format!(
                 "PVC {} cannot be mounted ({cause}). If its storage can be repaired, do that first. {disk}.",
                 disk.pvc
             );
-            found.insert(disk.pvc.to_owned(), printable(&message));
+            found.failures.insert(disk.pvc.to_owned(), printable(&message));
         }
     }
     found
 }
 
-/// Fails with the remedy for each PVC that [`find`] returns.
+/// Fails with the remedy for each of the `pvcs` that its pods cannot mount.
 pub async fn ensure_mountable(connection: &Connection, pvcs: &[PersistentVolumeClaim]) -> Result<()> {
-    let messages: Vec<_> = find(connection, pvcs).await.into_values().collect();
+    let messages: Vec<_> = find(connection, pvcs).await.failures.into_values().collect();
     ensure!(
         messages.is_empty(),
         "{}\nNothing was changed.",

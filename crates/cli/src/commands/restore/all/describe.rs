@@ -286,7 +286,7 @@ pub fn plans(plans: &[Plan<'_>], shown: &ShownRows, storage: &Storage, layout: L
     };
 
     // Without a pod that tries to mount the volume, nothing shows that its disk is gone.
-    if plans.is_empty() && complete.iter().any(|plan| plan.present() > 0) {
+    if plans.is_empty() && complete.iter().any(|plan| plan.keeps_unused_pvc()) {
         let steps = LostDisk {
             namespace: match complete.as_slice() {
                 [only] => only.name(),
