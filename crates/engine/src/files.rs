@@ -82,6 +82,54 @@ pub struct Entry {
     pub attributes: Vec<ExtendedAttribute>,
     /// For [`FileKind::Special`], if the backup says how to create it.
     pub special: Option<SpecialFile>,
+    /// Whether the stored listing also has an older entry with this name, which no [`Reader`] returns.
+    pub has_older_entry: bool,
+}
+
+/// An entry of a directory listing as an engine has stored it.
+pub(crate) trait Listed {
+    fn name(&self) -> &OsStr;
+    fn modified(&self) -> Option<Timestamp>;
+    /// Records that an older entry with the same name was dropped.
+    fn note_older_entry(&mut self);
+}
+
+/// Sorts a listing by name, and keeps the newest entry of each name, or the first of several equally new ones.
+///
+/// A filesystem can list a name twice if the file is re-created while a backup reads its directory
+/// (`docs/design/writer.md#source`).
+pub(crate) fn keep_newest_entries(entries: &mut Vec<impl Listed>) {
+    // Sorting would need memory for a copy of the listing.
+    if entries.is_sorted_by(|a, b| a.name() < b.name()) {
+        return;
+    }
+
+    entries.sort_by(|a, b| {
+        a.name()
+            .cmp(b.name())
+            .then_with(|| b.modified().cmp(&a.modified()))
+    });
+    entries.dedup_by(|next, kept| {
+        let has_same_name = next.name() == kept.name();
+        if has_same_name {
+            kept.note_older_entry();
+        }
+        has_same_name
+    });
+}
+
+impl Listed for Entry {
+    fn name(&self) -> &OsStr {
+        &self.name
+    }
+
+    fn modified(&self) -> Option<Timestamp> {
+        self.info.modified
+    }
+
+    fn note_older_entry(&mut self) {
+        self.has_older_entry = true;
+    }
 }
 
 /// An extended attribute, which can be an ACL.
@@ -130,6 +178,7 @@ impl Entry {
             object,
             attributes: Vec::new(),
             special: None,
+            has_older_entry: false,
         }
     }
 
@@ -171,7 +220,7 @@ pub trait Reader: Send {
     /// The directory that a restore would write to the target.
     fn root(&self, snapshot: &SnapshotInfo) -> Entry;
 
-    /// Calls `visit` for each directory, in order.
+    /// Calls `visit` for each directory, in order. Of several entries with one name, it gets only the newest.
     ///
     /// # Errors
     /// At the first directory that cannot be read or for which `visit` fails.

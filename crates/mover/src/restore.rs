@@ -551,6 +551,8 @@ fn count_mismatches(all: &[Mismatch]) -> Unrestored {
             Attribute::Time => counted.times += 1,
             Attribute::Xattr(_) => counted.xattrs += 1,
             Attribute::Special => counted.special_files += 1,
+            // The file itself is complete, so this is only an example and fails no strict restore.
+            Attribute::OlderEntry => {}
         }
     }
 

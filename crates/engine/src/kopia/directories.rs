@@ -4,7 +4,7 @@
 //! caches each listing by its ID and reads it only once.
 
 use super::Connection;
-use super::entry::{Directory, Entry};
+use super::entry::{Entry, parse_listing};
 use super::reader::show_objects;
 use crate::EngineError;
 use crate::disk_cache::DiskCache;
@@ -24,7 +24,7 @@ const MAX_FILES: u64 = 100_000;
 /// zstd's fastest regular level.
 const COMPRESSION_LEVEL: i32 = 1;
 
-/// The JSON of a [`Directory`].
+/// The JSON of a directory object.
 type Listing = Vec<u8>;
 
 /// Compressed listings, by a hash of their object ID.
@@ -152,9 +152,9 @@ impl Connection {
         };
 
         while let Some(directory) = walk.pending.pop_front() {
-            let listed: Directory = serde_json::from_slice(&walk.listing(&directory)?)
-                .map_err(|cause| failed(&cause.to_string()))?;
-            for entry in listed.entries.into_iter().flatten() {
+            let entries =
+                parse_listing(&walk.listing(&directory)?).map_err(|cause| failed(&cause.to_string()))?;
+            for entry in entries {
                 let path = directory.path.join(&entry.name);
                 if visit(&path, &entry)? && entry.is_directory() {
                     walk.pending.push_back(PendingDirectory {

@@ -1,15 +1,18 @@
 //! Parses the directory listings of a Kopia snapshot.
 
-use crate::files::{self, FileInfo, FileKind, OwnerAndMode};
+use crate::files::{self, FileInfo, FileKind, Listed, OwnerAndMode, keep_newest_entries};
 use crate::restore::{posix_mode, whole_seconds};
 use jiff::{SignedDuration, Timestamp};
 use serde::Deserialize;
 use std::collections::HashMap;
+use std::ffi::OsStr;
 
 /// kopia stores a time as 64 bits of nanoseconds, so a time after April 2262 becomes this much earlier.
 const TIME_OVERFLOW: SignedDuration = SignedDuration::new(18_446_744_073, 709_551_616);
 /// The earliest time on ext4 and XFS, in December 1901. Each of their times that overflows ends up before it.
 const EARLIEST_SECOND: i64 = i32::MIN as i64;
+/// The seconds of Go's zero time, January 1 of the year 1, without and with that overflow.
+const UNSET_SECONDS: [i64; 2] = [-62_135_596_800, -6_795_364_579];
 
 /// A kopia directory object.
 #[derive(Deserialize)]
@@ -48,8 +51,10 @@ pub(super) struct Entry {
     pub(super) obj: String,
     #[serde(default)]
     size: u64,
-    /// The totals of a directory's contents.
+    /// The totals of a directory's contents, or of a file that is a snapshot's root.
     summ: Option<Summary>,
+    #[serde(skip)]
+    has_older_entry: bool,
 }
 
 #[derive(Debug, Clone, Deserialize)]
@@ -65,10 +70,16 @@ impl Entry {
         self.kind == "d"
     }
 
+    /// Whether kopia made this directory up to hold a stream, as for `--stdin-file`. Such a directory has no time
+    /// (kopia's `fs/virtualfs`).
+    pub(super) fn is_virtual(&self) -> bool {
+        UNSET_SECONDS.contains(&whole_seconds(self.mtime))
+    }
+
     pub(super) fn info(&self) -> FileInfo {
         FileInfo {
             kind: match self.kind.as_str() {
-                "f" => FileKind::File(self.size),
+                "f" => FileKind::File(self.bytes()),
                 "d" => FileKind::Directory,
                 "s" => FileKind::Symlink,
                 _ => FileKind::Special,
@@ -84,6 +95,8 @@ impl Entry {
     }
 
     /// Size of the file, or of all files under the directory.
+    ///
+    /// In a snapshot of a single file, `size` is from before the file was read, and only the summary counts the stored bytes.
     pub(super) fn bytes(&self) -> u64 {
         self.summ.as_ref().map_or(self.size, |summary| summary.size)
     }
@@ -102,18 +115,36 @@ impl Entry {
     }
 }
 
-impl From<Entry> for files::Entry {
-    fn from(entry: Entry) -> Self {
-        let info = entry.info();
-        Self::new(entry.name.into(), info, entry.size, entry.obj.into())
+impl Listed for Entry {
+    fn name(&self) -> &OsStr {
+        self.name.as_ref()
+    }
+
+    fn modified(&self) -> Option<Timestamp> {
+        Some(self.original_time())
+    }
+
+    fn note_older_entry(&mut self) {
+        self.has_older_entry = true;
     }
 }
 
-/// The entries of a directory object.
+impl From<Entry> for files::Entry {
+    fn from(entry: Entry) -> Self {
+        let info = entry.info();
+        let size = entry.bytes();
+        Self {
+            has_older_entry: entry.has_older_entry,
+            ..Self::new(entry.name.into(), info, size, entry.obj.into())
+        }
+    }
+}
+
+/// The entries of a directory object, sorted by name and with only the newest entry of each name.
 ///
 /// kopia replaces the bytes of a name that are not UTF-8, so that another tool's backup can have several files under one name.
 /// The second and later ones get the suffixes `~2`, `~3` and so on.
-pub(super) fn parse_listing(json: &[u8]) -> serde_json::Result<Vec<files::Entry>> {
+pub(super) fn parse_listing(json: &[u8]) -> serde_json::Result<Vec<Entry>> {
     let mut entries = serde_json::from_slice::<Directory>(json)?
         .entries
         .unwrap_or_default();
@@ -129,7 +160,9 @@ pub(super) fn parse_listing(json: &[u8]) -> serde_json::Result<Vec<files::Entry>
             entry.name = format!("{}~{count}", entry.name);
         }
     }
-    Ok(entries.into_iter().map(files::Entry::from).collect())
+
+    keep_newest_entries(&mut entries);
+    Ok(entries)
 }
 
 #[cfg(test)]
@@ -148,7 +181,31 @@ mod tests {
             .map(|entry| entry.name)
             .collect();
 
-        assert_eq!(names, ["a", "a", "b\u{fffd}", "b\u{fffd}~2"]);
+        assert_eq!(names, ["a", "b\u{fffd}", "b\u{fffd}~2"]);
+        Ok(())
+    }
+
+    #[test]
+    fn listing_has_only_the_newest_entry_of_a_name() -> serde_json::Result<()> {
+        let entries = [
+            ("a", "d", 2021),
+            ("b", "d", 2020),
+            ("a", "f", 2023),
+            ("a", "f", 2022),
+        ]
+        .map(|(name, kind, year)| {
+            let mtime = format!("{year}-01-01T00:00:00Z");
+            json!({"name": name, "type": kind, "obj": year.to_string(), "mtime": mtime})
+        });
+        let listing = json!({"stream": "kopia:directory", "entries": entries}).to_string();
+
+        let parsed = parse_listing(listing.as_bytes())?;
+
+        let kept: Vec<_> = parsed
+            .iter()
+            .map(|entry| (entry.obj.as_str(), entry.has_older_entry))
+            .collect();
+        assert_eq!(kept, [("2023", true), ("2020", false)]);
         Ok(())
     }
 

@@ -81,7 +81,7 @@ proptest! {
         let mtime = format!("{year:04}-01-01T00:00:00.5Z");
         let entry = json!({ "name": "a", "type": "f", "obj": "", "mode": mode, "mtime": mtime, "uid": uid });
         let listing = json!({ "stream": "kopia:directory", "entries": [entry] }).to_string();
-        prop_assert!(entry::parse_listing(listing.as_bytes())?[0].info.access.mode <= 0o7777);
+        prop_assert!(entry::parse_listing(listing.as_bytes())?[0].info().access.mode <= 0o7777);
     }
 
     #[test]

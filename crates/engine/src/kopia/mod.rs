@@ -65,7 +65,7 @@ use output::{Manifest, Manifests, Row, Status};
 use parents::Parents;
 pub use replica::{BlobTimes, Blobs, Replica};
 use source_check::SourceCheck;
-use source_scan::{Exclusions, Scanned};
+use source_scan::{Exclusions, Scanned, SourceUse};
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::fs;
@@ -476,6 +476,7 @@ impl Connection {
             })?;
 
         let tag = holdfast_protocol::metadata::BackupMetadata::from_tags(&request.tags);
+        let source_use = SourceUse::of(tag.as_ref());
         let is_safety = tag.is_some_and(|tag| tag.safety);
         let check = SourceCheck {
             root: &read_from,
@@ -489,7 +490,7 @@ impl Connection {
         };
         let risk = parents.risk();
         let Scanned { mut survey, omitted } =
-            source_scan::scan(&check, files, &request.options, exclusions, risk)?;
+            source_scan::scan(&check, files, &request.options, exclusions, risk, source_use)?;
         let recent = std::mem::take(&mut survey.recent);
 
         request.read_from.clone_from(&read_from);
@@ -772,6 +773,7 @@ impl Repository for Connection {
             &crate::BackupOptions::default(),
             Exclusions::Forbidden,
             Risk::NoFile,
+            SourceUse::Idle,
         )
         .map(drop)
     }

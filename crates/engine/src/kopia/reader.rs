@@ -53,7 +53,7 @@ pub(super) fn show_objects<'a>(context: &'a str, ids: &[&str]) -> Result<Call<'a
 }
 
 impl Objects<'_> {
-    /// Calls `visit` for each directory, in order.
+    /// Calls `visit` for each directory, in order, with every entry that takes up storage, also under a repeated name.
     pub(super) fn directories(
         &self,
         directories: &[&Entry],

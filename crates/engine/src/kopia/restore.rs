@@ -3,7 +3,7 @@
 use super::command::{Access, Call};
 use super::source::KopiaSource;
 use super::{Connection, check_manifest_ids, entry, memory, output, unchanged};
-use crate::files::{CONTEXT, Entry, OwnerAndMode, Reader};
+use crate::files::{CONTEXT, Entry, Reader};
 use crate::restore::Coverage;
 use crate::source::Layout;
 use crate::{EngineError, PlanError, ProgressCounter, RestoreOptions, RestorePlan, SnapshotInfo};
@@ -45,10 +45,10 @@ impl Connection {
             let name = Path::new(&snapshot.source.path).file_name().unwrap_or_default();
             source.single_file = Some(Entry {
                 name: name.to_owned(),
-                ..recorded_root
+                ..recorded_root.into()
             });
-        } else if !is_stream(&source, &layout.root)? {
-            layout.root_access = Some(recorded_root.info.access);
+        } else if !recorded_root.is_virtual() {
+            layout.root_access = Some(recorded_root.info().access);
             layout.coverage = Coverage::Volume;
         }
 
@@ -56,7 +56,7 @@ impl Connection {
     }
 
     /// The root of the snapshot `id` with its metadata, which only the manifest has.
-    fn root_entry(&self, id: &SnapshotId) -> Result<Entry, EngineError> {
+    fn root_entry(&self, id: &SnapshotId) -> Result<entry::Entry, EngineError> {
         #[derive(Deserialize)]
         #[serde(rename_all = "camelCase")]
         struct Manifest {
@@ -75,18 +75,6 @@ impl Connection {
                     .collect()
             }
         };
-        Ok(output::parse::<Manifest>(CONTEXT, json.as_bytes())?
-            .root_entry
-            .into())
+        Ok(output::parse::<Manifest>(CONTEXT, json.as_bytes())?.root_entry)
     }
-}
-
-/// Whether the snapshot looks like the result of `--stdin-file`: a directory with one root-owned file of mode 0777.
-fn is_stream(source: &dyn Reader, root: &Entry) -> Result<bool, EngineError> {
-    let mut is_stream = false;
-    source.directories(&[root], &mut |_, entries| {
-        is_stream = matches!(&entries[..], [file] if file.is_file() && file.info.access == OwnerAndMode::owned_by_root(0o777));
-        Ok(())
-    })?;
-    Ok(is_stream)
 }

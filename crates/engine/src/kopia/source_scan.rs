@@ -11,8 +11,10 @@ use crate::exclusions::{Directory, is_cache};
 use crate::stale::Risk;
 use crate::survey::Survey;
 use crate::{BackupOptions, EngineError, ErrorClass, is_in_system_directory};
+use holdfast_protocol::metadata::{BackupMetadata, VolumeRead};
 use holdfast_protocol::work::EngineKind;
 use rayon::prelude::*;
+use rustix::fs::{FsWord, statfs};
 use std::collections::BTreeMap;
 use std::fs::{self, Metadata};
 use std::os::unix::fs::MetadataExt as _;
@@ -21,6 +23,32 @@ use std::path::Path;
 /// Keeps the summary small enough for a termination message.
 const PATH_LIMIT: usize = 60;
 const NAMES_LIMIT: usize = 5;
+
+/// kopia lists this many entries of a directory, and uploads them before it lists more (`fs/localfs`).
+const ENTRIES_PER_READ: usize = 100;
+/// The filesystem type that statfs(2) reports.
+const BTRFS: FsWord = 0x9123_683E;
+/// btrfs does not list an entry that was made after the directory was opened, even if it replaces one that is yet to be listed.
+const REPLACED_ON_BTRFS: &str = "possibly files that were replaced during the backup, which a CSI snapshot or Restic would \
+                                 store, in large btrfs directories";
+
+/// Whether an application may change the source while kopia reads it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum SourceUse {
+    Live,
+    /// The source is a copy, or a rollback has stopped the application.
+    Idle,
+}
+
+impl SourceUse {
+    pub(super) fn of(tag: Option<&BackupMetadata>) -> Self {
+        if tag.is_some_and(|tag| tag.safety || matches!(tag.read, Some(VolumeRead::CopiedAfter(_)))) {
+            Self::Idle
+        } else {
+            Self::Live
+        }
+    }
+}
 
 /// Whether kopia's policy may exclude files from the backup.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -48,6 +76,7 @@ pub(super) fn scan(
     options: &BackupOptions,
     exclusions: Exclusions,
     risk: Risk<'_>,
+    source_use: SourceUse,
 ) -> Result<Scanned, EngineError> {
     if check.central {
         check.run()?;
@@ -60,6 +89,7 @@ pub(super) fn scan(
         policy,
         options,
         risk,
+        source_use,
     };
 
     let mut found = Findings::default();
@@ -159,6 +189,7 @@ struct Scan<'a> {
     policy: &'a Files,
     options: &'a BackupOptions,
     risk: Risk<'a>,
+    source_use: SourceUse,
 }
 
 impl Scan<'_> {
@@ -179,7 +210,10 @@ impl Scan<'_> {
 
         let given: &[String] = if path == root { &self.policy.ignore } else { &[] };
         directory.add_rules(given, &self.policy.ignore_dot_files);
+
+        let mut entries = 0;
         for entry in fs::read_dir(&directory.path).into_iter().flatten().flatten() {
+            entries += 1;
             let path = entry.path();
             let is_dir = entry.file_type().is_ok_and(|kind| kind.is_dir());
             let is_system = self.is_system(&path);
@@ -208,6 +242,10 @@ impl Scan<'_> {
             if is_dir {
                 found.subdirectories.push(directory.child(path));
             }
+        }
+
+        if self.source_use == SourceUse::Live && entries > ENTRIES_PER_READ && is_btrfs(&directory.path) {
+            found.note(REPLACED_ON_BTRFS, root, &directory.path);
         }
         Ok(found)
     }
@@ -262,6 +300,10 @@ impl Scan<'_> {
             found.note("extended attributes and ACLs", self.root, path);
         }
     }
+}
+
+fn is_btrfs(path: &Path) -> bool {
+    statfs(path).is_ok_and(|found| found.f_type == BTRFS)
 }
 
 fn invalid_names(paths: &[String]) -> EngineError {

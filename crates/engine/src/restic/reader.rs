@@ -8,7 +8,7 @@ use super::index::LoadedIndex;
 use super::storage::Storage;
 use super::tree::{Indexed, Root};
 use super::{Connection, catch_panic, files, parse_id};
-use crate::files::{CONTEXT, DirectoryVisitor, Entry, FileKind, Reader, Visitor};
+use crate::files::{CONTEXT, DirectoryVisitor, Entry, FileKind, Reader, Visitor, keep_newest_entries};
 use crate::restore::source::{
     Capabilities, Chunk, ChunkVisitor, Layout, LocatedChunk, MAX_CHUNK_BYTES, PackRange, ProvenFiles, Source,
 };
@@ -129,7 +129,10 @@ impl<'a> Blobs<'a> {
                 .map(|tree| tree.nodes),
         };
         let nodes = nodes.map_err(|error| read_failed(&error))?;
-        Ok(nodes.into_iter().map(|node| entry(repository, &node)).collect())
+
+        let mut entries: Vec<_> = nodes.into_iter().map(|node| entry(repository, &node)).collect();
+        keep_newest_entries(&mut entries);
+        Ok(entries)
     }
 
     /// Downloads the stored bytes from the start of `first` to the end of `last`.

@@ -315,6 +315,8 @@ pub enum Attribute {
     Xattr(String),
     /// A device, socket or pipe that could not be created.
     Special,
+    /// The backup lists the name more than once, and the newest entry was restored.
+    OlderEntry,
 }
 
 impl Attribute {
@@ -327,6 +329,7 @@ impl Attribute {
             Self::Time => "modification time".to_owned(),
             Self::Xattr(name) => format!("extended attribute {name}"),
             Self::Special => "special file".to_owned(),
+            Self::OlderEntry => "older entry with the same name".to_owned(),
         }
     }
 }

@@ -4,7 +4,7 @@ use super::download::Loss;
 use super::source::Source;
 use super::{PlanError, Skipped};
 use crate::EngineError;
-use crate::files::{Entry, FileKind, MAX_PATH_BYTES};
+use crate::files::{Entry, FileKind, MAX_PATH_BYTES, keep_newest_entries};
 use crate::selection::Selection;
 use std::collections::HashSet;
 use std::path::{Path, PathBuf};
@@ -125,12 +125,13 @@ impl Walk<'_> {
         if !self.selection.includes(directory) {
             entries.retain(|entry| self.selection.leads_through(&directory.join(&entry.name)));
         }
-        entries.sort_by(|a, b| a.name.cmp(&b.name));
+        // The writer relies on unique names, whatever the source returns.
+        keep_newest_entries(&mut entries);
 
         let mut invalid = HashSet::new();
-        for same_name in entries.chunk_by(|a, b| a.name == b.name) {
-            if let Some(problem) = find_problem(same_name) {
-                let name = &same_name[0].name;
+        for entry in &entries {
+            if let Some(problem) = find_problem(entry) {
+                let name = &entry.name;
                 let shown = directory.join(format!("{name:?}"));
                 self.skip(shown, &EngineError::damaged(problem), visit)?;
                 invalid.insert(name.clone());
@@ -165,12 +166,8 @@ impl Walk<'_> {
     }
 }
 
-/// Why the entries of a directory that have one name cannot be restored.
-fn find_problem(same_name: &[Entry]) -> Option<&'static str> {
-    let [entry] = same_name else {
-        return Some("the directory has several entries with that name");
-    };
-
+/// Why the entry cannot be restored.
+fn find_problem(entry: &Entry) -> Option<&'static str> {
     let name = entry.name.as_encoded_bytes();
     if matches!(name, b"" | b"." | b"..") || name.contains(&b'/') || name.contains(&0) {
         return Some("the name is invalid");

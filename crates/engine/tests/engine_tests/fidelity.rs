@@ -20,7 +20,7 @@ use std::sync::mpsc::{TryRecvError, channel};
 /// A repository with a source, a target and the engine's own CLI.
 pub struct Setup {
     pub fixture: Fixture,
-    repository: Box<dyn Repository>,
+    pub repository: Box<dyn Repository>,
     /// The kopia binary; `None` for Restic.
     pub kopia: Option<PathBuf>,
 }
@@ -68,7 +68,7 @@ impl Setup {
         self.back_up(BackupOptions::default()).unwrap().id.into()
     }
 
-    fn restore(
+    pub fn restore(
         &self,
         id: &str,
         configure: impl FnOnce(&mut RestoreOptions),

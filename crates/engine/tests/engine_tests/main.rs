@@ -10,6 +10,7 @@ mod fidelity;
 mod kopia;
 mod kopia_fake;
 mod kopia_fixture;
+mod kopia_listings;
 mod kopia_race;
 mod kopia_source;
 mod kopia_transcripts;

@@ -242,7 +242,10 @@ fn kept_caveat(not_set: &Unrestored) -> String {
 ///
 /// Times are only in the status. A non-root Job can never set that of a directory which the kubelet created for a `subPath`.
 fn metadata_caveat(missing: &NotRestored) -> String {
+    // The older entry of a name that the backup lists twice has an example, but no count.
+    let has_other_examples = signed(missing.examples.len() as u64) > missing.times;
     let subject = match missing.owners + missing.modes + missing.xattrs + missing.special_files {
+        0 if has_other_examples => "Outdated entries of the backup were".to_owned(),
         0 => return String::new(),
         1 => "1 file attribute or special file was".to_owned(),
         count => format!("{count} file attributes or special files were"),

@@ -485,6 +485,9 @@ fn message_reports_unrestored_metadata_except_times() {
     let sub_path = json!({ "times": 1, "examples": ["data: modification time"] });
     assert!(message_for(sub_path).ends_with("B)."));
 
+    let repeated_name = json!({ "examples": ["journal: older entry with the same name"] });
+    assert!(message_for(repeated_name).contains("not restored (first: journal: older entry"));
+
     let owners = json!({ "owners": 3, "times": 1, "examples": ["key: owner 7:7"] });
     let expected = "3 file attributes or special files were not restored (first: key: owner 7:7)";
     assert!(message_for(owners).contains(expected));

@@ -141,7 +141,7 @@ impl Reader for KopiaSource<'_> {
             .collect();
         for (index, listing) in self.read_metadata(&ids).enumerate() {
             let entries = parse_listing(&listing?).map_err(EngineError::damaged)?;
-            visit(index, entries)?;
+            visit(index, entries.into_iter().map(Entry::from).collect())?;
         }
 
         let invalid = directories.get(ids.len());

@@ -3,7 +3,8 @@
 use super::memory::{Backup, Event};
 use super::{backup_of, names, rollback, with};
 use crate::files::FileKind;
-use crate::{ErrorClass, RestoreOptions};
+use crate::{Attribute, ErrorClass, Mismatch, RestoreOptions};
+use jiff::Timestamp;
 use std::fs;
 use std::os::unix::fs::symlink;
 use tempfile::tempdir;
@@ -48,21 +49,25 @@ fn name_that_could_leave_its_directory_is_rejected() {
 }
 
 #[test]
-fn duplicate_names_are_rejected() {
-    let mut backup = Backup::default();
-    for name in ["twice", "file", "twice"] {
-        backup.add_file("", name, b"contents");
-    }
-    assert_is_damage(&backup);
-}
+fn only_the_newer_of_a_symlink_and_a_directory_with_one_name_is_restored() {
+    for (link_time, is_link_newer) in [(Timestamp::UNIX_EPOCH, false), (Timestamp::now(), true)] {
+        let outside = tempdir().unwrap();
+        let target = outside.path().join("target");
+        let mut backup = Backup::default();
+        backup.add("", "twice", FileKind::Symlink, b"..").info.modified = Some(link_time);
+        backup.add_directory("", "twice");
+        backup.add_file("twice", "escaped", b"forged");
 
-#[test]
-fn symlink_followed_by_a_directory_of_the_same_name_is_rejected() {
-    let mut backup = backup_of(b"a");
-    backup.add("", "twice", FileKind::Symlink, b"..");
-    backup.add_directory("", "twice");
-    backup.add_file("twice", "escaped", b"forged");
-    assert_is_damage(&backup);
+        let restored = backup.restore(&target, &rollback()).unwrap();
+
+        assert_eq!(target.join("twice").is_symlink(), is_link_newer);
+        assert_eq!(names(outside.path()), ["target"]);
+        let older = Mismatch {
+            path: "twice".to_owned(),
+            attribute: Attribute::OlderEntry,
+        };
+        assert_eq!(restored.mismatches, [older]);
+    }
 }
 
 #[test]

@@ -301,6 +301,9 @@ impl Writer<'_> {
                         self.check_entries(path, &entries)?;
                         for entry in &entries {
                             count.add(entry);
+                            if entry.has_older_entry {
+                                self.report(&path.join(&entry.name), vec![Attribute::OlderEntry]);
+                            }
                         }
                     }
                     Visit::Leave(path, entry) => {
