@@ -1,5 +1,5 @@
-//! Keeps the directory listings of a backup in a temporary file, because a restore walks them several times and those of a
-//! large volume do not fit in memory.
+//! Keeps values in a temporary file that do not fit in memory for a large volume, such as the directory listings that a
+//! restore walks several times.
 //!
 //! A full cache accepts nothing more and evicts nothing. Each walk reads in the same order, so eviction would remove
 //! every value before its next use.

@@ -3,6 +3,7 @@
 use crate::{EngineError, ErrorClass, SnapshotInfo};
 use jiff::Timestamp;
 use rustix::fs::FileType;
+use serde::{Deserialize, Serialize};
 use std::ffi::{OsStr, OsString};
 use std::fs::Metadata;
 use std::io::Write;
@@ -25,7 +26,7 @@ pub(crate) const OWNER_WRITE: u32 = 0o200;
 pub type Visitor<'a> = &'a mut dyn FnMut(&Path, FileInfo) -> bool;
 
 /// The type of a directory entry.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FileKind {
     /// A regular file with its size in bytes.
     File(u64),
@@ -36,7 +37,7 @@ pub enum FileKind {
 }
 
 /// The owner, group and permissions of a directory entry.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OwnerAndMode {
     pub uid: u32,
     pub gid: u32,
@@ -59,7 +60,7 @@ impl OwnerAndMode {
 }
 
 /// The recorded metadata of a directory entry.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FileInfo {
     pub kind: FileKind,
     pub access: OwnerAndMode,
@@ -70,7 +71,7 @@ pub struct FileInfo {
 }
 
 /// A directory entry that a [`Reader`] can read.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
     /// The name as recorded. It is untrusted, and may be `..` or contain `/`.
     pub name: OsString,
@@ -133,7 +134,7 @@ impl Listed for Entry {
 }
 
 /// An extended attribute, which can be an ACL.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExtendedAttribute {
     pub name: OsString,
     pub value: Vec<u8>,
@@ -147,8 +148,9 @@ impl ExtendedAttribute {
 }
 
 /// A device, socket or pipe.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SpecialFile {
+    #[serde(with = "crate::encoding::file_type")]
     pub kind: FileType,
     /// The number of a device; otherwise 0.
     pub device: u64,

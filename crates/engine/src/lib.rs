@@ -16,6 +16,7 @@ pub mod block;
 mod data_check;
 mod diagnosis;
 mod disk_cache;
+mod encoding;
 mod error;
 mod exclusions;
 pub mod files;

@@ -121,7 +121,7 @@ impl Loss {
 }
 
 /// A chunk at its place in a file.
-#[derive(Debug)]
+#[derive(Debug, serde::Serialize, serde::Deserialize)]
 pub(super) struct Extent {
     /// The position in the file, in bytes.
     pub(super) offset: u64,

@@ -4,6 +4,7 @@ use super::Coverage;
 use crate::EngineError;
 use crate::files::{Entry, OwnerAndMode, Reader};
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use std::collections::HashSet;
 use std::path::Path;
@@ -12,7 +13,7 @@ use std::path::Path;
 pub const MAX_CHUNK_BYTES: u64 = 64 << 20;
 
 /// A part of a file's contents or of a symlink's target.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Chunk {
     /// Has a meaning only for the source. Chunks with the same ID have the same bytes.
     pub id: Box<[u8]>,
@@ -75,6 +76,12 @@ pub trait Source: Reader + Sync {
 
     /// Looks `chunk` up in the loaded index. `None` if the source does not read it from a pack, or the index lacks it.
     fn locate(&self, chunk: &Chunk) -> Option<PackRange>;
+
+    /// Where the repository stores each of the `chunks`, which a restore is going to read. The result only decides the order
+    /// of the reads, so it may be outdated, and may cover chunks that [`Self::locate`] does not.
+    fn storage_order(&self, chunks: &[&Chunk]) -> Vec<Option<PackRange>> {
+        chunks.iter().map(|chunk| self.locate(chunk)).collect()
+    }
 
     /// Delivers each chunk once, in any order. Either none has a range, or all are near each other in one pack, sorted by offset,
     /// so that one request covers them.

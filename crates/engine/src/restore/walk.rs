@@ -9,7 +9,7 @@ use crate::selection::Selection;
 use std::collections::HashSet;
 use std::path::{Path, PathBuf};
 
-/// How many directories a walk lists at once if their order does not matter.
+/// How many directories a walk lists at once, so that their listings share requests.
 pub(super) const MANY_DIRECTORIES: usize = 5_000;
 
 /// What a walk has reached. Paths are relative to the snapshot's root.

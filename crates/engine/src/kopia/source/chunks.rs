@@ -47,7 +47,7 @@ pub(super) struct ChunkReader<'a> {
     connection: &'a Connection,
     pub(super) direct: Option<&'a Repository>,
     pub(super) keys: Option<Keys>,
-    kopia: ThroughKopia<'a>,
+    pub(super) kopia: ThroughKopia<'a>,
     /// Its lock is held while kopia is asked, so that one process runs at a time.
     findings: Mutex<Findings>,
     lost: Mutex<HashMap<ObjectId, EngineError>>,

@@ -15,7 +15,7 @@ use crate::source::{Capabilities, Chunk, ChunkVisitor, LocatedChunk, PackRange, 
 use crate::{EngineError, RestoreOptions, SnapshotInfo};
 use chunks::{BytesOrLoss, ChunkReader, Wanted};
 pub(super) use direct::Direct;
-use holdfast_kopia_format::{Error, ObjectId, parse_chunk_list, read_objects};
+use holdfast_kopia_format::{Error, Index, Location, ObjectId, parse_chunk_list, read_objects};
 use parking_lot::Mutex;
 use std::io::Write;
 use std::sync::mpsc::sync_channel;
@@ -117,6 +117,15 @@ fn chunk(id: ObjectId, length: u64) -> Chunk {
     }
 }
 
+fn pack_range(index: &Index, location: Location) -> PackRange {
+    PackRange {
+        pack: index.pack_name(location.pack).into(),
+        offset: location.offset.into(),
+        length: location.stored_bytes.into(),
+        encoding: location.compression,
+    }
+}
+
 impl Reader for KopiaSource<'_> {
     fn root(&self, snapshot: &SnapshotInfo) -> Entry {
         let root = snapshot.root.as_deref().filter(|id| output::is_directory_id(id));
@@ -204,12 +213,17 @@ impl Source for KopiaSource<'_> {
     fn locate(&self, chunk: &Chunk) -> Option<PackRange> {
         let index = self.reader.direct?.index();
         let location = index.locate(&parse_id(&chunk.id).ok()?).ok()?;
-        Some(PackRange {
-            pack: index.pack_name(location.pack).into(),
-            offset: location.offset.into(),
-            length: location.stored_bytes.into(),
-            encoding: location.compression,
-        })
+        Some(pack_range(&index, location))
+    }
+
+    fn storage_order(&self, chunks: &[&Chunk]) -> Vec<Option<PackRange>> {
+        let index = self.reader.kopia.index_for_sorting(chunks);
+        let find = |chunk: &&Chunk| {
+            let index = index.as_ref()?;
+            let entry = index.find(parse_id(&chunk.id).ok()?.first_content()).ok()??;
+            Some(pack_range(index, entry.location))
+        };
+        chunks.iter().map(find).collect()
     }
 
     /// Looks the chunks up again, so their ranges may be outdated.

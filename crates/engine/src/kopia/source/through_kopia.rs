@@ -9,6 +9,7 @@ use crate::EngineError;
 use crate::files::{CONTEXT, failed};
 use crate::kopia::command::{Access, Call};
 use crate::kopia::{Connection, cache, memory};
+use crate::source::Chunk;
 use holdfast_kopia_format::{Index, IndexBuilder, IndexEntry, Location, ObjectId, try_in_parallel};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -33,6 +34,8 @@ pub(super) struct ThroughKopia<'a> {
     server: Mutex<Option<Arc<Server>>>,
     /// The number of small chunks that were wanted so far, which decides whether listing the index pays.
     small_chunks: AtomicU64,
+    /// The same for the chunks that a restore has sorted before reading them.
+    sorted_small_chunks: AtomicU64,
     /// kopia's listing of the index. It only steers downloads, so it may be outdated.
     listed_index: OnceLock<Option<Arc<Index>>>,
 }
@@ -52,6 +55,7 @@ impl<'a> ThroughKopia<'a> {
             parallel: parallel.map_or(DEFAULT_PARALLEL, |count| count as usize),
             server: Mutex::default(),
             small_chunks: AtomicU64::default(),
+            sorted_small_chunks: AtomicU64::default(),
             listed_index: OnceLock::new(),
         }
     }
@@ -144,6 +148,21 @@ impl<'a> ThroughKopia<'a> {
             chunks: wanted,
             ..Round::default()
         }]
+    }
+
+    /// The index by which a restore sorts these `chunks`. Their order matters only if whole packs are downloaded.
+    pub(super) fn index_for_sorting(&self, chunks: &[&Chunk]) -> Option<Arc<Index>> {
+        if let Some(index) = self.index() {
+            return Some(index);
+        }
+
+        let small = chunks.iter().filter(|chunk| chunk.length < REQUEST_BYTES).count() as u64;
+        let so_far = small + self.sorted_small_chunks.fetch_add(small, Ordering::Relaxed);
+        if self.connection.may_prefetch(so_far) {
+            self.load_index()
+        } else {
+            None
+        }
     }
 
     /// The index, if it is already loaded.

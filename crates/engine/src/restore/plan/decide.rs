@@ -5,16 +5,20 @@ use crate::files::Entry;
 use crate::restore::local::{has_size_and_time, has_time};
 use crate::restore::{EarlierAttempt, Existing, RestoreOptions};
 use crate::survey::{BLOCK, allocated, dense_size};
+use serde::{Deserialize, Serialize};
 use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 
 /// What a restore does with one entry of the backup.
+#[derive(Serialize, Deserialize)]
 pub(in crate::restore) struct Step {
     /// Relative to the target.
+    #[serde(with = "crate::encoding::path")]
     pub path: PathBuf,
     pub entry: Entry,
     /// What the target has at the path, unless that is deleted first.
+    #[serde(skip)]
     pub found: Option<Metadata>,
     pub action: Action,
     /// Whether `entry` has attributes or ACLs from the existing entry, because the backup could not record any. They
@@ -26,18 +30,18 @@ pub(in crate::restore) struct Step {
     pub is_unchanged_link: bool,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::restore) enum Action {
     /// The target has the directory, or an entry that `skipExisting` keeps.
     Nothing,
     CreateDirectory,
     Update(Update),
     /// Makes the entry a hard link to the file at this path, which an earlier step restores.
-    Link(PathBuf),
+    Link(#[serde(with = "crate::encoding::path")] PathBuf),
 }
 
 /// How an entry other than a directory gets the backup's contents.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::restore) struct Update {
     /// Whether the existing entry stays if its contents turn out to be equal.
     pub may_keep: bool,
@@ -47,7 +51,7 @@ pub(in crate::restore) struct Update {
     pub has_temporary: bool,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::restore) enum Method {
     /// Writes a new file under its real name.
     Create,

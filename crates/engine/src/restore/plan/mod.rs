@@ -48,6 +48,7 @@ pub(super) struct Request<'a> {
     pub(super) options: RestoreOptions,
     pub(super) volume: Volume,
     pub(super) shortage: shortage::Shortage,
+    pub(super) limits: writer::Limits,
     user: User,
 }
 
@@ -130,6 +131,7 @@ impl<'a> RestorePlan<'a> {
             options: options.clone(),
             volume: Volume::at(to),
             shortage: shortage::Shortage::default(),
+            limits: writer::Limits::default(),
             user: User {
                 uid: geteuid().as_raw(),
                 capabilities: capabilities(None).map_or(CapabilitySet::empty(), |sets| sets.effective),
@@ -149,6 +151,12 @@ impl<'a> RestorePlan<'a> {
     #[cfg(test)]
     pub(super) fn set_spare_bytes(&mut self, bytes: u64) {
         self.summary.budget.spare_bytes = bytes;
+    }
+
+    /// Lets a few files fill several batches and the temporary file.
+    #[cfg(test)]
+    pub(super) fn set_limits(&mut self, limits: writer::Limits) {
+        self.request.limits = limits;
     }
 
     /// The first relative path that differs only in case from another one of the restore. A volume that ignores case would

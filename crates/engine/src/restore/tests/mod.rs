@@ -5,6 +5,7 @@
 mod hostile;
 mod memory;
 mod metadata;
+mod order;
 mod properties;
 
 use super::download::{Destination, Downloader};

@@ -3,6 +3,7 @@
 use super::memory::{Backup, TIME, snapshot};
 use super::{chunks, names, outage};
 use crate::files::FileKind;
+use crate::restore::writer::Limits;
 use crate::{EarlierAttempt, EngineError, Existing, RestoreOptions, TrustTimes};
 use holdfast_devcluster::loop_volume::{FileSystem, LoopVolume};
 use proptest::collection::{btree_map, vec};
@@ -204,7 +205,12 @@ impl Case {
             }
         }
 
-        let plan = source.plan(&directory.join("target"), &options)?;
+        let mut plan = source.plan(&directory.join("target"), &options)?;
+        plan.set_limits(Limits {
+            batch_steps: 3,
+            memory_bytes: 20_000,
+            ..Limits::default()
+        });
         fs::write(started, "").unwrap();
         plan.execute(&|| fs::write(&resumable, "").map_err(EngineError::not_restored))
             .map(drop)

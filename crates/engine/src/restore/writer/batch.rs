@@ -1,84 +1,56 @@
 //! Restores many files together, so that those in the same pack share a request.
 
 use super::Writer;
-use super::file::{PendingFile, keep_if_proven};
+use super::file::{Contents, PendingFile, keep_if_proven};
 use crate::restore::download::{Destination, Extent};
 use crate::restore::plan::{Action, Step, Update};
 use crate::{EngineError, ErrorClass};
 use parking_lot::{Mutex, MutexGuard};
 use rayon::prelude::*;
+use serde::{Deserialize, Serialize};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::{fs, io};
 
-/// These two limits bound the memory for the steps and their lists of chunks.
-const MAX_STEPS: usize = 10_000;
-const MAX_BYTES: u64 = 32 << 30;
 /// A process can usually open 1,024 files.
 const MAX_OPEN_FILES: usize = 400;
 
-/// The steps that wait to be executed.
-pub(super) struct Batch<'a> {
-    writer: &'a Writer<'a>,
-    steps: Vec<Step>,
-    bytes: u64,
+/// A hard link, or an update of an entry that cannot be kept.
+#[derive(Serialize, Deserialize)]
+pub(super) struct PendingStep {
+    pub(super) step: Step,
+    /// Empty for a hard link.
+    pub(super) contents: Contents,
+    /// Whether the plan found an entry at the path. [`Step::found`] is not stored, because it would be outdated.
+    has_old_entry: bool,
 }
 
-impl<'a> Batch<'a> {
-    pub(super) fn new(writer: &'a Writer<'a>) -> Self {
+impl PendingStep {
+    fn new(step: Step, contents: Contents) -> Self {
         Self {
-            writer,
-            steps: Vec::new(),
-            bytes: 0,
+            has_old_entry: step.found.is_some(),
+            step,
+            contents,
         }
-    }
-
-    /// Adds an update or a hard link, and executes the batch if it is full.
-    pub(super) fn add(&mut self, step: Step) -> Result<(), EngineError> {
-        self.bytes = self.bytes.saturating_add(step.entry.size);
-        self.steps.push(step);
-
-        if self.steps.len() >= MAX_STEPS || self.bytes >= MAX_BYTES {
-            self.execute()?;
-        }
-        Ok(())
-    }
-
-    /// Executes the steps, and empties the batch.
-    pub(super) fn execute(&mut self) -> Result<(), EngineError> {
-        let writer = self.writer;
-        let steps = std::mem::take(&mut self.steps);
-        self.bytes = 0;
-
-        let changed = writer.keep_unchanged(&steps)?;
-        let mut rest = &changed[..];
-        while !rest.is_empty() {
-            let group = Group::first_of(writer, rest);
-            rest = &rest[group.files.len()..];
-            group.restore()?;
-        }
-
-        for step in &steps {
-            if let Action::Link(first) = &step.action {
-                writer.link(step, first).map_err(writer.failed(&step.path))?;
-            }
-        }
-        Ok(())
     }
 }
 
-impl<'a> Writer<'a> {
-    /// Finishes the entries that the target already has, and returns the others.
-    fn keep_unchanged(&'a self, steps: &'a [Step]) -> Result<Vec<PendingFile<'a>>, EngineError> {
+impl Writer<'_> {
+    /// Finishes the entries that the target already has. Returns the other steps, with the hard links last.
+    pub(super) fn keep_unchanged(&self, mut steps: Vec<Step>) -> Result<Vec<PendingStep>, EngineError> {
+        let links: Vec<_> = steps
+            .extract_if(.., |step| matches!(step.action, Action::Link(_)))
+            .collect();
+
         let threads = &self.downloader.threads;
-        let unproven = steps.par_iter().map(|step| {
+        let unproven = steps.into_par_iter().map(|step| {
             let Action::Update(update) = step.action else {
                 return Ok(None);
             };
-            let is_kept = keep_if_proven(self, step, update).map_err(self.failed(&step.path))?;
+            let is_kept = keep_if_proven(self, &step, update).map_err(self.failed(&step.path))?;
             Ok((!is_kept).then_some((step, update)))
         });
-        let unproven: Result<Vec<(&Step, Update)>, EngineError> =
+        let unproven: Result<Vec<(Step, Update)>, EngineError> =
             threads.run(|| unproven.filter_map(Result::transpose).collect());
         let unproven = unproven?;
 
@@ -90,11 +62,63 @@ impl<'a> Writer<'a> {
             .zip(extents)
             .map(|((step, update), extents)| match extents {
                 Ok(extents) => {
-                    PendingFile::unless_kept(self, step, update, extents).map_err(self.failed(&step.path))
+                    let contents = Contents::unless_kept(self, &step, update, extents)
+                        .map_err(self.failed(&step.path))?;
+                    Ok(contents.map(|contents| PendingStep::new(step, contents)))
                 }
                 Err(error) => self.skip(&step.path, &error).map(|()| None),
             });
-        threads.run(|| changed.filter_map(Result::transpose).collect())
+        let changed: Result<Vec<_>, EngineError> =
+            threads.run(|| changed.filter_map(Result::transpose).collect());
+
+        let mut pending = changed?;
+        pending.extend(
+            links
+                .into_iter()
+                .map(|step| PendingStep::new(step, Contents::default())),
+        );
+        Ok(pending)
+    }
+
+    /// Writes the files of the `batch`, and then makes its hard links.
+    pub(super) fn write_batch(&self, mut batch: Vec<PendingStep>) -> Result<(), EngineError> {
+        self.find_old_entries(&mut batch)?;
+
+        let mut changed = Vec::new();
+        for PendingStep { step, contents, .. } in &mut batch {
+            if let Action::Update(update) = step.action {
+                changed.push(PendingFile::new(self, step, update, std::mem::take(contents)));
+            }
+        }
+
+        let mut rest = &changed[..];
+        while !rest.is_empty() {
+            let group = Group::first_of(self, rest);
+            rest = &rest[group.files.len()..];
+            group.restore()?;
+        }
+
+        for PendingStep { step, .. } in &batch {
+            if let Action::Link(first) = &step.action {
+                self.link(step, first).map_err(self.failed(&step.path))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Sets [`Step::found`] to what the target has now.
+    fn find_old_entries(&self, batch: &mut [PendingStep]) -> Result<(), EngineError> {
+        let existing = batch.par_iter_mut().filter(|pending| pending.has_old_entry);
+        self.downloader.threads.run(|| {
+            existing.try_for_each(|PendingStep { step, .. }| {
+                let found = self
+                    .root
+                    .parent_of(&step.path)
+                    .and_then(|directory| directory.find(&step.entry.name));
+                step.found = found.map_err(self.failed(&step.path))?;
+                Ok(())
+            })
+        })
     }
 
     /// Makes the entry of `step` a hard link to the restored file at `first`.

@@ -14,6 +14,7 @@ use crate::survey::allocated;
 use parking_lot::Mutex;
 use rayon::prelude::*;
 use rustix::fs::{Mode, mknodat};
+use serde::{Deserialize, Serialize};
 use std::ffi::{OsStr, OsString};
 use std::io;
 use std::os::unix::ffi::OsStrExt as _;
@@ -74,11 +75,19 @@ fn keep(writer: &Writer<'_>, step: &Step, update: Update, local: &LocalFile) -> 
     writer.set_metadata(&step.path, &local.handle, &step.entry)
 }
 
-impl<'a> PendingFile<'a> {
+/// The chunks of an entry, compared with the existing file.
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct Contents {
+    pub(super) extents: Vec<Extent>,
+    /// Whether the existing file has each extent.
+    is_local: Vec<bool>,
+}
+
+impl Contents {
     /// Compares the existing entry with its `extents`. Returns `None` if it is equal and was kept.
     pub(super) fn unless_kept(
-        writer: &'a Writer<'a>,
-        step: &'a Step,
+        writer: &Writer<'_>,
+        step: &Step,
         update: Update,
         extents: Vec<Extent>,
     ) -> io::Result<Option<Self>> {
@@ -96,20 +105,32 @@ impl<'a> PendingFile<'a> {
         if let Some(old) = &step.found {
             writer.record_rewrite(old);
         }
+        Ok(Some(Self { extents, is_local }))
+    }
 
+    /// The extents that the existing file lacks.
+    pub(super) fn missing(&self) -> impl Iterator<Item = &Extent> {
+        let extents = self.extents.iter().zip(&self.is_local);
+        extents.filter_map(|(extent, is_local)| (!is_local).then_some(extent))
+    }
+}
+
+impl<'a> PendingFile<'a> {
+    pub(super) fn new(writer: &'a Writer<'a>, step: &'a Step, update: Update, contents: Contents) -> Self {
+        let Contents { extents, is_local } = contents;
         let state = State {
             missing_bytes: step.entry.size,
             has_temporary: update.has_temporary,
             ..State::default()
         };
-        Ok(Some(Self {
+        Self {
             writer,
             step,
             update,
             extents,
             is_local,
             state: Mutex::new(state),
-        }))
+        }
     }
 
     /// Whether the file stays open and incomplete between writes.

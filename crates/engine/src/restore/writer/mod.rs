@@ -6,8 +6,11 @@ mod file;
 mod metadata;
 mod output;
 mod prepare;
+mod schedule;
+mod sorter;
 
 pub(crate) use device::DeviceWriter;
+pub(super) use schedule::Limits;
 
 use super::download::Downloader;
 use super::local::{has_size, has_time, has_type};
@@ -20,10 +23,10 @@ use super::{
 };
 use crate::files::{Entry, FileKind, OWNER_ALL};
 use crate::{EngineError, ErrorClass, attributes};
-use batch::Batch;
 use parking_lot::Mutex;
 use rustix::fs::{Mode, RenameFlags, mkdirat, renameat, renameat_with};
 use rustix::io::Errno;
+use schedule::Schedule;
 use std::collections::{BTreeMap, HashSet};
 use std::fs::{self, File};
 use std::io;
@@ -109,7 +112,7 @@ impl Writer<'_> {
         self.make_room()?;
         self.become_resumable(on_resumable)?;
 
-        let mut batch = Batch::new(self);
+        let mut schedule = Schedule::new(self);
         let mut kept = FileCount::default();
         self.for_each_change(
             Some(self.summary),
@@ -122,10 +125,10 @@ impl Writer<'_> {
                 Action::CreateDirectory => self
                     .create_directory(directory, &step)
                     .map_err(self.failed(&step.path)),
-                Action::Update(_) | Action::Link(_) => batch.add(step),
+                Action::Update(_) | Action::Link(_) => schedule.add(step),
             },
         )?;
-        batch.execute()?;
+        schedule.finish()?;
 
         let all = self.finish_directories()?;
         self.flush()?;
@@ -156,32 +159,31 @@ impl Writer<'_> {
     ) -> Result<(), EngineError> {
         let mut comparison = Comparison::new(self.request, summary);
 
-        // One directory at a time, so that the files are in about the order of their packs.
-        let walked = self
-            .request
-            .walk(&self.skipped_paths())
-            .run(1, &mut |event| match event {
-                Visit::Enter(path, entries) => {
-                    let directory = match self.writable_directory(path) {
-                        Err(cause)
-                            if cause.kind() == io::ErrorKind::NotFound
-                                && directories == Directories::Existing =>
-                        {
-                            return Ok(());
-                        }
-                        opened => opened.map_err(self.failed(path))?,
-                    };
-                    comparison.changes(path, &directory, entries, &mut |change| match change {
-                        Change::Delete(name) => Ok(self.delete(&path.join(name))?),
-                        Change::Step(step) => Ok(visit(&directory, *step)?),
-                    })
-                }
-                Visit::Skip(Skipped { path, reason }) => {
-                    self.skipped.lock().insert(path, reason);
-                    Ok(())
-                }
-                Visit::Leave(..) => Ok(()),
-            });
+        let walked =
+            self.request
+                .walk(&self.skipped_paths())
+                .run(MANY_DIRECTORIES, &mut |event| match event {
+                    Visit::Enter(path, entries) => {
+                        let directory = match self.writable_directory(path) {
+                            Err(cause)
+                                if cause.kind() == io::ErrorKind::NotFound
+                                    && directories == Directories::Existing =>
+                            {
+                                return Ok(());
+                            }
+                            opened => opened.map_err(self.failed(path))?,
+                        };
+                        comparison.changes(path, &directory, entries, &mut |change| match change {
+                            Change::Delete(name) => Ok(self.delete(&path.join(name))?),
+                            Change::Step(step) => Ok(visit(&directory, *step)?),
+                        })
+                    }
+                    Visit::Skip(Skipped { path, reason }) => {
+                        self.skipped.lock().insert(path, reason);
+                        Ok(())
+                    }
+                    Visit::Leave(..) => Ok(()),
+                });
         Ok(walked?)
     }
 

@@ -1,7 +1,7 @@
 //! The changes to existing files that some restores need before they write. The usual restore needs none.
 
-use super::batch::Batch;
 use super::output;
+use super::schedule::Schedule;
 use super::{Directories, Writer, metadata};
 use crate::EngineError;
 use crate::restore::local::has_time;
@@ -122,16 +122,16 @@ impl Writer<'_> {
     }
 
     fn correct_times(&self) -> Result<(), EngineError> {
-        let mut batch = Batch::new(self);
+        let mut schedule = Schedule::new(self);
         self.for_each_change(
             Some(self.summary),
             Directories::Existing,
             &mut |directory, step| match self.correct_time(directory, &step) {
                 Ok(true) => Ok(()),
-                Ok(false) | Err(_) => batch.add(step),
+                Ok(false) | Err(_) => schedule.add(step),
             },
         )?;
-        batch.execute()?;
+        schedule.finish()?;
 
         // The restore meets the replaced files again.
         self.progress.restart();
