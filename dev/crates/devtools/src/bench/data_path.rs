@@ -8,6 +8,7 @@ mod history;
 mod latency;
 mod many_snapshots;
 mod new_pvc;
+mod pack_order;
 pub mod process;
 mod repository;
 mod rollback;
@@ -60,6 +61,11 @@ pub struct Limits {
     restore_requests_kopia: f64,
     /// The memory of a restore for each further file.
     restore_kibibytes_per_file: f64,
+    /// The download of a restore of small files, relative to their size, after one backup and after many.
+    pack_order_download_ratio: f64,
+    many_backups_download_ratio: f64,
+    /// The S3 requests of those restores.
+    requests_per_thousand_files: f64,
     /// The download of a Restic rollback's restore Job, relative to the size of the directory listings.
     listings_download_ratio: f64,
     /// The download of a rollback of one file, in percent of the volume's size.
@@ -148,6 +154,7 @@ pub fn run(harness: &Harness, limits: &Limits, args: &Args) -> Result<()> {
             latency::measure(&setup, case.data, runs, case.limit)
         });
     }
+    pack_order::run(&fixtures, args.files, limits);
 
     let kopia = EngineKind::Kopia;
     part("restore-memory-kopia", kopia, &|| {
@@ -177,6 +184,14 @@ pub fn run(harness: &Harness, limits: &Limits, args: &Args) -> Result<()> {
     runtime.block_on(Box::pin(commands::run(&fixtures)))
 }
 
+/// With another hash, kopia supplies the data, as it does on the backends that only kopia reaches.
+fn through_kopia_format() -> KopiaFormat {
+    KopiaFormat {
+        hash: Some("BLAKE2B-256".to_owned()),
+        ..KopiaFormat::default()
+    }
+}
+
 /// A restore at 50 ms per request.
 struct LatencyCase {
     name: &'static str,
@@ -196,12 +211,8 @@ fn latency_cases(limits: &Limits) -> [LatencyCase; 6] {
         data,
         limit,
     };
-    // With another hash, kopia supplies the data, as it does on the backends that only kopia reaches.
     let through_kopia = |name, data, limit| LatencyCase {
-        format: Some(KopiaFormat {
-            hash: Some("BLAKE2B-256".to_owned()),
-            ..KopiaFormat::default()
-        }),
+        format: Some(through_kopia_format()),
         ..direct(name, Kopia, data, limit)
     };
 

@@ -11,7 +11,7 @@ use anyhow::Result;
 
 use crate::sh;
 
-const RANDOM: &str = "/dev/urandom";
+pub const RANDOM: &str = "/dev/urandom";
 
 /// Writes `count` files of up to 4 KiB, 100 per directory.
 pub fn write_small(root: &Path, count: u32) -> Result<()> {

@@ -60,7 +60,7 @@ pub(super) fn requests(setup: &Setup, limits: &Limits) -> Result<Report> {
     Ok(report)
 }
 
-fn connect_through(repository: &mut Repository<'_>, proxy: &Proxy) -> Result<()> {
+pub(super) fn connect_through(repository: &mut Repository<'_>, proxy: &Proxy) -> Result<()> {
     let server = repository.endpoint.context("the benchmark has no S3 server")?;
     repository.endpoint = Some(proxy.listen(Ipv4Addr::LOCALHOST, server)?);
     Ok(())
