@@ -239,6 +239,11 @@ pub const ALLOW_EMPTY_RESTORE: &str = "kopiur.home-operations.com/allow-empty-re
 /// backup of the target can be taken. On a rollback's Snapshot, the value is the ID of the snapshot that the rollback
 /// restores. On a dry run, it lists the policy of each safety backup that must fit the quota, comma-separated.
 pub const SAFETY_BACKUP: &str = "kopiur.home-operations.com/safety-backup";
+/// Annotation on a rollback's Restore and its dry run: the `spec.repository` of the safety backup, JSON. That repository's
+/// engine determines what an undo can bring back.
+pub const SAFETY_REPOSITORY: &str = "kopiur.home-operations.com/safety-repository";
+/// Label on a PVC: if `true`, the user accepts that its backups lack extended attributes, ACLs and hard links.
+pub const METADATA_OPTIONAL_LABEL: &str = "kopiur.home-operations.com/metadata-optional";
 /// Annotation of a Deployment or StatefulSet that `kubectl holdfast rollback` has stopped: what is needed to start it
 /// again and to undo the rollback, JSON. Also a label on a rollback's Snapshots and Restores: the ID of its run.
 pub const ROLLBACK: &str = "kopiur.home-operations.com/rollback";

@@ -268,6 +268,9 @@ pub struct RestoreOptions {
     /// Restore every readable file of a damaged backup. If any file is skipped, the Restore ends as Failed
     /// and names it. Cannot be combined with `enableFileDeletion`.
     pub ignore_errors: Option<bool>,
+    /// Let a rollback replace or delete files whose extended attributes or ACLs its safety backup cannot store. Only the
+    /// Restores of `kubectl holdfast rollback` need this.
+    pub allow_attribute_loss: Option<bool>,
 }
 
 impl Default for RestoreOptions {
@@ -287,6 +290,7 @@ impl Default for RestoreOptions {
             overwrite_directories: None,
             overwrite_symlinks: None,
             ignore_errors: None,
+            allow_attribute_loss: None,
         }
     }
 }
@@ -338,6 +342,9 @@ pub struct RestoreStatus {
     pub progress: Option<RestoreProgress>,
     /// File metadata that could not be restored.
     pub not_restored: Option<NotRestored>,
+    /// What the restore would change. Set by a dry run with `enableFileDeletion` and no selection, if it could inspect the
+    /// files of the volume.
+    pub expected_changes: Option<Box<ExpectedChanges>>,
     /// Start and end of the restore.
     pub timing: Option<Timing>,
     /// Job that runs the restore.
@@ -381,6 +388,39 @@ impl RestoreStatus {
         let changes = owners.iter().any(|owner| owner.uid != Some(uid));
         changes.then(|| format!("Owners change: user {uid} gets all restored files."))
     }
+}
+
+/// What a restore would do to the files that its target has now.
+#[skip_serializing_none]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct ExpectedChanges {
+    /// Logical size of the target's files in bytes, including those that backups exclude.
+    #[serde(default)]
+    pub current_bytes: i64,
+    /// Number of files that the restore deletes.
+    #[serde(default)]
+    pub deleted_files: i64,
+    /// Logical size of those files in bytes.
+    #[serde(default)]
+    pub deleted_bytes: i64,
+    /// Files and directories that lose extended attributes or ACLs which a rollback's safety backup cannot store.
+    pub lost_attributes: Option<AffectedFiles>,
+    /// Files that lose hard links which a rollback's safety backup cannot store.
+    pub lost_hard_links: Option<AffectedFiles>,
+    /// Named pipes and devices that are removed, and that a rollback's safety backup cannot store.
+    pub lost_special_files: Option<AffectedFiles>,
+}
+
+/// Some files of a volume.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+pub struct AffectedFiles {
+    /// Number of files.
+    #[serde(default)]
+    pub count: i64,
+    /// Path of one of them, possibly shortened.
+    #[serde(default)]
+    pub example: String,
 }
 
 /// Phase of a Restore.

@@ -285,6 +285,12 @@ pub struct Stats {
     /// Only root can restore the files so that the application keeps its access to them.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub restore_needs_root: bool,
+    /// Number of files and directories whose extended attributes or ACLs the engine did not store.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub attributes_omitted: Option<i64>,
+    /// The bytes that a restore needs, if they exceed the source volume only because hard links become copies.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub expanded_bytes: Option<i64>,
 }
 
 /// Formatted copies of status fields, because a CRD's printer columns cannot format values.

@@ -6,6 +6,8 @@ use std::io;
 use std::path::Path;
 use xattr::XAttrs;
 
+pub(crate) mod explicit;
+
 const ACCESS_ACL: &str = "system.posix_acl_access";
 const DEFAULT_ACL: &str = "system.posix_acl_default";
 /// The container runtime assigns this label when it mounts the volume.
@@ -85,25 +87,40 @@ pub(crate) fn is_added_by_nfs(name: &OsStr, value: &[u8]) -> bool {
     if name != NFS4_ACL {
         return NFS4_ACL_VIEWS.iter().any(|view| name == *view);
     }
-    principals(value).is_some_and(|all| all.iter().all(|who| MODE_PRINCIPALS.contains(who)))
+    nfs4_entries(value).is_some_and(|all| all.iter().all(|entry| MODE_PRINCIPALS.contains(&entry.principal)))
 }
 
-/// Decodes an array of `nfsace4` (RFC 7530, section 6.2.1). `None` if it is malformed.
-fn principals(acl: &[u8]) -> Option<Vec<&[u8]>> {
+/// An `nfsace4` (RFC 7530, section 6.2.1).
+struct Nfs4Entry<'a> {
+    /// Whether the entry allows or denies access.
+    kind: u32,
+    flags: u32,
+    access: u32,
+    principal: &'a [u8],
+}
+
+/// Decodes an NFSv4 ACL. `None` if it is malformed.
+fn nfs4_entries(acl: &[u8]) -> Option<Vec<Nfs4Entry<'_>>> {
     const WORD: usize = 4;
 
-    let mut principals = Vec::new();
+    let mut entries = Vec::new();
     // The first word is the number of entries.
     let mut rest = acl.get(WORD..).unwrap_or_default();
     while !rest.is_empty() {
-        // The type, the flags and the access mask precede the principal.
-        let (length, text) = rest.get(3 * WORD..)?.split_first_chunk::<WORD>()?;
-        let length = u32::from_be_bytes(*length) as usize;
+        let (words, _) = rest.as_chunks::<WORD>();
+        let [kind, flags, access, length] = words.first_chunk::<4>()?.map(u32::from_be_bytes);
+        let length = length as usize;
+        let text = &rest[4 * WORD..];
 
-        principals.push(text.get(..length)?);
+        entries.push(Nfs4Entry {
+            kind,
+            flags,
+            access,
+            principal: text.get(..length)?,
+        });
         rest = text.get(length.next_multiple_of(WORD)..)?;
     }
-    Some(principals)
+    Some(entries)
 }
 
 #[cfg(test)]

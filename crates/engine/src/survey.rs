@@ -19,6 +19,8 @@ use std::path::Path;
 pub const BLOCK: u64 = 4096;
 /// The unit of `st_blocks`, in bytes.
 const STAT_BLOCK: u64 = 512;
+/// Keeps a summary with several paths small enough for a termination message.
+const PATH_LIMIT: usize = 60;
 
 /// The bytes that a file of `size` bytes occupies if it has no holes.
 #[must_use]
@@ -80,6 +82,10 @@ pub struct Survey {
     /// The logical size of the files in bytes.
     pub bytes: u64,
     pub savings: Savings,
+    /// See [`holdfast_protocol::metadata::BackupMetadata::attributes_omitted`]. Only Kopia's scan sets this.
+    pub attributes_omitted: Option<u64>,
+    /// See [`holdfast_protocol::metadata::BackupMetadata::expanded_bytes`]. Only Kopia's scan sets this.
+    pub expanded_bytes: Option<u64>,
 }
 
 impl Survey {
@@ -174,5 +180,19 @@ impl Survey {
         }
         self.candidates.merge(other.candidates);
         self.recent.merge(other.recent);
+    }
+}
+
+/// The end of the path relative to `root`, with non-ASCII bytes escaped.
+pub(crate) fn display(root: &Path, path: &Path) -> String {
+    let relative = path.strip_prefix(root).unwrap_or(path).as_os_str();
+    let text = relative.as_encoded_bytes().escape_ascii().to_string();
+    if text.is_empty() {
+        return "the root directory".to_owned();
+    }
+
+    match text.len().saturating_sub(PATH_LIMIT) {
+        0 => text,
+        excess => format!("…{}", &text[excess..]),
     }
 }

@@ -9,7 +9,7 @@ use crate::failure::{Failed, failure, failure_of};
 use crate::log::log;
 use crate::post::ResultsClient;
 use crate::progress::with_progress;
-use holdfast_core::restore::{FileAccess, Users};
+use holdfast_core::restore::{FileAccess, SKIP_SAFETY_BACKUP, Users};
 use holdfast_engine::survey::{Prepare, Survey};
 use holdfast_engine::{
     BackupRequest, EngineError, ErrorClass, Listing, ProgressCounter, Repository, SnapshotInfo, TAG_OMITTED,
@@ -185,7 +185,7 @@ pub(crate) fn check_safety_backup(
         }
 
         let cause = failure_of(&error).message;
-        let message = format!("{cause}. To roll back without a safety backup, add --no-safety-backup.");
+        let message = format!("{cause}. {SKIP_SAFETY_BACKUP}");
         crate::failure::rejected(Rejection::TargetUnsuitable, message)
     })
 }
@@ -313,6 +313,8 @@ fn record_survey(
         metadata.owners = survey.owners.most_common();
         metadata.unallocated = Some(survey.savings.holes);
         metadata.compressed = Some(survey.savings.compressed);
+        metadata.attributes_omitted = survey.attributes_omitted;
+        metadata.expanded_bytes = survey.expanded_bytes;
         request.tags.extend([metadata.tag()]);
         crate::reread::if_stale(request, survey.candidates, parent, engine);
     }
@@ -361,6 +363,8 @@ impl Report {
             files_failed: sizes.files_failed,
             incomplete: metadata.as_ref().is_some_and(|tag| tag.incomplete),
             omitted: info.tags.get(TAG_OMITTED).cloned(),
+            attributes_omitted: metadata.as_ref().and_then(|tag| tag.attributes_omitted),
+            expanded_bytes: metadata.as_ref().and_then(|tag| tag.expanded_bytes),
             restore_needs_root: metadata.is_some_and(restore_needs_root),
             resolved: Some(Box::new(crate::resolve::describe(info))),
         };

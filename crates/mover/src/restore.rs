@@ -28,7 +28,8 @@ use holdfast_engine::{
 use holdfast_protocol::ids::SnapshotId;
 use holdfast_protocol::outcome::{Failure, FailureClass, OperationResult};
 use holdfast_protocol::restore::{
-    EXAMPLES_LIMIT, Existing, Rejection, RestoreItem, RestoreResult, Unrestored, example,
+    AttributeLoss, EXAMPLES_LIMIT, Existing, ExpectedChanges, Rejection, RestoreItem, RestoreResult,
+    Unrestored, example,
 };
 use holdfast_protocol::work::ResultsEndpoint;
 use jiff::Timestamp;
@@ -68,7 +69,7 @@ pub(crate) fn run(
 
     if item.skip_target {
         preflight::check_data(repository, &snapshot, item, TargetState::HasData)?;
-        return Ok(OperationResult::Restore(RestoreResult::Checked));
+        return Ok(OperationResult::Restore(RestoreResult::Checked { changes: None }));
     }
 
     let client = endpoint.map(|endpoint| ResultsClient::new(endpoint, settings));
@@ -86,7 +87,11 @@ pub(crate) fn run(
     drop(snapshots);
 
     if item.dry_run {
-        return Ok(OperationResult::Restore(RestoreResult::Checked));
+        let changes = match plan {
+            Plan::Block(_) => None,
+            Plan::Files(plan) => plan.expected.map(Box::new),
+        };
+        return Ok(OperationResult::Restore(RestoreResult::Checked { changes }));
     }
 
     log(&format!("restoring backup {} into {}", snapshot.id, item.to));
@@ -106,6 +111,7 @@ enum Plan<'a> {
 /// How one attempt restores files.
 struct FilePlan<'a> {
     changes: RestorePlan<'a>,
+    expected: Option<ExpectedChanges>,
     trust_times: TrustTimes,
     marker: Marker,
     target: CheckedTarget,
@@ -139,6 +145,11 @@ fn plan_files<'a>(
     let changes = repository
         .plan_restore(snapshot, to, &options, meter)
         .map_err(|error| while_planning(error, repository, snapshot, item))?;
+    // An earlier attempt has passed this check, and a refusal now would leave the volume half restored.
+    let expected = match earlier {
+        None => expected_changes(&changes, item)?,
+        Some(_) => None,
+    };
     // While the plan exists, a Restic check shares its index and listings. kopia downloads its own.
     if earlier.is_none() {
         preflight::check_data(repository, snapshot, item, TargetState::of(to)?)?;
@@ -146,10 +157,20 @@ fn plan_files<'a>(
 
     Ok(FilePlan {
         changes,
+        expected,
         trust_times,
         marker,
         target,
     })
+}
+
+/// Inspects the target's files if a dry run reports them, or if a rollback must not lose their attributes.
+fn expected_changes(plan: &RestorePlan<'_>, item: &RestoreItem) -> Result<Option<ExpectedChanges>, Failed> {
+    let is_reported = item.dry_run && item.options.delete_extra && item.paths.is_empty();
+    if !is_reported && item.attribute_loss != Some(AttributeLoss::Reject) {
+        return Ok(None);
+    }
+    Ok(Some(plan.expected_changes(item.attribute_loss)?))
 }
 
 impl FilePlan<'_> {
@@ -702,6 +723,7 @@ mod tests {
             users: Vec::new(),
             dry_run: false,
             check_safety_backup: false,
+            attribute_loss: None,
             skip_target: false,
             data_check: None,
             exclusive: false,

@@ -60,7 +60,7 @@ cases:
       - apply: repositories/nas
       - apply: snapshotpolicies/app
       - run: mkdir -p .snapshot/hourly; write 1000 600 changed same .snapshot/hourly/old; remember original
-      - {apply: snapshots/first, lacks: Not stored}
+      - {apply: snapshots/first, lacks: does not preserve}
       - run: write 1000 600 changed extra; stat -c '%i %w' same >/run/$CASE.inode
       - apply: snapshots/safety
         with:
@@ -69,7 +69,9 @@ cases:
             annotations: {kopiur.home-operations.com/safety-backup: "true"}
       - apply: restores/rollback
         with:
-          metadata: {labels: {kopiur.home-operations.com/rollback: run}}
+          metadata:
+            labels: {kopiur.home-operations.com/rollback: run}
+            annotations: {kopiur.home-operations.com/safety-repository: '{"name": "nas"}'}
           spec: &rollback {target: {pvcRef: {name: data}}, options: {enableFileDeletion: true}}
         status: {phase: Completed, user: {uid: 1000, gid: 1000}}
       - run: compare original $data; stat -c '%i %w' same | diff /run/$CASE.inode -

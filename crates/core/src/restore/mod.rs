@@ -33,6 +33,10 @@ pub fn may_restore(scope: RepositoryScope, hostname: &str, namespace: &str) -> b
     scope == RepositoryScope::Namespaced || hostname == namespace
 }
 
+/// The advice for a rollback whose safety backup cannot be taken.
+pub const SKIP_SAFETY_BACKUP: &str = "To roll back without a safety backup, add --no-safety-backup. The current data, \
+    including any files that backups exclude, is then lost for good.";
+
 /// Minimum size of an automatically sized PVC.
 pub const MIN_PVC_BYTES: u64 = 1 << 30;
 

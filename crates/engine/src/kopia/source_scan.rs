@@ -9,7 +9,7 @@ use super::policy::Files;
 use super::source_check::SourceCheck;
 use crate::exclusions::{Directory, is_cache};
 use crate::stale::Risk;
-use crate::survey::Survey;
+use crate::survey::{Survey, allocated, display};
 use crate::{BackupOptions, EngineError, ErrorClass, is_in_system_directory};
 use holdfast_protocol::metadata::{BackupMetadata, VolumeRead};
 use holdfast_protocol::work::EngineKind;
@@ -20,8 +20,6 @@ use std::fs::{self, Metadata};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
-/// Keeps the summary small enough for a termination message.
-const PATH_LIMIT: usize = 60;
 const NAMES_LIMIT: usize = 5;
 
 /// kopia lists this many entries of a directory, and uploads them before it lists more (`fs/localfs`).
@@ -129,6 +127,9 @@ pub(super) fn scan(
         ));
     }
 
+    found.survey.attributes_omitted = (found.with_attributes > 0).then_some(found.with_attributes);
+    found.survey.expanded_bytes = found.expanded_bytes(root);
+
     let parts: Vec<String> = found
         .omitted
         .iter()
@@ -152,6 +153,12 @@ struct Findings {
     survey: Survey,
     /// By a description of the kind.
     omitted: BTreeMap<&'static str, Omission>,
+    /// The number of entries below the root that have attributes or ACLs of their own.
+    with_attributes: u64,
+    /// The bytes that the files occupy if each name is a copy.
+    bytes_as_copies: u64,
+    /// The bytes that the files occupy with their hard links.
+    bytes_as_links: u64,
     /// The first entry that a rule or the size limit excludes, other than a system directory.
     excluded: Option<String>,
     /// The paths whose names kopia cannot store.
@@ -169,6 +176,22 @@ impl Findings {
         omission.count += 1;
     }
 
+    /// The room that a restore needs, if a volume like the one at `root` is too small only for the copies of hard links.
+    /// A PVC's capacity would not show that: it includes the filesystem's overhead, and some storage does not enforce it.
+    fn expanded_bytes(&self, root: &Path) -> Option<u64> {
+        let usage = rustix::fs::statvfs(root).ok()?;
+        let reserved = usage.f_bfree.saturating_sub(usage.f_bavail);
+        let usable = usage
+            .f_blocks
+            .saturating_sub(reserved)
+            .saturating_mul(usage.f_frsize);
+        let total = usage.f_blocks.saturating_mul(usage.f_frsize);
+
+        let has_links = self.bytes_as_copies > self.bytes_as_links;
+        (has_links && self.bytes_as_links <= total && self.bytes_as_copies > usable)
+            .then_some(self.bytes_as_copies)
+    }
+
     fn merge(&mut self, other: Self) {
         for (kind, Omission { count, example }) in other.omitted {
             self.omitted
@@ -177,6 +200,9 @@ impl Findings {
                 .count += count;
         }
         self.survey.merge(other.survey);
+        self.with_attributes += other.with_attributes;
+        self.bytes_as_copies = self.bytes_as_copies.saturating_add(other.bytes_as_copies);
+        self.bytes_as_links = self.bytes_as_links.saturating_add(other.bytes_as_links);
         self.excluded = self.excluded.take().or(other.excluded);
         self.invalid.extend(other.invalid);
         self.subdirectories.extend(other.subdirectories);
@@ -289,15 +315,27 @@ impl Scan<'_> {
             found.note("files over the repository's size limit", self.root, path);
             found.excluded.get_or_insert_with(|| display(self.root, path));
         } else if metadata.nlink() > 1 {
-            found.note("hard links, stored as copies", self.root, path);
+            found.note(
+                "hard links, whose files are stored as separate copies",
+                self.root,
+                path,
+            );
         }
+
+        let bytes = allocated(metadata);
+        found.bytes_as_copies = found.bytes_as_copies.saturating_add(bytes);
+        found.bytes_as_links = found
+            .bytes_as_links
+            .saturating_add(bytes / metadata.nlink().max(1));
 
         self.inspect_attributes(path, found);
     }
 
     fn inspect_attributes(&self, path: &Path, found: &mut Findings) {
-        if crate::attributes::own_names(path).is_ok_and(|names| !names.is_empty()) {
+        if !crate::attributes::explicit::names(path).is_empty() {
             found.note("extended attributes and ACLs", self.root, path);
+            // The root's attributes usually come from the provisioner, and no restore changes them.
+            found.with_attributes += u64::from(path != self.root);
         }
     }
 }
@@ -313,18 +351,4 @@ fn invalid_names(paths: &[String]) -> EngineError {
         paths[..paths.len().min(NAMES_LIMIT)].join(", "),
         "No backup was saved. Rename the files, exclude them with spec.files.ignoreRules, or use a Restic repository",
     )
-}
-
-/// The end of the path relative to `root`, with non-ASCII bytes escaped.
-pub(super) fn display(root: &Path, path: &Path) -> String {
-    let relative = path.strip_prefix(root).unwrap_or(path).as_os_str();
-    let text = relative.as_encoded_bytes().escape_ascii().to_string();
-    if text.is_empty() {
-        return "the root directory".to_owned();
-    }
-
-    match text.len().saturating_sub(PATH_LIMIT) {
-        0 => text,
-        excess => format!("…{}", &text[excess..]),
-    }
 }

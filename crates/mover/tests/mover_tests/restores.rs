@@ -53,6 +53,7 @@ pub fn restore_item(fixture: &Fixture, taken: &TakenSnapshot, existing: Existing
         users: Vec::new(),
         dry_run: false,
         check_safety_backup: false,
+        attribute_loss: None,
         skip_target: false,
         data_check: None,
         exclusive: false,

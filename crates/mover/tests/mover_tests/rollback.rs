@@ -1,6 +1,7 @@
 //! Tests that a rollback writes only what differs, and that neither it nor its undo loses a file. The volume is the
 //! fixture's directory `source`.
 
+mod consent;
 mod cost;
 mod limits;
 mod metadata;

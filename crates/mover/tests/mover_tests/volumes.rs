@@ -516,7 +516,8 @@ fn dry_run_changes_nothing(fixture: &Fixture, taken: &TakenSnapshot) {
     let mut item = rollback(fixture, taken);
     item.dry_run = true;
     let run = fixture.run_as(1000, Operation::Restore { item: item.clone() });
-    assert_eq!((run.code, result(&run)), (Some(0), &RestoreResult::Checked));
+    assert_eq!(run.code, Some(0));
+    assert!(matches!(result(&run), RestoreResult::Checked { .. }));
     let names = fs::read_dir(fixture.path("target"))
         .unwrap()
         .map(|entry| entry.unwrap().file_name());

@@ -13,6 +13,7 @@ use holdfast_api::shared::Origin;
 use holdfast_api::snapshot::{SnapshotPhase, Stats, Timing};
 use holdfast_api::{DeletedSnapshot, conditions};
 use holdfast_core::reasons::Reason;
+use holdfast_core::restore::SKIP_SAFETY_BACKUP;
 use holdfast_protocol::chunks::ListedSnapshot;
 use holdfast_protocol::ids::{RepositoryId, SnapshotId};
 use holdfast_protocol::work::{MeasureBy, SourceId};
@@ -138,7 +139,7 @@ pub fn safety_backup_refusal(ctx: &Context, namespace: &str, policies: &str) -> 
             message,
             ..
         } => Some(format!(
-            "The safety backup does not fit: {message}. To roll back without it, add --no-safety-backup."
+            "The safety backup does not fit: {message}. {SKIP_SAFETY_BACKUP}"
         )),
         Decision::Reject { .. } | Decision::Admit(_) | Decision::AlreadyExists => None,
     }

@@ -98,6 +98,7 @@ pub async fn apply(
             Ok(Next::After(PVC_DELETION_DELAY))
         }
         RestoreStep::Written(written) => finish::written(ctx, facts, &written, now).await,
+        RestoreStep::Checked(changes) => finish::checked(ctx, facts, changes.as_deref(), now).await,
         RestoreStep::Salvaged(cause) => finish::salvaged(ctx, facts, cause, now).await,
         RestoreStep::Rebind(volume, pvc) => match prime::rebind(ctx, facts, &volume, &pvc, now).await? {
             Rebind::Pending(next) => Ok(next),

@@ -8,11 +8,11 @@ use super::{record, status, write};
 use crate::context::{Context, Error};
 use crate::jobs::{self, Owner};
 use crate::metrics::BackupResult;
-use holdfast_api::restore::{NotRestored, RestoreProgress, RestoreStatus};
+use holdfast_api::restore::{AffectedFiles, ExpectedChanges, NotRestored, RestoreProgress, RestoreStatus};
 use holdfast_api::snapshot::RunFailure;
 use holdfast_core::restore::{ReasonClass, RestoreReason};
 use holdfast_core::units;
-use holdfast_protocol::restore::Unrestored;
+use holdfast_protocol::restore::{self as protocol, Unrestored};
 use holdfast_runtime::queue::Next;
 use jiff::Timestamp;
 use kube::runtime::events::EventType;
@@ -69,6 +69,38 @@ fn not_restored(not_set: &Unrestored) -> NotRestored {
         xattrs: signed(not_set.xattrs),
         special_files: signed(not_set.special_files),
         examples: not_set.examples.clone(),
+    }
+}
+
+/// Completes a dry run whose Job has passed the checks.
+pub async fn checked(
+    ctx: &Context,
+    facts: &RestoreFacts,
+    changes: Option<&protocol::ExpectedChanges>,
+    now: Timestamp,
+) -> Result<Next, Error> {
+    let mut after = facts.status().clone();
+    after.expected_changes = changes.map(expected_changes).map(Box::new);
+
+    let message = "The checks passed. Nothing was written, because spec.dryRun is set.";
+    end_with(ctx, facts, after, RestoreReason::RestoreSucceeded, message, now).await
+}
+
+fn expected_changes(changes: &protocol::ExpectedChanges) -> ExpectedChanges {
+    let affected = |files: &protocol::AffectedFiles| {
+        (files.count > 0).then(|| AffectedFiles {
+            count: signed(files.count),
+            example: files.example.clone(),
+        })
+    };
+
+    ExpectedChanges {
+        current_bytes: signed(changes.current_bytes),
+        deleted_files: signed(changes.deleted_files),
+        deleted_bytes: signed(changes.deleted_bytes),
+        lost_attributes: affected(&changes.losses.attributes),
+        lost_hard_links: affected(&changes.losses.hard_links),
+        lost_special_files: affected(&changes.losses.special_files),
     }
 }
 

@@ -9,7 +9,7 @@ use holdfast_api::restore::ResolvedRestore;
 use holdfast_core::reasons::Reason;
 use holdfast_core::restore::RestoreReason;
 use holdfast_protocol::outcome::FailureClass;
-use holdfast_protocol::restore::Unrestored;
+use holdfast_protocol::restore::{ExpectedChanges, Unrestored};
 use jiff::{SignedDuration, Timestamp};
 use std::sync::Arc;
 
@@ -55,6 +55,8 @@ pub enum RestoreStep {
     CreatePvc,
     /// Delete that PVC, because it waits for the volume of an earlier prime PVC.
     DeleteReservation,
+    /// Complete a dry run, and record what it found in the volume.
+    Checked(Option<Box<ExpectedChanges>>),
     /// Record the statistics of the finished Job.
     Written(Box<Written>),
     /// Hand over the files that `ignoreErrors` recovered, and then fail with this message.

@@ -11,8 +11,8 @@ use holdfast_core::restore::{Candidate, Choice, SearchScope, Wanted, other_names
 use holdfast_protocol::chunks::{self, ListedMetadata};
 use holdfast_protocol::metadata::{BackupMetadata, PROTECTION_TAG};
 use holdfast_protocol::outcome::{FailureClass, Outcome};
-use holdfast_protocol::restore::{Existing, RestoreItem, SnapshotQuery};
-use holdfast_protocol::work::{BackupItem, MoverJobSpec, Operation, SourceId, short_id};
+use holdfast_protocol::restore::{AttributeLoss, Existing, ExpectedChanges, RestoreItem, SnapshotQuery};
+use holdfast_protocol::work::{BackupItem, EngineKind, MoverJobSpec, Operation, SourceId, short_id};
 use holdfast_runtime::results::Results;
 use jiff::Timestamp;
 use serde_json::{Value, json};
@@ -26,6 +26,9 @@ pub type Storage = BTreeMap<String, Vec<StoredBackup>>;
 
 /// Followed by a restore's UID, names the file that marks that restore as unfinished.
 const MARKER: &str = ".holdfast-restore-";
+
+/// A file whose name has this suffix has an extended attribute.
+const ATTRIBUTE_SUFFIX: &str = ".xattr";
 
 /// A bucket with this suffix is a replica: on its first use, it gets the unique ID and the backups of the bucket without.
 const REPLICA_SUFFIX: &str = "-replica";
@@ -122,6 +125,7 @@ impl StoredBackup {
             "snapshotId": self.id, "source": self.source, "startTime": self.start, "sizeBytes": self.size(),
             "backupUser": self.metadata().map(|tag| tag.user), "applicationUser": tag["application"],
             "provenance": self.provenance().map(|record| record.lineage_only().to_string()),
+            "omitted": tag["attributesOmitted"].as_u64().map(|_| "extended attributes and ACLs"),
             "applicationAccess": tag["access"], "volume": tag["volume"], "owners": crate::keys::items(&tag["owners"]),
         })
     }
@@ -293,6 +297,14 @@ impl Mover<'_> {
                 "a restore into the source volume is unfinished",
             );
         }
+        let with_attributes = self
+            .files
+            .keys()
+            .filter(|name| name.ends_with(ATTRIBUTE_SUFFIX))
+            .count();
+        if self.spec.repository.engine == EngineKind::Kopia && with_attributes > 0 {
+            tag.attributes_omitted = Some(with_attributes as u64);
+        }
         let backup = StoredBackup {
             id: id_of(&json!([self.spec.cluster, item.uid])),
             source: item.source.clone(),
@@ -310,7 +322,7 @@ impl Mover<'_> {
             "sizeBytes": backup.size(), "bytesNew": backup.size(),
             "filesNew": backup.files.len(), "filesModified": 0, "filesUnchanged": 0,
             "firstOfSource": backups.iter().all(|other| other.source != backup.source),
-            "incomplete": tag.incomplete, "resolved": backup.resolved(),
+            "incomplete": tag.incomplete, "attributesOmitted": tag.attributes_omitted, "resolved": backup.resolved(),
         });
         backups.push(backup);
         success("backedUp", json!({ "taken": 1, "first": taken }))
@@ -379,6 +391,23 @@ impl Mover<'_> {
         success("restore", result)
     }
 
+    fn expected_changes(&self, backup: &StoredBackup, item: &RestoreItem) -> ExpectedChanges {
+        let mut changes = ExpectedChanges::default();
+        for (name, size) in self.files.iter() {
+            let stored = backup.files.get(name);
+            changes.current_bytes += size;
+            if stored.is_none() {
+                changes.deleted_files += 1;
+                changes.deleted_bytes += size;
+            }
+            if item.attribute_loss.is_some() && name.ends_with(ATTRIBUTE_SUFFIX) && stored != Some(size) {
+                changes.losses.attributes.count += 1;
+                changes.losses.attributes.example.clone_from(name);
+            }
+        }
+        changes
+    }
+
     fn restore(&mut self, backups: &[StoredBackup], item: &RestoreItem) -> Value {
         let options = &item.options;
         let marker = format!("{MARKER}{}", item.uid);
@@ -404,8 +433,21 @@ impl Mover<'_> {
                 "the target volume is not empty",
             );
         }
+        let changes = self.expected_changes(backup, item);
+        if item.attribute_loss == Some(AttributeLoss::Reject) && changes.losses.attributes.count > 0 {
+            let message = "files would lose extended attributes: add --allow-attribute-loss";
+            return rejection(FailureClass::OperationFailed, "TargetUnsuitable", message);
+        }
         if item.dry_run {
-            return success("restore", json!("checked"));
+            let is_block = backup
+                .metadata()
+                .and_then(|tag| tag.volume)
+                .is_some_and(|volume| volume.is_block());
+            let is_reported = options.delete_extra && item.paths.is_empty() && !item.skip_target && !is_block;
+            return success(
+                "restore",
+                json!({ "checked": { "changes": is_reported.then_some(changes) } }),
+            );
         }
         if let Some(Fault::FailWhileWriting(class)) = self.fault {
             self.files.insert(marker, 0);

@@ -4,6 +4,7 @@
 mod check;
 mod decide;
 mod directory;
+mod expected;
 mod first_changes;
 mod links;
 mod measure;

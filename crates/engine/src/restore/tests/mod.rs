@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used)]
 
+mod expected;
 mod hostile;
 mod memory;
 mod metadata;

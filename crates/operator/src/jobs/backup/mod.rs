@@ -600,10 +600,9 @@ fn success_message(taken: &TakenSnapshot) -> String {
         Some(bytes) => format!(" and needed {} more storage", units::bytes(bytes)),
         None => String::new(),
     };
-    let omitted = taken
-        .omitted
-        .as_ref()
-        .map_or_else(String::new, |omitted| format!(" Not stored: {omitted}."));
+    let omitted = taken.omitted.as_ref().map_or_else(String::new, |omitted| {
+        format!(" It does not preserve: {omitted}.")
+    });
     let skipped = skipped_files(taken).map_or_else(String::new, |skipped_files| format!(" {skipped_files}"));
     let incomplete = if taken.incomplete {
         " It is incomplete, because a restore into the volume was unfinished."
@@ -644,6 +643,8 @@ fn stats(taken: &TakenSnapshot) -> Stats {
         files_failed: signed(taken.files_failed),
         incomplete: taken.incomplete,
         restore_needs_root: taken.restore_needs_root,
+        attributes_omitted: taken.attributes_omitted.map(signed),
+        expanded_bytes: taken.expanded_bytes.map(signed),
     }
 }
 

@@ -57,10 +57,7 @@ pub fn decide(facts: &RestoreFacts, snapshot: &ResolvedRestore, now: Timestamp) 
             not_set,
             failed: error,
         })),
-        Some(RestoreResult::Checked) => {
-            let message = "The checks passed. Nothing was written, because spec.dryRun is set.";
-            RestoreStep::Finish(RestoreReason::RestoreSucceeded, message.into())
-        }
+        Some(RestoreResult::Checked { changes }) => RestoreStep::Checked(changes),
         Some(RestoreResult::NeedsGroup { gid }) => RestoreStep::RetryWithGroup(gid),
         _ if let Some(interruption) = &facts.interruption
             && target.is_exclusive(&facts.restore) =>

@@ -1,20 +1,21 @@
 //! Describes the Job that writes the files.
 
-use crate::cache::Term;
 use crate::cache::views::RepositoryView;
+use crate::cache::{Term, keys};
 use crate::context::Context;
 use crate::jobs::volumes::block::Device;
 use crate::jobs::{self, Mover, short_hash};
-use crate::repository_state::damage;
+use crate::repository_state::{access, damage};
 use crate::restore::destination::Target;
 use crate::restore::facts::RestoreFacts;
 use crate::restore::job;
+use holdfast_api::repository::Engine;
 use holdfast_api::restore::{ResolvedRestore, RestoreOptions};
 use holdfast_api::shared::Identity;
 use holdfast_api::{Restore, names};
 use holdfast_protocol::RESTORE_DIR;
 use holdfast_protocol::ids::SnapshotId;
-use holdfast_protocol::restore::{DataCheck, Existing, RestoreItem, WriteOptions};
+use holdfast_protocol::restore::{AttributeLoss, DataCheck, Existing, RestoreItem, WriteOptions};
 use holdfast_protocol::work::{Operation, SourceId};
 use kube::ResourceExt as _;
 
@@ -34,6 +35,12 @@ pub fn mover(
         // A rollback creates its Restore only after the dry run has passed.
         item.data_check = Some(DataCheck::Exists);
         item.safety_backup = safety_backup(ctx, facts, run, repository);
+    }
+    match safety_engine(ctx, facts) {
+        None => {}
+        // The check is for kopia's own exclusions, which do not apply even if the backup to restore is Kopia's.
+        Some(Engine::Restic) => item.check_safety_backup = false,
+        Some(Engine::Kopia | Engine::Unknown) => item.attribute_loss = Some(attribute_loss(&facts.restore)),
     }
     if damage::was_found_in(ctx, &repository.key, facts.source_namespace(), &item.snapshot_id) {
         item.data_check = Some(DataCheck::ReadAll);
@@ -57,6 +64,25 @@ pub fn mover(
         jobs::volumes::block::write_device(&mut mover, device);
     }
     mover
+}
+
+/// The engine of the safety backup, if the Restore belongs to a rollback that takes one.
+fn safety_engine(ctx: &Context, facts: &RestoreFacts) -> Option<Engine> {
+    let annotation = facts.restore.annotations().get(names::SAFETY_REPOSITORY)?;
+    let repository = serde_json::from_str(annotation)
+        .ok()
+        .and_then(|reference| keys::resolve(&reference, facts.namespace()))
+        .and_then(|key| ctx.cache.repository(&key))
+        .filter(|view| access::check_namespace(&ctx.cache, view, facts.namespace()).is_ok());
+    Some(repository.map_or(Engine::Unknown, |view| view.spec.engine))
+}
+
+fn attribute_loss(restore: &Restore) -> AttributeLoss {
+    let options = restore.spec.options.as_ref();
+    match options.and_then(|options| options.allow_attribute_loss) {
+        Some(true) => AttributeLoss::Allow,
+        Some(false) | None => AttributeLoss::Reject,
+    }
 }
 
 /// The ID of the backup that the rollback `run` has taken of the target PVC, if it is in `repository`.
@@ -130,6 +156,7 @@ pub fn item(facts: &RestoreFacts, resolved: &ResolvedRestore) -> RestoreItem {
         skip_target: false,
         data_check: None,
         safety_backup: None,
+        attribute_loss: None,
         dry_run: restore.spec.dry_run,
         check_safety_backup: restore.annotations().contains_key(names::SAFETY_BACKUP),
         exclusive: Target::of(restore).is_exclusive(restore) || checks_whole_volume,
@@ -169,6 +196,8 @@ pub fn write_options(options: Option<&RestoreOptions>) -> WriteOptions {
         // Validation allows only the values that the other options imply.
         overwrite_directories: _,
         overwrite_symlinks: _,
+        // Read by `attribute_loss`.
+        allow_attribute_loss: _,
     } = *options;
     let existing = if skip_existing == Some(true) {
         Existing::Keep

@@ -414,7 +414,7 @@ async fn dry_run_cannot_change_a_pvc_in_use() {
             .iter()
             .any(|mount| mount["name"] == "target" && mount["readOnly"] == true)
     );
-    finish(&fixture, json!("checked")).await;
+    finish(&fixture, json!({ "checked": {} })).await;
     assert_eq!(ready(&fixture).0, "RestoreSucceeded");
 }
 
@@ -443,7 +443,7 @@ async fn finished_dry_run_is_deleted_if_its_name_was_generated() {
             r["metadata"]["generateName"] = json!(generate_name)
         });
         fixture.writing_job().await;
-        finish(&fixture, json!("checked")).await;
+        finish(&fixture, json!({ "checked": {} })).await;
         assert_eq!(ready(&fixture).0, "RestoreSucceeded");
         let earlier = fixture.ctx.clock.now() - jiff::SignedDuration::from_mins(2);
         fixture.server.edit(&restore_path(), |r| {
