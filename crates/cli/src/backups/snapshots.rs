@@ -7,7 +7,7 @@ use holdfast_api::health::PvcHealth;
 use holdfast_api::reference::is_name;
 use holdfast_api::restore::RecordedVolume;
 use holdfast_api::shared::{Identity, RepositoryRef};
-use holdfast_api::snapshot::Discovered;
+use holdfast_api::snapshot::{Discovered, Stats};
 use holdfast_api::{Snapshot, conditions, names};
 use holdfast_cache::keys::ObjectKey;
 use holdfast_cache::views::SnapshotView;
@@ -71,6 +71,16 @@ pub fn volume(snapshot: &Snapshot) -> Option<&RecordedVolume> {
     source
         .and_then(|source| source.volume.as_ref())
         .or_else(|| discovered(snapshot)?.volume.as_deref())
+}
+
+/// The size and file counts, once the backup has succeeded.
+pub fn stats(snapshot: &Snapshot) -> Option<&Stats> {
+    snapshot.status.as_ref()?.stats.as_ref()
+}
+
+/// Whether the backup lacks files or metadata that its policy did not exclude. `None` if that is not recorded.
+pub fn has_omissions(snapshot: &Snapshot) -> Option<bool> {
+    Some(snapshot.status.as_ref()?.source.as_ref()?.omitted.is_some())
 }
 
 /// The name of the repository, once the backup has started.

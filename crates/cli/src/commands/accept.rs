@@ -22,9 +22,9 @@ use crate::client::connect::{Connection, list_matching};
 use crate::client::kinds::Kind;
 use crate::client::objects::{self, Scope};
 use crate::client::patch::{MergePatch, RequestMode};
-use crate::diagnosis::health;
 use crate::diagnosis::index::Index;
 use crate::diagnosis::inventory::Inventory;
+use crate::diagnosis::{checks, health};
 use crate::terminal::spinner;
 
 /// How long to wait for the operator. After the deletion of a policy, it first scans the repository.
@@ -38,6 +38,7 @@ Examples:
   kubectl holdfast accept pvc/spool --always  # is often nearly empty
   kubectl holdfast accept pvc/old-name        # was renamed or removed
   kubectl holdfast accept pvc/scratch         # has no policy, and needs none
+  kubectl holdfast accept pvc/photos          # does not need its extended attributes, ACLs or hard links
   kubectl holdfast accept policy/wiki         # is suspended or has no schedule on purpose
   kubectl holdfast accept namespace/staging   # was deleted; needs write access to the ClusterRepository";
 
@@ -261,6 +262,14 @@ impl Observed {
         problems.filter_map(|problem| problem.accept_with).max()
     }
 
+    /// Whether `doctor` warns that the PVC's backups lack attributes or hard links.
+    fn lacks_metadata(&self) -> bool {
+        let findings = checks::metadata::findings(&Index::new(&self.inventory));
+        findings
+            .iter()
+            .any(|finding| finding.object.name == self.key.name)
+    }
+
     /// Whether the PVC could be deleted now without causing an error.
     fn allows_deletion(&self) -> bool {
         snapshots::health(&self.key, None, self.backups(), clock::now())
@@ -304,6 +313,13 @@ async fn accept_pvc(connection: &Connection, name: &str, args: &Args) -> Result<
             text += &label(connection, pvc, names::SIZE_VARIES_LABEL, effect).await?;
         } else if observed.acceptance().is_none() {
             text += &accept_lack_of_backups(connection, &observed, pvc).await?;
+        }
+
+        // The label is permanent, so it must not be a side effect of accepting something else.
+        if text.is_empty() && observed.lacks_metadata() {
+            let effect = "needs no backups of its extended attributes, ACLs and hard links. A rollback still asks before \
+                it destroys attributes or ACLs";
+            text += &label(connection, pvc, names::METADATA_OPTIONAL_LABEL, effect).await?;
         }
     }
 

@@ -19,8 +19,8 @@ use super::http::{Params, Reply};
 use super::render::{Page, paged};
 use super::task::Task;
 use crate::backups::deletions::Deletion;
+use crate::backups::runs;
 use crate::backups::selection::Selection;
-use crate::backups::{runs, snapshots};
 use crate::client::clock;
 use crate::client::connect::Connection;
 use crate::client::{failure, objects};
@@ -106,9 +106,14 @@ async fn command_line(connection: &Connection, params: &Params) -> Result<Vec<St
     match params.page.as_str() {
         "backup" | "undelete" => {}
         "protect" => words.extend(params.get("policy").map(|policy| format!("--name={policy}"))),
+        // Without --yes, the command ends at its confirmation, which the Activity page then shows.
+        "rollback" if params.get("check").is_some() => {}
         "rollback" => {
             params.confirmed()?;
             words.push("--yes".to_owned());
+            if params.get("allow-attribute-loss") == Some("yes") {
+                words.push("--allow-attribute-loss".to_owned());
+            }
         }
         "restore" if is_for_all => words.push("--yes".to_owned()),
         "restore" => {
@@ -157,6 +162,11 @@ pub async fn launch(
         action.words == words && action.namespace == namespace && action.task.result().is_none()
     });
     if !is_running {
+        // This action answers an open confirmation, or can make it outdated.
+        console.actions.borrow_mut().retain(|action| {
+            action.namespace != namespace || action.task.transcript().confirmation.is_none()
+        });
+
         let task = Task::start(work);
         console.actions.borrow_mut().push(Action {
             words,
@@ -216,6 +226,7 @@ fn action_row(action: &Action) -> Value {
     let result = action.task.result();
     let (state, output) = match (result, &action.namespace) {
         (None, _) => ("Running", String::new()),
+        (Some(_), _) if transcript.confirmation.is_some() => ("Waiting", String::new()),
         (Some(Ok(output)), _) => ("Succeeded", output),
         (Some(Err(error)), None) => ("Failed", error.to_string()),
         (Some(Err(error)), Some(namespace)) => {
@@ -227,6 +238,7 @@ fn action_row(action: &Action) -> Value {
         "policy": action.policy,
         "pvc": action.pvc,
         "undo": transcript.undo_snapshot,
+        "confirmation": transcript.confirmation,
         "needs_quota": transcript.needs_quota,
         "warnings": transcript.warnings,
         "words": action.words,
@@ -309,7 +321,6 @@ pub async fn restore_form(console: &Console, params: &Params) -> Result<Page> {
             "path": params.path(),
             "pvc": source.pvc,
             "started": started,
-            "size": snapshot.as_ref().and_then(snapshots::size),
             "policy": policy.map(|policy| policy.name_any()),
             "has_several_pvcs": policy.is_some_and(|policy| policy.active_pvcs().len() > 1),
             "is_safety_backup": source.is_safety_backup,

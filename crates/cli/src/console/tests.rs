@@ -324,6 +324,51 @@ async fn approval_covers_only_what_the_page_showed() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn rollback_is_confirmed_after_its_check_and_attribute_loss_separately() {
+    let env = TestEnv::protected().await;
+    let action = format!(
+        "/TOKEN/rollback?ns=shop&source=snapshot/{}",
+        env.names("snapshots")[0]
+    );
+    let console = Rc::new(Console::new(env.connection(), Vec::new()).await.unwrap());
+    let browser = Browser { console, env };
+
+    let submit = async |form: &'static str| {
+        let request = axum::http::Request::post(action.replace("TOKEN", &browser.console.token))
+            .header("host", HOST)
+            .header("origin", format!("http://{HOST}"));
+        let response = Rc::clone(&browser.console).respond(request.body(Body::from(form)).unwrap());
+
+        let tasks = LocalSet::new();
+        tasks.run_until(Box::pin(response)).await;
+        tasks.await;
+        browser.get("activity?ns=shop").await
+    };
+    let checkbox = r#"name="allow-attribute-loss""#;
+
+    let page = submit("check=yes").await;
+    assert!(
+        page.contains("deletes 0 files") && page.contains(r#"name="confirm""#),
+        "{page}"
+    );
+    assert!(!page.contains(checkbox), "{page}");
+
+    browser.env.set_files("data", &[("new.xattr", 1)]);
+    let page = submit("confirm=yes").await;
+    assert!(
+        page.contains(checkbox) && page.contains("such as new.xattr"),
+        "{page}"
+    );
+    assert_eq!(browser.env.take_steps(), "check, check");
+
+    let page = submit("confirm=yes&allow-attribute-loss=yes").await;
+    assert!(
+        page.contains("was rolled back") && !page.contains(checkbox),
+        "{page}"
+    );
+}
+
+#[tokio::test(start_paused = true)]
 async fn actions_run_the_command_and_overwrite_nothing_without_confirmation() {
     let browser = Browser::new(false).await;
     for (page, form) in [

@@ -69,6 +69,11 @@ impl RollbackRun {
         self.flags.push("--no-safety-backup".to_owned());
     }
 
+    /// Records that the run may destroy attributes that its safety backup cannot store.
+    pub fn allow_attribute_loss(&mut self) {
+        self.flags.push("--allow-attribute-loss".to_owned());
+    }
+
     /// Adds the backup that was chosen for one PVC. Only the single backup of a run can have flags.
     pub fn with_backup(mut self, backup: &Selection) -> Self {
         self.sources.push(backup.source.clone());
@@ -94,6 +99,7 @@ impl RollbackRun {
             .options("--user", self.flag_values("--user"))
             .flag_if("--privileged", self.has_flag("--privileged"))
             .flag_if("--no-safety-backup", self.has_flag("--no-safety-backup"))
+            .flag_if("--allow-attribute-loss", self.has_flag("--allow-attribute-loss"))
             .namespace(namespace)
             .into()
     }

@@ -86,6 +86,7 @@ pub fn dry_run_of(connection: &Connection, restore: &Restore) -> Restore {
     check.metadata = ObjectMeta {
         generate_name: Some("check-".to_owned()),
         labels: restore.metadata.labels.clone(),
+        annotations: restore.metadata.annotations.clone(),
         namespace: Some(connection.namespace.clone()),
         ..ObjectMeta::default()
     };
@@ -214,7 +215,7 @@ pub fn refusal(restore: &Restore, pvc: &str) -> Option<String> {
 /// What the engine did not store in the backup or cannot reproduce, as a sentence.
 pub fn omissions(restore: &Restore) -> Option<String> {
     let omitted = restore.status.as_ref()?.resolved.as_ref()?.omitted.as_ref()?;
-    Some(format!("Not in the backup: {}.", printable(omitted)))
+    Some(format!("The backup does not preserve: {}.", printable(omitted)))
 }
 
 /// The ways in which the restored files will differ from those that were backed up, each as a sentence.

@@ -5,6 +5,7 @@
 #[macro_use]
 pub mod terminal;
 mod accidents;
+mod attributes;
 mod auto_protect;
 mod closer_matches;
 mod coverage;

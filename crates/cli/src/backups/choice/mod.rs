@@ -209,7 +209,7 @@ fn of_policy<'a>(pvcs: &[Series<'a>], last: &Snapshot) -> Vec<Choice<'a>> {
             Some(chosen) => *chosen,
             None => restore::choose(&backups, &[series.pvc], None, 0)?.pop()?,
         };
-        let snapshot = chosen.backup.item;
+        let snapshot = series.most_complete_copy(chosen.backup.item);
 
         let mut doubts = Vec::new();
         if snapshots::is_retired(snapshot) {
@@ -247,6 +247,20 @@ struct Series<'a> {
 }
 
 impl<'a> Series<'a> {
+    /// Of the backups that the run of `chosen` took to several repositories, prefers one that omits nothing. Otherwise the
+    /// order of the Jobs would decide whether extended attributes are restored.
+    fn most_complete_copy(&self, chosen: &'a Snapshot) -> &'a Snapshot {
+        let run = snapshots::run(chosen);
+        if run.is_none() || snapshots::has_omissions(chosen) != Some(true) {
+            return chosen;
+        }
+
+        let mut backups = self.backups.iter().copied();
+        backups
+            .find(|other| snapshots::run(other) == run && snapshots::has_omissions(other) == Some(false))
+            .unwrap_or(chosen)
+    }
+
     /// Prefers the identity of an existing policy, then one of this namespace, then the newest. `all` is newest first.
     fn new(pvc: &'a str, all: &[&'a Snapshot]) -> Option<Self> {
         let all = all.iter().copied();

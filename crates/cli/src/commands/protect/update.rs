@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use anyhow::{Result, bail, ensure};
 use holdfast_api::policy::{CopyMethod, SnapshotPolicySpec};
 use holdfast_api::protection::Manager;
+use holdfast_api::shared::RepositoryRef;
 use holdfast_api::{SnapshotPolicy, SnapshotSchedule};
 use holdfast_core::command::Command;
 use holdfast_core::units;
@@ -16,9 +17,11 @@ use super::sources::SourceChanges;
 use super::state::NamespaceState;
 use super::{Args, NIGHTLY, choose, create, describe_schedule};
 use crate::backups::retention;
+use crate::client::any_object::AnyObject;
 use crate::client::clock;
 use crate::client::objects::{self, Object};
 use crate::client::patch::MergePatch;
+use crate::protection::repositories::{self, Position};
 use crate::protection::schedule;
 
 /// Plans the update of an existing policy. Only its sources and the settings that the flags name are changed.
@@ -244,7 +247,7 @@ fn set_repository(state: &NamespaceState, argument: &str, policy: &mut SnapshotP
     let namespace = &state.namespace;
     let wanted = state.repository(Some(argument))?;
 
-    let mut all: Vec<_> = policy.spec.repository_refs().cloned().collect();
+    let all: Vec<_> = policy.spec.repository_refs().cloned().collect();
     if all
         .iter()
         .any(|reference| reference.name == wanted.name && reference.kind == wanted.kind)
@@ -258,21 +261,34 @@ fn set_repository(state: &NamespaceState, argument: &str, policy: &mut SnapshotP
         return Ok(());
     }
 
-    all.push(wanted);
-    let remedy = if policy.spec.hooks.is_some() {
-        format!(
-            "A policy with hooks has one repository. Create a copy of it:\n    kubectl get kopiasp/{name} -n {namespace} -o yaml"
+    // A rollback uses the first repository, and only Restic restores attributes and hard links.
+    let is_restic =
+        |reference: &RepositoryRef| state.find_repository(reference).is_some_and(AnyObject::is_restic);
+    let (position, purpose) = if is_restic(&wanted) && !all.first().is_some_and(is_restic) {
+        (
+            Position::First,
+            "To back up there too, and restore from there by default",
         )
     } else {
-        let patch = MergePatch::of_spec(&policy.spec, |spec| {
-            spec.repository = None;
-            spec.repositories = all;
-        });
-        format!(
-            "To back up there too:\n    kubectl patch kopiasp/{name} -n {namespace} --type=merge -p '{patch}'"
-        )
+        (Position::Last, "To back up there too")
     };
-    bail!("the backups of policy {name} are not in {argument}. Nothing was changed. {remedy}")
+
+    let command =
+        |patch: MergePatch| format!("kubectl patch kopiasp/{name} -n {namespace} --type=merge -p '{patch}'");
+    let both = match repositories::add(&policy.spec, &wanted, position) {
+        Some(patch) => format!("{purpose}:\n    {}", command(patch)),
+        None => format!(
+            "A policy with hooks has one repository. To back up there too, create a copy of it:\n    \
+             kubectl get kopiasp/{name} -n {namespace} -o yaml"
+        ),
+    };
+    bail!(
+        "the backups of policy {name} are not in {argument}. Nothing was changed. {both}\n\
+         To back up only there, as when the old storage is gone (this deletes no backup):\n    {}\n\
+         Then take a backup:\n    {}",
+        command(repositories::move_to(&policy.spec, &wanted)),
+        Command::new("backup").arg(&name).namespace(namespace)
+    )
 }
 
 /// Updates the policy's own schedule, or creates one if the policy has none.

@@ -6,15 +6,16 @@ use std::time::Duration;
 use anyhow::{Result, anyhow, ensure};
 use holdfast_api::{Restore, Snapshot, names};
 use holdfast_core::command::Command;
+use holdfast_core::restore::SKIP_SAFETY_BACKUP;
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt as _;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-use super::conflicts;
 use super::leftovers::Leftovers;
 use super::lock::{Lock, Superseded};
 use super::plan::VolumePlan;
+use super::{conflicts, effects};
 use crate::backups::runs::{self, Outcome, Run as _};
 use crate::backups::{quota, snapshots};
 use crate::client::connect::Connection;
@@ -142,10 +143,13 @@ impl<'a> Rollback<'a> {
             return text;
         }
         text += &undo;
+        for plan in self.plans {
+            text.extend(effects::offer_excluded_files(plan, &self.connection.namespace));
+        }
 
         let limits = quota::limits(self.connection, Some(&self.connection.namespace)).await;
         if limits.iter().flatten().any(quota::Limit::is_reached) {
-            text += "The backup quota is full, so the undo may need --no-safety-backup.\n";
+            text += "The backup quota is full, so the undo may need --no-safety-backup, which loses newer files for good.\n";
         }
         text
     }
@@ -185,6 +189,7 @@ impl<'a> Rollback<'a> {
         self.wait_until_unused().await?;
         self.check_exclusive_volumes().await?;
         let safety_backups = self.back_up().await?;
+        self.check_attributes(&safety_backups).await?;
 
         self.keep_stopped().await?;
         self.check_other_pods().await?;
@@ -233,22 +238,39 @@ impl<'a> Rollback<'a> {
         owner.is_some() && self.plans.iter().any(|plan| plan.check_uid.as_ref() == owner)
     }
 
-    /// Repeats the dry runs that could not mount their volume, so that no PVC is restored if another is refused. A single
-    /// Restore checks its volume itself before it writes.
+    /// Repeats the dry runs that could not mount their volume.
     async fn check_exclusive_volumes(&self) -> Result<(), Halt> {
+        let exclusive = self.plans.iter().filter(|plan| plan.volume.is_exclusive);
+        let requests = exclusive.map(|plan| plan.dry_run(self.connection, self.plans));
+        self.check_again(requests.collect()).await
+    }
+
+    /// Repeats the dry runs of the volumes whose safety backups lack attributes, because the application has written to them
+    /// since the confirmation.
+    async fn check_attributes(&self, safety_backups: &[Snapshot]) -> Result<(), Halt> {
+        let mut requests = Vec::new();
+        for (plan, backup) in self.plans.iter().zip(safety_backups) {
+            let lacks_attributes =
+                snapshots::stats(backup).is_some_and(|stats| stats.attributes_omitted.is_some());
+            if lacks_attributes && !plan.allows_attribute_loss() && !plan.volume.is_exclusive {
+                requests.push(restore_check::dry_run_of(self.connection, &plan.restore));
+            }
+        }
+        self.check_again(requests).await
+    }
+
+    /// Runs dry runs on the stopped volumes, so that no PVC is restored if another is refused. A single Restore checks its
+    /// volume itself before it writes.
+    async fn check_again(&self, requests: Vec<Restore>) -> Result<(), Halt> {
         if self.plans.len() == 1 {
             return Ok(());
         }
 
-        let exclusive = self.plans.iter().filter(|plan| plan.volume.is_exclusive);
-        let requests = exclusive
-            .clone()
-            .map(|plan| plan.dry_run(self.connection, self.plans))
-            .collect();
         let checks = restore_check::run(self.connection, requests, self.deadline).await?;
-
-        let mut checks = checks.iter().zip(exclusive);
-        match checks.find_map(|(check, plan)| restore_check::refusal(check, &plan.volume.pvc)) {
+        let refusal = checks
+            .iter()
+            .find_map(|check| restore_check::refusal(check, &check.spec.target.pvc_ref.as_ref()?.name));
+        match refusal {
             Some(refusal) => Err(Halt::Refused(refusal)),
             None => Ok(()),
         }
@@ -279,7 +301,7 @@ impl<'a> Rollback<'a> {
                 restore_check::wait_for_safety_backup(self.connection, snapshot, self.deadline).await?;
             if snapshot.outcome() != Some(Outcome::Succeeded) {
                 return Err(Halt::Refused(format!(
-                    "the safety backup failed: {}. To roll back without it, add --no-safety-backup.",
+                    "the safety backup failed: {}. {SKIP_SAFETY_BACKUP}",
                     runs::message(&snapshot).trim_end_matches('.')
                 )));
             }

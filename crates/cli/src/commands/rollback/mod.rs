@@ -5,6 +5,7 @@
 //! run does what its own arguments say, and never continues an earlier one.
 
 mod conflicts;
+mod effects;
 mod execute;
 mod gitops;
 mod leftovers;
@@ -20,7 +21,6 @@ use std::collections::BTreeSet;
 use anyhow::{Result, ensure};
 use holdfast_api::SnapshotPolicy;
 use holdfast_core::command::Command;
-use holdfast_core::units;
 use jiff::SignedDuration;
 use kube::ResourceExt as _;
 use tokio::time::Instant;
@@ -38,7 +38,7 @@ use crate::client::failure::{Code, failure};
 use crate::client::objects;
 use crate::rollbacks::rollback_state::RollbackRun;
 use crate::rollbacks::workload::{self, Workload};
-use crate::terminal::transcript::{self, tell};
+use crate::terminal::transcript::{self, Confirmation, tell};
 use crate::terminal::{prompt, restore_check, submit};
 
 const EXAMPLES: &str = "Examples:
@@ -55,9 +55,14 @@ pub struct Args {
     /// The backups of further PVCs, which are rolled back in the same stop.
     #[arg(value_name = "SNAPSHOT", conflicts_with_all = ["at", "pvc", "repository"])]
     others: Vec<String>,
-    /// Do not back up the current files first. The rollback then cannot be undone.
+    /// Do not back up the current files first. The rollback then cannot be undone, and files that backups exclude are
+    /// lost for good.
     #[arg(long)]
     no_safety_backup: bool,
+    /// Replace or delete files even if the safety backup cannot store their extended attributes or ACLs. --yes does not
+    /// imply this.
+    #[arg(long)]
+    allow_attribute_loss: bool,
     #[command(flatten)]
     user: RestoreUser,
     /// How long to wait in all, such as 30m. Unlimited by default. After a timeout, the workload stays stopped.
@@ -77,12 +82,13 @@ pub struct Args {
 pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     let options = Options {
         no_safety_backup: args.no_safety_backup,
+        allow_attribute_loss: args.allow_attribute_loss,
         user: &args.user,
         yes: args.yes,
         deadline: args.timeout.and_then(submit::deadline),
     };
     let volumes = select::volumes(connection, args).await?;
-    let planned = plan(connection, &options, volumes).await?;
+    let mut planned = plan(connection, &options, volumes).await?;
 
     if args.backup.at.is_none() {
         planned.check_newest_backup(&args.backup.source)?;
@@ -90,6 +96,8 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
 
     planned.describe();
     planned.suggest_single_files(&args.user);
+    planned.confirm_attribute_loss(args.yes)?;
+
     let pvcs = execute::pvcs(&planned.plans).join(", ");
     let question = match planned.other_pvcs.as_slice() {
         [] => format!("Roll back {pvcs}?"),
@@ -98,13 +106,16 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
             others.join(", ")
         ),
     };
-    prompt::confirm(&question, args.yes)?;
+    prompt::confirm(&question, args.yes).inspect_err(|_| {
+        transcript::update(|transcript| transcript.confirmation = Some(Confirmation::Rollback));
+    })?;
     planned.execute().await
 }
 
 /// How to roll back, apart from the choice of backups.
 pub struct Options<'a> {
     pub no_safety_backup: bool,
+    pub allow_attribute_loss: bool,
     pub user: &'a RestoreUser,
     /// Whether the rollback runs without a question, so that nobody reads its warnings first.
     pub yes: bool,
@@ -132,6 +143,9 @@ pub async fn plan<'a>(
     let mut run = RollbackRun::new(options.user);
     if options.no_safety_backup {
         run.skip_safety_backup();
+    }
+    if options.allow_attribute_loss {
+        run.allow_attribute_loss();
     }
 
     permissions::check_rbac(connection, options).await?;
@@ -192,8 +206,47 @@ impl Planned<'_> {
         Ok(())
     }
 
+    /// Asks a separate question for each PVC that would lose attributes for good. `yes` does not answer it.
+    fn confirm_attribute_loss(&mut self, yes: bool) -> Result<()> {
+        if yes || !prompt::is_possible() {
+            return self.check_attribute_loss().inspect_err(|_| {
+                transcript::update(|transcript| transcript.confirmation = Some(Confirmation::AttributeLoss));
+            });
+        }
+
+        for plan in self.plans.iter_mut().filter(|plan| plan.lacks_consent()) {
+            let pvc = &plan.volume.pvc;
+            prompt::confirm(
+                &format!("Lose those extended attributes and ACLs of PVC {pvc} for good?"),
+                false,
+            )?;
+            plan::allow_attribute_loss(&mut plan.restore.spec);
+        }
+        Ok(())
+    }
+
+    /// Fails if a PVC would lose attributes for good, and the user has not agreed to that.
+    fn check_attribute_loss(&self) -> Result<()> {
+        let Some(plan) = self.plans.iter().find(|plan| plan.lacks_consent()) else {
+            return Ok(());
+        };
+
+        let mut allowed = self.run.clone();
+        allowed.allow_attribute_loss();
+        let message = format!(
+            "files of PVC {} would lose extended attributes or ACLs that a Kopia safety backup cannot store, so nothing \
+             was changed. To be able to undo that, put a Restic repository first in the policy. To lose them for good, \
+             run:\n    {}",
+            plan.volume.pvc,
+            allowed.command(&self.connection.namespace)
+        );
+        Err(failure(Code::NotConfirmed, message))
+    }
+
     /// Stops the workloads, takes the safety backups, restores the PVCs and starts the workloads. Fails as [`run`] does.
     pub async fn execute(mut self) -> Result<String> {
+        self.check_attribute_loss()?;
+
         let result = self.lock_and_run().await;
         self.lock.release().await;
         result
@@ -238,10 +291,10 @@ impl Planned<'_> {
             ));
         }
 
-        for VolumePlan {
-            volume, backup_time, ..
-        } in plans
-        {
+        for plan in plans {
+            let VolumePlan {
+                volume, backup_time, ..
+            } = plan;
             let effect = if volume.is_block {
                 "The whole block volume is OVERWRITTEN."
             } else {
@@ -253,21 +306,11 @@ impl Planned<'_> {
                 volume.pvc,
                 volume.source.origin_note
             );
+            effects::describe(plan);
         }
 
         for workload in workloads {
             tell!("  All pods of {} are stopped meanwhile.", workload.title());
-        }
-        let total: Option<i128> = plans.iter().map(|plan| plan.bytes_to_read.map(i128::from)).sum();
-        match total {
-            Some(bytes) => tell!(
-                "  The rollback reads all data, about {}, even if little has changed.",
-                units::bytes(bytes)
-            ),
-            None => tell!("  The rollback reads all data, even if little has changed."),
-        }
-        if plans.iter().any(|plan| plan.safety_backup.is_some()) {
-            tell!("  It can read that amount twice: for the safety backup, and again for the restore.");
         }
 
         for restore in &leftovers.restores {
@@ -299,7 +342,7 @@ impl Planned<'_> {
             .option("--path", "FILE");
         let command = user.add_to(command).namespace(&self.connection.namespace);
         tell!(
-            "To restore only a few files of PVC {}, without stopping pods: {command}",
+            "To restore only a few files of PVC {}, without stopping pods or deleting files: {command}",
             plan.volume.pvc
         );
     }

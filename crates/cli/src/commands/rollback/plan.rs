@@ -2,19 +2,21 @@
 
 use anyhow::{Context as _, Result, bail, ensure};
 use holdfast_api::reference::is_name;
-use holdfast_api::repository::Mode;
-use holdfast_api::restore::PvcRef;
+use holdfast_api::repository::{Engine, Mode, RepositorySpec};
+use holdfast_api::restore::{ExpectedChanges, PvcRef, RestoreSpec};
 use holdfast_api::shared::{LocalRef, PolicyRef, RepositoryKind, RepositoryRef};
 use holdfast_api::snapshot::{FailurePolicy, SnapshotSpec};
 use holdfast_api::{ClusterRepository, Repository, Restore, Snapshot, SnapshotPolicy, names};
 use holdfast_core::command::Command;
 use holdfast_core::reasons::Reason;
+use holdfast_core::restore::SKIP_SAFETY_BACKUP;
 use jiff::Timestamp;
 use kube::api::ObjectMeta;
 use kube::{Api, ResourceExt as _};
+use serde_json::json;
 
 use super::select::Volume;
-use super::{Options, conflicts};
+use super::{Options, conflicts, effects};
 use crate::backups::{runs, snapshots};
 use crate::client::connect::Connection;
 use crate::client::objects;
@@ -30,8 +32,8 @@ pub struct VolumePlan {
     pub volume: Volume,
     /// Start of the backup to restore.
     pub backup_time: Timestamp,
-    /// The bytes that the safety backup and the restore can each read, estimated from the backups that record a size.
-    pub bytes_to_read: Option<i64>,
+    /// What the dry run has found. `None` if it could not inspect the volume's files.
+    pub changes: Option<Box<ExpectedChanges>>,
     pub safety_backup: Option<Snapshot>,
     pub restore: Restore,
     /// The UID of the dry run that has passed. Its pod may still be ending.
@@ -49,7 +51,6 @@ pub async fn volumes(
     volumes: Vec<Volume>,
     workloads: &[Workload],
 ) -> Result<Vec<VolumePlan>> {
-    let backups = objects::list::<Snapshot>(connection, Some(&connection.namespace), None).await?;
     let mut plans = Vec::new();
     for (index, volume) in volumes.into_iter().enumerate() {
         let Volume { pvc, source, .. } = &volume;
@@ -62,41 +63,36 @@ pub async fn volumes(
             Some(safety_backup(connection, &volume, &format!("{name}-safety"), run).await?)
         };
 
-        let mut spec = source.spec.clone();
-        options.user.apply(&mut spec);
-        spec.target.pvc_ref = Some(PvcRef {
-            name: pvc.clone(),
-            namespace: None,
-        });
-        spec.options.get_or_insert_default().enable_file_deletion = true;
+        let restore = restore(
+            metadata(connection, &name, run),
+            options,
+            &volume,
+            safety_backup.as_ref(),
+        );
 
         tell!(
             "Checking that {} can be restored into PVC {pvc}.",
             source.description
         );
         plans.push(VolumePlan {
-            bytes_to_read: if options.no_safety_backup {
-                None
-            } else {
-                current_size(&backups, pvc)
-            },
+            changes: None,
             volume,
             // The dry run reports the time.
             backup_time: Timestamp::default(),
             check_uid: None,
             safety_backup,
-            restore: Restore {
-                metadata: metadata(connection, &name, run),
-                spec,
-                status: None,
-            },
+            restore,
         });
     }
 
-    let requests = plans
+    let mut requests: Vec<_> = plans
         .iter()
         .map(|plan| plan.dry_run(connection, &plans))
         .collect();
+    for request in &mut requests {
+        // The dry run then reports a loss instead of failing, so that the user can decide.
+        allow_attribute_loss(&mut request.spec);
+    }
     let checks = restore_check::run(connection, requests, options.deadline).await?;
     for (plan, check) in plans.iter_mut().zip(checks) {
         plan.apply_dry_run(connection, check, workloads).await?;
@@ -104,16 +100,56 @@ pub async fn volumes(
     Ok(plans)
 }
 
-/// The bytes in the newest backup of the PVC, as an estimate of what a safety backup reads.
-fn current_size(backups: &[Snapshot], pvc: &str) -> Option<i64> {
-    backups
-        .iter()
-        .filter(|backup| snapshots::pvc(backup) == Some(pvc) && snapshots::size(backup).is_some())
-        .max_by_key(|backup| snapshots::started(backup))
-        .and_then(snapshots::size)
+/// The Restore that returns the volume to its backup.
+fn restore(
+    metadata: ObjectMeta,
+    options: &Options<'_>,
+    volume: &Volume,
+    safety_backup: Option<&Snapshot>,
+) -> Restore {
+    let mut spec = volume.source.spec.clone();
+    options.user.apply(&mut spec);
+    spec.target.pvc_ref = Some(PvcRef {
+        name: volume.pvc.clone(),
+        namespace: None,
+    });
+    spec.options.get_or_insert_default().enable_file_deletion = true;
+    if options.allow_attribute_loss {
+        allow_attribute_loss(&mut spec);
+    }
+
+    let mut restore = Restore {
+        metadata,
+        spec,
+        status: None,
+    };
+    if let Some(snapshot) = safety_backup {
+        let repository = json!(snapshot.spec.repository).to_string();
+        restore
+            .annotations_mut()
+            .insert(names::SAFETY_REPOSITORY.to_owned(), repository);
+    }
+    restore
+}
+
+/// Lets the Restore destroy attributes that the safety backup cannot store.
+pub fn allow_attribute_loss(spec: &mut RestoreSpec) {
+    spec.options.get_or_insert_default().allow_attribute_loss = Some(true);
 }
 
 impl VolumePlan {
+    /// Whether the user has agreed to lose the attributes that the safety backup cannot store.
+    pub fn allows_attribute_loss(&self) -> bool {
+        let options = self.restore.spec.options.as_ref();
+        options.is_some_and(|options| options.allow_attribute_loss == Some(true))
+    }
+
+    /// Whether the dry run has found such a loss, and the user has not agreed to it.
+    pub fn lacks_consent(&self) -> bool {
+        let changes = self.changes.as_ref();
+        changes.is_some_and(|changes| changes.lost_attributes.is_some()) && !self.allows_attribute_loss()
+    }
+
     /// The dry run that predicts whether the safety backup and the Restore work. The safety backups of `all` plans of the
     /// rollback share the quota.
     pub fn dry_run(&self, connection: &Connection, all: &[Self]) -> Restore {
@@ -171,10 +207,14 @@ impl VolumePlan {
             container.run_as_group = user.gid;
         }
 
+        self.changes = status.expected_changes;
+        if let Some(changes) = &self.changes {
+            effects::warn_of_losses(pvc, changes);
+        }
+
         let resolved = status.resolved.context("the Restore selected no backup")?;
         choose::review_lookup(connection, source, &resolved, choose::Access::Overwrite).await?;
         self.backup_time = resolved.start_time.context("the backup has no start time")?;
-        self.bytes_to_read = self.bytes_to_read.max(resolved.size_bytes);
         if let Some(snapshot) = &mut self.safety_backup
             && let Some(id) = &resolved.kopia_snapshot_id
         {
@@ -209,27 +249,6 @@ struct Destination {
 /// If no policy backs up the PVC, the destination is that of the backup to restore, and the operator uses default settings.
 async fn destination(connection: &Connection, volume: &Volume, run: &str) -> Result<Destination> {
     let Volume { pvc, source, .. } = volume;
-    let policies = objects::list::<SnapshotPolicy>(connection, Some(&connection.namespace), None).await?;
-    let mut candidates = source.policy.iter().chain(&policies);
-    if let Some(policy) = candidates.find(|policy| policy.reported_pvcs().contains(&pvc.as_str())) {
-        ensure!(
-            !policy.spec.suspend,
-            "a suspended SnapshotPolicy takes no safety backup. Nothing was changed. Use --no-safety-backup, or run:\n    {}",
-            Command::new("resume")
-                .arg(policy.name_any())
-                .namespace(&connection.namespace)
-        );
-        let repository = policy
-            .spec
-            .repository_refs()
-            .next()
-            .context("the SnapshotPolicy has no repository")?;
-        return Ok(Destination {
-            policy: policy.name_any(),
-            repository: repository.clone(),
-        });
-    }
-
     let snapshot = match &source.spec.source.snapshot_ref {
         Some(named) => Some(objects::get::<Snapshot>(connection, &named.name).await?),
         None => None,
@@ -238,6 +257,23 @@ async fn destination(connection: &Connection, volume: &Volume, run: &str) -> Res
         .as_ref()
         .and_then(snapshots::repository_ref)
         .or(source.spec.repository.as_ref());
+
+    let policies = objects::list::<SnapshotPolicy>(connection, Some(&connection.namespace), None).await?;
+    let mut candidates = source.policy.iter().chain(&policies);
+    if let Some(policy) = candidates.find(|policy| policy.reported_pvcs().contains(&pvc.as_str())) {
+        ensure!(
+            !policy.spec.suspend,
+            "a suspended SnapshotPolicy takes no safety backup. Nothing was changed. To resume it, run:\n    {}\n{SKIP_SAFETY_BACKUP}",
+            Command::new("resume")
+                .arg(policy.name_any())
+                .namespace(&connection.namespace)
+        );
+        return Ok(Destination {
+            policy: policy.name_any(),
+            repository: repository_of(connection, policy, repository).await?.clone(),
+        });
+    }
+
     let repository = repository.with_context(|| {
         format!("no policy backs up PVC {pvc}, so the safety backup has no repository. Nothing was changed: name the backup as pvc/{pvc}")
     })?;
@@ -294,10 +330,31 @@ async fn safety_backup(connection: &Connection, volume: &Volume, name: &str, run
     Ok(snapshot)
 }
 
-/// Fails if the repository serves restores but takes no backups. Tenants may not read a ClusterRepository.
-async fn check_writable(connection: &Connection, reference: &RepositoryRef) -> Result<()> {
+/// The policy's first repository, unless the backup to restore is in one of its Restic repositories. Such a rollback
+/// restores attributes and hard links, so its undo has to restore them too.
+async fn repository_of<'a>(
+    connection: &Connection,
+    policy: &'a SnapshotPolicy,
+    restored_from: Option<&RepositoryRef>,
+) -> Result<&'a RepositoryRef> {
+    let mut all = policy.spec.repository_refs();
+    let first = all.next().context("the SnapshotPolicy has no repository")?;
+
+    if let Some(source) = restored_from
+        && let Some(same) = all.find(|other| other.kind == source.kind && other.name == source.name)
+        && let Some(spec) = repository_spec(connection, same).await
+        && spec.engine == Engine::Restic
+        && takes_backups(&spec)
+    {
+        return Ok(same);
+    }
+    Ok(first)
+}
+
+/// `None` if the repository cannot be read. Tenants may not read a ClusterRepository.
+async fn repository_spec(connection: &Connection, reference: &RepositoryRef) -> Option<RepositorySpec> {
     let name = &reference.name;
-    let spec = if reference.kind == RepositoryKind::Repository {
+    if reference.kind == RepositoryKind::Repository {
         let found = objects::find::<Repository>(connection, name).await.ok().flatten();
         found.map(|repository| repository.spec)
     } else {
@@ -306,12 +363,22 @@ async fn check_writable(connection: &Connection, reference: &RepositoryRef) -> R
             .await
             .ok();
         found.map(|repository| repository.spec.repository)
-    };
+    }
+}
+
+fn takes_backups(spec: &RepositorySpec) -> bool {
+    !spec.suspend && spec.mode != Mode::ReadOnly
+}
+
+/// Fails if the repository serves restores but takes no backups.
+async fn check_writable(connection: &Connection, reference: &RepositoryRef) -> Result<()> {
+    let name = &reference.name;
+    let spec = repository_spec(connection, reference).await;
 
     ensure!(
-        spec.is_none_or(|spec| !spec.suspend && spec.mode != Mode::ReadOnly),
+        spec.as_ref().is_none_or(takes_backups),
         "repository {name} is suspended or read-only, so it takes no safety backup. Nothing was changed: change its \
-         spec.suspend or spec.mode, or add --no-safety-backup"
+         spec.suspend or spec.mode. {SKIP_SAFETY_BACKUP}"
     );
     Ok(())
 }

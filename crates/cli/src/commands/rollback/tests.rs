@@ -640,14 +640,14 @@ async fn pvc_that_stays_pending_does_not_hold_the_others_back() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn confirmation_estimates_the_data_to_read_from_the_larger_of_the_chosen_and_the_newest_backup() {
+async fn confirmation_gives_the_current_size_and_a_restore_of_single_files() {
     let env = TestEnv::protected().await;
     env.advance("2h").await;
     env.set_files("data", &[("grown", 3 << 30)]);
     env.ok("backup wiki").await;
 
     let output = env.run("rollback wiki --at 1h").await;
-    output.assert_has("about 3.0 GiB");
+    output.assert_has("all current files (3.0 GiB)");
     env.ok(&format!(
         "{} --yes",
         output.command("restore").replace("FILE", "v1")

@@ -3,6 +3,7 @@
 mod auto_protect;
 mod conditions;
 mod coverage;
+pub mod metadata;
 mod moves;
 mod operator;
 mod pvcs;
@@ -42,6 +43,7 @@ pub fn all(inventory: &Inventory, now: Timestamp) -> Vec<Finding> {
         auto_protect::failing(inventory, now).into_iter().collect(),
         auto_protect::redundant(inventory, &volumes),
         coverage::findings(&index, &volumes, now),
+        metadata::findings(&index),
         quota::findings(inventory),
     ];
 

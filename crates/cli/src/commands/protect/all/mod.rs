@@ -510,8 +510,12 @@ async fn finish(
     {
         last.push_str(&format!("\n{remedy}"));
     }
-    if let Some(warning) = root::restore_warning(&state, &policies) {
-        flags.say(&warning)?;
+    let warnings = [
+        root::restore_warning(&state, &policies),
+        super::metadata_warning(&state, &policies),
+    ];
+    for warning in warnings.iter().flatten() {
+        flags.say(warning)?;
     }
     Ok(())
 }

@@ -82,6 +82,7 @@ pub async fn roll_back(
 
     let options = rollback::Options {
         no_safety_backup: false,
+        allow_attribute_loss: false,
         user: &recovery.args.user,
         yes: recovery.args.yes,
         deadline,
