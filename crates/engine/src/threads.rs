@@ -1,5 +1,6 @@
 //! Runs work that waits for storage on its own threads. The global pool has only one thread for each CPU.
 
+use parking_lot::Mutex;
 use rayon::{ThreadPool, ThreadPoolBuilder};
 use std::sync::OnceLock;
 use std::thread;
@@ -34,14 +35,45 @@ pub(crate) fn with_threads<T: Send>(count: usize, work: impl FnOnce() -> T + Sen
     Threads::new(count).run(work)
 }
 
-/// Calls `first` on this thread while `second` runs on a new one.
+/// Calls `first` on this thread while `second` runs on a new one. If the container limits the number of threads, `second`
+/// runs afterwards.
 pub(crate) fn join<A, B: Send>(first: impl FnOnce() -> A, second: impl FnOnce() -> B + Send) -> (A, B) {
+    join_with(thread::Builder::new(), first, second)
+}
+
+fn join_with<A, B: Send>(
+    builder: thread::Builder,
+    first: impl FnOnce() -> A,
+    second: impl FnOnce() -> B + Send,
+) -> (A, B) {
+    // A thread that fails to start drops its closure, so the closure only borrows the work.
+    let second = Mutex::new(Some(second));
+    let run_second = || second.lock().take().expect("only one thread runs the work")();
+
     thread::scope(|scope| {
-        let second = scope.spawn(second);
+        let started = builder.spawn_scoped(scope, run_second);
         let first = first();
-        match second.join() {
-            Ok(second) => (first, second),
-            Err(panic) => std::panic::resume_unwind(panic),
-        }
+        let second = match started {
+            Ok(thread) => thread
+                .join()
+                .unwrap_or_else(|panic| std::panic::resume_unwind(panic)),
+            Err(_) => run_second(),
+        };
+        (first, second)
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn caller_does_the_work_of_a_thread_that_cannot_start() {
+        let impossible = thread::Builder::new().stack_size(1 << 60);
+        let thread_id = || thread::current().id();
+
+        let (first, second) = join_with(impossible, thread_id, thread_id);
+
+        assert_eq!(first, second);
+    }
 }

@@ -27,7 +27,8 @@ pub fn try_in_parallel<T: Sync, E: Send + Sync>(
 
     thread::scope(|scope| {
         for _ in 1..threads.min(items.len()) {
-            scope.spawn(run);
+            // The container may limit the number of threads. The others then do the work.
+            let _ = thread::Builder::new().spawn_scoped(scope, run);
         }
         run();
     });

@@ -211,7 +211,13 @@ pub(crate) fn finish_within<T: Send>(
     };
 
     // Starting a runtime panics on a thread that already runs one, so this uses a new thread.
-    thread::scope(|scope| scope.spawn(run).join()).ok()?
+    thread::scope(|scope| {
+        thread::Builder::new()
+            .spawn_scoped(scope, run)
+            .ok()?
+            .join()
+            .ok()?
+    })
 }
 
 /// Appends a path, which need not be UTF-8, to `flag`.
