@@ -7,11 +7,13 @@ use crate::files::{CONTEXT, failed};
 use crate::kopia::command::{Access, Background, Call, Session};
 use crate::{EngineError, backend};
 use holdfast_kopia_format::{MAX_CHUNK_BYTES, ObjectId};
+use reqwest::{Client, StatusCode};
 use std::fs::Permissions;
-use std::io::{self, BufRead, BufReader, PipeWriter, Write as _};
+use std::io::{self, PipeWriter};
 use std::os::unix::fs::PermissionsExt as _;
-use std::os::unix::net::UnixStream;
+use std::path::Path;
 use tempfile::TempDir;
+use tokio::runtime::Runtime;
 
 const SOCKET: &str = "socket";
 /// kopia prints this once it listens.
@@ -32,8 +34,9 @@ const START: [&str; 8] = [
 /// Ends when it is dropped.
 pub(super) struct Server {
     pub(super) process: Background,
+    client: SocketClient,
     /// Only the Job's user can reach the socket in it.
-    directory: TempDir,
+    _directory: TempDir,
     /// Ends the server even if this process is killed.
     _stdin: PipeWriter,
 }
@@ -47,55 +50,95 @@ impl Server {
             .tempdir()
             .map_err(unavailable)?;
 
+        let socket = directory.path().join(SOCKET);
         let mut call = Call::new(CONTEXT, Access::Serving, START).throttled();
-        call.arguments.push(backend::path_flag(
-            "--address=unix:",
-            &directory.path().join(SOCKET),
-        ));
+        call.arguments
+            .push(backend::path_flag("--address=unix:", &socket));
         call.stdin = Some(&input);
 
         Ok(Self {
             process: session.start(&call, READY)?,
-            directory,
+            client: SocketClient::new(&socket).map_err(unavailable)?,
+            _directory: directory,
             _stdin: stdin,
         })
     }
 
     /// `None` after any failure. The server closes the connection without giving a reason.
     pub(super) fn get(&self, id: &ObjectId) -> Option<Vec<u8>> {
-        let mut stream = UnixStream::connect(self.directory.path().join(SOCKET)).ok()?;
-        stream
-            .write_all(format!("GET /api/v1/objects/{id} HTTP/1.0\r\n\r\n").as_bytes())
-            .ok()?;
-        complete_body(BufReader::new(stream))
+        self.client.get(&format!("/api/v1/objects/{id}"))
     }
 }
 
-fn complete_body(mut response: impl BufRead) -> Option<Vec<u8>> {
-    let lines = response.by_ref().lines().map_while(Result::ok);
-    let head: Vec<String> = lines.take_while(|line| !line.is_empty()).collect();
+/// A blocking HTTP client for a Unix socket. It has no timeout, because kopia is silent until it has the whole chunk.
+struct SocketClient {
+    http: Client,
+    runtime: Runtime,
+}
 
-    let length: u32 = head
-        .iter()
-        .find_map(|line| line.strip_prefix("Content-Length: "))?
-        .parse()
-        .ok()?;
-    if head[0] != "HTTP/1.0 200 OK" || length > MAX_CHUNK_BYTES {
-        return None;
+impl SocketClient {
+    fn new(socket: &Path) -> io::Result<Self> {
+        let http = Client::builder()
+            .unix_socket(socket)
+            .no_proxy()
+            .tls_certs_only([])
+            // A connection that kopia closes while it is idle would look like a failed read.
+            .pool_max_idle_per_host(0)
+            .build();
+
+        Ok(Self {
+            http: http.map_err(io::Error::other)?,
+            runtime: backend::request_runtime()?,
+        })
     }
 
-    let mut body = vec![0; length as usize];
-    response.read_exact(&mut body).ok()?;
-    Some(body)
+    /// The body of a successful and complete response.
+    fn get(&self, path: &str) -> Option<Vec<u8>> {
+        self.runtime.block_on(async {
+            let mut response = self
+                .http
+                .get(format!("http://localhost{path}"))
+                .send()
+                .await
+                .ok()?;
+            let length = response.content_length()?;
+            if response.status() != StatusCode::OK || length > u64::from(MAX_CHUNK_BYTES) {
+                return None;
+            }
+
+            let mut body = Vec::with_capacity(length as usize);
+            while let Some(part) = response.chunk().await.ok()? {
+                body.extend_from_slice(&part);
+            }
+            Some(body)
+        })
+    }
 }
 
 #[cfg(test)]
 mod tests {
+    #![allow(clippy::unwrap_used)]
     use super::*;
+    use std::io::{BufRead as _, BufReader, Write as _};
+    use std::os::unix::net::UnixListener;
+
+    /// What the client makes of this response.
+    fn body(response: &'static str) -> Option<Vec<u8>> {
+        let directory = tempfile::tempdir().unwrap();
+        let socket = directory.path().join(SOCKET);
+        let listener = UnixListener::bind(&socket).unwrap();
+        std::thread::spawn(move || {
+            let (mut stream, _) = listener.accept().unwrap();
+            let request = BufReader::new(&stream).lines().map_while(Result::ok);
+            request.take_while(|line| !line.is_empty()).for_each(drop);
+            stream.write_all(response.as_bytes())
+        });
+
+        SocketClient::new(&socket).unwrap().get("/")
+    }
 
     #[test]
     fn only_a_complete_successful_response_has_a_chunk() {
-        let body = |response: &str| complete_body(response.as_bytes());
         assert_eq!(
             body("HTTP/1.0 200 OK\r\nContent-Length: 2\r\n\r\n\nb"),
             Some(b"\nb".to_vec())
