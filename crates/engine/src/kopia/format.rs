@@ -1,7 +1,6 @@
 //! Format options of a new Kopia repository, and the parameters that can be changed later.
 
 use super::Connection;
-use super::classify::CommandPhase;
 use super::command::{Access, Call};
 use crate::backend::object_lock::LockableBucket;
 use crate::{EngineError, ErrorClass};
@@ -57,7 +56,7 @@ impl Connection {
 
     /// The `repository set-parameters` flags for the configured parameters that differ from the repository's.
     fn parameter_changes(&self, context: &str) -> Result<Vec<String>, EngineError> {
-        let status = self.full_status(context, CommandPhase::Working)?;
+        let status = self.status(context)?;
         let format = &self.settings.format;
         let mut flags = Vec::new();
 

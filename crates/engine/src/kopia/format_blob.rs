@@ -65,7 +65,8 @@ fn download(at: &Location, blob: &str, timeout: Duration) -> Option<Vec<u8>> {
     }
 }
 
-fn parse(blob: &[u8]) -> Option<RepositoryId> {
+/// The unique id in a format blob.
+pub(super) fn parse(blob: &[u8]) -> Option<RepositoryId> {
     #[derive(Deserialize)]
     struct Format {
         #[serde(rename = "uniqueID")]

@@ -4,7 +4,6 @@
 //! only if it would not delete unrelated objects. kopia compares the owner with the connection's `user@host`,
 //! which is the same in every Job, so this module checks the owner itself and passes `--force`.
 
-use super::classify::CommandPhase;
 use super::command::{Access, Call};
 use super::{Connection, layout, output};
 use crate::backend::object_lock::LockableBucket;
@@ -155,8 +154,7 @@ impl Connection {
 
     /// A copy of a locked repository keeps its lock settings, also in a bucket without Object Lock.
     fn check_lock_support(&self, context: &str) -> Result<(), EngineError> {
-        let retention = self.full_status(context, CommandPhase::Working)?.blob_retention;
-        if retention.retention_period > 0 && matches!(self.at, Location::S3(_)) {
+        if matches!(self.at, Location::S3(_)) && self.status(context)?.blob_retention.retention_period > 0 {
             LockableBucket::verify(&self.at)?;
         }
         Ok(())

@@ -56,6 +56,7 @@ pub use cache::Cache;
 use classify::CommandPhase;
 pub use command::BINARY_VARIABLE;
 use command::{Access, Call, Session};
+use holdfast_kopia_format::FORMAT_BLOB;
 use holdfast_protocol::ids::{RepositoryId, SnapshotId};
 use holdfast_protocol::work::{KopiaFormat, Throttle, VerifyTuning};
 use jiff::Timestamp;
@@ -122,8 +123,8 @@ pub struct Connection {
     settings: Kopia,
     at: Location,
     unique_id: RepositoryId,
-    /// The blob from which `unique_id` was read. `None` if kopia reported the id.
-    format_blob: Option<Vec<u8>>,
+    /// The blob from which `unique_id` was read.
+    format_blob: Vec<u8>,
     backup_progress: Option<ProgressCounter>,
     tuning: VerifyTuning,
     backup_reads: checks::BackupReads,
@@ -247,7 +248,7 @@ impl Connection {
             settings: engine.clone(),
             at,
             unique_id: RepositoryId::default(),
-            format_blob: None,
+            format_blob: Vec::new(),
             backup_progress: None,
             tuning: VerifyTuning::default(),
             backup_reads: checks::BackupReads::default(),
@@ -306,37 +307,37 @@ impl Connection {
     }
 
     fn record_unique_id(&mut self, context: &str) -> Result<(), EngineError> {
-        match format_blob::read_with_id(&self.at) {
-            Some((blob, id)) => {
-                self.format_blob = Some(blob);
-                self.unique_id = id;
-            }
-            None => self.unique_id = self.unique_id_from_status(context, CommandPhase::Connecting)?,
-        }
+        (self.format_blob, self.unique_id) = match format_blob::read_with_id(&self.at) {
+            Some(found) => found,
+            None => self.show_format_blob(context, CommandPhase::Connecting)?,
+        };
         Ok(())
     }
 
-    fn unique_id_from_status(&self, context: &str, phase: CommandPhase) -> Result<RepositoryId, EngineError> {
-        let id = self.full_status(context, phase)?.unique_id;
+    /// Lets kopia read the format blob, and returns it with the unique id.
+    fn show_format_blob(
+        &self,
+        context: &str,
+        phase: CommandPhase,
+    ) -> Result<(Vec<u8>, RepositoryId), EngineError> {
+        let call = Call::new(context, Access::ReadOnly, ["blob", "show", FORMAT_BLOB]);
+        let blob = self.session.run_in(phase, &call)?.stdout;
+        let id = format_blob::parse(&blob)
+            .ok_or_else(|| output::unsupported_version(context, "kopia reported no unique id"))?;
+
         // A past state gets its own id. Otherwise its listing would be applied to the live repository's Snapshots.
-        Ok(match self.at.point_in_time() {
+        let id = match self.at.point_in_time() {
             Some(time) => format!("{id}-{}", time.as_second()).into(),
             None => id,
-        })
+        };
+        Ok((blob, id))
     }
 
-    fn full_status(&self, context: &str, phase: CommandPhase) -> Result<Status, EngineError> {
+    /// The repository's parameters. kopia also asks for the storage's capacity, which some SFTP servers cannot report, so
+    /// only optional settings may depend on this.
+    fn status(&self, context: &str) -> Result<Status, EngineError> {
         let call = Call::new(context, Access::ReadOnly, ["repository", "status", "--json"]);
-        let result = self.session.run_in(phase, &call)?;
-
-        let status: Status = output::parse(context, &result.stdout)?;
-        if status.unique_id.is_empty() {
-            return Err(output::unsupported_version(
-                context,
-                "kopia reported no unique id",
-            ));
-        }
-        Ok(status)
+        output::parse(context, &self.session.run_checked(&call)?.stdout)
     }
 
     /// Re-reads the unique id to detect a replaced repository.
@@ -344,12 +345,12 @@ impl Connection {
         if format_blob::unique_id(&self.at).is_some_and(|now| now == self.unique_id) {
             return Ok(());
         }
-        self.check_status(context)
+        self.check_through_kopia(context)
     }
 
     /// Like [`Self::check_unique_id`], and proves that kopia can open the repository.
-    fn check_status(&self, context: &str) -> Result<(), EngineError> {
-        let now = self.unique_id_from_status(context, CommandPhase::Working)?;
+    fn check_through_kopia(&self, context: &str) -> Result<(), EngineError> {
+        let (_, now) = self.show_format_blob(context, CommandPhase::Working)?;
         if now == self.unique_id {
             return Ok(());
         }
@@ -364,7 +365,7 @@ impl Connection {
 
     fn check_reachable(&self) -> Result<(), EngineError> {
         self.require_repository()?;
-        self.check_status("cannot read the repository")
+        self.check_through_kopia("cannot read the repository")
     }
 
     /// Tells an outage, which may be over by now, from damage, after kopia has failed to read an object.

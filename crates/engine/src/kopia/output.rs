@@ -6,7 +6,7 @@
 use crate::{
     EngineError, ErrorClass, Listing, PIN, Sizes, SnapshotInfo, SourceId, TAG_CLUSTER, TAG_SNAPSHOT,
 };
-use holdfast_protocol::ids::{RepositoryId, SnapshotId};
+use holdfast_protocol::ids::SnapshotId;
 use jiff::Timestamp;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -305,8 +305,6 @@ pub(super) fn listing(context: &str, stdout: &[u8], stderr: &str) -> Result<List
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Status {
-    #[serde(rename = "uniqueIDHex")]
-    pub(super) unique_id: RepositoryId,
     #[serde(default)]
     pub(super) content_format: ContentFormat,
     #[serde(default)]

@@ -211,8 +211,8 @@ fn parses_recorded_manifests_and_status() {
     }
     let status: Status = output::parse("it failed", run("status").stdout.as_bytes()).unwrap();
     assert_eq!(
-        status.unique_id,
-        "ceafba2ba89ca77222aa2c92a920c37f6b95dc8a91e33b9bace79ac639f2ce8b"
+        status.content_format.epoch_parameters.min_epoch_duration,
+        86_400_000_000_000
     );
 }
 

@@ -31,6 +31,9 @@ cat "$here/$name.$number.err" >&2
 exit "$(cat "$here/$name.$number.exit")"
 "#;
 
+/// Has the unique id of the recorded repository.
+pub const FORMAT_BLOB: &str = r#"{"uniqueID":"zq+6K6icp3IiqiySqSDDf2uV3IqR4zubrOeaxjnyzos="}"#;
+
 pub struct FakeKopia {
     dir: TempDir,
 }
@@ -75,6 +78,7 @@ impl FakeKopia {
         fs::write(fake.repository().join("kopia.repository.f"), "x").unwrap();
         fs::create_dir_all(fake.source()).unwrap();
         fake.responses("repository-connect", &[recorded("connect")]);
+        fake.responses("blob-show", &[success(FORMAT_BLOB)]);
         fake.responses("repository-status", &[recorded("status")]);
         fake.responses(
             "policy-show",

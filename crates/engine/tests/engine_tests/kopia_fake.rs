@@ -391,9 +391,8 @@ fn empty_listing_is_verified() {
 #[test]
 fn changed_unique_id_blocks_deletion() {
     let fake = FakeKopia::new();
-    let mut other = recorded("status");
-    other.stdout = other.stdout.replace("ceafba2b", "00000000");
-    fake.responses("repository-status", &[recorded("status"), other]);
+    let blobs = [crate::fake::FORMAT_BLOB, r#"{"uniqueID":"AAAA"}"#];
+    fake.responses("blob-show", &blobs.map(success));
     fake.responses("snapshot-list", &[recorded("list")]);
     fake.responses("snapshot-delete", &[success("")]);
     let error = fake.connect().unwrap().delete(&[FIRST.into()]).unwrap_err();

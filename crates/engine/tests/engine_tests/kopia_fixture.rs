@@ -74,9 +74,8 @@ impl Setup {
         assert!(copy.status().unwrap().success());
         let repository = kopia.connect().unwrap();
 
-        let mut status: Value = serde_json::from_str(&recorded("status").stdout).unwrap();
-        status["uniqueIDHex"] = repository.unique_id().as_str().into();
-        kopia.responses("repository-status", &[success(&status.to_string())]);
+        let format_blob = fixture_text("repository/kopia.repository.f");
+        kopia.responses("blob-show", &[success(&format_blob)]);
 
         Self {
             target: kopia.source(),

@@ -1,6 +1,7 @@
 //! Replays every recorded run of the real kopia CLI through the Kopia engine. A recording without a replay
 //! fails the test.
 
+use crate::conformance::{InDirectory as _, password};
 use crate::fake::{FakeKopia, Response, policy, recorded, runs, success};
 use holdfast_engine::{Effort, ErrorClass, Listing, PinChange, Reclaimed};
 
@@ -13,9 +14,9 @@ const REPLAYS: [(&str, Replay); 33] = [
     }),
     ("create", |run| {
         let kopia = fake_with("repository-create", run);
-        // Without a readable format blob, the id comes from `repository status`, not from the output of `create`.
+        // Without a readable format blob, the id comes from `blob show`, not from the output of `create`.
         assert!(kopia.create().unwrap().unique_id().starts_with("ceafba2b"));
-        assert_eq!(kopia.called("repository status").len(), 1);
+        assert_eq!(kopia.called("blob show").len(), 1);
     }),
     ("create over an existing repository", |run| {
         let error = fake_with("repository-create", run).create().err().unwrap();
@@ -30,9 +31,12 @@ const REPLAYS: [(&str, Replay); 33] = [
     }),
     ("connect", connected),
     ("status", |run| {
-        let repository = fake_with("repository-status", run).connect().unwrap();
-        let whole = "ceafba2ba89ca77222aa2c92a920c37f6b95dc8a91e33b9bace79ac639f2ce8b";
-        assert_eq!(repository.unique_id(), whole);
+        let kopia = fake_with("repository-status", run);
+        let mut engine = kopia.engine();
+        engine.format.epoch_min_seconds = Some(86_400);
+        let repository = engine.connect(&kopia.repository(), &password()).unwrap();
+        repository.apply_parameters().unwrap();
+        assert!(kopia.called("set-parameters").is_empty());
     }),
     ("show global policy (a fresh repository)", |run| {
         let kopia = fake_with("policy-show", policy(&run.stdout));

@@ -253,7 +253,7 @@ fn past_outage_is_not_reported_as_lost_files_by_kopia() {
     std::fs::rename(fixture.path("repository/p"), fixture.path("hidden")).unwrap();
     // The packs are missing until kopia has looked for them too.
     let end_outage = format!(
-        r#"case "$*" in *'repository status'*) [ ! -d {root}/hidden ] || mv {root}/hidden {root}/repository/p ;; esac"#
+        r#"case "$*" in *'blob show'*) [ ! -d {root}/hidden ] || mv {root}/hidden {root}/repository/p ;; esac"#
     );
 
     let run = fixture.run_wrapped(&end_outage, Operation::Restore { item });

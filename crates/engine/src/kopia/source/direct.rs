@@ -2,16 +2,12 @@
 
 use super::storage::{self, DownloadLimit};
 use crate::kopia::Connection;
-use crate::kopia::command::{Access, Call};
 use crate::kopia::output::Manifest;
 use crate::{EngineError, Listing};
-use holdfast_kopia_format::{Error, FORMAT_BLOB, Keys, Repository};
+use holdfast_kopia_format::{Error, Keys, Repository};
 use holdfast_protocol::ids::SnapshotId;
 use serde_json::Value;
 use std::sync::Arc;
-
-/// The blob has about 1 kB.
-const MAX_FORMAT_BLOB_BYTES: u64 = 1 << 20;
 
 /// What the engine can do with a repository without kopia.
 pub(in crate::kopia) struct Direct {
@@ -43,13 +39,12 @@ impl Direct {
             return Ok(());
         };
 
-        let format_blob = match &connection.format_blob {
-            Some(blob) => blob.clone(),
-            None => storage.read(FORMAT_BLOB, 0..MAX_FORMAT_BLOB_BYTES)?,
-        };
         let keys = self
             .keys
-            .insert(Keys::unlock(&format_blob, connection.password.expose()))
+            .insert(Keys::unlock(
+                &connection.format_blob,
+                connection.password.expose(),
+            ))
             .clone()?;
         if keys.unique_id() != connection.unique_id.as_str() {
             return Err(Error::Damaged("the repository has another unique ID".to_owned()));
@@ -72,14 +67,7 @@ impl Connection {
             return Ok(keys.clone().ok());
         }
 
-        self.require_repository()?;
-        let call = Call::new(
-            crate::files::CONTEXT,
-            Access::ReadOnly,
-            ["blob", "show", FORMAT_BLOB],
-        );
-        let format_blob = self.session.run_checked(&call)?.stdout;
-        Ok(Keys::unlock(&format_blob, self.password.expose()).ok())
+        Ok(Keys::unlock(&self.format_blob, self.password.expose()).ok())
     }
 
     /// The manifests of the snapshots `ids`, as of the loaded index. Only kopia can tell that an omitted one does not exist.

@@ -158,6 +158,12 @@ fn web_dav_path_is_encoded_once() {
     server.kopia.initialize(&at, &password()).unwrap();
 }
 
+#[test]
+#[ignore = "needs kopia, storage-servers"]
+fn sftp_server_need_not_report_its_capacity() {
+    conforms(&mut servers::rclone_sftp());
+}
+
 macro_rules! backends {
     ($($backend:ident),+) => {$(
         mod $backend {

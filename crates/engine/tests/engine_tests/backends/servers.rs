@@ -303,8 +303,32 @@ pub fn sftp() -> Server {
         command.uid(1).gid(1);
     }
     host.start(&mut command);
-    let port = host.address.port();
     let root = host.path("data");
+    sftp_server(host, user, root)
+}
+
+/// An SFTP server that cannot report its capacity, because it lacks the extension `statvfs`.
+pub fn rclone_sftp() -> Server {
+    let mut host = Host::new("rclone");
+    let setup = "mkdir data && for key in host user other; do ssh-keygen -q -N '' -t ed25519 -f $key; done";
+    host.shell(setup, Path::new(""));
+
+    let mut command = Command::new(&host.program);
+    command.args([
+        "serve",
+        "sftp",
+        "data",
+        "--key=host",
+        "--authorized-keys=user.pub",
+    ]);
+    command.arg(format!("--addr={}", host.address));
+    host.start(&mut command);
+    sftp_server(host, "user".to_owned(), "/".into())
+}
+
+/// Describes a running server whose directory has the SSH keys `host`, `user` and `other`.
+fn sftp_server(host: Host, user: String, root: PathBuf) -> Server {
+    let port = host.address.port();
     let read = |name: &str| fs::read_to_string(host.path(name)).unwrap();
     let keys = |private_key: &str, host_key: &str| {
         vec![

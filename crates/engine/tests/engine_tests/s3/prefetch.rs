@@ -90,5 +90,5 @@ fn packs_are_prefetched_only_for_many_files_and_a_failure_is_harmless() {
     restore("directory", Some("many"), FILES);
     assert!(scratch.join("failed").exists(), "{}", calls());
     // The engine reads the unique id without kopia.
-    assert!(!calls().contains("repository status"), "{}", calls());
+    assert!(!calls().contains("blob show"), "{}", calls());
 }
