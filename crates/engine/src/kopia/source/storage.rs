@@ -16,8 +16,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 use tokio::runtime::{Builder, Runtime};
 
-/// The first letters of the packs with the contents of files, and of those with listings, chunk lists and manifests.
-const DATA_PACK: char = 'p';
+/// The first letter of the packs with listings, chunk lists and manifests.
 const METADATA_PACK: char = 'q';
 
 /// The unit in which metadata is downloaded and cached.
@@ -147,7 +146,7 @@ impl DownloadLimit {
     }
 }
 
-/// Applies a [`DownloadLimit`] to the contents of files.
+/// Applies a [`DownloadLimit`] to every blob.
 struct Limited<S> {
     storage: S,
     limit: Arc<DownloadLimit>,
@@ -159,11 +158,17 @@ impl<S: Storage> Storage for Limited<S> {
     }
 
     fn read(&self, name: &str, range: Range<u64>) -> Result<Vec<u8>, Error> {
-        let step = match self.limit.bytes_per_second {
-            Some(rate) if name.starts_with(DATA_PACK) => rate.max(MIN_LIMITED_REQUEST_BYTES),
-            Some(_) | None => return self.storage.read(name, range),
+        let Some(rate) = self.limit.bytes_per_second else {
+            return self.storage.read(name, range);
         };
+        // A block of metadata can reach far beyond the end of its pack, so only the response shows its size.
+        if name.starts_with(METADATA_PACK) {
+            let bytes = self.storage.read(name, range)?;
+            self.limit.wait(bytes.len() as u64);
+            return Ok(bytes);
+        }
 
+        let step = rate.max(MIN_LIMITED_REQUEST_BYTES);
         let mut bytes = Vec::new();
         for start in range.clone().step_by(step as usize) {
             let length = step.min(range.end - start);
@@ -290,6 +295,21 @@ mod tests {
             *cache.storage.reads.lock(),
             [BLOCK..2 * BLOCK, 0..BLOCK, 2 * BLOCK..4 * BLOCK]
         );
+        Ok(())
+    }
+
+    #[test]
+    fn limit_covers_indexes_and_listings() -> Result<(), Error> {
+        let limited = Limited {
+            storage: Recorded::new(10),
+            limit: Arc::new(DownloadLimit::new(Some(100))),
+        };
+
+        for name in ["xn0", "q1"] {
+            let started = Instant::now();
+            limited.read(name, 0..10)?;
+            assert!(started.elapsed() >= Duration::from_millis(100), "{name}");
+        }
         Ok(())
     }
 
