@@ -16,6 +16,9 @@ pub(crate) const STORAGE_ADVICE: &str = "Check the state and the logs of the rep
 pub(crate) const NO_ANSWER_ADVICE: &str = "Check that the server is running, that the host and port are correct, and \
     that no NetworkPolicy or firewall blocks the Job's pod";
 
+/// The message of `EACCES`, in lowercase.
+pub(crate) const PERMISSION_DENIED: &str = "permission denied";
+
 /// A failure that Holdfast can explain in its own words.
 pub(crate) struct KnownFailure {
     class: ErrorClass,
@@ -217,7 +220,7 @@ const KNOWN: &[KnownFailure] = &[
     },
     KnownFailure {
         class: Unreachable,
-        patterns: &["permission denied"],
+        patterns: &[PERMISSION_DENIED],
         cause: "the Job's user may not read or write the repository's files",
         fix: "Run chgrp -R and chmod -R g+rwX on the repository's directory. Whichever user a Job runs as, its group is \
          65532 unless runAsGroup is set",
@@ -300,6 +303,16 @@ pub(crate) fn storage_class(text: &str) -> Option<ErrorClass> {
     } else {
         // Checked last, because a proxy refuses a connection with the same words.
         auth::ends_with_refusal(text).then_some(CredentialsRefused)
+    }
+}
+
+/// The text of an error of the S3 client. Only the innermost error says why a connection failed.
+pub(crate) fn with_root_cause(error: &object_store::Error) -> String {
+    let chain = std::iter::successors(std::error::Error::source(error), |&inner| inner.source());
+    let text = error.to_string();
+    match chain.last().map(|root| root.to_string()) {
+        Some(root) if !text.contains(&root) => format!("{text}: {root}"),
+        Some(_) | None => text,
     }
 }
 

@@ -83,11 +83,13 @@ impl ErrorClass {
 #[error("{context}: {why}. {advice}")]
 pub struct EngineError {
     class: ErrorClass,
-    context: String,
+    context: Box<str>,
     why: String,
-    advice: String,
+    advice: Box<str>,
     /// Replaces the message if the cause is a known one.
     plain: Option<String>,
+    /// The pack whose read has failed, if it is known.
+    pack: Option<Box<str>>,
 }
 
 impl EngineError {
@@ -107,10 +109,11 @@ impl EngineError {
 
         Self {
             class,
-            context: context.to_string(),
+            context: context.to_string().into(),
             why: why.trim().trim_end_matches('.').to_owned(),
-            advice: advice.to_owned(),
+            advice: advice.into(),
             plain: known.map(|known| format!("{context}: {}. {}", known.cause, known.fix)),
+            pack: None,
         }
     }
 
@@ -156,6 +159,25 @@ impl EngineError {
     pub(crate) fn reading(&self, path: &Path) -> Self {
         let context = format!("cannot read /{} from the backup", path.display());
         Self::new(self.class, context, &self.why, &self.advice)
+    }
+
+    /// The same error, as that of a read from the pack with this name.
+    pub(crate) fn in_pack(self, pack: Option<&str>) -> Self {
+        Self {
+            pack: pack.map(Into::into),
+            ..self
+        }
+    }
+
+    pub(crate) fn pack(&self) -> Option<&str> {
+        self.pack.as_deref()
+    }
+
+    /// Whether the storage may recover without help. A restarting server or its proxy can give almost any answer, but the
+    /// permissions of a file stay as they are.
+    pub(crate) fn is_outage(&self) -> bool {
+        self.class == ErrorClass::Unreachable
+            && !self.why.to_lowercase().contains(diagnosis::PERMISSION_DENIED)
     }
 
     pub(crate) fn not_restored(why: impl fmt::Display) -> Self {

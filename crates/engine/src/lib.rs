@@ -21,6 +21,7 @@ mod error;
 mod exclusions;
 pub mod files;
 pub mod kopia;
+pub mod outage;
 mod request;
 pub mod restic;
 mod restore;

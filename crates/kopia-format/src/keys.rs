@@ -88,7 +88,6 @@ impl Format {
 /// The keys of a repository of the default format.
 #[derive(Clone)]
 pub struct Keys {
-    unique_id: String,
     hash: blake2b_simd::Params,
     /// Derives the key of each content and index blob.
     encryption: hmac::Key,
@@ -131,16 +130,9 @@ impl Keys {
 
         let encryption = derive(&decode(&format.master_key)?, b"encryption", b"")?;
         Ok(Self {
-            unique_id: hex::encode(salt),
             hash,
             encryption: hmac::Key::new(hmac::HMAC_SHA256, &encryption),
         })
-    }
-
-    /// The repository's unique ID, in hexadecimal.
-    #[must_use]
-    pub fn unique_id(&self) -> &str {
-        &self.unique_id
     }
 
     /// Whether `bytes` are the plaintext of the content `id`.

@@ -49,32 +49,23 @@ pub fn parse_chunk_list(json: &[u8]) -> Result<Vec<Chunk>, Error> {
     Ok(entries)
 }
 
-/// The bytes of a chunk or an object, or why they are lost.
-type Bytes = Result<Vec<u8>, Error>;
-
 /// Reads directory listings, chunk lists or the targets of symlinks into memory. `read_chunks` and this function return one
 /// result for each ID, in order.
-///
-/// # Errors
-/// The first error of `read_chunks`.
-pub fn read_objects<E>(
+pub fn read_objects<E: From<Error>>(
     ids: &[ObjectId],
-    read_chunks: impl Fn(&[ObjectId]) -> Result<Vec<Bytes>, E>,
-) -> Result<Vec<Bytes>, E> {
+    read_chunks: impl Fn(&[ObjectId]) -> Vec<Result<Vec<u8>, E>>,
+) -> Vec<Result<Vec<u8>, E>> {
     let lists = |id: &ObjectId| std::iter::successors(id.chunk_list(), ObjectId::chunk_list);
     let first_chunks: Vec<ObjectId> = ids.iter().map(|id| lists(id).last().unwrap_or(*id)).collect();
 
     let mut objects = Vec::new();
-    for (id, mut object) in ids.iter().zip(read_chunks(&first_chunks)?) {
+    for (id, mut object) in ids.iter().zip(read_chunks(&first_chunks)) {
         for _ in lists(id) {
-            object = match object.and_then(|list| chunks_of_metadata(&list)) {
-                Ok(chunks) => concatenate(&chunks, &read_chunks)?,
-                Err(error) => Err(error),
-            };
+            object = object.and_then(|list| concatenate(&chunks_of_metadata(&list)?, &read_chunks));
         }
         objects.push(object);
     }
-    Ok(objects)
+    objects
 }
 
 fn chunks_of_metadata(list: &[u8]) -> Result<Vec<Chunk>, Error> {
@@ -91,27 +82,22 @@ fn chunks_of_metadata(list: &[u8]) -> Result<Vec<Chunk>, Error> {
     Ok(chunks)
 }
 
-fn concatenate<E>(
+fn concatenate<E: From<Error>>(
     chunks: &[Chunk],
-    read_chunks: impl Fn(&[ObjectId]) -> Result<Vec<Bytes>, E>,
-) -> Result<Bytes, E> {
+    read_chunks: impl Fn(&[ObjectId]) -> Vec<Result<Vec<u8>, E>>,
+) -> Result<Vec<u8>, E> {
     let mut object = Vec::new();
     for batch in chunks.chunks(CHUNKS_PER_READ) {
         let ids: Vec<ObjectId> = batch.iter().map(|chunk| chunk.id).collect();
-        for (chunk, bytes) in batch.iter().zip(read_chunks(&ids)?) {
-            match bytes {
-                Ok(bytes) if bytes.len() == chunk.length as usize => object.extend(bytes),
-                Ok(_) => {
-                    return Ok(Err(invalid(format_args!(
-                        "chunk {} has another length",
-                        chunk.id
-                    ))));
-                }
-                Err(error) => return Ok(Err(error)),
+        for (chunk, bytes) in batch.iter().zip(read_chunks(&ids)) {
+            let bytes = bytes?;
+            if bytes.len() != chunk.length as usize {
+                return Err(invalid(format_args!("chunk {} has another length", chunk.id)).into());
             }
+            object.extend(bytes);
         }
     }
-    Ok(Ok(object))
+    Ok(object)
 }
 
 fn invalid(why: impl std::fmt::Display) -> Error {

@@ -114,7 +114,7 @@ impl Repository {
         index_blob::parse(plain, &mut builder.lock())
     }
 
-    /// Reads chunks, with one request for neighbours in a pack. Calls `deliver` once for each position in `ids`, in any order,
+    /// Reads metadata, with one request for neighbours in a pack. Calls `deliver` once for each position in `ids`, in any order,
     /// with bytes that match the ID or with the reason why there are none.
     ///
     /// # Errors
@@ -159,7 +159,7 @@ impl Repository {
 
             for copies in request.contents.chunk_by(|a, b| a.id == b.id) {
                 let plain = match &mut response {
-                    Ok(bytes) => self.decode(&copies[0], request.range.start, bytes),
+                    Ok(bytes) => self.decode(&copies[0].id, &copies[0].location, request.range.start, bytes),
                     Err(error) => Err(error.clone()),
                 };
                 for (content, plain) in copies.iter().zip(std::iter::repeat_n(plain, copies.len())) {
@@ -170,9 +170,25 @@ impl Repository {
         })
     }
 
+    /// Downloads a part of a pack for [`Self::decode`], with one request.
+    ///
+    /// # Errors
+    /// As for [`Storage::read`].
+    pub fn read_pack(&self, name: &str, range: Range<u64>) -> Result<Vec<u8>, Error> {
+        self.storage.read(name, range)
+    }
+
     /// Returns the verified plaintext of a content. Overwrites its part of `response`, which starts at byte `start` of its pack.
-    fn decode(&self, content: &Wanted, start: u64, response: &mut [u8]) -> Result<Vec<u8>, Error> {
-        let Wanted { id, location, .. } = content;
+    ///
+    /// # Errors
+    /// [`Error::Damaged`] if the content is truncated or corrupt.
+    pub fn decode(
+        &self,
+        id: &ContentId,
+        location: &Location,
+        start: u64,
+        response: &mut [u8],
+    ) -> Result<Vec<u8>, Error> {
         let damaged = |why| Error::Damaged(format!("content {id} {why}"));
 
         let range = (u64::from(location.offset) - start) as usize..(location.end() - start) as usize;

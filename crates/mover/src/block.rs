@@ -6,7 +6,7 @@
 use crate::failure::{Failed, failure_of, incomplete, rejected};
 use crate::preflight::{self, TargetState};
 use holdfast_engine::block::{ACCESS_ADVICE, Device, IMAGE, Image, is_device};
-use holdfast_engine::{ProgressCounter, Repository, Restored, SnapshotInfo};
+use holdfast_engine::{ProgressCounter, Repository, Restored, SnapshotInfo, outage};
 use holdfast_protocol::metadata::BackupMetadata;
 use holdfast_protocol::outcome::Failure;
 use holdfast_protocol::restore::{Existing, Rejection, RestoreItem};
@@ -62,7 +62,7 @@ pub(crate) fn plan<'a>(
     }
 
     let device = Device::target(Path::new(&item.to)).map_err(|cause| inaccessible(&cause))?;
-    let image = Image::of(repository, snapshot)?;
+    let image = outage::retry(|| Image::of(repository, snapshot))?;
     let bytes = image.size();
     let available = device.size();
     if available < bytes {

@@ -8,7 +8,7 @@ use crate::log::log;
 use holdfast_engine::survey::Prepare;
 use holdfast_engine::{
     BackupRequest, Damage, DataToRead, EngineError, ErrorClass, Listing, READ_ALL, READ_NOTHING, RepairScope,
-    Repository, SnapshotInfo,
+    Repository, SnapshotInfo, outage,
 };
 use holdfast_protocol::metadata::BackupMetadata;
 use holdfast_protocol::work::BackupItem;
@@ -49,7 +49,7 @@ pub(crate) fn run(
         let intact = match reading {
             Reading::AllExcept(intact) => intact,
             Reading::SampleExcept(chosen) => {
-                match repository.check_data(&snapshot, &[], DataToRead::NotIn(chosen)) {
+                match outage::retry(|| repository.check_data(&snapshot, &[], DataToRead::NotIn(chosen))) {
                     Ok(()) => break,
                     Err(error) if error.class() == ErrorClass::Damaged => None,
                     Err(error) => return Err(error),
@@ -173,7 +173,7 @@ fn delete_if_damaged(
     scope: RepairScope,
 ) -> Result<Option<Damage>, EngineError> {
     let snapshots = std::slice::from_ref(snapshot);
-    let found = match (scope, intact) {
+    let found = outage::retry(|| match (scope, intact) {
         (RepairScope::Missing, _) => repository
             .verify(snapshots, READ_NOTHING)
             .map(|mut all| all.pop()),
@@ -181,7 +181,7 @@ fn delete_if_damaged(
             repository.verify(snapshots, READ_ALL).map(|mut all| all.pop())
         }
         (RepairScope::MissingAndCorrupt, Some(intact)) => repository.verify_changes(snapshot, intact),
-    };
+    });
 
     let damage = match found {
         Err(error) if error.class() == ErrorClass::Damaged => Some(Damage {

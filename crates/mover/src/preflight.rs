@@ -4,7 +4,7 @@
 use crate::access;
 use crate::failure::Failed;
 use crate::log::log;
-use holdfast_engine::{DataToRead, Repository, SnapshotInfo, is_in_system_directory};
+use holdfast_engine::{DataToRead, Repository, SnapshotInfo, is_in_system_directory, outage};
 use holdfast_protocol::restore::{DataCheck, RestoreItem};
 use std::path::Path;
 
@@ -46,11 +46,9 @@ pub(crate) fn check_data(
     }
 
     log("checking the backup's data");
-    repository
-        .check_data(snapshot, &item.paths, read)
-        .map_err(|error| {
-            let mut failed = Failed::from(error);
-            crate::failure::reject_if_permanent(&mut failed);
-            failed
-        })
+    outage::retry(|| repository.check_data(snapshot, &item.paths, read)).map_err(|error| {
+        let mut failed = Failed::from(error);
+        crate::failure::reject_if_permanent(&mut failed);
+        failed
+    })
 }

@@ -23,7 +23,7 @@ use holdfast_core::units;
 use holdfast_engine::{
     Attribute, EarlierAttempt, EngineError, ErrorClass, Listing, Mismatch, PlanError, ProgressCounter,
     Repository, RestoreOptions, RestorePlan, Restored, Skipped, SnapshotInfo, TrustTimes,
-    is_in_system_directory, is_out_of_room,
+    is_in_system_directory, is_out_of_room, outage,
 };
 use holdfast_protocol::ids::SnapshotId;
 use holdfast_protocol::outcome::{Failure, FailureClass, OperationResult};
@@ -64,7 +64,7 @@ pub(crate) fn run(
         .into_iter()
         .chain(&item.safety_backup)
         .collect();
-    let snapshots = repository.list_including(&item.source, &ids)?;
+    let snapshots = outage::retry(|| repository.list_including(&item.source, &ids))?;
     let snapshot = require_snapshot(&snapshots, item).map_err(|failed| before_writing(failed, item))?;
 
     if item.skip_target {
@@ -78,7 +78,7 @@ pub(crate) fn run(
         Plan::Block(Box::new(block::plan(repository, &snapshot, item)?))
     } else {
         let safety_backup = match &item.safety_backup {
-            Some(id) => find_by_id(repository, &snapshots, &item.source, id)?,
+            Some(id) => outage::retry(|| find_by_id(repository, &snapshots, &item.source, id))?,
             None => None,
         };
         let files = plan_files(repository, &snapshot, safety_backup, item, &meter);

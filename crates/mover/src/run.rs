@@ -15,7 +15,7 @@ use crate::{
 };
 use holdfast_engine::kopia::{Cache, Connection, Kopia};
 use holdfast_engine::restic::Restic;
-use holdfast_engine::{Engine, ErrorClass, Location, Password, Repository};
+use holdfast_engine::{Engine, ErrorClass, Location, Password, Repository, outage};
 use holdfast_protocol::ids::RepositoryId;
 use holdfast_protocol::outcome::{Failure, FailureClass, OperationResult, Outcome};
 use holdfast_protocol::result_codes::{self, ResultCode};
@@ -60,6 +60,12 @@ fn try_perform(
     settings: &Settings,
     unique_id: &mut Option<RepositoryId>,
 ) -> Result<OperationResult, Failed> {
+    if waits_for_outages(&spec.operation) {
+        settings.storage_timeouts.install();
+    } else {
+        settings.storage_timeouts.without_waiting().install();
+    }
+
     let password = read_password(&settings.secrets, &spec.repository.password_key)?;
     let engine = configure_engine(spec, settings);
     let repository = &spec.repository;
@@ -99,7 +105,14 @@ fn open_and_dispatch(
     settings: &Settings,
     unique_id: &mut Option<RepositoryId>,
 ) -> Result<OperationResult, Failed> {
-    let error = match engine.open(at, password) {
+    // A backup waits only in its check, and only a new pod can mount a volume again.
+    let opened = if matches!(spec.operation, Operation::Backup { .. }) || at.directory().is_some() {
+        engine.open(at, password)
+    } else {
+        outage::retry(|| engine.open(at, password))
+    };
+
+    let error = match opened {
         Ok(mut repository) => {
             return dispatch(repository.as_mut(), spec, Origin::Existing, settings, unique_id);
         }
@@ -129,6 +142,14 @@ fn is_full(cache: &Path) -> bool {
     let min_free_blocks = volume.f_blocks.saturating_mul(MIN_FREE_CACHE_PERCENT) / 100;
     let free_bytes = volume.f_bavail.saturating_mul(volume.f_frsize);
     volume.f_bavail < min_free_blocks && free_bytes < MIN_FREE_CACHE_BYTES
+}
+
+/// Whether the operation restores or checks a backup. A user is waiting for the answer of a dry run.
+fn waits_for_outages(operation: &Operation) -> bool {
+    if let Operation::Restore { item } = operation {
+        return !item.dry_run;
+    }
+    matches!(operation, Operation::Backup { .. } | Operation::Verify { .. })
 }
 
 /// Whether the operation looks for damage in the repository.

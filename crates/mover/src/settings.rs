@@ -1,5 +1,6 @@
 //! File paths and timeouts of the mover process. Environment variables override the defaults.
 
+use holdfast_engine::outage::Timeouts;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -25,6 +26,8 @@ pub(crate) struct Settings {
     pub(crate) heartbeat: PathBuf,
     /// How long the operation may make no progress, if the user has set it.
     pub(crate) progress_deadline: Option<Duration>,
+    /// How long to wait for the repository's storage.
+    pub(crate) storage_timeouts: Timeouts,
     /// Delay before connecting, to simulate a slow repository in tests.
     pub(crate) connect_delay: Duration,
 }
@@ -41,6 +44,10 @@ impl Settings {
             post_timeout: seconds("HOLDFAST_RESULTS_PATIENCE_SECONDS").unwrap_or(DEFAULT_POST_TIMEOUT),
             heartbeat: path("HOLDFAST_HEARTBEAT_PATH", "/tmp/holdfast-heartbeat"),
             progress_deadline: seconds(holdfast_protocol::PROGRESS_DEADLINE),
+            storage_timeouts: Timeouts {
+                outage: seconds("HOLDFAST_OUTAGE_TIMEOUT_SECONDS").unwrap_or(Timeouts::DEFAULT.outage),
+                read: seconds("HOLDFAST_READ_TIMEOUT_SECONDS").unwrap_or(Timeouts::DEFAULT.read),
+            },
             connect_delay: seconds(holdfast_protocol::TEST_CONNECT_DELAY).unwrap_or_default(),
         }
     }

@@ -5,7 +5,7 @@ use crate::failure::{Failed, operation_failed};
 use crate::log::log;
 use holdfast_engine::{
     Damage, EngineError, ErrorClass, Existing, Listing, ProgressCounter, READ_ALL, Repository,
-    RestoreOptions, Restored, SnapshotInfo,
+    RestoreOptions, Restored, SnapshotInfo, outage,
 };
 use holdfast_protocol::outcome::{DAMAGED_LIMIT, Failure, FailureClass, OperationResult, Verification};
 use holdfast_protocol::work::{SourceId, VerifyTuning};
@@ -23,7 +23,7 @@ pub(crate) fn run(
         kopia.tune(tuning);
     }
 
-    let listing = repository.list_source(source)?;
+    let listing = outage::retry(|| repository.list_source(source))?;
     let mut snapshots = listing.snapshots;
     snapshots.retain(|snapshot| snapshot.source == *source);
     snapshots.sort_by_key(|snapshot| Reverse(snapshot.start));
@@ -35,10 +35,10 @@ pub(crate) fn run(
     if !tuning.skip_pack_check
         && let Some(kopia) = repository.as_kopia()
     {
-        result.packs_intact = Some(kopia.check_packs()?);
+        result.packs_intact = Some(outage::retry(|| kopia.check_packs())?);
     }
 
-    let mut damage = repository.verify(&snapshots, read_percent)?;
+    let mut damage = outage::retry(|| repository.verify(&snapshots, read_percent))?;
     if damage.is_empty()
         && let Some(to) = restore_to
         && let Some(newest) = snapshots.first()
@@ -51,7 +51,7 @@ pub(crate) fn run(
             Err(error) => {
                 if error.class() == ErrorClass::Damaged {
                     // Older snapshots may share the damaged data.
-                    damage = repository.verify(&snapshots, READ_ALL)?;
+                    damage = outage::retry(|| repository.verify(&snapshots, READ_ALL))?;
                 }
                 if damage.is_empty() {
                     return Err(error.into());
@@ -61,7 +61,7 @@ pub(crate) fn run(
     }
 
     if !damage.is_empty()
-        && let Ok(now) = repository.list_source(source)
+        && let Ok(now) = outage::retry(|| repository.list_source(source))
     {
         // A long run can outlast a prune and the maintenance that frees its data.
         let pruned: Vec<_> = snapshots.iter().filter(|old| !is_listed(old, &now)).collect();

@@ -7,7 +7,6 @@ use async_trait::async_trait;
 use object_store::ClientOptions;
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
-    ReqwestConnector,
 };
 use percent_encoding::percent_decode_str;
 use serde::Deserialize;
@@ -18,7 +17,7 @@ pub(super) struct CheckedConnector;
 
 impl HttpConnector for CheckedConnector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
-        let inner = ReqwestConnector::default().connect(options)?;
+        let inner = super::read_timeout::connect(options)?;
         Ok(HttpClient::new(CheckedClient(inner)))
     }
 }

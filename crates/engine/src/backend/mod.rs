@@ -6,6 +6,7 @@ mod identity;
 mod listing;
 pub(crate) mod lock;
 pub(crate) mod object_lock;
+mod read_timeout;
 mod s3;
 mod service;
 

@@ -235,7 +235,7 @@ impl Bucket {
         let options = ClientOptions::new()
             .with_allow_http(self.access.disable_tls)
             .with_allow_invalid_certificates(self.access.insecure_skip_verify)
-            // The mover ends a run that stalls. A read timeout would also limit the time of an upload.
+            // No total time suits a slow link. Downloads have a read timeout, and the mover ends an upload that stalls.
             .with_timeout_disabled()
             .with_connect_timeout(Duration::from_secs(15));
         let Some(pem) = &self.ca_bundle else {

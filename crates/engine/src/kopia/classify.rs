@@ -37,6 +37,7 @@ const STORAGE: &[&str] = &[
     "BLOB not found",
     "error reading directory",
     "error listing blobs",
+    "unable to list blobs",
     "error listing index blobs",
     "unable to write content",
     "input/output error",

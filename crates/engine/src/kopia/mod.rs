@@ -131,6 +131,8 @@ pub struct Connection {
     directories: directories::DirectoryCache,
     password: Password,
     direct: OnceLock<source::Direct>,
+    /// Held while `direct` is opened, which can fail.
+    opening_direct: parking_lot::Mutex<()>,
 }
 
 impl Engine for Kopia {
@@ -255,6 +257,7 @@ impl Connection {
             directories: directories::DirectoryCache::default(),
             password: password.clone(),
             direct: OnceLock::new(),
+            opening_direct: parking_lot::Mutex::default(),
         })
     }
 
@@ -728,7 +731,7 @@ impl Repository for Connection {
     }
 
     fn list_including(&self, source: &SourceId, ids: &[&SnapshotId]) -> Result<Listing, EngineError> {
-        let listing = self.list_directly(ids);
+        let listing = self.list_directly(ids)?;
         if listing.has_all(source, ids) {
             return Ok(listing);
         }

@@ -6,7 +6,7 @@ use super::{Connection, check_manifest_ids, entry, memory, output, unchanged};
 use crate::files::{CONTEXT, Entry, Reader};
 use crate::restore::Coverage;
 use crate::source::Layout;
-use crate::{EngineError, PlanError, ProgressCounter, RestoreOptions, RestorePlan, SnapshotInfo};
+use crate::{EngineError, PlanError, ProgressCounter, RestoreOptions, RestorePlan, SnapshotInfo, outage};
 use holdfast_protocol::ids::SnapshotId;
 use serde::Deserialize;
 use std::path::Path;
@@ -27,19 +27,20 @@ impl Connection {
             ..options.clone()
         };
 
-        let (source, recorded_root) = memory::join(
-            || KopiaSource::new(self, &options),
-            || self.root_entry(&snapshot.id),
-        );
-        let mut source = source?;
-        let recorded_root = recorded_root?;
+        let (mut source, recorded_root) = outage::retry(|| {
+            let (source, root) = memory::join(
+                || KopiaSource::new(self, &options),
+                || self.root_entry(&snapshot.id),
+            );
+            Ok((source?, root?))
+        })?;
 
         let mut layout = Layout {
             root: source.root(snapshot),
             root_access: None,
             coverage: Coverage::Partial,
             stores_attributes: false,
-            proven: unchanged::proven_files(&source, to, &options)?,
+            proven: outage::retry(|| unchanged::proven_files(&source, to, &options))?,
         };
         if !recorded_root.is_directory() {
             let name = Path::new(&snapshot.source.path).file_name().unwrap_or_default();
@@ -63,7 +64,7 @@ impl Connection {
             root_entry: entry::Entry,
         }
 
-        let json = match self.read_manifests(&[id]).pop() {
+        let json = match self.read_manifests(&[id])?.pop() {
             Some(manifest) => manifest.to_string(),
             None => {
                 let call = Call::new(CONTEXT, Access::ReadOnly, ["manifest", "show", id]);

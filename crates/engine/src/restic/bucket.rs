@@ -307,15 +307,7 @@ pub(super) fn class_of(cause: &Error) -> ErrorClass {
 }
 
 fn engine_error(context: &str, cause: &Error) -> EngineError {
-    // Only the innermost error says why a connection failed.
-    let chain = std::iter::successors(std::error::Error::source(cause), |&inner| inner.source());
-    let text = cause.to_string();
-    let root = chain.last().map(|root| root.to_string());
-    let why = match root {
-        Some(root) if !text.contains(&root) => format!("{text}: {root}"),
-        Some(_) | None => text,
-    };
-    EngineError::storage(context, why)
+    EngineError::storage(context, diagnosis::with_root_cause(cause))
 }
 
 /// The backend that rustic uses for a [`Client`]. It caches trees, and fails on a truncated read.

@@ -273,11 +273,23 @@ impl Connection {
     /// Checks the repository's unique id, and reads the snapshot files that `list` returns.
     fn read_snapshots(
         &self,
-        list: impl FnMut() -> RusticResult<Vec<RusticSnapshotId>>,
+        mut list: impl FnMut() -> RusticResult<Vec<RusticSnapshotId>>,
     ) -> Result<Listing, EngineError> {
         catch_panic(listing::CONTEXT, || {
             self.check_unique_id(listing::CONTEXT)?;
-            listing::read_all(list, |id| self.read(id), hex).map_err(|e| failed(listing::CONTEXT, &e))
+            let first = listing::read_all(&mut list, |id| self.read(id), hex)
+                .map_err(|e| failed(listing::CONTEXT, &e))?;
+            if first.unreadable.is_empty() {
+                return Ok(first);
+            }
+
+            // An outage, which may be over by now, must not look like unreadable files.
+            self.check_unique_id(listing::CONTEXT)?;
+            let read_again = |id| match first.find(&hex(id)) {
+                Some(info) => Some(Ok(info.clone())),
+                None => self.read(id),
+            };
+            listing::read_all(list, read_again, hex).map_err(|e| failed(listing::CONTEXT, &e))
         })
     }
 
@@ -469,10 +481,11 @@ impl Repository for Connection {
         meter: &ProgressCounter,
     ) -> Result<RestorePlan<'_>, crate::PlanError> {
         use crate::files::CONTEXT;
-        let (source, checked) =
-            crate::threads::join(|| reader::Blobs::open(self), || self.check_unique_id(CONTEXT));
-        checked?;
-        let source = source?;
+        let source = crate::outage::retry(|| {
+            let (source, checked) =
+                crate::threads::join(|| reader::Blobs::open(self), || self.check_unique_id(CONTEXT));
+            checked.and(source)
+        })?;
         let layout = catch_panic(CONTEXT, || source.layout(snapshot, to))?;
 
         RestorePlan::new(Box::new(source), layout, snapshot, to, options, meter)

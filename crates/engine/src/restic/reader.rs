@@ -11,9 +11,10 @@ use super::{Connection, catch_panic, files, parse_id};
 use crate::files::{CONTEXT, DirectoryVisitor, Entry, FileKind, Reader, Visitor, keep_newest_entries};
 use crate::restore::source::{
     Capabilities, Chunk, ChunkVisitor, Layout, LocatedChunk, MAX_CHUNK_BYTES, PackRange, ProvenFiles, Source,
+    UnreadablePacks,
 };
 use crate::restore::{Loss, copy_contents};
-use crate::{EngineError, SnapshotInfo};
+use crate::{EngineError, ErrorClass, SnapshotInfo, outage};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rustic_core::repofile::{Node, SnapshotFile};
@@ -40,6 +41,7 @@ pub(super) struct Blobs<'a> {
     index: Mutex<Arc<LoadedIndex>>,
     packs: Arc<dyn WriteBackend>,
     cipher: Cipher,
+    unreadable: UnreadablePacks,
     /// By ID. A pin gives a snapshot a new ID, which must not end its restore.
     snapshots: Mutex<HashMap<String, SnapshotFile>>,
 }
@@ -54,15 +56,16 @@ impl<'a> Blobs<'a> {
                 .backend()
                 .map_err(|error| failed(CONTEXT, &error))?,
             cipher: Cipher::new(connection.opened.key()),
+            unreadable: UnreadablePacks::new(matches!(connection.storage, Storage::Bucket(_))),
             snapshots: Mutex::default(),
         })
     }
 
     /// Finds the part of `snapshot` that maps to the directory `to`.
     pub(super) fn layout(&self, snapshot: &SnapshotInfo, to: &Path) -> Result<Layout, EngineError> {
-        let file = self.snapshot_file(&snapshot.id)?;
+        let file = outage::retry(|| self.snapshot_file(&snapshot.id))?;
         let find = || Root::find(&self.index().repository, &file, to).map_err(|error| read_failed(&error));
-        let root = find().or_else(|error| Loss::Damaged.read_again(self, error, find)?)?;
+        let root = Loss::Damaged.read(self, find)??;
 
         let directory = root
             .directory
@@ -121,18 +124,75 @@ impl<'a> Blobs<'a> {
 
         let nodes = match object.strip_prefix(ROOT) {
             Some(id) => {
-                Root::find(repository, &self.snapshot_file(id)?, Path::new("")).map(|root| root.children)
+                let root = Root::find(repository, &self.snapshot_file(id)?, Path::new(""));
+                root.map_err(|error| read_failed(&error))?.children
             }
-            None if object.is_empty() => Ok(Vec::new()),
-            None => repository
-                .get_tree(&TreeId::from(parse(object.as_bytes())?))
-                .map(|tree| tree.nodes),
+            None if object.is_empty() => Vec::new(),
+            None => self.nodes(repository, TreeId::from(parse(object.as_bytes())?))?,
         };
-        let nodes = nodes.map_err(|error| read_failed(&error))?;
 
         let mut entries: Vec<_> = nodes.into_iter().map(|node| entry(repository, &node)).collect();
         keep_newest_entries(&mut entries);
         Ok(entries)
+    }
+
+    fn nodes(&self, repository: &Indexed, tree: TreeId) -> Result<Vec<Node>, EngineError> {
+        let indexed = repository.get_index_entry(&tree).ok();
+        let pack = indexed.map(|indexed| indexed.pack.to_hex());
+        let pack = pack.as_ref().map(|pack| pack.as_str());
+
+        self.unreadable.check(pack)?;
+        match repository.get_tree(&tree) {
+            Ok(tree) => Ok(tree.nodes),
+            Err(error) => Err(read_failed(&error).in_pack(pack)),
+        }
+    }
+
+    /// Delivers the intact ones of the chunks at `ranges`, which are sorted and in one pack.
+    fn read_pack(
+        &self,
+        chunks: &[LocatedChunk<'_>],
+        ranges: &[&PackRange],
+        visit: ChunkVisitor<'_>,
+    ) -> Result<(), EngineError> {
+        let (Some(first), Some(last)) = (ranges.first(), ranges.last()) else {
+            return Ok(());
+        };
+        let downloaded = match self.download(first, last) {
+            Err(error) if error.class() == ErrorClass::Damaged => {
+                // A truncated pack lacks at least the last chunk.
+                let stored = self.count_stored(&ranges[..ranges.len() - 1])?;
+                self.read_pack(chunks, &ranges[..stored], visit)?;
+                return Err(error);
+            }
+            result => result?,
+        };
+
+        let mut zstd = Decompressor::default();
+        let mut result = Ok(());
+        for (index, (located, range)) in chunks.iter().zip(ranges).enumerate() {
+            let stored =
+                downloaded.get((range.offset - first.offset) as usize..(range.end() - first.offset) as usize);
+            match stored.and_then(|stored| self.decode(located.chunk, range, stored, &mut zstd)) {
+                Some(bytes) => visit(index, bytes.into())?,
+                None => result = Err(EngineError::damaged(format!("pack {} is corrupt", range.pack))),
+            }
+        }
+        result
+    }
+
+    /// How many of the sorted `ranges` end before their pack does.
+    fn count_stored(&self, ranges: &[&PackRange]) -> Result<usize, EngineError> {
+        let mut unknown = 0..ranges.len();
+        while !unknown.is_empty() {
+            let middle = unknown.start.midpoint(unknown.end);
+            match self.download(ranges[middle], ranges[middle]) {
+                Ok(_) => unknown.start = middle + 1,
+                Err(error) if error.class() == ErrorClass::Damaged => unknown.end = middle,
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(unknown.start)
     }
 
     /// Downloads the stored bytes from the start of `first` to the end of `last`.
@@ -142,11 +202,12 @@ impl<'a> Blobs<'a> {
             return Err(EngineError::damaged("a chunk is too long"));
         }
 
+        self.unreadable.check(Some(&first.pack))?;
         let pack = parse(first.pack.as_bytes())?;
         let is_tree = false;
         self.packs
             .read_partial(FileType::Pack, &pack, is_tree, first.offset as u32, length as u32)
-            .map_err(|error| read_failed(&error))
+            .map_err(|error| read_failed(&error).in_pack(Some(&first.pack)))
     }
 
     /// `None` unless the stored bytes are those of `chunk`.
@@ -249,11 +310,7 @@ impl Reader for Blobs<'_> {
 
 impl Source for Blobs<'_> {
     fn capabilities(&self) -> Capabilities {
-        Capabilities {
-            can_compare: true,
-            // The S3 client itself gives up within about two seconds.
-            needs_retries: matches!(self.connection.storage, Storage::Bucket(_)),
-        }
+        Capabilities { can_compare: true }
     }
 
     fn chunks(&self, files: &[&Entry]) -> Vec<Result<Vec<Chunk>, EngineError>> {
@@ -291,25 +348,22 @@ impl Source for Blobs<'_> {
             .iter()
             .filter_map(|located| located.range.as_ref())
             .collect();
-        let (Some(first), Some(last)) = (ranges.first(), ranges.last()) else {
-            for (index, located) in chunks.iter().enumerate() {
-                let target = located.chunk.id.strip_prefix(INLINE).ok_or_else(not_indexed)?;
-                visit(index, Bytes::copy_from_slice(target))?;
-            }
-            return Ok(());
-        };
-
-        let downloaded = self.download(first, last)?;
-        let mut zstd = Decompressor::default();
-        for (index, (located, range)) in chunks.iter().zip(&ranges).enumerate() {
-            let stored =
-                downloaded.get((range.offset - first.offset) as usize..(range.end() - first.offset) as usize);
-            let bytes = stored.and_then(|stored| self.decode(located.chunk, range, stored, &mut zstd));
-            let bytes =
-                bytes.ok_or_else(|| EngineError::damaged(format!("pack {} is corrupt", range.pack)))?;
-            visit(index, bytes.into())?;
+        if !ranges.is_empty() {
+            return self.read_pack(chunks, &ranges, visit);
         }
-        Ok(())
+
+        let mut result = Ok(());
+        for (index, located) in chunks.iter().enumerate() {
+            match located.chunk.id.strip_prefix(INLINE) {
+                Some(target) => visit(index, Bytes::copy_from_slice(target))?,
+                None => result = Err(not_indexed()),
+            }
+        }
+        result
+    }
+
+    fn unreadable_packs(&self) -> &UnreadablePacks {
+        &self.unreadable
     }
 
     fn reload(&self) -> Result<(), EngineError> {

@@ -1,5 +1,6 @@
 //! Downloads chunks with parallel, merged requests and bounded memory (`docs/design/writer.md#source`).
 
+use super::loss::{Loss, ValueOrLoss};
 use super::source::{Chunk, LocatedChunk, MAX_CHUNK_BYTES, Source};
 use crate::files::{Entry, failed};
 use crate::threads::Threads;
@@ -11,7 +12,6 @@ use std::collections::{HashMap, VecDeque};
 use std::io::Write;
 use std::sync::OnceLock;
 use std::thread;
-use std::time::{Duration, Instant};
 
 /// The default of `spec.options.parallel`.
 const DEFAULT_PARALLEL: usize = 8;
@@ -29,96 +29,6 @@ const WINDOW_CHUNKS: usize = 16_384;
 const WRITE_BYTES: usize = 1 << 20;
 /// The decoded bytes that [`copy_contents`] holds to put them in order.
 const ORDERED_BYTES: u64 = 48 << 20;
-
-/// How long a read is repeated. A longer outage ends the attempt, so that the Restore's status reports it.
-const RETRY_PERIOD: Duration = Duration::from_secs(15);
-const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-
-/// Calls `read` until the storage answers or the outage has lasted too long.
-fn with_retries<T>(
-    source: &dyn Source,
-    mut read: impl FnMut() -> Result<T, EngineError>,
-) -> Result<T, EngineError> {
-    let mut first_failure = None;
-    loop {
-        let result = read();
-        let is_outage = matches!(&result, Err(error) if error.class() == ErrorClass::Unreachable);
-        if !is_outage
-            || !source.capabilities().needs_retries
-            || first_failure.get_or_insert_with(Instant::now).elapsed() >= RETRY_PERIOD
-        {
-            return result;
-        }
-        thread::sleep(RETRY_INTERVAL);
-    }
-}
-
-/// The result of a read that did not end the restore: its value, or the reason why the data is lost.
-pub(super) type ValueOrLoss<T> = Result<T, EngineError>;
-
-/// What counts as lost data.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Loss {
-    /// Only data that is missing or corrupt.
-    Damaged,
-    /// Also data that a reachable repository fails to deliver, as from a bad sector or an archived object.
-    Unreadable,
-}
-
-impl Loss {
-    fn includes(self, error: &EngineError) -> bool {
-        error.class() == ErrorClass::Damaged
-            || (self == Self::Unreadable && error.class() != ErrorClass::Killed)
-    }
-
-    /// Repeats a `read` that has failed with `error`, to tell lost data from an outage and from maintenance.
-    ///
-    /// # Errors
-    /// If the repository is unreachable.
-    fn confirm<T>(
-        self,
-        source: &dyn Source,
-        mut error: EngineError,
-        mut read: impl FnMut() -> Result<T, EngineError>,
-    ) -> Result<ValueOrLoss<T>, EngineError> {
-        // The second round rules out an outage that began after the first reload.
-        for _ in 0..2 {
-            if !self.includes(&error) {
-                return Err(error);
-            }
-            with_retries(source, || source.reload())?;
-            match read() {
-                Ok(value) => return Ok(Ok(value)),
-                Err(again) => error = again,
-            }
-        }
-
-        if self.includes(&error) {
-            Ok(Err(error))
-        } else {
-            Err(error)
-        }
-    }
-
-    /// Reads a listing or a list of chunks whose first read has failed with `error`.
-    ///
-    /// # Errors
-    /// If the repository is unreachable.
-    pub(crate) fn read_again<T>(
-        self,
-        source: &dyn Source,
-        mut error: EngineError,
-        mut read: impl FnMut() -> Result<T, EngineError>,
-    ) -> Result<ValueOrLoss<T>, EngineError> {
-        if error.class() == ErrorClass::Unreachable && source.capabilities().needs_retries {
-            match with_retries(source, &mut read) {
-                Ok(value) => return Ok(Ok(value)),
-                Err(again) => error = again,
-            }
-        }
-        self.confirm(source, error, read)
-    }
-}
 
 /// A chunk at its place in a file.
 #[derive(Debug, serde::Serialize, serde::Deserialize)]
@@ -169,11 +79,18 @@ impl<'a> Downloader<'a> {
         let mut described = self.source.chunks(files).into_iter();
 
         let mut all = Vec::new();
-        for &file in files {
+        for (index, &file) in files.iter().enumerate() {
             let describe = || self.source.chunks(&[file]).pop().unwrap_or_else(omitted);
             let chunks = match described.next().unwrap_or_else(omitted) {
                 Ok(chunks) => Ok(chunks),
-                Err(error) => self.loss.read_again(self.source, error, describe)?,
+                Err(_) => {
+                    let chunks = self.loss.read(self.source, describe)?;
+                    // After an outage or maintenance, the remaining files must not be read one at a time.
+                    if chunks.is_ok() {
+                        described = self.source.chunks(&files[index + 1..]).into_iter();
+                    }
+                    chunks
+                }
             };
             all.push(chunks.and_then(|chunks| lay_out(chunks, file.size)));
         }
@@ -319,45 +236,52 @@ impl<'a> Download<'a> {
         }
     }
 
+    /// Reads a request, and queues those of its chunks that need another one.
     fn complete(&self, mut request: Request<'a>) -> Result<(), EngineError> {
         let Downloader { source, loss, .. } = *self.downloader;
-        let Err(error) = with_retries(source, || self.transfer(&mut request)) else {
-            return Ok(());
-        };
-        if !loss.includes(&error) {
-            return Err(error);
-        }
+        let mut has_failed = false;
+        let result = loss.read(source, || {
+            if has_failed && self.relocate(&mut request) {
+                return Ok(());
+            }
 
-        with_retries(source, || source.reload())?;
-        if self.relocate(&mut request) {
-            self.requests.lock().extend(self.downloader.merge(request));
-            return Ok(());
-        }
+            let wanted = request.len();
+            match self.transfer(&mut request) {
+                // A request can take hours, so each of its outages gets the whole timeout.
+                Err(error) if error.is_outage() && request.len() < wanted => Ok(()),
+                result => result.inspect_err(|_| has_failed = true),
+            }
+        })?;
 
-        // One bad chunk must not cost the others of its request.
-        for pending in request {
-            let mut single = vec![pending];
-            if let Err(error) = self.transfer(&mut single) {
-                self.confirm_loss(single, error)?;
+        match result {
+            Ok(()) => self.queue_next(self.downloader.merge(request)),
+            Err(error) if self.applies_to_all(&error, &request) => {
+                for &index in request.iter().flat_map(|lost| &self.uses[lost.chunk]) {
+                    self.destination.lose(index, &error)?;
+                }
+            }
+            // One bad chunk must not cost the others of its request.
+            Err(_) => {
+                let second_half = request.split_off(request.len() / 2);
+                self.queue_next(vec![request, second_half]);
             }
         }
         Ok(())
     }
 
-    /// Reads a single chunk again that has failed with `error`, and tells the destination if it is lost.
-    fn confirm_loss(&self, mut single: Request<'a>, error: EngineError) -> Result<(), EngineError> {
-        let Downloader { source, loss, .. } = *self.downloader;
-        let result = loss.confirm(source, error, || {
-            self.relocate(&mut single);
-            self.transfer(&mut single)
-        })?;
+    /// Whether each chunk that the source has not delivered is lost.
+    fn applies_to_all(&self, error: &EngineError, request: &Request<'a>) -> bool {
+        // Without `ignoreErrors`, a source may stop at the first damage, unless it has downloaded all chunks anyway.
+        let has_tried_all =
+            self.downloader.loss == Loss::Unreadable || request.iter().all(|located| located.range.is_some());
+        request.len() == 1 || (error.class() == ErrorClass::Damaged && has_tried_all)
+    }
 
-        if let Err(error) = result {
-            for &index in single.iter().flat_map(|pending| &self.uses[pending.chunk]) {
-                self.destination.lose(index, &error)?;
-            }
+    fn queue_next(&self, requests: Vec<Request<'a>>) {
+        let mut queue = self.requests.lock();
+        for request in requests.into_iter().rev() {
+            queue.push_front(request);
         }
-        Ok(())
     }
 
     /// Looks the chunks up again. Returns whether one has moved.
@@ -383,13 +307,15 @@ impl<'a> Download<'a> {
         let mut pending: Vec<_> = request.iter().cloned().map(Some).collect();
         let mut unwritten = Vec::new();
         let mut unwritten_bytes = 0;
+        let mut lengths = Ok(());
 
         let result = self.downloader.source.read(request, &mut |index, bytes| {
             let Some(located) = pending[index].take_if(|located| located.chunk.length == bytes.len() as u64)
             else {
-                return Err(EngineError::damaged(
+                lengths = Err(EngineError::damaged(
                     "a chunk has another length than the backup records",
                 ));
+                return Ok(());
             };
 
             unwritten_bytes += bytes.len();
@@ -403,7 +329,7 @@ impl<'a> Download<'a> {
 
         self.write(unwritten);
         *request = pending.into_iter().flatten().collect();
-        match result {
+        match result.and(lengths) {
             _ if self.failure.get().is_some() => Ok(()),
             Ok(()) if !request.is_empty() => Err(failed("the engine omitted a chunk")),
             // No chunk is left to blame, so the delivered bytes are in doubt.

@@ -1,6 +1,7 @@
 //! Compares what the target already has with the chunks of a backup, without a download.
 
-use super::download::{Downloader, Extent, Loss};
+use super::download::{Downloader, Extent};
+use super::loss::Loss;
 use super::source::{MAX_CHUNK_BYTES, Source};
 use super::target::Handle;
 use crate::EngineError;

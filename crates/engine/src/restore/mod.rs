@@ -5,6 +5,7 @@
 
 mod download;
 mod local;
+mod loss;
 mod plan;
 pub mod source;
 mod target;
@@ -13,8 +14,9 @@ mod tests;
 mod walk;
 mod writer;
 
-pub(crate) use download::{Loss, copy_contents};
+pub(crate) use download::copy_contents;
 pub(crate) use local::have_chunks;
+pub(crate) use loss::Loss;
 pub use plan::{RestorePlan, is_out_of_room};
 pub use target::is_denied;
 pub(crate) use writer::DeviceWriter;

@@ -1,6 +1,7 @@
 //! What an engine supplies to a restore: listings, and the chunks of files (`docs/design/writer.md#source`).
 
 use super::Coverage;
+pub use super::loss::UnreadablePacks;
 use crate::EngineError;
 use crate::files::{Entry, OwnerAndMode, Reader};
 use bytes::Bytes;
@@ -50,18 +51,16 @@ pub struct LocatedChunk<'a> {
 }
 
 /// Receives a chunk's index in the request, and its verified bytes.
-pub type ChunkVisitor<'a> = &'a mut dyn FnMut(usize, Bytes) -> Result<(), EngineError>;
+pub type ChunkVisitor<'a> = &'a mut (dyn FnMut(usize, Bytes) -> Result<(), EngineError> + Send);
 
 /// What a source can do. The values stay the same for the life of the source.
 #[derive(Debug, Clone, Copy)]
 pub struct Capabilities {
     /// Whether [`Source::matches`] recognizes every chunk. Otherwise a restore resumes by modification times.
     pub can_compare: bool,
-    /// Whether a read that finds the storage unreachable is worth repeating for a few seconds.
-    pub needs_retries: bool,
 }
 
-/// The data of a repository. A source decides nothing about the target.
+/// The data of a repository. A source decides nothing about the target, and does not wait for an outage to end.
 ///
 /// Every method reports missing or corrupt data as [`crate::ErrorClass::Damaged`]. The visitor of
 /// [`Reader::directories`] may take hours, and may call every method.
@@ -87,14 +86,18 @@ pub trait Source: Reader + Sync {
     /// so that one request covers them.
     ///
     /// # Errors
-    /// If a chunk cannot be read, or `visit` fails. Other chunks may have been delivered.
+    /// If a chunk cannot be read, or `visit` fails. Other chunks may have been delivered. If the chunks have ranges, or with
+    /// `ignoreErrors`, damage is reported only after all intact chunks.
     fn read(&self, chunks: &[LocatedChunk<'_>], visit: ChunkVisitor<'_>) -> Result<(), EngineError>;
 
-    /// Loads the index again if it has changed, because maintenance moves chunks. Runs after each failed read.
+    /// Loads the index again if it has changed, because maintenance moves chunks. Runs before data counts as lost.
     ///
     /// # Errors
     /// If the repository is unreachable or was replaced, which must not be mistaken for lost data.
     fn reload(&self) -> Result<(), EngineError>;
+
+    /// The packs that a restore has given up. The source checks them before each request, and names the pack in its errors.
+    fn unreadable_packs(&self) -> &UnreadablePacks;
 }
 
 /// How a snapshot maps to the target directory.

@@ -1,6 +1,6 @@
 //! Walks the selected directories of a snapshot without recursion, and rejects entries that no filesystem could have had.
 
-use super::download::Loss;
+use super::loss::Loss;
 use super::source::Source;
 use super::{PlanError, Skipped};
 use crate::EngineError;
@@ -94,10 +94,7 @@ impl Walk<'_> {
             let Some((failed, rest)) = batch[entered..].split_first() else {
                 return Err(error.into());
             };
-            match self
-                .loss
-                .read_again(self.source, error, || self.list(&failed.entry))?
-            {
+            match self.loss.read(self.source, || self.list(&failed.entry))? {
                 Ok(entries) => self.enter(&failed.path, entries, &mut subdirectories, visit)?,
                 Err(error) => self.skip(failed.path.clone(), &error, visit)?,
             }

@@ -148,7 +148,7 @@ fn restore_continues_after_maintenance_has_moved_its_data() {
 #[ignore = "slow, needs kopia"]
 fn files_of_a_lost_pack_are_skipped_without_a_process_for_each() {
     const LOST: usize = 100;
-    for (format, confirmations) in [(DEFAULT_FORMAT, 2), (OTHER_HASH, 8)] {
+    for format in [DEFAULT_FORMAT, OTHER_HASH] {
         let mut setup = Setup::new(format);
         setup.back_up("intact");
         let intact = setup.packs();
@@ -167,6 +167,7 @@ fn files_of_a_lost_pack_are_skipped_without_a_process_for_each() {
         let restored = setup.plan(&snapshot, &options).execute(&|| Ok(())).unwrap();
 
         assert_eq!((restored.files, restored.skipped.len()), (2, LOST));
-        assert_eq!(setup.calls("logging show"), confirmations, "{format}");
+        // kopia confirms the damage again every few seconds.
+        assert!((2..LOST / 5).contains(&setup.calls("logging show")), "{format}");
     }
 }

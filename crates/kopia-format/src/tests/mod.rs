@@ -48,7 +48,7 @@ fn read_chunks(repository: &Repository, ids: &[ObjectId]) -> Result<Vec<Result<V
 }
 
 fn read_object(repository: &Repository, id: ObjectId) -> Result<Vec<u8>, Error> {
-    read_objects(&[id], |ids| read_chunks(repository, ids))?.remove(0)
+    read_objects(&[id], |ids| read_chunks(repository, ids).unwrap()).remove(0)
 }
 
 fn read_file(repository: &Repository, id: ObjectId) -> Result<Vec<u8>, Error> {
@@ -152,9 +152,9 @@ fn forged_chunk_lists_are_rejected() {
     let read = |second: Value| {
         let json = json!({ "entries": [{"l": 2, "o": a}, second] }).to_string();
         let bytes = |id: &ObjectId| Ok(Vec::from(if id.to_string() == list { &json } else { "12" }));
-        read_objects(&[format!("I{list}").parse()?], |ids| {
-            Ok(ids.iter().map(bytes).collect())
-        })?
+        read_objects::<Error>(&[format!("I{list}").parse()?], |ids| {
+            ids.iter().map(bytes).collect()
+        })
         .remove(0)
     };
 

@@ -62,8 +62,6 @@ struct State {
     /// The outage starts when the Restic repository has fewer snapshots.
     min_snapshots: Option<usize>,
     is_down: bool,
-    /// The number of downloads that fail although the server is up.
-    failures_left: usize,
     /// The error code with which every download fails.
     download_error: Option<&'static str>,
 }
@@ -81,10 +79,6 @@ impl State {
         }
         if let Some(count) = self.min_snapshots {
             self.is_down |= ids_in(&root.join("repository")).len() < count;
-        }
-        if self.failures_left > 0 && is_download(root, path) {
-            self.failures_left -= 1;
-            return Some("ServiceUnavailable");
         }
         if self.is_down {
             return Some("ServiceUnavailable");
@@ -243,11 +237,6 @@ impl Bucket {
     /// Answers every request with HTTP 503 once fewer than `count` Restic snapshots are left.
     pub fn go_down_below_snapshots(&self, count: usize) {
         self.state.lock().unwrap().min_snapshots = Some(count);
-    }
-
-    /// Answers the next downloads with HTTP 503.
-    pub fn fail_downloads(&self, count: usize) {
-        self.state.lock().unwrap().failures_left = count;
     }
 
     /// Answers every download with this S3 error code.

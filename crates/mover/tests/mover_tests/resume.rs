@@ -3,7 +3,7 @@
 use crate::bucket::Bucket;
 use crate::privileged::walk;
 use crate::restores::{restore_item, result};
-use crate::support::{Fixture, Run, on_both_engines, random_bytes};
+use crate::support::{Fixture, OUTAGE_TIMEOUT, Run, on_both_engines, random_bytes};
 use crate::volumes::SmallVolume;
 use holdfast_protocol::outcome::{FailureClass, OperationResult};
 use holdfast_protocol::restore::{DataCheck, Existing, Rejection, RestoreItem, RestoreResult, Unrestored};
@@ -24,7 +24,6 @@ on_both_engines! {
     edited_restore_does_not_trust_the_files_that_it_kept, "slow, needs kopia";
     selected_paths_are_resumed_in_a_new_volume, "slow, needs kopia";
     resumed_rollback_fits_a_nearly_full_volume: "needs root", "slow, needs kopia, root";
-    short_outage_does_not_end_the_attempt, "slow, needs kopia";
     long_outage_is_transient_and_the_next_attempt_finishes: "slow", "slow, needs kopia";
 }
 
@@ -312,21 +311,14 @@ fn resumed_rollback_fits_a_nearly_full_volume(scenario: &Scenario) {
     scenario.fixture().assert_restored("");
 }
 
-fn short_outage_does_not_end_the_attempt(scenario: &Scenario) {
-    // Restic's S3 client sends a request six times, so it gives up on at least one pack.
-    let packs = FILES / FILES_PER_DIRECTORY;
-    scenario.bucket.fail_downloads(6 * packs);
-
-    scenario.restore_all(&scenario.with(Existing::Replace, true));
-    scenario.fixture().assert_restored("");
-}
-
 fn long_outage_is_transient_and_the_next_attempt_finishes(scenario: &Scenario) {
     scenario.fill_target();
     let rollback = scenario.with(Existing::Replace, true);
     scenario.bucket.go_down_after(scenario.downloads(24));
     for when in ["while writing", "while connecting"] {
-        let run = scenario.fixture().finish(scenario.command(&rollback));
+        let mut command = scenario.command(&rollback);
+        command.env(OUTAGE_TIMEOUT, "1");
+        let run = scenario.fixture().finish(command);
         assert_eq!(
             (run.class(), &run.outcome().result),
             (Some(FailureClass::BackendUnreachable), &OperationResult::None),

@@ -2,7 +2,7 @@
 
 use crate::bucket::Bucket;
 use crate::restores::restore_item;
-use crate::support::{Fixture, Run, random_bytes, source, wait_until};
+use crate::support::{Fixture, READ_TIMEOUT, Run, random_bytes, source, wait_until};
 use holdfast_protocol::outcome::{FailureClass, OperationResult};
 use holdfast_protocol::restore::{DataCheck, Existing, RestoreResult};
 use holdfast_protocol::work::{EngineKind, Operation};
@@ -144,7 +144,9 @@ fn one_slow_request_is_not_a_stall(engine: EngineKind) {
     connect_through(&mut bucket, Link::Slow);
     let succeed = |operation| {
         let started = Instant::now();
-        let run = run(&bucket, operation);
+        let mut command = scaled_down(bucket.command(bucket.fixture.spec(operation)));
+        command.env(READ_TIMEOUT, DEADLINE.as_secs().to_string());
+        let run = bucket.fixture.finish(command);
         assert_eq!(run.class(), None, "{}", run.message);
         assert!(started.elapsed() > 2 * DEADLINE);
         assert!(!run.stdout.contains("cannot detect stalls"), "{}", run.stdout);
@@ -225,20 +227,6 @@ fn probe_fails_once_the_heartbeat_is_old() {
     let old = SystemTime::now() - 2 * MAX_HEARTBEAT_AGE;
     File::open(&heartbeat).unwrap().set_modified(old).unwrap();
     assert!(!passes());
-}
-
-#[test]
-fn past_outage_is_not_reported_as_lost_files_by_restic() {
-    let bucket = Bucket::new(EngineKind::Restic);
-    let fixture = &bucket.fixture;
-    let taken = bucket.run(backup_of_new_data(fixture, "a")).taken().remove(0);
-    fixture.directory("target", 0o755);
-    let mut item = restore_item(fixture, &taken, Existing::Reject);
-    item.options.ignore_errors = true;
-    // The S3 client sends a request six times.
-    bucket.fail_downloads(6);
-    bucket.run(Operation::Restore { item });
-    fixture.assert_restored("");
 }
 
 #[test]

@@ -19,6 +19,9 @@ use tempfile::TempDir;
 
 pub const PASSWORD: &str = "correct horse battery staple";
 pub const CLUSTER: &str = "0c9e7f3a-cluster";
+/// The environment variables that shorten the mover's waits for the storage, in seconds.
+pub const OUTAGE_TIMEOUT: &str = "HOLDFAST_OUTAGE_TIMEOUT_SECONDS";
+pub const READ_TIMEOUT: &str = "HOLDFAST_READ_TIMEOUT_SECONDS";
 
 /// Defines two tests for each case, with their tiers and prerequisites. The closure builds the argument of a case.
 macro_rules! on_both_engines {

@@ -1,6 +1,8 @@
 //! Opens a repository for reading without kopia, if its storage and its format allow that.
 
 use super::storage::{self, DownloadLimit};
+use crate::diagnosis::Response;
+use crate::files::CONTEXT;
 use crate::kopia::Connection;
 use crate::kopia::output::Manifest;
 use crate::{EngineError, Listing};
@@ -9,90 +11,116 @@ use holdfast_protocol::ids::SnapshotId;
 use serde_json::Value;
 use std::sync::Arc;
 
+impl From<Error> for EngineError {
+    fn from(error: Error) -> Self {
+        match error {
+            Error::Storage(why) => Self::storage(CONTEXT, why),
+            Error::Damaged(_) | Error::Unsupported(_) => Self::damaged(error),
+        }
+    }
+}
+
+/// Fails if `error` is an outage. Every other error of a direct read is one for kopia to confirm.
+pub(super) fn check_outage(error: &Error) -> Result<(), EngineError> {
+    let Error::Storage(why) = error else {
+        return Ok(());
+    };
+
+    let error = EngineError::storage(CONTEXT, why);
+    if error.is_outage() && Response::find(why).is_none_or(|response| response.is_temporary()) {
+        return Err(error);
+    }
+    Ok(())
+}
+
 /// What the engine can do with a repository without kopia.
 pub(in crate::kopia) struct Direct {
     /// `None` if kopia supplies all data.
     pub(super) repository: Option<Repository>,
-    /// `None` if the engine could not read the format blob.
-    keys: Option<Result<Keys, Error>>,
+    /// Compares and verifies chunks on any storage. `None` for an unusual format.
+    pub(super) keys: Option<Keys>,
     pub(super) limit: Arc<DownloadLimit>,
 }
 
 impl Direct {
-    fn open(connection: &Connection) -> Self {
-        let mut direct = Self {
-            repository: None,
-            keys: None,
-            limit: Arc::new(DownloadLimit::new(connection.session.throttle.download)),
+    /// Fails during an outage, which must not leave the whole restore to kopia.
+    fn open(connection: &Connection) -> Result<Self, EngineError> {
+        let limit = Arc::new(DownloadLimit::new(connection.session.throttle.download));
+        let keys = Keys::unlock(&connection.format_blob, connection.password.expose());
+        let load = || match storage::open(&connection.at, &limit)? {
+            Some(storage) => Repository::open(storage, keys.clone()?, &connection.session.cache).map(Some),
+            None => Ok(None),
         };
-        if let Err(why) = direct.load(connection) {
+
+        let loaded = match load() {
+            Err(Error::Storage(why)) => {
+                if Response::find(&why).is_some_and(|response| response.is_temporary()) {
+                    return Err(Error::Storage(why).into());
+                }
+                // kopia accepts some certificates and servers that the engine's client does not.
+                connection.check_reachable()?;
+                load()
+            }
+            loaded => loaded,
+        };
+        if let Err(why) = &loaded {
             eprintln!(
                 "reading through kopia: {}",
                 connection.session.redact(&why.to_string())
             );
         }
-        direct
-    }
 
-    fn load(&mut self, connection: &Connection) -> Result<(), Error> {
-        let Some(storage) = storage::open(&connection.at, &self.limit)? else {
-            return Ok(());
-        };
-
-        let keys = self
-            .keys
-            .insert(Keys::unlock(
-                &connection.format_blob,
-                connection.password.expose(),
-            ))
-            .clone()?;
-        if keys.unique_id() != connection.unique_id.as_str() {
-            return Err(Error::Damaged("the repository has another unique ID".to_owned()));
-        }
-
-        self.repository = Some(Repository::open(storage, keys, &connection.session.cache)?);
-        Ok(())
+        Ok(Self {
+            repository: loaded.unwrap_or_default(),
+            keys: keys.ok(),
+            limit,
+        })
     }
 }
 
 impl Connection {
-    /// The first call loads the index.
-    pub(super) fn direct(&self) -> &Direct {
-        self.direct.get_or_init(|| Direct::open(self))
-    }
-
-    /// The keys with which chunks are compared and verified, on any storage. `None` for an unusual format.
-    pub(super) fn keys(&self) -> Result<Option<Keys>, EngineError> {
-        if let Some(keys) = &self.direct().keys {
-            return Ok(keys.clone().ok());
+    /// Loads the index, unless an earlier call has succeeded.
+    pub(super) fn direct(&self) -> Result<&Direct, EngineError> {
+        let _opening = self.opening_direct.lock();
+        if let Some(direct) = self.direct.get() {
+            return Ok(direct);
         }
 
-        Ok(Keys::unlock(&self.format_blob, self.password.expose()).ok())
+        let direct = Direct::open(self)?;
+        Ok(self.direct.get_or_init(|| direct))
+    }
+
+    /// The repository, if it is already open for direct reads.
+    pub(super) fn opened_directly(&self) -> Option<&Repository> {
+        self.direct.get()?.repository.as_ref()
     }
 
     /// The manifests of the snapshots `ids`, as of the loaded index. Only kopia can tell that an omitted one does not exist.
-    pub(in crate::kopia) fn read_manifests(&self, ids: &[&SnapshotId]) -> Vec<Value> {
+    pub(in crate::kopia) fn read_manifests(&self, ids: &[&SnapshotId]) -> Result<Vec<Value>, EngineError> {
+        let Some(repository) = &self.direct()?.repository else {
+            return Ok(Vec::new());
+        };
+
         let ids: Vec<&str> = ids.iter().map(|id| id.as_str()).collect();
-        let repository = self.direct().repository.as_ref();
         repository
-            .and_then(|repository| repository.snapshots(&ids).ok())
-            .unwrap_or_default()
+            .snapshots(&ids)
+            .or_else(|error| check_outage(&error).map(|()| Vec::new()))
     }
 
     /// Those of the snapshots `ids` that are known to exist now, without a kopia process.
-    pub(in crate::kopia) fn list_directly(&self, ids: &[&SnapshotId]) -> Listing {
-        let already_open = self.direct.get().and_then(|direct| direct.repository.as_ref());
-        if already_open.is_some_and(|repository| repository.reload().is_err()) {
-            return Listing::default();
+    pub(in crate::kopia) fn list_directly(&self, ids: &[&SnapshotId]) -> Result<Listing, EngineError> {
+        if let Some(Err(error)) = self.opened_directly().map(Repository::reload) {
+            check_outage(&error)?;
+            return Ok(Listing::default());
         }
 
         let manifests = self
-            .read_manifests(ids)
+            .read_manifests(ids)?
             .into_iter()
             .flat_map(serde_json::from_value::<Manifest>);
-        Listing {
+        Ok(Listing {
             snapshots: manifests.filter(Manifest::complete).map(Manifest::info).collect(),
             ..Listing::default()
-        }
+        })
     }
 }

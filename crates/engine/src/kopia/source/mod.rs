@@ -11,24 +11,19 @@ use super::entry::parse_listing;
 use super::{Connection, output};
 use crate::files::{DirectoryVisitor, Entry, Reader, failed};
 use crate::restore::copy_contents;
-use crate::source::{Capabilities, Chunk, ChunkVisitor, LocatedChunk, PackRange, Source};
-use crate::{EngineError, RestoreOptions, SnapshotInfo};
+use crate::source::{Capabilities, Chunk, ChunkVisitor, LocatedChunk, PackRange, Source, UnreadablePacks};
+use crate::{EngineError, ErrorClass, RestoreOptions, SnapshotInfo};
 use chunks::{BytesOrLoss, ChunkReader, Wanted};
 pub(super) use direct::Direct;
-use holdfast_kopia_format::{Error, Index, Location, ObjectId, parse_chunk_list, read_objects};
+use holdfast_kopia_format::{Index, Location, ObjectId, parse_chunk_list, read_objects};
 use parking_lot::Mutex;
 use std::io::Write;
-use std::sync::mpsc::sync_channel;
-use std::thread;
 pub(super) use storage::object_key;
 
 /// The size of the listings or chunk lists that are held in memory together.
 const METADATA_BATCH_BYTES: u64 = 16 << 20;
 /// The size that is assumed for one of them if the index is not loaded.
 const ASSUMED_METADATA_BYTES: u64 = 1 << 20;
-/// The size and the number of the decoded chunks that may wait for the writer.
-const QUEUE_BYTES: u64 = 1 << 20;
-const QUEUE_CHUNKS: u64 = 256;
 
 pub(super) struct KopiaSource<'a> {
     reader: ChunkReader<'a>,
@@ -49,7 +44,7 @@ impl<'a> KopiaSource<'a> {
 
     /// Reads listings or chunk lists in batches, as far as the result is consumed. Yields one item for each ID.
     fn read_metadata(&self, mut ids: &[ObjectId]) -> impl Iterator<Item = BytesOrLoss> {
-        let mut failure = None;
+        let mut outage: Option<EngineError> = None;
         let batches = std::iter::from_fn(move || {
             let mut bytes = 0;
             let fitting = ids.iter().take_while(|id| {
@@ -60,9 +55,16 @@ impl<'a> KopiaSource<'a> {
             let batch = ids.split_off(..count)?;
 
             // During an outage, each further batch would wait for its own retries.
-            let objects = failure.clone().map_or_else(|| self.read_batch(batch), Err);
-            failure = objects.as_ref().err().cloned();
-            Some(objects.unwrap_or_else(|error| vec![Err(error); count]))
+            if let Some(error) = &outage {
+                return Some(vec![Err(error.clone()); count]);
+            }
+
+            let objects = read_objects(batch, |ids| self.read_into_memory(ids));
+            let mut errors = objects.iter().filter_map(|object| object.as_ref().err());
+            outage = errors
+                .find(|error| error.is_outage() && self.reader.unreadable.check(error.pack()).is_ok())
+                .cloned();
+            Some(objects)
         });
         batches.flatten()
     }
@@ -78,24 +80,26 @@ impl<'a> KopiaSource<'a> {
         location.map_or(ASSUMED_METADATA_BYTES, |location| location.plain_bytes.into())
     }
 
-    fn read_batch(&self, ids: &[ObjectId]) -> Result<Vec<BytesOrLoss>, EngineError> {
-        let objects = read_objects(ids, |ids| {
-            let chunks = Mutex::new(vec![Ok(Vec::new()); ids.len()]);
-            let wanted = ids.iter().enumerate().map(|(position, &id)| Wanted {
-                position,
-                id,
-                bytes: ASSUMED_METADATA_BYTES,
-            });
-            self.reader.read(wanted.collect(), &|position, bytes| {
-                chunks.lock()[position] = bytes.map_err(|loss| Error::Damaged(loss.why().to_owned()));
-                Ok(())
-            })?;
-            Ok::<_, EngineError>(chunks.into_inner())
-        })?;
-        Ok(objects
-            .into_iter()
-            .map(|object| object.map_err(EngineError::damaged))
-            .collect())
+    /// Returns one result for each chunk, in order.
+    fn read_into_memory(&self, ids: &[ObjectId]) -> Vec<BytesOrLoss> {
+        let chunks = Mutex::new(vec![None; ids.len()]);
+        let wanted = ids.iter().enumerate().map(|(position, &id)| Wanted {
+            position,
+            id,
+            bytes: ASSUMED_METADATA_BYTES,
+        });
+        let result = self.reader.read(wanted.collect(), &|position, bytes| {
+            chunks.lock()[position] = Some(bytes);
+            Ok(())
+        });
+
+        let undelivered = || {
+            result
+                .clone()
+                .and_then(|()| Err(failed("the engine omitted a chunk")))
+        };
+        let chunks = chunks.into_inner().into_iter();
+        chunks.map(|bytes| bytes.unwrap_or_else(undelivered)).collect()
     }
 }
 
@@ -166,8 +170,6 @@ impl Source for KopiaSource<'_> {
     fn capabilities(&self) -> Capabilities {
         Capabilities {
             can_compare: self.reader.keys.is_some(),
-            // kopia has retried before a read fails.
-            needs_retries: false,
         }
     }
 
@@ -226,7 +228,6 @@ impl Source for KopiaSource<'_> {
         chunks.iter().map(find).collect()
     }
 
-    /// Looks the chunks up again, so their ranges may be outdated.
     fn read(&self, chunks: &[LocatedChunk<'_>], visit: ChunkVisitor<'_>) -> Result<(), EngineError> {
         let mut wanted = Vec::new();
         for (position, LocatedChunk { chunk, .. }) in chunks.iter().enumerate() {
@@ -236,36 +237,32 @@ impl Source for KopiaSource<'_> {
                 bytes: chunk.length,
             });
         }
-        let largest = wanted.iter().map(|chunk| chunk.bytes).fold(1, u64::max);
-        let (sender, receiver) = sync_channel(QUEUE_CHUNKS.min(QUEUE_BYTES / largest) as usize);
+        let ranges: Vec<_> = chunks
+            .iter()
+            .filter_map(|located| located.range.as_ref())
+            .collect();
 
-        // Chunks arrive on several threads, and `visit` must run on this one.
-        thread::scope(|scope| {
-            let download = scope.spawn(move || {
-                self.reader.read(wanted, &|position, bytes| match bytes {
-                    Err(loss) if !self.ignores_errors => Err(loss),
-                    bytes => sender
-                        .send((position, bytes))
-                        .map_err(|_| failed("the restore has ended")),
-                })
-            });
-
-            let mut result = Ok(());
-            for (position, bytes) in receiver {
-                match bytes {
-                    Ok(bytes) => visit(position, bytes.into())?,
-                    Err(loss) => result = Err(loss),
-                }
+        // kopia's chunks arrive on several threads.
+        let visit = Mutex::new(visit);
+        let failure = Mutex::new(None);
+        self.reader.read_pack(&wanted, &ranges, &|position, bytes| {
+            match bytes {
+                Ok(bytes) => (*visit.lock())(position, bytes.into())?,
+                Err(error) if !self.ignores_errors => return Err(error),
+                // Damage is reported only if it explains every missing chunk.
+                Err(error) if error.class() == ErrorClass::Damaged => _ = failure.lock().get_or_insert(error),
+                Err(error) => *failure.lock() = Some(error),
             }
-            download
-                .join()
-                .unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
-            result
-        })
+            Ok(())
+        })?;
+        failure.into_inner().map_or(Ok(()), Err)
     }
 
-    /// A read has already reloaded the index before it fails.
     fn reload(&self) -> Result<(), EngineError> {
-        self.reader.check_reachable()
+        self.reader.reload()
+    }
+
+    fn unreadable_packs(&self) -> &UnreadablePacks {
+        &self.reader.unreadable
     }
 }

@@ -1,8 +1,8 @@
 //! The storage from which the engine reads a Kopia repository without kopia: a directory or S3, with a download limit.
 
 use crate::disk_cache::DiskCache;
-use crate::{Location, activity};
-use holdfast_kopia_format::{Blob, DirectoryStorage, Error, Storage};
+use crate::{Location, activity, diagnosis};
+use holdfast_kopia_format::{Blob, DirectoryStorage, Error, FORMAT_BLOB, Storage};
 use object_store::ObjectStoreExt as _;
 use object_store::aws::AmazonS3;
 use object_store::list::{PaginatedListOptions, PaginatedListStore as _};
@@ -31,7 +31,7 @@ pub(super) fn open(at: &Location, limit: &Arc<DownloadLimit>) -> Result<Option<B
         let storage = DirectoryStorage::open(root)?;
         return Ok(Some(Box::new(Limited { storage, limit })));
     }
-    if at.is_kopia_only() || at.point_in_time().is_some() {
+    if at.is_kopia_only() || at.point_in_time().is_some() || object_key(at.prefix(), FORMAT_BLOB).is_none() {
         return Ok(None);
     }
 
@@ -86,7 +86,7 @@ impl Storage for BucketStorage {
             let page = self
                 .runtime
                 .block_on(self.store.list_paginated(Some(&prefix), options))
-                .map_err(failed)?;
+                .map_err(|cause| failed(diagnosis::with_root_cause(&cause)))?;
             blobs.extend(page.result.objects.iter().filter_map(|object| {
                 let name = object.location.as_ref().strip_prefix(&self.prefix)?;
                 Some(Blob {
@@ -110,7 +110,7 @@ impl Storage for BucketStorage {
             Err(object_store::Error::NotFound { .. }) => {
                 Err(Error::Damaged(format!("{name} does not exist")))
             }
-            Err(cause) => Err(failed(cause)),
+            Err(cause) => Err(failed(diagnosis::with_root_cause(&cause))),
         }
     }
 }

@@ -167,22 +167,21 @@ impl<'a> ThroughKopia<'a> {
 
     /// The index, if it is already loaded.
     pub(super) fn index(&self) -> Option<Arc<Index>> {
-        match &self.connection.direct().repository {
+        match self.connection.opened_directly() {
             Some(repository) => Some(repository.index()),
             None => self.listed_index.get()?.clone(),
         }
     }
 
-    /// `None` if kopia cannot list the index.
+    /// `None` if kopia cannot list the index. Only after an outage does the next call try again.
     pub(super) fn load_index(&self) -> Option<Arc<Index>> {
-        let list = || {
-            self.list_index()
-                .inspect_err(|error| eprintln!("{error}"))
-                .ok()
-                .map(Arc::new)
-        };
+        if self.connection.opened_directly().is_none() && self.listed_index.get().is_none() {
+            let listed = self.list_index().inspect_err(|error| eprintln!("{error}"));
+            if !listed.as_ref().is_err_and(EngineError::is_outage) {
+                let _ = self.listed_index.set(listed.ok().map(Arc::new));
+            }
+        }
         self.index()
-            .or_else(|| self.listed_index.get_or_init(list).clone())
     }
 
     fn list_index(&self) -> Result<Index, EngineError> {

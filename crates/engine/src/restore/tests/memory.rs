@@ -2,10 +2,10 @@
 
 use crate::files::{DirectoryVisitor, Entry, FileInfo, FileKind, OwnerAndMode, Reader};
 use crate::restore::source::{
-    Capabilities, Chunk, ChunkVisitor, Layout, LocatedChunk, PackRange, ProvenFiles, Source,
+    Capabilities, Chunk, ChunkVisitor, Layout, LocatedChunk, PackRange, ProvenFiles, Source, UnreadablePacks,
 };
 use crate::restore::{Coverage, PlanError, RestorePlan, copy_contents};
-use crate::{EngineError, ProgressCounter, RestoreOptions, Restored, SnapshotInfo, SourceId};
+use crate::{EngineError, ErrorClass, ProgressCounter, RestoreOptions, Restored, SnapshotInfo, SourceId};
 use bytes::Bytes;
 use jiff::Timestamp;
 use rustix::process::{getegid, geteuid};
@@ -44,6 +44,7 @@ pub(super) struct Backup {
     /// Makes this a format that stores no attributes, ACLs or hard links.
     pub omits_attributes: bool,
     hook: Option<Hook>,
+    unreadable: UnreadablePacks,
     /// How often maintenance has moved all chunks, and how many of those moves the index has.
     pub moves: AtomicUsize,
     indexed_moves: AtomicUsize,
@@ -188,7 +189,6 @@ impl Source for &Backup {
     fn capabilities(&self) -> Capabilities {
         Capabilities {
             can_compare: !self.is_opaque,
-            needs_retries: false,
         }
     }
 
@@ -236,12 +236,24 @@ impl Source for &Backup {
         {
             return Err(EngineError::damaged("the pack is missing"));
         }
+
+        let mut result = Ok(());
         for (index, located) in chunks.iter().enumerate() {
-            self.announce(Event::Deliver(&located.chunk.id))?;
+            match self.announce(Event::Deliver(&located.chunk.id)) {
+                Err(error) if error.class() == ErrorClass::Damaged => {
+                    result = Err(error);
+                    continue;
+                }
+                announced => announced?,
+            }
             self.delivered.fetch_add(1, SeqCst);
             visit(index, Bytes::copy_from_slice(&located.chunk.id))?;
         }
-        Ok(())
+        result
+    }
+
+    fn unreadable_packs(&self) -> &UnreadablePacks {
+        &self.unreadable
     }
 
     fn reload(&self) -> Result<(), EngineError> {

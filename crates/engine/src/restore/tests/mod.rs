@@ -330,6 +330,20 @@ fn ignore_errors_skips_only_lost_data_and_keeps_the_old_file() {
 }
 
 #[test]
+fn bad_sector_loses_only_its_file() {
+    let target = tempdir().unwrap();
+    let mut backup = backup_of(b"ab");
+    backup.add_file("", "same-pack", b"intact");
+    let bad_sector = EngineError::storage("cannot read", "input/output error");
+    fail_at_chunk(&mut backup, b'a', bad_sector.in_pack(Some("0-0000")));
+
+    let options = with(|options| options.ignore_errors = true);
+    backup.restore(target.path(), &options).unwrap();
+
+    assert_eq!(names(target.path()), ["same-pack"]);
+}
+
+#[test]
 fn file_that_the_application_creates_during_the_download_is_not_overwritten() {
     for existing in [Existing::Keep, Existing::Reject] {
         let target = tempdir().unwrap();

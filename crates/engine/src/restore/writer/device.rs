@@ -3,8 +3,9 @@
 use super::output::start_writeback;
 use crate::block::CHUNK;
 use crate::files::Entry;
-use crate::restore::download::{Destination, Downloader, Extent, Loss};
+use crate::restore::download::{Destination, Downloader, Extent};
 use crate::restore::local::{is_zero, read_extent};
+use crate::restore::loss::Loss;
 use crate::restore::source::Source;
 use crate::{EngineError, ErrorClass, ProgressCounter};
 use parking_lot::Mutex;

@@ -152,7 +152,7 @@ impl<'a> Applications<'a> {
         Ok(written)
     }
 
-    /// Lasts until both engines have given up.
+    /// Lasts until each Job has stopped waiting for the storage, which takes about three minutes.
     fn cause_outage(&self) -> Result<()> {
         self.env.proxy.set(Mode::Unavailable);
         let mut waiting = BTreeSet::new();

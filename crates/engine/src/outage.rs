@@ -1,0 +1,92 @@
+//! Waits for storage that is temporarily unavailable (`docs/design/writer.md#failed-reads`).
+//!
+//! A process runs one operation, so it has one set of [`Timeouts`].
+
+use crate::{EngineError, activity};
+use std::sync::OnceLock;
+use std::thread;
+use std::time::{Duration, Instant};
+
+const MIN_PAUSE: Duration = Duration::from_millis(500);
+/// The longest time for which storage stays unused after it has recovered.
+const MAX_PAUSE: Duration = Duration::from_secs(5);
+
+static TIMEOUTS: OnceLock<Timeouts> = OnceLock::new();
+
+/// How long this process waits for the storage.
+#[derive(Debug, Clone, Copy)]
+pub struct Timeouts {
+    /// For how long after its first failure a read is repeated. Zero reports every outage at once.
+    pub outage: Duration,
+    /// How long an S3 response may deliver no byte before its request is sent again. Does not apply to uploads or to kopia.
+    pub read: Duration,
+}
+
+impl Timeouts {
+    /// Outlasts an outage of two minutes, such as the restart of a storage server.
+    pub const DEFAULT: Self = Self {
+        outage: Duration::from_secs(150),
+        read: Duration::from_secs(60),
+    };
+
+    /// The same timeouts for an operation that must report an outage at once.
+    #[must_use]
+    pub fn without_waiting(self) -> Self {
+        Self {
+            outage: Duration::ZERO,
+            ..self
+        }
+    }
+
+    /// Sets the timeouts of this process. Only the first call has an effect, and no read waits for an outage before it.
+    pub fn install(self) {
+        let _ = TIMEOUTS.set(self);
+    }
+
+    pub(crate) fn current() -> Self {
+        TIMEOUTS.get().copied().unwrap_or(Self::DEFAULT.without_waiting())
+    }
+}
+
+/// Calls `read` until the storage answers. `read` must be safe to repeat, and must not wait for outages itself, as
+/// [`crate::Repository::plan_restore`] and its plan do.
+///
+/// # Errors
+/// The first error that is not an outage, or the last one after [`Timeouts::outage`].
+pub fn retry<T>(mut read: impl FnMut() -> Result<T, EngineError>) -> Result<T, EngineError> {
+    let mut backoff = Backoff::default();
+    loop {
+        match read() {
+            Err(error) if backoff.wait(&error) => {}
+            result => return result,
+        }
+    }
+}
+
+/// The pauses between the attempts of one read.
+#[derive(Default)]
+pub(crate) struct Backoff {
+    first_failure: Option<Instant>,
+    /// From the first failure to the start of the last attempt. A slow attempt can fail long after the storage has recovered.
+    waited: Duration,
+}
+
+impl Backoff {
+    /// Pauses and returns true if a read that has failed with `error` should be repeated.
+    pub(crate) fn wait(&mut self, error: &EngineError) -> bool {
+        if !error.is_outage() || self.waited >= Timeouts::current().outage {
+            return false;
+        }
+
+        let first_failure = self.first_failure.get_or_insert_with(|| {
+            eprintln!("waiting for the storage: {}", error.why());
+            Instant::now()
+        });
+        // The wait has its own limit, so it must not count as a stall.
+        activity::record();
+        thread::sleep((self.waited / 4).clamp(MIN_PAUSE, MAX_PAUSE));
+
+        self.waited = first_failure.elapsed();
+        true
+    }
+}
