@@ -253,7 +253,8 @@ fn old_files_with_the_size_and_time_of_the_snapshot_are_replaced(scenario: &Scen
             .count(),
         FILES
     );
-    scenario.interrupt(&rollback, 24);
+    // Chunks from kopia are written in groups of 13 of these files. A partial group would wait until kopia gives up.
+    scenario.interrupt(&rollback, 28);
     scenario.resume(&rollback);
     scenario.fixture().assert_restored("");
 }
