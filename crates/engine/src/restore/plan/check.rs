@@ -50,7 +50,10 @@ pub(super) fn run(request: &Request<'_>, snapshot: &SnapshotInfo) -> Result<Summ
             .collect(),
         selected: HashSet::new(),
         room: Room::default(),
-        summary: Summary::default(),
+        summary: Summary {
+            links: request.earlier_links.without_counts(),
+            ..Summary::default()
+        },
     };
     request
         .walk(&HashSet::new())

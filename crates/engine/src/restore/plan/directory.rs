@@ -349,9 +349,10 @@ impl<'a> Comparison<'a> {
         if !self.request.keeps_unrecorded_metadata() {
             return LinkGroup::in_backup(&step.entry);
         }
-        if let Some(summary) = self.summary
-            && let Some(group) = summary.links.group_of_replaced(&step.path)
-        {
+        let known = self
+            .summary
+            .map_or(&self.request.earlier_links, |summary| &summary.links);
+        if let Some(group) = known.group_of_replaced(&step.path) {
             return Some(group);
         }
 

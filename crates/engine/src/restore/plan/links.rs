@@ -55,6 +55,14 @@ pub(super) struct ExistingLinks {
 }
 
 impl ExistingLinks {
+    /// The start of the next pass, which counts the names again. The target no longer shows the groups of replaced names.
+    pub(super) fn without_counts(&self) -> Self {
+        Self {
+            counts: HashMap::new(),
+            replaced: self.replaced.clone(),
+        }
+    }
+
     pub(super) fn add(&mut self, step: &Step) {
         let (Some(group), Some(found)) = (step.link_group, &step.found) else {
             return;

@@ -51,6 +51,8 @@ pub(super) struct Request<'a> {
     pub(super) shortage: shortage::Shortage,
     pub(super) limits: writer::Limits,
     user: User,
+    /// What the previous pass of this attempt knew about the links that it may have separated.
+    earlier_links: links::ExistingLinks,
 }
 
 impl Request<'_> {
@@ -71,8 +73,9 @@ impl Request<'_> {
         EngineError::target(&self.to.join(path), cause)
     }
 
-    /// Makes this the request of a later attempt, to which nothing that was known about the target applies.
-    fn repeat(&mut self) {
+    /// Makes this the request of a later attempt, which knows nothing about the target except its original `links`.
+    fn repeat(&mut self, links: links::ExistingLinks) {
+        self.earlier_links = links;
         self.volume = Volume::at(&self.to);
         self.layout.proven = ProvenFiles::default();
         if self.options.earlier == EarlierAttempt::None {
@@ -133,6 +136,7 @@ impl<'a> RestorePlan<'a> {
             volume: Volume::at(to),
             shortage: shortage::Shortage::default(),
             limits: writer::Limits::default(),
+            earlier_links: links::ExistingLinks::default(),
             user: User {
                 uid: geteuid().as_raw(),
                 capabilities: capabilities(None).map_or(CapabilitySet::empty(), |sets| sets.effective),
@@ -203,7 +207,7 @@ impl<'a> RestorePlan<'a> {
             }
             eprintln!("the volume is full, so the restore deletes changed files before it writes them");
 
-            self.request.repeat();
+            self.request.repeat(std::mem::take(&mut self.summary.links));
             if is_resumable.get() {
                 self.request.options.trust_times = TrustTimes::FromStart;
             }

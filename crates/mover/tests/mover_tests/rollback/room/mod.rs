@@ -189,6 +189,24 @@ fn roll_back_a_large_change_on_full_btrfs(fixture: Fixture) {
     assert!(rollback_keeps(&volume, &backup, "unchanged"));
 }
 
+#[test]
+#[ignore = "slow, needs kopia, btrfs"]
+fn second_pass_keeps_the_hard_links_that_kopia_cannot_store() {
+    let volume = Volume::new(EngineKind::Kopia, Btrfs, 4 * MIB);
+    volume.write("database", &random(2 * MIB));
+    // An empty file is replaced before any download, and its link is made after all of them.
+    volume.write("first", b"");
+    fs::hard_link(volume.path("first"), volume.path("second")).unwrap();
+    let backup = volume.back_up();
+
+    volume.write("first", b"changed");
+    volume.write_at("database", 0, &random(MIB));
+    volume.leave_free(BALLAST, 256 * KIB);
+    volume.roll_back(&backup);
+
+    assert_eq!(volume.path("second").metadata().unwrap().nlink(), 2);
+}
+
 fn many_patches_that_waste_room_are_recreated(engine: EngineKind) {
     let volume = Volume::new(engine, Btrfs, 8 * MIB);
     // Each patch leaves the first block in use, and with it the whole old extent.
