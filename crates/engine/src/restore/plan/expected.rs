@@ -10,7 +10,7 @@ use crate::restore::PlanError;
 use crate::restore::local::{has_size, has_time};
 use crate::restore::target::Handle;
 use crate::restore::walk::{MANY_DIRECTORIES, Visit};
-use crate::{is_in_system_directory, survey};
+use crate::{MARKER_PREFIX, is_in_system_directory, survey};
 use holdfast_protocol::restore::{AffectedFiles, AttributeLoss, ExpectedChanges, Losses, Rejection};
 use parking_lot::Mutex;
 use rayon::prelude::*;
@@ -182,7 +182,9 @@ impl Scan<'_> {
     /// Returns the entry if it is a directory to scan.
     fn add_entry(&self, parent: &Directory, handle: &Handle, name: &OsStr) -> Option<Directory> {
         let path = parent.path.join(name);
-        if is_in_system_directory(&path) {
+        // A provisional marker is a link that shows the size and the attributes of another file.
+        let is_marker = name.as_encoded_bytes().starts_with(MARKER_PREFIX.as_bytes());
+        if is_marker || is_in_system_directory(&path) {
             return None;
         }
 

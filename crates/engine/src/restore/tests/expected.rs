@@ -94,6 +94,18 @@ fn unchanged_entries_lose_nothing() {
 }
 
 #[test]
+fn marker_that_links_to_a_file_with_attributes_is_no_loss() {
+    let (backup, volume) = restored();
+    let root = volume.path();
+    set_attribute(&root.join("a"), "1");
+    fs::hard_link(root.join("a"), root.join(crate::MARKER_PREFIX)).unwrap();
+
+    let changes = expected(&backup, root);
+    assert_eq!(changes.deleted_files, 0);
+    assert_eq!(changes.losses, Losses::default());
+}
+
+#[test]
 fn inherited_acl_is_no_loss_until_it_is_edited() {
     let (backup, volume) = restored();
     let root = volume.path();
