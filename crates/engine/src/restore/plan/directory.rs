@@ -335,7 +335,10 @@ impl<'a> Comparison<'a> {
     /// Adds the attributes of an unchanged file or of a directory to its entry, if the backup could not record them
     /// (`docs/design/writer.md#metadata-that-a-backup-cannot-store`).
     fn keep_attributes(&self, step: &mut Step, directory: &Handle) {
-        if let Some(found) = &step.found
+        if let Some(kept) = self.request.shortage.kept_attributes(&step.path) {
+            step.entry.attributes = kept;
+            step.keeps_attributes = true;
+        } else if let Some(found) = &step.found
             && self.request.keeps_unrecorded_metadata()
             && self.request.selection.includes(&step.path)
             && (found.is_dir() || has_size_and_time(found, &step.entry))

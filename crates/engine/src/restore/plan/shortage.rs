@@ -1,8 +1,9 @@
 //! Decides how a restore continues after it has run out of room (`docs/design/writer.md#full-volumes`).
 
-use super::MakeRoom;
+use super::{MakeRoom, Step};
+use crate::files::ExtendedAttribute;
 use parking_lot::Mutex;
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::fs::Metadata;
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
@@ -25,6 +26,8 @@ pub(in crate::restore) struct Shortage {
     failed_before: HashSet<PathBuf>,
     /// The inodes of [`Self::record_rewrite`].
     rewritten: Mutex<HashSet<u64>>,
+    /// The attributes of [`Self::record_interruption`], by relative path.
+    attributes: Mutex<HashMap<PathBuf, Vec<ExtendedAttribute>>>,
 }
 
 impl Shortage {
@@ -38,6 +41,20 @@ impl Shortage {
     /// room: btrfs frees an extent only when no part of it is in use.
     pub fn record_rewrite(&self, old: &Metadata) {
         self.rewritten.lock().insert(old.ino());
+    }
+
+    /// Records the attributes that an interrupted `step` keeps. Its file may be gone, or look changed to a later pass.
+    pub fn record_interruption(&self, step: &Step) {
+        if step.keeps_attributes {
+            self.attributes
+                .lock()
+                .insert(step.path.clone(), step.entry.attributes.clone());
+        }
+    }
+
+    /// The attributes that an earlier pass was going to keep for the relative `path`.
+    pub(super) fn kept_attributes(&self, path: &Path) -> Option<Vec<ExtendedAttribute>> {
+        self.attributes.lock().get(path).cloned()
     }
 
     /// Prepares a pass that frees more. Returns false if the last one had enough room, or nothing more can be freed.

@@ -200,6 +200,12 @@ impl<'a> Group<'a> {
             self.writer.downloader.download(&chunks, &self)
         });
 
+        if result.is_err() {
+            for file in self.files {
+                self.writer.request.shortage.record_interruption(file.step);
+            }
+        }
+
         // After these errors, a later attempt continues the temporary files.
         let temporary = [
             ErrorClass::Unreachable,

@@ -79,8 +79,8 @@ impl Writer<'_> {
             let Some(found) = found.as_ref().filter(|found| !found.is_dir()) else {
                 return Ok(());
             };
-            // Only the existing file has these attributes.
-            if step.keeps_attributes {
+            // Only the existing file has these attributes, unless an earlier pass has begun to patch it.
+            if step.keeps_attributes && has_time(found, entry) {
                 return Ok(());
             }
             // A file that the Job's user may not delete can only be patched again.

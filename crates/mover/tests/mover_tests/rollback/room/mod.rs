@@ -9,10 +9,11 @@ use crate::support::{Fixture, Run, on_both_engines, random_bytes};
 use holdfast_devcluster::loop_volume::FileSystem::{Btrfs, Ext4, Ext4SmallBlocks, Xfs};
 use holdfast_protocol::restore::{Rejection, RestoreResult};
 use holdfast_protocol::work::EngineKind;
+use rustix::fs::{XattrFlags, getxattr, setxattr};
 use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt as _;
 use std::process::Command;
-use volume::{BALLAST, Backup, KIB, MIB, Volume, succeed};
+use volume::{ATTRIBUTE, BALLAST, Backup, KIB, MIB, Volume, succeed};
 
 on_both_engines! {
     |engine| engine;
@@ -205,6 +206,26 @@ fn second_pass_keeps_the_hard_links_that_kopia_cannot_store() {
     volume.roll_back(&backup);
 
     assert_eq!(volume.path("second").metadata().unwrap().nlink(), 2);
+}
+
+#[test]
+#[ignore = "slow, needs kopia, btrfs"]
+fn second_pass_keeps_the_attributes_that_kopia_cannot_store() {
+    let volume = Volume::new(EngineKind::Kopia, Btrfs, 4 * MIB);
+    let path = volume.path("database");
+    volume.write("database", &random(2 * MIB));
+    setxattr(&path, ATTRIBUTE, b"1", XattrFlags::empty()).unwrap();
+    let backup = volume.back_up();
+
+    let modified = path.metadata().unwrap().modified().unwrap();
+    volume.write_at("database", 0, &random(MIB));
+    volume.open("database").set_modified(modified).unwrap();
+    volume.leave_free(BALLAST, 256 * KIB);
+    volume.roll_back(&backup);
+
+    let mut value = [0_u8; 1];
+    getxattr(&path, ATTRIBUTE, &mut value[..]).unwrap();
+    assert_eq!(&value, b"1");
 }
 
 fn many_patches_that_waste_room_are_recreated(engine: EngineKind) {
