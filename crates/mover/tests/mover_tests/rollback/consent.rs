@@ -1,7 +1,7 @@
 //! Tests what backups and rollbacks report about the attributes and hard links that Kopia cannot store.
 
 use super::{backup, backup_item, first_byte, replace_volume, set_default_acl, succeeded, take};
-use crate::ext4::Mount;
+use crate::ext4::empty_volume;
 use crate::restores::result;
 use crate::support::{Fixture, on_both_engines};
 use holdfast_protocol::restore::{AttributeLoss, RestoreResult};
@@ -65,13 +65,13 @@ fn backup_counts_the_omitted_attributes_that_are_not_inherited(engine: EngineKin
 fn kopia_backup_reports_hard_links_whose_copies_would_not_fit() {
     const FILE_BYTES: usize = 4 << 20;
     let fixture = Fixture::with(EngineKind::Kopia);
-    let volume = Mount::empty(&fixture.path("image"));
-    fs::write(volume.0.join("file"), vec![1; FILE_BYTES]).unwrap();
+    let volume = empty_volume(&fixture.path("image"));
+    fs::write(volume.path().join("file"), vec![1; FILE_BYTES]).unwrap();
 
     let link_and_back_up = |name: &str| {
-        fs::hard_link(volume.0.join("file"), volume.0.join(name)).unwrap();
+        fs::hard_link(volume.path().join("file"), volume.path().join(name)).unwrap();
         let mut item = backup_item(&fixture, name, false);
-        item.read_from = volume.0.display().to_string();
+        item.read_from = volume.path().display().to_string();
         take(&fixture, Operation::Backup { items: vec![item] }).expanded_bytes
     };
     assert_eq!(link_and_back_up("second"), None);

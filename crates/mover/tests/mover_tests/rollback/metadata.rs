@@ -3,7 +3,7 @@
 use super::{
     backup, change_time, first_byte, restore, roll_back, safety_backup, set_default_acl, succeeded, take,
 };
-use crate::ext4::Mount;
+use crate::ext4::empty_volume;
 use crate::restores::{restore_item, result};
 use crate::support::{Fixture, Run, on_both_engines, random_bytes};
 use holdfast_protocol::restore::{Existing, RestoreResult, Unrestored};
@@ -120,24 +120,24 @@ fn cached_pages_that_the_storage_lacks_are_written_again(engine: EngineKind) {
     const BLOCK: usize = 4096;
     let fixture = Fixture::with(engine);
     let image = fixture.path("disk");
-    let volume = Mount::empty(&image);
+    let volume = empty_volume(&image);
     let on_volume = |mut operation| {
         match &mut operation {
-            Operation::Backup { items } => items[0].read_from = volume.0.display().to_string(),
-            Operation::Restore { item } => item.to = volume.0.display().to_string(),
+            Operation::Backup { items } => items[0].read_from = volume.path().display().to_string(),
+            Operation::Restore { item } => item.to = volume.path().display().to_string(),
             _ => unreachable!(),
         }
         operation
     };
 
-    let path = volume.0.join("file");
+    let path = volume.path().join("file");
     let contents = random_bytes(BLOCK);
     fs::write(&path, &contents).unwrap();
     File::open(&path).unwrap().sync_all().unwrap();
     let chosen = take(&fixture, on_volume(backup(&fixture, "first")));
 
     // A restore whose write has failed leaves its marker, and a clean page that the disk does not have.
-    fs::write(volume.0.join(".holdfast-restore-failed"), "{}").unwrap();
+    fs::write(volume.path().join(".holdfast-restore-failed"), "{}").unwrap();
     let block = fs::read(&image)
         .unwrap()
         .chunks(BLOCK)
