@@ -20,6 +20,7 @@ mod encoding;
 mod error;
 mod exclusions;
 pub mod files;
+mod fs_type;
 pub mod kopia;
 pub mod outage;
 mod request;

@@ -8,13 +8,14 @@
 use super::policy::Files;
 use super::source_check::SourceCheck;
 use crate::exclusions::{Directory, is_cache};
+use crate::fs_type::BTRFS;
 use crate::stale::Risk;
 use crate::survey::{Survey, allocated, display};
 use crate::{BackupOptions, EngineError, ErrorClass, is_in_system_directory};
 use holdfast_protocol::metadata::{BackupMetadata, VolumeRead};
 use holdfast_protocol::work::EngineKind;
 use rayon::prelude::*;
-use rustix::fs::{FsWord, statfs};
+use rustix::fs::statfs;
 use std::collections::BTreeMap;
 use std::fs::{self, Metadata};
 use std::os::unix::fs::MetadataExt as _;
@@ -24,8 +25,6 @@ const NAMES_LIMIT: usize = 5;
 
 /// kopia lists this many entries of a directory, and uploads them before it lists more (`fs/localfs`).
 const ENTRIES_PER_READ: usize = 100;
-/// The filesystem type that statfs(2) reports.
-const BTRFS: FsWord = 0x9123_683E;
 /// btrfs does not list an entry that was made after the directory was opened, even if it replaces one that is yet to be listed.
 const REPLACED_ON_BTRFS: &str = "possibly files that were replaced during the backup, which a CSI snapshot or Restic would \
                                  store, in large btrfs directories";

@@ -1,21 +1,12 @@
 //! Reads how much the filesystem of a restore's target can still store.
 
 use crate::files::FileKind;
+use crate::fs_type::{BTRFS, CIFS, EXT4, FUSE, SMB2, TMPFS, XFS, ZFS};
 use crate::survey::BLOCK;
 use rustix::fs::{FsWord, NFS_SUPER_MAGIC, StatVfs, statfs, statvfs};
 use rustix::process::geteuid;
 use std::fs;
 use std::path::Path;
-
-// The filesystem types that statfs(2) reports.
-const EXT4: FsWord = 0xEF53;
-const TMPFS: FsWord = 0x0102_1994;
-const XFS: FsWord = 0x5846_5342;
-const BTRFS: FsWord = 0x9123_683E;
-const ZFS: FsWord = 0x2FC1_2FC1;
-const CIFS: FsWord = 0xFF53_4D42;
-const FUSE: FsWord = 0x6573_5546;
-const SMB2: FsWord = 0xFE53_4D42;
 
 /// The default of `mkfs.xfs`.
 const XFS_INODE_BYTES: u64 = 512;
