@@ -311,6 +311,7 @@ spec:
                 description: "Source of the size: `reported` (by the Backup or Snapshot), `measured` (by a listing or scan), `prefix` (included in the Artifact of its directory) or `unknown`."
                 enum:
                 - reported
+                - estimated
                 - measured
                 - prefix
                 - unknown

@@ -3190,6 +3190,35 @@ spec:
                         namespace:
                           description: Namespace of the PVC.
                           type: string
+                        overdueClocks:
+                          description: When backups become overdue, for each of at most 8 timetables.
+                          items:
+                            description: How long a PVC has waited for a backup from one timetable.
+                            properties:
+                              absentSince:
+                                description: Since when no schedule has had these times.
+                                format: date-time
+                                nullable: true
+                                type: string
+                              overdueAt:
+                                description: When backups become overdue.
+                                format: date-time
+                                type: string
+                              since:
+                                description: >-
+                                  End of the last successful backup, or else the time from which backups were
+                                  expected.
+                                format: date-time
+                                type: string
+                              times:
+                                description: Cron expression, time zone and jitter in the schedule's spec.
+                                type: string
+                            required:
+                            - overdueAt
+                            - since
+                            - times
+                            type: object
+                          type: array
                         problems:
                           description: Open problems, most urgent first.
                           items:

@@ -925,7 +925,7 @@ spec:
                   cron:
                     description: >-
                       Five-field cron expression, or a macro such as `@daily`. `H` is a stable value
-                      derived from the object's UID.
+                      derived from the namespace and name.
                     maxLength: 128
                     minLength: 1
                     type: string

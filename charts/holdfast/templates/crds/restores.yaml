@@ -683,6 +683,13 @@ spec:
                 description: How files are written. By default, the restore fails if the target is not empty.
                 nullable: true
                 properties:
+                  allowAttributeLoss:
+                    description: >-
+                      Let a rollback replace or delete files whose extended attributes or ACLs its
+                      safety backup cannot store. Only the Restores of `kubectl holdfast rollback` need
+                      this.
+                    nullable: true
+                    type: boolean
                   enableFileDeletion:
                     default: false
                     description: Delete files in the target that are not in the backup.
@@ -1133,6 +1140,76 @@ spec:
                 minimum: 0.0
                 nullable: true
                 type: integer
+              expectedChanges:
+                description: >-
+                  What the restore would change. Set by a dry run with `enableFileDeletion` and
+                  no selection, if it could inspect the files of the volume.
+                nullable: true
+                properties:
+                  currentBytes:
+                    default: 0
+                    description: >-
+                      Logical size of the target's files in bytes, including those that backups
+                      exclude.
+                    format: int64
+                    type: integer
+                  deletedBytes:
+                    default: 0
+                    description: Logical size of those files in bytes.
+                    format: int64
+                    type: integer
+                  deletedFiles:
+                    default: 0
+                    description: Number of files that the restore deletes.
+                    format: int64
+                    type: integer
+                  lostAttributes:
+                    description: >-
+                      Files and directories that lose extended attributes or ACLs which a rollback's
+                      safety backup cannot store.
+                    nullable: true
+                    properties:
+                      count:
+                        default: 0
+                        description: Number of files.
+                        format: int64
+                        type: integer
+                      example:
+                        default: ""
+                        description: Path of one of them, possibly shortened.
+                        type: string
+                    type: object
+                  lostHardLinks:
+                    description: Files that lose hard links which a rollback's safety backup cannot store.
+                    nullable: true
+                    properties:
+                      count:
+                        default: 0
+                        description: Number of files.
+                        format: int64
+                        type: integer
+                      example:
+                        default: ""
+                        description: Path of one of them, possibly shortened.
+                        type: string
+                    type: object
+                  lostSpecialFiles:
+                    description: >-
+                      Named pipes and devices that are removed, and that a rollback's safety backup
+                      cannot store.
+                    nullable: true
+                    properties:
+                      count:
+                        default: 0
+                        description: Number of files.
+                        format: int64
+                        type: integer
+                      example:
+                        default: ""
+                        description: Path of one of them, possibly shortened.
+                        type: string
+                    type: object
+                type: object
               failure:
                 description: Cause of the failure.
                 nullable: true

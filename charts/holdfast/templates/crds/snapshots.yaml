@@ -1026,10 +1026,24 @@ spec:
                 description: Size and file counts of the backup.
                 nullable: true
                 properties:
+                  attributesOmitted:
+                    description: >-
+                      Number of files and directories whose extended attributes or ACLs the engine
+                      did not store.
+                    format: int64
+                    nullable: true
+                    type: integer
                   bytesNew:
                     description: >-
                       Stored bytes that the previous backup of the same source does not have, if the
                       engine reports them.
+                    format: int64
+                    nullable: true
+                    type: integer
+                  expandedBytes:
+                    description: >-
+                      The bytes that a restore needs, if they exceed the source volume only because
+                      hard links become copies.
                     format: int64
                     nullable: true
                     type: integer

@@ -33,6 +33,9 @@ spec:
     - jsonPath: .status.conditions[?(@.type=='Ready')].status
       name: Ready
       type: string
+    - jsonPath: .status.conditions[?(@.type=='Ready')].reason
+      name: Status
+      type: string
     - jsonPath: .status.nextSchedule.at
       name: Next
       type: string
@@ -161,7 +164,7 @@ spec:
                   cron:
                     description: >-
                       Five-field cron expression, or a macro such as `@daily`. `H` is a stable value
-                      derived from the schedule's UID.
+                      derived from the namespace and name.
                     maxLength: 128
                     minLength: 1
                     type: string
