@@ -1,9 +1,11 @@
 //! Checks the way back for a PVC that is bound to a volume whose disk is gone.
 
+use jiff::SignedDuration;
 use serde_json::json;
 
 use super::history::files;
 use super::{Fault, Op, Output, TestEnv};
+use crate::client::clock;
 
 const DATA: &str = "persistentvolumeclaims/data";
 const CAUSE: &str = "hostPath type check failed";
@@ -110,4 +112,23 @@ async fn volume_that_a_pod_has_mounted_is_not_reported() {
         add_pending_pod(&env, subject, reasons);
         env.ok("restore --all").await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn failure_of_a_starting_pod_is_reported_only_if_it_lasts() {
+    let env = TestEnv::protected().await;
+    let volume = volume(&env);
+    stop_application(&env).await;
+    add_pending_pod(&env, &volume, &["FailedMount"]);
+
+    let now = clock::now();
+    env.put("events/failedmount", json!({ "firstTimestamp": now.to_string() }));
+    env.ok("restore --all").await;
+
+    let earlier = now - SignedDuration::from_mins(2);
+    env.put(
+        "events/failedmount",
+        json!({ "firstTimestamp": earlier.to_string() }),
+    );
+    assert_has_steps(&env.run("restore --all --yes").await, &volume);
 }

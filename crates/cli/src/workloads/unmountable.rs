@@ -4,13 +4,18 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Result, ensure};
 use holdfast_api::mounts::{self, LostDisk};
+use jiff::SignedDuration;
 use k8s_openapi::api::core::v1::{Event, PersistentVolumeClaim, Pod};
 use kube::ResourceExt as _;
 use kube::api::ListParams;
 
+use crate::client::clock;
 use crate::client::connect::{Connection, list_matching, scoped};
 use crate::client::text::printable;
 use crate::workloads::pods::{is_using, pods_using};
+
+/// How long a pod has to fail to mount a volume. A first attempt often fails while the volume moves between nodes.
+const MIN_FAILURE_AGE: SignedDuration = SignedDuration::from_mins(1);
 
 /// What the pods of a namespace show about the volumes of its PVCs.
 #[derive(Debug, Default)]
@@ -62,7 +67,7 @@ pub async fn ensure_mountable(connection: &Connection, pvcs: &[PersistentVolumeC
     Ok(())
 }
 
-/// Quotes a failure to mount the PersistentVolume, unless one of the `pods` may have mounted it.
+/// Quotes a lasting failure to mount the PersistentVolume, unless one of the `pods` may have mounted it.
 async fn common_failure(connection: &Connection, pods: &[&Pod], volume: &str) -> Option<String> {
     if !pods.iter().all(|pod| is_pending(pod)) {
         return None;
@@ -74,13 +79,21 @@ async fn common_failure(connection: &Connection, pods: &[&Pod], volume: &str) ->
         let params = ListParams::default().fields(&format!("involvedObject.uid={}", pod.uid()?));
         let events = list_matching(&api, params).await.ok()?;
 
-        let newest = mounts::current_failures(&events)
-            .into_iter()
-            .filter(|event| mounts::names_volume(event, volume))
-            .max_by_key(|event| mounts::time(event))?;
+        let mut failures = mounts::current_failures(&events);
+        failures.retain(|event| mounts::names_volume(event, volume));
+        if failures.iter().all(|event| is_recent(event)) {
+            return None;
+        }
+
+        let newest = failures.into_iter().max_by_key(|event| mounts::time(event))?;
         cause = Some(mounts::quote(newest));
     }
     cause
+}
+
+fn is_recent(event: &Event) -> bool {
+    let first = event.first_timestamp.as_ref();
+    first.is_some_and(|first| clock::now().duration_since(first.0) < MIN_FAILURE_AGE)
 }
 
 fn is_pending(pod: &Pod) -> bool {
