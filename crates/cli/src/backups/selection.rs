@@ -382,8 +382,8 @@ impl Selection {
         .await
     }
 
-    /// Returns the deleted backups of the PVCs if `--at` is their exact time, and otherwise warns about those that match.
-    /// Call this if no Snapshot matches.
+    /// Returns the deleted backups of the PVCs if `--at` is their exact time, and otherwise warns about those that match,
+    /// and about a match in another repository. Call this if no Snapshot matches.
     ///
     /// # Errors
     /// If a matching Snapshot among `all` is unreachable, or the recycle bin cannot be read.
@@ -409,7 +409,39 @@ impl Selection {
             Some(run) => crate::client::warn(&run.describe_undeletion(&connection.namespace)),
             None => {}
         }
+
+        if let Some(policy) = policy
+            && let Some(other) = self.other_repository(connection, policy, pvcs).await
+        {
+            crate::client::warn(&printable(&format!(
+                "the policy's first repository has no matching Snapshot, but repository {other} has one. To use it, \
+                 add --repository {other}"
+            )));
+        }
         Ok(Vec::new())
+    }
+
+    /// A repository after the policy's first that has a matching run, unless `--repository` is set. A repository that
+    /// was put first lacks the earlier backups.
+    async fn other_repository(
+        &self,
+        connection: &Connection,
+        policy: &SnapshotPolicy,
+        pvcs: &[&str],
+    ) -> Option<String> {
+        if self.repository.is_some() {
+            return None;
+        }
+
+        for other in policy.spec.repositories.iter().skip(1) {
+            let all = policy_runs::history(connection, policy, None, Some(other.name.as_str()))
+                .await
+                .ok()?;
+            if choose(&policy_runs::candidates(&all), pvcs, self.at, 0).is_some() {
+                return Some(other.name.clone());
+            }
+        }
+        None
     }
 
     /// Selects a backup through `source.fromPolicy`, so that the operator looks it up in the repository.

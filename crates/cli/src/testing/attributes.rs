@@ -152,6 +152,10 @@ async fn remedy_for_omitted_attributes_protects_a_plain_rollback_and_its_undo() 
 
     add_restic_repository(&env).await;
     env.put("snapshotpolicies/wiki", patches(&output).remove(0));
+    env.settle().await;
+    env.run("rollback wiki --yes")
+        .await
+        .assert_has("add --repository nas");
     env.ok(&output.command("backup")).await;
     assert_eq!(env.findings("").await, [""; 0]);
     assert_eq!(

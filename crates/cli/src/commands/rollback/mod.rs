@@ -231,14 +231,17 @@ impl Planned<'_> {
             return Ok(());
         };
 
+        let pvc = &plan.volume.pvc;
+        let namespace = &self.connection.namespace;
         let mut allowed = self.run.clone();
         allowed.allow_attribute_loss();
         let message = format!(
-            "files of PVC {} would lose extended attributes or ACLs that a Kopia safety backup cannot store, so nothing \
-             was changed. To be able to undo that, put a Restic repository first in the policy. To lose them for good, \
-             run:\n    {}",
-            plan.volume.pvc,
-            allowed.command(&self.connection.namespace)
+            "files of PVC {pvc} would lose extended attributes or ACLs that a Kopia safety backup cannot store, so nothing \
+             was changed. To lose them for good, run:\n    {}\n\
+             To keep them in the safety backup, create a repository with `init URL --engine restic --name restic`, put it \
+             first in the policy (`protect {pvc} --repository restic` prints the patch), and run:\n    {}",
+            allowed.command(namespace),
+            self.run.command(namespace)
         );
         Err(failure(Code::NotConfirmed, message))
     }
