@@ -157,6 +157,10 @@ impl Writer<'_> {
         if !may_be_trusted_later || !found.is_file() || has_time(found, entry) == is_proven {
             return Ok(true);
         }
+        // With the backup's time, a file that the plan replaces would look unchanged, and keep its attributes.
+        if is_proven && matches!(step.action, Action::Update(update) if !update.may_keep) {
+            return Ok(true);
+        }
         // Another name of the file may be outside the restore, and a file with another time would lose its attributes.
         let is_linked = found.nlink() > 1 || matches!(step.action, Action::Link(_));
         if is_linked || step.keeps_attributes || self.request.options.skip_times {
