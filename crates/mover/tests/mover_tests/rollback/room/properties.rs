@@ -215,7 +215,8 @@ fn cli_restores(volume: &Volume, backup: &Backup) -> bool {
             command.args(["restore", "--write-sparse-files", &id]);
         }
         EngineKind::Restic => {
-            command = Command::new("restic");
+            // The restic of Debian 12 cannot restore sparse files.
+            command = Command::new(holdfast_devcluster::tools::find("restic").unwrap());
             command
                 .env("RESTIC_PASSWORD", PASSWORD)
                 .env("RESTIC_REPOSITORY", fixture.path("repository"));
