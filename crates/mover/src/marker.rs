@@ -232,7 +232,7 @@ impl Marker {
         names.any(|name| name == self.name || name == PROVISIONAL)
     }
 
-    /// Whether the file exists, and is also found under its name in upper case.
+    /// Whether the volume is case-insensitive, which a lookup of the marker in upper case shows. False without a marker.
     pub(crate) fn shows_that_case_is_ignored(&self) -> bool {
         let upper_case = self.parent().join(self.name.to_ascii_uppercase());
         upper_case.symlink_metadata().is_ok()

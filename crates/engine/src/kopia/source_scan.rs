@@ -33,7 +33,7 @@ const REPLACED_ON_BTRFS: &str = "possibly files that were replaced during the ba
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum SourceUse {
     Live,
-    /// The source is a copy, or a rollback has stopped the application.
+    /// No application writes to the volume: it is a CSI snapshot or clone, or a rollback has stopped the application.
     Idle,
 }
 

@@ -90,7 +90,7 @@ impl Connection {
         Ok(self.direct.get_or_init(|| direct))
     }
 
-    /// The repository, if it is already open for direct reads.
+    /// Holdfast's own reader of the repository, which needs no kopia process. `None` unless it is already open.
     pub(super) fn opened_directly(&self) -> Option<&Repository> {
         self.direct.get()?.repository.as_ref()
     }

@@ -7,7 +7,7 @@ use super::{Action, Change, Comparison, RestorePlan, Step};
 use crate::attributes::explicit;
 use crate::files::Entry;
 use crate::restore::PlanError;
-use crate::restore::local::{has_size, has_time};
+use crate::restore::local::has_size_and_time;
 use crate::restore::target::Handle;
 use crate::restore::walk::{MANY_DIRECTORIES, Visit};
 use crate::{MARKER_PREFIX, is_in_system_directory, survey};
@@ -215,7 +215,7 @@ impl Scan<'_> {
 /// What the entry `found` at `location` loses in `step`, or in the undo of that step.
 fn lost_in(step: &Step, found: &Metadata, location: &Path) -> Unstored {
     let entry = &step.entry;
-    let is_unchanged = found.is_dir() || (has_size(found, entry) && has_time(found, entry));
+    let is_unchanged = found.is_dir() || has_size_and_time(found, entry);
     let mut lost = Unstored::of(location, found);
 
     // The undo replaces a changed file again, and then drops even the attributes that this step restores.

@@ -44,9 +44,9 @@ impl Default for Limits {
 /// When a step is executed.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 enum Position {
-    /// The entry needs no download, or the source does not know the pack.
+    /// The entry has no data to download, or the engine cannot tell which pack stores that data.
     NoPack,
-    /// The hash is shorter than the pack's name, and the order among packs does not matter.
+    /// The file's data is at `offset` bytes in a pack. A hash of the pack's name groups its files with a small sort key.
     InPack { name_hash: u64, offset: u64 },
     /// A hard link needs its file.
     AfterFiles,
