@@ -12,25 +12,20 @@
 pub mod activity;
 mod attributes;
 mod backend;
+pub mod backup;
 pub mod block;
 mod data_check;
 mod diagnosis;
 mod disk_cache;
 mod encoding;
 mod error;
-mod exclusions;
 pub mod files;
 mod fs_type;
 pub mod kopia;
 pub mod outage;
-mod request;
 pub mod restic;
 mod restore;
-pub mod sample;
-pub mod savings;
 mod selection;
-mod stale;
-pub mod survey;
 mod threads;
 
 pub use backend::{Bucket, Location, S3Credentials, Service};
@@ -66,7 +61,7 @@ pub const TAG_PIN: &str = "holdfast-pin";
 /// Tag that summarizes the source data that the engine did not store although no option excluded it.
 pub const TAG_OMITTED: &str = "holdfast-omitted";
 
-/// Tag with the checksums of a few files of the source ([`sample::Sample::tag`]).
+/// Tag with the checksums of a few files of the source ([`backup::sample::Sample::tag`]).
 pub const TAG_SAMPLE: &str = "holdfast-sample";
 
 /// Tag of a Kopia snapshot that has read every file, with a hash of the volume's state from before the first read.
@@ -367,12 +362,12 @@ pub trait Repository: Send {
     fn survey_and_back_up(
         &mut self,
         requests: &[BackupRequest],
-        prepare: survey::Prepare<'_>,
+        prepare: backup::survey::Prepare<'_>,
         taken: &mut dyn FnMut(usize, &SnapshotInfo),
     ) -> Result<(), EngineError> {
         let mut requests = requests.to_vec();
         for request in &mut requests {
-            prepare(request, survey::Survey::default(), None);
+            prepare(request, backup::survey::Survey::default(), None);
         }
 
         self.back_up(&requests, taken)

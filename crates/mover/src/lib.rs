@@ -4,46 +4,33 @@
 //! 0 when the Job needs no retry, 1 on failure, and 143 on SIGTERM (handled explicitly, since it is PID 1).
 //! It never calls the Kubernetes API.
 
-mod access;
 mod backup;
-mod block;
 mod bootstrap;
 mod browse;
-mod checked_backup;
-mod credentials;
 mod delete;
 mod failure;
 mod job;
-mod journal_replay;
 mod list;
-mod location;
 mod log;
 mod maintain;
 mod marker;
-mod ownership;
+mod permissions;
 mod pin;
-mod plan;
-mod post;
-mod preflight;
-mod privileged;
-mod progress;
 mod replicate;
-mod reread;
 mod resolve;
 mod restore;
 mod run;
 mod serve;
-mod settings;
 #[cfg(test)]
 mod test_support;
 mod tree;
-mod unreadable;
 mod verify;
 mod watchdog;
 
 use holdfast_engine::Repository;
 use holdfast_protocol::outcome::Outcome;
-use settings::Settings;
+use job::settings::Settings;
+use permissions::privileged;
 use signal_hook::consts::{SIGINT, SIGTERM};
 use std::panic::catch_unwind;
 use std::process::ExitCode;

@@ -5,10 +5,10 @@
 
 use crate::backup::restore_needs_root;
 use crate::failure::{Failed, failure, operation_failed};
+use crate::job::post::ResultsClient;
+use crate::job::settings::Settings;
 use crate::log::log;
-use crate::post::ResultsClient;
 use crate::resolve::{describe, records_owners};
-use crate::settings::Settings;
 use holdfast_core::catalog::PROTECTION_LIMIT;
 use holdfast_engine::{Repository, SnapshotInfo};
 use holdfast_protocol::chunks::{self, ListedMetadata, ListedSnapshot};

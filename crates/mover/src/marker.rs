@@ -5,9 +5,9 @@
 //! files. A marker in a snapshot is restored like any other file, because the snapshot holds the incomplete files too.
 //! The application can write markers, so their contents are untrusted.
 
-use crate::access;
 use crate::failure::{Failed, operation_failed};
 use crate::log::log;
+use crate::permissions::access;
 use holdfast_engine::{EngineError, ErrorClass, MARKER_PREFIX, is_in_system_directory, is_out_of_room};
 use holdfast_protocol::ids::SnapshotId;
 use holdfast_protocol::restore::{RestoreItem, WriteOptions};

@@ -4,9 +4,9 @@
 //! the rewritten snapshot and writes nothing. If a crash left both ids, the one in the requested state is
 //! reported and neither is deleted. The operator keeps conflicting delete Jobs away.
 
+use crate::delete::plan::{self, Action};
 use crate::failure::{Failed, operation_failed};
 use crate::log::log;
-use crate::plan::{self, Action};
 use holdfast_engine::{Listing, PinChange, Repository, SnapshotInfo};
 use holdfast_protocol::outcome::OperationResult;
 use holdfast_protocol::result_codes::ResultCode;

@@ -5,7 +5,7 @@
 //! the source is checked, so that a later loss in the source cannot add to them.
 
 use crate::failure::{Failed, operation_failed};
-use crate::location;
+use crate::job::location;
 use crate::log::log;
 use holdfast_engine::kopia::{BlobTimes, Connection, Replica};
 use holdfast_engine::{Listing, Password, READ_NOTHING, Repository, SnapshotInfo};

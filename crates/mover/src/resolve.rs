@@ -5,8 +5,8 @@ use crate::log::log;
 use crate::tree;
 use holdfast_core::history::Provenance;
 use holdfast_core::restore::{Candidate, Choice, FileAccess, SearchScope, Wanted, other_names, search};
+use holdfast_engine::backup::survey::Owners;
 use holdfast_engine::files::FileKind;
-use holdfast_engine::survey::Owners;
 use holdfast_engine::{
     EngineError, Listing, Repository, SnapshotInfo, SourceId, TAG_OMITTED, is_in_system_directory,
 };

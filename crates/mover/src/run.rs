@@ -3,15 +3,17 @@
 //! Only a bootstrap without a recorded unique id may create a repository. Every other operation that opens
 //! the repository first checks its unique id.
 
+use crate::backup::checked_backup;
 use crate::bootstrap::Origin;
 use crate::failure::{Failed, failure};
+use crate::job::location;
+use crate::job::post::ResultsClient;
+use crate::job::settings::Settings;
 use crate::job::{outcome, read_spec};
 use crate::log::log;
-use crate::post::ResultsClient;
-use crate::settings::Settings;
+use crate::permissions::access;
 use crate::{
-    access, backup, bootstrap, browse, checked_backup, delete, list, location, maintain, pin, replicate,
-    resolve, restore, serve, verify,
+    backup, bootstrap, browse, delete, list, maintain, pin, replicate, resolve, restore, serve, verify,
 };
 use holdfast_engine::kopia::{Cache, Connection, Kopia};
 use holdfast_engine::restic::Restic;

@@ -4,9 +4,9 @@
 //! A stalled call cannot be cancelled, so a second thread writes the result and exits the process.
 
 use crate::failure::{Failed, failure};
+use crate::job::settings::Settings;
 use crate::job::{outcome, read_spec};
 use crate::log::log;
-use crate::settings::Settings;
 use holdfast_engine::activity::{self, Idle, Monitor};
 use holdfast_protocol::outcome::{Failure, FailureClass};
 use holdfast_protocol::work::{MoverJobSpec, Operation};
@@ -54,7 +54,7 @@ pub(crate) fn start(settings: &Settings) {
         let mut monitor = Monitor::new(deadline);
         wait_for_stall(deadline, &settings.heartbeat, || {
             // Only kopia's own user may measure and kill it.
-            crate::credentials::follow_switch()?;
+            crate::permissions::credentials::follow_switch()?;
             monitor.has_progressed()
         });
         exit_stalled(deadline, &settings);

@@ -182,7 +182,7 @@ impl Connection {
 
 /// Fails if kopia could take one of the IDs, which come from the repository, for a flag or a path.
 fn show(command: &[&str], ids: &[impl AsRef<str>]) -> Result<Call<'static>, EngineError> {
-    if !ids.iter().all(|id| super::reader::is_object_id(id.as_ref())) {
+    if !ids.iter().all(|id| super::show::is_object_id(id.as_ref())) {
         return Err(damaged("the backup has an invalid object ID"));
     }
 

@@ -5,7 +5,7 @@
 
 use super::Connection;
 use super::entry::{Entry, parse_listing};
-use super::reader::show_objects;
+use super::show::show_objects;
 use crate::EngineError;
 use crate::disk_cache::DiskCache;
 use crate::files::failed;

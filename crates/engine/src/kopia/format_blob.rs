@@ -55,7 +55,7 @@ fn read(at: &Location, blob: &str, timeout: Duration) -> Option<Vec<u8>> {
 }
 
 fn download(at: &Location, blob: &str, timeout: Duration) -> Option<Vec<u8>> {
-    let key = super::source::object_key(at.prefix(), blob)?;
+    let key = super::reader::object_key(at.prefix(), blob)?;
     let store = at.object_store().ok()?;
     let get = async { store.get(&key).await?.bytes().await };
 

@@ -2,7 +2,7 @@
 //! find the data that several sources have in common.
 
 use super::command::{Access, Call};
-use super::reader::Objects;
+use super::show::Objects;
 use super::verify::ChunkList;
 use super::{Connection, output};
 use crate::files::{Entry, failed};

@@ -1,4 +1,4 @@
-//! The Kopia engine, which drives the official kopia CLI as a child process. Restores read the repository through [`source`].
+//! The Kopia engine, which drives the official kopia CLI as a child process. Restores read the repository through [`reader`].
 //!
 //! - Reads use a read-only connection, and neither index lists nor the format blob are cached.
 //! - Only full manifest ids from a fresh listing are passed to `snapshot delete`.
@@ -37,7 +37,7 @@ mod replica;
 mod restore;
 mod sandbox;
 mod server;
-mod source;
+mod show;
 mod source_check;
 mod source_scan;
 #[cfg(test)]
@@ -45,12 +45,13 @@ mod transcript_tests;
 mod unchanged;
 mod verify;
 
-use crate::stale::{self, Risk};
-use crate::survey::{Prepare, Survey};
+use crate::backup::request;
+use crate::backup::stale::{self, Risk};
+use crate::backup::survey::{Prepare, Survey};
 use crate::{
     BackupRequest, Damage, Effort, Engine, EngineError, ErrorClass, Listing, Location, Maintainer, PIN,
     Password, PinChange, ProgressCounter, Reclaimed, RepairScope, Repository, RestoreOptions, RestorePlan,
-    SnapshotInfo, SourceId, TAG_CLUSTER, TAG_OMITTED, TAG_SNAPSHOT, request,
+    SnapshotInfo, SourceId, TAG_CLUSTER, TAG_OMITTED, TAG_SNAPSHOT,
 };
 pub use cache::Cache;
 use classify::CommandPhase;
@@ -130,7 +131,7 @@ pub struct Connection {
     backup_reads: checks::BackupReads,
     directories: directories::DirectoryCache,
     password: Password,
-    direct: OnceLock<source::Direct>,
+    direct: OnceLock<reader::Direct>,
     /// Held while `direct` is opened, which can fail.
     opening_direct: parking_lot::Mutex<()>,
 }
@@ -924,7 +925,7 @@ impl Repository for Connection {
     }
 
     fn reader(&self) -> Result<Box<dyn crate::source::Source + '_>, EngineError> {
-        Ok(Box::new(source::KopiaSource::new(
+        Ok(Box::new(reader::KopiaSource::new(
             self,
             &RestoreOptions::default(),
         )?))

@@ -2,7 +2,7 @@
 //! not report them. The rule is that of its `FindPreviousManifests`.
 
 use super::output::Manifests;
-use crate::stale::{self, Risk};
+use crate::backup::stale::{self, Risk};
 use crate::{Listing, SnapshotInfo, SourceId};
 
 /// Tag that identifies the parent whose files the backup has checked.

@@ -1,7 +1,7 @@
 //! Maps a Kopia snapshot to the target of a restore.
 
 use super::command::{Access, Call};
-use super::source::KopiaSource;
+use super::reader::KopiaSource;
 use super::{Connection, check_manifest_ids, entry, memory, output, unchanged};
 use crate::files::{CONTEXT, Entry, Reader};
 use crate::restore::Coverage;

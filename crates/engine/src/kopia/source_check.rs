@@ -3,7 +3,7 @@
 //! The check of a central mover ignores all exclusions, so it does not depend on which entries kopia reads. Its source is a
 //! private copy, which cannot change afterwards. Other movers check only the directories that [`super::source_scan`] visits.
 
-use crate::survey::display;
+use crate::backup::survey::display;
 use crate::{EngineError, ErrorClass};
 use rayon::prelude::*;
 use std::path::{Component, Path, PathBuf};

@@ -7,10 +7,10 @@
 
 use super::policy::Files;
 use super::source_check::SourceCheck;
-use crate::exclusions::{Directory, is_cache};
+use crate::backup::exclusions::{Directory, is_cache};
+use crate::backup::stale::Risk;
+use crate::backup::survey::{Survey, allocated, display};
 use crate::fs_type::BTRFS;
-use crate::stale::Risk;
-use crate::survey::{Survey, allocated, display};
 use crate::{BackupOptions, EngineError, ErrorClass, is_in_system_directory};
 use holdfast_protocol::metadata::{BackupMetadata, VolumeRead};
 use holdfast_protocol::work::EngineKind;

@@ -1,9 +1,10 @@
 //! Converts between rustic's snapshot and error types and this crate's.
 
 use super::bucket::class_of;
+use crate::backup::request;
 use crate::{
     BackupRequest, EngineError, ErrorClass, PIN, PinChange, Sizes, SnapshotInfo, SourceId, TAG_CLUSTER,
-    TAG_PIN, TAG_SNAPSHOT, request,
+    TAG_PIN, TAG_SNAPSHOT,
 };
 use holdfast_protocol::ids::SnapshotId;
 use jiff::{Timestamp, tz::TimeZone};

@@ -26,10 +26,11 @@ mod tree_cache;
 mod verify;
 mod writer;
 
+use crate::backup::request;
 use crate::{
     BackupRequest, Damage, Effort, Engine, EngineError, ErrorClass, KnownSnapshots, Listing, Location,
     Maintainer, Password, PinChange, ProgressCounter, Reclaimed, RepairScope, Repository, RestoreOptions,
-    RestorePlan, SnapshotInfo, SourceId, request,
+    RestorePlan, SnapshotInfo, SourceId,
 };
 use convert::failed;
 use holdfast_protocol::ids::{RepositoryId, SnapshotId};
@@ -434,7 +435,7 @@ impl Repository for Connection {
     fn survey_and_back_up(
         &mut self,
         requests: &[BackupRequest],
-        prepare: crate::survey::Prepare<'_>,
+        prepare: crate::backup::survey::Prepare<'_>,
         taken: &mut dyn FnMut(usize, &SnapshotInfo),
     ) -> Result<(), EngineError> {
         if requests.is_empty() {

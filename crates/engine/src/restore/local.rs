@@ -40,7 +40,7 @@ pub(crate) fn have_chunks(
         .collect::<Result<_, _>>()?;
 
     let has_all = |path: &Path, extents: &[Extent]| {
-        let file = crate::sample::open(path)
+        let file = crate::backup::sample::open(path)
             .ok()
             .map(Handle)
             .and_then(LocalFile::new);

@@ -1,10 +1,10 @@
 //! The steps of a restore, and the rule that chooses how a file is written (`docs/design/writer.md#plan`).
 
 use super::links::LinkGroup;
+use crate::backup::survey::{BLOCK, allocated, dense_size};
 use crate::files::Entry;
 use crate::restore::local::{has_size_and_time, has_time};
 use crate::restore::{EarlierAttempt, Existing, RestoreOptions};
-use crate::survey::{BLOCK, allocated, dense_size};
 use serde::{Deserialize, Serialize};
 use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt as _;

@@ -5,12 +5,13 @@
 
 use super::{Action, Change, Comparison, RestorePlan, Step};
 use crate::attributes::explicit;
+use crate::backup::survey;
 use crate::files::Entry;
 use crate::restore::PlanError;
 use crate::restore::local::has_size_and_time;
 use crate::restore::target::Handle;
 use crate::restore::walk::{MANY_DIRECTORIES, Visit};
-use crate::{MARKER_PREFIX, is_in_system_directory, survey};
+use crate::{MARKER_PREFIX, is_in_system_directory};
 use holdfast_protocol::restore::{AffectedFiles, AttributeLoss, ExpectedChanges, Losses, Rejection};
 use parking_lot::Mutex;
 use rayon::prelude::*;

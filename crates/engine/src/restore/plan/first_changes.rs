@@ -2,8 +2,8 @@
 
 use super::decide::{Action, Method, Step};
 use crate::MARKER_PREFIX;
+use crate::backup::survey::allocated;
 use crate::restore::local::has_size_and_time;
-use crate::survey::allocated;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::fs::Metadata;

@@ -1,8 +1,8 @@
 //! Reads how much the filesystem of a restore's target can still store.
 
+use crate::backup::survey::BLOCK;
 use crate::files::FileKind;
 use crate::fs_type::{BTRFS, CIFS, EXT4, FUSE, SMB2, TMPFS, XFS, ZFS};
-use crate::survey::BLOCK;
 use rustix::fs::{FsWord, NFS_SUPER_MAGIC, StatVfs, statfs, statvfs};
 use rustix::process::geteuid;
 use std::fs;

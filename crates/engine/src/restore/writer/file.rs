@@ -4,13 +4,13 @@
 
 use super::output::Output;
 use super::{Writer, metadata};
+use crate::backup::survey::allocated;
 use crate::files::{FileKind, OwnerAndMode};
 use crate::restore::Attribute;
 use crate::restore::download::Extent;
 use crate::restore::local::{LocalFile, has_size, has_type};
 use crate::restore::plan::{Method, Step, Update};
 use crate::restore::target::{Handle, OWNER_READ_WRITE};
-use crate::survey::allocated;
 use parking_lot::Mutex;
 use rayon::prelude::*;
 use rustix::fs::{Mode, mknodat};

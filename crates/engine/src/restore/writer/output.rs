@@ -1,8 +1,8 @@
 //! Writes bytes at any offset of a regular file. Leaves holes for zeros, and skips the blocks that the file already has.
 
+use crate::backup::survey::BLOCK;
 use crate::restore::local::is_zero;
 use crate::restore::target::{Handle, OWNER_READ_WRITE, is_denied};
-use crate::survey::BLOCK;
 use rustix::fs::{Access, Advice, FallocateFlags, OFlags, fadvise, fallocate};
 use std::ffi::OsStr;
 use std::fs::File;

@@ -1,9 +1,9 @@
 //! Explains a backup that file permissions made fail: who owns the files, and which setting lets the Job read them.
 
-use crate::access::{self, Entry};
-use crate::credentials;
 use crate::failure::{failure, failure_of};
-use holdfast_engine::survey::Survey;
+use crate::permissions::access::{self, Entry};
+use crate::permissions::credentials;
+use holdfast_engine::backup::survey::Survey;
 use holdfast_engine::{EngineError, ErrorClass};
 use holdfast_protocol::outcome::Failure;
 use holdfast_protocol::work::{BackupItem, EngineKind};

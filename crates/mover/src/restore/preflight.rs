@@ -1,9 +1,9 @@
 //! Checks, without changing the target, that the repository has the data that a restore needs
 //! (`docs/design/backups.md#checks-before-writing`).
 
-use crate::access;
 use crate::failure::Failed;
 use crate::log::log;
+use crate::permissions::access;
 use holdfast_engine::{DataToRead, Repository, SnapshotInfo, is_in_system_directory, outage};
 use holdfast_protocol::restore::{DataCheck, RestoreItem};
 use std::path::Path;

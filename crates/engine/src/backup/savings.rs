@@ -1,6 +1,6 @@
 //! Measures why files occupy less room than their size: because of holes, or because the filesystem compresses them.
 
-use crate::survey::{allocated, dense_size};
+use crate::backup::survey::{allocated, dense_size};
 use holdfast_protocol::work::EngineKind;
 use rustix::fs::{Mode, OFlags, SeekFrom, seek};
 use std::fs::Metadata;

@@ -5,14 +5,16 @@
 //! failed alone. Results come only from a listing made after the last deletion; if that fails, nothing is
 //! confirmed.
 
+pub(crate) mod plan;
+
 use crate::failure::{Failed, failure_of, operation_failed};
 use crate::log::log;
-use crate::plan::{self, BatchPlan};
 use holdfast_engine::{EngineError, ErrorClass, Repository};
 use holdfast_protocol::ids::SnapshotId;
 use holdfast_protocol::outcome::{Failure, MISSING_LIMIT, OperationResult};
 use holdfast_protocol::result_codes::{self, ResultCode};
 use holdfast_protocol::work::BatchMember;
+use plan::BatchPlan;
 use std::collections::{BTreeMap, VecDeque};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 

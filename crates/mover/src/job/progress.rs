@@ -1,7 +1,7 @@
 //! Reports the progress of a blocking backup or restore from a second thread (`docs/design/backups.md#progress`).
 
+use crate::job::post::ResultsClient;
 use crate::log::log;
-use crate::post::ResultsClient;
 use holdfast_core::units;
 use holdfast_engine::ProgressCounter;
 use holdfast_engine::activity::Idle;

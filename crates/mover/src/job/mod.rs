@@ -1,12 +1,17 @@
 //! Reads a Job's input, the job spec, and writes its output: the termination message and the exit code.
 
+pub(crate) mod location;
+pub(crate) mod post;
+pub(crate) mod progress;
+pub(crate) mod settings;
+
 use crate::failure::{Failed, failure};
-use crate::settings::Settings;
 use holdfast_protocol::ids::RepositoryId;
 use holdfast_protocol::outcome::{Failure, FailureClass, OperationResult, Outcome};
 use holdfast_protocol::restore::RestoreResult;
 use holdfast_protocol::result_codes::ResultCode;
 use holdfast_protocol::work::{MoverJobSpec, Operation};
+use settings::Settings;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 

@@ -5,7 +5,7 @@
 //! snapshots that an earlier attempt has saved, and to all backups in a repository with known damage.
 
 use crate::log::log;
-use holdfast_engine::survey::Prepare;
+use holdfast_engine::backup::survey::Prepare;
 use holdfast_engine::{
     BackupRequest, Damage, DataToRead, EngineError, ErrorClass, Listing, READ_ALL, READ_NOTHING, RepairScope,
     Repository, SnapshotInfo, outage,

@@ -4,14 +4,14 @@
 //! The switch suits every repository, and costs nothing on a local volume, because the process keeps its capabilities. An
 //! NFS server sees only the user, so the Job stays root if its volume needs that and the repository allows it.
 
-use crate::access::{self, LIST, READ_WRITE};
-use crate::credentials::{self, Switch, as_user};
 use crate::failure::operation_failed;
+use crate::job::location;
 use crate::job::read_spec;
-use crate::location;
+use crate::job::settings::Settings;
 use crate::log::log;
-use crate::ownership::{self, Probe};
-use crate::settings::Settings;
+use crate::permissions::access::{self, LIST, READ_WRITE};
+use crate::permissions::credentials::{self, Switch, as_user};
+use crate::permissions::ownership::{self, Probe};
 use holdfast_protocol::REPOSITORY_DIR;
 use holdfast_protocol::outcome::Failure;
 use holdfast_protocol::restore::RestoreItem;

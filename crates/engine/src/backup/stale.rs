@@ -220,7 +220,7 @@ fn have_same_contents(source: &dyn Source, files: &[UnchangedFile<'_>]) -> Resul
 
     let mut local = Checksum::default();
     for file in files {
-        crate::sample::open(file.path)
+        crate::backup::sample::open(file.path)
             .and_then(|opened| io::copy(&mut opened.take(file.stored.size), &mut local))
             .map_err(|cause| failed(&format!("{:?}: {cause}", file.path)))?;
     }

@@ -1,7 +1,7 @@
 //! Checks whether the Job's user has the permissions that a restore or a backup needs.
 
-use crate::credentials::{ROOT, current_user};
 use crate::failure::{Failed, failure, operation_failed, rejected};
+use crate::permissions::credentials::{ROOT, current_user};
 pub(crate) use holdfast_engine::is_denied;
 use holdfast_engine::{PlanError, is_in_system_directory};
 use holdfast_protocol::outcome::{FailureClass, OperationResult};

@@ -2,7 +2,7 @@
 //! (`docs/design/engines.md#changes-that-keep-the-modification-time`).
 
 use crate::log::log;
-use holdfast_engine::sample::Candidates;
+use holdfast_engine::backup::sample::Candidates;
 use holdfast_engine::{BackupRequest, SnapshotInfo, TAG_SAMPLE};
 use holdfast_protocol::metadata::BackupMetadata;
 use holdfast_protocol::work::EngineKind;

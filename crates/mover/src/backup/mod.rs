@@ -4,13 +4,18 @@
 //! instead of taken again. Each committed snapshot is logged as a JSON line, `{"taken": …}`. Older snapshots
 //! of the same sources that disappear during the run are reported too.
 
-use crate::checked_backup::{self, Reading};
+pub(crate) mod checked_backup;
+mod journal_replay;
+mod reread;
+mod unreadable;
+
 use crate::failure::{Failed, failure, failure_of};
+use crate::job::post::ResultsClient;
+use crate::job::progress::with_progress;
 use crate::log::log;
-use crate::post::ResultsClient;
-use crate::progress::with_progress;
+use checked_backup::Reading;
 use holdfast_core::restore::{FileAccess, SKIP_SAFETY_BACKUP, Users};
-use holdfast_engine::survey::{Prepare, Survey};
+use holdfast_engine::backup::survey::{Prepare, Survey};
 use holdfast_engine::{
     BackupRequest, EngineError, ErrorClass, Listing, ProgressCounter, Repository, SnapshotInfo, TAG_OMITTED,
 };
@@ -39,7 +44,7 @@ pub(crate) fn run(
 ) -> Result<OperationResult, Failed> {
     reject_duplicates(items)?;
     for item in items.iter().filter(|item| item.check_journal_replay) {
-        crate::journal_replay::check(&item.read_from)?;
+        journal_replay::check(&item.read_from)?;
     }
 
     let before = match common_source(items) {
@@ -77,10 +82,7 @@ pub(crate) fn run(
     };
     match done {
         Ok(()) => Ok(result),
-        Err(error) => Err(Failed::new(
-            crate::unreadable::explain(&error, items, engine),
-            result,
-        )),
+        Err(error) => Err(Failed::new(unreadable::explain(&error, items, engine), result)),
     }
 }
 
@@ -316,7 +318,7 @@ fn record_survey(
         metadata.attributes_omitted = survey.attributes_omitted;
         metadata.expanded_bytes = survey.expanded_bytes;
         request.tags.extend([metadata.tag()]);
-        crate::reread::if_stale(request, survey.candidates, parent, engine);
+        reread::if_stale(request, survey.candidates, parent, engine);
     }
 }
 

@@ -3,9 +3,9 @@
 //! A file server may deny or ignore a change of owner, and may still give every user access. Only an access as that user
 //! tells these cases apart.
 
-use crate::access::{self, READ_WRITE};
-use crate::credentials::{self, ROOT, as_user};
 use crate::failure::{Failed, rejected};
+use crate::permissions::access::{self, READ_WRITE};
+use crate::permissions::credentials::{self, ROOT, as_user};
 use holdfast_protocol::restore::{Rejection, RestoreItem};
 use std::fs::{self, File};
 use std::io;

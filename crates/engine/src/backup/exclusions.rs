@@ -1,6 +1,6 @@
 //! Predicts which entries of a source a backup excludes because of ignore rules, ignore files or cache directory tags.
 
-use crate::request;
+use crate::backup::request;
 use ignore::gitignore::{Gitignore, GitignoreBuilder};
 use rustix::fs::{Mode, OFlags};
 use std::fs::File;

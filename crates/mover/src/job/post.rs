@@ -4,8 +4,8 @@
 //! redirects. The token is re-read for every request, because the kubelet rotates it.
 
 use crate::failure::operation_failed;
+use crate::job::settings::Settings;
 use crate::log::log;
-use crate::settings::Settings;
 use holdfast_protocol::chunks;
 use holdfast_protocol::outcome::Failure;
 use holdfast_protocol::progress::{Progress, progress_path};

@@ -4,7 +4,7 @@
 //! it has only the data of an earlier attempt of the same restore.
 
 use crate::failure::{Failed, failure_of, incomplete, rejected};
-use crate::preflight::{self, TargetState};
+use crate::restore::preflight::{self, TargetState};
 use holdfast_engine::block::{ACCESS_ADVICE, Device, IMAGE, Image, is_device};
 use holdfast_engine::{ProgressCounter, Repository, Restored, SnapshotInfo, outage};
 use holdfast_protocol::metadata::BackupMetadata;

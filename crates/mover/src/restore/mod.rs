@@ -6,18 +6,19 @@
 //! logged and counted. A restore that has the volume to itself continues where its last attempt stopped
 //! (`docs/design/writer.md#resuming`).
 
-use crate::access;
-use crate::block;
-use crate::credentials;
+mod block;
+mod preflight;
+
 use crate::failure::{Failed, failure_of, incomplete, operation_failed, reject_if_permanent, rejected};
+use crate::job::post::ResultsClient;
+use crate::job::progress::with_progress;
+use crate::job::settings::Settings;
 use crate::log::log;
 use crate::marker::{self, Marker};
-use crate::ownership;
-use crate::post::ResultsClient;
-use crate::preflight::{self, TargetState};
-use crate::progress::with_progress;
+use crate::permissions::access;
+use crate::permissions::credentials;
+use crate::permissions::ownership;
 use crate::resolve::{ensure_all_readable, find_by_id};
-use crate::settings::Settings;
 use crate::tree;
 use holdfast_core::units;
 use holdfast_engine::{
@@ -33,6 +34,7 @@ use holdfast_protocol::restore::{
 };
 use holdfast_protocol::work::ResultsEndpoint;
 use jiff::Timestamp;
+use preflight::TargetState;
 use std::cmp::Reverse;
 use std::ffi::OsString;
 use std::os::unix::fs::MetadataExt as _;

@@ -1,10 +1,10 @@
 //! Scans a source before its backup for what a restore has to know in advance: who owns the files, and how much room
 //! holes and compression save. Read errors are left for the engine to report.
 
-use crate::exclusions::{Directory, is_cache};
-use crate::sample::Candidates;
-use crate::savings::Savings;
-use crate::stale::{RecentFiles, Risk};
+use crate::backup::exclusions::{Directory, is_cache};
+use crate::backup::sample::Candidates;
+use crate::backup::savings::Savings;
+use crate::backup::stale::{RecentFiles, Risk};
 use crate::{BackupOptions, BackupRequest, SYSTEM_DIRECTORIES, SnapshotInfo};
 use holdfast_protocol::metadata::{BackupUser, OWNERS_LIMIT};
 use holdfast_protocol::work::EngineKind;

@@ -1,0 +1,8 @@
+//! The steps of a backup that both engines share: validating the request, and inspecting the volume before it is read.
+
+pub(crate) mod exclusions;
+pub(crate) mod request;
+pub mod sample;
+pub mod savings;
+pub(crate) mod stale;
+pub mod survey;
