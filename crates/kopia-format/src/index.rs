@@ -7,7 +7,7 @@ use crate::id::HASH_BYTES;
 use crate::index_blob::number;
 use crate::{ContentId, Error, ObjectId};
 use std::collections::{BTreeSet, HashMap};
-use std::fs::File;
+use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
@@ -114,6 +114,7 @@ struct StoredRun {
 
 impl StoredRun {
     fn write(directory: &Path, records: &[Record]) -> io::Result<Self> {
+        fs::create_dir_all(directory)?;
         let mut file = tempfile::tempfile_in(directory)?;
         file.write_all(records.as_flattened())?;
         Ok(Self {
@@ -211,7 +212,7 @@ pub struct IndexBuilder {
 }
 
 impl IndexBuilder {
-    /// An index of more than a million entries creates temporary files in `directory`.
+    /// An index of more than a million entries creates temporary files in `directory`, which need not exist.
     #[must_use]
     pub fn new(directory: &Path) -> Self {
         Self {

@@ -3,14 +3,18 @@
 
 use crate::id::HASH_BYTES;
 use crate::{ContentId, Error};
-use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
+use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, MAX_TAG_LEN, NONCE_LEN, Nonce, UnboundKey};
 use aws_lc_rs::{hkdf, hmac};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
+use std::io;
 
 /// The blob with the unique ID in plain JSON, and the keys and parameters, which the password encrypts.
 pub const FORMAT_BLOB: &str = "kopia.repository";
+
+/// The bytes that encryption adds to a content or an index blob.
+pub(crate) const SEAL_BYTES: usize = NONCE_LEN + MAX_TAG_LEN;
 
 const KEY_BYTES: usize = 32;
 /// kopia's value of scrypt's parameter N, which takes 64 MiB. A repository cannot ask for more.
@@ -139,6 +143,12 @@ impl Keys {
     #[must_use]
     pub fn matches(&self, id: &ContentId, bytes: &[u8]) -> bool {
         self.hash.hash(bytes).as_bytes()[..HASH_BYTES] == *id.hash()
+    }
+
+    /// Whether `copy` can be read, and is the plaintext of the index blob whose name has this `hash`.
+    pub(crate) fn has_hash(&self, mut copy: impl io::Read, hash: &[u8]) -> bool {
+        let mut state = self.hash.to_state();
+        io::copy(&mut copy, &mut state).is_ok() && state.finalize().as_bytes()[..HASH_BYTES] == *hash
     }
 
     /// Decrypts, in place, the content or index blob whose name has this `hash`. `None` if it is not authentic.

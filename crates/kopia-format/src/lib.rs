@@ -6,7 +6,7 @@
 //! |---|---|---|
 //! | Blob | `storage` | A file or an S3 object |
 //! | Content | `keys`, `repository` | kopia's term for a chunk. It is encrypted in a *pack* blob, and its ID is a keyed hash of the plaintext |
-//! | Index | `epoch`, `index_blob`, `index` | Says where each content is |
+//! | Index | `epoch`, `index_blob`, `index_cache`, `index` | Says where each content is |
 //! | Object | `object` | A file, a symlink's target or a directory listing, which consists of contents |
 //! | Manifest | `manifest` | The record of a snapshot, which names its root object |
 //!
@@ -16,6 +16,7 @@ mod epoch;
 mod id;
 mod index;
 mod index_blob;
+mod index_cache;
 mod keys;
 mod manifest;
 mod object;
@@ -27,6 +28,7 @@ mod tests;
 
 pub use id::{ContentId, ObjectId};
 pub use index::{Index, IndexBuilder, IndexEntry, Location};
+pub use index_cache::IndexCache;
 pub use keys::{FORMAT_BLOB, Keys};
 pub use object::{Chunk, MAX_CHUNK_BYTES, parse_chunk_list, read_objects};
 pub use parallel::try_in_parallel;

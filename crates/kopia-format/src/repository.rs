@@ -3,8 +3,8 @@
 use crate::epoch::{self, LiveIndexes};
 use crate::id::HASH_BYTES;
 use crate::{
-    Blob, ContentId, Error, Index, IndexBuilder, Keys, Location, MAX_CHUNK_BYTES, ObjectId, Storage,
-    index_blob, manifest, try_in_parallel,
+    Blob, ContentId, Error, Index, IndexBuilder, IndexCache, Keys, Location, MAX_CHUNK_BYTES, ObjectId,
+    Storage, index_blob, manifest, try_in_parallel,
 };
 use parking_lot::{Mutex, RwLock};
 use std::ops::{Range, RangeInclusive};
@@ -30,6 +30,7 @@ pub struct Repository {
     storage: Box<dyn Storage>,
     keys: Keys,
     temporary_directory: PathBuf,
+    cache: Option<IndexCache>,
     /// The blobs from which `index` was built. Its lock is held during a reload.
     loaded: Mutex<LiveIndexes>,
     index: RwLock<Arc<Index>>,
@@ -53,13 +54,21 @@ struct Request {
 impl Repository {
     /// Loads the index. Beyond a million contents, it takes 42 bytes for each in `temporary_directory`.
     ///
+    /// The storage's listing always decides which index blobs count. A blob is downloaded unless `cache` has it.
+    ///
     /// # Errors
     /// As for [`Self::reload`].
-    pub fn open(storage: Box<dyn Storage>, keys: Keys, temporary_directory: &Path) -> Result<Self, Error> {
+    pub fn open(
+        storage: Box<dyn Storage>,
+        keys: Keys,
+        temporary_directory: &Path,
+        cache: Option<IndexCache>,
+    ) -> Result<Self, Error> {
         let repository = Self {
             storage,
             keys,
             temporary_directory: temporary_directory.to_owned(),
+            cache,
             loaded: Mutex::default(),
             index: RwLock::default(),
         };
@@ -106,6 +115,10 @@ impl Repository {
         let invalid = || Error::invalid("index", &blob.name);
         if blob.bytes > MAX_INDEX_BLOB_BYTES {
             return Err(invalid());
+        }
+
+        if let Some(plain) = self.cache.as_ref().and_then(|cache| cache.get(blob, &self.keys)) {
+            return index_blob::parse(&plain, &mut builder.lock());
         }
 
         let hash = hash_in_name(&blob.name).ok_or_else(invalid)?;

@@ -162,6 +162,11 @@ fn checks_data(operation: &Operation) -> bool {
     matches!(operation, Operation::Verify { .. } | Operation::Replicate(_))
 }
 
+/// Whether the operation only reads a backup whose ID it knows. The check for a safety backup also reads kopia's policy.
+fn can_finish_without_kopia(operation: &Operation) -> bool {
+    matches!(operation, Operation::Restore { item } if !(item.dry_run && item.check_safety_backup))
+}
+
 fn configure_engine(spec: &MoverJobSpec, settings: &Settings) -> Box<dyn Engine> {
     let repository = &spec.repository;
     // An intact copy in a persistent cache would hide damage in the repository.
@@ -185,6 +190,7 @@ fn configure_engine(spec: &MoverJobSpec, settings: &Settings) -> Box<dyn Engine>
             format: repository.kopia.clone().unwrap_or_default(),
             throttle: repository.throttle.unwrap_or_default(),
             central: spec.central,
+            connects_on_demand: can_finish_without_kopia(&spec.operation),
         }),
         EngineKind::Restic => Box::new(Restic),
     }

@@ -4,12 +4,12 @@
 
 use super::command::{Access, Call};
 use super::{Connection, memory};
-use crate::EngineError;
+use crate::{EngineError, ErrorClass};
+use holdfast_kopia_format::IndexCache;
 use holdfast_protocol::work::CacheSizes;
 use serde_json::Value;
 use std::ffi::OsString;
-use std::path::{Path, PathBuf};
-use std::{fs, io};
+use std::path::PathBuf;
 
 /// For fewer chunks, starting a process takes longer than requesting each.
 pub(super) const MIN_PREFETCHED_CHUNKS: u64 = 200;
@@ -19,13 +19,6 @@ pub(super) const PREFETCH_MEMORY: u64 = 256 << 20;
 const INDEX_BYTES_PER_CHUNK: u64 = 32 << 10;
 /// A smaller cache cannot hold a pack of the default size while the next pack is downloaded.
 const MIN_PREFETCH_CACHE_BYTES: u64 = 64 << 20;
-
-/// The size of the repository's indexes in the cache `directory`.
-fn index_bytes(directory: &Path) -> io::Result<u64> {
-    fs::read_dir(directory.join("indexes"))?
-        .map(|entry| Ok(entry?.metadata()?.len()))
-        .sum()
-}
 
 /// Settings of kopia's local cache.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -53,6 +46,23 @@ impl Cache {
 }
 
 impl Connection {
+    pub(super) fn index_cache(&self) -> IndexCache {
+        IndexCache::new(&self.session.cache)
+    }
+
+    /// Removes the corrupt index blobs from a persistent cache. kopia would report the packs that they name as missing.
+    /// Does nothing for an unusual format, whose hash only kopia computes.
+    pub(super) fn clean_index_cache(&self, context: &str) -> Result<(), EngineError> {
+        let Ok(keys) = self.keys() else {
+            return Ok(());
+        };
+
+        self.index_cache().remove_corrupt(&keys).map_err(|cause| {
+            let why = format!("a corrupt file cannot be removed from the cache ({cause})");
+            EngineError::new(ErrorClass::Failed, context, why, "Delete the Job's cache PVC")
+        })
+    }
+
     /// The hard limit of the cache for the contents of files.
     pub(super) fn content_cache_bytes(&self) -> u64 {
         let sizes = self.settings.cache.as_ref().map(|cache| cache.sizes);
@@ -79,7 +89,7 @@ impl Connection {
     /// Whether kopia should download this many chunks into its cache before it reads them.
     pub(super) fn may_prefetch(&self, chunks: u64) -> bool {
         chunks >= MIN_PREFETCHED_CHUNKS
-            && chunks >= index_bytes(&self.session.cache).unwrap_or(0) / INDEX_BYTES_PER_CHUNK
+            && chunks >= self.index_cache().bytes() / INDEX_BYTES_PER_CHUNK
             && self.content_cache_bytes() >= MIN_PREFETCH_CACHE_BYTES
             && self.at.directory().is_none()
             // kopia throttles each process separately, so each new process could exceed the limit.

@@ -8,7 +8,7 @@
 //!   caller is PID 1.
 
 use super::classify::{self, CommandPhase};
-use super::{progress, sandbox};
+use super::{OPEN_CONTEXT, layout, progress, sandbox};
 use crate::activity::{self, Idle};
 use crate::backend::KopiaStorage;
 use crate::{EngineError, ErrorClass, Location, Password};
@@ -126,6 +126,8 @@ pub(super) struct Session {
     pub(super) storage: KopiaStorage,
     /// Applies to the calls that are [`Call::throttled`].
     pub(super) throttle: Throttle,
+    /// The arguments of a `repository connect` that has to precede the next command. Its lock is held while that runs.
+    pending_connect: Mutex<Option<Vec<OsString>>>,
 }
 
 /// Output of a finished command.
@@ -151,6 +153,8 @@ pub(super) struct Call<'a> {
     /// Only for optional work and probes. Any other command runs for as long as it makes progress.
     pub(super) timeout: Option<Duration>,
     is_throttled: bool,
+    /// False for the pending `repository connect` itself.
+    needs_connection: bool,
     /// Setting this flag ends the command like a timeout.
     pub(super) cancel: Option<&'a AtomicBool>,
     /// Standard input.
@@ -175,6 +179,7 @@ impl<'a> Call<'a> {
             arguments: arguments.into_iter().map(Into::into).collect(),
             timeout: None,
             is_throttled: false,
+            needs_connection: true,
             cancel: None,
             stdin: None,
             stderr_limit: STDERR_LIMIT,
@@ -272,9 +277,33 @@ impl Session {
             binary,
             cache: cache.unwrap_or_else(|| home.path().join("cache")),
             throttle: Throttle::default(),
+            pending_connect: Mutex::default(),
             home,
             storage,
         })
+    }
+
+    /// Makes the first command run `repository connect` with these `arguments` before itself.
+    pub(super) fn connect_on_demand(&mut self, arguments: Vec<OsString>) {
+        *self.pending_connect.get_mut() = Some(arguments);
+    }
+
+    /// Runs the pending `repository connect`, if there is one. After a failure, it stays pending.
+    fn ensure_connected(&self) -> Result<(), EngineError> {
+        let mut pending = self.pending_connect.lock();
+        let Some(arguments) = &*pending else {
+            return Ok(());
+        };
+
+        // kopia would write into the empty mount point of a lost volume.
+        self.at.directory().map_or(Ok(()), layout::require_repository)?;
+        let mut call = Call::new(OPEN_CONTEXT, Access::ReadOnly, arguments);
+        call.needs_connection = false;
+        // The password has opened this repository, so a missing or another one is a change during the Job.
+        self.run_in(CommandPhase::Working, &call)?;
+
+        *pending = None;
+        Ok(())
     }
 
     fn config_path(&self, access: Access) -> PathBuf {
@@ -284,6 +313,7 @@ impl Session {
     /// The connection's config file with the bandwidth limits. Short commands run without them, because kopia
     /// reserves 20 MB to read the format blob, so that under a low limit every process waits for many seconds.
     pub(super) fn throttled_config(&self, context: &str, access: Access) -> Result<PathBuf, EngineError> {
+        self.ensure_connected()?;
         let original = self.config_path(access);
         if self.throttle == Throttle::default() {
             return Ok(original);
@@ -307,6 +337,7 @@ impl Session {
         access: Access,
         edit: impl FnOnce(&mut Map<String, Value>),
     ) -> Result<(), EngineError> {
+        self.ensure_connected()?;
         let from = self.config_path(Access::ReadOnly);
         let to = self.config_path(access);
         copy_config(context, &from, &to, edit)
@@ -371,6 +402,10 @@ impl Session {
     }
 
     fn spawn(&self, call: &Call<'_>) -> Result<KillOnDrop, EngineError> {
+        if call.needs_connection {
+            self.ensure_connected()?;
+        }
+
         let run_error = |cause| self.run_error(call, &cause);
         let config = if call.is_throttled {
             self.throttled_config(call.context, call.access)?

@@ -57,7 +57,7 @@ pub use cache::Cache;
 use classify::CommandPhase;
 pub use command::BINARY_VARIABLE;
 use command::{Access, Call, Session};
-use holdfast_kopia_format::FORMAT_BLOB;
+use holdfast_kopia_format::{FORMAT_BLOB, Keys};
 use holdfast_protocol::ids::{RepositoryId, SnapshotId};
 use holdfast_protocol::work::{KopiaFormat, Throttle, VerifyTuning};
 use jiff::Timestamp;
@@ -77,6 +77,8 @@ use std::sync::OnceLock;
 use std::sync::atomic::AtomicBool;
 
 const IDS_PER_CALL: usize = 200;
+
+const OPEN_CONTEXT: &str = "cannot open the repository";
 
 const LIST: [&str; 5] = [
     "snapshot",
@@ -109,6 +111,9 @@ pub struct Kopia {
     pub throttle: Throttle,
     /// Whether backups read the volumes of tenants who must not obtain the repository's keys or each other's data.
     pub central: bool,
+    /// Whether [`Engine::open`] checks the password itself where it can, so that kopia connects only before its first
+    /// command. This is slower for an operation that always runs kopia.
+    pub connects_on_demand: bool,
 }
 
 /// What `snapshot create` reads.
@@ -131,6 +136,7 @@ pub struct Connection {
     backup_reads: checks::BackupReads,
     directories: directories::DirectoryCache,
     password: Password,
+    keys: OnceLock<Result<Keys, holdfast_kopia_format::Error>>,
     direct: OnceLock<reader::Direct>,
     /// Held while `direct` is opened, which can fail.
     opening_direct: parking_lot::Mutex<()>,
@@ -138,16 +144,26 @@ pub struct Connection {
 
 impl Engine for Kopia {
     fn open(&self, at: &Location, password: &Password) -> Result<Box<dyn Repository>, EngineError> {
-        const CONTEXT: &str = "cannot open the repository";
-
         if let Some(path) = at.directory() {
-            check_directory(CONTEXT, path)?;
+            check_directory(OPEN_CONTEXT, path)?;
         }
 
         let mut connection = Connection::new(self, at, password)?;
-        connection.probe(CONTEXT)?;
-        connection.open(CONTEXT, CommandPhase::Connecting)?;
-        connection.record_unique_id(CONTEXT)?;
+        let has_earlier_cache = connection.index_cache().bytes() > 0;
+
+        if self.connects_on_demand && connection.unlock_without_kopia() {
+            let arguments = connection.read_only_arguments();
+            connection.session.connect_on_demand(arguments);
+        } else {
+            // Only kopia reports why a repository cannot be opened.
+            connection.probe(OPEN_CONTEXT)?;
+            connection.open(OPEN_CONTEXT, CommandPhase::Connecting)?;
+            connection.record_unique_id(OPEN_CONTEXT)?;
+        }
+
+        if has_earlier_cache {
+            connection.clean_index_cache(OPEN_CONTEXT)?;
+        }
         Ok(Box::new(connection))
     }
 
@@ -234,8 +250,12 @@ impl Connection {
     fn new(engine: &Kopia, at: &Location, password: &Password) -> Result<Self, EngineError> {
         let at = match at.directory() {
             Some(path) => Location::Directory(std::path::absolute(path).map_err(|cause| {
-                let context = "cannot open the repository";
-                EngineError::new(ErrorClass::Failed, context, cause, "Check the repository's path")
+                EngineError::new(
+                    ErrorClass::Failed,
+                    OPEN_CONTEXT,
+                    cause,
+                    "Check the repository's path",
+                )
             })?),
             // Without the region, every kopia process asks for it, and `format_blob` signs for the wrong one.
             None => at.with_region(),
@@ -257,6 +277,7 @@ impl Connection {
             backup_reads: checks::BackupReads::default(),
             directories: directories::DirectoryCache::default(),
             password: password.clone(),
+            keys: OnceLock::new(),
             direct: OnceLock::new(),
             opening_direct: parking_lot::Mutex::default(),
         })
@@ -276,13 +297,17 @@ impl Connection {
         arguments
     }
 
-    /// Connects for reading.
-    fn open(&self, context: &str, phase: CommandPhase) -> Result<(), EngineError> {
+    /// Arguments of `repository connect`.
+    fn read_only_arguments(&self) -> Vec<OsString> {
         let mut arguments = self.connection_arguments("connect");
         arguments.push("--readonly".into());
-        self.session
-            .run_in(phase, &Call::new(context, Access::ReadOnly, arguments))
-            .map(drop)
+        arguments
+    }
+
+    /// Connects for reading.
+    fn open(&self, context: &str, phase: CommandPhase) -> Result<(), EngineError> {
+        let call = Call::new(context, Access::ReadOnly, self.read_only_arguments());
+        self.session.run_in(phase, &call).map(drop)
     }
 
     /// Fails fast on a missing directory, where kopia would retry for minutes.
@@ -308,6 +333,15 @@ impl Connection {
             .derive_connection(context, Access::ReadWrite, |config| {
                 config.remove("readonly");
             })
+    }
+
+    /// Records the unique id, and returns true, if the engine can read and decrypt the format blob itself.
+    fn unlock_without_kopia(&mut self) -> bool {
+        let Some(found) = format_blob::read_with_id(&self.at) else {
+            return false;
+        };
+        (self.format_blob, self.unique_id) = found;
+        self.keys().is_ok()
     }
 
     fn record_unique_id(&mut self, context: &str) -> Result<(), EngineError> {
@@ -466,7 +500,7 @@ impl Connection {
 
     /// Backs up a directory. Returns the result of [`Self::read_back`].
     fn snapshot_directory(
-        &self,
+        &mut self,
         mut request: BackupRequest,
         files: &policy::Files,
         parents: &Parents,
@@ -504,6 +538,8 @@ impl Connection {
             unchanged::read_every_file(&mut request);
         }
         stale::check(self, &mut request, risk, &recent);
+        // The index will lack the new snapshot, and kopia needs its memory.
+        self.direct.take();
         if stale::applies(&request.tags) {
             request.tags.extend(parents.tag());
         }

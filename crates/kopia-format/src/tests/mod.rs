@@ -35,7 +35,7 @@ fn unlock(storage: &dyn Storage) -> Keys {
 }
 
 fn open(storage: impl Storage + 'static, keys: &Keys) -> Result<Repository, Error> {
-    Repository::open(Box::new(storage), keys.clone(), &std::env::temp_dir())
+    Repository::open(Box::new(storage), keys.clone(), &std::env::temp_dir(), None)
 }
 
 fn read_chunks(repository: &Repository, ids: &[ObjectId]) -> Result<Vec<Result<Vec<u8>, Error>>, Error> {
@@ -109,6 +109,37 @@ fn finds_and_reads_snapshots_with_and_without_compression() {
         let numbers: String = (1..=count).map(|number| format!("{number}\n")).collect();
         assert_eq!(files[Path::new("pages/numbers")], numbers.as_bytes());
     }
+}
+
+#[test]
+fn index_blob_is_downloaded_unless_kopia_has_an_authentic_copy() {
+    static DOWNLOADED: Mutex<Vec<String>> = Mutex::new(Vec::new());
+    let cache = tempfile::tempdir().unwrap();
+    std::fs::create_dir(cache.path().join("indexes")).unwrap();
+
+    let blobs = crate::epoch::live_indexes(fixture().list("x").unwrap()).blobs;
+    for (number, blob) in blobs.iter().enumerate() {
+        let hash = crate::repository::hash_in_name(&blob.name).unwrap();
+        let mut sealed = fixture().read(&blob.name, 0..blob.bytes).unwrap();
+        let mut copy = KEYS.decrypt(&hash, &mut sealed).unwrap().to_vec();
+        match number {
+            0 => copy[20] ^= 1,
+            1 => copy.truncate(20),
+            _ => {}
+        }
+        std::fs::write(cache.path().join(format!("indexes/{}.sndx", blob.name)), copy).unwrap();
+    }
+
+    let copies = crate::IndexCache::new(cache.path());
+    let storage = Tampered(|name: &str, _: &mut Vec<u8>| DOWNLOADED.lock().push(name.to_owned()));
+    let repository = Repository::open(Box::new(storage), KEYS.clone(), cache.path(), Some(copies)).unwrap();
+
+    let was_downloaded: Vec<_> = blobs
+        .iter()
+        .map(|blob| DOWNLOADED.lock().contains(&blob.name))
+        .collect();
+    assert_eq!(was_downloaded[..3], [true, true, false]);
+    read_files(&repository, &fixture_snapshot("/plain")).unwrap();
 }
 
 #[test]

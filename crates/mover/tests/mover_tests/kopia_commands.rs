@@ -1,7 +1,7 @@
 //! Tests which kopia processes a Job runs. Each one opens the repository, and each listing pays for what it lists.
 
 use crate::restores::{restore_item, wanted};
-use crate::support::{Fixture, Run};
+use crate::support::{Fixture, Run, without_data_check};
 use holdfast_protocol::restore::Existing;
 use holdfast_protocol::work::{EngineKind, Operation};
 use std::fs;
@@ -35,8 +35,9 @@ fn jobs_repeat_no_read_and_list_other_sources_only_if_they_find_no_backup() {
     let created = assert_commands(&fixture, create, "repository create, repository set-parameters");
     fixture.unique_id.clone_from(&created.outcome().unique_id);
 
-    fixture.back_up(0..1);
-    let items = vec![fixture.item("unchanged")];
+    let items = vec![fixture.item_of_copy("first")];
+    assert_eq!(fixture.run(Operation::Backup { items }).class(), None);
+    let items = vec![fixture.item_of_copy("unchanged")];
     let expected = "policy show, repository connect, snapshot create, snapshot list, snapshot list";
     let taken = assert_commands(&fixture, Operation::Backup { items }, expected)
         .taken()
@@ -58,9 +59,15 @@ fn jobs_repeat_no_read_and_list_other_sources_only_if_they_find_no_backup() {
 
     fixture.directory("target", 0o755);
     let item = restore_item(&fixture, &taken, Existing::Reject);
-    let expected = "repository connect";
-    assert_commands(&fixture, Operation::Restore { item }, expected);
+    assert_commands(&fixture, Operation::Restore { item }, "");
     fixture.assert_restored("");
+
+    // Only kopia's listing can tell that an ID is absent. The start time then identifies the backup, as after a pin.
+    let mut item = restore_item(&fixture, &taken, Existing::Replace);
+    item.snapshot_id = "0".repeat(32).into();
+    item.start_time = Some(taken.start_time);
+    let operation = without_data_check(Operation::Restore { item });
+    assert_commands(&fixture, operation, "repository connect, snapshot list");
 
     // A small file is read instead of checking the packs of the whole repository.
     let mut item = restore_item(&fixture, &taken, Existing::Replace);

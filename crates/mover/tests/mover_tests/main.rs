@@ -14,6 +14,7 @@ mod file_servers;
 mod known_damage;
 mod kopia;
 mod kopia_commands;
+mod kopia_index;
 mod listing;
 mod object_lock;
 mod operations;

@@ -29,14 +29,14 @@ impl Bucket {
 
     fn back_up_change(&self, uid: &str) {
         self.write_file("source", uid);
-        let items = vec![self.fixture.item(uid)];
+        let items = vec![self.fixture.item_of_copy(uid)];
         self.run(Operation::Backup { items });
     }
 
     /// Backs up a change as the operator would, if it knows the snapshot `known_id`.
     fn back_up_after(&self, uid: &str, known_id: &str) -> TakenSnapshot {
         self.write_file("source", uid);
-        let mut item = self.fixture.item(uid);
+        let mut item = self.fixture.item_of_copy(uid);
         item.known = Some(KnownSnapshots {
             ids: vec![known_id.into()],
             attempted_since: Timestamp::now() - SignedDuration::from_hours(1),
@@ -195,7 +195,7 @@ fn restic_jobs_read_no_snapshot_of_another_source() {
         item
     });
     let foreign = bucket.fill_restic(items.collect());
-    let first = bucket.fill_restic(vec![fixture.item("first")]).remove(0);
+    let first = bucket.fill_restic(vec![fixture.item_of_copy("first")]).remove(0);
     let back_up = || bucket.back_up_after("second", &first.snapshot_id);
     let backup = bucket.requests_of(|| assert_eq!(back_up().files_modified, 1));
     let second = back_up();
@@ -225,7 +225,7 @@ fn restic_jobs_read_no_snapshot_of_another_source() {
 fn restic_backup_finds_its_parent_if_a_known_snapshot_is_missing() {
     let bucket = Bucket::new(EngineKind::Restic);
     bucket.write_file("source", "first");
-    bucket.fill_restic(vec![bucket.fixture.item("first")]);
+    bucket.fill_restic(vec![bucket.fixture.item_of_copy("first")]);
     let second = bucket.back_up_after("second", &"0".repeat(64));
     assert_eq!((second.first_of_source, second.files_modified), (false, 1));
 }
@@ -258,7 +258,7 @@ fn back_up_small_files(bucket: &Bucket, files: usize) -> Operation {
         fs::create_dir_all(&directory).unwrap();
         fs::write(directory.join(number.to_string()), random_bytes(20_000)).unwrap();
     }
-    let items = vec![fixture.item("small")];
+    let items = vec![fixture.item_of_copy("small")];
     let taken = bucket.run(Operation::Backup { items }).taken().remove(0);
     fixture.directory("target", 0o755);
     let mut item = restore_item(fixture, &taken, Existing::Reject);
@@ -269,7 +269,7 @@ fn back_up_small_files(bucket: &Bucket, files: usize) -> Operation {
 #[test]
 #[ignore = "slow, needs kopia"]
 fn restore_of_5000_files_needs_few_requests() {
-    for (engine, limit) in [(EngineKind::Kopia, 30), (EngineKind::Restic, 150)] {
+    for (engine, limit) in [(EngineKind::Kopia, 20), (EngineKind::Restic, 150)] {
         let bucket = Bucket::new(engine);
         let restore = back_up_small_files(&bucket, 5_000);
         let requests = bucket.requests_of(|| bucket.run(restore));

@@ -2,6 +2,7 @@
 
 use holdfast_protocol::backend::BackendAccess;
 use holdfast_protocol::ids::RepositoryId;
+use holdfast_protocol::metadata::{BackupMetadata, BackupUser, VolumeRead};
 use holdfast_protocol::outcome::{FailureClass, OperationResult, Outcome, TakenSnapshot};
 use holdfast_protocol::restore::DataCheck;
 use holdfast_protocol::work::{
@@ -340,6 +341,16 @@ impl Fixture {
             check: None,
             known: None,
             check_journal_replay: false,
+        }
+    }
+
+    /// Like [`Self::item`], with the operator's tag for a CSI snapshot. The next such backup checks for stale contents.
+    pub fn item_of_copy(&self, uid: &str) -> BackupItem {
+        let mut metadata = BackupMetadata::new("data", BackupUser::default());
+        metadata.read = Some(VolumeRead::CopiedAfter(jiff::Timestamp::now()));
+        BackupItem {
+            tags: [metadata.tag()].into(),
+            ..self.item(uid)
         }
     }
 

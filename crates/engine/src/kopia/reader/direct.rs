@@ -46,9 +46,12 @@ impl Direct {
     /// Fails during an outage, which must not leave the whole restore to kopia.
     fn open(connection: &Connection) -> Result<Self, EngineError> {
         let limit = Arc::new(DownloadLimit::new(connection.session.throttle.download));
-        let keys = Keys::unlock(&connection.format_blob, connection.password.expose());
+        let keys = connection.keys();
+        let cache = &connection.session.cache;
         let load = || match storage::open(&connection.at, &limit)? {
-            Some(storage) => Repository::open(storage, keys.clone()?, &connection.session.cache).map(Some),
+            Some(storage) => {
+                Repository::open(storage, keys.clone()?, cache, Some(connection.index_cache())).map(Some)
+            }
             None => Ok(None),
         };
 
@@ -79,6 +82,12 @@ impl Direct {
 }
 
 impl Connection {
+    /// Derives the keys once. Fails for a wrong password and for an unusual format.
+    pub(in crate::kopia) fn keys(&self) -> Result<Keys, Error> {
+        let unlock = || Keys::unlock(&self.format_blob, self.password.expose());
+        self.keys.get_or_init(unlock).clone()
+    }
+
     /// Loads the index, unless an earlier call has succeeded.
     pub(super) fn direct(&self) -> Result<&Direct, EngineError> {
         let _opening = self.opening_direct.lock();
