@@ -19,6 +19,9 @@ pub(crate) const NO_ANSWER_ADVICE: &str = "Check that the server is running, tha
 /// The message of `EACCES`, in lowercase.
 pub(crate) const PERMISSION_DENIED: &str = "permission denied";
 
+/// The message of `ECONNREFUSED`, in lowercase.
+pub(crate) const CONNECTION_REFUSED: &str = "connection refused";
+
 /// A failure that Holdfast can explain in its own words.
 pub(crate) struct KnownFailure {
     class: ErrorClass,
@@ -147,7 +150,7 @@ const KNOWN: &[KnownFailure] = &[
     },
     KnownFailure {
         class: Unreachable,
-        patterns: &["connection refused"],
+        patterns: &[CONNECTION_REFUSED],
         cause: "the server refuses connections",
         fix: "Check that the server is running, and that the host and port are correct",
     },

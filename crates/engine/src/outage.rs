@@ -2,7 +2,7 @@
 //!
 //! A process runs one operation, so it has one set of [`Timeouts`].
 
-use crate::{EngineError, activity};
+use crate::{EngineError, Location, activity};
 use std::sync::OnceLock;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -10,6 +10,9 @@ use std::time::{Duration, Instant};
 const MIN_PAUSE: Duration = Duration::from_millis(500);
 /// The longest time for which storage stays unused after it has recovered.
 const MAX_PAUSE: Duration = Duration::from_secs(5);
+
+/// How often the storage is probed while a user waits for a kopia process.
+const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 
 static TIMEOUTS: OnceLock<Timeouts> = OnceLock::new();
 
@@ -20,6 +23,8 @@ pub struct Timeouts {
     pub outage: Duration,
     /// How long an S3 response may deliver no byte before its request is sent again. Does not apply to uploads or to kopia.
     pub read: Duration,
+    /// How long S3 may take to answer a [`probe`]. `None` sends no probes.
+    pub probe: Option<Duration>,
 }
 
 impl Timeouts {
@@ -27,6 +32,7 @@ impl Timeouts {
     pub const DEFAULT: Self = Self {
         outage: Duration::from_secs(150),
         read: Duration::from_secs(60),
+        probe: None,
     };
 
     /// The same timeouts for an operation that must report an outage at once.
@@ -35,6 +41,16 @@ impl Timeouts {
         Self {
             outage: Duration::ZERO,
             ..self
+        }
+    }
+
+    /// The same timeouts for an operation whose answer a user is waiting for.
+    #[must_use]
+    pub fn interactive(self) -> Self {
+        Self {
+            // By default, this leaves a server enough time to start its disks.
+            probe: Some(self.read / 3),
+            ..self.without_waiting()
         }
     }
 
@@ -60,6 +76,42 @@ pub fn retry<T>(mut read: impl FnMut() -> Result<T, EngineError>) -> Result<T, E
             Err(error) if backoff.wait(&error) => {}
             result => return result,
         }
+    }
+}
+
+/// Sends one cheap request to S3 if a user is waiting. The timeouts of other requests must suit large listings and slow
+/// links, so they take minutes to notice a silent server.
+///
+/// # Errors
+/// [`crate::ErrorClass::Unreachable`] if the server is silent, refuses connections or reports a temporary error.
+pub fn probe(context: &str, at: &Location) -> Result<(), EngineError> {
+    match Timeouts::current().probe {
+        Some(timeout) => at.check_available(context, timeout),
+        None => Ok(()),
+    }
+}
+
+/// Repeats [`probe`] while kopia runs, because kopia retries for minutes without reporting an outage.
+pub(crate) struct Monitor<'a> {
+    at: &'a Location,
+    last_probe: Instant,
+}
+
+impl<'a> Monitor<'a> {
+    pub(crate) fn new(at: &'a Location) -> Self {
+        Self {
+            at,
+            last_probe: Instant::now(),
+        }
+    }
+
+    /// Sends a probe if one is due.
+    pub(crate) fn check(&mut self, context: &str) -> Result<(), EngineError> {
+        if self.last_probe.elapsed() >= PROBE_INTERVAL {
+            probe(context, self.at)?;
+            self.last_probe = Instant::now();
+        }
+        Ok(())
     }
 }
 

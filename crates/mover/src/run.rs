@@ -62,11 +62,7 @@ fn try_perform(
     settings: &Settings,
     unique_id: &mut Option<RepositoryId>,
 ) -> Result<OperationResult, Failed> {
-    if waits_for_outages(&spec.operation) {
-        settings.storage_timeouts.install();
-    } else {
-        settings.storage_timeouts.without_waiting().install();
-    }
+    storage_timeouts(&spec.operation, settings.storage_timeouts).install();
 
     let password = read_password(&settings.secrets, &spec.repository.password_key)?;
     let engine = configure_engine(spec, settings);
@@ -107,6 +103,8 @@ fn open_and_dispatch(
     settings: &Settings,
     unique_id: &mut Option<RepositoryId>,
 ) -> Result<OperationResult, Failed> {
+    outage::probe("cannot open the repository", at)?;
+
     // A backup waits only in its check, and only a new pod can mount a volume again.
     let opened = if matches!(spec.operation, Operation::Backup { .. }) || at.directory().is_some() {
         engine.open(at, password)
@@ -146,12 +144,20 @@ fn is_full(cache: &Path) -> bool {
     volume.f_bavail < min_free_blocks && free_bytes < MIN_FREE_CACHE_BYTES
 }
 
-/// Whether the operation restores or checks a backup. A user is waiting for the answer of a dry run.
-fn waits_for_outages(operation: &Operation) -> bool {
-    if let Operation::Restore { item } = operation {
-        return !item.dry_run;
+/// An operation waits for an outage if it restores or checks a backup, unless a user is waiting for its answer.
+fn storage_timeouts(operation: &Operation, configured: outage::Timeouts) -> outage::Timeouts {
+    let is_dry_run = matches!(operation, Operation::Restore { item } if item.dry_run);
+
+    if is_dry_run || matches!(operation, Operation::Browse { .. }) {
+        configured.interactive()
+    } else if matches!(
+        operation,
+        Operation::Restore { .. } | Operation::Backup { .. } | Operation::Verify { .. }
+    ) {
+        configured
+    } else {
+        configured.without_waiting()
     }
-    matches!(operation, Operation::Backup { .. } | Operation::Verify { .. })
 }
 
 /// Whether the operation looks for damage in the repository.

@@ -151,6 +151,14 @@ impl Location {
         }
     }
 
+    /// Implements [`crate::outage::probe`].
+    pub(crate) fn check_available(&self, context: &str, timeout: Duration) -> Result<(), EngineError> {
+        match self {
+            Self::Directory(_) | Self::Service(_) => Ok(()),
+            Self::S3(bucket) => bucket.check_available(context, timeout),
+        }
+    }
+
     /// Writes and deletes a small object in a bucket, and returns the error of the write, if any. `None` for other storage.
     pub(crate) fn test_write(&self, name: &str) -> Option<object_store::Error> {
         match self {

@@ -2,7 +2,8 @@
 
 use super::listing::CheckedConnector;
 use super::{Error, KopiaStorage, MountedFiles, finish_within, identity, path_flag, request_runtime};
-use crate::{EngineError, Password};
+use crate::diagnosis::{self, Response};
+use crate::{EngineError, ErrorClass, Password};
 use holdfast_protocol::BACKEND_CA;
 use holdfast_protocol::backend::BucketAccess;
 use holdfast_s3::region;
@@ -190,6 +191,39 @@ impl Bucket {
                 ..RetryConfig::default()
             });
         Ok(builder.build()?)
+    }
+
+    /// Requests an object that does not exist. Fails only during an outage, because kopia accepts some certificates and
+    /// servers that this client does not.
+    pub(super) fn check_available(&self, context: &str, timeout: Duration) -> Result<(), EngineError> {
+        let Ok(store) = self.store() else {
+            return Ok(());
+        };
+        let key = format!("{}holdfast-probe", self.access.prefix).into();
+
+        let why = match finish_within(timeout, store.get(&key)) {
+            Some(Ok(_)) => return Ok(()),
+            Some(Err(cause)) => diagnosis::with_root_cause(&cause),
+            None => {
+                let why = format!("the server did not answer within {} s", timeout.as_secs());
+                let advice = diagnosis::NO_ANSWER_ADVICE;
+                return Err(EngineError::explained(
+                    ErrorClass::Unreachable,
+                    context,
+                    why,
+                    advice,
+                ));
+            }
+        };
+
+        let is_down = match Response::find(&why) {
+            Some(response) => response.is_temporary(),
+            None => why.to_lowercase().contains(diagnosis::CONNECTION_REFUSED),
+        };
+        if is_down {
+            return Err(EngineError::storage(context, why));
+        }
+        Ok(())
     }
 
     pub(super) fn test_write(&self, name: &str) -> Option<object_store::Error> {

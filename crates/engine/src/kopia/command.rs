@@ -11,7 +11,7 @@ use super::classify::{self, CommandPhase};
 use super::{OPEN_CONTEXT, layout, progress, sandbox};
 use crate::activity::{self, Idle};
 use crate::backend::KopiaStorage;
-use crate::{EngineError, ErrorClass, Location, Password};
+use crate::{EngineError, ErrorClass, Location, Password, outage};
 use holdfast_protocol::work::Throttle;
 use parking_lot::Mutex;
 use rustix::process::Signal;
@@ -207,7 +207,7 @@ impl<'a> Call<'a> {
     }
 
     /// Waits until the threads that read stdout and stderr have `finished`. Returns false if `is_over` before that.
-    fn wait_for_readers(&self, finished: &Receiver<()>, is_over: impl Fn() -> bool) -> bool {
+    fn wait_for_readers(&self, finished: &Receiver<()>, mut is_over: impl FnMut() -> bool) -> bool {
         let mut running_readers = 2;
         while running_readers > 0 {
             match finished.recv_timeout(POLL_INTERVAL) {
@@ -476,7 +476,7 @@ impl Session {
     /// # Errors
     /// [`ErrorClass::Failed`] if kopia cannot be started or crashes, [`ErrorClass::Killed`] if it is killed, and
     /// [`ErrorClass::Unreachable`] on timeout. A [`classify::refused_upload`] or [`classify::skipped_upload`] ends the
-    /// command with its error. The command may have taken effect.
+    /// command with its error, and so does a failed [`outage::probe`]. The command may have taken effect.
     pub(super) fn run(&self, call: &Call<'_>) -> Result<Output, EngineError> {
         let run_error = |cause| self.run_error(call, &cause);
         let started = Instant::now();
@@ -512,7 +512,13 @@ impl Session {
             });
 
             let _idle = Idle::current_thread();
-            let is_over = || call.is_over(started) || refusal.get().is_some();
+            let mut monitor = outage::Monitor::new(&self.at);
+            let is_over = || {
+                if let Err(outage) = monitor.check(call.context) {
+                    refusal.get_or_init(|| outage);
+                }
+                call.is_over(started) || refusal.get().is_some()
+            };
             let in_time = call.wait_for_readers(&finished, is_over);
             if !in_time {
                 // Killing closes the pipes, which ends the reader threads.

@@ -47,6 +47,7 @@ impl Settings {
             storage_timeouts: Timeouts {
                 outage: seconds("HOLDFAST_OUTAGE_TIMEOUT_SECONDS").unwrap_or(Timeouts::DEFAULT.outage),
                 read: seconds("HOLDFAST_READ_TIMEOUT_SECONDS").unwrap_or(Timeouts::DEFAULT.read),
+                ..Timeouts::DEFAULT
             },
             connect_delay: seconds(holdfast_protocol::TEST_CONNECT_DELAY).unwrap_or_default(),
         }

@@ -26,6 +26,7 @@ on_both_engines! {
     checks_survive_an_outage: "slow", "slow, needs kopia";
     rollback_survives_an_outage_that_starts_at_any_request: "slow", "slow, needs kopia";
     dry_run_reports_an_outage_without_waiting, "needs kopia";
+    dry_run_reports_a_silent_server_after_one_request, "slow, needs kopia";
     stalled_download_is_repeated, "slow, needs kopia";
     stalled_download_is_repeated_after_a_minute: "slow", "slow, needs kopia";
     failing_pack_is_not_requested_for_each_file, "slow, needs kopia";
@@ -237,6 +238,44 @@ fn dry_run_reports_an_outage_without_waiting(scenario: &Scenario) {
 
     assert_eq!(run.class(), Some(FailureClass::BackendUnreachable));
     assert!(!run.stderr.contains(WAITING), "{}", run.stderr);
+}
+
+/// Makes the server silent from the first request that contains `text`, and expects a probe to end the dry run of a rollback.
+fn assert_probe_reports_silence(scenario: &Scenario, text: &'static str, read_timeout: &str) {
+    scenario.go_down(Duration::MAX, Fault::StallAfter(0), move |request| {
+        request.contains(text)
+    });
+    let dry_run = |item: &mut RestoreItem| {
+        item.dry_run = true;
+        item.check_safety_backup = true;
+    };
+
+    // The deadline only ends a test that would hang.
+    let run = scenario.restore(
+        dry_run,
+        &[(READ_TIMEOUT, read_timeout), (PROGRESS_DEADLINE, "60")],
+    );
+
+    assert_eq!(run.class(), Some(FailureClass::BackendUnreachable));
+    assert!(
+        run.cause().contains("the server did not answer"),
+        "{}",
+        run.message
+    );
+}
+
+fn dry_run_reports_a_silent_server_after_one_request(scenario: &Scenario) {
+    let requests = scenario
+        .bucket
+        .requests_of(|| assert_probe_reports_silence(scenario, "", "3"));
+    assert!(requests.len() <= 1, "{requests:?}");
+}
+
+#[test]
+#[ignore = "slow, needs kopia"]
+fn dry_run_reports_an_outage_that_starts_while_kopia_runs() {
+    let scenario = Scenario::new(Bucket::new(EngineKind::Kopia));
+    assert_probe_reports_silence(&scenario, "/repository/xn", "15");
 }
 
 fn stalled_download_is_repeated(scenario: &Scenario) {
