@@ -310,7 +310,7 @@ pub trait Repository: Send {
         self.list_source(source)
     }
 
-    /// Like [`Repository::list_source`], directly before a [`Repository::back_up`] of only that source. The engine may
+    /// Like [`Repository::list_source`], directly before a [`Repository::survey_and_back_up`] of only that source. The engine may
     /// prepare that backup at the same time, without writing. If all `known` snapshots exist, it may omit the others that
     /// precede the backup's first attempt.
     ///
@@ -324,7 +324,7 @@ pub trait Repository: Send {
         self.list_source(source)
     }
 
-    /// Like [`Repository::list_source`], directly after a [`Repository::back_up`] of only that source. The engine may
+    /// Like [`Repository::list_source`], directly after a [`Repository::survey_and_back_up`] of only that source. The engine may
     /// return the listing that confirmed the last snapshot.
     ///
     /// # Errors
@@ -336,12 +336,16 @@ pub trait Repository: Send {
     /// Takes the snapshots in order, calling `taken` with the request's index after each commit. Stops at the
     /// first error; earlier snapshots remain.
     ///
+    /// Each request is first passed to `prepare` with a survey of its source. `prepare` may add tags and set
+    /// `force_hash_percent`. An engine that walks the source for its own checks surveys it meanwhile.
+    ///
     /// # Errors
     /// [`ErrorClass::SourceUnreadable`] if part of a source is unreadable. No snapshot of that source is
     /// saved.
-    fn back_up(
+    fn survey_and_back_up(
         &mut self,
         requests: &[BackupRequest],
+        prepare: backup::survey::Prepare<'_>,
         taken: &mut dyn FnMut(usize, &SnapshotInfo),
     ) -> Result<(), EngineError>;
 
@@ -352,25 +356,6 @@ pub trait Repository: Send {
     /// [`ErrorClass::Failed`] or [`ErrorClass::SourceUnreadable`] if that backup would fail.
     fn check_safety_backup(&self, _source: &SourceId, _root: &Path) -> Result<(), EngineError> {
         Ok(())
-    }
-
-    /// Like [`Repository::back_up`], and first passes each request to `prepare` with a survey of its source. `prepare`
-    /// may add tags and set `force_hash_percent`. An engine that walks the source for its own checks surveys it meanwhile.
-    ///
-    /// # Errors
-    /// As for [`Repository::back_up`].
-    fn survey_and_back_up(
-        &mut self,
-        requests: &[BackupRequest],
-        prepare: backup::survey::Prepare<'_>,
-        taken: &mut dyn FnMut(usize, &SnapshotInfo),
-    ) -> Result<(), EngineError> {
-        let mut requests = requests.to_vec();
-        for request in &mut requests {
-            prepare(request, backup::survey::Survey::default(), None);
-        }
-
-        self.back_up(&requests, taken)
     }
 
     /// Whether `snapshot` may lack files or have outdated contents. A backup deletes such a snapshot, but can be
@@ -411,27 +396,6 @@ pub trait Repository: Send {
         _meter: &ProgressCounter,
     ) -> Result<RestorePlan<'_>, PlanError> {
         Err(EngineError::not_restored("the engine cannot restore").into())
-    }
-
-    /// Finds a snapshot by its ID, plans its restore and executes the plan.
-    ///
-    /// # Errors
-    /// [`ErrorClass::Failed`] if the snapshot does not exist. Otherwise as for [`Self::plan_restore`] and
-    /// [`RestorePlan::execute`].
-    fn restore(
-        &self,
-        id: &SnapshotId,
-        to: &Path,
-        options: &RestoreOptions,
-        meter: &ProgressCounter,
-    ) -> Result<Restored, EngineError> {
-        let listing = self.list()?;
-        let snapshot = listing
-            .find(id)
-            .ok_or_else(|| EngineError::not_restored(format!("there is no readable backup `{id}`")))?;
-
-        self.plan_restore(snapshot, to, options, meter)?
-            .execute(&|| Ok(()))
     }
 
     /// Calls `visit` for each entry in a snapshot's root, and in the directories for which it returns true.

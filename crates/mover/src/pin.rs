@@ -208,9 +208,10 @@ mod tests {
                 unreadable: Vec::new(),
             })
         }
-        fn back_up(
+        fn survey_and_back_up(
             &mut self,
             _: &[BackupRequest],
+            _: holdfast_engine::backup::survey::Prepare<'_>,
             _: &mut dyn FnMut(usize, &SnapshotInfo),
         ) -> Result<(), EngineError> {
             panic!("asked to back up");

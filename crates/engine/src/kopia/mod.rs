@@ -819,14 +819,6 @@ impl Repository for Connection {
         .map(drop)
     }
 
-    fn back_up(
-        &mut self,
-        requests: &[BackupRequest],
-        taken: &mut dyn FnMut(usize, &SnapshotInfo),
-    ) -> Result<(), EngineError> {
-        self.survey_and_back_up(requests, &|_, _, _| {}, taken)
-    }
-
     fn survey_and_back_up(
         &mut self,
         requests: &[BackupRequest],

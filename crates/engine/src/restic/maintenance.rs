@@ -161,7 +161,7 @@ mod tests {
         };
         let mut id = SnapshotId::default();
         connection
-            .back_up(&[request], &mut |_, info| id.clone_from(&info.id))
+            .survey_and_back_up(&[request], &|_, _, _| {}, &mut |_, info| id.clone_from(&info.id))
             .unwrap();
         id
     }

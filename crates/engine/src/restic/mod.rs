@@ -424,14 +424,6 @@ impl Repository for Connection {
         Ok(self.before_backup.clone())
     }
 
-    fn back_up(
-        &mut self,
-        requests: &[BackupRequest],
-        taken: &mut dyn FnMut(usize, &SnapshotInfo),
-    ) -> Result<(), EngineError> {
-        self.survey_and_back_up(requests, &|_, _, _| {}, taken)
-    }
-
     fn survey_and_back_up(
         &mut self,
         requests: &[BackupRequest],

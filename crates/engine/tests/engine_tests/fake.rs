@@ -1,6 +1,7 @@
 //! A fake kopia binary that replays responses from `fixtures/kopia-transcripts.json`.
 
 use crate::conformance::InDirectory;
+use crate::repository_ext::RepositoryExt as _;
 use holdfast_engine::kopia::Kopia;
 use holdfast_engine::{
     BackupOptions, BackupRequest, Engine, EngineError, Location, Password, Repository, SnapshotInfo, SourceId,

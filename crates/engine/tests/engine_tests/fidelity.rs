@@ -3,6 +3,7 @@
 
 use crate::cli::{KopiaCli, binary, kopia};
 use crate::conformance::{Fixture, InDirectory, PASSWORD, password, tree};
+use crate::repository_ext::RepositoryExt as _;
 use holdfast_engine::restic::Restic;
 use holdfast_engine::{
     BackupOptions, Engine, EngineError, ErrorClass, Existing, ProgressCounter, Repository, RestoreOptions,

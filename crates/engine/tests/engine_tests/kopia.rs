@@ -2,6 +2,7 @@
 
 use crate::cli::{KopiaCli, binary, kopia};
 use crate::conformance::{self, Fixture, InDirectory, back_up, password};
+use crate::repository_ext::RepositoryExt as _;
 use holdfast_engine::kopia::Kopia;
 use holdfast_engine::{Effort, EngineError, ErrorClass, PinChange, Repository, SnapshotInfo, SourceId};
 use holdfast_protocol::ids::SnapshotId;

@@ -3,6 +3,7 @@
 
 use crate::conformance::InDirectory;
 use crate::fake::{FakeKopia, policy, recorded, success};
+use crate::repository_ext::RepositoryExt as _;
 use holdfast_engine::kopia::{Cache, FORMAT, Kopia};
 use holdfast_engine::{ErrorClass, Password, PinChange, SourceId};
 use holdfast_protocol::ids::SnapshotId;

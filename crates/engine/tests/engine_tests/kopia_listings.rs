@@ -2,6 +2,7 @@
 
 use crate::cli::{KopiaCli, binary};
 use crate::fidelity::Setup;
+use crate::repository_ext::RepositoryExt as _;
 use holdfast_devcluster::loop_volume::{FileSystem, LoopVolume};
 use holdfast_engine::{Attribute, SnapshotInfo, TAG_OMITTED};
 use holdfast_protocol::metadata::{BackupMetadata, BackupUser, VolumeRead};

@@ -16,5 +16,6 @@ mod kopia_source;
 mod kopia_transcripts;
 mod measure;
 mod network;
+mod repository_ext;
 mod restic;
 mod s3;

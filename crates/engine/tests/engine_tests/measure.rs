@@ -3,6 +3,7 @@
 use crate::cli::kopia;
 use crate::conformance::{Fixture, InDirectory, back_up, password};
 use crate::fidelity::noise;
+use crate::repository_ext::RepositoryExt as _;
 use holdfast_engine::restic::Restic;
 use holdfast_engine::{Engine, Repository, SnapshotInfo};
 use std::fs;

@@ -1,6 +1,7 @@
 //! Runs the conformance suite and Restic-specific tests.
 
 use crate::conformance::{self, Fixture, InDirectory, PASSWORD, back_up, password};
+use crate::repository_ext::RepositoryExt as _;
 use holdfast_engine::restic::Restic;
 use holdfast_engine::{Effort, EngineError, ErrorClass, ProgressCounter, RestoreOptions};
 use holdfast_protocol::ids::SnapshotId;

@@ -413,9 +413,10 @@ mod tests {
             })
         }
 
-        fn back_up(
+        fn survey_and_back_up(
             &mut self,
             requests: &[BackupRequest],
+            _: holdfast_engine::backup::survey::Prepare<'_>,
             taken: &mut dyn FnMut(usize, &SnapshotInfo),
         ) -> Result<(), EngineError> {
             for (number, request) in requests.iter().enumerate() {

@@ -87,9 +87,10 @@ impl Repository for Fake {
         })
     }
 
-    fn back_up(
+    fn survey_and_back_up(
         &mut self,
         _requests: &[BackupRequest],
+        _: holdfast_engine::backup::survey::Prepare<'_>,
         _taken: &mut dyn FnMut(usize, &SnapshotInfo),
     ) -> Result<(), EngineError> {
         Err(broken("no backups here"))

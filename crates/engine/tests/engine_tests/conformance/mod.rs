@@ -3,6 +3,7 @@
 //! The tests may run as root, so they simulate inaccessible directories with missing paths and plain files
 //! instead of permissions.
 
+use crate::repository_ext::RepositoryExt as _;
 use holdfast_engine::{
     BackupOptions, BackupRequest, Effort, Engine, EngineError, ErrorClass, Existing, Listing, Maintainer,
     Password, PinChange, ProgressCounter, Repository, RestoreOptions, SnapshotInfo, SourceId,

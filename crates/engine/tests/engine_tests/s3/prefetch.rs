@@ -2,6 +2,7 @@
 
 use super::{bucket, serve_with_errors};
 use crate::conformance::{Fixture, back_up, password};
+use crate::repository_ext::RepositoryExt as _;
 use holdfast_engine::kopia::Kopia;
 use holdfast_engine::{Engine, Location, ProgressCounter, RestoreOptions};
 use holdfast_protocol::work::KopiaFormat;

@@ -3,6 +3,7 @@
 use super::{bucket, serve};
 use crate::conformance::{Fixture, back_up, password};
 use crate::network::limit_bodies;
+use crate::repository_ext::RepositoryExt as _;
 use holdfast_engine::kopia::Kopia;
 use holdfast_engine::restic::Restic;
 use holdfast_engine::{Engine, Location};

@@ -4,6 +4,7 @@ use super::bucket;
 use crate::conformance::password;
 use crate::fake::{self, FakeKopia, recorded};
 use crate::network::http;
+use crate::repository_ext::RepositoryExt as _;
 use holdfast_engine::restic::Restic;
 use holdfast_engine::{Engine, EngineError, Location};
 use serde::Deserialize;

@@ -4,6 +4,7 @@
 
 use super::{SECRET, bucket, class, serve_with_errors};
 use crate::conformance::{Fixture, InDirectory, PASSWORD, back_up, password};
+use crate::repository_ext::RepositoryExt as _;
 use holdfast_engine::restic::Restic;
 use holdfast_engine::{Effort, Engine, ErrorClass, Location, ProgressCounter, Repository, RestoreOptions};
 use std::ffi::OsStr;

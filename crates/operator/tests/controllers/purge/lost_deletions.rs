@@ -83,9 +83,10 @@ impl Repository for Kopia {
         })
     }
 
-    fn back_up(
+    fn survey_and_back_up(
         &mut self,
         _: &[BackupRequest],
+        _: holdfast_engine::backup::survey::Prepare<'_>,
         _: &mut dyn FnMut(usize, &SnapshotInfo),
     ) -> Result<(), EngineError> {
         Err(EngineError::new(
