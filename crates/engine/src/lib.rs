@@ -33,8 +33,8 @@ pub use data_check::DataToRead;
 pub use error::{EngineError, ErrorClass};
 pub use holdfast_protocol::work::{BackupOptions, Effort, KnownSnapshots, SourceId};
 pub use restore::{
-    Attribute, EarlierAttempt, Existing, Mismatch, OnResumable, PlanError, ProgressCounter, RestoreOptions,
-    RestorePlan, Restored, Skipped, TrustTimes, is_denied, is_out_of_room, source, whole_seconds,
+    Attribute, EarlierAttempt, Existing, Mismatch, PlanError, ProgressCounter, RestoreOptions, RestorePlan,
+    Restored, Skipped, is_denied, is_out_of_room, source, whole_seconds,
 };
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};

@@ -10,7 +10,7 @@ use crate::log::log;
 use crate::permissions::access;
 use holdfast_engine::{EngineError, ErrorClass, MARKER_PREFIX, is_in_system_directory, is_out_of_room};
 use holdfast_protocol::ids::SnapshotId;
-use holdfast_protocol::restore::{RestoreItem, WriteOptions};
+use holdfast_protocol::restore::RestoreItem;
 use rustix::fs::{Mode, OFlags};
 use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
@@ -40,8 +40,6 @@ pub(crate) struct Marker {
     snapshot_id: Option<SnapshotId>,
     /// Paths relative to `root`. The empty path is the whole volume.
     paths: Vec<PathBuf>,
-    /// Set once a later attempt can continue the restore, which it must do in the same way.
-    resume_with: Option<WriteOptions>,
 }
 
 /// The JSON in a marker file.
@@ -52,7 +50,6 @@ struct Contents {
     #[serde(rename = "snapshotID")]
     snapshot_id: Option<SnapshotId>,
     paths: Vec<String>,
-    resume_with: Option<WriteOptions>,
 }
 
 /// A selected path, relative to the volume's root.
@@ -170,7 +167,6 @@ impl Marker {
             name: format!("{MARKER_PREFIX}{}", item.uid).into(),
             snapshot_id: Some(item.snapshot_id.clone()),
             paths: scope(item.paths.iter().map(String::as_str)),
-            resume_with: None,
         }
     }
 
@@ -202,7 +198,6 @@ impl Marker {
                     name,
                     snapshot_id: contents.snapshot_id,
                     paths: scope(contents.paths.iter().map(String::as_str)),
-                    resume_with: contents.resume_with,
                 });
             }
         }
@@ -309,19 +304,6 @@ impl Marker {
         self.snapshot_id == other.snapshot_id && other.paths.iter().all(|path| self.includes(path))
     }
 
-    /// This marker as it is once a later attempt can continue the restore with these options.
-    pub(crate) fn resumable_with(self, options: WriteOptions) -> Self {
-        Self {
-            resume_with: Some(options),
-            ..self
-        }
-    }
-
-    /// Whether `item` can continue this restore. An edited Restore starts over.
-    pub(crate) fn is_resumable_by(&self, item: &RestoreItem) -> bool {
-        self.resume_with == Some(item.options) && self.paths == Self::of(item).paths
-    }
-
     /// The error message for a new restore that would keep files left by this unfinished restore.
     pub(crate) fn advice(&self) -> String {
         format!(
@@ -342,7 +324,6 @@ impl Marker {
                 .to_owned(),
             snapshot_id: self.snapshot_id.clone(),
             paths: self.paths.iter().map(|path| path.display().to_string()).collect(),
-            resume_with: self.resume_with,
         };
 
         self.with_writable_directory(|path| {
@@ -351,7 +332,7 @@ impl Marker {
             let mut file = File::from(rustix::fs::open(path, flags, Mode::from_raw_mode(0o644))?);
 
             let json = format!("{}\n", serde_json::to_string(&contents)?);
-            // A full volume must still be rolled back. An empty file marks it too, but the next attempt starts over.
+            // A full volume must still be rolled back. An empty file marks it too.
             if let Err(cause) = file.write_all(json.as_bytes()).and_then(|()| file.sync_all()) {
                 log(&format!(
                     "the marker file {} stays empty: {cause}",

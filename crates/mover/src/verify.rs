@@ -95,7 +95,7 @@ fn restore(repository: &dyn Repository, snapshot: &SnapshotInfo, to: &Path) -> R
         ..RestoreOptions::default()
     };
     let plan = repository.plan_restore(snapshot, to, &options, &ProgressCounter::default())?;
-    plan.execute(&|| Ok(()))
+    plan.execute()
 }
 
 /// Whether the snapshot still exists, possibly under the new ID that a pin gave it.

@@ -33,18 +33,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::{fmt, fs};
 
-/// Whether modification times show which files are finished. Only a source that cannot compare chunks needs them
-/// (`docs/design/writer.md#resuming`).
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum TrustTimes {
-    Never,
-    /// The restore corrects the times of the existing files, and then calls [`OnResumable`].
-    AfterCorrection,
-    /// An attempt with the same snapshot and paths made that call.
-    /// Only attempts of this restore have written to the target since.
-    FromStart,
-}
-
 /// Whether an attempt of the same restore has written to the target before.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum EarlierAttempt {
@@ -106,10 +94,6 @@ impl From<PlanError> for EngineError {
     }
 }
 
-/// Records that a later attempt can continue the restore: no file that the target had before can be mistaken for a
-/// restored one. An error ends the restore.
-pub type OnResumable<'a> = &'a dyn Fn() -> Result<(), EngineError>;
-
 /// What the entries that a restore writes into a directory amount to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Coverage {
@@ -122,8 +106,6 @@ pub(crate) enum Coverage {
 /// How files are written.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RestoreOptions {
-    /// With `paths` or `ignore_errors`, [`TrustTimes::AfterCorrection`] requires [`Existing::Reject`].
-    pub trust_times: TrustTimes,
     pub earlier: EarlierAttempt,
     /// Whether only the attempts of this restore use the target.
     pub exclusive: bool,
@@ -203,7 +185,6 @@ impl RestoreOptions {
 impl Default for RestoreOptions {
     fn default() -> Self {
         Self {
-            trust_times: TrustTimes::Never,
             earlier: EarlierAttempt::None,
             exclusive: false,
             existing: Existing::Replace,

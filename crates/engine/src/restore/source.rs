@@ -56,7 +56,7 @@ pub type ChunkVisitor<'a> = &'a mut (dyn FnMut(usize, Bytes) -> Result<(), Engin
 /// What a source can do. The values stay the same for the life of the source.
 #[derive(Debug, Clone, Copy)]
 pub struct Capabilities {
-    /// Whether [`Source::matches`] recognizes every chunk. Otherwise a restore resumes by modification times.
+    /// Whether [`Source::matches`] recognizes every chunk. Otherwise a restore has to download a file to compare it.
     pub can_compare: bool,
 }
 

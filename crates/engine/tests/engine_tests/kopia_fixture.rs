@@ -111,7 +111,7 @@ impl Setup {
                 &options,
                 &ProgressCounter::default(),
             )?
-            .execute(&|| Ok(()))
+            .execute()
     }
 
     fn lose_contents_of_files(&self) {

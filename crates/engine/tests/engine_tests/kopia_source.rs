@@ -73,7 +73,7 @@ impl Setup {
     }
 
     fn assert_restores(&self, plan: RestorePlan<'_>) {
-        plan.execute(&|| Ok(())).unwrap();
+        plan.execute().unwrap();
         let diff = Command::new("diff")
             .arg("-rq")
             .args([self.path("source"), self.path("target")])
@@ -164,7 +164,7 @@ fn files_of_a_lost_pack_are_skipped_without_a_process_for_each() {
             ignore_errors: true,
             ..RestoreOptions::default()
         };
-        let restored = setup.plan(&snapshot, &options).execute(&|| Ok(())).unwrap();
+        let restored = setup.plan(&snapshot, &options).execute().unwrap();
 
         assert_eq!((restored.files, restored.skipped.len()), (2, LOST));
         // kopia confirms the damage again every few seconds.

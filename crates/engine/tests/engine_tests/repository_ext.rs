@@ -35,8 +35,7 @@ pub trait RepositoryExt: Repository {
             )
         })?;
 
-        self.plan_restore(snapshot, to, options, meter)?
-            .execute(&|| Ok(()))
+        self.plan_restore(snapshot, to, options, meter)?.execute()
     }
 }
 

@@ -23,8 +23,8 @@ use crate::tree;
 use holdfast_core::units;
 use holdfast_engine::{
     Attribute, EarlierAttempt, EngineError, ErrorClass, Listing, Mismatch, PlanError, ProgressCounter,
-    Repository, RestoreOptions, RestorePlan, Restored, Skipped, SnapshotInfo, TrustTimes,
-    is_in_system_directory, is_out_of_room, outage,
+    Repository, RestoreOptions, RestorePlan, Restored, Skipped, SnapshotInfo, is_in_system_directory,
+    is_out_of_room, outage,
 };
 use holdfast_protocol::ids::SnapshotId;
 use holdfast_protocol::outcome::{Failure, FailureClass, OperationResult};
@@ -114,7 +114,6 @@ enum Plan<'a> {
 struct FilePlan<'a> {
     changes: RestorePlan<'a>,
     expected: Option<ExpectedChanges>,
-    trust_times: TrustTimes,
     marker: Marker,
     target: CheckedTarget,
 }
@@ -137,12 +136,11 @@ fn plan_files<'a>(
     }
 
     let earlier = target.earlier.as_ref();
-    let trust_times = when_to_trust_times(item, earlier);
     let marker = Marker::of(item).placed(earlier)?;
 
     let options = RestoreOptions {
         safety_backup,
-        ..engine_options(item, earlier, trust_times)
+        ..engine_options(item, earlier)
     };
     let changes = repository
         .plan_restore(snapshot, to, &options, meter)
@@ -160,7 +158,6 @@ fn plan_files<'a>(
     Ok(FilePlan {
         changes,
         expected,
-        trust_times,
         marker,
         target,
     })
@@ -178,14 +175,10 @@ fn expected_changes(plan: &RestorePlan<'_>, item: &RestoreItem) -> Result<Option
 impl FilePlan<'_> {
     /// Marks the target, writes the files, and removes the markers that no longer apply.
     fn execute(self, item: &RestoreItem) -> Result<Restored, Failed> {
-        if self.trust_times != TrustTimes::FromStart {
-            self.mark_target(item)?;
-        }
+        self.mark_target(item)?;
         report_stalls_as_failed_writes(item);
 
-        let resumable = self.marker.clone().resumable_with(item.options);
-        let on_resumable = || resumable.create().map_err(marker::not_created);
-        let restored = match self.changes.execute(&on_resumable) {
+        let restored = match self.changes.execute() {
             Ok(restored) => restored,
             Err(error) => {
                 exit_if_killed(&error, item);
@@ -296,22 +289,6 @@ fn exit_if_killed(error: &EngineError, item: &RestoreItem) {
     if item.exclusive && !item.dry_run && error.class() == ErrorClass::Killed {
         eprintln!("{error}");
         std::process::exit(OUT_OF_MEMORY_EXIT_CODE);
-    }
-}
-
-/// When this attempt can recognize finished files by their times, given the marker of an `earlier` one.
-fn when_to_trust_times(item: &RestoreItem, earlier: Option<&Marker>) -> TrustTimes {
-    // Preparing existing files for a later attempt needs the whole volume at once, and may delete a file that
-    // `ignoreErrors` could not replace.
-    let can_prepare = item.paths.is_empty() && !item.options.ignore_errors;
-    let is_resumable = item.exclusive && (can_prepare || item.options.existing == Existing::Reject);
-
-    if !is_resumable {
-        TrustTimes::Never
-    } else if earlier.is_some_and(|marker| marker.is_resumable_by(item)) {
-        TrustTimes::FromStart
-    } else {
-        TrustTimes::AfterCorrection
     }
 }
 
@@ -438,7 +415,7 @@ fn common_suffix_length(first: &Path, second: &Path) -> usize {
     pairs.take_while(|(a, b)| a == b).count()
 }
 
-fn engine_options(item: &RestoreItem, earlier: Option<&Marker>, trust_times: TrustTimes) -> RestoreOptions {
+fn engine_options(item: &RestoreItem, earlier: Option<&Marker>) -> RestoreOptions {
     let was_empty =
         item.options.existing == Existing::Reject && (item.exclusive || requires_empty_target(item));
     let (earlier, existing) = match earlier {
@@ -448,7 +425,6 @@ fn engine_options(item: &RestoreItem, earlier: Option<&Marker>, trust_times: Tru
     };
 
     RestoreOptions {
-        trust_times,
         earlier,
         exclusive: item.exclusive,
         existing,

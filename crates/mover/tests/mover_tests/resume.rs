@@ -21,13 +21,12 @@ on_both_engines! {
     old_files_with_the_size_and_time_of_the_snapshot_are_replaced, "needs kopia";
     resumed_merge_keeps_other_files_and_leaves_none_of_its_own, "needs kopia";
     resumed_restore_keeps_existing_files_if_asked_to, "slow, needs kopia";
-    edited_restore_does_not_trust_the_files_that_it_kept, "slow, needs kopia";
     selected_paths_are_resumed_in_a_new_volume, "slow, needs kopia";
     resumed_rollback_fits_a_nearly_full_volume: "needs root", "slow, needs kopia, root";
     long_outage_is_transient_and_the_next_attempt_finishes: "slow", "slow, needs kopia";
 }
 
-/// Runs cases with chunks that cannot be compared, so that they resume by modification times.
+/// Runs cases with chunks that cannot be compared, so that each attempt downloads every file.
 macro_rules! through_kopia {
     ($($case:ident, $needs:literal;)*) => {
         mod through_kopia {$(
@@ -41,11 +40,9 @@ macro_rules! through_kopia {
 }
 
 through_kopia! {
-    killed_restore_downloads_only_the_remaining_files, "slow, needs kopia";
-    old_files_with_the_size_and_time_of_the_snapshot_are_replaced, "needs kopia";
     resumed_merge_keeps_other_files_and_leaves_none_of_its_own, "slow, needs kopia";
-    edited_restore_does_not_trust_the_files_that_it_kept, "slow, needs kopia";
     selected_paths_are_resumed_in_a_new_volume, "slow, needs kopia";
+    resumed_restore_fits_a_new_volume_that_it_has_nearly_filled, "slow, needs kopia, root";
     resumed_rollback_fits_a_nearly_full_volume, "slow, needs kopia, root";
     long_outage_is_transient_and_the_next_attempt_finishes, "slow, needs kopia";
 }
@@ -134,23 +131,16 @@ impl Scenario {
         }
     }
 
-    /// Fills the target with files that differ from the snapshot only in their contents.
-    fn fill_target(&self) {
+    /// Fills the target with files that have the snapshot's names and sizes, other contents, and this `time`.
+    fn fill_target(&self, time: SystemTime) {
         for number in 0..FILES {
-            write_with_time(self.target(&file_name(number)), &[1; FILE_BYTES], backup_time());
+            write_with_time(self.target(&file_name(number)), &[1; FILE_BYTES], time);
         }
     }
 
-    fn has_contents(&self, number: usize) -> bool {
+    fn is_finished(&self, number: usize) -> bool {
         let read = |root: &str| fs::read(self.fixture().path(root).join(file_name(number))).ok();
         read("source") == read("target")
-    }
-
-    /// Whether the next attempt must skip the file. Without comparable chunks, it relies on the time.
-    fn is_finished(&self, number: usize) -> bool {
-        let metadata = self.target(&file_name(number)).metadata();
-        let has_time = metadata.is_ok_and(|found| found.modified().unwrap() == backup_time());
-        self.has_contents(number) && (has_time || !self.fixture().is_read_through_kopia)
     }
 
     fn finished_files(&self) -> usize {
@@ -160,7 +150,7 @@ impl Scenario {
     /// The most downloads that a restore of the files with these numbers may make.
     fn download_limit(&self, numbers: impl Iterator<Item = usize>) -> usize {
         if self.fixture().is_read_through_kopia {
-            return numbers.count();
+            return FILES;
         }
         let packs: BTreeSet<_> = numbers.map(|number| number / FILES_PER_DIRECTORY).collect();
         packs.len()
@@ -181,7 +171,7 @@ impl Scenario {
         assert!(self.finished_files() < FILES);
     }
 
-    /// Runs an attempt that must succeed without downloading a finished file.
+    /// Runs an attempt that must succeed without downloading a finished file, if its chunks can be compared.
     ///
     /// Both engines write many files at once, so only the target can tell which of them an interruption left unfinished.
     #[track_caller]
@@ -241,7 +231,7 @@ fn killed_restore_downloads_only_the_remaining_files(scenario: &Scenario) {
 }
 
 fn old_files_with_the_size_and_time_of_the_snapshot_are_replaced(scenario: &Scenario) {
-    scenario.fill_target();
+    scenario.fill_target(backup_time());
     fs::write(scenario.target("extra"), "").unwrap();
     symlink("elsewhere", scenario.target("current")).unwrap();
     let rollback = scenario.with(Existing::Replace, true);
@@ -253,14 +243,13 @@ fn old_files_with_the_size_and_time_of_the_snapshot_are_replaced(scenario: &Scen
             .count(),
         FILES
     );
-    // Chunks from kopia are written in groups of 13 of these files. A partial group would wait until kopia gives up.
     scenario.interrupt(&rollback, 28);
     scenario.resume(&rollback);
     scenario.fixture().assert_restored("");
 }
 
 fn resumed_merge_keeps_other_files_and_leaves_none_of_its_own(scenario: &Scenario) {
-    scenario.fill_target();
+    scenario.fill_target(SystemTime::now());
     let private = |path: &PathBuf| fs::set_permissions(path, Permissions::from_mode(0o600)).unwrap();
     let of_application = scenario.target(&format!("{}20240101", file_name(0)));
     write_with_time(of_application.clone(), b"kept", backup_time());
@@ -283,13 +272,6 @@ fn resumed_restore_keeps_existing_files_if_asked_to(scenario: &Scenario) {
     scenario.fixture().assert_restored("");
 }
 
-fn edited_restore_does_not_trust_the_files_that_it_kept(scenario: &Scenario) {
-    write_with_time(scenario.target(&file_name(0)), &[1; FILE_BYTES], backup_time());
-    scenario.interrupt(&scenario.with(Existing::Keep, false), 8);
-    scenario.restore_all(&scenario.with(Existing::Replace, false));
-    scenario.fixture().assert_restored("");
-}
-
 fn selected_paths_are_resumed_in_a_new_volume(scenario: &Scenario) {
     let mut item = scenario.item.clone();
     item.paths = vec![file_name(0), "data/1".to_owned(), "data/2".to_owned()];
@@ -305,15 +287,23 @@ fn selected_paths_are_resumed_in_a_new_volume(scenario: &Scenario) {
 fn resumed_rollback_fits_a_nearly_full_volume(scenario: &Scenario) {
     let volume = SmallVolume::at(scenario.target(""));
     volume.resize("3400k");
-    scenario.fill_target();
+    scenario.fill_target(SystemTime::now());
     let rollback = scenario.with(Existing::Replace, true);
     scenario.interrupt(&rollback, 32);
     scenario.resume(&rollback);
     scenario.fixture().assert_restored("");
 }
 
+fn resumed_restore_fits_a_new_volume_that_it_has_nearly_filled(scenario: &Scenario) {
+    let volume = SmallVolume::at(scenario.target(""));
+    volume.resize("3300k");
+    scenario.interrupt(&scenario.item, FILES - 1);
+    scenario.resume(&scenario.item);
+    scenario.fixture().assert_restored("");
+}
+
 fn long_outage_is_transient_and_the_next_attempt_finishes(scenario: &Scenario) {
-    scenario.fill_target();
+    scenario.fill_target(SystemTime::now());
     let rollback = scenario.with(Existing::Replace, true);
     scenario.bucket.go_down_after(scenario.downloads(24));
     for when in ["while writing", "while connecting"] {

@@ -7,6 +7,7 @@ mod limits;
 mod metadata;
 mod properties;
 mod room;
+mod unusual_format;
 
 use crate::bucket::Bucket;
 use crate::known_damage::{assert_restorable, corrupt};
@@ -174,22 +175,22 @@ fn interrupted_rollback_writes_the_changed_file_and_leaves_the_other_alone() {
 
 #[test]
 #[ignore = "needs kopia"]
-fn rollback_without_proof_writes_every_file() {
+fn rollback_without_proof_compares_every_file() {
     let fixture = Fixture::through_kopia();
     let chosen = take(&fixture, backup(&fixture, "first"));
-    let assert_full_restore = |safety: &TakenSnapshot| {
+    let assert_rolled_back = |safety: &TakenSnapshot| {
         let before = change_time(&fixture, "source/sub/b");
         succeeded(fixture.run(restore(&fixture, &chosen, safety)));
         assert_eq!(first_byte(&fixture, "source/a"), 'a');
-        assert_ne!(change_time(&fixture, "source/sub/b"), before);
+        assert_eq!(change_time(&fixture, "source/sub/b"), before);
     };
     // An ordinary backup does not read this edit.
     edit_in_place(&fixture.path("source/a"), b'x').unwrap();
-    assert_full_restore(&take(&fixture, backup(&fixture, "ordinary")));
+    assert_rolled_back(&take(&fixture, backup(&fixture, "ordinary")));
     // A pod writes after the safety backup.
     let safety = take(&fixture, safety_backup(&fixture, &chosen));
     edit_in_place(&fixture.path("source/a"), b'x').unwrap();
-    assert_full_restore(&safety);
+    assert_rolled_back(&safety);
 }
 
 fn rollback_that_deletes_files_first_keeps_an_unchanged_sparse_file(engine: EngineKind) {

@@ -5,11 +5,11 @@ use super::directory::{Change, Comparison, Listing, Restriction};
 use super::room::Room;
 use super::{Request, Summary};
 use crate::files::{Entry, MAX_PATH_BYTES};
-use crate::restore::PlanError;
 use crate::restore::download::Downloader;
 use crate::restore::local::{LocalFile, has_size};
 use crate::restore::target::{Handle, fold_case, unless_absent};
 use crate::restore::walk::{MANY_DIRECTORIES, Visit};
+use crate::restore::{EarlierAttempt, PlanError};
 use crate::{SnapshotInfo, is_in_system_directory};
 use holdfast_protocol::restore::Rejection;
 use std::collections::HashSet;
@@ -209,6 +209,10 @@ impl Checks<'_> {
             return Ok(false);
         };
         if entry.size == 0 || self.request.layout.proven.contains(path, entry) {
+            return Ok(true);
+        }
+        // Only the first attempt has the safety backup's proof. It has passed this check, and the writer compares again.
+        if self.request.options.earlier != EarlierAttempt::None && step.looks_unchanged() {
             return Ok(true);
         }
         let Some(Ok(extents)) = self.downloader.extents(&[entry])?.pop() else {

@@ -77,7 +77,7 @@ impl Step {
         }
     }
 
-    /// Whether the existing file will probably be kept. Only estimates of room rely on this.
+    /// Whether the existing file will probably be kept. That does not prove equal contents.
     pub fn looks_unchanged(&self) -> bool {
         let may_keep = matches!(self.action, Action::Update(update) if update.may_keep);
         let found = self.found.as_ref();

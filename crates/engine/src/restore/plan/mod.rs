@@ -21,14 +21,11 @@ pub(super) use volume::Volume;
 
 use super::source::{Layout, ProvenFiles, Source};
 use super::walk::Walk;
-use super::{
-    EarlierAttempt, OnResumable, PlanError, ProgressCounter, RestoreOptions, Restored, TrustTimes, writer,
-};
+use super::{EarlierAttempt, PlanError, ProgressCounter, RestoreOptions, Restored, writer};
 use crate::selection::Selection;
 use crate::{EngineError, SnapshotInfo};
 use rustix::process::geteuid;
 use rustix::thread::{CapabilitySet, capabilities};
-use std::cell::Cell;
 use std::collections::HashSet;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -194,23 +191,18 @@ impl<'a> RestorePlan<'a> {
     ///
     /// # Errors
     /// The class names the origin: the target, damaged data or unreachable storage. The target may be partly written.
-    pub fn execute(mut self, on_resumable: OnResumable<'_>) -> Result<Restored, EngineError> {
+    pub fn execute(mut self) -> Result<Restored, EngineError> {
         let may_recreate = self.request.options.may_delete_first() && self.summary.has_old_files;
-        let is_resumable = Cell::new(false);
-        let on_resumable = || on_resumable().inspect(|()| is_resumable.set(true));
         self.progress.add_total(self.summary.bytes);
 
         loop {
-            match writer::run(&self.request, &self.summary, &self.progress, &on_resumable) {
+            match writer::run(&self.request, &self.summary, &self.progress) {
                 Err(_) if may_recreate && self.request.shortage.escalate() => {}
                 result => return result,
             }
             eprintln!("the volume is full, so the restore deletes changed files before it writes them");
 
             self.request.repeat(std::mem::take(&mut self.summary.links));
-            if is_resumable.get() {
-                self.request.options.trust_times = TrustTimes::FromStart;
-            }
             self.progress.restart();
             self.summary = check::run(&self.request, &self.snapshot)?;
         }

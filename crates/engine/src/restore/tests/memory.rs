@@ -133,7 +133,7 @@ impl Backup {
     }
 
     pub fn restore(&self, to: &Path, options: &RestoreOptions) -> Result<Restored, EngineError> {
-        self.plan(to, options)?.execute(&|| Ok(()))
+        self.plan(to, options)?.execute()
     }
 }
 

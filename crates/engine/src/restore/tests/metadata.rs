@@ -4,7 +4,7 @@ use super::memory::{Backup, TIME};
 use super::{chunks, fail_at_chunk, names, outage, rollback, with};
 use crate::attributes::read_own;
 use crate::files::{ExtendedAttribute, PERMISSION_BITS};
-use crate::{Attribute, EarlierAttempt, Existing, RestoreOptions, TrustTimes};
+use crate::{Attribute, EarlierAttempt, Existing, RestoreOptions};
 use std::fs::{self, File, Metadata, Permissions};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
@@ -199,10 +199,7 @@ fn attributes_and_links_survive_an_outage_of_a_source_that_cannot_compare() {
     target.add_file(&["tagged"], &chunks(b"ab"));
     target.add_attributes("tagged");
     target.add_file(&["one", "two"], &chunks(b"aX"));
-    let mut options = RestoreOptions {
-        trust_times: TrustTimes::AfterCorrection,
-        ..rollback()
-    };
+    let mut options = rollback();
 
     fail_at_chunk(&mut backup, b'b', outage());
     backup.restore(target.root(), &options).unwrap_err();
@@ -213,6 +210,22 @@ fn attributes_and_links_survive_an_outage_of_a_source_that_cannot_compare() {
     assert_eq!(target.attribute_count("tagged"), 2);
     assert!(target.is_linked("one", "two"));
     assert!(target.contents("two") == chunks(b"ab"));
+}
+
+#[test]
+fn source_that_cannot_compare_keeps_only_the_files_that_equal_their_download() {
+    let mut backup = kopia_backup(&["tagged", "one", "two", "edited"], &chunks(b"ab"));
+    backup.is_opaque = true;
+    let target = Target::new();
+    target.add_file(&["tagged"], &chunks(b"ab"));
+    target.add_attributes("tagged");
+    target.add_file(&["one", "two"], &chunks(b"ab"));
+    target.add_file(&["edited"], &chunks(b"aX"));
+    let originals = ["tagged", "one"].map(|name| File::open(target.path(name)).unwrap());
+
+    backup.restore(target.root(), &rollback()).unwrap();
+    assert_eq!(originals.map(|file| file.metadata().unwrap().nlink()), [1, 2]);
+    assert!(target.contents("edited") == chunks(b"ab"));
 }
 
 #[test]

@@ -196,7 +196,7 @@ fn outdated_blocks_of_a_sparse_file_are_freed_first_only_if_room_is_short() {
         let mut plan = backup.plan(target.path(), &overwrite).unwrap();
         plan.set_spare_bytes(spare_bytes);
 
-        plan.execute(&|| Ok(())).unwrap_err();
+        plan.execute().unwrap_err();
         assert!(fs::read(&path).unwrap() == chunks(expected), "{spare_bytes}");
     }
 }
@@ -290,7 +290,7 @@ fn chunks_that_maintenance_has_moved_are_found_again() {
     let plan = backup.plan(target.path(), &RestoreOptions::default()).unwrap();
     backup.moves.store(1, SeqCst);
 
-    plan.execute(&|| Ok(())).unwrap();
+    plan.execute().unwrap();
     assert!(fs::read(target.path().join("file")).unwrap() == chunks(b"abcdefgh"));
     assert_eq!(backup.requests.load(SeqCst), 4, "two packs, twice");
 }
@@ -391,7 +391,7 @@ fn names_that_differ_only_in_case_are_reported_and_stay_distinct() {
     let plan = backup.plan(target.path(), &rollback()).unwrap();
     assert!(plan.case_collision().is_some());
 
-    plan.execute(&|| Ok(())).unwrap();
+    plan.execute().unwrap();
     assert_eq!(names(target.path()), ["FILE", "file"]);
 }
 
@@ -451,7 +451,7 @@ fn proven_file_is_not_downloaded_although_the_source_cannot_compare() {
     let plan = backup
         .plan_with_proof(target.path(), &rollback(), proven)
         .unwrap();
-    plan.execute(&|| Ok(())).unwrap();
+    plan.execute().unwrap();
     assert_eq!(backup.delivered.load(SeqCst), 1);
 }
 

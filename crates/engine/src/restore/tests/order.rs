@@ -39,7 +39,7 @@ fn scattered_backup() -> Backup {
 fn restore(backup: &Backup, target: &Path, limits: Limits) -> usize {
     let mut plan = backup.plan(target, &rollback()).unwrap();
     plan.set_limits(limits);
-    plan.execute(&|| Ok(())).unwrap();
+    plan.execute().unwrap();
 
     for (directory, name) in files() {
         assert_eq!(

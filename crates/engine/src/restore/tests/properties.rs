@@ -4,7 +4,7 @@ use super::memory::{Backup, TIME, snapshot};
 use super::{chunks, names, outage};
 use crate::files::FileKind;
 use crate::restore::writer::Limits;
-use crate::{EarlierAttempt, EngineError, Existing, RestoreOptions, TrustTimes};
+use crate::{EarlierAttempt, EngineError, Existing, RestoreOptions};
 use holdfast_devcluster::loop_volume::{FileSystem, LoopVolume};
 use proptest::collection::{btree_map, vec};
 use proptest::prelude::*;
@@ -169,16 +169,10 @@ impl Case {
         }
     }
 
-    /// Runs one attempt as the mover would. Two files in `directory` stand for the marker.
+    /// Runs one attempt as the mover would. A file in `directory` stands for the marker.
     fn attempt(&self, source: &Backup, directory: &Path) -> Result<(), EngineError> {
         let started = directory.join("started");
-        let resumable = directory.join("resumable");
         let mut options = RestoreOptions {
-            trust_times: if resumable.exists() {
-                TrustTimes::FromStart
-            } else {
-                TrustTimes::AfterCorrection
-            },
             exclusive: true,
             sparse: self.is_sparse,
             ..RestoreOptions::default()
@@ -197,7 +191,6 @@ impl Case {
             Kind::RollbackWithoutSafetyBackup => options.delete_extra = true,
             Kind::SkipExisting => options.existing = Existing::Keep,
             Kind::SelectedPaths => {
-                options.trust_times = TrustTimes::Never;
                 options.exclusive = false;
                 options.paths = DIRECTORIES[..2].iter().map(ToString::to_string).collect();
                 // Each attempt is a new Restore.
@@ -212,8 +205,7 @@ impl Case {
             ..Limits::default()
         });
         fs::write(started, "").unwrap();
-        plan.execute(&|| fs::write(&resumable, "").map_err(EngineError::not_restored))
-            .map(drop)
+        plan.execute().map(drop)
     }
 
     fn is_restored(&self, path: &str) -> bool {

@@ -83,10 +83,16 @@ impl Writer<'_> {
     /// Writes the files of the `batch`, and then makes its hard links.
     pub(super) fn write_batch(&self, mut batch: Vec<PendingStep>) -> Result<(), EngineError> {
         self.find_old_entries(&mut batch)?;
+        if !self.downloader.source.capabilities().can_compare {
+            batch = self.keep_equal_to_download(batch)?;
+        }
 
         let mut changed = Vec::new();
         for PendingStep { step, contents, .. } in &mut batch {
             if let Action::Update(update) = step.action {
+                if let Some(old) = &step.found {
+                    self.record_rewrite(old);
+                }
                 changed.push(PendingFile::new(self, step, update, std::mem::take(contents)));
             }
         }

@@ -48,7 +48,7 @@ struct State {
 }
 
 /// Opens the existing entry of `step`, unless it was replaced after the plan saw it.
-fn open_existing(writer: &Writer<'_>, step: &Step) -> Option<LocalFile> {
+pub(super) fn open_existing(writer: &Writer<'_>, step: &Step) -> Option<LocalFile> {
     let found = step.found.as_ref().filter(|found| has_type(found, &step.entry))?;
     let directory = writer.root.parent_of(&step.path).ok()?;
     let local = LocalFile::open(&directory, &step.entry.name, &step.entry)?;
@@ -67,7 +67,7 @@ pub(super) fn keep_if_proven(writer: &Writer<'_>, step: &Step, update: Update) -
     Ok(false)
 }
 
-fn keep(writer: &Writer<'_>, step: &Step, update: Update, local: &LocalFile) -> io::Result<()> {
+pub(super) fn keep(writer: &Writer<'_>, step: &Step, update: Update, local: &LocalFile) -> io::Result<()> {
     if update.has_temporary {
         writer.remove_temporary(step)?;
     }
@@ -100,10 +100,6 @@ impl Contents {
                 keep(writer, step, update, &local)?;
                 return Ok(None);
             }
-        }
-
-        if let Some(old) = &step.found {
-            writer.record_rewrite(old);
         }
         Ok(Some(Self { extents, is_local }))
     }
@@ -330,11 +326,8 @@ impl<'a> PendingFile<'a> {
         let output = self.output()?;
         self.state.lock().output = None;
 
-        // After a crash, neither the real name nor a trusted time may belong to a file that lacks its contents.
-        if self.update.method == Method::Rename
-            || self.writer.resumes_by_time()
-            || request.volume.defers_errors
-        {
+        // After a crash, the real name must not belong to a file that lacks its contents.
+        if self.update.method == Method::Rename || request.volume.defers_errors {
             output.handle.0.sync_data()?;
         }
         if output.handle.metadata()?.len() != entry.size {

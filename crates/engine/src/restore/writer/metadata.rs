@@ -215,7 +215,7 @@ fn set_owner(handle: &Handle, access: OwnerAndMode) -> io::Result<()> {
 }
 
 /// Sets the modification time and the access time.
-pub(super) fn set_time(handle: &Handle, time: Timestamp) -> io::Result<()> {
+fn set_time(handle: &Handle, time: Timestamp) -> io::Result<()> {
     let time = Timespec {
         tv_sec: whole_seconds(time),
         tv_nsec: time.subsec_nanosecond().rem_euclid(1_000_000_000).into(),

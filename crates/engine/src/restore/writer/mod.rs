@@ -1,6 +1,7 @@
 //! Executes the plan of a restore (`docs/design/writer.md#writer`). All paths are relative to the target.
 
 mod batch;
+mod compare;
 mod device;
 mod file;
 mod metadata;
@@ -13,14 +14,11 @@ pub(crate) use device::DeviceWriter;
 pub(super) use schedule::Limits;
 
 use super::download::Downloader;
-use super::local::{has_size, has_time, has_type};
+use super::local::{has_size, has_type};
 use super::plan::{Action, Change, Comparison, Request, Step, Summary};
 use super::target::Handle;
 use super::walk::{MANY_DIRECTORIES, Visit};
-use super::{
-    Attribute, EarlierAttempt, Existing, Mismatch, OnResumable, ProgressCounter, Restored, Skipped,
-    TrustTimes,
-};
+use super::{Attribute, EarlierAttempt, Existing, Mismatch, ProgressCounter, Restored, Skipped};
 use crate::files::{Entry, FileKind, OWNER_ALL};
 use crate::{EngineError, ErrorClass, attributes};
 use parking_lot::Mutex;
@@ -31,17 +29,15 @@ use std::collections::{BTreeMap, HashSet};
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Implements [`super::RestorePlan::execute`].
 pub(super) fn run(
     request: &Request<'_>,
     summary: &Summary,
     progress: &ProgressCounter,
-    on_resumable: OnResumable<'_>,
 ) -> Result<Restored, EngineError> {
     let writer = open(request, summary, progress)?;
-    let restored = writer.restore(on_resumable);
+    let restored = writer.restore();
     if restored.is_err() {
         writer.reset_modes();
     }
@@ -75,9 +71,6 @@ fn open<'a>(
         downloader: Downloader::new(&*request.source, options.parallel, options.loss()),
         root: root.map_err(|cause| EngineError::target(to, cause))?,
         filesystem: File::open(to).ok(),
-        trusts_times: AtomicBool::new(
-            options.trust_times == TrustTimes::FromStart && !request.source.capabilities().can_compare,
-        ),
         original_modes: Mutex::default(),
         new_directories: Mutex::default(),
         mismatches: Mutex::default(),
@@ -93,8 +86,6 @@ struct Writer<'a> {
     root: Handle,
     /// Opened before the first write, because `syncfs` reports only the errors since then.
     filesystem: Option<File>,
-    /// Whether a file with the backup's size and time is known to have its contents.
-    trusts_times: AtomicBool,
     /// The read-only directories that are writable during the restore.
     original_modes: Mutex<BTreeMap<PathBuf, u32>>,
     /// The outermost directories that this attempt has created, among those that would keep their metadata had they existed.
@@ -105,12 +96,11 @@ struct Writer<'a> {
 }
 
 impl Writer<'_> {
-    fn restore(&self, on_resumable: OnResumable<'_>) -> Result<Restored, EngineError> {
+    fn restore(&self) -> Result<Restored, EngineError> {
         for path in &self.summary.deletions {
             self.delete(path)?;
         }
         self.make_room()?;
-        self.become_resumable(on_resumable)?;
 
         let mut schedule = Schedule::new(self);
         let mut kept = FileCount::default();
@@ -413,25 +403,10 @@ impl Writer<'_> {
 
     /// Whether the existing entry of `step` is known to have the backup's contents, without reading it.
     fn is_proven(&self, step: &Step) -> bool {
-        let Step {
-            path, entry, found, ..
-        } = step;
-        let Some(found) = found.as_ref().filter(|found| has_size(found, entry)) else {
-            return false;
-        };
-
-        let is_finished =
-            self.trusts_times.load(Ordering::Relaxed) && found.is_file() && has_time(found, entry);
-        is_finished || self.request.layout.proven.contains(path, entry)
-    }
-
-    /// Whether a later attempt may take a file with the backup's time for a finished one.
-    fn resumes_by_time(&self) -> bool {
-        match self.request.options.trust_times {
-            TrustTimes::Never => false,
-            TrustTimes::AfterCorrection => !self.downloader.source.capabilities().can_compare,
-            TrustTimes::FromStart => true,
-        }
+        step.found
+            .as_ref()
+            .is_some_and(|found| has_size(found, &step.entry))
+            && self.request.layout.proven.contains(&step.path, &step.entry)
     }
 
     fn set_metadata(&self, path: &Path, handle: &Handle, entry: &Entry) -> io::Result<()> {

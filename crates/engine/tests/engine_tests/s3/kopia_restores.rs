@@ -29,7 +29,7 @@ pub(super) fn assert_restores(fixture: &Fixture, repository: &dyn Repository, sn
         ..RestoreOptions::default()
     };
     let plan = repository.plan_restore(snapshot, target.path(), &options, &ProgressCounter::default());
-    plan.unwrap().execute(&|| Ok(())).unwrap();
+    plan.unwrap().execute().unwrap();
 
     let restored = fs::read(target.path().join("a")).unwrap();
     assert!(restored == fs::read(fixture.source().join("a")).unwrap());
