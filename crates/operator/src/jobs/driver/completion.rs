@@ -35,7 +35,7 @@ fn is_imminent(job: &JobView, pods: &[Pod]) -> bool {
 }
 
 /// Whether the result of an active Job may be recorded now. A hook or a script may then start the application at once.
-pub(super) async fn has_early_result(ctx: &Context, job: &JobView, pods: &[Pod]) -> Result<bool, Error> {
+pub(crate) async fn has_early_result(ctx: &Context, job: &JobView, pods: &[Pod]) -> Result<bool, Error> {
     if !is_imminent(job, pods) {
         return Ok(false);
     }

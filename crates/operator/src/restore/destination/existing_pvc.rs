@@ -3,8 +3,9 @@
 
 use crate::cache::keys::ObjectKey;
 use crate::context::{Context, Error};
+use crate::jobs::driver::{completion, output};
 use crate::jobs::pod::application::phase;
-use crate::jobs::{self, Blocked};
+use crate::jobs::{self, StartError, blocked};
 use crate::restore::facts::RestoreFacts;
 use crate::restore::pvcs::Pvc;
 use crate::restore::stage::Stage;
@@ -127,21 +128,21 @@ pub fn check(facts: &RestoreFacts, now: Timestamp) -> Option<RestoreStep> {
 }
 
 /// Blocks while a backup reads the volume or another Restore writes to it.
-pub fn check_other_jobs(ctx: &Context, facts: &RestoreFacts) -> Result<(), Blocked> {
+pub async fn check_other_jobs(ctx: &Context, facts: &RestoreFacts) -> Result<(), StartError> {
     let Some(pvc) = exclusive_pvc(&facts.restore) else {
         return Ok(());
     };
 
-    if let Some(snapshot) = running_backup(ctx, facts, pvc) {
+    if let Some(snapshot) = running_backup(ctx, facts, pvc).await? {
         let message = format!(
             "Waiting for Snapshot {snapshot} to finish reading the target PVC, because it would store a half-restored volume."
         );
-        return Err(Blocked::new(Reason::WaitingForBackup, message));
+        return Err(blocked(Reason::WaitingForBackup, message));
     }
 
     if let Some(other) = first_writer(ctx, facts, pvc).filter(|first| *first != facts.restore.name_any()) {
         let message = format!("Waiting for Restore {other} to finish writing to the target PVC.");
-        return Err(Blocked::new(Reason::WaitingForRestore, message));
+        return Err(blocked(Reason::WaitingForRestore, message));
     }
     Ok(())
 }
@@ -163,9 +164,10 @@ fn first_writer(ctx: &Context, facts: &RestoreFacts, pvc: &str) -> Option<String
     first.map(|restore| restore.name_any())
 }
 
-/// The name of a Snapshot whose unfinished Job reads `pvc` itself, and not a copy. A Job counts even if its result is
-/// recorded: until its read-only mount is gone, a second mount of the device can silently become read-only too.
-fn running_backup(ctx: &Context, facts: &RestoreFacts, pvc: &str) -> Option<String> {
+/// The name of a Snapshot whose unfinished Job reads `pvc` itself, and not a copy. A Job with a recorded early result does
+/// not count, because it has stopped reading and its mount cannot make the next one read-only
+/// (`docs/design/backups.md#early-results`).
+async fn running_backup(ctx: &Context, facts: &RestoreFacts, pvc: &str) -> Result<Option<String>, Error> {
     let namespace = facts.namespace();
     let running = ctx.cache.jobs(|job| {
         job.metadata.namespace.as_deref() == Some(namespace)
@@ -173,10 +175,23 @@ fn running_backup(ctx: &Context, facts: &RestoreFacts, pvc: &str) -> Option<Stri
             && !job.is_terminal()
     });
 
-    running.iter().find_map(|job| {
-        let name = job.annotation(names::JOB_OWNER)?;
-        let snapshot = ctx.cache.snapshot(&ObjectKey::new(namespace, name))?;
-        let is_reading = !jobs::BackupVolume::is_staged(&snapshot);
-        (is_reading && snapshot.recorded_pvc() == Some(pvc)).then(|| name.to_owned())
-    })
+    for job in running {
+        let owner = job.annotation(names::JOB_OWNER);
+        let Some(snapshot) = owner.and_then(|name| ctx.cache.snapshot(&ObjectKey::new(namespace, name)))
+        else {
+            continue;
+        };
+        if jobs::BackupVolume::is_staged(&snapshot) || snapshot.recorded_pvc() != Some(pvc) {
+            continue;
+        }
+
+        if snapshot.snapshot_id().is_some() {
+            let pods = output::pods(&ctx.client, &job).await?;
+            if completion::has_early_result(ctx, &job, &pods).await? {
+                continue;
+            }
+        }
+        return Ok(Some(snapshot.key().name));
+    }
+    Ok(None)
 }

@@ -404,7 +404,7 @@ impl Target<'_> {
                 placement::apply(ctx, &facts.restore, workloads, mover, &pvc).await?
             }
             Self::ExistingPvc(_) => {
-                existing_pvc::check_other_jobs(ctx, facts)?;
+                existing_pvc::check_other_jobs(ctx, facts).await?;
                 if facts.restore.spec.dry_run
                     && !existing_pvc::can_be_shared(facts)
                     && !workloads.using(&pvc.name).await?.is_empty()

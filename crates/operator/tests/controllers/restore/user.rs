@@ -794,8 +794,8 @@ async fn restore_runs_on_the_node_that_has_the_pvc_attached() {
     assert!(affinity.contains("node-b"), "{affinity}");
 }
 
-#[tokio::test]
-async fn restore_waits_for_a_backup_that_is_reading_its_pvc() {
+/// A Restore that has selected its snapshot, and waits for the running backup `a` of its PVC.
+async fn waiting_for_backup() -> Fixture {
     let fixture = Fixture::new(10);
     fixture.backup_job(json!({}), json!({})).await;
     fixture.restore_of(json!({}));
@@ -810,6 +810,39 @@ async fn restore_waits_for_a_backup_that_is_reading_its_pvc() {
     )
     .await;
     assert_eq!((job, ready(&fixture).0.as_str()), (None, "WaitingForBackup"));
+    fixture
+}
+
+#[tokio::test]
+async fn restore_starts_before_the_backup_job_completes_only_after_a_writable_mount() {
+    for (read_only, expected) in [(false, "Running"), (true, "WaitingForBackup")] {
+        let fixture = waiting_for_backup().await;
+        let job = format!("{JOBS}/a");
+        fixture.end(&job, "", true);
+        fixture
+            .server
+            .edit(&job, |job| job["status"] = json!({ "active": 1 }));
+        fixture.server.edit("/api/v1/namespaces/backup/pods/a-x", |pod| {
+            let claim = json!({ "claimName": "data", "readOnly": read_only });
+            pod["spec"] = json!({ "containers": [], "volumes": [{ "name": "source-0", "persistentVolumeClaim": claim }] });
+            pod["status"]["phase"] = json!("Running");
+        });
+
+        // Until the result is recorded, another pod may have to repeat the backup.
+        fixture.reconcile_restore().await;
+        assert_eq!(ready(&fixture).0, "WaitingForBackup");
+
+        fixture.server.edit(&snapshot_path("a"), |snapshot| {
+            snapshot["status"]["snapshot"]["kopiaSnapshotID"] = json!("id-a");
+        });
+        fixture.reconcile_restore().await;
+        assert_eq!(ready(&fixture).0, expected, "readOnly: {read_only}");
+    }
+}
+
+#[tokio::test]
+async fn restore_waits_for_a_backup_that_is_reading_its_pvc() {
+    let fixture = waiting_for_backup().await;
 
     // With a sidecar, the result is recorded while the pod still mounts the volume read-only.
     fixture.server.edit(&snapshot_path("a"), |snapshot| {
