@@ -126,6 +126,8 @@ fn schedule_facts(
     let status = schedule.status.clone().unwrap_or_default();
     let next = status.next_schedule.as_ref();
     let slot = next.map_or(created_at, |s| s.at);
+    // This run does not come from the timetable, which changes when a late policy brings its repository's defaults.
+    let awaits_run_on_create = *run_on_create && status.last_schedule.is_none() && slot == created_at;
 
     ScheduleFacts {
         created_at,
@@ -144,7 +146,8 @@ fn schedule_facts(
             .collect(),
         recorded_slot: next.map(|s| s.at),
         last: status.last_schedule.as_ref().map(|s| s.at),
-        timetable_changed: next.is_some_and(|s| !same_timetable(s, times, effective)),
+        timetable_changed: !awaits_run_on_create
+            && next.is_some_and(|s| !same_timetable(s, times, effective)),
     }
 }
 

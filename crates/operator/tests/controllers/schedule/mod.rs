@@ -382,6 +382,31 @@ async fn schedule_is_active_although_its_run_on_creation_is_always_rejected() {
 }
 
 #[tokio::test]
+async fn run_on_creation_waits_for_a_policy_whose_repository_has_schedule_defaults() {
+    let fixture = Fixture::new(10);
+    fixture.server.edit(&repository_path(), |repository| {
+        repository["spec"]["scheduleDefaults"] = json!({ "timezone": "Asia/Kolkata" });
+    });
+    let mut spec = named("Forbid");
+    spec["schedule"]["runOnCreate"] = json!(true);
+    fixture.due_schedule(spec);
+    fixture
+        .server
+        .set_created(&schedule_path(), due().parse().unwrap());
+    fixture
+        .server
+        .edit(&schedule_path(), |schedule| schedule["status"] = json!({}));
+    settle(&fixture, async || fixture.schedule_now().await).await;
+
+    fixture.policy_of("web", |_| {});
+    settle(&fixture, async || fixture.schedule_now().await).await;
+
+    assert_eq!(fixture.children().len(), 1);
+    let schedule = fixture.server.get(&schedule_path()).unwrap();
+    assert_eq!(schedule["status"]["nextSchedule"]["timezone"], "Asia/Kolkata");
+}
+
+#[tokio::test]
 async fn time_zone_and_jitter_default_from_repository() {
     let fixture = Fixture::new(10);
     fixture.policy_of("web", |_| {});
