@@ -153,10 +153,11 @@ async fn remedy_for_omitted_attributes_protects_a_plain_rollback_and_its_undo() 
     add_restic_repository(&env).await;
     env.put("snapshotpolicies/wiki", patches(&output).remove(0));
     env.settle().await;
-    env.run("rollback wiki --yes")
-        .await
-        .assert_has("add --repository nas");
-    env.ok(&output.command("backup")).await;
+    assert!(env.findings("").await.iter().any(|finding| finding == WARNING));
+    let report = env.run("doctor").await;
+    assert!(patches(&report).is_empty(), "{report}");
+
+    env.ok(&report.command("backup")).await;
     assert_eq!(env.findings("").await, [""; 0]);
     assert_eq!(
         env.get("snapshotpolicies/wiki")["spec"]["repositories"][1]["name"],
@@ -168,6 +169,19 @@ async fn remedy_for_omitted_attributes_protects_a_plain_rollback_and_its_undo() 
     }
     // The safety backup still goes to the Restic repository.
     env.ok("rollback wiki --repository nas --yes").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn rollback_advises_no_new_backup_while_only_the_second_repository_has_one() {
+    let env = TestEnv::protected().await;
+    add_restic_repository(&env).await;
+    let both = json!({ "repository": null, "repositories": [{ "name": "restic" }, { "name": "nas" }] });
+    env.put("snapshotpolicies/wiki", json!({ "spec": both }));
+    env.settle().await;
+
+    let output = env.run("rollback wiki --yes").await;
+    output.assert_has("add --repository nas");
+    assert!(!output.text.contains("Take a backup"), "{output}");
 }
 
 #[tokio::test(start_paused = true)]

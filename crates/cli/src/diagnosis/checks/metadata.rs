@@ -83,16 +83,20 @@ fn finding(index: &Index<'_>, policy: &SnapshotPolicy, pvc: &ObjectName) -> Opti
     Some(finding)
 }
 
-/// The statistics of the backup that a plain rollback restores: the newest one in the policy's first repository.
+/// The statistics of the backup that a plain rollback restores: the newest one in the policy's first repository. While
+/// that has none, the PVC still depends on its newest backup elsewhere.
 fn newest_stats<'a>(index: &Index<'a>, policy: &SnapshotPolicy, pvc: &ObjectName) -> Option<&'a Stats> {
     let first = policy.spec.repository_refs().next()?;
     let backups = index.backups_of(pvc).iter().copied().filter(|backup| {
         snapshots::policy(backup) == policy.metadata.name.as_deref()
-            && snapshots::repository(backup) == Some(first.name.as_str())
             && snapshots::stats(backup).is_some()
             && !snapshots::is_safety_backup(backup)
     });
-    snapshots::stats(backups.max_by_key(|backup| snapshots::started(backup))?)
+    let newest = backups.max_by_key(|backup| {
+        let is_in_first = snapshots::repository(backup) == Some(first.name.as_str());
+        (is_in_first, snapshots::started(backup))
+    })?;
+    snapshots::stats(newest)
 }
 
 /// `doctor` shows only the first sentence of a warning by default, so that sentence names the consequence.
@@ -134,26 +138,26 @@ fn put_restic_first(index: &Index<'_>, policy: &SnapshotPolicy) -> Vec<Step> {
         steps.push(kubectl::edit(&object, violation));
     }
 
-    steps.push(match repositories::add(&policy.spec, &restic, Position::First) {
-        Some(patch) => kubectl::patch(
-            &object,
-            &patch,
-            "backs up to both; --repository selects the Kopia backups",
-        ),
-        None => kubectl::patch(
-            &object,
-            &repositories::move_to(&policy.spec, &restic),
-            "a policy with hooks has one repository; the Kopia backups stay restorable",
-        ),
-    });
+    if policy.spec.repository_refs().next() != Some(&restic) {
+        steps.push(match repositories::add(&policy.spec, &restic, Position::First) {
+            Some(patch) => kubectl::patch(
+                &object,
+                &patch,
+                "backs up to both; --repository selects the Kopia backups",
+            ),
+            None => kubectl::patch(
+                &object,
+                &repositories::move_to(&policy.spec, &restic),
+                "a policy with hooks has one repository; the Kopia backups stay restorable",
+            ),
+        });
+    }
     steps.push(Command::new("backup").object(&object).into());
 
     // A populator has to name one of several repositories.
-    for populator in index
-        .inventory
-        .iter::<Restore>()
-        .filter(|restore| is_populator_of(restore, policy))
-    {
+    for populator in index.inventory.iter::<Restore>().filter(|restore| {
+        is_populator_of(restore, policy) && restore.spec.repository.as_ref() != Some(&restic)
+    }) {
         let patch = MergePatch::of_spec(&populator.spec, |spec| spec.repository = Some(restic.clone()));
         steps.push(kubectl::patch(
             ObjectName::of(populator),

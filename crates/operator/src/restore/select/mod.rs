@@ -14,6 +14,7 @@ use super::step::{POLL_INTERVAL, RestoreStep};
 use crate::cache::keys;
 use crate::jobs::MoverJob;
 use crate::jobs::volumes::recorded;
+use holdfast_api::names;
 use holdfast_api::restore::{OnMissingSnapshot, Resolution, ResolvedRestore};
 use holdfast_api::shared::{Identity, duration};
 use holdfast_core::reasons::Reason;
@@ -21,6 +22,7 @@ use holdfast_core::restore::{Missing, MissingFacts, OnMissing, RestoreReason, mi
 use holdfast_protocol::ids::RepositoryId;
 use holdfast_protocol::restore::{ResolvedSnapshot, RestoreResult};
 use jiff::Timestamp;
+use kube::ResourceExt as _;
 
 /// Returns the next step of a Restore that has no snapshot yet. Performs no I/O.
 #[must_use]
@@ -244,8 +246,11 @@ fn no_snapshot(
         Missing::Fail => {
             let remedy = if backup_count > 0 {
                 "List them with `kubectl holdfast snapshots`, and choose one by its time or name."
-            } else if policy.on_missing_snapshot.is_some() {
+            } else if facts.restore.labels().contains_key(names::RESTORE_TEST_LABEL) {
                 "Take a backup first."
+            } else if policy.on_missing_snapshot.is_some() {
+                // A new backup would store the data that the user wants to replace.
+                "If `kubectl holdfast snapshots` lists a backup of another source or repository, choose it by its name."
             } else {
                 "Create a new Restore once a backup exists, or with spec.policy.onMissingSnapshot: Continue to \
                  proceed without data."
