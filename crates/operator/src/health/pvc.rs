@@ -18,9 +18,17 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::api::Patch;
 use serde_json::json;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// How long after a backup the operator looks for the workload of a PVC that has none on record. It does not watch workloads.
 const WORKLOAD_LOOKUP_PERIOD: SignedDuration = SignedDuration::from_mins(2);
+
+/// The record that a PVC should have, and when to check it again.
+struct Evaluation {
+    /// `None` if the PVC has never had scheduled backups.
+    record: Option<ScheduledBackups>,
+    next: Next,
+}
 
 /// Updates the PVC's annotations [`names::SCHEDULED_BACKUPS`] and [`names::OVERDUE_CLOCKS`] and its gauge, and returns when
 /// time alone can change them.
@@ -36,29 +44,27 @@ pub async fn reconcile(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
         return Ok(Next::AwaitChange);
     };
 
-    let next = reconcile_record(ctx, key, &state).await?;
+    let policies = ctx.cache.policies_of_pvc(key);
+    let Evaluation { record, next } = if policies.is_empty() {
+        evaluate_without_policy(ctx, key, &state).await
+    } else {
+        metrics::export_pvc(ctx, key, None);
+        Evaluation {
+            record: record_with_policies(ctx, key, &state, &policies).await,
+            next: Next::AwaitChange,
+        }
+    };
 
-    let clocks = clocks::to_record(&ctx.cache, key, &state);
-    if state.is_bound && clocks != state.overdue_clocks {
-        annotate(
-            ctx,
-            key,
-            &state,
-            names::OVERDUE_CLOCKS,
-            serde_json::to_string(&clocks)?,
-        )
-        .await?;
-    }
+    annotate(ctx, key, &state, record.as_ref()).await?;
     Ok(next)
 }
 
-async fn reconcile_record(ctx: &Context, key: &ObjectKey, state: &PvcState) -> Result<Next, Error> {
-    let policies = ctx.cache.policies_of_pvc(key);
-    if policies.is_empty() {
-        return reconcile_without_policy(ctx, key, state).await;
-    }
-
-    metrics::export_pvc(ctx, key, None);
+async fn record_with_policies(
+    ctx: &Context,
+    key: &ObjectKey,
+    state: &PvcState,
+    policies: &BTreeSet<ObjectKey>,
+) -> Option<ScheduledBackups> {
     let of_policy = policies
         .iter()
         .filter_map(|policy| ctx.cache.policy(policy))
@@ -67,9 +73,7 @@ async fn reconcile_record(ctx: &Context, key: &ObjectKey, state: &PvcState) -> R
         .scheduled_backups
         .clone()
         .map(|record| ScheduledBackups { stop: None, ..record });
-    let Some(mut record) = of_policy.or(resumed) else {
-        return Ok(Next::AwaitChange);
-    };
+    let mut record = of_policy.or(resumed)?;
 
     let now = ctx.clock.now();
     let is_lookup_due = state.scheduled_backups.is_none()
@@ -80,16 +84,19 @@ async fn reconcile_record(ctx: &Context, key: &ObjectKey, state: &PvcState) -> R
         record.mount = stopped::Checker::new(ctx, now).mount(key).await;
     }
 
-    write_record(ctx, key, state, &record).await?;
-    Ok(Next::AwaitChange)
+    Some(record)
 }
 
-async fn reconcile_without_policy(ctx: &Context, key: &ObjectKey, state: &PvcState) -> Result<Next, Error> {
+/// Also sets the PVC's gauge.
+async fn evaluate_without_policy(ctx: &Context, key: &ObjectKey, state: &PvcState) -> Evaluation {
     let now = ctx.clock.now();
     let pvc = Pvc::read(&ctx.cache, key.clone());
     let recorded = state.scheduled_backups.clone();
     let Some(mut record) = recorded.or_else(|| from_snapshots(&ctx.cache, &pvc, state)) else {
-        return Ok(check_move(ctx, key, state, now).await);
+        return Evaluation {
+            record: None,
+            next: check_move(ctx, key, state, now).await,
+        };
     };
 
     let health = evaluate(&pvc.facts(&ctx.cache, None, |_| true, None, now), now);
@@ -113,14 +120,15 @@ async fn reconcile_without_policy(ctx: &Context, key: &ObjectKey, state: &PvcSta
     let mut overdue = state.overdue_clocks.without_policy(&record, now);
     entry.add_problems(&overdue.problems);
 
-    // The alert must not depend on the write.
     metrics::export_pvc(ctx, key, Some(&entry));
-    write_record(ctx, key, state, &record).await?;
 
     overdue.recheck_by(next_check.or(health.recheck_at));
-    Ok(overdue
-        .recheck_at
-        .map_or(Next::AwaitChange, |at| at.duration_since(now).into()))
+    Evaluation {
+        record: Some(record),
+        next: overdue
+            .recheck_at
+            .map_or(Next::AwaitChange, |at| at.duration_since(now).into()),
+    }
 }
 
 /// Sets the gauge of a PVC that has never had scheduled backups (`docs/design/health.md#moved-workloads`).
@@ -146,34 +154,29 @@ async fn check_move(ctx: &Context, key: &ObjectKey, state: &PvcState, now: Times
     stopped::POLL_INTERVAL.into()
 }
 
-async fn write_record(
-    ctx: &Context,
-    key: &ObjectKey,
-    state: &PvcState,
-    record: &ScheduledBackups,
-) -> Result<(), Error> {
-    if state.scheduled_backups.as_ref() == Some(record) {
-        return Ok(());
-    }
-
-    annotate(
-        ctx,
-        key,
-        state,
-        names::SCHEDULED_BACKUPS,
-        serde_json::to_string(record)?,
-    )
-    .await
-}
-
+/// Writes `record` and the overdue clocks, if they have changed.
 async fn annotate(
     ctx: &Context,
     key: &ObjectKey,
     state: &PvcState,
-    name: &str,
-    value: String,
+    record: Option<&ScheduledBackups>,
 ) -> Result<(), Error> {
-    let patch = json!({ "metadata": { "uid": state.uid, "annotations": { name: value } } });
+    let mut changed = BTreeMap::new();
+    if let Some(record) = record
+        && state.scheduled_backups.as_ref() != Some(record)
+    {
+        changed.insert(names::SCHEDULED_BACKUPS, serde_json::to_string(record)?);
+    }
+
+    let clocks = clocks::to_record(&ctx.cache, key, state);
+    if state.is_bound && clocks != state.overdue_clocks {
+        changed.insert(names::OVERDUE_CLOCKS, serde_json::to_string(&clocks)?);
+    }
+    if changed.is_empty() {
+        return Ok(());
+    }
+
+    let patch = json!({ "metadata": { "uid": state.uid, "annotations": changed } });
     let api = ctx.api::<PersistentVolumeClaim>(&key.namespace);
     ctx.writer
         .patch_unversioned(&api, &key.name, &Patch::Merge(patch))
