@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use holdfast_api::names;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 use tokio::time::sleep;
@@ -11,6 +12,7 @@ use super::{Fault, Op, TestEnv};
 const SCHEDULE: &str = "snapshotschedules/wiki";
 const POLICY: &str = "snapshotpolicies/wiki";
 const REPOSITORY: &str = "repositories/nas";
+const PVC: &str = "persistentvolumeclaims/data";
 const ALL: &[&str] = &[SCHEDULE, POLICY, REPOSITORY];
 const EVERY_TWO_MINUTES: &str = "*/2 * * * *";
 
@@ -228,5 +230,55 @@ async fn changed_timetable_and_accepted_stop_have_a_grace_period() {
         assert!(!is_overdue(&env).await, "{accept}");
         create(&env, manifests).await;
         assert!(!is_overdue(&env).await, "{accept}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn protect_neither_leaves_behind_nor_prunes_backups_that_await_adoption() {
+    for is_scanned in [false, true] {
+        let env = TestEnv::protected().await;
+        env.ok("init s3://other/shop --name other --credentials-secret keys")
+            .await;
+        let manifests = delete(&env, &[POLICY]).await;
+        env.advance("2h").await;
+        env.stop_operator().await;
+        create(&env, manifests).await;
+
+        // Either a discovered Snapshot or the PVC's record is enough.
+        if is_scanned {
+            let annotations = json!({ names::SCHEDULED_BACKUPS: null });
+            env.put(PVC, json!({ "metadata": { "annotations": annotations } }));
+        } else {
+            for name in env.names("snapshots") {
+                env.delete(&format!("snapshots/{name}"));
+            }
+        }
+        env.scale_operator(1);
+
+        env.run("protect deployment/wiki --repository other --timeout 1m")
+            .await
+            .assert_has("To back up there too");
+        env.run("protect deployment/wiki --keep daily=1 --timeout 1m")
+            .await
+            .assert_has("are pruned");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn pvc_gets_both_its_records_back_in_one_patch() {
+    let env = TestEnv::protected().await;
+    let patches = || env.server.writes(&http::Method::PATCH, PVC).len();
+    let before = patches();
+
+    let annotations = json!({ names::SCHEDULED_BACKUPS: null, names::OVERDUE_CLOCKS: null });
+    env.put(PVC, json!({ "metadata": { "annotations": annotations } }));
+    env.settle().await;
+
+    assert_eq!(patches(), before + 1);
+    for name in [names::SCHEDULED_BACKUPS, names::OVERDUE_CLOCKS] {
+        assert!(
+            env.get(PVC)["metadata"]["annotations"][name].is_string(),
+            "{name}"
+        );
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Result, bail};
+use holdfast_api::health::ScheduledBackups;
 use holdfast_api::repository::CatalogStatus;
 use holdfast_api::shared::{RepositoryKind, RepositoryRef};
 use holdfast_api::{ClusterRepository, Repository, Snapshot, SnapshotPolicy, SnapshotSchedule, names};
@@ -180,6 +181,29 @@ impl NamespaceState {
         self.inventory
             .iter::<Snapshot>()
             .any(|s| snapshots::policy(s) == Some(policy) && snapshots::is_restore_point(s))
+    }
+
+    /// Whether a repository of the policy has backups of its PVCs. A re-created policy adopts them only after a scan.
+    pub fn may_adopt_backups(&self, policy: &SnapshotPolicy) -> bool {
+        let pvcs = policy.active_pvcs();
+        let listed = self
+            .inventory
+            .iter::<Snapshot>()
+            .filter(|snapshot| snapshots::pvc(snapshot).is_some_and(|pvc| pvcs.contains(&pvc)))
+            .filter(|snapshot| self.is_orphaned(snapshot))
+            .filter_map(|snapshot| snapshots::repository_ref(snapshot).cloned());
+
+        // Until that scan, the backups have no Snapshots.
+        let recorded = pvcs
+            .iter()
+            .filter_map(|name| ScheduledBackups::of(&self.pvc(name)?.metadata))
+            .filter(|record| record.policy == policy.metadata.name)
+            .map(|record| record.repository);
+
+        listed.chain(recorded).any(|repository| {
+            let mut used = policy.spec.repository_refs();
+            used.any(|used| used.kind == repository.kind && used.name == repository.name)
+        })
     }
 
     pub fn pvc(&self, name: &str) -> Option<&PersistentVolumeClaim> {

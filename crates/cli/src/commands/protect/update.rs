@@ -70,7 +70,9 @@ pub fn plan(
     }
     summary.push_str(&suspension_notes(state, current));
 
-    let may_prune = changes_retention && !args.keep.is_empty() && state.has_backups(&name);
+    let may_prune = changes_retention
+        && !args.keep.is_empty()
+        && (state.has_backups(&name) || state.may_adopt_backups(current));
     let mut warnings = Vec::new();
     if may_prune {
         summary.push_str("\nNo backup is taken now, because it could displace an earlier one.");
@@ -199,11 +201,19 @@ fn suspension_note(namespace: &str, kind: &str, name: &str) -> String {
 fn pruning_warning(state: &NamespaceState, policy: &SnapshotPolicy) -> String {
     let outcomes = retention::preview(policy, state.inventory.iter(), clock::now());
     let pruned = outcomes.iter().filter(|outcome| outcome.kept_by.is_empty());
+    let extent = if outcomes.is_empty() {
+        " once the policy has adopted them".to_owned()
+    } else {
+        format!(
+            ": now {} of {}",
+            pruned.count(),
+            units::count(outcomes.len() as u64, "backup")
+        )
+    };
+
     format!(
-        "--keep replaces the retention rules of policy {}. Backups that the new rules do not keep are pruned: now {} of {}.",
-        policy.name_any(),
-        pruned.count(),
-        units::count(outcomes.len() as u64, "backup")
+        "--keep replaces the retention rules of policy {}. Backups that the new rules do not keep are pruned{extent}.",
+        policy.name_any()
     )
 }
 
@@ -255,7 +265,7 @@ fn set_repository(state: &NamespaceState, argument: &str, policy: &mut SnapshotP
         return Ok(());
     }
 
-    if policy.spec.repository.is_some() && !state.has_backups(&name) {
+    if policy.spec.repository.is_some() && !state.has_backups(&name) && !state.may_adopt_backups(policy) {
         policy.spec.repository = Some(wanted);
         policy.spec.credential_projection = None;
         return Ok(());
