@@ -21,7 +21,7 @@ use holdfast_runtime::write::WriteError;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use kube::ResourceExt;
 use kube::api::{Api, DynamicObject, PropagationPolicy};
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 /// With node-local storage, this label names the node whose snapshotter manages a VolumeSnapshotContent.
@@ -32,7 +32,7 @@ const MAX_STARTUP_SECONDS: i64 = 6 * 3600;
 const MAX_COPY_SECONDS: i64 = staging::DEFAULT_TRANSFER_TIMEOUT.as_secs();
 
 /// The objects that import a tenant's VolumeSnapshot, as [`prepare`] records them in [`names::CENTRAL_SOURCE`].
-#[derive(Deserialize)]
+#[derive(Serialize, Deserialize)]
 struct ImportPlan {
     /// The name of all three objects.
     name: String,
@@ -109,15 +109,18 @@ pub(in crate::jobs) async fn prepare(
         Some(_) | None => capacity,
     };
 
-    let imported = imported_spec(&content, &ctx.settings.namespace, &name);
-    let snapshotter = content.labels().get(SNAPSHOTTER_LABEL);
-    let plan = json!({ "name": name, "content": imported, "snapshotter": snapshotter, "claim": claim });
-    mover.annotate(names::CENTRAL_SOURCE, plan);
+    let plan = ImportPlan {
+        content: imported_spec(&content, &ctx.settings.namespace, &name),
+        snapshotter: content.labels().get(SNAPSHOTTER_LABEL).cloned(),
+        name,
+        claim,
+    };
+    mover.annotate(names::CENTRAL_SOURCE, json!(plan));
 
     mover.startup_seconds = Some(copy.startup_seconds(mover).min(MAX_STARTUP_SECONDS));
     mover.annotate(names::COPY_SECONDS, copy.copy_seconds().min(MAX_COPY_SECONDS));
 
-    use_copy(ctx, workloads, mover, copy, name, &claim).await?;
+    use_copy(ctx, workloads, mover, copy, plan.name, &plan.claim).await?;
     Ok(())
 }
 
