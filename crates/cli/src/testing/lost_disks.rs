@@ -88,7 +88,14 @@ async fn stopped_application_gets_the_steps_too() {
     env.ok("restore --all")
         .await
         .assert_has("kubectl patch pv VOLUME");
-    for line in ["rollback wiki --yes", "backup wiki", "doctor"] {
+
+    // The rollback shows the steps while it still waits, because the volume may only be moving between nodes.
+    for line in [
+        "rollback wiki --yes --timeout 40s",
+        "rollback wiki --yes",
+        "backup wiki",
+        "doctor",
+    ] {
         assert_has_steps(&env.run(line).await, &volume(&env));
         env.settle().await;
     }

@@ -1,4 +1,4 @@
-//! Checks what becomes of a safety backup that no Snapshot records.
+//! Tests the expiry of safety backups that are in the repository but have no Snapshot object.
 
 use holdfast_protocol::outcome::FailureClass;
 use serde_json::json;
