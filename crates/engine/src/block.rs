@@ -162,7 +162,7 @@ impl<'a> Image<'a> {
     /// Finds the image without reading its contents.
     ///
     /// # Errors
-    /// [`ErrorClass::Damaged`] if the snapshot has no image. Otherwise the error of reading its root directory.
+    /// [`ErrorClass::Failed`] if the snapshot has no image. Otherwise the error of reading its root directory.
     pub fn of(repository: &'a dyn Repository, snapshot: &SnapshotInfo) -> Result<Self, EngineError> {
         let reader = repository.reader()?;
         let mut found = None;
@@ -172,7 +172,7 @@ impl<'a> Image<'a> {
             Ok(())
         })?;
 
-        let entry = found.ok_or_else(|| damaged(&format!("it has no file {IMAGE}")))?;
+        let entry = found.ok_or_else(no_image)?;
         Ok(Self { reader, entry })
     }
 
@@ -203,7 +203,8 @@ impl<'a> Image<'a> {
     }
 }
 
-fn damaged(why: &str) -> EngineError {
+fn no_image() -> EngineError {
+    let why = format!("it has no file {IMAGE}");
     let advice = "Restore a different backup";
-    EngineError::new(ErrorClass::Damaged, "cannot restore the backup", why, advice)
+    EngineError::new(ErrorClass::Failed, "cannot restore the backup", why, advice)
 }

@@ -90,6 +90,8 @@ pub struct EngineError {
     plain: Option<String>,
     /// The pack whose read has failed, if it is known.
     pack: Option<Box<str>>,
+    /// See [`Self::invalid`].
+    is_invalid: bool,
 }
 
 impl EngineError {
@@ -114,6 +116,7 @@ impl EngineError {
             advice: advice.into(),
             plain: known.map(|known| format!("{context}: {}. {}", known.cause, known.fix)),
             pack: None,
+            is_invalid: false,
         }
     }
 
@@ -153,6 +156,22 @@ impl EngineError {
     /// Data of a backup is missing or corrupt.
     pub(crate) fn damaged(why: impl fmt::Display) -> Self {
         Self::new(ErrorClass::Damaged, crate::files::CONTEXT, why, DAMAGED_ADVICE)
+    }
+
+    /// Holdfast's own code rejects a part of a backup. That is not damage: the fault may be Holdfast's, and uploading the
+    /// data again would change nothing (`docs/design/engines.md#who-declares-damage`).
+    pub(crate) fn invalid(why: impl fmt::Display) -> Self {
+        let advice =
+            "Use a different backup, or restore with spec.options.ignoreErrors to recover the other files";
+        Self {
+            is_invalid: true,
+            ..Self::new(ErrorClass::Failed, crate::files::CONTEXT, why, advice)
+        }
+    }
+
+    /// Whether the cause is damaged or invalid data, and not the access to it.
+    pub(crate) fn is_bad_data(&self) -> bool {
+        self.class == ErrorClass::Damaged || self.is_invalid
     }
 
     /// The same error, for the entry at the relative `path` of a backup.

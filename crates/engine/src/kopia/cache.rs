@@ -86,6 +86,18 @@ impl Connection {
         Ok(())
     }
 
+    /// Creates the connection [`Access::Uncached`]. A size of zero disables a cache.
+    pub(super) fn connect_without_cache(&self, context: &str) -> Result<(), EngineError> {
+        self.session
+            .derive_connection(context, Access::Uncached, |config| {
+                if let Some(Value::Object(caching)) = config.get_mut("caching") {
+                    for size in ["maxCacheSize", "maxMetadataCacheSize"] {
+                        caching.insert(size.to_owned(), Value::from(0));
+                    }
+                }
+            })
+    }
+
     /// Whether kopia should download this many chunks into its cache before it reads them.
     pub(super) fn may_prefetch(&self, chunks: u64) -> bool {
         chunks >= MIN_PREFETCHED_CHUNKS

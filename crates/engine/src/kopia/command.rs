@@ -102,6 +102,8 @@ pub(super) enum Access {
     Serving,
     /// Read-only, with the share of the cache that holds prefetched packs.
     Prefetching,
+    /// Read-only, and reads every chunk from the storage.
+    Uncached,
     ReadWrite,
 }
 
@@ -111,6 +113,7 @@ impl Access {
             Access::ReadOnly => "reading.config",
             Access::Serving => "serving.config",
             Access::Prefetching => "prefetching.config",
+            Access::Uncached => "uncached.config",
             Access::ReadWrite => "writing.config",
         }
     }

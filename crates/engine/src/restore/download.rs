@@ -2,9 +2,9 @@
 
 use super::loss::{Loss, ValueOrLoss};
 use super::source::{Chunk, LocatedChunk, MAX_CHUNK_BYTES, Source};
+use crate::EngineError;
 use crate::files::{Entry, failed};
 use crate::threads::Threads;
-use crate::{EngineError, ErrorClass};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rayon::prelude::*;
@@ -184,7 +184,7 @@ fn lay_out(chunks: Vec<Chunk>, size: u64) -> ValueOrLoss<Vec<Extent>> {
     }
 
     if end != size {
-        return Err(EngineError::damaged(format!(
+        return Err(EngineError::invalid(format!(
             "its chunks have {end} bytes instead of {size}"
         )));
     }
@@ -274,7 +274,7 @@ impl<'a> Download<'a> {
         // Without `ignoreErrors`, a source may stop at the first damage, unless it has downloaded all chunks anyway.
         let has_tried_all =
             self.downloader.loss == Loss::Unreadable || request.iter().all(|located| located.range.is_some());
-        request.len() == 1 || (error.class() == ErrorClass::Damaged && has_tried_all)
+        request.len() == 1 || (error.is_bad_data() && has_tried_all)
     }
 
     fn queue_next(&self, requests: Vec<Request<'a>>) {
@@ -312,7 +312,7 @@ impl<'a> Download<'a> {
         let result = self.downloader.source.read(request, &mut |index, bytes| {
             let Some(located) = pending[index].take_if(|located| located.chunk.length == bytes.len() as u64)
             else {
-                lengths = Err(EngineError::damaged(
+                lengths = Err(EngineError::invalid(
                     "a chunk has another length than the backup records",
                 ));
                 return Ok(());
@@ -384,7 +384,7 @@ pub(crate) fn copy_contents(
     let mut bytes = 0;
     for Extent { chunk, .. } in files.iter().map_while(|file| file.as_ref().ok()).flatten() {
         if chunk.length > MAX_CHUNK_BYTES {
-            return Err(EngineError::damaged("a chunk is too long"));
+            return Err(EngineError::invalid("a chunk is too long"));
         }
 
         group.push(chunk);

@@ -13,7 +13,7 @@ pub(super) type ValueOrLoss<T> = Result<T, EngineError>;
 /// What counts as lost data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Loss {
-    /// Only data that is missing or corrupt.
+    /// Only data that is missing, corrupt or invalid.
     Damaged,
     /// Also data that a reachable repository fails to deliver, as from a bad sector or an archived object.
     Unreadable,
@@ -21,8 +21,7 @@ pub(crate) enum Loss {
 
 impl Loss {
     fn includes(self, error: &EngineError) -> bool {
-        error.class() == ErrorClass::Damaged
-            || (self == Self::Unreadable && error.class() != ErrorClass::Killed)
+        error.is_bad_data() || (self == Self::Unreadable && error.class() != ErrorClass::Killed)
     }
 
     /// Calls `read` until it succeeds or its data is lost. Data is lost only if its read fails between two successful
@@ -105,7 +104,7 @@ impl UnreadablePacks {
 
     /// Ignores damage, which says nothing about the other chunks of its pack.
     fn record(&self, error: &EngineError) {
-        if error.class() != ErrorClass::Damaged
+        if !error.is_bad_data()
             && let Some(pack) = error.pack()
         {
             self.errors.lock().insert(pack.to_owned(), error.clone());

@@ -130,7 +130,7 @@ impl Walk<'_> {
             if let Some(problem) = find_problem(entry) {
                 let name = &entry.name;
                 let shown = directory.join(format!("{name:?}"));
-                self.skip(shown, &EngineError::damaged(problem), visit)?;
+                self.skip(shown, &EngineError::invalid(problem), visit)?;
                 invalid.insert(name.clone());
             }
         }

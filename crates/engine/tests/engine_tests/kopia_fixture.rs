@@ -211,7 +211,7 @@ fn only_kopia_finds_that_data_is_lost() {
     for (response, expected) in [
         (failure("BLOB not found"), Some(ErrorClass::Damaged)),
         (failure("input/output error"), Some(ErrorClass::Unreachable)),
-        (success("forged\n"), Some(ErrorClass::Damaged)),
+        (success("forged\n"), Some(ErrorClass::Failed)),
         (success("exit 0\n"), None),
     ] {
         setup.kopia.responses(&show, std::slice::from_ref(&response));

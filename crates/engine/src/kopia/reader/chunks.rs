@@ -1,6 +1,6 @@
 //! Gets each chunk in the fastest way that works: directly, from kopia's server, or from a kopia process of its own.
 //!
-//! A new kopia process has the current index and reports a cause, so only it decides that data is lost
+//! A new kopia process has the current index, can bypass the cache and reports a cause, so only it decides that data is lost
 //! (`docs/design/engines.md#reading-kopia-repositories`).
 
 use super::direct::check_outage;
@@ -137,7 +137,7 @@ impl<'a> ChunkReader<'a> {
         drop(response);
 
         if self.have_moved(&failures, |_| pack)? {
-            return Err(EngineError::damaged("maintenance has moved a chunk"));
+            return Err(EngineError::invalid("maintenance has moved a chunk"));
         }
         self.ask_kopia_about_each(&failures, deliver)
     }
@@ -285,7 +285,7 @@ impl<'a> ChunkReader<'a> {
                 self.kopia.restart();
                 Ok(self.verified(id, bytes))
             }
-            Err(error) if error.class() == ErrorClass::Damaged => {
+            Err(error) if error.is_bad_data() => {
                 let damage = (Instant::now(), error.clone());
                 findings.damaged_packs.extend(pack.map(|pack| (pack, damage)));
                 self.lost.lock().insert(*id, error.clone());
@@ -317,7 +317,8 @@ impl<'a> ChunkReader<'a> {
     }
 
     fn show(&self, id: &ObjectId) -> Result<Vec<u8>, EngineError> {
-        let call = Call::new(CONTEXT, Access::ReadOnly, ["show", &id.to_string()]);
+        self.connection.connect_without_cache(CONTEXT)?;
+        let call = Call::new(CONTEXT, Access::Uncached, ["show", &id.to_string()]);
         let mut bytes = Vec::new();
         self.connection.session.stream(&call, |output| {
             match output
@@ -325,7 +326,7 @@ impl<'a> ChunkReader<'a> {
                 .read_to_end(&mut bytes)
             {
                 Ok(length) if length <= MAX_CHUNK_BYTES as usize => Ok(()),
-                Ok(_) => Err(EngineError::damaged(format!("chunk {id} is too long"))),
+                Ok(_) => Err(EngineError::invalid(format!("chunk {id} is too long"))),
                 Err(cause) => Err(failed(&cause.to_string())),
             }
         })?;
@@ -337,7 +338,7 @@ impl<'a> ChunkReader<'a> {
         if let Some((keys, content)) = self.keys.as_ref().zip(id.as_content())
             && !keys.matches(content, &bytes)
         {
-            return Err(EngineError::damaged(format!(
+            return Err(EngineError::invalid(format!(
                 "chunk {id} does not match its hash"
             )));
         }

@@ -15,7 +15,7 @@ impl From<Error> for EngineError {
     fn from(error: Error) -> Self {
         match error {
             Error::Storage(why) => Self::storage(CONTEXT, why),
-            Error::Damaged(_) | Error::Unsupported(_) => Self::damaged(error),
+            Error::Damaged(_) | Error::Unsupported(_) => Self::invalid(error),
         }
     }
 }

@@ -12,7 +12,7 @@ use super::{Connection, output};
 use crate::files::{DirectoryVisitor, Entry, Reader, failed};
 use crate::restore::copy_contents;
 use crate::source::{Capabilities, Chunk, ChunkVisitor, LocatedChunk, PackRange, Source, UnreadablePacks};
-use crate::{EngineError, ErrorClass, RestoreOptions, SnapshotInfo};
+use crate::{EngineError, RestoreOptions, SnapshotInfo};
 use chunks::{BytesOrLoss, ChunkReader, Wanted};
 pub(super) use direct::Direct;
 use holdfast_kopia_format::{Index, Location, ObjectId, parse_chunk_list, read_objects};
@@ -73,11 +73,13 @@ impl<'a> KopiaSource<'a> {
         if id.chunk_list().is_some() {
             return METADATA_BATCH_BYTES;
         }
-        let location = self
-            .reader
-            .direct
-            .and_then(|repository| repository.index().locate(id).ok());
-        location.map_or(ASSUMED_METADATA_BYTES, |location| location.plain_bytes.into())
+        self.indexed_length(id).unwrap_or(ASSUMED_METADATA_BYTES)
+    }
+
+    /// The decoded bytes of a chunk that is read without kopia.
+    fn indexed_length(&self, id: &ObjectId) -> Option<u64> {
+        let location = self.reader.direct?.index().locate(id).ok()?;
+        Some(location.plain_bytes.into())
     }
 
     /// Returns one result for each chunk, in order.
@@ -107,7 +109,7 @@ impl<'a> KopiaSource<'a> {
 fn parse_id(text: &[u8]) -> Result<ObjectId, EngineError> {
     String::from_utf8_lossy(text)
         .parse()
-        .map_err(EngineError::damaged)
+        .map_err(EngineError::invalid)
 }
 
 fn object_of(entry: &Entry) -> Result<ObjectId, EngineError> {
@@ -153,7 +155,7 @@ impl Reader for KopiaSource<'_> {
             .map_while(|entry| object_of(entry).ok())
             .collect();
         for (index, listing) in self.read_metadata(&ids).enumerate() {
-            let entries = parse_listing(&listing?).map_err(EngineError::damaged)?;
+            let entries = parse_listing(&listing?).map_err(EngineError::invalid)?;
             visit(index, entries.into_iter().map(Entry::from).collect())?;
         }
 
@@ -182,15 +184,19 @@ impl Source for KopiaSource<'_> {
             .collect();
         let mut lists = self.read_metadata(&list_ids);
 
+        let wrong_size = || EngineError::invalid("its chunks do not add up to its size");
         let mut describe = |file: &Entry, id: ObjectId| {
             let Some(list) = id.chunk_list().and_then(|_| lists.next()) else {
+                if file.size > 0 && self.indexed_length(&id).is_some_and(|length| length != file.size) {
+                    return Err(wrong_size());
+                }
                 return Ok(vec![chunk(id, file.size)]);
             };
-            let parts = parse_chunk_list(&list?).map_err(EngineError::damaged)?;
+            let parts = parse_chunk_list(&list?).map_err(EngineError::invalid)?;
 
             // The writer limits a batch by the sizes of its files, so many small ones must not share a long list.
             if parts.iter().map(|part| u64::from(part.length)).sum::<u64>() != file.size {
-                return Err(EngineError::damaged("its chunks do not add up to its size"));
+                return Err(wrong_size());
             }
             Ok(parts
                 .iter()
@@ -250,7 +256,7 @@ impl Source for KopiaSource<'_> {
                 Ok(bytes) => (*visit.lock())(position, bytes.into())?,
                 Err(error) if !self.ignores_errors => return Err(error),
                 // Damage is reported only if it explains every missing chunk.
-                Err(error) if error.class() == ErrorClass::Damaged => _ = failure.lock().get_or_insert(error),
+                Err(error) if error.is_bad_data() => _ = failure.lock().get_or_insert(error),
                 Err(error) => *failure.lock() = Some(error),
             }
             Ok(())

@@ -11,13 +11,13 @@ use tempfile::tempdir;
 
 /// Asserts that a rollback changes nothing, and that `ignoreErrors` restores only the valid entry `file`.
 #[track_caller]
-fn assert_is_damage(backup: &Backup) {
+fn assert_is_rejected(backup: &Backup) {
     let outside = tempdir().unwrap();
     let target = outside.path().join("target");
     fs::create_dir_all(target.join("extra")).unwrap();
 
     let error = backup.restore(&target, &rollback()).unwrap_err();
-    assert_eq!(error.class(), ErrorClass::Damaged, "{error}");
+    assert_eq!(error.class(), ErrorClass::Failed, "{error}");
     assert_eq!(names(&target), ["extra"]);
 
     let restored = backup
@@ -43,7 +43,7 @@ fn name_that_could_leave_its_directory_is_rejected() {
         for kind in [FileKind::File(0), FileKind::Directory] {
             let mut backup = backup_of(b"a");
             backup.add("", name, kind, b"forged");
-            assert_is_damage(&backup);
+            assert_is_rejected(&backup);
         }
     }
 }
@@ -90,7 +90,7 @@ fn file_whose_chunks_have_another_size_is_not_written() {
 
     assert_eq!(
         backup.restore(target.path(), &rollback()).unwrap_err().class(),
-        ErrorClass::Damaged
+        ErrorClass::Failed
     );
     assert!(names(target.path()).is_empty());
 }
