@@ -180,6 +180,16 @@ impl EngineError {
         Self::new(self.class, context, &self.why, &self.advice)
     }
 
+    /// The same error, as a check's finding at the relative `path`. Only the details name the path, because not every user
+    /// may read a repository's contents.
+    pub(crate) fn checking(&self, path: &Path) -> Self {
+        Self {
+            context: "cannot read the backup's data".into(),
+            why: format!("/{}: {}", path.display(), self.why),
+            ..self.clone()
+        }
+    }
+
     /// The same error, as that of a read from the pack with this name.
     pub(crate) fn in_pack(self, pack: Option<&str>) -> Self {
         Self {

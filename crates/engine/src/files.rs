@@ -8,7 +8,7 @@ use std::ffi::{OsStr, OsString};
 use std::fs::Metadata;
 use std::io::Write;
 use std::os::unix::fs::MetadataExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 pub(crate) const CONTEXT: &str = "cannot read the backup's files";
 
@@ -22,8 +22,8 @@ pub(crate) const PERMISSION_BITS: u32 = 0o7777;
 pub(crate) const OWNER_ALL: u32 = 0o700;
 pub(crate) const OWNER_WRITE: u32 = 0o200;
 
-/// Receives a path relative to the snapshot's root, and returns whether to enter it if it is a directory.
-pub type Visitor<'a> = &'a mut dyn FnMut(&Path, FileInfo) -> bool;
+/// Receives an entry with its path relative to the snapshot's root, and returns whether to enter it if it is a directory.
+pub type Visitor<'a> = &'a mut dyn FnMut(&Path, &Entry) -> bool;
 
 /// The type of a directory entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -87,50 +87,28 @@ pub struct Entry {
     pub has_older_entry: bool,
 }
 
-/// An entry of a directory listing as an engine has stored it.
-pub(crate) trait Listed {
-    fn name(&self) -> &OsStr;
-    fn modified(&self) -> Option<Timestamp>;
-    /// Records that an older entry with the same name was dropped.
-    fn note_older_entry(&mut self);
-}
-
 /// Sorts a listing by name, and keeps the newest entry of each name, or the first of several equally new ones.
 ///
 /// A filesystem can list a name twice if the file is re-created while a backup reads its directory
 /// (`docs/design/writer.md#source`).
-pub(crate) fn keep_newest_entries(entries: &mut Vec<impl Listed>) {
+pub(crate) fn keep_newest_entries(entries: &mut Vec<Entry>) {
     // Sorting would need memory for a copy of the listing.
-    if entries.is_sorted_by(|a, b| a.name() < b.name()) {
+    if entries.is_sorted_by(|a, b| a.name < b.name) {
         return;
     }
 
     entries.sort_by(|a, b| {
-        a.name()
-            .cmp(b.name())
-            .then_with(|| b.modified().cmp(&a.modified()))
+        a.name
+            .cmp(&b.name)
+            .then_with(|| b.info.modified.cmp(&a.info.modified))
     });
     entries.dedup_by(|next, kept| {
-        let has_same_name = next.name() == kept.name();
+        let has_same_name = next.name == kept.name;
         if has_same_name {
-            kept.note_older_entry();
+            kept.has_older_entry = true;
         }
         has_same_name
     });
-}
-
-impl Listed for Entry {
-    fn name(&self) -> &OsStr {
-        &self.name
-    }
-
-    fn modified(&self) -> Option<Timestamp> {
-        self.info.modified
-    }
-
-    fn note_older_entry(&mut self) {
-        self.has_older_entry = true;
-    }
 }
 
 /// An extended attribute, which can be an ACL.
@@ -233,6 +211,30 @@ pub trait Reader: Send {
     /// # Errors
     /// If data is damaged or unreachable, or `to` fails. A part may have been written.
     fn contents(&self, files: &[&Entry], to: &mut dyn Write) -> Result<(), EngineError>;
+}
+
+/// Calls `visit` for each entry in a snapshot's root, and in the directories for which it returns true.
+///
+/// # Errors
+/// If a directory cannot be read, or the snapshot has none. Some entries may have been visited.
+pub fn walk(reader: &dyn Reader, snapshot: &SnapshotInfo, visit: Visitor<'_>) -> Result<(), EngineError> {
+    let mut level = vec![(PathBuf::new(), reader.root(snapshot))];
+    while !level.is_empty() {
+        let parents = std::mem::take(&mut level);
+        let directories: Vec<_> = parents.iter().map(|(_, directory)| directory).collect();
+
+        reader.directories(&directories, &mut |index, entries| {
+            let (parent, _) = &parents[index];
+            for entry in entries {
+                let path = parent.join(&entry.name);
+                if visit(&path, &entry) && entry.is_directory() {
+                    level.push((path, entry));
+                }
+            }
+            Ok(())
+        })?;
+    }
+    Ok(())
 }
 
 pub(crate) fn failed(why: &str) -> EngineError {

@@ -14,7 +14,7 @@ mod attributes;
 mod backend;
 pub mod backup;
 pub mod block;
-mod data_check;
+mod check;
 mod diagnosis;
 mod disk_cache;
 mod encoding;
@@ -29,7 +29,7 @@ mod selection;
 mod threads;
 
 pub use backend::{Bucket, Location, S3Credentials, Service};
-pub use data_check::DataToRead;
+pub use check::DataToRead;
 pub use error::{EngineError, ErrorClass};
 pub use holdfast_protocol::work::{BackupOptions, Effort, KnownSnapshots, SourceId};
 pub use restore::{
@@ -398,13 +398,6 @@ pub trait Repository: Send {
         Err(EngineError::not_restored("the engine cannot restore").into())
     }
 
-    /// Calls `visit` for each entry in a snapshot's root, and in the directories for which it returns true.
-    /// File contents are not read.
-    ///
-    /// # Errors
-    /// If a directory cannot be read. Some entries may have been visited.
-    fn walk_files(&self, snapshot: &SnapshotInfo, visit: files::Visitor<'_>) -> Result<(), EngineError>;
-
     /// Returns a reader for the snapshots that exist now. It takes no lock, so reads of a snapshot that is deleted
     /// meanwhile can fail.
     ///
@@ -425,7 +418,8 @@ pub trait Repository: Send {
     /// sample covers completely are only read. No paths select the whole snapshot, and an absent path is ignored.
     ///
     /// # Errors
-    /// [`ErrorClass::Damaged`] if data is missing or corrupt. Otherwise as for a restore that reads the data.
+    /// [`ErrorClass::Damaged`] if data is missing or corrupt, and [`ErrorClass::Failed`] if a restore would reject a listing.
+    /// Otherwise as for a restore that reads the data, including its wait for an outage to end.
     fn check_data(
         &self,
         _snapshot: &SnapshotInfo,
@@ -435,16 +429,12 @@ pub trait Repository: Send {
         Err(files::failed("the engine cannot check a backup's data"))
     }
 
-    /// Reads all data of `snapshot` that the snapshot `intact` does not have, and returns the first problem.
+    /// Makes later reads see what the storage has now, and not an index, listing or chunk that was cached before.
     ///
     /// # Errors
-    /// As for [`Self::verify`].
-    fn verify_changes(
-        &self,
-        snapshot: &SnapshotInfo,
-        _intact: &SnapshotInfo,
-    ) -> Result<Option<Damage>, EngineError> {
-        Ok(self.verify(std::slice::from_ref(snapshot), READ_ALL)?.pop())
+    /// If the cache directory cannot be changed.
+    fn drop_caches(&mut self) -> Result<(), EngineError> {
+        Ok(())
     }
 
     /// Removes damaged data from the index, so that a backup that reads every file uploads it again. Readable data is

@@ -183,6 +183,14 @@ impl Repository {
         })
     }
 
+    /// The blobs whose names start with `prefix`.
+    ///
+    /// # Errors
+    /// As for [`Storage::list`].
+    pub fn list_blobs(&self, prefix: &str) -> Result<Vec<Blob>, Error> {
+        self.storage.list(prefix)
+    }
+
     /// Downloads a part of a pack for [`Self::decode`], with one request.
     ///
     /// # Errors

@@ -6,7 +6,7 @@ use crate::tree;
 use holdfast_core::history::Provenance;
 use holdfast_core::restore::{Candidate, Choice, FileAccess, SearchScope, Wanted, other_names, search};
 use holdfast_engine::backup::survey::Owners;
-use holdfast_engine::files::FileKind;
+use holdfast_engine::files::{self, Entry, FileKind};
 use holdfast_engine::{
     EngineError, Listing, Repository, SnapshotInfo, SourceId, TAG_OMITTED, is_in_system_directory,
 };
@@ -110,16 +110,21 @@ fn count_owners(
     selection: &[PathBuf],
 ) -> Result<Owners, EngineError> {
     let mut owners = Owners::default();
-    repository.walk_files(snapshot, &mut |path, info| {
-        // A system directory counts only if the selection names a path in it.
-        let is_selected = selection.iter().any(|selected| {
-            path.starts_with(selected) && (is_in_system_directory(selected) || !is_in_system_directory(path))
-        });
-        if is_selected && matches!(info.kind, FileKind::File(_) | FileKind::Directory) {
-            owners.add(info.access.uid, info.access.gid, info.kind == FileKind::Directory);
-        }
-        is_selected || selection.iter().any(|selected| selected.starts_with(path))
-    })?;
+    files::walk(
+        &*repository.reader()?,
+        snapshot,
+        &mut |path, Entry { info, .. }| {
+            // A system directory counts only if the selection names a path in it.
+            let is_selected = selection.iter().any(|selected| {
+                path.starts_with(selected)
+                    && (is_in_system_directory(selected) || !is_in_system_directory(path))
+            });
+            if is_selected && matches!(info.kind, FileKind::File(_) | FileKind::Directory) {
+                owners.add(info.access.uid, info.access.gid, info.kind == FileKind::Directory);
+            }
+            is_selected || selection.iter().any(|selected| selected.starts_with(path))
+        },
+    )?;
     Ok(owners)
 }
 

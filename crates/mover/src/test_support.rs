@@ -30,13 +30,6 @@ pub fn snapshot(id: &str, path: &str) -> SnapshotInfo {
 /// Implements the restore and maintenance methods of `Repository` by failing the test.
 macro_rules! unexpected_calls {
     () => {
-        fn walk_files(
-            &self,
-            _: &holdfast_engine::SnapshotInfo,
-            _: holdfast_engine::files::Visitor<'_>,
-        ) -> Result<(), EngineError> {
-            panic!("unexpected call to walk_files");
-        }
         fn verify(
             &self,
             _: &[holdfast_engine::SnapshotInfo],

@@ -1,10 +1,10 @@
-//! The verify operation: checks that a source's snapshots are intact, and optionally restores the newest one to
-//! a scratch volume.
+//! The verify operation: checks that a source's snapshots are intact, and walks the newest one as a restore would or
+//! restores it to a scratch volume.
 
 use crate::failure::{Failed, operation_failed};
 use crate::log::log;
 use holdfast_engine::{
-    Damage, EngineError, ErrorClass, Existing, Listing, ProgressCounter, READ_ALL, Repository,
+    Damage, DataToRead, EngineError, ErrorClass, Existing, Listing, ProgressCounter, READ_ALL, Repository,
     RestoreOptions, Restored, SnapshotInfo, outage,
 };
 use holdfast_protocol::outcome::{DAMAGED_LIMIT, Failure, FailureClass, OperationResult, Verification};
@@ -40,10 +40,16 @@ pub(crate) fn run(
 
     let mut damage = outage::retry(|| repository.verify(&snapshots, read_percent))?;
     if damage.is_empty()
-        && let Some(to) = restore_to
         && let Some(newest) = snapshots.first()
     {
-        match restore(repository, newest, Path::new(to)) {
+        let tried = match restore_to {
+            Some(to) => restore(repository, newest, Path::new(to)),
+            // The engine's verification accepts some listings that a restore rejects.
+            None => repository
+                .check_data(newest, &[], DataToRead::OnlyListings)
+                .map(|()| Restored::default()),
+        };
+        match tried {
             Ok(restored) => {
                 result.files = restored.files;
                 result.bytes = restored.bytes;

@@ -10,6 +10,7 @@ use holdfast_protocol::work::CacheSizes;
 use serde_json::Value;
 use std::ffi::OsString;
 use std::path::PathBuf;
+use std::{fs, io};
 
 /// For fewer chunks, starting a process takes longer than requesting each.
 pub(super) const MIN_PREFETCHED_CHUNKS: u64 = 200;
@@ -98,6 +99,21 @@ impl Connection {
             })
     }
 
+    /// Removes every copy of the repository's data from the cache directory.
+    pub(super) fn clear_cache(&self) -> Result<(), EngineError> {
+        for part in ["contents", "metadata", "indexes", "index-blobs"] {
+            match fs::remove_dir_all(self.session.cache.join(part)) {
+                Err(cause) if cause.kind() != io::ErrorKind::NotFound => {
+                    let context = "cannot clear the cache";
+                    let advice = "Check the Job's cache volume";
+                    return Err(EngineError::new(ErrorClass::Failed, context, cause, advice));
+                }
+                Ok(()) | Err(_) => {}
+            }
+        }
+        Ok(())
+    }
+
     /// Whether kopia should download this many chunks into its cache before it reads them.
     pub(super) fn may_prefetch(&self, chunks: u64) -> bool {
         chunks >= MIN_PREFETCHED_CHUNKS
@@ -109,27 +125,11 @@ impl Connection {
             && memory::is_available(PREFETCH_MEMORY)
     }
 
-    /// Downloads these contents into the cache, several at a time and in whole packs, if that is faster than reading each.
-    pub(super) fn prefetch_contents(&self, ids: &[&str]) {
-        if self.may_prefetch(ids.len() as u64) {
-            self.prefetch(Access::ReadOnly, ids.iter().copied());
-        }
-    }
-
     /// Downloads the packs that hold these contents. kopia makes room by evicting the oldest packs.
     pub(super) fn prefetch_packs(&self, ids: &[String]) {
-        self.prefetch(
-            Access::Prefetching,
-            ["--hint=blobs"].into_iter().chain(ids.iter().map(String::as_str)),
-        );
-    }
-
-    fn prefetch<'a>(&self, access: Access, arguments: impl Iterator<Item = &'a str>) {
-        let call = Call::new(
-            "cannot prefetch packs",
-            access,
-            ["cache", "prefetch"].into_iter().chain(arguments),
-        );
+        let command = ["cache", "prefetch", "--hint=blobs"];
+        let arguments = command.into_iter().chain(ids.iter().map(String::as_str));
+        let call = Call::new("cannot prefetch packs", Access::Prefetching, arguments);
         if let Err(error) = self.session.run_checked(&call) {
             eprintln!("{error}. The Job continues without prefetching");
         }

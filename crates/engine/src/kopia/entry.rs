@@ -1,11 +1,10 @@
 //! Parses the directory listings of a Kopia snapshot.
 
-use crate::files::{self, FileInfo, FileKind, Listed, OwnerAndMode, keep_newest_entries};
+use crate::files::{self, FileInfo, FileKind, OwnerAndMode};
 use crate::restore::{posix_mode, whole_seconds};
 use jiff::{SignedDuration, Timestamp};
 use serde::Deserialize;
 use std::collections::HashMap;
-use std::ffi::OsStr;
 
 /// kopia stores a time as 64 bits of nanoseconds, so a time after April 2262 becomes this much earlier.
 const TIME_OVERFLOW: SignedDuration = SignedDuration::new(18_446_744_073, 709_551_616);
@@ -16,12 +15,12 @@ const UNSET_SECONDS: [i64; 2] = [-62_135_596_800, -6_795_364_579];
 
 /// A kopia directory object.
 #[derive(Deserialize)]
-pub(super) struct Directory {
+struct Directory {
     /// Other JSON must not pass for an empty directory.
     #[serde(rename = "stream")]
     _marker: DirectoryMarker,
     /// `None` for an empty directory.
-    pub(super) entries: Option<Vec<Entry>>,
+    entries: Option<Vec<Entry>>,
 }
 
 #[derive(Deserialize)]
@@ -53,16 +52,12 @@ pub(super) struct Entry {
     size: u64,
     /// The totals of a directory's contents, or of a file that is a snapshot's root.
     summ: Option<Summary>,
-    #[serde(skip)]
-    has_older_entry: bool,
 }
 
 #[derive(Debug, Clone, Deserialize)]
 struct Summary {
     #[serde(default)]
     size: u64,
-    #[serde(default)]
-    files: u64,
 }
 
 impl Entry {
@@ -101,11 +96,6 @@ impl Entry {
         self.summ.as_ref().map_or(self.size, |summary| summary.size)
     }
 
-    /// The number of files under the directory, or 1 for any other entry.
-    pub(super) fn files(&self) -> u64 {
-        self.summ.as_ref().map_or(1, |summary| summary.files)
-    }
-
     fn original_time(&self) -> Timestamp {
         if whole_seconds(self.mtime) < EARLIEST_SECOND {
             self.mtime + TIME_OVERFLOW
@@ -115,32 +105,15 @@ impl Entry {
     }
 }
 
-impl Listed for Entry {
-    fn name(&self) -> &OsStr {
-        self.name.as_ref()
-    }
-
-    fn modified(&self) -> Option<Timestamp> {
-        Some(self.original_time())
-    }
-
-    fn note_older_entry(&mut self) {
-        self.has_older_entry = true;
-    }
-}
-
 impl From<Entry> for files::Entry {
     fn from(entry: Entry) -> Self {
         let info = entry.info();
         let size = entry.bytes();
-        Self {
-            has_older_entry: entry.has_older_entry,
-            ..Self::new(entry.name.into(), info, size, entry.obj.into())
-        }
+        Self::new(entry.name.into(), info, size, entry.obj.into())
     }
 }
 
-/// The entries of a directory object, sorted by name and with only the newest entry of each name.
+/// The entries of a directory object.
 ///
 /// kopia replaces the bytes of a name that are not UTF-8, so that another tool's backup can have several files under one name.
 /// The second and later ones get the suffixes `~2`, `~3` and so on.
@@ -161,7 +134,6 @@ pub(super) fn parse_listing(json: &[u8]) -> serde_json::Result<Vec<Entry>> {
         }
     }
 
-    keep_newest_entries(&mut entries);
     Ok(entries)
 }
 
@@ -181,7 +153,7 @@ mod tests {
             .map(|entry| entry.name)
             .collect();
 
-        assert_eq!(names, ["a", "b\u{fffd}", "b\u{fffd}~2"]);
+        assert_eq!(names, ["a", "a", "b\u{fffd}", "b\u{fffd}~2"]);
         Ok(())
     }
 
@@ -199,11 +171,13 @@ mod tests {
         });
         let listing = json!({"stream": "kopia:directory", "entries": entries}).to_string();
 
-        let parsed = parse_listing(listing.as_bytes())?;
+        let stored = parse_listing(listing.as_bytes())?;
+        let mut parsed = stored.into_iter().map(files::Entry::from).collect();
+        files::keep_newest_entries(&mut parsed);
 
         let kept: Vec<_> = parsed
             .iter()
-            .map(|entry| (entry.obj.as_str(), entry.has_older_entry))
+            .map(|entry| (entry.object.to_str().unwrap_or_default(), entry.has_older_entry))
             .collect();
         assert_eq!(kept, [("2023", true), ("2020", false)]);
         Ok(())

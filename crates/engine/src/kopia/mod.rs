@@ -1,4 +1,4 @@
-//! The Kopia engine, which drives the official kopia CLI as a child process. Restores read the repository through [`reader`].
+//! The Kopia engine, which drives the official kopia CLI as a child process. Restores and checks read through [`reader`].
 //!
 //! - Reads use a read-only connection, and neither index lists nor the format blob are cached.
 //! - Only full manifest ids from a fresh listing are passed to `snapshot delete`.
@@ -13,8 +13,6 @@ mod cache;
 mod checks;
 mod classify;
 mod command;
-mod data_check;
-mod directories;
 mod entry;
 mod foreign_objects;
 mod format;
@@ -24,7 +22,6 @@ mod fuzz_tests;
 mod incomplete;
 mod layout;
 mod maintenance;
-mod measure;
 mod memory;
 mod output;
 mod parents;
@@ -37,7 +34,6 @@ mod replica;
 mod restore;
 mod sandbox;
 mod server;
-mod show;
 mod source_check;
 mod source_scan;
 #[cfg(test)]
@@ -134,7 +130,6 @@ pub struct Connection {
     backup_progress: Option<ProgressCounter>,
     tuning: VerifyTuning,
     backup_reads: checks::BackupReads,
-    directories: directories::DirectoryCache,
     password: Password,
     keys: OnceLock<Result<Keys, holdfast_kopia_format::Error>>,
     direct: OnceLock<reader::Direct>,
@@ -275,7 +270,6 @@ impl Connection {
             backup_progress: None,
             tuning: VerifyTuning::default(),
             backup_reads: checks::BackupReads::default(),
-            directories: directories::DirectoryCache::default(),
             password: password.clone(),
             keys: OnceLock::new(),
             direct: OnceLock::new(),
@@ -404,6 +398,10 @@ impl Connection {
     fn check_reachable(&self) -> Result<(), EngineError> {
         self.require_repository()?;
         self.check_through_kopia("cannot read the repository")
+    }
+
+    fn open_reader(&self) -> Result<reader::KopiaSource<'_>, EngineError> {
+        reader::KopiaSource::new(self, &RestoreOptions::default())
     }
 
     /// Tells an outage, which may be over by now, from damage, after kopia has failed to read an object.
@@ -939,24 +937,8 @@ impl Repository for Connection {
         self.backup_progress = Some(counter);
     }
 
-    fn walk_files(
-        &self,
-        snapshot: &SnapshotInfo,
-        visit: crate::files::Visitor<'_>,
-    ) -> Result<(), EngineError> {
-        let root = snapshot.root.as_deref().filter(|id| output::is_directory_id(id));
-        // A snapshot of a single file has no directory.
-        if root.is_none() {
-            return Ok(());
-        }
-        self.walk_entries(root, |path, entry| Ok(visit(path, entry.info())))
-    }
-
     fn reader(&self) -> Result<Box<dyn crate::source::Source + '_>, EngineError> {
-        Ok(Box::new(reader::KopiaSource::new(
-            self,
-            &RestoreOptions::default(),
-        )?))
+        Ok(Box::new(self.open_reader()?))
     }
 
     fn verify(&self, snapshots: &[SnapshotInfo], read_percent: u8) -> Result<Vec<Damage>, EngineError> {
@@ -969,16 +951,13 @@ impl Repository for Connection {
         paths: &[String],
         read: crate::DataToRead<'_>,
     ) -> Result<(), EngineError> {
-        let selection = crate::selection::Selection::parse(paths)?;
-        self.check_selected_data(snapshot, &selection, read)
+        let source = crate::outage::retry(|| self.open_reader())?;
+        crate::check::check_data(&source, snapshot, paths, read)
     }
 
-    fn verify_changes(
-        &self,
-        snapshot: &SnapshotInfo,
-        intact: &SnapshotInfo,
-    ) -> Result<Option<Damage>, EngineError> {
-        self.find_damage_in_changes(snapshot, intact)
+    fn drop_caches(&mut self) -> Result<(), EngineError> {
+        self.direct.take();
+        self.clear_cache()
     }
 
     fn repair_index(&self, scope: RepairScope) -> Result<bool, EngineError> {
@@ -1025,7 +1004,7 @@ impl Repository for Connection {
         groups: &[Vec<&SnapshotInfo>],
         timeout: std::time::Duration,
     ) -> std::collections::BTreeMap<SnapshotId, u64> {
-        self.measure_groups(groups, std::time::Instant::now() + timeout)
+        crate::check::measure(|| self.open_reader(), groups, timeout)
     }
 
     fn stored_bytes(&self) -> Result<u64, EngineError> {

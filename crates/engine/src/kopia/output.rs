@@ -37,16 +37,6 @@ pub(super) fn is_directory_id(id: &str) -> bool {
     id.trim_start_matches(['I', 'Z']).starts_with('k')
 }
 
-/// The ID of the object that lists the chunks of `object`. `None` if `object` is a single chunk.
-pub(super) fn chunk_list(object: &str) -> Option<&str> {
-    object.strip_prefix('I')
-}
-
-/// The content ID of a single chunk. Older repository formats mark a compressed object with `Z`.
-pub(super) fn content_id(object: &str) -> &str {
-    object.trim_start_matches('Z')
-}
-
 /// Whether `text` is lowercase hexadecimal.
 pub(super) fn is_hex(text: &str) -> bool {
     text.bytes()

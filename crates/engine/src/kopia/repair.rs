@@ -7,9 +7,8 @@
 use super::Connection;
 use super::classify::{self, CommandPhase, DAMAGE};
 use super::command::{Access, Call, FULL_STDERR_LIMIT};
-use crate::{EngineError, ErrorClass, RepairScope};
+use crate::{EngineError, RepairScope};
 use std::collections::BTreeSet;
-use std::{fs, io};
 
 const CONTEXT: &str = "cannot repair the repository's index";
 
@@ -27,16 +26,7 @@ impl Connection {
         }
 
         // The cache would serve a corrupt content in place of its new upload.
-        for part in ["contents", "metadata"] {
-            match fs::remove_dir_all(self.session.cache.join(part)) {
-                Err(cause) if cause.kind() != io::ErrorKind::NotFound => {
-                    let advice = "Check the Job's cache volume";
-                    return Err(EngineError::new(ErrorClass::Failed, CONTEXT, cause, advice));
-                }
-                Ok(()) | Err(_) => {}
-            }
-        }
-        Ok(())
+        self.clear_cache()
     }
 
     /// Marks the contents that `content verify` with these flags reports as damaged.

@@ -3,7 +3,7 @@
 //! A safety backup reads every file and records the volume's state. While that state is the same, the safety backup describes
 //! the volume's contents, so the restore need not read them again.
 
-use crate::files::{Entry, Reader};
+use crate::files::{self, Entry, Reader};
 use crate::source::ProvenFiles;
 use crate::{
     BackupRequest, EarlierAttempt, EngineError, MARKER_PREFIX, RestoreOptions, TAG_VOLUME_STATE,
@@ -120,37 +120,27 @@ pub(super) fn proven_files(
     }
 
     let mut has_marker = false;
-    let mut level = vec![(PathBuf::new(), source.root(safety))];
-    while !level.is_empty() {
-        let parents = std::mem::take(&mut level);
-        let directories: Vec<_> = parents.iter().map(|(_, directory)| directory).collect();
-
-        source.directories(&directories, &mut |index, entries| {
-            let (parent, _) = &parents[index];
-            for entry in entries {
-                has_marker |= entry
-                    .name
-                    .as_encoded_bytes()
-                    .starts_with(MARKER_PREFIX.as_bytes());
-                let path = parent.join(&entry.name);
-                // The volume's state does not cover the system directories.
-                if is_in_system_directory(&path) {
-                    continue;
-                }
-
-                match to.join(&path).symlink_metadata() {
-                    Ok(found) if found.is_dir() && entry.is_directory() => level.push((path, entry)),
-                    Ok(found) if looks_like(&found, &entry) => proven.insert(&path, &entry),
-                    Ok(_) | Err(_) => {}
-                }
-            }
-            Ok(())
-        })?;
-
-        // After a failed restore, the safety backup may have read cached pages that never reached the storage.
-        if has_marker {
-            return Ok(ProvenFiles::default());
+    files::walk(source, safety, &mut |path, entry| {
+        has_marker |= entry
+            .name
+            .as_encoded_bytes()
+            .starts_with(MARKER_PREFIX.as_bytes());
+        // The volume's state does not cover the system directories.
+        if has_marker || is_in_system_directory(path) {
+            return false;
         }
+
+        match to.join(path).symlink_metadata() {
+            Ok(found) if found.is_dir() && entry.is_directory() => return true,
+            Ok(found) if looks_like(&found, entry) => proven.insert(path, entry),
+            Ok(_) | Err(_) => {}
+        }
+        false
+    })?;
+
+    // After a failed restore, the safety backup may have read cached pages that never reached the storage.
+    if has_marker {
+        return Ok(ProvenFiles::default());
     }
     Ok(proven)
 }

@@ -8,19 +8,14 @@
 
 use super::classify::{self, CommandPhase, DAMAGE};
 use super::command::{Access, Call, FULL_STDERR_LIMIT};
-use super::entry::Entry;
 use super::{Connection, IDS_PER_CALL, output};
 use crate::{Damage, EngineError, ErrorClass, READ_ALL, READ_NOTHING, SnapshotInfo};
 use holdfast_protocol::work::VerifyTuning;
 use serde::Deserialize;
-use std::collections::{BTreeMap, BTreeSet, HashSet};
-use std::hash::BuildHasher as _;
-use std::path::Path;
+use std::collections::{BTreeMap, BTreeSet};
 
 const CONTEXT: &str = "cannot verify backups";
 
-/// The most files that one `snapshot verify` names.
-const FILES_PER_CALL: usize = 2_000;
 /// The errors after which a verification stops, unless the user sets a limit.
 const DEFAULT_MAX_ERRORS: u32 = 10_000;
 
@@ -32,27 +27,14 @@ struct Report {
 
 /// The list of chunks of a large file.
 #[derive(Deserialize)]
-pub(super) struct ChunkList {
-    pub(super) entries: Vec<Chunk>,
+struct ChunkList {
+    entries: Vec<Chunk>,
 }
 
 #[derive(Deserialize)]
-pub(super) struct Chunk {
+struct Chunk {
     #[serde(rename = "o")]
-    pub(super) object: String,
-    #[serde(rename = "l", default)]
-    pub(super) bytes: u64,
-}
-
-/// A set of object IDs. It stores hashes, which need a tenth of the memory.
-#[derive(Default)]
-pub(super) struct SeenObjects(HashSet<u64>);
-
-impl SeenObjects {
-    /// Returns whether the ID is new.
-    pub(super) fn insert(&mut self, id: &str) -> bool {
-        self.0.insert(self.0.hasher().hash_one(id))
-    }
+    object: String,
 }
 
 /// What is wrong with each damaged object, by ID.
@@ -119,7 +101,7 @@ impl Connection {
     }
 
     /// The first problem in each of the files and directories `roots` that is damaged, by object ID.
-    pub(super) fn damaged_roots<'a>(
+    fn damaged_roots<'a>(
         &self,
         roots: BTreeSet<&'a str>,
         read_percent: u8,
@@ -157,57 +139,6 @@ impl Connection {
             return Err(EngineError::new(ErrorClass::Damaged, CONTEXT, first, advice));
         }
         Ok(reasons)
-    }
-
-    /// Implements [`crate::Repository::verify_changes`].
-    pub(super) fn find_damage_in_changes(
-        &self,
-        snapshot: &SnapshotInfo,
-        intact: &SnapshotInfo,
-    ) -> Result<Option<Damage>, EngineError> {
-        let mut changed = Vec::new();
-        let mut seen = SeenObjects::default();
-        let walked = self.visit_new_files(intact, &mut seen, |_, _| {}).and_then(|()| {
-            self.visit_new_files(snapshot, &mut seen, |_, file| changed.push(file.obj.clone()))
-        });
-
-        let is_intact = match walked {
-            Ok(()) => self.are_readable(&changed)?,
-            Err(error) if error.class() == ErrorClass::Damaged => false,
-            Err(error) => return Err(error),
-        };
-        if is_intact {
-            return Ok(None);
-        }
-
-        // Only the search of the whole snapshot names the file.
-        Ok(self.find_damage(std::slice::from_ref(snapshot), READ_ALL)?.pop())
-    }
-
-    /// Visits the files and symlinks of `snapshot` whose objects are not in `seen`, and adds all its objects.
-    pub(super) fn visit_new_files(
-        &self,
-        snapshot: &SnapshotInfo,
-        seen: &mut SeenObjects,
-        mut visit: impl FnMut(&Path, &Entry),
-    ) -> Result<(), EngineError> {
-        self.walk_entries(snapshot.root.as_deref(), |path, entry| {
-            let is_new = seen.insert(&entry.obj);
-            if is_new && !entry.obj.is_empty() && !output::is_directory_id(&entry.obj) {
-                visit(path, entry);
-            }
-            Ok(is_new)
-        })
-    }
-
-    fn are_readable(&self, files: &[String]) -> Result<bool, EngineError> {
-        for ids in files.chunks(FILES_PER_CALL) {
-            let ids = ids.iter().map(String::as_str).collect();
-            if !self.damage_errors(&ids, READ_ALL)?.is_empty() {
-                return Ok(false);
-            }
-        }
-        Ok(true)
     }
 
     /// The objects with data beyond the end of their pack. `None` if there are some, but only reading every file

@@ -7,7 +7,7 @@ use super::{Connection, hex, root_dir};
 use crate::backup::request;
 use crate::backup::stale::{self, Risk};
 use crate::backup::survey::{Prepare, Survey};
-use crate::{BackupOptions, BackupRequest, EngineError, ErrorClass, SnapshotInfo, SourceId};
+use crate::{BackupOptions, BackupRequest, EngineError, ErrorClass, Repository as _, SnapshotInfo, SourceId};
 use holdfast_protocol::ids::SnapshotId;
 use holdfast_protocol::work::EngineKind;
 use jiff::Timestamp;
@@ -20,6 +20,7 @@ use std::fs;
 use std::hash::{BuildHasher, RandomState};
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 pub(super) const CONTEXT: &str = "the backup failed";
 
@@ -100,6 +101,17 @@ impl Connection {
             snapshots.push(done);
         }
         Ok(())
+    }
+
+    /// The stored bytes of `new` that `previous` does not have. `None` after an error or a timeout.
+    fn measure_added(&self, previous: Option<&SnapshotInfo>, new: &SnapshotInfo) -> Option<u64> {
+        const TIMEOUT: Duration = Duration::from_secs(120);
+
+        if previous.is_some_and(|previous| previous.root == new.root) {
+            return Some(0);
+        }
+        let both = previous.into_iter().chain([new]).collect();
+        self.measure(&[both], TIMEOUT).remove(&new.id)
     }
 
     /// Completes the request for a directory, and decides whether it may reuse the files of `parent`.

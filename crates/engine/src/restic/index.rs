@@ -6,7 +6,7 @@
 use super::convert::{self, failed};
 use super::tree::Indexed;
 use super::{Connection, catch_panic};
-use crate::{EngineError, ErrorClass, threads};
+use crate::{EngineError, threads};
 use rustic_core::RusticError;
 use rustic_core::repofile::IndexId;
 use std::collections::BTreeSet;
@@ -47,36 +47,6 @@ impl Connection {
     /// Whether data may have moved since `index` was loaded. A prune removes the old index files before the old packs.
     pub(super) fn was_pruned(&self, context: &str, index: &LoadedIndex) -> Result<bool, EngineError> {
         Ok(!index.files.is_subset(&self.index_files(context)?))
-    }
-
-    /// Runs `read` with the index. `is_complete` says whether all of the data was readable.
-    ///
-    /// # Errors
-    /// [`ErrorClass::Unreachable`] instead of damage that a concurrent prune may explain.
-    pub(super) fn without_lock<T>(
-        &self,
-        context: &str,
-        read: impl FnOnce(&Indexed) -> Result<T, EngineError>,
-        is_complete: impl FnOnce(&T) -> bool,
-    ) -> Result<T, EngineError> {
-        let index = self.shared_index(context)?;
-        let result = catch_panic(context, || read(&index.repository));
-
-        let found_damage = match &result {
-            Ok(value) => !is_complete(value),
-            Err(error) => error.class() == ErrorClass::Damaged,
-        };
-        if found_damage && self.was_pruned(context, &index)? {
-            let why = "the repository was pruned while the Job was reading it";
-            let advice = "Try again when pruning has finished";
-            return Err(EngineError::explained(
-                ErrorClass::Unreachable,
-                context,
-                why,
-                advice,
-            ));
-        }
-        result
     }
 
     fn index_files(&self, context: &str) -> Result<BTreeSet<IndexId>, EngineError> {

@@ -15,7 +15,6 @@ mod listing;
 mod local;
 mod lock;
 mod maintenance;
-mod measure;
 mod progress;
 mod reader;
 mod root_dir;
@@ -327,11 +326,6 @@ impl Connection {
             .open(&Credentials::Masterkey(self.opened.key()))
     }
 
-    /// Loads the current index for reading.
-    fn indexed(&self) -> RusticResult<tree::Indexed> {
-        self.reopen(self.storage.backend()?)?.to_indexed()
-    }
-
     /// Saves the changed snapshot under a new id, checks that it is listed, then deletes the old one.
     fn set_pin(
         &self,
@@ -488,21 +482,12 @@ impl Repository for Connection {
         self.backup_progress = counter;
     }
 
-    fn walk_files(
-        &self,
-        snapshot: &SnapshotInfo,
-        visit: crate::files::Visitor<'_>,
-    ) -> Result<(), EngineError> {
-        reader::Blobs::open(self)?.walk(snapshot, visit)
-    }
-
     fn reader(&self) -> Result<Box<dyn crate::source::Source + '_>, EngineError> {
         Ok(Box::new(reader::Blobs::open(self)?))
     }
 
     fn verify(&self, snapshots: &[SnapshotInfo], read_percent: u8) -> Result<Vec<Damage>, EngineError> {
-        let find_damage = |indexed: &_| self.find_damage(indexed, snapshots, read_percent, None);
-        self.without_lock(verify::CONTEXT, find_damage, Vec::is_empty)
+        catch_panic(verify::CONTEXT, || self.find_damage(snapshots, read_percent))
     }
 
     fn check_data(
@@ -511,27 +496,8 @@ impl Repository for Connection {
         paths: &[String],
         read: crate::DataToRead<'_>,
     ) -> Result<(), EngineError> {
-        let selection = crate::selection::Selection::parse(paths)?;
-        let check = |indexed: &_| self.check_selected_data(indexed, snapshot, &selection, read);
-        self.without_lock(crate::data_check::CONTEXT, check, |()| true)
-    }
-
-    fn verify_changes(
-        &self,
-        snapshot: &SnapshotInfo,
-        intact: &SnapshotInfo,
-    ) -> Result<Option<Damage>, EngineError> {
-        let find_damage = |indexed: &_| {
-            self.find_damage(
-                indexed,
-                std::slice::from_ref(snapshot),
-                crate::READ_ALL,
-                Some(intact),
-            )
-        };
-        Ok(self
-            .without_lock(verify::CONTEXT, find_damage, Vec::is_empty)?
-            .pop())
+        let source = crate::outage::retry(|| reader::Blobs::open(self))?;
+        crate::check::check_data(&source, snapshot, paths, read)
     }
 
     fn repair_index(&self, scope: RepairScope) -> Result<bool, EngineError> {
@@ -555,7 +521,7 @@ impl Repository for Connection {
     }
 
     fn measure(&self, groups: &[Vec<&SnapshotInfo>], timeout: Duration) -> BTreeMap<SnapshotId, u64> {
-        self.measure_groups(groups, Instant::now() + timeout)
+        crate::check::measure(|| reader::Blobs::open(self), groups, timeout)
     }
 
     fn stored_bytes(&self) -> Result<u64, EngineError> {

@@ -8,7 +8,8 @@ use super::index::LoadedIndex;
 use super::storage::Storage;
 use super::tree::{Indexed, Root};
 use super::{Connection, catch_panic, files, parse_id};
-use crate::files::{CONTEXT, DirectoryVisitor, Entry, FileKind, Reader, Visitor, keep_newest_entries};
+use crate::check::{Inventory, PackSizes};
+use crate::files::{CONTEXT, DirectoryVisitor, Entry, FileKind, Reader, keep_newest_entries};
 use crate::restore::source::{
     Capabilities, Chunk, ChunkVisitor, Layout, LocatedChunk, MAX_CHUNK_BYTES, PackRange, ProvenFiles, Source,
     UnreadablePacks,
@@ -20,17 +21,19 @@ use parking_lot::Mutex;
 use rustic_core::repofile::{Node, SnapshotFile};
 use rustic_core::{DataId, FileType, Id, RusticError, TreeId, WriteBackend};
 use sha2::{Digest as _, Sha256};
-use std::collections::{HashMap, VecDeque};
+use std::collections::HashMap;
 use std::ffi::OsString;
 use std::io::Write;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use zstd::bulk::Decompressor;
 
 /// Precedes the snapshot ID in the object of a root, which may have no tree of its own.
 const ROOT: &str = "snapshot ";
-/// Precedes a symlink's target in the ID of its only chunk. The ID of any other chunk is that of its blob, in hex.
+/// Precedes a symlink's target in the ID of its only chunk. The ID of a file's chunk is that of its blob, in hex.
 const INLINE: &[u8] = b"=";
+/// Precedes a tree's ID in the ID of its chunk. A file with the same bytes is stored separately.
+const TREE: &[u8] = b"/";
 
 // The values of `PackRange::encoding`.
 const UNCOMPRESSED: u32 = 0;
@@ -82,20 +85,6 @@ impl<'a> Blobs<'a> {
         })
     }
 
-    /// Implements [`crate::Repository::walk_files`].
-    pub(super) fn walk(&self, snapshot: &SnapshotInfo, visit: Visitor<'_>) -> Result<(), EngineError> {
-        let mut pending = VecDeque::from([(PathBuf::new(), self.root(snapshot))]);
-        while let Some((parent, directory)) = pending.pop_front() {
-            for child in catch_panic(CONTEXT, || self.entries(&directory))? {
-                let path = parent.join(&child.name);
-                if visit(&path, child.info) && child.is_directory() {
-                    pending.push_back((path, child));
-                }
-            }
-        }
-        Ok(())
-    }
-
     fn index(&self) -> Arc<LoadedIndex> {
         Arc::clone(&self.index.lock())
     }
@@ -131,9 +120,7 @@ impl<'a> Blobs<'a> {
             None => self.nodes(repository, TreeId::from(parse(object.as_bytes())?))?,
         };
 
-        let mut entries: Vec<_> = nodes.into_iter().map(|node| entry(repository, &node)).collect();
-        keep_newest_entries(&mut entries);
-        Ok(entries)
+        Ok(nodes.into_iter().map(|node| entry(repository, &node)).collect())
     }
 
     fn nodes(&self, repository: &Indexed, tree: TreeId) -> Result<Vec<Node>, EngineError> {
@@ -297,10 +284,10 @@ impl Reader for Blobs<'_> {
     }
 
     fn directories(&self, directories: &[&Entry], visit: DirectoryVisitor<'_>) -> Result<(), EngineError> {
-        for (index, directory) in directories.iter().enumerate() {
-            visit(index, catch_panic(CONTEXT, || self.entries(directory))?)?;
-        }
-        Ok(())
+        self.listings(directories, &mut |index, mut entries| {
+            keep_newest_entries(&mut entries);
+            visit(index, entries)
+        })
     }
 
     fn contents(&self, files: &[&Entry], to: &mut dyn Write) -> Result<(), EngineError> {
@@ -311,6 +298,13 @@ impl Reader for Blobs<'_> {
 impl Source for Blobs<'_> {
     fn capabilities(&self) -> Capabilities {
         Capabilities { can_compare: true }
+    }
+
+    fn listings(&self, directories: &[&Entry], visit: DirectoryVisitor<'_>) -> Result<(), EngineError> {
+        for (index, directory) in directories.iter().enumerate() {
+            visit(index, catch_panic(CONTEXT, || self.entries(directory))?)?;
+        }
+        Ok(())
     }
 
     fn chunks(&self, files: &[&Entry]) -> Vec<Result<Vec<Chunk>, EngineError>> {
@@ -329,8 +323,13 @@ impl Source for Blobs<'_> {
     }
 
     fn locate(&self, chunk: &Chunk) -> Option<PackRange> {
-        let id = DataId::from(parse(&chunk.id).ok()?);
-        let indexed = self.index().repository.get_index_entry(&id).ok()?;
+        let repository = &self.index().repository;
+        let indexed = match chunk.id.strip_prefix(TREE) {
+            Some(id) => repository.get_index_entry(&TreeId::from(parse(id).ok()?)).ok()?,
+            None => repository
+                .get_index_entry(&DataId::from(parse(&chunk.id).ok()?))
+                .ok()?,
+        };
 
         Some(PackRange {
             pack: indexed.pack.to_hex().as_str().into(),
@@ -380,5 +379,33 @@ impl Source for Blobs<'_> {
             *index = self.connection.load_index(CONTEXT)?;
         }
         Ok(())
+    }
+}
+
+impl Inventory for Blobs<'_> {
+    /// 41 in the pack's header, and the rest as measured with 5,000 small files.
+    const INDEX_BYTES: u64 = 82;
+
+    fn stored_root(&self, snapshot: &SnapshotInfo) -> Result<Entry, EngineError> {
+        let file = catch_panic(CONTEXT, || self.snapshot_file(&snapshot.id))?;
+        Ok(Entry::root(file.tree.to_hex().as_str()))
+    }
+
+    fn metadata_chunks(&self, entry: &Entry) -> Result<Vec<Chunk>, EngineError> {
+        if !entry.is_directory() {
+            return Ok(Vec::new());
+        }
+        let id = [TREE, entry.object.as_encoded_bytes()].concat().into();
+        Ok(vec![Chunk { id, length: 0 }])
+    }
+
+    fn position(&self, chunk: &Chunk) -> Result<Option<PackRange>, EngineError> {
+        Ok(self.locate(chunk))
+    }
+
+    fn list_packs(&self) -> Result<PackSizes, EngineError> {
+        let packs = self.connection.packs().map_err(|error| failed(CONTEXT, &error))?;
+        let named = |(id, bytes): (Id, u64)| (id.to_hex().as_str().to_owned(), bytes);
+        Ok(packs.into_iter().map(named).collect())
     }
 }

@@ -24,7 +24,7 @@ const SMALL_CHUNK_BYTES: u64 = 128 << 10;
 /// Downloading this many unneeded bytes takes about as long as another request.
 const MAX_GAP_BYTES: u64 = 256 << 10;
 /// The number of wanted chunks that are sorted into requests together. It bounds the memory for a very large file.
-const WINDOW_CHUNKS: usize = 16_384;
+pub(crate) const WINDOW_CHUNKS: usize = 16_384;
 /// A request collects this many decoded bytes before it writes them, so that small files are written in parallel.
 const WRITE_BYTES: usize = 1 << 20;
 /// The decoded bytes that [`copy_contents`] holds to put them in order.
@@ -39,7 +39,7 @@ pub(super) struct Extent {
 }
 
 /// Receives the chunks of a download, each by its index in the list of wanted chunks. An error ends the download.
-pub(super) trait Destination: Sync {
+pub(crate) trait Destination: Sync {
     /// Stores the bytes of the chunk, which arrives once.
     fn write(&self, index: usize, bytes: &[u8]) -> Result<(), EngineError>;
 
@@ -50,7 +50,7 @@ pub(super) trait Destination: Sync {
 }
 
 /// The threads with which a restore reads a source and writes to its target.
-pub(super) struct Downloader<'a> {
+pub(crate) struct Downloader<'a> {
     pub(super) source: &'a dyn Source,
     /// For all work on the target.
     pub(super) threads: Threads,
@@ -60,7 +60,7 @@ pub(super) struct Downloader<'a> {
 }
 
 impl<'a> Downloader<'a> {
-    pub(super) fn new(source: &'a dyn Source, parallel: Option<u32>, loss: Loss) -> Self {
+    pub(crate) fn new(source: &'a dyn Source, parallel: Option<u32>, loss: Loss) -> Self {
         let parallel = parallel.map_or(DEFAULT_PARALLEL, |count| (count as usize).clamp(1, MAX_PARALLEL));
         Self {
             source,
@@ -75,33 +75,17 @@ impl<'a> Downloader<'a> {
     /// # Errors
     /// If the repository is unreachable.
     pub(super) fn extents(&self, files: &[&Entry]) -> Result<Vec<ValueOrLoss<Vec<Extent>>>, EngineError> {
-        let omitted = || Err(failed("the engine omitted a file"));
-        let mut described = self.source.chunks(files).into_iter();
-
-        let mut all = Vec::new();
-        for (index, &file) in files.iter().enumerate() {
-            let describe = || self.source.chunks(&[file]).pop().unwrap_or_else(omitted);
-            let chunks = match described.next().unwrap_or_else(omitted) {
-                Ok(chunks) => Ok(chunks),
-                Err(_) => {
-                    let chunks = self.loss.read(self.source, describe)?;
-                    // After an outage or maintenance, the remaining files must not be read one at a time.
-                    if chunks.is_ok() {
-                        described = self.source.chunks(&files[index + 1..]).into_iter();
-                    }
-                    chunks
-                }
-            };
-            all.push(chunks.and_then(|chunks| lay_out(chunks, file.size)));
-        }
-        Ok(all)
+        chunk_lists(self.source, self.loss, files)
+            .zip(files)
+            .map(|(chunks, file)| Ok(chunks?.and_then(|chunks| lay_out(chunks, file.size))))
+            .collect()
     }
 
     /// Passes every `wanted` chunk to `destination`. Equal chunks in one window are downloaded once.
     ///
     /// # Errors
     /// If the repository is unreachable, or `destination` fails.
-    pub(super) fn download(
+    pub(crate) fn download(
         &self,
         wanted: &[&Chunk],
         destination: &dyn Destination,
@@ -171,6 +155,29 @@ impl<'a> Downloader<'a> {
         }
         requests
     }
+}
+
+/// Yields the chunks of each file or symlink, or an error if the repository is unreachable.
+pub(crate) fn chunk_lists(
+    source: &dyn Source,
+    loss: Loss,
+    files: &[&Entry],
+) -> impl Iterator<Item = Result<ValueOrLoss<Vec<Chunk>>, EngineError>> {
+    let omitted = || Err(failed("the engine omitted a file"));
+    let mut described = source.chunks(files).into_iter();
+
+    files.iter().enumerate().map(move |(index, &file)| {
+        if let Some(Ok(chunks)) = described.next() {
+            return Ok(Ok(chunks));
+        }
+
+        let chunks = loss.read(source, || source.chunks(&[file]).pop().unwrap_or_else(omitted))?;
+        // After an outage or maintenance, the remaining files must not be read one at a time.
+        if chunks.is_ok() {
+            described = source.chunks(&files[index + 1..]).into_iter();
+        }
+        Ok(chunks)
+    })
 }
 
 /// Fails unless the chunks make up exactly `size` bytes.

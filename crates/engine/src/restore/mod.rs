@@ -14,11 +14,12 @@ mod tests;
 mod walk;
 mod writer;
 
-pub(crate) use download::copy_contents;
+pub(crate) use download::{Destination, Downloader, WINDOW_CHUNKS, chunk_lists, copy_contents};
 pub(crate) use local::have_chunks;
 pub(crate) use loss::Loss;
 pub use plan::{RestorePlan, is_out_of_room};
 pub use target::is_denied;
+pub(crate) use walk::{MANY_DIRECTORIES, find_problem, list_directories, select_entries};
 pub(crate) use writer::DeviceWriter;
 
 use crate::error::TARGET_ADVICE;

@@ -3,7 +3,7 @@
 use super::Coverage;
 pub use super::loss::UnreadablePacks;
 use crate::EngineError;
-use crate::files::{Entry, OwnerAndMode, Reader};
+use crate::files::{DirectoryVisitor, Entry, OwnerAndMode, Reader};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
@@ -14,7 +14,7 @@ use std::path::Path;
 pub const MAX_CHUNK_BYTES: u64 = 64 << 20;
 
 /// A part of a file's contents or of a symlink's target.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Chunk {
     /// Has a meaning only for the source. Chunks with the same ID have the same bytes.
     pub id: Box<[u8]>,
@@ -66,6 +66,14 @@ pub struct Capabilities {
 /// [`Reader::directories`] may take hours, and may call every method.
 pub trait Source: Reader + Sync {
     fn capabilities(&self) -> Capabilities;
+
+    /// Like [`Reader::directories`], with the entries as they are stored: in any order, and with repeated names.
+    ///
+    /// # Errors
+    /// As for [`Reader::directories`].
+    fn listings(&self, directories: &[&Entry], visit: DirectoryVisitor<'_>) -> Result<(), EngineError> {
+        self.directories(directories, visit)
+    }
 
     /// Returns the chunks of each file or symlink, in order. Their lengths add up to [`Entry::size`].
     fn chunks(&self, files: &[&Entry]) -> Vec<Result<Vec<Chunk>, EngineError>>;

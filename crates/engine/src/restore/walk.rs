@@ -1,6 +1,6 @@
 //! Walks the selected directories of a snapshot without recursion, and rejects entries that no filesystem could have had.
 
-use super::loss::Loss;
+use super::loss::{Loss, ValueOrLoss};
 use super::source::Source;
 use super::{PlanError, Skipped};
 use crate::EngineError;
@@ -10,7 +10,7 @@ use std::collections::HashSet;
 use std::path::{Path, PathBuf};
 
 /// How many directories a walk lists at once, so that their listings share requests.
-pub(super) const MANY_DIRECTORIES: usize = 5_000;
+pub(crate) const MANY_DIRECTORIES: usize = 5_000;
 
 /// What a walk has reached. Paths are relative to the snapshot's root.
 pub(super) enum Visit<'a> {
@@ -76,40 +76,15 @@ impl Walk<'_> {
     }
 
     /// Lists and enters the directories, and returns their subdirectories.
-    fn enter_all(&self, mut batch: &[&Directory], visit: Visitor<'_>) -> Result<Vec<Directory>, PlanError> {
+    fn enter_all(&self, batch: &[&Directory], visit: Visitor<'_>) -> Result<Vec<Directory>, PlanError> {
         let mut subdirectories = Vec::new();
+        let entries: Vec<_> = batch.iter().map(|directory| &directory.entry).collect();
 
-        while !batch.is_empty() {
-            let entries: Vec<_> = batch.iter().map(|directory| &directory.entry).collect();
-            let mut entered = 0;
-            let mut visited = Ok(());
-            let listed = self.source.directories(&entries, &mut |index, entries| {
-                entered = index + 1;
-                visited = self.enter(&batch[index].path, entries, &mut subdirectories, visit);
-                visited.clone().map_err(EngineError::from)
-            });
-            visited?;
-
-            let Err(error) = listed else { break };
-            let Some((failed, rest)) = batch[entered..].split_first() else {
-                return Err(error.into());
-            };
-            match self.loss.read(self.source, || self.list(&failed.entry))? {
-                Ok(entries) => self.enter(&failed.path, entries, &mut subdirectories, visit)?,
-                Err(error) => self.skip(failed.path.clone(), &error, visit)?,
-            }
-            batch = rest;
-        }
-        Ok(subdirectories)
-    }
-
-    fn list(&self, directory: &Entry) -> Result<Vec<Entry>, EngineError> {
-        let mut listed = Vec::new();
-        self.source.directories(&[directory], &mut |_, entries| {
-            listed = entries;
-            Ok(())
+        list_directories(self.source, self.loss, &entries, |index, listing| match listing {
+            Ok(entries) => self.enter(&batch[index].path, entries, &mut subdirectories, visit),
+            Err(error) => self.skip(batch[index].path.clone(), &error, visit),
         })?;
-        Ok(listed)
+        Ok(subdirectories)
     }
 
     fn enter(
@@ -119,19 +94,13 @@ impl Walk<'_> {
         subdirectories: &mut Vec<Directory>,
         visit: Visitor<'_>,
     ) -> Result<(), PlanError> {
-        if !self.selection.includes(directory) {
-            entries.retain(|entry| self.selection.leads_through(&directory.join(&entry.name)));
-        }
-        // The writer relies on unique names, whatever the source returns.
-        keep_newest_entries(&mut entries);
+        select_entries(self.selection, directory, &mut entries);
 
         let mut invalid = HashSet::new();
         for entry in &entries {
-            if let Some(problem) = find_problem(entry) {
-                let name = &entry.name;
-                let shown = directory.join(format!("{name:?}"));
-                self.skip(shown, &EngineError::invalid(problem), visit)?;
-                invalid.insert(name.clone());
+            if let Some((shown, error)) = find_problem(directory, entry) {
+                self.skip(shown, &error, visit)?;
+                invalid.insert(entry.name.clone());
             }
         }
         entries.retain(|entry| !invalid.contains(&entry.name) && !self.is_skipped_file(directory, entry));
@@ -163,14 +132,62 @@ impl Walk<'_> {
     }
 }
 
-/// Why the entry cannot be restored.
-fn find_problem(entry: &Entry) -> Option<&'static str> {
+/// Calls `visit` with the index of each directory, in order, and with its stored entries or the reason why they are lost.
+///
+/// # Errors
+/// If `visit` fails, or the repository is unreachable.
+pub(crate) fn list_directories<E: Clone + From<EngineError> + Into<EngineError>>(
+    source: &dyn Source,
+    loss: Loss,
+    directories: &[&Entry],
+    mut visit: impl FnMut(usize, ValueOrLoss<Vec<Entry>>) -> Result<(), E>,
+) -> Result<(), E> {
+    let mut next = 0;
+    while next < directories.len() {
+        let mut visited = Ok(());
+        let listed = source.listings(&directories[next..], &mut |_, entries| {
+            visited = visit(next, Ok(entries));
+            next += 1;
+            visited.clone().map_err(Into::into)
+        });
+        visited?;
+
+        let Err(error) = listed else { break };
+        let failed = directories.get(next).ok_or(error)?;
+        visit(next, loss.read(source, || list(source, failed))?)?;
+        next += 1;
+    }
+    Ok(())
+}
+
+fn list(source: &dyn Source, directory: &Entry) -> Result<Vec<Entry>, EngineError> {
+    let mut listed = Vec::new();
+    source.listings(&[directory], &mut |_, entries| {
+        listed = entries;
+        Ok(())
+    })?;
+    Ok(listed)
+}
+
+/// Reduces the stored entries of `directory` to those that a restore of `selection` visits, sorted by their unique names.
+pub(crate) fn select_entries(selection: &Selection, directory: &Path, entries: &mut Vec<Entry>) {
+    if !selection.includes(directory) {
+        entries.retain(|entry| selection.leads_through(&directory.join(&entry.name)));
+    }
+    keep_newest_entries(entries);
+}
+
+/// If an entry of `directory` cannot be restored: its path with the name in quotes, and the reason.
+pub(crate) fn find_problem(directory: &Path, entry: &Entry) -> Option<(PathBuf, EngineError)> {
     let name = entry.name.as_encoded_bytes();
-    if matches!(name, b"" | b"." | b"..") || name.contains(&b'/') || name.contains(&0) {
-        return Some("the name is invalid");
-    }
-    if entry.info.kind == FileKind::Symlink && !(1..=MAX_PATH_BYTES as u64).contains(&entry.size) {
-        return Some("the symlink's target is empty or too long");
-    }
-    None
+    let problem = if matches!(name, b"" | b"." | b"..") || name.contains(&b'/') || name.contains(&0) {
+        "the name is invalid"
+    } else if entry.info.kind == FileKind::Symlink && !(1..=MAX_PATH_BYTES as u64).contains(&entry.size) {
+        "the symlink's target is empty or too long"
+    } else {
+        return None;
+    };
+
+    let shown = directory.join(format!("{:?}", entry.name));
+    Some((shown, EngineError::invalid(problem)))
 }

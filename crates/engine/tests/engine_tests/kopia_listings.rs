@@ -10,7 +10,6 @@ use jiff::Timestamp;
 use serde_json::Value;
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
-use std::path::Path;
 
 /// Takes a snapshot that lists `journal` twice, as kopia does if XFS returns the name again after the file was re-created.
 /// A placeholder gives the same listing without a race.
@@ -64,16 +63,6 @@ fn newest_entry_of_a_repeated_name_is_restored_browsed_and_rolled_back() {
         })
         .unwrap();
     assert_eq!(browsed, b"newer");
-
-    let mut visits = 0;
-    setup
-        .repository
-        .walk_files(&snapshot, &mut |path, _| {
-            visits += usize::from(path == Path::new("journal"));
-            false
-        })
-        .unwrap();
-    assert_eq!(visits, 1);
 }
 
 #[test]

@@ -1,12 +1,14 @@
 //! Compares the measured size of a source with a repository that holds nothing else.
 
-use crate::cli::kopia;
+use crate::cli::{KopiaCli, binary, kopia};
 use crate::conformance::{Fixture, InDirectory, back_up, password};
 use crate::fidelity::noise;
 use crate::repository_ext::RepositoryExt as _;
 use holdfast_engine::restic::Restic;
 use holdfast_engine::{Engine, Repository, SnapshotInfo};
+use serde_json::Value;
 use std::fs;
+use std::process::Command;
 use std::time::Duration;
 
 const MIB: usize = 1 << 20;
@@ -134,4 +136,55 @@ fn restic_source_is_measured_as_if_alone() {
 #[ignore = "slow, needs kopia"]
 fn kopia_source_is_measured_as_if_alone() {
     source_is_measured_as_if_alone(&kopia());
+}
+
+/// Measures the only snapshot of a repository. With chunks of 128 KiB, a file and a listing have several.
+fn measure_every_kind_of_entry(engine: &dyn Engine, fixture: &Fixture) -> u64 {
+    let source = fixture.source();
+    fs::write(source.join("chunks"), noise(1, MIB)).unwrap();
+    std::os::unix::fs::symlink("chunks", source.join("to-chunks")).unwrap();
+    for number in 0..500 {
+        fs::write(source.join(format!("{number:0200}")), "").unwrap();
+    }
+
+    let mut repository = engine.create(&fixture.repository(), &password()).unwrap();
+    let taken = back_up(fixture, repository.as_mut(), &["only"]).remove(0);
+    repository.measure(&[vec![&taken]], Duration::from_secs(600))[&taken.id]
+}
+
+#[test]
+#[ignore = "slow, needs kopia"]
+fn kopia_measurement_counts_each_content_that_the_cli_lists() {
+    for hash in [None, Some("BLAKE3-256".to_owned())] {
+        let fixture = Fixture::new();
+        let mut engine = kopia();
+        engine.format.splitter = Some("FIXED-128K".to_owned());
+        engine.format.hash = hash;
+        let measured = measure_every_kind_of_entry(&engine, &fixture);
+
+        let listed = KopiaCli::at(&binary(), &fixture.repository()).ok(&["content", "list", "--json"]);
+        let mut contents: Vec<Value> = serde_json::from_str(&listed).unwrap();
+        contents.retain(|content| !content["contentID"].as_str().unwrap().starts_with('m'));
+        let sizes = contents
+            .iter()
+            .map(|content| content["length"].as_u64().unwrap() + 68);
+        assert_eq!(measured, sizes.sum::<u64>());
+    }
+}
+
+#[test]
+#[ignore = "slow, needs restic"]
+fn restic_measurement_counts_each_blob_that_the_cli_counts() {
+    let fixture = Fixture::new();
+    let measured = measure_every_kind_of_entry(&Restic, &fixture);
+
+    let output = Command::new(holdfast_devcluster::restic().unwrap())
+        .env("RESTIC_REPOSITORY", fixture.repository())
+        .env("RESTIC_PASSWORD", password().expose())
+        .args(["stats", "--mode=raw-data", "--json", "--no-cache"])
+        .output()
+        .unwrap();
+    let stats: Value = serde_json::from_slice(&output.stdout).unwrap();
+    let total = |name: &str| stats[name].as_u64().unwrap();
+    assert_eq!(measured, total("total_size") + 82 * total("total_blob_count"));
 }

@@ -7,8 +7,8 @@
 use crate::log::log;
 use holdfast_engine::backup::survey::Prepare;
 use holdfast_engine::{
-    BackupRequest, Damage, DataToRead, EngineError, ErrorClass, Listing, READ_ALL, READ_NOTHING, RepairScope,
-    Repository, SnapshotInfo, outage,
+    BackupRequest, Damage, DataToRead, EngineError, ErrorClass, Listing, RepairScope, Repository,
+    SnapshotInfo,
 };
 use holdfast_protocol::metadata::BackupMetadata;
 use holdfast_protocol::work::BackupItem;
@@ -49,15 +49,18 @@ pub(crate) fn run(
         let intact = match reading {
             Reading::AllExcept(intact) => intact,
             Reading::SampleExcept(chosen) => {
-                match outage::retry(|| repository.check_data(&snapshot, &[], DataToRead::NotIn(chosen))) {
-                    Ok(()) => break,
-                    Err(error) if error.class() == ErrorClass::Damaged => None,
-                    Err(error) => return Err(error),
+                if find_damage(repository, &snapshot, DataToRead::NotIn(chosen))?.is_none() {
+                    break;
                 }
+                None
             }
         };
+        let read = match scope {
+            RepairScope::Missing => DataToRead::Nothing,
+            RepairScope::MissingAndCorrupt => intact.map_or(DataToRead::All, DataToRead::AllNotIn),
+        };
 
-        let Some(damage) = delete_if_damaged(repository, &snapshot, intact, scope)? else {
+        let Some(damage) = delete_if_damaged(repository, &snapshot, read)? else {
             continue;
         };
         if !repository.repair_index(scope)? {
@@ -66,7 +69,7 @@ pub(crate) fn run(
 
         log("backing up again, to upload the damaged data");
         snapshot = take_every_file(repository, request, prepare)?;
-        if let Some(damage) = delete_if_damaged(repository, &snapshot, intact, scope)? {
+        if let Some(damage) = delete_if_damaged(repository, &snapshot, read)? {
             return Err(beyond_repair(&damage));
         }
     }
@@ -166,31 +169,29 @@ fn take(
     }
 }
 
-fn delete_if_damaged(
-    repository: &dyn Repository,
+/// Checks the snapshot against the storage itself. A check that cannot finish, or that rejects a listing, is an error.
+fn find_damage(
+    repository: &mut dyn Repository,
     snapshot: &SnapshotInfo,
-    intact: Option<&SnapshotInfo>,
-    scope: RepairScope,
+    read: DataToRead<'_>,
 ) -> Result<Option<Damage>, EngineError> {
-    let snapshots = std::slice::from_ref(snapshot);
-    let found = outage::retry(|| match (scope, intact) {
-        (RepairScope::Missing, _) => repository
-            .verify(snapshots, READ_NOTHING)
-            .map(|mut all| all.pop()),
-        (RepairScope::MissingAndCorrupt, None) => {
-            repository.verify(snapshots, READ_ALL).map(|mut all| all.pop())
-        }
-        (RepairScope::MissingAndCorrupt, Some(intact)) => repository.verify_changes(snapshot, intact),
-    });
-
-    let damage = match found {
-        Err(error) if error.class() == ErrorClass::Damaged => Some(Damage {
+    repository.drop_caches()?;
+    match repository.check_data(snapshot, &[], read) {
+        Ok(()) => Ok(None),
+        Err(error) if error.class() == ErrorClass::Damaged => Ok(Some(Damage {
             id: snapshot.id.clone(),
             reason: error.why().to_owned(),
-        }),
-        other => other?,
-    };
+        })),
+        Err(error) => Err(error),
+    }
+}
 
+fn delete_if_damaged(
+    repository: &mut dyn Repository,
+    snapshot: &SnapshotInfo,
+    read: DataToRead<'_>,
+) -> Result<Option<Damage>, EngineError> {
+    let damage = find_damage(repository, snapshot, read)?;
     if let Some(Damage { id, reason }) = &damage {
         log(&format!(
             "deleting the new backup {id}, which reuses damaged data: {reason}"

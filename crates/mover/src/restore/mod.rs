@@ -21,6 +21,7 @@ use crate::permissions::ownership;
 use crate::resolve::{ensure_all_readable, find_by_id};
 use crate::tree;
 use holdfast_core::units;
+use holdfast_engine::files::{self, Reader};
 use holdfast_engine::{
     Attribute, EarlierAttempt, EngineError, ErrorClass, Listing, Mismatch, PlanError, ProgressCounter,
     Repository, RestoreOptions, RestorePlan, Restored, Skipped, SnapshotInfo, is_in_system_directory,
@@ -150,7 +151,7 @@ fn plan_files<'a>(
         None => expected_changes(&changes, item)?,
         Some(_) => None,
     };
-    // While the plan exists, a Restic check shares its index and listings. kopia downloads its own.
+    // While the plan exists, the check shares its index and listings.
     if earlier.is_none() {
         preflight::check_data(repository, snapshot, item, TargetState::of(to)?)?;
     }
@@ -373,7 +374,7 @@ fn locate_missing(repository: &dyn Repository, id: &SnapshotId, item: &RestoreIt
             "The newest backup that has it started at {time:.0}: select it with --at {time:.0}. If it is in the recycle \
              bin, `kubectl holdfast find POLICY PATH` shows its name"
         ),
-        None => suggest_paths(repository, selected[0], &path)?,
+        None => suggest_paths(&*reader, selected[0], &path)?,
     };
 
     let message = format!("{path:?} is not in the backup. Nothing was written. {advice}");
@@ -381,12 +382,12 @@ fn locate_missing(repository: &dyn Repository, id: &SnapshotId, item: &RestoreIt
 }
 
 /// Advice that names the entries with the file name of `missing`, if the snapshot has any.
-fn suggest_paths(repository: &dyn Repository, snapshot: &SnapshotInfo, missing: &Path) -> Option<String> {
+fn suggest_paths(reader: &dyn Reader, snapshot: &SnapshotInfo, missing: &Path) -> Option<String> {
     const SHOWN: usize = 3;
 
     let mut count = 0;
     let mut best = Vec::new();
-    let walked = repository.walk_files(snapshot, &mut |path, _| {
+    let walked = files::walk(reader, snapshot, &mut |path, _| {
         if path.file_name() == missing.file_name() {
             count += 1;
             best.push((Reverse(common_suffix_length(path, missing)), path.to_owned()));

@@ -4,7 +4,7 @@
 use crate::failure::Failed;
 use crate::log::log;
 use crate::permissions::access;
-use holdfast_engine::{DataToRead, Repository, SnapshotInfo, is_in_system_directory, outage};
+use holdfast_engine::{DataToRead, Repository, SnapshotInfo, is_in_system_directory};
 use holdfast_protocol::restore::{DataCheck, RestoreItem};
 use std::path::Path;
 
@@ -46,9 +46,11 @@ pub(crate) fn check_data(
     }
 
     log("checking the backup's data");
-    outage::retry(|| repository.check_data(snapshot, &item.paths, read)).map_err(|error| {
-        let mut failed = Failed::from(error);
-        crate::failure::reject_if_permanent(&mut failed);
-        failed
-    })
+    repository
+        .check_data(snapshot, &item.paths, read)
+        .map_err(|error| {
+            let mut failed = Failed::from(error);
+            crate::failure::reject_if_permanent(&mut failed);
+            failed
+        })
 }

@@ -132,15 +132,17 @@ fn archived_data_is_a_permanent_error_and_rejected_credentials_are_not(engine: E
 }
 
 fn checks_download_only_a_sample(engine: EngineKind) {
-    let (bucket, mut item) = bucket_with_file(engine, 80 << 20);
-    let downloads = |operation| bucket.downloads_of(|| bucket.run(operation));
+    let (mut bucket, mut item) = bucket_with_file(engine, 40 << 20);
+    let downloaded_bytes = bucket.count_downloaded_bytes();
     item.dry_run = true;
     let [none, sample, all] = [Some(DataCheck::Exists), None, Some(DataCheck::ReadAll)].map(|check| {
         item.data_check = check;
-        downloads(Operation::Restore { item: item.clone() })
+        let before = downloaded_bytes();
+        bucket.run(Operation::Restore { item: item.clone() });
+        (downloaded_bytes() - before) >> 20
     });
     assert!(
-        none == 0 && (1..=all / 2).contains(&sample),
-        "{none} and {sample} of {all}"
+        none == 0 && (1..=16).contains(&sample) && all == 40,
+        "{none} and {sample} of {all} MiB"
     );
 }

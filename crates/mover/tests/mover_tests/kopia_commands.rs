@@ -72,6 +72,6 @@ fn jobs_repeat_no_read_and_list_other_sources_only_if_they_find_no_backup() {
     // A small file is read instead of checking the packs of the whole repository.
     let mut item = restore_item(&fixture, &taken, Existing::Replace);
     item.paths = vec!["a".to_owned()];
-    let expected = "content show, repository connect, show";
+    let expected = "repository connect";
     assert_commands(&fixture, Operation::Restore { item }, expected);
 }

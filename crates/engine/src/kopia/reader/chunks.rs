@@ -49,7 +49,7 @@ struct Findings {
 }
 
 pub(super) struct ChunkReader<'a> {
-    connection: &'a Connection,
+    pub(super) connection: &'a Connection,
     pub(super) direct: Option<&'a Repository>,
     pub(super) keys: Option<Keys>,
     pub(super) kopia: ThroughKopia<'a>,
@@ -67,7 +67,7 @@ impl<'a> ChunkReader<'a> {
             connection,
             direct: direct.repository.as_ref(),
             keys: direct.keys.clone(),
-            kopia: ThroughKopia::new(connection, parallel),
+            kopia: ThroughKopia::new(connection, parallel, &mut direct.through_kopia.lock()),
             findings: Mutex::default(),
             lost: Mutex::default(),
             unreadable: UnreadablePacks::new(connection.at.directory().is_none()),

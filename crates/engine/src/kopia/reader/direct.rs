@@ -1,6 +1,7 @@
 //! Opens a repository for reading without kopia, if its storage and its format allow that.
 
 use super::storage::{self, DownloadLimit};
+use super::through_kopia::Shared;
 use crate::diagnosis::Response;
 use crate::files::CONTEXT;
 use crate::kopia::Connection;
@@ -8,8 +9,9 @@ use crate::kopia::output::Manifest;
 use crate::{EngineError, Listing};
 use holdfast_kopia_format::{Error, Keys, Repository};
 use holdfast_protocol::ids::SnapshotId;
+use parking_lot::Mutex;
 use serde_json::Value;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 impl From<Error> for EngineError {
     fn from(error: Error) -> Self {
@@ -40,6 +42,8 @@ pub(in crate::kopia) struct Direct {
     /// Compares and verifies chunks on any storage. `None` for an unusual format.
     pub(super) keys: Option<Keys>,
     pub(super) limit: Arc<DownloadLimit>,
+    /// Supplies the other data, for as long as a reader exists.
+    pub(super) through_kopia: Mutex<Weak<Shared>>,
 }
 
 impl Direct {
@@ -77,6 +81,7 @@ impl Direct {
             repository: loaded.unwrap_or_default(),
             keys: keys.ok(),
             limit,
+            through_kopia: Mutex::default(),
         })
     }
 }

@@ -1,15 +1,16 @@
-//! Supplies the listings and chunks of Kopia snapshots to restores and browse sessions
+//! Supplies the listings and chunks of Kopia snapshots to restores, checks and browse sessions
 //! (`docs/design/engines.md#reading-kopia-repositories`).
 
 mod chunks;
 mod direct;
+mod inventory;
 mod server;
 mod storage;
 mod through_kopia;
 
 use super::entry::parse_listing;
 use super::{Connection, output};
-use crate::files::{DirectoryVisitor, Entry, Reader, failed};
+use crate::files::{DirectoryVisitor, Entry, Reader, failed, keep_newest_entries};
 use crate::restore::copy_contents;
 use crate::source::{Capabilities, Chunk, ChunkVisitor, LocatedChunk, PackRange, Source, UnreadablePacks};
 use crate::{EngineError, RestoreOptions, SnapshotInfo};
@@ -139,6 +140,25 @@ impl Reader for KopiaSource<'_> {
     }
 
     fn directories(&self, directories: &[&Entry], visit: DirectoryVisitor<'_>) -> Result<(), EngineError> {
+        self.listings(directories, &mut |index, mut entries| {
+            keep_newest_entries(&mut entries);
+            visit(index, entries)
+        })
+    }
+
+    fn contents(&self, files: &[&Entry], to: &mut dyn Write) -> Result<(), EngineError> {
+        copy_contents(self, files, to)
+    }
+}
+
+impl Source for KopiaSource<'_> {
+    fn capabilities(&self) -> Capabilities {
+        Capabilities {
+            can_compare: self.reader.keys.is_some(),
+        }
+    }
+
+    fn listings(&self, directories: &[&Entry], visit: DirectoryVisitor<'_>) -> Result<(), EngineError> {
         if let [root] = directories
             && root.name.is_empty()
             && root.object.is_empty()
@@ -161,18 +181,6 @@ impl Reader for KopiaSource<'_> {
 
         let invalid = directories.get(ids.len());
         invalid.map_or(Ok(()), |entry| object_of(entry).map(drop))
-    }
-
-    fn contents(&self, files: &[&Entry], to: &mut dyn Write) -> Result<(), EngineError> {
-        copy_contents(self, files, to)
-    }
-}
-
-impl Source for KopiaSource<'_> {
-    fn capabilities(&self) -> Capabilities {
-        Capabilities {
-            can_compare: self.reader.keys.is_some(),
-        }
     }
 
     fn chunks(&self, files: &[&Entry]) -> Vec<Result<Vec<Chunk>, EngineError>> {

@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 
 const DEFAULT_PARALLEL: usize = 16;
 /// The size of the chunks that are requested at the same time. kopia holds several copies of each in memory.
@@ -31,13 +31,20 @@ const ROUND_PACKS: usize = 1_000;
 pub(super) struct ThroughKopia<'a> {
     connection: &'a Connection,
     parallel: usize,
-    server: Mutex<Option<Arc<Server>>>,
+    shared: Arc<Shared>,
     /// The number of small chunks that were wanted so far, which decides whether listing the index pays.
     small_chunks: AtomicU64,
     /// The same for the chunks that a restore has sorted before reading them.
     sorted_small_chunks: AtomicU64,
-    /// kopia's listing of the index. It only steers downloads, so it may be outdated.
-    listed_index: OnceLock<Option<Arc<Index>>>,
+}
+
+/// What the readers that exist at the same time have in common, such as a restore's plan and its check. Each server
+/// holds the whole index in memory.
+#[derive(Default)]
+pub(super) struct Shared {
+    server: Mutex<Option<Arc<Server>>>,
+    /// kopia's listing of the index. It may be outdated, so it never proves damage.
+    listed_index: OnceLock<Result<Arc<Index>, EngineError>>,
 }
 
 #[derive(Default)]
@@ -49,20 +56,22 @@ struct Round {
 }
 
 impl<'a> ThroughKopia<'a> {
-    pub(super) fn new(connection: &'a Connection, parallel: Option<u32>) -> Self {
+    pub(super) fn new(connection: &'a Connection, parallel: Option<u32>, in_use: &mut Weak<Shared>) -> Self {
+        let shared = in_use.upgrade().unwrap_or_default();
+        *in_use = Arc::downgrade(&shared);
+
         Self {
             connection,
             parallel: parallel.map_or(DEFAULT_PARALLEL, |count| count as usize),
-            server: Mutex::default(),
+            shared,
             small_chunks: AtomicU64::default(),
             sorted_small_chunks: AtomicU64::default(),
-            listed_index: OnceLock::new(),
         }
     }
 
     /// Starts the server unless it runs.
     pub(super) fn server(&self) -> Result<Arc<Server>, EngineError> {
-        let mut running = self.server.lock();
+        let mut running = self.shared.server.lock();
         if let Some(server) = &*running {
             return Ok(Arc::clone(server));
         }
@@ -76,7 +85,7 @@ impl<'a> ThroughKopia<'a> {
 
     /// Makes the next request start a new server, which loads the current index.
     pub(super) fn restart(&self) {
-        *self.server.lock() = None;
+        *self.shared.server.lock() = None;
     }
 
     /// `None` if the server fails to deliver the chunk.
@@ -169,19 +178,32 @@ impl<'a> ThroughKopia<'a> {
     pub(super) fn index(&self) -> Option<Arc<Index>> {
         match self.connection.opened_directly() {
             Some(repository) => Some(repository.index()),
-            None => self.listed_index.get()?.clone(),
+            None => self.shared.listed_index.get()?.clone().ok(),
         }
     }
 
-    /// `None` if kopia cannot list the index. Only after an outage does the next call try again.
+    /// Like [`Self::require_index`], for work that is only slower without the index.
     pub(super) fn load_index(&self) -> Option<Arc<Index>> {
-        if self.connection.opened_directly().is_none() && self.listed_index.get().is_none() {
-            let listed = self.list_index().inspect_err(|error| eprintln!("{error}"));
-            if !listed.as_ref().is_err_and(EngineError::is_outage) {
-                let _ = self.listed_index.set(listed.ok().map(Arc::new));
-            }
+        self.require_index().ok()
+    }
+
+    /// Fails if kopia cannot list the index. Only after an outage does the next call try again.
+    pub(super) fn require_index(&self) -> Result<Arc<Index>, EngineError> {
+        if let Some(repository) = self.connection.opened_directly() {
+            return Ok(repository.index());
         }
-        self.index()
+        if let Some(listed) = self.shared.listed_index.get() {
+            return listed.clone();
+        }
+
+        match self.list_index().inspect_err(|error| eprintln!("{error}")) {
+            Err(error) if error.is_outage() => Err(error),
+            listed => self
+                .shared
+                .listed_index
+                .get_or_init(|| listed.map(Arc::new))
+                .clone(),
+        }
     }
 
     fn list_index(&self) -> Result<Index, EngineError> {

@@ -101,14 +101,6 @@ impl Repository for Kopia {
         panic!("unexpected call: pin {id}: {change:?}");
     }
 
-    fn walk_files(
-        &self,
-        _: &SnapshotInfo,
-        _: holdfast_engine::files::Visitor<'_>,
-    ) -> Result<(), EngineError> {
-        panic!("unexpected call: walk_files");
-    }
-
     fn verify(&self, _: &[SnapshotInfo], _: u8) -> Result<Vec<holdfast_engine::Damage>, EngineError> {
         panic!("unexpected call: verify");
     }
