@@ -87,18 +87,6 @@ impl Connection {
         Ok(())
     }
 
-    /// Creates the connection [`Access::Uncached`]. A size of zero disables a cache.
-    pub(super) fn connect_without_cache(&self, context: &str) -> Result<(), EngineError> {
-        self.session
-            .derive_connection(context, Access::Uncached, |config| {
-                if let Some(Value::Object(caching)) = config.get_mut("caching") {
-                    for size in ["maxCacheSize", "maxMetadataCacheSize"] {
-                        caching.insert(size.to_owned(), Value::from(0));
-                    }
-                }
-            })
-    }
-
     /// Removes every copy of the repository's data from the cache directory.
     pub(super) fn clear_cache(&self) -> Result<(), EngineError> {
         for part in ["contents", "metadata", "indexes", "index-blobs"] {

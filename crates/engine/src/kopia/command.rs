@@ -102,8 +102,6 @@ pub(super) enum Access {
     Serving,
     /// Read-only, with the share of the cache that holds prefetched packs.
     Prefetching,
-    /// Read-only, and reads every chunk from the storage.
-    Uncached,
     ReadWrite,
 }
 
@@ -113,7 +111,6 @@ impl Access {
             Access::ReadOnly => "reading.config",
             Access::Serving => "serving.config",
             Access::Prefetching => "prefetching.config",
-            Access::Uncached => "uncached.config",
             Access::ReadWrite => "writing.config",
         }
     }
@@ -167,6 +164,8 @@ pub(super) struct Call<'a> {
     pub(super) on_progress: Option<&'a (dyn Fn(u64) + Sync)>,
     /// Runs kopia in the [`sandbox`], with these directories readable. Incompatible with `stdin`.
     pub(super) confined_to: Option<Vec<&'a Path>>,
+    /// Replaces the session's cache directory.
+    pub(super) cache: Option<&'a Path>,
     filter: Option<LineFilter<'a>>,
 }
 
@@ -188,6 +187,7 @@ impl<'a> Call<'a> {
             stderr_limit: STDERR_LIMIT,
             on_progress: None,
             confined_to: None,
+            cache: None,
             filter: None,
         }
     }
@@ -355,6 +355,19 @@ impl Session {
         })
     }
 
+    /// A [`Call::cache`] with which kopia reads every chunk from the storage. It shares only the index blobs, which kopia still
+    /// lists. Otherwise each lost pack would cost a download of the whole index.
+    pub(super) fn empty_cache(&self, context: &str) -> Result<TempDir, EngineError> {
+        let create = || {
+            let indexes = self.cache.join("indexes");
+            fs::create_dir_all(&indexes)?;
+            let empty = tempfile::tempdir_in(self.home.path())?;
+            std::os::unix::fs::symlink(indexes, empty.path().join("indexes"))?;
+            Ok(empty)
+        };
+        create().map_err(|cause| home_unwritable(context, cause))
+    }
+
     /// Passes another secret environment variable to every later command.
     pub(super) fn add_secret(&mut self, name: &'static str, value: Password) {
         self.storage.secrets.push((name, value));
@@ -383,7 +396,7 @@ impl Session {
                     .iter()
                     .map(|(name, value)| (name, value.expose())),
             )
-            .env("KOPIA_CACHE_DIRECTORY", &self.cache)
+            .env("KOPIA_CACHE_DIRECTORY", call.cache.unwrap_or(&self.cache))
             .env("KOPIA_LOG_DIR", home.join("logs"))
             .env("KOPIA_CHECK_FOR_UPDATES", "false")
             .env("KOPIA_PERSIST_CREDENTIALS_ON_CONNECT", "false")

@@ -317,8 +317,10 @@ impl<'a> ChunkReader<'a> {
     }
 
     fn show(&self, id: &ObjectId) -> Result<Vec<u8>, EngineError> {
-        self.connection.connect_without_cache(CONTEXT)?;
-        let call = Call::new(CONTEXT, Access::Uncached, ["show", &id.to_string()]);
+        let cache = self.connection.session.empty_cache(CONTEXT)?;
+        let mut call = Call::new(CONTEXT, Access::ReadOnly, ["show", &id.to_string()]);
+        call.cache = Some(cache.path());
+
         let mut bytes = Vec::new();
         self.connection.session.stream(&call, |output| {
             match output
