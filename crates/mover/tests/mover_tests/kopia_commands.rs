@@ -69,9 +69,8 @@ fn jobs_repeat_no_read_and_list_other_sources_only_if_they_find_no_backup() {
     let operation = without_data_check(Operation::Restore { item });
     assert_commands(&fixture, operation, "repository connect, snapshot list");
 
-    // A small file is read instead of checking the packs of the whole repository.
+    // The data check needs no kopia either.
     let mut item = restore_item(&fixture, &taken, Existing::Replace);
     item.paths = vec!["a".to_owned()];
-    let expected = "repository connect";
-    assert_commands(&fixture, Operation::Restore { item }, expected);
+    assert_commands(&fixture, Operation::Restore { item }, "");
 }
