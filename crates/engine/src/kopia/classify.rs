@@ -56,8 +56,10 @@ const WRITING: [&str; 3] = [
 const SOURCE: [&str; 2] = ["unable to get local filesystem entry", "unsupported source"];
 
 /// Messages that indicate corrupt, truncated or missing repository data.
-pub(super) const DAMAGE: [&str; 6] = [
+pub(super) const DAMAGE: [&str; 7] = [
     ": invalid length",
+    // From the cache, which downloads a pack with metadata as a whole.
+    ": invalid (offset=",
     ": invalid checksum at ",
     ": BLOB not found",
     ": content not found",
