@@ -28,6 +28,13 @@ pub(crate) fn run(
     snapshots.retain(|snapshot| snapshot.source == *source);
     snapshots.sort_by_key(|snapshot| Reverse(snapshot.start));
 
+    // The engine's verification accepts some listings that a restore rejects. It can take hours, after which the newest
+    // snapshot may be pinned or pruned, so the walk comes first.
+    let walked = match snapshots.first() {
+        Some(newest) if restore_to.is_none() => repository.check_data(newest, &[], DataToRead::OnlyListings),
+        Some(_) | None => Ok(()),
+    };
+
     let mut result = Verification {
         snapshots: snapshots.len() as u64,
         ..Verification::default()
@@ -44,10 +51,7 @@ pub(crate) fn run(
     {
         let tried = match restore_to {
             Some(to) => restore(repository, newest, Path::new(to)),
-            // The engine's verification accepts some listings that a restore rejects.
-            None => repository
-                .check_data(newest, &[], DataToRead::OnlyListings)
-                .map(|()| Restored::default()),
+            None => walked.map(|()| Restored::default()),
         };
         match tried {
             Ok(restored) => {
