@@ -274,8 +274,8 @@ pub struct Restored {
 pub struct Skipped {
     /// Path relative to the target.
     pub path: PathBuf,
-    /// The engine's error message.
-    pub reason: String,
+    /// Why its data is lost.
+    pub error: EngineError,
 }
 
 /// One attribute of a file that differs from the snapshot.

@@ -127,8 +127,8 @@ impl Walk<'_> {
         if self.loss == Loss::Damaged || !is_content {
             return Err(error.reading(&path).into());
         }
-        let reason = error.why().to_owned();
-        visit(Visit::Skip(Skipped { path, reason }))
+        let error = error.clone();
+        visit(Visit::Skip(Skipped { path, error }))
     }
 }
 

@@ -521,7 +521,7 @@ fn missing_metadata(not_set: &Unrestored) -> Failure {
 
 fn report_skipped(files: u64, skipped: &[Skipped]) -> Failed {
     for entry in skipped {
-        log(&format!("skipped {:?}: {}", entry.path, entry.reason));
+        log(&format!("skipped {:?}: {}", entry.path, entry.error.why()));
     }
 
     let examples: Vec<_> = skipped
@@ -534,8 +534,18 @@ fn report_skipped(files: u64, skipped: &[Skipped]) -> Failed {
          files or directories. The pod's log lists each with its error",
         skipped.len()
     );
+
+    // An invalid entry, or a pack that the storage does not serve, is no evidence of damage.
+    let class = if skipped
+        .iter()
+        .any(|entry| entry.error.class() == ErrorClass::Damaged)
+    {
+        FailureClass::SnapshotsDamaged
+    } else {
+        FailureClass::OperationFailed
+    };
     incomplete(Failure {
-        class: FailureClass::SnapshotsDamaged,
+        class,
         // The paths come from the repository, whose contents the tenants of central movers must not read in a status.
         details: Some(format!("{message}. First: {examples:?}")),
         message,

@@ -126,15 +126,10 @@ impl Scenario {
         self.bucket.fixture.assert_restored("");
     }
 
-    /// The number of the restored files in `old`, after a restore that has skipped the others.
+    /// The number of the restored files in `old`, after a restore that has skipped the others and failed with `class`.
     #[track_caller]
-    fn recovered_files(&self, run: &Run) -> usize {
-        assert_eq!(
-            run.class(),
-            Some(FailureClass::SnapshotsDamaged),
-            "{}",
-            run.message
-        );
+    fn recovered_files(&self, run: &Run, class: FailureClass) -> usize {
+        assert_eq!(run.class(), Some(class), "{}", run.message);
         self.bucket.fixture.assert_restored("new");
 
         let restored = walk(&self.bucket.fixture.path("target/old"));
@@ -307,7 +302,7 @@ fn failing_pack_is_not_requested_for_each_file(scenario: &Scenario) {
 
     let run = scenario.restore(ignore_errors, &[(OUTAGE_TIMEOUT, "0")]);
 
-    assert_eq!(scenario.recovered_files(&run), 0);
+    assert_eq!(scenario.recovered_files(&run, FailureClass::OperationFailed), 0);
 }
 
 fn failing_pack_is_not_requested_for_each_listing(engine: EngineKind) {
@@ -326,14 +321,17 @@ fn failing_pack_is_not_requested_for_each_listing(engine: EngineKind) {
 
     let run = scenario.restore(ignore_errors, &[(OUTAGE_TIMEOUT, "1")]);
 
-    assert!(scenario.recovered_files(&run) < 50 * DIRECTORIES);
+    assert!(scenario.recovered_files(&run, FailureClass::OperationFailed) < 50 * DIRECTORIES);
     assert!(requests() < DIRECTORIES);
 }
 
 fn damaged_pack_loses_only_the_files_with_damaged_chunks(scenario: &Scenario) {
     corrupt(&scenario.pack, 50_000);
     assert_eq!(
-        scenario.recovered_files(&scenario.restore(ignore_errors, &[])),
+        scenario.recovered_files(
+            &scenario.restore(ignore_errors, &[]),
+            FailureClass::SnapshotsDamaged
+        ),
         FILES - 1
     );
 
@@ -344,7 +342,10 @@ fn damaged_pack_loses_only_the_files_with_damaged_chunks(scenario: &Scenario) {
     pack.set_len(200_000).unwrap();
 
     // Encryption adds a few percent to the 1,000 bytes of each file.
-    let recovered = scenario.recovered_files(&scenario.restore(ignore_errors, &[]));
+    let recovered = scenario.recovered_files(
+        &scenario.restore(ignore_errors, &[]),
+        FailureClass::SnapshotsDamaged,
+    );
     assert!((185..200).contains(&recovered), "{recovered}");
 }
 
@@ -379,7 +380,7 @@ mod through_kopia {
 
         let run = scenario.restore(ignore_errors, &[(OUTAGE_TIMEOUT, "0")]);
 
-        assert_eq!(scenario.recovered_files(&run), 0);
+        assert_eq!(scenario.recovered_files(&run, FailureClass::OperationFailed), 0);
     }
 
     #[test]
@@ -413,6 +414,9 @@ mod through_kopia {
         spec.repository.throttle.get_or_insert_default().download = Some(1 << 30);
         let run = scenario.bucket.fixture.finish(scenario.bucket.command(spec));
 
-        assert_eq!(scenario.recovered_files(&run), FILES - CORRUPT);
+        assert_eq!(
+            scenario.recovered_files(&run, FailureClass::SnapshotsDamaged),
+            FILES - CORRUPT
+        );
     }
 }

@@ -92,7 +92,7 @@ struct Writer<'a> {
     new_directories: Mutex<HashSet<PathBuf>>,
     mismatches: Mutex<Vec<Mismatch>>,
     /// The reason for each path that `ignoreErrors` has skipped.
-    skipped: Mutex<BTreeMap<PathBuf, String>>,
+    skipped: Mutex<BTreeMap<PathBuf, EngineError>>,
 }
 
 impl Writer<'_> {
@@ -134,8 +134,8 @@ impl Writer<'_> {
             mismatches,
             skipped: Vec::new(),
         };
-        for (path, reason) in std::mem::take(&mut *self.skipped.lock()) {
-            restored.skipped.push(Skipped { path, reason });
+        for (path, error) in std::mem::take(&mut *self.skipped.lock()) {
+            restored.skipped.push(Skipped { path, error });
         }
         Ok(restored)
     }
@@ -168,8 +168,8 @@ impl Writer<'_> {
                             Change::Step(step) => Ok(visit(&directory, *step)?),
                         })
                     }
-                    Visit::Skip(Skipped { path, reason }) => {
-                        self.skipped.lock().insert(path, reason);
+                    Visit::Skip(Skipped { path, error }) => {
+                        self.skipped.lock().insert(path, error);
                         Ok(())
                     }
                     Visit::Leave(..) => Ok(()),
@@ -301,8 +301,8 @@ impl Writer<'_> {
                     Visit::Leave(path, entry) => {
                         self.finish_directory(path, entry).map_err(self.failed(path))?
                     }
-                    Visit::Skip(Skipped { path, reason }) => {
-                        self.skipped.lock().insert(path, reason);
+                    Visit::Skip(Skipped { path, error }) => {
+                        self.skipped.lock().insert(path, error);
                     }
                 }
                 Ok(())
@@ -433,9 +433,7 @@ impl Writer<'_> {
         if !self.request.options.ignore_errors {
             return Err(error.reading(path));
         }
-        self.skipped
-            .lock()
-            .insert(path.to_owned(), error.why().to_owned());
+        self.skipped.lock().insert(path.to_owned(), error.clone());
         Ok(())
     }
 
