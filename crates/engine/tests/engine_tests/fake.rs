@@ -13,7 +13,7 @@ use std::path::PathBuf;
 use tempfile::TempDir;
 
 /// Responds to the n-th `<noun> <verb>` command with the files `<noun>-<verb>.<n>.*`, repeating the last
-/// response. Logs each command with its config file name.
+/// response. The verb `any` matches every verb. Logs each command with its config file name.
 const PROGRAM: &str = r#"#!/bin/sh
 here=$(dirname "$0")
 echo "$(basename "$KOPIA_CONFIG_PATH") $*" >> "$here/calls"
@@ -21,6 +21,7 @@ words=""
 for word in "$@"; do case "$word" in -*) ;; *) words="$words $word" ;; esac; done
 set -- $words
 name="$1-$2"
+[ -e "$here/$1-any.1.exit" ] && name="$1-any"
 number=$(cat "$here/$name.count" 2>/dev/null || echo 0)
 number=$((number + 1))
 while [ $number -gt 1 ] && [ ! -e "$here/$name.$number.exit" ]; do number=$((number - 1)); done

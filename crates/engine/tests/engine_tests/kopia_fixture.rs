@@ -1,10 +1,11 @@
-//! Restores from the repository that `crates/kopia-format/fixture/make.sh` made with real kopia. These tests need no kopia:
+//! Restores and checks the repository that `crates/kopia-format/fixture/make.sh` made with real kopia. These tests need no kopia:
 //! a fake one connects, and answers if it is asked about unreadable data.
 
 use crate::fake::{FakeKopia, Response, recorded, success};
 use holdfast_engine::block::{Device, Image};
 use holdfast_engine::{
-    EngineError, ErrorClass, ProgressCounter, Repository, RestoreOptions, Restored, SnapshotInfo, SourceId,
+    DataToRead, EngineError, ErrorClass, ProgressCounter, Repository, RestoreOptions, Restored, SnapshotInfo,
+    SourceId,
 };
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
@@ -119,6 +120,15 @@ impl Setup {
     }
 }
 
+/// kopia's response if it cannot read an object.
+fn failure(cause: &str) -> Response {
+    Response {
+        exit: 1,
+        stderr: format!("error opening object: unexpected content error: {cause}"),
+        ..Response::default()
+    }
+}
+
 fn rollback() -> RestoreOptions {
     RestoreOptions {
         exclusive: true,
@@ -135,6 +145,55 @@ fn known_backups_are_restored_over_each_other_without_kopia() {
         assert_eq!(describe(&setup.target), fixture_text(&format!("{name}.txt")));
     }
     assert_eq!(setup.kopia.calls(), setup.kopia.called("repository connect"));
+}
+
+#[test]
+fn intact_backups_pass_every_data_check_without_kopia() {
+    let setup = Setup::new();
+    let plain = setup.snapshot("plain");
+
+    for name in ["plain", "zstd", "image"] {
+        for read in [
+            DataToRead::Nothing,
+            DataToRead::Sample,
+            DataToRead::NotIn(Some(&plain)),
+            DataToRead::All,
+        ] {
+            let checked = setup.repository.check_data(&setup.snapshot(name), &[], read);
+            assert_eq!(checked, Ok(()), "{name} {read:?}");
+        }
+    }
+    assert_eq!(setup.kopia.calls(), setup.kopia.called("repository connect"));
+}
+
+#[test]
+fn missing_or_truncated_pack_fails_the_data_check_and_is_damage_only_if_kopia_confirms_it() {
+    for (length, confirmation) in [
+        (None, "BLOB not found"),
+        (Some(40), "invalid length 8, expected 35"),
+    ] {
+        let setup = Setup::new();
+        let snapshot = setup.snapshot("zstd");
+        let pack = crate::kopia::files(&setup.kopia.repository().join("p")).remove(0);
+        match length {
+            None => fs::remove_file(pack).unwrap(),
+            Some(length) => fs::write(&pack, &fs::read(&pack).unwrap()[..length]).unwrap(),
+        }
+
+        for (cause, expected) in [
+            ("unknown error", ErrorClass::Failed),
+            ("input/output error", ErrorClass::Unreachable),
+            (confirmation, ErrorClass::Damaged),
+        ] {
+            setup.kopia.responses("show-any", &[failure(cause)]);
+            let checked = setup.repository.check_data(&snapshot, &[], DataToRead::Nothing);
+            assert_eq!(
+                checked.map_err(|error| error.class()),
+                Err(expected),
+                "{length:?}: {cause}"
+            );
+        }
+    }
 }
 
 #[test]
@@ -203,11 +262,6 @@ fn only_kopia_finds_that_data_is_lost() {
         .unwrap();
     let show = format!("show-{}", program.unwrap().object.display());
 
-    let failure = |cause: &str| Response {
-        exit: 1,
-        stderr: format!("error opening object: unexpected content error: {cause}"),
-        ..Response::default()
-    };
     for (response, expected) in [
         (failure("BLOB not found"), Some(ErrorClass::Damaged)),
         (failure("input/output error"), Some(ErrorClass::Unreachable)),

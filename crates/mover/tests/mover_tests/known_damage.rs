@@ -41,7 +41,7 @@ fn back_up(fixture: &Fixture, item: BackupItem) -> Run {
     fixture.run(Operation::Backup { items: vec![item] })
 }
 
-fn back_up_with_cache(fixture: &Fixture, item: BackupItem) -> Run {
+pub fn back_up_with_cache(fixture: &Fixture, item: BackupItem) -> Run {
     fixture.directory("cache", 0o777);
     let mut spec = fixture.spec(Operation::Backup { items: vec![item] });
     spec.repository.cache = Some(CacheSizes::default());

@@ -1,7 +1,7 @@
 //! Makes a Restic repository cheap to open. With the default scrypt parameters, deriving the key is nine tenths of a
 //! mover run in these tests. The engine's tests and the cluster scenarios keep the default.
 
-use crate::support::{PASSWORD, random_bytes};
+use crate::support::{PASSWORD, random_bytes, source};
 use aes256ctr_poly1305aes::Aes256CtrPoly1305Aes;
 use aes256ctr_poly1305aes::aead::Aead as _;
 use holdfast_protocol::ids::RepositoryId;
@@ -45,6 +45,48 @@ fn write_key_and_config(repository: &Path, key_path: &Path, unique_id: &str) {
     let config = json!({ "version": 2, "id": unique_id, "chunker_polynomial": "3da3358b4dc173" });
     let config = encrypt([master.encrypt, master.mac.k, master.mac.r], &config);
     fs::write(repository.join("config"), config).unwrap();
+}
+
+/// Writes a snapshot of the tests' source from the start of `year`. Its root `tree` can have entries that no volume has.
+pub fn write_snapshot(repository: &Path, year: u16, tree: &Value) {
+    let master = read_master_key(repository);
+    let key = [master.encrypt, master.mac.k, master.mac.r];
+    let hash = |bytes: &[u8]| Id::new(Sha256::digest(bytes).into()).to_hex().to_string();
+
+    // The pack lacks its header, which only a repair of the index reads.
+    let tree_id = hash(tree.to_string().as_bytes());
+    let pack = encrypt(key.clone(), tree);
+    let pack_id = hash(&pack);
+    let directory = repository.join("data").join(&pack_id[..2]);
+    fs::create_dir_all(&directory).unwrap();
+    fs::write(directory.join(&pack_id), &pack).unwrap();
+
+    let blob = json!({ "id": tree_id, "type": "tree", "offset": 0, "length": pack.len() });
+    let index = json!({ "packs": [{ "id": pack_id, "size": pack.len(), "blobs": [blob] }] });
+    let source = source();
+    let snapshot = json!({
+        "time": format!("{year}-01-01T00:00:00Z"),
+        "tree": tree_id,
+        "username": source.username,
+        "hostname": source.hostname,
+        "paths": [source.path],
+    });
+    for (directory, value) in [("index", index), ("snapshots", snapshot)] {
+        let bytes = encrypt(key.clone(), &value);
+        fs::write(repository.join(directory).join(hash(&bytes)), bytes).unwrap();
+    }
+}
+
+fn read_master_key(repository: &Path) -> MasterKey {
+    let mut keys = fs::read_dir(repository.join("keys")).unwrap();
+    let json = fs::read(keys.next().unwrap().unwrap().path()).unwrap();
+    let file: KeyFile = serde_json::from_slice(&json).unwrap();
+
+    let key: [Vec<u8>; 3] = file.kdf_key(&PASSWORD).unwrap().to_keys().into();
+    let key: aes256ctr_poly1305aes::Key = key.into_iter().flatten().collect();
+    let (nonce, encrypted) = file.data.split_at(16);
+    let json = Aes256CtrPoly1305Aes::new(&key).decrypt(nonce.into(), encrypted);
+    serde_json::from_slice(&json.unwrap()).unwrap()
 }
 
 fn encrypt(key: [Vec<u8>; 3], value: &Value) -> Vec<u8> {

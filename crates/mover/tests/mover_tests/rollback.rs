@@ -3,6 +3,7 @@
 
 mod consent;
 mod cost;
+mod damage;
 mod limits;
 mod metadata;
 mod properties;
@@ -16,7 +17,7 @@ use crate::restores::restore_item;
 use crate::support::{Fixture, Run, on_both_engines, random_bytes};
 use holdfast_protocol::metadata::{BackupMetadata, BackupUser};
 use holdfast_protocol::outcome::{FailureClass, TakenSnapshot};
-use holdfast_protocol::restore::{DataCheck, Existing, RestoreItem};
+use holdfast_protocol::restore::{AttributeLoss, DataCheck, Existing, RestoreItem};
 use holdfast_protocol::work::{BackupItem, EngineKind, Operation};
 use rustix::fs::{XattrFlags, getxattr, setxattr};
 use std::fs::{self, File};
@@ -46,6 +47,18 @@ fn backup(fixture: &Fixture, uid: &str) -> Operation {
     Operation::Backup {
         items: vec![backup_item(fixture, uid, false)],
     }
+}
+
+/// The dry run with which a rollback to `chosen` begins.
+fn dry_run(fixture: &Fixture, chosen: &TakenSnapshot) -> Operation {
+    let mut item = replace_volume(fixture, chosen);
+    item.dry_run = true;
+    item.exclusive = true;
+    if fixture.engine == EngineKind::Kopia {
+        item.check_safety_backup = true;
+        item.attribute_loss = Some(AttributeLoss::Reject);
+    }
+    Operation::Restore { item }
 }
 
 /// The safety backup of a rollback to `chosen`.
@@ -243,10 +256,7 @@ fn rollback_of_one_file_downloads_a_small_part_of_the_volume(engine: EngineKind)
     fs::write(&file, random_bytes(FILE_BYTES)).unwrap();
 
     let before = downloaded();
-    let mut item = replace_volume(fixture, &chosen);
-    (item.dry_run, item.check_safety_backup) = (true, true);
-    item.exclusive = true;
-    bucket.run(Operation::Restore { item });
+    bucket.run(dry_run(fixture, &chosen));
     let safety = bucket.run(safety_backup(fixture, &chosen)).taken().remove(0);
     bucket.run(restore(fixture, &chosen, &safety));
     let bytes = downloaded() - before;

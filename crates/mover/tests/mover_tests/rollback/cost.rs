@@ -1,13 +1,15 @@
 //! Tests that the downloads and processes of a rollback follow the changed contents.
 
 use super::{
-    backup, edit_in_place, replace_volume, restore, roll_back, safety_backup, set_default_acl, succeeded,
-    take,
+    backup, dry_run, edit_in_place, replace_volume, restore, roll_back, safety_backup, set_default_acl,
+    succeeded, take,
 };
 use crate::bucket::Bucket;
 use crate::support::{Fixture, on_both_engines, random_bytes, without_data_check};
+use holdfast_protocol::metadata::{BackupMetadata, VolumeRead};
 use holdfast_protocol::outcome::TakenSnapshot;
 use holdfast_protocol::work::{EngineKind, Operation};
+use jiff::Timestamp;
 use rustix::fs::{XattrFlags, getxattr, setxattr};
 use std::collections::HashSet;
 use std::fs::{self, File, Permissions};
@@ -101,6 +103,63 @@ fn kopia_downloads_no_unchanged_file_with_hard_links_or_attributes() {
     assert_eq!(modes(), original_modes);
     getxattr(tagged, "user.DOSATTRIB", &mut [0_u8; 100][..]).unwrap();
     assert!(getxattr(inherits, "system.posix_acl_access", &mut [0_u8; 100][..]).is_err());
+}
+
+/// Makes a backup record what it reads, as the operator does.
+fn reading(read: VolumeRead, mut backup: Operation) -> Operation {
+    if let Operation::Backup { items } = &mut backup {
+        let mut metadata = BackupMetadata::from_tags(&items[0].tags).unwrap();
+        metadata.read = Some(read);
+        items[0].tags.extend([metadata.tag()]);
+    }
+    backup
+}
+
+/// The kopia commands of the three Jobs that roll back a file of this size, which is `depth` directories below the root.
+fn kopia_commands_of_rollback(depth: usize, bytes: usize) -> Vec<String> {
+    let bucket = Bucket::new(EngineKind::Kopia);
+    let fixture = &bucket.fixture;
+    let directory = format!("source{}", "/level".repeat(depth));
+    fixture.directory(&directory, 0o755);
+    let file = fixture.path(&directory).join("changed");
+    let original = random_bytes(bytes);
+    fs::write(&file, &original).unwrap();
+
+    let first = reading(
+        VolumeRead::CopiedAfter(Timestamp::now()),
+        backup(fixture, "first"),
+    );
+    let chosen = bucket.run(first).taken().remove(0);
+    fs::write(&file, random_bytes(bytes)).unwrap();
+
+    let log = fixture.path("calls");
+    let kopia = crate::kopia::program(fixture, &format!("echo \"$*\" >> '{}'", log.display()));
+    let run = |operation| {
+        let mut command = bucket.command(fixture.spec(operation));
+        command.env("KOPIA_BIN", &kopia);
+        succeeded(fixture.finish(command))
+    };
+    run(dry_run(fixture, &chosen));
+    let safety = run(reading(VolumeRead::Live, safety_backup(fixture, &chosen)));
+    run(restore(fixture, &chosen, &safety.taken()[0]));
+
+    assert!(fs::read(&file).unwrap() == original);
+    fs::read_to_string(log)
+        .unwrap()
+        .lines()
+        .map(str::to_owned)
+        .collect()
+}
+
+#[test]
+#[ignore = "slow, needs kopia"]
+fn rollback_starts_at_most_11_kopia_processes_at_any_depth_and_size() {
+    let small = kopia_commands_of_rollback(0, 1_000);
+    println!("{} processes", small.len());
+    assert!(small.len() <= 11, "{small:#?}");
+
+    let large = kopia_commands_of_rollback(10, 64 << 20);
+    assert_eq!(large.len(), small.len(), "{large:#?}");
 }
 
 #[test]
