@@ -205,14 +205,9 @@ impl Bucket {
             Some(Ok(_)) => return Ok(()),
             Some(Err(cause)) => diagnosis::with_root_cause(&cause),
             None => {
-                let why = format!("the server did not answer within {} s", timeout.as_secs());
+                let why = format!("{} did not answer within {} s", self.url(), timeout.as_secs());
                 let advice = diagnosis::NO_ANSWER_ADVICE;
-                return Err(EngineError::explained(
-                    ErrorClass::Unreachable,
-                    context,
-                    why,
-                    advice,
-                ));
+                return Err(EngineError::new(ErrorClass::Unreachable, context, why, advice));
             }
         };
 

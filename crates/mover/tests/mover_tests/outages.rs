@@ -252,11 +252,7 @@ fn assert_probe_reports_silence(scenario: &Scenario, text: &'static str, read_ti
     );
 
     assert_eq!(run.class(), Some(FailureClass::BackendUnreachable));
-    assert!(
-        run.cause().contains("the server did not answer"),
-        "{}",
-        run.message
-    );
+    assert!(run.cause().contains("did not answer within"), "{}", run.message);
 }
 
 fn dry_run_reports_a_silent_server_after_one_request(scenario: &Scenario) {
