@@ -108,6 +108,16 @@ fn restore_and_dry_run_download_each_index_blob_once() {
     }
 }
 
+#[test]
+#[ignore = "needs kopia"]
+fn check_of_a_retried_backup_takes_no_index_blob_from_a_cache() {
+    let (bucket, _) = restorable();
+    let fixture = &bucket.fixture;
+
+    let retry = || back_up_with_cache(&bucket, fixture.item_of_copy("first"));
+    assert_eq!(index_downloads(&bucket, retry), index_blobs(&bucket));
+}
+
 /// Asserts that the restore fails like a Job that always connects kopia, after `change` was applied to both job specs.
 #[track_caller]
 fn assert_fails_like_kopia(

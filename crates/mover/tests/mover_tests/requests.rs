@@ -4,9 +4,10 @@ use crate::bucket::{Bucket, KEY_ID, SECRET};
 use crate::kopia::kopia;
 use crate::privileged::walk;
 use crate::restores::restore_item;
+use crate::rollback::backup_item;
 use crate::support::{Fixture, PASSWORD, random_bytes};
 use holdfast_protocol::outcome::TakenSnapshot;
-use holdfast_protocol::restore::Existing;
+use holdfast_protocol::restore::{DataCheck, Existing, RestoreItem};
 use holdfast_protocol::work::{BackupItem, CacheSizes, EngineKind, KnownSnapshots, Operation};
 use jiff::{SignedDuration, Timestamp};
 use sha2::{Digest as _, Sha256};
@@ -277,6 +278,43 @@ fn restore_of_5000_files_needs_few_requests() {
         assert!(requests.len() <= limit, "{requests:?}");
         bucket.fixture.assert_restored("");
     }
+}
+
+#[test]
+#[ignore = "slow, needs kopia"]
+fn kopia_rollback_of_one_file_among_5000_needs_few_requests() {
+    let bucket = Bucket::new(EngineKind::Kopia);
+    let fixture = &bucket.fixture;
+    let Operation::Restore { mut item } = back_up_small_files(&bucket, 5_000) else {
+        panic!("expected a restore");
+    };
+    item.to = fixture.path("source").display().to_string();
+    item.options.existing = Existing::Replace;
+    item.options.delete_extra = true;
+    fs::write(fixture.path("source/a"), "changed").unwrap();
+
+    let dry_run = RestoreItem {
+        dry_run: true,
+        check_safety_backup: true,
+        ..item.clone()
+    };
+    let mut safety = backup_item(fixture, "safety", true);
+    safety.rollback_to = Some(item.snapshot_id.clone());
+
+    let requests = bucket.requests_of(|| {
+        bucket.run(Operation::Restore { item: dry_run });
+        let taken = bucket
+            .run(Operation::Backup { items: vec![safety] })
+            .taken()
+            .remove(0);
+        item.safety_backup = Some(taken.snapshot_id);
+        item.data_check = Some(DataCheck::Exists);
+        bucket.run(Operation::Restore { item })
+    });
+
+    println!("{} requests", requests.len());
+    assert!(requests.len() <= 190, "{requests:?}");
+    assert_eq!(fixture.path("source/a").metadata().unwrap().len(), 1000);
 }
 
 #[test]
