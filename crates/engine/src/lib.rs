@@ -84,6 +84,13 @@ pub fn is_in_system_directory(path: impl AsRef<Path>) -> bool {
 /// Name prefix of the files that mark an unfinished restore.
 pub const MARKER_PREFIX: &str = ".holdfast-restore-";
 
+/// Whether the last component of `path` names the marker of any unfinished restore.
+#[must_use]
+pub fn is_marker(path: impl AsRef<Path>) -> bool {
+    let name = path.as_ref().file_name().unwrap_or_default();
+    name.as_encoded_bytes().starts_with(MARKER_PREFIX.as_bytes())
+}
+
 /// The percentage with which [`Repository::verify`] reads all data.
 pub const READ_ALL: u8 = 100;
 /// The percentage with which [`Repository::verify`] only checks that the data exists.

@@ -8,7 +8,9 @@
 use crate::failure::{Failed, operation_failed};
 use crate::log::log;
 use crate::permissions::access;
-use holdfast_engine::{EngineError, ErrorClass, MARKER_PREFIX, is_in_system_directory, is_out_of_room};
+use holdfast_engine::{
+    EngineError, ErrorClass, MARKER_PREFIX, is_in_system_directory, is_marker, is_out_of_room,
+};
 use holdfast_protocol::ids::SnapshotId;
 use holdfast_protocol::restore::RestoreItem;
 use rustix::fs::{Mode, OFlags};
@@ -137,7 +139,7 @@ fn locations(root: &Path) -> impl Iterator<Item = Location> {
         // The engine reports a directory that it needs and cannot read.
         for entry in fs::read_dir(path).into_iter().flatten().flatten() {
             let name = entry.file_name();
-            if name.to_string_lossy().starts_with(MARKER_PREFIX) {
+            if is_marker(&name) {
                 markers.push(name);
             } else if descends
                 && !is_in_system_directory(&name)

@@ -6,8 +6,8 @@
 use crate::files::{self, Entry, Reader};
 use crate::source::ProvenFiles;
 use crate::{
-    BackupRequest, EarlierAttempt, EngineError, MARKER_PREFIX, RestoreOptions, TAG_VOLUME_STATE,
-    is_in_system_directory, whole_seconds,
+    BackupRequest, EarlierAttempt, EngineError, RestoreOptions, TAG_VOLUME_STATE, is_in_system_directory,
+    is_marker, whole_seconds,
 };
 use rayon::prelude::*;
 use sha2::{Digest as _, Sha256};
@@ -121,10 +121,7 @@ pub(super) fn proven_files(
 
     let mut has_marker = false;
     files::walk(source, safety, &mut |path, entry| {
-        has_marker |= entry
-            .name
-            .as_encoded_bytes()
-            .starts_with(MARKER_PREFIX.as_bytes());
+        has_marker |= is_marker(path);
         // The volume's state does not cover the system directories.
         if has_marker || is_in_system_directory(path) {
             return false;

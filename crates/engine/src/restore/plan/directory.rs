@@ -13,7 +13,7 @@ use crate::restore::target::{
 };
 use crate::restore::{EarlierAttempt, Existing, PlanError};
 use crate::selection::rejected;
-use crate::{MARKER_PREFIX, is_in_system_directory};
+use crate::{is_in_system_directory, is_marker};
 use holdfast_protocol::restore::Rejection;
 use rustix::fs::Access;
 use rustix::thread::CapabilitySet;
@@ -262,7 +262,7 @@ impl<'a> Comparison<'a> {
             !is_in_system_directory(parent.join(name))
         } else {
             // Only a restore of the whole volume replaces everything that another restore has left unfinished.
-            !name.as_encoded_bytes().starts_with(MARKER_PREFIX.as_bytes())
+            !is_marker(name)
         }
     }
 

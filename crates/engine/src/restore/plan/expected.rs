@@ -11,7 +11,7 @@ use crate::restore::PlanError;
 use crate::restore::local::has_size_and_time;
 use crate::restore::target::Handle;
 use crate::restore::walk::{MANY_DIRECTORIES, Visit};
-use crate::{MARKER_PREFIX, is_in_system_directory};
+use crate::{is_in_system_directory, is_marker};
 use holdfast_protocol::restore::{AffectedFiles, AttributeLoss, ExpectedChanges, Losses, Rejection};
 use parking_lot::Mutex;
 use rayon::prelude::*;
@@ -184,8 +184,7 @@ impl Scan<'_> {
     fn add_entry(&self, parent: &Directory, handle: &Handle, name: &OsStr) -> Option<Directory> {
         let path = parent.path.join(name);
         // A provisional marker is a link that shows the size and the attributes of another file.
-        let is_marker = name.as_encoded_bytes().starts_with(MARKER_PREFIX.as_bytes());
-        if is_marker || is_in_system_directory(&path) {
+        if is_marker(name) || is_in_system_directory(&path) {
             return None;
         }
 

@@ -1,8 +1,8 @@
 //! Chooses the planned changes that make room for the marker file on a full volume (`docs/design/writer.md#full-volumes`).
 
 use super::decide::{Action, Method, Step};
-use crate::MARKER_PREFIX;
 use crate::backup::survey::allocated;
+use crate::is_marker;
 use crate::restore::local::has_size_and_time;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -96,9 +96,6 @@ impl FirstChanges {
         let all = extra.chain(self.grown.iter()).chain(self.replaced.iter());
 
         // An earlier marker has to stay until the new one exists.
-        all.filter(|(FirstChange::Delete(path) | FirstChange::Truncate(path, _))| {
-            let name = path.file_name().unwrap_or_default();
-            !name.as_encoded_bytes().starts_with(MARKER_PREFIX.as_bytes())
-        })
+        all.filter(|(FirstChange::Delete(path) | FirstChange::Truncate(path, _))| !is_marker(path))
     }
 }
