@@ -30,8 +30,7 @@ use holdfast_engine::{
 use holdfast_protocol::ids::SnapshotId;
 use holdfast_protocol::outcome::{Failure, FailureClass, OperationResult};
 use holdfast_protocol::restore::{
-    AttributeLoss, EXAMPLES_LIMIT, Existing, ExpectedChanges, Rejection, RestoreItem, RestoreResult,
-    Unrestored, example,
+    EXAMPLES_LIMIT, Existing, Rejection, RestoreItem, RestoreResult, Unrestored, example,
 };
 use holdfast_protocol::work::ResultsEndpoint;
 use jiff::Timestamp;
@@ -90,9 +89,10 @@ pub(crate) fn run(
     drop(snapshots);
 
     if item.dry_run {
+        let replaces_volume = item.options.delete_extra && item.paths.is_empty();
         let changes = match plan {
-            Plan::Block(_) => None,
-            Plan::Files(plan) => plan.expected.map(Box::new),
+            Plan::Files(plan) if replaces_volume => Some(Box::new(plan.changes.expected_changes().clone())),
+            Plan::Files(_) | Plan::Block(_) => None,
         };
         return Ok(OperationResult::Restore(RestoreResult::Checked { changes }));
     }
@@ -114,7 +114,6 @@ enum Plan<'a> {
 /// How one attempt restores files.
 struct FilePlan<'a> {
     changes: RestorePlan<'a>,
-    expected: Option<ExpectedChanges>,
     marker: Marker,
     target: CheckedTarget,
 }
@@ -146,11 +145,6 @@ fn plan_files<'a>(
     let changes = repository
         .plan_restore(snapshot, to, &options, meter)
         .map_err(|error| while_planning(error, repository, snapshot, item))?;
-    // An earlier attempt has passed this check, and a refusal now would leave the volume half restored.
-    let expected = match earlier {
-        None => expected_changes(&changes, item)?,
-        Some(_) => None,
-    };
     // While the plan exists, the check shares its index and listings.
     if earlier.is_none() {
         preflight::check_data(repository, snapshot, item, TargetState::of(to)?)?;
@@ -158,19 +152,9 @@ fn plan_files<'a>(
 
     Ok(FilePlan {
         changes,
-        expected,
         marker,
         target,
     })
-}
-
-/// Inspects the target's files if a dry run reports them, or if a rollback must not lose their attributes.
-fn expected_changes(plan: &RestorePlan<'_>, item: &RestoreItem) -> Result<Option<ExpectedChanges>, Failed> {
-    let is_reported = item.dry_run && item.options.delete_extra && item.paths.is_empty();
-    if !is_reported && item.attribute_loss != Some(AttributeLoss::Reject) {
-        return Ok(None);
-    }
-    Ok(Some(plan.expected_changes(item.attribute_loss)?))
 }
 
 impl FilePlan<'_> {
@@ -440,6 +424,7 @@ fn engine_options(item: &RestoreItem, earlier: Option<&Marker>) -> RestoreOption
         atomic: item.options.atomic,
         paths: item.paths.clone(),
         safety_backup: None,
+        attribute_loss: item.attribute_loss,
     }
 }
 

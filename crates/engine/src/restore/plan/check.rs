@@ -2,6 +2,7 @@
 
 use super::decide::{Action, Method, Step};
 use super::directory::{Change, Comparison, Listing, Restriction};
+use super::expected::Prediction;
 use super::room::Room;
 use super::{Request, Summary};
 use crate::files::{Entry, MAX_PATH_BYTES};
@@ -50,6 +51,7 @@ pub(super) fn run(request: &Request<'_>, snapshot: &SnapshotInfo) -> Result<Summ
             .collect(),
         selected: HashSet::new(),
         room: Room::default(),
+        prediction: Prediction::new(request),
         summary: Summary {
             links: request.earlier_links.without_counts(),
             ..Summary::default()
@@ -69,6 +71,7 @@ pub(super) fn run(request: &Request<'_>, snapshot: &SnapshotInfo) -> Result<Summ
     checks.room.check_marker(request, &checks.summary)?;
     Ok(Summary {
         budget,
+        expected: checks.prediction.finish()?,
         ..checks.summary
     })
 }
@@ -84,6 +87,7 @@ struct Checks<'a> {
     /// The selected paths that the backup has.
     selected: HashSet<PathBuf>,
     room: Room,
+    prediction: Prediction,
     summary: Summary,
 }
 
@@ -152,6 +156,9 @@ impl Checks<'_> {
             self.selected.insert(path.clone());
         }
         self.summary.kept_attributes += u64::from(step.keeps_attributes);
+        if let Some(parent) = parent {
+            self.prediction.add_step(step, parent.handle);
+        }
         if *action == Action::Nothing {
             return Ok(());
         }
@@ -257,6 +264,7 @@ impl Checks<'_> {
         self.check_change(path, Some(&found), parent)?;
 
         self.room.delete(path, &found);
+        self.prediction.add_deletion(path, &found, parent.handle);
         self.summary.first_changes.add_deletion(path, &found);
         if found.is_dir() {
             directories.push(path.to_owned());

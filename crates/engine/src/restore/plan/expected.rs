@@ -1,84 +1,90 @@
 //! Predicts what a restore does to the files that its target has: how much it deletes, and what a Kopia backup of the target
 //! could not bring back (`docs/design/writer.md#what-an-undo-cannot-bring-back`).
-//!
-//! Entries that cannot be read are left out. The application may have deleted them, and otherwise they fail the safety backup.
 
-use super::{Action, Change, Comparison, RestorePlan, Step};
+use super::{Action, Request, Step};
 use crate::attributes::explicit;
 use crate::backup::survey;
 use crate::files::Entry;
-use crate::restore::PlanError;
 use crate::restore::local::has_size_and_time;
 use crate::restore::target::Handle;
-use crate::restore::walk::{MANY_DIRECTORIES, Visit};
+use crate::restore::{EarlierAttempt, PlanError};
 use crate::{is_in_system_directory, is_marker};
 use holdfast_protocol::restore::{AffectedFiles, AttributeLoss, ExpectedChanges, Losses, Rejection};
-use parking_lot::Mutex;
-use rayon::prelude::*;
-use std::collections::HashSet;
 use std::ffi::{OsStr, OsString};
 use std::fs::Metadata;
 use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-impl RestorePlan<'_> {
-    /// Inspects the whole target, without changing it. Losses are counted only if `attribute_loss` is set.
+/// Adds up the existing entries that the checks visit.
+pub(super) struct Prediction {
+    /// `None` if losses are not counted.
+    attribute_loss: Option<AttributeLoss>,
+    changes: ExpectedChanges,
+}
+
+impl Prediction {
+    pub(super) fn new(request: &Request<'_>) -> Self {
+        let attribute_loss = match request.options.earlier {
+            EarlierAttempt::None => request.options.attribute_loss,
+            // The first attempt has passed this check, and a refusal now would leave the volume half restored.
+            EarlierAttempt::IntoEmptyTarget | EarlierAttempt::IntoExistingData => None,
+        };
+        Self {
+            attribute_loss,
+            changes: ExpectedChanges::default(),
+        }
+    }
+
+    /// Counts the entry that `step` finds in `directory`, if any.
+    pub(super) fn add_step(&mut self, step: &Step, directory: &Handle) {
+        let Some(found) = &step.found else { return };
+        if !is_application_data(&step.path) {
+            return;
+        }
+
+        let changes = &mut self.changes;
+        changes.current_bytes = changes.current_bytes.saturating_add(file_bytes(found));
+        if self.attribute_loss.is_some() {
+            lost_in(step, found, &directory.child(&step.entry.name)).add_to(&mut changes.losses, &step.path);
+        }
+    }
+
+    /// Counts the deletion of the entry `found` at the relative `path`, without its contents. `directory` is its parent.
+    pub(super) fn add_deletion(&mut self, path: &Path, found: &Metadata, directory: &Handle) {
+        if !is_application_data(path) {
+            return;
+        }
+
+        let changes = &mut self.changes;
+        changes.current_bytes = changes.current_bytes.saturating_add(file_bytes(found));
+        changes.deleted_bytes = changes.deleted_bytes.saturating_add(file_bytes(found));
+        changes.deleted_files += u64::from(!found.is_dir());
+        if self.attribute_loss.is_some() {
+            let location = directory.child(path.file_name().unwrap_or_default());
+            Unstored::of(&location, found).add_to(&mut changes.losses, path);
+        }
+    }
+
+    /// Returns the totals.
     ///
     /// # Errors
-    /// A rejection if attributes or ACLs would be lost although that is not allowed. Otherwise if the backup or the target's
-    /// root cannot be read.
-    pub fn expected_changes(
-        &self,
-        attribute_loss: Option<AttributeLoss>,
-    ) -> Result<ExpectedChanges, PlanError> {
-        let request = &self.request;
-        let root = Handle::root(&request.to).map_err(|cause| request.failed(Path::new(""), cause))?;
-
-        let scan = Scan {
-            root: &root,
-            deletions: self.summary.deletions.iter().map(PathBuf::as_path).collect(),
-            counts_losses: attribute_loss.is_some(),
-            totals: Mutex::default(),
-        };
-        let Totals {
-            mut changes,
-            may_lose_more,
-        } = scan.run();
-
-        if may_lose_more {
-            self.count_replacements(&root, &mut changes.losses)?;
+    /// A rejection if attributes or ACLs would be lost although that is not allowed.
+    pub(super) fn finish(self) -> Result<ExpectedChanges, PlanError> {
+        let lost = &self.changes.losses.attributes;
+        if self.attribute_loss == Some(AttributeLoss::Reject) && lost.count > 0 {
+            return Err(rejection(lost));
         }
-
-        if attribute_loss == Some(AttributeLoss::Reject) && changes.losses.attributes.count > 0 {
-            return Err(rejection(&changes.losses.attributes));
-        }
-        Ok(changes)
+        Ok(self.changes)
     }
+}
 
-    /// Adds what the existing entries lose in the steps that the writer will take.
-    fn count_replacements(&self, root: &Handle, losses: &mut Losses) -> Result<(), PlanError> {
-        let mut comparison = Comparison::new(&self.request, Some(&self.summary));
+fn is_application_data(path: &Path) -> bool {
+    // A provisional marker is a link that shows the size and the attributes of another file.
+    !is_marker(path) && !is_in_system_directory(path)
+}
 
-        self.request
-            .walk(&HashSet::new())
-            .run(MANY_DIRECTORIES, &mut |visit| {
-                let Visit::Enter(path, entries) = visit else {
-                    return Ok(());
-                };
-                let Ok(directory) = root.directory(path) else {
-                    return Ok(());
-                };
-
-                comparison.changes(path, &directory, entries, &mut |change| {
-                    if let Change::Step(step) = change
-                        && let Some(found) = &step.found
-                    {
-                        lost_in(&step, found, &directory.child(&step.entry.name)).add_to(losses, &step.path);
-                    }
-                    Ok(())
-                })
-            })
-    }
+fn file_bytes(found: &Metadata) -> u64 {
+    if found.is_file() { found.len() } else { 0 }
 }
 
 fn rejection(AffectedFiles { count, example }: &AffectedFiles) -> PlanError {
@@ -91,7 +97,6 @@ fn rejection(AffectedFiles { count, example }: &AffectedFiles) -> PlanError {
 }
 
 /// What a Kopia backup of one entry lacks.
-#[derive(Default)]
 struct Unstored {
     attributes: Vec<OsString>,
     has_hard_links: bool,
@@ -107,10 +112,6 @@ impl Unstored {
             has_hard_links: !found.is_dir() && found.nlink() > 1,
             is_special: kind.is_fifo() || kind.is_block_device() || kind.is_char_device(),
         }
-    }
-
-    fn is_empty(&self) -> bool {
-        self.attributes.is_empty() && !self.has_hard_links && !self.is_special
     }
 
     /// Records that the entry at the relative `path` is replaced or deleted.
@@ -132,84 +133,6 @@ fn add(files: &mut AffectedFiles, path: &Path) {
         files.example = survey::display(Path::new(""), path);
     }
     files.count += 1;
-}
-
-/// Adds up the target's files and the deletions. Reads nothing from the repository.
-struct Scan<'a> {
-    root: &'a Handle,
-    deletions: HashSet<&'a Path>,
-    counts_losses: bool,
-    totals: Mutex<Totals>,
-}
-
-#[derive(Default)]
-struct Totals {
-    changes: ExpectedChanges,
-    /// Whether an entry that is not deleted has something to lose.
-    may_lose_more: bool,
-}
-
-#[derive(Default)]
-struct Directory {
-    path: PathBuf,
-    is_deleted: bool,
-}
-
-impl Scan<'_> {
-    fn run(self) -> Totals {
-        // One level at a time, because recursion could overflow the stack.
-        let mut level = vec![Directory::default()];
-        while !level.is_empty() {
-            level = level
-                .par_iter()
-                .flat_map_iter(|directory| self.add_directory(directory))
-                .collect();
-        }
-        self.totals.into_inner()
-    }
-
-    /// Returns the subdirectories.
-    fn add_directory(&self, directory: &Directory) -> Vec<Directory> {
-        let Ok(handle) = self.root.directory(&directory.path) else {
-            return Vec::new();
-        };
-        let names = handle.names().unwrap_or_default();
-        names
-            .iter()
-            .filter_map(|name| self.add_entry(directory, &handle, name))
-            .collect()
-    }
-
-    /// Returns the entry if it is a directory to scan.
-    fn add_entry(&self, parent: &Directory, handle: &Handle, name: &OsStr) -> Option<Directory> {
-        let path = parent.path.join(name);
-        // A provisional marker is a link that shows the size and the attributes of another file.
-        if is_marker(name) || is_in_system_directory(&path) {
-            return None;
-        }
-
-        let found = handle.find(name).ok()??;
-        let bytes = if found.is_file() { found.len() } else { 0 };
-        let is_deleted = parent.is_deleted || self.deletions.contains(path.as_path());
-        let unstored = if self.counts_losses {
-            Unstored::of(&handle.child(name), &found)
-        } else {
-            Unstored::default()
-        };
-
-        let mut totals = self.totals.lock();
-        let changes = &mut totals.changes;
-        changes.current_bytes = changes.current_bytes.saturating_add(bytes);
-        if is_deleted {
-            changes.deleted_files += u64::from(!found.is_dir());
-            changes.deleted_bytes = changes.deleted_bytes.saturating_add(bytes);
-            unstored.add_to(&mut changes.losses, &path);
-        } else {
-            totals.may_lose_more |= !unstored.is_empty();
-        }
-
-        found.is_dir().then_some(Directory { path, is_deleted })
-    }
 }
 
 /// What the entry `found` at `location` loses in `step`, or in the undo of that step.

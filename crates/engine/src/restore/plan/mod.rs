@@ -24,6 +24,7 @@ use super::walk::Walk;
 use super::{EarlierAttempt, PlanError, ProgressCounter, RestoreOptions, Restored, writer};
 use crate::selection::Selection;
 use crate::{EngineError, SnapshotInfo};
+use holdfast_protocol::restore::ExpectedChanges;
 use rustix::process::geteuid;
 use rustix::thread::{CapabilitySet, capabilities};
 use std::collections::HashSet;
@@ -97,6 +98,8 @@ pub(super) struct Summary {
     pub(super) has_old_files: bool,
     /// See [`RestorePlan::case_collision`].
     case_collision: Option<PathBuf>,
+    /// See [`RestorePlan::expected_changes`].
+    expected: ExpectedChanges,
 }
 
 impl Summary {
@@ -166,6 +169,13 @@ impl<'a> RestorePlan<'a> {
     #[must_use]
     pub fn case_collision(&self) -> Option<&Path> {
         self.summary.case_collision.as_deref()
+    }
+
+    /// What the restore does to the target's files. The current size covers the whole volume only if the restore replaces
+    /// it. Losses are counted only with [`RestoreOptions::attribute_loss`].
+    #[must_use]
+    pub fn expected_changes(&self) -> &ExpectedChanges {
+        &self.summary.expected
     }
 
     /// Whether the restore replaces the whole volume, and has a change for [`Self::make_room_until`].

@@ -2,6 +2,7 @@
 
 use super::memory::Backup;
 use super::rollback;
+use crate::RestoreOptions;
 use crate::files::ExtendedAttribute;
 use holdfast_protocol::restore::{AttributeLoss, ExpectedChanges, Losses};
 use rustix::fs::{CWD, FileType, Mode, mknodat};
@@ -26,12 +27,20 @@ fn restored() -> (Backup, TempDir) {
 
 /// Also asserts that the rollback needs consent exactly if it loses attributes.
 fn expected(backup: &Backup, volume: &Path) -> ExpectedChanges {
-    let plan = backup.plan(volume, &rollback()).unwrap();
-    let changes = plan.expected_changes(Some(AttributeLoss::Allow)).unwrap();
+    let predict = |attribute_loss| {
+        let options = RestoreOptions {
+            attribute_loss,
+            ..rollback()
+        };
+        backup
+            .plan(volume, &options)
+            .map(|plan| plan.expected_changes().clone())
+    };
+    let changes = predict(Some(AttributeLoss::Allow)).unwrap();
 
-    let without_consent = plan.expected_changes(Some(AttributeLoss::Reject));
+    let without_consent = predict(Some(AttributeLoss::Reject));
     assert_eq!(without_consent.is_err(), changes.losses.attributes.count > 0);
-    assert_eq!(plan.expected_changes(None).unwrap().losses, Losses::default());
+    assert_eq!(predict(None).unwrap().losses, Losses::default());
     changes
 }
 
