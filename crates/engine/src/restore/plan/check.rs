@@ -1,7 +1,7 @@
 //! Checks every change of a restore before the first is made (`docs/reference/restores.md#checks-before-writing`).
 
 use super::decide::{Action, Method, Step};
-use super::directory::{Change, Comparison, Listing, Restriction};
+use super::directory::{Change, Comparison, Listing, Restriction, Stage};
 use super::expected::Prediction;
 use super::room::Room;
 use super::{Request, Summary};
@@ -40,7 +40,7 @@ pub(super) fn run(request: &Request<'_>, snapshot: &SnapshotInfo) -> Result<Summ
         .unwrap_or_default();
     let is_empty = root_names.iter().all(is_in_system_directory);
 
-    let mut comparison = Comparison::new(request, None);
+    let mut comparison = Comparison::new(request, Stage::Checking);
     let mut checks = Checks {
         request,
         downloader: Downloader::new(&*request.source, request.options.parallel, request.options.loss()),

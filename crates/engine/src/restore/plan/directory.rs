@@ -116,11 +116,18 @@ pub(in crate::restore) enum Change {
     Step(Box<Step>),
 }
 
+/// What a comparison knows about the whole restore. That decides how files are written.
+#[derive(Clone, Copy)]
+pub(in crate::restore) enum Stage<'a> {
+    /// The room and the hard links are not counted yet, so the steps assume that no second copy fits.
+    Checking,
+    Writing(&'a Summary),
+}
+
 /// The state of one comparison of the backup with the target.
 pub(in crate::restore) struct Comparison<'a> {
     request: &'a Request<'a>,
-    /// `None` during the checks, which assume that no second copy fits.
-    summary: Option<&'a Summary>,
+    stage: Stage<'a>,
     first_names: HashMap<LinkGroup, FirstName>,
     /// The existing files that were found with several names. Replacing a name lowers the count that the next one shows.
     linked: HashSet<Inode>,
@@ -136,10 +143,10 @@ struct FirstName {
 }
 
 impl<'a> Comparison<'a> {
-    pub fn new(request: &'a Request<'a>, summary: Option<&'a Summary>) -> Self {
+    pub fn new(request: &'a Request<'a>, stage: Stage<'a>) -> Self {
         Self {
             request,
-            summary,
+            stage,
             first_names: HashMap::new(),
             linked: HashSet::new(),
             claimed: HashSet::new(),
@@ -352,9 +359,10 @@ impl<'a> Comparison<'a> {
         if !self.request.keeps_unrecorded_metadata() {
             return LinkGroup::in_backup(&step.entry);
         }
-        let known = self
-            .summary
-            .map_or(&self.request.earlier_links, |summary| &summary.links);
+        let known = match self.stage {
+            Stage::Checking => &self.request.earlier_links,
+            Stage::Writing(summary) => &summary.links,
+        };
         if let Some(group) = known.group_of_replaced(&step.path) {
             return Some(group);
         }
@@ -420,7 +428,10 @@ impl<'a> Comparison<'a> {
     }
 
     fn spare_bytes(&self) -> u64 {
-        self.summary.map_or(0, |summary| summary.budget.spare_bytes)
+        match self.stage {
+            Stage::Checking => 0,
+            Stage::Writing(summary) => summary.budget.spare_bytes,
+        }
     }
 
     /// Whether the entry `found` at `location` can end up like a new one, once it has the contents of `entry`.
@@ -458,10 +469,10 @@ impl<'a> Comparison<'a> {
         };
 
         let changes_no_name = self.request.keeps_all_links(found, &step.entry);
-        match self.summary {
-            Some(summary) => changes_no_name || summary.links.has_all_names(group, found),
+        match self.stage {
+            Stage::Writing(summary) => changes_no_name || summary.links.has_all_names(group, found),
             // The checks are still counting the names. Their estimate gives the file to the first group that it suits.
-            None => {
+            Stage::Checking => {
                 (changes_no_name || self.request.selection.is_everything())
                     && !self.claimed.contains(&inode(found))
             }

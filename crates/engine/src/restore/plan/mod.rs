@@ -13,7 +13,7 @@ mod shortage;
 mod volume;
 
 pub(super) use decide::{Action, Method, Step, Update};
-pub(super) use directory::{Change, Comparison};
+pub(super) use directory::{Change, Comparison, Stage};
 pub(super) use first_changes::FirstChange;
 pub(super) use room::{Budget, MakeRoom};
 pub use shortage::is_out_of_room;

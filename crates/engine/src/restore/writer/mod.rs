@@ -15,7 +15,7 @@ pub(super) use schedule::Limits;
 
 use super::download::Downloader;
 use super::local::{has_size, has_type};
-use super::plan::{Action, Change, Comparison, Request, Step, Summary};
+use super::plan::{Action, Change, Comparison, Request, Stage, Step, Summary};
 use super::target::Handle;
 use super::walk::{MANY_DIRECTORIES, Visit};
 use super::{Attribute, EarlierAttempt, Existing, Mismatch, ProgressCounter, Restored, Skipped};
@@ -105,7 +105,7 @@ impl Writer<'_> {
         let mut schedule = Schedule::new(self);
         let mut kept = FileCount::default();
         self.for_each_change(
-            Some(self.summary),
+            Stage::Writing(self.summary),
             Directories::All,
             &mut |directory, step| match step.action {
                 Action::Nothing => {
@@ -143,11 +143,11 @@ impl Writer<'_> {
     /// Compares the backup with the target. Executes the deletions, and calls `visit` for each step with its directory.
     fn for_each_change(
         &self,
-        summary: Option<&Summary>,
+        stage: Stage<'_>,
         directories: Directories,
         visit: &mut dyn FnMut(&Handle, Step) -> Result<(), EngineError>,
     ) -> Result<(), EngineError> {
-        let mut comparison = Comparison::new(self.request, summary);
+        let mut comparison = Comparison::new(self.request, stage);
 
         let walked =
             self.request

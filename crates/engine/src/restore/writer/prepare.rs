@@ -4,7 +4,7 @@ use super::output;
 use super::{Directories, Writer};
 use crate::EngineError;
 use crate::restore::local::has_time;
-use crate::restore::plan::{Action, FirstChange, MakeRoom, Method, Step};
+use crate::restore::plan::{Action, FirstChange, MakeRoom, Method, Stage, Step};
 use rustix::fs::OFlags;
 use std::fs::Metadata;
 use std::io;
@@ -59,8 +59,8 @@ impl Writer<'_> {
             return Ok(());
         }
 
-        // Without the summary, the steps are those that the checks have added up.
-        self.for_each_change(None, Directories::Existing, &mut |_, step| {
+        // The steps must be those that the checks have added up.
+        self.for_each_change(Stage::Checking, Directories::Existing, &mut |_, step| {
             let Step {
                 path,
                 entry,
