@@ -6,12 +6,12 @@ use std::path::{Component, Path, PathBuf};
 /// Normalized relative paths.
 pub(crate) struct Selection(Vec<PathBuf>);
 
-pub(crate) fn rejected(path: &Path, why: &str) -> EngineError {
+pub(crate) fn rejected(path: &Path, why: &str, remedy: &str) -> EngineError {
     EngineError::explained(
         ErrorClass::Failed,
         "cannot restore spec.selection.paths",
         format!("{path:?} {why}"),
-        "Nothing was written",
+        remedy,
     )
 }
 
@@ -27,6 +27,7 @@ impl Selection {
                 return Err(rejected(
                     path,
                     "must be below the volume's root and must not contain `..`",
+                    "Correct the path",
                 ));
             }
             parsed.push(relative);
@@ -60,8 +61,8 @@ impl Selection {
         };
         Err(rejected(
             missing,
-            "is not in the backup, or leads through a symlink. Paths are relative to the volume's \
-             root and cannot contain wildcards",
+            "is not in the backup, or leads through a symlink",
+            "Paths are relative to the volume's root and cannot contain wildcards",
         ))
     }
 }

@@ -310,7 +310,7 @@ impl Marker {
     pub(crate) fn advice(&self) -> String {
         format!(
             "an earlier restore into the target volume is unfinished, so existing files may be incomplete. \
-             Nothing was written. Create a new Restore with spec.options.overwriteFiles, or empty the volume. \
+             Create a new Restore with spec.options.overwriteFiles, or empty the volume. \
              If you have checked the files, delete {:?} from the volume instead",
             self.relative_path()
         )

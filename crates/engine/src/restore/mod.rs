@@ -47,7 +47,7 @@ pub enum EarlierAttempt {
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum PlanError {
     /// The target does not allow the restore. Every user may read the texts, and `remedy` can be empty.
-    #[error("{problem}. Nothing was written{}{remedy}", if remedy.is_empty() { "" } else { ". " })]
+    #[error("{problem}{}{remedy}", if remedy.is_empty() { "" } else { ". " })]
     Rejected {
         why: Rejection,
         problem: String,
@@ -80,7 +80,6 @@ impl PlanError {
     }
 }
 
-/// The result does not claim that nothing was written, because a target can also change after the checks.
 impl From<PlanError> for EngineError {
     fn from(error: PlanError) -> Self {
         match error {
@@ -180,7 +179,7 @@ impl RestoreOptions {
             ErrorClass::Failed,
             "cannot apply spec.options.enableFileDeletion safely",
             why,
-            "Nothing was written. Remove that option, or restore into an empty volume",
+            "Remove that option, or restore into an empty volume",
         ))
     }
 }

@@ -110,7 +110,7 @@ fn check_access_of_root(directory: &Path, item: &RestoreItem) -> Result<(), Fail
 
     let message = format!(
         "the application runs as root, so an NFS export with root_squash would deny it the files that user {user} \
-         restores. Nothing was written. If the export has no_root_squash, add --user {user} \
+         restores. If the export has no_root_squash, add --user {user} \
          (spec.mover.securityContext.runAsUser)"
     );
     Err(rejected(Rejection::TargetDenied, message))
@@ -153,8 +153,7 @@ fn ordinary_users(item: &RestoreItem) -> impl Iterator<Item = u32> {
 
 fn locked_out(user: u32) -> Failed {
     let message = format!(
-        "the target volume does not let the Job give files to user {user}, who would lose access to them. Nothing was \
-         written"
+        "the target volume does not let the Job give files to user {user}, who would lose access to them"
     );
     rejected(Rejection::TargetDenied, message)
 }

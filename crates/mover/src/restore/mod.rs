@@ -241,8 +241,8 @@ impl FilePlan<'_> {
         }
 
         let message = format!(
-            "the target volume ignores case, and {path:?} differs from another name in the backup only in case. Nothing \
-             was written. Restore to a case-sensitive volume, or select only one of the names with --path"
+            "the target volume ignores case, and {path:?} differs from another name in the backup only in case. \
+             Restore to a case-sensitive volume, or select only one of the names with --path"
         );
         Err(rejected(Rejection::TargetUnsuitable, message))
     }
@@ -299,7 +299,7 @@ fn while_planning(
 }
 
 /// Classifies the failure of a check. It is a rejection unless the repository is unavailable, or the restore has already
-/// changed the target.
+/// changed the target. A check cannot know that, so only this function says whether anything was written.
 fn before_writing(mut failed: Failed, item: &RestoreItem) -> Failed {
     // For any other user, the operator adds how to allow root.
     let target_denied = OperationResult::Restore(RestoreResult::Rejected {
@@ -310,11 +310,20 @@ fn before_writing(mut failed: Failed, item: &RestoreItem) -> Failed {
         failed.failure = failed.failure.map(|problem| format!("{problem}. {remedy}"));
     }
 
-    if reject_if_permanent(&mut failed) && !item.dry_run && Marker::of(item).exists() {
-        return incomplete(failed.failure.map(|why| {
-            let why = why.replace(". Nothing was written", "");
-            format!("{why}. The target is partly restored")
-        }));
+    if !reject_if_permanent(&mut failed) {
+        return failed;
+    }
+    if !item.dry_run && Marker::of(item).exists() {
+        return incomplete(
+            failed
+                .failure
+                .map(|why| format!("{why}. The target is partly restored")),
+        );
+    }
+
+    // A block volume has its marker in its first bytes.
+    if !holdfast_engine::block::is_partly_restored(Path::new(&item.to)) {
+        failed.failure = failed.failure.map(|why| format!("{why}. Nothing was written"));
     }
     failed
 }
@@ -361,7 +370,7 @@ fn locate_missing(repository: &dyn Repository, id: &SnapshotId, item: &RestoreIt
         None => suggest_paths(&*reader, selected[0], &path)?,
     };
 
-    let message = format!("{path:?} is not in the backup. Nothing was written. {advice}");
+    let message = format!("{path:?} is not in the backup. {advice}");
     Some(operation_failed(message).into())
 }
 
@@ -633,7 +642,7 @@ fn check_target(to: &Path, item: &RestoreItem) -> Result<CheckedTarget, Failed> 
     }
 
     if is_repository(&names, to) {
-        let message = "the target volume contains a backup repository. Nothing was written. Restore to another PVC, \
+        let message = "the target volume contains a backup repository. Restore to another PVC, \
          or empty the volume if the repository is no longer needed";
         return Err(rejected(Rejection::TargetIsRepository, message.to_owned()));
     }
@@ -650,7 +659,7 @@ fn check_target(to: &Path, item: &RestoreItem) -> Result<CheckedTarget, Failed> 
     {
         let name = name.to_string_lossy();
         let message = format!(
-            "the target volume is not empty (it contains {name:?}). Nothing was written. Create a new \
+            "the target volume is not empty (it contains {name:?}). Create a new \
              Restore with spec.options.overwriteFiles or skipExisting, or empty the volume"
         );
         return Err(rejected(Rejection::TargetNotEmpty, message));

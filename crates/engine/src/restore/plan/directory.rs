@@ -25,6 +25,7 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 const STICKY: u32 = 0o1000;
+const MOVE_AWAY: &str = "Rename it in the target, or restore into a new PVC";
 
 /// Which entries of a directory the Job's user may not create or remove.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -285,16 +286,19 @@ impl<'a> Comparison<'a> {
 
         // A user who names a path expects it to be what it was.
         if !selection.includes(path.parent().unwrap_or(path)) {
-            let why = if only_one_is_directory && found.is_symlink() {
-                "is a symlink in the target"
+            let (why, remedy) = if only_one_is_directory && found.is_symlink() {
+                ("is a symlink in the target", MOVE_AWAY)
             } else if only_one_is_directory {
-                "has different types in the backup and the target"
+                ("has different types in the backup and the target", MOVE_AWAY)
             } else if options.existing == Existing::Reject && selection.contains(path) {
-                "exists in the target; set spec.options.overwriteFiles or skipExisting"
+                (
+                    "exists in the target",
+                    "Set spec.options.overwriteFiles or skipExisting",
+                )
             } else {
                 return Ok(false);
             };
-            return Err(rejected(path, why).into());
+            return Err(rejected(path, why, remedy).into());
         }
 
         let is_in_the_way = match options.existing {
