@@ -21,7 +21,12 @@ pub(super) fn listed_size(bytes: u64) -> u32 {
 
 /// Formats a rustic error as one line, without its `(kind: ...)` part.
 pub(super) fn reason(error: &RusticError) -> String {
-    let text = error.display_log();
+    let mut text = error.display_log();
+    // rustic puts the second cause in parentheses. The closing one would look like the body of an HTTP response.
+    if let Some(cause) = error.source().and_then(Error::source) {
+        text = text.replace(&format!(" : (source: {cause})"), &format!(": {cause}"));
+    }
+
     let text = text.strip_prefix("Error: ").unwrap_or(&text);
     let text = match text.split_once("(kind: ") {
         Some((before, after)) => {
@@ -248,6 +253,19 @@ mod tests {
         assert!(!info("x".into(), &file).pinned);
         file.delete = DeleteOption::Never;
         assert!(info("x".into(), &file).pinned);
+    }
+
+    #[test]
+    fn empty_http_response_is_quoted_without_a_body() {
+        let cause = object_store::Error::Generic {
+            store: "S3",
+            source: "Server returned non-2xx status code: 503 Service Unavailable: ".into(),
+        };
+        let error = failed(
+            "cannot read",
+            &RusticError::with_source(ErrorKind::Backend, "Failed.", cause),
+        );
+        assert!(error.why().ends_with("HTTP 503 Service Unavailable"), "{error}");
     }
 
     #[test]
