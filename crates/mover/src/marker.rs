@@ -21,6 +21,7 @@ use std::fs::{self, File};
 use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Component, Path, PathBuf};
+use std::time::SystemTime;
 
 /// How many levels below the root a marker can be. Every backup searches them.
 const MAX_DEPTH: usize = 3;
@@ -221,6 +222,12 @@ impl Marker {
 
     pub(crate) fn name(&self) -> &OsStr {
         &self.name
+    }
+
+    /// When the file was created, if the filesystem records that. Some filesystems report 1970 instead.
+    pub(crate) fn created_at(&self) -> Option<SystemTime> {
+        let created = self.path().symlink_metadata().ok()?.created().ok()?;
+        (created > SystemTime::UNIX_EPOCH).then_some(created)
     }
 
     /// Whether an attempt of this restore may have changed the volume. A provisional marker does not name its restore.

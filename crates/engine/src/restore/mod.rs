@@ -32,6 +32,7 @@ use rustix::process::geteuid;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::SystemTime;
 use std::{fmt, fs};
 
 /// Whether an attempt of the same restore has written to the target before.
@@ -107,6 +108,8 @@ pub(crate) enum Coverage {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RestoreOptions {
     pub earlier: EarlierAttempt,
+    /// When an earlier attempt first wrote to the target, by the clock of the target's filesystem. `None` if that is unknown.
+    pub started_at: Option<SystemTime>,
     /// Whether only the attempts of this restore use the target.
     pub exclusive: bool,
     /// How to treat existing files.
@@ -188,6 +191,7 @@ impl Default for RestoreOptions {
     fn default() -> Self {
         Self {
             earlier: EarlierAttempt::None,
+            started_at: None,
             exclusive: false,
             existing: Existing::Replace,
             delete_extra: false,

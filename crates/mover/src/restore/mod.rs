@@ -410,6 +410,7 @@ fn common_suffix_length(first: &Path, second: &Path) -> usize {
 }
 
 fn engine_options(item: &RestoreItem, earlier: Option<&Marker>) -> RestoreOptions {
+    let started_at = earlier.and_then(Marker::created_at);
     let was_empty =
         item.options.existing == Existing::Reject && (item.exclusive || requires_empty_target(item));
     let (earlier, existing) = match earlier {
@@ -420,6 +421,7 @@ fn engine_options(item: &RestoreItem, earlier: Option<&Marker>) -> RestoreOption
 
     RestoreOptions {
         earlier,
+        started_at,
         exclusive: item.exclusive,
         existing,
         delete_extra: item.options.delete_extra,

@@ -89,6 +89,10 @@ impl Scenario {
                 backup_time(),
             );
         }
+        File::open(source.join("data/9"))
+            .unwrap()
+            .set_modified(backup_time())
+            .unwrap();
         symlink("sub", source.join("current")).unwrap();
         fixture.directory("source/data", 0o750);
         let mut items: Vec<_> = (0..FILES / FILES_PER_DIRECTORY)
@@ -268,6 +272,17 @@ fn resumed_restore_keeps_existing_files_if_asked_to(scenario: &Scenario) {
     scenario.interrupt(&item, 8);
     scenario.restore_all(&item);
     assert!(fs::read(&kept).unwrap() == [1; FILE_BYTES]);
+
+    let has_time_of_backup = |directory: &str| {
+        let found = |root: &str| scenario.fixture().path(root).join(directory).metadata().unwrap();
+        found("source").modified().unwrap() == found("target").modified().unwrap()
+    };
+    assert!(!has_time_of_backup("data/0"), "the directory existed");
+    assert!(
+        has_time_of_backup("data/9"),
+        "the first attempt created the directory"
+    );
+
     fs::copy(scenario.fixture().path("source").join(file_name(0)), kept).unwrap();
     scenario.fixture().assert_restored("");
 }

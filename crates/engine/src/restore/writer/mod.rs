@@ -257,7 +257,7 @@ impl Writer<'_> {
         Ok(true)
     }
 
-    /// Gives a new directory its metadata before its name, because a later attempt with `skipExisting` leaves it as it
+    /// Gives a new directory its metadata before its name, because a later attempt with `skipExisting` may leave it as it
     /// is. Returns false if the application was faster.
     fn create_directory_with_metadata(&self, parent: &Handle, step: &Step) -> io::Result<bool> {
         let temporary = self.request.temporary_name(&step.entry.name);
@@ -279,6 +279,16 @@ impl Writer<'_> {
         let created = self.new_directories.lock();
         self.request.options.earlier == EarlierAttempt::IntoEmptyTarget
             || path.ancestors().any(|directory| created.contains(directory))
+    }
+
+    /// Whether `directory` was created while only this restore used the target. Not every filesystem records that time.
+    fn is_from_earlier_attempt(&self, directory: &Handle) -> bool {
+        let options = &self.request.options;
+        let is_created_since = |start| {
+            let created = directory.metadata().and_then(|found| found.created());
+            created.is_ok_and(|created| created >= start)
+        };
+        options.exclusive && options.started_at.is_some_and(is_created_since)
     }
 
     /// Checks and counts the selected entries, and gives each directory its metadata after its contents.
@@ -343,7 +353,10 @@ impl Writer<'_> {
 
         if path == Path::new("") {
             self.report(Path::new("."), metadata::restore_root(self.request, &directory)?);
-        } else if !self.keeps_existing_directory(path) || self.is_new_directory(path) {
+        } else if !self.keeps_existing_directory(path)
+            || self.is_new_directory(path)
+            || self.is_from_earlier_attempt(&directory)
+        {
             let unrestored = metadata::restore(self.request, &directory, entry)?;
             // The user did not ask for the parents of a selected path.
             if self.request.selection.includes(path) {
