@@ -5,7 +5,7 @@ use super::{
     succeeded, take,
 };
 use crate::bucket::Bucket;
-use crate::support::{Fixture, on_both_engines, random_bytes, without_data_check};
+use crate::support::{Fixture, on_both_engines, random_bytes};
 use holdfast_protocol::metadata::{BackupMetadata, VolumeRead};
 use holdfast_protocol::outcome::TakenSnapshot;
 use holdfast_protocol::work::{EngineKind, Operation};
@@ -234,8 +234,7 @@ fn kopia_downloads_the_directories_of_both_backups_once() {
     edit_in_place(&fixture.path("source/0/0"), b'x').unwrap();
     let safety = bucket.run(safety_backup(fixture, &chosen)).taken().remove(0);
 
-    // kopia does the data check, with a cache of its own.
-    let rollback = without_data_check(restore(fixture, &chosen, &safety));
+    let rollback = restore(fixture, &chosen, &safety);
     let mut requests = bucket.requests_of(|| bucket.run(rollback));
 
     requests.retain(|path| path.starts_with("/repository/q"));

@@ -10,7 +10,7 @@ use crate::restores::restore_item;
 use crate::support::{Fixture, OUTAGE_TIMEOUT, random_bytes, source};
 use holdfast_protocol::outcome::{FailureClass, TakenSnapshot};
 use holdfast_protocol::restore::Existing;
-use holdfast_protocol::work::{EngineKind, KopiaFormat, Operation};
+use holdfast_protocol::work::{CacheSizes, EngineKind, KopiaFormat, Operation};
 use serde_json::{Value, json};
 use std::fs::{self, File};
 use std::os::unix::fs::symlink;
@@ -233,11 +233,12 @@ fn missing_and_truncated_packs_outside_the_sample_are_reported() {
 
 #[test]
 #[ignore = "slow, needs kopia"]
-fn persistent_cache_hides_no_damage_from_the_check_of_a_retried_backup() {
-    for (format, part) in [
-        (Format::Default, Part::SmallFile),
-        (Format::Default, Part::Listing),
-        (Format::OtherHash, Part::SmallFile),
+fn warm_cache_hides_no_damage_from_a_confirmation_or_a_retried_backup() {
+    for (format, part, fault) in [
+        (Format::Default, Part::SmallFile, Fault::Corrupt),
+        (Format::Default, Part::Listing, Fault::Missing),
+        (Format::Default, Part::ChunkList, Fault::Truncated),
+        (Format::OtherHash, Part::SmallFile, Fault::Corrupt),
     ] {
         println!("{format:?} {part:?}");
         let setup = Setup::new(format, 0);
@@ -245,10 +246,24 @@ fn persistent_cache_hides_no_damage_from_the_check_of_a_retried_backup() {
         let pack = setup.isolate(part);
         kopia(fixture, &["show", &setup.content_id(part)]);
         fs::rename(fixture.path("person-cache"), fixture.path("cache")).unwrap();
-        pack.damage(Fault::Corrupt);
+        pack.damage(fault);
+
+        // The cache must not answer for kopia's confirmation of a failed read.
+        if format == Format::Default {
+            let mut spec = fixture.spec(dry_run(fixture, &setup.chosen));
+            spec.repository.cache = Some(CacheSizes::default());
+            let mut command = fixture.command(&spec);
+            command.env("HOLDFAST_CACHE_DIR", fixture.path("cache"));
+            let run = fixture.finish(command);
+            assert_eq!(
+                run.class(),
+                Some(FailureClass::SnapshotsDamaged),
+                "{}",
+                run.message
+            );
+        }
 
         let retry = back_up_with_cache(fixture, backup_item(fixture, "chosen", false));
-
         assert_restorable(fixture, &retry);
     }
 }
