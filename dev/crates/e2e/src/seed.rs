@@ -4,6 +4,7 @@
 //! must not fire meanwhile.
 
 use crate::lab::Lab;
+use crate::wait::eventually;
 use crate::{objects, pods};
 use anyhow::{Context, Result, ensure};
 use futures::{StreamExt, TryStreamExt, stream};
@@ -297,10 +298,14 @@ pub async fn record(lab: &Lab, set: &Set, members: &[Member], taken: &[TakenSnap
         .map(|(member, taken)| async move {
             let status = status(set, unique_id.as_deref(), taken);
             let patch = Patch::Merge(json!({ "status": status }));
-            api.patch_status(&member.name, &PatchParams::default(), &patch)
-                .await
-                .with_context(|| format!("the status of Snapshot {}", member.name))?;
-            anyhow::Ok(())
+
+            // The pooled connections were idle while the backups were taken, and the API server can close one just as it is reused.
+            eventually(&format!("the status of Snapshot {}", member.name), || async {
+                api.patch_status(&member.name, &PatchParams::default(), &patch)
+                    .await?;
+                Ok(())
+            })
+            .await
         })
         .buffer_unordered(CONCURRENCY)
         .try_collect::<Vec<()>>()
