@@ -1,6 +1,6 @@
 //! Runs SeaweedFS, a production S3 server, on the loopback interface for tests and benchmarks.
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, bail};
 use std::fs;
 use std::io::Write;
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -18,7 +18,6 @@ pub struct Seaweed {
     process: Child,
     /// The S3 endpoint, which speaks plain HTTP.
     pub address: SocketAddr,
-    filer: SocketAddr,
     directory: tempfile::TempDir,
     ports: Vec<u16>,
     _reservation: TcpListener,
@@ -76,7 +75,6 @@ impl Seaweed {
         let mut server = Self {
             process,
             address,
-            filer,
             directory,
             ports,
             _reservation: reservation,
@@ -91,13 +89,6 @@ impl Seaweed {
             std::thread::sleep(Duration::from_millis(200));
         }
         Ok(server)
-    }
-
-    /// Stores an object in the bucket. `key` must need no percent-encoding.
-    pub fn put(&self, key: &str, contents: &[u8]) -> Result<()> {
-        let response = request(self.filer, "PUT", key, contents)?;
-        ensure!(response.contains(" 201 "), "cannot store {key}: {response}");
-        Ok(())
     }
 }
 
@@ -132,20 +123,19 @@ fn remove_sockets(ports: &[u16]) -> bool {
         .all(|entry| fs::remove_file(entry.path()).is_ok())
 }
 
-/// Sends a request for a key of the bucket to the filer, which needs no signature, and returns the response.
-fn request(filer: SocketAddr, method: &str, key: &str, body: &[u8]) -> std::io::Result<String> {
-    let length = body.len();
-    let head = format!(
-        "{method} /buckets/{BUCKET}/{key} HTTP/1.1\r\nHost: filer\r\nContent-Length: {length}\r\nConnection: close\r\n\r\n"
+/// Asks the filer, which needs no signature, to create the bucket's directory, and returns the response.
+fn post_directory(filer: SocketAddr) -> std::io::Result<String> {
+    let request = format!(
+        "POST /buckets/{BUCKET}/ HTTP/1.1\r\nHost: filer\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
     );
     let mut filer = TcpStream::connect(filer)?;
-    filer.write_all(&[head.as_bytes(), body].concat())?;
+    filer.write_all(request.as_bytes())?;
     std::io::read_to_string(filer)
 }
 
 /// Tries to create the bucket, which is a directory in the filer, and returns whether it exists.
 fn create_bucket(filer: SocketAddr) -> bool {
-    let response = request(filer, "POST", "", &[]);
+    let response = post_directory(filer);
     // 409: already exists.
     response.is_ok_and(|response| [" 201 ", " 409 "].iter().any(|code| response.contains(code)))
 }

@@ -52,8 +52,8 @@ enum Name {
     Drain,
     /// Memory and API writes of quota accounting with 100,000 Backups. Needs 16 GiB of memory.
     Account,
-    /// Backup and restore of 100,000 small files and of a 5 GiB file, compared with the restic and kopia CLIs, and the
-    /// time of the plugin's commands. Needs 21 GiB of disk, and kopia for the Kopia parts.
+    /// Backup and restore of 100,000 small files and of a 2 GiB file, compared with the restic and kopia CLIs, and the
+    /// time of the plugin's commands. Needs 9 GiB of disk, and kopia for the parts that include Kopia.
     DataPath,
 }
 

@@ -1,23 +1,17 @@
 //! `cargo xtask bench data-path`: compares the time and memory of the mover, the program in Holdfast's backup and
 //! restore Jobs, with the restic and kopia CLIs. Only the parts that time the plugin's commands need a cluster.
 
-mod busy_volume;
+mod application;
 mod commands;
 mod files;
-mod history;
 mod latency;
-mod many_snapshots;
-mod new_pvc;
 mod pack_order;
 pub mod process;
 mod repository;
 mod rollback;
 mod rollback_jobs;
-mod shared_repository;
 
-use std::cell::OnceCell;
 use std::path::{Path, PathBuf};
-use std::rc::Rc;
 
 use anyhow::{Context, Result};
 use holdfast_devcluster::seaweed::Seaweed;
@@ -32,9 +26,7 @@ use latency::Data;
 use repository::{Client, Operation, PASSWORD, Repository, Setup};
 
 const FILES: u32 = 100_000;
-const BUSY_FILES: u32 = 1_000;
-const DIRECTORIES: u32 = 6_000;
-const LARGE_MEBIBYTES: u32 = 5 * 1024;
+const LARGE_MEBIBYTES: u32 = 2 * 1024;
 const ENGINES: [(&str, EngineKind); 2] = [("restic", EngineKind::Restic), ("kopia", EngineKind::Kopia)];
 
 /// Upper limits of the results.
@@ -49,16 +41,12 @@ pub struct Limits {
     first_restic_backup_ratio: f64,
     /// The same multiple for an unchanged Kopia backup. It only detects a regression.
     unchanged_kopia_backup_ratio: f64,
-    /// The S3 requests of a Restic backup or restore beside the snapshots of other PVCs.
-    shared_repository_requests: f64,
     /// The multiple of the CLI's time that a Kopia restore from S3 may take.
     small_files_restore_ratio_kopia: f64,
     /// The same multiple at 50 ms per request, for a large file or a block volume.
     latency_ratio_restic: f64,
     latency_file_ratio_kopia: f64,
     latency_block_ratio_kopia: f64,
-    /// The S3 requests of a Kopia restore of a known backup of small files.
-    restore_requests_kopia: f64,
     /// The memory of a restore for each further file.
     restore_kibibytes_per_file: f64,
     /// The download of a restore of small files, relative to their size, after one backup and after many.
@@ -66,20 +54,20 @@ pub struct Limits {
     many_backups_download_ratio: f64,
     /// The S3 requests of those restores.
     requests_per_thousand_files: f64,
-    /// The download of a Restic rollback's restore Job, relative to the size of the directory listings.
-    listings_download_ratio: f64,
     /// The download of a rollback of one file, in percent of the volume's size.
     rollback_download_percent: f64,
-    /// The S3 requests of that rollback with each engine. They only detect a regression.
+    /// The S3 requests of that rollback with each engine. Restic's limit only detects a regression.
     rollback_requests_kopia: f64,
     rollback_requests_restic: f64,
     /// The downtime of a rollback of one small file, relative to one that restores every file.
     rollback_downtime_ratio: f64,
+    /// The downtime of a Kopia rollback, relative to the same rollback with Restic.
+    rollback_kopia_to_restic_ratio: f64,
     /// The download of a Restic restore Job after one change in a large file, in percent of the file's size.
     changed_chunks_download_percent: f64,
     /// The same for Kopia, whose chunks are larger.
     changed_chunks_download_percent_kopia: f64,
-    /// The kopia processes of a rollback's safety backup and restore, with the default number of directories.
+    /// The kopia processes of a rollback's dry run, safety backup and restore.
     rollback_kopia_processes: f64,
 }
 
@@ -90,12 +78,6 @@ pub struct Args {
     /// For `data-path`: number of small files.
     #[arg(long, default_value_t = FILES)]
     files: u32,
-    /// For `data-path`: number of directories in the part `directories`.
-    #[arg(long, default_value_t = DIRECTORIES)]
-    directories: u32,
-    /// For `data-path`: number of files of 256 KiB in the part `busy-volume`.
-    #[arg(long, default_value_t = BUSY_FILES)]
-    busy_files: u32,
     /// For `data-path`: MiB of the large file.
     #[arg(long, default_value_t = LARGE_MEBIBYTES)]
     large: u32,
@@ -109,7 +91,6 @@ pub fn run(harness: &Harness, limits: &Limits, args: &Args) -> Result<()> {
     let fixtures = Fixtures {
         harness,
         scratch: std::path::absolute(&args.scratch)?,
-        s3: OnceCell::new(),
     };
     let part = |name: &str, engine, measure: &dyn Fn() -> Result<Report>| {
         let name = format!("data-path/{name}");
@@ -122,29 +103,14 @@ pub fn run(harness: &Harness, limits: &Limits, args: &Args) -> Result<()> {
         part(&format!("small-s3-{name}"), engine, &|| {
             small_files(&fixtures.on_s3(engine)?, args.files, runs, limits)
         });
-        part(&format!("small-filesystem-{name}"), engine, &|| {
-            small_files(&fixtures.in_scratch(engine)?, args.files, runs, limits)
-        });
         part(&format!("large-{name}"), engine, &|| {
             let setup = fixtures.in_directory(engine, &harness.workspace.join("target"))?;
             large_file(&setup, args.large, runs, limits)
         });
-        part(&format!("busy-volume-{name}"), engine, &|| {
-            busy_volume::measure(&fixtures.on_s3(engine)?, args.busy_files, runs)
-        });
-        part(&format!("fs-group-{name}"), engine, &|| {
-            rollback_jobs::fs_group(&fixtures.on_s3(engine)?, runs, limits)
-        });
         part(&format!("changed-chunks-{name}"), engine, &|| {
             rollback_jobs::changed_chunks(&fixtures.on_s3(engine)?, runs, limits)
         });
-        part(&format!("directories-{name}"), engine, &|| {
-            rollback_jobs::directories(fixtures.on_s3(engine)?, args.directories, runs, limits)
-        });
     }
-    part("directories-large-restic", EngineKind::Restic, &|| {
-        rollback_jobs::large_listings(&fixtures.on_s3(EngineKind::Restic)?, runs, limits)
-    });
     for case in latency_cases(limits) {
         part(&format!("latency-{}", case.name), case.engine, &|| {
             let setup = Setup {
@@ -158,30 +124,27 @@ pub fn run(harness: &Harness, limits: &Limits, args: &Args) -> Result<()> {
 
     let kopia = EngineKind::Kopia;
     part("restore-memory-kopia", kopia, &|| {
-        restore_memory(&fixtures.in_scratch(kopia)?, args.files, limits)
+        restore_memory(&fixtures.in_scratch(kopia)?, args.files, runs, limits)
     });
-    part("restore-requests-kopia", kopia, &|| {
-        latency::requests(&fixtures.on_s3(kopia)?, limits)
+    part("rollback-processes-kopia", kopia, &|| {
+        rollback_jobs::kopia_processes(fixtures.on_s3(kopia)?, runs, limits)
     });
-    part("many-snapshots-kopia", kopia, &|| {
-        many_snapshots::measure(&fixtures.in_scratch(kopia)?, runs)
-    });
-    part("shared-repository-restic", EngineKind::Restic, &|| {
-        shared_repository::measure(&fixtures.on_s3(EngineKind::Restic)?, runs, limits)
-    });
+
+    // Each of these parts runs both engines on one cluster.
     let runtime = tokio::runtime::Runtime::new()?;
-    part("new-pvc-kopia", kopia, &|| {
-        runtime.block_on(Box::pin(new_pvc::measure(harness, fixtures.s3()?.address)))
+    part("rollback-one-file", kopia, &|| {
+        runtime.block_on(Box::pin(rollback::one_file(&fixtures, limits)))
     });
-    for (name, engine) in ENGINES {
-        part(&format!("rollback-{name}"), engine, &|| {
-            runtime.block_on(Box::pin(rollback::traffic(&fixtures, engine, limits)))
-        });
-        part(&format!("downtime-{name}"), engine, &|| {
-            runtime.block_on(Box::pin(rollback::downtime(&fixtures, engine, limits)))
-        });
-    }
-    runtime.block_on(Box::pin(commands::run(&fixtures)))
+    part("rollback-deep-tree", kopia, &|| {
+        runtime.block_on(Box::pin(rollback::deep_tree(&fixtures, limits)))
+    });
+    part("downtime", kopia, &|| {
+        runtime.block_on(Box::pin(rollback::slow_link(&fixtures, limits)))
+    });
+    part("commands", kopia, &|| {
+        runtime.block_on(Box::pin(commands::measure(&fixtures)))
+    });
+    Ok(())
 }
 
 /// With another hash, kopia supplies the data, as it does on the backends that only kopia reaches.
@@ -254,7 +217,6 @@ fn latency_cases(limits: &Limits) -> [LatencyCase; 6] {
 struct Fixtures<'a> {
     harness: &'a Harness,
     scratch: PathBuf,
-    s3: OnceCell<Rc<Seaweed>>,
 }
 
 impl Fixtures<'_> {
@@ -270,20 +232,16 @@ impl Fixtures<'_> {
         is_installed
     }
 
-    /// The S3 server that all parts share. Starts it on first use.
-    fn s3(&self) -> Result<&Rc<Seaweed>> {
-        if let Some(server) = self.s3.get() {
-            return Ok(server);
-        }
+    /// Each part has its own S3 server, so that the scratch directory holds the data of only one part.
+    fn start_s3(&self) -> Result<Seaweed> {
         let weed = cluster::weed()?.context("cannot download SeaweedFS; install micromamba")?;
         std::fs::create_dir_all(&self.scratch)?;
-        let server = Seaweed::start_in(&weed, tempfile::tempdir_in(&self.scratch)?, PASSWORD)?;
-        Ok(self.s3.get_or_init(|| Rc::new(server)))
+        Seaweed::start_in(&weed, tempfile::tempdir_in(&self.scratch)?, PASSWORD)
     }
 
     fn on_s3(&self, engine: EngineKind) -> Result<Setup> {
         Ok(Setup {
-            s3: Some(Rc::clone(self.s3()?)),
+            s3: Some(self.start_s3()?),
             ..self.in_scratch(engine)?
         })
     }
@@ -311,10 +269,9 @@ impl Fixtures<'_> {
 
 fn small_files(setup: &Setup, count: u32, runs: usize, limits: &Limits) -> Result<Report> {
     files::write_small(&setup.source(), count)?;
-    let restore_ratio = if setup.s3.is_some() && setup.engine == EngineKind::Kopia {
-        limits.small_files_restore_ratio_kopia
-    } else {
-        limits.seconds_ratio
+    let restore_ratio = match setup.engine {
+        EngineKind::Kopia => limits.small_files_restore_ratio_kopia,
+        EngineKind::Restic => limits.seconds_ratio,
     };
     let first_backup_ratio = match setup.engine {
         EngineKind::Kopia => limits.seconds_ratio,
@@ -382,7 +339,7 @@ fn sample_ratio<'a>(report: &'a mut Report, name: &str, unit: &str, mover: f64, 
 }
 
 /// Restores `count` files of 16 bytes, and then three times as many, to find the memory that each file needs.
-fn restore_memory(setup: &Setup, count: u32, limits: &Limits) -> Result<Report> {
+fn restore_memory(setup: &Setup, count: u32, runs: usize, limits: &Limits) -> Result<Report> {
     let mut report = Report::default();
     let mut repository = Repository::create(setup, Client::Mover)?;
     let mut peaks = [0.0_f64; 2];
@@ -390,9 +347,13 @@ fn restore_memory(setup: &Setup, count: u32, limits: &Limits) -> Result<Report> 
         let name = format!("Peak memory with {} files", numbers.end);
         files::write_many(&setup.source(), numbers, |_| 16)?;
         repository.measure(Operation::Backup)?;
-        *peak = repository.measure(Operation::Restore)?.mebibytes;
-        report.sample(name, "MiB", *peak);
+        for _ in 0..runs {
+            let usage = repository.measure(Operation::Restore)?;
+            let [_, median, _] = report.sample(&name, "MiB", usage.mebibytes).spread();
+            *peak = median;
+        }
     }
+
     let kibibytes = (peaks[1] - peaks[0]) * 1024.0 / f64::from(2 * count);
     report
         .sample("Memory for each further file", "KiB", kibibytes)

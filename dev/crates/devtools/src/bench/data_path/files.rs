@@ -3,8 +3,7 @@
 use std::fs::{self, File};
 use std::io::{Read as _, Seek as _, SeekFrom};
 use std::ops::Range;
-use std::os::unix::fs::symlink;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 
 use anyhow::Result;
@@ -12,6 +11,14 @@ use anyhow::Result;
 use crate::sh;
 
 pub const RANDOM: &str = "/dev/urandom";
+
+/// The number and the size of the files of a small volume.
+pub const FILES: u32 = 5_000;
+pub const FILE_BYTES: u32 = 20_000;
+
+/// The directory levels of a deep tree, and the size of the file that changes in it.
+pub const DEEP_LEVELS: usize = 10;
+pub const CHANGED_MEBIBYTES: u32 = 256;
 
 /// Writes `count` files of up to 4 KiB, 100 per directory.
 pub fn write_small(root: &Path, count: u32) -> Result<()> {
@@ -31,40 +38,14 @@ pub fn write_many(root: &Path, numbers: Range<u32>, length: impl Fn(usize) -> us
     Ok(())
 }
 
-/// Creates `count` dangling symlinks, 10 per directory. Each target has `bytes` of random data, as hexadecimal names.
-pub fn write_symlinks(root: &Path, count: u32, bytes: u32) -> Result<()> {
-    let mut random = File::open(RANDOM)?;
-    let mut data = vec![0; bytes as usize];
-
-    for number in 0..count {
-        random.read_exact(&mut data)?;
-        let (names, _) = data.as_chunks::<16>();
-        let target: PathBuf = names
-            .iter()
-            .map(|name| format!("{:032x}", u128::from_le_bytes(*name)))
-            .collect();
-
-        let directory = root.join(format!("{:04}", number / 10));
-        fs::create_dir_all(&directory)?;
-        symlink(target, directory.join(format!("link-{number}")))?;
-    }
-    Ok(())
-}
-
-/// A shell script that writes `count` files of `bytes` each, 100 per directory. The first file is `0/0`.
-pub fn fill_script(count: u32, bytes: u32) -> String {
+/// A shell script that writes `count` files of `bytes` each, 100 per directory, under this many `levels` of directories.
+/// Each part of the first file's path is `0`.
+pub fn fill_script(count: u32, bytes: u32, levels: usize) -> String {
+    let directory = "$((n / 100))/".repeat(levels);
     format!(
-        "for n in $(seq 0 {}); do mkdir -p $((n / 100)); head -c {bytes} {RANDOM} > $((n / 100))/$n; done",
+        "for n in $(seq 0 {}); do [ -d {directory} ] || mkdir -p {directory}; head -c {bytes} {RANDOM} > {directory}$n; done",
         count - 1
     )
-}
-
-/// Gives one file in the directory `root` 2 KiB of new contents.
-pub fn write_changing(root: &Path) -> Result<()> {
-    fs::create_dir_all(root)?;
-    let mut contents = [0; 2048];
-    File::open(RANDOM)?.read_exact(&mut contents)?;
-    Ok(fs::write(root.join("changing"), contents)?)
 }
 
 /// Writes `bytes` of new contents into an existing file at `offset`, which may be its end.

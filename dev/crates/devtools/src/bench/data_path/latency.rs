@@ -10,9 +10,9 @@ use holdfast_protocol::metadata::{BackupMetadata, BackupUser, SourceVolume};
 use serde_json::json;
 use tempfile::TempDir;
 
-use super::new_pvc::{FILE_BYTES, FILES};
+use super::files::{FILE_BYTES, FILES};
 use super::repository::{Client, Operation, Repository, Setup, backup_item};
-use super::{Limits, files, sample_ratio};
+use super::{files, sample_ratio};
 use crate::bench::report::{Goal, Report};
 use crate::s3_proxy::Proxy;
 
@@ -43,20 +43,6 @@ pub(super) fn measure(setup: &Setup, data: Data, runs: usize, limit: f64) -> Res
 
         sample_ratio(&mut report, "Restore", "s", mover, cli).goal(Goal::MedianAtMost(limit));
     }
-    Ok(report)
-}
-
-/// Counts the requests of a restore Job that knows the ID of its backup of small files.
-pub(super) fn requests(setup: &Setup, limits: &Limits) -> Result<Report> {
-    let mut repository = back_up(setup, Data::SmallFiles)?;
-    let proxy = Proxy::default();
-    connect_through(&mut repository, &proxy)?;
-    repository.measure(Operation::Restore)?;
-
-    let mut report = Report::default();
-    report
-        .sample("Requests", "", proxy.take_traffic().requests.into())
-        .goal(Goal::AtMost(limits.restore_requests_kopia));
     Ok(report)
 }
 

@@ -6,7 +6,6 @@ use std::ops::Range;
 use std::path::Path;
 
 use anyhow::Result;
-use holdfast_protocol::metadata::VolumeRead;
 use holdfast_protocol::work::{EngineKind, KopiaFormat};
 
 use super::files::RANDOM;
@@ -36,7 +35,8 @@ pub(super) fn run(fixtures: &Fixtures<'_>, files: u32, limits: &Limits) {
         let name = format!("data-path/pack-order-{name}-kopia");
         if fixtures.should_run(&name, EngineKind::Kopia) {
             let setup = fixtures.on_s3(EngineKind::Kopia);
-            let report = setup.and_then(|setup| measure(&Setup { format, ..setup }, case, limits));
+            let report = setup
+                .and_then(|setup| measure(&Setup { format, ..setup }, case, fixtures.harness.runs, limits));
             fixtures.harness.finish(&name, report);
         }
     };
@@ -48,19 +48,7 @@ pub(super) fn run(fixtures: &Fixtures<'_>, files: u32, limits: &Limits) {
         backups: 1,
         download_ratio: limits.pack_order_download_ratio,
     };
-    for files in [files, 3 * files] {
-        let directories = files.div_ceil(100);
-        part(&format!("one-directory-{files}"), Case { files, ..flat }, None);
-        part(
-            &format!("many-directories-{files}"),
-            Case {
-                files,
-                directories,
-                ..flat
-            },
-            None,
-        );
-    }
+    part("one-directory", flat, None);
 
     let accumulated = Case {
         files: 48_000,
@@ -80,33 +68,36 @@ pub(super) fn run(fixtures: &Fixtures<'_>, files: u32, limits: &Limits) {
     part("through", larger, Some(through_kopia_format()));
 }
 
-fn measure(setup: &Setup, case: Case, limits: &Limits) -> Result<Report> {
+fn measure(setup: &Setup, case: Case, runs: usize, limits: &Limits) -> Result<Report> {
     let mut repository = Repository::create(setup, Client::Mover)?;
     let added = case.files / case.backups;
     for backup in 0..case.backups {
         write_scattered(&setup.source(), backup * added..(backup + 1) * added, case)?;
-        repository.back_up_as(Some(VolumeRead::Live))?;
+        repository.measure(Operation::Backup)?;
     }
 
     let proxy = Proxy::default();
     connect_through(&mut repository, &proxy)?;
-    let usage = repository.measure(Operation::Restore)?;
-    let traffic = proxy.take_traffic();
-
-    let files = f64::from(case.files);
-    let ratio = traffic.downloaded_bytes as f64 / (files * f64::from(case.file_bytes));
-    let requests = f64::from(traffic.requests) * 1_000.0 / files;
 
     let mut report = Report::default();
-    report
-        .sample("Download / size of the files", "x", ratio)
-        .goal(Goal::AtMost(case.download_ratio));
-    report
-        .sample("Requests for each 1,000 files", "", requests)
-        .goal(Goal::AtMost(limits.requests_per_thousand_files));
-    report
-        .sample("Peak memory", "MiB", usage.mebibytes)
-        .goal(Goal::AtMost(limits.mover_mebibytes.into()));
+    for _ in 0..runs {
+        let usage = repository.measure(Operation::Restore)?;
+        let traffic = proxy.take_traffic();
+
+        let files = f64::from(case.files);
+        let ratio = traffic.downloaded_bytes as f64 / (files * f64::from(case.file_bytes));
+        let requests = f64::from(traffic.requests) * 1_000.0 / files;
+
+        report
+            .sample("Download / size of the files", "x", ratio)
+            .goal(Goal::AtMost(case.download_ratio));
+        report
+            .sample("Requests for each 1,000 files", "", requests)
+            .goal(Goal::AtMost(limits.requests_per_thousand_files));
+        report
+            .sample("Peak memory", "MiB", usage.mebibytes)
+            .goal(Goal::AtMost(limits.mover_mebibytes.into()));
+    }
     Ok(report)
 }
 

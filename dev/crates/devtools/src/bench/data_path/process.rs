@@ -12,11 +12,10 @@ use crate::sh;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Wall-clock time, CPU time and peak resident memory.
+/// Wall-clock time and peak resident memory.
 #[derive(Clone, Copy, Debug)]
 pub struct Usage {
     pub seconds: f64,
-    pub cpu_seconds: f64,
     pub mebibytes: f64,
 }
 
@@ -26,7 +25,6 @@ pub fn measure(commands: Vec<Command>) -> Result<Usage> {
         fs::exists("/proc/thread-self/children")?,
         "cannot measure child processes: the kernel lacks CONFIG_PROC_CHILDREN"
     );
-    let cpu_before = children_cpu_seconds()?;
     let started = Instant::now();
     let mut mebibytes = 0.0_f64;
     for mut command in commands {
@@ -53,17 +51,8 @@ pub fn measure(commands: Vec<Command>) -> Result<Usage> {
     }
     Ok(Usage {
         seconds: started.elapsed().as_secs_f64(),
-        cpu_seconds: children_cpu_seconds()? - cpu_before,
         mebibytes,
     })
-}
-
-/// The CPU time of all descendants that have ended: `cutime` and `cstime` of proc_pid_stat(5).
-fn children_cpu_seconds() -> Result<f64> {
-    let stat = fs::read_to_string("/proc/self/stat")?;
-    let (_, fields) = stat.rsplit_once(')').context("cannot parse /proc/self/stat")?;
-    let ticks = fields.split_whitespace().skip(13).take(2).map(str::parse::<f64>);
-    Ok(ticks.sum::<Result<f64, _>>()? / 100.0)
 }
 
 /// Sums the kernel's high-water marks of a process and its running descendants, so that a peak between two samples

@@ -7,7 +7,6 @@ use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::rc::Rc;
 
 use anyhow::{Result, ensure};
 use holdfast_devcluster::seaweed::{BUCKET, KEY_ID, Seaweed};
@@ -36,7 +35,7 @@ pub struct Setup {
     pub mover: PathBuf,
     pub cli: PathBuf,
     /// `None` selects the filesystem backend.
-    pub s3: Option<Rc<Seaweed>>,
+    pub s3: Option<Seaweed>,
     pub directory: TempDir,
     /// The format of new Kopia repositories. `None` is the default.
     pub format: Option<KopiaFormat>,
@@ -84,16 +83,11 @@ pub struct Repository<'a> {
 
 impl<'a> Repository<'a> {
     pub fn create(setup: &'a Setup, client: Client) -> Result<Self> {
-        Self::create_at(setup, client, setup.s3.as_ref().map(|server| server.address))
-    }
-
-    /// Creates a repository at an S3 endpoint, or without one in [`Self::path`].
-    pub fn create_at(setup: &'a Setup, client: Client, endpoint: Option<SocketAddr>) -> Result<Self> {
         let directory = TempDir::with_prefix_in("repository-", &setup.directory)?;
         let mut repository = Self {
             setup,
             client,
-            endpoint,
+            endpoint: setup.s3.as_ref().map(|server| server.address),
             directory,
             unique_id: None,
             snapshot_ids: Vec::new(),
@@ -113,17 +107,6 @@ impl<'a> Repository<'a> {
             files::compare(&self.setup.source(), &target)?;
         }
         Ok(usage)
-    }
-
-    /// Backs up the source with the mover, and records that the backup has read `read`.
-    pub fn back_up_as(&mut self, read: Option<VolumeRead>) -> Result<Usage> {
-        let mut metadata = BackupMetadata::new("data", BackupUser::default());
-        metadata.read = read;
-        let mut operation = self.mover_operation(Operation::Backup, &self.setup.source());
-        operation["backup"]["items"][0]["tags"] = [metadata.tag()].into_iter().collect();
-
-        let home = TempDir::new_in(&self.setup.directory)?;
-        self.run_mover(home.path(), operation)
     }
 
     /// Runs an operation without checking its result. A restore writes to `target`.
@@ -169,13 +152,8 @@ impl<'a> Repository<'a> {
         self.run_mover(home.path(), operation)
     }
 
-    /// The directory of a repository on the filesystem.
-    pub fn path(&self) -> &Path {
-        self.directory.path()
-    }
-
     /// The prefix of a repository on S3, with a trailing slash.
-    pub fn prefix(&self) -> String {
+    fn prefix(&self) -> String {
         format!(
             "{}/",
             self.directory.path().file_name().unwrap_or_default().display()
@@ -260,7 +238,7 @@ impl<'a> Repository<'a> {
     }
 
     /// The kopia CLI, with its configuration in `home`.
-    pub fn kopia(&self, home: &Path) -> Command {
+    fn kopia(&self, home: &Path) -> Command {
         let mut kopia = isolated(&self.setup.cli, home);
         kopia.envs(SECRETS).env("KOPIA_CHECK_FOR_UPDATES", "false");
         // The mover does not pay for maintenance or log files either.
@@ -269,7 +247,7 @@ impl<'a> Repository<'a> {
     }
 
     /// The command that connects the kopia CLI to the repository.
-    pub fn connect_kopia(&self, home: &Path) -> Command {
+    fn connect_kopia(&self, home: &Path) -> Command {
         let mut connect = self.kopia(home);
         connect.args(["repository", "connect"]);
         match self.endpoint {
@@ -311,9 +289,9 @@ fn source() -> Value {
 
 /// A backup request for the mover. Like the operator's, it has the tag that makes the mover scan the files' owners.
 pub fn backup_item(uid: &str, read_from: &Path) -> Value {
-    let tags: Value = [BackupMetadata::new("data", BackupUser::default()).tag()]
-        .into_iter()
-        .collect();
+    let mut metadata = BackupMetadata::new("data", BackupUser::default());
+    metadata.read = Some(VolumeRead::Live);
+    let tags: Value = [metadata.tag()].into_iter().collect();
     json!({ "uid": uid, "source": source(), "readFrom": read_from, "tags": tags })
 }
 

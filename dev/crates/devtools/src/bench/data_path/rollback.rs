@@ -1,95 +1,132 @@
-//! Measures the S3 traffic and the downtime of `kubectl holdfast rollback` after one small file has changed, on a new
-//! cluster with default settings.
+//! Measures the downtime and the S3 traffic of `kubectl holdfast rollback` with both engines.
 
 use anyhow::{Context as _, Result};
 use holdfast_protocol::work::EngineKind;
 
-use super::commands::{APP, Application, Cluster};
-use super::new_pvc::{FILE_BYTES, FILES, LATENCY};
-use super::{Fixtures, Limits, files};
+use super::application::{APP, Application, CHANGE_ONE_FILE, Cluster};
+use super::files::{CHANGED_MEBIBYTES, DEEP_LEVELS, FILE_BYTES, FILES, RANDOM, fill_script};
+use super::{ENGINES, Fixtures, Limits};
 use crate::bench::report::{Goal, Report};
-use crate::s3_proxy::Proxy;
 
-const CHANGE_ONE_FILE: &str = "echo changed > 0/0";
-/// The volume of the downtime part has this many files of 1 MiB.
+/// The volume behind the slow link has this many files of 1 MiB.
 const MEBIBYTES: u32 = 2048;
 /// 100 Mbit/s.
 const BYTES_PER_SECOND: f64 = 12.5e6;
 
-/// Counts the requests and the downloaded bytes of the whole command: its dry run, safety backup and restore.
-pub(super) async fn traffic(fixtures: &Fixtures<'_>, engine: EngineKind, limits: &Limits) -> Result<Report> {
-    let cluster = Cluster::start(fixtures.harness).await?;
-    let proxy = Proxy::with_latency(LATENCY);
-    let application = protect(fixtures, &cluster, &proxy, engine, FILES, FILE_BYTES).await?;
-    let max_requests = match engine {
-        EngineKind::Kopia => limits.rollback_requests_kopia,
-        EngineKind::Restic => limits.rollback_requests_restic,
-    };
+/// Rolls back one changed file. The traffic is that of the whole command: its dry run, safety backup and restore.
+pub(super) async fn one_file(fixtures: &Fixtures<'_>, limits: &Limits) -> Result<Report> {
+    let cluster = Cluster::start(fixtures).await?;
+    let both = BothEngines::protect(&cluster, &fill_script(FILES, FILE_BYTES, 1)).await?;
+
     let mut report = Report::default();
     for _ in 0..fixtures.harness.runs {
-        let downtime = roll_back(&application, &proxy, CHANGE_ONE_FILE, "").await?;
-        let traffic = proxy.take_traffic();
-        let percent = 100.0 * traffic.downloaded_bytes as f64 / f64::from(FILES * FILE_BYTES);
-        report
-            .sample("Download / volume", "%", percent)
-            .goal(Goal::AtMost(limits.rollback_download_percent));
-        report
-            .sample("Requests", "", traffic.requests.into())
-            .goal(Goal::MedianAtMost(max_requests));
-        report.sample("Downtime", "s", downtime);
+        both.compare_downtime(CHANGE_ONE_FILE, limits, &mut report)
+            .await?;
+
+        for (application, max_requests) in [
+            (&both.kopia, limits.rollback_requests_kopia),
+            (&both.restic, limits.rollback_requests_restic),
+        ] {
+            let engine = application.engine;
+            let traffic = application.proxy.take_traffic();
+            let percent = 100.0 * traffic.downloaded_bytes as f64 / f64::from(FILES * FILE_BYTES);
+            report
+                .sample(format!("Download / volume: {engine:?}"), "%", percent)
+                .goal(Goal::AtMost(limits.rollback_download_percent));
+            report
+                .sample(format!("Requests: {engine:?}"), "", traffic.requests.into())
+                .goal(Goal::MedianAtMost(max_requests));
+        }
     }
     Ok(report)
 }
 
-/// Compares the downtime with that of a full restore, which takes no safety backup, over a slow link.
-pub(super) async fn downtime(fixtures: &Fixtures<'_>, engine: EngineKind, limits: &Limits) -> Result<Report> {
-    let cluster = Cluster::start(fixtures.harness).await?;
-    let proxy = Proxy::with_latency(LATENCY);
-    let application = protect(fixtures, &cluster, &proxy, engine, MEBIBYTES, 1 << 20).await?;
-    proxy.limit_downloads(BYTES_PER_SECOND);
-    let mut report = Report::default();
-    // The link determines this time of about three minutes, so one run is enough.
-    let full = roll_back(&application, &proxy, "rm -r [0-9]*", "--no-safety-backup").await?;
-    report.sample("Downtime: full restore", "s", full);
-    for _ in 0..fixtures.harness.runs {
-        let one_file = roll_back(&application, &proxy, CHANGE_ONE_FILE, "").await?;
-        report.sample("Downtime: one file", "s", one_file);
-        report
-            .sample("One file / full restore", "x", one_file / full)
-            .goal(Goal::MedianAtMost(limits.rollback_downtime_ratio));
-    }
-    Ok(report)
-}
-
-/// Backs up an application with `count` files of `bytes` each, and their checksums, to a new repository behind `proxy`.
-async fn protect<'a>(
-    fixtures: &Fixtures<'_>,
-    cluster: &'a Cluster<'_>,
-    proxy: &Proxy,
-    engine: EngineKind,
-    count: u32,
-    bytes: u32,
-) -> Result<Application<'a>> {
-    let engine = format!("{engine:?}").to_lowercase();
-    let name = format!("rollback-{engine}-{count}");
-    let init = cluster.serve_s3(&name, fixtures.s3()?.address, proxy).await?;
-    let application = cluster.application(&name).await?;
-    let fill = format!(
-        "{}; md5sum [0-9]*/* > checksums",
-        files::fill_script(count, bytes)
+/// Rolls back a large file at the bottom of a deep tree, after all of its contents have changed.
+pub(super) async fn deep_tree(fixtures: &Fixtures<'_>, limits: &Limits) -> Result<Report> {
+    let change = format!(
+        "dd if={RANDOM} of={}large bs=1M count={CHANGED_MEBIBYTES}",
+        "0/".repeat(DEEP_LEVELS)
     );
-    application
-        .protect(&format!("{init}{name}/ --engine {engine}"), &fill)
-        .await?;
-    Ok(application)
+    let fill = format!("{}; {change}", fill_script(FILES, FILE_BYTES, DEEP_LEVELS));
+    let cluster = Cluster::start(fixtures).await?;
+    let both = BothEngines::protect(&cluster, &fill).await?;
+
+    let mut report = Report::default();
+    for _ in 0..fixtures.harness.runs {
+        both.compare_downtime(&change, limits, &mut report).await?;
+    }
+    Ok(report)
+}
+
+/// Compares the downtime for one changed file with that of a full restore, which takes no safety backup.
+pub(super) async fn slow_link(fixtures: &Fixtures<'_>, limits: &Limits) -> Result<Report> {
+    let cluster = Cluster::start(fixtures).await?;
+
+    let mut report = Report::default();
+    for (_, engine) in ENGINES {
+        let application = protect(&cluster, engine, &fill_script(MEBIBYTES, 1 << 20, 1)).await?;
+        application.proxy.limit_downloads(BYTES_PER_SECOND);
+
+        // The link determines this time of about three minutes, so one run is enough.
+        let full = roll_back(&application, "rm -r [0-9]*", "--no-safety-backup").await?;
+        report.sample(format!("Full restore: {engine:?}"), "s", full);
+
+        for _ in 0..fixtures.harness.runs {
+            let one_file = roll_back(&application, CHANGE_ONE_FILE, "").await?;
+            report.sample(format!("One file: {engine:?}"), "s", one_file);
+            report
+                .sample(
+                    format!("One file / full restore: {engine:?}"),
+                    "x",
+                    one_file / full,
+                )
+                .goal(Goal::MedianAtMost(limits.rollback_downtime_ratio));
+        }
+    }
+    Ok(report)
+}
+
+/// Two applications that differ only in their engine.
+struct BothEngines<'a> {
+    kopia: Application<'a>,
+    restic: Application<'a>,
+}
+
+impl<'a> BothEngines<'a> {
+    async fn protect(cluster: &'a Cluster<'_>, fill: &str) -> Result<Self> {
+        Ok(Self {
+            kopia: protect(cluster, EngineKind::Kopia, fill).await?,
+            restic: protect(cluster, EngineKind::Restic, fill).await?,
+        })
+    }
+
+    /// Rolls back the script `change` with one engine right after the other, so that both see the same machine speed.
+    async fn compare_downtime(&self, change: &str, limits: &Limits, report: &mut Report) -> Result<()> {
+        let kopia = roll_back(&self.kopia, change, "").await?;
+        let restic = roll_back(&self.restic, change, "").await?;
+
+        report.sample("Downtime: Kopia", "s", kopia);
+        report.sample("Downtime: Restic", "s", restic);
+        report
+            .sample("Downtime: Kopia / Restic", "x", kopia / restic)
+            .goal(Goal::MedianAtMost(limits.rollback_kopia_to_restic_ratio));
+        Ok(())
+    }
+}
+
+/// Backs up an application with the files of the script `fill`, and their checksums.
+async fn protect<'a>(cluster: &'a Cluster<'_>, engine: EngineKind, fill: &str) -> Result<Application<'a>> {
+    let fill = format!("{fill}; find [0-9]* -type f | xargs md5sum > checksums");
+    cluster.protect(engine, &fill).await
 }
 
 /// Runs the script `change`, resets the proxy's counters and rolls back. Returns the downtime in seconds. Fails if the
 /// restored files differ.
-async fn roll_back(application: &Application<'_>, proxy: &Proxy, change: &str, flags: &str) -> Result<f64> {
+async fn roll_back(application: &Application<'_>, change: &str, flags: &str) -> Result<f64> {
     application.exec(change).await?;
     application.wait_until_idle().await?;
-    proxy.take_traffic();
+    application.proxy.take_traffic();
+
     let downtime = application
         .downtime(&format!("kubectl holdfast rollback {APP} --yes {flags}"))
         .await?;
