@@ -195,7 +195,7 @@ impl Source for KopiaSource<'_> {
         let wrong_size = || EngineError::invalid("its chunks do not add up to its size");
         let mut describe = |file: &Entry, id: ObjectId| {
             let Some(list) = id.chunk_list().and_then(|_| lists.next()) else {
-                if file.size > 0 && self.indexed_length(&id).is_some_and(|length| length != file.size) {
+                if self.indexed_length(&id).is_some_and(|length| length != file.size) {
                     return Err(wrong_size());
                 }
                 return Ok(vec![chunk(id, file.size)]);
