@@ -19,6 +19,8 @@ use std::collections::HashMap;
 /// The length of each pack in bytes, by name.
 pub(crate) type PackSizes = HashMap<String, u64>;
 
+pub(crate) type StoredChunkVisitor<'a> = &'a mut dyn FnMut(Vec<Chunk>) -> Result<(), EngineError>;
+
 /// A source that can also tell what its storage holds. Its methods fail like those of [`Source`].
 pub(crate) trait Inventory: Source {
     /// The bytes that each chunk takes in the repository's index and in its pack's own index.
@@ -27,8 +29,14 @@ pub(crate) trait Inventory: Source {
     /// The directory or file that the snapshot's record names. It can be above the directory that a restore writes.
     fn stored_root(&self, snapshot: &SnapshotInfo) -> Result<Entry, EngineError>;
 
-    /// The chunks that hold a directory's listing, or a file's list of chunks. Their lengths may be unset.
-    fn metadata_chunks(&self, entry: &Entry) -> Result<Vec<Chunk>, EngineError>;
+    /// Whether the entry's object is a listing, whatever type the entry records.
+    fn has_listing(&self, entry: &Entry) -> bool {
+        entry.is_directory()
+    }
+
+    /// Visits, in groups, the chunks with the contents, listings and chunk lists of these entries. Recorded sizes are
+    /// ignored, and the lengths of the chunks may be unset.
+    fn stored_chunks(&self, entries: &[&Entry], visit: StoredChunkVisitor<'_>) -> Result<(), EngineError>;
 
     /// Like [`Source::locate`], for every chunk that the index has.
     fn position(&self, chunk: &Chunk) -> Result<Option<PackRange>, EngineError>;

@@ -23,8 +23,8 @@ const BATCH_BYTES: u64 = 32 << 30;
 pub(super) enum Scope<'a> {
     /// The contents that a restore of these paths downloads. An entry that the restore rejects is an error.
     Restored(&'a Selection),
-    /// Everything that takes up storage: also listings, chunk lists, and entries with invalid or repeated names. Nothing
-    /// limits the depth, so all paths are left empty.
+    /// Everything that takes up storage: also listings, chunk lists, and entries with an invalid name, size or type, or a
+    /// repeated name. Nothing limits the depth, so all paths are left empty.
     Stored { deadline: Instant },
 }
 
@@ -53,7 +53,7 @@ pub(super) struct ChunkWalk<'a, S> {
     seen_chunks: Seen,
     /// The directories whose listings are still unread.
     directories: Vec<(PathBuf, Entry)>,
-    /// The files and symlinks whose chunk lists are still unread.
+    /// The entries whose chunks are still unvisited. Only [`Scope::Stored`] includes directories.
     files: Vec<(PathBuf, Entry)>,
     file_bytes: u64,
 }
@@ -131,13 +131,11 @@ impl<'a, S: Inventory> ChunkWalk<'a, S> {
         }
 
         if let Scope::Stored { deadline } = self.scope {
-            if Instant::now() >= deadline {
-                return Err(failed("out of time"));
+            check_deadline(deadline)?;
+            if self.source.has_listing(&entry) {
+                self.directories.push((path.clone(), entry.clone()));
             }
-            self.visit_chunks(&path, self.source.metadata_chunks(&entry)?, visit)?;
-        }
-
-        if entry.is_directory() {
+        } else if entry.is_directory() {
             self.directories.push((path, entry));
             return Ok(());
         }
@@ -152,9 +150,11 @@ impl<'a, S: Inventory> ChunkWalk<'a, S> {
 
     /// Returns whether the entry can have chunks or problems that the entries so far do not.
     fn record_if_new(&mut self, path: &Path, entry: &Entry) -> bool {
-        if let Scope::Restored(selection) = self.scope
-            && !selection.includes(path)
-        {
+        let kind = std::mem::discriminant(&entry.info.kind);
+        let Scope::Restored(selection) = self.scope else {
+            return self.seen_entries.insert((kind, &entry.object));
+        };
+        if !selection.includes(path) {
             // Only a part of this entry is visited.
             return true;
         }
@@ -165,7 +165,6 @@ impl<'a, S: Inventory> ChunkWalk<'a, S> {
             FileKind::Directory => path.as_os_str().len() as u64,
             FileKind::Special => return false,
         };
-        let kind = std::mem::discriminant(&entry.info.kind);
         self.seen_entries.insert((kind, &entry.object, length))
     }
 
@@ -174,6 +173,14 @@ impl<'a, S: Inventory> ChunkWalk<'a, S> {
         self.file_bytes = 0;
 
         let entries: Vec<_> = files.iter().map(|(_, entry)| entry).collect();
+        if let Scope::Stored { deadline } = self.scope {
+            let source = self.source;
+            return source.stored_chunks(&entries, &mut |chunks| {
+                check_deadline(deadline)?;
+                self.visit_chunks(Path::new(""), chunks, visit)
+            });
+        }
+
         for ((path, _), chunks) in files
             .iter()
             .zip(chunk_lists(self.source, Loss::Damaged, &entries))
@@ -196,4 +203,11 @@ impl<'a, S: Inventory> ChunkWalk<'a, S> {
         }
         Ok(())
     }
+}
+
+fn check_deadline(deadline: Instant) -> Result<(), EngineError> {
+    if Instant::now() >= deadline {
+        return Err(failed("out of time"));
+    }
+    Ok(())
 }

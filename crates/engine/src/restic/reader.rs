@@ -8,7 +8,7 @@ use super::index::LoadedIndex;
 use super::storage::Storage;
 use super::tree::{Indexed, Root};
 use super::{Connection, catch_panic, files, parse_id};
-use crate::check::{Inventory, PackSizes};
+use crate::check::{Inventory, PackSizes, StoredChunkVisitor};
 use crate::files::{CONTEXT, DirectoryVisitor, Entry, FileKind, Reader, keep_newest_entries};
 use crate::restore::source::{
     Capabilities, Chunk, ChunkVisitor, Layout, LocatedChunk, MAX_CHUNK_BYTES, PackRange, ProvenFiles, Source,
@@ -391,12 +391,17 @@ impl Inventory for Blobs<'_> {
         Ok(Entry::root(file.tree.to_hex().as_str()))
     }
 
-    fn metadata_chunks(&self, entry: &Entry) -> Result<Vec<Chunk>, EngineError> {
-        if !entry.is_directory() {
-            return Ok(Vec::new());
+    fn stored_chunks(&self, entries: &[&Entry], visit: StoredChunkVisitor<'_>) -> Result<(), EngineError> {
+        let index = self.index();
+        for entry in entries {
+            if entry.is_directory() {
+                let id = [TREE, entry.object.as_encoded_bytes()].concat().into();
+                visit(vec![Chunk { id, length: 0 }])?;
+            } else {
+                visit(chunks_of(&index.repository, entry)?)?;
+            }
         }
-        let id = [TREE, entry.object.as_encoded_bytes()].concat().into();
-        Ok(vec![Chunk { id, length: 0 }])
+        Ok(())
     }
 
     fn position(&self, chunk: &Chunk) -> Result<Option<PackRange>, EngineError> {

@@ -5,7 +5,7 @@ use crate::conformance::{Fixture, InDirectory, back_up, password};
 use crate::fidelity::noise;
 use crate::repository_ext::RepositoryExt as _;
 use holdfast_engine::restic::Restic;
-use holdfast_engine::{Engine, Repository, SnapshotInfo};
+use holdfast_engine::{DataToRead, Engine, Repository, SnapshotInfo};
 use serde_json::Value;
 use std::fs;
 use std::process::Command;
@@ -138,7 +138,7 @@ fn kopia_source_is_measured_as_if_alone() {
     source_is_measured_as_if_alone(&kopia());
 }
 
-/// Measures the only snapshot of a repository. With chunks of 128 KiB, a file and a listing have several.
+/// Checks and measures the only snapshot of a repository. With chunks of 128 KiB, a file and a listing have several.
 fn measure_every_kind_of_entry(engine: &dyn Engine, fixture: &Fixture) -> u64 {
     let source = fixture.source();
     fs::write(source.join("chunks"), noise(1, MIB)).unwrap();
@@ -149,6 +149,7 @@ fn measure_every_kind_of_entry(engine: &dyn Engine, fixture: &Fixture) -> u64 {
 
     let mut repository = engine.create(&fixture.repository(), &password()).unwrap();
     let taken = back_up(fixture, repository.as_mut(), &["only"]).remove(0);
+    repository.check_data(&taken, &[], DataToRead::All).unwrap();
     repository.measure(&[vec![&taken]], Duration::from_secs(600))[&taken.id]
 }
 

@@ -2,7 +2,7 @@
 
 use super::direct::check_outage;
 use super::{KopiaSource, chunk, object_of, pack_range, parse_id};
-use crate::check::{Inventory, PackSizes};
+use crate::check::{Inventory, PackSizes, StoredChunkVisitor};
 use crate::files::{CONTEXT, Entry, FileKind, failed};
 use crate::kopia::command::{Access, Call};
 use crate::kopia::output;
@@ -38,22 +38,26 @@ impl Inventory for KopiaSource<'_> {
         Ok(root)
     }
 
-    fn metadata_chunks(&self, entry: &Entry) -> Result<Vec<Chunk>, EngineError> {
-        let object = object_of(entry)?;
-        let metadata = match object.chunk_list() {
-            _ if entry.is_directory() => object,
-            Some(list) => list,
-            None => return Ok(Vec::new()),
-        };
+    fn has_listing(&self, entry: &Entry) -> bool {
+        output::is_directory_id(&entry.object.to_string_lossy())
+    }
 
-        // A long listing or chunk list has a chunk list itself.
-        let lists: Vec<_> = std::iter::successors(metadata.chunk_list(), ObjectId::chunk_list).collect();
-        let mut chunks = vec![chunk(*lists.last().unwrap_or(&metadata), 0)];
+    fn stored_chunks(&self, entries: &[&Entry], visit: StoredChunkVisitor<'_>) -> Result<(), EngineError> {
+        // An invalid ID names no data.
+        let objects: Vec<_> = entries.iter().flat_map(|entry| object_of(entry)).collect();
+        let content = |id: &ObjectId| chunk((*id.first_content()).into(), 0);
+        visit(objects.iter().map(content).collect())?;
+
+        // A long chunk list has a chunk list itself.
+        let lists: Vec<_> = objects
+            .iter()
+            .flat_map(|object| std::iter::successors(object.chunk_list(), ObjectId::chunk_list))
+            .collect();
         for list in self.read_metadata(&lists) {
             let parts = parse_chunk_list(&list?)?;
-            chunks.extend(parts.iter().map(|part| chunk(part.id, part.length.into())));
+            visit(parts.iter().map(|part| content(&part.id)).collect())?;
         }
-        Ok(chunks)
+        Ok(())
     }
 
     fn position(&self, chunk: &Chunk) -> Result<Option<PackRange>, EngineError> {

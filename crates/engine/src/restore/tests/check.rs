@@ -1,7 +1,7 @@
 //! Tests the walk of data checks and measurements.
 
 use super::memory::{Backup, CHUNK_BYTES, CHUNKS_PER_PACK, Event, snapshot};
-use crate::check::{Inventory, PackSizes, check_data, measure};
+use crate::check::{Inventory, PackSizes, StoredChunkVisitor, check_data, measure};
 use crate::files::{Entry, FileKind};
 use crate::source::{Chunk, PackRange, Source as _};
 use crate::{DataToRead, EngineError, ErrorClass, SnapshotInfo};
@@ -15,8 +15,11 @@ impl Inventory for &Backup {
         Ok(Entry::root(""))
     }
 
-    fn metadata_chunks(&self, _: &Entry) -> Result<Vec<Chunk>, EngineError> {
-        Ok(Vec::new())
+    fn stored_chunks(&self, entries: &[&Entry], visit: StoredChunkVisitor<'_>) -> Result<(), EngineError> {
+        let files: Vec<_> = entries.iter().copied().filter(|entry| entry.is_file()).collect();
+        self.chunks(&files)
+            .into_iter()
+            .try_for_each(|chunks| visit(chunks?))
     }
 
     fn position(&self, chunk: &Chunk) -> Result<Option<PackRange>, EngineError> {
