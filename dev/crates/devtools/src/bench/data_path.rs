@@ -59,7 +59,7 @@ pub struct Limits {
     /// The S3 requests of that rollback with each engine. Restic's limit only detects a regression.
     rollback_requests_kopia: f64,
     rollback_requests_restic: f64,
-    /// The downtime of a rollback of one small file, relative to one that restores every file.
+    /// The downtime of a rollback of one small file, relative to a download of the whole volume.
     rollback_downtime_ratio: f64,
     /// The downtime of a Kopia rollback, relative to the same rollback with Restic.
     rollback_kopia_to_restic_ratio: f64,

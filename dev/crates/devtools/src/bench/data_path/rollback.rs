@@ -58,25 +58,23 @@ pub(super) async fn deep_tree(fixtures: &Fixtures<'_>, limits: &Limits) -> Resul
     Ok(report)
 }
 
-/// Compares the downtime for one changed file with that of a full restore, which takes no safety backup.
+/// Compares the downtime for one changed file with the time that the link needs for the whole volume, which no full
+/// restore can beat.
 pub(super) async fn slow_link(fixtures: &Fixtures<'_>, limits: &Limits) -> Result<Report> {
     let cluster = Cluster::start(fixtures).await?;
+    let full = f64::from(MEBIBYTES << 20) / BYTES_PER_SECOND;
 
     let mut report = Report::default();
     for (_, engine) in ENGINES {
         let application = protect(&cluster, engine, &fill_script(MEBIBYTES, 1 << 20, 1)).await?;
         application.proxy.limit_downloads(BYTES_PER_SECOND);
 
-        // The link determines this time of about three minutes, so one run is enough.
-        let full = roll_back(&application, "rm -r [0-9]*", "--no-safety-backup").await?;
-        report.sample(format!("Full restore: {engine:?}"), "s", full);
-
         for _ in 0..fixtures.harness.runs {
-            let one_file = roll_back(&application, CHANGE_ONE_FILE, "").await?;
+            let one_file = roll_back(&application, CHANGE_ONE_FILE).await?;
             report.sample(format!("One file: {engine:?}"), "s", one_file);
             report
                 .sample(
-                    format!("One file / full restore: {engine:?}"),
+                    format!("One file / full download: {engine:?}"),
                     "x",
                     one_file / full,
                 )
@@ -102,8 +100,8 @@ impl<'a> BothEngines<'a> {
 
     /// Rolls back the script `change` with one engine right after the other, so that both see the same machine speed.
     async fn compare_downtime(&self, change: &str, limits: &Limits, report: &mut Report) -> Result<()> {
-        let kopia = roll_back(&self.kopia, change, "").await?;
-        let restic = roll_back(&self.restic, change, "").await?;
+        let kopia = roll_back(&self.kopia, change).await?;
+        let restic = roll_back(&self.restic, change).await?;
 
         report.sample("Downtime: Kopia", "s", kopia);
         report.sample("Downtime: Restic", "s", restic);
@@ -122,13 +120,13 @@ async fn protect<'a>(cluster: &'a Cluster<'_>, engine: EngineKind, fill: &str) -
 
 /// Runs the script `change`, resets the proxy's counters and rolls back. Returns the downtime in seconds. Fails if the
 /// restored files differ.
-async fn roll_back(application: &Application<'_>, change: &str, flags: &str) -> Result<f64> {
+async fn roll_back(application: &Application<'_>, change: &str) -> Result<f64> {
     application.exec(change).await?;
     application.wait_until_idle().await?;
     application.proxy.take_traffic();
 
     let downtime = application
-        .downtime(&format!("kubectl holdfast rollback {APP} --yes {flags}"))
+        .downtime(&format!("kubectl holdfast rollback {APP} --yes"))
         .await?;
     application
         .exec("md5sum -c checksums > /dev/null")
