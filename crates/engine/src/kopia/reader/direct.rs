@@ -87,7 +87,8 @@ impl Direct {
 }
 
 impl Connection {
-    /// Derives the keys once. Fails for a wrong password and for an unusual format.
+    /// The encryption keys, which the first call derives from the password. Fails if the password is wrong, or if only
+    /// kopia can read the format of the repository.
     pub(in crate::kopia) fn keys(&self) -> Result<Keys, Error> {
         let unlock = || Keys::unlock(&self.format_blob, self.password.expose());
         self.keys.get_or_init(unlock).clone()

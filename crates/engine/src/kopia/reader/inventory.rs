@@ -11,7 +11,7 @@ use crate::{EngineError, SnapshotInfo};
 use holdfast_kopia_format::{ObjectId, parse_chunk_list};
 use serde::Deserialize;
 
-/// The first letter of the packs with the contents of files.
+/// The name prefix of the pack blobs that store file contents.
 const DATA_PACK: &str = "p";
 
 /// A row of `kopia blob list`.

@@ -16,7 +16,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 use tokio::runtime::{Builder, Runtime};
 
-/// The first letter of the packs with listings, chunk lists and manifests.
+/// The name prefix of the pack blobs that store directory listings, chunk lists and manifests.
 const METADATA_PACK: char = 'q';
 
 /// The unit in which metadata is downloaded and cached.

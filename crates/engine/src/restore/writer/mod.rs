@@ -257,8 +257,8 @@ impl Writer<'_> {
         Ok(true)
     }
 
-    /// Gives a new directory its metadata before its name, because a later attempt with `skipExisting` may leave it as it
-    /// is. Returns false if the application was faster.
+    /// Sets the metadata of a new directory before it gets its final name, because a retry with `skipExisting` may skip
+    /// an existing directory. Returns false if the application has created that path first.
     fn create_directory_with_metadata(&self, parent: &Handle, step: &Step) -> io::Result<bool> {
         let temporary = self.request.temporary_name(&step.entry.name);
         mkdirat(&parent.0, &temporary, Mode::from_raw_mode(OWNER_ALL))?;

@@ -105,7 +105,7 @@ fn kopia_downloads_no_unchanged_file_with_hard_links_or_attributes() {
     assert!(getxattr(inherits, "system.posix_acl_access", &mut [0_u8; 100][..]).is_err());
 }
 
-/// Makes a backup record what it reads, as the operator does.
+/// Tags a backup with whether it reads the live volume or a copy, as the operator does.
 fn reading(read: VolumeRead, mut backup: Operation) -> Operation {
     if let Operation::Backup { items } = &mut backup {
         let mut metadata = BackupMetadata::from_tags(&items[0].tags).unwrap();
