@@ -1,6 +1,7 @@
 {{- if and .Values.backup.enabled .Values.admissionPolicies.enabled }}
 # The prune annotations mark a Snapshot as deleted by retention, which exempts it from mass-deletion protection.
 # Setting them needs the verb prune. Removing them is safe and needs no extra permission.
+# The annotation safety-backup selects other retention rules, so adding it to an existing Snapshot also needs that verb.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
@@ -21,8 +22,8 @@ spec:
       expression: >-
         has(object.metadata.annotations)
         && ['kopiur.home-operations.com/pruned-by', 'kopiur.home-operations.com/pruned-at',
-        'kopiur.home-operations.com/kept-snapshot-ids', 'kopiur.home-operations.com/prune-cause']
-        .exists(key, key in object.metadata.annotations)
+        'kopiur.home-operations.com/kept-snapshot-ids', 'kopiur.home-operations.com/prune-cause',
+        'kopiur.home-operations.com/safety-backup'].exists(key, key in object.metadata.annotations)
   variables:
     - name: annotations
       expression: object.metadata.annotations
@@ -47,5 +48,14 @@ spec:
         + ' Delete the Snapshot without them.'
         + ' Check your access with: kubectl auth can-i prune snapshots.kopiur.home-operations.com/' + variables.name
         + ' -n ' + request.namespace
+    - expression: >-
+        oldObject == null || 'kopiur.home-operations.com/safety-backup' in variables.before
+        || !('kopiur.home-operations.com/safety-backup' in variables.annotations)
+        || authorizer.group('kopiur.home-operations.com').resource('snapshots')
+        .namespace(request.namespace).name(variables.name).check('prune').allowed()
+      reason: Forbidden
+      message: >-
+        adding the annotation kopiur.home-operations.com/safety-backup to an existing Snapshot needs the verb prune,
+        because retention would prune the backup sooner. To keep a backup, set spec.pin
 {{ include "holdfast.binding" (list . "holdfast-stamp") }}
 {{- end }}

@@ -67,6 +67,7 @@ fn policies_use_the_names_of_the_source() -> Result<()> {
         names::PRUNED_BY,
         names::PRUNE_CAUSE,
         names::REPLACES_CLUSTERS,
+        names::SAFETY_BACKUP,
         names::SERVER_COMPONENT,
         names::STAGE_PREFIX,
         names::UNDELETE,

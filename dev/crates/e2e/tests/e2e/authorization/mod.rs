@@ -95,6 +95,29 @@ async fn prune_annotations_require_the_prune_verb() -> Result<()> {
     .await
 }
 
+/// Retention would prune a backup that it keeps after a loss, and the recycle bin would treat that as routine.
+#[tokio::test]
+#[ignore = "needs cluster"]
+async fn existing_backup_cannot_become_a_safety_backup() -> Result<()> {
+    with("safety", async |fixture| {
+        let editor = &fixture.editor;
+        let key = names::SAFETY_BACKUP;
+        for value in ["true", ""] {
+            let response = editor.annotate("Snapshot", NAME, key, json!(value)).await;
+            rejected("adding the annotation", response, &[key, "verb prune"])?;
+        }
+
+        let response = editor.create(snapshot("safety", json!({ key: "true" }))).await;
+        allowed("a new safety backup", response)?;
+        let response = editor
+            .annotate("Snapshot", "safety", "example.org/note", json!("x"))
+            .await;
+        allowed("editing a safety backup", response)?;
+        Ok(())
+    })
+    .await
+}
+
 #[tokio::test]
 #[ignore = "needs cluster"]
 async fn approving_and_weakening_require_the_acknowledge_verb() -> Result<()> {
