@@ -5,11 +5,19 @@
 
 use super::cron::{self, ScheduleError};
 use crate::hash::fnv1a;
-use croner::Cron;
+use croner::{Cron, CronComponent};
 use jiff::{SignedDuration, Timestamp, tz::TimeZone, tz::TimeZoneDatabase};
+use std::ops::Range;
+use std::sync::{Arc, Mutex, PoisonError};
 
 /// The longest `jitter` that a schedule may have.
 pub const MAX_JITTER: SignedDuration = SignedDuration::from_hours(24);
+
+/// The most cron times that the jitter may span, because a search visits each (`docs/design/backups.md#schedules`).
+const MAX_JITTERED_TIMES: u64 = 100;
+/// How far ahead a search looks. February 29 can be eight years away.
+const SEARCH_YEARS: u16 = 8;
+const SECONDS_PER_HOUR: u64 = 3600;
 
 /// A parsed schedule.
 ///
@@ -32,10 +40,13 @@ pub struct Timetable {
     timezone: TimeZone,
     jitter_seconds: u64,
     seed: String,
+    /// The start and the result of each earlier search. Clones share them, because a policy's targets ask for the same slots.
+    searches: Arc<Mutex<Vec<Range<Timestamp>>>>,
 }
 
 impl Timetable {
-    /// Parses a schedule. The time zone defaults to UTC. `seed` determines `H` and the jitter.
+    /// Parses a schedule. The time zone defaults to UTC. `seed` determines `H` and the jitter. A jitter that spans
+    /// more than about 100 cron times is shortened.
     ///
     /// # Errors
     /// If the cron expression or time zone is invalid, or `jitter` is outside 0 to [`MAX_JITTER`].
@@ -56,22 +67,31 @@ impl Timetable {
                 .map_err(|_| ScheduleError::TimeZone(name.to_owned()))?,
         };
 
+        let cron = cron::parse(pattern, seed)?;
         Ok(Self {
-            cron: cron::parse(pattern, seed)?,
+            jitter_seconds: bounded_jitter(&cron, jitter),
+            cron,
             pattern: pattern.to_owned(),
             timezone,
-            jitter_seconds: u64::try_from(jitter.as_secs()).unwrap_or(0),
             seed: seed.to_owned(),
+            searches: Arc::default(),
         })
     }
 
     /// The first slot after `after`.
     ///
     /// # Errors
-    /// [`ScheduleError::Never`] when there is none.
+    /// [`ScheduleError::Never`] when there is none in the next eight years.
     pub fn next_after(&self, after: Timestamp) -> Result<Timestamp, ScheduleError> {
-        self.find_next(after)
-            .ok_or_else(|| ScheduleError::Never(self.pattern.clone()))
+        let mut searches = self.searches.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(search) = searches.iter().find(|search| search.contains(&after)) {
+            return Ok(search.end);
+        }
+
+        let never = || ScheduleError::Never(self.pattern.clone());
+        let slot = self.find_next(after).ok_or_else(never)?;
+        searches.push(after..slot);
+        Ok(slot)
     }
 
     fn find_next(&self, after: Timestamp) -> Option<Timestamp> {
@@ -82,10 +102,11 @@ impl Timetable {
             .ok()?
             .to_zoned(self.timezone.clone());
 
+        let cron = self.cron_from(moment.year())?;
         let mut earliest: Option<Timestamp> = None;
         loop {
             let inclusive = false;
-            moment = match self.cron.find_next_occurrence(&moment, inclusive) {
+            moment = match cron.find_next_occurrence(&moment, inclusive) {
                 Ok(moment) => moment,
                 // The pattern has no later match.
                 Err(_) => return earliest,
@@ -105,6 +126,17 @@ impl Timetable {
         }
     }
 
+    /// The cron expression, limited to the years of one search. The library would otherwise search until the year 5000.
+    fn cron_from(&self, year: i16) -> Option<Cron> {
+        let first = u16::try_from(year).ok()?;
+        let mut years = CronComponent::new(first, first + SEARCH_YEARS, 0, 0);
+        years.parse("*").ok()?;
+
+        let mut cron = self.cron.clone();
+        cron.pattern.years = years;
+        Some(cron)
+    }
+
     /// Whole seconds in `[0, jitter)`.
     fn offset(&self, at: Timestamp) -> SignedDuration {
         if self.jitter_seconds == 0 {
@@ -113,4 +145,16 @@ impl Timetable {
         let drawn = fnv1a(self.seed.bytes().chain(at.as_second().to_le_bytes())) % self.jitter_seconds;
         SignedDuration::from_secs(i64::try_from(drawn).unwrap_or(0))
     }
+}
+
+/// The jitter in seconds, shortened to the time in which `cron` matches [`MAX_JITTERED_TIMES`] times.
+fn bounded_jitter(cron: &Cron, jitter: SignedDuration) -> u64 {
+    let seconds = jitter.as_secs().unsigned_abs();
+    let per_hour = cron.pattern.minutes.values().len() as u64;
+    let per_day = per_hour * cron.pattern.hours.values().len() as u64;
+    if per_day <= MAX_JITTERED_TIMES {
+        return seconds;
+    }
+
+    seconds.min(MAX_JITTERED_TIMES * SECONDS_PER_HOUR / per_hour)
 }

@@ -234,6 +234,34 @@ fn jitter_longer_than_interval_loses_no_slots() {
 }
 
 #[test]
+fn jitter_is_shortened_only_if_it_spans_more_than_a_hundred_runs() {
+    let runs = |cron, minutes: i64| slots(&timetable(cron, None, minutes * 60), "2026-01-01T00:00:00Z", 20);
+
+    assert_eq!(runs("* * * * *", 1440), runs("* * * * *", 100));
+    for (cron, minutes) in [
+        ("* * * * *", 100),
+        ("*/5 * * * *", 500),
+        ("*/15 * * * *", 1440),
+        ("0,1 3 * * *", 1440),
+    ] {
+        assert_ne!(runs(cron, minutes), runs(cron, minutes - 1), "{cron}");
+    }
+}
+
+#[test]
+fn search_reaches_the_next_leap_day_and_no_further() {
+    let leap_day = timetable("0 0 29 2 *", None, 0);
+    assert_eq!(
+        slots(&leap_day, "2096-03-01T00:00:00Z", 1),
+        ["2104-02-29T00:00:00Z"]
+    );
+
+    // February next has five Mondays in 2044.
+    let fifth_monday = timetable("0 0 * 2 1#5", None, 0);
+    assert!(fifth_monday.next_after(at("2026-01-01T00:00:00Z")).is_err());
+}
+
+#[test]
 fn first_reconcile_only_records_next_slot() {
     let plan = daily(
         &ScheduleFacts {
@@ -554,10 +582,10 @@ proptest! {
         for _ in 0..20 {
             let slot = two_hourly.next_after(after).unwrap();
             prop_assert!(slot > after && slot.duration_since(after).as_hours() <= 6);
-            prop_assert_eq!(slot, two.next_after(after).unwrap());
             // From anywhere before it, the next slot is never later than this one.
             let between = after + (slot.duration_since(after) / 2);
             prop_assert_eq!(two.next_after(between).unwrap(), slot);
+            prop_assert_eq!(slot, two.next_after(after).unwrap());
             after = slot;
         }
     }
