@@ -125,7 +125,7 @@
       severity: warning
     annotations:
       summary: Scheduled backups of PVC {{ $labels.namespace }}/{{ $labels.pvc }} have stopped
-      description: A PVC that is in use has had no schedule or policy for 15 minutes, or suspended backups for a week, or a workload has moved to an unprotected PVC.
+      description: A PVC that is in use has had no valid schedule or no policy for 15 minutes, or suspended backups for a week, or a workload has moved to an unprotected PVC.
       runbook_url: docs/runbooks/backups-stopped.md
   - alert: RestoreIncomplete
     expr: max by (namespace, pvc) (kopiur_pvc_problem{reason="RestoreIncomplete"})

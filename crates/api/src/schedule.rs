@@ -1,6 +1,9 @@
 //! The SnapshotSchedule resource, which creates Snapshots on a cron schedule.
 
+use crate::conditions::{self, HasConditions as _, STALLED};
 use crate::shared::{CascadePolicy, LabelSelector, LocalRef, PolicyRef};
+use holdfast_core::health::stopped::Cause;
+use holdfast_core::reasons::Reason;
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::CustomResource;
@@ -139,4 +142,17 @@ pub struct Slot {
     pub jitter: Option<String>,
     /// Snapshot created for this run.
     pub snapshot_ref: Option<LocalRef>,
+}
+
+impl SnapshotSchedule {
+    /// Why the schedule starts no backups, or `None` if it runs (`docs/design/health.md#stopped-backups`).
+    #[must_use]
+    pub fn stop_cause(&self) -> Option<Cause> {
+        if self.spec.schedule.suspend {
+            return Some(Cause::Suspended);
+        }
+
+        let stalled = conditions::get(self.conditions(), STALLED)?;
+        (stalled.reason == Reason::InvalidSchedule).then_some(Cause::InvalidSchedule)
+    }
 }

@@ -3,8 +3,6 @@
 
 use holdfast_core::schedule::{ScheduleError, Timetable};
 use jiff::SignedDuration;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1 as meta;
-use kube::core::{Selector, SelectorExt};
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize};
 use serde_with::skip_serializing_none;
@@ -300,29 +298,15 @@ pub enum LabelOperator {
     Unknown,
 }
 
-impl LabelOperator {
-    fn as_str(self) -> &'static str {
-        match self {
-            Self::In => "In",
-            Self::NotIn => "NotIn",
-            Self::Exists => "Exists",
-            Self::DoesNotExist => "DoesNotExist",
-            Self::Unknown => "Unknown",
-        }
-    }
-}
-
 impl LabelRequirement {
-    fn to_kubernetes(&self) -> meta::LabelSelectorRequirement {
-        let Self {
-            key,
-            operator,
-            values,
-        } = self.clone();
-        meta::LabelSelectorRequirement {
-            key,
-            operator: operator.as_str().to_owned(),
-            values: Some(values),
+    fn is_met_by(&self, labels: &BTreeMap<String, String>) -> bool {
+        let value = labels.get(&self.key);
+        match self.operator {
+            LabelOperator::In => value.is_some_and(|value| self.values.contains(value)),
+            LabelOperator::NotIn => value.is_none_or(|value| !self.values.contains(value)),
+            LabelOperator::Exists => value.is_some(),
+            LabelOperator::DoesNotExist => value.is_none(),
+            LabelOperator::Unknown => false,
         }
     }
 }
@@ -335,17 +319,12 @@ impl LabelSelector {
             match_labels,
             match_expressions,
         } = self;
-        let selector = meta::LabelSelector {
-            match_labels: Some(match_labels.clone()),
-            match_expressions: Some(
-                match_expressions
-                    .iter()
-                    .map(LabelRequirement::to_kubernetes)
-                    .collect(),
-            ),
-        };
 
-        Selector::try_from(selector).is_ok_and(|selector| selector.matches(labels))
+        // A conversion to the `Selector` of kube-rs would copy up to 2,048 values for each object.
+        match_labels
+            .iter()
+            .all(|(key, value)| labels.get(key) == Some(value))
+            && match_expressions.iter().all(|rule| rule.is_met_by(labels))
     }
 }
 

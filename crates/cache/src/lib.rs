@@ -297,11 +297,7 @@ impl Cache {
     #[must_use]
     pub fn selected_pvcs(&self, policy: &SnapshotPolicy, limit: usize) -> Vec<SelectedPvc> {
         let state = self.read();
-        let names = state
-            .selection
-            .matching(&ObjectKey::of(policy))
-            .into_iter()
-            .flatten();
+        let names = state.selection.matching(&ObjectKey::of(policy));
         names
             .filter_map(|pvc| {
                 Some(SelectedPvc {

@@ -4,7 +4,7 @@
 
 use crate::keys::ObjectKey;
 use holdfast_api::SnapshotPolicy;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// The labels of a PVC.
@@ -20,8 +20,8 @@ pub(crate) fn named(policy: &SnapshotPolicy) -> impl Iterator<Item = ObjectKey> 
 /// A policy that has a selector.
 struct Selection {
     policy: Arc<SnapshotPolicy>,
-    /// The names of the matching PVCs.
-    matching: BTreeSet<String>,
+    /// The names of the matching PVCs, each with the index of the source that selects it.
+    matching: BTreeMap<String, usize>,
 }
 
 #[derive(Default)]
@@ -45,8 +45,7 @@ impl Index {
     /// Stores or removes a PVC, and returns the policies that now treat it differently.
     pub(crate) fn set_pvc(&mut self, key: &ObjectKey, labels: Option<Labels>) -> Vec<ObjectKey> {
         let mut changed = Vec::new();
-        let old = self.pvcs.get(key);
-        if old == labels.as_ref() {
+        if self.pvcs.get(key) == labels.as_ref() {
             return changed;
         }
 
@@ -54,13 +53,11 @@ impl Index {
         for (policy_key, Selection { policy, matching }) in
             from.take_while(|(policy_key, _)| policy_key.namespace == key.namespace)
         {
-            let before = old.and_then(|labels| policy.spec.selector_of(labels));
             let after = labels.as_ref().and_then(|labels| policy.spec.selector_of(labels));
-            if after.is_some() {
-                matching.insert(key.name.clone());
-            } else {
-                matching.remove(&key.name);
-            }
+            let before = match after {
+                Some(index) => matching.insert(key.name.clone(), index),
+                None => matching.remove(&key.name),
+            };
             if before != after {
                 changed.push(policy_key.clone());
             }
@@ -86,8 +83,7 @@ impl Index {
                 .pvcs
                 .range(ObjectKey::new(&key.namespace, "")..)
                 .take_while(|(pvc, _)| pvc.namespace == key.namespace)
-                .filter(|(_, labels)| policy.spec.selector_of(labels).is_some())
-                .map(|(pvc, _)| pvc.name.clone())
+                .filter_map(|(pvc, labels)| Some((pvc.name.clone(), policy.spec.selector_of(labels)?)))
                 .collect(),
         };
         let policy = Arc::clone(policy);
@@ -102,12 +98,18 @@ impl Index {
     pub(crate) fn selecting<'a>(&'a self, pvc: &'a ObjectKey) -> impl Iterator<Item = &'a ObjectKey> {
         let from = self.policies.range(ObjectKey::new(&pvc.namespace, "")..);
         from.take_while(|(key, _)| key.namespace == pvc.namespace)
-            .filter(|(_, selection)| selection.matching.contains(&pvc.name))
+            .filter(|(_, selection)| selection.matching.contains_key(&pvc.name))
             .map(|(key, _)| key)
     }
 
     /// The index of the source that selects the PVC.
     pub(crate) fn selector_of(&self, policy: &SnapshotPolicy, pvc: &str) -> Option<usize> {
+        if let Some(cached) = self.policies.get(&ObjectKey::of(policy))
+            && std::ptr::eq(Arc::as_ptr(&cached.policy), policy)
+        {
+            return cached.matching.get(pvc).copied();
+        }
+
         let namespace = policy.metadata.namespace.as_deref().unwrap_or_default();
         policy
             .spec
@@ -115,7 +117,8 @@ impl Index {
     }
 
     /// The names of the PVCs that the cached version of a policy matches, in order.
-    pub(crate) fn matching(&self, policy: &ObjectKey) -> Option<&BTreeSet<String>> {
-        self.policies.get(policy).map(|selection| &selection.matching)
+    pub(crate) fn matching(&self, policy: &ObjectKey) -> impl Iterator<Item = &String> + use<'_> {
+        let selection = self.policies.get(policy).into_iter();
+        selection.flat_map(|selection| selection.matching.keys())
     }
 }

@@ -14,7 +14,7 @@ use crate::cache::keys::{self, ObjectKey, RepositoryKey};
 use crate::cache::retention::is_policy_managed;
 use crate::cache::views::{RepositoryView, SnapshotView};
 use crate::cache::{Cache, Term};
-use crate::targets;
+use crate::targets::{self, Target};
 use holdfast_api::SnapshotPolicy;
 use holdfast_api::approval::Approval;
 use holdfast_api::policy::{PolicyIdentity, ResolvedIdentity};
@@ -163,7 +163,24 @@ fn repository_key(key: &ObjectKey, policy: &SnapshotPolicy) -> Option<Repository
 /// # Errors
 /// Fails if the specs yield no valid identity and the policy has no earlier one, or if another policy uses the identity.
 pub fn of(cache: &Cache, key: &ObjectKey, policy: &SnapshotPolicy) -> Result<Resolved, IdentityError> {
-    let repository = repository_key(key, policy);
+    resolve(cache, key, policy, repository_key(key, policy), path(policy))
+}
+
+/// Like [`of`] for [`Target::reduced`], but does not copy the policy.
+///
+/// # Errors
+/// As for [`of`].
+pub fn of_target(cache: &Cache, key: &ObjectKey, target: &Target) -> Result<Resolved, IdentityError> {
+    resolve(cache, key, &target.policy, target.repository_key(), target.path())
+}
+
+fn resolve(
+    cache: &Cache,
+    key: &ObjectKey,
+    policy: &SnapshotPolicy,
+    repository: Option<RepositoryKey>,
+    source_path: Option<String>,
+) -> Result<Resolved, IdentityError> {
     let view = repository.as_ref().and_then(|key| cache.repository(key));
     let view = view.as_deref();
 
@@ -182,7 +199,7 @@ pub fn of(cache: &Cache, key: &ObjectKey, policy: &SnapshotPolicy) -> Result<Res
     let wanted = Recorded {
         named: in_force.named().clone(),
         unique_id: view.and_then(RepositoryView::unique_id).cloned(),
-        source_path: path(policy),
+        source_path,
     };
     // A namespace that may not use the repository must not learn which identities other policies have.
     if let Some(repository) = &repository
@@ -535,14 +552,18 @@ pub fn source_of(named: &SourceIdentity, policy: &SnapshotPolicy) -> SourceId {
 /// The source that a policy requests, even if another policy uses it: in that case neither may adopt its snapshots.
 /// `None` if the policy has no PVC or no valid identity.
 #[must_use]
-pub fn source(cache: &Cache, key: &ObjectKey, policy: &SnapshotPolicy) -> Option<SourceId> {
-    path(policy)?;
-    let named = match of(cache, key, policy) {
+pub fn source(cache: &Cache, key: &ObjectKey, target: &Target) -> Option<SourceId> {
+    let path = target.path()?;
+    let SourceIdentity { username, hostname } = match of_target(cache, key, target) {
         Ok(resolved) => resolved.in_force.named().clone(),
         Err(IdentityError::Taken { by: _, named }) => named,
         Err(IdentityError::Invalid(_)) => return None,
     };
-    Some(source_of(&named, policy))
+    Some(SourceId {
+        username,
+        hostname,
+        path,
+    })
 }
 
 /// Whether the policy backs up `wanted`. `if_invalid` answers for a target that has no valid identity.
@@ -560,7 +581,7 @@ pub fn backs_up(
         None => targets::of(cache, policy),
     };
 
-    candidates.iter().any(|target| {
-        source(cache, &key, &target.reduced()).map_or_else(if_invalid, |resolved| resolved == *wanted)
-    })
+    candidates
+        .iter()
+        .any(|target| source(cache, &key, target).map_or_else(if_invalid, |resolved| resolved == *wanted))
 }

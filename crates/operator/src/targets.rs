@@ -222,6 +222,15 @@ impl Target {
         Arc::new(copy)
     }
 
+    /// The source path that the target's backups record; `None` without a PVC.
+    #[must_use]
+    pub fn path(&self) -> Option<String> {
+        match &self.pvc {
+            Some(pvc) => self.source().for_pvc(self.namespace(), &pvc.name).path(),
+            None => self.source().path(),
+        }
+    }
+
     fn source(&self) -> &PolicySource {
         &self.policy.spec.sources[self.source_index]
     }

@@ -4,6 +4,7 @@
 //! (`oldSelf`) are left to the API server.
 
 use super::Violation;
+use holdfast_core::hash::hex_digest;
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kube::core::cel::{self, CompiledSchema, ErrorKind};
 use parking_lot::Mutex;
@@ -11,7 +12,7 @@ use serde::Serialize;
 use serde_json::Value;
 use std::collections::HashMap;
 
-/// Total size in bytes of the serialized specs at which a kind's result cache is cleared.
+/// Total size in bytes of the keys and messages at which a kind's result cache is cleared.
 const CACHE_BYTES: usize = 2 << 20;
 /// Stack size in bytes of the thread that compiles and evaluates CEL rules.
 const STACK_BYTES: usize = 16 << 20;
@@ -32,7 +33,7 @@ pub(super) struct SpecSchema {
     cache: Mutex<ResultCache>,
 }
 
-/// Results by serialized spec, so that reconciling an unchanged object evaluates no CEL.
+/// Results by the SHA-256 digest of the spec, so that reconciling an unchanged object evaluates no CEL, however large it is.
 #[derive(Default)]
 struct ResultCache {
     results: HashMap<String, Vec<Violation>>,
@@ -52,7 +53,7 @@ impl SpecSchema {
     }
 
     pub(super) fn check(&self, spec: &impl Serialize) -> Vec<Violation> {
-        let key = serde_json::to_string(spec).expect("a spec serializes");
+        let key = hex_digest(serde_json::to_vec(spec).expect("a spec serializes"), 32);
         if let Some(violations) = self.cache.lock().results.get(&key) {
             return violations.clone();
         }
@@ -63,7 +64,7 @@ impl SpecSchema {
         if cache.bytes >= CACHE_BYTES {
             *cache = ResultCache::default();
         }
-        cache.bytes += key.len();
+        cache.bytes += key.len() + violations.iter().map(|v| v.0.len()).sum::<usize>();
         cache.results.insert(key, violations.clone());
         violations
     }

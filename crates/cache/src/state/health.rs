@@ -68,7 +68,7 @@ impl State {
     /// The PVCs of this version of a policy may pass to or from another policy or a repository.
     pub(super) fn sources_changed(&mut self, policy: &SnapshotPolicy, dirty: &mut BTreeSet<Dirty>) {
         let key = ObjectKey::of(policy);
-        let selected = self.selection.matching(&key).into_iter().flatten();
+        let selected = self.selection.matching(&key);
         let selected = selected.map(|name| ObjectKey::new(&key.namespace, name));
         for pvc in selection::named(policy).chain(selected).collect::<Vec<_>>() {
             self.pvc_health_changed(&pvc, dirty);
@@ -141,5 +141,5 @@ fn restore_outcome(restore: &Restore) -> Option<impl PartialEq + use<>> {
 fn schedule_times(schedule: &SnapshotSchedule) -> impl PartialEq + use<> {
     let status = schedule.status.as_ref();
     let times = status.map(|status| (status.next_schedule.clone(), status.active_since));
-    (schedule.metadata.generation, times)
+    (schedule.metadata.generation, times, schedule.stop_cause())
 }

@@ -204,9 +204,10 @@ impl State {
     }
 }
 
-/// The health that a policy's schedules depend on. Their `Ready` condition presents the summary, and a run waits
+/// The health that a policy's schedules depend on. Their `Ready` condition presents the problems, and a run waits
 /// while all PVCs are retired.
-fn seen_by_schedules(policy: &SnapshotPolicy) -> Option<impl PartialEq + use<>> {
+fn seen_by_schedules(policy: &SnapshotPolicy) -> Option<impl PartialEq + use<'_>> {
     let health = policy.status.as_ref()?.health.as_ref()?;
-    Some((health.summary.clone(), health.pvcs.iter().all(|pvc| pvc.retired)))
+    let pvcs = health.pvcs.iter().map(|pvc| (&pvc.problems, pvc.retired));
+    Some(pvcs.collect::<Vec<_>>())
 }

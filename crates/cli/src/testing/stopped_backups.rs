@@ -70,6 +70,33 @@ async fn deleted_schedule_or_policy_is_one_error_whose_remedy_brings_back_the_se
 }
 
 #[tokio::test(start_paused = true)]
+async fn invalid_schedule_stops_the_backups_of_its_pvcs_until_it_is_corrected() {
+    for (field, invalid, valid) in [
+        ("timezone", "Europe/Berln", "Europe/Berlin"),
+        ("cron", "0 0 30 2 *", CRON),
+    ] {
+        let env = protected().await;
+        let summary = || env.get(POLICY)["status"]["health"]["summary"].clone();
+        env.advance("2m").await;
+
+        env.put(SCHEDULE, json!({ "spec": { "schedule": { field: invalid } } }));
+        env.settle().await;
+        env.advance("30m").await;
+        assert_eq!(summary(), "BackupsStopped+1", "{invalid}");
+        assert!(env.metrics().contains(r#"reason="BackupsStopped",level="error""#));
+        assert_eq!(env.findings("").await, ["Error InvalidSchedule"]);
+        let status = env.run("status").await;
+        assert!(!status.to_string().contains("Healthy"), "{status}");
+
+        env.put(SCHEDULE, json!({ "spec": { "schedule": { field: valid } } }));
+        env.settle().await;
+        env.advance("3m").await;
+        assert_eq!(summary(), "Healthy", "{valid}");
+        assert_eq!(env.findings("").await, [""; 0]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn protect_fails_while_the_status_of_a_returned_policy_is_stale() {
     const PROTECT: &str = "protect deployment/wiki --yes --wait=false";
     let env = protected().await;

@@ -107,7 +107,7 @@ pub struct Success {
 }
 
 /// A schedule that is not suspended.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Schedule {
     /// The cron expression, time zone and jitter in the spec, which identify the schedule across re-creations.
     pub times: String,
@@ -222,6 +222,9 @@ impl Problem {
             }
             (Kind::Stopped, Some(Reason::NoSchedule)) => {
                 format!("Backups of PVC {pvc} stopped at {since:.0}. Its policy no longer has a schedule.")
+            }
+            (Kind::Stopped, Some(Reason::InvalidSchedule)) => {
+                format!("Backups of PVC {pvc} stopped at {since:.0}. Its schedule is invalid.")
             }
             (Kind::Stopped, _) => {
                 format!("Backups of PVC {pvc} stopped at {since:.0}. It no longer has a policy.")

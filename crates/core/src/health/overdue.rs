@@ -29,9 +29,11 @@ pub(super) fn check(health: &mut Health, volume: &Volume, protection: &Protectio
             continue;
         };
 
-        let first_run = schedule.timetable.next_after(clock.since);
+        // Only a deadline that has passed is reported, so the others need no search.
+        let first_run = || schedule.timetable.next_after(clock.since);
         deadlines.push(Evidence {
-            is_schedule_replaced: first_run.is_ok_and(|run| run <= schedule.created_at),
+            is_schedule_replaced: clock.overdue_at <= now
+                && first_run().is_ok_and(|run| run <= schedule.created_at),
             ..Evidence::since(clock.overdue_at)
         });
         health.clocks.insert(schedule.times.clone(), clock);

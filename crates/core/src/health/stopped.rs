@@ -15,6 +15,7 @@ crate::causes! {
     Cause {
         NoPolicy => PvcNotProtected,
         NoSchedule => NoSchedule,
+        InvalidSchedule => InvalidSchedule,
         Suspended => Suspended,
     }
 }
@@ -39,7 +40,7 @@ impl Stop {
     #[must_use]
     pub fn error_at(self) -> Timestamp {
         match self.cause {
-            Cause::NoPolicy | Cause::NoSchedule => after(self.since, MAX_ABSENCE),
+            Cause::NoPolicy | Cause::NoSchedule | Cause::InvalidSchedule => after(self.since, MAX_ABSENCE),
             Cause::Suspended => after(self.since, MAX_SUSPENSION),
         }
     }

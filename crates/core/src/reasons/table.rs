@@ -192,7 +192,7 @@ reasons! {
         NoBackup: Error, NewBackup, "All backups of a PVC were deleted, or the PVC has none after a day and no SnapshotSchedule runs its policy. Undelete any backups that you need before you take a new one.";
         BackupBlocked: Error, CHECK_BACKUPS, "The backups of a PVC cannot start. The problem's `cause` names the obstacle, such as `QuotaExceeded`.";
         BackupFailed: Error, CHECK_BACKUPS, "The last backup failed. A schedule continues, and stays `Ready`.";
-        BackupsStopped: Error, Run(&["kubectl holdfast protect --all -n {namespace}"]), "A PVC that had scheduled backups has had no schedule or policy for 15 minutes, or its backups have been suspended for a week. This is a warning until then, and while no workload uses the PVC.";
+        BackupsStopped: Error, Run(&["kubectl holdfast protect --all -n {namespace}"]), "A PVC that had scheduled backups has had no valid schedule or no policy for 15 minutes, or its backups have been suspended for a week. This is a warning until then, and while no workload uses the PVC.";
         BackupsOverdue: Error, CHECK_BACKUPS, "A PVC has had no successful backup for two scheduled runs and 15 minutes. Check its latest Snapshot.";
     }
     "Backups" {

@@ -70,7 +70,7 @@ pub fn adopters(cache: &Cache, repository: &RepositoryView) -> Vec<AdoptingPolic
         .filter_map(|target| {
             let policy = Arc::clone(&target.policy);
             let key = ObjectKey::of(policy.as_ref());
-            let source = crate::identity::source(cache, &key, &target.reduced())?;
+            let source = crate::identity::source(cache, &key, &target)?;
             Some(AdoptingPolicy {
                 source,
                 snapshots: cache.snapshots_of_policy(&key),

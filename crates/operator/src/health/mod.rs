@@ -17,7 +17,7 @@ mod pvc;
 mod repository;
 mod stopped;
 
-pub use policy::{Evaluated, of_targets, reconcile as reconcile_policy};
+pub use policy::{Evaluated, reconcile as reconcile_policy};
 pub use pvc::reconcile as reconcile_pvc;
 pub use repository::{Tracker, reconcile as reconcile_repository};
 pub use stopped::WorkloadListing;

@@ -12,7 +12,7 @@ use crate::targets::{self, Target};
 use holdfast_api::health::{PolicyHealth, PvcHealth, RecordedMount};
 use holdfast_api::listing::Listing;
 use holdfast_api::{SnapshotPolicy, diff};
-use holdfast_core::health::{Backup, Facts, Health, Kind, evaluate};
+use holdfast_core::health::{Backup, Facts, Health, Kind, Schedule, evaluate};
 use holdfast_core::reasons::Reason;
 use holdfast_runtime::queue::Next;
 use holdfast_runtime::read;
@@ -145,23 +145,24 @@ fn previous_entry<'a>(policy: &'a SnapshotPolicy, pvc: &str, repository: &str) -
 }
 
 /// Evaluates each PVC that the policy names or selects, in each of its repositories. `snapshots` are the policy's.
-#[must_use]
-pub fn of_targets(
+fn of_targets(
     ctx: &Context,
     policy: &Arc<SnapshotPolicy>,
     snapshots: &[Arc<SnapshotView>],
     now: Timestamp,
 ) -> Vec<Evaluated> {
+    let schedules = protection::schedules(&ctx.cache, policy);
     let all = targets::of(&ctx.cache, policy);
     let valid = all.iter().filter(|target| !target.pvc_name().is_empty());
     valid
-        .filter_map(|target| of_target(ctx, target, snapshots, now))
+        .filter_map(|target| of_target(ctx, target, &schedules, snapshots, now))
         .collect()
 }
 
 fn of_target(
     ctx: &Context,
     target: &Target,
+    schedules: &[Schedule],
     snapshots: &[Arc<SnapshotView>],
     now: Timestamp,
 ) -> Option<Evaluated> {
@@ -199,6 +200,7 @@ fn of_target(
     let attempts: Vec<_> = attempts.cloned().collect();
     let mut protection = protection::observe(cache, target, repository.as_deref(), &attempts, now);
     protection::add_earlier_results(&mut protection, &facts, &attempts, previous);
+    protection.schedules = schedules.to_vec();
     protection.clocks = clocks::read(
         cache,
         policy,

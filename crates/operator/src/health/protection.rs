@@ -17,7 +17,8 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::ResourceExt as _;
 use std::sync::Arc;
 
-/// The facts about one target of a policy. `attempts` are the target's Snapshots without safety backups.
+/// The facts about one target of a policy, except its schedules and clocks. `attempts` are the target's Snapshots
+/// without safety backups.
 pub fn observe(
     cache: &Cache,
     target: &Target,
@@ -30,11 +31,6 @@ pub fn observe(
     let mut protection = Protection {
         since: covered_since(cache, target, attempts, now),
         is_suspended: policy.spec.suspend || repository.is_some_and(|view| view.spec.suspend),
-        schedules: cache
-            .schedules_of(policy)
-            .iter()
-            .filter_map(|view| schedule(view, policy))
-            .collect(),
         damage: damage(target, repository),
         failed_test: failed_test(cache, policy),
         ..Protection::default()
@@ -188,10 +184,16 @@ fn obstacle(list: &[Condition], kind: &conditions::Type) -> Option<Evidence> {
     })
 }
 
+/// The schedules that run the policy.
+pub fn schedules(cache: &Cache, policy: &SnapshotPolicy) -> Vec<Schedule> {
+    let all = cache.schedules_of(policy);
+    all.iter().filter_map(|view| schedule(view, policy)).collect()
+}
+
 /// The status has the time zone and jitter that the schedule inherits from its repository.
 fn schedule(schedule: &SnapshotSchedule, policy: &SnapshotPolicy) -> Option<Schedule> {
     let times = &schedule.spec.schedule;
-    if times.suspend {
+    if schedule.stop_cause().is_some() {
         return None;
     }
 

@@ -1,4 +1,4 @@
-//! Adds the problem `BackupsStopped` to the health of a PVC whose schedule or policy is gone or suspended
+//! Adds the problem `BackupsStopped` to the health of a PVC whose schedule or policy is gone, suspended or invalid
 //! (`docs/design/health.md#stopped-backups`).
 
 use super::clocks;
@@ -86,7 +86,7 @@ fn runs_on_schedule(cache: &Cache, policy: &SnapshotPolicy) -> bool {
         && cache
             .schedules_of(policy)
             .iter()
-            .any(|schedule| !schedule.spec.schedule.suspend)
+            .any(|schedule| schedule.stop_cause().is_none())
 }
 
 /// Why the policy takes no scheduled backups of the entry's PVC. `None` if it does, or has only ever run on request.
@@ -100,8 +100,13 @@ fn cause(cache: &Cache, policy: &SnapshotPolicy, key: &ObjectKey, entry: &PvcHea
                 .repository(&repository)
                 .is_some_and(|view| view.spec.suspend)
         });
-    if !cache.schedules_of(policy).is_empty() {
-        return (is_suspended || !runs_on_schedule(cache, policy)).then_some(Cause::Suspended);
+    let schedules = cache.schedules_of(policy);
+    if !schedules.is_empty() {
+        if is_suspended || policy.spec.suspend {
+            return Some(Cause::Suspended);
+        }
+        // A schedule that runs sorts first, and an invalid one before a suspended one.
+        return schedules.iter().map(|schedule| schedule.stop_cause()).min()?;
     }
 
     let had_scheduled_backups = entry.last_good_backup.is_some()
@@ -160,7 +165,7 @@ impl<'a> Checker<'a> {
 
         let unscheduled_since = match cause {
             Cause::NoSchedule => clocks::unscheduled_since(&entry.overdue_clocks),
-            Cause::NoPolicy | Cause::Suspended => None,
+            Cause::NoPolicy | Cause::InvalidSchedule | Cause::Suspended => None,
         };
         let since = published_stop(policy, &entry.repository)
             .or(unscheduled_since)

@@ -134,7 +134,7 @@ pub async fn request_scan(
             continue;
         };
 
-        let source = source(&ctx.cache, key, &target.reduced());
+        let source = source(&ctx.cache, key, &target);
         let action = decide(policy, source.as_ref(), repository);
         if matches!(action, Action::Scan(_)) {
             to_scan.insert(&repository.key, repository);

@@ -60,7 +60,7 @@ impl TargetFacts {
     fn observe(cache: &Cache, key: &ObjectKey, target: Target) -> Self {
         let view = target.repository_key().and_then(|key| cache.repository(&key));
         Self {
-            identity: identity::of(cache, key, &target.reduced()),
+            identity: identity::of_target(cache, key, &target),
             repository_exists: view.is_some(),
             namespace_excluded: target
                 .repository_key()

@@ -36,14 +36,9 @@ pub async fn apply(
         Box::pin(retries::end_overtaken(ctx, member, now)).await?;
     }
 
-    let rechecks = observed
-        .health
-        .iter()
-        .filter_map(|target| target.health.recheck_at);
-    let wake_at = rechecks.chain(plan.wake_at).min();
     let Some(slot) = plan.run else {
         report(ctx, observed, &plan, now).await?;
-        return Ok(requeue(wake_at, now));
+        return Ok(requeue(plan.wake_at, now));
     };
 
     if observed.facts.recorded_slot != Some(slot) {
@@ -82,7 +77,7 @@ pub async fn apply(
 
     report(ctx, observed, &plan, now).await?;
     report_skipped(ctx, observed, &plan, slot).await;
-    Ok(requeue(wake_at, now))
+    Ok(requeue(plan.wake_at, now))
 }
 
 /// Publishes an event for the policies that this run skipped.

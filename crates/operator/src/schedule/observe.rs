@@ -6,15 +6,14 @@ use crate::cache::Term;
 use crate::cache::keys::ObjectKey;
 use crate::cache::views::SnapshotView;
 use crate::context::Context;
-use crate::health::{self, Evaluated};
 use crate::targets::scheduled_name;
 use crate::targets::{self, Target};
+use holdfast_api::health::PvcHealth;
 use holdfast_api::schedule::{ConcurrencyPolicy, ScheduleTimes, Slot, SnapshotScheduleSpec};
 use holdfast_api::snapshot::SnapshotPhase;
 use holdfast_api::{SnapshotPolicy, SnapshotSchedule};
 use holdfast_core::schedule::{Concurrency, Runs, ScheduleFacts, Timetable};
 use jiff::{SignedDuration, Timestamp};
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// A SnapshotSchedule with its policies and Snapshots, and the decision inputs derived from them.
@@ -28,8 +27,8 @@ pub struct ObservedSchedule {
     pub has_ready_policy: bool,
     /// The Snapshots that the schedule owns.
     pub children: Vec<Arc<SnapshotView>>,
-    /// The health of the PVCs of the schedule's policies.
-    pub health: Vec<Evaluated>,
+    /// The health that the schedule's policies have published for their targets.
+    pub health: Vec<PvcHealth>,
     /// The effective time zone and jitter.
     pub effective: Effective,
     /// The run times, or a validation message.
@@ -50,31 +49,11 @@ pub struct ScheduledPolicy {
 pub fn observe(ctx: &Context, key: &ObjectKey, schedule: Arc<SnapshotSchedule>) -> ObservedSchedule {
     let uid = schedule.metadata.uid.clone().unwrap_or_default();
     let policies = policies(ctx, key, &schedule);
-
-    // Most Snapshots belong to both the schedule and a policy, and a single lookup decodes them once.
-    let terms = policies
-        .iter()
-        .map(|policy| Term::Policy(ObjectKey::of(&**policy)));
-    let mut children: Vec<Arc<SnapshotView>> = Vec::new();
-    let mut by_policy: BTreeMap<Option<ObjectKey>, Vec<Arc<SnapshotView>>> = BTreeMap::new();
-    for view in ctx.cache.snapshots_with(terms.chain([Term::Schedule(&uid)])) {
-        if view.schedule_owner().is_some_and(|owner| owner.uid == uid) {
-            children.push(Arc::clone(&view));
-        }
-        by_policy.entry(view.policy()).or_default().push(view);
-    }
+    let children = ctx.cache.snapshots_with([Term::Schedule(&uid)]);
 
     let policies_suspended = !policies.is_empty() && policies.iter().all(|policy| is_suspended(ctx, policy));
     let effective = defaults::effective(ctx, &schedule, &policies);
-    let health = policies
-        .iter()
-        .flat_map(|policy| {
-            let snapshots = by_policy
-                .remove(&Some(ObjectKey::of(&**policy)))
-                .unwrap_or_default();
-            health::of_targets(ctx, policy, &snapshots, ctx.clock.now())
-        })
-        .collect();
+    let health = policies.iter().flat_map(|p| published_health(ctx, p)).collect();
 
     let ready_policies: Vec<_> = policies.iter().filter(|policy| is_ready(policy)).collect();
     let ready: Vec<ScheduledPolicy> = ready_policies
@@ -173,6 +152,16 @@ fn policies(ctx: &Context, key: &ObjectKey, schedule: &SnapshotSchedule) -> Vec<
     };
     policies.retain(|p| p.metadata.deletion_timestamp.is_none());
     policies
+}
+
+/// Leaves out the PVCs that have left the policy.
+fn published_health(ctx: &Context, policy: &Arc<SnapshotPolicy>) -> Vec<PvcHealth> {
+    let all = targets::of(&ctx.cache, policy);
+    let is_target = |entry: &&PvcHealth| all.iter().any(|target| target.pvc_name() == entry.pvc);
+
+    let health = policy.status.iter().flat_map(|status| &status.health);
+    let entries = health.flat_map(|health| &health.pvcs);
+    entries.filter(is_target).cloned().collect()
 }
 
 fn is_suspended(ctx: &Context, policy: &Arc<SnapshotPolicy>) -> bool {

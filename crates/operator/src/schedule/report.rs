@@ -34,6 +34,9 @@ pub async fn stalled(
         status.observed_generation = generation;
         if reason == Reason::InvalidSchedule {
             status.active_since = None;
+        } else if !observed.facts.suspend && !observed.policies_suspended {
+            // The runs that the API server rejects must become overdue, also after the schedule was invalid.
+            status.active_since.get_or_insert(now);
         }
         let mut list = ConditionSet::new(&mut status.conditions, &observed.schedule.metadata, now);
         list.set_state(State::Stalled, reason, why);
@@ -90,7 +93,7 @@ pub async fn report(
 
     let planned = ready_condition(plan.wait, plan.missed);
     let problem = problem(observed);
-    let is_retired = !observed.health.is_empty() && observed.health.iter().all(|pvc| pvc.entry.retired);
+    let is_retired = !observed.health.is_empty() && observed.health.iter().all(|pvc| pvc.retired);
     let is_stalled = (!planned.ready || problem.is_some()) && !is_retired;
     ctx.metrics
         .schedule_stalled(&ObjectKey::of(&*observed.schedule), Some(is_stalled));
@@ -182,7 +185,7 @@ fn problem(observed: &ObservedSchedule) -> Option<(Reason, String)> {
         return None;
     }
 
-    let mut problems = observed.health.iter().flat_map(|target| &target.entry.problems);
+    let mut problems = observed.health.iter().flat_map(|target| &target.problems);
     problems.find_map(|problem| {
         // Other obstacles are common during a rollout, and count only once they make a backup late.
         let reason = [

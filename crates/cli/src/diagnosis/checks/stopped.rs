@@ -1,10 +1,11 @@
-//! Reports stopped backups, with one finding for each object that was deleted or is suspended.
+//! Reports stopped backups, with one finding for each object that was deleted, or is suspended or invalid.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use holdfast_api::health::Problem;
 use holdfast_api::{Snapshot, SnapshotPolicy, SnapshotSchedule};
 use holdfast_core::command::Command;
+use holdfast_core::health::stopped::Cause;
 use holdfast_core::reasons::Reason;
 
 use crate::backups::snapshots;
@@ -35,7 +36,13 @@ pub fn add(index: &Index<'_>, volumes: &[Volume<'_>], findings: &mut Vec<Finding
     downgrade_leftover_schedules(index, findings);
 
     for ((owner, _), group) in groups {
-        findings.extend(merge(&owner, group));
+        // The finding of an invalid schedule names the field, so the stops are its effects.
+        let is_cause =
+            |found: &&mut Finding| found.object == owner && found.reason.is(Reason::InvalidSchedule);
+        match findings.iter_mut().find(is_cause) {
+            Some(schedule) if owner.is::<SnapshotSchedule>() => schedule.affected.extend(group),
+            Some(_) | None => findings.extend(merge(&owner, group)),
+        }
     }
 }
 
@@ -161,21 +168,21 @@ fn merge(owner: &ObjectName, mut group: Vec<Finding>) -> Option<Finding> {
     })
 }
 
-/// The suspended object, or else the PVC's last policy, which may not exist.
+/// The suspended or invalid object, or else the PVC's last policy, which may not exist.
 fn owner(index: &Index<'_>, volume: &Volume<'_>, cause: Option<Reason>) -> Option<ObjectName> {
     let Some(policy) = volume.policy else {
         return stopped::last_policy(index, &volume.pvc());
     };
-    if cause != Some(Reason::Suspended) || policy.spec.suspend {
+    if !matches!(cause, Some(Reason::Suspended | Reason::InvalidSchedule)) || policy.spec.suspend {
         return Some(ObjectName::of(policy));
     }
 
     let schedules = index.inventory.iter::<SnapshotSchedule>();
-    let schedules: Vec<_> = schedules
+    let stopped = schedules
         .filter(|schedule| schedule::schedules(schedule, policy))
-        .collect();
-    if schedules.iter().all(|schedule| schedule.spec.schedule.suspend) {
-        schedules.first().map(|schedule| ObjectName::of(*schedule))
+        .min_by_key(|schedule| schedule.stop_cause())?;
+    if stopped.stop_cause().map(Cause::reason) == cause {
+        Some(ObjectName::of(stopped))
     } else {
         volume.repository.clone()
     }

@@ -8,7 +8,7 @@ use crate::fixture::{Fixture, JOBS, repository_path, settle, snapshot_path};
 use axum::http::{Method, StatusCode};
 use holdfast_operator::cache::keys::ObjectKey;
 use holdfast_operator::controllers::reconcile_snapshot;
-use holdfast_operator::{retention, schedule};
+use holdfast_operator::{health, retention, schedule};
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 use std::sync::LazyLock;
@@ -670,6 +670,8 @@ async fn schedule_without_successful_backups_stays_ready_and_shows_the_problem()
     fixture.policy_of("web", |_| {});
     fixture.due_schedule(named("Forbid"));
     let expect = async |reason: &str| {
+        let policy = ObjectKey::new("backup", "web");
+        health::reconcile_policy(&fixture.ctx, &policy).await.unwrap();
         fixture.schedule_now().await;
         let condition = fixture.schedule_condition("Ready");
         assert_eq!((&*condition.0, &*condition.1), ("True", reason), "{condition:?}");
@@ -707,6 +709,9 @@ async fn schedule_without_successful_backups_stays_ready_and_shows_the_problem()
     fixture
         .server
         .edit(&child, |s| s["status"]["phase"] = json!("Failed"));
+    // Only the policy evaluates its targets, however many schedules select it.
+    fixture.schedule_now().await;
+    assert_eq!(fixture.schedule_condition("Ready").1, "BackupsOverdue");
     expect("BackupFailed").await;
     fixture.server.edit(&child, |s| {
         s["status"] = json!({ "phase": "Succeeded", "timing": { "endTime": Timestamp::now() } })
