@@ -39,6 +39,7 @@ spec:
     count/snapshotpolicies.kopiur.home-operations.com: "10"
     count/snapshotschedules.kopiur.home-operations.com: "10"
     count/restores.kopiur.home-operations.com: "20"
+    persistentvolumeclaims: "100"
 ---
 # The team can back up and restore, but cannot change the Repository or approve a mass deletion.
 apiVersion: rbac.authorization.k8s.io/v1

@@ -7,8 +7,8 @@
     labels:
       severity: critical
     annotations:
-      summary: Holdfast has no leader
-      description: No replica is the leader, or none is scraped. Without a leader, backups, deletions and quota
+      summary: Holdfast has no working leader
+      description: No replica is the leader, the leader is stalled, or no replica is scraped. Without a leader, backups, deletions and quota
         accounting stop, and with quota.failurePolicy Fail BackupJobs under a backup limit are rejected.
       runbook_url: docs/runbooks/no-leader.md
   - alert: HoldfastConflictingOperator

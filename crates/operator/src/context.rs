@@ -14,7 +14,7 @@ use holdfast_runtime::clock::Clock;
 use holdfast_runtime::events::Events;
 use holdfast_runtime::foreign::Foreign;
 use holdfast_runtime::leader::{self, Leadership};
-use holdfast_runtime::queue::Queue;
+use holdfast_runtime::queue::{Backlog, Queue};
 use holdfast_runtime::results::Results;
 use holdfast_runtime::review::{KubeReviewer, Reviews};
 use holdfast_runtime::store::{Record, Store};
@@ -108,7 +108,7 @@ impl Context {
             endpoint: RwLock::default(),
             cluster: cluster.to_owned(),
             identity: leader::identity(&settings.pod_name),
-            queues: Queues::default(),
+            queues: Queues::new(settings.reconcile_concurrency),
             locks: Locks::default(),
             wait_list: Default::default(),
             last_success: Default::default(),
@@ -200,6 +200,39 @@ pub struct Queues {
 }
 
 impl Queues {
+    /// For the kinds that tenants write, a namespace gets three quarters of the `workers`
+    /// (`docs/design/runtime.md#tenant-isolation`).
+    fn new(workers: usize) -> Self {
+        let limit = (workers * 3 / 4).max(1);
+        let limited = || Arc::new(Queue::<ObjectKey>::with_limit(limit, |key| &key.namespace));
+        Self {
+            pvcs: limited(),
+            policies: limited(),
+            schedules: limited(),
+            snapshots: limited(),
+            restores: limited(),
+            ..Self::default()
+        }
+    }
+
+    /// The backlog of each queue.
+    #[must_use]
+    pub fn backlogs(&self) -> Vec<Backlog> {
+        vec![
+            self.repositories.backlog(),
+            self.health.backlog(),
+            self.namespaces.backlog(),
+            self.pvcs.backlog(),
+            self.policies.backlog(),
+            self.schedules.backlog(),
+            self.snapshots.backlog(),
+            self.restores.backlog(),
+            self.maintenances.backlog(),
+            self.replications.backlog(),
+            self.deletions.backlog(),
+        ]
+    }
+
     /// Enqueues keys. Expensive reconciles are delayed briefly to coalesce bursts of events.
     pub fn add(&self, dirty: BTreeSet<Dirty>) {
         const SHORT_DELAY: Duration = Duration::from_millis(200);

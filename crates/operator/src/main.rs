@@ -15,7 +15,7 @@ use holdfast_runtime::foreign;
 use holdfast_runtime::leader::{Candidate, Leadership};
 use holdfast_runtime::lease_store::KubeLease;
 use holdfast_runtime::supervisor::{Tasks, supervise};
-use holdfast_runtime::{server, shutdown, utf8};
+use holdfast_runtime::{server, shutdown, stall, utf8};
 use k8s_openapi::api::core::v1::{Namespace, Service};
 use kube::core::PartialObjectMeta;
 use kube::{Api, Client};
@@ -159,6 +159,12 @@ fn start_backup(
     tasks.append(controllers::watch::start(ctx, |ctx, dirty| ctx.queues.add(dirty)));
     let pods = holdfast_operator::jobs::driver::completion::watch_pods(Arc::clone(ctx));
     tasks.service("mover pod watch", pods);
+
+    let owned = Arc::clone(ctx);
+    tasks.service("stall detection", async move {
+        let sample = || owned.queues.backlogs();
+        stall::watch(&owned.leadership, &owned.metrics.runtime, sample).await;
+    });
 
     let _runtime = reconcilers.enter();
     tasks.append(controllers::start(ctx, end));

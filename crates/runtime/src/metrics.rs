@@ -9,6 +9,7 @@ use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::{Metric, Registry};
 use std::fmt::Debug;
 use std::hash::Hash;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 /// Defines an enum whose variants are metric label values.
@@ -118,6 +119,7 @@ pub struct Metrics {
     reconcile_errors: Family<ByKindAndClass, Counter>,
     reconcile_seconds: Family<ByKind, Histogram, fn() -> Histogram>,
     leader: Gauge,
+    is_stalled: AtomicBool,
     foreign: Gauge,
 }
 
@@ -138,6 +140,7 @@ impl Metrics {
             reconcile_errors: Family::default(),
             reconcile_seconds: Family::new_with_constructor(durations),
             leader: Gauge::default(),
+            is_stalled: AtomicBool::new(false),
             foreign: Gauge::default(),
         };
 
@@ -159,7 +162,7 @@ impl Metrics {
 
         metrics.register(
             "holdfast_leader",
-            "1 on the leader replica",
+            "1 on the leader replica, unless its reconcilers are stalled",
             metrics.leader.clone(),
         );
         metrics.register(
@@ -217,9 +220,15 @@ impl Metrics {
         self.foreign.set(i64::from(active));
     }
 
-    /// Sets whether this replica is the leader.
+    /// Sets whether the reconcilers are stalled. Takes effect with the next [`Self::set_leader`].
+    pub(crate) fn set_stalled(&self, is_stalled: bool) {
+        self.is_stalled.store(is_stalled, Ordering::Relaxed);
+    }
+
+    /// Sets whether this replica is the leader. A stalled leader reports 0, but keeps its other gauges.
     pub fn set_leader(&self, is_leader: bool) {
-        self.leader.set(i64::from(is_leader));
+        let is_stalled = self.is_stalled.load(Ordering::Relaxed);
+        self.leader.set(i64::from(is_leader && !is_stalled));
         if !is_leader {
             let hooks = self.on_standby.lock();
             hooks.iter().for_each(|clear| clear());

@@ -1,10 +1,10 @@
 //! A deduplicating work queue with delays and backoff, like client-go's `workqueue`.
 //!
 //! Only one worker holds a key at a time. A key added while it is being processed is processed again
-//! afterwards.
+//! afterwards. A queue can limit how many workers the keys of one namespace occupy.
 
 use parking_lot::Mutex;
-use std::collections::{BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::hash::Hash;
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,14 +18,29 @@ const MAX_BACKOFF: Duration = Duration::from_secs(60);
 struct Inner<K> {
     due: HashMap<K, Instant>,
     order: BTreeSet<(Instant, K)>,
-    running: HashSet<K>,
+    /// The keys that workers hold, and when each was due.
+    running: HashMap<K, Instant>,
+    /// Due keys that were moved out of `order` until a worker of their namespace is free, so that no search repeats them.
+    deferred: HashMap<String, VecDeque<(Instant, K)>>,
     failures: HashMap<K, u32>,
+    finished: u64,
 }
 
 /// A queue of keys to reconcile.
 pub struct Queue<K> {
     inner: Mutex<Inner<K>>,
     notify: Notify,
+    namespace_of: fn(&K) -> &str,
+    workers_per_namespace: usize,
+}
+
+/// How far the workers of a queue have got.
+#[derive(Debug, Clone, Copy)]
+pub struct Backlog {
+    /// The number of reconciles that have ended, with or without an error.
+    pub finished: u64,
+    /// For how long the oldest unfinished key has been due. Zero if none is.
+    pub age: Duration,
 }
 
 /// When to requeue a key.
@@ -60,15 +75,27 @@ impl From<jiff::SignedDuration> for Next {
 
 impl<K> Default for Queue<K> {
     fn default() -> Self {
+        Self::with_limit(usize::MAX, |_| "")
+    }
+}
+
+impl<K> Queue<K> {
+    /// A queue that gives the keys of one namespace to at most this many workers at a time, which must be at least 1.
+    #[must_use]
+    pub fn with_limit(workers_per_namespace: usize, namespace_of: fn(&K) -> &str) -> Self {
         let inner = Inner {
             due: HashMap::new(),
             order: BTreeSet::new(),
-            running: HashSet::new(),
+            running: HashMap::new(),
+            deferred: HashMap::new(),
             failures: HashMap::new(),
+            finished: 0,
         };
         Self {
             inner: Mutex::new(inner),
             notify: Notify::new(),
+            namespace_of,
+            workers_per_namespace,
         }
     }
 }
@@ -86,9 +113,9 @@ impl<K: Clone + Eq + Hash + Ord> Queue<K> {
 
     /// Adds a key, due after `delay`; an earlier due time stays.
     pub fn add_after(&self, key: K, delay: Duration) {
-        let at = Instant::now() + delay;
+        // Reading the clock under the lock ensures that a deferred key never gets an earlier time.
         let mut inner = self.inner.lock();
-        Self::insert(&mut inner, key, at);
+        Self::insert(&mut inner, key, Instant::now() + delay);
         drop(inner);
         self.notify.notify_one();
     }
@@ -110,16 +137,7 @@ impl<K: Clone + Eq + Hash + Ord> Queue<K> {
         loop {
             let wait = {
                 let mut inner = self.inner.lock();
-                let now = Instant::now();
-                let ready = inner
-                    .order
-                    .iter()
-                    .take_while(|(at, _)| *at <= now)
-                    .find(|(_, k)| !inner.running.contains(k));
-                if let Some((at, key)) = ready.cloned() {
-                    inner.order.remove(&(at, key.clone()));
-                    inner.due.remove(&key);
-                    inner.running.insert(key.clone());
+                if let Some(key) = self.take_due(&mut inner) {
                     // Wake another worker for the remaining keys.
                     if !inner.order.is_empty() {
                         self.notify.notify_one();
@@ -130,7 +148,7 @@ impl<K: Clone + Eq + Hash + Ord> Queue<K> {
                 inner
                     .order
                     .iter()
-                    .find(|(_, k)| !inner.running.contains(k))
+                    .find(|(_, k)| !inner.running.contains_key(k))
                     .map(|(at, _)| *at)
             };
 
@@ -146,10 +164,36 @@ impl<K: Clone + Eq + Hash + Ord> Queue<K> {
         }
     }
 
+    fn take_due(&self, inner: &mut Inner<K>) -> Option<K> {
+        let now = Instant::now();
+        loop {
+            let mut due = inner.order.iter().take_while(|(at, _)| *at <= now);
+            let (at, key) = due.find(|(_, k)| !inner.running.contains_key(k))?.clone();
+            inner.order.remove(&(at, key.clone()));
+
+            let namespace = (self.namespace_of)(&key);
+            let busy = inner.running.keys().map(self.namespace_of);
+            if busy.filter(|other| *other == namespace).count() < self.workers_per_namespace {
+                inner.due.remove(&key);
+                inner.running.insert(key.clone(), at);
+                return Some(key);
+            }
+
+            let deferred = inner.deferred.entry(namespace.to_owned()).or_default();
+            deferred.push_back((at, key));
+        }
+    }
+
     /// Releases a key returned by [`Queue::take`].
     pub fn done(&self, key: K, next: Next) {
         let mut inner = self.inner.lock();
         inner.running.remove(&key);
+        inner.finished += 1;
+
+        let deferred = inner.deferred.get_mut((self.namespace_of)(&key));
+        let resumed = deferred.and_then(VecDeque::pop_front);
+        inner.order.extend(resumed);
+        inner.deferred.retain(|_, keys| !keys.is_empty());
 
         match next {
             Next::AwaitChange => {
@@ -171,6 +215,18 @@ impl<K: Clone + Eq + Hash + Ord> Queue<K> {
         self.notify.notify_one();
     }
 
+    /// The current backlog. A deferred key is never older than the running keys of its namespace.
+    #[must_use]
+    pub fn backlog(&self) -> Backlog {
+        let inner = self.inner.lock();
+        let first = inner.order.first().map(|(at, _)| at);
+        let oldest = inner.running.values().chain(first).min();
+        Backlog {
+            finished: inner.finished,
+            age: oldest.map(Instant::elapsed).unwrap_or_default(),
+        }
+    }
+
     /// The number of queued keys.
     #[must_use]
     pub fn len(&self) -> usize {
@@ -187,6 +243,29 @@ impl<K: Clone + Eq + Hash + Ord> Queue<K> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use futures::FutureExt as _;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_busy_namespace_leaves_workers_for_the_others_and_loses_no_key() {
+        let queue = Queue::<&str>::with_limit(2, |key| &key[..1]);
+        let take_all = || std::iter::from_fn(|| queue.take().now_or_never()).collect::<Vec<_>>();
+        for key in ["a1", "a2", "a3", "a4", "a5", "b1"] {
+            queue.add(key);
+        }
+        assert_eq!(take_all(), ["a1", "a2", "b1"]);
+
+        queue.add("a3");
+        queue.done("b1", Next::AwaitChange);
+        assert!(take_all().is_empty());
+
+        queue.done("a1", Next::AwaitChange);
+        queue.done("a2", Next::AwaitChange);
+        assert_eq!(take_all(), ["a3", "a4"]);
+
+        queue.done("a3", Next::AwaitChange);
+        assert_eq!(take_all(), ["a5"]);
+        assert!(queue.is_empty());
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_key_added_while_it_runs_is_taken_again() {

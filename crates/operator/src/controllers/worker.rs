@@ -18,6 +18,7 @@ use holdfast_runtime::leader::Role;
 use holdfast_runtime::metrics::Kind;
 use holdfast_runtime::queue::Next;
 use holdfast_runtime::supervisor::Tasks;
+use holdfast_runtime::turns::Turns;
 use holdfast_runtime::worker::work;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::ObjectReference;
@@ -30,20 +31,28 @@ const PAUSED_REQUEUE: Duration = Duration::from_secs(15);
 /// Starts all workers. After `shutdown` is cancelled, they finish their current reconcile and exit.
 pub fn start(ctx: &Arc<Context>, shutdown: &CancellationToken) -> Tasks {
     let mut tasks = Tasks::default();
+    let shared_turns = Arc::new(Turns::default());
     // Each row has a work queue, its kind in metrics, its variant of `Dirty`, and its reconciler.
     macro_rules! spawn {
         ($($queue:ident: $kind:ident, $dirty:ident => $reconcile:path;)+) => {$(
             let owned = Arc::clone(ctx);
+            let turns = Arc::clone(&shared_turns);
             let stop = shutdown.clone();
             tasks.worker(concat!(stringify!($queue), " worker"), async move {
                 let ctx = &*owned;
+                let turns = &*turns;
                 let reconcile = |key| async move {
                     let dirty = Dirty::$dirty(Clone::clone(&key));
                     if is_paused(ctx, Kind::$kind, &dirty).await {
                         limits::release(ctx, &dirty);
                         return Ok(Next::After(PAUSED_REQUEUE));
                     }
-                    $reconcile(ctx, &key).await
+
+                    let reconcile = std::pin::pin!($reconcile(ctx, &key));
+                    match tenant_of(&dirty) {
+                        Some(namespace) => turns.run(namespace, reconcile).await,
+                        None => reconcile.await,
+                    }
                 };
                 let metrics = &ctx.metrics.runtime;
                 let queue = &ctx.queues.$queue;
@@ -84,6 +93,16 @@ pub fn start(ctx: &Arc<Context>, shutdown: &CancellationToken) -> Tasks {
         collect_garbage(Arc::clone(ctx), shutdown.clone()),
     );
     tasks
+}
+
+/// The namespace of an object of a kind that tenants write.
+fn tenant_of(key: &Dirty) -> Option<&str> {
+    use Dirty::{Policy, Pvc, Restore, Schedule, Snapshot};
+
+    let (Pvc(key) | Policy(key) | Schedule(key) | Snapshot(key) | Restore(key)) = key else {
+        return None;
+    };
+    Some(&key.namespace)
 }
 
 /// Whether to leave an object to another operator. The deletion controller makes this check itself.
