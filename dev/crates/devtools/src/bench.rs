@@ -9,6 +9,7 @@ pub mod etcd;
 mod fleet;
 mod harness;
 mod installation;
+mod isolation;
 pub mod measure;
 mod report;
 
@@ -50,6 +51,8 @@ enum Name {
     Fleet,
     /// API writes of an approved mass deletion, and its speed compared with one Job per Snapshot.
     Drain,
+    /// How long a new schedule waits beside another namespace's most costly objects.
+    Isolation,
     /// Memory and API writes of quota accounting with 100,000 Backups. Needs 16 GiB of memory.
     Account,
     /// Backup and restore of 100,000 small files and of a 2 GiB file, compared with the restic and kopia CLIs, and the
@@ -62,6 +65,7 @@ enum Name {
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 struct Limits {
     fleet: fleet::Limits,
+    isolation: isolation::Limits,
     drain: drain::Limits,
     account: account::Limits,
     data_path: data_path::Limits,
@@ -79,6 +83,7 @@ pub fn run(args: &Args) -> Result<()> {
         harness.defer_error(match name {
             Name::Account => account::run(&harness, &limits.account, &args.account),
             Name::Fleet => fleet::run(&harness, &limits.fleet, &args.fleet),
+            Name::Isolation => isolation::run(&harness, &limits.isolation),
             Name::Drain => drain::run(&harness, &limits.drain, &args.drain),
             Name::DataPath => data_path::run(&harness, &limits.data_path, &args.data_path),
         });

@@ -1,9 +1,9 @@
 //! `cargo xtask bench account`: measures the memory and the API writes of quota accounting with many Backups, on a
 //! dedicated control plane.
 
-mod cluster;
+pub(super) mod cluster;
 mod load;
-mod operator;
+pub(super) mod operator;
 mod seed;
 
 use anyhow::{Context, Result};

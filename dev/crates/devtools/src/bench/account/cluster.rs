@@ -94,7 +94,7 @@ impl Cluster {
         run_all(namespaces, "namespaces", self.namespaces).await
     }
 
-    async fn create_namespace(&self, name: &str) -> Result<()> {
+    pub async fn create_namespace(&self, name: &str) -> Result<()> {
         let object: Namespace = from(json!({ "metadata": { "name": name } }))?;
         Api::all(self.client.clone())
             .create(&PostParams::default(), &object)
