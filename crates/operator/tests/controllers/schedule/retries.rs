@@ -32,10 +32,12 @@ async fn started(concurrency: &str) -> (Fixture, String) {
     (fixture, name)
 }
 
-/// Reconciles the Snapshot and its schedule until nothing changes, and returns the Snapshot's status.
+/// Reconciles the Snapshot, its policy's health and its schedule until nothing changes, and returns the Snapshot's status.
 async fn run(fixture: &Fixture, name: &str) -> Value {
+    let policy = ObjectKey::new("backup", "web");
     settle(fixture, async || {
         fixture.reconcile_snapshot(name).await;
+        health::reconcile_policy(&fixture.ctx, &policy).await.unwrap();
         fixture.schedule_now().await;
     })
     .await;
@@ -97,11 +99,6 @@ async fn same_snapshot_is_retried_until_the_obstacle_is_gone_and_reported_once()
             );
         }
         assert_eq!(fixture.event_count(reason), 1);
-        let policy = ObjectKey::new("backup", "web");
-        settle(&fixture, async || {
-            health::reconcile_policy(&fixture.ctx, &policy).await.unwrap()
-        })
-        .await;
         let failures =
             r#"kopiur_snapshot_consecutive_failures{namespace="backup",name="web",policy="web"} 1"#;
         assert!(fixture.ctx.metrics.runtime.text().contains(failures));
