@@ -5,7 +5,7 @@
 //! charge. Only a scan finds the data that different sources have in common.
 
 use super::snapshots::is_releasable;
-use super::{Ledger, Location, Record, Size, SizeSource};
+use super::{Ledger, Location, Reason, Record, Size, SizeSource};
 use jiff::Timestamp;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -138,21 +138,26 @@ pub(super) fn estimate(
                 && let Some(split) = split_charge(&previous, &record)
                 && let Some(previous_at) = previous.location().cloned()
             {
-                // The added bytes around a rollback are often in an older snapshot: a safety backup includes the files
-                // that its policy has come to exclude, and the next backup has the restored data.
                 let is_of_rollback = safety_backups.contains(&at) || safety_backups.contains(&previous_at);
-                record.size = if is_of_rollback && record.expected_bytes() != Some(0) {
-                    estimated(Some(split.new))
-                } else {
-                    derived_from(&previous, split.new)
-                };
-                previous.size = derived_from(&previous, split.previous);
+                split.apply(&mut previous, &mut record, is_of_rollback);
                 records.insert(previous_at, previous);
             }
             newest.insert(source, record.clone());
         }
 
         records.insert(at, record);
+    }
+}
+
+/// Derives the charges of consecutive snapshots of one source again, after that of the first has changed.
+pub(super) fn carry_forward(mut history: &mut [Record]) {
+    while let [previous, later @ ..] = history
+        && let Some(new) = later.first_mut()
+        && let Some(split) = split_charge(previous, new)
+    {
+        let is_of_rollback = [previous.reason, new.reason].contains(&Reason::SafetyBackup);
+        split.apply(previous, new, is_of_rollback);
+        history = later;
     }
 }
 
@@ -186,6 +191,19 @@ fn newest_by_source(
 struct Split {
     previous: i64,
     new: i64,
+}
+
+impl Split {
+    fn apply(self, previous: &mut Record, new: &mut Record, is_of_rollback: bool) {
+        // The added bytes around a rollback are often in an older snapshot: a safety backup includes the files that its
+        // policy has come to exclude, and the next backup has the restored data.
+        new.size = if is_of_rollback && new.expected_bytes() != Some(0) {
+            estimated(Some(self.new))
+        } else {
+            derived_from(previous, self.new)
+        };
+        previous.size = derived_from(previous, self.previous);
+    }
 }
 
 /// Moves the charge for the data that two snapshots share to the new one; `None` if a size is unknown.

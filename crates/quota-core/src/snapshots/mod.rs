@@ -507,29 +507,31 @@ pub struct Listed {
 pub fn listed(ledger: &Ledger, listing: &Listing, now: Timestamp) -> Vec<Change> {
     let covered = listing.covered(ledger);
 
-    // A snapshot that is newer than the scan has taken over most of the bytes that the scan gives to its predecessor.
-    let changed_sources: BTreeSet<_> = covered
+    // A pin during the scan has moved a charge to an ID that the scan does not know. The sizes of a namespace add up
+    // only if all of them are applied, so none is.
+    let pinned_in: BTreeSet<&str> = covered
         .iter()
-        .filter(|(at, record)| record.state.is_charged() && !listing.snapshots.contains_key(at))
-        .filter(|(_, record)| !listing.must_include(record))
-        .filter_map(|(_, record)| shares::source(record))
+        .filter(|(_, record)| record.reason == Reason::ChargedToOtherArtifact)
+        .filter(|(_, record)| record.times.released_at >= Some(listing.started_at))
+        .map(|(_, record)| record.namespace())
         .collect();
 
     let mut records = Vec::new();
+    let mut freed = Vec::new();
     for (at, record) in covered {
         match listing.snapshots.get(at) {
-            Some(found) if is_releasable(record) => {
-                records.push(measured(record.clone(), found, &changed_sources));
-            }
-            Some(found) if listing.has_reappeared(ledger, at, record) => {
-                let mut reappeared = measured(charged(record), found, &changed_sources);
+            Some(found) if !is_releasable(record) && listing.has_reappeared(ledger, at, record) => {
+                let mut reappeared = measured(charged(record), found);
                 reappeared.times.last_backup_at = Some(now);
                 records.push(reappeared);
             }
             None if is_releasable(record) && listing.must_include(record) => {
-                records.push(released(record, Reason::SnapshotDeleted, now));
+                freed.push(released(record, Reason::SnapshotDeleted, now));
             }
-            Some(_) | None => {}
+            _ if pinned_in.contains(record.namespace()) => {}
+            Some(found) => records.push(measured(record.clone(), found)),
+            None if record.state.is_charged() => records.push(record.clone()),
+            None => {}
         }
     }
 
@@ -545,19 +547,33 @@ pub fn listed(ledger: &Ledger, listing: &Listing, now: Timestamp) -> Vec<Change>
                 storage: listing.storage.clone(),
             };
             let record = new_record(namespace, &found.policy, &stored, now);
-            records.push(measured(record, found, &changed_sources));
+            records.push(measured(record, found));
         }
     }
 
-    writes(ledger, records)
+    // A snapshot that was deleted during the scan passes its bytes on, but its own record stays as it is.
+    charge_later_backups(&mut records, listing);
+    writes(ledger, records.into_iter().filter(is_releasable).chain(freed))
 }
 
-/// The record with the sizes that a scan found, unless its source has changed since the scan.
-fn measured(record: Record, found: &Listed, changed_sources: &BTreeSet<shares::Source>) -> Record {
-    if shares::source(&record).is_some_and(|source| changed_sources.contains(&source)) {
-        return record;
-    }
+/// Charges the backups that ended during a scan as if they had ended after it: they take over the measured bytes of
+/// their source's newest listed snapshot.
+fn charge_later_backups(records: &mut [Record], listing: &Listing) {
+    let source = |record: &Record| (record.namespace().to_owned(), shares::source(record));
+    let find = |record: &Record| listing.snapshots.get(record.location()?);
+    records.sort_by_cached_key(|record| (source(record), shares::taken_at(record)));
 
+    for history in records.chunk_by_mut(|left, right| source(left) == source(right)) {
+        if let Some(newest) = history.iter().rposition(|record| find(record).is_some())
+            && find(&history[newest]).is_some_and(|found| found.stored_bytes.is_some())
+        {
+            shares::carry_forward(&mut history[newest..]);
+        }
+    }
+}
+
+/// The record with the sizes that a scan found.
+fn measured(record: Record, found: &Listed) -> Record {
     let before = record.snapshot.as_deref().cloned().unwrap_or_default();
     let snapshot = SnapshotEntry {
         added_bytes: before.added_bytes,

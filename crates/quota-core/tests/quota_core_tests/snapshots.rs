@@ -574,8 +574,12 @@ fn bucket_listing_skips_repository_files_but_not_their_neighbours() {
 impl World {
     /// Stores a snapshot of `logical` bytes, of which `added` are new, and records it.
     fn back_up(&mut self, logical: i64, added: i64) -> Location {
+        self.back_up_source("source", logical, added)
+    }
+
+    fn back_up_source(&mut self, source: &str, logical: i64, added: i64) -> Location {
         let at = location(&"r".into(), &self.unique().into());
-        let snapshot = entry("source", Some(t(self.now)), Some(logical), Some(added));
+        let snapshot = entry(source, Some(t(self.now)), Some(logical), Some(added));
         self.create(Stage::Owns(Stored {
             snapshot,
             ..stored(at.clone(), 0)
@@ -583,6 +587,38 @@ impl World {
         self.repository.insert(at.clone(), added);
         self.persist(snapshots::sync(&self.ledger, tenant(&self.objects), t(self.now)));
         at
+    }
+
+    /// Starts a scan that finds these stored bytes.
+    fn start_scan(&self, sizes: &[(&Location, Option<i64>)]) -> Listing {
+        let mut listing = self.listing();
+        for (at, bytes) in sizes {
+            let record = self.ledger.records().find(|r| r.location() == Some(at)).unwrap();
+            let found = listing.snapshots.get_mut(at).unwrap();
+            found.snapshot = *record.snapshot.clone().unwrap();
+            found.stored_bytes = *bytes;
+        }
+        listing
+    }
+
+    /// Returns the used bytes, and how many of them are estimated.
+    fn finish_scan(&mut self, listing: &Listing) -> (i64, i64) {
+        self.persist(snapshots::listed(&self.ledger, listing, t(self.now)));
+        assert_eq!(snapshots::listed(&self.ledger, listing, t(self.now)), []);
+
+        let usage = self.ledger.usage(NS);
+        (usage.used_size(), usage.estimated())
+    }
+
+    /// Sources `a` and `b` have the same 200 bytes, which are charged to `a`. The scan moves them to `b`.
+    fn with_scan_that_moves_a_charge() -> (Self, Listing) {
+        let mut world = Self::default();
+        let a = world.back_up_source("a", 200, 200);
+        let b = world.back_up_source("b", 200, 0);
+        world.finish_scan(&world.start_scan(&[(&a, Some(200)), (&b, Some(0))]));
+
+        let scan = world.start_scan(&[(&a, Some(0)), (&b, Some(200))]);
+        (world, scan)
     }
 
     /// Whether a backup that replaces a snapshot may start under a size limit.
@@ -663,6 +699,40 @@ fn scan_that_predates_a_backup_does_not_charge_its_source_twice() {
     world.back_up(200, 0);
     world.persist(snapshots::listed(&world.ledger, &stale, t(world.now)));
     assert_eq!(world.ledger.usage(NS).used_size(), 200);
+}
+
+#[test]
+fn backups_during_a_scan_keep_the_charge_that_it_moves_to_their_source() {
+    let (mut world, scan) = World::with_scan_that_moves_a_charge();
+    world.back_up_source("b", 200, 0);
+    let newest = world.back_up_source("b", 230, 30);
+
+    assert_eq!(world.finish_scan(&scan), (230, 0));
+    assert_eq!(world.charges()[&newest], 230);
+}
+
+#[test]
+fn prune_or_pin_during_a_scan_erases_no_charge() {
+    for step in [HistoryStep::Delete, HistoryStep::Pin] {
+        let (mut world, scan) = World::with_scan_that_moves_a_charge();
+        world.back_up_source("b", 200, 0);
+        world.step(step, 1, 0);
+        world.sync();
+
+        assert_eq!(world.finish_scan(&scan), (200, 0), "{step:?}");
+    }
+}
+
+#[test]
+fn scan_lowers_the_estimate_of_a_source_that_is_backed_up_meanwhile() {
+    for (stored_bytes, expected) in [(Some(50), (60, 0)), (None, (210, 210))] {
+        let mut world = World::default();
+        let first = world.back_up(200, 0);
+        let scan = world.start_scan(&[(&first, stored_bytes)]);
+        world.back_up(200, 10);
+
+        assert_eq!(world.finish_scan(&scan), expected);
+    }
 }
 
 #[test]
