@@ -22,7 +22,8 @@ spec:
   create: { enabled: true }
   deletionProtection:
     threshold: 10
-    # The team can undelete a backup for two weeks, and cannot destroy it sooner.
+    # The team can undelete a backup for two weeks. It has the repository's keys, so only S3 Object Lock keeps it
+    # from destroying the data sooner.
     recoveryWindow: 336h
 ---
 apiVersion: v1

@@ -185,6 +185,9 @@ spec:
             - name: https
               containerPort: 8443
               protocol: TCP
+            - name: webhook
+              containerPort: 9443
+              protocol: TCP
           startupProbe:
             httpGet:
               path: /healthz

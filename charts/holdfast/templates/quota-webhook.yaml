@@ -17,7 +17,7 @@ webhooks:
         name: holdfast
         namespace: {{ $.Release.Namespace }}
         path: /v1/admission/backupjobs
-        port: 443
+        port: 9443
     rules:
       - apiGroups: [backups.cozystack.io]
         apiVersions: [v1alpha1]

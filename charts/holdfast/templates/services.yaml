@@ -14,6 +14,9 @@ spec:
       port: 443
       targetPort: 8443
       protocol: TCP
+    - name: webhook
+      port: 9443
+      protocol: TCP
 ---
 apiVersion: v1
 kind: Service

@@ -15,14 +15,17 @@ use holdfast_runtime::foreign;
 use holdfast_runtime::leader::{Candidate, Leadership};
 use holdfast_runtime::lease_store::KubeLease;
 use holdfast_runtime::supervisor::{Tasks, supervise};
-use holdfast_runtime::{server, shutdown, stall, utf8};
+use holdfast_runtime::{log, server, shutdown, stall, utf8};
 use k8s_openapi::api::core::v1::{Namespace, Service};
 use kube::core::PartialObjectMeta;
 use kube::{Api, Client};
+use rustix::process::{Resource, getrlimit, setrlimit};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio_util::sync::CancellationToken;
+use tracing_subscriber::filter::dynamic_filter_fn;
+use tracing_subscriber::prelude::*;
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -43,6 +46,14 @@ fn main() -> anyhow::Result<()> {
     if let Err(error) = rustix::thread::disable_transparent_huge_pages(true) {
         tracing::debug!(%error, "cannot disable transparent huge pages");
     }
+
+    // Some container runtimes set a soft limit of 1,024 files, which the servers' callers could use up.
+    let mut open_files = getrlimit(Resource::Nofile);
+    open_files.current = open_files.maximum;
+    if let Err(error) = setrlimit(Resource::Nofile, open_files) {
+        tracing::warn!(%error, "cannot raise the limit on open files");
+    }
+
     rustls::crypto::aws_lc_rs::default_provider()
         .install_default()
         .map_err(|_| {
@@ -174,13 +185,16 @@ fn init_logging(format: LogFormat) {
     let filter = tracing_subscriber::EnvFilter::try_from_default_env()
         .unwrap_or_else(|_| tracing_subscriber::EnvFilter::new("info"));
     let terminal = std::io::IsTerminal::is_terminal(&std::io::stdout());
-    let builder = tracing_subscriber::fmt()
-        .with_env_filter(filter)
-        .with_ansi(terminal);
-    match format {
-        LogFormat::Text => builder.init(),
-        LogFormat::Json => builder.json().init(),
-    }
+    let output = tracing_subscriber::fmt::layer().with_ansi(terminal);
+    let output = match format {
+        LogFormat::Text => output.boxed(),
+        LogFormat::Json => output.json().boxed(),
+    };
+
+    let is_within_limit = log::rate_limit();
+    let limit = dynamic_filter_fn(move |event, _| is_within_limit(event));
+    let subscriber = tracing_subscriber::registry().with(output);
+    subscriber.with(limit).with(filter).init();
 }
 
 /// Reads the UID of `kube-system`, which identifies the cluster (`docs/design/retention.md#other-clusters`).
@@ -302,10 +316,10 @@ fn serve_https(
 ) -> anyhow::Result<()> {
     let namespace = &ctx.settings.namespace;
     let addresses = &ctx.settings.server;
-    let https = server::bind(addresses.https_addr).context("the HTTPS port cannot be opened")?;
-    let mut router = ctx.results.router();
+    let mut servers = vec![("results server", addresses.https_addr, ctx.results.router())];
     if let Some(admission) = admission {
-        router = router.merge(admission.router());
+        // On its own port, a NetworkPolicy can leave the webhook to the API server.
+        servers.push(("webhook server", addresses.webhook_addr, admission.router()));
         tasks.service(
             "webhook configuration",
             admission::configure(
@@ -317,13 +331,16 @@ fn serve_https(
         );
     }
 
-    let leadership = ctx.leadership.clone();
-    let until = end.clone();
-    let served = certs.clone();
-    tasks.service("HTTPS server", async move {
-        let tls = served.ready().await;
-        server::serve_https(https, tls, router, leadership, until).await
-    });
+    for (name, address, router) in servers {
+        let listener = server::bind(address).with_context(|| format!("the {name} cannot open {address}"))?;
+        let leadership = ctx.leadership.clone();
+        let until = end.clone();
+        let served = certs.clone();
+        tasks.service(name, async move {
+            let tls = served.ready().await;
+            server::serve_https(listener, tls, router, leadership, until).await
+        });
+    }
 
     if ctx.settings.pod_ips.is_empty() {
         tracing::warn!("POD_IPS is not set, so Jobs cannot upload backup listings to this replica");
@@ -333,6 +350,7 @@ fn serve_https(
             pod_ips: ctx.settings.pod_ips.clone(),
             pod: ctx.settings.pod_name.clone(),
             port: addresses.https_addr.port(),
+            webhook_port: addresses.webhook_addr.port(),
         };
         tasks.service(
             "EndpointSlice updates",

@@ -13,9 +13,9 @@ use holdfast_runtime::lease_store::KubeLease;
 use holdfast_runtime::review::{Authentication, KubeReviewer, Reviewer};
 use k8s_openapi::api::authentication::v1::{TokenRequest, TokenRequestSpec};
 use k8s_openapi::api::coordination::v1::Lease;
-use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Secret, ServiceAccount};
+use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Pod, Secret, ServiceAccount};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
-use kube::api::{Api, DeleteParams, ObjectMeta, Patch, PatchParams, PostParams};
+use kube::api::{Api, DeleteParams, ListParams, ObjectMeta, Patch, PatchParams, PostParams};
 use kube::config::{KubeConfigOptions, Kubeconfig};
 use kube::runtime::events::EventType;
 use kube::{Client, Resource};
@@ -168,6 +168,7 @@ async fn leader_replaces_endpoint_slice_address() {
             pod_ips: vec![ip.parse().expect("an address")],
             pod: "holdfast-0".into(),
             port: 8443,
+            webhook_port: 9443,
         };
         let end = CancellationToken::new();
         let running = tokio::spawn(endpoints::run(
@@ -399,5 +400,29 @@ async fn operator_without_backup_controllers_is_ready_next_to_kopiur() {
     tokio::time::sleep(Duration::from_secs(2)).await;
     assert!(is_ready().expect("still running"));
     operator.kill().await.expect("stopped");
+    delete_namespace(client, &namespace).await;
+}
+
+#[tokio::test]
+#[ignore = "needs cluster, local-cluster"]
+async fn movers_port_does_not_serve_the_quota_webhook() {
+    let (client, namespace) = cluster("ports").await;
+    let pods: Api<Pod> = Api::namespaced(client.clone(), names::OPERATOR_NAMESPACE);
+    let operators = ListParams::default().labels("app.kubernetes.io/component=operator");
+    let mut operators = pods.list(&operators).await.expect("listed").into_iter();
+    let pod = operators.find(|pod| pod.metadata.deletion_timestamp.is_none());
+    let pod = pod.and_then(|pod| pod.metadata.name).expect("an operator pod");
+
+    // A port that serves the path rejects only the method.
+    for (port, code) in [(8443, 404), (9443, 405)] {
+        let url = format!(
+            "{}/https:{pod}:{port}/proxy{}",
+            pods.resource_url(),
+            holdfast_quota::admission::PATH
+        );
+        let request = axum::http::Request::get(url).body(kube::client::Body::empty());
+        let response = client.send(request.expect("a request")).await;
+        assert_eq!(response.expect("a response").status(), code, "port {port}");
+    }
     delete_namespace(client, &namespace).await;
 }

@@ -15,6 +15,12 @@ pub const RESERVATION_TTL: Duration = Duration::from_secs(90);
 /// The API server's request timeout: an admitted job is created within this time or never.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// The most reservations that requests can make in one namespace.
+pub const MAX_PER_NAMESPACE: usize = 1_000;
+/// From this number of reservations in all namespaces, each may have only [`MIN_PER_NAMESPACE`].
+const CROWDED: usize = 10_000;
+const MIN_PER_NAMESPACE: usize = 20;
+
 /// An admitted BackupJob.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Reservation {
@@ -44,9 +50,21 @@ pub struct Reservations {
 }
 
 impl Reservations {
+    /// Whether a request may add a reservation. No namespace can use up the room of another.
+    #[must_use]
+    pub fn has_room(&self, namespace: &str) -> bool {
+        let held = self.by_namespace.get(namespace).map_or(0, BTreeSet::len);
+        held < MIN_PER_NAMESPACE || (held < MAX_PER_NAMESPACE && self.len() < CROWDED)
+    }
+
     /// Adds a reservation, or renews it if the same BackupJob is admitted again.
     pub fn reserve(&mut self, reservation: Reservation) {
-        // An object's namespace never changes.
+        // An object's namespace never changes, so a request that moves a UID is forged.
+        let known = self.by_uid.get(&reservation.uid);
+        if known.is_some_and(|known| known.namespace != reservation.namespace) {
+            return;
+        }
+
         let of_namespace = self
             .by_namespace
             .entry(reservation.namespace.clone())
@@ -109,6 +127,35 @@ mod tests {
 
     fn at(seconds: u64) -> Duration {
         Duration::from_secs(seconds)
+    }
+
+    fn reservation(namespace: &str, uid: &str) -> Reservation {
+        Reservation {
+            uid: uid.to_owned(),
+            namespace: namespace.to_owned(),
+            application: Application::default(),
+            at: at(0),
+        }
+    }
+
+    #[test]
+    fn reservations_are_bounded_but_every_namespace_has_room() {
+        let mut reservations = Reservations::default();
+        for namespace in (0..30).map(|n| n.to_string()) {
+            while reservations.has_room(&namespace) {
+                reservations.reserve(reservation(&namespace, &reservations.len().to_string()));
+            }
+        }
+        assert_eq!(reservations.len(), CROWDED + 20 * MIN_PER_NAMESPACE);
+    }
+
+    #[test]
+    fn uid_that_is_repeated_in_another_namespace_leaves_nothing_behind() {
+        let mut reservations = Reservations::default();
+        reservations.reserve(reservation("a", "u"));
+        reservations.reserve(reservation("b", "u"));
+        reservations.release("u");
+        assert_eq!(reservations, Reservations::default());
     }
 
     #[test]

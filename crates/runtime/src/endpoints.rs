@@ -16,15 +16,13 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
-/// Name of the port in Service and slice.
-pub const PORT_NAME: &str = "https";
-/// The port of the Service in the Helm chart.
+/// The port of the Service in the Helm chart for Job results.
 const SERVICE_PORT: u16 = 443;
 const RESYNC_INTERVAL: Duration = Duration::from_secs(60);
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The address of this replica's HTTPS server.
+/// The addresses of this replica's HTTPS servers.
 #[derive(Debug, Clone)]
 pub struct Replica {
     /// The operator's namespace.
@@ -33,8 +31,10 @@ pub struct Replica {
     pub pod_ips: Vec<IpAddr>,
     /// The pod's name, shown in the slice.
     pub pod: String,
-    /// Port of the HTTPS server.
+    /// Port of the server for Job results.
     pub port: u16,
+    /// Port of the admission webhook.
+    pub webhook_port: u16,
 }
 
 /// Maintains the EndpointSlice while this replica is the leader, until `end`.
@@ -166,7 +166,10 @@ fn slice(replica: &Replica, service: &Service) -> anyhow::Result<Value> {
             "conditions": { "ready": true },
             "targetRef": { "kind": "Pod", "namespace": replica.namespace, "name": replica.pod },
         }],
-        "ports": [{ "name": PORT_NAME, "port": replica.port, "protocol": "TCP" }],
+        "ports": [
+            { "name": "https", "port": replica.port, "protocol": "TCP" },
+            { "name": "webhook", "port": replica.webhook_port, "protocol": "TCP" },
+        ],
     }))
 }
 
@@ -181,6 +184,7 @@ mod tests {
             pod_ips: pod_ips.iter().map(|ip| ip.parse().expect("an address")).collect(),
             pod: "holdfast-0".into(),
             port: 8443,
+            webhook_port: 9443,
         };
         slice(&replica, &service(cluster_ip)).expect("a slice")
     }
@@ -204,6 +208,10 @@ mod tests {
         assert_eq!(
             (ports[0].name.as_deref(), ports[0].port),
             (Some("https"), Some(8443))
+        );
+        assert_eq!(
+            (ports[1].name.as_deref(), ports[1].port),
+            (Some("webhook"), Some(9443))
         );
         assert_eq!(
             slice.metadata.owner_references.expect("owners")[0].uid,

@@ -6,11 +6,45 @@
 use holdfast_api::conditions::{self, RECONCILING, STALLED};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::Api;
+use parking_lot::Mutex;
 use serde_json::Value;
+use std::collections::HashMap;
 use std::fmt::Debug;
+use tokio::time::Instant;
+use tracing::{Level, Metadata};
 
 /// Resources that support a run and record no backup. Health probes create and delete them on an idle cluster too.
 const SUPPORTING: [&str; 4] = ["jobs", "secrets", "configmaps", "leases"];
+
+/// The modules in which an unauthenticated request can cause a log line.
+const EXPOSED: [&str; 4] = [
+    "holdfast_quota::admission",
+    "holdfast_runtime::review",
+    "kube_client",
+    "rustls",
+];
+const LINES_PER_MINUTE: u64 = 20;
+
+/// A log filter that limits the lines per minute of each statement that an unauthenticated request can reach. Debug
+/// lines are not limited.
+pub fn rate_limit() -> impl Fn(&Metadata<'_>) -> bool {
+    let windows = Mutex::new(HashMap::new());
+
+    move |event| {
+        if *event.level() > Level::INFO || !EXPOSED.iter().any(|module| event.target().starts_with(module)) {
+            return true;
+        }
+
+        let mut windows = windows.lock();
+        let statement = (event.target().to_owned(), event.line());
+        let (since, lines) = windows.entry(statement).or_insert((Instant::now(), 0));
+        if since.elapsed().as_secs() >= 60 {
+            (*since, *lines) = (Instant::now(), 0);
+        }
+        *lines += 1;
+        *lines <= LINES_PER_MINUTE
+    }
+}
 
 /// Logs the step that a reconciler has chosen, at debug level. `step` is an enum, of which only the name of the variant
 /// is logged.

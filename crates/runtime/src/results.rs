@@ -10,7 +10,7 @@ use super::leader::{Leadership, NotLeader};
 use super::progress::ProgressTracker;
 use super::review::{Authentication, Reviews};
 use axum::body::{Body, to_bytes};
-use axum::extract::{Path, State};
+use axum::extract::{DefaultBodyLimit, Path, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::post;
@@ -35,6 +35,8 @@ pub const MAX_CHUNKS: u32 = 4_096;
 pub const SCAN_TTL: Duration = Duration::from_secs(30 * 60);
 /// Leaves room for a single entry that is larger than a chunk.
 const BODY_LIMIT: usize = CHUNK_LIMIT + 16 * 1024;
+/// A progress report has two numbers, and is read before its sender is authenticated.
+const PROGRESS_LIMIT: usize = 1024;
 /// Maximum number of request bodies read concurrently.
 const MAX_BODIES: usize = 32;
 const BODY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -189,9 +191,10 @@ impl Results {
 
     /// The upload routes.
     pub fn router(&self) -> Router {
+        let progress = post(post_progress).layer(DefaultBodyLimit::max(PROGRESS_LIMIT));
         Router::new()
             .route("/v1/results/{scan}/chunks/{number}", post(post_chunk))
-            .route("/v1/results/{scan}/progress", post(post_progress))
+            .route("/v1/results/{scan}/progress", progress)
             .with_state(self.clone())
     }
 

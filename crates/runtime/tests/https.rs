@@ -384,3 +384,106 @@ async fn readiness_follows_cache_and_metrics_follow_leadership() {
     end.cancel();
     serving.await.expect("no panic").expect("a clean end");
 }
+
+#[tokio::test]
+async fn large_headers_and_progress_reports_are_rejected_before_authentication() {
+    use_counted_time();
+
+    let operator = operator(Leadership::always()).await;
+    let mut client = operator.client().await;
+    let progress = client
+        .post("/v1/results/run/progress", "forged", &[b' '; 2_000])
+        .await;
+    assert_eq!(progress.expect("an answer").0, 413);
+
+    let mut client = operator.client().await;
+    let header = client.post(&path("scan", 0), &"x".repeat(40_000), b"").await;
+    // The server may reset the connection before the client has read the response.
+    assert!(matches!(header, Ok((431, _)) | Err(_)), "{header:?}");
+    assert_eq!(operator.tokens.0.load(Ordering::SeqCst), 0);
+}
+
+#[tokio::test]
+#[cfg(target_os = "linux")] // Other systems have only one loopback address.
+async fn caller_that_fills_the_port_loses_only_its_own_connections() {
+    use rustix::process::{Resource, getrlimit, setrlimit};
+    use tokio::io::AsyncReadExt as _;
+    use tokio::net::TcpSocket;
+
+    // This process has both ends of each connection.
+    let mut open_files = getrlimit(Resource::Nofile);
+    open_files.current = open_files.maximum;
+    setrlimit(Resource::Nofile, open_files).expect("raised");
+    use_counted_time();
+
+    let operator = operator(Leadership::always()).await;
+    operator.results.expect("scan", "tenant").expect("announced");
+    let mut mover = operator.client().await;
+
+    let mut slow = Vec::new();
+    for _ in 0..server::MAX_CONNECTIONS {
+        let socket = TcpSocket::new_v4().expect("a socket");
+        socket.bind(([127, 0, 0, 2], 0).into()).expect("bound");
+        slow.push(socket.connect(operator.address).await.expect("connected"));
+    }
+
+    let oldest = tokio::time::timeout(Duration::from_secs(2), slow[0].read_u8()).await;
+    oldest
+        .expect("closed before the handshake timeout")
+        .expect_err("no data");
+    let response = mover.post(&path("scan", 0), "mover", b"[]").await;
+    assert_eq!(response.expect("an older connection stays open").0, 204);
+    assert_eq!(operator.post("mover", "scan", 1, b"[]").await.0, 204);
+}
+
+#[tokio::test]
+async fn slow_scrapes_share_one_copy_of_the_metrics() {
+    use tower::ServiceExt as _;
+    tokio::time::pause();
+
+    let ready = tokio::sync::watch::channel(true).1;
+    let router = server::plain_router(ready, Arc::default(), Leadership::always(), Foreign::none());
+    let scrape = async || {
+        let request = axum::http::Request::get("/metrics").body(String::new());
+        let response = router.clone().oneshot(request.expect("a request")).await;
+        let body = response.expect("a response").into_body();
+        axum::body::to_bytes(body, usize::MAX).await.expect("a body")
+    };
+
+    let unread = scrape().await;
+    assert_eq!(scrape().await.as_ptr(), unread.as_ptr());
+    tokio::time::advance(Duration::from_secs(10)).await;
+    assert_ne!(
+        scrape().await.as_ptr(),
+        unread.as_ptr(),
+        "a slow caller freezes the metrics"
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn flood_of_one_log_line_is_limited_and_hides_no_other() {
+    use tracing_subscriber::filter::dynamic_filter_fn;
+    use tracing_subscriber::prelude::*;
+
+    let file = tempfile::NamedTempFile::new().expect("a file");
+    let is_within_limit = holdfast_runtime::log::rate_limit();
+    let _guard = tracing_subscriber::registry()
+        .with(tracing_subscriber::fmt::layer().with_writer(file.reopen().expect("opened")))
+        .with(dynamic_filter_fn(move |event, _| is_within_limit(event)))
+        .set_default();
+
+    for _ in 0..2 {
+        for _ in 0..100 {
+            tracing::info!(target: "holdfast_quota::admission::handler", "forged");
+            tracing::info!(target: "holdfast_operator::deletion", "deleted");
+        }
+        tracing::info!(target: "holdfast_quota::admission::handler", "rare");
+        tokio::time::advance(Duration::from_secs(60)).await;
+    }
+
+    let log = std::fs::read_to_string(file.path()).expect("read");
+    assert_eq!(
+        ["forged", "deleted", "rare"].map(|line| log.matches(line).count()),
+        [40, 200, 2]
+    );
+}

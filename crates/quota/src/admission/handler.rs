@@ -1,52 +1,47 @@
 //! The HTTP handler of the quota admission webhook for BackupJobs.
 //!
-//! Requests that do not start a backup are allowed. A malformed request, or any request to a replica that is
-//! not the leader, gets an HTTP error, so the API server applies the webhook's `failurePolicy`.
+//! Requests that do not start a backup are allowed. A replica that is not the leader responds with an HTTP error, so
+//! the API server applies the webhook's `failurePolicy`. An invalid request is denied instead, or a tenant could avoid
+//! its quota under the policy `Ignore` by sending one.
 
+use super::review::{self, Invalid, Job, ReviewRequest};
 use super::{AdmissionWebhook, RejectedJob};
-use axum::extract::{DefaultBodyLimit, State};
+use axum::body::Body;
+use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use axum::routing::post;
 use axum::{Json, Router};
-use holdfast_api::backups::{BackupJob, JobPhase};
+use holdfast_api::backups::JobPhase;
 use holdfast_api::names;
 use holdfast_quota_core::Application;
 use holdfast_quota_core::admission::{Decision, NameExists, Operation, Request};
 use kube::core::Status;
-use kube::core::admission::{self, AdmissionRequest, AdmissionResponse, AdmissionReview};
+use kube::core::admission::{self, META_API_VERSION_V1, META_KIND};
+use serde_json::json;
 use std::sync::Arc;
 use std::time::Instant;
 
 /// The URL path of the webhook.
 pub const PATH: &str = "/v1/admission/backupjobs";
-/// Maximum body size; fits the old and new object at the API server's size limit.
-const BODY_LIMIT: usize = 4 * 1024 * 1024;
 
 impl AdmissionWebhook {
     /// The webhook's routes for the HTTPS server.
     pub fn router(self: &Arc<Self>) -> Router {
         Router::new()
             .route(PATH, post(handle))
-            .layer(DefaultBodyLimit::max(BODY_LIMIT))
             .with_state(Arc::clone(self))
     }
 }
 
-pub(super) async fn handle(
-    State(admission): State<Arc<AdmissionWebhook>>,
-    Json(review): Json<AdmissionReview<BackupJob>>,
-) -> Response {
-    let started = Instant::now();
-    let request: AdmissionRequest<BackupJob> = match review.try_into() {
+pub(super) async fn handle(State(admission): State<Arc<AdmissionWebhook>>, body: Body) -> Response {
+    let request = match review::read(body).await {
         Ok(request) => request,
-        Err(error) => {
-            return http_error(
-                StatusCode::BAD_REQUEST,
-                &format!("not an AdmissionReview: {error}"),
-            );
+        Err(Invalid { uid, message }) => {
+            return respond(&uid, Some(Status::failure(&message, "BadRequest").with_code(400)));
         }
     };
+    let started = Instant::now();
 
     if !admission.is_open() {
         return http_error(
@@ -60,7 +55,7 @@ pub(super) async fn handle(
         admission
             .metrics
             .record_decision("NotSubjectToQuota", started.elapsed());
-        return Json(AdmissionResponse::from(&request).into_review()).into_response();
+        return respond(&request.uid, None);
     };
     let decision = match admission.admit(quota_request.clone(), &request.name).await {
         Ok(decision) => decision,
@@ -86,11 +81,11 @@ pub(super) async fn handle(
         .record_decision(decision.reason(), started.elapsed());
     report(&admission, job, &request.name, &quota_request, &decision);
 
-    Json(response(&request, &decision).into_review()).into_response()
+    respond(&request.uid, denial(&request.name, &decision))
 }
 
 /// Logs a rejection, and passes the decision on to the job's Plan. A dry run is not reported.
-fn report(admission: &AdmissionWebhook, job: &BackupJob, name: &str, request: &Request, decision: &Decision) {
+fn report(admission: &AdmissionWebhook, job: &Job, name: &str, request: &Request, decision: &Decision) {
     if let Decision::Reject { reason, message, .. } = decision
         && !request.dry_run
     {
@@ -98,7 +93,8 @@ fn report(admission: &AdmissionWebhook, job: &BackupJob, name: &str, request: &R
             namespace = request.namespace,
             job = name,
             cause = ?reason,
-            message,
+            // Quoted and escaped, because it can contain the caller's text.
+            detail = message,
             "quota webhook rejected a BackupJob"
         );
         if let Some(plan) = &job.spec.plan_ref {
@@ -120,7 +116,7 @@ fn report(admission: &AdmissionWebhook, job: &BackupJob, name: &str, request: &R
 }
 
 /// Extracts the quota request; `None` if the operation does not start a backup.
-fn quota_request(review: &AdmissionRequest<BackupJob>) -> Option<(&BackupJob, Request)> {
+fn quota_request(review: &ReviewRequest) -> Option<(&Job, Request)> {
     let job = review.object.as_ref()?;
     let operation = match review.operation {
         admission::Operation::Create => Operation::Create,
@@ -146,29 +142,33 @@ fn quota_request(review: &AdmissionRequest<BackupJob>) -> Option<(&BackupJob, Re
 
     let request = Request {
         // A BackupJob can only name an application of its own namespace.
-        namespace: review.namespace.clone()?,
+        namespace: review.namespace.clone(),
         uid: job.metadata.uid.clone().unwrap_or_else(|| review.uid.clone()),
         application: Application::from(&job.spec.application_ref),
         class: job.spec.backup_class_name.clone(),
         name_exists: NameExists::Unobserved,
         operation,
-        dry_run: review.dry_run,
+        dry_run: review.dry_run.unwrap_or(false),
     };
     Some((job, request))
 }
 
-fn response(request: &AdmissionRequest<BackupJob>, decision: &Decision) -> AdmissionResponse {
-    let mut response = AdmissionResponse::from(request);
-    let object = format!("backupjobs.{} {:?}", names::BACKUPS_GROUP, request.name);
+/// The error for the creator of the BackupJob; `None` if the job is admitted.
+fn denial(name: &str, decision: &Decision) -> Option<Status> {
+    let object = format!("backupjobs.{} {name:?}", names::BACKUPS_GROUP);
     let (code, reason, message) = match decision {
-        Decision::Admit(_) => return response,
+        Decision::Admit(_) => return None,
         Decision::AlreadyExists => (409, "AlreadyExists", format!("{object} already exists")),
         Decision::Reject { message, .. } => (403, "Forbidden", format!("{object} is forbidden: {message}")),
     };
 
-    response.allowed = false;
-    response.result = Status::failure(&message, reason).with_code(code);
-    response
+    Some(Status::failure(&message, reason).with_code(code))
+}
+
+fn respond(uid: &str, denial: Option<Status>) -> Response {
+    let response = json!({ "uid": uid, "allowed": denial.is_none(), "status": denial });
+    let review = json!({ "apiVersion": META_API_VERSION_V1, "kind": META_KIND, "response": response });
+    Json(review).into_response()
 }
 
 fn http_error(code: StatusCode, message: &str) -> Response {

@@ -13,6 +13,7 @@ mod drain;
 mod handler;
 mod lookup;
 mod plans;
+mod review;
 mod source;
 mod takeover;
 
@@ -23,7 +24,9 @@ pub use plans::{PlanNotice, PlanNotifier, PlanRetry, RejectedJob, run as notify_
 pub use takeover::{ListedJob, run as take_over};
 
 use super::DIMENSIONS;
-use holdfast_quota_core::admission::{Decision, NameExists, NamespaceState, Operation, Request, decide_all};
+use holdfast_quota_core::admission::{
+    Decision, LedgerState, NameExists, NamespaceState, Operation, Request, decide_all,
+};
 use holdfast_quota_core::floor;
 use holdfast_quota_core::reservations::{Reservation, Reservations};
 use holdfast_quota_core::tenancy::Tenants;
@@ -201,13 +204,21 @@ impl AdmissionWebhook {
         self.release_if_recorded(reservations, uids);
     }
 
+    /// Whether the namespace exists and has room for a reservation. Anyone who reaches the webhook can ask for one.
+    fn can_reserve(&self, reservations: &Reservations, namespace: &str) -> bool {
+        self.source.tenants().live.contains(namespace) && reservations.has_room(namespace)
+    }
+
     fn decision(&self, request: &Request, reservations: &Reservations) -> Decision {
         let state = |namespace| {
-            let state = self.source.namespace_state(namespace, reservations);
-            NamespaceState {
-                ledger_state: self.effective_state(state.ledger_state),
-                ..state
-            }
+            let mut state = self.source.namespace_state(namespace, reservations);
+            state.ledger_state = if self.can_reserve(reservations, &request.namespace) {
+                self.effective_state(state.ledger_state)
+            } else {
+                // A job that cannot be counted is admitted only where no limit applies.
+                LedgerState::LedgerNotSynced
+            };
+            state
         };
         let shared = self.source.tenants().shared_limits(&request.namespace);
         let states: Vec<_> = std::iter::once(request.namespace.as_str())
@@ -222,7 +233,7 @@ impl AdmissionWebhook {
     }
 
     fn reserve(&self, reservations: &mut Reservations, request: &Request, decision: &Decision) {
-        if decision.reserves(request) {
+        if decision.reserves(request) && self.can_reserve(reservations, &request.namespace) {
             reservations.reserve(Reservation {
                 uid: request.uid.clone(),
                 namespace: request.namespace.clone(),

@@ -2,12 +2,12 @@
 
 use super::handler::handle;
 use super::*;
-use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
 use futures::future::join_all;
 use holdfast_api::names;
 use holdfast_quota_core::admission::{AdmitReason, LedgerState, Quota, RejectReason, in_flight};
+use holdfast_quota_core::reservations::MAX_PER_NAMESPACE;
 use holdfast_quota_core::{Application, Ledger, Usage};
 use holdfast_runtime::leader::Leadership;
 use serde_json::{Value, json};
@@ -38,7 +38,10 @@ impl QuotaSource for Fake {
     }
 
     fn tenants(&self) -> Tenants {
-        Tenants::default()
+        Tenants {
+            live: Arc::new(["tenant-acme".into(), "tenant-other".into()].into()),
+            ..Tenants::default()
+        }
     }
 
     fn is_synced(&self) -> bool {
@@ -478,8 +481,7 @@ fn review(operation: &str, object: Value, old: Value, dry_run: bool) -> Value {
 }
 
 async fn post(admission: &Arc<AdmissionWebhook>, review: Value) -> (StatusCode, Value) {
-    let review = serde_json::from_value(review).expect("a review");
-    let response = handle(State(Arc::clone(admission)), Json(review)).await;
+    let response = handle(State(Arc::clone(admission)), review.to_string().into()).await;
     let status = response.status();
     let body = axum::body::to_bytes(response.into_body(), 1 << 20)
         .await
@@ -625,5 +627,58 @@ async fn floor_admits_one_job_above_the_limit() {
             fixture.admission.admit(request, uid).await.unwrap().reason(),
             reason
         );
+    }
+}
+
+#[tokio::test]
+async fn names_that_kubernetes_would_not_send_are_denied_and_not_kept() {
+    let long = "x".repeat(10_000);
+    for (field, value) in [
+        ("uid", long.as_str()),
+        ("name", "../secrets"),
+        ("namespace", "a\nb"),
+        ("operation", &long),
+        ("object/metadata/uid", &long),
+        ("object/spec/applicationRef/apiGroup", &long),
+        ("object/spec/applicationRef/kind", &long),
+        ("object/spec/applicationRef/name", &long),
+        ("object/spec/backupClassName", &long),
+        ("object/spec/planRef/name", &long),
+    ] {
+        let mut fixture = fixture("5", Server::default());
+        let mut forged = review("CREATE", job("db"), Value::Null, false);
+        *forged.pointer_mut(&format!("/request/{field}")).unwrap() = json!(value);
+
+        let (_, result) = post(&fixture.admission, forged).await;
+
+        assert_eq!(result["response"]["allowed"], false, "{field}");
+        assert!(result.to_string().len() < 1_000, "{field}");
+        assert_eq!(fixture.admission.release_recorded(), 0, "{field}");
+        assert!(fixture.rejections.try_recv().is_err(), "{field}");
+    }
+}
+
+#[tokio::test]
+async fn job_that_cannot_be_reserved_is_admitted_only_without_a_limit() {
+    for (limit, is_admitted) in [("", true), ("1000000", false)] {
+        let fixture = fixture(limit, Server::default());
+        let admits = async |namespace: &str| {
+            let request = Request {
+                namespace: namespace.into(),
+                ..request(namespace)
+            };
+            admitted(&fixture.admission.admit(request, "job").await.unwrap())
+        };
+        let jobs = (0..MAX_PER_NAMESPACE).map(|n| ListedJob {
+            uid: n.to_string(),
+            namespace: "tenant-acme".into(),
+            application: application("db"),
+        });
+        fixture.admission.taken_over(1, jobs);
+
+        assert_eq!(admits("tenant-acme").await, is_admitted);
+        assert_eq!(admits("absent").await, is_admitted);
+        assert_eq!(fixture.admission.release_recorded(), MAX_PER_NAMESPACE);
+        assert!(admits("tenant-other").await);
     }
 }

@@ -95,6 +95,28 @@ async fn new_quota_below_usage_rejects_and_is_named() {
     tenant.end().await;
 }
 
+/// A failed call would have the code 500, and the failure policy `Ignore` would admit the job.
+#[tokio::test]
+#[ignore = "needs control-plane"]
+async fn largest_annotations_are_admitted_and_a_larger_request_is_denied() {
+    let tenant = Tenant::new("large").await;
+    let webhook = Webhook::open(&tenant, &[tenant.namespace()]).await;
+    let submit = async |character: &str| {
+        let mut large = job("large");
+        large["metadata"]["annotations"] = json!({ "a": character.repeat(256 * 1024 - 1) });
+        webhook.submit_in(tenant.namespace(), large, true).await
+    };
+
+    submit("x").await.expect("admitted");
+    // The API server escapes this character with six bytes.
+    let (code, message) = rejection(submit("<").await);
+    assert_eq!(code, 400, "{message}");
+    assert!(message.contains("shorten the BackupJob's metadata"), "{message}");
+
+    webhook.close().await;
+    tenant.end().await;
+}
+
 /// `applicationRef` has no namespace field.
 #[tokio::test]
 #[ignore = "needs control-plane"]

@@ -43,7 +43,8 @@ impl Client {
             format!("Authorization: Bearer {token}\r\n")
         };
         let head = format!(
-            "POST {path} HTTP/1.1\r\nHost: holdfast\r\n{authorization}Content-Length: {}\r\n\r\n",
+            "POST {path} HTTP/1.1\r\nHost: holdfast\r\n{authorization}Content-Type: application/json\r\n\
+             Content-Length: {}\r\n\r\n",
             body.len()
         );
         self.0.write_all(head.as_bytes()).await?;

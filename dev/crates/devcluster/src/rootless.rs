@@ -42,6 +42,7 @@ pub(crate) struct Ports {
     pub api_server: u16,
     pub operator_http: u16,
     pub operator_https: u16,
+    pub operator_webhook: u16,
 }
 
 impl Ports {
@@ -52,6 +53,7 @@ impl Ports {
         api_server: 6443,
         operator_http: 8081,
         operator_https: 8443,
+        operator_webhook: 9443,
     };
 
     /// Finds unused loopback ports, starting at an offset derived from the cluster's ID.
@@ -63,8 +65,8 @@ impl Ports {
         let start = u16::from_str_radix(&paths.id[..3], 16)?;
         let is_free = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok();
         let first = (start..start + BLOCKS)
-            .map(|block| FIRST + block % BLOCKS * 5)
-            .find(|first| (*first..first + 5).all(is_free))
+            .map(|block| FIRST + block % BLOCKS * 6)
+            .find(|first| (*first..first + 6).all(is_free))
             .context("no loopback ports are free")?;
         Ok(Self {
             etcd: first,
@@ -72,6 +74,7 @@ impl Ports {
             api_server: first + 2,
             operator_http: first + 3,
             operator_https: first + 4,
+            operator_webhook: first + 5,
         })
     }
 }
@@ -158,6 +161,7 @@ fn environment(running: &Running, namespace: &str) -> Result<Vec<String>> {
         format!("HOLDFAST_TLS_DIR={}", pki.operator_directory().display()),
         format!("KOPIUR_HTTP_ADDR=127.0.0.1:{}", ports.operator_http),
         format!("HOLDFAST_HTTPS_ADDR=127.0.0.1:{}", ports.operator_https),
+        format!("HOLDFAST_WEBHOOK_ADDR=127.0.0.1:{}", ports.operator_webhook),
     ]);
     Ok(environment)
 }
@@ -167,7 +171,7 @@ fn route_webhooks(running: &Running) -> Result<()> {
     let output = "--output=jsonpath={.webhooks[*].clientConfig.service.path}";
     let mut get = running.kubectl(["get", WEBHOOKS, "--ignore-not-found", output]);
     let paths = run("read the quota webhooks", &mut get)?;
-    let port = running.state.ports().operator_https;
+    let port = running.state.ports().operator_webhook;
     let replace = |(index, path)| {
         json!({
             "op": "replace",

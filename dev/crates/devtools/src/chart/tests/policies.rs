@@ -88,6 +88,7 @@ fn quota_webhook_fails_closed_and_never_sees_restores_or_deletions() -> Result<(
     let webhooks = &of_kind(&objects, "ValidatingWebhookConfiguration")[0]["webhooks"];
     assert_eq!(webhooks[0]["failurePolicy"], "Fail");
     for webhook in webhooks.as_array().context("no webhooks")? {
+        assert_eq!(webhook["clientConfig"]["service"]["port"], 9443);
         for rule in webhook["rules"].as_array().context("no rules")? {
             assert_eq!(rule["resources"], json!(["backupjobs"]));
             assert_eq!(rule["operations"], json!(["CREATE", "UPDATE"]));
