@@ -12,6 +12,7 @@ mod installation;
 mod isolation;
 pub mod measure;
 mod report;
+mod requests;
 
 use std::time::Duration;
 
@@ -55,6 +56,8 @@ enum Name {
     Isolation,
     /// Memory and API writes of quota accounting with 100,000 Backups. Needs 16 GiB of memory.
     Account,
+    /// Memory and log output that unauthenticated requests cause on each of the operator's ports.
+    Requests,
     /// Backup and restore of 100,000 small files and of a 2 GiB file, compared with the restic and kopia CLIs, and the
     /// time of the plugin's commands. Needs 9 GiB of disk, and kopia for the parts that include Kopia.
     DataPath,
@@ -68,6 +71,7 @@ struct Limits {
     isolation: isolation::Limits,
     drain: drain::Limits,
     account: account::Limits,
+    requests: requests::Limits,
     data_path: data_path::Limits,
 }
 
@@ -82,6 +86,7 @@ pub fn run(args: &Args) -> Result<()> {
     {
         harness.defer_error(match name {
             Name::Account => account::run(&harness, &limits.account, &args.account),
+            Name::Requests => requests::run(&harness, &limits.requests),
             Name::Fleet => fleet::run(&harness, &limits.fleet, &args.fleet),
             Name::Isolation => isolation::run(&harness, &limits.isolation),
             Name::Drain => drain::run(&harness, &limits.drain, &args.drain),

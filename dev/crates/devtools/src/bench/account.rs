@@ -53,14 +53,7 @@ pub fn run(harness: &Harness, limits: &Limits, args: &Args) -> Result<()> {
     }
     let program = harness.binary("holdfast-operator")?;
     let (running, _guard) = harness.cluster(CLUSTER, true, &[])?;
-    let log = harness.workspace.join("target/bench-account.log");
-    std::fs::create_dir_all(harness.workspace.join("target"))?;
-    std::fs::write(&log, "")?;
-    let launch = &Launch {
-        program,
-        kubeconfig: running.kubeconfig(),
-        log,
-    };
+    let launch = &Launch::new(program, running.kubeconfig(), harness.output(PART, "log")?)?;
     let benchmark = Box::pin(async {
         let cluster = Cluster::open(&launch.kubeconfig, args.backups / PER_NAMESPACE, args.backups).await?;
         let etcd = Etcd::connect(&running).await?;

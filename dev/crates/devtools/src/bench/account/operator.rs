@@ -1,4 +1,4 @@
-//! Runs the operator as a child process for the quota benchmark, and reads its memory use.
+//! Runs the operator as a child process for a benchmark, and reads its memory use.
 
 use crate::bench::measure;
 use anyhow::{Context as _, Result, bail};
@@ -16,10 +16,31 @@ pub struct Launch {
     pub log: PathBuf,
 }
 
+impl Launch {
+    /// Empties the log.
+    pub fn new(program: PathBuf, kubeconfig: PathBuf, log: PathBuf) -> Result<Self> {
+        std::fs::write(&log, "")?;
+        Ok(Self {
+            program,
+            kubeconfig,
+            log,
+        })
+    }
+}
+
+/// The operator's loopback ports.
+#[derive(Clone, Copy)]
+pub struct Ports {
+    pub http: u16,
+    pub https: u16,
+    pub webhook: u16,
+}
+
 /// The operator process, killed on drop.
 pub struct Operator {
     child: RefCell<Child>,
-    pid: u32,
+    pub pid: u32,
+    pub ports: Ports,
 }
 
 impl Operator {
@@ -27,6 +48,7 @@ impl Operator {
     pub fn start(args: &Launch) -> Result<Self> {
         let http = free_port()?;
         let https = free_port()?;
+        let webhook = free_port()?;
         let program = &args.program;
         let log = std::fs::File::options()
             .create(true)
@@ -37,6 +59,7 @@ impl Operator {
             .env("RUST_LOG", "info")
             .env("KOPIUR_HTTP_ADDR", format!("127.0.0.1:{http}"))
             .env("HOLDFAST_HTTPS_ADDR", format!("127.0.0.1:{https}"))
+            .env("HOLDFAST_WEBHOOK_ADDR", format!("127.0.0.1:{webhook}"))
             // A long lease avoids losing leadership under load.
             .env("KOPIUR_LEASE_DURATION_SECONDS", "60")
             .env("KOPIUR_RENEW_DEADLINE_SECONDS", "45")
@@ -51,6 +74,7 @@ impl Operator {
         Ok(Self {
             pid: child.id().context("the operator exited immediately")?,
             child: RefCell::new(child),
+            ports: Ports { http, https, webhook },
         })
     }
 
