@@ -7,6 +7,14 @@ use std::fmt;
 
 pub use holdfast_core::deletion::RepositoryKey;
 
+/// One PVC of a policy in one repository.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub struct TargetKey {
+    pub policy: ObjectKey,
+    pub pvc: String,
+    pub repository: RepositoryKey,
+}
+
 /// Namespace and name of an object.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ObjectKey {

@@ -439,6 +439,12 @@ impl Cache {
         self.read().unfinished_of(queue)
     }
 
+    /// A running Snapshot of this target that is not being deleted.
+    #[must_use]
+    pub fn running_backup(&self, target: &keys::TargetKey) -> Option<ObjectKey> {
+        self.read().running.get(target)?.first().cloned()
+    }
+
     /// The number of unfinished delete Jobs in the cluster.
     #[must_use]
     pub fn live_batches(&self) -> usize {

@@ -10,7 +10,7 @@ mod repositories;
 mod snapshots;
 
 use crate::health::PvcState;
-use crate::keys::{ObjectKey, QueueKey, RepositoryKey};
+use crate::keys::{ObjectKey, QueueKey, RepositoryKey, TargetKey};
 use crate::store::{Store, Stored};
 use crate::views::{JobView, RepositoryView, SnapshotView, allows};
 use crate::{Dirty, Pending, recycle_bin, selection};
@@ -238,6 +238,8 @@ pub struct State {
     pub(super) batch_jobs: BTreeSet<ObjectKey>,
     /// Pending and running Snapshots by policy. Changes to the policy or its repository requeue them.
     unfinished: HashMap<ObjectKey, BTreeSet<ObjectKey>>,
+    /// The running Snapshots that are not being deleted.
+    pub(super) running: HashMap<TargetKey, BTreeSet<ObjectKey>>,
     by_unique_id: HashMap<RepositoryId, BTreeSet<RepositoryKey>>,
     pub(super) policies_by_repository: HashMap<RepositoryKey, BTreeSet<ObjectKey>>,
     schedules_by_policy: HashMap<ObjectKey, BTreeSet<ObjectKey>>,

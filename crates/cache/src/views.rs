@@ -365,10 +365,14 @@ impl SnapshotView {
         }
     }
 
-    /// When the retries end, if this is a scheduled backup that is between two attempts.
+    /// When the retries end, if this is a scheduled backup that is between two attempts. They do not end while
+    /// the backup waits for another one, which can take days.
     #[must_use]
     pub fn awaits_retry_until(&self) -> Option<jiff::Timestamp> {
-        if self.phase()? == SnapshotPhase::Pending {
+        let ready = conditions::get(self.conditions(), conditions::READY);
+        let awaits_backup = ready.is_some_and(|ready| ready.reason == Reason::WaitingForBackup);
+
+        if self.phase()? == SnapshotPhase::Pending && !awaits_backup {
             self.interrupted()?.retry_until
         } else {
             None

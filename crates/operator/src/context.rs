@@ -74,6 +74,8 @@ pub struct Context {
     pub bin_reviews: Mutex<HashMap<RepositoryId, Review>>,
     /// What earlier reconciles found out about the PVCs of each repository.
     pub health: Mutex<HashMap<RepositoryKey, Arc<tokio::sync::Mutex<crate::health::Tracker>>>>,
+    /// The backups that have just started, which the cache may not show yet.
+    pub starting_backups: Mutex<HashMap<crate::cache::keys::TargetKey, crate::backup::overlap::Claim>>,
     /// The backup hooks that this process is running.
     pub hooks: crate::backup::exec::HookRunner,
     /// The Restores that can be deleted without leaving their PVC half restored.
@@ -114,6 +116,7 @@ impl Context {
             last_success: Default::default(),
             pack_checks: Default::default(),
             skipped_caches: Default::default(),
+            starting_backups: Mutex::default(),
             read_only_sources: Mutex::default(),
             quota: OnceLock::new(),
             bin_reviews: Mutex::default(),

@@ -2,8 +2,9 @@
 
 use super::{Kind, State, deletion_queue, is_finished, link, unlink};
 use crate::Dirty;
-use crate::keys::{ObjectKey, QueueKey};
+use crate::keys::{ObjectKey, QueueKey, TargetKey};
 use crate::views::SnapshotView;
+use holdfast_api::snapshot::SnapshotPhase;
 use jiff::Timestamp;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -41,6 +42,9 @@ impl State {
         {
             link(&mut self.unfinished, policy, key.clone());
         }
+        if let Some(target) = running_target(&new) {
+            link(&mut self.running, target, key.clone());
+        }
         if new.is_pending_deletion() {
             self.first_seen.entry(new.uid().to_owned()).or_insert(now);
             link(&mut self.pending, new.recorded_repository(), key.clone());
@@ -69,6 +73,9 @@ impl State {
         if let Some(policy) = old.policy() {
             unlink(&mut self.unfinished, &policy, &key);
         }
+        if let Some(target) = running_target(old) {
+            unlink(&mut self.running, &target, &key);
+        }
         if let Some(owner) = old.schedule_owner() {
             unlink(&mut self.pending_by_schedule, &owner.uid, &key);
         }
@@ -90,4 +97,16 @@ impl State {
             dirty.insert(Dirty::Schedule(ObjectKey::new(view.key().namespace, &owner.name)));
         }
     }
+}
+
+fn running_target(view: &SnapshotView) -> Option<TargetKey> {
+    if view.phase()? != SnapshotPhase::Running || view.metadata.deletion_timestamp.is_some() {
+        return None;
+    }
+
+    Some(TargetKey {
+        policy: view.policy()?,
+        pvc: view.recorded_pvc()?.to_owned(),
+        repository: view.recorded_repository()?,
+    })
 }

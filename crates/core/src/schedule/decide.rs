@@ -239,12 +239,11 @@ fn turn(concurrency: Concurrency, runs: Runs) -> Turn {
     match concurrency {
         Concurrency::Unknown => Turn::Wait(ScheduleWait::UnknownConcurrencyPolicy),
         Concurrency::Forbid if runs.unreadable > 0 => unreadable,
-        Concurrency::Forbid if runs.started > 0 || runs.pending > 0 => {
-            Turn::Wait(ScheduleWait::PreviousRunActive)
+        Concurrency::Forbid if runs.started > 0 => Turn::Wait(ScheduleWait::PreviousRunActive),
+        Concurrency::Forbid | Concurrency::Allow if runs.pending > 0 => {
+            Turn::Wait(ScheduleWait::PreviousRunPending)
         }
-        Concurrency::Forbid => Turn::Run,
-        Concurrency::Allow if runs.pending > 0 => Turn::Wait(ScheduleWait::PreviousRunPending),
-        Concurrency::Allow => Turn::Run,
+        Concurrency::Forbid | Concurrency::Allow => Turn::Run,
         Concurrency::Replace if runs.unreadable > 0 => unreadable,
         Concurrency::Replace if runs.pending > 0 => Turn::Wait(ScheduleWait::ReplacementHeld),
         Concurrency::Replace if runs.started > 0 => Turn::Replace,

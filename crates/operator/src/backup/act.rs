@@ -2,7 +2,7 @@
 
 use super::decide::BackupStep;
 use super::observe::BackupInputs;
-use super::{hooks, progress, protection, provenance, safety};
+use super::{hooks, overlap, progress, protection, provenance, safety};
 use crate::cache::Dirty;
 use crate::cache::keys::{self, ObjectKey};
 use crate::cache::views::{SnapshotStatusView, SnapshotView};
@@ -328,7 +328,7 @@ fn next_check(ctx: &Context, view: &SnapshotView, reason: Reason, now: Timestamp
         return Next::After(Duration::from_secs(seconds).clamp(FAST_POLL, SLOW_POLL));
     }
 
-    if reason == Reason::WaitingForBackup {
+    if reason == Reason::WaitingForBackup && view.phase() == Some(SnapshotPhase::Running) {
         Next::After(FAST_POLL)
     } else {
         Next::After(POLL)
@@ -397,6 +397,7 @@ async fn start(
         || provenance::is_of_other_pvc(view, provenance.as_deref())
     {
         cleanup_abandoned_start(ctx, view).await?;
+        overlap::claim(ctx, view, inputs)?;
         update(ctx, view, |status| {
             status.resolved = Some(resolved);
             status.staged = staged;

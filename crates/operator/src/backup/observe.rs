@@ -1,7 +1,7 @@
 //! Gathers the state needed to reconcile a Snapshot. Only pending and running backups cause API reads.
 
-use super::{decide, hooks, safety, split};
-use crate::cache::keys::{self, ObjectKey};
+use super::{decide, hooks, overlap, safety, split};
+use crate::cache::keys::{self, ObjectKey, TargetKey};
 use crate::cache::views::{RepositoryView, SnapshotView};
 use crate::context::{Context, Error};
 use crate::identity;
@@ -51,6 +51,7 @@ pub struct BackupInputs {
     pub policy: Arc<SnapshotPolicy>,
     pub repository: Arc<RepositoryView>,
     pub source: BackupVolume,
+    pub target: TargetKey,
     pub identity: SourceIdentity,
     pub project_credentials: Option<ProjectionScope>,
     /// The policy's pod settings, including inherited ones.
@@ -172,6 +173,15 @@ async fn inputs(ctx: &Context, view: &SnapshotView) -> Result<BackupInputs, Star
         .check_writable()
         .map_err(|error| blocked(Reason::RepositoryReadOnly, error.to_string()))?;
 
+    // This wait can last for days, so it precedes the checks that send requests.
+    let source = safety::volume(view, &policy.spec, &repository);
+    let target = TargetKey {
+        policy: key.clone(),
+        pvc: source.pvc().to_owned(),
+        repository: repository.key.clone(),
+    };
+    overlap::check(ctx, view, &target)?;
+
     let mover = jobs::pod::security::backup_settings(&workloads, view, &policy, &repository).await?;
     if mover.needs_consent() {
         privileged::check(ctx, names::POLICY_KIND, &key, Reason::PrivilegedMoverNotPermitted).await?;
@@ -193,7 +203,6 @@ async fn inputs(ctx: &Context, view: &SnapshotView) -> Result<BackupInputs, Star
     )
     .await?;
 
-    let source = safety::volume(view, &policy.spec, &repository);
     source.check(ctx, &view.key()).await?;
     live_mount::check_retry(view, &source, &workloads).await?;
     if repository.central {
@@ -205,6 +214,7 @@ async fn inputs(ctx: &Context, view: &SnapshotView) -> Result<BackupInputs, Star
         policy,
         repository,
         source,
+        target,
         identity: identity.in_force.named().clone(),
         project_credentials,
         mover,
