@@ -16,6 +16,7 @@ use kube::CustomResource;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_with::skip_serializing_none;
+use std::collections::BTreeMap;
 
 /// Repository is an encrypted kopia or restic repository that stores the backups of one namespace.
 #[skip_serializing_none]
@@ -416,6 +417,9 @@ pub struct RepositoryStatus {
     pub stored_size: Option<StoredSize>,
     /// The maintenance owner that a Kopia repository recorded at the last full connection or maintenance run.
     pub maintenance_owner: Option<MaintenanceOwner>,
+    /// When each unfinished long backup last ran, by `NAMESPACE/PVC`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub long_backups: BTreeMap<String, Timestamp>,
     /// State of mass-deletion protection.
     pub deletion_protection: Option<DeletionProtectionStatus>,
     /// Status of repository scans.

@@ -26,6 +26,8 @@ pub struct PvcState {
     pub uid: String,
     /// The phase is Bound.
     pub is_bound: bool,
+    /// The volume mode is Block.
+    pub is_block: bool,
     pub volume: Volume,
     /// The value of [`names::LOSS_ACCEPTED`].
     pub accepted_before: Option<Timestamp>,
@@ -48,6 +50,7 @@ impl PvcState {
                 .status
                 .as_ref()
                 .is_some_and(|status| status.phase.as_deref() == Some("Bound")),
+            is_block: pvc.spec.as_ref().and_then(|spec| spec.volume_mode.as_deref()) == Some("Block"),
             volume: Volume {
                 created_at: pvc.creation_timestamp().map(|time| time.0).unwrap_or_default(),
                 size_varies: has_flag(pvc, names::SIZE_VARIES_LABEL),

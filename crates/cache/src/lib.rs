@@ -445,6 +445,15 @@ impl Cache {
         self.read().running.get(target)?.first().cloned()
     }
 
+    /// The first `wanted` Job that [uploads to](JobView::uploads_to) the repository object with this UID.
+    #[must_use]
+    pub fn uploading_job(&self, uid: &str, wanted: impl Fn(&JobView) -> bool) -> Option<ObjectKey> {
+        let state = self.read();
+        let keys = state.uploading_jobs.get(uid)?;
+        let mut jobs = keys.iter().filter_map(|key| state.jobs.get(key));
+        jobs.find(|job| wanted(job)).map(|job| job.key())
+    }
+
     /// The number of unfinished delete Jobs in the cluster.
     #[must_use]
     pub fn live_batches(&self) -> usize {

@@ -235,6 +235,8 @@ pub struct State {
     pub(super) jobs: HashMap<ObjectKey, Arc<JobView>>,
     pub(super) jobs_by_owner: HashMap<String, BTreeSet<ObjectKey>>,
     pub(super) unfinished_jobs: BTreeSet<ObjectKey>,
+    /// The backup Jobs with a running mover, by the UID of their repository object.
+    pub(super) uploading_jobs: HashMap<String, BTreeSet<ObjectKey>>,
     pub(super) batch_jobs: BTreeSet<ObjectKey>,
     /// Pending and running Snapshots by policy. Changes to the policy or its repository requeue them.
     unfinished: HashMap<ObjectKey, BTreeSet<ObjectKey>>,

@@ -816,6 +816,14 @@ impl JobView {
         }
     }
 
+    /// The UID of the repository object, if this is a backup Job whose mover is running.
+    #[must_use]
+    pub fn uploads_to(&self) -> Option<&str> {
+        let is_running = self.status.as_ref()?.ready > 0 && !self.is_terminal();
+        let repository = self.label(names::REPOSITORY_UID_LABEL)?;
+        (is_running && self.label(names::OP_LABEL)? == names::OP_BACKUP).then_some(repository)
+    }
+
     /// Whether the Job has a pod but no container has started yet.
     #[must_use]
     pub fn is_pod_pending(&self) -> bool {

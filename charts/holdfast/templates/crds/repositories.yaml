@@ -3063,6 +3063,12 @@ spec:
                     nullable: true
                     type: string
                 type: object
+              longBackups:
+                additionalProperties:
+                  format: date-time
+                  type: string
+                description: When each unfinished long backup last ran, by `NAMESPACE/PVC`.
+                type: object
               maintenanceOwner:
                 description: >-
                   The maintenance owner that a Kopia repository recorded at the last full

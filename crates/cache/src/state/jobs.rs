@@ -24,6 +24,9 @@ impl State {
         if !new.is_terminal() {
             self.unfinished_jobs.insert(key.clone());
         }
+        if let Some(repository) = new.uploads_to() {
+            link(&mut self.uploading_jobs, repository.to_owned(), key.clone());
+        }
         if new.label(names::OP_LABEL) == Some(names::OP_DELETE_BATCH) {
             self.batch_jobs.insert(key);
         }
@@ -35,6 +38,9 @@ impl State {
         let key = old.key();
         if let Some(owner) = old.label(names::OWNER_UID_LABEL) {
             unlink(&mut self.jobs_by_owner, &owner.to_owned(), &key);
+        }
+        if let Some(repository) = old.uploads_to() {
+            unlink(&mut self.uploading_jobs, &repository.to_owned(), &key);
         }
         self.unfinished_jobs.remove(&key);
         self.batch_jobs.remove(&key);

@@ -16,7 +16,7 @@ use crate::jobs::{
 };
 use crate::repository_state::prune::missing_deletion_policy;
 use crate::repository_state::snapshot_status::{update, update_conditions};
-use crate::repository_state::{backups, damage};
+use crate::repository_state::{backups, damage, long_backups};
 use holdfast_api::conditions::{
     self, CREDENTIALS_AVAILABLE, ConditionStatus, MOVER_PERMITTED, SOURCE_PVC_AVAILABLE, SOURCE_STAGED,
     STATUS_LOST,
@@ -613,6 +613,8 @@ struct JobActivity {
 /// Keeps the credentials of an unfinished Job current, and reports its progress or why its pod has not started.
 async fn monitor(ctx: &Context, view: &SnapshotView, job: &MoverJob, now: Timestamp) -> Result<Next, Error> {
     let key = job.job.key();
+    long_backups::renew(ctx, view, &job.job, now).await;
+
     let suspended = job.job.is_suspended_for_batch();
     if !suspended {
         backups::clear_stale_suspension(ctx, &job.job).await?;

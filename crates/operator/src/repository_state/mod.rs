@@ -11,6 +11,7 @@ pub mod damage;
 pub mod journal;
 pub mod lease;
 pub mod lock;
+pub mod long_backups;
 pub mod ownership;
 pub mod pack_checks;
 pub mod prune;

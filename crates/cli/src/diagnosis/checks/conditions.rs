@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use holdfast_api::repository::Mode;
 use holdfast_api::restore::RestorePhase;
 use holdfast_api::snapshot::SnapshotPhase;
-use holdfast_api::{Restore, Snapshot, SnapshotPolicy, conditions as c};
+use holdfast_api::{Maintenance, Restore, Snapshot, SnapshotPolicy, conditions as c};
 use holdfast_cache::health::PvcState;
 use holdfast_cache::keys::RepositoryKey;
 use holdfast_core::health::MAX_WAIT;
@@ -343,7 +343,9 @@ fn severity(object: &AnyObject, kind: &c::Type, condition: &Condition, now: Time
     let reason = Reason::parse(&condition.reason);
     let has_failed = kind == c::READY && object.has_failed();
     let waited = now.duration_since(condition.last_transition_time.0);
-    if kind == c::READY && reason == Some(Reason::ConcurrencyLimitReached) {
+    // A Maintenance has this reason only after a week without a run.
+    let is_postponed = reason == Some(Reason::WaitingForBackup) && object.object_name().is::<Maintenance>();
+    if kind == c::READY && (is_postponed || reason == Some(Reason::ConcurrencyLimitReached)) {
         return (waited > LONG_QUEUE).then_some(Warning);
     }
 

@@ -7,7 +7,7 @@ mod retry;
 mod unrecorded;
 mod vanished;
 
-pub use unrecorded::{abandoned, request_scan};
+pub use unrecorded::{abandoned, request_scan, snapshot_of};
 
 use super::credentials::projection::{Consumer, ProjectedSecret};
 use super::driver::first_mount;
@@ -18,7 +18,7 @@ use crate::cache::keys::ObjectKey;
 use crate::cache::views::{JobView, SnapshotStatusView, SnapshotView};
 use crate::context::{Context, Error};
 use crate::metrics::BackupResult;
-use crate::repository_state::{access, damage, snapshot_status};
+use crate::repository_state::{access, damage, long_backups, snapshot_status};
 use holdfast_api::conditions::ConditionStatus;
 use holdfast_api::restore::RecordedUser;
 use holdfast_api::snapshot::{
@@ -245,6 +245,7 @@ pub async fn record(
 
     // Clean up first, because the Job is not reconciled again.
     release_resources(ctx, view, job).await?;
+    long_backups::finish(ctx, view, outcome.as_ref().err().map(|failure| failure.reason)).await;
 
     let stored = outcome.as_ref().ok().cloned();
     if let Some(pod) = view.restarted_pod()

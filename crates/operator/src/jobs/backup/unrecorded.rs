@@ -2,13 +2,14 @@
 //! deletes an incomplete one (`docs/design/backups.md#failed-backups`).
 
 use crate::cache::keys::{ObjectKey, QueueKey};
-use crate::cache::views::{JobView, RepositoryView};
+use crate::cache::views::{JobView, RepositoryView, SnapshotView};
 use crate::context::Context;
 use crate::repository_state::{lock, scan, status};
 use holdfast_api::names;
 use holdfast_protocol::work::{Abandoned, SourceId};
 use jiff::SignedDuration;
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 /// How long the next backup can resume from a checkpoint. kopia keeps unreferenced data for as long anyway. This also
 /// protects the checkpoints of backups that start after the maintenance Job, whatever the nodes' clock skew.
@@ -55,14 +56,18 @@ pub fn abandoned(ctx: &Context, repository: &RepositoryView) -> Option<Abandoned
     })
 }
 
-/// `None` if the backup has succeeded, or if its Snapshot is gone and the Job is therefore being deleted.
-fn source_of(ctx: &Context, job: &JobView) -> Option<SourceId> {
+/// The Snapshot that a backup Job names as its owner.
+#[must_use]
+pub fn snapshot_of(ctx: &Context, job: &JobView) -> Option<Arc<SnapshotView>> {
     let job_namespace = job.key().namespace;
     let namespace = job.tenant(&ctx.settings.namespace).unwrap_or(&job_namespace);
-    let snapshot = ctx
-        .cache
-        .snapshot(&ObjectKey::new(namespace, job.annotation(names::JOB_OWNER)?))?;
+    ctx.cache
+        .snapshot(&ObjectKey::new(namespace, job.annotation(names::JOB_OWNER)?))
+}
 
+/// `None` if the backup has succeeded, or if its Snapshot is gone and the Job is therefore being deleted.
+fn source_of(ctx: &Context, job: &JobView) -> Option<SourceId> {
+    let snapshot = snapshot_of(ctx, job)?;
     let identity = snapshot.status.as_ref()?.resolved.as_ref()?.identity.clone()?;
     Some(SourceId {
         username: identity.username,

@@ -1,16 +1,20 @@
 //! Finds the obstacles that keep a Maintenance from running.
 
 use crate::cache::keys::ObjectKey;
-use crate::cache::views::RepositoryView;
+use crate::cache::views::{JobView, RepositoryView};
 use crate::context::Context;
 use crate::jobs::{self, Blocked, StartError, blocked};
-use crate::repository_state::{access, lock};
+use crate::repository_state::{access, lock, long_backups};
 use holdfast_api::repository::Engine;
 use holdfast_api::{Maintenance, conditions, validate};
+use holdfast_core::periodic::Recurrence;
 use holdfast_core::periodic::maintenance::{DeletedData, Effort, RepositoryActivity, wait};
 use holdfast_core::reasons::Reason;
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt;
+
+/// How long backups can postpone the runs that free storage.
+const MAX_POSTPONEMENT: SignedDuration = SignedDuration::from_hours(7 * 24);
 
 /// Blocks if the spec is invalid, or sets a field that the repository's engine does not support.
 pub fn check_spec(maintenance: &Maintenance, repository: Option<&RepositoryView>) -> Result<(), Blocked> {
@@ -95,12 +99,83 @@ pub async fn check_deletions(
         deleting,
     };
 
-    let deleted_data = match repository.spec.engine {
-        Engine::Kopia if effort == Effort::Quick => DeletedData::Kept,
-        Engine::Kopia | Engine::Restic | Engine::Unknown => DeletedData::Removed,
-    };
-    match wait(activity, deleted_data) {
+    match wait(activity, deleted_data(repository, effort)) {
         Some(cause) => Err(blocked(cause.reason(), cause.message())),
         None => Ok(()),
     }
+}
+
+fn deleted_data(repository: &RepositoryView, effort: Effort) -> DeletedData {
+    match repository.spec.engine {
+        Engine::Kopia if effort == Effort::Quick => DeletedData::Kept,
+        Engine::Kopia | Engine::Restic | Engine::Unknown => DeletedData::Removed,
+    }
+}
+
+/// Blocks a scheduled run that would discard the data of a long backup, or that could only wait for a backup's lock
+/// (`docs/design/backups.md#long-backups`).
+pub fn check_backups(
+    ctx: &Context,
+    maintenance: &Maintenance,
+    repository: &RepositoryView,
+    (effort, recurrence): &(Effort, Recurrence),
+) -> Result<(), Blocked> {
+    let mut problems = repository.status.conditions.iter();
+    let is_full = problems.any(|condition| condition.reason == Reason::RepositoryFull);
+    if is_full || recurrence.is_requested() || deleted_data(repository, *effort) == DeletedData::Kept {
+        return Ok(());
+    }
+
+    let now = ctx.clock.now();
+    let last_run = last_reclaiming_run(maintenance, repository).unwrap_or(recurrence.created_at);
+    // Restic's quick runs must not extend the wait of a full run that is already due.
+    let since = last_run.min(recurrence.next_at(now).unwrap_or(now));
+    let limit = since.checked_add(MAX_POSTPONEMENT).unwrap_or(now);
+
+    let objects = ctx.cache.repositories_of(&ctx.cache.queue_of(&repository.key));
+    let long_backup = objects.iter().find_map(|view| long_backups::find(view, now));
+    let (reason, message) = match (long_backup, lock_holder(ctx, repository)) {
+        (Some(pvc), _) if now < limit => (
+            Reason::RepositoryBusy,
+            format!("Maintenance waits for the unfinished backup of PVC {pvc}, to keep its uploaded data."),
+        ),
+        (_, Some(job)) if now < limit => (
+            Reason::RepositoryBusy,
+            format!("Maintenance waits for backup Job {job} to finish."),
+        ),
+        (_, Some(job)) => (
+            Reason::WaitingForBackup,
+            format!(
+                "Maintenance has not run since {since:.0}, and backup Job {job} holds a lock on the repository. \
+                 To free storage before that backup finishes, delete its Snapshot."
+            ),
+        ),
+        (_, None) => return Ok(()),
+    };
+    Err(Blocked::new(reason, message))
+}
+
+/// When a run that removes unused data last succeeded.
+fn last_reclaiming_run(maintenance: &Maintenance, repository: &RepositoryView) -> Option<Timestamp> {
+    let status = maintenance.status.as_ref()?;
+    [(Effort::Quick, &status.quick), (Effort::Full, &status.full)]
+        .into_iter()
+        .filter(|(effort, _)| deleted_data(repository, *effort) == DeletedData::Removed)
+        .filter_map(|(_, run)| run.as_ref()?.last_run_at)
+        .max()
+}
+
+/// A backup Job whose restic lock excludes maintenance.
+fn lock_holder(ctx: &Context, repository: &RepositoryView) -> Option<ObjectKey> {
+    if repository.spec.engine != Engine::Restic {
+        return None;
+    }
+
+    // A tenant can edit the labels of its Jobs, but not the status of their Snapshots.
+    let is_genuine = |job: &JobView| {
+        let snapshot = jobs::backup::snapshot_of(ctx, job);
+        !jobs::central::is_untrusted(ctx, Some(repository), job)
+            && snapshot.is_some_and(|view| view.recorded_unique_id() == repository.unique_id())
+    };
+    ctx.cache.uploading_job(repository.uid(), is_genuine)
 }

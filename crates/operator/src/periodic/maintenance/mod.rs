@@ -85,6 +85,10 @@ impl PeriodicJob for MaintenanceJob {
     async fn mover(&self, ctx: &Context, effort: Effort, name: String) -> Result<Mover, StartError> {
         let repository = self.repository()?;
         checks::check_deletions(ctx, repository, effort).await?;
+        if let Some(task) = self.tasks.iter().flatten().find(|(mode, _)| *mode == effort) {
+            checks::check_backups(ctx, &self.maintenance, repository, task)?;
+        }
+
         Ok(job::mover(ctx, &self.maintenance, repository, effort, name))
     }
 

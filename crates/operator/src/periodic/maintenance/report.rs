@@ -6,7 +6,7 @@ use holdfast_api::{Maintenance, conditions, diff};
 use holdfast_core::reasons::Reason;
 use holdfast_runtime::condition_set::{ConditionSet, State};
 
-/// Reasons of normal operation, which includes short waits for other Jobs.
+/// Reasons of normal operation, which includes limited waits for other Jobs.
 const READY: &[Reason] = &[
     Reason::Scheduled,
     Reason::Running,
