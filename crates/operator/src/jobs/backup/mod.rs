@@ -558,6 +558,7 @@ async fn next_attempt(
             .creation_timestamp
             .as_ref()
             .map_or(now, |time| time.0),
+        was_long: failure.reason == Reason::BackendUnreachable && has_long_pod(ctx, job).await?,
         is_scheduled: view.schedule_owner().is_some(),
         has_hooks: view.status.iter().any(|status| status.hooks.is_some()),
         limits: failure_policy(ctx, view).await?,
@@ -576,6 +577,14 @@ async fn next_attempt(
             retry_until: retry.until,
         })
     }))
+}
+
+/// Whether one of the Job's pods ran for a long time. The Job's age would add up pods that only waited for a lock.
+async fn has_long_pod(ctx: &Context, job: &JobView) -> Result<bool, Error> {
+    let pods = super::driver::output::pods(&ctx.client, job).await?;
+    let exits = pods.iter().filter_map(super::driver::stuck::termination);
+    let mut times = exits.filter_map(|exit| exit.started_at.as_ref().zip(exit.finished_at.as_ref()));
+    Ok(times.any(|(start, end)| end.0.duration_since(start.0) > long_backups::LONG))
 }
 
 /// The limits that a user has set for the backup. The cache does not hold them.

@@ -59,6 +59,8 @@ pub struct FailedAttempt<'a> {
     pub previous: Option<&'a Interrupted>,
     /// The creation time of the Job. The first one starts the deadline, so that the wait for a slot does not count.
     pub created_at: Timestamp,
+    /// Whether a mover ran for over an hour, and the storage then became unreachable.
+    pub was_long: bool,
     pub is_scheduled: bool,
     /// Whether the attempt ran hooks, which a retry repeats.
     pub has_hooks: bool,
@@ -79,7 +81,9 @@ pub struct Retry {
 
 /// Returns the next attempt, or `None` if the backup fails.
 pub fn decide(failed: &FailedAttempt<'_>, now: Timestamp) -> Option<Retry> {
-    let attempts = failed.previous.map_or(0, |run| run.attempts).saturating_add(1);
+    // The next attempt continues the upload, so outages that are hours apart must not add up.
+    let previous = if failed.was_long { None } else { failed.previous };
+    let attempts = previous.map_or(0, |run| run.attempts).saturating_add(1);
     if max_retries(failed).is_some_and(|max| attempts > max) {
         return None;
     }
@@ -160,6 +164,7 @@ mod tests {
                 obstacle,
                 previous: previous.as_ref(),
                 created_at,
+                was_long: false,
                 is_scheduled,
                 has_hooks,
                 limits: limits.clone(),

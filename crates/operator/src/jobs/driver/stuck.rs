@@ -173,7 +173,7 @@ fn unready_since(pod: &Pod) -> Option<Timestamp> {
 }
 
 /// How the mover container ended, if it has.
-pub(super) fn termination(pod: &Pod) -> Option<&ContainerStateTerminated> {
+pub(crate) fn termination(pod: &Pod) -> Option<&ContainerStateTerminated> {
     let containers = pod.status.as_ref()?.container_statuses.as_ref()?;
     let mover = containers.iter().find(|c| c.name == CONTAINER)?;
     mover.state.as_ref()?.terminated.as_ref()
