@@ -1,9 +1,16 @@
 //! Describes the progress of a backup or restore.
 
+use std::collections::VecDeque;
 use std::fmt;
+use std::time::Duration;
 
 use holdfast_core::units;
 use serde::Serialize;
+use tokio::time::Instant;
+
+/// The time over which a rate is measured. An incremental backup passes its unchanged files at once, so the average
+/// since its start would be far too high.
+const RATE_WINDOW: Duration = Duration::from_mins(1);
 
 /// How much data a backup or restore has processed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
@@ -38,9 +45,66 @@ impl fmt::Display for Progress {
     }
 }
 
+/// Estimates the rate and the remaining time of one backup or restore.
+#[derive(Debug, Default)]
+pub struct RateMeter {
+    /// When the number of processed bytes changed, and to what, oldest first.
+    samples: VecDeque<(Instant, u64)>,
+}
+
+impl RateMeter {
+    /// Records the current progress, and returns a suffix for it, such as `, 2.5 MiB/s, 3h10m left`. `None` until the
+    /// progress has changed, and while it stands still.
+    pub fn measure(&mut self, progress: Progress) -> Option<String> {
+        let done = progress.bytes_done;
+        let samples = &mut self.samples;
+        // A retry counts from zero again.
+        samples.retain(|(_, bytes)| (1..=done).contains(bytes));
+        if samples.back().is_none_or(|(_, bytes)| *bytes != done) {
+            samples.push_back((Instant::now(), done));
+        }
+        while samples.get(1).is_some_and(|(at, _)| at.elapsed() >= RATE_WINDOW) {
+            samples.pop_front();
+        }
+
+        // A status changes only every few seconds, so the time since its last change does not count.
+        let (start, done_at_start) = *samples.front()?;
+        let (end, _) = *samples.back()?;
+        let millis = i128::try_from((end - start).as_millis()).ok()?;
+        let rate = (i128::from(done - done_at_start) * 1000).checked_div(millis)?;
+
+        let mut text = format!(", {}/s", units::bytes(rate));
+        if let Some(total) = progress.bytes_total {
+            let seconds = i128::from(total - done).checked_div(rate)?;
+            text += &format!(", {} left", units::duration(seconds.try_into().ok()?));
+        }
+        Some(text)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn estimate_uses_the_recent_rate_and_ends_with_a_stall_or_a_retry() {
+        let mut meter = RateMeter::default();
+        let mut report = async |mebibytes: &[i64]| {
+            let mut estimate = None;
+            for done in mebibytes {
+                tokio::time::advance(Duration::from_secs(20)).await;
+                estimate = meter.measure(Progress::new(done << 20, Some(10_000 << 20)).unwrap());
+            }
+            estimate
+        };
+
+        assert_eq!(report(&[0, 10]).await, None);
+        let after_jump = report(&[9100, 9120, 9140, 9160]).await;
+        assert_eq!(after_jump.unwrap(), ", 1.0 MiB/s, 14m0s left");
+        assert_eq!(report(&[9160; 3]).await, None);
+        assert_eq!(report(&[40]).await, None);
+        assert_eq!(report(&[80]).await.unwrap(), ", 2.0 MiB/s, 1h22m left");
+    }
 
     #[test]
     fn progress_has_a_total_if_known_and_never_exceeds_it() {

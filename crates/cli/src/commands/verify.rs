@@ -21,7 +21,7 @@ use crate::client::patch::{MergePatch, RequestMode};
 use crate::client::text::printable;
 use crate::terminal::restore_test::run_tests;
 use crate::terminal::transcript::tell;
-use crate::terminal::{output, submit};
+use crate::terminal::{output, spinner, submit};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -90,14 +90,16 @@ async fn note_former_repositories(connection: &Connection, target: &SelectedPoli
 async fn wait(connection: &Connection, target: &SelectedPolicy, deadline: Option<Instant>) -> Result<Report> {
     let before = &target.policy;
     let name = before.name_any();
+    let logs = Command::new("logs")
+        .arg(format!("policy/{name}"))
+        .namespace(&connection.namespace);
+    spinner::describe(format!("Verifying the backups. For details: {logs}"));
+
     let mut errors = submit::PollErrors::default();
     loop {
         ensure!(
             deadline.is_none_or(|deadline| Instant::now() < deadline),
-            "timed out waiting for the verification of policy/{name}: see `{}`",
-            Command::new("logs")
-                .arg(format!("policy/{name}"))
-                .namespace(&connection.namespace)
+            "timed out waiting for the verification of policy/{name}: see `{logs}`"
         );
         tokio::time::sleep(POLL_INTERVAL).await;
         let Some(policy) = errors.tolerate(objects::get::<SnapshotPolicy>(connection, &name).await)? else {

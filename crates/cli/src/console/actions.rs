@@ -248,6 +248,7 @@ fn action_row(action: &Action) -> Value {
         "output": output,
         "lines": transcript.lines,
         "progress": transcript.progress,
+        "estimate": transcript.estimate,
     })
 }
 

@@ -21,12 +21,15 @@ use crate::client::kinds::Kind;
 use crate::client::objects;
 use crate::client::patch::RequestMode;
 use crate::client::text::printable;
-use crate::terminal::output::{cell, print_stderr};
+use crate::terminal::output::{cell, note, print_stderr};
 use crate::terminal::submit::{self, Flags};
 use crate::terminal::transcript;
 
 /// How long to wait for the operator to prune the Snapshots that a backup displaces.
 const PRUNE_WAIT: Duration = Duration::from_secs(10);
+
+/// How long a command waits for a backup before it says that the user can leave.
+const LONG_WAIT: Duration = Duration::from_mins(1);
 
 /// Waiting ends after this many consecutive checks find an error. Errors that the operator retries get one retry.
 const BLOCKED_CHECKS: u32 = 5;
@@ -152,9 +155,22 @@ pub async fn wait_for_run(
 /// Waits for the backup to finish. Returns an error if the backup stays blocked by a problem that a user must fix.
 async fn wait(connection: &Connection, snapshot: Snapshot, deadline: Option<Instant>) -> Result<Snapshot> {
     tokio::select! {
-        finished = submit::wait(connection, snapshot.clone(), deadline) => finished,
+        finished = follow(connection, snapshot.clone(), deadline) => finished,
         message = wait_until_blocked(connection, &snapshot) => bail!("{message}"),
     }
+}
+
+/// Like [`submit::wait`], and says after [`LONG_WAIT`] that the backup does not need the command.
+async fn follow(connection: &Connection, snapshot: Snapshot, deadline: Option<Instant>) -> Result<Snapshot> {
+    let started = Instant::now();
+    let is_long = |_: &Snapshot| started.elapsed() >= LONG_WAIT && !transcript::is_recording();
+    let snapshot = submit::wait_unless(connection, snapshot, deadline, is_long).await?;
+
+    if snapshot.outcome().is_none() {
+        let status = Command::new("status").namespace(snapshot.namespace().unwrap_or_default());
+        note!("You can leave with Ctrl-C. The backup continues in the cluster. To watch it:\n    {status}");
+    }
+    submit::wait(connection, snapshot, deadline).await
 }
 
 /// Returns an error message once [`BLOCKED_CHECKS`] consecutive checks have found the backup blocked.

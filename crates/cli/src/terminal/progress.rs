@@ -12,7 +12,7 @@ use console::Term;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressFinish, ProgressStyle};
 use tokio::time::Instant;
 
-use crate::backups::progress::Progress;
+use crate::backups::progress::{Progress, RateMeter};
 use crate::terminal::output::note;
 use crate::terminal::{spinner, transcript, wrap};
 
@@ -90,6 +90,7 @@ pub struct ProgressDisplay {
     bar: ProgressBar,
     /// The last progress that was printed as a line, and when.
     logged: Option<(Progress, Instant)>,
+    meter: RateMeter,
     _pause: Option<spinner::Pause>,
 }
 
@@ -106,6 +107,7 @@ impl ProgressDisplay {
         Self {
             bar,
             logged: None,
+            meter: RateMeter::default(),
             _pause: pause,
         }
     }
@@ -120,8 +122,11 @@ impl ProgressDisplay {
             return Ok(());
         }
 
+        let estimate = progress.and_then(|progress| self.meter.measure(progress));
+        let estimate = estimate.unwrap_or_default();
         transcript::record(format!("{title}: {message}"));
         transcript::update(|transcript| transcript.progress = progress);
+        transcript::update(|transcript| transcript.estimate.clone_from(&estimate));
 
         let wrapped = wrap::for_stream(&format!("  {message}"), &Term::stderr());
         if self.bar.is_hidden() {
@@ -129,16 +134,16 @@ impl ProgressDisplay {
                 note!("{title}: {message}");
             }
             if let Some(progress) = progress.filter(|new| self.is_line_due(*new, Instant::now())) {
-                note!("{title}: Processed {progress}.");
+                note!("{title}: Processed {progress}{estimate}.");
                 self.logged = Some((progress, Instant::now()));
             }
             spinner::describe(format!("{title}: {message}"));
         }
 
-        self.draw(wrapped, progress)
+        self.draw(wrapped, progress, &estimate)
     }
 
-    fn draw(&self, message: String, progress: Option<Progress>) -> Result<()> {
+    fn draw(&self, message: String, progress: Option<Progress>, estimate: &str) -> Result<()> {
         let amount = match progress {
             Some(progress) if let Some(total) = progress.bytes_total => {
                 self.bar.set_length(total);
@@ -149,7 +154,7 @@ impl ProgressDisplay {
             None => String::new(),
         };
 
-        let template = format!("{{spinner}} {{prefix}} {{elapsed}}\n{{msg}}{amount}");
+        let template = format!("{{spinner}} {{prefix}} {{elapsed}}\n{{msg}}{amount}{estimate}");
         self.bar.set_style(ProgressStyle::with_template(&template)?);
         self.bar.set_message(message);
         Ok(())

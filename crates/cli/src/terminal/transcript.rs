@@ -20,6 +20,8 @@ pub struct Transcript {
     pub needs_quota: bool,
     /// The progress of the backup or restore that the command is waiting for.
     pub progress: Option<Progress>,
+    /// The rate and the remaining time, as a suffix for `progress`.
+    pub estimate: String,
     /// The Snapshot that undoes a rollback.
     pub undo_snapshot: Option<String>,
     /// Set if a rollback has passed its checks, and ended only because it needs this confirmation.

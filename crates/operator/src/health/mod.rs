@@ -15,6 +15,7 @@ mod policy;
 mod protection;
 mod pvc;
 mod repository;
+mod running;
 mod stopped;
 
 pub use policy::{Evaluated, reconcile as reconcile_policy};

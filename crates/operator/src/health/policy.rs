@@ -61,6 +61,9 @@ pub async fn reconcile(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
     let snapshots = ctx.cache.snapshots_of_policy(key);
     let mut current = of_targets(ctx, policy, &snapshots, now);
     let stops = stopped::Checker::new(ctx, now);
+    for target in &mut current {
+        super::running::describe(&mut target.entry, &target.attempts);
+    }
     for Evaluated { health, entry, .. } in &mut current {
         health.recheck_by(stops.check_policy(policy, entry).await);
     }

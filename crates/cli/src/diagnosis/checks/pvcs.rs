@@ -126,6 +126,11 @@ fn finding(index: &Index<'_>, volume: &Volume<'_>, problem: &Problem) -> Finding
         },
         Some(Kind::Held) => with_remedy(index, finding.explain([conditions::DATA_IS_KEPT]), source),
         Some(Kind::TestFailing) => restore_tests::explain_failure(index.inventory, finding, problem),
+        // The usual remedy, another backup, would upload the same data beside the running one.
+        Some(Kind::Late) if let Some(running) = evidence(volume, problem) => {
+            let logs = Command::new("logs").object(&running);
+            finding.with([Step::new(logs, "shows the progress")])
+        }
         Some(Kind::Damaged | Kind::Blocked | Kind::Failing | Kind::Late | Kind::NoBackup | Kind::Stopped) => {
             let has_several_repositories = volume
                 .policy

@@ -12,6 +12,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::context::Recovery;
+use crate::backups::progress::RateMeter;
 use crate::backups::runs::{self, Run as _};
 use crate::client::objects;
 use crate::terminal::restore_check::{self, BlockedTime};
@@ -28,6 +29,7 @@ const PAUSE_PER_RESTORE: Duration = Duration::from_millis(5);
 struct Pending {
     restore: Restore,
     blocked: BlockedTime,
+    meter: RateMeter,
     checked: Instant,
     /// The total over all Jobs, because a pod that cannot start is requeued while other Restores wait.
     startup_time: Duration,
@@ -75,6 +77,7 @@ impl Waiter {
         self.0.borrow_mut().push(Pending {
             restore,
             blocked: BlockedTime::default(),
+            meter: RateMeter::default(),
             checked: Instant::now(),
             startup_time: Duration::ZERO,
             result,
@@ -84,21 +87,20 @@ impl Waiter {
 
     /// The state of a Restore that is blocked, or else of one that is writing, or else of the oldest.
     pub fn message(&self) -> String {
-        let pending = self.0.borrow();
-        let restores = pending.iter().map(|entry| &entry.restore);
+        let mut pending = self.0.borrow_mut();
         // `false` sorts first.
-        let first = restores.min_by_key(|restore| {
+        let first = pending.iter_mut().min_by_key(|Pending { restore, .. }| {
             (
                 runs::obstacle(restore.conditions()).is_none(),
                 restore.progress().is_none(),
             )
         });
 
-        let Some(restore) = first else {
+        let Some(Pending { restore, meter, .. }) = first else {
             return String::new();
         };
         let state = match restore.progress() {
-            Some(progress) => progress.to_string(),
+            Some(progress) => format!("{progress}{}", meter.measure(progress).unwrap_or_default()),
             None => runs::message(restore),
         };
         format!("{}: {state}", runs::title(restore))
