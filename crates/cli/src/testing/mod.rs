@@ -11,6 +11,7 @@ mod closer_matches;
 mod coverage;
 mod history;
 mod listing;
+mod long_backups;
 mod lost_disks;
 mod moved_workloads;
 mod properties;

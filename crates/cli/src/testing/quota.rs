@@ -41,9 +41,8 @@ pub fn start(ctx: &Context) -> Tasks {
     holdfast_quota::start(&quota, &Default::default())
 }
 
-/// A cluster that enforces quotas, with one backup of these files.
-async fn protected(files: &[(&str, u64)]) -> TestEnv {
-    let env = TestEnv::without_reconcilers();
+/// Makes the next operator enforce quotas.
+pub fn install(env: &TestEnv) {
     let crd = json!({
         "spec": {
             "group": LEDGER_GROUP, "names": { "kind": "Artifact", "plural": "artifacts" },
@@ -52,6 +51,12 @@ async fn protected(files: &[(&str, u64)]) -> TestEnv {
         "status": { "conditions": [{ "type": "Established", "status": "True" }] },
     });
     env.put(&crd_key(), crd);
+}
+
+/// A cluster that enforces quotas, with one backup of these files.
+async fn protected(files: &[(&str, u64)]) -> TestEnv {
+    let env = TestEnv::without_reconcilers();
+    install(&env);
     env.add_application("shop", "wiki", &["data"]).await;
     env.set_files("data", files);
 
@@ -61,7 +66,7 @@ async fn protected(files: &[(&str, u64)]) -> TestEnv {
     env
 }
 
-async fn set_limit(env: &TestEnv, size: &str) {
+pub async fn set_limit(env: &TestEnv, size: &str) {
     env.put(
         "resourcequotas/backups",
         json!({ "spec": { "hard": { QUOTA_SIZE: size } } }),

@@ -6,6 +6,7 @@ use anyhow::{Result, bail};
 use holdfast_api::health::ScheduledBackups;
 use holdfast_api::repository::CatalogStatus;
 use holdfast_api::shared::{RepositoryKind, RepositoryRef};
+use holdfast_api::snapshot::SnapshotPhase;
 use holdfast_api::{ClusterRepository, Repository, Snapshot, SnapshotPolicy, SnapshotSchedule, names};
 use holdfast_core::command::Command;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
@@ -181,6 +182,13 @@ impl NamespaceState {
         self.inventory
             .iter::<Snapshot>()
             .any(|s| snapshots::policy(s) == Some(policy) && snapshots::is_restore_point(s))
+    }
+
+    pub fn has_running_backup(&self, policy: &str) -> bool {
+        self.inventory.iter::<Snapshot>().any(|snapshot| {
+            let phase = snapshot.status.as_ref().and_then(|status| status.phase);
+            snapshots::policy(snapshot) == Some(policy) && phase == Some(SnapshotPhase::Running)
+        })
     }
 
     /// Whether a repository of the policy has backups of its PVCs. A re-created policy adopts them only after a scan.

@@ -80,8 +80,18 @@ pub fn plan(
     }
     warnings.extend(create::adoption_warning(state, args, &sources.added));
 
+    // A user who has left a long first backup may repeat the command, which must not upload everything again.
+    let is_running = state.has_running_backup(&name);
+    if is_running {
+        let status = Command::new("status").namespace(&state.namespace);
+        summary.push_str(&format!(
+            "\nA backup is still running. To watch it:\n    {status}"
+        ));
+    }
+    let needs_first_backup = !is_running && !state.has_backups(&name);
+
     Ok(PolicyPlan {
-        takes_backup: !new.suspend && !may_prune && (policy.changes() || !state.has_backups(&name)),
+        takes_backup: !new.suspend && !may_prune && (policy.changes() || needs_first_backup),
         sources,
         summary,
         remarks: String::new(),

@@ -398,6 +398,7 @@ fn unstarted_run_skips_later_slots() {
     for (concurrency, wait) in [
         (Concurrency::Replace, ScheduleWait::ReplacementHeld),
         (Concurrency::Allow, ScheduleWait::PreviousRunPending),
+        (Concurrency::Forbid, ScheduleWait::PreviousRunPending),
     ] {
         let pending = ScheduleFacts {
             policies: vec![PENDING],

@@ -174,8 +174,10 @@ fn lock_holder(ctx: &Context, repository: &RepositoryView) -> Option<ObjectKey> 
     // A tenant can edit the labels of its Jobs, but not the status of their Snapshots.
     let is_genuine = |job: &JobView| {
         let snapshot = jobs::backup::snapshot_of(ctx, job);
-        !jobs::central::is_untrusted(ctx, Some(repository), job)
-            && snapshot.is_some_and(|view| view.recorded_unique_id() == repository.unique_id())
+        snapshot.is_some_and(|view| {
+            view.recorded_unique_id() == repository.unique_id()
+                && !jobs::backup::is_untrusted(ctx, &view, job)
+        })
     };
     ctx.cache.uploading_job(repository.uid(), is_genuine)
 }

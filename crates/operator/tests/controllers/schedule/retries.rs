@@ -180,3 +180,22 @@ async fn wait_for_the_concurrency_limit_does_not_use_up_the_retries() {
     let status = fixture.server.get(&snapshot_path(&name)).unwrap()["status"].take();
     assert_eq!(status["interrupted"]["attempts"], 2, "{status}");
 }
+
+#[tokio::test]
+async fn only_one_of_two_retries_starts_while_the_cache_lags() {
+    let fixture = Fixture::new(10);
+    for name in ["a", "b"] {
+        fixture.run(name);
+        fixture.server.edit(&snapshot_path(name), |s| {
+            s["status"]["interrupted"] =
+                json!({ "jobUid": "earlier", "attempts": 1, "nextAttemptAt": "2026-01-01T00:00:00Z" });
+        });
+    }
+
+    fixture.server.stall_snapshot_watch();
+    for (name, reason) in [("a", "Running"), ("b", "WaitingForBackup")] {
+        fixture.reconcile_snapshot(name).await;
+        let snapshot = fixture.server.get(&snapshot_path(name)).unwrap();
+        assert_eq!(fixture.condition(&snapshot, "Ready").1, reason);
+    }
+}

@@ -85,6 +85,7 @@ const RESTORE_LAYERS: &[&str] = &[
 const EXCEPTIONS: &[(&str, &str)] = &[
     ("context", "repository_state::lock::Locks"),
     ("context", "backup::exec::HookRunner"),
+    ("context", "backup::overlap::Claim"),
     ("context", "jobs::driver::limits::WaitList"),
     ("context", "repository_state::pack_checks::PackChecks"),
     ("context", "jobs::driver::last_success::LastSuccess"),
