@@ -3,6 +3,7 @@
 
 use crate::backend::auth;
 use crate::diagnosis::{self, Response};
+use crate::outage::Outage;
 use std::fmt;
 use std::path::Path;
 
@@ -92,6 +93,7 @@ pub struct EngineError {
     pack: Option<Box<str>>,
     /// See [`Self::invalid`].
     is_invalid: bool,
+    pub(crate) outage: Outage,
 }
 
 impl EngineError {
@@ -117,6 +119,7 @@ impl EngineError {
             plain: known.map(|known| format!("{context}: {}. {}", known.cause, known.fix)),
             pack: None,
             is_invalid: false,
+            outage: Outage::of(class, &text),
         }
     }
 
@@ -177,7 +180,10 @@ impl EngineError {
     /// The same error, for the entry at the relative `path` of a backup.
     pub(crate) fn reading(&self, path: &Path) -> Self {
         let context = format!("cannot read /{} from the backup", path.display());
-        Self::new(self.class, context, &self.why, &self.advice)
+        Self {
+            outage: self.outage,
+            ..Self::new(self.class, context, &self.why, &self.advice)
+        }
     }
 
     /// The same error, as a check's finding at the relative `path`. Only the details name the path, because not every user
@@ -202,11 +208,9 @@ impl EngineError {
         self.pack.as_deref()
     }
 
-    /// Whether the storage may recover without help. A restarting server or its proxy can give almost any answer, but the
-    /// permissions of a file stay as they are.
+    /// Whether the storage may recover without help.
     pub(crate) fn is_outage(&self) -> bool {
-        self.class == ErrorClass::Unreachable
-            && !self.why.to_lowercase().contains(diagnosis::PERMISSION_DENIED)
+        self.outage != Outage::RuledOut
     }
 
     pub(crate) fn not_restored(why: impl fmt::Display) -> Self {

@@ -2,7 +2,9 @@
 //!
 //! A process runs one operation, so it has one set of [`Timeouts`].
 
-use crate::{EngineError, Location, activity};
+use crate::diagnosis::{self, Response};
+use crate::{EngineError, ErrorClass, Location, activity};
+use parking_lot::Mutex;
 use std::sync::OnceLock;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -16,10 +18,49 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 
 static TIMEOUTS: OnceLock<Timeouts> = OnceLock::new();
 
+/// When [`retry`] last returned the error of an outage.
+static GAVE_UP_AT: Mutex<Option<Instant>> = Mutex::new(None);
+
+/// How clearly an error shows that the storage is temporarily unavailable.
+///
+/// An operation waits unless an outage is ruled out. Code that can fall back to kopia needs more evidence, because kopia
+/// accepts some certificates and servers that the engine's client does not.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Outage {
+    /// Waiting does not help.
+    RuledOut,
+    /// The server gave an unexpected response. A restarting server or its proxy can give almost any.
+    Possible,
+    /// The request got no usable response.
+    Likely,
+    /// The server refuses connections, or reports that it is overloaded or failing.
+    Certain,
+}
+
+impl Outage {
+    /// Classifies an error by its class and the complete text of its cause.
+    pub(crate) fn of(class: ErrorClass, why: &str) -> Self {
+        let text = why.to_lowercase();
+        let is_denied = text.contains(diagnosis::PERMISSION_DENIED) || text.contains("read-only file system");
+        if class != ErrorClass::Unreachable || is_denied {
+            return Self::RuledOut;
+        }
+
+        match Response::find(why).map(|response| response.status) {
+            // The upload is too large for the server.
+            Some(413) => Self::RuledOut,
+            Some(408 | 429 | 500 | 502..) => Self::Certain,
+            Some(_) => Self::Possible,
+            None if text.contains(diagnosis::CONNECTION_REFUSED) => Self::Certain,
+            None => Self::Likely,
+        }
+    }
+}
+
 /// How long this process waits for the storage.
 #[derive(Debug, Clone, Copy)]
 pub struct Timeouts {
-    /// For how long after its first failure a read is repeated. Zero reports every outage at once.
+    /// For how long after its first failure a request is repeated. Zero reports every outage at once.
     pub outage: Duration,
     /// How long an S3 response may deliver no byte before its request is sent again. Does not apply to uploads or to kopia.
     pub read: Duration,
@@ -54,7 +95,7 @@ impl Timeouts {
         }
     }
 
-    /// Sets the timeouts of this process. Only the first call has an effect, and no read waits for an outage before it.
+    /// Sets the timeouts of this process. Only the first call has an effect, and no request waits for an outage before it.
     pub fn install(self) {
         let _ = TIMEOUTS.set(self);
     }
@@ -64,17 +105,34 @@ impl Timeouts {
     }
 }
 
-/// Calls `read` until the storage answers. `read` must be safe to repeat, and must not wait for outages itself, as
-/// [`crate::Repository::plan_restore`] and its plan do.
+/// Calls `request` until the storage answers. `request` must be safe to repeat. It may call this function, but must not
+/// wait in another way, as [`crate::Repository::plan_restore`] and its plan do.
 ///
 /// # Errors
-/// The first error that is not an outage, or the last one after [`Timeouts::outage`].
-pub fn retry<T>(mut read: impl FnMut() -> Result<T, EngineError>) -> Result<T, EngineError> {
+/// The first error that is not an outage, or the last one after [`Timeouts::outage`]. For that period after a call has given
+/// up, no call waits, so that the remaining requests and the clean-up do not each wait for the same outage.
+pub fn retry<T>(request: impl FnMut() -> Result<T, EngineError>) -> Result<T, EngineError> {
+    retry_with(request, EngineError::clone)
+}
+
+/// Like [`retry`], for another type of error.
+pub(crate) fn retry_with<T, E>(
+    mut request: impl FnMut() -> Result<T, E>,
+    classify: impl Fn(&E) -> EngineError,
+) -> Result<T, E> {
     let mut backoff = Backoff::default();
     loop {
-        match read() {
-            Err(error) if backoff.wait(&error) => {}
-            result => return result,
+        let result = request();
+        let error = result.as_ref().err().map(&classify);
+        let Some(outage) = error.filter(EngineError::is_outage) else {
+            return result;
+        };
+
+        let gave_up_at = *GAVE_UP_AT.lock();
+        let has_given_up = gave_up_at.is_some_and(|time| time.elapsed() < Timeouts::current().outage);
+        if has_given_up || !backoff.wait(&outage) {
+            *GAVE_UP_AT.lock() = Some(Instant::now());
+            return result;
         }
     }
 }
@@ -115,7 +173,7 @@ impl<'a> Monitor<'a> {
     }
 }
 
-/// The pauses between the attempts of one read.
+/// The pauses between the attempts of one request.
 #[derive(Default)]
 pub(crate) struct Backoff {
     first_failure: Option<Instant>,
@@ -124,7 +182,7 @@ pub(crate) struct Backoff {
 }
 
 impl Backoff {
-    /// Pauses and returns true if a read that has failed with `error` should be repeated.
+    /// Pauses and returns true if a request that has failed with `error` should be repeated.
     pub(crate) fn wait(&mut self, error: &EngineError) -> bool {
         if !error.is_outage() || self.waited >= Timeouts::current().outage {
             return false;

@@ -62,7 +62,7 @@ fn try_perform(
     settings: &Settings,
     unique_id: &mut Option<RepositoryId>,
 ) -> Result<OperationResult, Failed> {
-    storage_timeouts(&spec.operation, settings.storage_timeouts).install();
+    storage_timeouts(spec, settings.storage_timeouts).install();
 
     let password = read_password(&settings.secrets, &spec.repository.password_key)?;
     let engine = configure_engine(spec, settings);
@@ -105,8 +105,9 @@ fn open_and_dispatch(
 ) -> Result<OperationResult, Failed> {
     outage::probe("cannot open the repository", at)?;
 
-    // A backup waits only in its check, and only a new pod can mount a volume again.
-    let opened = if matches!(spec.operation, Operation::Backup { .. }) || at.directory().is_some() {
+    // A Kopia backup waits only in its check, and only a new pod can mount a volume again.
+    let is_backup = matches!(spec.operation, Operation::Backup { .. });
+    let opened = if (is_backup && spec.repository.engine == EngineKind::Kopia) || at.directory().is_some() {
         engine.open(at, password)
     } else {
         outage::retry(|| engine.open(at, password))
@@ -144,16 +145,23 @@ fn is_full(cache: &Path) -> bool {
     volume.f_bavail < min_free_blocks && free_bytes < MIN_FREE_CACHE_BYTES
 }
 
-/// An operation waits for an outage if it restores or checks a backup, unless a user is waiting for its answer.
-fn storage_timeouts(operation: &Operation, configured: outage::Timeouts) -> outage::Timeouts {
+/// An operation waits for an outage if it takes, restores or checks a backup, unless a user is waiting for its answer.
+/// Deletions and maintenance wait only with Restic, because kopia has its own retries.
+fn storage_timeouts(spec: &MoverJobSpec, configured: outage::Timeouts) -> outage::Timeouts {
+    let operation = &spec.operation;
     let is_dry_run = matches!(operation, Operation::Restore { item } if item.dry_run);
+    let moves_data = matches!(
+        operation,
+        Operation::Restore { .. } | Operation::Backup { .. } | Operation::Verify { .. }
+    );
+    let removes_data = matches!(
+        operation,
+        Operation::DeleteBatch { .. } | Operation::Maintain { .. }
+    );
 
     if is_dry_run || matches!(operation, Operation::Browse { .. }) {
         configured.interactive()
-    } else if matches!(
-        operation,
-        Operation::Restore { .. } | Operation::Backup { .. } | Operation::Verify { .. }
-    ) {
+    } else if moves_data || (removes_data && spec.repository.engine == EngineKind::Restic) {
         configured
     } else {
         configured.without_waiting()

@@ -2,8 +2,8 @@
 
 use super::listing::CheckedConnector;
 use super::{Error, KopiaStorage, MountedFiles, finish_within, identity, path_flag, request_runtime};
-use crate::diagnosis::{self, Response};
-use crate::{EngineError, ErrorClass, Password};
+use crate::outage::Outage;
+use crate::{EngineError, ErrorClass, Password, diagnosis};
 use holdfast_protocol::BACKEND_CA;
 use holdfast_protocol::backend::BucketAccess;
 use holdfast_s3::region;
@@ -211,12 +211,9 @@ impl Bucket {
             }
         };
 
-        let is_down = match Response::find(&why) {
-            Some(response) => response.is_temporary(),
-            None => why.to_lowercase().contains(diagnosis::CONNECTION_REFUSED),
-        };
-        if is_down {
-            return Err(EngineError::storage(context, why));
+        let error = EngineError::storage(context, why);
+        if error.outage == Outage::Certain {
+            return Err(error);
         }
         Ok(())
     }

@@ -55,11 +55,6 @@ impl<'a> Response<'a> {
             message,
         })
     }
-
-    /// Whether the status reports an overloaded or failing server, and not a request that it will never serve.
-    pub(crate) fn is_temporary(&self) -> bool {
-        matches!(self.status, 408 | 429 | 500 | 502..)
-    }
 }
 
 impl fmt::Display for Response<'_> {

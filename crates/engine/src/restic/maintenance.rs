@@ -5,6 +5,7 @@
 
 use super::convert::failed;
 use super::lock::LockPurpose;
+use super::storage::retry;
 use super::{Connection, Opened, catch_panic};
 use crate::{Effort, EngineError, Reclaimed};
 use jiff::Span;
@@ -21,7 +22,7 @@ impl Connection {
     /// Pack files and their lengths.
     pub(super) fn packs(&self) -> RusticResult<BTreeMap<Id, u64>> {
         let backend = self.storage.backend()?;
-        let packs = backend.list_with_size(FileType::Pack)?;
+        let packs = retry(|| backend.list_with_size(FileType::Pack))?;
         Ok(packs
             .into_iter()
             .map(|(id, length)| (id, u64::from(length)))
@@ -33,10 +34,10 @@ impl Connection {
     }
 
     /// Sizes of the packs that are marked for deletion and still exist.
-    fn marked(&self) -> RusticResult<BTreeMap<Id, u64>> {
+    fn marked(&self, writable: &Opened) -> RusticResult<BTreeMap<Id, u64>> {
         let packs = self.packs()?;
         let mut marked = BTreeMap::new();
-        for file in self.opened.stream_files::<IndexFile>()? {
+        for file in writable.stream_files::<IndexFile>()? {
             let (_, index) = file?;
             for pack in index.packs_to_delete {
                 if let Some(length) = packs.get(&pack.id) {
@@ -53,7 +54,7 @@ impl Connection {
 
         // Checked first, because the lock waits for every other backup.
         let has_truncated_pack = catch_panic(CONTEXT, || {
-            self.has_truncated_pack().map_err(|e| failed(CONTEXT, &e))
+            retry(|| self.has_truncated_pack()).map_err(|e| failed(CONTEXT, &e))
         })?;
         if has_truncated_pack {
             return Ok(false);
@@ -98,7 +99,7 @@ impl Connection {
 
     fn prune_locked(&self, writable: &Opened, effort: Effort, safety: Span) -> RusticResult<Reclaimed> {
         let before = self.packs()?;
-        let marked_before = self.marked()?;
+        let marked_before = self.marked(writable)?;
 
         let max_repack = match effort {
             Effort::Quick => LimitOption::Percentage(0),
@@ -111,7 +112,7 @@ impl Connection {
 
         let after = self.packs()?;
         let gone = before.iter().filter(|(id, _)| !after.contains_key(*id));
-        let marked = self.marked()?;
+        let marked = self.marked(writable)?;
         let newly_marked = marked.iter().filter(|(id, _)| !marked_before.contains_key(*id));
         Ok(Reclaimed {
             marked_bytes: newly_marked.map(|(_, length)| length).sum(),

@@ -275,7 +275,7 @@ impl Connection {
         &self,
         mut list: impl FnMut() -> RusticResult<Vec<RusticSnapshotId>>,
     ) -> Result<Listing, EngineError> {
-        catch_panic(listing::CONTEXT, || {
+        let read = || {
             self.check_unique_id(listing::CONTEXT)?;
             let first = listing::read_all(&mut list, |id| self.read(id), hex)
                 .map_err(|e| failed(listing::CONTEXT, &e))?;
@@ -289,8 +289,9 @@ impl Connection {
                 Some(info) => Some(Ok(info.clone())),
                 None => self.read(id),
             };
-            listing::read_all(list, read_again, hex).map_err(|e| failed(listing::CONTEXT, &e))
-        })
+            listing::read_all(&mut list, read_again, hex).map_err(|e| failed(listing::CONTEXT, &e))
+        };
+        catch_panic(listing::CONTEXT, || crate::outage::retry(read))
     }
 
     fn list_except(&self, skipped: &BTreeSet<RusticSnapshotId>) -> Result<Listing, EngineError> {

@@ -270,7 +270,7 @@ fn not_indexed() -> EngineError {
     EngineError::damaged("a chunk is missing from the index")
 }
 
-fn read_failed(error: &RusticError) -> EngineError {
+pub(super) fn read_failed(error: &RusticError) -> EngineError {
     if convert::is_damage(error) {
         EngineError::damaged(convert::reason(error))
     } else {

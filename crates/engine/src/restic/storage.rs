@@ -1,14 +1,20 @@
 //! Dispatches the Restic engine's storage operations to a local directory or an object store.
 
 use super::bucket::{Client, StrictBucket};
+use super::convert::failed;
 use super::layout::{self, Contents};
 use super::local::{self, StrictLocal};
-use crate::{EngineError, ErrorClass, Location};
+use crate::{EngineError, ErrorClass, Location, outage};
 use jiff::Timestamp;
 use rustic_core::{FileType, Id, RusticResult, WriteBackend};
 use std::fs::File;
 use std::path::PathBuf;
 use std::sync::Arc;
+
+/// Repeats a request during an outage, as [`outage::retry`] does.
+pub(super) fn retry<T>(request: impl FnMut() -> RusticResult<T>) -> RusticResult<T> {
+    outage::retry_with(request, |error| failed("cannot access the repository", error))
+}
 
 #[derive(Debug, Clone)]
 pub(super) enum Storage {

@@ -1,12 +1,15 @@
 //! The rustic backend through which the engine makes every change to an existing repository.
 //!
-//! rustic has no hook before it commits a backup or deletes a file, so this backend refuses the unsafe changes.
+//! rustic has no hook before it commits a backup or deletes a file, so this backend refuses the unsafe changes. It also
+//! repeats each request during an outage, because rustic cannot resume an operation.
 
 use super::convert::{failed, reason};
 use super::lock::{Lock, LockError, LockFiles, LockPurpose, REFRESH_INTERVAL};
+use super::reader::read_failed;
 use super::source_errors::SourceErrors;
+use super::storage::retry;
 use super::{Connection, catch_panic};
-use crate::{EngineError, ErrorClass};
+use crate::{EngineError, ErrorClass, outage};
 use bytes::Bytes;
 use rustic_core::{BytesList, ErrorKind, FileType, Id, ReadBackend, RusticError, RusticResult, WriteBackend};
 use std::sync::{Arc, OnceLock};
@@ -24,7 +27,7 @@ impl Connection {
         purpose: LockPurpose,
         work: impl FnOnce(&Arc<Writer>) -> Result<T, EngineError>,
     ) -> Result<T, EngineError> {
-        self.check_unique_id(context)?;
+        outage::retry(|| self.check_unique_id(context))?;
         let backend = self.storage.backend().map_err(|e| failed(context, &e))?;
 
         let files = LockFiles::new(self.storage.clone(), self.opened.key());
@@ -86,11 +89,11 @@ impl Writer {
 
 impl WriteBackend for Writer {
     fn write_bytes(&self, tpe: FileType, id: &Id, cacheable: bool, content: BytesList) -> RusticResult<()> {
-        match tpe {
+        let mut check: fn(&Lock) -> Result<(), LockError> = match tpe {
             // All clients share the config. The backup of a block volume changes it in memory only.
             FileType::Config => return Ok(()),
             // A pack has no effect until an index lists it, so it is not worth a request.
-            FileType::Pack => self.require(Lock::check_not_expired)?,
+            FileType::Pack => Lock::check_not_expired,
             // The snapshot file is written last and commits the backup, so all source errors are known by now.
             FileType::Snapshot if self.source_errors.any() => {
                 return Err(RusticError::new(
@@ -99,19 +102,25 @@ impl WriteBackend for Writer {
                 ));
             }
             // An index of pruned packs would also damage every later backup of the same data.
-            FileType::Index | FileType::Snapshot | FileType::Key => self.require(Lock::check_held)?,
-        }
+            FileType::Index | FileType::Snapshot | FileType::Key => Lock::check_held,
+        };
 
-        self.inner
-            .write_bytes(tpe, id, cacheable, content)
-            .inspect_err(|error| {
-                self.failed_write.get_or_init(|| reason(error));
-            })
+        let write = || {
+            self.require(check)?;
+            // After a failure, this small request waits for the storage, so that a pack is not uploaded over and over.
+            check = Lock::check_held;
+            self.inner.write_bytes(tpe, id, cacheable, content.clone())
+        };
+        retry(write).inspect_err(|error| {
+            self.failed_write.get_or_init(|| reason(error));
+        })
     }
 
     fn remove(&self, tpe: FileType, id: &Id, cacheable: bool) -> RusticResult<()> {
-        self.require(Lock::check_held)?;
-        self.inner.remove(tpe, id, cacheable)
+        retry(|| {
+            self.require(Lock::check_held)?;
+            self.inner.remove(tpe, id, cacheable)
+        })
     }
 }
 
@@ -121,11 +130,11 @@ impl ReadBackend for Writer {
     }
 
     fn list_with_size(&self, tpe: FileType) -> RusticResult<Vec<(Id, u32)>> {
-        self.inner.list_with_size(tpe)
+        retry(|| self.inner.list_with_size(tpe))
     }
 
     fn read_full(&self, tpe: FileType, id: &Id) -> RusticResult<Bytes> {
-        self.inner.read_full(tpe, id)
+        outage::retry_with(|| self.inner.read_full(tpe, id), |error| read_failed(error))
     }
 
     fn read_partial(
@@ -136,7 +145,8 @@ impl ReadBackend for Writer {
         offset: u32,
         length: u32,
     ) -> RusticResult<Bytes> {
-        self.inner.read_partial(tpe, id, cacheable, offset, length)
+        let read = || self.inner.read_partial(tpe, id, cacheable, offset, length);
+        outage::retry_with(read, |error| read_failed(error))
     }
 
     fn warmup_path(&self, tpe: FileType, id: &Id) -> String {

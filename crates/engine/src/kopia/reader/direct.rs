@@ -2,10 +2,10 @@
 
 use super::storage::{self, DownloadLimit};
 use super::through_kopia::Shared;
-use crate::diagnosis::Response;
 use crate::files::CONTEXT;
 use crate::kopia::Connection;
 use crate::kopia::output::Manifest;
+use crate::outage::Outage;
 use crate::{EngineError, Listing};
 use holdfast_kopia_format::{Error, Keys, Repository};
 use holdfast_protocol::ids::SnapshotId;
@@ -29,7 +29,7 @@ pub(super) fn check_outage(error: &Error) -> Result<(), EngineError> {
     };
 
     let error = EngineError::storage(CONTEXT, why);
-    if error.is_outage() && Response::find(why).is_none_or(|response| response.is_temporary()) {
+    if error.outage >= Outage::Likely {
         return Err(error);
     }
     Ok(())
@@ -61,8 +61,9 @@ impl Direct {
 
         let loaded = match load() {
             Err(Error::Storage(why)) => {
-                if Response::find(&why).is_some_and(|response| response.is_temporary()) {
-                    return Err(Error::Storage(why).into());
+                let error = EngineError::storage(CONTEXT, why);
+                if error.outage == Outage::Certain {
+                    return Err(error);
                 }
                 // kopia accepts some certificates and servers that the engine's client does not.
                 connection.check_reachable()?;

@@ -1,7 +1,7 @@
 //! Reads and writes restic's lock files: encrypted JSON, named after the SHA-256 hash of the stored bytes.
 
 use crate::restic::cipher::Cipher;
-use crate::restic::storage::Storage;
+use crate::restic::storage::{Storage, retry};
 use jiff::Timestamp;
 use rustic_core::repofile::MasterKey;
 use rustic_core::{ErrorKind, Id, RusticError, RusticResult};
@@ -52,7 +52,7 @@ impl fmt::Display for LockFile {
     }
 }
 
-/// The `locks` directory of a repository.
+/// The `locks` directory of a repository. Every request waits through an outage.
 #[derive(Clone)]
 pub(in crate::restic) struct LockFiles {
     storage: Storage,
@@ -68,16 +68,26 @@ impl LockFiles {
     }
 
     pub(super) fn list(&self) -> RusticResult<Vec<(Id, Timestamp)>> {
-        self.storage.list_with_times(crate::restic::layout::LOCKS)
+        retry(|| self.storage.list_with_times(crate::restic::layout::LOCKS))
     }
 
     pub(super) fn exists(&self, id: &Id) -> RusticResult<bool> {
-        Ok(self.storage.read_lock(id)?.is_some())
+        if self.download(id)?.is_some() {
+            return Ok(true);
+        }
+
+        // The proxy of a restarting server may answer every request with "not found". Only a listing then fails.
+        self.list()?;
+        Ok(self.download(id)?.is_some())
+    }
+
+    fn download(&self, id: &Id) -> RusticResult<Option<Vec<u8>>> {
+        retry(|| self.storage.read_lock(id))
     }
 
     /// `None` if the file is gone or empty. restic also ignores an empty file, which an interrupted upload can leave.
     pub(super) fn read(&self, id: &Id) -> Result<Option<LockFile>, Box<dyn Error>> {
-        let Some(stored) = self.storage.read_lock(id)?.filter(|stored| !stored.is_empty()) else {
+        let Some(stored) = self.download(id)?.filter(|stored| !stored.is_empty()) else {
             return Ok(None);
         };
 
@@ -98,7 +108,7 @@ impl LockFiles {
         })?;
 
         let id = Id::new(Sha256::digest(&stored).into());
-        self.storage.write_lock(&id, stored)?;
+        retry(|| self.storage.write_lock(&id, stored.clone()))?;
         Ok(id)
     }
 
@@ -108,7 +118,7 @@ impl LockFiles {
 
     /// Only logs a failure: the file becomes stale, and a later mover removes it.
     pub(super) fn remove(&self, id: &Id) {
-        if let Err(cause) = self.storage.remove_lock(id) {
+        if let Err(cause) = retry(|| self.storage.remove_lock(id)) {
             eprintln!(
                 "cannot remove a lock file: {}",
                 crate::restic::convert::reason(&cause)
