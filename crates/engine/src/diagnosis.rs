@@ -22,6 +22,12 @@ pub(crate) const PERMISSION_DENIED: &str = "permission denied";
 /// The message of `ECONNREFUSED`, in lowercase.
 pub(crate) const CONNECTION_REFUSED: &str = "connection refused";
 
+/// S3's code and message for a request whose time differs too much from the server's, in lowercase.
+const CLOCK_SKEW: &[&str] = &[
+    "requesttimetooskewed",
+    "difference between the request time and the",
+];
+
 /// A failure that Holdfast can explain in its own words.
 pub(crate) struct KnownFailure {
     class: ErrorClass,
@@ -141,6 +147,12 @@ const KNOWN: &[KnownFailure] = &[
         cause: "the server expects another region",
         fix: "Remove spec.backend.s3.region, so that Holdfast asks the server, or set it to the bucket's region. `kubectl \
          holdfast init` takes it from --region or the variable AWS_REGION",
+    },
+    KnownFailure {
+        class: Unreachable,
+        patterns: CLOCK_SKEW,
+        cause: "the clock of the Job's node differs too much from that of the storage server",
+        fix: "Synchronize both clocks, for example with NTP",
     },
     KnownFailure {
         class: Unreachable,
@@ -292,7 +304,7 @@ pub(crate) fn storage_class(text: &str) -> Option<ErrorClass> {
 
     if let Some(response) = Response::find(text) {
         let is_refusal = matches!(response.status, 401 | 403) || auth::is_auth_error(&response.to_string());
-        return Some(if is_refusal {
+        return Some(if is_refusal && !is_clock_skew(text) {
             CredentialsRefused
         } else {
             Unreachable
@@ -307,6 +319,11 @@ pub(crate) fn storage_class(text: &str) -> Option<ErrorClass> {
         // Checked last, because a proxy refuses a connection with the same words.
         auth::ends_with_refusal(text).then_some(CredentialsRefused)
     }
+}
+
+/// Whether the server has rejected the time of a request. It does so with HTTP 403, although the credentials are valid.
+pub(crate) fn is_clock_skew(text: &str) -> bool {
+    of(Unreachable, text).is_some_and(|known| known.patterns == CLOCK_SKEW)
 }
 
 /// The text of an error of the S3 client. Only the innermost error says why a connection failed.

@@ -16,6 +16,13 @@ const MAX_PAUSE: Duration = Duration::from_secs(5);
 /// How often the storage is probed while a user waits for a kopia process.
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 
+/// The errors of a file system that only a user can fix, in lowercase.
+const LASTING: [&str; 3] = [
+    diagnosis::PERMISSION_DENIED,
+    "read-only file system",
+    "is a directory",
+];
+
 static TIMEOUTS: OnceLock<Timeouts> = OnceLock::new();
 
 /// When [`retry`] last returned the error of an outage.
@@ -41,8 +48,8 @@ impl Outage {
     /// Classifies an error by its class and the complete text of its cause.
     pub(crate) fn of(class: ErrorClass, why: &str) -> Self {
         let text = why.to_lowercase();
-        let is_denied = text.contains(diagnosis::PERMISSION_DENIED) || text.contains("read-only file system");
-        if class != ErrorClass::Unreachable || is_denied {
+        let is_lasting = LASTING.iter().any(|cause| text.contains(cause)) || diagnosis::is_clock_skew(why);
+        if class != ErrorClass::Unreachable || is_lasting {
             return Self::RuledOut;
         }
 

@@ -31,8 +31,6 @@ const OTHER_ERRORS: &[&str] = &[
     "token is malformed",
     "tokenrefreshrequired",
     "token must be refreshed",
-    "requesttimetooskewed",
-    "difference between the request time and the",
     "notsignedup",
     "not signed up",
     // AWS STS

@@ -216,18 +216,15 @@ pub(super) fn skipped_upload(context: &str, stderr: &str) -> Option<EngineError>
     Some(EngineError::storage(context, summary(error)))
 }
 
-/// The error of a running backup whose storage is full or rejects the credentials. The backup has failed by then, but kopia
+/// The error of a running backup whose storage is full or denies its requests. The backup has failed by then, but kopia
 /// would retry each remaining chunk of the file for 20 seconds, which takes hours for a few gigabytes.
 pub(super) fn refused_upload(context: &str, stderr: &str) -> Option<EngineError> {
     let line = stderr
         .lines()
         .find(|line| line.starts_with("async write error: "))?;
     let error = EngineError::storage(context, shortened(storage_cause(line)?));
-    matches!(
-        error.class(),
-        ErrorClass::RepositoryFull | ErrorClass::CredentialsRefused
-    )
-    .then_some(error)
+    let is_refused = [ErrorClass::RepositoryFull, ErrorClass::CredentialsRefused].contains(&error.class());
+    (is_refused || diagnosis::is_clock_skew(line)).then_some(error)
 }
 
 pub(super) fn failed(context: &str, phase: CommandPhase, result: &Output) -> EngineError {

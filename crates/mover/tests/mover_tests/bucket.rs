@@ -64,10 +64,15 @@ struct State {
     is_down: bool,
     /// The error code with which every download fails.
     download_error: Option<&'static str>,
+    /// The error code with which every request fails.
+    error: Option<&'static str>,
 }
 
 impl State {
     fn admit(&mut self, root: &Path, path: &str) -> Option<&'static str> {
+        if self.error.is_some() {
+            return self.error;
+        }
         if self.download_error.is_some() && is_download(root, path) {
             return self.download_error;
         }
@@ -201,18 +206,28 @@ impl Bucket {
 
     /// Sends later requests through a relay. The returned function gives the bytes of all responses so far.
     pub fn count_downloaded_bytes(&mut self) -> impl Fn() -> usize + use<> {
+        let total = Arc::new(AtomicUsize::new(0));
+        self.count_bytes(Arc::default(), Arc::clone(&total));
+        move || total.load(Ordering::Relaxed)
+    }
+
+    /// Like [`Self::count_downloaded_bytes`], for the bytes of all requests.
+    pub fn count_uploaded_bytes(&mut self) -> impl Fn() -> usize + use<> {
+        let total = Arc::new(AtomicUsize::new(0));
+        self.count_bytes(Arc::clone(&total), Arc::default());
+        move || total.load(Ordering::Relaxed)
+    }
+
+    fn count_bytes(&mut self, uploaded: Arc<AtomicUsize>, downloaded: Arc<AtomicUsize>) {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let server = std::mem::replace(&mut self.address, listener.local_addr().unwrap());
-        let total = Arc::new(AtomicUsize::new(0));
-        let counter = Arc::clone(&total);
         thread::spawn(move || {
             for client in listener.incoming().flatten() {
                 let server = TcpStream::connect(server).unwrap();
-                relay(&client, &server, Arc::default());
-                relay(&server, &client, Arc::clone(&counter));
+                relay(&client, &server, Arc::clone(&uploaded));
+                relay(&server, &client, Arc::clone(&downloaded));
             }
         });
-        move || total.load(Ordering::Relaxed)
     }
 
     /// The path of each request that `work` sends.
@@ -242,6 +257,11 @@ impl Bucket {
     /// Answers every download with this S3 error code.
     pub fn refuse_downloads(&self, code: &'static str) {
         self.state.lock().unwrap().download_error = Some(code);
+    }
+
+    /// Answers every request with this S3 error code.
+    pub fn refuse_requests(&self, code: &'static str) {
+        self.state.lock().unwrap().error = Some(code);
     }
 
     pub fn is_down(&self) -> bool {

@@ -1,7 +1,8 @@
 //! What a failed backup reports, and what it leaves in the repository.
 
+use crate::bucket::Bucket;
 use crate::kopia::{connect, kopia, manifests};
-use crate::support::{CLUSTER, Fixture, source};
+use crate::support::{CLUSTER, Fixture, on_both_engines, source};
 use crate::volumes::SmallVolume;
 use holdfast_protocol::outcome::FailureClass;
 use holdfast_protocol::source_dir;
@@ -198,6 +199,27 @@ fn full_kopia_repository_is_reported() {
 #[ignore = "needs root"]
 fn full_restic_repository_is_reported() {
     full_volume_is_reported(EngineKind::Restic);
+}
+
+on_both_engines! {
+    |engine| &Bucket::new(engine);
+    wrong_clock_is_not_blamed_on_the_credentials, "slow, needs kopia";
+}
+
+fn wrong_clock_is_not_blamed_on_the_credentials(bucket: &Bucket) {
+    let fixture = &bucket.fixture;
+    bucket.refuse_requests("RequestTimeTooSkewed");
+
+    let items = vec![fixture.item("uid")];
+    let run = fixture.finish(bucket.command(fixture.spec(Operation::Backup { items })));
+
+    assert_eq!(
+        run.class(),
+        Some(FailureClass::BackendUnreachable),
+        "{}",
+        run.message
+    );
+    assert!(run.cause().contains("clock of the Job's node"), "{}", run.message);
 }
 
 #[test]
