@@ -77,6 +77,8 @@ pub enum FailureClass {
     RepositoryFull,
     /// The source of a backup cannot be read.
     SourceUnreadable,
+    /// The application deleted a file that the backup was reading. Another attempt may succeed.
+    SourceChanged,
     /// The storage is reachable, but stored data is corrupt or missing.
     SnapshotsDamaged,
     /// The job spec is invalid.

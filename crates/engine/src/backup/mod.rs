@@ -1,6 +1,7 @@
 //! The steps of a backup that both engines share: validating the request, and inspecting the volume before it is read.
 
 pub(crate) mod exclusions;
+pub(crate) mod read_error;
 pub(crate) mod request;
 pub mod sample;
 pub mod savings;

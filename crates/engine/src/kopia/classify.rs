@@ -262,7 +262,7 @@ pub(super) fn advice(class: ErrorClass) -> &'static str {
         }
         ErrorClass::TargetUnwritable => TARGET_ADVICE,
         ErrorClass::Damaged => DAMAGED_ADVICE,
-        ErrorClass::Killed | ErrorClass::Failed => "See the log of the Job's pod",
+        ErrorClass::SourceChanged | ErrorClass::Killed | ErrorClass::Failed => "See the log of the Job's pod",
     }
 }
 

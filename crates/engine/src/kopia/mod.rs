@@ -41,9 +41,9 @@ mod transcript_tests;
 mod unchanged;
 mod verify;
 
-use crate::backup::request;
 use crate::backup::stale::{self, Risk};
 use crate::backup::survey::{Prepare, Survey};
+use crate::backup::{read_error, request};
 use crate::{
     BackupRequest, Damage, Effort, Engine, EngineError, ErrorClass, Listing, Location, Maintainer, PIN,
     Password, PinChange, ProgressCounter, Reclaimed, RepairScope, Repository, RestoreOptions, RestorePlan,
@@ -55,7 +55,7 @@ pub use command::BINARY_VARIABLE;
 use command::{Access, Call, Session};
 use holdfast_kopia_format::{FORMAT_BLOB, Keys};
 use holdfast_protocol::ids::{RepositoryId, SnapshotId};
-use holdfast_protocol::work::{KopiaFormat, Throttle, VerifyTuning};
+use holdfast_protocol::work::{EngineKind, KopiaFormat, Throttle, VerifyTuning};
 use jiff::Timestamp;
 use layout::Contents;
 pub use layout::FORMAT;
@@ -545,7 +545,12 @@ impl Connection {
         let create = |request: &BackupRequest| {
             let arguments = create_arguments(request, &read_from, omitted.clone());
             let result = self.run_backup(context, arguments, BackupInput::Directory(&read_from))?;
-            self.read_back(&self.created_snapshot(context, request, &result)?, before)
+            let created = self
+                .created_snapshot(context, request, &result)
+                .map_err(|error| {
+                    explain_source_error(&result.stderr, &read_from, source_use).unwrap_or(error)
+                })?;
+            self.read_back(&created, before)
         };
         let (created, after) = create(&request)?;
         if !parents::reused_unchecked(&created, &after) {
@@ -679,6 +684,19 @@ fn check_manifest_ids(context: &str, ids: &[SnapshotId]) -> Result<(), EngineErr
         why,
         "Use the 32-digit id",
     ))
+}
+
+/// Explains the error that has ended `snapshot create`, if it has a known cause in the volume at `root`.
+fn explain_source_error(stderr: &str, root: &Path, source_use: SourceUse) -> Option<EngineError> {
+    // The manifest does not say which errors were ignored, and an error in the root directory leaves no manifest.
+    let report = stderr
+        .lines()
+        .find(|line| line.starts_with("Error when processing ") || line.contains("upload error: "))?;
+
+    read_error::failing_disk(report, root, EngineKind::Kopia).or_else(|| match source_use {
+        SourceUse::Live => read_error::deleted_entry(report, root),
+        SourceUse::Idle => None,
+    })
 }
 
 fn source_unreadable(context: &str, why: String) -> EngineError {

@@ -4,9 +4,9 @@ use super::convert::{self, failed};
 use super::source_errors::WatchedSource;
 use super::writer::Writer;
 use super::{Connection, hex, root_dir};
-use crate::backup::request;
 use crate::backup::stale::{self, Risk};
 use crate::backup::survey::{Prepare, Survey};
+use crate::backup::{read_error, request};
 use crate::{BackupOptions, BackupRequest, EngineError, ErrorClass, Repository as _, SnapshotInfo, SourceId};
 use holdfast_protocol::ids::SnapshotId;
 use holdfast_protocol::work::EngineKind;
@@ -214,7 +214,8 @@ fn back_up_directory(
         std::slice::from_ref(&request.read_from),
     );
     if let Some(fault) = writer.source_errors.summary() {
-        return Err(unreadable(fault));
+        let explained = read_error::failing_disk(&fault, &request.read_from, EngineKind::Restic);
+        return Err(explained.unwrap_or_else(|| unreadable(fault)));
     }
     done.map_err(|e| failed(CONTEXT, &e))
 }

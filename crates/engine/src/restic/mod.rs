@@ -235,6 +235,7 @@ impl Connection {
                 | ErrorClass::NotInitialized
                 | ErrorClass::Replaced
                 | ErrorClass::SourceUnreadable
+                | ErrorClass::SourceChanged
                 | ErrorClass::TargetUnwritable
                 | ErrorClass::Damaged
                 | ErrorClass::Killed

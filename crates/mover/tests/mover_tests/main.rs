@@ -29,6 +29,7 @@ mod restores;
 mod resume;
 mod rollback;
 mod s3_servers;
+mod source_errors;
 mod source_scan;
 mod stale;
 mod stalls;

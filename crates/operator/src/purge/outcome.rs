@@ -112,6 +112,7 @@ fn is_repository_failure(class: FailureClass) -> bool {
         | FailureClass::SnapshotsDamaged
         | FailureClass::BackendUnreachable => true,
         FailureClass::SourceUnreadable
+        | FailureClass::SourceChanged
         | FailureClass::InvalidWork
         | FailureClass::OperationFailed
         | FailureClass::Unknown => false,

@@ -396,6 +396,7 @@ pub fn reason_of(class: FailureClass) -> RepositoryReason {
         FailureClass::RepositoryFull => RepositoryReason::RepositoryFull,
         FailureClass::SnapshotsDamaged => RepositoryReason::SnapshotsDamaged,
         FailureClass::SourceUnreadable
+        | FailureClass::SourceChanged
         | FailureClass::InvalidWork
         | FailureClass::OperationFailed
         | FailureClass::Unknown => RepositoryReason::BootstrapJobFailed,

@@ -116,6 +116,7 @@ impl RestoreStep {
             | FailureClass::RepositoryNotInitialized
             | FailureClass::RepositoryFull
             | FailureClass::SourceUnreadable
+            | FailureClass::SourceChanged
             | FailureClass::SnapshotsDamaged
             | FailureClass::InvalidWork
             | FailureClass::OperationFailed

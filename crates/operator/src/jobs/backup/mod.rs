@@ -29,7 +29,7 @@ use holdfast_core::backoff;
 use holdfast_core::reasons::Reason;
 use holdfast_core::retention::ended;
 use holdfast_core::units;
-use holdfast_protocol::outcome::{OperationResult, TakenSnapshot};
+use holdfast_protocol::outcome::{FailureClass, OperationResult, TakenSnapshot};
 use holdfast_runtime::condition_set::{ConditionSet, State};
 use holdfast_runtime::queue::Next;
 use jiff::Timestamp;
@@ -547,6 +547,7 @@ async fn next_attempt(
 
     let obstacle = match Obstacle::of(failure.reason) {
         Some(_) if output.is_refused_mount() => Obstacle::RefusedMount,
+        Some(_) if output.reports(FailureClass::SourceChanged) => Obstacle::DeletedFile,
         Some(obstacle) => obstacle,
         None => return Ok(None),
     };

@@ -24,6 +24,8 @@ pub enum Obstacle {
     RefusedMount,
     /// The pod was evicted, or lost with its node.
     Eviction,
+    /// The application deleted a file that kopia was reading.
+    DeletedFile,
 }
 
 impl Obstacle {
@@ -46,7 +48,7 @@ impl Obstacle {
     pub fn is_of_repository(self) -> bool {
         match self {
             Self::Outage | Self::Refusal => true,
-            Self::StartupTimeout | Self::RefusedMount | Self::Eviction => false,
+            Self::StartupTimeout | Self::RefusedMount | Self::Eviction | Self::DeletedFile => false,
         }
     }
 }
@@ -127,7 +129,7 @@ fn max_retries(failed: &FailedAttempt<'_>) -> Option<u32> {
     let obstacle = failed.obstacle;
     let is_final = match obstacle {
         // The Job has used up the user's limit on its own pods.
-        Obstacle::Outage | Obstacle::Refusal => backoff_limit.is_some(),
+        Obstacle::Outage | Obstacle::Refusal | Obstacle::DeletedFile => backoff_limit.is_some(),
         Obstacle::StartupTimeout => !failed.is_scheduled || pod_startup_deadline_seconds.is_some(),
         Obstacle::Eviction => !failed.is_scheduled,
         Obstacle::RefusedMount => false,

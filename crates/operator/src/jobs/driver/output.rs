@@ -70,8 +70,13 @@ impl Output {
     /// Whether the Job failed because stored data is missing or corrupt.
     #[must_use]
     pub fn reports_damage(&self) -> bool {
+        self.reports(FailureClass::SnapshotsDamaged)
+    }
+
+    /// Whether the mover reported a failure of this class.
+    pub(crate) fn reports(&self, class: FailureClass) -> bool {
         let failure = self.outcome().ok().and_then(|outcome| outcome.error.as_ref());
-        failure.is_some_and(|failure| failure.class == FailureClass::SnapshotsDamaged)
+        failure.is_some_and(|failure| failure.class == class)
     }
 }
 
@@ -162,6 +167,7 @@ pub fn failure_reason(class: FailureClass) -> Reason {
         FailureClass::Stalled => Reason::JobStalled,
         FailureClass::RepositoryFull => Reason::RepositoryFull,
         FailureClass::SourceUnreadable => Reason::SourceUnreadable,
+        FailureClass::SourceChanged => Reason::JobInterrupted,
         FailureClass::SnapshotsDamaged => Reason::SnapshotsDamaged,
         FailureClass::InvalidWork | FailureClass::Unknown => Reason::VersionMismatch,
         FailureClass::OperationFailed => Reason::OperationFailed,

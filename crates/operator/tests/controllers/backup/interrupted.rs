@@ -165,6 +165,19 @@ async fn rejected_credentials_are_retried_but_unreadable_source_fails() {
 }
 
 #[tokio::test]
+async fn deleted_file_is_retried_without_blaming_the_repository() {
+    let fixture = Fixture::new(10);
+    fixture.run("first");
+
+    fixture.fail_backup("first", "SourceChanged").await;
+
+    assert_eq!(fixture.status_of("first")["phase"], "Pending");
+    assert_eq!(fixture.reason_of("first"), "JobInterrupted");
+    let repository = fixture.server.get(&repository_path()).unwrap();
+    assert!(repository["metadata"]["annotations"][REVERIFY_REQUESTED_AT].is_null());
+}
+
+#[tokio::test]
 async fn terminating_snapshot_is_not_retried() {
     let fixture = Fixture::new(10);
     fixture.run("gone");

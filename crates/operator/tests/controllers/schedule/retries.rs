@@ -78,10 +78,15 @@ fn make_next_run_due(fixture: &Fixture) {
 
 #[tokio::test]
 async fn same_snapshot_is_retried_until_the_obstacle_is_gone_and_reported_once() {
-    for reason in ["PodNotStarted", "JobInterrupted", "BackendUnreachable"] {
+    for (obstacle, reason) in [
+        ("PodNotStarted", "PodNotStarted"),
+        ("JobInterrupted", "JobInterrupted"),
+        ("SourceChanged", "JobInterrupted"),
+        ("BackendUnreachable", "BackendUnreachable"),
+    ] {
         let (fixture, name) = started("Forbid").await;
         for attempt in 1..=5 {
-            obstruct(&fixture, &name, reason);
+            obstruct(&fixture, &name, obstacle);
             let status = run(&fixture, &name).await;
             assert_eq!(status["phase"], "Pending", "{status}");
             assert_eq!(status["interrupted"]["failure"]["kopiaErrorClass"], reason);

@@ -1,0 +1,57 @@
+//! Explains why an engine could not read a file or directory of the volume, if permissions are not the cause
+//! (`docs/design/engines.md#source-errors`).
+//!
+//! Both engines report such an error as `<absolute path>: <the system's message>`. The explanations quote only the path.
+
+use crate::{EngineError, ErrorClass};
+use holdfast_protocol::work::EngineKind;
+use std::fs;
+use std::path::Path;
+
+const CONTEXT: &str = "the backup failed";
+
+/// The messages of `EIO`, and of `EUCLEAN` and `EBADMSG`, with which ext4 and XFS report corruption.
+const DISK_ERRORS: [&str; 3] = ["input/output error", "structure needs cleaning", "bad message"];
+
+/// The error for a `report` that shows damage in the volume at `root`. Its class is not [`ErrorClass::SourceUnreadable`],
+/// because another user could not read the entry either.
+pub(crate) fn failing_disk(report: &str, root: &Path, engine: EngineKind) -> Option<EngineError> {
+    let why = DISK_ERRORS.into_iter().find_map(|cause| {
+        let path = failed_entry(report, root, cause)?;
+        Some(format!("cannot read {path} in the volume ({cause})"))
+    })?;
+
+    let alternative = match engine {
+        EngineKind::Kopia => ", or set ignoreFileErrors and ignoreDirErrors in its spec.errorHandling",
+        EngineKind::Restic => "",
+    };
+    let advice = format!(
+        "No backup was saved. The volume's disk may be failing, so check it. To back up the other files, add that path or \
+         its directory to spec.files.ignoreRules in the SnapshotPolicy{alternative}"
+    );
+    Some(EngineError::explained(ErrorClass::Failed, CONTEXT, why, &advice))
+}
+
+/// The error for a `report` that an entry of the live volume at `root` no longer exists. `None` if the whole volume is gone.
+pub(crate) fn deleted_entry(report: &str, root: &Path) -> Option<EngineError> {
+    let path = failed_entry(report, root, "no such file or directory")?;
+    // An unmounted volume leaves an empty directory.
+    fs::read_dir(root).ok()?.next()?.ok()?;
+
+    let why = format!("{path} was deleted from the volume while it was being read");
+    let advice = "If this keeps happening, set spec.copyMethod: Snapshot in the SnapshotPolicy, or add temporary files to \
+        its spec.files.ignoreRules";
+    Some(EngineError::explained(
+        ErrorClass::SourceChanged,
+        CONTEXT,
+        why,
+        advice,
+    ))
+}
+
+/// The first entry below `root` that has failed with the lowercase message `cause`, in the form `/directory/file`.
+fn failed_entry(report: &str, root: &Path, cause: &str) -> Option<String> {
+    let end = report.to_ascii_lowercase().find(&format!(": {cause}"))?;
+    let (_, path) = report[..end].rsplit_once(&format!("{}/", root.display()))?;
+    Some(format!("/{path}"))
+}
