@@ -3,9 +3,10 @@
 use crate::bucket::Bucket;
 use std::io::{self, Read as _, Write as _};
 use std::net::{Shutdown, TcpListener, TcpStream};
-use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
 use std::thread;
+use std::time::{Duration, Instant};
 
 /// What happens to a request.
 #[derive(Clone, Copy, Debug)]
@@ -14,6 +15,8 @@ pub enum Fault {
     Status(u16),
     /// The proxy closes the connection without an answer.
     Disconnect,
+    /// The server executes the request, but the proxy closes the connection without its response.
+    LoseResponse,
     /// The response stops after this many bytes, and its connection stays open.
     StallAfter(usize),
 }
@@ -46,14 +49,29 @@ impl FaultyProxy {
         *self.0.lock().unwrap() = Box::new(rule);
     }
 
+    /// Fails every request for a `period`, from the first one that `starts` accepts.
+    pub fn go_down(
+        &self,
+        period: Duration,
+        fault: Fault,
+        mut starts: impl FnMut(&str) -> bool + Send + 'static,
+    ) {
+        let mut start = None;
+        self.inject(move |request| {
+            start = start.or_else(|| starts(request).then(Instant::now));
+            (start?.elapsed() < period).then_some(fault)
+        });
+    }
+
     fn serve(&self, client: &TcpStream, server: &TcpStream) -> io::Result<()> {
         client.set_nodelay(true)?;
         server.set_nodelay(true)?;
 
         let response_limit = AtomicUsize::new(usize::MAX);
+        let loses_response = AtomicBool::new(false);
         thread::scope(|scope| {
-            scope.spawn(|| forward_responses(server, client, &response_limit));
-            let forwarded = self.forward_requests(client, server, &response_limit);
+            scope.spawn(|| forward_responses(server, client, &response_limit, &loses_response));
+            let forwarded = self.forward_requests(client, server, &response_limit, &loses_response);
             forwarded.and(server.shutdown(Shutdown::Both))
         })
     }
@@ -63,6 +81,7 @@ impl FaultyProxy {
         mut client: &TcpStream,
         mut server: &TcpStream,
         response_limit: &AtomicUsize,
+        loses_response: &AtomicBool,
     ) -> io::Result<()> {
         let mut buffer = vec![0; 1 << 16];
         // S3 clients do not pipeline, so a request always starts a new read.
@@ -77,6 +96,7 @@ impl FaultyProxy {
                     return client.write_all(response.as_bytes());
                 }
                 Some(Fault::Disconnect) => break,
+                Some(Fault::LoseResponse) => loses_response.store(true, SeqCst),
                 Some(Fault::StallAfter(bytes)) => response_limit.store(bytes, SeqCst),
                 None => {}
             }
@@ -86,9 +106,17 @@ impl FaultyProxy {
     }
 }
 
-fn forward_responses(mut server: &TcpStream, mut client: &TcpStream, limit: &AtomicUsize) -> io::Result<()> {
+fn forward_responses(
+    mut server: &TcpStream,
+    mut client: &TcpStream,
+    limit: &AtomicUsize,
+    is_lost: &AtomicBool,
+) -> io::Result<()> {
     let mut buffer = vec![0; 1 << 16];
     while let length @ 1.. = server.read(&mut buffer)? {
+        if is_lost.load(SeqCst) {
+            break;
+        }
         let allowed = length.min(limit.load(SeqCst));
         limit.fetch_sub(allowed, SeqCst);
         client.write_all(&buffer[..allowed])?;

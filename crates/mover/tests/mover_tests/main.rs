@@ -25,6 +25,7 @@ mod replication;
 mod requests;
 mod restic_key;
 mod restic_locks;
+mod restic_outages;
 mod restores;
 mod resume;
 mod rollback;

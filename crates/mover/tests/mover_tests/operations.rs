@@ -1,6 +1,6 @@
 //! Tests the mover binary's bootstrap, backup and delete operations on real repositories.
 
-use crate::support::{Fixture, PASSWORD, batch, member};
+use crate::support::{Fixture, OUTAGE_TIMEOUT, PASSWORD, batch, member};
 use holdfast_engine::restic::Restic;
 use holdfast_engine::{Engine as _, Password};
 use holdfast_protocol::ids::RepositoryId;
@@ -362,7 +362,9 @@ fn unlistable_repository_confirms_nothing() {
     let fixture = Fixture::new();
     let taken = fixture.back_up(0..2);
     fs::rename(fixture.path("repository/snapshots"), fixture.path("aside")).unwrap();
-    let run = fixture.run(batch(taken.iter().map(member).collect()));
+    let mut command = fixture.command(&fixture.spec(batch(taken.iter().map(member).collect())));
+    command.env(OUTAGE_TIMEOUT, "0");
+    let run = fixture.finish(command);
     assert_eq!(
         (run.code, run.class()),
         (Some(1), Some(FailureClass::BackendUnreachable))

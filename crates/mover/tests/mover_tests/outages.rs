@@ -48,7 +48,7 @@ const SERVER_DOWN: Fault = Fault::Status(521);
 /// Longer than kopia's own retries of [`SERVER_DOWN`].
 const SHORT_OUTAGE: Duration = Duration::from_secs(40);
 /// What the log says when a read waits.
-const WAITING: &str = "waiting for the storage";
+pub const WAITING: &str = "waiting for the storage";
 
 /// A backup whose directory `old` has its contents and its listings in one pack each, and whose file `new` is in another.
 struct Scenario {
@@ -151,18 +151,10 @@ impl Scenario {
         move || count.load(SeqCst)
     }
 
-    /// Fails every request for a `period`, from the first one that `starts` accepts.
-    fn go_down(&self, period: Duration, fault: Fault, mut starts: impl FnMut(&str) -> bool + Send + 'static) {
-        let mut start = None;
-        self.proxy.inject(move |request| {
-            start = start.or_else(|| starts(request).then(Instant::now));
-            (start?.elapsed() < period).then_some(fault)
-        });
-    }
-
     fn go_down_at_pack(&self, period: Duration, fault: Fault) {
         let name = self.pack_name();
-        self.go_down(period, fault, move |request| request.contains(&name));
+        self.proxy
+            .go_down(period, fault, move |request| request.contains(&name));
     }
 }
 
@@ -216,9 +208,11 @@ fn rollback_survives_an_outage_that_starts_at_any_request(scenario: &Scenario) {
         println!("from request {first} of {}: {}", healthy.len(), healthy[first]);
         let mut numbers = 0..;
         // Long enough for the S3 client and a starting kopia to give up.
-        scenario.go_down(Duration::from_secs(4), SERVER_DOWN, move |_| {
-            numbers.next() == Some(first)
-        });
+        scenario
+            .proxy
+            .go_down(Duration::from_secs(4), SERVER_DOWN, move |_| {
+                numbers.next() == Some(first)
+            });
 
         let run = scenario.roll_back();
         scenario.assert_restored(&run);
@@ -227,7 +221,7 @@ fn rollback_survives_an_outage_that_starts_at_any_request(scenario: &Scenario) {
 }
 
 fn dry_run_reports_an_outage_without_waiting(scenario: &Scenario) {
-    scenario.go_down(Duration::MAX, SERVER_DOWN, |_| true);
+    scenario.proxy.go_down(Duration::MAX, SERVER_DOWN, |_| true);
 
     let run = scenario.restore(|item| item.dry_run = true, &[]);
 
@@ -237,9 +231,11 @@ fn dry_run_reports_an_outage_without_waiting(scenario: &Scenario) {
 
 /// Makes the server silent from the first request that contains `text`, and expects a probe to end the dry run of a rollback.
 fn assert_probe_reports_silence(scenario: &Scenario, text: &'static str, read_timeout: &str) {
-    scenario.go_down(Duration::MAX, Fault::StallAfter(0), move |request| {
-        request.contains(text)
-    });
+    scenario
+        .proxy
+        .go_down(Duration::MAX, Fault::StallAfter(0), move |request| {
+            request.contains(text)
+        });
     let dry_run = |item: &mut RestoreItem| {
         item.dry_run = true;
         item.check_safety_backup = true;

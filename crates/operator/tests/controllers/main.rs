@@ -21,5 +21,6 @@ mod runtime;
 mod schedule;
 mod server;
 mod sweep;
+mod uploaded_bytes;
 
 use holdfast_fakecluster::api as fake_api;

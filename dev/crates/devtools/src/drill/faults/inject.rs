@@ -23,7 +23,7 @@ use crate::progress::print_line;
 use crate::s3_proxy::Mode;
 use crate::{deploy, sh};
 
-/// Longer than the retries of the Restic engine's S3 client.
+/// Longer than the retries of the Restic engine's S3 client, so that its Jobs have to wait for the storage.
 const OUTAGE: Duration = Duration::from_secs(20);
 
 /// A fault that the drill can inject.
