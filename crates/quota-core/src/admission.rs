@@ -302,6 +302,8 @@ holdfast_core::causes! {
         RecycleBinFull => QuotaExceeded,
         /// A Snapshot may fit once the estimated charges are measured.
         UsageEstimated => QuotaExceeded,
+        /// A Snapshot would exceed a limit even if its namespace deleted all the others.
+        DeletionInsufficient => QuotaExceeded,
         /// A backup of the same application is running and its size cannot be estimated.
         SizeUnknown => WaitingForBackup,
         /// The initial sync is not complete.

@@ -458,6 +458,12 @@ impl Record {
         matches!(self.reason, Reason::SnapshotBinned | Reason::SnapshotPruned)
     }
 
+    /// Whether the record charges a snapshot that no policy manages, and that is not in the recycle bin.
+    #[must_use]
+    pub fn is_unmanaged(&self) -> bool {
+        self.state == State::Retained && self.is_snapshot() && !self.is_binned()
+    }
+
     /// Whether the record charges one of Holdfast's own snapshots. Its `backups` are then Snapshot objects.
     #[must_use]
     pub fn is_snapshot(&self) -> bool {

@@ -6,6 +6,7 @@ pub mod catalog;
 pub mod choice;
 pub mod closer;
 pub mod deletions;
+pub mod former;
 pub mod history;
 pub mod policy_runs;
 pub mod progress;

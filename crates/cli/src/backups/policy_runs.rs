@@ -1,6 +1,7 @@
 //! Finds the Snapshots among which [`holdfast_core::restore::choose`] chooses a run of a policy.
 
 use anyhow::Result;
+use holdfast_api::policy::PolicyResolved;
 use holdfast_api::shared::RepositoryRef;
 use holdfast_api::{Snapshot, SnapshotPolicy};
 use holdfast_core::restore::Backup;
@@ -74,14 +75,18 @@ pub async fn history(
 
 /// Whether the policy uses this hostname in one of its repositories.
 fn has_hostname(policy: &SnapshotPolicy, hostname: &str) -> bool {
-    let statuses = policy.status.iter();
-    statuses
-        .flat_map(|status| {
-            status
-                .resolved
-                .iter()
-                .chain(&status.resolved_in_other_repositories)
-        })
+    resolved(policy)
         .filter_map(|resolved| resolved.identity.as_ref())
         .any(|identity| identity.hostname == hostname)
+}
+
+/// The policy's identity in each of its repositories.
+pub fn resolved(policy: &SnapshotPolicy) -> impl Iterator<Item = &PolicyResolved> {
+    let statuses = policy.status.iter();
+    statuses.flat_map(|status| {
+        status
+            .resolved
+            .iter()
+            .chain(&status.resolved_in_other_repositories)
+    })
 }

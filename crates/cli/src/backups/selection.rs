@@ -1,6 +1,6 @@
 //! Selects the backup that `restore` and `ls` read, and builds the matching part of a Restore's spec.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use holdfast_api::mover::{InheritSecurityContext, MoverCache, MoverSpec};
@@ -19,6 +19,7 @@ use kube::ResourceExt as _;
 
 use crate::backups::choice;
 use crate::backups::closer::{CloserMatch, DeletedRuns, RestorePoint};
+use crate::backups::former::{self, CurrentPolicies, FormerBackup};
 use crate::backups::selected_policy::SelectedPolicy;
 use crate::backups::{deletions, policy_runs, snapshots};
 use crate::client::clock;
@@ -124,6 +125,30 @@ impl SelectedBackup {
             sources.push(Self::of_restore_point(connection, backup).await?);
         }
         Ok(sources)
+    }
+
+    /// The former backup that matches better than any which the operator finds through the policy.
+    pub async fn former_match(&self, connection: &Connection) -> Option<FormerBackup> {
+        self.spec.source.from_policy.as_ref()?;
+        let pvcs = [self.pvc.as_deref()?];
+        Box::pin(
+            self.selection
+                .former_run(connection, self.policy.as_ref()?, &pvcs),
+        )
+        .await
+        .pop()
+    }
+
+    /// Selects the [`Self::former_match`], if there is one. Only a command that reads files may do this unasked.
+    pub async fn include_former(&mut self, connection: &Connection) {
+        if let Some(FormerBackup { snapshot, origin, .. }) = self.former_match(connection).await {
+            self.description = format!("{}, from {origin}", snapshots::describe(&snapshot));
+            crate::client::warn(&format!("using {}.", self.description));
+
+            self.spec = spec(source_by_name(&snapshot), self.policy.as_ref());
+            self.id = snapshots::id(&snapshot).cloned();
+            self.proposed = Some(Box::new(snapshot));
+        }
     }
 
     /// Keeps the choice that a dry run has made, because a policy could select another backup later.
@@ -301,7 +326,7 @@ impl Selection {
             ),
         };
 
-        let Some(choice) = choice::choose(&all, self.at).pop() else {
+        let Some(mut choice) = choice::choose(&all, self.at).pop() else {
             if let Some(deleted) = self.among_deleted(connection, &all, None, &[pvc]).await?.pop() {
                 return Ok(deleted);
             }
@@ -312,6 +337,10 @@ impl Selection {
                 Command::new("snapshots").namespace(&connection.namespace)
             );
         };
+
+        if let Ok(current) = CurrentPolicies::read(connection, Some(&connection.namespace)).await {
+            current.dismiss_predecessors(&mut choice);
+        }
 
         let mut source = SelectedBackup::propose(connection, choice.snapshot).await?;
         source.description = format!("the backup of {:.0} ({})", choice.started, source.description);
@@ -335,6 +364,38 @@ impl Selection {
             self.repository.as_deref(),
         )
         .await
+    }
+
+    /// This namespace's usable former backups of the PVCs, newest first. Fails if Snapshots or policies cannot be listed.
+    pub async fn former_backups(&self, connection: &Connection, pvcs: &[&str]) -> Result<Vec<FormerBackup>> {
+        let namespace = Some(connection.namespace.as_str());
+        let mut all = objects::list::<Snapshot>(connection, namespace, None).await?;
+        all.retain(|s| self.matches(s) && snapshots::pvc(s).is_some_and(|pvc| pvcs.contains(&pvc)));
+
+        let mut former = CurrentPolicies::read(connection, namespace).await?.former(&all);
+        former.retain(|backup| !backup.is_foreign && snapshots::is_usable(&backup.snapshot));
+        Ok(former)
+    }
+
+    /// The former backups of one run, if the policy's current identity has no matching run, or one that is further from
+    /// `--at`. Empty for a user who may not list them.
+    pub async fn former_run(
+        &self,
+        connection: &Connection,
+        policy: &SnapshotPolicy,
+        pvcs: &[&str],
+    ) -> Vec<FormerBackup> {
+        let mut former = self.former_backups(connection, pvcs).await.unwrap_or_default();
+        former.retain(|backup| !former::writes(policy, &backup.snapshot));
+        let mut all = self.history(connection, policy).await.unwrap_or_default();
+        all.retain(|backup| former::writes(policy, backup));
+
+        if self.at.is_some() || choose(&policy_runs::candidates(&all), pvcs, None, 0).is_none() {
+            all.extend(former.iter().map(|backup| backup.snapshot.clone()));
+        }
+        let run = choose(&policy_runs::candidates(&all), pvcs, self.at, 0).unwrap_or_default();
+        former.retain(|backup| run.iter().any(|chosen| *chosen.backup.item == backup.snapshot));
+        former
     }
 
     /// Selects among the backups of a policy, including those of a repository or a PVC that it no longer names. The
@@ -504,6 +565,28 @@ impl Selection {
             policy: Some(policy.clone()),
         })
     }
+}
+
+/// The argument that selects each snapshot, by ID.
+pub type Names = BTreeMap<SnapshotId, String>;
+
+/// Names the namespace's backups, including those in the recycle bin. Fails if they cannot be listed.
+pub async fn names(connection: &Connection) -> Result<Names> {
+    let namespace = Some(connection.namespace.as_str());
+    let mut names = Names::new();
+    for entry in objects::list::<DeletedSnapshot>(connection, namespace, None).await? {
+        names.insert(
+            entry.spec.snapshot.id.clone(),
+            format!("deletedsnapshot/{}", entry.name_any()),
+        );
+    }
+
+    for snapshot in objects::list::<Snapshot>(connection, namespace, None).await? {
+        let name = format!("snapshot/{}", snapshot.name_any());
+        let stored = snapshot.status.and_then(|status| status.snapshot);
+        names.extend(stored.map(|stored| (stored.kopia_snapshot_id, name)));
+    }
+    Ok(names)
 }
 
 async fn find_policy(connection: &Connection, name: Option<&str>) -> Result<Option<SnapshotPolicy>> {

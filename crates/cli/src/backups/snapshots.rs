@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, Result};
 use holdfast_api::health::PvcHealth;
+use holdfast_api::protection::RecordedProtection;
 use holdfast_api::reference::is_name;
 use holdfast_api::restore::RecordedVolume;
 use holdfast_api::shared::{Identity, RepositoryRef};
@@ -11,7 +12,7 @@ use holdfast_api::snapshot::{Discovered, Stats};
 use holdfast_api::{Snapshot, conditions, names};
 use holdfast_cache::keys::ObjectKey;
 use holdfast_cache::views::SnapshotView;
-use holdfast_protocol::ids::SnapshotId;
+use holdfast_protocol::ids::{RepositoryId, SnapshotId};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
@@ -91,6 +92,16 @@ pub fn repository(snapshot: &Snapshot) -> Option<&str> {
 /// The repository, once the backup has started.
 pub fn repository_ref(snapshot: &Snapshot) -> Option<&RepositoryRef> {
     snapshot.status.as_ref()?.resolved.as_ref()?.repository.as_ref()
+}
+
+/// The unique ID of the backup's repository. Kopiur records none.
+pub fn unique_id(snapshot: &Snapshot) -> Option<&RepositoryId> {
+    snapshot.status.as_ref()?.resolved.as_ref()?.unique_id.as_ref()
+}
+
+/// The policy's settings as the backup records them. A scan shows them only for the newest backups of a source.
+pub fn protection(snapshot: &Snapshot) -> Option<RecordedProtection> {
+    RecordedProtection::decode(discovered(snapshot)?.protection.as_ref()?)
 }
 
 /// The start of the backup, or else the creation of the object.

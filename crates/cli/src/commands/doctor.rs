@@ -16,7 +16,7 @@ use crate::client::objects::Scope;
 use crate::client::text::printable;
 use crate::diagnosis::inventory::Inventory;
 use crate::diagnosis::operator::OperatorArgs;
-use crate::diagnosis::{Finding, Risk, Severity, Step, checks, manifests};
+use crate::diagnosis::{Finding, Risk, Severity, Step, checks, former, manifests};
 use crate::terminal::findings::{MAX_NAMES, affected, by_reason, count, headline, summary};
 use crate::terminal::output::{Output, print};
 use crate::terminal::restore_test::last_pass;
@@ -98,8 +98,12 @@ async fn check_cluster(connection: &Connection, args: &Args) -> Result<Diagnosis
     let now = clock::now();
 
     let mut notes = inventory.notes.clone();
+    let notices = former::notices(&inventory);
     if args.output != Output::Table {
         notes.extend(background(&inventory, now));
+        notes.extend(notices);
+    } else if !notices.is_empty() {
+        notes.push("Some backups no longer expire. To see why, and what you can do, add -o wide.".to_owned());
     }
     Ok(Diagnosis {
         findings: checks::all(&inventory, now),

@@ -4,19 +4,24 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Result, bail, ensure};
-use holdfast_api::names;
+use holdfast_api::shared::AdoptionMode;
+use holdfast_api::{Snapshot, SnapshotPolicy, names};
+use holdfast_cache::retention;
 use holdfast_core::command::Command;
+use holdfast_core::retention::retain;
 use kube::ResourceExt as _;
 use serde_json::json;
 
 use crate::backups::approval;
+use crate::backups::choice::owner;
 use crate::backups::deletions::{self, Deletion, Listing, State};
-use crate::backups::snapshots::view_of;
-use crate::client::arguments;
+use crate::backups::former::{self, CurrentPolicies, FormerBackup};
+use crate::backups::snapshots::{self, view_of};
 use crate::client::connect::Connection;
+use crate::client::{arguments, clock};
 use crate::terminal::output::{Output, note, print_stderr};
 use crate::terminal::style::Style;
-use crate::terminal::{prompt, review};
+use crate::terminal::{choose, prompt, review};
 
 const HELP: &str =
     "Needs the verb acknowledge on the repository. Pinned backups are refused. The operator also refuses
@@ -25,7 +30,8 @@ backups of another cluster that is not in the repository's replaces-clusters ann
 #[derive(Debug, clap::Args)]
 #[command(after_help = HELP)]
 pub struct Args {
-    /// DeletedSnapshots, by their own or their former names, or discovered Snapshots.
+    /// DeletedSnapshots, by their own or their former names, or discovered Snapshots. policy/NAME stands for the
+    /// discovered Snapshots of a deleted policy.
     #[arg(value_name = "NAME", required = true)]
     object: Vec<String>,
     /// Skip the confirmation prompt.
@@ -39,12 +45,25 @@ pub struct Args {
 /// Nothing is requested unless every name is acceptable.
 pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     let namespace = connection.namespace.as_str();
+    let is_policy = |text: &&String| text.contains('/') && arguments::policy(text).is_ok();
+    let (policies, backups): (Vec<_>, Vec<_>) = args.object.iter().partition(is_policy);
+    if !policies.is_empty() {
+        choose::wait_for_scan(connection, None, None).await;
+    }
+
     let listing = Listing::read(connection, Some(namespace)).await?;
-    let named = args
-        .object
-        .iter()
-        .map(|object| arguments::any_snapshot(object))
-        .collect::<Result<BTreeSet<_>>>()?;
+    let mut named = BTreeSet::new();
+    for backup in backups {
+        named.insert(arguments::any_snapshot(backup)?);
+    }
+    for policy in policies {
+        let current = CurrentPolicies::read(connection, Some(namespace)).await?;
+        named.extend(of_policy(
+            &current,
+            &listing.snapshots,
+            &arguments::policy(policy)?,
+        )?);
+    }
     let selected = named
         .iter()
         .map(|name| select(&listing, namespace, name))
@@ -89,6 +108,73 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
          kubectl get events -n {namespace} --field-selector reason=PruneCancelled\n",
         Command::new("deletions").namespace(namespace)
     ))
+}
+
+/// The names of the discovered Snapshots of a deleted policy. Prints those that it skips.
+fn of_policy(current: &CurrentPolicies, all: &[Snapshot], name: &str) -> Result<Vec<String>> {
+    ensure!(
+        current.policies.iter().all(|policy| policy.name_any() != name),
+        "SnapshotPolicy {name} exists: delete it first, or name single backups"
+    );
+
+    let adoptable: BTreeSet<_> = current.policies.iter().flat_map(|p| kept_by(p, all)).collect();
+    let mut former = current.former(all);
+    former.retain(|backup| backup.policy == name && snapshots::policy(&backup.snapshot).is_none());
+
+    let mut names = Vec::new();
+    for FormerBackup {
+        snapshot, is_foreign, ..
+    } in former
+    {
+        let backup = snapshots::describe(&snapshot);
+        if snapshots::is_pinned(&snapshot) {
+            note!("Skipping {backup}: it is pinned.");
+        } else if is_foreign {
+            note!("Skipping {backup}: another cluster, namespace or tool took it.");
+        } else if snapshot.uid().is_some_and(|uid| adoptable.contains(&uid)) {
+            note!("Skipping {backup}: another policy is about to adopt it.");
+        } else {
+            names.push(snapshot.name_any());
+        }
+    }
+
+    ensure!(
+        !names.is_empty(),
+        "policy {name} has no discovered backup that can be purged"
+    );
+    Ok(names)
+}
+
+/// The UIDs of the Snapshots that the policy's retention keeps once it has adopted the backups of its identity.
+fn kept_by(policy: &SnapshotPolicy, all: &[Snapshot]) -> Vec<String> {
+    // A requested identity counts before its approval.
+    let requested = policy
+        .spec
+        .identity
+        .as_ref()
+        .and_then(|identity| identity.username.as_deref());
+    let adopts = policy.spec.adoption != Some(AdoptionMode::Ignore);
+    let counted = all.iter().filter(|backup| match snapshots::policy(backup) {
+        Some(name) => name == policy.name_any(),
+        None => adopts && (former::writes(policy, backup) || requested == Some(owner(backup).username)),
+    });
+
+    let restorable = counted.flat_map(view_of).filter(|view| view.is_restore_point());
+    let completed = restorable.filter_map(|mut view| {
+        // A discovered Snapshot has no end time.
+        let timing = view.status.as_mut()?.timing.as_mut()?;
+        timing.end_time = timing.end_time.or(timing.start_time);
+        retention::completed(&view, clock::now())
+    });
+    let completed: Vec<_> = completed.collect();
+    let pruned = retain(
+        &completed,
+        policy.spec.retention.as_ref().map(retention::keep).as_ref(),
+    )
+    .prune;
+
+    let uids = completed.into_iter().map(|backup| backup.uid);
+    uids.filter(|uid| !pruned.contains(uid)).collect()
 }
 
 /// Finds an object by its name or by the name that its Snapshot had, and checks that it may be deleted.

@@ -11,6 +11,7 @@ use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
 
 use crate::backups::catalog::incomplete_lists;
+use crate::backups::former::CurrentPolicies;
 use crate::backups::history::PvcHistory;
 use crate::backups::selected_policy::BackupFilter;
 use crate::backups::snapshots::{
@@ -66,8 +67,13 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
 
     all.sort_by_cached_key(|snapshot| (snapshot.namespace(), started(snapshot)));
     let lost = with_lost_data(connection, args.scope.namespace(connection), &all).await;
+    let current = CurrentPolicies::read(connection, args.scope.namespace(connection)).await;
+    // Without the policies, none is known to be deleted.
+    let former = current
+        .map(|current| former_policies(&current, &all, wanted.as_ref()))
+        .unwrap_or_default();
     if let Some(wanted) = &wanted {
-        all.retain(|snapshot| wanted.matches(policy(snapshot), pvc(snapshot)));
+        all.retain(|s| wanted.matches(policy(s), pvc(s)) || former.contains_key(&ObjectKey::of(s)));
     }
 
     if args.output.is_structured() {
@@ -91,8 +97,29 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
         return Ok(String::new());
     }
 
-    let rows = all.iter().map(|snapshot| row(snapshot, &lost)).collect();
-    Ok(table(rows, args))
+    let rows = all.iter().map(|snapshot| row(snapshot, &lost, &former)).collect();
+    let names_policy = wanted.is_some() && !former.is_empty();
+    Ok(table(rows, args, names_policy))
+}
+
+/// The policy that took each former backup. With a filter, these are the backups of that policy and of its PVCs.
+fn former_policies(
+    current: &CurrentPolicies,
+    all: &[Snapshot],
+    wanted: Option<&BackupFilter>,
+) -> BTreeMap<ObjectKey, String> {
+    let mut names = BTreeMap::new();
+    for backup in current.former(all).iter().filter(|backup| !backup.is_foreign) {
+        let pvc = pvc(&backup.snapshot);
+        let is_wanted = |name: &str| wanted.is_none_or(|wanted| wanted.matches(Some(name), pvc));
+        let has_pvc = |policy: &&SnapshotPolicy| pvc.is_some_and(|pvc| policy.reported_pvcs().contains(&pvc));
+        let mut successors = current.beside(&backup.snapshot).filter(has_pvc);
+
+        if is_wanted(&backup.policy) || successors.any(|policy| is_wanted(&policy.name_any())) {
+            names.insert(ObjectKey::of(&backup.snapshot), printable(&backup.policy));
+        }
+    }
+    names
 }
 
 /// How the table shows when a backup started.
@@ -121,17 +148,18 @@ fn columns(args: &Args, time: TimeColumn) -> [Column; 13] {
     ]
 }
 
-/// The table with start times or, if that does not fit, with ages.
-fn table(rows: Vec<[String; 13]>, args: &Args) -> String {
+/// The table with start times or, if that does not fit, with ages. With `names_policy`, it never omits that column.
+fn table(rows: Vec<[String; 13]>, args: &Args, names_policy: bool) -> String {
     let wide = args.output == Output::Wide;
-    let optional = ["ID", "DURATION", "POLICY"];
+    let mut optional = vec!["ID", "DURATION"];
+    optional.extend((!names_policy).then_some("POLICY"));
     let text = fitted_table(columns(args, TimeColumn::Started), &optional, wide, rows.clone());
     if wide || output::fits(&text) {
         return text;
     }
 
     // The longest names, those of safety backups and of a run's further PVCs, contain the PVC's name.
-    let optional = ["ID", "DURATION", "POLICY", "PVC", "SIZE"];
+    optional.extend(["PVC", "SIZE"]);
     fitted_table(columns(args, TimeColumn::Age), &optional, wide, rows)
 }
 
@@ -220,7 +248,11 @@ fn state(snapshot: &Snapshot, lost: &BTreeSet<ObjectKey>) -> String {
     state
 }
 
-fn row(snapshot: &Snapshot, lost: &BTreeSet<ObjectKey>) -> [String; 13] {
+fn row(
+    snapshot: &Snapshot,
+    lost: &BTreeSet<ObjectKey>,
+    former: &BTreeMap<ObjectKey, String>,
+) -> [String; 13] {
     let status = snapshot.status.clone().unwrap_or_default();
     let size = status.stats.as_ref().map(|stats| stats.size_bytes);
     let display = DisplayValues::new(status.snapshot.as_ref(), size, status.timing.as_ref());
@@ -228,7 +260,7 @@ fn row(snapshot: &Snapshot, lost: &BTreeSet<ObjectKey>) -> [String; 13] {
     [
         cell(snapshot.namespace()),
         snapshot.name_any(),
-        cell(policy(snapshot)),
+        cell(policy(snapshot).or(former.get(&ObjectKey::of(snapshot)).map(String::as_str))),
         cell(pvc(snapshot)),
         state(snapshot, lost),
         cell(started(snapshot).map(|time| format!("{time:.0}"))),

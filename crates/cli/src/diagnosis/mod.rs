@@ -7,6 +7,7 @@
 pub mod causes;
 pub mod checks;
 mod finding;
+pub mod former;
 pub mod health;
 pub mod index;
 pub mod inventory;

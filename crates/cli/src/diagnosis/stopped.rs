@@ -35,7 +35,7 @@ pub fn record<'a>(backups: &[&'a Snapshot]) -> Option<Record<'a>> {
         .filter(|backup| snapshots::discovered(backup).is_some());
     let backup = last_scheduled(listed)?;
 
-    let protection = RecordedProtection::decode(snapshots::discovered(backup)?.protection.as_ref()?)?;
+    let protection = snapshots::protection(backup)?;
     Some(Record { backup, protection })
 }
 

@@ -9,6 +9,7 @@ use kube::ResourceExt as _;
 
 use crate::backups::catalog::with_central_movers;
 use crate::backups::closer::DeletedRuns;
+use crate::backups::former::CurrentPolicies;
 use crate::backups::restore_user::allows_root;
 use crate::backups::selection::Selection;
 use crate::backups::snapshots::repository_ref;
@@ -27,6 +28,7 @@ pub struct NamespaceObjects {
     pub mounts: Mounts,
     pub restores: Vec<Restore>,
     pub policies: Vec<SnapshotPolicy>,
+    pub current: CurrentPolicies,
     pub schedules: Vec<SnapshotSchedule>,
     /// Whether the namespace allows Jobs to run as root.
     pub allows_root: bool,
@@ -44,6 +46,7 @@ impl NamespaceObjects {
         // In this order, a Restore that finishes meanwhile is seen either running or with its PVC.
         let restores = objects::list(connection, namespace, None).await?;
         let pvcs = objects::list(connection, namespace, None).await?;
+        let current = CurrentPolicies::read(connection, namespace).await?;
 
         Ok(Self {
             namespace: connection.namespace.clone(),
@@ -52,7 +55,8 @@ impl NamespaceObjects {
             mounts: unmountable::find(connection, &pvcs).await,
             restores,
             pvcs,
-            policies: objects::list(connection, namespace, None).await?,
+            policies: current.policies.clone(),
+            current,
             schedules: objects::list(connection, namespace, None).await?,
             allows_root: allows_root(connection).await,
             central_repositories,

@@ -435,6 +435,10 @@ impl<'a> Plan<'a> {
 /// The backup of each PVC that had one at `at`, with any deleted backup that is closer to that time.
 fn choose_backups(objects: &NamespaceObjects, at: Option<Timestamp>) -> BTreeMap<&str, Choice<'_>> {
     let mut choices = choice::choose(&objects.snapshots, at);
+    for choice in &mut choices {
+        objects.current.dismiss_predecessors(choice);
+    }
+
     if let Some(at) = at {
         let runs = objects
             .deleted

@@ -17,6 +17,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::backups::catalog::{RepositoryListing, incomplete_lists, with_central_movers};
 use crate::backups::closer::{CLOSER_MATCH, CloserMatch, OLDER_BACKUP, RestorePoint};
+use crate::backups::former::FormerBackup;
 use crate::backups::history::{Candidate, Candidates, PvcHistory, summary};
 use crate::backups::selection::{SelectedBackup, Selection};
 use crate::backups::snapshots::{self, argument, describe};
@@ -89,6 +90,12 @@ pub async fn review(
     sources: &mut [SelectedBackup],
     request: Request<'_>,
 ) -> Result<()> {
+    if let [source] = &*sources
+        && request.access != Access::Read
+    {
+        let former = source.former_match(connection).await;
+        offer_former(former.as_slice(), request.command);
+    }
     if sources.iter().all(|source| source.proposed.is_none()) {
         return Ok(());
     }
@@ -115,6 +122,20 @@ pub async fn review(
         Box::pin(review_deleted(connection, sources, &request, &objects, at)).await?;
     }
     review_histories(connection, sources, &request, &objects).await
+}
+
+/// Prints the `command` for a run that no policy manages, because a command that writes uses it only by name.
+pub fn offer_former(run: &[FormerBackup], command: &dyn Fn(&[String]) -> Command) {
+    if let Some(FormerBackup { snapshot, origin, .. }) = run.first()
+        && snapshots::policy(snapshot).is_none()
+    {
+        let names: Vec<_> = run.iter().map(|backup| argument(&backup.snapshot)).collect();
+        transcript::warn(&format!(
+            "the best match, {}, is from {origin}. To use it, name it:\n    {}",
+            describe(snapshot),
+            command(&names)
+        ));
+    }
 }
 
 /// The objects of a namespace that a review considers.

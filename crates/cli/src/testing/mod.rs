@@ -20,6 +20,7 @@ mod pruned_pvcs;
 mod published_health;
 mod quota;
 mod recreated_objects;
+mod renames;
 mod restores;
 mod safety_backups;
 mod sessions;

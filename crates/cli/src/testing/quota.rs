@@ -54,7 +54,7 @@ pub fn install(env: &TestEnv) {
 }
 
 /// A cluster that enforces quotas, with one backup of these files.
-async fn protected(files: &[(&str, u64)]) -> TestEnv {
+pub async fn protected(files: &[(&str, u64)]) -> TestEnv {
     let env = TestEnv::without_reconcilers();
     install(&env);
     env.add_application("shop", "wiki", &["data"]).await;

@@ -72,6 +72,7 @@ pub async fn admit(ctx: &Context, view: &SnapshotView, inputs: &BackupInputs) ->
             reason:
                 reason @ (RejectReason::ExceededQuota
                 | RejectReason::RecycleBinFull
+                | RejectReason::DeletionInsufficient
                 | RejectReason::UsageEstimated),
             message,
             ..
@@ -83,10 +84,10 @@ pub async fn admit(ctx: &Context, view: &SnapshotView, inputs: &BackupInputs) ->
 
             let (subject, remedy) = if reason == RejectReason::RecycleBinFull {
                 ("the recycle bin to be emptied", bin_remedy(ctx, &namespace))
-            } else if reason == RejectReason::UsageEstimated {
-                ("quota", None)
-            } else {
+            } else if reason == RejectReason::ExceededQuota {
                 ("quota", pin_remedy(ctx, &namespace))
+            } else {
+                ("quota", None)
             };
             let remedy = remedy
                 .unwrap_or_else(|| format!("For details: {}", Command::new("quota").namespace(&namespace)));

@@ -134,6 +134,7 @@ pub fn safety_backup_refusal(ctx: &Context, namespace: &str, policies: &str) -> 
             reason:
                 RejectReason::ExceededQuota
                 | RejectReason::RecycleBinFull
+                | RejectReason::DeletionInsufficient
                 | RejectReason::UsageEstimated
                 | RejectReason::LimitUnreadable,
             message,

@@ -1,5 +1,6 @@
 //! Decides whether one of Holdfast's own backups may start (`docs/design/quota.md#snapshot-admission`).
 
+use super::advice::{Remedy, advise};
 use super::{SnapshotFact, Stage, Tenant, application, desired_records, record_at};
 use crate::admission::{
     AdmitReason, Decision, InFlight, LedgerState, NameExists, NamespaceState, Operation, Quota, RejectReason,
@@ -12,15 +13,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// A waiting backup asks again every few seconds. One that has stopped asking loses its turn after this time.
 const TURN_TIMEOUT: SignedDuration = SignedDuration::from_mins(1);
-
-const MEASURE_ADVICE: &str = ". The usage is an estimate that can be too high. Wait until Holdfast has measured the \
-    namespace's repositories, or ask an administrator to raise the limit";
-const DELETE_ADVICE: &str =
-    ". Delete Snapshots, shorten retention, or ask an administrator to raise the limit";
-const PURGE_ADVICE: &str = ". Deleting Snapshots may not be enough, because data counts until it has left the repository. Ask an \
-    administrator to raise the limit, or to purge the data that is no longer needed";
-const RAISE_ADVICE: &str = ". The backup would not fit even if no backups were stored. Wait for any running backups, or ask an \
-    administrator to raise the limit";
 
 /// One limit and the usage under it, all in bytes or all as numbers of backups.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -169,19 +161,23 @@ impl Runs {
         };
 
         let mut decision = check.decide(BinAllowance::UpToLimit);
-        let awaits_measurement = decision.exceeds_quota() && check.may_fit_once_measured();
+        let exceeds_quota = decision.exceeds_quota();
         if !is_admitted(&decision) && is_admitted(&check.decide(BinAllowance::Unlimited)) {
             let due = records.floor_due_at(limits.floor);
             decision = self.apply_floor(decision, &run.snapshot, due, now);
         }
 
-        if let Decision::Reject { reason, message, .. } = &mut decision {
-            if awaits_measurement {
+        if exceeds_quota && let Decision::Reject { reason, message, .. } = &mut decision {
+            let makes_room = |remedy| check.fits_after(remedy, &records);
+            if makes_room(Remedy::Measure) {
                 *reason = RejectReason::UsageEstimated;
-                message.push_str(MEASURE_ADVICE);
-            } else if *reason == RejectReason::ExceededQuota {
-                message.push_str(check.advice(records.deletable()));
+            } else if *reason == RejectReason::ExceededQuota && !makes_room(Remedy::Delete) {
+                *reason = RejectReason::DeletionInsufficient;
             }
+
+            let has_unmanaged = records.latest().any(Record::is_unmanaged);
+            let advice = advise(tenant.namespace, has_unmanaged, makes_room).join(" ");
+            *message = format!("{message}. {}", advice.trim_end_matches('.'));
         }
 
         if is_admitted(&decision) {
@@ -219,7 +215,6 @@ impl Runs {
 
         if let Decision::Reject { reason, message, .. } = &mut rejection {
             *reason = RejectReason::RecycleBinFull;
-            message.push_str(". Deleting more backups makes no room");
             if let Some(due) = due.filter(|at| *at > now) {
                 message.push_str(&format!(". One waiting backup starts at {due:.0} regardless"));
             }
@@ -324,10 +319,10 @@ impl<'a> Records<'a> {
         last_backup.checked_add(floor).ok()
     }
 
-    /// The usage that the tenant can move to the recycle bin by deleting its regular Snapshots.
-    fn deletable(&self) -> Totals {
+    /// Each Artifact once, as the next sync will leave it.
+    fn latest(&self) -> impl Iterator<Item = &Record> {
         let latest: BTreeMap<_, _> = self.versions().map(|record| (&record.name, record)).collect();
-        Usage::count_all(latest.into_values().filter(|record| is_regular(record))).used()
+        latest.into_values()
     }
 }
 
@@ -441,12 +436,12 @@ impl LimitCheck<'_> {
         }
     }
 
-    /// Whether the backup exceeds a limit only because of charges that a measurement can lower.
-    fn may_fit_once_measured(&self) -> bool {
+    /// Decides as if `change` had been applied to the usage.
+    fn decide_after(&self, change: impl Fn(&mut Usage)) -> Decision {
         let mut limits = self.limits.clone();
         for state in &mut limits.states {
             if let LedgerState::Current(usage) = &mut state.ledger_state {
-                usage.remove_estimates();
+                change(usage);
             }
         }
 
@@ -456,22 +451,25 @@ impl LimitCheck<'_> {
             kind: self.kind,
             freed: self.freed,
         };
-        !check.decide(BinAllowance::UpToLimit).exceeds_quota()
+        check.decide(BinAllowance::UpToLimit)
     }
 
-    /// The least drastic remedy that makes room for a backup which exceeds a limit.
-    fn advice(&self, deletable: Totals) -> &'static str {
-        let without_snapshots = self.decide_after_deleting(deletable, BinAllowance::UpToLimit);
-        if !without_snapshots.exceeds_quota() {
-            return DELETE_ADVICE;
-        }
-
-        let without_any_data = self.decide_after_deleting(Totals::MAX, BinAllowance::Unlimited);
-        if without_any_data.exceeds_quota() {
-            RAISE_ADVICE
-        } else {
-            PURGE_ADVICE
-        }
+    /// Whether the backup would be within the limits after the remedy.
+    fn fits_after(&self, remedy: Remedy, records: &Records<'_>) -> bool {
+        let decision = match remedy {
+            Remedy::Measure => self.decide_after(Usage::remove_estimates),
+            Remedy::PurgeUnmanaged => self.decide_after(|usage| {
+                let unmanaged = records.latest().filter(|record| record.is_unmanaged());
+                unmanaged.for_each(|record| usage.remove(record));
+            }),
+            Remedy::Delete => {
+                let deletable = Usage::count_all(records.latest().filter(|record| is_regular(record)));
+                self.decide_after_deleting(deletable.used(), BinAllowance::UpToLimit)
+            }
+            Remedy::EmptyBin => self.decide(BinAllowance::Unlimited),
+            Remedy::PurgeAll => self.decide_after_deleting(Totals::MAX, BinAllowance::Unlimited),
+        };
+        !decision.exceeds_quota()
     }
 }
 

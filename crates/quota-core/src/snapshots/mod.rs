@@ -5,6 +5,7 @@
 //! objects refer to that snapshot. Only a confirmed deletion or a complete repository listing frees a record.
 
 mod admission;
+pub mod advice;
 pub mod measurement;
 
 pub use admission::{LimitUsage, Limits, Run, Runs};

@@ -27,6 +27,8 @@ pub struct Choice<'a> {
     pub pvc: &'a str,
     pub snapshot: &'a Snapshot,
     pub started: Timestamp,
+    /// The PVC's backups under the chosen identity, newest first.
+    pub series: Vec<&'a Snapshot>,
     /// The start of the PVC's backup before its newest one.
     pub previous: Option<Timestamp>,
     /// A newer backup, whose run lacks other PVCs of the policy.
@@ -217,7 +219,7 @@ fn of_policy<'a>(pvcs: &[Series<'a>], last: &Snapshot) -> Vec<Choice<'a>> {
         } else if !is_current {
             doubts.push(Doubt::Ended(started(last)));
         }
-        doubts.extend(series.other_identity.map(Doubt::OtherIdentity));
+        doubts.extend(series.others.iter().copied().map(Doubt::OtherIdentity));
         if has_own_hostname(last) && !has_own_hostname(snapshot) {
             doubts.push(Doubt::OtherHostname(owner(snapshot).hostname));
         }
@@ -226,6 +228,7 @@ fn of_policy<'a>(pvcs: &[Series<'a>], last: &Snapshot) -> Vec<Choice<'a>> {
             pvc: series.pvc,
             snapshot,
             started: started(snapshot),
+            series: series.backups.clone(),
             previous: series.previous(),
             newer: chosen.newer.map(|newer| newer.item),
             lacks_common_run: is_current && common_run.is_none(),
@@ -242,8 +245,8 @@ struct Series<'a> {
     newest: &'a Snapshot,
     /// Newest first.
     backups: Vec<&'a Snapshot>,
-    /// The newest of the PVC's other backups.
-    other_identity: Option<&'a Snapshot>,
+    /// The PVC's newest backup under each other identity, and from each other cluster.
+    others: Vec<&'a Snapshot>,
 }
 
 impl<'a> Series<'a> {
@@ -271,14 +274,16 @@ impl<'a> Series<'a> {
         // Two lost clusters can have written at the same time. Both are foreign here, so only their IDs tell them apart.
         let is_same_cluster = |s: &&Snapshot| cluster(s) == cluster(newest);
         let cluster_began = all.clone().filter(is_same_cluster).map(started).min()?;
-        let (backups, others): (Vec<_>, Vec<_>) = all
+        let (backups, mut others): (Vec<_>, Vec<_>) = all
             .partition(|s| owner(s) == owner(newest) && (is_same_cluster(s) || started(s) < cluster_began));
+        let mut seen = BTreeSet::new();
+        others.retain(|&s| seen.insert((owner(s), cluster(s))));
 
         Some(Self {
             pvc,
             newest: backups.first()?,
             backups,
-            other_identity: others.first().copied(),
+            others,
         })
     }
 

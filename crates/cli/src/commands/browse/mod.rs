@@ -10,27 +10,24 @@ use std::io::{ErrorKind, Write as _};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
-use holdfast_api::{DeletedSnapshot, Snapshot};
 use holdfast_core::command::Command;
 use holdfast_protocol::browse::{Backup, File, Kind};
 use jiff::{SignedDuration, Timestamp};
-use kube::ResourceExt as _;
 
 use crate::backups::browse::download::Download;
 use crate::backups::browse::protocol::{Client, Depth, Missing, Sink, Versions};
 use crate::backups::browse::session::{self, Sessions};
 use crate::backups::selected_policy::SelectedPolicy;
-use crate::backups::selection::{SelectedBackup, Selection, parse_at};
-use crate::backups::{policy_runs, snapshots};
+use crate::backups::selection::{SelectedBackup, Selection, names, parse_at};
+use crate::backups::{former, policy_runs, snapshots};
 use crate::client::connect::Connection;
 use crate::client::failure::{Code, failure, is_forbidden};
-use crate::client::objects;
 use crate::client::text::printable;
 use crate::terminal::choose::{self, Access, Request};
 use crate::terminal::output::{Output, note, print};
 use crate::terminal::style::bytes;
 use crate::terminal::{spinner, submit};
-use render::{Names, Version};
+use render::Version;
 
 const EXAMPLES: &str = "Starts a read-only pod, which later commands reuse until it has been idle for a few minutes. Needs permission to \
 create Restores and to forward ports to pods.
@@ -136,6 +133,7 @@ impl OpenSession {
         command: &dyn Fn(&[String]) -> Command,
     ) -> Result<Self> {
         let mut source = args.backup.resolve(connection).await?;
+        source.include_former(connection).await;
         let request = Request {
             selection: &args.backup,
             access: Access::Read,
@@ -226,25 +224,6 @@ async fn no_backup(connection: &Connection, client: &mut Client, description: &s
             error.context(format!("cannot find {description} in the repository"))
         }
     }
-}
-
-/// The argument that selects each snapshot, by ID.
-async fn names(connection: &Connection) -> Result<Names> {
-    let namespace = Some(connection.namespace.as_str());
-    let mut names = Names::new();
-    for entry in objects::list::<DeletedSnapshot>(connection, namespace, None).await? {
-        names.insert(
-            entry.spec.snapshot.id.clone(),
-            format!("deletedsnapshot/{}", entry.name_any()),
-        );
-    }
-
-    for snapshot in objects::list::<Snapshot>(connection, namespace, None).await? {
-        let name = format!("snapshot/{}", snapshot.name_any());
-        let stored = snapshot.status.and_then(|status| status.snapshot);
-        names.extend(stored.map(|stored| (stored.kopia_snapshot_id, name)));
-    }
-    Ok(names)
 }
 
 /// Makes the error for a missing path name the newest backup that has it.
@@ -408,10 +387,13 @@ fn other_destination(destination: &Path, backups: &[String]) -> PathBuf {
 /// Searches the backups of one PVC.
 async fn search(connection: &Connection, args: &Common, path: &str) -> Result<Versions> {
     let command = |backups: &[String]| Command::new("find").args(backups).arg(path);
-    let mut opened = OpenSession::new(connection, args, &command).await?;
+    // With a time, the first session could be that of a former source, and none would search the current one.
+    let mut newest = args.clone();
+    newest.backup.at = None;
+    let mut opened = OpenSession::new(connection, &newest, &command).await?;
     let mut versions = opened.client.search(path).await?;
 
-    for backup in in_former_repositories(connection, &args.backup, &opened.source).await {
+    for backup in former_sources(connection, &args.backup, &opened.source).await {
         let common = Common {
             backup,
             timeout: FORMER_REPOSITORY_TIMEOUT,
@@ -429,7 +411,7 @@ async fn search(connection: &Connection, args: &Common, path: &str) -> Result<Ve
                 versions.unreadable.extend(earlier.unreadable);
             }
             Err(error) => crate::client::warn(&format!(
-                "the backups in the policy's former repository were not searched: {error:#}"
+                "the backups of a former policy, identity or repository were not searched: {error:#}"
             )),
         }
         versions
@@ -585,12 +567,12 @@ pub async fn diff(connection: &Connection, args: &DiffArgs) -> Result<String> {
     let other = other_backup(connection, &mut opened, &selected, args).await?;
 
     let Some(other) = other else {
-        if let Some(earlier) = in_former_repositories(connection, &args.common.backup, &opened.source)
+        if let Some(earlier) = former_sources(connection, &args.common.backup, &opened.source)
             .await
             .last()
         {
             bail!(
-                "cannot find a backup to compare with in the same repository. Earlier backups are in the policy's \
+                "cannot find a backup to compare with. Earlier backups have another identity, or are in the policy's \
                  former repository: to list the files of one, run `{}`",
                 Command::new("ls")
                     .arg(&earlier.source)
@@ -620,8 +602,8 @@ pub async fn diff(connection: &Connection, args: &DiffArgs) -> Result<String> {
     render::changes(&changes, args.output)
 }
 
-/// Selects the PVC's backups in each repository that its policy has left, apart from the one that `opened` reads.
-async fn in_former_repositories(
+/// Selects one backup of the PVC for each former policy, identity and repository, apart from those that `opened` reads.
+async fn former_sources(
     connection: &Connection,
     selection: &Selection,
     opened: &SelectedBackup,
@@ -636,23 +618,17 @@ async fn in_former_repositories(
         snapshots::pvc(snapshot) == opened.pvc.as_deref() && snapshots::is_usable(snapshot)
     });
 
-    let mut seen = Vec::new();
-    if let Some(read) = all
-        .iter()
-        .find(|snapshot| snapshots::id(snapshot) == opened.id.as_ref())
-    {
-        seen.extend(policy_runs::former_repository(read, policy));
-    }
+    all.retain(|snapshot| policy_runs::former_repository(snapshot, policy).is_some());
+    let former = selection
+        .former_backups(connection, opened.pvc.as_deref().as_slice())
+        .await;
+    let former = former.into_iter().flatten().map(|backup| backup.snapshot);
+    all.extend(former.filter(|snapshot| !former::writes(policy, snapshot)));
 
-    let mut selections = Vec::new();
     // The session of one Snapshot serves all backups of its source.
-    for snapshot in &all {
-        if let Some(repository) = policy_runs::former_repository(snapshot, policy)
-            && !seen.contains(&repository)
-        {
-            seen.push(repository);
-            selections.push(Selection::of_snapshot(snapshot));
-        }
-    }
-    selections
+    let source = |snapshot| (snapshots::unique_id(snapshot), snapshots::identity(snapshot));
+    let read = all.iter().filter(|s| snapshots::id(s) == opened.id.as_ref());
+    let mut seen: BTreeSet<_> = read.map(source).collect();
+    let others = all.iter().filter(|&snapshot| seen.insert(source(snapshot)));
+    others.map(Selection::of_snapshot).collect()
 }

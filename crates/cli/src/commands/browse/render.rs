@@ -1,20 +1,15 @@
 //! Formats the files, versions and differences that a browse session reports.
 
-use std::collections::BTreeMap;
-
 use anyhow::Result;
 use holdfast_core::command::Command;
 use holdfast_protocol::browse::{Backup, Change, File, Kind};
-use holdfast_protocol::ids::SnapshotId;
 use holdfast_protocol::work::short_id;
 use serde_json::{Value, json};
 
 use crate::backups::browse::protocol::path_of;
+use crate::backups::selection::Names;
 use crate::terminal::output::{Column, Output, cell, fitted_table, table};
 use crate::terminal::style::bytes;
-
-/// `snapshot/NAME` or `deletedsnapshot/NAME`, by snapshot ID.
-pub type Names = BTreeMap<SnapshotId, String>;
 
 /// Formats one property of a file.
 type Property = fn(&File) -> String;

@@ -9,10 +9,11 @@ use holdfast_protocol::browse::{Backup, Change, File, Kind, Response, send};
 use jiff::Timestamp;
 use tokio::io::AsyncWriteExt as _;
 
-use super::render::{self, Names};
+use super::render;
 use super::{Cat, only_path, read};
 use crate::backups::browse::download::{Download, Summary};
 use crate::backups::browse::protocol::{Client, Disconnected};
+use crate::backups::selection::Names;
 use crate::terminal::output::Output;
 
 fn file(path: &str, kind: Kind, contents: &str) -> File {

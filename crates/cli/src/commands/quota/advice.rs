@@ -5,25 +5,15 @@ use std::collections::BTreeSet;
 use holdfast_api::approval::NOW;
 use holdfast_api::ledger::{BackupStore, LayoutPreset};
 use holdfast_api::names::{LIST_REQUESTED_AT, POLICY_KIND};
-use holdfast_core::command::Command;
 use holdfast_quota_core::inventory::COZYSTACK_DRIVERS;
 use holdfast_quota_core::snapshots::LimitUsage;
+use holdfast_quota_core::snapshots::advice::{Remedy, advise};
 use holdfast_quota_core::{Ledger, State};
 use kube::ResourceExt as _;
 
 use super::report::Namespace;
 use crate::client::MANAGER;
 
-const DELETE: &str = "Backups of PVCs: delete some, unpin them, or shorten the SnapshotPolicy's retention. New backups can then \
-    start, because the recycle bin is left out of the check, up to the amount of the limit.";
-const DELETE_AND_PURGE: &str = "Backups of PVCs: the usage is at least twice the limit, so deleting them makes room only once \
-    their data has left the recycle bin. A user with the role holdfast-approver can purge it.";
-const BIN_IS_FULL: &str = "Deleting backups makes no room, because the recycle bin has reached the limit. Wait until its \
-    backups expire, or ask a user with the role holdfast-approver to purge them. To see them, with their dates:";
-const BIN_EXPIRES: &str =
-    "The backups in the recycle bin stop counting when they expire. To see them, with their dates:";
-const AWAITS_MEASUREMENT: &str = "Backups of PVCs: wait until Holdfast has measured them, which can lower the usage and \
-    usually takes a few minutes. If the estimate remains, check that their repository is ready:";
 const AWAITS_LISTINGS: &str = "Cozystack applications: deleted data counts until two listings of its bucket in a row miss \
     it, which takes 6 to 12 hours by default. An administrator can request each listing at once.";
 /// Cozystack's tenants may not delete Backups or bucket objects, so the advice names who can act.
@@ -52,43 +42,41 @@ pub fn of(namespace: &Namespace, ledger: Option<&Ledger>, stores: &[BackupStore]
 
     let mut advice = Vec::new();
     if has_snapshots || parts.binned > 0 {
-        advice.extend(for_snapshots(namespace));
+        let makes_room = |remedy| makes_room(namespace, remedy);
+        advice.extend(advise(
+            &namespace.namespace,
+            parts.unmanaged_count > 0,
+            makes_room,
+        ));
     }
     if has_cozystack_backups {
         advice.extend(for_cozystack(namespace, ledger, stores));
+        advice.push(ADMINISTRATOR.to_owned());
     }
-
-    advice.push(ADMINISTRATOR.to_owned());
     advice
 }
 
-/// How to free the quota that the backups of PVCs use.
-fn for_snapshots(namespace: &Namespace) -> Vec<String> {
-    let with_command = |text: &str, command: Command| {
-        vec![
-            text.to_owned(),
-            format!("  {}", command.namespace(&namespace.namespace)),
-        ]
+/// Whether the remedy changes the published usage, and leaves it below the limits.
+fn makes_room(namespace: &Namespace, remedy: Remedy) -> bool {
+    let apply = |mut usage: LimitUsage, unmanaged: i64, estimated: i64| {
+        match remedy {
+            Remedy::Measure => usage.used = usage.used.saturating_sub(estimated),
+            Remedy::PurgeUnmanaged => usage.used = usage.used.saturating_sub(unmanaged),
+            Remedy::Delete => {
+                usage.binned = usage.used.saturating_sub(unmanaged.saturating_add(usage.safety))
+            }
+            Remedy::EmptyBin => usage.used = usage.used.saturating_sub(std::mem::take(&mut usage.binned)),
+            Remedy::PurgeAll => usage.used = 0,
+        }
+        usage
     };
-    let has_full_bin = |usage: LimitUsage| usage.binned > 0 && usage.binned >= usage.limit;
-    let reached = || {
-        namespace
-            .limits_without_estimates()
-            .filter(|usage| usage.is_reached())
-    };
-    let has_room = reached().next().is_none();
 
-    if has_room && namespace.parts.estimated > 0 {
-        with_command(AWAITS_MEASUREMENT, Command::new("doctor"))
-    } else if has_room && namespace.limits().any(has_full_bin) {
-        with_command(BIN_EXPIRES, Command::new("deletions -o wide"))
-    } else if reached().any(has_full_bin) {
-        with_command(BIN_IS_FULL, Command::new("deletions -o wide"))
-    } else if reached().any(|usage| usage.used >= usage.limit.saturating_mul(2)) {
-        vec![DELETE_AND_PURGE.to_owned()]
-    } else {
-        vec![DELETE.to_owned()]
-    }
+    let [size, count] = namespace.limits();
+    let after = [
+        apply(size, namespace.parts.unmanaged, namespace.parts.estimated),
+        apply(count, namespace.parts.unmanaged_count, 0),
+    ];
+    after != [size, count] && !after.into_iter().any(LimitUsage::is_reached)
 }
 
 /// How to free the quota that the backups of Cozystack applications use.

@@ -16,6 +16,7 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kube::Api;
 use kube::core::PartialObjectMeta;
 
+use crate::backups::selection::Names;
 use crate::client::connect::{Connection, RequestInfo, list, scoped};
 
 /// The ResourceQuota keys of the two backup limits.
@@ -35,6 +36,8 @@ pub struct Cluster {
     pub live: Option<BTreeSet<String>>,
     /// All BackupStores; `None` if listing is forbidden.
     pub stores: Option<Vec<BackupStore>>,
+    /// The names of the selected namespace's backups.
+    pub backups: Names,
     /// Parent tenants whose ResourceQuotas the user may not list.
     pub hidden_ancestors: Vec<String>,
     /// Messages about data that could not be read.

@@ -5,7 +5,7 @@ use holdfast_api::names;
 use jiff::Timestamp;
 
 use super::report::{Item, Namespace, Report, Store, UsageSource};
-use crate::terminal::output::Output;
+use crate::terminal::output::{Output, cell};
 use crate::terminal::style::{Style, ago, bytes};
 
 /// The width of the default tables, in columns.
@@ -134,7 +134,7 @@ fn details(namespace: &Namespace, report: &Report, output: Output, style: Style)
             None => "The operator has not reported yet whether it enforces the limit.",
         };
         text.push_str(&format!("\n{} {effect}\n", style.bad("The limit is reached.")));
-    } else if namespace.limits().any(|usage| usage.used >= usage.limit) {
+    } else if namespace.limits().iter().any(|usage| usage.used >= usage.limit) {
         text.push_str(
             "\nBackups of PVCs still run, because the recycle bin and safety backups are left out of the check, up to \
              the amount of the limit.\n",
@@ -282,6 +282,7 @@ fn size(item: &Item) -> String {
 pub fn largest(items: &[Item]) -> String {
     let mut table = new_table(&[
         "ARTIFACT",
+        "BACKUP",
         "NAMESPACE",
         "SIZE",
         "STATE",
@@ -293,6 +294,7 @@ pub fn largest(items: &[Item]) -> String {
     for item in items {
         table.add_row([
             item.name.clone(),
+            cell(item.backup.as_ref()),
             item.namespace.clone(),
             size(item),
             item.state.to_owned(),
@@ -303,7 +305,7 @@ pub fn largest(items: &[Item]) -> String {
         ]);
     }
 
-    if let Some(sizes) = table.column_mut(2) {
+    if let Some(sizes) = table.column_mut(3) {
         sizes.set_cell_alignment(CellAlignment::Right);
     }
     format!("{}\n", table.trim_fmt())

@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use holdfast_api::ledger::BackupStore;
+use holdfast_protocol::ids::SnapshotId;
 use holdfast_quota_core::admission::{Quota, lowest_limit};
 use holdfast_quota_core::publish::{Published, warnings};
 use holdfast_quota_core::snapshots::LimitUsage;
@@ -110,6 +111,10 @@ pub struct Components {
     pub safety: i64,
     /// Number of recent safety backups.
     pub safety_count: i64,
+    /// The retained bytes of the Holdfast snapshots that no policy manages, outside the recycle bin.
+    pub unmanaged: i64,
+    /// Number of those snapshots.
+    pub unmanaged_count: i64,
     /// The charged bytes that may count shared data again, and await a measurement.
     pub estimated: i64,
     /// Bytes whose deletion was requested.
@@ -157,6 +162,8 @@ pub struct Key {
 #[serde(rename_all = "camelCase")]
 pub struct Item {
     pub name: String,
+    /// The Snapshot or DeletedSnapshot that has the data, as `KIND/NAME`.
+    pub backup: Option<String>,
     /// The namespace of the Backup that produced the artifact.
     pub namespace: String,
     /// Size in bytes; absent if unknown.
@@ -271,7 +278,7 @@ fn namespace(cluster: &Cluster, tenants: &Tenants, name: &str, unaccounted: Opti
         None => report.fill_from_quotas(&quotas),
     }
 
-    report.limit_reached = report.limits().any(LimitUsage::is_reached);
+    report.limit_reached = report.limits().into_iter().any(LimitUsage::is_reached);
     let stores = cluster.stores.as_deref().unwrap_or_default();
     report.advice = super::advice::of(&report, cluster.ledger.as_ref(), stores);
     report
@@ -284,30 +291,21 @@ fn is_enforced(quota: &Quota) -> Option<bool> {
 }
 
 impl Namespace {
-    /// The usage under the size limit and under the count limit, for those that are set.
-    pub fn limits(&self) -> impl Iterator<Item = LimitUsage> + use<> {
-        self.limits_at(self.used_bytes)
-    }
-
-    /// Like [`Self::limits`], with the lowest size that a measurement could find.
-    pub fn limits_without_estimates(&self) -> impl Iterator<Item = LimitUsage> + use<> {
-        self.limits_at(self.used_bytes.saturating_sub(self.parts.estimated))
-    }
-
-    fn limits_at(&self, used_bytes: i64) -> impl Iterator<Item = LimitUsage> + use<> {
-        let size = self.hard_bytes.map(|limit| LimitUsage {
-            limit,
-            used: used_bytes,
+    /// The usage under the size limit and under the count limit. A limit that is not set is `i64::MAX`.
+    pub fn limits(&self) -> [LimitUsage; 2] {
+        let size = LimitUsage {
+            limit: self.hard_bytes.unwrap_or(i64::MAX),
+            used: self.used_bytes,
             binned: self.parts.binned,
             safety: self.parts.safety,
-        });
-        let count = self.hard_count.map(|limit| LimitUsage {
-            limit,
+        };
+        let count = LimitUsage {
+            limit: self.hard_count.unwrap_or(i64::MAX),
             used: self.used_count,
             binned: self.parts.binned_count,
             safety: self.parts.safety_count,
-        });
-        size.into_iter().chain(count)
+        };
+        [size, count]
     }
 
     fn fill_from_ledger(&mut self, ledger: &Ledger, tenants: &Tenants, unaccounted: Option<i64>) {
@@ -347,7 +345,12 @@ impl Namespace {
         self.largest = records
             .iter()
             .take(LARGEST_SHOWN)
-            .map(|record| item(record))
+            .map(|record| Item {
+                backup: record
+                    .location()
+                    .and_then(|at| cluster.backups.get(&SnapshotId::from(at.key.as_str())).cloned()),
+                ..item(record)
+            })
             .collect();
     }
 
@@ -398,6 +401,7 @@ pub fn item(record: &Record) -> Item {
     let identity = record.subject.identity();
     Item {
         name: record.name.clone(),
+        backup: None,
         namespace: record.namespace().to_owned(),
         bytes: record.size.bytes,
         state: record.state.as_str(),

@@ -282,9 +282,9 @@ fn tenant_sees_whether_the_limit_is_enforced() {
 #[test]
 fn deleting_snapshots_is_advised_only_if_it_makes_room() {
     for (used, binned, expected) in [
-        (15, 0, "Backups of PVCs: delete some"),
-        (21, 0, "Backups of PVCs: the usage is at least twice the limit"),
-        (21, 21, "Deleting backups makes no room"),
+        (15, 0, "Delete Snapshots"),
+        (21, 0, "Deleting Snapshots may not be enough"),
+        (21, 21, "Wait until the backups in the recycle bin expire"),
     ] {
         let consumers = json!([{ "name": "SnapshotPolicy/app", "bytes": used, "count": 1 }]);
         let published = resource_quota(
@@ -322,7 +322,6 @@ fn limit_is_not_reached_while_admission_lets_backups_run() {
         let text = render::text(&report(&cluster, only), only, Output::Table, at(0), Style::PLAIN);
         assert_eq!(text.contains("do not run"), is_reached, "{text}");
         assert_eq!(text.contains("Backups of PVCs still run"), !is_reached, "{text}");
-        assert!(!text.contains("makes no room"), "{text}");
     }
 }
 

@@ -22,7 +22,7 @@ use crate::backups::snapshots;
 use crate::client::connect::Connection;
 use crate::client::text::printable;
 use crate::client::{arguments, objects};
-use crate::terminal::choose::{Access, Request, review, wait_for_scan};
+use crate::terminal::choose::{Access, Request, offer_former, review, wait_for_scan};
 use crate::terminal::{submit, transcript};
 use crate::workloads::volumes::{ensure_not_terminating, warn_if_released};
 
@@ -213,6 +213,13 @@ async fn of_one_run(
         if !deleted.is_empty() {
             return Ok(deleted);
         }
+
+        let former = Box::pin(selection.former_run(connection, policy, &pvcs)).await;
+        offer_former(&former, &|backups| {
+            Command::new("rollback")
+                .args(backups)
+                .namespace(&connection.namespace)
+        });
     }
 
     let newest = runs.first().with_context(|| {

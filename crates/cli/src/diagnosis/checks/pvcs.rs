@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use holdfast_api::health::Problem;
+use holdfast_api::health::{Problem, PvcHealth};
 use holdfast_api::{Restore, Snapshot, conditions as c};
 use holdfast_core::command::Command;
 use holdfast_core::health::Kind;
@@ -45,8 +45,25 @@ pub fn findings(index: &Index<'_>, volumes: &[Volume<'_>]) -> Vec<Finding> {
 
     problems
         .into_iter()
-        .map(|(volume, problem)| finding(index, volume, problem))
+        .map(|(volume, problem)| finding(index, representative(volumes, volume, problem), problem))
         .collect()
+}
+
+/// The volume whose backups a finding names. Of several policies of a missing PVC, it is the one with the newest backup.
+fn representative<'v, 'a>(
+    all: &'v [Volume<'a>],
+    volume: &'v Volume<'a>,
+    problem: &Problem,
+) -> &'v Volume<'a> {
+    if health::kind(problem) != Some(Kind::Missing) {
+        return volume;
+    }
+
+    let PvcHealth { namespace, pvc, .. } = &volume.health;
+    all.iter()
+        .filter(|other| other.health.namespace == *namespace && other.health.pvc == *pvc)
+        .max_by_key(|other| Some(other.health.last_good_backup.as_ref()?.start_time))
+        .unwrap_or(volume)
 }
 
 /// The Snapshot or Restore that has the details of the problem.

@@ -55,6 +55,6 @@ fn finding(inventory: &Inventory, limit: &Limit) -> Finding {
             Command::new("quota").namespace(&limit.namespace),
             "shows how to free space",
         ),
-        kubectl::edit(&object, "or raise the limit"),
+        kubectl::edit(&object, "or, as an administrator, raise the limit"),
     ])
 }

@@ -9,7 +9,7 @@ use kube::ResourceExt as _;
 
 use super::context::Recovery;
 use super::read::is_in;
-use crate::backups::{choice, snapshots};
+use crate::backups::{catalog, choice, snapshots};
 use crate::client::any_object::AnyObject;
 use crate::client::patch::MergePatch;
 use crate::client::text::word;
@@ -60,7 +60,7 @@ fn plan_pruning<'a>(
     backups: &[&Snapshot],
     plans: &[Plan<'_>],
 ) -> Option<Takeover<'a>> {
-    let replaced = replaced(repository);
+    let replaced = catalog::replaced_clusters(repository);
     let writers: BTreeSet<_> = backups
         .iter()
         .filter_map(|backup| word(choice::cluster(backup)?))
@@ -119,13 +119,6 @@ pub fn restored_from<'a>(repository: &AnyObject, plans: &[Plan<'a>]) -> Vec<&'a 
         .filter(|plan| namespace.iter().all(|name| name == plan.name()));
     let backups = users.flat_map(Plan::restored).map(|choice| choice.snapshot);
     backups.filter(|backup| is_in(backup, repository)).collect()
-}
-
-/// The IDs of the clusters whose backups this cluster already manages.
-fn replaced(repository: &AnyObject) -> Vec<&str> {
-    let list = repository.annotations().get(names::REPLACES_CLUSTERS);
-    let ids = list.into_iter().flat_map(|list| list.split(',')).map(str::trim);
-    ids.filter(|id| !id.is_empty()).collect()
 }
 
 /// Whether a policy that a user has created would start to prune backups in the repository.

@@ -1,0 +1,99 @@
+//! Describes the backups that no longer expire, with the steps to continue or to delete them
+//! (`docs/design/history.md#former-policies`).
+
+use std::collections::BTreeMap;
+
+use holdfast_api::Snapshot;
+use holdfast_core::command::Command;
+use holdfast_core::units;
+use kube::ResourceExt as _;
+
+use super::Step;
+use super::inventory::Inventory;
+use super::remedies::kubectl;
+use crate::backups::former::{self, CurrentPolicies, FormerBackup};
+use crate::backups::snapshots;
+use crate::client::object_name::ObjectName;
+use crate::client::patch::MergePatch;
+use crate::client::text::printable;
+
+/// One notice for each former policy, as a paragraph with its commands.
+pub fn notices(inventory: &Inventory) -> Vec<String> {
+    if inventory.has_selector {
+        return Vec::new();
+    }
+
+    let current = inventory.current_policies();
+    let mut groups = BTreeMap::<_, Vec<_>>::new();
+    for backup in current.former(inventory.iter::<Snapshot>()) {
+        let snapshot = &backup.snapshot;
+        if snapshots::policy(snapshot).is_none()
+            && !backup.is_foreign
+            && snapshots::is_restore_point(snapshot)
+        {
+            let key = (snapshot.namespace(), backup.origin.clone());
+            groups.entry(key).or_default().push(backup);
+        }
+    }
+    groups.values().map(|group| notice(&current, group)).collect()
+}
+
+/// `group` is newest first.
+fn notice(current: &CurrentPolicies, group: &[FormerBackup]) -> String {
+    let newest = &group[0];
+    let namespace = newest.snapshot.namespace().unwrap_or_default();
+    let sizes = group
+        .iter()
+        .filter_map(|backup| snapshots::size(&backup.snapshot));
+    let mut text = format!(
+        "Namespace {namespace} has {} ({}) of {}. Such backups do not expire, count toward the quota, and may be the only \
+         copy of their data.",
+        units::count(group.len(), "backup"),
+        units::bytes(sizes.fold(0, i64::saturating_add)),
+        newest.origin
+    );
+
+    let purge = Command::new("purge")
+        .arg(format!("policy/{}", newest.policy))
+        .namespace(namespace);
+    let mut steps = continuation(current, &newest.snapshot).unwrap_or_default();
+    steps.push(Step::new(purge, "needs the role holdfast-approver, and asks first").deletes_data());
+
+    for step in steps {
+        text += &format!("\n  $ {}", printable(&step.to_string()));
+    }
+    text
+}
+
+/// The steps with which the PVC's present policy adopts the backup, if it lacks only the identity.
+fn continuation(current: &CurrentPolicies, backup: &Snapshot) -> Option<Vec<Step>> {
+    if current
+        .beside(backup)
+        .any(|policy| former::writes(policy, backup))
+    {
+        return None;
+    }
+
+    let pvc = snapshots::pvc(backup)?;
+    let mut successors = current
+        .beside(backup)
+        .filter(|p| p.reported_pvcs().contains(&pvc));
+    let (policy, used) =
+        successors.find_map(|policy| Some((policy, former::identity_at(policy, backup)?)))?;
+    let recorded = snapshots::identity(backup)?;
+    let patch = MergePatch::of_spec(&policy.spec, |spec| {
+        let identity = spec.identity.get_or_insert_default();
+        identity.username = Some(recorded.username.clone());
+        if used.hostname != recorded.hostname {
+            identity.hostname = Some(recorded.hostname.clone());
+        }
+    });
+
+    let object = ObjectName::of(policy);
+    let effect =
+        "then, if that policy has backups. It does not adopt those that its retention would prune at once";
+    Some(vec![
+        kubectl::patch(&object, &patch, "to continue them; with GitOps, do this in Git"),
+        Step::new(Command::new("approve").object(&object), effect),
+    ])
+}
