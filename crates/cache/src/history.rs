@@ -81,6 +81,17 @@ pub fn backup(view: &SnapshotView, now: Timestamp) -> Option<Backup> {
     })
 }
 
+/// Whether `other` has the name of `policy` in another namespace, and backs up a PVC named `pvc`. If both use the same
+/// storage, the application is a copy, and has not moved (`docs/design/history.md#moved-applications`).
+#[must_use]
+pub fn is_namesake(other: &SnapshotPolicy, policy: &ObjectKey, pvc: &str) -> bool {
+    let key = ObjectKey::of(other);
+    key.name == policy.name
+        && key.namespace != policy.namespace
+        && other.metadata.deletion_timestamp.is_none()
+        && other.spec.path_of(&key.namespace, pvc).is_some()
+}
+
 impl SnapshotView {
     /// The value of `status.provenance`, if it is valid.
     #[must_use]

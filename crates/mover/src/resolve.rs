@@ -11,7 +11,7 @@ use holdfast_engine::{
     EngineError, Listing, Repository, SnapshotInfo, SourceId, TAG_OMITTED, is_in_system_directory,
 };
 use holdfast_protocol::ids::SnapshotId;
-use holdfast_protocol::metadata::{BackupMetadata, BackupUser};
+use holdfast_protocol::metadata::{BackupMetadata, BackupUser, recorded_policy};
 use holdfast_protocol::outcome::{FailureClass, OperationResult};
 use holdfast_protocol::restore::{
     EXAMPLE_LENGTH, IdentityScope, NAMES_LIMIT, ResolvedSnapshot, RestoreResult, SnapshotQuery,
@@ -306,6 +306,8 @@ fn other_identities(
         namespace,
         cluster,
         pvc,
+        moved_policy,
+        replaced_clusters,
     }) = allowed.cloned()
     else {
         return Vec::new();
@@ -315,6 +317,8 @@ fn other_identities(
         namespace,
         cluster,
         pvc,
+        moved_policy,
+        replaced_clusters,
     };
     other_names(candidates, wanted, &scope)
         .into_iter()
@@ -371,6 +375,7 @@ fn candidate(info: &SnapshotInfo) -> Option<Candidate> {
         size_bytes: info.sizes.map(|sizes| sizes.size_bytes),
         provenance: metadata.as_ref().and_then(provenance),
         pvc: metadata.and_then(|tag| tag.pvc),
+        policy: recorded_policy(&info.tags),
         cluster: info.cluster.clone(),
     })
 }

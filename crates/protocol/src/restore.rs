@@ -55,12 +55,17 @@ pub struct SnapshotQuery {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct IdentityScope {
-    /// Only identities of this namespace. Absent for a namespaced Repository.
+    /// Only identities of this namespace, apart from those of `moved_policy`.
     pub namespace: Option<String>,
     /// `spec.identityDefaults.cluster` of the repository.
     pub cluster: Option<String>,
     /// Name of the PVC that the policy backs up.
     pub pvc: Option<String>,
+    /// Also search other namespaces, for the backups that a policy with this name took of the PVC.
+    pub moved_policy: Option<String>,
+    /// IDs of the clusters whose backups count as this cluster's in that search.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub replaced_clusters: Vec<String>,
 }
 
 /// One snapshot to restore.

@@ -1,4 +1,5 @@
-//! Finds the backups of deleted policies (`docs/design/history.md#former-policies`).
+//! Finds the backups of deleted policies, and of the identities, paths and repositories that a policy has left
+//! (`docs/design/history.md#former-policies`).
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -78,8 +79,14 @@ impl CurrentPolicies {
 
     /// Describes the policy `name`, which took the backup. `None` unless the backup is a former one.
     fn origin(&self, backup: &Snapshot, name: &str) -> Option<String> {
-        let exists = self.beside(backup).any(|policy| policy.name_any() == name);
-        (!exists).then(|| format!("the deleted policy {name}"))
+        let Some(policy) = self.beside(backup).find(|policy| policy.name_any() == name) else {
+            return Some(format!("the deleted policy {name}"));
+        };
+
+        // What a policy writes is unknown until its repository has connected.
+        policy_runs::resolved(policy).find(|resolved| resolved.unique_id.is_some())?;
+        let is_written = self.beside(backup).any(|policy| writes(policy, backup));
+        (!is_written).then(|| format!("a former identity, path or repository of policy {name}"))
     }
 
     fn is_foreign(&self, backup: &Snapshot) -> bool {

@@ -98,6 +98,7 @@ async fn check_cluster(connection: &Connection, args: &Args) -> Result<Diagnosis
     let now = clock::now();
 
     let mut notes = inventory.notes.clone();
+    notes.extend(checks::empty_starts::notices(&inventory, now));
     let notices = former::notices(&inventory);
     if args.output != Output::Table {
         notes.extend(background(&inventory, now));

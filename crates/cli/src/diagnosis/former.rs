@@ -17,7 +17,7 @@ use crate::client::object_name::ObjectName;
 use crate::client::patch::MergePatch;
 use crate::client::text::printable;
 
-/// One notice for each former policy, as a paragraph with its commands.
+/// One notice for each former policy or identity, as a paragraph with its commands.
 pub fn notices(inventory: &Inventory) -> Vec<String> {
     if inventory.has_selector {
         return Vec::new();
@@ -27,11 +27,15 @@ pub fn notices(inventory: &Inventory) -> Vec<String> {
     let mut groups = BTreeMap::<_, Vec<_>>::new();
     for backup in current.former(inventory.iter::<Snapshot>()) {
         let snapshot = &backup.snapshot;
-        if snapshots::policy(snapshot).is_none()
-            && !backup.is_foreign
-            && snapshots::is_restore_point(snapshot)
-        {
-            let key = (snapshot.namespace(), backup.origin.clone());
+        // Retention counts a policy's backups of one path in one repository together, whatever their identity.
+        let name = snapshots::policy(snapshot);
+        let manager = current
+            .beside(snapshot)
+            .find(|p| p.metadata.name.as_deref() == name);
+        let expires = manager.is_some_and(|policy| former::identity_at(policy, snapshot).is_some());
+
+        if !expires && !backup.is_foreign && snapshots::is_restore_point(snapshot) {
+            let key = (snapshot.namespace(), backup.origin.clone(), name.is_some());
             groups.entry(key).or_default().push(backup);
         }
     }
@@ -53,11 +57,8 @@ fn notice(current: &CurrentPolicies, group: &[FormerBackup]) -> String {
         newest.origin
     );
 
-    let purge = Command::new("purge")
-        .arg(format!("policy/{}", newest.policy))
-        .namespace(namespace);
     let mut steps = continuation(current, &newest.snapshot).unwrap_or_default();
-    steps.push(Step::new(purge, "needs the role holdfast-approver, and asks first").deletes_data());
+    steps.extend(deletion(current, group, &namespace).map(Step::deletes_data));
 
     for step in steps {
         text += &format!("\n  $ {}", printable(&step.to_string()));
@@ -65,12 +66,26 @@ fn notice(current: &CurrentPolicies, group: &[FormerBackup]) -> String {
     text
 }
 
+/// The command that deletes the backups of a notice, except the pinned ones.
+fn deletion(current: &CurrentPolicies, group: &[FormerBackup], namespace: &str) -> Option<Step> {
+    let unpinned = group.iter().filter(|b| !snapshots::is_pinned(&b.snapshot));
+    let FormerBackup { snapshot, policy, .. } = unpinned.clone().next()?;
+    let mut names: Vec<_> = unpinned.map(|backup| backup.snapshot.name_any()).collect();
+    if snapshots::policy(snapshot).is_some() {
+        let objects = format!("kopiasnap {} -n {namespace}", names.join(" "));
+        return Some(kubectl::delete(objects, "leave out any that you still need"));
+    }
+
+    if current.beside(snapshot).all(|other| other.name_any() != *policy) {
+        names = vec![format!("policy/{policy}")];
+    }
+    let purge = Command::new("purge").args(names).namespace(namespace);
+    Some(Step::new(purge, "needs the role holdfast-approver; asks first"))
+}
+
 /// The steps with which the PVC's present policy adopts the backup, if it lacks only the identity.
 fn continuation(current: &CurrentPolicies, backup: &Snapshot) -> Option<Vec<Step>> {
-    if current
-        .beside(backup)
-        .any(|policy| former::writes(policy, backup))
-    {
+    if current.beside(backup).any(|p| former::writes(p, backup)) || snapshots::policy(backup).is_some() {
         return None;
     }
 

@@ -14,6 +14,7 @@ use crate::backups::deletions::{self, Deletion};
 use crate::backups::snapshots;
 use crate::client::any_object::AnyObject;
 use crate::client::object_name::ObjectName;
+use crate::workloads::unmountable::awaited_populator;
 
 /// An inventory, with Holdfast's objects by name.
 pub struct Index<'a> {
@@ -25,6 +26,8 @@ pub struct Index<'a> {
     pub scheduled: BTreeMap<ObjectName, ScheduledBackups>,
     /// The PVCs that are being deleted, and still have their volumes.
     pub terminating: BTreeMap<ObjectName, TerminatingPvc<'a>>,
+    /// The explanation for each PVC that waits for the volume populator of another tool.
+    pub unpopulated: BTreeMap<ObjectName, String>,
     /// The Snapshots of each PVC.
     backups: BTreeMap<ObjectName, Vec<&'a Snapshot>>,
     /// The entries that each PVC has in the recycle bin.
@@ -67,8 +70,11 @@ impl<'a> Index<'a> {
 
         let pvcs = inventory.pvcs.iter();
         let terminating = pvcs.filter_map(|pvc| Some((ObjectName::of(pvc), TerminatingPvc::of(pvc)?)));
+        let pvcs = inventory.pvcs.iter();
+        let unpopulated = pvcs.filter_map(|pvc| Some((ObjectName::of(pvc), awaited_populator(pvc)?)));
 
         Self {
+            unpopulated: unpopulated.collect(),
             terminating: terminating.collect(),
             scheduled: scheduled.collect(),
             unreachable,

@@ -10,8 +10,11 @@ use holdfast_api::application::Application;
 use holdfast_api::health::ScheduledBackups;
 use holdfast_api::listing::{Listing, UsableRepository};
 use holdfast_api::protection::Manager;
+use holdfast_api::provenance;
 use holdfast_api::shared::RepositoryKind;
+use holdfast_api::workload::{populator, was_provisioned_directly};
 use holdfast_api::{ClusterRepository, RepositoryReplication, Snapshot, SnapshotPolicy, conditions, names};
+use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::apps::v1::{Deployment, StatefulSet};
 use k8s_openapi::api::core::v1::{Namespace, PersistentVolumeClaim, ResourceQuota, Secret};
 use kube::api::ListParams;
@@ -42,6 +45,8 @@ use crate::workloads::volumes::ReleasedVolumes;
 
 /// Maximum concurrent requests for password Secrets.
 const CONCURRENT_GETS: usize = 16;
+/// How long a report says that a PVC started empty.
+const EMPTY_START_NOTICE: SignedDuration = SignedDuration::from_hours(7 * 24);
 
 /// The objects in the selected namespaces.
 #[derive(Debug, Default)]
@@ -66,6 +71,8 @@ pub struct Inventory {
     pub has_all_pvcs: bool,
     /// [`Self::read_for_report`] reads these if a PVC or namespace has lost its data.
     pub released: ReleasedVolumes,
+    /// The policies of all namespaces. [`Self::read_for_report`] reads them if a PVC started empty and the user may.
+    pub all_policies: Option<Vec<SnapshotPolicy>>,
     /// The Deployments and StatefulSets. Across all namespaces, only those that a restore test, a rollback or an
     /// unprotected PVC may concern.
     pub applications: Vec<Application>,
@@ -121,8 +128,22 @@ impl Inventory {
         if this.has_loss() {
             this.released = ReleasedVolumes::read(connection).await;
         }
+        if this.empty_starts(clock::now()).next().is_some() {
+            this.all_policies = objects::list(connection, None, None).await.ok();
+        }
         this.operator = Operator::read(connection, operator_namespace).await?;
         Ok(this)
+    }
+
+    /// The PVCs that a volume populator has left empty in the last week, and that no restore has filled since.
+    pub fn empty_starts(&self, now: Timestamp) -> impl Iterator<Item = &PersistentVolumeClaim> {
+        self.pvcs.iter().filter(move |pvc| {
+            let record = provenance::of(pvc, None);
+            let age = record.lineage.map(|lineage| now.duration_since(lineage.began_at));
+            let is_populated =
+                populator(pvc).is_some() && !was_provisioned_directly(pvc) && needs_backups(pvc);
+            is_populated && record.restored.is_none() && age.is_some_and(|age| age < EMPTY_START_NOTICE)
+        })
     }
 
     /// Whether a namespace or a PVC is missing, or a PVC may lack its earlier data.
@@ -682,7 +703,6 @@ pub fn is_opted_out(labels: &BTreeMap<String, String>) -> bool {
 pub mod tests {
     use super::*;
     use crate::client::kinds::Kind;
-    use jiff::Timestamp;
     use serde_json::{Value, json};
 
     pub fn now() -> Timestamp {

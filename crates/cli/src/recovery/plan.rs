@@ -18,6 +18,7 @@ use crate::backups::choice::{self, Choice, Destination};
 use crate::backups::history::{Candidate, Candidates, PvcHistory};
 use crate::backups::runs::Run as _;
 use crate::backups::snapshots;
+use crate::workloads::unmountable::awaited_populator;
 
 /// Why a retired PVC or namespace is left out.
 pub const LOSS_ACCEPTED: &str = "A user has accepted the loss.";
@@ -491,7 +492,7 @@ fn obstacle(pvc: &PersistentVolumeClaim) -> Option<&'static str> {
 
     match pvc.status.as_ref().and_then(|status| status.phase.as_deref()) {
         Some("Lost") => Some("The PVC has lost its volume. Delete the PVC, and repeat the command."),
-        Some("Pending") if has_source => {
+        Some("Pending") if has_source && awaited_populator(pvc).is_none() => {
             Some("The PVC's data source has not filled it yet. Wait, or see its events.")
         }
         Some(_) | None => None,

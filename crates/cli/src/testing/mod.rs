@@ -14,6 +14,7 @@ mod listing;
 mod long_backups;
 mod lost_disks;
 mod moved_workloads;
+mod moves;
 mod properties;
 mod provenance;
 mod pruned_pvcs;

@@ -1,9 +1,11 @@
-//! Finds the bound PVCs that an application cannot mount, and whose disks may be gone (`docs/design/health.md#lost-disks`).
+//! Finds the PVCs that an application cannot mount, because their disks or their populators may be gone
+//! (`docs/design/health.md#lost-disks`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Result, ensure};
 use holdfast_api::mounts::{self, LostDisk};
+use holdfast_api::workload::populator;
 use jiff::SignedDuration;
 use k8s_openapi::api::core::v1::{Event, PersistentVolumeClaim, Pod};
 use kube::ResourceExt as _;
@@ -30,6 +32,11 @@ pub struct Mounts {
 /// the volume reports the same failure later.
 pub async fn find(connection: &Connection, pvcs: &[PersistentVolumeClaim]) -> Mounts {
     let mut found = Mounts::default();
+    let unfilled = pvcs
+        .iter()
+        .filter_map(|pvc| Some((pvc.name_any(), awaited_populator(pvc)?)));
+    found.failures.extend(unfilled);
+
     let disks: Vec<_> = pvcs.iter().filter_map(LostDisk::of).collect();
     if disks.is_empty() {
         return found;
@@ -54,6 +61,24 @@ pub async fn find(connection: &Connection, pvcs: &[PersistentVolumeClaim]) -> Mo
         }
     }
     found
+}
+
+/// The cause and the remedy, if the PVC has no volume until another tool's volume populator provides one.
+pub fn awaited_populator(pvc: &PersistentVolumeClaim) -> Option<String> {
+    let spec = pvc.spec.as_ref()?;
+    let source = spec.data_source_ref.as_ref()?;
+    let is_provisioned = matches!(source.kind.as_str(), "PersistentVolumeClaim" | "VolumeSnapshot");
+    if spec.volume_name.is_some() || is_provisioned || populator(pvc).is_some() {
+        return None;
+    }
+
+    Some(printable(&format!(
+        "PVC {} has no volume until its data source, {} {}, provides one. If that populator is gone, delete the PVC, and \
+         then restore it, or re-create it without spec.dataSourceRef.",
+        pvc.name_any(),
+        source.kind,
+        source.name
+    )))
 }
 
 /// Fails with the remedy for each of the `pvcs` that its pods cannot mount.

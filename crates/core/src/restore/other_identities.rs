@@ -3,13 +3,14 @@
 
 use super::{Candidate, Wanted};
 use crate::identity::{namespace_of, pvc_of_path, recorded_namespace};
+use jiff::Timestamp;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The hostname of VolSync's restic snapshots. VolSync uses one repository per PVC and records no other identity.
 const VOLSYNC_HOST: &str = "volsync";
 
 /// Limits the search to the snapshots of one namespace.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct SearchScope {
     /// The owning namespace; `None` searches all of a namespaced repository.
     pub namespace: Option<String>,
@@ -17,6 +18,10 @@ pub struct SearchScope {
     pub cluster: Option<String>,
     /// Name of the PVC that the policy backs up.
     pub pvc: Option<String>,
+    /// Also search other namespaces, for the backups that a policy with this name took of the PVC.
+    pub moved_policy: Option<String>,
+    /// IDs of the clusters whose backups count as this cluster's in that search.
+    pub replaced_clusters: Vec<String>,
 }
 
 /// The `username@hostname:path` of a snapshot.
@@ -27,7 +32,15 @@ struct Source<'a> {
     path: &'a str,
 }
 
-impl Source<'_> {
+impl<'a> Source<'a> {
+    fn of(candidate: &'a Candidate) -> Self {
+        Self {
+            username: &candidate.username,
+            hostname: &candidate.hostname,
+            path: &candidate.path,
+        }
+    }
+
     /// Whether the names alone suggest that this source is the `requested` one, whose PVC has one of these names.
     fn resembles(self, requested: Source<'_>, pvcs: &BTreeSet<&str>) -> bool {
         let directory = self.path.rsplit('/').next();
@@ -56,6 +69,7 @@ impl Source<'_> {
 }
 
 /// Returns the sources that may hold the requested volume's data, as `user@host`, followed by `:path` if the path differs.
+/// A source of another namespace ends with the time of its newest backup, in parentheses.
 /// Empty if no path is requested or the requested source has snapshots.
 #[must_use]
 pub fn other_names(candidates: &[Candidate], wanted: &Wanted, scope: &SearchScope) -> BTreeSet<String> {
@@ -66,12 +80,7 @@ pub fn other_names(candidates: &[Candidate], wanted: &Wanted, scope: &SearchScop
     // The names of the PVCs that each source is known to have backed up.
     let mut sources: BTreeMap<Source<'_>, BTreeSet<&str>> = BTreeMap::new();
     for candidate in candidates.iter().filter(|c| in_scope(c, wanted, scope)) {
-        let source = Source {
-            username: &candidate.username,
-            hostname: &candidate.hostname,
-            path: &candidate.path,
-        };
-        let pvcs = sources.entry(source).or_default();
+        let pvcs = sources.entry(Source::of(candidate)).or_default();
         pvcs.extend(candidate.pvc.as_deref());
         pvcs.extend(pvc_of_path(&candidate.path));
     }
@@ -100,10 +109,29 @@ pub fn other_names(candidates: &[Candidate], wanted: &Wanted, scope: &SearchScop
         }
     });
 
-    sources
-        .into_keys()
-        .map(|source| source.name(wanted_path))
-        .collect()
+    let mut names: BTreeSet<_> = sources.into_keys().map(|s| s.name(wanted_path)).collect();
+    for (source, newest) in before_move(candidates, wanted, scope) {
+        names.insert(format!("{} ({newest:.0})", source.name(wanted_path)));
+    }
+    names
+}
+
+/// The sources that the application may have had in another namespace, with the start of their newest backups.
+fn before_move<'a>(
+    all: &'a [Candidate],
+    wanted: &Wanted,
+    scope: &SearchScope,
+) -> BTreeMap<Source<'a>, Timestamp> {
+    let is_local = |id: &String| *id == wanted.cluster || scope.replaced_clusters.contains(id);
+    let mut found: Vec<_> = all
+        .iter()
+        .filter(|c| c.policy.is_some() && c.policy == scope.moved_policy && c.pvc == scope.pvc)
+        .filter(|c| c.cluster.as_ref().is_some_and(is_local) && !in_scope(c, wanted, scope))
+        .collect();
+
+    // The map keeps the last entry of each source.
+    found.sort_by_key(|candidate| candidate.start);
+    found.into_iter().map(|c| (Source::of(c), c.start)).collect()
 }
 
 /// Hostnames recorded by this cluster keep their namespace when the repository's cluster suffix changes.

@@ -15,6 +15,8 @@ pub struct Candidate {
     pub path: String,
     /// Name of the source PVC, if recorded.
     pub pvc: Option<String>,
+    /// Name of the policy that took it, if recorded.
+    pub policy: Option<String>,
     pub start: Timestamp,
     /// Logical size in bytes, if recorded.
     pub size_bytes: Option<u64>,

@@ -16,6 +16,7 @@ fn at(second: i64) -> Timestamp {
 fn candidate(id: &str, path: &str, start: i64, cluster: Option<&str>) -> Candidate {
     Candidate {
         pvc: None,
+        policy: None,
         size_bytes: None,
         provenance: None,
         id: id.into(),
@@ -163,7 +164,7 @@ prop_compose! {
         id in "[a-c]{1,2}", user in "[pq]", host in "[nm]", path in "/pvc/[ab]", start in 0i64..6,
         cluster in option::of("here|there"),
     ) -> Candidate {
-        Candidate { id: id.into(), username: user, hostname: host, path, pvc: None, start: at(start), size_bytes: None, provenance: None, cluster }
+        Candidate { id: id.into(), username: user, hostname: host, path, pvc: None, policy: None, start: at(start), size_bytes: None, provenance: None, cluster }
     }
 }
 
@@ -188,11 +189,13 @@ fn other_identities_are_scoped_to_namespace() {
         pvc: None,
         namespace: None,
         cluster: None,
+        ..SearchScope::default()
     };
     let shared = |cluster: Option<&str>| SearchScope {
         pvc: None,
         namespace: Some("n".into()),
         cluster: cluster.map(str::to_owned),
+        ..SearchScope::default()
     };
     let reported = |all: &[Candidate], scope: &SearchScope| -> Vec<String> {
         other_names(all, &wanted(0, None), scope).into_iter().collect()
@@ -219,6 +222,7 @@ fn other_identities_are_scoped_to_namespace() {
         pvc: None,
         namespace: Some("x".into()),
         cluster: None,
+        ..SearchScope::default()
     };
     assert_eq!(
         reported(&all, &elsewhere),
@@ -244,6 +248,7 @@ fn renamed_policies_and_other_tools_prevent_an_empty_volume() {
         namespace: Some("n".into()),
         cluster: None,
         pvc: Some("a".into()),
+        ..SearchScope::default()
     };
     for (requested, (username, hostname, path), pvc, expected) in [
         ("/data", ("renamed", "n", "/data"), Some("a"), Some("renamed@n")),
@@ -281,6 +286,7 @@ fn other_paths_are_reported_except_other_pvcs() {
         pvc: None,
         namespace: Some("n".into()),
         cluster: None,
+        ..SearchScope::default()
     };
     let reported = |paths: &[&str]| -> Vec<String> {
         let all: Vec<_> = paths.iter().map(|path| candidate("i", path, 1, None)).collect();

@@ -826,6 +826,8 @@ mod tests {
         };
         let scope = |namespace: Option<&str>| {
             Some(IdentityScope {
+                moved_policy: None,
+                replaced_clusters: Vec::new(),
                 pvc: None,
                 namespace: namespace.map(str::to_owned),
                 cluster: None,

@@ -9,7 +9,7 @@ use holdfast_api::names::MOVER_SERVICE_ACCOUNT;
 use holdfast_core::history::Provenance;
 use holdfast_core::restore::{Candidate, Choice, SearchScope, Wanted, other_names, search};
 use holdfast_protocol::chunks::{self, ListedMetadata};
-use holdfast_protocol::metadata::{BackupMetadata, PROTECTION_TAG};
+use holdfast_protocol::metadata::{BackupMetadata, PROTECTION_TAG, recorded_policy};
 use holdfast_protocol::outcome::{FailureClass, Outcome};
 use holdfast_protocol::restore::{AttributeLoss, Existing, ExpectedChanges, RestoreItem, SnapshotQuery};
 use holdfast_protocol::work::{BackupItem, EngineKind, MoverJobSpec, Operation, SourceId, short_id};
@@ -358,6 +358,7 @@ impl Mover<'_> {
             path: backup.source.path.clone(),
             start: backup.start,
             size_bytes: Some(backup.size()),
+            policy: recorded_policy(&backup.tags),
             pvc: backup.metadata().and_then(|tag| tag.pvc),
             cluster: backup.cluster.clone(),
             provenance: backup.provenance(),
@@ -374,6 +375,8 @@ impl Mover<'_> {
             namespace: others.namespace.clone(),
             cluster: others.cluster.clone(),
             pvc: others.pvc.clone(),
+            moved_policy: others.moved_policy.clone(),
+            replaced_clusters: others.replaced_clusters.clone(),
         });
 
         let candidates: Vec<_> = candidates.collect();

@@ -3,6 +3,7 @@
 mod auto_protect;
 mod conditions;
 mod coverage;
+pub mod empty_starts;
 pub mod metadata;
 mod moves;
 mod operator;
@@ -43,6 +44,7 @@ pub fn all(inventory: &Inventory, now: Timestamp) -> Vec<Finding> {
         auto_protect::failing(inventory, now).into_iter().collect(),
         auto_protect::redundant(inventory, &volumes),
         coverage::findings(&index, &volumes, now),
+        empty_starts::findings(&index, now),
         metadata::findings(&index),
         quota::findings(inventory),
     ];

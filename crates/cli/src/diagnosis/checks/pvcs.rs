@@ -102,6 +102,14 @@ fn finding(index: &Index<'_>, volume: &Volume<'_>, problem: &Problem) -> Finding
         finding = offer_released(finding, released);
     }
 
+    // No Job can mount such a PVC, so no other remedy works.
+    if let Some(cause) = index.unpopulated.get(&volume.pvc()) {
+        let delete = kubectl::delete(volume.pvc(), "if that populator is gone");
+        return finding
+            .explain([cause])
+            .with([delete, restore_all(Some(&volume.health.namespace))]);
+    }
+
     // A new backup would end these problems, and let the deleted backups expire.
     if matches!(finding.cause, Some(Reason::NoBackup | Reason::SourcePvcMissing))
         && let Some(deletion) = undoable_deletion(index, volume)

@@ -17,6 +17,7 @@ use crate::jobs::volumes::recorded;
 use holdfast_api::names;
 use holdfast_api::restore::{OnMissingSnapshot, Resolution, ResolvedRestore};
 use holdfast_api::shared::{Identity, duration};
+use holdfast_core::command::Command;
 use holdfast_core::reasons::Reason;
 use holdfast_core::restore::{Missing, MissingFacts, OnMissing, RestoreReason, missing};
 use holdfast_protocol::ids::RepositoryId;
@@ -277,8 +278,11 @@ fn prevent_empty_volume(facts: &RestoreFacts, problem: &str, backup_count: u64) 
 
     let message = format!(
         "{problem}. They may be backups of this volume, so the Restore does not proceed with an empty \
-         volume. To restore one of them, use a Restore with spec.source.identity or snapshotRef. To proceed without \
-         data, run: {}",
+         volume. To restore one of them, use a Restore with spec.source.identity or snapshotRef, or give the policy that \
+         username and hostname in spec.identity. To proceed without data, run `{}`, or: {}",
+        Command::new("approve")
+            .arg(format!("restore/{}", facts.key().name))
+            .namespace(facts.namespace()),
         approval::command(facts)
     );
     RestoreStep::Retry(RestoreReason::OtherIdentity, message, None)

@@ -3,6 +3,7 @@
 use super::repository::{self, Former};
 use super::{access, approval};
 use crate::cache::Cache;
+use crate::cache::history::is_namesake;
 use crate::cache::keys::{self, ObjectKey, RepositoryKey};
 use crate::cache::views::SnapshotView;
 use crate::context::{Context, Error};
@@ -322,7 +323,7 @@ fn from_policy(ctx: &Context, facts: &RestoreFacts, spec: &FromPolicy) -> Source
         failed: failed_ids(&ctx.cache, &key),
         offset,
         as_of: *as_of,
-        // If the policy was renamed, its old snapshots must prevent an empty volume.
+        // If the policy was renamed or moved, its old snapshots must prevent an empty volume.
         others: Some(former_identity_scope(ctx, repository.as_ref(), &policy)),
         ..query_newest(source.username, source.hostname, Some(source.path))
     };
@@ -459,7 +460,7 @@ fn authorize(
     }))
 }
 
-/// Limits the search for a policy's former identities to its own namespace.
+/// Limits the search for a policy's former identities to its own namespace, unless the policy may have moved.
 fn former_identity_scope(
     ctx: &Context,
     repository: Option<&RepositoryKey>,
@@ -469,13 +470,29 @@ fn former_identity_scope(
     let defaults = view
         .as_ref()
         .and_then(|view| view.spec.identity_defaults.as_ref());
+    let source = policy.spec.sources.first();
+    let pvc = source.and_then(|source| Some(source.pvc.as_ref()?.name.clone()));
+
+    let key = ObjectKey::of(policy);
+    let target = view.as_ref().zip(pvc.as_ref());
+    let may_have_moved = target.is_some_and(|(view, pvc)| may_have_moved(&ctx.cache, &view.key, &key, pvc));
     IdentityScope {
-        namespace: policy.metadata.namespace.clone(),
-        pvc: policy
-            .spec
-            .sources
-            .first()
-            .and_then(|source| Some(source.pvc.as_ref()?.name.clone())),
+        namespace: Some(key.namespace),
+        pvc,
         cluster: defaults.and_then(|defaults| defaults.cluster.clone()),
+        moved_policy: may_have_moved.then_some(key.name),
+        replaced_clusters: view.iter().flat_map(|view| view.replaced_clusters()).collect(),
     }
+}
+
+/// Whether another namespace's backups may be those of this application (`docs/design/history.md#moved-applications`).
+fn may_have_moved(cache: &Cache, repository: &RepositoryKey, policy: &ObjectKey, pvc: &str) -> bool {
+    let is_original = |other: &Arc<SnapshotPolicy>| is_namesake(other, policy, pvc);
+
+    // Only a Repository lets its namespace restore the backups of others.
+    repository.namespace() == Some(policy.namespace.as_str())
+        && !cache
+            .policies_of(&cache.queue_of(repository))
+            .iter()
+            .any(is_original)
 }

@@ -5,6 +5,7 @@ mod daily;
 mod damage;
 mod first_use;
 mod lost_namespace;
+mod moves;
 mod obstacles;
 mod progress;
 mod protect;

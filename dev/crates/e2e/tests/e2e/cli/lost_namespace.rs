@@ -17,7 +17,7 @@ async fn kubectl(scenario: &Scenario, arguments: &str) -> Result<String> {
     shell(&scenario.lab, &line, scenario.lab.kubeconfig.parent()).await
 }
 
-async fn create_namespace(scenario: &Scenario) -> Result<()> {
+pub async fn create_namespace(scenario: &Scenario) -> Result<()> {
     scenario
         .lab
         .create(objects::namespace(&scenario.namespace, "e2e"))
@@ -25,7 +25,7 @@ async fn create_namespace(scenario: &Scenario) -> Result<()> {
     create_keys(&scenario.lab, &scenario.namespace, "keys").await
 }
 
-async fn create_keys(lab: &Lab, namespace: &str, name: &str) -> Result<()> {
+pub async fn create_keys(lab: &Lab, namespace: &str, name: &str) -> Result<()> {
     let mut keys = objects::secret(namespace, name, "");
     keys["stringData"] =
         json!({ "AWS_ACCESS_KEY_ID": testkit::KEYS.0, "AWS_SECRET_ACCESS_KEY": testkit::KEYS.1 });
