@@ -418,7 +418,7 @@ pub trait Repository: Send {
     /// snapshot that references data found to be damaged, in the given order.
     ///
     /// # Errors
-    /// A backend failure is an error, never damage.
+    /// A backend failure that outlasts the wait for an outage is an error, never damage.
     fn verify(&self, snapshots: &[SnapshotInfo], read_percent: u8) -> Result<Vec<Damage>, EngineError>;
 
     /// Checks against the storage's listing that the data of `paths` exists, and reads a part of it. Paths that a

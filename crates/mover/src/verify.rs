@@ -45,7 +45,7 @@ pub(crate) fn run(
         result.packs_intact = Some(outage::retry(|| kopia.check_packs())?);
     }
 
-    let mut damage = outage::retry(|| repository.verify(&snapshots, read_percent))?;
+    let mut damage = repository.verify(&snapshots, read_percent)?;
     if damage.is_empty()
         && let Some(newest) = snapshots.first()
     {
@@ -61,7 +61,7 @@ pub(crate) fn run(
             Err(error) => {
                 if error.class() == ErrorClass::Damaged {
                     // Older snapshots may share the damaged data.
-                    damage = outage::retry(|| repository.verify(&snapshots, READ_ALL))?;
+                    damage = repository.verify(&snapshots, READ_ALL)?;
                 }
                 if damage.is_empty() {
                     return Err(error.into());

@@ -3,13 +3,20 @@
 //! The walk reads every listing and chunk list. The other chunks are compared with a listing of the packs, which only
 //! makes them suspect: a chunk is damaged only if a restore's download of it fails.
 
-use super::sample::{ChunkSample, FileChunk};
-use super::walk::{ChunkWalk, Scope};
+use super::sample::{ChunkSample, FileChunk, Priority};
+use super::walk::{ChunkWalk, Scope, Seen};
 use super::{Inventory, PackSizes};
 use crate::files::Entry;
 use crate::restore::{Destination, Downloader, Loss, WINDOW_CHUNKS};
 use crate::selection::Selection;
-use crate::{EngineError, SnapshotInfo, outage};
+use crate::source::{Chunk, PackRange};
+use crate::{Damage, EngineError, ErrorClass, SnapshotInfo, outage};
+use parking_lot::Mutex;
+use std::collections::HashMap;
+use std::path::Path;
+
+/// How many copies of entries and chunks are compared by their paths. A forged backup can have any number.
+const MAX_REPEATS: usize = 1_000_000;
 
 /// The contents of files that a check downloads. Except with [`Self::OnlyListings`], it checks that all others exist.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -19,7 +26,8 @@ pub enum DataToRead<'a> {
     Nothing,
     /// Up to 32 chunks with at most 16 MiB.
     Sample,
-    /// The chunks that this snapshot, if any, lacks: up to 100,000 with at most 1 GiB.
+    /// The chunks that this snapshot, if any, lacks at the same path: up to 100,000 with at most 1 GiB. Those that it lacks
+    /// entirely come first.
     NotIn(Option<&'a SnapshotInfo>),
     /// Every chunk that this snapshot lacks.
     AllNotIn(&'a SnapshotInfo),
@@ -53,9 +61,21 @@ pub(crate) fn check_data(
         return ChunkWalk::new(source, scope).visit_new(root, &mut |_, _| Ok(()));
     }
 
-    let mut excluded = ChunkWalk::new(source, scope);
+    let mut walk = ChunkWalk::new(source, scope);
+    let mut other_walk = ChunkWalk::new(source, scope);
+    let compares_paths = matches!(read, DataToRead::NotIn(Some(_)));
+    if compares_paths {
+        walk.repeats = MAX_REPEATS;
+        other_walk.repeats = MAX_REPEATS;
+    }
+
+    let mut other_places = Seen::default();
     if let DataToRead::NotIn(Some(other)) | DataToRead::AllNotIn(other) = read {
-        match restored_root(source, other).and_then(|root| excluded.visit_new(root, &mut |_, _| Ok(()))) {
+        let mut record = |path: &Path, chunk: Chunk| {
+            other_places.insert((path, &chunk.id));
+            Ok(())
+        };
+        match restored_root(source, other).and_then(|root| other_walk.visit_new(root, &mut record)) {
             Err(error) if error.is_outage() => return Err(error),
             Err(error) => eprintln!(
                 "the check reads more, because backup {} is unreadable: {}",
@@ -66,18 +86,21 @@ pub(crate) fn check_data(
         }
     }
 
-    let mut check = Check {
-        source,
-        downloader: Downloader::new(source, None, Loss::Damaged),
-        packs: None,
-        sample: read.sample(),
-        to_find: Vec::new(),
-        to_read: Vec::new(),
-    };
-    ChunkWalk::new(source, scope).visit_new(root, &mut |path, chunk| {
-        let is_excluded = excluded.has_visited(&chunk);
-        let path = path.to_owned();
-        check.add(FileChunk { chunk, path }, is_excluded)
+    let mut check = Check::new(source, read.sample());
+    let mut offered = Seen::default();
+    walk.visit_new(root, &mut |path, chunk| {
+        let priority = if !other_walk.has_visited(&chunk) {
+            Some(Priority::High)
+        } else if compares_paths && !other_places.contains((path, &chunk.id)) {
+            // The rollback deletes this copy, and downloads the chunk for the other path.
+            Some(Priority::Low)
+        } else {
+            None
+        };
+        match priority {
+            Some(_) if !offered.insert(&chunk.id) => Ok(()),
+            Some(_) | None => check.add(path, chunk, priority),
+        }
     })?;
 
     if let Some(sample) = check.sample.take() {
@@ -88,6 +111,46 @@ pub(crate) fn check_data(
         check.to_read.extend(sample.within_budget());
     }
     check.flush()
+}
+
+/// Returns the `snapshots` that need missing or corrupt data, each with the path of one such file. Checks that all chunks
+/// exist, and reads those for which `should_read` is true, once each (`docs/design/engines.md#verification`).
+///
+/// # Errors
+/// If something cannot be read for another reason than damage.
+pub(crate) fn find_damage<'s>(
+    source: &impl Inventory,
+    snapshots: impl IntoIterator<Item = &'s SnapshotInfo>,
+    should_read: impl Fn(&Chunk) -> bool,
+) -> Result<Vec<Damage>, EngineError> {
+    let mut walk = ChunkWalk::new(source, Scope::Verified);
+    let mut check = Check::new(source, None);
+    // The gaps in a sample of small files would add up to most of the repository.
+    check.downloader.max_gap_bytes = 0;
+
+    let mut damage = Vec::new();
+    for snapshot in snapshots {
+        let mut add = |path: &Path, chunk: Chunk| {
+            let priority = should_read(&chunk).then_some(Priority::High);
+            check.add(path, chunk, priority)
+        };
+        let walked = restored_root(source, snapshot).and_then(|root| walk.visit_new(root, &mut add));
+
+        match walked.and_then(|()| check.flush()) {
+            Err(error) if error.class() == ErrorClass::Damaged => {
+                damage.push(Damage {
+                    id: snapshot.id.clone(),
+                    reason: error.why().to_owned(),
+                });
+                // What this snapshot has left unchecked must count neither for nor against the next one.
+                walk = ChunkWalk::new(source, Scope::Verified);
+                check.to_find.clear();
+                check.to_read.clear();
+            }
+            result => result?,
+        }
+    }
+    Ok(damage)
 }
 
 fn restored_root(source: &impl Inventory, snapshot: &SnapshotInfo) -> Result<Entry, EngineError> {
@@ -109,20 +172,44 @@ struct Check<'a, S> {
     /// The chunks to compare with `packs`.
     to_find: Vec<FileChunk>,
     to_read: Vec<FileChunk>,
+    /// The chunks that were read. Other snapshots may need them too.
+    intact: Mutex<Seen>,
+    lost: Mutex<HashMap<Chunk, EngineError>>,
 }
 
-impl<S: Inventory> Check<'_, S> {
-    fn add(&mut self, needed: FileChunk, is_excluded: bool) -> Result<(), EngineError> {
-        match &mut self.sample {
-            _ if is_excluded => {}
-            Some(sample) => {
+impl<'a, S: Inventory> Check<'a, S> {
+    fn new(source: &'a S, sample: Option<ChunkSample>) -> Self {
+        Self {
+            source,
+            downloader: Downloader::new(source, None, Loss::Damaged),
+            packs: None,
+            sample,
+            to_find: Vec::new(),
+            to_read: Vec::new(),
+            intact: Mutex::default(),
+            lost: Mutex::default(),
+        }
+    }
+
+    /// Queues a chunk of the file at `path`. Without a `priority`, it only has to exist.
+    fn add(&mut self, path: &Path, chunk: Chunk, priority: Option<Priority>) -> Result<(), EngineError> {
+        if let Some(error) = self.lost.get_mut().get(&chunk) {
+            return Err(error.checking(path));
+        }
+        if self.intact.get_mut().contains(&chunk) {
+            return Ok(());
+        }
+
+        let path = path.to_owned();
+        let needed = FileChunk { chunk, path };
+        match (priority, &mut self.sample) {
+            (None, _) => {}
+            (Some(priority), Some(sample)) => {
                 let range = self.source.locate(&needed.chunk);
-                sample.offer(
-                    needed.clone(),
-                    range.map_or(needed.chunk.length, |range| range.length),
-                );
+                let bytes = range.map_or(needed.chunk.length, |range| range.length);
+                sample.offer(needed.clone(), bytes, priority);
             }
-            None => self.to_read.push(needed.clone()),
+            (Some(_), None) => self.to_read.push(needed.clone()),
         }
 
         self.to_find.push(needed);
@@ -158,28 +245,47 @@ impl<S: Inventory> Check<'_, S> {
         };
 
         // The index was loaded first, so a pack that was written meanwhile does not appear to be missing.
-        let packs = match &mut self.packs {
-            Some(packs) => packs,
-            unlisted => unlisted.insert(self.source.list_packs()?),
-        };
-        Ok(packs.get(&*range.pack).is_some_and(|bytes| range.end() <= *bytes))
+        if self.packs.is_none() {
+            self.packs = Some(self.source.list_packs()?);
+        }
+        Ok(!self.is_unlisted(&range))
+    }
+
+    /// Whether the packs were listed, and do not cover `range`.
+    fn is_unlisted(&self, range: &PackRange) -> bool {
+        let lacks = |packs: &PackSizes| packs.get(&*range.pack).is_none_or(|bytes| *bytes < range.end());
+        self.packs.as_ref().is_some_and(lacks)
     }
 
     fn download(&self, chunks: &[FileChunk]) -> Result<(), EngineError> {
         let wanted: Vec<_> = chunks.iter().map(|needed| &needed.chunk).collect();
-        self.downloader.download(&wanted, &Discard(chunks))
+        self.downloader
+            .download(&wanted, &Recorder { check: self, chunks })
     }
 }
 
-/// Drops the downloaded bytes, which the source has verified.
-struct Discard<'a>(&'a [FileChunk]);
+/// Records the result for each chunk, and drops the downloaded bytes, which the source has verified.
+struct Recorder<'a, S> {
+    check: &'a Check<'a, S>,
+    chunks: &'a [FileChunk],
+}
 
-impl Destination for Discard<'_> {
-    fn write(&self, _: usize, _: &[u8]) -> Result<(), EngineError> {
+impl<S: Inventory> Destination for Recorder<'_, S> {
+    fn write(&self, index: usize, _: &[u8]) -> Result<(), EngineError> {
+        self.check.intact.lock().insert(&self.chunks[index].chunk);
         Ok(())
     }
 
     fn lose(&self, index: usize, error: &EngineError) -> Result<(), EngineError> {
-        Err(error.checking(&self.0[index].path))
+        let FileChunk { chunk, path } = &self.chunks[index];
+        // The error of a read beyond the end of a pack does not always name the pack or the cause.
+        let error = match self.check.source.position(chunk) {
+            Ok(Some(range)) if error.class() == ErrorClass::Damaged && self.check.is_unlisted(&range) => {
+                EngineError::damaged(format!("pack {} is truncated or missing", range.pack))
+            }
+            Ok(_) | Err(_) => error.clone(),
+        };
+        self.check.lost.lock().insert(chunk.clone(), error.clone());
+        Err(error.checking(path))
     }
 }

@@ -1,6 +1,6 @@
-//! Checks and measures backups with the code that restores them (`docs/design/engines.md#data-check`).
+//! Checks, verifies and measures backups with the code that restores them (`docs/design/engines.md#data-check`).
 //!
-//! Both need the chunks that one backup has and another lacks, which the module `walk` finds.
+//! All need the chunks that one backup has and another lacks, which the module `walk` finds.
 
 mod data;
 mod measure;
@@ -8,7 +8,7 @@ mod sample;
 mod walk;
 
 pub use data::DataToRead;
-pub(crate) use data::check_data;
+pub(crate) use data::{check_data, find_damage};
 pub(crate) use measure::measure;
 
 use crate::files::Entry;

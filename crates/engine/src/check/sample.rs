@@ -13,9 +13,17 @@ pub(super) struct FileChunk {
     pub(super) path: PathBuf,
 }
 
+/// A sample has chunks of low priority only as far as the others leave room.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Priority {
+    High,
+    Low,
+}
+
 /// The order of the fields sorts the preferred chunk first.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct RankedChunk {
+    priority: Priority,
     rank: u64,
     needed: FileChunk,
     bytes: u64,
@@ -41,10 +49,11 @@ impl ChunkSample {
         }
     }
 
-    pub(super) fn offer(&mut self, needed: FileChunk, bytes: u64) {
+    pub(super) fn offer(&mut self, needed: FileChunk, bytes: u64, priority: Priority) {
         let mut hasher = DefaultHasher::new();
         needed.chunk.id.hash(&mut hasher);
         self.chunks.insert(RankedChunk {
+            priority,
             rank: hasher.finish() / bytes.max(1),
             needed,
             bytes,
@@ -69,5 +78,31 @@ impl ChunkSample {
             left = left.checked_sub(ranked.bytes)?;
             Some(ranked.needed)
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn chunks_of_low_priority_get_only_the_remaining_room() {
+        let mut sample = ChunkSample::new(10, 1_002);
+        for number in 0..100_u8 {
+            let (length, priority) = if number < 98 {
+                (501, Priority::Low)
+            } else {
+                (1, Priority::High)
+            };
+            let chunk = Chunk {
+                id: [number].into(),
+                length,
+            };
+            let path = PathBuf::new();
+            sample.offer(FileChunk { chunk, path }, length, priority);
+        }
+
+        let lengths: Vec<_> = sample.within_budget().map(|needed| needed.chunk.length).collect();
+        assert_eq!(lengths, [1, 1, 501]);
     }
 }

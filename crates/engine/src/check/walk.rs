@@ -23,25 +23,27 @@ const BATCH_BYTES: u64 = 32 << 30;
 pub(super) enum Scope<'a> {
     /// The contents that a restore of these paths downloads. An entry that the restore rejects is an error.
     Restored(&'a Selection),
+    /// The contents of every entry, also of one with an invalid or repeated name.
+    Verified,
     /// Everything that takes up storage: also listings, chunk lists, and entries with an invalid name, size or type, or a
     /// repeated name. Nothing limits the depth, so all paths are left empty.
     Stored { deadline: Instant },
 }
 
-/// Receives a chunk with the relative path of the first entry that has it.
+/// Receives a chunk with the relative path of an entry that has it.
 type Visitor<'a> = &'a mut dyn FnMut(&Path, Chunk) -> Result<(), EngineError>;
 
 /// A set that stores hashes with a random key, which need a tenth of the memory of IDs.
 #[derive(Default)]
-struct Seen(HashSet<u64>);
+pub(super) struct Seen(HashSet<u64>);
 
 impl Seen {
     /// Returns whether the value is new.
-    fn insert(&mut self, value: impl Hash) -> bool {
+    pub(super) fn insert(&mut self, value: impl Hash) -> bool {
         self.0.insert(self.0.hasher().hash_one(value))
     }
 
-    fn contains(&self, value: impl Hash) -> bool {
+    pub(super) fn contains(&self, value: impl Hash) -> bool {
         self.0.contains(&self.0.hasher().hash_one(value))
     }
 }
@@ -51,6 +53,8 @@ pub(super) struct ChunkWalk<'a, S> {
     scope: Scope<'a>,
     seen_entries: Seen,
     seen_chunks: Seen,
+    /// How many more entries and chunks are visited although the walk has had them, so that each of their paths is seen.
+    pub(super) repeats: usize,
     /// The directories whose listings are still unread.
     directories: Vec<(PathBuf, Entry)>,
     /// The entries whose chunks are still unvisited. Only [`Scope::Stored`] includes directories.
@@ -65,6 +69,7 @@ impl<'a, S: Inventory> ChunkWalk<'a, S> {
             scope,
             seen_entries: Seen::default(),
             seen_chunks: Seen::default(),
+            repeats: 0,
             directories: Vec::new(),
             files: Vec::new(),
             file_bytes: 0,
@@ -102,9 +107,10 @@ impl<'a, S: Inventory> ChunkWalk<'a, S> {
         visit: Visitor<'_>,
     ) -> Result<(), EngineError> {
         let Scope::Restored(selection) = self.scope else {
-            return entries
-                .into_iter()
-                .try_for_each(|entry| self.add(PathBuf::new(), entry, visit));
+            return entries.into_iter().try_for_each(|entry| match self.scope {
+                Scope::Verified => self.add(directory.join(&entry.name), entry, visit),
+                Scope::Stored { .. } | Scope::Restored(_) => self.add(PathBuf::new(), entry, visit),
+            });
         };
 
         select_entries(selection, directory, &mut entries);
@@ -126,7 +132,7 @@ impl<'a, S: Inventory> ChunkWalk<'a, S> {
 
     /// Queues an entry, unless an equal one was queued before.
     fn add(&mut self, path: PathBuf, entry: Entry, visit: Visitor<'_>) -> Result<(), EngineError> {
-        if !self.record_if_new(&path, &entry) {
+        if !self.record_if_new(&path, &entry) && !self.take_repeat() {
             return Ok(());
         }
 
@@ -168,6 +174,12 @@ impl<'a, S: Inventory> ChunkWalk<'a, S> {
         self.seen_entries.insert((kind, &entry.object, length))
     }
 
+    fn take_repeat(&mut self) -> bool {
+        let is_left = self.repeats > 0;
+        self.repeats -= usize::from(is_left);
+        is_left
+    }
+
     fn visit_files(&mut self, visit: Visitor<'_>) -> Result<(), EngineError> {
         let files = std::mem::take(&mut self.files);
         self.file_bytes = 0;
@@ -197,7 +209,7 @@ impl<'a, S: Inventory> ChunkWalk<'a, S> {
         visit: Visitor<'_>,
     ) -> Result<(), EngineError> {
         for chunk in chunks {
-            if self.seen_chunks.insert(&chunk.id) {
+            if self.seen_chunks.insert(&chunk.id) || self.take_repeat() {
                 visit(path, chunk)?;
             }
         }

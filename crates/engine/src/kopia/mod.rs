@@ -960,7 +960,7 @@ impl Repository for Connection {
     }
 
     fn verify(&self, snapshots: &[SnapshotInfo], read_percent: u8) -> Result<Vec<Damage>, EngineError> {
-        self.find_damage(snapshots, read_percent)
+        crate::outage::retry(|| self.find_damage(snapshots, read_percent))
     }
 
     fn check_data(

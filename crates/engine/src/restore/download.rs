@@ -56,6 +56,8 @@ pub(crate) struct Downloader<'a> {
     pub(super) threads: Threads,
     /// The number of those threads, and the most requests at a time.
     pub(super) parallel: usize,
+    /// The most unneeded bytes between two chunks of a request.
+    pub(crate) max_gap_bytes: u64,
     loss: Loss,
 }
 
@@ -66,6 +68,7 @@ impl<'a> Downloader<'a> {
             source,
             threads: Threads::new(parallel),
             parallel,
+            max_gap_bytes: MAX_GAP_BYTES,
             loss,
         }
     }
@@ -149,7 +152,9 @@ impl<'a> Downloader<'a> {
         let max_bytes = REQUEST_BUDGET / self.parallel.max(DEFAULT_PARALLEL) as u64;
         for pending in packed {
             match requests.last_mut() {
-                Some(request) if can_extend(request, &pending, max_bytes) => request.push(pending),
+                Some(request) if can_extend(request, &pending, max_bytes, self.max_gap_bytes) => {
+                    request.push(pending)
+                }
                 Some(_) | None => requests.push(vec![pending]),
             }
         }
@@ -201,7 +206,7 @@ fn lay_out(chunks: Vec<Chunk>, size: u64) -> ValueOrLoss<Vec<Extent>> {
 /// The chunks of one call of [`Source::read`].
 type Request<'a> = Vec<LocatedChunk<'a>>;
 
-fn can_extend(request: &[LocatedChunk<'_>], next: &LocatedChunk<'_>, max_bytes: u64) -> bool {
+fn can_extend(request: &[LocatedChunk<'_>], next: &LocatedChunk<'_>, max_bytes: u64, max_gap: u64) -> bool {
     let factor = if next.chunk.length <= SMALL_CHUNK_BYTES {
         2
     } else {
@@ -216,7 +221,7 @@ fn can_extend(request: &[LocatedChunk<'_>], next: &LocatedChunk<'_>, max_bytes: 
         && next
             .offset
             .checked_sub(last.end())
-            .is_some_and(|gap| gap <= MAX_GAP_BYTES)
+            .is_some_and(|gap| gap <= max_gap)
         && next.end() - first.offset <= factor * max_bytes
 }
 

@@ -16,7 +16,8 @@ use holdfast_protocol::work::BackupItem;
 /// How much of the new snapshot is downloaded. All of its data must exist in either case.
 #[derive(Clone, Copy)]
 pub(crate) enum Reading<'a> {
-    /// Up to 1 GiB that the snapshot of a rollback, if it is known, lacks. Everything is read only if that part is corrupt.
+    /// Up to 1 GiB that the snapshot of a rollback, if it is known, lacks at the same path. Everything is read only if
+    /// that part is corrupt.
     SampleExcept(Option<&'a SnapshotInfo>),
     /// Everything that this intact snapshot, if any, does not have.
     AllExcept(Option<&'a SnapshotInfo>),

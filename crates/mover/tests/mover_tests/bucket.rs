@@ -66,12 +66,17 @@ struct State {
     download_error: Option<&'static str>,
     /// The error code with which every request fails.
     error: Option<&'static str>,
+    /// Whether the next download gets HTTP 404.
+    misses_once: bool,
 }
 
 impl State {
     fn admit(&mut self, root: &Path, path: &str) -> Option<&'static str> {
         if self.error.is_some() {
             return self.error;
+        }
+        if is_download(root, path) && std::mem::take(&mut self.misses_once) {
+            return Some("NoSuchKey");
         }
         if self.download_error.is_some() && is_download(root, path) {
             return self.download_error;
@@ -262,6 +267,11 @@ impl Bucket {
     /// Answers every request with this S3 error code.
     pub fn refuse_requests(&self, code: &'static str) {
         self.state.lock().unwrap().error = Some(code);
+    }
+
+    /// Answers the next download with HTTP 404.
+    pub fn miss_once(&self) {
+        self.state.lock().unwrap().misses_once = true;
     }
 
     pub fn is_down(&self) -> bool {

@@ -169,7 +169,7 @@ fn no_operation_shows_engine_output_to_tenants() {
     let failing = |command: &str| {
         format!(
             r#"case "$*" in *'{command}'*)
-                echo '{{"errorStrings":["PRIVATE: BLOB not found"]}}'
+                echo '{{"errorStrings":["PRIVATE"]}}'
                 echo "PRIVATE $KOPIA_PASSWORD" >&2
                 exit 1
             esac"#

@@ -11,7 +11,7 @@ mod room;
 mod unusual_format;
 
 use crate::bucket::Bucket;
-use crate::known_damage::{assert_restorable, corrupt};
+use crate::known_damage::{assert_restorable, corrupt, with_large_file};
 use crate::privileged::walk;
 use crate::restores::restore_item;
 use crate::support::{Fixture, Run, on_both_engines, random_bytes};
@@ -27,6 +27,8 @@ use std::path::Path;
 on_both_engines! {
     |engine| engine;
     corrupt_data_that_only_the_safety_backup_needs_is_found, "needs kopia";
+    moved_file_with_a_corrupt_chunk_survives, "needs kopia";
+    safety_backup_reads_new_copies_and_no_unchanged_ones: "slow", "slow, needs kopia";
     edit_that_keeps_size_and_time_is_rolled_back_and_can_be_undone, "needs kopia";
     rollback_of_one_file_downloads_a_small_part_of_the_volume: "slow", "slow, needs kopia";
     rollback_that_deletes_files_first_keeps_an_unchanged_sparse_file: "slow", "slow, needs kopia";
@@ -157,6 +159,41 @@ fn corrupt_data_that_only_the_safety_backup_needs_is_found(engine: EngineKind) {
         // Restic cannot replace a corrupt pack, so the rollback ends before it deletes the file.
         EngineKind::Restic => assert_eq!(safety.class(), Some(FailureClass::SnapshotsDamaged)),
     }
+}
+
+fn moved_file_with_a_corrupt_chunk_survives(engine: EngineKind) {
+    let (fixture, chosen, pack) = with_large_file(engine);
+    fs::rename(fixture.path("source/sub"), fixture.path("source/bus")).unwrap();
+    corrupt(&pack, 1_000_000);
+
+    let safety = fixture.run(safety_backup(&fixture, &chosen));
+
+    match engine {
+        EngineKind::Kopia => drop(assert_restorable(&fixture, &safety)),
+        EngineKind::Restic => assert_eq!(safety.class(), Some(FailureClass::SnapshotsDamaged)),
+    }
+}
+
+fn safety_backup_reads_new_copies_and_no_unchanged_ones(engine: EngineKind) {
+    let mut bucket = Bucket::new(engine);
+    let downloaded = bucket.count_downloaded_bytes();
+    let fixture = &bucket.fixture;
+    let write_copies = |names: &[&str], contents: &[u8]| {
+        for name in names {
+            fs::write(fixture.path("source").join(name), contents).unwrap();
+        }
+    };
+    let copied = random_bytes(1 << 20);
+    write_copies(&["copied"], &copied);
+    write_copies(&["deleted", "kept", "sub/kept"], &random_bytes(2 << 20));
+    let chosen = bucket.run(backup(fixture, "first")).taken().remove(0);
+
+    fs::remove_file(fixture.path("source/deleted")).unwrap();
+    write_copies(&["copy", "sub/copy"], &copied);
+    let before = downloaded();
+    bucket.run(safety_backup(fixture, &chosen));
+
+    assert_eq!((downloaded() - before) >> 20, 1);
 }
 
 fn edit_that_keeps_size_and_time_is_rolled_back_and_can_be_undone(engine: EngineKind) {

@@ -1,11 +1,79 @@
 //! Tests that verification finds damaged data and names exactly the snapshots that reference it.
 
+use crate::bucket::Bucket;
 use crate::privileged::walk;
-use crate::support::{Fixture, source};
-use holdfast_protocol::outcome::{OperationResult, Verification};
+use crate::support::{Fixture, OUTAGE_TIMEOUT, on_both_engines, random_bytes, source};
+use holdfast_protocol::outcome::{FailureClass, OperationResult, Verification};
 use holdfast_protocol::work::{EngineKind, Operation, VerifyTuning};
 use std::fs;
 use std::hash::{BuildHasher, RandomState};
+
+on_both_engines! {
+    |engine| Bucket::new(engine);
+    pack_that_is_missing_for_one_request_is_not_damaged, "needs kopia";
+    verification_downloads_only_its_sample: "slow", "slow, needs kopia";
+}
+
+fn quick_check(read_percent: u8) -> Operation {
+    Operation::Verify {
+        source: source(),
+        read_percent,
+        restore_to: None,
+        tuning: Default::default(),
+    }
+}
+
+fn pack_that_is_missing_for_one_request_is_not_damaged(bucket: Bucket) {
+    fs::write(bucket.fixture.path("source/large"), random_bytes(2 << 20)).unwrap();
+    let items = vec![bucket.fixture.item("first")];
+    bucket.run(Operation::Backup { items });
+
+    bucket.miss_once();
+    bucket.run(quick_check(100));
+}
+
+fn verification_downloads_only_its_sample(mut bucket: Bucket) {
+    let downloaded = bucket.count_downloaded_bytes();
+    for number in 0..500 {
+        fs::write(
+            bucket.fixture.path(&format!("source/{number}")),
+            random_bytes(20_000),
+        )
+        .unwrap();
+    }
+    let items = vec![bucket.fixture.item("first"), bucket.fixture.item("second")];
+    bucket.run(Operation::Backup { items });
+
+    for (read_percent, megabytes) in [(10, 0..3), (100, 10..11)] {
+        let before = downloaded();
+        bucket.run(quick_check(read_percent));
+        let bytes = downloaded() - before;
+        println!("{read_percent} percent: {bytes} bytes");
+        assert!(megabytes.contains(&(bytes / 1_000_000)));
+    }
+}
+
+#[test]
+#[ignore = "slow, needs kopia"]
+fn directory_that_kopia_has_skipped_is_not_damaged_and_does_not_pass() {
+    let fixture = Fixture::with(EngineKind::Kopia);
+    fixture.back_up(0..1);
+    let skip = r#"case "$*" in *"snapshot verify"*)
+        echo '{"errorStrings":["error reading directory: BLOB not found"]}'; exit 1 ;;
+        esac"#;
+
+    let mut command = fixture.command(&fixture.spec(quick_check(100)));
+    command.env("KOPIA_BIN", crate::kopia::program(&fixture, skip));
+    command.env(OUTAGE_TIMEOUT, "0");
+    let run = fixture.finish(command);
+
+    assert_eq!(
+        run.class(),
+        Some(FailureClass::BackendUnreachable),
+        "{}",
+        run.message
+    );
+}
 
 /// Returns the result and the termination message.
 fn verify(fixture: &Fixture, read_percent: u8, scratch: Option<&str>) -> (Verification, String) {
@@ -77,7 +145,9 @@ fn damaged_pack_names_affected_snapshots(engine: EngineKind) {
         }
     }
     fs::remove_file(pack).unwrap();
-    assert_eq!(verify(&fixture, 0, None).0.damaged_ids, affected);
+    let (result, message) = verify(&fixture, 0, None);
+    assert_eq!(result.damaged_ids, affected);
+    assert!(message.contains("sub/moved"), "{message}");
 }
 
 #[test]
@@ -113,13 +183,7 @@ fn snapshot_that_is_pruned_during_the_run_is_not_damaged() {
         [ ! -d {root}/pruned ] || {{ rm -r {root}/repository; mv {root}/pruned {root}/repository; }} ;;
         esac"#
     );
-    let verify = Operation::Verify {
-        source: source(),
-        read_percent: 100,
-        restore_to: None,
-        tuning: Default::default(),
-    };
-    let run = fixture.run_wrapped(&prune, verify);
+    let run = fixture.run_wrapped(&prune, quick_check(100));
     assert!(!fixture.path("pruned").exists());
     assert_eq!(run.class(), None, "{}", run.message);
 }

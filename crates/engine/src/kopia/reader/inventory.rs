@@ -3,7 +3,7 @@
 use super::direct::check_outage;
 use super::{KopiaSource, chunk, object_of, pack_range, parse_id};
 use crate::check::{Inventory, PackSizes, StoredChunkVisitor};
-use crate::files::{CONTEXT, Entry, FileKind, failed};
+use crate::files::{CONTEXT, Entry, FileKind};
 use crate::kopia::command::{Access, Call};
 use crate::kopia::output;
 use crate::source::{Chunk, PackRange};
@@ -27,7 +27,7 @@ impl Inventory for KopiaSource<'_> {
 
     fn stored_root(&self, snapshot: &SnapshotInfo) -> Result<Entry, EngineError> {
         let Some(id) = &snapshot.root else {
-            return Err(failed("the backup has no root directory"));
+            return Err(EngineError::damaged("the backup has no root directory"));
         };
 
         let mut root = Entry::root(id);

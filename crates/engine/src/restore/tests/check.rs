@@ -117,5 +117,5 @@ fn chunk_outside_the_listed_packs_is_damaged_only_if_its_read_fails() {
     // The data that another backup has too is not read, but must exist.
     let error = check(&backup, &[], DataToRead::NotIn(Some(&snapshot()))).unwrap_err();
     assert_eq!(error.class(), ErrorClass::Damaged);
-    assert_eq!(error.why(), "/unlisted: the pack is missing");
+    assert_eq!(error.why(), "/unlisted: pack 1-0001 is truncated or missing");
 }

@@ -8,7 +8,11 @@ use holdfast_engine::kopia::{BlobTimes, Replica};
 use holdfast_engine::{Engine, EngineError, ErrorClass, Location, Password, Repository};
 use holdfast_protocol::backend::BackendAccess;
 use servers::Server;
-use std::fs;
+use std::io::{self, Read as _};
+use std::net::{Shutdown, TcpListener, TcpStream};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::{fs, thread};
 
 /// Maps the directories of the conformance suite to locations on a server.
 struct OnServer<'a>(&'a Server);
@@ -162,6 +166,68 @@ fn web_dav_path_is_encoded_once() {
 #[ignore = "needs kopia, storage-servers"]
 fn sftp_server_need_not_report_its_capacity() {
     conforms(&mut servers::rclone_sftp());
+}
+
+/// Relays connections to a local `port`, and closes the first one that has downloaded 1 MiB. Returns its own port.
+fn relay_with_one_drop(port: u16, has_dropped: Arc<AtomicBool>) -> u16 {
+    const LIMIT: u64 = 1 << 20;
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let own_port = listener.local_addr().unwrap().port();
+
+    thread::spawn(move || {
+        for client in listener.incoming().flatten() {
+            let server = TcpStream::connect(("127.0.0.1", port)).unwrap();
+            let [from, to] = [&client, &server].map(|stream| stream.try_clone().unwrap());
+            thread::spawn(move || {
+                let _ = io::copy(&mut &from, &mut &to);
+                to.shutdown(Shutdown::Both)
+            });
+
+            let has_dropped = Arc::clone(&has_dropped);
+            thread::spawn(move || {
+                let copied = io::copy(&mut (&server).take(LIMIT), &mut &client)?;
+                if copied == LIMIT && has_dropped.swap(true, SeqCst) {
+                    io::copy(&mut &server, &mut &client)?;
+                }
+                client.shutdown(Shutdown::Both)
+            });
+        }
+    });
+    own_port
+}
+
+#[test]
+#[ignore = "needs kopia, storage-servers"]
+fn dropped_sftp_connection_is_not_damage() {
+    let server = servers::sftp();
+    let has_dropped = Arc::new(AtomicBool::new(false));
+    let mut access = (server.access)("main");
+    let BackendAccess::Sftp { port, .. } = &mut access else {
+        panic!("not an SFTP server");
+    };
+    let relay = relay_with_one_drop(*port, Arc::clone(&has_dropped));
+    let mut keys = server.keys.clone();
+    for (_, value) in &mut keys {
+        *value = value.replace(&format!("]:{port} "), &format!("]:{relay} "));
+    }
+    *port = relay;
+
+    let fixture = Fixture::new();
+    let mut noise = fs::File::open("/dev/urandom").unwrap().take(2 << 20);
+    io::copy(
+        &mut noise,
+        &mut fs::File::create(fixture.source().join("noise")).unwrap(),
+    )
+    .unwrap();
+    let mut repository = server
+        .kopia
+        .initialize(&server.load(&access, &keys), &password())
+        .unwrap();
+    let taken = back_up(&fixture, repository.as_mut(), &["one"]);
+    assert!(!has_dropped.load(SeqCst));
+
+    assert_eq!(repository.verify(&taken, 100).unwrap(), []);
+    assert!(has_dropped.load(SeqCst));
 }
 
 macro_rules! backends {
