@@ -404,6 +404,12 @@ pub struct ExpectedChanges {
     /// Logical size of those files in bytes.
     #[serde(default)]
     pub deleted_bytes: i64,
+    /// Minimum number of files that the restore overwrites.
+    #[serde(default)]
+    pub replaced_files: i64,
+    /// The volume is so full that undoing the restore needs a larger PVC.
+    #[serde(default)]
+    pub undo_needs_room: bool,
     /// Files and directories that lose extended attributes or ACLs which a rollback's safety backup cannot store.
     pub lost_attributes: Option<AffectedFiles>,
     /// Files that lose hard links which a rollback's safety backup cannot store.

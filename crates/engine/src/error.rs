@@ -7,10 +7,10 @@ use crate::outage::Outage;
 use std::fmt;
 use std::path::Path;
 
-pub(crate) const TARGET_ADVICE: &str = "Check that the target volume has free space and is writable by the \
-    Job's user, or restore into an empty volume";
-pub(crate) const DAMAGED_ADVICE: &str = "The repository is damaged: restore a different backup, or set \
-    spec.options.ignoreErrors to recover the readable files";
+pub(crate) const TARGET_ADVICE: &str = "If the volume is full, expand the PVC, or restore into a larger one with \
+    --size (spec.target.pvc.capacity). Otherwise check that the Job's user can write to it";
+pub(crate) const DAMAGED_ADVICE: &str = "The repository is damaged: use a different backup, or run \
+    `kubectl holdfast backup POLICY`, which can repair the data if the volume still has it";
 
 /// The kind of failure. Callers branch on this, never on the message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]

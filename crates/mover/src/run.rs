@@ -293,6 +293,7 @@ fn dispatch(
         Operation::Restore { item } => {
             let results = spec.results.as_ref();
             restore::run(repository, item, results, settings)
+                .map_err(|failed| restore::offer_recovery(failed, item))
         }
         Operation::Maintain {
             effort,
@@ -321,7 +322,7 @@ fn replaced(operation: &Operation, recorded: &str, repository: &dyn Repository) 
         FailureClass::RepositoryReplaced,
         format!(
             "the repository has unique id {found}, expected {recorded}: it was replaced, or a \
-             different volume is mounted. Nothing was changed. Put the original repository back, or \
+             different volume is mounted. Put the original repository back, or \
              create a new Repository object for this one"
         ),
     );

@@ -227,6 +227,8 @@ pub enum RestoreResult {
     /// The target may be partly written and the restore must not be repeated automatically. The outcome's error
     /// says why.
     Incomplete,
+    /// The volume of an [exclusive](RestoreItem::exclusive) restore has refused a write, usually because it is full.
+    TargetUnwritable,
     /// A dry run passed all checks.
     Checked {
         /// Set if the restore replaces all files of a volume that the dry run has mounted.
@@ -255,6 +257,10 @@ pub struct ExpectedChanges {
     pub deleted_files: u64,
     /// Logical size of those files in bytes.
     pub deleted_bytes: u64,
+    /// Number of files whose type, size or time differs from the backup. Other files may differ too.
+    pub replaced_files: u64,
+    /// The volume is so full that a rollback to its current files would be refused.
+    pub undo_needs_room: bool,
     /// Empty without [`RestoreItem::attribute_loss`].
     pub losses: Losses,
 }

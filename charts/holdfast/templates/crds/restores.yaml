@@ -1209,6 +1209,15 @@ spec:
                         description: Path of one of them, possibly shortened.
                         type: string
                     type: object
+                  replacedFiles:
+                    default: 0
+                    description: Minimum number of files that the restore overwrites.
+                    format: int64
+                    type: integer
+                  undoNeedsRoom:
+                    default: false
+                    description: The volume is so full that undoing the restore needs a larger PVC.
+                    type: boolean
                 type: object
               failure:
                 description: Cause of the failure.

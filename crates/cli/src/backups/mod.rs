@@ -8,6 +8,7 @@ pub mod closer;
 pub mod deletions;
 pub mod former;
 pub mod history;
+pub mod larger_pvc;
 pub mod policy_runs;
 pub mod progress;
 pub mod quota;

@@ -206,10 +206,11 @@ pub fn warn_if_incomplete(source: &SelectedBackup) {
     }
 }
 
-/// Why a Restore into `pvc` did not succeed, in the operator's words.
+/// Why a Restore into `pvc` did not succeed, in the operator's words. The caller says whether anything was changed.
 pub fn refusal(restore: &Restore, pvc: &str) -> Option<String> {
-    (restore.outcome() != Some(Outcome::Succeeded))
-        .then(|| format!("cannot restore PVC {pvc}: {}", runs::message(restore)))
+    let failure = restore.status.as_ref().and_then(|status| status.failure.as_ref());
+    let cause = failure.map_or_else(|| runs::message(restore), |failure| printable(&failure.message));
+    (restore.outcome() != Some(Outcome::Succeeded)).then(|| format!("cannot restore PVC {pvc}: {cause}"))
 }
 
 /// What the engine did not store in the backup or cannot reproduce, as a sentence.

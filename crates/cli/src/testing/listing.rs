@@ -217,5 +217,5 @@ async fn backup_of_another_namespace_is_shown_with_that_namespace() {
         .assert_has("Discovered,From:shop");
     env.run("rollback pvc/data -n clone")
         .await
-        .assert_has("from namespace or host shop. Files are OVERWRITTEN");
+        .assert_has("from namespace or host shop.\n  The PVC has");
 }

@@ -92,6 +92,8 @@ impl fmt::Display for Output {
             self.line,
             PROGRESS.replace_all(&self.text, "")
         );
+        static AGE: LazyLock<Regex> = LazyLock::new(|| Regex::new(r"Z \([0-9]+ s ago,").unwrap());
+        let session = AGE.replace_all(&session, "Z (x s ago,");
         f.write_str(&VOLATILE.replace_all(&session, |found: &regex::Captures<'_>| {
             let (_, [kept, masked]) = found.extract();
             kept.to_owned() + &masked.replace(|c: char| c.is_ascii_hexdigit(), "x")

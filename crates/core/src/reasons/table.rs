@@ -264,7 +264,7 @@ reasons! {
             "The source is in another namespace, which does not allow restores into this one. Delete the Restore, unless the owners of that namespace want to share all its backups.";
         RestoreNeedsRoot: Error, Run(&["kubectl describe {this}  # shows how to allow root, or to name a user"]),
             "Only root can keep the owners of the files or write to the target, so nothing is written. Have an administrator run the command in the message, or name a user who gets all files.";
-        TargetNotUsable: Error, NewRestore, "The target already exists, contains data, stores a repository, has the wrong volume mode, has a conflicting file or has too little room, so nothing was written. Restore to another PVC, or set the option that the message names.";
+        TargetNotUsable: Error, NewRestore, "The target already exists, contains data, stores a repository, has the wrong volume mode, has a conflicting file or has too little room. Restore to another PVC, or set the option that the message names.";
         TargetAlreadyBound: Normal, NoCommand, "The PVC that refers to this Restore was already bound, so nothing was written to it.";
         WaitingForConsumer: Normal, NoCommand, "No unbound PVC names the Restore in `spec.dataSourceRef`, or no pod uses a `WaitForFirstConsumer` PVC yet.";
         WaitingForVolume: Transient, CHECK_EVENTS, "The volume is not provisioned or bound yet, or its PVC cannot be created.";

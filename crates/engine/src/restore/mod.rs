@@ -119,6 +119,8 @@ pub struct RestoreOptions {
     pub delete_extra: bool,
     /// The name of a file, in any directory, that the restore leaves alone. It also identifies the restore.
     pub marker: Option<PathBuf>,
+    /// Whether the target has the marker of another unfinished restore.
+    pub has_other_marker: bool,
     /// Restore owners and groups.
     pub owners: bool,
     /// Write blocks of zeros as holes.
@@ -196,6 +198,7 @@ impl Default for RestoreOptions {
             existing: Existing::Replace,
             delete_extra: false,
             marker: None,
+            has_other_marker: false,
             owners: true,
             sparse: false,
             ignore_errors: false,

@@ -115,7 +115,7 @@ pub(crate) fn check_repository(root: &Path, item: &RestoreItem) -> Result<(), Fa
     };
 
     let problem = format!(
-        "user {} cannot read the repository's {}. Nothing was written",
+        "user {} cannot read the repository's {}",
         current_user(),
         path.display()
     );

@@ -16,8 +16,7 @@ use std::path::Path;
 const PARTLY_WRITTEN: &str = "The block volume is partly written and unusable until a restore completes";
 
 fn unsuitable(problem: &str, advice: &str) -> Failed {
-    let message = format!("{problem}. Nothing was written. {advice}");
-    rejected(Rejection::TargetUnsuitable, message)
+    rejected(Rejection::TargetUnsuitable, format!("{problem}. {advice}"))
 }
 
 /// Whether both the snapshot and the target are block volumes. Fails if only one of them is.
@@ -78,7 +77,7 @@ pub(crate) fn plan<'a>(
         && !device.is_blank().map_err(|cause| inaccessible(&cause))?
     {
         let message = "the target block volume is not empty: it has data, or a part of an interrupted restore. \
-            Nothing was written. Create a new Restore with spec.options.overwriteFiles";
+            Create a new Restore with spec.options.overwriteFiles";
         return Err(rejected(Rejection::TargetNotEmpty, message.to_owned()));
     }
 

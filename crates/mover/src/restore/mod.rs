@@ -105,6 +105,16 @@ pub(crate) fn run(
     to_result(snapshot.id, restored, item)
 }
 
+/// Adds how to get the readable files of a damaged backup. A rollback cannot use that option.
+pub(crate) fn offer_recovery(mut failed: Failed, item: &RestoreItem) -> Failed {
+    let can_skip = !item.options.delete_extra && !item.options.ignore_errors;
+    if failed.failure.class == FailureClass::SnapshotsDamaged && can_skip {
+        let advice = "To recover the readable files, create a Restore with spec.options.ignoreErrors";
+        failed.failure = failed.failure.map(|why| format!("{why}. {advice}"));
+    }
+    failed
+}
+
 /// A restore that has passed its checks. A dry run ends with the plan.
 enum Plan<'a> {
     Block(Box<block::Plan<'a>>),
@@ -140,6 +150,7 @@ fn plan_files<'a>(
 
     let options = RestoreOptions {
         safety_backup,
+        has_other_marker: !target.others.is_empty(),
         ..engine_options(item, earlier)
     };
     let changes = repository
@@ -167,7 +178,11 @@ impl FilePlan<'_> {
             Ok(restored) => restored,
             Err(error) => {
                 exit_if_killed(&error, item);
-                return Err(while_writing(failure_of(&error), item));
+                let mut failed = while_writing(failure_of(&error), item);
+                if item.exclusive && error.class() == ErrorClass::TargetUnwritable {
+                    *failed.result = OperationResult::Restore(RestoreResult::TargetUnwritable);
+                }
+                return Err(failed);
             }
         };
 
@@ -299,7 +314,7 @@ fn while_planning(
 }
 
 /// Classifies the failure of a check. It is a rejection unless the repository is unavailable, or the restore has already
-/// changed the target. A check cannot know that, so only this function says whether anything was written.
+/// changed the target.
 fn before_writing(mut failed: Failed, item: &RestoreItem) -> Failed {
     // For any other user, the operator adds how to allow root.
     let target_denied = OperationResult::Restore(RestoreResult::Rejected {
@@ -310,20 +325,12 @@ fn before_writing(mut failed: Failed, item: &RestoreItem) -> Failed {
         failed.failure = failed.failure.map(|problem| format!("{problem}. {remedy}"));
     }
 
-    if !reject_if_permanent(&mut failed) {
-        return failed;
-    }
-    if !item.dry_run && Marker::of(item).exists() {
+    if reject_if_permanent(&mut failed) && !item.dry_run && Marker::of(item).exists() {
         return incomplete(
             failed
                 .failure
                 .map(|why| format!("{why}. The target is partly restored")),
         );
-    }
-
-    // A block volume has its marker in its first bytes.
-    if !holdfast_engine::block::is_partly_restored(Path::new(&item.to)) {
-        failed.failure = failed.failure.map(|why| format!("{why}. Nothing was written"));
     }
     failed
 }
@@ -435,6 +442,7 @@ fn engine_options(item: &RestoreItem, earlier: Option<&Marker>) -> RestoreOption
         atomic: item.options.atomic,
         paths: item.paths.clone(),
         safety_backup: None,
+        has_other_marker: false,
         attribute_loss: item.attribute_loss,
     }
 }

@@ -54,6 +54,7 @@ fn missing_pack_refuses_the_rollback_and_is_not_reused_by_the_safety_backup(engi
     item.data_check = Some(DataCheck::Exists);
     let run = fixture.run(Operation::Restore { item });
     assert_refused(&fixture, &run, FailureClass::SnapshotsDamaged);
+    assert!(run.cause().contains("holdfast backup") && !run.cause().contains("ignoreErrors"));
     assert_restorable(&fixture, &fixture.run(safety_backup(&fixture)));
 }
 
@@ -77,6 +78,9 @@ fn damage_refuses_only_the_restores_that_need_the_data(engine: EngineKind) {
         .unwrap();
     refuses(|item| (item.dry_run, item.skip_target, item.to) = (true, true, "/absent".to_owned()));
     refuses(|item| item.paths = vec!["sub/large".to_owned()]);
+
+    let merge = restore(|item| item.options.delete_extra = false);
+    assert!(merge.cause().contains("ignoreErrors"), "{}", merge.message);
 
     let run = restore(|item| item.paths = vec!["sub/intact".to_owned()]);
     assert_eq!(run.class(), None, "{}", run.message);

@@ -365,10 +365,7 @@ fn file_name_is_not_restored_but_its_path_is_suggested() {
         item.paths = vec![path.to_owned()];
         let run = fixture.run(Operation::Restore { item });
         let message = &run.outcome().error.as_ref().unwrap().message;
-        assert!(
-            message.ends_with(r#"with that name is "sub/b". Nothing was written"#),
-            "{message}"
-        );
+        assert!(message.ends_with(r#"with that name is "sub/b""#), "{message}");
         assert_eq!(fs::read_dir(fixture.path("target")).unwrap().count(), 0);
     }
 }

@@ -385,7 +385,11 @@ fn fail_without_writing(fixture: &Fixture, item: RestoreItem) -> Run {
     let modified = || fs::metadata(fixture.path("target")).unwrap().modified().unwrap();
     let before = modified();
     let run = fixture.run_as(1000, Operation::Restore { item });
-    assert!(run.message.contains("Nothing was written"), "{}", run.message);
+    assert!(
+        matches!(result(&run), RestoreResult::Rejected { .. }),
+        "{}",
+        run.message
+    );
     assert_eq!(
         (run.class(), modified()),
         (Some(FailureClass::OperationFailed), before)

@@ -38,8 +38,8 @@ pub fn decide(facts: &RestoreFacts, now: Timestamp) -> RestoreStep {
 fn precondition(facts: &RestoreFacts, target: Target<'_>) -> Option<RestoreStep> {
     if !target.repeats() && Start::of(&facts.restore.metadata) == Start::Copied {
         let message = format!(
-            "This Restore is a copy of one that has already started, for example because Velero re-created it. Nothing \
-             was written, because that could overwrite newer data. Delete it. To restore again, create a Restore \
+            "This Restore is a copy of one that has already started, for example because Velero re-created it. Running \
+             it again could overwrite newer data. Delete it. To restore again, create a Restore \
              without the annotation {}.",
             names::STARTED_UID
         );

@@ -98,6 +98,8 @@ fn expected_changes(changes: &protocol::ExpectedChanges) -> ExpectedChanges {
         current_bytes: signed(changes.current_bytes),
         deleted_files: signed(changes.deleted_files),
         deleted_bytes: signed(changes.deleted_bytes),
+        replaced_files: signed(changes.replaced_files),
+        undo_needs_room: changes.undo_needs_room,
         lost_attributes: affected(&changes.losses.attributes),
         lost_hard_links: affected(&changes.losses.hard_links),
         lost_special_files: affected(&changes.losses.special_files),
@@ -153,20 +155,19 @@ async fn end_with(
     }
 
     after.target_unchanged = failed && write::is_target_unchanged(facts);
-    // A check speaks only for its own attempt, and an earlier one may have written.
-    let message = if failed && !after.target_unchanged {
-        message.replace(". Nothing was written", "")
-    } else {
-        message.to_owned()
-    };
-    let message = message.as_str();
-
     after.failure = failed.then(|| RunFailure {
         class: reason.reason().to_string(),
         message: message.to_owned(),
     });
     after.next_attempt_at = None;
     after.retried_failure = None;
+
+    // `status.failure` has only the cause, because a rollback of several PVCs draws its own conclusion.
+    let message = &if after.target_unchanged && Target::of(&facts.restore).has_volume() {
+        format!("{}. Nothing was written.", message.trim_end_matches('.'))
+    } else {
+        message.to_owned()
+    };
 
     Box::pin(record::ended(ctx, facts, &after, reason, now)).await?;
     status::mark_attempted(&mut after, facts);

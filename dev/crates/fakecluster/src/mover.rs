@@ -399,6 +399,7 @@ impl Mover<'_> {
         for (name, size) in self.files.iter() {
             let stored = backup.files.get(name);
             changes.current_bytes += size;
+            changes.replaced_files += u64::from(stored.is_some_and(|stored| stored != size));
             if stored.is_none() {
                 changes.deleted_files += 1;
                 changes.deleted_bytes += size;

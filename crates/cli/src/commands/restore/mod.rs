@@ -189,9 +189,9 @@ async fn look_up(
     let mut checks = restore_check::run(connection, vec![request], args.flags.deadline()).await?;
     let check = checks.pop().context("the dry run has no result")?;
 
-    let refusal = restore_check::refusal(&check, target).unwrap_or_default();
+    let message = runs::message(&check);
     let found = check.status.and_then(|status| status.resolved);
-    found.with_context(|| format!("{refusal}\nNothing was changed."))
+    found.with_context(|| format!("cannot restore PVC {target}: {message}"))
 }
 
 /// Waits until the Restore ends or needs another user, also through the operator's retries.

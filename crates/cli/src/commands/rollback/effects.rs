@@ -6,37 +6,40 @@ use holdfast_core::units;
 
 use super::plan::VolumePlan;
 use crate::backups::snapshots;
+use crate::client::clock;
 use crate::client::text::printable;
-use crate::terminal::restore_check;
 use crate::terminal::transcript::{self, tell};
+use crate::terminal::{restore_check, style};
 
-/// Prints how much the rollback of one PVC deletes and reads.
-pub fn describe(plan: &VolumePlan) {
-    let amount = match &plan.changes {
+/// Prints the backup that one PVC gets, and the current data that it loses.
+pub fn describe(plan: &VolumePlan, namespace: &str) {
+    tell!(
+        "This returns PVC {namespace}/{} to the backup of {:.0} ({}, {}){}.",
+        plan.volume.pvc,
+        plan.backup_time,
+        style::ago(plan.backup_time, clock::now()),
+        plan.backup_bytes.map_or("size unknown".to_owned(), units::bytes),
+        plan.volume.source.origin_note
+    );
+
+    match &plan.changes {
         Some(changes) => {
             tell!(
-                "  The rollback deletes {} ({}).",
+                "  The PVC has {} now. The rollback DELETES {} ({}) and REPLACES at least {}.",
+                units::bytes(changes.current_bytes),
                 units::count(changes.deleted_files, "file"),
-                units::bytes(changes.deleted_bytes)
+                units::bytes(changes.deleted_bytes),
+                units::count(changes.replaced_files, "file")
             );
-            format!("all current files ({})", units::bytes(changes.current_bytes))
+            if changes.undo_needs_room && plan.safety_backup.is_some() {
+                tell!("  The volume is full, so an undo needs a larger PVC.");
+            }
         }
-        None if plan.volume.is_block => "the whole block volume".to_owned(),
-        None => {
-            tell!(
-                "  The check could not inspect the volume while it is in use. How much the rollback deletes, and what an \
-                 undo cannot bring back, is unknown."
-            );
-            "all current files".to_owned()
-        }
-    };
-
-    if plan.safety_backup.is_some() {
-        tell!(
-            "  The safety backup reads {amount}, even if little has changed. The restore can read as much again."
-        );
-    } else {
-        tell!("  The restore can read {amount}, even if little has changed.");
+        None if plan.volume.is_block => tell!("  The whole block volume is OVERWRITTEN."),
+        None => tell!(
+            "  The check could not inspect the volume while it is in use. How many files the rollback DELETES and \
+             REPLACES, and what an undo cannot bring back, is unknown."
+        ),
     }
 }
 

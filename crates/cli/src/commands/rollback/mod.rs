@@ -295,21 +295,7 @@ impl Planned<'_> {
         }
 
         for plan in plans {
-            let VolumePlan {
-                volume, backup_time, ..
-            } = plan;
-            let effect = if volume.is_block {
-                "The whole block volume is OVERWRITTEN."
-            } else {
-                "Files are OVERWRITTEN, and files that are not in the backup are DELETED."
-            };
-            tell!(
-                "This returns PVC {}/{} to the backup of {backup_time:.0}{}. {effect}",
-                connection.namespace,
-                volume.pvc,
-                volume.source.origin_note
-            );
-            effects::describe(plan);
+            effects::describe(plan, &connection.namespace);
         }
 
         for workload in workloads {
@@ -324,7 +310,9 @@ impl Planned<'_> {
         }
 
         if plans.iter().all(|plan| plan.safety_backup.is_some()) {
-            tell!("  A safety backup keeps the current data for a week.");
+            tell!(
+                "  A safety backup reads all current data, even if little has changed, and keeps it for a week."
+            );
         } else {
             tell!("  There is no safety backup, so this cannot be undone.");
         }

@@ -32,6 +32,8 @@ pub struct VolumePlan {
     pub volume: Volume,
     /// Start of the backup to restore.
     pub backup_time: Timestamp,
+    /// Logical size of that backup in bytes, if it is known.
+    pub backup_bytes: Option<i64>,
     /// What the dry run has found. `None` if it could not inspect the volume's files.
     pub changes: Option<Box<ExpectedChanges>>,
     pub safety_backup: Option<Snapshot>,
@@ -79,6 +81,7 @@ pub async fn volumes(
             volume,
             // The dry run reports the time.
             backup_time: Timestamp::default(),
+            backup_bytes: None,
             check_uid: None,
             safety_backup,
             restore,
@@ -215,6 +218,7 @@ impl VolumePlan {
         let resolved = status.resolved.context("the Restore selected no backup")?;
         choose::review_lookup(connection, source, &resolved, choose::Access::Overwrite).await?;
         self.backup_time = resolved.start_time.context("the backup has no start time")?;
+        self.backup_bytes = resolved.size_bytes;
         if let Some(snapshot) = &mut self.safety_backup
             && let Some(id) = &resolved.kopia_snapshot_id
         {

@@ -688,3 +688,40 @@ async fn backups_in_a_former_repository_are_restored_through_the_policy() {
         assert_eq!(contents(&env), expected, "{flags}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn confirmation_says_what_each_pvc_loses() {
+    let env = two_pvcs().await;
+    env.set_files("data", &[("v1", 96), ("new", 0)]);
+    let full = json!({ "restore": { "checked": { "changes": { "undoNeedsRoom": true } } } });
+    env.set_fault(Op::Check, Fault::Report(json!({ "result": full })));
+
+    let output = env.answer(ROLLBACK, &["no"]).await;
+
+    output
+        .assert_has(" ago, 1.0 GiB).")
+        .assert_has("has 96 B now. The rollback DELETES 1 file (0 B) and REPLACES at least 1 file.")
+        .assert_has("an undo needs a larger PVC");
+    assert_eq!(output.text.matches("safety backup").count(), 1, "{output}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn failure_says_once_that_nothing_was_changed_and_only_if_that_holds_for_all_pvcs() {
+    let env = two_pvcs().await;
+    for step in [Op::Check, Op::Restore] {
+        env.set_fault(step, Fault::Fail(OperationFailed, "the volume is too small"));
+        let output = env.run("rollback wiki --yes").await;
+        assert_eq!(output.text.matches("Nothing was").count(), 1, "{output}");
+        env.clear_faults();
+    }
+
+    env.take_steps();
+    let (output, ()) = tokio::join!(env.run("rollback wiki --yes"), async {
+        env.reached("backup").await;
+        env.edit_backups(|backup| backup.damaged = backup.source.path.ends_with("logs"));
+    });
+    output
+        .assert_has("PVC data: Restored")
+        .assert_has("cannot restore PVC logs");
+    assert!(!output.text.contains("Nothing was"), "{output}");
+}

@@ -8,7 +8,7 @@ use jiff::Timestamp;
 
 use super::Context;
 use super::kubectl::{self, delete, describe, edit, patch};
-use crate::backups::snapshots;
+use crate::backups::{larger_pvc, snapshots};
 use crate::client::object_name::ObjectName;
 use crate::client::patch::MergePatch;
 use crate::diagnosis::Step;
@@ -160,6 +160,10 @@ impl Context<'_> {
     /// The command that restores the same backup into a new PVC.
     pub(super) fn restore(&self, user: RestoreAs) -> Step {
         let restore = self.object.get::<Restore>();
+        if let Some(larger) = restore.and_then(larger_pvc::command) {
+            return Step::new(larger, "restores into a larger PVC");
+        }
+
         let source = match restore.and_then(|restore| restore.spec.source.snapshot_ref.as_ref()) {
             Some(snapshot) => ObjectName::new::<Snapshot>(Some(self.namespace), &snapshot.name),
             None => self.policy.clone(),

@@ -1,9 +1,9 @@
 //! Checks every change of a restore before the first is made (`docs/reference/restores.md#checks-before-writing`).
 
-use super::decide::{Action, Method, Step};
+use super::decide::{Action, Release, Step};
 use super::directory::{Change, Comparison, Listing, Restriction, Stage};
 use super::expected::Prediction;
-use super::room::Room;
+use super::room::{MakeRoom, Room};
 use super::{Request, Summary};
 use crate::files::{Entry, MAX_PATH_BYTES};
 use crate::restore::download::Downloader;
@@ -68,10 +68,11 @@ pub(super) fn run(request: &Request<'_>, snapshot: &SnapshotInfo) -> Result<Summ
         .selection
         .require_all(|path| checks.selected.contains(path))?;
     let budget = checks.room.budget(request, snapshot, is_empty)?;
-    checks.room.check_marker(request, &checks.summary)?;
+    let mut expected = checks.prediction.finish()?;
+    expected.undo_needs_room = checks.room.undo_needs_room(&request.volume);
     Ok(Summary {
         budget,
-        expected: checks.prediction.finish()?,
+        expected,
         ..checks.summary
     })
 }
@@ -190,8 +191,14 @@ impl Checks<'_> {
                 self.room.delete(&path.with_file_name(name), &temporary);
             }
         }
-        self.room.add(step, &self.request.volume);
-        self.summary.first_changes.add_step(step);
+
+        self.room.add(step, self.request);
+        for make_room in [MakeRoom::Shorten, MakeRoom::Delete] {
+            let release = step.may_free(make_room, &self.request.shortage);
+            if let Some((found, release)) = found.as_ref().zip(release) {
+                self.summary.first_changes.add(make_room, path, found, release);
+            }
+        }
         Ok(())
     }
 
@@ -202,7 +209,7 @@ impl Checks<'_> {
             return Ok(false);
         };
         let may_keep = match &step.action {
-            Action::Update(update) if update.method == Method::Patch => return Ok(true),
+            Action::Update(_) if step.is_patch() => return Ok(true),
             Action::Update(update) => update.may_keep,
             Action::Link(_) => step.is_unchanged_link,
             Action::Nothing | Action::CreateDirectory => false,
@@ -265,7 +272,9 @@ impl Checks<'_> {
 
         self.room.delete(path, &found);
         self.prediction.add_deletion(path, &found, parent.handle);
-        self.summary.first_changes.add_deletion(path, &found);
+        self.summary
+            .first_changes
+            .add(MakeRoom::No, path, &found, Release::Delete);
         if found.is_dir() {
             directories.push(path.to_owned());
         }

@@ -1,6 +1,8 @@
 //! The steps of a restore, and the rule that chooses how a file is written (`docs/design/writer.md#plan`).
 
 use super::links::LinkGroup;
+use super::room::MakeRoom;
+use super::shortage::Shortage;
 use crate::backup::survey::{BLOCK, allocated, dense_size};
 use crate::files::Entry;
 use crate::restore::local::{has_size_and_time, has_time};
@@ -63,6 +65,25 @@ pub(in crate::restore) enum Method {
     Rename,
 }
 
+/// How an existing entry gives up its room before the first file is written.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::restore) enum Release {
+    Delete,
+    /// Gives the file this length in bytes.
+    Truncate(u64),
+}
+
+impl Release {
+    /// The bytes that this frees of the entry `found`, unless it shares them with a clone.
+    pub fn freed_bytes(self, found: &Metadata) -> u64 {
+        match self {
+            Self::Delete if found.is_dir() || found.nlink() > 1 => 0,
+            Self::Delete => allocated(found),
+            Self::Truncate(size) => allocated(found).min(found.len() - size),
+        }
+    }
+}
+
 impl Step {
     /// A step that does nothing.
     pub fn new(path: PathBuf, entry: Entry, found: Option<Metadata>) -> Self {
@@ -83,6 +104,31 @@ impl Step {
         let found = self.found.as_ref();
         self.is_unchanged_link
             || (may_keep && found.is_some_and(|found| has_size_and_time(found, &self.entry)))
+    }
+
+    pub fn is_patch(&self) -> bool {
+        matches!(self.action, Action::Update(update) if update.method == Method::Patch)
+    }
+
+    /// What may happen to the existing entry to make room. The estimate, the changes before the marker and the writer all
+    /// follow this rule (`docs/design/writer.md#room`).
+    pub fn may_free(&self, make_room: MakeRoom, shortage: &Shortage) -> Option<Release> {
+        let found = self.found.as_ref().filter(|found| !found.is_dir())?;
+        // Only the existing file has these attributes, unless an earlier pass has begun to patch it.
+        if self.keeps_attributes && has_time(found, &self.entry) {
+            return None;
+        }
+        if shortage.recreates(&self.path, found) {
+            return Some(Release::Delete);
+        }
+
+        let has_excess = found.len() > self.entry.size && found.nlink() == 1;
+        match make_room {
+            MakeRoom::Shorten if has_excess && self.is_patch() => Some(Release::Truncate(self.entry.size)),
+            MakeRoom::Shorten if has_excess => Some(Release::Delete),
+            MakeRoom::Delete if !self.looks_unchanged() => Some(Release::Delete),
+            MakeRoom::No | MakeRoom::Shorten | MakeRoom::Delete => None,
+        }
     }
 
     /// The bytes that exist twice until the entry is renamed into place.

@@ -1,4 +1,4 @@
-//! Predicts what a restore does to the files that its target has: how much it deletes, and what a Kopia backup of the target
+//! Predicts what a restore does to the files that its target has: how much it deletes and replaces, and what a Kopia backup of the target
 //! could not bring back (`docs/design/writer.md#what-an-undo-cannot-bring-back`).
 
 use super::{Action, Request, Step};
@@ -44,6 +44,7 @@ impl Prediction {
 
         let changes = &mut self.changes;
         changes.current_bytes = changes.current_bytes.saturating_add(file_bytes(found));
+        changes.replaced_files += u64::from(!found.is_dir() && !has_size_and_time(found, &step.entry));
         if self.attribute_loss.is_some() {
             lost_in(step, found, &directory.child(&step.entry.name)).add_to(&mut changes.losses, &step.path);
         }

@@ -1,13 +1,11 @@
 //! Chooses the planned changes that make room for the marker file on a full volume (`docs/design/writer.md#full-volumes`).
 
-use super::decide::{Action, Method, Step};
-use crate::backup::survey::allocated;
+use super::MakeRoom;
+use super::decide::Release;
 use crate::is_marker;
-use crate::restore::local::has_size_and_time;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::fs::Metadata;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 /// With this many free bytes, every filesystem can create a file.
@@ -15,87 +13,53 @@ const ENOUGH_BYTES: u64 = 1 << 20;
 /// The number of changes of each kind that a plan keeps.
 const LIMIT: usize = 256;
 
-/// A change to the entry at a relative path.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::restore) enum FirstChange {
-    Delete(PathBuf),
-    /// Gives the file this length in bytes.
-    Truncate(PathBuf, u64),
-}
-
 /// The least one is the best: the smallest change that frees enough, or else the largest.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Candidate {
     lacking_bytes: u64,
     freed_bytes: u64,
     /// The contents of a directory precede it.
-    change: Reverse<FirstChange>,
-}
-
-#[derive(Default)]
-struct BestChanges(BTreeSet<Candidate>);
-
-impl BestChanges {
-    fn add(&mut self, change: FirstChange, freed_bytes: u64) {
-        self.0.insert(Candidate {
-            lacking_bytes: ENOUGH_BYTES.saturating_sub(freed_bytes),
-            freed_bytes,
-            change: Reverse(change),
-        });
-        if self.0.len() > LIMIT {
-            self.0.pop_last();
-        }
-    }
-
-    fn add_deletion(&mut self, path: &Path, found: &Metadata) {
-        let is_only_name = !found.is_dir() && found.nlink() == 1;
-        let freed_bytes = if is_only_name { allocated(found) } else { 0 };
-        self.add(FirstChange::Delete(path.to_owned()), freed_bytes);
-    }
-
-    fn iter(&self) -> impl Iterator<Item = FirstChange> {
-        self.0.iter().map(|candidate| candidate.change.0.clone())
-    }
+    path: Reverse<PathBuf>,
+    release: Release,
 }
 
 /// The checks collect these, so that no request to the repository comes between the first change and the marker.
 #[derive(Default)]
 pub(in crate::restore) struct FirstChanges {
-    extra: BestChanges,
-    grown: BestChanges,
-    replaced: BestChanges,
+    extra: BTreeSet<Candidate>,
+    grown: BTreeSet<Candidate>,
+    replaced: BTreeSet<Candidate>,
 }
 
 impl FirstChanges {
-    /// Considers an entry that the backup lacks.
-    pub(super) fn add_deletion(&mut self, path: &Path, found: &Metadata) {
-        self.extra.add_deletion(path, found);
-    }
+    /// Considers a change that `make_room` allows to the entry `found` at the relative `path`.
+    pub(super) fn add(&mut self, make_room: MakeRoom, path: &Path, found: &Metadata, release: Release) {
+        let best = match make_room {
+            MakeRoom::No => &mut self.extra,
+            MakeRoom::Shorten => &mut self.grown,
+            MakeRoom::Delete => &mut self.replaced,
+        };
 
-    /// Considers the existing entry of a step that updates it.
-    pub(super) fn add_step(&mut self, step: &Step) {
-        let Step { path, entry, .. } = step;
-        let Some(found) = &step.found else { return };
-        if has_size_and_time(found, entry) {
-            return;
+        let freed_bytes = release.freed_bytes(found);
+        best.insert(Candidate {
+            lacking_bytes: ENOUGH_BYTES.saturating_sub(freed_bytes),
+            freed_bytes,
+            path: Reverse(path.to_owned()),
+            release,
+        });
+        if best.len() > LIMIT {
+            best.pop_last();
         }
-
-        let is_patched = matches!(step.action, Action::Update(update) if update.method == Method::Patch);
-        if is_patched && found.len() > entry.size {
-            let excess = allocated(found).min(found.len() - entry.size);
-            self.grown
-                .add(FirstChange::Truncate(path.clone(), entry.size), excess);
-        }
-        self.replaced.add_deletion(path, found);
     }
 
     /// The changes in the order in which to try them. `deletions` are all outermost entries that the backup lacks.
-    pub fn iter(&self, deletions: &[PathBuf]) -> impl Iterator<Item = FirstChange> {
-        let other_extra = deletions.iter().cloned().map(FirstChange::Delete);
-        let extra = self.extra.iter().chain(other_extra);
-        let all = extra.chain(self.grown.iter()).chain(self.replaced.iter());
+    pub fn iter<'a>(&'a self, deletions: &'a [PathBuf]) -> impl Iterator<Item = (&'a PathBuf, Release)> {
+        let change = |candidate: &'a Candidate| (&candidate.path.0, candidate.release);
+        let other_extra = deletions.iter().map(|path| (path, Release::Delete));
+        let extra = self.extra.iter().map(change).chain(other_extra);
+        let changed = self.grown.iter().chain(&self.replaced).map(change);
 
         // An earlier marker has to stay until the new one exists.
-        all.filter(|(FirstChange::Delete(path) | FirstChange::Truncate(path, _))| !is_marker(path))
+        extra.chain(changed).filter(|(path, _)| !is_marker(path))
     }
 }

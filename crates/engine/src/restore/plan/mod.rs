@@ -12,9 +12,8 @@ mod room;
 mod shortage;
 mod volume;
 
-pub(super) use decide::{Action, Method, Step, Update};
+pub(super) use decide::{Action, Method, Release, Step, Update};
 pub(super) use directory::{Change, Comparison, Stage};
-pub(super) use first_changes::FirstChange;
 pub(super) use room::{Budget, MakeRoom};
 pub use shortage::is_out_of_room;
 pub(super) use volume::Volume;
@@ -102,12 +101,6 @@ pub(super) struct Summary {
     expected: ExpectedChanges,
 }
 
-impl Summary {
-    fn can_make_room(&self, options: &RestoreOptions) -> bool {
-        options.may_delete_first() && self.first_changes.iter(&self.deletions).next().is_some()
-    }
-}
-
 /// A restore that has passed its checks, and has not changed the target yet.
 pub struct RestorePlan<'a> {
     request: Request<'a>,
@@ -181,7 +174,8 @@ impl<'a> RestorePlan<'a> {
     /// Whether the restore replaces the whole volume, and has a change for [`Self::make_room_until`].
     #[must_use]
     pub fn can_make_room(&self) -> bool {
-        self.summary.can_make_room(&self.request.options)
+        let mut changes = self.summary.first_changes.iter(&self.summary.deletions);
+        self.request.options.may_delete_first() && changes.next().is_some()
     }
 
     /// Makes the planned changes that free room, one at a time, until `is_enough` or none is left. Needs neither a new

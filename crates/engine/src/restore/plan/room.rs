@@ -2,11 +2,11 @@
 
 use super::decide::{Action, Step};
 use super::volume::{Compression, Volume};
-use super::{Request, Summary, measure};
+use super::{Request, measure};
 use crate::SnapshotInfo;
 use crate::backup::savings::Savings;
 use crate::backup::survey::allocated;
-use crate::files::FileKind;
+use crate::files::{Entry, FileKind};
 use crate::restore::{EarlierAttempt, Existing, PlanError, RestoreOptions};
 use holdfast_core::units;
 use holdfast_protocol::metadata::BackupMetadata;
@@ -17,6 +17,14 @@ use std::num::Saturating;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
+/// What a rollback has to leave free for the metadata that no estimate knows (`docs/design/writer.md#close-fits`).
+const MARGIN_BYTES: u64 = 64 << 10;
+/// The margin grows by one byte for this many written ones, for the filesystem's maps of their blocks.
+const BYTES_PER_MARGIN_BYTE: u64 = 4096;
+/// What a directory stores for an entry, apart from its name.
+const DIRECTORY_ENTRY_BYTES: u64 = 24;
+/// An inode holds a symlink's target, or extended attributes, of up to this size.
+const INLINE_BYTES: u64 = 59;
 /// With fewer spare inodes, the temporary files that exist at the same time could use them up.
 const MIN_SPARE_INODES: u64 = 512;
 /// No filesystem stores a directory in fewer bytes.
@@ -108,6 +116,12 @@ pub(super) struct Room {
     excess: Amount,
     /// The largest second copy that no other method can avoid.
     largest_copy: u64,
+    /// Whether a step does more than overwrite blocks that its file already has.
+    allocates: bool,
+    /// The most that the names, symlink targets and attributes of the new and changed entries occupy.
+    metadata: Amount,
+    /// What has to stay free. Zero if no margin applies.
+    margin: Amount,
     has_undeletable_files: bool,
     deleted: Freed,
     deleted_or_replaced: Freed,
@@ -126,12 +140,16 @@ impl Room {
     }
 
     /// Counts a step that creates or updates an entry.
-    pub(super) fn add(&mut self, step: &Step, volume: &Volume) {
+    pub(super) fn add(&mut self, step: &Step, request: &Request<'_>) {
+        let Request { volume, shortage, .. } = request;
         if let Some(old) = &step.found
-            && !step.looks_unchanged()
-            && !step.keeps_attributes
+            && step.may_free(MakeRoom::Delete, shortage).is_some()
         {
             self.deleted_or_replaced.add(&step.path, old);
+        }
+        if !step.looks_unchanged() && !step.is_patch() {
+            self.allocates = true;
+            self.metadata += metadata_bytes(&step.entry, volume);
         }
         if matches!(step.action, Action::Link(_)) {
             return;
@@ -158,10 +176,11 @@ impl Room {
 
         let reused = allocated(old).min(size);
         self.reused += reused;
+        self.allocates |= reused < size;
         if allocated(old) >= volume.size_of(FileKind::File(old.len())) {
             self.dense_growth += size - reused;
         }
-        if old.len() > step.entry.size {
+        if step.may_free(MakeRoom::Shorten, shortage).is_some() {
             self.excess += allocated(old) - reused;
         }
         self.largest_copy = self.largest_copy.max(step.second_copy());
@@ -192,9 +211,15 @@ impl Room {
         let mut savings =
             self.expected_savings(recorded.unwrap_or_default(), total, options, volume.compression);
 
+        // An empty or partly restored volume has nothing that a refusal would save.
+        let is_intact = !is_empty && !options.has_other_marker && options.earlier == EarlierAttempt::None;
+        if is_intact && options.may_delete_first() && (self.allocates || volume.copies_on_write()) {
+            self.margin = margin(volume, self.stored(savings)) + self.metadata;
+        }
+
         let mut demand = self.choose(request, savings);
         let added = demand.growth + Saturating(self.largest_copy) + Saturating(volume.creation_bytes());
-        let relies_on_deletions = added.0 > volume.free_bytes;
+        let relies_on_deletions = (added + self.margin).0 > volume.free_bytes;
         if relies_on_deletions && volume.copies_on_write() {
             self.deleted.subtract_shared_blocks(&request.to);
             self.deleted_or_replaced.subtract_shared_blocks(&request.to);
@@ -210,19 +235,21 @@ impl Room {
         let is_guess = is_empty && options.existing == Existing::Reject && recorded.is_none();
         if !is_guess && options.earlier == EarlierAttempt::None {
             let limit = self.limit(volume, is_empty);
-            if demand.peak(self.largest_copy) > limit && options.sparse && options.existing != Existing::Keep
+            if self.needed_bytes(request, savings) > limit
+                && options.sparse
+                && options.existing != Existing::Keep
             {
                 // Zeros become holes even if the backup's source had stored them.
                 savings.holes = savings.holes.max(measure::zero_bytes(request)?);
                 demand = self.choose(request, savings);
             }
 
-            let bytes = demand.peak(self.largest_copy);
+            let bytes = self.needed_bytes(request, savings);
             if bytes > limit {
                 return Err(no_room(bytes, volume.free_bytes, self.explanation(request)));
             }
-            if inodes > volume.free_inodes {
-                return Err(no_inodes(inodes, volume.free_inodes));
+            if inodes > volume.free_inodes || (volume.free_inodes == 0 && !options.may_delete_first()) {
+                return Err(no_inodes(inodes.max(1), volume.free_inodes));
             }
         }
 
@@ -238,28 +265,28 @@ impl Room {
         })
     }
 
-    /// Rejects a restore whose marker file certainly does not fit, even after the changes that may precede it.
-    pub(super) fn check_marker(&self, request: &Request<'_>, summary: &Summary) -> Result<(), PlanError> {
-        let Request { options, volume, .. } = request;
-        if options.earlier != EarlierAttempt::None {
-            return Ok(());
+    /// The free bytes without which the restore is refused.
+    fn needed_bytes(&self, request: &Request<'_>, savings: Savings) -> u64 {
+        let peak = self.choose(request, savings).peak(self.largest_copy);
+        if !request.options.may_delete_first() {
+            // Nothing is freed before the marker file exists.
+            return peak.max(request.volume.creation_bytes());
         }
-        let freed = if summary.can_make_room(options) {
-            &self.deleted_or_replaced
-        } else {
-            &Freed::default()
-        };
 
-        let bytes = Saturating(volume.creation_bytes())
-            - freed.bytes
-            - Saturating(freed.inodes * volume.inode_bytes());
-        if bytes.0 > volume.free_bytes {
-            return Err(no_room(bytes.0, volume.free_bytes, ""));
+        // The margin must hold for the last pass, so it makes no earlier one delete more.
+        let last_pass = self.demand(MakeRoom::Delete, savings, &request.volume);
+        match self.margin.0 {
+            0 => peak,
+            margin => peak.max(last_pass.peak(margin)),
         }
-        if volume.free_inodes == 0 && freed.inodes == 0 {
-            return Err(no_inodes(1, 0));
-        }
-        Ok(())
+    }
+
+    /// Whether a rollback to the volume's current files would be refused, because they leave less than its margin free.
+    pub(super) fn undo_needs_room(&self, volume: &Volume) -> bool {
+        let margin = margin(volume, self.deleted_or_replaced.bytes);
+        let is_full = volume.free_bytes < margin.0 || volume.free_inodes == 0;
+        let frees_blocks = self.deleted.inodes > 0 || self.excess.0 > 0;
+        is_full && (frees_blocks || self.allocates || volume.copies_on_write())
     }
 
     /// The largest demand that is not refused. An empty volume is refused only if the data certainly cannot fit.
@@ -366,7 +393,7 @@ impl Room {
     fn explanation(&self, request: &Request<'_>) -> &'static str {
         if self.largest_copy > request.volume.free_bytes {
             ". Each file stays until its replacement is complete"
-        } else if !request.layout.stores_attributes {
+        } else if !request.layout.stores_attributes && self.dense_growth.0 > request.volume.free_bytes {
             ". Kopia restores each hard link that the volume lacks as a separate copy"
         } else {
             ""
@@ -388,6 +415,26 @@ impl Demand {
     }
 }
 
+/// The free bytes that a rollback leaves if it writes this many.
+fn margin(volume: &Volume, written: Amount) -> Amount {
+    Saturating(MARGIN_BYTES + volume.creation_bytes() + written.0 / BYTES_PER_MARGIN_BYTE)
+}
+
+/// An upper bound of what `entry` occupies apart from its inode and its contents.
+fn metadata_bytes(entry: &Entry, volume: &Volume) -> u64 {
+    let attributes = entry.attributes.iter();
+    let mut bytes: u64 = attributes
+        .map(|one| (one.name.len() + one.value.len()) as u64)
+        .sum();
+    if entry.info.kind == FileKind::Symlink {
+        bytes += entry.size;
+    }
+    let blocks = bytes.saturating_sub(INLINE_BYTES).div_ceil(volume.block_bytes);
+
+    // The blocks of a large directory can be half empty.
+    blocks * volume.block_bytes + 2 * (DIRECTORY_ENTRY_BYTES + entry.name.len() as u64)
+}
+
 /// The bytes that `part` of `total` bytes saves, if all of them save `saved` bytes.
 fn share(saved: u64, part: u64, total: u64) -> u64 {
     let share = u128::from(saved) * u128::from(part.min(total)) / u128::from(total.max(1));
@@ -403,12 +450,11 @@ fn recorded_savings(snapshot: &SnapshotInfo) -> Option<Savings> {
     })
 }
 
-const LARGER_PVC: &str =
-    "restore into a larger one with `kubectl holdfast restore NAME --to NEW-PVC` (spec.target.pvc)";
+const LARGER_PVC: &str = "restore into a larger one with `kubectl holdfast restore NAME --to NEW-PVC --size SIZE` (spec.target.pvc)";
 
 fn no_room(needed: u64, free: u64, explanation: &str) -> PlanError {
     let problem = format!(
-        "the target volume has too little room: the restore needs {} more than it frees, but only {} is \
+        "the target volume has too little room: the restore needs {} of free space to finish safely, but only {} is \
          available{explanation}",
         units::bytes(needed),
         units::bytes(free),

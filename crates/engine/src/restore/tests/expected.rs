@@ -68,6 +68,8 @@ fn sizes_are_those_of_the_live_volume_without_system_directories() {
         current_bytes: 1_010,
         deleted_files: 1,
         deleted_bytes: 1_000,
+        replaced_files: 0,
+        undo_needs_room: false,
         losses: Losses::default(),
     };
     assert_eq!(expected(&backup, root), sizes);

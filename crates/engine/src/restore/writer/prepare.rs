@@ -3,24 +3,18 @@
 use super::output;
 use super::{Directories, Writer};
 use crate::EngineError;
-use crate::restore::local::has_time;
-use crate::restore::plan::{Action, FirstChange, MakeRoom, Method, Stage, Step};
+use crate::restore::plan::{MakeRoom, Release, Stage};
 use rustix::fs::OFlags;
 use std::fs::Metadata;
 use std::io;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 impl Writer<'_> {
     /// Frees room for the marker file (`docs/design/writer.md#full-volumes`).
     pub(super) fn make_first_changes(&self, is_enough: &dyn Fn() -> bool) -> Result<(), EngineError> {
-        for change in self.summary.first_changes.iter(&self.summary.deletions) {
+        for (path, release) in self.summary.first_changes.iter(&self.summary.deletions) {
             // Another change may succeed. The restore repeats this one if it needs it, and then reports the error.
-            let changed = match &change {
-                FirstChange::Delete(path) => self.delete(path).is_ok(),
-                FirstChange::Truncate(path, size) => self.truncate(path, *size).is_ok(),
-            };
-            if !changed {
+            if self.release(path, release).is_err() {
                 continue;
             }
             if is_enough() {
@@ -34,6 +28,13 @@ impl Writer<'_> {
             }
         }
         Ok(())
+    }
+
+    fn release(&self, path: &Path, release: Release) -> Result<(), EngineError> {
+        match release {
+            Release::Delete => self.delete(path),
+            Release::Truncate(size) => self.truncate(path, size).map_err(self.failed(path)),
+        }
     }
 
     /// Shortens a file that the plan patches. Unlike a patch, this accepts a second name: the provisional marker.
@@ -61,35 +62,13 @@ impl Writer<'_> {
 
         // The steps must be those that the checks have added up.
         self.for_each_change(Stage::Checking, Directories::Existing, &mut |_, step| {
-            let Step {
-                path,
-                entry,
-                found,
-                action,
-                ..
-            } = &step;
-            let Some(found) = found.as_ref().filter(|found| !found.is_dir()) else {
+            let Some(release) = step.may_free(make_room, shortage) else {
                 return Ok(());
             };
-            // Only the existing file has these attributes, unless an earlier pass has begun to patch it.
-            if step.keeps_attributes && has_time(found, entry) {
-                return Ok(());
-            }
-            // A file that the Job's user may not delete can only be patched again.
-            if shortage.recreates(path, found) && self.delete(path).is_ok() {
-                return Ok(());
-            }
-
-            let has_excess = found.len() > entry.size && found.nlink() == 1;
-            let is_patched = matches!(action, Action::Update(update) if update.method == Method::Patch);
-
-            match make_room {
-                MakeRoom::Shorten if has_excess && is_patched => {
-                    self.truncate(path, entry.size).map_err(self.failed(path))
-                }
-                MakeRoom::Shorten if has_excess => self.delete(path),
-                MakeRoom::Delete if !step.looks_unchanged() => self.delete(path),
-                MakeRoom::No | MakeRoom::Shorten | MakeRoom::Delete => Ok(()),
+            match self.release(&step.path, release) {
+                // A file that the Job's user may not delete can only be patched again.
+                Err(_) if shortage.has_occurred() => Ok(()),
+                released => released,
             }
         })?;
 

@@ -218,9 +218,8 @@ impl Target<'_> {
     #[must_use]
     pub fn reject(self, facts: &RestoreFacts) -> Option<RestoreStep> {
         if let Some(repository) = &facts.stored_repository {
-            let message = format!(
-                "The target PVC stores the data of {repository}. Nothing was written. Restore to a different PVC."
-            );
+            let message =
+                format!("The target PVC stores the data of {repository}. Restore to a different PVC.");
             return Some(RestoreStep::Fail(RestoreReason::TargetIsRepository, message));
         }
 
@@ -244,7 +243,7 @@ impl Target<'_> {
         if let Self::ExistingPvc(existing) = self {
             let message = format!(
                 "spec.target.pvcRef is not available with central movers, which cannot mount the existing PVC {}. \
-                 Nothing was written. Restore into a new PVC with spec.target.pvc, or with `kubectl holdfast restore \
+                 Restore into a new PVC with spec.target.pvc, or with `kubectl holdfast restore \
                  NAME --to NEW-PVC`.",
                 existing.name
             );
@@ -256,7 +255,7 @@ impl Target<'_> {
             return Some(RestoreStep::Fail(RestoreReason::InvalidSpec, message.to_owned()));
         }
 
-        let message = "Central movers cannot restore block volumes (volumeMode: Block). Nothing was written. Ask an \
+        let message = "Central movers cannot restore block volumes (volumeMode: Block). Ask an \
             administrator to restore it through a repository without spec.execution.";
         (facts.reads_block_volume() || facts.targets_block_volume())
             .then(|| RestoreStep::Fail(RestoreReason::TargetUnsuitable, message.to_owned()))

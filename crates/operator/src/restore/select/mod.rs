@@ -183,7 +183,7 @@ fn reject_empty_snapshot(
 
     let time = found.earlier_data_time?;
     let problem = format!(
-        "The newest backup is empty, but the backup of {time} has data. Nothing was written. To restore \
+        "The newest backup is empty, but the backup of {time} has data. To restore \
          that one, use that time as asOf in spec.source, or as --at in kubectl holdfast."
     );
     if !Target::of(&facts.restore).repeats() {

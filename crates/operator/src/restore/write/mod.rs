@@ -70,6 +70,9 @@ pub fn decide(facts: &RestoreFacts, snapshot: &ResolvedRestore, now: Timestamp) 
         Some(RestoreResult::Incomplete) => {
             RestoreStep::Fail(RestoreReason::RestoreFailed, error.unwrap_or_default())
         }
+        Some(RestoreResult::TargetUnwritable) => {
+            RestoreStep::Fail(RestoreReason::TargetUnsuitable, error.unwrap_or_default())
+        }
         Some(RestoreResult::Resolved { .. } | RestoreResult::OnlyBinned) | None => {
             RestoreStep::after_failure(job)
         }
@@ -149,16 +152,13 @@ fn start(facts: &RestoreFacts, snapshot: &ResolvedRestore, view: Arc<RepositoryV
     {
         let key = &view.key;
         let actual = view.unique_id().unwrap_or_default();
-        let message = format!(
-            "{key} was replaced: its unique ID is {actual}, but the backup is in {expected}. \
-             Nothing was written."
-        );
+        let message =
+            format!("{key} was replaced: its unique ID is {actual}, but the backup is in {expected}.");
         return RestoreStep::Fail(RestoreReason::RepositoryReplaced, message);
     }
 
     if !is_allowed(facts, &view) {
-        let message = "The backup in status.resolved belongs to another namespace. Nothing was written. \
-         Create a new Restore.";
+        let message = "The backup in status.resolved belongs to another namespace. Create a new Restore.";
         return RestoreStep::Fail(RestoreReason::IdentityNotAllowed, message.into());
     }
 

@@ -435,14 +435,14 @@ fn needs_root_message(facts: &RestoreFacts, users: &Users) -> String {
     if users.needs_new_owner() {
         return format!(
             "The application's user has changed to {example} since the backup, whose files have several owners ({owners}). \
-             Nothing was written. To give all files to the new user, add --user {example} \
+             To give all files to the new user, add --user {example} \
              (spec.mover.securityContext.runAsUser). To keep the owners and change them yourself, add --privileged \
              (spec.mover.privilegedMode)."
         );
     }
     format!(
         "Only root can keep the owners of the files ({owners}), and the application could lose access without them. \
-         Nothing was written. To restore as root, have an administrator run `{}`. If the application can use files that \
+         To restore as root, have an administrator run `{}`. If the application can use files that \
          all belong to one user, add --user {example} instead (spec.mover.securityContext.runAsUser).",
         privileged::allow_command(&consenting_namespaces(facts))
     )

@@ -74,7 +74,7 @@ async fn forged_record_gains_neither_root_nor_its_group() {
     let fixture = backed_up(json!([{ "uid": 0, "gid": 0 }, { "uid": 1, "gid": 0 }, { "uid": 2 }])).await;
     assert!(first_job(&fixture, json!({})).await.is_none());
     let restore = fixture.server.get(&restore_path()).unwrap();
-    fixture.assert_cause(&restore, "Ready", "RestoreNeedsRoot", "Nothing was written");
+    fixture.assert_cause(&restore, "Ready", "RestoreNeedsRoot", "Only root can keep");
 
     let root = json!({ "uid": 0, "gid": 0, "fsGroup": 0, "supplementalGroups": [0] });
     fixture.server.edit(&snapshot_path("a"), |snapshot| {

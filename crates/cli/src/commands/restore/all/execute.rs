@@ -20,6 +20,7 @@ use super::tally::Subject;
 use super::wait::Waiter;
 use super::{overwrite, restores};
 use crate::backups::choice::Choice;
+use crate::backups::larger_pvc;
 use crate::backups::restore_user::{allow_root, allow_root_command};
 use crate::backups::runs::{self, Outcome, Run as _};
 use crate::client::any_object::AnyObject;
@@ -255,6 +256,10 @@ impl Execution<'_> {
         let message = runs::message(&restore);
         match restore.outcome() {
             Some(Outcome::Succeeded) => {}
+            Some(Outcome::Failed) if let Some(larger) = larger_pvc::command(&restore) => bail!(
+                "The restore failed: {message}\nTo use a larger PVC, run this and then repeat the recovery:\n    {}",
+                args.user.add_to(larger)
+            ),
             Some(Outcome::Failed) => bail!("The restore failed: {message}"),
             None if restore_check::needs_user(&restore) => {
                 // A repeated command can then name another user.

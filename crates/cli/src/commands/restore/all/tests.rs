@@ -623,3 +623,24 @@ async fn backup_of_an_unrestored_pvc_is_passed_over_without_recorded_settings() 
     assert_eq!(output.assert_has("no recorded settings").code, 5);
     assert_eq!(files(&env, "data"), "v1");
 }
+
+#[tokio::test(start_paused = true)]
+async fn pvc_that_fills_up_is_recovered_with_the_printed_size() {
+    let env = rebuild(&TestEnv::protected().await, "").await;
+    let full = json!({
+        "error": { "class": "OperationFailed", "message": "no space left on device" },
+        "result": { "restore": "targetUnwritable" },
+    });
+    env.set_fault(Op::Restore, Fault::Report(full));
+
+    let larger = env.run(RECOVER).await.command("restore snapshot/");
+    assert!(larger.contains("--to data --size "), "{larger}");
+    env.settle().await;
+    env.run("doctor").await.assert_has(&larger);
+
+    env.clear_faults();
+    env.ok(&larger).await;
+    env.ok(RECOVER).await;
+    assert_eq!(files(&env, "data"), "v1");
+    assert_eq!(env.names("snapshotpolicies"), ["wiki"]);
+}

@@ -26,7 +26,10 @@ on_both_engines! {
     only_file_of_a_full_volume_makes_room_for_the_marker: "slow, needs xfs", "slow, needs kopia, xfs";
     many_patches_that_waste_room_are_recreated: "slow, needs btrfs", "slow, needs kopia, btrfs";
     full_volume_is_unchanged_without_file_deletion: "slow, needs xfs", "slow, needs kopia, xfs";
-    changes_that_cannot_free_enough_for_the_marker_are_not_made: "slow, needs xfs", "slow, needs kopia, xfs";
+    close_fit_is_refused_only_if_it_needs_new_blocks: "needs xfs", "slow, needs kopia, xfs";
+    undo_to_a_full_volume_needs_the_larger_volume_that_was_announced: "needs root", "slow, needs kopia, root";
+    partly_restored_volume_needs_no_margin: "slow, needs root", "slow, needs kopia, root";
+    new_volume_that_fills_up_is_reported_as_too_small: "slow, needs root", "slow, needs kopia, root";
     deleting_a_clone_frees_no_room: "slow, needs xfs, btrfs", "slow, needs kopia, xfs, btrfs";
     empty_volume_is_refused_only_if_the_data_cannot_fit: "slow, needs btrfs", "slow, needs kopia, btrfs";
     stored_zeros_need_no_room: "slow, needs xfs", "slow, needs kopia, xfs";
@@ -41,7 +44,7 @@ fn random(bytes: u64) -> Vec<u8> {
 fn assert_refused(run: &Run) {
     let why = Rejection::TargetUnsuitable;
     assert_eq!(result(run), &RestoreResult::Rejected { why }, "{}", run.message);
-    assert!(run.cause().contains("too little room"), "{}", run.message);
+    assert!(run.cause().contains("Expand the PVC"), "{}", run.message);
 }
 
 /// Asserts that the failed `run` admits its changes, and that an ordinary backup fails.
@@ -52,7 +55,7 @@ fn assert_partly_restored(volume: &Volume, run: &Run) {
         "{}",
         run.message
     );
-    assert!(!run.message.contains("Nothing was written"), "{}", run.message);
+    assert!(!run.message.contains("rejected"), "{}", run.message);
 
     let backup = volume.try_backup(None);
     assert!(backup.cause().contains("is unfinished"), "{}", backup.message);
@@ -145,16 +148,75 @@ fn full_volume_is_unchanged_without_file_deletion(engine: EngineKind) {
     assert!(volume.path("log").metadata().unwrap().len() > 512 * KIB);
 }
 
-fn changes_that_cannot_free_enough_for_the_marker_are_not_made(engine: EngineKind) {
-    let volume = Volume::new(engine, Xfs, MIB);
-    volume.write("data", b"old");
-    volume.use_all_blocks("log");
-    let backup = volume.back_up();
-    volume.write_at("data", 0, b"new");
+fn close_fit_is_refused_only_if_it_needs_new_blocks(engine: EngineKind) {
+    for (file_system, is_refused) in [(Xfs, true), (Ext4, false)] {
+        let volume = Volume::new(engine, file_system, 2 * MIB);
+        volume.write("database", &random(MIB));
+        volume.use_all_blocks("log");
+        let backup = volume.back_up();
+        volume.write_at("database", 0, &random(4 * KIB));
 
+        assert_eq!(volume.roll_back_unless_refused(&backup).is_none(), is_refused);
+    }
+}
+
+fn undo_to_a_full_volume_needs_the_larger_volume_that_was_announced(engine: EngineKind) {
+    let volume = Volume::new(engine, Ext4SmallBlocks, 2 * MIB);
+    volume.write("log", b"started");
+    let backup = volume.back_up();
+    let expected = || match result(&volume.dry_run(&backup)) {
+        RestoreResult::Checked {
+            changes: Some(changes),
+        } => (changes.replaced_files, changes.undo_needs_room),
+        other => panic!("{other:?}"),
+    };
+
+    write_tiny_files(&volume);
+    assert_eq!(expected(), (0, false));
+    volume.use_all_blocks("log");
+    assert_eq!(expected(), (1, true));
+
+    let safety = volume.roll_back(&backup);
+    assert!(volume.roll_back_unless_refused(&safety).is_none());
+
+    let ballast = volume.open(BALLAST);
+    ballast.set_len(ballast.metadata().unwrap().len() - MIB).unwrap();
+    drop(ballast);
+    volume.roll_back(&safety);
+}
+
+/// Their long names need more room than the fixed part of the margin.
+fn write_tiny_files(volume: &Volume) {
+    for number in 0..600 {
+        volume.write(&format!("tiny/{number:0200}"), b"x");
+    }
+}
+
+fn partly_restored_volume_needs_no_margin(engine: EngineKind) {
+    let mut volume = Volume::new(engine, Ext4, MIB);
+    volume.user = 1000;
+    volume.write("data", &random(100 * KIB));
+    volume.leave_free(BALLAST, 32 * KIB);
+    let backup = volume.back_up();
+    volume.write("data", b"");
     assert_refused(&volume.dry_run(&backup));
-    assert_refused(&volume.run(volume.rollback_item(&backup)));
-    assert_eq!(fs::read(volume.path("data")).unwrap(), b"new");
+
+    volume.write(".holdfast-restore-other", b"");
+    volume.roll_back(&backup);
+}
+
+fn new_volume_that_fills_up_is_reported_as_too_small(engine: EngineKind) {
+    let mut volume = Volume::new(engine, Ext4SmallBlocks, 2 * MIB);
+    volume.user = 1000;
+    write_tiny_files(&volume);
+    let backup = volume.back_up();
+    volume.clear();
+    volume.leave_free(BALLAST, 640 * KIB);
+
+    let run = volume.run(volume.restore_item(&backup));
+
+    assert_eq!(result(&run), &RestoreResult::TargetUnwritable);
+    assert!(run.cause().contains("--size"), "{}", run.message);
 }
 
 fn patch_needs_room_only_for_differing_blocks(engine: EngineKind) {
@@ -186,7 +248,7 @@ fn roll_back_a_large_change_on_full_btrfs(fixture: Fixture) {
     let backup = volume.back_up();
 
     volume.write_at("database", 0, &random(MIB));
-    volume.use_all_blocks(BALLAST);
+    volume.leave_free(BALLAST, 256 * KIB);
     assert!(rollback_keeps(&volume, &backup, "unchanged"));
 }
 

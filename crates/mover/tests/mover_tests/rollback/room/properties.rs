@@ -1,7 +1,7 @@
 //! Restores generated files on each file system, with each amount of room, as root and as an ordinary user.
 
-use super::random;
 use super::volume::{ACL, ATTRIBUTE, BALLAST, Backup, KIB, MIB, Volume};
+use super::{random, write_tiny_files};
 use crate::rollback::{edit_in_place, succeeded};
 use crate::support::{PASSWORD, on_both_engines};
 use holdfast_devcluster::loop_volume::FileSystem;
@@ -24,6 +24,7 @@ macro_rules! on_file_system {
             on_both_engines! {
                 |engine| (engine, FileSystem::$file_system);
                 rollback_passes_its_dry_run_and_finishes: $restic, $kopia;
+                close_fit_and_its_undo_finish_or_change_nothing: $restic, $kopia;
                 backup_fits_wherever_the_cli_fits_it: $restic, $kopia;
             }
         }
@@ -130,15 +131,19 @@ fn change_files(volume: &Volume, runner: &mut TestRunner) {
 }
 
 fn create_and_back_up(volume: &Volume, runner: &mut TestRunner) -> Backup {
+    create_files(volume, runner);
+    volume.back_up()
+}
+
+fn create_files(volume: &Volume, runner: &mut TestRunner) {
     volume.write("log", b"started");
     for number in 0..FILES {
         volume.write(&format!("{number}/file"), &random(SIZES[number % SIZES.len()]));
     }
     change_files(volume, runner);
-    volume.back_up()
 }
 
-/// The backup always fits, so a refusal is a failure too.
+/// The backup always fits, so a refusal is a failure too. Only an undo may be refused.
 fn rollback_passes_its_dry_run_and_finishes((engine, file_system): (EngineKind, FileSystem)) {
     let runner = &mut TestRunner::default();
     for user in [0, 1000] {
@@ -150,14 +155,64 @@ fn rollback_passes_its_dry_run_and_finishes((engine, file_system): (EngineKind, 
             eprintln!("user {user}, {room:?}");
             change_and_fill(&volume, room, runner);
 
-            let has_safety_backup = generate(runner, any::<bool>());
-            if has_safety_backup {
-                volume.roll_back(&backup);
-            } else {
-                succeeded(volume.dry_run(&backup));
-                volume.assert_restores(volume.rollback_item(&backup), &backup);
+            let safety = volume.roll_back(&backup);
+            let is_undone = volume.roll_back_unless_refused(&safety).is_some();
+            assert!(is_undone || !matches!(room, Room::Ample));
+
+            // Without a safety backup, the writer patches fewer files.
+            if !is_undone && !matches!(room, Room::Little) {
+                change_and_fill(&volume, room, runner);
             }
+            succeeded(volume.dry_run(&backup));
+            volume.assert_restores(volume.rollback_item(&backup), &backup);
         }
+    }
+}
+
+/// Backs up a full volume, and enlarges it in small steps. The first rollback that is accepted is the closest fit.
+fn close_fit_and_its_undo_finish_or_change_nothing((engine, file_system): (EngineKind, FileSystem)) {
+    const STEP_BYTES: u64 = 32 * KIB;
+    let runner = &mut TestRunner::default();
+
+    for (user, has_tiny_files) in [(0, false), (1000, false), (1000, true)] {
+        let mut volume = Volume::new(engine, file_system, VOLUME_BYTES);
+        volume.user = user;
+        let steps: Vec<_> = (0..48).map(|number| format!("{BALLAST}-{number}")).collect();
+        for step in &steps {
+            volume.write(step, &random(STEP_BYTES));
+        }
+
+        create_files(&volume, runner);
+        volume.write("database", &random(512 * KIB));
+        if has_tiny_files {
+            write_tiny_files(&volume);
+        }
+        // Only root can use the reserved blocks of ext4.
+        let usable = volume.free_bytes();
+        volume.use_all_blocks("log");
+        if user != 0 && matches!(file_system, FileSystem::Ext4 | FileSystem::Ext4SmallBlocks) {
+            volume.open("log").set_len(usable).unwrap();
+        }
+        let backup = volume.back_up();
+
+        volume.write("log", b"");
+        let _ = fs::remove_dir_all(volume.path("tiny"));
+        volume.remount();
+        volume.write_at("database", 0, &random(4 * KIB));
+        change_files(&volume, runner);
+
+        let mut steps = steps.iter();
+        while volume.dry_run(&backup).class().is_some() {
+            fs::remove_file(volume.path(steps.next().unwrap())).unwrap();
+            volume.remount();
+        }
+        let safety = volume.roll_back(&backup);
+        eprintln!(
+            "user {user}: {} steps and {} bytes are left",
+            steps.len(),
+            volume.free_bytes()
+        );
+        volume.roll_back_unless_refused(&safety);
     }
 }
 

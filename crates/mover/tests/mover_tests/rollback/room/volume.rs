@@ -166,6 +166,11 @@ impl Volume {
                     .unwrap();
             }
         }
+        self.remount();
+    }
+
+    /// Also completes the deletions that a file system runs in the background.
+    pub fn remount(&self) {
         self.mount.remount().unwrap();
     }
 
@@ -223,14 +228,35 @@ impl Volume {
         self.run(item)
     }
 
-    /// Runs the dry run, the safety backup and the restore, and compares the result.
-    pub fn roll_back(&self, backup: &Backup) {
+    /// Runs the dry run, the safety backup and the restore, and compares the result. Returns the safety backup.
+    pub fn roll_back(&self, backup: &Backup) -> Backup {
         succeeded(self.dry_run(backup));
-        let safety = succeeded(self.try_backup(Some(backup))).taken().remove(0);
+        let safety = Backup {
+            taken: succeeded(self.try_backup(Some(backup))).taken().remove(0),
+            files: self.files(),
+        };
 
         let mut item = self.rollback_item(backup);
-        item.safety_backup = Some(safety.snapshot_id);
+        item.safety_backup = Some(safety.taken.snapshot_id.clone());
         self.assert_restores(item, backup);
+        safety
+    }
+
+    /// Asserts that a rollback either finishes, or is refused by its dry run and changes nothing. Returns the safety backup
+    /// if it has finished.
+    pub fn roll_back_unless_refused(&self, backup: &Backup) -> Option<Backup> {
+        let check = self.dry_run(backup);
+        if check.class().is_none() {
+            return Some(self.roll_back(backup));
+        }
+
+        eprintln!("refused: {}", check.cause());
+        let before = self.files();
+        for run in [check, self.run(self.rollback_item(backup))] {
+            super::assert_refused(&run);
+        }
+        assert!(self.files() == before);
+        None
     }
 
     /// Compares what has reached the disk.

@@ -133,7 +133,7 @@ async fn tenant_backs_up_lists_and_restores() -> Result<()> {
         .expect(
             "restore first --to vault --yes --timeout 2m",
             1,
-            "Nothing was written",
+            "Nothing was changed",
         )
         .await?;
     // A refused Restore is deleted.
