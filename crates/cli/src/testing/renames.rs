@@ -109,7 +109,7 @@ async fn assert_backups_run(env: &TestEnv) {
 }
 
 async fn follow_purge(env: &TestEnv, notice: &Output) -> Output {
-    let purge = notice.command("purge policy/");
+    let purge = notice.command("purge policy/wiki");
     assert!(!purge.contains("--yes"), "{purge}");
     let output = env.answer(&purge, &["yes"]).await;
     assert_eq!(output.code, 0, "{output}");
@@ -358,7 +358,9 @@ async fn last_good_backup_of_a_lost_pvc_is_the_newest_of_all_its_policies() {
 async fn purge_of_a_policy_keeps_pinned_foreign_binned_and_adoptable_backups() {
     let env = protected().await;
     env.delete(&format!("snapshots/{}", env.names("snapshots")[0]));
-    for file in ["pinned", "cluster", "namespace", "tool", "plain"] {
+    env.set_files("data", &[("pinned", 2 * MIB)]);
+    env.ok("backup wiki --pin").await;
+    for file in ["cluster", "namespace", "tool", "plain"] {
         back_up(&env, "wiki", file).await;
     }
     env.run("purge policy/wiki --yes")
@@ -366,7 +368,6 @@ async fn purge_of_a_policy_keeps_pinned_foreign_binned_and_adoptable_backups() {
         .assert_has("SnapshotPolicy wiki exists");
 
     env.edit_backups(|backup| match backup.files.keys().next().unwrap().as_str() {
-        "pinned" => backup.pinned = true,
         "cluster" => backup.cluster = Some("other".to_owned()),
         "namespace" => backup.source.hostname = "other".to_owned(),
         "tool" => backup.tags.clear(),
