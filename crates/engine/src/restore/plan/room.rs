@@ -267,18 +267,16 @@ impl Room {
 
     /// The free bytes without which the restore is refused.
     fn needed_bytes(&self, request: &Request<'_>, savings: Savings) -> u64 {
-        let peak = self.choose(request, savings).peak(self.largest_copy);
+        let first_pass = self.choose(request, savings);
+        let peak = first_pass.peak(self.largest_copy);
         if !request.options.may_delete_first() {
             // Nothing is freed before the marker file exists.
             return peak.max(request.volume.creation_bytes());
         }
 
-        // The margin must hold for the last pass, so it makes no earlier one delete more.
+        // One pass has to leave the margin. The last frees the most, except that it writes clones as separate copies.
         let last_pass = self.demand(MakeRoom::Delete, savings, &request.volume);
-        match self.margin.0 {
-            0 => peak,
-            margin => peak.max(last_pass.peak(margin)),
-        }
+        peak.max(first_pass.peak(self.margin.0).min(last_pass.peak(self.margin.0)))
     }
 
     /// Whether a rollback to the volume's current files would be refused, because they leave less than its margin free.
