@@ -293,7 +293,6 @@ fn dispatch(
         Operation::Restore { item } => {
             let results = spec.results.as_ref();
             restore::run(repository, item, results, settings)
-                .map_err(|failed| restore::offer_recovery(failed, item))
         }
         Operation::Maintain {
             effort,

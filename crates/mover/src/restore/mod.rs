@@ -83,7 +83,8 @@ pub(crate) fn run(
             Some(id) => outage::retry(|| find_by_id(repository, &snapshots, &item.source, id))?,
             None => None,
         };
-        let files = plan_files(repository, &snapshot, safety_backup, item, &meter);
+        let files = plan_files(repository, &snapshot, safety_backup, item, &meter)
+            .map_err(|failed| offer_recovery(failed, item));
         Plan::Files(Box::new(files.map_err(|failed| before_writing(failed, item))?))
     };
     drop(snapshots);
@@ -100,13 +101,13 @@ pub(crate) fn run(
     log(&format!("restoring backup {} into {}", snapshot.id, item.to));
     let restored = with_progress(&meter, client, || match plan {
         Plan::Block(plan) => plan.execute(item, &meter),
-        Plan::Files(plan) => plan.execute(item),
+        Plan::Files(plan) => plan.execute(item).map_err(|failed| offer_recovery(failed, item)),
     })?;
     to_result(snapshot.id, restored, item)
 }
 
 /// Adds how to get the readable files of a damaged backup. A rollback cannot use that option.
-pub(crate) fn offer_recovery(mut failed: Failed, item: &RestoreItem) -> Failed {
+fn offer_recovery(mut failed: Failed, item: &RestoreItem) -> Failed {
     let can_skip = !item.options.delete_extra && !item.options.ignore_errors;
     if failed.failure.class == FailureClass::SnapshotsDamaged && can_skip {
         let advice = "To recover the readable files, create a Restore with spec.options.ignoreErrors";
