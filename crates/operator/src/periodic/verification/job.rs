@@ -57,7 +57,7 @@ pub(super) async fn mover(
     // Another sample could miss known damage and clear the alert.
     let damaged = may_be_damaged(ctx, target);
     let percent = spec.verify_files_percent.unwrap_or(DEFAULT_READ_PERCENT);
-    let run = recurrence(ctx, target, mode, None)?;
+    let run = recurrence(target, mode, None);
     let request = match &run.request {
         Some(request) if run.is_requested() => Some(request_id(policy, request)),
         Some(_) | None => None,

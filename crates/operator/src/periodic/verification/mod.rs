@@ -24,9 +24,11 @@ use holdfast_api::verification::{HandledRequest, VerificationRun, is_requested};
 use holdfast_api::{SnapshotPolicy, names};
 use holdfast_core::periodic::{LastRun, Recurrence};
 use holdfast_core::reasons::{Reason, Severity};
+use holdfast_core::schedule::Timetable;
 use holdfast_runtime::queue::Next;
 use jiff::SignedDuration;
 use kube::ResourceExt;
+use std::collections::btree_map::{BTreeMap, Entry};
 use std::sync::Arc;
 
 /// Whether a check reads a sample of the data or restores a snapshot.
@@ -104,12 +106,19 @@ impl PeriodicJob for VerificationJob {
             return Ok(Vec::new());
         }
 
+        // The targets of one repository share a timetable, which remembers its searches.
+        let mut timetables: BTreeMap<_, Option<Timetable>> = BTreeMap::new();
         let mut tasks = Vec::new();
         for target in targets::active(&ctx.cache, policy) {
             let has_backup = target.has_backup(&ctx.cache);
             for (mode, schedule) in modes.iter().cloned() {
                 // An invalid schedule is reported even before the first backup.
-                let recurrence = recurrence(ctx, &target, mode, schedule)?;
+                let timetable = match timetables.entry((target.repository_key(), mode.as_str())) {
+                    Entry::Occupied(entry) => entry.into_mut(),
+                    Entry::Vacant(entry) => entry.insert(parse_schedule(ctx, &target, mode, schedule)?),
+                };
+
+                let recurrence = recurrence(&target, mode, timetable.clone());
                 if has_backup && (!policy.spec.suspend || recurrence.is_requested()) {
                     let check = Check {
                         target: target.clone(),
@@ -204,24 +213,27 @@ fn manual_verification(policy: &SnapshotPolicy, activity: &Activity) -> Option<H
     request(policy).map(|request| HandledRequest { request, error })
 }
 
-fn recurrence(
+/// Parses the schedule of a check, with the defaults of the target's repository.
+fn parse_schedule(
     ctx: &Context,
     target: &Target,
     mode: Mode,
     schedule: Option<PeriodicSchedule>,
-) -> Result<Recurrence, StartError> {
-    let policy = &*target.policy;
+) -> Result<Option<Timetable>, StartError> {
     let repository = target.repository_key().and_then(|key| ctx.cache.repository(&key));
-    let seed = holdfast_api::shared::schedule_seed(policy);
-    let timetable = schedule
+    let seed = holdfast_api::shared::schedule_seed(&*target.policy);
+    schedule
         .map(|schedule| timetable::parse(schedule, repository.as_deref(), &seed, ctx.clock.now()))
         .transpose()
         .map_err(|error| {
             let path = format!("spec.verification.{}.schedule", mode.as_str());
             blocked(Reason::InvalidSchedule, error.at(&path))
-        })?;
+        })
+}
 
-    Ok(Recurrence {
+fn recurrence(target: &Target, mode: Mode, timetable: Option<Timetable>) -> Recurrence {
+    let policy = &*target.policy;
+    Recurrence {
         timetable,
         created_at: policy.creation_timestamp().map(|t| t.0).unwrap_or_default(),
         request: request(policy)
@@ -231,7 +243,7 @@ fn recurrence(
             failures: run.failures,
             request: run.request.clone(),
         }),
-    })
+    }
 }
 
 /// The source and repository that a Job checks; `None` if the policy no longer lists them.
