@@ -40,12 +40,7 @@ pub fn run(harness: &Harness, limits: &Limits) -> Result<()> {
 
     let program = harness.binary("holdfast-operator")?;
     let (running, _guard) = harness.cluster("bench-isolation", true, &[])?;
-    let launch = Launch {
-        program,
-        kubeconfig: running.kubeconfig(),
-        log: harness.output(PART, "log")?,
-    };
-    std::fs::write(&launch.log, "")?;
+    let launch = Launch::new(program, running.kubeconfig(), harness.output(PART, "log")?)?;
 
     let benchmark = Box::pin(measure(&launch, limits, harness.runs));
     harness.finish(PART, tokio::runtime::Runtime::new()?.block_on(benchmark));
@@ -60,6 +55,7 @@ async fn measure(launch: &Launch, limits: &Limits, runs: usize) -> Result<Report
     cluster.create_namespace(NEIGHBOUR).await?;
     apply(client, objects::configuration(Values::Ordinary, 0)).await?;
     apply(client, objects::pvcs_and_runs()).await?;
+    apply(client, vec![objects::snapshot_quota()]).await?;
 
     // The operator's start must not count toward the baseline.
     let operator = Operator::start(launch)?;

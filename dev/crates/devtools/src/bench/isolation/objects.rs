@@ -128,6 +128,14 @@ pub fn pvcs_and_runs() -> Vec<Value> {
     pvcs.chain(snapshots).chain(restores).collect()
 }
 
+/// Without this quota, the schedules that run every minute would create 10,000 Snapshots.
+pub fn snapshot_quota() -> Value {
+    let spec = json!({ "hard": { "count/snapshots.kopiur.home-operations.com": SNAPSHOTS.to_string() } });
+    let mut quota = object("ResourceQuota", 0, &spec);
+    quota["apiVersion"] = json!("v1");
+    quota
+}
+
 fn name(index: usize) -> String {
     format!("db-{index}")
 }
