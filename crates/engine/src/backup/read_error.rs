@@ -35,8 +35,9 @@ pub(crate) fn failing_disk(report: &str, root: &Path, engine: EngineKind) -> Opt
 /// The error for a `report` that an entry of the live volume at `root` no longer exists. `None` if the whole volume is gone.
 pub(crate) fn deleted_entry(report: &str, root: &Path) -> Option<EngineError> {
     let path = failed_entry(report, root, "no such file or directory")?;
-    // An unmounted volume leaves an empty directory.
-    fs::read_dir(root).ok()?.next()?.ok()?;
+    if is_gone(root) {
+        return None;
+    }
 
     let why = format!("{path} was deleted from the volume while it was being read");
     let advice = "If this keeps happening, set spec.copyMethod: Snapshot in the SnapshotPolicy, or add temporary files to \
@@ -47,6 +48,11 @@ pub(crate) fn deleted_entry(report: &str, root: &Path) -> Option<EngineError> {
         why,
         advice,
     ))
+}
+
+/// Whether `root` is missing, unreadable or empty. An unmounted volume leaves an empty directory.
+pub(crate) fn is_gone(root: &Path) -> bool {
+    !fs::read_dir(root).is_ok_and(|mut entries| matches!(entries.next(), Some(Ok(_))))
 }
 
 /// The first entry below `root` that has failed with the lowercase message `cause`, in the form `/directory/file`.

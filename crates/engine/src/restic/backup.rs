@@ -187,6 +187,7 @@ fn back_up_directory(
     let source = LocalSource::new(save, &excludes, &filter, &[&request.read_from])
         .map_err(|e| unreadable(convert::reason(&e)))?;
     let root_dir = root_dir::read(request).map_err(|cause| unreadable(format!("{displayed}: {cause}")))?;
+    writer.source_errors.set_root(&request.read_from);
     let source = WatchedSource {
         root_dir: root_dir.map(|node| (request.read_from.clone(), node)),
         inner: source,

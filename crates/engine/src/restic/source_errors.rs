@@ -1,8 +1,9 @@
 //! Records read errors in the source during a Restic backup.
 //!
 //! rustic skips unreadable entries and continues. These wrappers record each error so that the snapshot is
-//! not committed. A file deleted from a live volume during the backup is not an error.
+//! not committed. A file deleted from a live volume during the backup is not an error, unless the whole volume is gone.
 
+use crate::backup::read_error;
 use parking_lot::{Mutex, MutexGuard};
 use rustic_core::repofile::Node;
 use rustic_core::{
@@ -11,22 +12,43 @@ use rustic_core::{
 use std::error::Error;
 use std::fs::File;
 use std::io::{self, Read};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Number of errors quoted in the summary.
 const MAX_QUOTED: usize = 5;
 
 /// Read errors of the running backup.
 #[derive(Debug, Default)]
-pub(super) struct SourceErrors(Mutex<Vec<String>>);
+pub(super) struct SourceErrors {
+    entries: Mutex<Vec<String>>,
+    /// The directory that is being backed up.
+    root: Mutex<PathBuf>,
+    /// Whether an entry was deleted before it could be read.
+    has_skipped: AtomicBool,
+}
 
 impl SourceErrors {
     fn entries(&self) -> MutexGuard<'_, Vec<String>> {
-        self.0.lock()
+        self.entries.lock()
     }
 
-    pub(super) fn any(&self) -> bool {
+    pub(super) fn set_root(&self, root: &Path) {
+        *self.root.lock() = root.to_owned();
+    }
+
+    fn skip_deleted(&self) {
+        self.has_skipped.store(true, Ordering::SeqCst);
+    }
+
+    /// Whether the snapshot must not be saved. Records an error if entries were skipped because the whole volume is gone.
+    pub(super) fn prevent_commit(&self) -> bool {
+        let root = self.root.lock();
+        if self.has_skipped.swap(false, Ordering::SeqCst) && read_error::is_gone(&root) {
+            self.push("the volume disappeared or was emptied during the backup".to_owned());
+        }
+
         !self.entries().is_empty()
     }
 
@@ -131,7 +153,9 @@ impl Iterator for WatchedWalk {
                 node: entry.node,
             }),
             Err(error) => {
-                if !vanished(&error) {
+                if vanished(&error) {
+                    self.source_errors.skip_deleted();
+                } else {
                     self.source_errors.push(super::convert::reason(&error));
                 }
                 Err(error)
@@ -151,7 +175,9 @@ impl ReadSourceOpen for WatchedOpen {
                 source_errors: self.source_errors,
             }),
             Err(cause) => {
-                if cause.kind() != io::ErrorKind::NotFound {
+                if cause.kind() == io::ErrorKind::NotFound {
+                    self.source_errors.skip_deleted();
+                } else {
                     self.source_errors
                         .push(format!("{}: {cause}", self.path.display()));
                 }
@@ -186,6 +212,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join("file"), "x").unwrap();
         let source_errors = Arc::new(SourceErrors::default());
+        source_errors.set_root(dir.path());
         let open = |name: &str| WatchedOpen {
             path: dir.path().join(name),
             source_errors: Arc::clone(&source_errors),
@@ -193,12 +220,31 @@ mod tests {
         assert!(open("vanished").open().is_err());
         let mut text = String::new();
         open("file").open().unwrap().read_to_string(&mut text).unwrap();
-        assert_eq!((source_errors.any(), text.as_str()), (false, "x"));
+        assert_eq!((source_errors.prevent_commit(), text.as_str()), (false, "x"));
         assert!(open("file/below").open().is_err());
-        assert!(source_errors.any());
+        assert!(source_errors.prevent_commit());
         // A directory opens, and reading it fails.
         assert!(open("").open().unwrap().read(&mut [0]).is_err());
         assert!(source_errors.summary().unwrap().contains("Is a directory"));
+    }
+
+    #[test]
+    fn vanished_or_emptied_volume_prevents_the_commit() {
+        let dir = tempfile::tempdir().unwrap();
+        for root in [dir.path().to_owned(), dir.path().join("missing")] {
+            let source_errors = Arc::new(SourceErrors::default());
+            source_errors.set_root(&root);
+            assert!(!source_errors.prevent_commit(), "nothing was skipped");
+
+            let file = WatchedOpen {
+                path: root.join("file"),
+                source_errors: Arc::clone(&source_errors),
+            };
+            assert!(file.open().is_err());
+
+            assert!(source_errors.prevent_commit());
+            assert!(source_errors.summary().unwrap().contains("was emptied"));
+        }
     }
 
     #[test]

@@ -95,7 +95,7 @@ impl WriteBackend for Writer {
             // A pack has no effect until an index lists it, so it is not worth a request.
             FileType::Pack => Lock::check_not_expired,
             // The snapshot file is written last and commits the backup, so all source errors are known by now.
-            FileType::Snapshot if self.source_errors.any() => {
+            FileType::Snapshot if self.source_errors.prevent_commit() => {
                 return Err(RusticError::new(
                     ErrorKind::InputOutput,
                     "Part of the source is unreadable; the backup was not saved.",
