@@ -343,3 +343,20 @@ async fn only_a_lock_postpones_maintenance_beyond_seven_days() {
         assert!(maintained(&env)[1].is_string(), "{engine}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn overlapping_short_backup_does_not_postpone_maintenance_beyond_seven_days() {
+    let env = uploading_alone("restic", "Filesystem").await;
+    pass_days(&env, 8).await;
+    let long = running_name(&env);
+    env.ok("backup wiki --wait=false").await;
+    env.settle().await;
+    assert!(maintained(&env)[1].is_null());
+
+    env.delete(&format!("snapshots/{long}"));
+    env.settle().await;
+    env.advance("10m").await;
+
+    assert_eq!(snapshots(&env, "Running").len(), 1);
+    assert!(maintained(&env)[1].is_string());
+}

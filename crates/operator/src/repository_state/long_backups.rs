@@ -29,10 +29,16 @@ pub fn find(repository: &RepositoryView, now: Timestamp) -> Option<&String> {
     entries.find_map(|(pvc, at)| (now.duration_since(*at) < LIFETIME).then_some(pvc))
 }
 
+/// Whether the Job is older than [`LONG`].
+#[must_use]
+pub fn is_long(job: &JobView, now: Timestamp) -> bool {
+    let created = job.creation_timestamp().map_or(now, |time| time.0);
+    now.duration_since(created) > LONG
+}
+
 /// Adds or renews the entry of a backup whose Job is unfinished, if the backup is long.
 pub async fn renew(ctx: &Context, view: &SnapshotView, job: &JobView, now: Timestamp) {
-    let created = job.creation_timestamp().map_or(now, |time| time.0);
-    if job.uploads_to().is_none() || now.duration_since(created) <= LONG {
+    if job.uploads_to().is_none() || !is_long(job, now) {
         return;
     }
 

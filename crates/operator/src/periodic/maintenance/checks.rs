@@ -134,7 +134,7 @@ pub fn check_backups(
 
     let objects = ctx.cache.repositories_of(&ctx.cache.queue_of(&repository.key));
     let long_backup = objects.iter().find_map(|view| long_backups::find(view, now));
-    let (reason, message) = match (long_backup, lock_holder(ctx, repository)) {
+    let (reason, message) = match (long_backup, lock_holder(ctx, repository, limit)) {
         (Some(pvc), _) if now < limit => (
             Reason::RepositoryBusy,
             format!("Maintenance waits for the unfinished backup of PVC {pvc}, to keep its uploaded data."),
@@ -166,7 +166,10 @@ fn last_reclaiming_run(maintenance: &Maintenance, repository: &RepositoryView) -
 }
 
 /// A backup Job whose restic lock excludes maintenance.
-fn lock_holder(ctx: &Context, repository: &RepositoryView) -> Option<ObjectKey> {
+///
+/// After `limit`, only a long backup counts. Short ones may overlap forever, and only the maintenance Job's own lock can
+/// keep new ones out.
+fn lock_holder(ctx: &Context, repository: &RepositoryView, limit: Timestamp) -> Option<ObjectKey> {
     if repository.spec.engine != Engine::Restic {
         return None;
     }
@@ -179,5 +182,9 @@ fn lock_holder(ctx: &Context, repository: &RepositoryView) -> Option<ObjectKey> 
                 && !jobs::backup::is_untrusted(ctx, &view, job)
         })
     };
-    ctx.cache.uploading_job(repository.uid(), is_genuine)
+
+    let now = ctx.clock.now();
+    ctx.cache.uploading_job(repository.uid(), |job| {
+        (now < limit || long_backups::is_long(job, now)) && is_genuine(job)
+    })
 }
