@@ -99,12 +99,9 @@ async fn check_cluster(connection: &Connection, args: &Args) -> Result<Diagnosis
 
     let mut notes = inventory.notes.clone();
     notes.extend(checks::empty_starts::notices(&inventory, now));
-    let notices = former::notices(&inventory);
+    notes.extend(former::notices(&inventory, args.output != Output::Table));
     if args.output != Output::Table {
         notes.extend(background(&inventory, now));
-        notes.extend(notices);
-    } else if !notices.is_empty() {
-        notes.push("Some backups no longer expire. To see why, and what you can do, add -o wide.".to_owned());
     }
     Ok(Diagnosis {
         findings: checks::all(&inventory, now),

@@ -17,8 +17,9 @@ use crate::client::object_name::ObjectName;
 use crate::client::patch::MergePatch;
 use crate::client::text::printable;
 
-/// One notice for each former policy or identity, as a paragraph with its commands.
-pub fn notices(inventory: &Inventory) -> Vec<String> {
+/// One notice for each former policy or identity, as a paragraph with its commands. As with a warning, only the
+/// complete form has the command that deletes data.
+pub fn notices(inventory: &Inventory, is_complete: bool) -> Vec<String> {
     if inventory.has_selector {
         return Vec::new();
     }
@@ -39,26 +40,32 @@ pub fn notices(inventory: &Inventory) -> Vec<String> {
             groups.entry(key).or_default().push(backup);
         }
     }
-    groups.values().map(|group| notice(&current, group)).collect()
+    groups
+        .values()
+        .map(|group| notice(&current, group, is_complete))
+        .collect()
 }
 
 /// `group` is newest first.
-fn notice(current: &CurrentPolicies, group: &[FormerBackup]) -> String {
+fn notice(current: &CurrentPolicies, group: &[FormerBackup], is_complete: bool) -> String {
     let newest = &group[0];
     let namespace = newest.snapshot.namespace().unwrap_or_default();
     let sizes = group
         .iter()
         .filter_map(|backup| snapshots::size(&backup.snapshot));
     let mut text = format!(
-        "Namespace {namespace} has {} ({}) of {}. Such backups do not expire, count toward the quota, and may be the only \
-         copy of their data.",
+        "Namespace {namespace} has {} ({}) of {}. Such backups do not expire, and may be the only copy of their data.",
         units::count(group.len(), "backup"),
         units::bytes(sizes.fold(0, i64::saturating_add)),
         newest.origin
     );
 
     let mut steps = continuation(current, &newest.snapshot).unwrap_or_default();
-    steps.extend(deletion(current, group, &namespace).map(Step::deletes_data));
+    match deletion(current, group, &namespace) {
+        Some(step) if is_complete => steps.push(step.deletes_data()),
+        Some(_) => text += " To see how to delete them, add -o wide.",
+        None => {}
+    }
 
     for step in steps {
         text += &format!("\n  $ {}", printable(&step.to_string()));

@@ -217,7 +217,10 @@ async fn backups_of_a_former_path_are_reported_because_they_stay() {
     back_up(&env, "wiki", "v2").await;
     back_up(&env, "wiki", "v3").await;
 
-    env.ok("doctor").await.assert_has("no longer expire");
+    env.ok("doctor")
+        .await
+        .assert_has("1 backup (2.0 MiB)")
+        .assert_has("how to delete them, add -o wide");
     let report = env.ok("doctor -o wide").await;
     report
         .assert_has("1 backup (2.0 MiB)")

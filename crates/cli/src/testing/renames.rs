@@ -154,7 +154,7 @@ async fn either_printed_choice_ends_the_wait_after_a_rename_and_recoveries_need_
         let notice = env.run(&advice.command("doctor")).await;
         notice.assert_has("2 backups (4.0 MiB) of the deleted policy wiki");
         if continues {
-            follow_continuation(&env, &notice).await;
+            follow_continuation(&env, &env.run("doctor").await).await;
             env.settle().await;
             env.advance("10m").await;
         }
