@@ -63,8 +63,17 @@ impl CurrentPolicies {
         let mut names = BTreeMap::new();
         let mut former = Vec::new();
         for backup in all {
-            let source = (&backup.metadata.namespace, snapshots::identity(backup));
-            names.extend(policy_name(backup).map(|name| (source, name)));
+            // Policies can share an identity if they write to different repositories.
+            let source = (
+                &backup.metadata.namespace,
+                snapshots::unique_id(backup),
+                snapshots::identity(backup),
+            );
+            // The policy that adopted a backup need not be the one that took it.
+            let is_unknown = snapshots::discovered(backup).is_some_and(|found| found.protection.is_none());
+            if !is_unknown || !names.contains_key(&source) {
+                names.extend(policy_name(backup).map(|name| (source, name)));
+            }
             let name = names.get(&source).map_or(owner(backup).username, String::as_str);
 
             former.extend(self.origin(backup, name).map(|origin| FormerBackup {
@@ -89,7 +98,8 @@ impl CurrentPolicies {
         (!is_written).then(|| format!("a former identity, path or repository of policy {name}"))
     }
 
-    fn is_foreign(&self, backup: &Snapshot) -> bool {
+    /// See [`FormerBackup::is_foreign`].
+    pub fn is_foreign(&self, backup: &Snapshot) -> bool {
         // Only Holdfast records the name of the PVC.
         let is_of_holdfast = snapshots::view_of(backup).is_ok_and(|view| view.recorded_pvc().is_some());
         !(is_of_holdfast && has_own_hostname(backup) && self.is_of_this_cluster(backup))
@@ -165,4 +175,45 @@ pub fn writes(policy: &SnapshotPolicy, backup: &Snapshot) -> bool {
     let owner = owner(backup);
     identity_at(policy, backup)
         .is_some_and(|used| used.username == owner.username && used.hostname == owner.hostname)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::fixtures::snapshot;
+
+    #[test]
+    fn older_backup_has_the_policy_that_its_own_repository_records() {
+        let backups = [
+            (5, "remote", Some("offsite"), false),
+            (4, "nas", Some("local"), false),
+            (3, "remote", None, true),
+            (2, "remote", None, false),
+            (1, "nas", None, false),
+        ];
+        let all = backups.map(|(day, repository, recorded, is_adopted)| {
+            let record = recorded.map(|name| json!({ "policy": name }).to_string());
+            snapshot(&format!("day-{day}"), |s| {
+                s["status"]["timing"]["startTime"] = json!(format!("2026-01-0{day}T00:00:00Z"));
+                s["status"]["resolved"]["uniqueId"] = json!(repository);
+                s["status"]["discovered"] = json!({ "protection": record });
+                if !is_adopted {
+                    s["spec"] = json!({});
+                }
+            })
+        });
+        let current = CurrentPolicies {
+            policies: Vec::new(),
+            repositories: Vec::new(),
+        };
+
+        let names: Vec<_> = current
+            .former(&all)
+            .into_iter()
+            .map(|backup| backup.policy)
+            .collect();
+        assert_eq!(names, ["offsite", "local", "offsite", "offsite", "local"]);
+    }
 }

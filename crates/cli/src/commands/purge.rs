@@ -117,7 +117,11 @@ fn of_policy(current: &CurrentPolicies, all: &[Snapshot], name: &str) -> Result<
         "SnapshotPolicy {name} exists: delete it first, or name single backups"
     );
 
-    let adoptable: BTreeSet<_> = current.policies.iter().flat_map(|p| kept_by(p, all)).collect();
+    let adoptable: BTreeSet<_> = current
+        .policies
+        .iter()
+        .flat_map(|p| kept_by(current, p, all))
+        .collect();
     let mut former = current.former(all);
     former.retain(|backup| backup.policy == name && snapshots::policy(&backup.snapshot).is_none());
 
@@ -146,7 +150,7 @@ fn of_policy(current: &CurrentPolicies, all: &[Snapshot], name: &str) -> Result<
 }
 
 /// The UIDs of the Snapshots that the policy's retention keeps once it has adopted the backups of its identity.
-fn kept_by(policy: &SnapshotPolicy, all: &[Snapshot]) -> Vec<String> {
+fn kept_by(current: &CurrentPolicies, policy: &SnapshotPolicy, all: &[Snapshot]) -> Vec<String> {
     // A requested identity counts before its approval.
     let requested = policy
         .spec
@@ -156,6 +160,8 @@ fn kept_by(policy: &SnapshotPolicy, all: &[Snapshot]) -> Vec<String> {
     let adopts = policy.spec.adoption != Some(AdoptionMode::Ignore);
     let counted = all.iter().filter(|backup| match snapshots::policy(backup) {
         Some(name) => name == policy.name_any(),
+        // The policy may never adopt such a backup, which then displaces no other.
+        None if current.is_foreign(backup) => false,
         None => adopts && (former::writes(policy, backup) || requested == Some(owner(backup).username)),
     });
 
