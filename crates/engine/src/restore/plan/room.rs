@@ -4,6 +4,7 @@ use super::decide::{Action, Step};
 use super::volume::{Compression, Volume};
 use super::{Request, measure};
 use crate::SnapshotInfo;
+use crate::attributes::{SELINUX_LABEL, is_acl};
 use crate::backup::savings::Savings;
 use crate::backup::survey::allocated;
 use crate::files::{Entry, FileKind};
@@ -149,7 +150,7 @@ impl Room {
         }
         if !step.looks_unchanged() && !step.is_patch() {
             self.allocates = true;
-            self.metadata += metadata_bytes(&step.entry, volume);
+            self.metadata += metadata_bytes(&step.entry, volume.block_bytes);
         }
         if matches!(step.action, Action::Link(_)) {
             return;
@@ -418,19 +419,21 @@ fn margin(volume: &Volume, written: Amount) -> Amount {
     Saturating(MARGIN_BYTES + volume.creation_bytes() + written.0 / BYTES_PER_MARGIN_BYTE)
 }
 
-/// An upper bound of what `entry` occupies apart from its inode and its contents.
-fn metadata_bytes(entry: &Entry, volume: &Volume) -> u64 {
+/// A high estimate of what `entry` occupies apart from its inode and its contents.
+fn metadata_bytes(entry: &Entry, block_bytes: u64) -> u64 {
+    // Every file of a volume can have these. The label is not restored, and an ACL fits into the inode or shares its block.
     let attributes = entry.attributes.iter();
     let mut bytes: u64 = attributes
+        .filter(|one| one.name != SELINUX_LABEL && !is_acl(&one.name))
         .map(|one| (one.name.len() + one.value.len()) as u64)
         .sum();
     if entry.info.kind == FileKind::Symlink {
         bytes += entry.size;
     }
-    let blocks = bytes.saturating_sub(INLINE_BYTES).div_ceil(volume.block_bytes);
+    let blocks = bytes.saturating_sub(INLINE_BYTES).div_ceil(block_bytes);
 
     // The blocks of a large directory can be half empty.
-    blocks * volume.block_bytes + 2 * (DIRECTORY_ENTRY_BYTES + entry.name.len() as u64)
+    blocks * block_bytes + 2 * (DIRECTORY_ENTRY_BYTES + entry.name.len() as u64)
 }
 
 /// The bytes that `part` of `total` bytes saves, if all of them save `saved` bytes.
@@ -477,6 +480,7 @@ fn no_inodes(needed: u64, free: u64) -> PlanError {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::files::ExtendedAttribute;
 
     /// The room for `written` new bytes from a snapshot of 1000 bytes that occupied 400.
     fn needed(written: u64, compression: Compression, sparse: bool) -> u64 {
@@ -503,6 +507,22 @@ mod tests {
         assert_eq!(needed(1000, Compression::Unknown, true), 400);
         assert_eq!(needed(1000, Compression::Unknown, false), 1000);
         assert_eq!(needed(1000, Compression::Unsupported, true), 1000);
+    }
+
+    #[test]
+    fn margin_has_no_block_for_an_acl_or_a_label() {
+        for (name, blocks) in [
+            ("system.posix_acl_access", 0),
+            (SELINUX_LABEL, 0),
+            ("user.note", 1),
+        ] {
+            let mut entry = Entry::root("");
+            entry.attributes.push(ExtendedAttribute {
+                name: name.into(),
+                value: vec![0; 100],
+            });
+            assert_eq!(metadata_bytes(&entry, 4096) / 4096, blocks, "{name}");
+        }
     }
 
     #[test]
