@@ -13,6 +13,7 @@ use crate::check::{self, Inventory as _};
 use crate::files::Entry;
 use crate::source::Source as _;
 use crate::{Damage, EngineError, SnapshotInfo};
+use holdfast_kopia_format::ObjectId;
 use holdfast_protocol::work::VerifyTuning;
 use serde::Deserialize;
 use std::collections::BTreeSet;
@@ -85,6 +86,7 @@ impl Connection {
         let unread_files: Vec<_> = errors
             .iter()
             .filter_map(|error| error.strip_prefix("error reading object ")?.split(':').next())
+            .filter(|id| id.parse::<ObjectId>().is_ok())
             .map(Entry::root)
             .collect();
         let damage = self.confirm_damage(snapshots, &unread_files)?;
@@ -95,7 +97,7 @@ impl Connection {
         if damage.is_empty() && !is_complete {
             let why = format!(
                 "a second read found no damage, but kopia has skipped data: {}",
-                errors[0]
+                self.session.redact(&errors[0])
             );
             return Err(EngineError::storage(CONTEXT, why));
         }
@@ -139,7 +141,8 @@ impl Connection {
         Ok(result.truncated || result.stderr.contains(" out of bounds of its pack blob "))
     }
 
-    /// kopia's errors about the data under `roots`. Fails if kopia fails, and none of them suggests damage.
+    /// kopia's errors about the data under `roots`. They are not redacted, because that could change an object ID.
+    /// Fails if kopia fails, and none of them suggests damage.
     fn verification_errors(
         &self,
         roots: &BTreeSet<&str>,
@@ -174,6 +177,6 @@ impl Connection {
         if !suggests_damage && !result.success {
             return Err(classify::failed(CONTEXT, CommandPhase::Working, &result));
         }
-        Ok(errors.iter().map(|error| self.session.redact(error)).collect())
+        Ok(errors)
     }
 }
