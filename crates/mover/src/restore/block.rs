@@ -19,6 +19,11 @@ fn unsuitable(problem: &str, advice: &str) -> Failed {
     rejected(Rejection::TargetUnsuitable, format!("{problem}. {advice}"))
 }
 
+/// Whether the target is a block volume that an earlier attempt of this restore has changed.
+pub(crate) fn has_marker(item: &RestoreItem) -> bool {
+    Device::target(Path::new(&item.to)).is_ok_and(|device| device.is_partly_restored_by(&item.uid))
+}
+
 /// Whether both the snapshot and the target are block volumes. Fails if only one of them is.
 pub(crate) fn applies(snapshot: &SnapshotInfo, item: &RestoreItem) -> Result<bool, Failed> {
     let volume = BackupMetadata::from_tags(&snapshot.tags).and_then(|tag| tag.volume);

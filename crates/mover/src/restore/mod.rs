@@ -326,7 +326,8 @@ fn before_writing(mut failed: Failed, item: &RestoreItem) -> Failed {
         failed.failure = failed.failure.map(|problem| format!("{problem}. {remedy}"));
     }
 
-    if reject_if_permanent(&mut failed) && !item.dry_run && Marker::of(item).exists() {
+    let has_written = || Marker::of(item).exists() || block::has_marker(item);
+    if reject_if_permanent(&mut failed) && !item.dry_run && has_written() {
         return incomplete(
             failed
                 .failure
