@@ -50,9 +50,14 @@ pub(crate) fn deleted_entry(report: &str, root: &Path) -> Option<EngineError> {
     ))
 }
 
-/// Whether `root` is missing, unreadable or empty. An unmounted volume leaves an empty directory.
+/// Whether `root` is missing, is unreadable or has only system directories. An unmounted volume leaves an empty directory.
 pub(crate) fn is_gone(root: &Path) -> bool {
-    !fs::read_dir(root).is_ok_and(|mut entries| matches!(entries.next(), Some(Ok(_))))
+    let Ok(entries) = fs::read_dir(root) else {
+        return true;
+    };
+
+    let mut names = entries.map_while(Result::ok).map(|entry| entry.file_name());
+    names.all(|name| crate::is_in_system_directory(Path::new(&name)))
 }
 
 /// The first entry below `root` that has failed with the lowercase message `cause`, in the form `/directory/file`.

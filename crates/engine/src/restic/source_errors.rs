@@ -231,6 +231,7 @@ mod tests {
     #[test]
     fn vanished_or_emptied_volume_prevents_the_commit() {
         let dir = tempfile::tempdir().unwrap();
+        std::fs::create_dir(dir.path().join("lost+found")).unwrap();
         for root in [dir.path().to_owned(), dir.path().join("missing")] {
             let source_errors = Arc::new(SourceErrors::default());
             source_errors.set_root(&root);
