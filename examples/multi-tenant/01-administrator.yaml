@@ -41,6 +41,9 @@ spec:
     count/snapshotschedules.kopiur.home-operations.com: "10"
     count/restores.kopiur.home-operations.com: "20"
     persistentvolumeclaims: "100"
+    # The operator lists these objects during backups and restore tests.
+    count/jobs.batch: "200"
+    count/pods: "200"
 ---
 # The team can back up and restore, but cannot change the Repository or approve a mass deletion.
 apiVersion: rbac.authorization.k8s.io/v1
