@@ -124,8 +124,8 @@ async fn confirmation_counts_excluded_files_and_the_result_says_how_to_get_them_
 
     let output = env.ok("rollback wiki --yes").await;
     output
-        .assert_has("deletes 1 file (14.0 GiB)")
-        .assert_has("reads all current files (15.0 GiB)");
+        .assert_has("DELETES 1 file (14.0 GiB)")
+        .assert_has("The PVC has 15.0 GiB now");
 
     let command = output
         .command("restore snapshot/data-rollback")

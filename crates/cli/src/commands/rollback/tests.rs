@@ -647,7 +647,7 @@ async fn confirmation_gives_the_current_size_and_a_restore_of_single_files() {
     env.ok("backup wiki").await;
 
     let output = env.run("rollback wiki --at 1h").await;
-    output.assert_has("all current files (3.0 GiB)");
+    output.assert_has("The PVC has 3.0 GiB now");
     env.ok(&format!(
         "{} --yes",
         output.command("restore").replace("FILE", "v1")
