@@ -54,8 +54,10 @@ spec:
         || authorizer.group('kopiur.home-operations.com').resource('snapshots')
         .namespace(request.namespace).name(variables.name).check('prune').allowed()
       reason: Forbidden
-      message: >-
-        adding the annotation kopiur.home-operations.com/safety-backup to an existing Snapshot needs the verb prune,
-        because retention would prune the backup sooner. To keep a backup, set spec.pin
+      message: marking an existing Snapshot as a safety backup needs the verb prune
+      messageExpression: >-
+        request.userInfo.username + ' may not mark Snapshot ' + request.namespace + '/' + variables.name
+        + ' as a safety backup: retention would prune it sooner, so adding the annotation'
+        + ' kopiur.home-operations.com/safety-backup needs the verb prune. To keep a backup, set spec.pin.'
 {{ include "holdfast.binding" (list . "holdfast-stamp") }}
 {{- end }}
