@@ -300,7 +300,7 @@ fn twenty_day_outage_causes_one_catch_up_run() {
 #[test]
 fn backend_outage_leaves_one_waiting_run() {
     for (concurrency, waits) in [
-        (Concurrency::Forbid, ScheduleWait::PreviousRunActive),
+        (Concurrency::Forbid, ScheduleWait::PreviousRunPending),
         (Concurrency::Allow, ScheduleWait::PreviousRunPending),
         (Concurrency::Replace, ScheduleWait::ReplacementHeld),
     ] {
