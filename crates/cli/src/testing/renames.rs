@@ -124,8 +124,8 @@ async fn follow_continuation(env: &TestEnv, notice: &Output) {
         .find(|line| line.contains("kubectl patch snapshotpolicy"));
     let patch = patch.unwrap().split('\'').nth(1).unwrap();
     env.put("snapshotpolicies/renamed", patch.parse().unwrap());
-    env.settle().await;
-    assert_eq!(env.answer(&notice.command("approve"), &["yes"]).await.code, 0);
+    let output = env.answer(&notice.command("approve"), &["yes"]).await;
+    output.assert_has("Approved");
 }
 
 async fn recover_namespace(env: &TestEnv) -> Output {

@@ -1,8 +1,8 @@
 //! `kubectl holdfast approve KIND/NAME` for the approvals that a single condition describes.
 
 use anyhow::Result;
-use holdfast_api::RepositoryReplication;
 use holdfast_api::approval::Pending;
+use holdfast_api::{RepositoryReplication, SnapshotPolicy};
 use kube::ResourceExt as _;
 use serde_json::json;
 
@@ -12,20 +12,27 @@ use crate::client::clock;
 use crate::client::connect::Connection;
 use crate::client::kinds::Kind;
 use crate::client::patch::MergePatch;
+use crate::diagnosis::health::wait_for_policy_status;
 use crate::terminal::output::note;
 use crate::terminal::prompt;
 
 /// Asks for confirmation and grants the approval that the object waits for.
 ///
 /// Returns `None` for a repository whose deletions the caller must review instead. Fails if the object does not
-/// exist, the user declines, or the user may not approve.
+/// exist, a policy's status stays stale, the user declines, or the user may not approve.
 pub async fn run(
     connection: &Connection,
     kind: &'static Kind,
     name: &str,
     args: &Args,
 ) -> Result<Option<String>> {
-    let object = AnyObject::read(connection, kind, name).await?;
+    let mut object = AnyObject::read(connection, kind, name).await?;
+    // An approval often follows the edit that needs it, before the operator has asked for it.
+    if object.get::<SnapshotPolicy>().is_some() {
+        wait_for_policy_status(connection, name).await?;
+        object = AnyObject::read(connection, kind, name).await?;
+    }
+
     let title = object.object_name().to_string();
     let last_run = object
         .get::<RepositoryReplication>()
