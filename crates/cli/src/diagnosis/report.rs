@@ -9,6 +9,7 @@ use holdfast_api::policy::CopyMethod;
 use holdfast_api::repository::StoredSize;
 use holdfast_api::restore_test::TestStatus;
 use holdfast_api::{RepositoryReplication, Snapshot, SnapshotPolicy, SnapshotSchedule, conditions};
+use holdfast_core::reasons::Reason;
 use jiff::Timestamp;
 use kube::ResourceExt as _;
 use serde::Serialize;
@@ -227,7 +228,12 @@ fn next_run(policy: &SnapshotPolicy, schedules: &[&SnapshotSchedule]) -> Option<
         schedule::schedules(schedule, policy) && !schedule.spec.schedule.suspend && !policy.spec.suspend
     });
     active
-        .filter_map(|schedule| Some(schedule.status.as_ref()?.next_schedule.as_ref()?.at))
+        .filter_map(|schedule| schedule.status.as_ref())
+        .filter(|status| {
+            let ready = conditions::get(&status.conditions, conditions::READY);
+            ready.is_none_or(|ready| ready.reason != Reason::InvalidSchedule)
+        })
+        .filter_map(|status| Some(status.next_schedule.as_ref()?.at))
         .min()
 }
 
