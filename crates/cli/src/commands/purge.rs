@@ -134,7 +134,7 @@ fn of_policy(current: &CurrentPolicies, all: &[Snapshot], name: &str) -> Result<
         if snapshots::is_pinned(&snapshot) {
             note!("Skipping {backup}: it is pinned.");
         } else if is_foreign {
-            note!("Skipping {backup}: another cluster, namespace or tool took it.");
+            note!("Skipping {backup}: another cluster, namespace or tool took it. To purge it, name it.");
         } else if snapshot.uid().is_some_and(|uid| adoptable.contains(&uid)) {
             note!("Skipping {backup}: another policy is about to adopt it.");
         } else {

@@ -451,16 +451,17 @@ fn recorded_savings(snapshot: &SnapshotInfo) -> Option<Savings> {
     })
 }
 
-const LARGER_PVC: &str = "restore into a larger one with `kubectl holdfast restore NAME --to NEW-PVC --size SIZE` (spec.target.pvc)";
+const LARGER_PVC: &str = "restore into a larger one with `kubectl holdfast restore snapshot/NAME --to NEW-PVC --size SIZE` (spec.target.pvc)";
 
 fn no_room(needed: u64, free: u64, explanation: &str) -> PlanError {
+    let missing = needed.saturating_sub(free);
     let problem = format!(
-        "the target volume has too little room: the restore needs {} of free space to finish safely, but only {} is \
+        "the target volume has too little room: to finish safely, the restore needs {} more than the {} that is \
          available{explanation}",
-        units::bytes(needed),
+        units::bytes(missing),
         units::bytes(free),
     );
-    let mebibytes = needed.saturating_sub(free).div_ceil(1 << 20);
+    let mebibytes = missing.div_ceil(1 << 20);
     let remedy = format!("Expand the PVC by at least {mebibytes}Mi, or {LARGER_PVC}");
     PlanError::rejected(Rejection::TargetUnsuitable, problem, remedy)
 }
