@@ -233,7 +233,7 @@ async fn replaced_pvc_that_fills_the_quota_needs_no_approver() {
 
         let advice = blocked_backup(&env, "wiki").await;
         assert!(
-            !advice.assert_has("Delete Snapshots").text.contains("purge"),
+            !advice.assert_has("Delete older Snapshots").text.contains("purge"),
             "{advice}"
         );
         let listed = env.ok(&advice.command("snapshots")).await;

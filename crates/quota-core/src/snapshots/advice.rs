@@ -57,7 +57,7 @@ impl Remedy {
                 Command::new("purge policy/NAME").namespace(namespace)
             ),
             Self::Delete => format!(
-                "Delete Snapshots that are not Discovered, or shorten their policy's retention. Any editor of the \
+                "Delete older Snapshots that are not Discovered, or shorten their policy's retention. Any editor of the \
                  namespace can do that. To list them, run `{}`.",
                 Command::new("snapshots").namespace(namespace)
             ),

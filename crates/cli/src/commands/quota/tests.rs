@@ -282,7 +282,7 @@ fn tenant_sees_whether_the_limit_is_enforced() {
 #[test]
 fn deleting_snapshots_is_advised_only_if_it_makes_room() {
     for (used, binned, expected) in [
-        (15, 0, "Delete Snapshots"),
+        (15, 0, "Delete older Snapshots"),
         (21, 0, "Deleting Snapshots may not be enough"),
         (21, 21, "Wait until the backups in the recycle bin expire"),
     ] {

@@ -365,7 +365,7 @@ async fn backup_that_waits_for_the_recycle_bin_names_it_with_the_date_and_who_ca
     ] {
         assert!(message.contains(part), "{part}: {message}");
     }
-    assert!(!message.contains("Delete Snapshots"), "{message}");
+    assert!(!message.contains("Delete older Snapshots"), "{message}");
 }
 
 #[tokio::test(start_paused = true)]
