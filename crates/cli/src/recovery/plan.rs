@@ -493,7 +493,7 @@ fn obstacle(pvc: &PersistentVolumeClaim) -> Option<&'static str> {
     match pvc.status.as_ref().and_then(|status| status.phase.as_deref()) {
         Some("Lost") => Some("The PVC has lost its volume. Delete the PVC, and repeat the command."),
         Some("Pending") if has_source && awaited_populator(pvc).is_none() => Some(
-            "The PVC's data source has not filled it yet. If this lasts, see its events and run `kubectl holdfast doctor`.",
+            "The PVC's data source has not filled it yet. If this lasts, see its events and the status of its data source.",
         ),
         Some(_) | None => None,
     }
