@@ -12,7 +12,7 @@ async fn database(name: &str, user: i64, mounts: &[(&str, &str)]) -> Result<Read
     let mut reader = with_repository(name).await?;
     let scenario = reader.scenario.clone();
     let namespace = &scenario.namespace;
-    reader.replace("bank", namespace);
+    reader.replace("shop", namespace);
     let mut set = objects::idle_deployment(namespace, "postgres", "localhost/holdfast-databases:dev", "data");
     set["kind"] = json!("StatefulSet");
     set["spec"]["volumeClaimTemplates"] = mounts
@@ -54,7 +54,7 @@ async fn database(name: &str, user: i64, mounts: &[(&str, &str)]) -> Result<Read
 
 const DATA: (&str, &str) = ("data", "/var/lib/postgresql/data");
 const BACK_UP_AND_FAIL: &str =
-    "kubectl holdfast backup postgres -n bank; ! kubectl holdfast verify postgres -n bank";
+    "kubectl holdfast backup postgres -n shop; ! kubectl holdfast verify postgres -n shop";
 
 #[tokio::test]
 #[ignore = "slow, needs cluster, csi, databases"]
@@ -107,7 +107,7 @@ async fn dump_on_a_separate_pvc_is_tested_and_loaded() -> Result<()> {
     reader.follow("database", "Load the dump").await?;
     expect(
         &reader,
-        "kubectl exec postgres-0 -n bank -- psql -c 'TABLE accounts'",
+        "kubectl exec postgres-0 -n shop -- psql -c 'TABLE accounts'",
         &["4711"],
     )
     .await?;

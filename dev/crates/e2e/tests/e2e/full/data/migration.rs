@@ -43,7 +43,7 @@ async fn backups_of_volsync_and_k8up_stay_restorable() -> Result<()> {
 
     let guide = GUIDE
         .replace("shop", namespace)
-        .replace("photos", DATA_PVC)
+        .replace("wiki", DATA_PVC)
         .replace("my-bucket", testkit::BUCKET)
         .replace("minio.minio:9000", &endpoint);
     let blocks = guide.split("```").skip(1).step_by(2);

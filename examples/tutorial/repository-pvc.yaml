@@ -1,0 +1,7 @@
+# The PVC on which the tutorial stores its backups.
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata: {name: backups}
+spec:
+  accessModes: [ReadWriteOnce]
+  resources: {requests: {storage: 1Gi}}
