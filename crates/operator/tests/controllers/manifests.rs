@@ -1,7 +1,7 @@
 //! Golden-file tests of the Jobs created for real-world manifests whose storage (NFS, S3, CSI) is unavailable
 //! in tests.
 //!
-//! Manifests are changed only where validation requires it (`docs/reference/manifests.md`).
+//! Manifests are changed only where validation requires it.
 
 use crate::backup::csi;
 use crate::deletion::cluster_repository::{SHARED, shared};

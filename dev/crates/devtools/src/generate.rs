@@ -3,7 +3,6 @@
 
 mod crds;
 mod fields;
-pub mod manifests;
 pub mod monitoring;
 mod quota;
 mod reasons;
@@ -92,7 +91,6 @@ fn all(workspace: &Path) -> Result<Vec<Generated>> {
     let mut files = crds::files()?;
     files.push(values::readme(workspace)?);
     files.push(fields::page());
-    files.push(manifests::page(workspace)?);
     files.push(reasons::page());
     files.push(quota::page());
     files.push(monitoring::page(workspace)?);

@@ -20,15 +20,6 @@ struct Group {
     rules: Vec<serde_json::Value>,
 }
 
-/// Paths of all rule files and dashboards.
-pub fn sources(workspace: &Path) -> Result<Vec<PathBuf>> {
-    Ok([
-        files(&workspace.join(ALERTS))?,
-        files(&workspace.join(DASHBOARDS))?,
-    ]
-    .concat())
-}
-
 fn files(directory: &Path) -> Result<Vec<PathBuf>> {
     let entries = fs::read_dir(directory).with_context(|| format!("cannot read {}", directory.display()))?;
     let mut paths = entries

@@ -1,4 +1,4 @@
-//! Runs the example manifests listed in `docs/reference/manifests.md` on a cluster, changing only names.
+//! Runs sample manifests of Kopiur users on a cluster, changing only names.
 //!
 //! Instead of waiting for a schedule, the tests set the next run time in the status to now.
 

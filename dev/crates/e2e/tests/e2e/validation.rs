@@ -24,7 +24,7 @@ async fn every_rule_is_enforced_with_its_message() -> Result<()> {
     Ok(())
 }
 
-/// `docs/reference/manifests.md` shows the same messages.
+/// `kubectl holdfast doctor -f` shows the same messages.
 #[tokio::test]
 #[ignore = "needs cluster"]
 async fn example_manifests_match_documented_validation() -> Result<()> {

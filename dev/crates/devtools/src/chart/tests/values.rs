@@ -6,6 +6,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 use super::{Chart, chart};
+use crate::{paths, sh};
 
 /// Invalid values, each with text that the error must contain.
 const INVALID: &[(&str, &str)] = &[
@@ -151,4 +152,12 @@ fn install_notes(chart: &Chart, settings: &[&str]) -> Result<String> {
         .as_str()
         .context("no install notes")?
         .to_owned())
+}
+
+#[test]
+#[ignore = "needs helm"]
+fn values_of_a_kopiur_user_are_accepted() -> Result<()> {
+    let values = paths::workspace()?.join("crates/api/tests/fixtures/kopia/17-helm-values.yaml");
+    let mut render = chart()?.helm("template", &[]);
+    sh::run("render the chart", render.arg("--values").arg(values)).map(drop)
 }
