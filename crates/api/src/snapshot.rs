@@ -132,7 +132,8 @@ pub struct SnapshotStatus {
     /// What the repository records about a discovered or adopted backup.
     pub discovered: Option<Discovered>,
     /// Which data the backup holds, as JSON: the UIDs of the source PVC and its PersistentVolume, the lineage
-    /// (where the data began), and the data that was given up. Unset if another tool took the backup.
+    /// (where the data began), the data that was given up, the name of the policy, and a digest of its `files`.
+    /// Unset if another tool took the backup.
     pub provenance: Option<String>,
     /// Start and end of the backup.
     pub timing: Option<Timing>,

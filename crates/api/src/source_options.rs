@@ -3,6 +3,7 @@
 
 use crate::policy::SnapshotPolicySpec;
 use crate::shared::UnsupportedValue;
+use holdfast_core::hash::hex_digest;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_with::skip_serializing_none;
@@ -93,6 +94,15 @@ impl SnapshotPolicySpec {
     pub fn ignore_rules(&self) -> Vec<String> {
         let configured = self.files.as_ref().and_then(|files| files.ignore_rules.clone());
         configured.unwrap_or_else(|| IGNORED.map(str::to_owned).into())
+    }
+
+    /// A digest of the settings in `spec.files` that exclude files, as 16 hex digits. The order of the rules is ignored.
+    #[must_use]
+    pub fn files_digest(&self) -> String {
+        let mut rules = self.ignore_rules();
+        rules.sort();
+        let ignore_cache_dirs = self.files.as_ref().and_then(|files| files.ignore_cache_dirs);
+        hex_digest(serde_json::json!([rules, ignore_cache_dirs]).to_string(), 8)
     }
 }
 

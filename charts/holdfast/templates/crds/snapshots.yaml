@@ -727,7 +727,7 @@ spec:
                     type: integer
                 type: object
               provenance:
-                description: "Which data the backup holds, as JSON: the UIDs of the source PVC and its PersistentVolume, the lineage (where the data began), and the data that was given up. Unset if another tool took the backup."
+                description: "Which data the backup holds, as JSON: the UIDs of the source PVC and its PersistentVolume, the lineage (where the data began), the data that was given up, the name of the policy, and a digest of its `files`. Unset if another tool took the backup."
                 nullable: true
                 type: string
               resolved:

@@ -12,6 +12,8 @@ use std::fmt;
 pub(super) const MAX_GIVEN_UP: usize = 16;
 /// Maximum length of a UID.
 const MAX_ID_LENGTH: usize = 63;
+/// Maximum length of a policy's name.
+const MAX_NAME_LENGTH: usize = 253;
 
 /// Where a volume's data began. A new, empty volume starts a lineage, and a whole restore passes it on.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -68,6 +70,10 @@ pub struct Provenance {
     pub accepted_before: Option<Timestamp>,
     /// For a backup: the number of PVCs that its policy had.
     pub policy_pvcs: Option<usize>,
+    /// For a backup: the name of the policy that took it. Adoption does not change it, and it grants no access.
+    pub policy: Option<String>,
+    /// For a backup: a digest of the policy's `spec.files`. Backups with the same digest exclude the same files.
+    pub files_digest: Option<String>,
 }
 
 impl Provenance {
@@ -80,7 +86,10 @@ impl Provenance {
     fn is_valid(&self) -> bool {
         let lineage_ids = self.lineage.iter().map(|lineage| &lineage.id);
         let mut ids = self.uids().chain(lineage_ids).chain(self.given_up.keys());
-        ids.all(|id| is_uid(id)) && self.given_up.len() <= MAX_GIVEN_UP
+        ids.all(|id| is_uid(id))
+            && self.given_up.len() <= MAX_GIVEN_UP
+            && self.files_digest.as_deref().is_none_or(is_uid)
+            && self.policy.as_deref().is_none_or(is_policy_name)
     }
 
     /// The part that a restore needs, which fits in the result of a Job.
@@ -109,6 +118,15 @@ impl Provenance {
 
 fn is_uid(id: &str) -> bool {
     (1..=MAX_ID_LENGTH).contains(&id.len()) && id.chars().all(|c| c.is_ascii_alphanumeric() || c == '-')
+}
+
+/// Commands print the name, also as an argument of other commands.
+fn is_policy_name(name: &str) -> bool {
+    name.len() <= MAX_NAME_LENGTH
+        && name.starts_with(|c: char| c.is_ascii_alphanumeric())
+        && name
+            .chars()
+            .all(|c| c.is_ascii_alphanumeric() || c == '-' || c == '.')
 }
 
 impl fmt::Display for Provenance {

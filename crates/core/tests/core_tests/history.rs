@@ -349,6 +349,7 @@ fn malformed_or_oversized_record_is_not_read() {
         "",
         r#"{"volumeUid":"a"}"#,
         r#"{"pvcUid":"$(reboot)"}"#,
+        r#"{"pvcUid":"a","policy":"$(reboot)"}"#,
         r#"{"pvcUid":"a","lineage":{"id":"b"}}"#,
         &format!(r#"{{"pvcUid":"{:064}"}}"#, 0),
         &many.to_string(),

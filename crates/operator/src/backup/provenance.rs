@@ -39,6 +39,8 @@ pub async fn record(
     Ok(history.record_backup().map(|record| {
         Provenance {
             policy_pvcs,
+            policy: view.policy().map(|key| key.name),
+            files_digest: policy.map(|policy| policy.spec.files_digest()),
             ..record
         }
         .to_string()
