@@ -1,6 +1,10 @@
 //! Converts PVCs and Snapshots to the inputs of [`holdfast_core::history`] (`docs/design/history.md`).
 //!
-//! This module defines, for the operator and the plugin, which Snapshots are usable and which are foreign.
+//! This module defines, for the operator and the plugin, which Snapshots are usable and whose they are.
+
+mod live;
+
+pub use live::{LiveObjects, has_identity, pvc_of_deleted, resolved};
 
 use crate::health::{self, PvcState};
 use crate::keys::ObjectKey;
@@ -8,7 +12,7 @@ use crate::retention;
 use crate::views::SnapshotView;
 use holdfast_api::SnapshotPolicy;
 use holdfast_api::snapshot::SnapshotPhase;
-use holdfast_core::history::{Backup, History, Provenance, Sizes};
+use holdfast_core::history::{Backup, History, Origin, OriginFacts, Provenance, Sizes};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
@@ -134,12 +138,21 @@ impl SnapshotView {
     /// Whether another cluster, namespace or tool took the backup, and no policy has adopted it.
     #[must_use]
     pub fn is_foreign(&self) -> bool {
-        let is_of_this_cluster = self
-            .discovered()
-            .is_none_or(|recorded| recorded.other_cluster.is_none());
-        // Only Holdfast records the name of the PVC.
-        self.policy().is_none()
-            && !(is_of_this_cluster && self.recorded_pvc().is_some() && self.is_of_own_namespace())
+        Origin::of(self.origin_facts()) != Origin::ThisCluster
+    }
+
+    /// What the Snapshot alone says about its origin. [`LiveObjects::origin`] adds what policies and repositories say.
+    fn origin_facts(&self) -> OriginFacts<'_> {
+        let is_managed = self.policy().is_some();
+        let other_cluster = self.discovered().and_then(|found| found.other_cluster.as_deref());
+
+        OriginFacts {
+            is_of_namespace: self.is_of_own_namespace(),
+            // Only Holdfast records the name of the PVC.
+            is_of_holdfast: is_managed || self.recorded_pvc().is_some(),
+            other_cluster: other_cluster.filter(|_| !is_managed),
+            ..OriginFacts::default()
+        }
     }
 
     /// A Repository, and a ClusterRepository's `fallbackNamespace`, also show the backups of other namespaces.

@@ -207,7 +207,7 @@ impl SnapshotView {
         self.metadata.uid.as_deref().unwrap_or_default()
     }
 
-    fn identity(&self) -> Option<&Identity> {
+    pub(crate) fn identity(&self) -> Option<&Identity> {
         self.status.as_ref()?.snapshot.as_ref()?.identity.as_ref()
     }
 

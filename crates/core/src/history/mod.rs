@@ -1,15 +1,22 @@
 //! Decides which backup has a PVC's data, and which data the PVC has lost (`docs/design/history.md`).
 //!
 //! Health, retention's exemption, Restores and the plugin all ask a [`History`]. It depends only on what the backups and
-//! the volume record, so a backup that is listed late corrects the answer.
+//! the volume record, so a backup that is listed late corrects the answer. A [`PvcHistory`] adds who took each backup and
+//! whether it can be read, and [`choice::choose`] picks from it.
 
+pub mod choice;
 mod exempt;
 mod lineages;
+mod origin;
 mod provenance;
+mod pvc;
 mod record;
+mod runs;
 
 pub use exempt::Exemptions;
+pub use origin::{Origin, OriginFacts};
 pub use provenance::{Lineage, Provenance, Restored};
+pub use pvc::{Entry, PvcHistory, Request, State};
 
 use crate::ids::SnapshotId;
 use crate::retention::shrink::SizeHistory;
@@ -246,6 +253,20 @@ impl History {
             .unwrap_or(Timestamp::MAX);
 
         &self.backups[..self.backups.partition_point(|backup| backup.started_at <= end)]
+    }
+
+    /// Whether a restore has replaced the data of `backup`, which need not be among the [backups](Self::backups).
+    #[must_use]
+    pub fn is_replaced(&self, backup: &Backup) -> bool {
+        let lineage = backup
+            .provenance
+            .as_ref()
+            .and_then(|record| record.lineage.as_ref());
+        let replaced_at = lineage.and_then(|lineage| self.replaced_at(&lineage.id));
+        let after_candidates = &self.backups[self.candidates().len()..];
+
+        replaced_at.is_some_and(|time| backup.started_at < time)
+            || after_candidates.iter().any(|other| other.id == backup.id)
     }
 
     /// The open losses, oldest first. The absence of the PVC is not among them.

@@ -1,0 +1,262 @@
+//! Chooses the backups that a command uses, and lists the reasons to doubt them
+//! (`docs/design/history.md#choosing-a-backup`).
+
+use super::pvc::is_requested;
+use super::{Entry, LossKind, Origin, PvcHistory, Request, State, runs};
+use std::collections::BTreeMap;
+
+/// One backup for each of several PVCs, by the name of the PVC.
+pub type Run = BTreeMap<String, Entry>;
+
+/// The result of [`choose`].
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Choice {
+    /// A PVC is missing if no backup matches, or if the policy did not have it at that time.
+    pub run: Run,
+    /// No run covers the PVCs, so each has its own newest backup.
+    pub is_mixed: bool,
+    /// The newer backups whose data a user gave up.
+    pub given_up: Vec<Entry>,
+    /// The newer backups whose run lacks some of the PVCs.
+    pub of_partial_runs: Vec<Entry>,
+    pub doubts: Vec<Doubt>,
+}
+
+/// A reason for which the user may want another backup than the chosen one.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Doubt {
+    pub kind: DoubtKind,
+    /// The alternative. For [`DoubtKind::IncompleteList`], it is unknown, and this is the chosen backup.
+    pub backup: Entry,
+}
+
+/// How the backup of a [`Doubt`] differs from the chosen one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum DoubtKind {
+    /// It is older, and has data that the PVC has lost since.
+    Loss(LossKind),
+    /// It is newer, and in the recycle bin or on its way there.
+    Deleted,
+    /// It is newer, and no repository object can read it.
+    Unreachable,
+    /// Another cluster took it while this PVC had backups of its own.
+    OtherCluster,
+    /// It is newer, and has an identity that the request does not select.
+    OtherIdentity,
+    /// Another policy or tool took it, and may have excluded other files.
+    OtherFiles,
+    /// The repository may have backups that are not listed.
+    IncompleteList,
+}
+
+impl DoubtKind {
+    /// Why a request passes over a backup that [`PvcHistory::newer_than`] returns.
+    #[must_use]
+    pub fn of_newer(entry: &Entry) -> Self {
+        match entry.state {
+            State::InBin | State::Terminating => Self::Deleted,
+            State::Unreachable(_) => Self::Unreachable,
+            State::Available if entry.origin == Origin::OtherCluster => Self::OtherCluster,
+            State::Available => Self::OtherIdentity,
+        }
+    }
+}
+
+/// Chooses the newest run that covers the PVCs of the `histories`. Every newer backup that counts is either in a doubt,
+/// or followed by one that the result names.
+#[must_use]
+pub fn choose(histories: &[&PvcHistory], request: &Request<'_>) -> Choice {
+    let selectable = histories.iter().flat_map(|history| history.selectable(request));
+    let runs = runs::group(selectable.collect(), request.at);
+    let common = runs::newest_eligible(&runs, histories.len());
+    let mut choice = Choice::default();
+
+    let newest: BTreeMap<&str, &Entry> = runs.iter().flat_map(|run| run.backups.clone()).collect();
+    for (pvc, newest) in newest {
+        let entry = match common {
+            Some(run) if let Some(entry) = run.backups.get(pvc) => *entry,
+            // The policy no longer had this PVC.
+            Some(run) if run.backups.values().any(|entry| entry.policy == newest.policy) => continue,
+            Some(_) | None => {
+                choice.is_mixed = true;
+                newest
+            }
+        };
+
+        if entry.run != newest.run {
+            choice.of_partial_runs.push(newest.clone());
+        }
+        choice.run.insert(pvc.to_owned(), entry.clone());
+    }
+
+    if request.at.is_none() {
+        skip_given_up_data(&mut choice, histories, request);
+    }
+    choice.doubts = doubts(histories, &choice.run, request);
+    choice
+}
+
+/// Replaces the backups whose data a restore has given up. The PVCs that were restored together stay in one run.
+fn skip_given_up_data(choice: &mut Choice, histories: &[&PvcHistory], request: &Request<'_>) {
+    let mut wanted_runs = Vec::new();
+    for history in histories {
+        let selectable = history.selectable(request).into_iter();
+        if let Some(entry) = choice.run.get_mut(&history.pvc)
+            && history.data.is_replaced(&entry.backup)
+            && let Some(wanted) = selectable
+                .rev()
+                .find(|other| !history.data.is_replaced(&other.backup))
+        {
+            let wanted = in_run(history, wanted, request).unwrap_or(wanted);
+            choice.given_up.push(std::mem::replace(entry, wanted.clone()));
+            wanted_runs.push(&wanted.run);
+        }
+    }
+
+    for history in histories {
+        let restored = history.data.restored_backup();
+        if let Some(restored) = restored.and_then(|backup| history.entry(backup))
+            && wanted_runs.contains(&&restored.run)
+            && let Some(entry) = choice.run.get_mut(&history.pvc)
+            && entry.run != restored.run
+        {
+            choice.given_up.push(std::mem::replace(entry, restored.clone()));
+        }
+    }
+}
+
+/// The doubts about using `run` for the request. [`choose`] calls this; a recovery also does for the backups of lost data.
+#[must_use]
+pub fn doubts(histories: &[&PvcHistory], run: &Run, request: &Request<'_>) -> Vec<Doubt> {
+    let mut all = Vec::new();
+    for history in histories {
+        let chosen = run.get(&history.pvc);
+        let mut found = newer_backups(history, chosen, request);
+
+        if let Some(chosen) = chosen {
+            found.extend(losses(history, chosen));
+            found.extend(other_writers(history, chosen, request));
+            if request.incomplete.contains(&chosen.repository) {
+                found.push((DoubtKind::IncompleteList, chosen));
+            }
+        }
+
+        // One doubt is enough for each alternative.
+        found.sort_by_key(|(kind, entry)| (entry.started_at(), *kind));
+        found.dedup_by(|(_, a), (_, b)| a.run == b.run);
+        all.extend(found.into_iter().map(|(kind, entry)| Doubt {
+            kind,
+            backup: entry.clone(),
+        }));
+    }
+    all
+}
+
+/// For each reason, the newest backup that a command could not take.
+fn newer_backups<'a>(
+    history: &'a PvcHistory,
+    chosen: Option<&Entry>,
+    request: &Request<'_>,
+) -> Vec<(DoubtKind, &'a Entry)> {
+    let selectable = history.selectable(request);
+    let mut newest = BTreeMap::new();
+    for entry in history.newer_than(chosen, request) {
+        if selectable.iter().all(|other| other.run != entry.run) {
+            newest.entry(DoubtKind::of_newer(entry)).or_insert(entry);
+        }
+    }
+    newest.into_iter().collect()
+}
+
+/// The last backup of each open loss that precedes `chosen`, oldest first.
+#[must_use]
+pub fn losses<'a>(history: &'a PvcHistory, chosen: &Entry) -> Vec<(DoubtKind, &'a Entry)> {
+    let all = history.data.losses().iter();
+    all.filter_map(|loss| Some((DoubtKind::Loss(loss.kind), history.entry(&loss.backup)?)))
+        .filter(|(_, lost)| lost.started_at() < chosen.started_at() && lost.run != chosen.run)
+        .collect()
+}
+
+/// The nearest backup of each other policy or cluster, if it may have data that `chosen` lacks although it is not newer.
+fn other_writers<'a>(
+    history: &'a PvcHistory,
+    chosen: &Entry,
+    request: &Request<'_>,
+) -> Vec<(DoubtKind, &'a Entry)> {
+    let mut nearest = BTreeMap::new();
+    for entry in history.entries.iter().filter(|entry| {
+        entry.state == State::Available
+            && is_requested(entry, request)
+            && !history.is_of_other_policy(entry, request)
+    }) {
+        let known = nearest.entry((&entry.identity, &entry.cluster)).or_insert(entry);
+        if request.at.is_none_or(|time| entry.started_at() <= time) {
+            *known = entry;
+        }
+    }
+
+    let doubts = nearest.into_values().filter_map(|other| {
+        // A user who names the policy of `chosen` has also chosen its files.
+        let is_other_policy = other.policy != chosen.policy
+            && other.identity != chosen.identity
+            && request.policy != Some(&chosen.policy);
+        let kind = if ran_beside(history, other, chosen) {
+            DoubtKind::OtherCluster
+        } else if !other.origin.is_in_history() && other.identity != chosen.identity {
+            DoubtKind::OtherIdentity
+        } else if is_other_policy && other.files_digest() != chosen.files_digest() {
+            DoubtKind::OtherFiles
+        } else {
+            return None;
+        };
+        Some((kind, other))
+    });
+    doubts.collect()
+}
+
+/// Whether another cluster took `other` between the first backup of the cluster of `chosen` and `chosen` itself, and its
+/// data was neither restored nor given up since. In a migration, that is the final backup, and `chosen` is of a trial copy.
+fn ran_beside(history: &PvcHistory, other: &Entry, chosen: &Entry) -> bool {
+    let record = chosen.backup.provenance.as_ref();
+    let restored = record.and_then(|record| Some(record.restored?.backup_started_at));
+    let settled_until = restored.max(record.and_then(|record| record.accepted_before));
+    let first = history
+        .entries
+        .iter()
+        .find(|entry| entry.cluster == chosen.cluster);
+
+    other.origin == Origin::OtherCluster
+        && other.cluster != chosen.cluster
+        && first.is_some_and(|first| (first.started_at()..chosen.started_at()).contains(&other.started_at()))
+        && settled_until < Some(other.started_at())
+}
+
+impl Doubt {
+    /// The backups that replace `run` if the user wants the backup of this doubt. Each other PVC gets its backup of the
+    /// same run, or else its next lost data, or else keeps its backup.
+    #[must_use]
+    pub fn alternative(&self, histories: &[&PvcHistory], run: &Run) -> Run {
+        let mut alternative = run.clone();
+        for history in histories {
+            let lost = run.get(&history.pvc).map(|chosen| losses(history, chosen));
+            let next_lost = lost.into_iter().flatten().map(|(_, entry)| entry).find(|entry| {
+                matches!(self.kind, DoubtKind::Loss(_)) && entry.started_at() >= self.backup.started_at()
+            });
+
+            if let Some(entry) = in_run(history, &self.backup, &Request::default()).or(next_lost) {
+                alternative.insert(history.pvc.clone(), entry.clone());
+            }
+        }
+        alternative
+    }
+}
+
+/// The best copy of the PVC's backup in the run of `other`. It is available, unless `other` is not either.
+fn in_run<'a>(history: &'a PvcHistory, other: &Entry, request: &Request<'_>) -> Option<&'a Entry> {
+    let copies = history.entries.iter().filter(|entry| {
+        entry.run == other.run
+            && is_requested(entry, request)
+            && (entry.state == State::Available || other.state != State::Available)
+    });
+    copies.min_by(|a, b| a.rank().cmp(&b.rank()))
+}
