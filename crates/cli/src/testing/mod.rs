@@ -7,6 +7,7 @@ pub mod terminal;
 mod accidents;
 mod attributes;
 mod auto_protect;
+pub mod browsing;
 mod closer_matches;
 mod coverage;
 mod history;

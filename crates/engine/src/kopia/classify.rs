@@ -55,7 +55,7 @@ const WRITING: [&str; 3] = [
 /// Messages that indicate an unreadable backup source.
 const SOURCE: [&str; 2] = ["unable to get local filesystem entry", "unsupported source"];
 
-/// Messages that indicate corrupt, truncated or missing repository data.
+/// Messages that kopia prints for corrupt, truncated or missing repository data. Only [`is_damage`] rules out other causes.
 pub(super) const DAMAGE: [&str; 7] = [
     ": invalid length",
     // From the cache, which downloads a pack with metadata as a whole.
@@ -71,7 +71,27 @@ pub(super) fn contains_any(text: &str, patterns: &[&str]) -> bool {
     patterns.iter().any(|pattern| text.contains(pattern))
 }
 
+/// Whether kopia has read more bytes than it asked for. Stored data cannot cause that: after a lost connection, kopia
+/// appends the repeated read to the part that it already has.
+pub(super) fn has_overlong_read(error: &str) -> bool {
+    let lengths = |text: &str| -> Option<(u64, u64)> {
+        let (read, rest) = text.split_once(", expected ")?;
+        let expected = rest.split(|c: char| !c.is_ascii_digit()).next()?;
+        read.parse().ok().zip(expected.parse().ok())
+    };
+    let mut reads = error.split("invalid length ").skip(1).filter_map(lengths);
+    reads.any(|(read, expected)| read > expected)
+}
+
+/// Whether the error shows that repository data is corrupt, truncated or missing.
+pub(super) fn is_damage(error: &str) -> bool {
+    contains_any(error, &DAMAGE) && !has_overlong_read(error)
+}
+
 pub(super) fn class(phase: CommandPhase, stderr: &str) -> ErrorClass {
+    if has_overlong_read(stderr) {
+        return ErrorClass::Unreachable;
+    }
     if reports_damaged_metadata(stderr) {
         return ErrorClass::Damaged;
     }
@@ -283,6 +303,16 @@ mod tests {
             assert_eq!(class(CommandPhase::Connecting, stderr), connecting);
             assert_eq!(class(CommandPhase::Working, stderr), working);
             assert_eq!(class(CommandPhase::BackingUp, stderr), working);
+        }
+    }
+
+    #[test]
+    fn read_that_is_too_long_is_an_outage_and_one_that_is_too_short_is_damage() {
+        for (length, expected) in [(100, ErrorClass::Unreachable), (8, ErrorClass::Damaged)] {
+            let stderr = format!(
+                "unable to load manifest contents: invalid length {length}, expected 35: invalid blob offset or length"
+            );
+            assert_eq!(class(CommandPhase::Working, &stderr), expected);
         }
     }
 

@@ -411,7 +411,7 @@ impl Connection {
 
         if let Err(unreachable) = self.check_reachable() {
             unreachable
-        } else if classify::contains_any(&chain, &classify::DAMAGE) {
+        } else if classify::is_damage(&chain) {
             EngineError::damaged(error.why())
         } else {
             error

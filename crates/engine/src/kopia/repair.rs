@@ -5,7 +5,7 @@
 //! snapshot needs it. A new upload has the same ID, so it also repairs the older snapshots.
 
 use super::Connection;
-use super::classify::{self, CommandPhase, DAMAGE};
+use super::classify::{self, CommandPhase};
 use super::command::{Access, Call, FULL_STDERR_LIMIT};
 use crate::{EngineError, RepairScope};
 use std::collections::BTreeSet;
@@ -71,7 +71,7 @@ fn damaged_content(line: &str) -> Option<&str> {
     let (id, problem) = line.strip_prefix("content ")?.split_once(' ')?;
     let is_damage = problem.starts_with("depends on missing blob ")
         || problem.starts_with("out of bounds of its pack blob ")
-        || classify::contains_any(problem, &DAMAGE);
+        || classify::is_damage(problem);
     (is_damage && !id.starts_with('m')).then_some(id)
 }
 
@@ -91,6 +91,14 @@ mod tests {
             (
                 "content 1a is invalid: error getting cached content: connection reset",
                 None,
+            ),
+            (
+                "content 1a is invalid: error getting cached content: invalid length 50, expected 35",
+                None,
+            ),
+            (
+                "content 1a is invalid: error getting cached content: invalid length 8, expected 35",
+                Some("1a"),
             ),
             ("content m1 depends on missing blob q1", None),
         ] {

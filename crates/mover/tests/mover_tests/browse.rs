@@ -1,5 +1,6 @@
 //! Tests a browse session of the mover binary through its socket.
 
+use crate::bucket::Bucket;
 use crate::support::{Fixture, source};
 use holdfast_protocol::browse::{Request, Response, Session, Wanted, digest, receive, send};
 use holdfast_protocol::restore::SnapshotQuery;
@@ -7,7 +8,7 @@ use holdfast_protocol::work::{EngineKind, Operation, short_id};
 use std::fs;
 use std::io::{BufRead as _, BufReader, Read as _};
 use std::net::TcpStream;
-use std::process::{Child, ChildStdout, Stdio};
+use std::process::{Child, ChildStdout, Command, Stdio};
 
 /// A running session.
 struct Mover {
@@ -18,7 +19,10 @@ struct Mover {
 
 impl Mover {
     fn start(fixture: &Fixture, session: Operation) -> Self {
-        let mut command = fixture.command(&fixture.spec(session));
+        Self::spawn(fixture.command(&fixture.spec(session)))
+    }
+
+    fn spawn(mut command: Command) -> Self {
         let mut process = command.stdout(Stdio::piped()).spawn().unwrap();
 
         let mut log = BufReader::new(process.stdout.take().unwrap());
@@ -230,4 +234,33 @@ fn restic_session_serves_only_its_source_to_the_token_holder() {
 #[ignore = "slow, needs kopia"]
 fn kopia_session_serves_only_its_source_to_the_token_holder() {
     serves_only_its_source_to_the_token_holder(EngineKind::Kopia);
+}
+
+/// The plugin replaces a session that answers `Open` with an error, so no cache may hide that its keys were revoked.
+fn session_with_revoked_keys_cannot_be_opened(engine: EngineKind) {
+    let bucket = Bucket::new(engine);
+    let items = vec![bucket.fixture.item("first")];
+    bucket.run(Operation::Backup { items });
+    let mover = Mover::spawn(bucket.command(bucket.fixture.spec(session(3600))));
+    let open = || {
+        let mut stream = BufReader::new(TcpStream::connect(&mover.address).unwrap());
+        let token = "token".to_owned();
+        ask(&mut stream, &[], &Request::Open { token })
+    };
+    assert_eq!(open(), "");
+
+    bucket.refuse_requests("InvalidAccessKeyId");
+    let answer = open();
+    assert!(answer.starts_with("error: "), "{answer}");
+}
+
+#[test]
+fn restic_session_with_revoked_keys_cannot_be_opened() {
+    session_with_revoked_keys_cannot_be_opened(EngineKind::Restic);
+}
+
+#[test]
+#[ignore = "slow, needs kopia"]
+fn kopia_session_with_revoked_keys_cannot_be_opened() {
+    session_with_revoked_keys_cannot_be_opened(EngineKind::Kopia);
 }

@@ -20,6 +20,18 @@ impl fmt::Display for Disconnected {
 
 impl std::error::Error for Disconnected {}
 
+/// The error that a session has reported.
+#[derive(Debug)]
+pub struct SessionError(String);
+
+impl fmt::Display for SessionError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl std::error::Error for SessionError {}
+
 /// The error if a path is not in a backup. Holds the newest backup that has it.
 #[derive(Debug)]
 pub struct Missing(pub Option<Backup>);
@@ -219,7 +231,7 @@ impl Client {
         )?;
 
         if let Response::Error(message) = &response {
-            bail!("{}", printable(message));
+            bail!(SessionError(printable(message)));
         }
         if let Response::Missing(newest) = response {
             return Err(Missing(newest).into());

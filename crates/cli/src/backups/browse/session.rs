@@ -17,7 +17,7 @@ use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt as _;
 use kube::api::PostParams;
 
-use super::protocol::{Client, Disconnected};
+use super::protocol::{Client, Disconnected, SessionError};
 use crate::backups::runs::{self, Run as _};
 use crate::backups::selection::SelectedBackup;
 use crate::client::clock;
@@ -168,9 +168,13 @@ impl<'a> Sessions<'a> {
                 && self.is_reusable(&existing)
                 && existing.spec.source == new.spec.source
                 && existing.spec.repository == new.spec.repository
-                && let Some(client) = self.wait(&existing).await?
             {
-                return Ok(client);
+                match self.wait(&existing).await {
+                    Ok(Some(client)) => return Ok(client),
+                    Err(error) if !error.is::<SessionError>() => return Err(error),
+                    // Only a new session has the current credentials, so only its error is reported.
+                    Ok(None) | Err(_) => {}
+                }
             }
         }
 
@@ -215,7 +219,7 @@ impl<'a> Sessions<'a> {
 
             (self.report)(runs::message(&restore));
             let dialed = self.dial(&restore).await;
-            if dialed.is_err()
+            if dialed.as_ref().is_err_and(|error| !error.is::<SessionError>())
                 && let Some(central) = central_namespace(&restore)
             {
                 self.discard(&name).await;
@@ -239,7 +243,8 @@ impl<'a> Sessions<'a> {
         let _ = objects::delete::<Restore>(self.connection, name).await;
     }
 
-    /// Connects to the session's pod. Returns `None` unless the pod is listening.
+    /// Connects to the session's pod. Returns `None` unless the pod is listening. Deletes a session that cannot read
+    /// the repository, because its pod keeps the credentials with which it started.
     async fn dial(&self, restore: &Restore) -> Result<Option<Client>> {
         let namespace = central_namespace(restore).or(Some(self.connection.namespace.as_str()));
         let pod = pods::newest_pod(self.connection, namespace, &[restore.uid().unwrap_or_default()]).await?;
@@ -248,6 +253,8 @@ impl<'a> Sessions<'a> {
         };
 
         let pods = scoped::<Pod>(self.connection, namespace);
+        #[cfg(test)]
+        let pods = crate::testing::browsing::Pods(pods);
         let mut forwarder = match pods.portforward(&name, &[PORT]).await {
             Ok(forwarder) => forwarder,
             Err(error) if RequestInfo::forbidden(&error) => {
@@ -265,6 +272,10 @@ impl<'a> Sessions<'a> {
             .context("the port-forward has no stream")?;
         match Client::open(stream, &self.token(&restore.name_any())).await {
             Err(error) if error.is::<Disconnected>() => Ok(None),
+            Err(error) if error.is::<SessionError>() => {
+                self.discard(&restore.name_any()).await;
+                Err(error)
+            }
             opened => opened.map(Some),
         }
     }

@@ -7,6 +7,7 @@ use super::direct::check_outage;
 use super::through_kopia::ThroughKopia;
 use crate::files::{CONTEXT, failed};
 use crate::kopia::Connection;
+use crate::kopia::classify::has_overlong_read;
 use crate::kopia::command::{Access, Call};
 use crate::source::{PackRange, UnreadablePacks};
 use crate::{EngineError, ErrorClass};
@@ -311,7 +312,7 @@ impl<'a> ChunkReader<'a> {
                 .map_err(|error| self.connection.explain_read_error(error))
         };
         match show() {
-            Err(error) if error.class() == ErrorClass::Damaged => show(),
+            Err(error) if error.class() == ErrorClass::Damaged || has_overlong_read(error.why()) => show(),
             result => result,
         }
     }

@@ -4,14 +4,18 @@
 mod servers;
 
 use crate::conformance::{self, Fixture, InDirectory, PASSWORD, back_up, password};
+use crate::repository_ext::RepositoryExt as _;
 use holdfast_engine::kopia::{BlobTimes, Replica};
-use holdfast_engine::{Engine, EngineError, ErrorClass, Location, Password, Repository};
+use holdfast_engine::outage::Timeouts;
+use holdfast_engine::{
+    Engine, EngineError, ErrorClass, Location, Password, ProgressCounter, Repository, RestoreOptions,
+};
 use holdfast_protocol::backend::BackendAccess;
 use servers::Server;
 use std::io::{self, Read as _};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::{fs, thread};
 
 /// Maps the directories of the conformance suite to locations on a server.
@@ -168,8 +172,9 @@ fn sftp_server_need_not_report_its_capacity() {
     conforms(&mut servers::rclone_sftp());
 }
 
-/// Relays connections to a local `port`, and closes the first one that has downloaded 1 MiB. Returns its own port.
-fn relay_with_one_drop(port: u16, has_dropped: Arc<AtomicBool>) -> u16 {
+/// Relays connections to a local `port`, and returns its own port. It counts the connections that have downloaded 1 MiB in
+/// `large`, and closes those whose number is `dropped` at that point.
+fn dropping_relay(port: u16, dropped: &'static [usize], large: Arc<AtomicUsize>) -> u16 {
     const LIMIT: u64 = 1 << 20;
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let own_port = listener.local_addr().unwrap().port();
@@ -183,10 +188,10 @@ fn relay_with_one_drop(port: u16, has_dropped: Arc<AtomicBool>) -> u16 {
                 to.shutdown(Shutdown::Both)
             });
 
-            let has_dropped = Arc::clone(&has_dropped);
+            let large = Arc::clone(&large);
             thread::spawn(move || {
                 let copied = io::copy(&mut (&server).take(LIMIT), &mut &client)?;
-                if copied == LIMIT && has_dropped.swap(true, SeqCst) {
+                if copied == LIMIT && !dropped.contains(&(large.fetch_add(1, SeqCst) + 1)) {
                     io::copy(&mut &server, &mut &client)?;
                 }
                 client.shutdown(Shutdown::Both)
@@ -196,16 +201,15 @@ fn relay_with_one_drop(port: u16, has_dropped: Arc<AtomicBool>) -> u16 {
     own_port
 }
 
-#[test]
-#[ignore = "needs kopia, storage-servers"]
-fn dropped_sftp_connection_is_not_damage() {
+/// Backs up a file `noise` of 2 MiB to SFTP through a [`dropping_relay`], and asserts that `read` meets every drop.
+fn with_dropped_connections(dropped: &'static [usize], read: impl FnOnce(&Fixture, &dyn Repository)) {
     let server = servers::sftp();
-    let has_dropped = Arc::new(AtomicBool::new(false));
+    let large = Arc::new(AtomicUsize::new(0));
     let mut access = (server.access)("main");
     let BackendAccess::Sftp { port, .. } = &mut access else {
         panic!("not an SFTP server");
     };
-    let relay = relay_with_one_drop(*port, Arc::clone(&has_dropped));
+    let relay = dropping_relay(*port, dropped, Arc::clone(&large));
     let mut keys = server.keys.clone();
     for (_, value) in &mut keys {
         *value = value.replace(&format!("]:{port} "), &format!("]:{relay} "));
@@ -223,11 +227,48 @@ fn dropped_sftp_connection_is_not_damage() {
         .kopia
         .initialize(&server.load(&access, &keys), &password())
         .unwrap();
-    let taken = back_up(&fixture, repository.as_mut(), &["one"]);
-    assert!(!has_dropped.load(SeqCst));
+    back_up(&fixture, repository.as_mut(), &["one"]);
+    assert_eq!(large.load(SeqCst), 0);
 
-    assert_eq!(repository.verify(&taken, 100).unwrap(), []);
-    assert!(has_dropped.load(SeqCst));
+    read(&fixture, repository.as_ref());
+    assert!(dropped.iter().all(|number| *number <= large.load(SeqCst)));
+}
+
+#[test]
+#[ignore = "needs kopia, storage-servers"]
+fn dropped_sftp_connection_is_not_damage() {
+    with_dropped_connections(&[1], |_, repository| {
+        let snapshots = repository.list().unwrap().snapshots;
+        assert_eq!(repository.verify(&snapshots, 100).unwrap(), []);
+    });
+}
+
+/// Runs in a child process, because the other tests must not wait for outages.
+#[test]
+#[ignore = "needs kopia, storage-servers"]
+fn restore_outlasts_dropped_sftp_connections() {
+    const CHILD: &str = "HOLDFAST_TEST_WAITS_FOR_OUTAGES";
+    if std::env::var_os(CHILD).is_none() {
+        return crate::s3::run_in_child(&[(CHILD, "true"), ("PATH", &std::env::var("PATH").unwrap())]);
+    }
+    Timeouts::DEFAULT.install();
+
+    with_dropped_connections(&[1, 3, 5], |fixture, repository| {
+        let id = &repository.list().unwrap().snapshots[0].id;
+        let target = fixture.repository().with_extension("restored");
+        repository
+            .restore(
+                id,
+                &target,
+                &RestoreOptions::default(),
+                &ProgressCounter::default(),
+            )
+            .unwrap();
+
+        let [original, restored] =
+            [fixture.source(), target].map(|root| fs::read(root.join("noise")).unwrap());
+        assert!(restored == original);
+    });
 }
 
 macro_rules! backends {

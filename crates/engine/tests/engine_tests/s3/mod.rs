@@ -67,7 +67,7 @@ fn with_tls(inner: SocketAddr) -> (SocketAddr, String) {
 }
 
 /// Runs the current test again in a process that has only these environment variables.
-fn run_in_child(variables: &[(&str, &str)]) {
+pub fn run_in_child(variables: &[(&str, &str)]) {
     let child = std::process::Command::new(std::env::current_exe().unwrap())
         .args(["--include-ignored", "--nocapture", "--exact"])
         // The test harness names the thread after the test.
