@@ -522,10 +522,11 @@ pub struct AdoptionStatus {
     pub repositories: Vec<String>,
     /// Time a backup was last adopted.
     pub last_adopted_at: Option<Timestamp>,
-    /// Each identity and repository for which the initial scan has been requested or was not needed.
+    /// Each identity and repository for which the initial scan has been requested.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub initial_scan_targets: Vec<String>,
-    /// Snapshots not adopted because retention would immediately prune the object and keep the data.
+    /// Backups not adopted because retention would prune them at once, which needs a recycle bin and the deletion
+    /// policy Delete.
     pub skipped_by_retention: Option<i64>,
 }
 

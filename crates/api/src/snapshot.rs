@@ -131,6 +131,8 @@ pub struct SnapshotStatus {
     pub source: Option<Box<crate::restore::RecordedSource>>,
     /// What the repository records about a discovered or adopted backup.
     pub discovered: Option<Discovered>,
+    /// Why no retention rule will ever remove the backup. Unset while a policy manages it, or has yet to adopt it.
+    pub unmanaged: Option<UnmanagedCause>,
     /// Which data the backup holds, as JSON: the UIDs of the source PVC and its PersistentVolume, the lineage
     /// (where the data began), the data that was given up, the name of the policy, and a digest of its `files`.
     /// Unset if another tool took the backup.
@@ -192,6 +194,44 @@ pub enum SnapshotPhase {
     Unknown,
 }
 
+/// Why no retention rule will ever remove a backup.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+pub enum UnmanagedCause {
+    /// No repository object can delete the backup.
+    RepositoryGone,
+    /// A cluster that this one does not replace took the backup.
+    OtherCluster,
+    /// Another tool took the backup.
+    OtherTool,
+    /// Another namespace, or a machine outside the cluster, took the backup.
+    OtherNamespace,
+    /// A user has accepted that the backup's PVC is gone.
+    PvcRetired,
+    /// No policy writes the backup's identity to its repository.
+    NoPolicy,
+    /// A policy writes the backup's identity, but does not adopt the backup.
+    NotAdopted,
+    /// A value from a newer release. The operator takes no action.
+    #[serde(other)]
+    #[schemars(skip)]
+    Unknown,
+}
+
+impl UnmanagedCause {
+    /// Whether an approver may unpin or purge such a backup by naming it.
+    #[must_use]
+    pub fn allows_purge(self) -> bool {
+        self.is_own() || matches!(self, Self::OtherTool | Self::OtherNamespace)
+    }
+
+    /// Whether Holdfast took the backup for this namespace and can delete it. Only such backups are purged by the name of
+    /// their policy or PVC.
+    #[must_use]
+    pub fn is_own(self) -> bool {
+        matches!(self, Self::PvcRetired | Self::NoPolicy | Self::NotAdopted)
+    }
+}
+
 /// A backup as stored in the repository.
 #[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -224,9 +264,11 @@ pub struct Discovered {
     /// The settings in `protection` include a schedule.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub scheduled: bool,
-    /// The backup was pinned in the repository when it was found.
+    /// The backup's earlier Snapshot had a deletion policy that keeps the data, or that policy is unknown.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub pinned: bool,
+    pub retained: bool,
+    /// UID of the policy that has the backup's identity, and did not adopt it.
+    pub declined_by: Option<String>,
 }
 
 /// Start and end of a backup or restore.

@@ -21,6 +21,7 @@ pub mod stopped;
 mod store;
 #[cfg(test)]
 mod tests;
+pub mod unmanaged;
 pub mod views;
 
 use holdfast_api::shared::LabelSelector;

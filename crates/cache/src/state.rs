@@ -8,6 +8,7 @@ mod policies;
 mod queues;
 mod repositories;
 mod snapshots;
+mod unmanaged;
 
 use crate::health::PvcState;
 use crate::keys::{ObjectKey, QueueKey, RepositoryKey, TargetKey};
@@ -232,6 +233,8 @@ pub struct State {
     populators: BTreeMap<ObjectKey, ObjectKey>,
     /// The policies that list each PVC by name.
     policies_by_pvc: HashMap<ObjectKey, BTreeSet<ObjectKey>>,
+    /// The policies that use or request each username and hostname.
+    policies_by_identity: HashMap<unmanaged::UserAndHost, BTreeSet<ObjectKey>>,
     pub(super) jobs: HashMap<ObjectKey, Arc<JobView>>,
     pub(super) jobs_by_owner: HashMap<String, BTreeSet<ObjectKey>>,
     pub(super) unfinished_jobs: BTreeSet<ObjectKey>,
@@ -503,6 +506,7 @@ impl State {
                 if let Some(old) = self.policies.remove(key) {
                     self.unlink_policy(key, &old);
                     self.sources_changed(&old, dirty);
+                    self.requeue_backups_of(&old, dirty);
                     self.selection.remove_policy(key);
                     self.policy_changed(key, dirty);
                 }

@@ -16,7 +16,7 @@ use holdfast_api::shared::{
 };
 use holdfast_api::snapshot::{
     DeletionStatus, Interrupted, JobStatus, PinStatus, RecordedSnapshot, Resolved, RunFailure, Snapshot,
-    SnapshotPhase, Stats, Timing,
+    SnapshotPhase, Stats, Timing, UnmanagedCause,
 };
 use holdfast_api::source_options;
 use holdfast_api::{SnapshotSchedule, names};
@@ -79,6 +79,9 @@ pub struct SnapshotStatusView {
     /// What the repository records about a discovered or adopted snapshot.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub discovered: Option<Box<DiscoveredView>>,
+    /// Why no retention rule will ever remove the backup.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unmanaged: Option<UnmanagedCause>,
     /// Which data the backup holds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub provenance: Option<String>,
@@ -121,6 +124,8 @@ pub struct DiscoveredView {
     pub other_cluster: Option<String>,
     pub inconsistent: bool,
     pub scheduled: bool,
+    pub retained: bool,
+    pub declined_by: Option<String>,
 }
 
 /// The fields of a SnapshotSchedule that affect the deletion of its Snapshots.
@@ -301,6 +306,12 @@ impl SnapshotView {
     #[must_use]
     pub fn discovered(&self) -> Option<&DiscoveredView> {
         self.status.as_ref()?.discovered.as_deref()
+    }
+
+    /// The value of `status.unmanaged`.
+    #[must_use]
+    pub fn unmanaged(&self) -> Option<UnmanagedCause> {
+        self.status.as_ref()?.unmanaged
     }
 
     /// Whether the Snapshot has the finalizer that keeps it until its `afterSnapshot` hooks have run.

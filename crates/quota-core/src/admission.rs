@@ -350,14 +350,9 @@ impl Decision {
     }
 
     /// Whether the request is rejected because a limit is reached.
-    pub(crate) fn exceeds_quota(&self) -> bool {
-        matches!(
-            self,
-            Self::Reject {
-                reason: RejectReason::ExceededQuota,
-                ..
-            }
-        )
+    #[must_use]
+    pub fn exceeds_quota(&self) -> bool {
+        matches!(self, Self::Reject { reason, .. } if reason.reason() == holdfast_core::reasons::Reason::QuotaExceeded)
     }
 
     /// The value of the `reason` label in the admission metric.

@@ -87,8 +87,6 @@ impl Published {
             "binnedCount": all.binned_count(),
             "safety": all.safety_backups().bytes,
             "safetyCount": all.safety_backups().count,
-            "unmanaged": all.unmanaged().bytes,
-            "unmanagedCount": all.unmanaged().count,
             "estimated": all.estimated(),
             "pendingPurge": all.pending_purge(),
             "unreported": all.unreported(),

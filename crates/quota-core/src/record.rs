@@ -464,6 +464,13 @@ impl Record {
         self.state == State::Retained && self.is_snapshot() && !self.is_binned()
     }
 
+    /// The unique ID of the repository, if the record charges one of Holdfast's own snapshots.
+    #[must_use]
+    pub fn repository(&self) -> Option<&str> {
+        let id = self.location()?.base_uri.strip_prefix("repository://")?;
+        self.is_snapshot().then_some(id)
+    }
+
     /// Whether the record charges one of Holdfast's own snapshots. Its `backups` are then Snapshot objects.
     #[must_use]
     pub fn is_snapshot(&self) -> bool {

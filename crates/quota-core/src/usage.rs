@@ -53,8 +53,6 @@ pub struct Usage {
     binned_count: i64,
     safety: i128,
     safety_count: i64,
-    unmanaged: i128,
-    unmanaged_count: i64,
     count: i64,
     in_flight: i64,
     unreported: i64,
@@ -141,10 +139,6 @@ impl Usage {
                 self.binned_count += sign;
             }
         }
-        if record.is_unmanaged() {
-            self.unmanaged += bytes;
-            self.unmanaged_count += sign;
-        }
         if record.reason == Reason::SafetyBackup {
             self.safety += bytes;
             self.safety_count += sign;
@@ -216,14 +210,6 @@ impl Usage {
         }
     }
 
-    /// The bytes and the number of the snapshots that no policy manages.
-    pub(super) fn unmanaged(&self) -> Totals {
-        Totals {
-            bytes: saturate(self.unmanaged),
-            count: self.unmanaged_count.max(0),
-        }
-    }
-
     /// Bytes whose deletion was requested but is not confirmed.
     #[must_use]
     pub fn pending_purge(&self) -> i64 {
@@ -280,8 +266,6 @@ impl Usage {
             binned_count: self.binned_count + other.binned_count,
             safety: self.safety + other.safety,
             safety_count: self.safety_count + other.safety_count,
-            unmanaged: self.unmanaged + other.unmanaged,
-            unmanaged_count: self.unmanaged_count + other.unmanaged_count,
             count: self.count + other.count,
             in_flight: self.in_flight + other.in_flight,
             unreported: self.unreported + other.unreported,

@@ -49,6 +49,9 @@ pub trait SnapshotQuota: Send + Sync {
         storage: Option<&str>,
     ) -> BTreeMap<String, Timestamp>;
 
+    /// The unique IDs of the repositories in which the namespace is charged for backups that no policy manages.
+    fn repositories_with_unmanaged(&self, namespace: &str) -> BTreeSet<String>;
+
     /// Whether the namespace has a backup limit or shares an ancestor's; `None` until the cache has synced.
     fn is_limited(&self, namespace: &str) -> Option<bool>;
 

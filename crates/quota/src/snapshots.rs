@@ -316,6 +316,17 @@ impl SnapshotQuota for QuotaContext {
             .read(|ledger| snapshots::measurement::estimated_since(ledger, repository, storage))
     }
 
+    fn repositories_with_unmanaged(&self, namespace: &str) -> BTreeSet<String> {
+        self.ledger.read(|ledger| {
+            let unmanaged = ledger
+                .of_namespace(namespace)
+                .filter(|record| record.is_unmanaged());
+            unmanaged
+                .filter_map(|record| Some(record.repository()?.to_owned()))
+                .collect()
+        })
+    }
+
     fn is_limited(&self, namespace: &str) -> Option<bool> {
         self.cache
             .is_synced(&Kind::Quota)

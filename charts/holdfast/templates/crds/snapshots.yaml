@@ -323,6 +323,10 @@ spec:
                 description: What the repository records about a discovered or adopted backup.
                 nullable: true
                 properties:
+                  declinedBy:
+                    description: UID of the policy that has the backup's identity, and did not adopt it.
+                    nullable: true
+                    type: string
                   inconsistent:
                     description: A pod restarted between the hooks, so the backup is restored only by name.
                     type: boolean
@@ -330,15 +334,17 @@ spec:
                     description: ID of the cluster that took the backup, unless that is this cluster.
                     nullable: true
                     type: string
-                  pinned:
-                    description: The backup was pinned in the repository when it was found.
-                    type: boolean
                   protection:
                     description: >-
                       Settings of the policy that took the backup, as JSON. Only the newest backups
                       of a source show them.
                     nullable: true
                     type: string
+                  retained:
+                    description: >-
+                      The backup's earlier Snapshot had a deletion policy that keeps the data, or that
+                      policy is unknown.
+                    type: boolean
                   scheduled:
                     description: The settings in `protection` include a schedule.
                     type: boolean
@@ -1108,6 +1114,20 @@ spec:
                     nullable: true
                     type: string
                 type: object
+              unmanaged:
+                description: >-
+                  Why no retention rule will ever remove the backup. Unset while a policy manages it,
+                  or has yet to adopt it.
+                enum:
+                - RepositoryGone
+                - OtherCluster
+                - OtherTool
+                - OtherNamespace
+                - PvcRetired
+                - NoPolicy
+                - NotAdopted
+                nullable: true
+                type: string
             type: object
         required:
         - spec

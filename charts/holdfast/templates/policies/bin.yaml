@@ -61,10 +61,15 @@ spec:
   matchConditions:
     - name: not-the-operator
       expression: request.userInfo.username != '{{ include "holdfast.operatorUser" . }}'
-    - name: sets-delete-now
+    # No policy owns a discovered backup, so removing Holdfast's pin from it is part of purging it.
+    - name: sets-delete-now-or-unpins
       expression: >-
-        object.metadata.?annotations[?'kopiur.home-operations.com/delete-now'].hasValue()
-        && (oldObject == null || !oldObject.metadata.?annotations[?'kopiur.home-operations.com/delete-now'].hasValue())
+        (object.metadata.?annotations[?'kopiur.home-operations.com/delete-now'].hasValue()
+        && (oldObject == null || !oldObject.metadata.?annotations[?'kopiur.home-operations.com/delete-now'].hasValue()))
+        || (oldObject != null && request.resource.resource == 'snapshots'
+        && dyn(oldObject).?status.?origin.orValue('') == 'discovered'
+        && dyn(oldObject).?status.?pin.?setByOperator.orValue(false)
+        && dyn(oldObject).?spec.?pin.orValue(false) && !dyn(object).?spec.?pin.orValue(false))
   variables:
     - name: repository
       expression: >-
@@ -84,7 +89,8 @@ spec:
       message: deleting backup data at once needs the verb acknowledge on its repository
       messageExpression: >-
         request.userInfo.username + ' may not set the annotation kopiur.home-operations.com/delete-now on this '
-        + request.kind.kind + ': it deletes backup data at once, so it needs the verb acknowledge on the repository'
+        + request.kind.kind + ' or, if it is discovered, unpin it: deleting backup data at once needs the verb'
+        + ' acknowledge on the repository'
         + ' that the object records. Ask a user with the ClusterRole holdfast-approver.'
 {{ include "holdfast.binding" (list . "holdfast-delete-now") }}
 {{- end }}

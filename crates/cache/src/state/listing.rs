@@ -62,8 +62,7 @@ impl State {
     /// A namespace was created, or its labels may allow other ClusterRepositories.
     pub(super) fn access_changed(&mut self, namespace: &str, dirty: &mut BTreeSet<Dirty>) {
         dirty.insert(Dirty::Namespace(namespace.to_owned()));
-        let snapshots = self.snapshots.candidates(&Term::Namespace(namespace));
-        dirty.extend(snapshots.map(|(key, _)| Dirty::Snapshot(key.clone())));
+        self.requeue_snapshots(&Term::Namespace(namespace), dirty);
 
         for repository in self.usable_repositories(namespace) {
             // The status has no room to say whether this namespace has backups.
@@ -86,6 +85,9 @@ impl State {
         let Some(unique_id) = view.recorded_unique_id() else {
             return;
         };
+
+        // A discovered Snapshot in another namespace may now be the backup's only one.
+        self.requeue_snapshots(&Term::SnapshotId(id), dirty);
 
         let queue = QueueKey::Physical(unique_id.to_owned());
         let was_reported = !view.is_discovered() && self.queue_of_snapshot(view) == queue;

@@ -1,9 +1,11 @@
 //! Stores policies, schedules and the PVCs that they select, and requeues the objects that depend on them.
 
+use super::unmanaged::identities;
 use super::{State, link, unlink};
 use crate::health::PvcState;
+use crate::history::resolved;
 use crate::keys::{self, ObjectKey, QueueKey};
-use crate::{Dirty, selection};
+use crate::{Dirty, Term, selection};
 use holdfast_api::{SnapshotPolicy, SnapshotSchedule};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -33,6 +35,17 @@ impl State {
         }
         for repository in keys::repositories(&new) {
             link(&mut self.policies_by_repository, repository, key.clone());
+        }
+
+        for identity in identities(&new) {
+            link(&mut self.policies_by_identity, identity, key.clone());
+        }
+        let is_replaced =
+            |old: &SnapshotPolicy| old.metadata.uid != new.metadata.uid || resolved(old).ne(resolved(&new));
+        if is_edited || old.as_deref().is_some_and(is_replaced) {
+            for version in old.iter().chain([&new]) {
+                self.requeue_backups_of(version, dirty);
+            }
         }
 
         dirty.insert(Dirty::Policy(key.clone()));
@@ -74,11 +87,17 @@ impl State {
         let is_edited =
             old.as_deref().map(PvcState::without_clocks) != state.as_deref().map(PvcState::without_clocks);
         let mut has_changed = is_edited || self.selection.has_pvc(key) != labels.is_some() || had_volume;
+        let mut affects_backups = old.is_some() != state.is_some();
         self.pvcs.extend(state.map(|state| (key.clone(), state)));
 
         for policy in self.selection.set_pvc(key, labels) {
             self.policy_changed(&policy, dirty);
             has_changed = true;
+            affects_backups = true;
+        }
+
+        if affects_backups {
+            self.requeue_snapshots(&Term::Pvc(&key.namespace, &key.name), dirty);
         }
 
         if has_changed {
@@ -92,6 +111,9 @@ impl State {
         }
         for repository in keys::repositories(old) {
             unlink(&mut self.policies_by_repository, &repository, key);
+        }
+        for identity in identities(old) {
+            unlink(&mut self.policies_by_identity, &identity, key);
         }
     }
 

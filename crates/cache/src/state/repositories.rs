@@ -41,6 +41,7 @@ impl State {
         dirty.insert(Dirty::Health(key.clone()));
         self.listings_changed(key, old, dirty);
         self.storage_changed(old, new, dirty);
+        self.acceptances_changed(old, new, dirty);
 
         let old_id = old.and_then(RepositoryView::unique_id);
         let old_queue = match old_id {
@@ -77,8 +78,7 @@ impl State {
     ) {
         if old.map(seen_by_snapshots) != new.map(seen_by_snapshots) {
             for id in old.into_iter().chain(new).filter_map(RepositoryView::unique_id) {
-                let snapshots = self.snapshots.candidates(&Term::UniqueId(Some(id)));
-                dirty.extend(snapshots.map(|(key, _)| Dirty::Snapshot(key.clone())));
+                self.requeue_snapshots(&Term::UniqueId(Some(id)), dirty);
             }
         }
     }
@@ -138,7 +138,7 @@ fn seen_by_policies(view: &RepositoryView) -> impl PartialEq + use<> {
     )
 }
 
-/// The fields of a repository that determine which backups it can read and write.
+/// The fields of a repository that determine which backups it can read and write, and which a policy can adopt.
 fn seen_by_snapshots(view: &RepositoryView) -> impl PartialEq + use<> {
     (
         view.status.unique_id.clone(),
@@ -146,6 +146,8 @@ fn seen_by_snapshots(view: &RepositoryView) -> impl PartialEq + use<> {
         view.has_lost_storage(),
         view.is_read_only(),
         view.allowed.clone(),
+        view.replaced_clusters(),
+        view.spec.catalog.as_ref().and_then(|catalog| catalog.adoption),
     )
 }
 

@@ -20,3 +20,4 @@ pub mod selected_policy;
 pub mod selection;
 pub mod snapshots;
 pub mod stored_size;
+pub mod unmanaged;

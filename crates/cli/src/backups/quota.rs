@@ -1,9 +1,12 @@
 //! Reads backup limits and their published usage from ResourceQuotas.
 
 use anyhow::Result;
-use holdfast_api::names;
+use holdfast_api::shared::timetable;
+use holdfast_api::{SnapshotPolicy, SnapshotSchedule, names};
+use holdfast_cache::retention::keep;
 use holdfast_quota_core::amount;
 use holdfast_quota_core::snapshots::LimitUsage;
+use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::ResourceQuota;
 use kube::ResourceExt as _;
 use serde::Serialize;
@@ -118,6 +121,39 @@ impl Limit {
                 .is_some_and(|usage| usage.checked().saturating_add(added) > self.hard)
     }
 
+    /// A warning if this is a count limit below the number of backups that the policies will keep. Each of the namespace's
+    /// `policies` comes with the number of its PVCs and with its schedules.
+    pub fn retention_warning<'a>(
+        &self,
+        policies: impl IntoIterator<Item = (&'a SnapshotPolicy, usize, Vec<&'a SnapshotSchedule>)>,
+    ) -> Option<String> {
+        if self.resource != names::QUOTA_COUNT {
+            return None;
+        }
+
+        let mut total = Some(0_i64);
+        for (policy, pvcs, schedules) in policies.into_iter().filter(|(_, pvcs, _)| *pvcs > 0) {
+            let histories = i64::try_from(pvcs * policy.spec.repository_refs().count()).ok()?;
+            let interval = schedules.into_iter().filter_map(shortest_interval).min();
+            let rules = policy.spec.retention.as_ref().map(keep).unwrap_or_default();
+            let kept = rules.most_kept(interval.unwrap_or(SignedDuration::from_hours(24)));
+            total = total
+                .zip(kept)
+                .map(|(total, kept)| total.saturating_add(kept.saturating_mul(histories)));
+        }
+
+        let kept = match total {
+            Some(total) if total <= self.hard => return None,
+            Some(total) => format!("up to {total} backups"),
+            None => "every backup of a policy without retention rules".to_owned(),
+        };
+        Some(format!(
+            "Retention in namespace {} will keep {kept}, but its quota {} allows {}. Backups will stop at that limit, \
+             unless you shorten the retention or an administrator raises the limit.",
+            self.namespace, self.resource, self.hard
+        ))
+    }
+
     /// Formats a number of bytes or backups.
     pub fn show(&self, amount: i64) -> String {
         if self.resource == names::QUOTA_SIZE {
@@ -136,6 +172,16 @@ impl Limit {
             self.show(self.hard)
         )
     }
+}
+
+/// The shortest time between two of a schedule's first runs in a year. `None` if the schedule is invalid.
+fn shortest_interval(schedule: &SnapshotSchedule) -> Option<SignedDuration> {
+    const SAMPLED_RUNS: usize = 8;
+    let timetable = timetable(&schedule.spec.schedule.cron, None, None, "").ok()?;
+
+    let runs = std::iter::successors(Some(Timestamp::UNIX_EPOCH), |run| timetable.next_after(*run).ok());
+    let runs: Vec<_> = runs.skip(1).take(SAMPLED_RUNS).collect();
+    runs.windows(2).map(|pair| pair[1].duration_since(pair[0])).min()
 }
 
 #[cfg(test)]

@@ -186,11 +186,7 @@ pub fn is_safety_backup(snapshot: &Snapshot) -> bool {
 
 /// Whether a pin exempts the backup from retention, or will do so once a policy adopts the backup.
 pub fn is_pinned(snapshot: &Snapshot) -> bool {
-    let is_pinned_in_repository = match policy(snapshot) {
-        Some(_) => snapshot.status.iter().any(|status| status.pinned == Some(true)),
-        None => discovered(snapshot).is_some_and(|found| found.pinned),
-    };
-    snapshot.spec.pin || is_pinned_in_repository
+    snapshot.spec.pin || snapshot.status.iter().any(|status| status.pinned == Some(true))
 }
 
 /// Whether a user has accepted that the PVC of the backup is gone.

@@ -14,7 +14,7 @@ use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::{Resource as _, ResourceExt as _};
 use tokio::time::Instant;
 
-use crate::backups::snapshots;
+use crate::backups::{snapshots, unmanaged};
 use crate::client::any_object::AnyObject;
 use crate::client::arguments;
 use crate::client::clock;
@@ -224,29 +224,6 @@ impl Observed {
         all.filter(|backup| snapshots::pvc(backup) == Some(self.key.name.as_str()))
     }
 
-    /// The command that frees the storage of the Snapshot `name`. Deleting a discovered Snapshot would keep its data.
-    fn deletion_command(&self, name: &str) -> String {
-        let namespace = &self.key.namespace;
-        let discovered: Vec<&Snapshot> = self
-            .backups()
-            .filter(|backup| snapshots::view_of(backup).is_ok_and(|view| view.is_discovered()))
-            .collect();
-        let Some(named) = discovered.iter().find(|backup| backup.name_any() == name) else {
-            return format!("kubectl delete kopiasnap/{name} -n {namespace}");
-        };
-
-        // Earlier backups share most of its data, and no policy prunes them.
-        let earlier = discovered.iter().filter(|backup| {
-            snapshots::identity(backup) == snapshots::identity(named)
-                && snapshots::started(backup) < snapshots::started(named)
-                && !snapshots::is_pinned(backup)
-        });
-        let purge = Command::new("purge")
-            .arg(name)
-            .args(earlier.map(|backup| backup.name_any()));
-        purge.namespace(namespace).to_string()
-    }
-
     /// Whether the PVC may have backups that only the next scan lists, as after the deletion of its policy.
     fn may_await_scan(&self) -> bool {
         let objects = self.inventory.all_objects().into_iter();
@@ -305,6 +282,7 @@ async fn accept_pvc(connection: &Connection, name: &str, args: &Args) -> Result<
             now.acceptance() != Some(value)
         })
         .await?;
+        text += &describe_remains(connection, &observed).await?;
     }
 
     if let Some(pvc) = &observed.pvc {
@@ -398,17 +376,47 @@ async fn accept_loss(
     let newest = backups.max_by_key(|backup| backup.start_time);
     let kept = newest.map(|backup| {
         format!(
-            "The last backup with its earlier data is snapshot/{}, from {:.0}.\n\
-             That data still uses storage and quota. Once you no longer need it:\n    {}\n",
-            backup.snapshot,
-            backup.start_time,
-            observed.deletion_command(&backup.snapshot)
+            "The last backup with its earlier data is snapshot/{}, from {:.0}.\n",
+            backup.snapshot, backup.start_time
         )
     });
     Ok(format!(
         "Accepted that PVC {name} {what}. Nothing was deleted.\n{}",
         kept.unwrap_or_default()
     ))
+}
+
+/// Says how to free the storage of the data whose loss was accepted. `before` is the state before the acceptance.
+async fn describe_remains(connection: &Connection, before: &Observed) -> Result<String> {
+    // The operator classifies the backups a moment after it has confirmed the acceptance.
+    tokio::time::sleep(health::PUBLISHING_DELAY.unsigned_abs()).await;
+    let now = Observed::read(connection, &before.key.name).await?;
+
+    let mut text = String::new();
+    for group in unmanaged::groups(now.inventory.iter(), &now.inventory.objects) {
+        if group.backups.iter().any(|view| view.pvc() == Some(&now.key.name)) {
+            text += &(unmanaged::describe(&group, &group.brief_advice()) + "\n");
+        }
+    }
+
+    // Retention exempts the last backup before an accepted loss for as long as it has room.
+    let exempt = before
+        .health
+        .iter()
+        .filter_map(|health| health.last_good_backup.as_ref());
+    if let Some(last) = exempt.max_by_key(|backup| backup.start_time)
+        && now.backups().any(|backup| {
+            backup.name_any() == last.snapshot
+                && snapshots::policy(backup).is_some()
+                && unmanaged::cause(backup).is_none()
+        })
+    {
+        text += &format!(
+            "That data still uses storage and quota. Once you no longer need it:\n    kubectl delete kopiasnap/{} -n {}\n",
+            last.snapshot, now.key.namespace
+        );
+    }
+    Ok(text)
 }
 
 /// Sets a label to `true`, and describes its `effect`.

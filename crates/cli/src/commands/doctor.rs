@@ -3,12 +3,9 @@
 use std::path::PathBuf;
 
 use anyhow::Result;
-use holdfast_api::Snapshot;
-use holdfast_core::units;
 use jiff::Timestamp;
 use serde_json::json;
 
-use crate::backups::snapshots;
 use crate::client::clock;
 use crate::client::connect::{self, Connection};
 use crate::client::failure::{Code, failure};
@@ -16,7 +13,7 @@ use crate::client::objects::Scope;
 use crate::client::text::printable;
 use crate::diagnosis::inventory::Inventory;
 use crate::diagnosis::operator::OperatorArgs;
-use crate::diagnosis::{Finding, Risk, Severity, Step, checks, former, manifests};
+use crate::diagnosis::{Finding, Risk, Severity, Step, checks, manifests, unmanaged};
 use crate::terminal::findings::{MAX_NAMES, affected, by_reason, count, headline, summary};
 use crate::terminal::output::{Output, print};
 use crate::terminal::restore_test::last_pass;
@@ -99,7 +96,7 @@ async fn check_cluster(connection: &Connection, args: &Args) -> Result<Diagnosis
 
     let mut notes = inventory.notes.clone();
     notes.extend(checks::empty_starts::notices(&inventory, now));
-    notes.extend(former::notices(&inventory, args.output != Output::Table));
+    notes.extend(unmanaged::notices(&inventory, args.output != Output::Table));
     if args.output != Output::Table {
         notes.extend(background(&inventory, now));
     }
@@ -117,17 +114,6 @@ fn background(inventory: &Inventory, now: Timestamp) -> Vec<String> {
         .iter()
         .map(|test| last_pass(test, now))
         .collect();
-
-    let backups = inventory.iter::<Snapshot>();
-    let discovered = backups
-        .filter(|s| snapshots::policy(s).is_none() && snapshots::is_restore_point(s))
-        .count();
-    if discovered > 0 {
-        let count = units::count(discovered, "discovered backup");
-        notes.push(format!(
-            "No policy manages {count}. Such backups can be restored, and do not expire."
-        ));
-    }
 
     if !inventory.unused_repositories.is_empty() {
         let note = "Not checked: ClusterRepositories that this namespace does not use. Add -A to check them.";

@@ -1,37 +1,32 @@
-//! `kubectl holdfast purge`: deletes the data of named binned or discovered snapshots now, by setting the
-//! `delete-now` annotation. Retained snapshots are discovered ones.
+//! `kubectl holdfast purge`: deletes the data of binned or unmanaged backups now, by setting the `delete-now` annotation
+//! (`docs/design/retention.md#purging`).
 
 use std::collections::BTreeSet;
 
 use anyhow::{Result, bail, ensure};
-use holdfast_api::shared::AdoptionMode;
-use holdfast_api::{Snapshot, SnapshotPolicy, names};
-use holdfast_cache::retention;
+use holdfast_api::repository::Mode;
+use holdfast_api::{Snapshot, names};
+use holdfast_cache::unmanaged::{Group, Selector};
 use holdfast_core::command::Command;
-use holdfast_core::retention::retain;
 use kube::ResourceExt as _;
 use serde_json::json;
 
-use crate::backups::approval;
-use crate::backups::choice::owner;
 use crate::backups::deletions::{self, Deletion, Listing, State};
-use crate::backups::former::{self, CurrentPolicies, FormerBackup};
-use crate::backups::snapshots::{self, view_of};
+use crate::backups::{approval, catalog, snapshots, unmanaged};
+use crate::client::arguments;
 use crate::client::connect::Connection;
-use crate::client::{arguments, clock};
 use crate::terminal::output::{Output, note, print_stderr};
 use crate::terminal::style::Style;
 use crate::terminal::{choose, prompt, review};
 
-const HELP: &str =
-    "Needs the verb acknowledge on the repository. Pinned backups are refused. The operator also refuses
-backups of another cluster that is not in the repository's replaces-clusters annotation.";
+const HELP: &str = "Needs the verb acknowledge on the repository. Never deletes a backup that a policy manages, that is pinned, \
+or that another cluster took. `kubectl holdfast doctor` lists the unmanaged backups, with the command for each group.";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = HELP)]
 pub struct Args {
-    /// DeletedSnapshots, by their own or their former names, or discovered Snapshots. policy/NAME stands for the
-    /// discovered Snapshots of a deleted policy.
+    /// DeletedSnapshots, by their own or their former names, or the Snapshots of unmanaged backups. policy/NAME and
+    /// pvc/NAME each stand for one group of unmanaged backups.
     #[arg(value_name = "NAME", required = true)]
     object: Vec<String>,
     /// Skip the confirmation prompt.
@@ -45,24 +40,21 @@ pub struct Args {
 /// Nothing is requested unless every name is acceptable.
 pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     let namespace = connection.namespace.as_str();
-    let is_policy = |text: &&String| text.contains('/') && arguments::policy(text).is_ok();
-    let (policies, backups): (Vec<_>, Vec<_>) = args.object.iter().partition(is_policy);
-    if !policies.is_empty() {
+    if args.object.iter().any(|text| selector(text).is_some()) {
         choose::wait_for_scan(connection, None, None).await;
     }
 
     let listing = Listing::read(connection, Some(namespace)).await?;
+    let visible = catalog::repositories_of(connection, Some(namespace)).await;
+    let objects = visible.map(|visible| visible.repositories).unwrap_or_default();
+    let groups = unmanaged::groups(&listing.snapshots, &objects);
+
     let mut named = BTreeSet::new();
-    for backup in backups {
-        named.insert(arguments::any_snapshot(backup)?);
-    }
-    for policy in policies {
-        let current = CurrentPolicies::read(connection, Some(namespace)).await?;
-        named.extend(of_policy(
-            &current,
-            &listing.snapshots,
-            &arguments::policy(policy)?,
-        )?);
+    for text in &args.object {
+        match selector(text) {
+            Some(selector) => named.extend(of_one_group(&groups, &selector)?),
+            None => named.extend([arguments::any_snapshot(text)?]),
+        }
     }
     let selected = named
         .iter()
@@ -74,6 +66,11 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
         .filter_map(|deletion| deletion.repository.as_ref())
         .collect();
     for key in repositories {
+        let spec = unmanaged::find_repository(&objects, key).and_then(|object| object.repository_spec());
+        ensure!(
+            spec.is_none_or(|spec| spec.mode != Mode::ReadOnly),
+            "cannot delete backups in {key}, because it is read-only: set its spec.mode to ReadWrite"
+        );
         approval::require(connection, key, &["acknowledge"]).await?;
     }
 
@@ -110,77 +107,71 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     ))
 }
 
-/// The names of the discovered Snapshots of a deleted policy. Prints those that it skips.
-fn of_policy(current: &CurrentPolicies, all: &[Snapshot], name: &str) -> Result<Vec<String>> {
-    ensure!(
-        current.policies.iter().all(|policy| policy.name_any() != name),
-        "SnapshotPolicy {name} exists: delete it first, or name single backups"
-    );
-
-    let adoptable: BTreeSet<_> = current
-        .policies
-        .iter()
-        .flat_map(|p| kept_by(current, p, all))
-        .collect();
-    let mut former = current.former(all);
-    former.retain(|backup| backup.policy == name && snapshots::policy(&backup.snapshot).is_none());
-
-    let mut names = Vec::new();
-    for FormerBackup {
-        snapshot, is_foreign, ..
-    } in former
-    {
-        let backup = snapshots::describe(&snapshot);
-        if snapshots::is_pinned(&snapshot) {
-            note!("Skipping {backup}: it is pinned.");
-        } else if is_foreign {
-            note!("Skipping {backup}: another cluster, namespace or tool took it. To purge it, name it.");
-        } else if snapshot.uid().is_some_and(|uid| adoptable.contains(&uid)) {
-            note!("Skipping {backup}: another policy is about to adopt it.");
-        } else {
-            names.push(snapshot.name_any());
-        }
+/// Reads `policy/NAME` or `pvc/NAME`.
+fn selector(text: &str) -> Option<Selector> {
+    match text.split_once('/')? {
+        (kind, name) if arguments::is_pvc(kind) => Some(Selector::Pvc(name.to_owned())),
+        _ => arguments::policy(text).ok().map(Selector::Policy),
     }
-
-    ensure!(
-        !names.is_empty(),
-        "policy {name} has no discovered backup that can be purged"
-    );
-    Ok(names)
 }
 
-/// The UIDs of the Snapshots that the policy's retention keeps once it has adopted the backups of its identity.
-fn kept_by(current: &CurrentPolicies, policy: &SnapshotPolicy, all: &[Snapshot]) -> Vec<String> {
-    // A requested identity counts before its approval.
-    let requested = policy
-        .spec
-        .identity
-        .as_ref()
-        .and_then(|identity| identity.username.as_deref());
-    let adopts = policy.spec.adoption != Some(AdoptionMode::Ignore);
-    let counted = all.iter().filter(|backup| match snapshots::policy(backup) {
-        Some(name) => name == policy.name_any(),
-        // The policy may never adopt such a backup, which then displaces no other.
-        None if current.is_foreign(backup) => false,
-        None => adopts && (former::writes(policy, backup) || requested == Some(owner(backup).username)),
-    });
+/// The names of the Snapshots that the selector deletes, which must all be of one group. Prints those that it skips.
+fn of_one_group(groups: &[Group], selector: &Selector) -> Result<Vec<String>> {
+    let matching = || {
+        groups
+            .iter()
+            .filter(|group| group.backups.iter().any(|view| selector.matches(view)))
+    };
+    let deleted_groups = matching().filter(|group| group.backups.iter().any(|view| selector.deletes(view)));
 
-    let restorable = counted.flat_map(view_of).filter(|view| view.is_restore_point());
-    let completed = restorable.filter_map(|mut view| {
-        // A discovered Snapshot has no end time.
-        let timing = view.status.as_mut()?.timing.as_mut()?;
-        timing.end_time = timing.end_time.or(timing.start_time);
-        retention::completed(&view, clock::now())
-    });
-    let completed: Vec<_> = completed.collect();
-    let pruned = retain(
-        &completed,
-        policy.spec.retention.as_ref().map(retention::keep).as_ref(),
-    )
-    .prune;
+    let problem = match deleted_groups.count() {
+        0 => format!("{selector} has no unmanaged backups that can be purged without naming them"),
+        1 => {
+            let backups = matching()
+                .flat_map(|group| &group.backups)
+                .filter(|view| selector.matches(view));
+            let (deleted, skipped): (Vec<_>, Vec<_>) = backups.partition(|view| selector.deletes(view));
+            for view in skipped {
+                note!(
+                    "Skipping snapshot/{}: it is pinned or retained, or this namespace did not take it.",
+                    view.name_any()
+                );
+            }
+            return Ok(deleted.iter().map(|view| view.name_any()).collect());
+        }
+        _ => format!("{selector} matches several groups of unmanaged backups: run the command of one"),
+    };
 
-    let uids = completed.into_iter().map(|backup| backup.uid);
-    uids.filter(|uid| !pruned.contains(uid)).collect()
+    for group in matching() {
+        print_stderr(&(unmanaged::describe(group, &group.advice) + "\n"));
+    }
+    bail!("nothing was deleted, because {problem}")
+}
+
+/// Fails unless the operator would delete the backup of this Snapshot, pins aside.
+fn ensure_unmanaged(snapshot: &Snapshot, namespace: &str) -> Result<()> {
+    let name = snapshot.name_any();
+    match unmanaged::cause(snapshot) {
+        _ if snapshot.metadata.deletion_timestamp.is_some() => bail!(
+            "Snapshot {name} is being deleted: if it is held, run `{}`; otherwise purge it once it is in the recycle bin",
+            Command::new("approve").namespace(namespace)
+        ),
+        Some(cause) if cause.allows_purge() => Ok(()),
+        Some(_) => bail!(
+            "cannot delete the backup of Snapshot {name}, because another cluster took it or its repository is gone: for \
+             the remedy, run `{}`",
+            Command::new("doctor").namespace(namespace)
+        ),
+        None if snapshots::policy(snapshot).is_some() => {
+            bail!(
+                "Snapshot {name} belongs to a policy: delete it with kubectl, then purge it from the recycle bin"
+            )
+        }
+        None => bail!(
+            "a policy manages the backup of Snapshot {name}, or has yet to adopt it: wait until it has, delete the \
+             policy's Snapshot with kubectl, then purge it from the recycle bin"
+        ),
+    }
 }
 
 /// Finds an object by its name or by the name that its Snapshot had, and checks that it may be deleted.
@@ -197,17 +188,9 @@ fn select(listing: &Listing, namespace: &str, name: &str) -> Result<Deletion> {
 
     let found = match (entry, snapshot) {
         (Some(entry), None) => Deletion::of_entry(entry),
-        (None, Some(snapshot)) if view_of(snapshot)?.is_discovered() => Deletion::of_snapshot(snapshot),
-        (None, Some(snapshot)) if snapshot.metadata.deletion_timestamp.is_some() => {
-            bail!(
-                "Snapshot {name} is being deleted: if it is held, run `{}`; otherwise purge it once it is in the recycle bin",
-                Command::new("approve").namespace(namespace)
-            )
-        }
-        (None, Some(_)) => {
-            bail!(
-                "Snapshot {name} belongs to a policy: delete it with kubectl, then purge it from the recycle bin"
-            )
+        (None, Some(snapshot)) => {
+            ensure_unmanaged(snapshot, namespace)?;
+            Deletion::of_snapshot(snapshot)
         }
         (Some(_), Some(_)) => bail!(
             "{name} is both a Snapshot and a DeletedSnapshot: annotate one of them with {}",
@@ -222,7 +205,7 @@ fn select(listing: &Listing, namespace: &str, name: &str) -> Result<Deletion> {
 
     ensure!(
         !found.pinned,
-        "{name} is pinned: remove the pin first, after undeleting the backup if it is in the recycle bin"
+        "{name} is pinned: first set spec.pin of its Snapshot to false, after undeleting the backup if it is in the recycle bin"
     );
     ensure!(found.state != State::Undeleting, "{name} is being undeleted");
     Ok(found)
@@ -235,7 +218,7 @@ mod tests {
     use crate::fixtures::{entry, listing};
 
     #[test]
-    fn only_unpinned_binned_and_discovered_snapshots_are_accepted() {
+    fn only_unpinned_binned_and_unmanaged_snapshots_are_accepted() {
         let mut listing = listing();
         listing
             .entries
@@ -243,6 +226,7 @@ mod tests {
         listing.snapshots.push(snapshot("found", |s| {
             s["metadata"]["labels"][names::ORIGIN_LABEL] = json!("discovered");
             s["status"]["origin"] = json!("discovered");
+            s["status"]["unmanaged"] = json!("NoPolicy");
         }));
         assert_eq!(
             select(&listing, "a", "one-0a1b2c3d").unwrap().kind,

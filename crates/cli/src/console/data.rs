@@ -6,6 +6,7 @@ use std::rc::Rc;
 use anyhow::Result;
 use holdfast_api::{Restore, SnapshotPolicy, SnapshotSchedule};
 use holdfast_cache::keys::RepositoryKey;
+use holdfast_cache::unmanaged::Group;
 use holdfast_protocol::ids::SnapshotId;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::authorization::v1::ResourceAttributes;
@@ -17,7 +18,7 @@ use super::Console;
 use super::http::Params;
 use crate::backups::deletions::{Deletion, Listing};
 use crate::backups::history::PvcHistory;
-use crate::backups::snapshots;
+use crate::backups::{snapshots, unmanaged};
 use crate::client::clock;
 use crate::client::objects::Scope;
 use crate::commands::init;
@@ -36,6 +37,7 @@ pub struct Data {
     pub status: Report,
     /// The Snapshots are sorted newest first.
     pub listing: Listing,
+    pub unmanaged: Vec<Group>,
     pub policies: Vec<SnapshotPolicy>,
     pub schedules: Vec<SnapshotSchedule>,
     pub restores: Vec<Restore>,
@@ -108,6 +110,7 @@ impl Data {
 
         Self {
             namespace: namespace.map(str::to_owned),
+            unmanaged: unmanaged::groups(&listing.snapshots, &inventory.objects),
             status: Report::new(inventory, clock::now()),
             listing,
             policies: inventory.typed(),

@@ -270,13 +270,9 @@ pub fn overview(data: &Data, params: &Params) -> Page {
     problems
         .retain(|finding| held == 0 || finding.cause.map(Reason::remedy) != Some(Remedy::DecideDeletions));
 
-    let unmanaged: BTreeSet<_> = data
-        .listing
-        .snapshots
-        .iter()
-        .filter(|snapshot| snapshots::policy(snapshot).is_none())
-        .filter_map(|snapshot| snapshot.namespace())
-        .collect();
+    let unmanaged = data.unmanaged.iter().take(PAGE_SIZE).map(|group| {
+        json!({ "namespace": group.namespace, "text": group.to_string(), "advice": group.brief_advice() })
+    });
 
     Page::new(
         "overview.html",
@@ -293,7 +289,7 @@ pub fn overview(data: &Data, params: &Params) -> Page {
             "held": held,
             "deleted": deletions.iter().filter(|deletion| can_undelete(deletion)).count(),
             "binned": deletions.iter().filter(|deletion| deletion.is_in_bin()).count(),
-            "unmanaged": unmanaged.iter().take(PAGE_SIZE).collect::<Vec<_>>(),
+            "unmanaged": unmanaged.collect::<Vec<_>>(),
         }),
     )
 }

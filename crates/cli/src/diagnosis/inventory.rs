@@ -24,7 +24,6 @@ use serde::Serialize;
 use super::health;
 use super::index::Index;
 use super::operator::Operator;
-use crate::backups::former::CurrentPolicies;
 use crate::backups::quota::Limit;
 use crate::backups::{catalog, snapshots};
 use crate::client::any_object::{AnyObject, Typed};
@@ -666,15 +665,6 @@ impl Inventory {
     /// The names of the ClusterRepositories that have central movers.
     pub fn central_repositories(&self) -> BTreeSet<String> {
         catalog::central_repositories(self.all_objects(), self.usable_repositories.as_deref())
-    }
-
-    /// The policies and the repositories. A label selector hides some policies.
-    pub fn current_policies(&self) -> CurrentPolicies {
-        let repositories = self.objects.iter().filter(|object| object.is_repository());
-        CurrentPolicies {
-            policies: self.typed(),
-            repositories: repositories.cloned().collect(),
-        }
     }
 
     /// The backup limits of all ResourceQuotas.

@@ -7,7 +7,6 @@
 pub mod causes;
 pub mod checks;
 mod finding;
-pub mod former;
 pub mod health;
 pub mod index;
 pub mod inventory;
@@ -18,6 +17,7 @@ pub mod report;
 pub mod stopped;
 #[cfg(test)]
 mod tests;
+pub mod unmanaged;
 
 pub use self::finding::{Finding, FindingReason, Related, Risk, Severity, Step};
 pub use self::remedies::{back_up_as_root, take_over};

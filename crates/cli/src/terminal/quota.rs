@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use anyhow::Result;
-use holdfast_api::{Snapshot, SnapshotPolicy, names};
+use holdfast_api::{Snapshot, SnapshotPolicy, SnapshotSchedule, names};
 use holdfast_core::command::Command;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
@@ -12,6 +12,7 @@ use crate::backups::quota::{self, Limit};
 use crate::backups::snapshots;
 use crate::client::connect::Connection;
 use crate::client::objects;
+use crate::protection::schedule::schedules;
 use crate::terminal::transcript;
 use crate::workloads::pvc_group::{backs_up, requested_bytes};
 
@@ -27,6 +28,63 @@ pub async fn warn_before_backups(connection: &Connection, policies: &[SnapshotPo
             transcript::warn(&warning);
         }
     }
+}
+
+/// Like [`warn_before_backups`] for the policies of one namespace that `protect` is about to write, with their
+/// `planned` schedules. Also warns if a count limit is lower than what the namespace's retention rules will keep.
+pub async fn warn_before_protecting(
+    connection: &Connection,
+    policies: &[SnapshotPolicy],
+    planned: &[&SnapshotSchedule],
+) {
+    warn_before_backups(connection, policies).await;
+    if let Ok(Some(warning)) = retention_warning(connection, policies, planned).await {
+        transcript::warn(&warning);
+    }
+}
+
+async fn retention_warning(
+    connection: &Connection,
+    policies: &[SnapshotPolicy],
+    planned: &[&SnapshotSchedule],
+) -> Result<Option<String>> {
+    let Some(namespace) = policies
+        .first()
+        .and_then(|policy| policy.metadata.namespace.as_deref())
+    else {
+        return Ok(None);
+    };
+    let limits = quota::limits(connection, Some(namespace)).await?;
+    let counts = limits.iter().filter(|limit| limit.resource == names::QUOTA_COUNT);
+    let Some(limit) = counts.min_by_key(|limit| limit.hard) else {
+        return Ok(None);
+    };
+
+    let pvcs: Vec<PersistentVolumeClaim> = objects::list(connection, Some(namespace), None).await?;
+    let mut stored: Vec<SnapshotSchedule> = objects::list(connection, Some(namespace), None).await?;
+    stored.retain(|schedule| {
+        planned
+            .iter()
+            .all(|new| new.metadata.name != schedule.metadata.name)
+    });
+    let mut others: Vec<SnapshotPolicy> = objects::list(connection, Some(namespace), None).await?;
+    others.retain(|policy| {
+        policies
+            .iter()
+            .all(|new| new.metadata.name != policy.metadata.name)
+    });
+
+    Ok(
+        limit.retention_warning(policies.iter().chain(&others).map(|policy| {
+            let sources = pvcs.iter().filter(|pvc| backs_up(&policy.spec, pvc));
+            let all = planned.iter().copied().chain(&stored);
+            (
+                policy,
+                sources.count(),
+                all.filter(|schedule| schedules(schedule, policy)).collect(),
+            )
+        })),
+    )
 }
 
 async fn warnings(
@@ -63,8 +121,7 @@ struct Growth {
 }
 
 impl Growth {
-    /// A backup adds as much as the previous one did. A first backup can be as large as its PVC, and starts a history
-    /// that is at least as long as the largest retention rule.
+    /// A backup adds as much as the previous one did. A first backup can be as large as its PVC.
     fn add(&mut self, policy: &SnapshotPolicy, pvc: &PersistentVolumeClaim, earlier: &[Snapshot]) {
         let previous = earlier
             .iter()
@@ -73,25 +130,13 @@ impl Growth {
             })
             .max_by_key(|backup| snapshots::started(backup));
 
-        let rules = policy
-            .spec
-            .retention
-            .iter()
-            .flat_map(|retention| retention.counts());
-        let kept = rules.filter_map(|(_, count)| count).max();
-        // A PVC without a backup will gain as many as retention keeps.
-        let count = if previous.is_none() {
-            kept.map_or(1, i64::from)
-        } else {
-            1
-        };
         let bytes = previous
             .map_or_else(|| requested_bytes(pvc), changed_bytes)
             .unwrap_or(0);
 
         for _ in policy.spec.repository_refs() {
             self.bytes = self.bytes.saturating_add(bytes);
-            self.count += count;
+            self.count += 1;
         }
     }
 
@@ -141,8 +186,7 @@ mod tests {
 
     #[test]
     fn warning_appears_only_if_the_estimate_does_not_fit() {
-        let mut policy = policy();
-        policy.spec.retention = serde_json::from_value(json!({ "keepLatest": 3, "keepDaily": 14 })).unwrap();
+        let policy = policy();
         let earlier = [snapshot("a", |s| {
             s["status"]["stats"] = json!({ "sizeBytes": 40, "bytesNew": 5 })
         })];
@@ -154,7 +198,7 @@ mod tests {
         for (resource, history, largest_quiet_usage) in [
             (QUOTA_SIZE, &earlier[..0], 50),
             (QUOTA_SIZE, &earlier[..], 95),
-            (QUOTA_COUNT, &earlier[..0], 86),
+            (QUOTA_COUNT, &earlier[..0], 99),
             (QUOTA_COUNT, &earlier[..], 99),
         ] {
             let mut growth = Growth::default();

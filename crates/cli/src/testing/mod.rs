@@ -8,6 +8,7 @@ mod accidents;
 mod attributes;
 mod auto_protect;
 pub mod browsing;
+mod cleanup;
 mod closer_matches;
 mod coverage;
 mod history;

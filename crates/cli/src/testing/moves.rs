@@ -219,11 +219,7 @@ async fn backups_of_a_former_path_are_reported_because_they_stay() {
 
     env.ok("doctor")
         .await
-        .assert_has("1 backup (2.0 MiB)")
-        .assert_has("how to delete them, add -o wide");
-    let report = env.ok("doctor -o wide").await;
-    report
-        .assert_has("1 backup (2.0 MiB)")
+        .assert_has("1 unmanaged backup (2.0 MiB)")
         .assert_has(&format!("kubectl delete kopiasnap {old} -n shop"));
 }
 

@@ -1,6 +1,7 @@
 //! Runs random histories of one PVC through the real reconcilers and commands. After each event, `status`, `doctor` and
 //! the gauge must report exactly the errors of a model that knows what happened to the data.
 
+mod leftovers;
 mod losses;
 
 use std::collections::BTreeSet;

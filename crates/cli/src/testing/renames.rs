@@ -61,7 +61,7 @@ pub async fn lose_pvc(env: &TestEnv) {
 }
 
 /// The files of all stored backups, oldest first.
-fn stored(env: &TestEnv) -> Vec<String> {
+pub fn stored(env: &TestEnv) -> Vec<String> {
     let mut files = Vec::new();
     env.edit_backups(|backup| files.extend(backup.files.keys().cloned()));
     files
@@ -94,9 +94,8 @@ async fn blocked_backup(env: &TestEnv, policy: &str) -> Output {
 
     let doctor = env.run("doctor -o wide").await;
     let report: Value = env.ok("quota -o json").await.stdout.parse().unwrap();
-    for advice in report["namespaces"][0]["advice"].as_array().unwrap() {
-        doctor.assert_has(advice.as_str().unwrap());
-    }
+    let advice = report["namespaces"][0]["advice"][0].as_str().unwrap();
+    doctor.assert_has(advice.split_once(": ").unwrap().1);
     env.ok(&doctor.command("quota")).await
 }
 
@@ -151,20 +150,12 @@ async fn either_printed_choice_ends_the_wait_after_a_rename_and_recoveries_need_
         env.set_files("data", &[("v4", 2 * MIB)]);
 
         let advice = blocked_backup(&env, "renamed").await;
-        let notice = env.run(&advice.command("doctor")).await;
-        notice.assert_has("2 backups (4.0 MiB) of the deleted policy wiki");
+        advice.assert_has("2 unmanaged backups (4.0 MiB) of PVC data");
         if continues {
             follow_continuation(&env, &env.run("doctor").await).await;
-            env.settle().await;
-            env.advance("10m").await;
-        }
-        // Retention would prune `v1` at once, so it is not adopted.
-        let count = if continues {
-            "deletes 1 backup"
         } else {
-            "deletes 2 backups"
-        };
-        follow_purge(&env, &notice).await.assert_has(count);
+            follow_purge(&env, &advice).await.assert_has("deletes 2 backups");
+        }
         assert_backups_run(&env).await;
 
         for (restored, next) in [("v4", "v5"), ("v5", "v6")] {
@@ -204,10 +195,9 @@ async fn removed_application_that_fills_the_quota_is_purged_by_its_policy() {
         );
 
         // Deleting the object only hides the backup until a scan, for which `purge` waits.
-        let notice = env.run(&advice.command("doctor")).await;
         env.delete(&format!("snapshots/{discovered}"));
         tokio::time::sleep(std::time::Duration::from_secs(5)).await;
-        follow_purge(&env, &notice).await.assert_has("No backup remains");
+        follow_purge(&env, &advice).await.assert_has("No backup remains");
         assert_backups_run(&env).await;
 
         assert_eq!(stored(&env), ["post"]);
@@ -365,7 +355,7 @@ async fn purge_of_a_policy_keeps_pinned_foreign_binned_and_adoptable_backups() {
     }
     env.run("purge policy/wiki --yes")
         .await
-        .assert_has("SnapshotPolicy wiki exists");
+        .assert_has("nothing was deleted");
 
     env.edit_backups(|backup| match backup.files.keys().next().unwrap().as_str() {
         "cluster" => backup.cluster = Some("other".to_owned()),
@@ -380,7 +370,7 @@ async fn purge_of_a_policy_keeps_pinned_foreign_binned_and_adoptable_backups() {
 
     edit_policy(&env, "renamed", json!({ "identity": { "username": "wiki" } })).await;
     let refused = env.run("purge policy/wiki --yes").await;
-    assert_eq!(refused.assert_has("about to adopt").code, 1);
+    assert_eq!(refused.assert_has("nothing was deleted").code, 1);
 
     edit_policy(&env, "renamed", json!({ "identity": null })).await;
     let output = env.ok("purge policy/wiki --yes").await;

@@ -7,7 +7,7 @@
 //! displaces one.
 
 use crate::ids::SnapshotId;
-use jiff::{Timestamp, civil::DateTime, tz::TimeZone};
+use jiff::{SignedDuration, Timestamp, civil::DateTime, tz::TimeZone};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// `spec.retention` of a SnapshotPolicy; an unset count keeps no snapshots.
@@ -42,6 +42,38 @@ impl Keep {
         [latest, hourly, daily, weekly, monthly, annual]
             .into_iter()
             .all(|count| count.unwrap_or(0) == 0)
+    }
+
+    /// The most snapshots of one source that the rules together keep, if a backup is taken every `interval`. Pins and
+    /// exemptions add to that. `None` if the rules prune nothing.
+    #[must_use]
+    pub fn most_kept(&self, interval: SignedDuration) -> Option<i64> {
+        const DAY: i64 = 86_400;
+        const WEEK: i64 = 7 * DAY;
+        let rules = [
+            (self.latest, 1),
+            (self.hourly, 3_600),
+            (self.daily, DAY),
+            (self.weekly, WEEK),
+            (self.monthly, 31 * DAY),
+            (self.annual, 366 * DAY),
+        ];
+
+        let mut total = 0;
+        // For this many seconds back, the shorter rules already keep the last snapshot of each longer period.
+        let mut covered = 0;
+        for (count, length) in rules {
+            let count = i64::from(count.unwrap_or(0));
+            let period = length.max(interval.as_secs());
+            let shared = if total == 0 { 0 } else { 1 + covered / period };
+            total += (count - shared).max(0);
+
+            // A month can end in the middle of a week.
+            if length != WEEK || interval.as_secs() >= WEEK {
+                covered = period.saturating_mul(count - 1).max(covered);
+            }
+        }
+        (total > 0).then_some(total)
     }
 }
 

@@ -6,6 +6,7 @@
 
 use super::observe::BackupInputs;
 use crate::cache::keys;
+use crate::cache::unmanaged::{self, Advice};
 use crate::cache::views::{RepositoryView, SnapshotView};
 use crate::context::Context;
 use crate::identity;
@@ -31,6 +32,8 @@ const SCAN_INTERVAL: SignedDuration = SignedDuration::from_hours(24);
 
 /// Maximum objects that a message names.
 const MAX_NAMES: usize = 10;
+/// Maximum groups of unmanaged backups that a message describes.
+const MAX_GROUPS: usize = 3;
 
 /// Reserves quota for the backup, unless no limit is enforced or the backup is already running.
 ///
@@ -66,17 +69,11 @@ pub async fn admit(ctx: &Context, view: &SnapshotView, inputs: &BackupInputs) ->
         replaces,
         previous,
     };
-    match quota.admit(&namespace, run) {
+    let decision = quota.admit(&namespace, run);
+    let exceeds_quota = decision.exceeds_quota();
+    match decision {
         Decision::Admit(_) | Decision::AlreadyExists => Ok(()),
-        Decision::Reject {
-            reason:
-                reason @ (RejectReason::ExceededQuota
-                | RejectReason::RecycleBinFull
-                | RejectReason::DeletionInsufficient
-                | RejectReason::UsageEstimated),
-            message,
-            ..
-        } => {
+        Decision::Reject { reason, message, .. } if exceeds_quota => {
             if let Some(created) = &view.metadata.creation_timestamp {
                 // The usage may be an estimate that a measurement lowers.
                 request_scan(ctx, &inputs.repository, created.0).await;
@@ -91,7 +88,13 @@ pub async fn admit(ctx: &Context, view: &SnapshotView, inputs: &BackupInputs) ->
             };
             let remedy = remedy
                 .unwrap_or_else(|| format!("For details: {}", Command::new("quota").namespace(&namespace)));
-            let message = format!("The backup is waiting for {subject}: {message}. {remedy}");
+            // Nobody should delete data because of a charge that may be too high.
+            let unmanaged = if reason == RejectReason::UsageEstimated {
+                String::new()
+            } else {
+                describe_unmanaged(ctx, &namespace, quota.repositories_with_unmanaged(&namespace))
+            };
+            let message = format!("The backup is waiting for {subject}: {message}. {unmanaged}{remedy}");
             Err(blocked(Reason::QuotaExceeded, message))
         }
         Decision::Reject { message, .. } => Err(blocked(
@@ -99,6 +102,47 @@ pub async fn admit(ctx: &Context, view: &SnapshotView, inputs: &BackupInputs) ->
             format!("The backup is waiting and is retried automatically: {message}."),
         )),
     }
+}
+
+/// Describes the namespace's unmanaged backups, as sentences that each end with a space. `charged` has the unique IDs of
+/// the repositories in which such backups count toward the quota.
+fn describe_unmanaged(ctx: &Context, namespace: &str, mut charged: BTreeSet<String>) -> String {
+    let replaced = |key: &_| ctx.cache.repository(key).map(|view| view.replaced_clusters());
+    let groups = unmanaged::groups(&ctx.cache.snapshots_in(namespace), |key| {
+        replaced(key).unwrap_or_default()
+    });
+    let mut parts: Vec<_> = groups
+        .iter()
+        .map(|group| (group.to_string(), group.brief_advice()))
+        .collect();
+
+    // Discovered Snapshots are deleted with their repository object, so only their charges show these backups.
+    let repositories = ctx.cache.usable_repositories(namespace);
+    charged.retain(|id| {
+        repositories
+            .iter()
+            .all(|view| view.unique_id().is_none_or(|known| known.as_str() != id))
+            && groups.iter().all(|group| group.subject != *id)
+    });
+    for id in charged {
+        let text = "The usage includes backups whose repository is gone.";
+        parts.push((text.to_owned(), vec![unmanaged::write_off(&id, namespace)]));
+    }
+
+    let mut text = String::new();
+    for (description, advice) in parts.iter().take(MAX_GROUPS) {
+        text += &format!("{description} ");
+        for Advice { command, note } in advice {
+            text += &format!("`{command}` ({note}). ");
+        }
+    }
+    if parts.len() > MAX_GROUPS {
+        text += &format!(
+            "To see the other unmanaged backups, run `{}`. ",
+            Command::new("doctor").namespace(namespace)
+        );
+    }
+    text
 }
 
 /// Says when the namespace's recycle bin empties, and who can empty it now. `None` if it has no entries of its own.
@@ -129,7 +173,8 @@ fn bin_remedy(ctx: &Context, namespace: &str) -> Option<String> {
 /// Names the namespace's pinned Snapshots, which use quota that retention cannot free. `None` if there are none.
 fn pin_remedy(ctx: &Context, namespace: &str) -> Option<String> {
     let mut pinned = ctx.cache.snapshots_in(namespace);
-    pinned.retain(|view| view.spec.pin && crate::cache::retention::counts(view));
+    pinned
+        .retain(|view| view.spec.pin && crate::cache::retention::counts(view) && view.unmanaged().is_none());
     if pinned.is_empty() {
         return None;
     }

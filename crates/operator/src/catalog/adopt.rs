@@ -2,9 +2,8 @@
 //! (other than a read-only `discovered` one). An adopted snapshot becomes subject to the policy's retention.
 //!
 //! The rule is `holdfast_core::catalog::adopt`, applied to the policies with the same user, host and path
-//! as the snapshot. A snapshot that retention would prune immediately is not adopted: adoption must neither
-//! cause a deletion nor loop between adopting and pruning. The exceptions are the snapshots of a cluster that a user has
-//! declared replaced, and those from before a recovery, which asks about them.
+//! as the snapshot. Whether a policy also adopts what its retention prunes at once is decided by `may_prune_at_once`
+//! (`docs/design/retention.md#adoption`).
 
 use super::adopted;
 use super::index::{Ambiguities, Protection};
@@ -13,10 +12,10 @@ use crate::cache::keys::ObjectKey;
 use crate::cache::retention;
 use crate::cache::views::{RepositoryView, SnapshotView};
 use crate::repository_state::adoption;
-use crate::repository_state::journal::Entries;
+use crate::repository_state::journal::{Entries, Entry};
 use crate::targets;
+use holdfast_api::SnapshotPolicy;
 use holdfast_api::shared::{AdoptionMode, DeletionPolicy};
-use holdfast_api::{SnapshotPolicy, names};
 use holdfast_core::catalog::adopt::{
     Adopter, Adoption, Found, Identity, JournalEntry, Recorded, SkipReason, Tagged, adopt,
 };
@@ -26,7 +25,6 @@ use holdfast_protocol::chunks::ListedSnapshot;
 use holdfast_protocol::ids::SnapshotId;
 use holdfast_protocol::work::SourceId;
 use jiff::Timestamp;
-use kube::ResourceExt as _;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
@@ -134,6 +132,8 @@ pub struct Inputs<'a> {
     pub journal: &'a Entries,
     /// Whether the journal is missing entries.
     pub incomplete: bool,
+    /// Whether a pruned snapshot moves to a recycle bin.
+    pub has_bin: bool,
     /// UID of this cluster.
     pub cluster: &'a str,
     pub now: Timestamp,
@@ -143,6 +143,8 @@ pub struct Inputs<'a> {
 pub struct Decision<'a> {
     pub adoptees: Vec<Adoptee<'a>>,
     pub reports: Vec<PolicyReport>,
+    /// The snapshots that the policy with their source will not adopt, each with the UID of that policy.
+    pub declined: HashMap<&'a SnapshotId, String>,
 }
 
 /// Selects the snapshots to adopt and returns a report for every policy. `protection_of` returns the
@@ -163,8 +165,9 @@ pub fn decide<'a>(
         policies.entry(&adopter.source).or_default().push(adopter.key());
     }
 
-    let mut adoptees = Vec::new();
+    let mut adoptees: Vec<Adoptee<'a>> = Vec::new();
     let mut reports = Vec::new();
+    let mut declined = HashMap::new();
     for adopter in inputs.adopters {
         let key = adopter.key();
         let matching = &policies[&adopter.source];
@@ -174,7 +177,7 @@ pub fn decide<'a>(
         let mut contested = false;
         let mut paused = None;
         let of_source = by_source.get(&adopter.source).cloned().unwrap_or_default();
-        for listed in candidates(inputs, of_source) {
+        for listed in candidates(inputs, of_source.clone()) {
             let protection = protection_of(&listed.snapshot_id);
             match evaluate(inputs, adopter, listed, matching, ambiguity) {
                 Adoption::Adopt { policy, pinned } => selected.push(Adoptee {
@@ -193,6 +196,12 @@ pub fn decide<'a>(
 
         let pruned = pruned_immediately(inputs, adopter, &selected);
         selected.retain(|adoptee| !pruned.contains(&adoptee.listed.snapshot_id));
+        if !contested && paused.is_none() {
+            let left = of_source.into_iter().filter(|listed| is_final(inputs, listed));
+            let uid = adopter.uid().unwrap_or_default();
+            declined.extend(left.map(|listed| (&listed.snapshot_id, uid.to_owned())));
+        }
+
         let rivals = matching.iter().filter(|other| contested && **other != key);
         reports.push(PolicyReport {
             policy: Arc::clone(&adopter.policy),
@@ -205,7 +214,21 @@ pub fn decide<'a>(
     }
 
     reports.dedup_by(merge_reports);
-    Decision { adoptees, reports }
+    for adoptee in &adoptees {
+        declined.remove(&adoptee.listed.snapshot_id);
+    }
+    Decision {
+        adoptees,
+        reports,
+        declined,
+    }
+}
+
+/// Whether a snapshot that this scan does not adopt stays so. The next scan adopts what a schedule left, and so does the
+/// scan that follows the declaration that a cluster is replaced.
+fn is_final(inputs: &Inputs<'_>, listed: &ListedSnapshot) -> bool {
+    tagged(inputs, listed) != Tagged::OtherCluster
+        && cascade_stage(inputs, listed) != Some(CascadeStage::AwaitingDiscovery)
 }
 
 /// Adds `next` to `report` and returns true if both are about sources of the same policy.
@@ -268,12 +291,7 @@ fn evaluate(
         pinned: listed.pinned,
         taken_since: taken_since(adopter, listed),
         retained: cascade_stage(inputs, listed) != Some(CascadeStage::Discovered)
-            && deleted_under_policy(
-                adopter,
-                listed,
-                tagged,
-                entry.as_ref().and_then(|entry| entry.policy_uid.as_deref()),
-            ),
+            && deleted_under_policy(adopter, listed, tagged, entry.as_ref()),
     };
 
     let key = adopter.key();
@@ -323,8 +341,8 @@ pub fn cascade_stage(inputs: &Inputs<'_>, listed: &ListedSnapshot) -> Option<Cas
     }
 }
 
-/// Whether the snapshot's object was deleted during this policy's lifetime: either the journal says so, or
-/// this cluster took the snapshot after the policy was created.
+/// Whether the snapshot's object was deleted during this policy's lifetime: either the journal says so or, without an
+/// entry, this cluster took the snapshot after the policy was created.
 ///
 /// For a safety backup, only the journal counts. A rollback that gives up cancels its safety backup, whose Job may have
 /// saved a snapshot that nobody chose to keep.
@@ -332,10 +350,12 @@ fn deleted_under_policy(
     adopter: &AdoptingPolicy,
     listed: &ListedSnapshot,
     tagged: Tagged,
-    policy_uid: Option<&str>,
+    entry: Option<&Entry>,
 ) -> bool {
-    let taken_by_policy = tagged == Tagged::ThisCluster && taken_since(adopter, listed);
-    (taken_by_policy && !listed.metadata.safety) || (policy_uid.is_some() && policy_uid == adopter.uid())
+    match entry {
+        Some(entry) => entry.policy_uid.is_some() && entry.policy_uid.as_deref() == adopter.uid(),
+        None => tagged == Tagged::ThisCluster && taken_since(adopter, listed) && !listed.metadata.safety,
+    }
 }
 
 /// Whether the snapshot may have started after the policy was created.
@@ -366,26 +386,22 @@ fn pruned_immediately(
 
     selected
         .iter()
-        .filter(|adoptee| !may_prune_at_once(inputs, adopter, adoptee))
+        .filter(|adoptee| !may_prune_at_once(inputs, adoptee))
         .filter(|adoptee| !is_recent_safety_backup(adoptee.listed, inputs.now))
         .map(|adoptee| adoptee.listed.snapshot_id.clone())
         .filter(|id| pruned.contains(&adopted::uid(id)))
         .collect()
 }
 
-/// Whether to adopt a snapshot even if retention prunes it at once. A user must have agreed, and the prune must delete
-/// the data, because a prune that keeps the data would lead to another adoption.
-fn may_prune_at_once(inputs: &Inputs<'_>, adopter: &AdoptingPolicy, adoptee: &Adoptee<'_>) -> bool {
-    if adoptee.deletion_policy != DeletionPolicy::Delete {
-        return false;
-    }
-
-    let is_recovered = adopter.policy.annotations().contains_key(names::RECOVERED);
-    match tagged(inputs, adoptee.listed) {
+/// Whether to adopt a snapshot even if retention prunes it at once. A user must be able to undo the prune, or must have
+/// agreed to it. It must also delete the data, because a prune that keeps the data would lead to another adoption.
+fn may_prune_at_once(inputs: &Inputs<'_>, adoptee: &Adoptee<'_>) -> bool {
+    let is_allowed = match tagged(inputs, adoptee.listed) {
         Tagged::ReplacedCluster => true,
-        Tagged::ThisCluster => is_recovered && !taken_since(adopter, adoptee.listed),
+        Tagged::ThisCluster => inputs.has_bin,
         Tagged::OtherCluster | Tagged::Untagged => false,
-    }
+    };
+    is_allowed && adoptee.deletion_policy == DeletionPolicy::Delete
 }
 
 fn is_recent_safety_backup(listed: &ListedSnapshot, now: Timestamp) -> bool {

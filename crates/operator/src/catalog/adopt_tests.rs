@@ -110,6 +110,7 @@ struct Given {
     in_flight: HashSet<SnapshotId>,
     limits: Limits,
     incomplete: bool,
+    has_bin: bool,
 }
 
 fn planned<'a>(
@@ -133,6 +134,7 @@ fn planned<'a>(
             adopters: &given.adopters,
             journal: &given.journal,
             incomplete: given.incomplete,
+            has_bin: given.has_bin,
             cluster: "here",
             now: at(STARTED),
         },
@@ -307,6 +309,11 @@ fn incomplete_journal_pauses_adoption() {
     let plan = planned(&listing, &given, &repository);
     assert!(plan.adopt.is_empty());
     assert_eq!(plan.create.len(), 2, "they are discovered instead");
+    assert_eq!(
+        plan.leftover(&listing[0]).declined_by,
+        None,
+        "a pause is no decision"
+    );
 }
 
 #[test]
@@ -482,7 +489,7 @@ fn contested_snapshots_are_not_adopted_and_both_policies_report_it() {
 }
 
 #[test]
-fn snapshots_that_retention_would_prune_are_not_adopted() {
+fn without_a_bin_snapshots_that_retention_would_prune_are_not_adopted() {
     let listing: Vec<ListedSnapshot> = (2..12).map(|n| listed(&format!("s{n}"), n)).collect();
     let keeps = |policy: &str| {
         let policy = policy.to_owned();
@@ -526,6 +533,57 @@ fn snapshots_that_retention_would_prune_are_not_adopted() {
     let repository = repository();
     let plan = planned(&listing, &given, &repository);
     assert_eq!((plan.adopt.len(), plan.reports[0].skipped), (3, 7));
+}
+
+#[test]
+fn with_a_bin_only_retained_and_untagged_snapshots_are_spared_the_prune() {
+    let mut listing: Vec<ListedSnapshot> = (2..6).map(|n| listed(&format!("s{n}"), n)).collect();
+    listing[3].cluster = None;
+
+    for (default, journal, adopted, declined) in [
+        ("Delete", "Delete", vec!["s2", "s3", "s4"], vec!["s5"]),
+        ("Delete", "Retain", vec!["s2", "s3"], vec!["s4", "s5"]),
+        ("Delete", "Orphan", vec!["s2", "s3"], vec!["s4", "s5"]),
+        ("Retain", "Delete", vec!["s2"], vec!["s3", "s4", "s5"]),
+    ] {
+        let given = Given {
+            adopters: vec![adopter(|p| {
+                p["spec"]["retention"] = json!({ "keepLatest": 1 });
+                p["spec"]["defaultDeletionPolicy"] = json!(default);
+            })],
+            journal: journal_with("s4", json!({ "policy": journal, "snapshotUid": "x" })),
+            has_bin: true,
+            ..Given::default()
+        };
+        let repository = repository();
+        let plan = planned(&listing, &given, &repository);
+        assert_eq!(ids(&plan), adopted, "{default} {journal}");
+
+        let left = listing
+            .iter()
+            .filter(|item| plan.leftover(item).declined_by.is_some());
+        assert_eq!(
+            left.map(|item| item.snapshot_id.as_str()).collect::<Vec<_>>(),
+            declined
+        );
+        assert_eq!(plan.leftover(&listing[2]).retained, journal != "Delete");
+    }
+}
+
+#[test]
+fn policy_adopts_what_another_policy_with_its_identity_took_during_its_lifetime() {
+    let given = Given {
+        adopters: vec![adopter(|_| {})],
+        journal: journal_with(
+            "since",
+            json!({ "policy": "Delete", "policyUid": "other", "snapshotUid": "x" }),
+        ),
+        ..Given::default()
+    };
+    assert_eq!(
+        ids(&planned(&[listed("since", 0)], &given, &repository())),
+        ["since"]
+    );
 }
 
 #[test]

@@ -9,7 +9,7 @@ use crate::cache::keys::ObjectKey;
 use crate::cache::views::{RepositoryView, SnapshotSpecView, SnapshotStatusView, SnapshotView};
 use holdfast_api::conditions::ConditionStatus;
 use holdfast_api::shared::{Origin, PolicyRef};
-use holdfast_api::snapshot::{PinStatus, Snapshot, SnapshotPhase, SnapshotSpec};
+use holdfast_api::snapshot::{Snapshot, SnapshotPhase, SnapshotSpec};
 use holdfast_api::{conditions, names};
 use holdfast_core::hash::hex_digest;
 use holdfast_core::jobs::job_name;
@@ -115,11 +115,6 @@ fn recorded(
     SnapshotStatusView {
         phase: Some(SnapshotPhase::Succeeded),
         origin: Some(Origin::Adopted),
-        pinned: listed.pinned.then_some(true),
-        pin: adoptee.listed.pin_is_ours.then(|| PinStatus {
-            set_by_operator: true,
-            ..PinStatus::default()
-        }),
         conditions: list,
         ..status
     }

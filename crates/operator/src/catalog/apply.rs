@@ -3,7 +3,7 @@
 //! A failed write does not stop the others; it is reported in the repository's status and retried by the next scan. A
 //! policy's retention is paused while Snapshots are being created for it.
 
-use super::plan::{CatalogPlan, Scan, is_discovered};
+use super::plan::{CatalogPlan, Leftover, Scan, is_discovered};
 use super::write::{self, Change};
 use super::{MAX_FAILURES, migrated, pin_sync, policy_status, vanished};
 use crate::cache::keys::ObjectKey;
@@ -208,7 +208,11 @@ impl Progress {
             results.push(migrated::record(ctx, view, scan.repository).await);
         }
         for (view, listed) in &plan.undeleted {
-            results.push(write::add_recorded_settings(ctx, scan.repository, view, listed).await);
+            let leftover = plan.leftover(listed);
+            results.push(write::add_recorded_settings(ctx, scan.repository, view, listed, leftover).await);
+        }
+        for (view, leftover) in &plan.outdated {
+            results.push(write::update_leftover(ctx, view, leftover).await);
         }
 
         let mut missing = vanished::missing(scan);
@@ -288,11 +292,17 @@ impl Progress {
         }
 
         for (object, listed) in &plan.complete {
-            let write = PendingWrite::new(Some(*listed), None, write::complete(ctx, view, &**object, listed));
+            let leftover = Leftover {
+                pin: object.spec.pin,
+                ..plan.leftover(listed)
+            };
+            let write = write::complete(ctx, view, &**object, listed, leftover);
+            let write = PendingWrite::new(Some(*listed), None, write);
             namespaces.entry(object.key().namespace).or_default().push(write);
         }
         for (key, listed) in &plan.create {
-            let write = PendingWrite::new(Some(*listed), None, write::create(ctx, view, key, listed));
+            let write = write::create(ctx, view, key, listed, plan.leftover(listed));
+            let write = PendingWrite::new(Some(*listed), None, write);
             namespaces.entry(key.namespace.clone()).or_default().push(write);
         }
         namespaces

@@ -9,8 +9,8 @@ use crate::cache::views::{RepositoryView, SnapshotStatusView};
 use holdfast_api::protection::RecordedProtection;
 use holdfast_api::shared::{DeletionPolicy, Identity, Origin};
 use holdfast_api::snapshot::{
-    Discovered, DisplayValues, RecordedSnapshot, Resolved, ResolvedSource, Snapshot, SnapshotPhase,
-    SnapshotSpec, Timing,
+    Discovered, DisplayValues, PinStatus, RecordedSnapshot, Resolved, ResolvedSource, Snapshot,
+    SnapshotPhase, SnapshotSpec, Timing,
 };
 use holdfast_api::{conditions, names};
 use holdfast_core::catalog::discovered_name;
@@ -145,6 +145,11 @@ pub fn listed_status(
             sources: source.into_iter().collect(),
             ..Resolved::default()
         }),
+        pinned: listed.pinned.then_some(true),
+        pin: listed.pin_is_ours.then(|| PinStatus {
+            set_by_operator: true,
+            ..PinStatus::default()
+        }),
         ..SnapshotStatusView::default()
     }
 }
@@ -177,12 +182,11 @@ pub fn ready_patch(
     let scheduled = record.is_some_and(|record| !record.schedules.is_empty());
     patch["observedGeneration"] = json!(generation);
     patch["discovered"] = json!(Discovered {
-        other_cluster: None,
         volume: crate::jobs::volumes::recorded::listed(&listed.metadata),
         protection: listed.metadata.protection.clone(),
         inconsistent: listed.metadata.inconsistent,
         scheduled,
-        pinned: listed.pinned,
+        ..Discovered::default()
     });
 
     if listed.metadata.restore_needs_root {

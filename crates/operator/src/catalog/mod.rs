@@ -23,6 +23,7 @@ mod reappeared;
 mod reassign;
 #[cfg(test)]
 mod tests;
+pub mod unmanaged;
 mod unplaced;
 mod vanished;
 mod write;
@@ -124,6 +125,7 @@ async fn synchronize(
             adopters: &adopters,
             journal: &journal.entries,
             incomplete: journal.is_incomplete(),
+            has_bin: has_bin(ctx, view),
             cluster: &ctx.cluster,
             now: ctx.clock.now(),
         },
@@ -169,6 +171,16 @@ async fn synchronize(
     })
     .await?;
     journal.clear_gap(ctx, all_recorded_at).await
+}
+
+/// Whether what retention prunes through this object stays in a recycle bin for a while, and then expires.
+fn has_bin(ctx: &Context, view: &RepositoryView) -> bool {
+    let configured = view
+        .spec
+        .deletion_protection
+        .as_ref()
+        .and_then(|settings| settings.window());
+    configured.unwrap_or(ctx.settings.recovery_window).is_positive() && !view.is_read_only()
 }
 
 /// The [`related`] Snapshots, without those that a namespace with no access to the repository could have forged.

@@ -4,6 +4,7 @@
 //! until a user lists the old cluster in the `replaces-clusters` annotation
 //! (`docs/design/retention.md#other-clusters`).
 
+use crate::cache::unmanaged::is_cluster_id;
 use crate::cache::views::RepositoryView;
 use crate::context::Context;
 use holdfast_api::names;
@@ -12,8 +13,6 @@ use holdfast_protocol::chunks::ListedSnapshot;
 use std::collections::BTreeSet;
 
 const MAX_REPORTED: usize = 16;
-/// A cluster ID is a UUID.
-const MAX_ID_LENGTH: usize = 36;
 
 pub struct OtherClusters {
     /// The value of `status.catalog.otherClusters`.
@@ -29,7 +28,7 @@ pub async fn report(ctx: &Context, view: &RepositoryView, listing: &[ListedSnaps
         .iter()
         .filter_map(|listed| listed.cluster.as_ref())
         .collect();
-    ids.retain(|id| is_id(id) && **id != ctx.cluster && !replaced.contains(id));
+    ids.retain(|id| is_cluster_id(id) && **id != ctx.cluster && !replaced.contains(id));
     let omitted = ids.len().saturating_sub(MAX_REPORTED);
     let ids: Vec<String> = ids.into_iter().take(MAX_REPORTED).cloned().collect();
 
@@ -55,9 +54,4 @@ pub async fn report(ctx: &Context, view: &RepositoryView, listing: &[ListedSnaps
         ids,
         omitted: omitted.try_into().unwrap_or(u32::MAX),
     }
-}
-
-/// Any client with the repository's keys can write the tag, and users paste the ID into a command.
-fn is_id(tag: &str) -> bool {
-    (1..=MAX_ID_LENGTH).contains(&tag.len()) && tag.chars().all(|c| c.is_ascii_alphanumeric() || c == '-')
 }

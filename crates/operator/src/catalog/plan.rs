@@ -13,7 +13,7 @@ use crate::cache::views::{RepositoryView, SnapshotView};
 use crate::repository_state::snapshot_status::{pin_is_older_than, pin_result_lost_at};
 use holdfast_api::reference::is_name;
 use holdfast_api::repository::CatalogRetain;
-use holdfast_api::shared::Origin;
+use holdfast_api::shared::{DeletionPolicy, Origin};
 use holdfast_api::{DeletedSnapshot, names};
 use holdfast_core::history::{Backup, History, Provenance};
 use holdfast_core::identity::pvc_of_path;
@@ -143,6 +143,10 @@ pub struct CatalogPlan<'a> {
     pub complete: Vec<(Arc<SnapshotView>, &'a ListedSnapshot)>,
     /// Undeleted, discovered Snapshots that lack the settings which their backup records.
     pub undeleted: Vec<(Arc<SnapshotView>, &'a ListedSnapshot)>,
+    /// What to record about each snapshot that stays discovered.
+    pub leftovers: HashMap<&'a SnapshotId, Leftover>,
+    /// Discovered Snapshots, in any namespace, whose [`Leftover`] has changed.
+    pub outdated: Vec<(Arc<SnapshotView>, Leftover)>,
     pub adopt: Vec<PlannedAdoption<'a>>,
     /// The adoption result for each policy.
     pub reports: Vec<PolicyReport>,
@@ -162,6 +166,28 @@ pub struct CatalogPlan<'a> {
     pub uncertain: usize,
     /// Whether the next scan can return snapshots of a deleted schedule to their policy.
     pub adopts_next: bool,
+}
+
+/// What only a scan knows about a snapshot that stays discovered, because only a scan reads the journal and adopts.
+#[derive(Debug, Clone, Default)]
+pub struct Leftover {
+    /// `spec.pin` of a new Snapshot: Holdfast has pinned the snapshot, or its earlier Snapshot asked for that.
+    pub pin: bool,
+    /// `status.discovered.retained`.
+    pub retained: bool,
+    /// `status.discovered.declinedBy`.
+    pub declined_by: Option<String>,
+}
+
+impl Leftover {
+    fn of(inputs: &adopt::Inputs<'_>, listed: &ListedSnapshot, declined_by: Option<String>) -> Self {
+        let entry = inputs.journal.get(listed);
+        Self {
+            pin: listed.pin_is_ours || entry.as_ref().is_some_and(|entry| entry.pinned),
+            retained: inputs.incomplete || entry.is_some_and(|entry| entry.policy != DeletionPolicy::Delete),
+            declined_by,
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -214,7 +240,11 @@ pub fn plan<'a>(
 
     let mut adoptable = unowned.clone();
     adoptable.retain(|listed| !scan.in_flight.contains(&listed.snapshot_id));
-    let adopt::Decision { adoptees, reports } = adopt::decide(
+    let adopt::Decision {
+        adoptees,
+        reports,
+        mut declined,
+    } = adopt::decide(
         &scan.adoption,
         &adoptable,
         |id| index.protection(id),
@@ -233,19 +263,22 @@ pub fn plan<'a>(
     index.apply_limits(scan, &adopted);
     for listed in unowned {
         let id = &listed.snapshot_id;
-        if !adopted.contains(id)
-            && adopt::cascade_stage(&scan.adoption, listed) == Some(CascadeStage::AwaitingDiscovery)
-        {
-            plan.adopts_next = true;
+        if adopted.contains(id) {
+            continue;
         }
-        if let Some(view) = index.undeleted(id)
-            && !adopted.contains(id)
-            && !index.excluded.contains(id)
-            && namespace_for(listed) == view.metadata.namespace
-        {
-            plan.undeleted.push((Arc::clone(view), listed));
+
+        plan.adopts_next |=
+            adopt::cascade_stage(&scan.adoption, listed) == Some(CascadeStage::AwaitingDiscovery);
+        if !index.excluded.contains(id) {
+            let leftover = Leftover::of(&scan.adoption, listed, declined.remove(id));
+            plan.leftovers.insert(id, leftover);
+            if let Some(view) = index.undeleted(id)
+                && namespace_for(listed) == view.metadata.namespace
+            {
+                plan.undeleted.push((Arc::clone(view), listed));
+            }
         }
-        if adopted.contains(id) || index.is_recorded(id) {
+        if index.is_recorded(id) {
             continue;
         }
 
@@ -284,6 +317,30 @@ impl<'a> CatalogPlan<'a> {
         let changed: HashSet<&str> = self.pin_changes.iter().map(|(view, _)| view.uid()).collect();
         self.relisted.clone_from(&index.relisted);
         self.relisted.retain(|view| !changed.contains(view.uid()));
+
+        for view in scan.snapshots {
+            if view.is_discovered()
+                && view.recorded_unique_id() == Some(scan.unique_id)
+                && let Some(recorded) = view.discovered()
+                && let Some(leftover) = view.snapshot_id().and_then(|id| self.leftovers.get(id))
+            {
+                // The scan of another object for the same storage sees other policies, so a decision is never cleared.
+                let is_declined =
+                    leftover.declined_by.is_some() && leftover.declined_by != recorded.declined_by;
+                if is_declined || leftover.retained != recorded.retained {
+                    self.outdated.push((Arc::clone(view), leftover.clone()));
+                }
+            }
+        }
+    }
+
+    /// What to record about a listed snapshot that stays discovered.
+    #[must_use]
+    pub fn leftover(&self, listed: &ListedSnapshot) -> Leftover {
+        self.leftovers
+            .get(&listed.snapshot_id)
+            .cloned()
+            .unwrap_or_default()
     }
 
     fn add_removals(&mut self, scan: &Scan<'a>, index: &Index<'a>, adopted: &HashSet<&SnapshotId>) {

@@ -247,6 +247,7 @@ mod tests {
                 adopters: &[],
                 journal: &Entries::default(),
                 incomplete: false,
+                has_bin: false,
                 cluster: "here",
                 now: at(STARTED),
             },

@@ -5,8 +5,8 @@
 
 use super::adopt::Adoptee;
 use super::index::Protection;
-use super::plan::{PlannedAdoption, Removal};
-use super::{adopted, discovered};
+use super::plan::{Leftover, PlannedAdoption, Removal};
+use super::{adopted, discovered, unmanaged};
 use crate::cache::keys::ObjectKey;
 use crate::cache::views::{RepositoryView, SnapshotView};
 use crate::context::{Context, Error};
@@ -19,7 +19,7 @@ use holdfast_protocol::chunks::ListedSnapshot;
 use holdfast_runtime::write::{Namespaced, WriteError, ignore_gone};
 use kube::ResourceExt;
 use kube::api::ObjectMeta;
-use serde_json::json;
+use serde_json::{Value, json};
 
 /// The effect of one write.
 pub enum Change {
@@ -40,23 +40,36 @@ pub async fn create(
     view: &RepositoryView,
     key: &ObjectKey,
     listed: &ListedSnapshot,
+    leftover: Leftover,
 ) -> Result<Change, Error> {
-    let object = discovered::object(view, key, listed);
+    let mut object = discovered::object(view, key, listed);
+    object.spec.pin = leftover.pin;
     match ctx.writer.create(&ctx.api(&key.namespace), &object).await {
         Err(WriteError::Conflict) => Ok(Change::Discovered),
-        created => complete(ctx, view, &created?, listed).await,
+        created => complete(ctx, view, &created?, listed, leftover).await,
     }
 }
 
-/// Writes the status of a discovered Snapshot.
+/// Writes the status of a discovered Snapshot. `leftover.pin` must be the object's `spec.pin`.
 pub async fn complete(
     ctx: &Context,
     view: &RepositoryView,
     object: &(impl Namespaced + HasConditions),
     listed: &ListedSnapshot,
+    leftover: Leftover,
 ) -> Result<Change, Error> {
     let generation = object.meta().generation;
-    let status = discovered::status(view, listed, &ctx.cluster, generation, ctx.clock.now());
+    let mut status = discovered::status(view, listed, &ctx.cluster, generation, ctx.clock.now());
+    add_leftover(&mut status, &leftover);
+    if !leftover.pin {
+        // Holdfast would remove a pin of its own that the spec lacks, and any tenant can create this object in advance.
+        status["pin"] = Value::Null;
+    }
+
+    // With the same request, so that a group of unmanaged backups is complete when its scan ends.
+    if let Ok(completed) = serde_json::from_value(json!({ "metadata": object.meta(), "status": status })) {
+        status["unmanaged"] = json!(unmanaged::cause(&ctx.cache, &completed));
+    }
     ignore_gone(ctx.writer.update_status(object, status).await)?;
     Ok(Change::Discovered)
 }
@@ -67,11 +80,28 @@ pub async fn add_recorded_settings(
     view: &RepositoryView,
     object: &SnapshotView,
     listed: &ListedSnapshot,
+    leftover: Leftover,
 ) -> Result<(), Error> {
     let status = discovered::status(view, listed, &ctx.cluster, None, ctx.clock.now());
-    let patch = json!({ "discovered": status["discovered"] });
+    let mut patch = json!({ "discovered": status["discovered"] });
+    add_leftover(&mut patch, &leftover);
     ignore_gone(ctx.writer.update_status(object, patch).await)?;
     Ok(())
+}
+
+/// Records a changed [`Leftover`] in the status of a discovered Snapshot.
+pub async fn update_leftover(ctx: &Context, object: &SnapshotView, leftover: &Leftover) -> Result<(), Error> {
+    let mut patch = json!({});
+    add_leftover(&mut patch, leftover);
+    ignore_gone(ctx.writer.update_status(object, patch).await)?;
+    Ok(())
+}
+
+fn add_leftover(status: &mut Value, leftover: &Leftover) {
+    status["discovered"]["retained"] = json!(leftover.retained.then_some(true));
+    if let Some(uid) = &leftover.declined_by {
+        status["discovered"]["declinedBy"] = json!(uid);
+    }
 }
 
 /// Creates the adopted Snapshot, then deletes the discovered one.

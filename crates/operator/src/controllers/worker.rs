@@ -219,15 +219,22 @@ pub async fn reconcile_snapshot(ctx: &Context, key: &ObjectKey) -> Result<Next, 
         return Box::pin(crate::pins::finish(ctx, &view)).await;
     }
     if view.annotation(holdfast_api::names::DELETE_NOW).is_some() {
-        return Box::pin(crate::recycle_bin::delete_now(ctx, &view)).await;
+        let cause = catalog::unmanaged::cause(&ctx.cache, &view);
+        return Box::pin(crate::recycle_bin::delete_now(ctx, &view, cause)).await;
     }
 
     if let Some(next) = Box::pin(backup::reconcile(ctx, Arc::clone(&view))).await? {
         return Ok(next);
     }
 
-    let was_changed = Box::pin(catalog::follow_storage(ctx, &view)).await?;
-    if was_changed || view.phase() != Some(SnapshotPhase::Succeeded) {
+    let was_changed = Box::pin(catalog::follow_storage(ctx, &view)).await?
+        || Box::pin(catalog::unmanaged::publish(ctx, &view)).await?;
+    if was_changed
+        || !matches!(
+            view.phase(),
+            Some(SnapshotPhase::Succeeded | SnapshotPhase::Discovered)
+        )
+    {
         return Ok(Next::AwaitChange);
     }
     Box::pin(crate::pins::reconcile(ctx, &view)).await

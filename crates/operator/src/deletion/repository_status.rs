@@ -8,7 +8,7 @@ use crate::cache::keys::RepositoryKey;
 use crate::cache::views::RepositoryView;
 use crate::context::Error;
 use crate::repository_state::acknowledgement::ANNOTATION_KEYS;
-use crate::repository_state::status;
+use crate::repository_state::{scan, status};
 use holdfast_api::conditions;
 use holdfast_api::repository::{DeletionProtectionStatus, RepositoryStatus};
 use holdfast_core::deletion::{DeletionPlan, LatchChange, MassDeletionCondition, QueueLatchChange, messages};
@@ -103,7 +103,7 @@ impl Reconciler<'_> {
             lease.set_latch(self.ctx, None).await?;
         }
 
-        let now = self.now;
+        let (ctx, now) = (self.ctx, self.now);
         for planned in &plan.repositories {
             let Some(view) = self.repository(&planned.key) else {
                 continue;
@@ -111,6 +111,11 @@ impl Reconciler<'_> {
 
             self.update_repository(&view, |status| {
                 if planned.latest_held_deletion_at == LatchChange::Clear {
+                    // A hold also ends when somebody removes the finalizers, which leaves the data without Snapshots.
+                    if view.protection().latest_held_deletion_at.is_some() {
+                        scan::schedule(ctx, status, now);
+                    }
+
                     let protection = &mut status.deletion_protection;
                     protection.get_or_insert_default().latest_held_deletion_at = None;
                     protection.take_if(|protection| *protection == DeletionProtectionStatus::default());

@@ -18,7 +18,7 @@ use crate::repository_state::snapshot_status::{
 };
 use holdfast_api::conditions::{self, ConditionStatus, PINNED};
 use holdfast_api::names;
-use holdfast_api::snapshot::PinStatus;
+use holdfast_api::snapshot::{PinStatus, UnmanagedCause};
 use holdfast_core::backoff;
 use holdfast_core::pins::{Hold, PinFacts, PinReason, PinStep, decide};
 use holdfast_runtime::queue::Next;
@@ -26,7 +26,7 @@ use jiff::{SignedDuration, Timestamp};
 
 const POLL_INTERVAL: SignedDuration = SignedDuration::from_secs(10);
 
-/// Reconciles the pin of a succeeded Snapshot that is not being deleted.
+/// Reconciles the pin of a succeeded or discovered Snapshot that is not being deleted.
 pub async fn reconcile(ctx: &Context, view: &SnapshotView) -> Result<Next, Error> {
     let now = ctx.clock.now();
     if let Some(job) = Owner::of(view).find(ctx, Some(names::OP_PIN), None).await? {
@@ -61,7 +61,9 @@ fn observe(view: &SnapshotView, duplicate: Option<&ObjectKey>, now: Timestamp) -
     let located = view.source().is_some()
         && view.recorded_unique_id().is_some()
         && view.recorded_repository().is_some();
-    let hold = if view.is_discovered() || !located {
+    // The only change to a discovered snapshot is the removal of Holdfast's pin, as the first step of purging it.
+    let is_unpinning = !view.spec.pin && view.unmanaged().is_some_and(UnmanagedCause::allows_purge);
+    let hold = if (view.is_discovered() && !is_unpinning) || !located {
         Some(Hold::NothingRecorded)
     } else if view.is_vanished() {
         Some(Hold::Vanished)

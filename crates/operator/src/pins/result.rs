@@ -47,6 +47,15 @@ pub async fn record(ctx: &Context, view: &SnapshotView, job: &MoverJob, now: Tim
         Err(error) => return record_failure(ctx, view, &job.output, error.to_string(), now).await,
     };
 
+    // Quota accounting follows the new ID of an unmanaged backup only through a scan.
+    if view.unmanaged().is_some()
+        && let Some(repository) = view
+            .recorded_repository()
+            .and_then(|key| ctx.cache.repository(&key))
+    {
+        scan::request(ctx, &repository, now).await?;
+    }
+
     let generation = view.metadata.generation;
     update(ctx, view, |status| {
         clear_job(status.pin.get_or_insert_default(), now);

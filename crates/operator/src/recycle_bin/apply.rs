@@ -20,6 +20,7 @@ use crate::purge::BatchJob;
 use crate::repository_state::binned::{entry_of, policy_key};
 use crate::repository_state::snapshot_status::needs_pin_result;
 use holdfast_api::bin::Cause;
+use holdfast_api::snapshot::UnmanagedCause;
 use holdfast_api::{DeletedSnapshot, Snapshot, SnapshotPolicy, diff, names};
 use holdfast_core::deletion::{Decision, DeletionPlan, DeletionVerdict, RetainReason, Rule};
 use holdfast_core::reasons::Reason;
@@ -45,8 +46,10 @@ const PINNED: &str = "The backup was not deleted because it is pinned. Remove th
     if it is in the recycle bin, and request the deletion again.";
 const DISPLACED: &str = "The backup was pinned, because an undeleted backup would displace it. To let retention prune \
     it, set spec.pin to false.";
-const MANAGED: &str = "The backup was not deleted because it belongs to a SnapshotPolicy. Delete the Snapshot, and then \
-    request the deletion on its DeletedSnapshot.";
+const MANAGED: &str = "The backup was not deleted because a SnapshotPolicy manages it, or has yet to adopt it. Delete the \
+    policy's Snapshot, and then request the deletion on its DeletedSnapshot.";
+const UNDELETABLE: &str = "The backup was not deleted because another cluster took it, or because its repository object \
+    is gone or read-only.";
 
 /// A Snapshot, and the entry that will replace it.
 struct Move<'a> {
@@ -527,15 +530,30 @@ async fn refuse_delete_now(ctx: &Context, object: &impl Namespaced) -> Result<()
     Ok(())
 }
 
-/// Handles the `delete-now` annotation of a Snapshot. Replaces a discovered Snapshot with an entry that expires at
-/// once, and refuses any other with a Warning event.
-pub async fn delete_now(ctx: &Context, view: &SnapshotView) -> Result<Next, Error> {
-    let refusal = if view.is_kept_by_pin() {
-        Some(PINNED)
-    } else {
-        (!view.is_discovered()).then_some(MANAGED)
+/// Handles the `delete-now` annotation of a Snapshot. Replaces the Snapshot of an unmanaged backup with an entry that
+/// expires at once, and refuses any other with a Warning event.
+///
+/// `cause` must be current. The one in the status can predate a policy that has since taken on the backup's identity.
+pub async fn delete_now(
+    ctx: &Context,
+    view: &SnapshotView,
+    cause: Option<UnmanagedCause>,
+) -> Result<Next, Error> {
+    let repository = view
+        .recorded_repository()
+        .and_then(|key| ctx.cache.repository(&key));
+    let is_read_only = repository.as_ref().is_some_and(|found| found.is_read_only());
+
+    let refusal = match cause {
+        _ if view.is_kept_by_pin() => Some(PINNED),
+        None => Some(MANAGED),
+        Some(cause) => (is_read_only || !cause.allows_purge()).then_some(UNDELETABLE),
     };
     if let Some(note) = refusal {
+        // An interrupted attempt may have created the entry already.
+        if let Some(entry) = entry_of(&ctx.cache, &ctx.settings.namespace, view) {
+            delete_entry(ctx, &entry).await?;
+        }
         refuse_delete_now(ctx, view).await?;
         ctx.events
             .warn(view, Reason::PruneCancelled, note, "KeepSnapshot")
@@ -543,9 +561,6 @@ pub async fn delete_now(ctx: &Context, view: &SnapshotView) -> Result<Next, Erro
         return Ok(Next::After(CACHE_DELAY));
     }
 
-    let repository = view
-        .recorded_repository()
-        .and_then(|key| ctx.cache.repository(&key));
     let Some(repository) = repository else {
         return Ok(Next::After(RETRY_DELAY));
     };
@@ -567,6 +582,12 @@ pub async fn delete_now(ctx: &Context, view: &SnapshotView) -> Result<Next, Erro
     let is_cached = || entry_of(&ctx.cache, &ctx.settings.namespace, view).is_some();
     if !wait_until(CACHE_SECONDS, is_cached).await {
         return Ok(Next::After(BLOCKED_DELAY));
+    }
+
+    if view.has_finalizer() {
+        // The entry replaces the deletion that the finalizer would request. The next reconcile deletes the Snapshot.
+        ctx.writer.remove_finalizer(view, names::FINALIZER).await?;
+        return Ok(Next::AwaitChange);
     }
 
     ctx.cache.expect_removal(view);

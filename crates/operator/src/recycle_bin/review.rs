@@ -374,10 +374,12 @@ impl<'a> SourceReview<'a> {
         let mut kept = cache.snapshots_with([term]);
         kept.retain(|view| cache.could_belong_to(view, &queue));
 
+        // A purged Snapshot gets its entry first. That entry waits, and is removed if the purge is refused after all.
+        let is_purged = |view: &SnapshotView| view.annotation(names::DELETE_NOW).is_some();
         let live = ids_of(&kept, |view| {
-            view.metadata.deletion_timestamp.is_none() && !view.is_discovered()
+            view.metadata.deletion_timestamp.is_none() && !view.is_discovered() && !is_purged(view)
         });
-        let pending = ids_of(&kept, SnapshotView::is_pending_deletion);
+        let pending = ids_of(&kept, |view| view.is_pending_deletion() || is_purged(view));
 
         let mut review = Self {
             cache,
@@ -727,7 +729,7 @@ impl<'a> SourceReview<'a> {
     }
 }
 
-fn ids_of(views: &[Arc<SnapshotView>], wanted: fn(&SnapshotView) -> bool) -> HashSet<SnapshotId> {
+fn ids_of(views: &[Arc<SnapshotView>], wanted: impl Fn(&SnapshotView) -> bool) -> HashSet<SnapshotId> {
     views
         .iter()
         .filter(|view| wanted(view))

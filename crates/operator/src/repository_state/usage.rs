@@ -93,7 +93,7 @@ pub fn fact(cache: &Cache, view: &SnapshotView) -> SnapshotFact {
         policy: policy.unwrap_or_default(),
         safety_until: safety_until(view),
         stage: match stored(cache, view) {
-            Some(stored) if discovered => Stage::Discovered(stored),
+            Some(stored) if discovered || view.unmanaged().is_some() => Stage::Discovered(stored),
             Some(stored) => Stage::Owns(stored),
             None if view.phase() == Some(SnapshotPhase::Running) => Stage::Running,
             None if exceeded_message(view).is_some() => Stage::Waiting,
@@ -129,19 +129,15 @@ pub fn safety_backup_refusal(ctx: &Context, namespace: &str, policies: &str) -> 
         .collect();
 
     let last = Run::new(backups.pop()?);
-    match quota.predict(namespace, last, &backups) {
-        Decision::Reject {
-            reason:
-                RejectReason::ExceededQuota
-                | RejectReason::RecycleBinFull
-                | RejectReason::DeletionInsufficient
-                | RejectReason::UsageEstimated
-                | RejectReason::LimitUnreadable,
-            message,
-            ..
-        } => Some(format!(
-            "The safety backup does not fit: {message}. {SKIP_SAFETY_BACKUP}"
-        )),
+    let decision = quota.predict(namespace, last, &backups);
+    match &decision {
+        Decision::Reject { reason, message, .. }
+            if decision.exceeds_quota() || *reason == RejectReason::LimitUnreadable =>
+        {
+            Some(format!(
+                "The safety backup does not fit: {message}. {SKIP_SAFETY_BACKUP}"
+            ))
+        }
         Decision::Reject { .. } | Decision::Admit(_) | Decision::AlreadyExists => None,
     }
 }

@@ -12,12 +12,11 @@ use crate::repository_state::adoption::{self, Outcome, is_overdue};
 use crate::repository_state::{access, scan};
 use crate::targets;
 use holdfast_api::SnapshotPolicy;
-use holdfast_api::repository::CatalogStatus;
 use holdfast_api::shared::AdoptionMode;
 use holdfast_core::reasons::Reason;
 use holdfast_protocol::ids::RepositoryId;
 use holdfast_protocol::work::SourceId;
-use jiff::{SignedDuration, Timestamp};
+use jiff::Timestamp;
 use kube::runtime::events::EventType;
 use serde_json::json;
 use std::collections::BTreeMap;
@@ -29,8 +28,6 @@ enum Action {
     Nothing,
     /// Request a scan and record this source.
     Scan(String),
-    /// Only record this source: the repository has no unowned snapshots.
-    NoScan(String),
     /// Clear the record, because adoption is disabled.
     Forget,
 }
@@ -56,10 +53,10 @@ fn decide(policy: &SnapshotPolicy, source: Option<&SourceId>, repository: &Repos
     }
 
     let catalog = repository.status.catalog.as_ref();
-    let Some(catalog) = catalog.filter(|catalog| catalog.last_refresh_at.is_some()) else {
+    if catalog.is_none_or(|catalog| catalog.last_refresh_at.is_none()) {
         // The repository's first scan will consider this policy anyway.
         return Action::Nothing;
-    };
+    }
     let Some((source, unique_id)) = source.zip(repository.unique_id()) else {
         return Action::Nothing;
     };
@@ -67,33 +64,22 @@ fn decide(policy: &SnapshotPolicy, source: Option<&SourceId>, repository: &Repos
     let wanted = describe(source, unique_id);
     if known.contains(&wanted) {
         Action::Nothing
-    } else if has_unowned_snapshots(catalog) || predates(catalog, policy) {
-        Action::Scan(wanted)
     } else {
-        Action::NoScan(wanted)
+        // The last scan's counts prove nothing: another namespace can have the Snapshots of this identity.
+        Action::Scan(wanted)
     }
 }
 
-/// Whether Snapshots may have been removed, without their finalizer running, between the last scan and the policy's
-/// creation. A repository and a policy that are applied together need no second scan.
-fn predates(catalog: &CatalogStatus, policy: &SnapshotPolicy) -> bool {
-    const APPLIED_TOGETHER: SignedDuration = SignedDuration::from_secs(30);
-    let times = catalog
-        .last_refresh_at
-        .zip(policy.metadata.creation_timestamp.as_ref());
-    times.is_some_and(|(scanned, created)| created.0.duration_since(scanned) > APPLIED_TOGETHER)
-}
+/// Makes the policy request its scans again, as if it were new. Returns whether its status was updated.
+pub async fn forget_scans(ctx: &Context, policy: &SnapshotPolicy) -> Result<bool, Error> {
+    let adoption = policy.status.as_ref().and_then(|status| status.adoption.as_ref());
+    if adoption.is_none_or(|adoption| adoption.initial_scan_targets.is_empty()) {
+        return Ok(false);
+    }
 
-/// Whether the last scan found snapshots that no policy owns.
-fn has_unowned_snapshots(catalog: &CatalogStatus) -> bool {
-    [
-        catalog.discovered_backup_count,
-        catalog.over_limit_count,
-        catalog.without_namespace_count,
-    ]
-    .into_iter()
-    .flatten()
-    .any(|count| count > 0)
+    let patch = json!({ "adoption": { "initialScanTargets": null } });
+    ctx.writer.update_status(policy, patch).await?;
+    Ok(true)
 }
 
 /// Requests a scan if necessary. Returns whether the policy's status was updated.
@@ -153,10 +139,7 @@ pub async fn request_scan(
         publish_request(ctx, policy, repository).await;
     }
 
-    let patch = if actions
-        .iter()
-        .any(|a| matches!(a, Action::Scan(_) | Action::NoScan(_)))
-    {
+    let patch = if actions.iter().any(|a| matches!(a, Action::Scan(_))) {
         json!({ "adoption": { "initialScanTargets": initial_scan_targets } })
     } else if !actions.is_empty() && actions.iter().all(|a| *a == Action::Forget) {
         json!({ "adoption": { "initialScanTargets": null, "skippedByRetention": null } })
@@ -201,6 +184,7 @@ fn is_abandoned(policy: &SnapshotPolicy, repositories: &[Arc<RepositoryView>], n
 #[cfg(test)]
 mod tests {
     use super::*;
+    use jiff::SignedDuration;
     use serde_json::{Value, json};
 
     fn policy(adoption: Value, initial_scan_targets: &[&str]) -> SnapshotPolicy {
@@ -246,22 +230,18 @@ mod tests {
     const AT: &str = "2026-01-01T00:00:00Z";
 
     #[test]
-    fn scan_is_requested_once_and_only_for_unowned_snapshots() {
-        for left in ["discoveredBackupCount", "overLimitCount", "withoutNamespaceCount"] {
-            let repository = repository(Value::Null, json!({ "lastRefreshAt": AT, left: 3 }));
-            let new = policy(Value::Null, &[]);
-            assert_eq!(decide(&new, &repository), Action::Scan(WANTED.into()), "{left}");
-            let requested = policy(Value::Null, &[WANTED]);
-            assert_eq!(decide(&requested, &repository), Action::Nothing);
-            let moved = policy(Value::Null, &["p@a:/pvc/other in id"]);
-            assert_eq!(decide(&moved, &repository), Action::Scan(WANTED.into()));
-        }
-        let empty = repository(
+    fn scan_is_requested_once_for_each_identity() {
+        let scanned = repository(
             Value::Null,
             json!({ "lastRefreshAt": AT, "discoveredBackupCount": 0 }),
         );
         let new = policy(Value::Null, &[]);
-        assert_eq!(decide(&new, &empty), Action::NoScan(WANTED.into()));
+        assert_eq!(decide(&new, &scanned), Action::Scan(WANTED.into()));
+        let requested = policy(Value::Null, &[WANTED]);
+        assert_eq!(decide(&requested, &scanned), Action::Nothing);
+        let moved = policy(Value::Null, &["p@a:/pvc/other in id"]);
+        assert_eq!(decide(&moved, &scanned), Action::Scan(WANTED.into()));
+
         let never = repository(Value::Null, json!({ "discoveredBackupCount": 3 }));
         assert_eq!(decide(&new, &never), Action::Nothing, "the first scan finds it");
     }

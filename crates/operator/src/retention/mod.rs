@@ -57,7 +57,10 @@ pub async fn reconcile(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
         return Ok(Next::AwaitChange);
     }
     if !has_finalizer {
-        ctx.writer.add_finalizer(&*policy, POLICY_FINALIZER).await?;
+        // An uninstallation removes all finalizers, after which Snapshots can disappear without requesting a scan.
+        if !adoption::forget_scans(ctx, &policy).await? {
+            ctx.writer.add_finalizer(&*policy, POLICY_FINALIZER).await?;
+        }
         return Ok(REQUEUE_SOON);
     }
 

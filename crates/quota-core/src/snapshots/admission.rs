@@ -161,13 +161,14 @@ impl Runs {
         };
 
         let mut decision = check.decide(BinAllowance::UpToLimit);
-        let exceeds_quota = decision.exceeds_quota();
         if !is_admitted(&decision) && is_admitted(&check.decide(BinAllowance::Unlimited)) {
             let due = records.floor_due_at(limits.floor);
             decision = self.apply_floor(decision, &run.snapshot, due, now);
         }
 
-        if exceeds_quota && let Decision::Reject { reason, message, .. } = &mut decision {
+        if decision.exceeds_quota()
+            && let Decision::Reject { reason, message, .. } = &mut decision
+        {
             let makes_room = |remedy| check.fits_after(remedy, &records);
             if makes_room(Remedy::Measure) {
                 *reason = RejectReason::UsageEstimated;
@@ -175,8 +176,7 @@ impl Runs {
                 *reason = RejectReason::DeletionInsufficient;
             }
 
-            let has_unmanaged = records.latest().any(Record::is_unmanaged);
-            let advice = advise(tenant.namespace, has_unmanaged, makes_room).join(" ");
+            let advice = advise(tenant.namespace, makes_room).join(" ");
             *message = format!("{message}. {}", advice.trim_end_matches('.'));
         }
 

@@ -16,29 +16,26 @@ pub enum Remedy {
     PurgeAll,
 }
 
-/// Returns the advice as paragraphs. `has_unmanaged` tells whether backups without a policy are charged, and `makes_room`
-/// whether a backup could start after a remedy.
-pub fn advise(namespace: &str, has_unmanaged: bool, makes_room: impl Fn(Remedy) -> bool) -> Vec<String> {
+/// Returns the advice as paragraphs. `makes_room` tells whether a backup could start after a remedy.
+pub fn advise(namespace: &str, makes_room: impl Fn(Remedy) -> bool) -> Vec<String> {
     // Nobody should delete data because of a charge that may be too high.
     if makes_room(Remedy::Measure) {
         return vec![Remedy::Measure.describe(namespace)];
     }
 
-    let mut remedies = vec![Remedy::PurgeUnmanaged, Remedy::Delete, Remedy::EmptyBin];
-    remedies.retain(|remedy| makes_room(*remedy));
+    // Nobody should delete what retention keeps while backups that never expire take the room.
+    let removal = [Remedy::PurgeUnmanaged, Remedy::Delete]
+        .into_iter()
+        .find(|remedy| makes_room(*remedy));
+    let mut remedies: Vec<_> = removal.into_iter().collect();
+    if makes_room(Remedy::EmptyBin) {
+        remedies.push(Remedy::EmptyBin);
+    }
     if remedies.is_empty() && makes_room(Remedy::PurgeAll) {
         remedies.push(Remedy::PurgeAll);
     }
 
-    let mut advice = Vec::new();
-    if has_unmanaged {
-        advice.push(format!(
-            "The usage includes backups without a policy, which never expire and may be a lost application's only copy. \
-             To see them, and how to continue them with spec.identity, run `{}`.",
-            Command::new("doctor -o wide").namespace(namespace)
-        ));
-    }
-    advice.extend(remedies.iter().map(|remedy| remedy.describe(namespace)));
+    let mut advice: Vec<_> = remedies.iter().map(|remedy| remedy.describe(namespace)).collect();
     advice.push("An administrator can raise the limit.".to_owned());
     advice
 }
@@ -52,10 +49,7 @@ impl Remedy {
                  estimate remains, check the repositories with `{}`.",
                 Command::new("doctor").namespace(namespace)
             ),
-            Self::PurgeUnmanaged => format!(
-                "A user with the role holdfast-approver can purge them by name, or all of a deleted policy with `{}`.",
-                Command::new("purge policy/NAME").namespace(namespace)
-            ),
+            Self::PurgeUnmanaged => "Removing the backups that no policy manages makes room.".to_owned(),
             Self::Delete => format!(
                 "Delete older Snapshots that are not Discovered, or shorten their policy's retention. Any editor of the \
                  namespace can do that. To list them, run `{}`.",

@@ -112,7 +112,7 @@ pub enum Stage {
     Running,
     /// Deleting the object can delete this data.
     Owns(Stored),
-    /// The object only shows data that a scan found.
+    /// The object only shows data that a scan found, or that no retention rule will remove.
     Discovered(Stored),
     /// The data is in the recycle bin.
     Binned(Stored),

@@ -51,6 +51,10 @@ pub async fn handle(server: Server, restrictions: Restrictions, request: Request
         body["status"] = json!({ "allowed": allowed });
         return body.to_string().into_response();
     }
+    if target.plural == "selfsubjectreviews" {
+        body["status"] = json!({ "userInfo": { "username": "user" } });
+        return body.to_string().into_response();
+    }
     let verb = match head.method.as_str() {
         "GET" if query.is_watch() => "watch",
         "GET" if target.name.is_none() => "list",

@@ -250,7 +250,7 @@ async fn check_admission(connection: &Connection, plans: &[PolicyPlan], tests: &
     }
     tests.write(connection, &admitted, RequestMode::DryRun).await?;
 
-    quota::warn_before_backups(connection, &admitted).await;
+    quota::warn_before_protecting(connection, &admitted, &plan::schedules(plans)).await;
     Ok(())
 }
 

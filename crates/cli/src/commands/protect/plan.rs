@@ -117,6 +117,12 @@ impl PolicyPlan {
     }
 }
 
+/// The schedules of these plans, as they will be after the command.
+pub fn schedules(plans: &[PolicyPlan]) -> Vec<&SnapshotSchedule> {
+    let planned = plans.iter().filter_map(|plan| plan.schedule.as_ref());
+    planned.map(|schedule| &schedule.object).collect()
+}
+
 /// The policies to create or update for some groups of PVCs.
 pub struct Plan {
     pub policies: Vec<PolicyPlan>,

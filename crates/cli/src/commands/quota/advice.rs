@@ -1,18 +1,23 @@
-//! Chooses the advice of `kubectl holdfast quota`. It suggests only what can make room in the namespace.
+//! Chooses the advice of `kubectl holdfast quota`. Only admission knows what makes room for a backup, so the
+//! advice repeats the message of one that waits.
 
 use std::collections::BTreeSet;
 
 use holdfast_api::approval::NOW;
+use holdfast_api::conditions;
 use holdfast_api::ledger::{BackupStore, LayoutPreset};
 use holdfast_api::names::{LIST_REQUESTED_AT, POLICY_KIND};
+use holdfast_core::reasons::Reason;
 use holdfast_quota_core::inventory::COZYSTACK_DRIVERS;
-use holdfast_quota_core::snapshots::LimitUsage;
 use holdfast_quota_core::snapshots::advice::{Remedy, advise};
 use holdfast_quota_core::{Ledger, State};
 use kube::ResourceExt as _;
 
+use super::read::Cluster;
 use super::report::Namespace;
+use crate::backups::{snapshots, unmanaged};
 use crate::client::MANAGER;
+use crate::client::text::printable;
 
 const AWAITS_LISTINGS: &str = "Cozystack applications: deleted data counts until two listings of its bucket in a row miss \
     it, which takes 6 to 12 hours by default. An administrator can request each listing at once.";
@@ -26,7 +31,7 @@ const ADMINISTRATOR: &str =
     "An administrator can also raise the limit, or write off data that no longer exists.";
 
 /// How to free quota in the namespace, one line for each way. A command is indented on a line of its own.
-pub fn of(namespace: &Namespace, ledger: Option<&Ledger>, stores: &[BackupStore]) -> Vec<String> {
+pub fn of(namespace: &Namespace, cluster: &Cluster) -> Vec<String> {
     if namespace.used_bytes == 0 && namespace.used_count == 0 {
         return Vec::new();
     }
@@ -42,41 +47,44 @@ pub fn of(namespace: &Namespace, ledger: Option<&Ledger>, stores: &[BackupStore]
 
     let mut advice = Vec::new();
     if has_snapshots || parts.binned > 0 {
-        let makes_room = |remedy| makes_room(namespace, remedy);
-        advice.extend(advise(
-            &namespace.namespace,
-            parts.unmanaged_count > 0,
-            makes_room,
-        ));
+        advice.extend(for_snapshots(namespace, cluster));
     }
     if has_cozystack_backups {
-        advice.extend(for_cozystack(namespace, ledger, stores));
+        let stores = cluster.stores.as_deref().unwrap_or_default();
+        advice.extend(for_cozystack(namespace, cluster.ledger.as_ref(), stores));
         advice.push(ADMINISTRATOR.to_owned());
     }
     advice
 }
 
-/// Whether the remedy changes the published usage, and leaves it below the limits.
-fn makes_room(namespace: &Namespace, remedy: Remedy) -> bool {
-    let apply = |mut usage: LimitUsage, unmanaged: i64, estimated: i64| {
-        match remedy {
-            Remedy::Measure => usage.used = usage.used.saturating_sub(estimated),
-            Remedy::PurgeUnmanaged => usage.used = usage.used.saturating_sub(unmanaged),
-            Remedy::Delete => {
-                usage.binned = usage.used.saturating_sub(unmanaged.saturating_add(usage.safety))
-            }
-            Remedy::EmptyBin => usage.used = usage.used.saturating_sub(std::mem::take(&mut usage.binned)),
-            Remedy::PurgeAll => usage.used = 0,
-        }
-        usage
-    };
+/// How to free the quota that Holdfast's own backups use.
+fn for_snapshots(namespace: &Namespace, cluster: &Cluster) -> Vec<String> {
+    let name = &namespace.namespace;
+    let local = cluster
+        .snapshots
+        .iter()
+        .filter(|snapshot| snapshot.metadata.namespace.as_ref() == Some(name));
+    let waiting = local.clone().find_map(|snapshot| {
+        let ready = conditions::get(&snapshot.status.as_ref()?.conditions, conditions::READY)?;
+        (ready.reason == Reason::QuotaExceeded)
+            .then(|| format!("{}: {}", snapshots::argument(snapshot), ready.message))
+    });
+    if let Some(message) = waiting {
+        return vec![printable(&message)];
+    }
 
-    let [size, count] = namespace.limits();
-    let after = [
-        apply(size, namespace.parts.unmanaged, namespace.parts.estimated),
-        apply(count, namespace.parts.unmanaged_count, 0),
-    ];
-    after != [size, count] && !after.into_iter().any(LimitUsage::is_reached)
+    let mut advice = Vec::new();
+    for group in unmanaged::groups(local, &cluster.repositories) {
+        let text = unmanaged::describe(&group, &group.brief_advice());
+        advice.extend(text.lines().map(str::to_owned));
+    }
+    advice.extend(advise(name, |remedy| match remedy {
+        Remedy::Measure => namespace.parts.estimated > 0,
+        Remedy::Delete => namespace.used_bytes > namespace.parts.binned,
+        Remedy::EmptyBin => namespace.parts.binned > 0,
+        Remedy::PurgeUnmanaged | Remedy::PurgeAll => false,
+    }));
+    advice
 }
 
 /// How to free the quota that the backups of Cozystack applications use.

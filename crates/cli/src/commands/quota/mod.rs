@@ -17,7 +17,7 @@ use anyhow::Result;
 use clap::Subcommand;
 use k8s_openapi::api::core::v1::ResourceQuota;
 
-use crate::backups::selection;
+use crate::backups::{catalog, selection};
 use crate::client::clock;
 use crate::client::connect::Connection;
 use crate::client::objects;
@@ -62,9 +62,16 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
 async fn show_usage(connection: &Connection, args: &Args, style: Style) -> Result<String> {
     let namespace = (!args.all_namespaces).then_some(connection.namespace.as_str());
     let mut cluster = read::read(connection, namespace).await?;
-    if namespace.is_some() && args.output == Output::Wide {
-        // The chart can install the quota alone, and an accountant may not list Snapshots.
-        cluster.backups = selection::names(connection).await.unwrap_or_default();
+    // The chart can install the quota alone, and an accountant may not list Snapshots.
+    if namespace.is_some()
+        && let Ok(snapshots) = objects::list(connection, namespace, None).await
+    {
+        cluster.snapshots = snapshots;
+        let visible = catalog::repositories_of(connection, namespace).await;
+        cluster.repositories = visible.map(|visible| visible.repositories).unwrap_or_default();
+        if args.output == Output::Wide {
+            cluster.backups = selection::names(connection).await.unwrap_or_default();
+        }
     }
     let mut report = report::report(&cluster, namespace);
 

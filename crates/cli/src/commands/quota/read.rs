@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Result;
 use holdfast_api::ledger::{Artifact, BackupStore};
-use holdfast_api::names;
+use holdfast_api::{Snapshot, names};
 use holdfast_quota_core::admission::Quota;
 use holdfast_quota_core::convert;
 use holdfast_quota_core::tenancy::ancestors;
@@ -17,6 +17,7 @@ use kube::Api;
 use kube::core::PartialObjectMeta;
 
 use crate::backups::selection::Names;
+use crate::client::any_object::AnyObject;
 use crate::client::connect::{Connection, RequestInfo, list, scoped};
 
 /// The ResourceQuota keys of the two backup limits.
@@ -38,6 +39,9 @@ pub struct Cluster {
     pub stores: Option<Vec<BackupStore>>,
     /// The names of the selected namespace's backups.
     pub backups: Names,
+    /// The selected namespace's Snapshots, and the repository objects that it can use.
+    pub snapshots: Vec<Snapshot>,
+    pub repositories: Vec<AnyObject>,
     /// Parent tenants whose ResourceQuotas the user may not list.
     pub hidden_ancestors: Vec<String>,
     /// Messages about data that could not be read.

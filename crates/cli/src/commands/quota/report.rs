@@ -111,10 +111,6 @@ pub struct Components {
     pub safety: i64,
     /// Number of recent safety backups.
     pub safety_count: i64,
-    /// The retained bytes of the Holdfast snapshots that no policy manages, outside the recycle bin.
-    pub unmanaged: i64,
-    /// Number of those snapshots.
-    pub unmanaged_count: i64,
     /// The charged bytes that may count shared data again, and await a measurement.
     pub estimated: i64,
     /// Bytes whose deletion was requested.
@@ -279,8 +275,7 @@ fn namespace(cluster: &Cluster, tenants: &Tenants, name: &str, unaccounted: Opti
     }
 
     report.limit_reached = report.limits().into_iter().any(LimitUsage::is_reached);
-    let stores = cluster.stores.as_deref().unwrap_or_default();
-    report.advice = super::advice::of(&report, cluster.ledger.as_ref(), stores);
+    report.advice = super::advice::of(&report, cluster);
     report
 }
 

@@ -280,10 +280,9 @@ fn tenant_sees_whether_the_limit_is_enforced() {
 }
 
 #[test]
-fn deleting_snapshots_is_advised_only_if_it_makes_room() {
+fn without_a_waiting_backup_the_advice_follows_the_parts_of_the_usage() {
     for (used, binned, expected) in [
         (15, 0, "Delete older Snapshots"),
-        (21, 0, "Deleting Snapshots may not be enough"),
         (21, 21, "Wait until the backups in the recycle bin expire"),
     ] {
         let consumers = json!([{ "name": "SnapshotPolicy/app", "bytes": used, "count": 1 }]);

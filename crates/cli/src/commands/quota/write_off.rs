@@ -62,6 +62,9 @@ struct Selector {
     /// Like --all, but only backups of this strategy kind, such as CNPG.
     #[arg(long, value_name = "KIND")]
     strategy: Option<String>,
+    /// Like --all, but only backups in the repository with this unique ID, as `kubectl holdfast doctor` prints it.
+    #[arg(long, value_name = "ID")]
+    repository: Option<String>,
     /// Like --all, but only backups older than this, such as 720h.
     #[arg(long, value_name = "DURATION")]
     older_than: Option<SignedDuration>,
@@ -78,6 +81,10 @@ impl Selector {
                 .application
                 .as_ref()
                 .is_none_or(|name| *name == record.application.name)
+            && self
+                .repository
+                .as_deref()
+                .is_none_or(|id| record.repository() == Some(id))
             && self.strategy.as_ref().is_none_or(|wanted| kind == Some(wanted))
             && self
                 .older_than

@@ -1,4 +1,4 @@
-//! Finds the backup quotas that are used up.
+//! Finds the backup quotas that are used up, and the count limits that retention will reach.
 
 use holdfast_api::SnapshotPolicy;
 use holdfast_core::command::Command;
@@ -11,11 +11,40 @@ use crate::diagnosis::Severity::{Error, Warning};
 use crate::diagnosis::inventory::Inventory;
 use crate::diagnosis::remedies::kubectl;
 use crate::diagnosis::{Finding, Step};
+use crate::protection::schedule::schedules;
 
-/// One finding for each limit that is used up.
+/// One finding for each limit that is used up, or that is lower than what retention will keep.
 pub fn findings(inventory: &Inventory) -> Vec<Finding> {
-    let used_up = inventory.limits().into_iter().filter(is_used_up);
-    used_up.map(|limit| finding(inventory, &limit)).collect()
+    let policies: Vec<&SnapshotPolicy> = inventory.iter().collect();
+    let all_schedules: Vec<_> = inventory.iter().collect();
+
+    let mut findings = Vec::new();
+    for limit in inventory.limits() {
+        let local = policies
+            .iter()
+            .copied()
+            .filter(|policy| policy.metadata.namespace.as_ref() == Some(&limit.namespace));
+        let warning = limit.retention_warning(local.map(|policy| {
+            let pvcs = policy
+                .reported_pvcs()
+                .into_iter()
+                .filter(|pvc| !policy.is_retired(pvc));
+            let own = all_schedules
+                .iter()
+                .copied()
+                .filter(|schedule| schedules(schedule, policy));
+            (policy, pvcs.count(), own.collect())
+        }));
+
+        let object = ObjectName::new::<ResourceQuota>(Some(&limit.namespace), &limit.name);
+        if is_used_up(&limit) {
+            findings.push(finding(inventory, &limit, &object).explain(warning));
+        } else if let Some(message) = warning {
+            let raise = kubectl::edit(&object, "as an administrator, to raise the limit");
+            findings.push(Finding::new(Warning, &object, Reason::QuotaExceeded, &message).with([raise]));
+        }
+    }
+    findings
 }
 
 /// Unlike [`Limit::is_reached`], this counts the recycle bin, as the ResourceQuota's status does.
@@ -23,8 +52,7 @@ fn is_used_up(limit: &Limit) -> bool {
     limit.used.is_some_and(|used| used >= limit.hard)
 }
 
-fn finding(inventory: &Inventory, limit: &Limit) -> Finding {
-    let object = ObjectName::new::<ResourceQuota>(Some(&limit.namespace), &limit.name);
+fn finding(inventory: &Inventory, limit: &Limit, object: &ObjectName) -> Finding {
     let has_policy = inventory
         .iter::<SnapshotPolicy>()
         .any(|policy| policy.metadata.namespace == object.namespace);
@@ -50,11 +78,11 @@ fn finding(inventory: &Inventory, limit: &Limit) -> Finding {
     };
 
     let message = format!("{} is at {}. {effect}", limit.resource, limit.usage());
-    Finding::new(severity, &object, Reason::QuotaExceeded, &message).with([
+    Finding::new(severity, object, Reason::QuotaExceeded, &message).with([
         Step::new(
             Command::new("quota").namespace(&limit.namespace),
             "shows how to free space",
         ),
-        kubectl::edit(&object, "or, as an administrator, raise the limit"),
+        kubectl::edit(object, "or, as an administrator, raise the limit"),
     ])
 }

@@ -324,3 +324,37 @@ fn partial_snapshots_do_not_displace_complete_ones() {
         );
     }
 }
+
+#[test]
+fn forecast_is_the_most_that_the_rules_ever_keep() {
+    let keep = |latest, hourly, daily, weekly, monthly| Keep {
+        latest,
+        hourly,
+        daily,
+        weekly,
+        monthly,
+        annual: None,
+    };
+    for (hours, rules) in [
+        (24, keep(Some(3), None, Some(14), Some(8), Some(6))),
+        (24, keep(Some(9), None, None, None, None)),
+        (24, keep(None, Some(24), Some(7), None, None)),
+        (6, keep(Some(3), Some(12), Some(7), Some(4), None)),
+        (168, keep(None, None, Some(7), Some(4), Some(3))),
+    ] {
+        let interval = SignedDuration::from_hours(hours);
+        let mut history = Vec::new();
+        let mut most = 0;
+        for n in 0..400 {
+            history.push(Completed {
+                ended_at: at("2026-01-01T02:00:00") + interval * n,
+                ..snapshot(&n.to_string(), "2026-01-01T02:00:00")
+            });
+            let pruned = retain(&history, Some(&rules)).prune;
+            history.retain(|backup| !pruned.contains(&backup.uid));
+            most = most.max(history.len());
+        }
+        assert_eq!(rules.most_kept(interval), i64::try_from(most).ok(), "{rules:?}");
+    }
+    assert_eq!(Keep::default().most_kept(SignedDuration::from_hours(24)), None);
+}

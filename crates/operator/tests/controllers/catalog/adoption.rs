@@ -210,16 +210,10 @@ async fn thousands_of_snapshots_are_adopted_in_one_scan() {
 
 #[tokio::test]
 #[ignore = "slow"]
-async fn of_thousands_of_snapshots_only_the_kept_are_adopted() {
-    for deletion_policy in ["Retain", "Delete"] {
-        assert_only_kept_are_adopted(deletion_policy).await;
-    }
-}
-
-async fn assert_only_kept_are_adopted(deletion_policy: &str) {
+async fn of_thousands_of_retained_snapshots_only_the_kept_are_adopted() {
     let fixture = Fixture::new(10);
     let all = listing(4_898);
-    fixture.adopter(json!({ "retention": { "keepDaily": 14 }, "defaultDeletionPolicy": deletion_policy }));
+    fixture.adopter(json!({ "retention": { "keepDaily": 14 }, "defaultDeletionPolicy": "Retain" }));
     let mut writes = Vec::new();
     for _ in 0..3 {
         let before = fixture.written();
@@ -421,9 +415,9 @@ async fn interrupted_adoption_is_completed_by_next_scan() {
 }
 
 #[tokio::test]
-async fn new_policy_requests_one_scan_if_snapshots_are_discovered() {
+async fn new_policy_requests_one_scan_even_if_the_last_found_nothing() {
     let fixture = Fixture::new(10);
-    fixture.scanned(&listing(2)).await;
+    fixture.scanned(&[]).await;
     fixture.adopter(json!({}));
     settle(&fixture, async || fixture.reconcile_adopter().await).await;
     let due = |fixture: &Fixture| {
@@ -439,28 +433,6 @@ async fn new_policy_requests_one_scan_if_snapshots_are_discovered() {
     assert_eq!(fixture.events_with_reason("AdoptionScanRequested").len(), 1);
     let ready = fixture.condition(&policy, "Ready");
     assert_eq!(ready.0, "True", "retention continues: {ready:?}");
-
-    let empty = Fixture::new(10);
-    empty.scanned(&[]).await;
-    empty.adopter(json!({}));
-    empty.reconcile_adopter().await;
-    empty.reconcile_adopter().await;
-    assert!(due(&empty).is_null());
-    assert!(empty.events_with_reason("AdoptionScanRequested").is_empty());
-}
-
-#[tokio::test]
-async fn policy_created_long_after_the_last_scan_requests_one() {
-    let fixture = Fixture::new(10);
-    fixture.scanned(&[]).await;
-    fixture.adopter(json!({}));
-    fixture.server.edit(&repository_path(), |r| {
-        r["status"]["catalog"]["lastRefreshAt"] = json!(Timestamp::UNIX_EPOCH)
-    });
-    settle(&fixture, async || fixture.reconcile_adopter().await).await;
-    let repository = fixture.server.get(&repository_path()).unwrap();
-    assert!(repository["status"]["catalog"]["scanDue"].is_object());
-    assert_eq!(fixture.events_with_reason("AdoptionScanRequested").len(), 1);
 }
 
 const PRUNED_BY: &str = "kopiur.home-operations.com/pruned-by";

@@ -324,7 +324,8 @@ async fn drop_rejected_policies(connection: &Connection, plan: &mut NamespacePla
         }
     }
 
-    quota::warn_before_backups(connection, &admitted).await;
+    let schedules = super::plan::schedules(&plan.policies);
+    quota::warn_before_protecting(connection, &admitted, &schedules).await;
 }
 
 /// Asks once about root, and adapts the plans to the answer. Returns the namespaces in which to allow root.
