@@ -6,9 +6,9 @@ use std::collections::BTreeSet;
 
 use anyhow::{Result, bail};
 use holdfast_api::bin::Cause;
-use holdfast_api::reference::is_name;
 use holdfast_api::shared::DeletionPolicy;
 use holdfast_api::{DeletedSnapshot, Snapshot, conditions, names};
+pub use holdfast_cache::history::pvc_of_deleted as pvc_of;
 use holdfast_cache::keys::resolve;
 use holdfast_core::deletion::RepositoryKey;
 use jiff::Timestamp;
@@ -201,16 +201,6 @@ impl Deletion {
             .await?;
         Ok(())
     }
-}
-
-/// The PVC of a snapshot in the bin.
-pub fn pvc_of(entry: &DeletedSnapshot) -> Option<&str> {
-    let binned = &entry.spec.snapshot;
-    // Kopiur records `namespace/name`.
-    let recorded = binned.pvc.as_deref().and_then(|pvc| pvc.rsplit('/').next());
-    recorded
-        .or_else(|| holdfast_core::identity::pvc_of_path(&binned.identity.source_path))
-        .filter(|name| is_name(name))
 }
 
 /// The Snapshots and DeletedSnapshots of one or all namespaces.

@@ -1,17 +1,16 @@
 //! Finds the backups of deleted policies, and of the identities, paths and repositories that a policy has left
-//! (`docs/design/history.md#former-policies`).
+//! (`docs/design/retention.md`).
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use anyhow::Result;
 use holdfast_api::policy::ResolvedIdentity;
-use holdfast_api::source_options::Files;
 use holdfast_api::{Snapshot, SnapshotPolicy};
 use kube::ResourceExt as _;
 
-use crate::backups::choice::{Choice, Doubt, cluster, has_own_hostname, owner, started};
-use crate::backups::{catalog, policy_runs, snapshots};
+use crate::backups::snapshots::{cluster, has_own_hostname, owner, started};
+use crate::backups::{catalog, snapshots};
 use crate::client::any_object::AnyObject;
 use crate::client::connect::Connection;
 use crate::client::object_name::ObjectName;
@@ -93,7 +92,7 @@ impl CurrentPolicies {
         };
 
         // What a policy writes is unknown until its repository has connected.
-        policy_runs::resolved(policy).find(|resolved| resolved.unique_id.is_some())?;
+        holdfast_cache::history::resolved(policy).find(|resolved| resolved.unique_id.is_some())?;
         let is_written = self.beside(backup).any(|policy| writes(policy, backup));
         (!is_written).then(|| format!("a former identity, path or repository of policy {name}"))
     }
@@ -116,40 +115,6 @@ impl CurrentPolicies {
             Some(object.object_name()) == name && catalog::replaced_clusters(object).contains(&id)
         })
     }
-
-    /// Removes the doubts about the identities whose backups the chosen ones have continued.
-    pub fn dismiss_predecessors(&self, choice: &mut Choice<'_>) {
-        let series = &choice.series;
-        choice.doubts.retain(|doubt| !matches!(doubt, Doubt::OtherIdentity(last) if self.is_continued(last, series) == Some(true)));
-    }
-
-    /// Whether the `series`, newest first, continues the backups that ended with `last`. `None` if that is unknown.
-    fn is_continued(&self, last: &Snapshot, series: &[&Snapshot]) -> Option<bool> {
-        let newest = *series.first()?;
-        let name = policy_name(last)?;
-        let lineage = |backup: &Snapshot| Some(snapshots::view_of(backup).ok()?.provenance()?.lineage?.id);
-
-        // A policy that has taken on an earlier identity did not run beside itself.
-        let is_same_policy = policy_name(newest)? == name && has_own_hostname(last);
-        let successor = if is_same_policy { newest } else { *series.last()? };
-        let is_same_cluster = series.iter().any(|backup| cluster(backup) == cluster(last))
-            || (self.is_of_this_cluster(last) && self.is_of_this_cluster(newest));
-
-        let has_ended = self.origin(last, &name).is_some() && started(last) < started(successor);
-        let has_same_data = lineage(last)? == lineage(newest)? && self.files(last)? == self.files(newest)?;
-        Some(has_ended && is_same_cluster && has_same_data)
-    }
-
-    /// The `spec.files` that the backup records or, if no scan has shown them, those of its policy.
-    fn files(&self, backup: &Snapshot) -> Option<Files> {
-        if let Some(record) = snapshots::protection(backup) {
-            return record.files.or((!record.truncated).then(Files::default));
-        }
-
-        let name = snapshots::policy(backup)?;
-        let policy = self.beside(backup).find(|policy| policy.name_any() == name)?;
-        Some(policy.spec.files.clone().unwrap_or_default())
-    }
 }
 
 /// The name of the policy that took the backup, if its Snapshot shows that.
@@ -165,8 +130,8 @@ pub fn identity_at<'a>(policy: &'a SnapshotPolicy, backup: &Snapshot) -> Option<
         .pvc_at(&policy.namespace()?, snapshots::path(backup)?)?;
 
     let id = snapshots::unique_id(backup);
-    let resolved =
-        policy_runs::resolved(policy).find(|entry| id.is_none() || entry.unique_id.as_ref() == id)?;
+    let resolved = holdfast_cache::history::resolved(policy)
+        .find(|entry| id.is_none() || entry.unique_id.as_ref() == id)?;
     resolved.identity.as_ref()
 }
 

@@ -2,15 +2,14 @@
 
 pub mod approval;
 pub mod browse;
+pub mod candidates;
 pub mod catalog;
-pub mod choice;
-pub mod closer;
 pub mod deletions;
 pub mod former;
 pub mod history;
 pub mod larger_pvc;
-pub mod policy_runs;
 pub mod progress;
+pub mod proposal;
 pub mod quota;
 pub mod restore_user;
 pub mod retention;

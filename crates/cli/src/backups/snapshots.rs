@@ -12,6 +12,7 @@ use holdfast_api::snapshot::{Discovered, Stats};
 use holdfast_api::{Snapshot, conditions, names};
 use holdfast_cache::keys::ObjectKey;
 use holdfast_cache::views::SnapshotView;
+use holdfast_core::history::Provenance;
 use holdfast_protocol::ids::{RepositoryId, SnapshotId};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
@@ -23,6 +24,17 @@ pub fn policy(snapshot: &Snapshot) -> Option<&str> {
     named
         .or(snapshot.labels().get(names::CONFIG_LABEL))
         .map(String::as_str)
+}
+
+/// The name of the policy that took the backup, which need not be the one that manages it.
+pub fn taken_by(snapshot: &Snapshot) -> Option<String> {
+    let record = snapshot
+        .status
+        .as_ref()
+        .and_then(|status| Provenance::parse(status.provenance.as_ref()?));
+    record
+        .and_then(|record| record.policy)
+        .or(policy(snapshot).map(str::to_owned))
 }
 
 /// The PVC that was backed up. For a snapshot that another tool took, the name comes from the recorded path.
@@ -44,6 +56,31 @@ pub fn id(snapshot: &Snapshot) -> Option<&SnapshotId> {
 /// The username, hostname and path recorded in the repository.
 pub fn identity(snapshot: &Snapshot) -> Option<&Identity> {
     snapshot.status.as_ref()?.snapshot.as_ref()?.identity.as_ref()
+}
+
+/// The username and the hostname, which by default are the names of the policy and the namespace.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Owner<'a> {
+    pub username: &'a str,
+    pub hostname: &'a str,
+}
+
+/// The owner that the backup records. Both names are empty if the Snapshot has no identity.
+pub fn owner(snapshot: &Snapshot) -> Owner<'_> {
+    identity(snapshot).map_or_else(Owner::default, |identity| Owner {
+        username: &identity.username,
+        hostname: &identity.hostname,
+    })
+}
+
+/// See [`SnapshotView::is_of_own_namespace`].
+pub fn has_own_hostname(snapshot: &Snapshot) -> bool {
+    view_of(snapshot).is_ok_and(|view| view.is_of_own_namespace())
+}
+
+/// The ID of the cluster that took the backup, unless that is this cluster.
+pub fn cluster(snapshot: &Snapshot) -> Option<&str> {
+    discovered(snapshot)?.other_cluster.as_deref()
 }
 
 /// The source path recorded in the repository.
@@ -77,11 +114,6 @@ pub fn volume(snapshot: &Snapshot) -> Option<&RecordedVolume> {
 /// The size and file counts, once the backup has succeeded.
 pub fn stats(snapshot: &Snapshot) -> Option<&Stats> {
     snapshot.status.as_ref()?.stats.as_ref()
-}
-
-/// Whether the backup lacks files or metadata that its policy did not exclude. `None` if that is not recorded.
-pub fn has_omissions(snapshot: &Snapshot) -> Option<bool> {
-    Some(snapshot.status.as_ref()?.source.as_ref()?.omitted.is_some())
 }
 
 /// The name of the repository, once the backup has started.
@@ -144,30 +176,6 @@ pub fn is_restore_point(snapshot: &Snapshot) -> bool {
 pub fn unreachable(snapshot: &Snapshot) -> Option<&str> {
     let condition = conditions::get(&snapshot.status.as_ref()?.conditions, conditions::UNREACHABLE)?;
     (condition.status == "True").then_some(&condition.message)
-}
-
-/// The PVC's newest unreachable backup that started by `at`, unless the `chosen` backup is newer or of the same run.
-pub fn newer_unreachable<'a>(
-    all: &'a [Snapshot],
-    pvc_name: &str,
-    chosen: Option<&Snapshot>,
-    at: Option<Timestamp>,
-) -> Option<&'a Snapshot> {
-    let newest = all
-        .iter()
-        .filter(|backup| {
-            unreachable(backup).is_some() && pvc(backup) == Some(pvc_name) && !is_safety_backup(backup)
-        })
-        .filter(|backup| started(backup).zip(at).is_none_or(|(start, at)| start <= at))
-        .max_by_key(|backup| started(backup))?;
-
-    chosen
-        .is_none_or(|chosen| is_of_later_run(newest, chosen))
-        .then_some(newest)
-}
-
-fn is_of_later_run(backup: &Snapshot, other: &Snapshot) -> bool {
-    started(backup) > started(other) && (run(other).is_none() || run(other) != run(backup))
 }
 
 /// Names an unreachable backup, and says how to reconnect its storage.

@@ -4,18 +4,19 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Result;
 use holdfast_api::snapshot::{DisplayValues, SnapshotPhase};
-use holdfast_api::{DeletedSnapshot, Snapshot, SnapshotPolicy, conditions};
+use holdfast_api::{DeletedSnapshot, Snapshot, conditions};
+use holdfast_cache::history::LiveObjects;
 use holdfast_cache::keys::ObjectKey;
 use holdfast_core::command::Command;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
 
 use crate::backups::catalog::incomplete_lists;
-use crate::backups::former::CurrentPolicies;
-use crate::backups::history::PvcHistory;
+use crate::backups::history::{self, Records};
 use crate::backups::selected_policy::BackupFilter;
 use crate::backups::snapshots::{
-    is_incomplete, is_inconsistent, is_safety_backup, other_hostname, policy, pvc, repository, started,
+    cluster, is_incomplete, is_inconsistent, is_safety_backup, other_hostname, policy, pvc, repository,
+    started, taken_by,
 };
 use crate::client::clock;
 use crate::client::connect::Connection;
@@ -27,7 +28,7 @@ use crate::terminal::transcript;
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Show only the backups of this SnapshotPolicy, PVC or workload (KIND/NAME).
+    /// Show only the backups of this PVC, or of the PVCs of this SnapshotPolicy or workload (KIND/NAME).
     policy: Option<String>,
     #[command(flatten)]
     scope: Scope,
@@ -60,21 +61,15 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     }
 
     let mut all: Vec<Snapshot> = args.scope.list(connection).await?;
+    all.sort_by_cached_key(|snapshot| (snapshot.namespace(), started(snapshot)));
+    // Without these objects, the Snapshots alone still show most of a history.
+    let scope = args.scope.namespace(connection);
+    let live = history::read_live(connection, scope).await.unwrap_or_default();
+    let lost = with_lost_data(connection, scope, &all, &live).await;
     let wanted = match &args.policy {
-        Some(name) => Some(BackupFilter::new(connection, name, all.iter().filter_map(policy)).await?),
+        Some(argument) => keep_selected(connection, argument, &mut all, &live).await?,
         None => None,
     };
-
-    all.sort_by_cached_key(|snapshot| (snapshot.namespace(), started(snapshot)));
-    let lost = with_lost_data(connection, args.scope.namespace(connection), &all).await;
-    let current = CurrentPolicies::read(connection, args.scope.namespace(connection)).await;
-    // Without the policies, none is known to be deleted.
-    let former = current
-        .map(|current| former_policies(&current, &all, wanted.as_ref()))
-        .unwrap_or_default();
-    if let Some(wanted) = &wanted {
-        all.retain(|s| wanted.matches(policy(s), pvc(s)) || former.contains_key(&ObjectKey::of(s)));
-    }
 
     if args.output.is_structured() {
         return args.output.serialize(&output::list(&all));
@@ -97,29 +92,51 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
         return Ok(String::new());
     }
 
-    let rows = all.iter().map(|snapshot| row(snapshot, &lost, &former)).collect();
-    let names_policy = wanted.is_some() && !former.is_empty();
+    let rows = all.iter().map(|snapshot| row(snapshot, &lost)).collect();
+    let name = wanted.map(|wanted| wanted.policy);
+    let names_policy = args.policy.is_some() && all.iter().any(|snapshot| taken_by(snapshot) != name);
     Ok(table(rows, args, names_policy))
 }
 
-/// The policy that took each former backup. With a filter, these are the backups of that policy and of its PVCs.
-fn former_policies(
-    current: &CurrentPolicies,
-    all: &[Snapshot],
-    wanted: Option<&BackupFilter>,
-) -> BTreeMap<ObjectKey, String> {
-    let mut names = BTreeMap::new();
-    for backup in current.former(all).iter().filter(|backup| !backup.is_foreign) {
-        let pvc = pvc(&backup.snapshot);
-        let is_wanted = |name: &str| wanted.is_none_or(|wanted| wanted.matches(Some(name), pvc));
-        let has_pvc = |policy: &&SnapshotPolicy| pvc.is_some_and(|pvc| policy.reported_pvcs().contains(&pvc));
-        let mut successors = current.beside(&backup.snapshot).filter(has_pvc);
+/// Keeps the Snapshots of the policy that `argument` names, and the histories of the PVCs that it selects. Returns that
+/// policy, unless the argument is a PVC that has none or several.
+async fn keep_selected(
+    connection: &Connection,
+    argument: &str,
+    all: &mut Vec<Snapshot>,
+    live: &LiveObjects,
+) -> Result<Option<BackupFilter>> {
+    let name = argument.strip_prefix("pvc/").unwrap_or(argument);
+    let recorded: BTreeSet<_> = all.iter().filter_map(taken_by).collect();
+    let wanted = match BackupFilter::new(connection, argument, recorded.iter().map(String::as_str)).await {
+        Err(_) if all.iter().any(|snapshot| pvc(snapshot) == Some(name)) => None,
+        wanted => Some(wanted?),
+    };
 
-        if is_wanted(&backup.policy) || successors.any(|policy| is_wanted(&policy.name_any())) {
-            names.insert(ObjectKey::of(&backup.snapshot), printable(&backup.policy));
-        }
+    let matches = |policy: Option<&str>, snapshot: &Snapshot| {
+        wanted
+            .as_ref()
+            .is_some_and(|wanted| wanted.matches(policy, pvc(snapshot)))
+    };
+    let is_of_selected_pvc = |snapshot: &&Snapshot| {
+        let policies = live.policies(&snapshot.namespace().unwrap_or_default());
+        let mut current =
+            policies.filter(|policy| pvc(snapshot).is_some_and(|pvc| policy.reported_pvcs().contains(&pvc)));
+        matches(taken_by(snapshot).as_deref(), snapshot)
+            || current.any(|policy| matches(policy.metadata.name.as_deref(), snapshot))
+    };
+    let key = |snapshot: &Snapshot| Some(ObjectKey::new(snapshot.namespace()?, pvc(snapshot)?));
+    let mut pvcs: BTreeSet<_> = all.iter().filter(is_of_selected_pvc).filter_map(key).collect();
+    if pvcs.is_empty() {
+        pvcs.extend(all.iter().filter_map(key).filter(|key| key.name == name));
     }
-    names
+
+    all.retain(|snapshot| {
+        matches(policy(snapshot), snapshot)
+            || (key(snapshot).is_some_and(|key| pvcs.contains(&key))
+                && history::is_in_history(live, snapshot))
+    });
+    Ok(wanted)
 }
 
 /// How the table shows when a backup started.
@@ -168,38 +185,37 @@ async fn with_lost_data(
     connection: &Connection,
     scope: Option<&str>,
     all: &[Snapshot],
+    live: &LiveObjects,
 ) -> BTreeSet<ObjectKey> {
-    // Without these objects, the backups alone still show a loss.
-    let mut pvcs = by_namespace(
-        objects::list::<PersistentVolumeClaim>(connection, scope, None)
-            .await
-            .unwrap_or_default(),
-    );
-    let mut policies = by_namespace(
-        objects::list::<SnapshotPolicy>(connection, scope, None)
-            .await
-            .unwrap_or_default(),
-    );
+    // Without the PVCs, the backups alone still show a loss.
+    let mut pvcs = BTreeMap::<_, Vec<_>>::new();
+    for claim in objects::list::<PersistentVolumeClaim>(connection, scope, None)
+        .await
+        .unwrap_or_default()
+    {
+        pvcs.entry(claim.namespace()).or_default().push(claim);
+    }
 
     let mut lost = BTreeSet::new();
-    for backups in all.chunk_by(|a, b| a.metadata.namespace == b.metadata.namespace) {
-        let namespace = &backups[0].metadata.namespace;
-        let pvcs = pvcs.remove(namespace).unwrap_or_default();
-        let policies = policies.remove(namespace).unwrap_or_default();
-        for name in backups.iter().filter_map(pvc).collect::<BTreeSet<_>>() {
-            let losses = PvcHistory::new(name, backups, &pvcs, &policies).losses();
-            lost.extend(losses.iter().map(|loss| ObjectKey::of(loss.snapshot)));
+    for snapshots in all.chunk_by(|a, b| a.metadata.namespace == b.metadata.namespace) {
+        let namespace = &snapshots[0].metadata.namespace;
+        let records = Records {
+            namespace: namespace.as_deref().unwrap_or_default(),
+            snapshots,
+            deleted: &[],
+            pvcs: &pvcs.remove(namespace).unwrap_or_default(),
+            live,
+        };
+        for name in snapshots.iter().filter_map(pvc).collect::<BTreeSet<_>>() {
+            let data = records.history(name).data;
+            lost.extend(
+                data.losses()
+                    .iter()
+                    .map(|loss| ObjectKey::new(records.namespace, &loss.backup.name)),
+            );
         }
     }
     lost
-}
-
-fn by_namespace<K: kube::Resource>(all: Vec<K>) -> BTreeMap<Option<String>, Vec<K>> {
-    let mut groups: BTreeMap<_, Vec<K>> = BTreeMap::new();
-    for object in all {
-        groups.entry(object.namespace()).or_default().push(object);
-    }
-    groups
 }
 
 /// The phase of the Snapshot, followed by its flags. `lost` are the last backups of lost data.
@@ -230,6 +246,9 @@ fn state(snapshot: &Snapshot, lost: &BTreeSet<ObjectKey>) -> String {
     if let Some(hostname) = other_hostname(snapshot) {
         state = format!("{state},From:{}", printable(hostname));
     }
+    if cluster(snapshot).is_some() {
+        state.push_str(",OtherCluster");
+    }
     if is_safety_backup(snapshot) {
         // Its name is long, so the usual phase is left out.
         state = format!("{state},SafetyBackup").replace("Succeeded,", "");
@@ -248,11 +267,7 @@ fn state(snapshot: &Snapshot, lost: &BTreeSet<ObjectKey>) -> String {
     state
 }
 
-fn row(
-    snapshot: &Snapshot,
-    lost: &BTreeSet<ObjectKey>,
-    former: &BTreeMap<ObjectKey, String>,
-) -> [String; 13] {
+fn row(snapshot: &Snapshot, lost: &BTreeSet<ObjectKey>) -> [String; 13] {
     let status = snapshot.status.clone().unwrap_or_default();
     let size = status.stats.as_ref().map(|stats| stats.size_bytes);
     let display = DisplayValues::new(status.snapshot.as_ref(), size, status.timing.as_ref());
@@ -260,7 +275,7 @@ fn row(
     [
         cell(snapshot.namespace()),
         snapshot.name_any(),
-        cell(policy(snapshot).or(former.get(&ObjectKey::of(snapshot)).map(String::as_str))),
+        cell(taken_by(snapshot)),
         cell(pvc(snapshot)),
         state(snapshot, lost),
         cell(started(snapshot).map(|time| format!("{time:.0}"))),

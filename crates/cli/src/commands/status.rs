@@ -140,17 +140,22 @@ impl Layout {
                     None => "never".to_owned(),
                 })),
                 self.when(row.next),
-                row.backups.len().to_string(),
+                format!(
+                    "{}{}",
+                    row.backups.len(),
+                    if row.by_others > 0 { "*" } else { "" }
+                ),
                 row.discovered.to_string(),
                 self.when(row.backups.first().copied()),
                 self.timeline(row),
             ]
         });
 
-        Some(
-            self.table(columns, &optional, rows)?
-                + "(one mark per day in UTC: ● backup, x only failures, · none)\n",
-        )
+        let mut text = self.table(columns, &optional, rows)?;
+        if text.contains('*') {
+            text += "(* includes backups that another policy or cluster took)\n";
+        }
+        Some(text + "(one mark per day in UTC: ● backup, x only failures, · none)\n")
     }
 
     fn quotas(&self, all: &[Limit]) -> Option<String> {

@@ -6,14 +6,14 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use holdfast_api::shared::RepositoryRef;
 use holdfast_api::verification::{self, HandledRequest, VerificationRun};
-use holdfast_api::{SnapshotPolicy, names};
+use holdfast_api::{Snapshot, SnapshotPolicy, names};
 use holdfast_core::command::Command;
 use jiff::SignedDuration;
 use kube::ResourceExt as _;
 use tokio::time::Instant;
 
 use crate::backups::selected_policy::SelectedPolicy;
-use crate::backups::{policy_runs, snapshots};
+use crate::backups::snapshots;
 use crate::client::clock;
 use crate::client::connect::Connection;
 use crate::client::objects;
@@ -69,13 +69,18 @@ async fn check_backups(
 /// Names the repositories that the policy has left, and that still have backups of the selected PVCs.
 async fn note_former_repositories(connection: &Connection, target: &SelectedPolicy) {
     // A failed list must not hide the result of the checks.
-    let backups = policy_runs::history(connection, &target.policy, None, None)
-        .await
-        .unwrap_or_default();
+    let backups = objects::list::<Snapshot>(connection, Some(&connection.namespace), None).await;
+    let is_used = |recorded: &RepositoryRef| {
+        let mut used = target.policy.spec.repository_refs();
+        used.any(|used| (used.kind, &used.name) == (recorded.kind, &recorded.name))
+    };
     let names: BTreeSet<_> = backups
         .iter()
+        .flatten()
+        .filter(|backup| snapshots::taken_by(backup) == target.policy.metadata.name)
         .filter(|backup| target.selects(snapshots::pvc(backup)) && snapshots::id(backup).is_some())
-        .filter_map(|backup| policy_runs::former_repository(backup, &target.policy))
+        .filter_map(snapshots::repository_ref)
+        .filter(|repository| !is_used(repository))
         .map(|repository| printable(&repository.name))
         .collect();
 

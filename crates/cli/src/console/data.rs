@@ -5,8 +5,10 @@ use std::rc::Rc;
 
 use anyhow::Result;
 use holdfast_api::{Restore, SnapshotPolicy, SnapshotSchedule};
+use holdfast_cache::history::{LiveObjects, pvc_of_deleted};
 use holdfast_cache::keys::RepositoryKey;
 use holdfast_cache::unmanaged::Group;
+use holdfast_core::history::choice::{Doubt, losses};
 use holdfast_protocol::ids::SnapshotId;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::authorization::v1::ResourceAttributes;
@@ -16,8 +18,9 @@ use serde_json::{Value, json};
 
 use super::Console;
 use super::http::Params;
+use crate::backups::candidates::explain;
 use crate::backups::deletions::{Deletion, Listing};
-use crate::backups::history::PvcHistory;
+use crate::backups::history::Records;
 use crate::backups::{snapshots, unmanaged};
 use crate::client::clock;
 use crate::client::objects::Scope;
@@ -39,6 +42,7 @@ pub struct Data {
     pub listing: Listing,
     pub unmanaged: Vec<Group>,
     pub policies: Vec<SnapshotPolicy>,
+    pub live: LiveObjects,
     pub schedules: Vec<SnapshotSchedule>,
     pub restores: Vec<Restore>,
     pub pvcs: Vec<PersistentVolumeClaim>,
@@ -114,6 +118,7 @@ impl Data {
             status: Report::new(inventory, clock::now()),
             listing,
             policies: inventory.typed(),
+            live: inventory.live_objects(),
             schedules: inventory.typed(),
             restores: inventory.typed(),
             pvcs: inventory.pvcs.clone(),
@@ -169,28 +174,43 @@ pub struct Readable {
     /// The snapshot ID.
     pub id: SnapshotId,
     pub started: Option<Timestamp>,
-    /// Equal for the backups that one browse session serves.
+    /// Equal for the backups that a comparison offers: the PVC or, without one, the path.
     #[serde(skip)]
     pub series: String,
+    /// Equal for the copies of a backup in several repositories.
+    #[serde(skip)]
+    pub run: String,
 }
 
 impl Data {
-    /// The history of a PVC. The data must be of one namespace.
-    pub fn history<'a>(&'a self, pvc: &'a str) -> PvcHistory<'a> {
-        PvcHistory::new(pvc, &self.listing.snapshots, &self.pvcs, &self.policies)
+    /// The data must be of one namespace.
+    pub fn records(&self) -> Records<'_> {
+        Records {
+            namespace: self.namespace.as_deref().unwrap_or_default(),
+            snapshots: &self.listing.snapshots,
+            deleted: &self.listing.entries,
+            pvcs: &self.pvcs,
+            live: &self.live,
+        }
     }
 
     /// The argument of the template macro `earlier_data`, if the backup `snapshot/NAME` lacks earlier data.
     pub fn loss_before(&self, source: &str) -> Option<Value> {
-        let backup = self
-            .listing
-            .snapshots
-            .iter()
-            .find(|backup| snapshots::argument(backup) == source)?;
-        let history = self.history(snapshots::pvc(backup)?);
-        let earlier = history.lost_before(backup).first()?.snapshot;
+        let records = self.records();
+        let snapshot = records.snapshot(source.strip_prefix("snapshot/")?)?;
+        let history = records.history(snapshots::pvc(snapshot)?);
+        let backup = history.entries.iter().find(|entry| entry.argument() == source)?;
+        let (kind, earlier) = *losses(&history, backup).first()?;
 
-        Some(json!({ "note": history.note(backup), "source": snapshots::argument(earlier) }))
+        let doubt = Doubt {
+            kind,
+            backup: earlier.clone(),
+        };
+        let note = format!(
+            "{} That data is in {earlier}.",
+            explain(&doubt, records.namespace)
+        );
+        Some(json!({ "note": note, "source": earlier.argument() }))
     }
 
     /// Whether the backup can be restored only into a new PVC (`docs/central-movers.md#what-is-not-available`).
@@ -211,11 +231,10 @@ impl Data {
                 source: snapshots::argument(snapshot),
                 id: stored.kopia_snapshot_id.clone(),
                 started: snapshots::started(snapshot),
-                series: format!(
-                    "{} {:?}",
-                    snapshots::repository(snapshot)?,
-                    stored.identity.as_ref()?
-                ),
+                series: snapshots::pvc(snapshot).or(snapshots::path(snapshot))?.to_owned(),
+                run: snapshots::run(snapshot)
+                    .unwrap_or(stored.kopia_snapshot_id.as_str())
+                    .to_owned(),
             })
         });
 
@@ -225,7 +244,10 @@ impl Data {
                 source: format!("deletedsnapshot/{}", entry.name_any()),
                 id: stored.id.clone(),
                 started: stored.timing.start_time,
-                series: format!("{} {:?}", stored.repository.name, stored.identity),
+                series: pvc_of_deleted(entry)
+                    .unwrap_or(&stored.identity.source_path)
+                    .to_owned(),
+                run: stored.run.clone().unwrap_or_else(|| stored.id.to_string()),
             }
         });
 

@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
-use holdfast_protocol::browse::{Backup, Change, File, Kind, Wanted};
+use holdfast_protocol::browse::{Backup, Change, File, Kind};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 use similar::TextDiff;
@@ -17,8 +17,10 @@ use super::render::{PAGE_SIZE, Page, paged};
 use super::task::Task;
 use crate::backups::browse::protocol::{Client, Depth, Sink, Versions, path_of};
 use crate::backups::browse::session::Sessions;
-use crate::backups::selection::Selection;
+use crate::backups::selection::{SelectedBackup, Selection};
+use crate::client::connect::Connection;
 use crate::commands::browse::render::{change_row, kind};
+use crate::commands::browse::{Counterpart, search_history};
 use crate::terminal::transcript;
 
 /// How long a request waits for the browse pod before the console returns a progress page.
@@ -74,6 +76,7 @@ async fn discard_if_unfetched(console: Rc<Console>, key: String) {
 pub struct Opened {
     pub client: Client,
     pub backup: Backup,
+    source: SelectedBackup,
     /// The values that every page about a backup shows.
     heading: Value,
 }
@@ -105,6 +108,7 @@ pub async fn open(console: &Console, params: &Params) -> Result<Opened> {
     Ok(Opened {
         client,
         backup,
+        source,
         heading,
     })
 }
@@ -113,15 +117,17 @@ async fn build(console: &Console, params: &Params) -> Result<Page> {
     let Opened {
         mut client,
         backup,
+        source,
         mut heading,
     } = open(console, params).await?;
+    let connection = console.within(params.namespace()?);
     heading["loss"] = json!(console.data(params).await?.loss_before(params.object("source")?));
 
     let pattern = params
         .get("q")
         .filter(|text| params.page == "find" || text.contains(['*', '?']));
     if let Some(pattern) = pattern {
-        let versions = client.search(pattern).await?;
+        let versions = search_history(&connection, &mut client, &source, None, pattern).await?;
         let known = console.data(params).await?.backups();
         return Ok(matches(heading, &versions, &known, params));
     }
@@ -134,7 +140,7 @@ async fn build(console: &Console, params: &Params) -> Result<Page> {
     if params.page == "file" {
         read_file(&mut client, &backup, heading, &known, params).await
     } else {
-        compare(&mut client, &backup, heading, known, params).await
+        compare(&connection, &mut client, &source, &backup, heading, known, params).await
     }
 }
 
@@ -176,17 +182,20 @@ async fn read_file(
 
 /// Compares `backup` with the one that the field `other` names, or else with the previous or the next one.
 async fn compare(
+    connection: &Connection,
     client: &mut Client,
+    source: &SelectedBackup,
     backup: &Backup,
     heading: Value,
     mut known: Vec<Readable>,
     params: &Params,
 ) -> Result<Page> {
-    let series = known
-        .iter()
-        .find(|version| version.id == backup.id)
-        .map(|version| version.series.clone());
-    known.retain(|version| Some(&version.series) == series.as_ref() && version.id != backup.id);
+    let selected = known.iter().find(|version| version.id == backup.id).cloned();
+    known.retain(|version| {
+        selected
+            .as_ref()
+            .is_some_and(|selected| version.series == selected.series && version.run != selected.run)
+    });
 
     // The backups are sorted newest first, so the previous one follows the newer ones.
     let newer_count =
@@ -197,24 +206,15 @@ async fn compare(
     };
     let other = other.context("there is no other backup of the same PVC to compare with")?;
 
-    let wanted = Wanted {
-        id: Some(other.id.clone()),
-        ..Wanted::default()
-    };
-    let found = client
-        .select(wanted)
+    let named = Selection::named(&other.source).resolve(connection).await?;
+    let counterpart = Counterpart::open(connection, client, named, START_LIMIT.try_into()?)
         .await?
         .context("the other backup is not in the repository")?;
-
-    let (from, to) = if found.started < backup.started {
-        (&found, backup)
-    } else {
-        (backup, &found)
-    };
-    let changes = client.diff(from, to, &format!("/{}", params.path())).await?;
+    let path = format!("/{}", params.path());
+    let ([from, to], changes) = counterpart.diff(client, source, backup.clone(), &path).await?;
 
     let nearest = &known[newer_count.saturating_sub(PAGE_SIZE)..known.len().min(newer_count + PAGE_SIZE)];
-    Ok(diff(heading, &changes, [from, to], other, nearest, params))
+    Ok(diff(heading, &changes, [&from, &to], other, nearest, params))
 }
 
 /// Lists a directory of `backup`, or the entries below it whose names contain the field `q`.

@@ -7,6 +7,8 @@ use holdfast_api::snapshot::SnapshotPhase;
 use holdfast_api::{Snapshot, SnapshotPolicy, SnapshotSchedule, conditions};
 use holdfast_cache::keys::ObjectKey;
 use holdfast_core::command::Operand as _;
+use holdfast_core::history::Request;
+use holdfast_core::history::choice::choose;
 use holdfast_core::reasons::{Reason, Remedy};
 use kube::ResourceExt as _;
 use serde::Serialize;
@@ -16,8 +18,8 @@ use super::data::Data;
 use super::http::Params;
 use super::render::{PAGE_SIZE, Page, paged};
 use super::{Console, actions, approval, plot};
-use crate::backups::choice;
 use crate::backups::deletions::{Deletion, State};
+use crate::backups::history;
 use crate::backups::retention::{self, SAFETY_BACKUP_RETENTION};
 use crate::backups::runs::{self, Outcome, Run as _};
 use crate::backups::snapshots::{self, size};
@@ -317,7 +319,7 @@ pub fn history(data: &Data, params: &Params) -> Result<Page> {
         .listing
         .snapshots
         .iter()
-        .filter(|snapshot| is_in_history(snapshot, policy_name, pvc))
+        .filter(|snapshot| is_listed(data, snapshot, policy_name, pvc))
         .collect();
     let row = data
         .status
@@ -330,7 +332,7 @@ pub fn history(data: &Data, params: &Params) -> Result<Page> {
         .copied()
         .filter(|s| snapshots::is_restore_point(s))
         .collect();
-    let newest = default_backup(data, pvc, &restore_points);
+    let newest = default_backup(data, policy_name, pvc, &restore_points);
 
     let problems = findings_of(data, namespace, policy_name, pvc);
     let details = policy.map(|policy| policy_details(data, policy, row));
@@ -357,36 +359,44 @@ pub fn history(data: &Data, params: &Params) -> Result<Page> {
             "size": chart(&restore_points, size),
             "duration": chart(&restore_points, duration),
             "restore_points": restore_points.len(),
-            "newest": newest.map(|backup| backup.name_any()),
+            "newest": newest,
             "can_browse": restore_points.first().is_some_and(|newest| data.can_browse(&Deletion::of_snapshot(newest))),
-            "backups": paged(&of_pvc, params, |snapshot| backup_row(data, snapshot)),
+            "backups": paged(&of_pvc, params, |snapshot| backup_row(data, snapshot, policy_name)),
         }),
     ))
 }
 
 /// Whether the history page of this policy and PVC lists the Snapshot.
-fn is_in_history(snapshot: &Snapshot, policy: Option<&str>, pvc: Option<&str>) -> bool {
+fn is_listed(data: &Data, snapshot: &Snapshot, policy: Option<&str>, pvc: Option<&str>) -> bool {
     match snapshots::pvc(snapshot) {
         Some(source) if Some(source) != pvc => false,
-        Some(_) if snapshots::policy(snapshot).is_none() && choice::has_own_hostname(snapshot) => true,
+        Some(_) if history::is_in_history(&data.live, snapshot) => true,
         // A backup that has not started has no PVC yet.
         Some(_) | None => snapshots::policy(snapshot) == policy,
     }
 }
 
-/// The backup that a restore of the PVC takes unless the user names one. `restore_points` are sorted newest first.
-fn default_backup<'a>(
-    data: &'a Data,
-    pvc: Option<&'a str>,
-    restore_points: &[&'a Snapshot],
-) -> Option<&'a Snapshot> {
-    let newest = restore_points
-        .iter()
-        .copied()
-        .find(|backup| snapshots::is_usable(backup))?;
-    let replacement = pvc.and_then(|pvc| data.history(pvc).replacement(newest, None));
-
-    Some(replacement.unwrap_or(newest))
+/// The name of the Snapshot that a command takes unless the user names one. `restore_points` are sorted newest first.
+fn default_backup(
+    data: &Data,
+    policy: Option<&str>,
+    pvc: Option<&str>,
+    restore_points: &[&Snapshot],
+) -> Option<String> {
+    let Some(pvc) = pvc else {
+        return restore_points.first().map(|backup| backup.name_any());
+    };
+    let request = Request {
+        policy,
+        ..Request::default()
+    };
+    Some(
+        choose(&[&data.records().history(pvc)], &request)
+            .run
+            .remove(pvc)?
+            .backup
+            .name,
+    )
 }
 
 /// A chart of one `value` of the backups, except safety backups.
@@ -488,7 +498,8 @@ fn backup_state(snapshot: &Snapshot, deletion: &Deletion) -> String {
     }
 }
 
-fn backup_row(data: &Data, snapshot: &Snapshot) -> Value {
+/// `policy` is that of the page.
+fn backup_row(data: &Data, snapshot: &Snapshot, policy: Option<&str>) -> Value {
     let status = snapshot.status.as_ref();
     let usable = snapshots::is_restore_point(snapshot);
     let deletion = Deletion::of_snapshot(snapshot);
@@ -509,6 +520,8 @@ fn backup_row(data: &Data, snapshot: &Snapshot) -> Value {
         "size": size(snapshot),
         "duration": duration(snapshot),
         "pinned": deletion.pinned,
+        "other_policy": snapshots::taken_by(snapshot).filter(|name| Some(name.as_str()) != policy),
+        "other_cluster": snapshots::cluster(snapshot).is_some(),
         "cause": is_deleted.then_some(&deletion.cause),
         "kept_until": kept_until,
         "needs_quota": needs_quota,

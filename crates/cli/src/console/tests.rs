@@ -543,6 +543,7 @@ async fn hostile_names_and_contents_are_escaped() {
         id: "id".into(),
         started: None,
         series: String::new(),
+        run: String::new(),
     }];
     let heading = json!({ "source": "snapshot/x", "started": backup.started, "pvc": HOSTILE, "policy": null, "path": format!("{HOSTILE}/{HOSTILE}") });
     let params = Params {

@@ -14,6 +14,7 @@ use holdfast_api::provenance;
 use holdfast_api::shared::RepositoryKind;
 use holdfast_api::workload::{populator, was_provisioned_directly};
 use holdfast_api::{ClusterRepository, RepositoryReplication, Snapshot, SnapshotPolicy, conditions, names};
+use holdfast_cache::history::LiveObjects;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::apps::v1::{Deployment, StatefulSet};
 use k8s_openapi::api::core::v1::{Namespace, PersistentVolumeClaim, ResourceQuota, Secret};
@@ -25,7 +26,7 @@ use super::health;
 use super::index::Index;
 use super::operator::Operator;
 use crate::backups::quota::Limit;
-use crate::backups::{catalog, snapshots};
+use crate::backups::{catalog, history, snapshots};
 use crate::client::any_object::{AnyObject, Typed};
 use crate::client::budget::Budget;
 use crate::client::clock;
@@ -665,6 +666,11 @@ impl Inventory {
     /// The names of the ClusterRepositories that have central movers.
     pub fn central_repositories(&self) -> BTreeSet<String> {
         catalog::central_repositories(self.all_objects(), self.usable_repositories.as_deref())
+    }
+
+    /// The policies and the repositories that decide whose a backup is.
+    pub fn live_objects(&self) -> LiveObjects {
+        history::live_objects(self.typed(), &self.objects)
     }
 
     /// The backup limits of all ResourceQuotas.

@@ -9,6 +9,7 @@ use holdfast_api::policy::CopyMethod;
 use holdfast_api::repository::StoredSize;
 use holdfast_api::restore_test::TestStatus;
 use holdfast_api::{RepositoryReplication, Snapshot, SnapshotPolicy, SnapshotSchedule, conditions};
+use holdfast_cache::history::LiveObjects;
 use holdfast_core::reasons::Reason;
 use jiff::Timestamp;
 use kube::ResourceExt as _;
@@ -20,8 +21,8 @@ use super::inventory::Inventory;
 use super::{Finding, checks};
 use crate::backups::quota::Limit;
 use crate::backups::running::Running;
+use crate::backups::snapshots;
 use crate::backups::stored_size::Growth;
-use crate::backups::{choice, snapshots};
 use crate::client::any_object::AnyObject;
 use crate::protection::restore_test::RestoreTest;
 use crate::protection::schedule;
@@ -63,17 +64,24 @@ impl Report {
         }
 
         let schedules: Vec<_> = inventory.iter().collect();
-        let pvcs = health::volumes(&index, now).into_iter().map(|volume| {
-            let history = histories.get(&Some(volume.pvc())).map_or(&[][..], Vec::as_slice);
-            PvcRow::new(&index, volume, &schedules).with_history(history)
-        });
+        let live = inventory.live_objects();
+        let volumes = health::volumes(&index, now).into_iter();
+        let (names, mut pvcs): (Vec<_>, Vec<_>) = volumes
+            .map(|volume| (volume.pvc(), PvcRow::new(&index, volume, &schedules)))
+            .unzip();
+        for (name, history) in histories {
+            // The rows are sorted by PVC.
+            let first = names.partition_point(|other| Some(other) < name.as_ref());
+            let end = names.partition_point(|other| Some(other) <= name.as_ref());
+            add_history(&mut pvcs[first..end], &history, &live);
+        }
 
         Self {
             repositories: repositories
                 .map(|object| RepositoryRow::new(inventory, object, &growth, now))
                 .collect(),
             running: Running::list(&backups, &inventory.typed()),
-            pvcs: pvcs.collect(),
+            pvcs,
             quotas: inventory.limits(),
             uncovered_pvcs: inventory.uncovered_pvcs(),
             problems: checks::all(inventory, now),
@@ -167,6 +175,8 @@ pub struct PvcRow {
     pub failures: Vec<Timestamp>,
     /// Number of the backups that no policy manages.
     pub discovered: usize,
+    /// Number of the backups that another policy or cluster took.
+    pub by_others: usize,
 }
 
 impl PvcRow {
@@ -196,30 +206,39 @@ impl PvcRow {
             backups: Vec::new(),
             failures: Vec::new(),
             discovered: 0,
+            by_others: 0,
+        }
+    }
+}
+
+/// Fills the timelines of one PVC's `rows` from its Snapshots. Each counts in the row of its policy and repository or, if
+/// there is none, in the nearest rows.
+fn add_history(rows: &mut [PvcRow], history: &[&AnyObject], live: &LiveObjects) {
+    for object in history {
+        let Some(snapshot) = object.get() else { continue };
+        let view = snapshots::view_of(snapshot).ok();
+        let Some(view) = view.filter(|view| live.origin(view).is_in_history()) else {
+            continue;
+        };
+
+        let policy = live.policy_of(&view);
+        let repository = snapshots::repository(snapshot);
+        let nearness = |row: &PvcRow| (row.policy == policy, repository == Some(row.repository.as_str()));
+        let nearest = rows.iter().map(nearness).max();
+        for row in rows.iter_mut().filter(|row| Some(nearness(row)) == nearest) {
+            if view.is_restore_point() {
+                let is_of_other_policy = row.policy.is_some() && snapshots::taken_by(snapshot) != row.policy;
+                row.backups.extend(object.started());
+                row.discovered += usize::from(view.policy().is_none());
+                row.by_others += usize::from(is_of_other_policy || snapshots::cluster(snapshot).is_some());
+            } else if object.has_failed() || object.failure().is_some() {
+                row.failures.extend(object.started());
+            }
         }
     }
 
-    /// Fills the timeline from the Snapshots of the row's PVC.
-    fn with_history(mut self, history: &[&AnyObject]) -> Self {
-        for object in history {
-            let Some(snapshot) = object.get() else { continue };
-            let policy = snapshots::policy(snapshot);
-            let is_own =
-                policy == self.policy.as_deref() || (policy.is_none() && choice::has_own_hostname(snapshot));
-            if !is_own || snapshots::repository(snapshot).is_some_and(|name| name != self.repository) {
-                continue;
-            }
-
-            if snapshots::is_restore_point(snapshot) {
-                self.backups.extend(object.started());
-                self.discovered += usize::from(policy.is_none());
-            } else if object.has_failed() || object.failure().is_some() {
-                self.failures.extend(object.started());
-            }
-        }
-
-        self.backups.sort();
-        self
+    for row in rows {
+        row.backups.sort();
     }
 }
 

@@ -1,5 +1,6 @@
 //! Finds what a repository has and the cluster lacks (`docs/design/plugin.md#recovery`).
 
+pub mod choice;
 pub mod elsewhere;
 pub mod missing;
 pub mod namespace;

@@ -2,16 +2,15 @@
 
 use anyhow::Result;
 use holdfast_api::shared::RepositoryRef;
-use holdfast_api::{Restore, Snapshot, SnapshotPolicy, SnapshotSchedule, workload};
+use holdfast_api::{DeletedSnapshot, Restore, Snapshot, SnapshotPolicy, SnapshotSchedule, workload};
 use holdfast_cache::health::PvcState;
+use holdfast_cache::history::LiveObjects;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
 
-use crate::backups::catalog::with_central_movers;
-use crate::backups::closer::DeletedRuns;
-use crate::backups::former::CurrentPolicies;
+use crate::backups::catalog::{repositories_of, with_central_movers};
+use crate::backups::history::{self, Records};
 use crate::backups::restore_user::allows_root;
-use crate::backups::selection::Selection;
 use crate::backups::snapshots::repository_ref;
 use crate::client::connect::Connection;
 use crate::client::objects;
@@ -22,13 +21,12 @@ use crate::workloads::unmountable::{self, Mounts};
 pub struct NamespaceObjects {
     pub namespace: String,
     pub snapshots: Vec<Snapshot>,
-    /// Empty until [`Self::read_deleted`] is called.
-    pub deleted: DeletedRuns,
+    pub deleted: Vec<DeletedSnapshot>,
     pub pvcs: Vec<PersistentVolumeClaim>,
     pub mounts: Mounts,
     pub restores: Vec<Restore>,
     pub policies: Vec<SnapshotPolicy>,
-    pub current: CurrentPolicies,
+    pub live: LiveObjects,
     pub schedules: Vec<SnapshotSchedule>,
     /// Whether the namespace allows Jobs to run as root.
     pub allows_root: bool,
@@ -46,29 +44,34 @@ impl NamespaceObjects {
         // In this order, a Restore that finishes meanwhile is seen either running or with its PVC.
         let restores = objects::list(connection, namespace, None).await?;
         let pvcs = objects::list(connection, namespace, None).await?;
-        let current = CurrentPolicies::read(connection, namespace).await?;
+        let policies: Vec<SnapshotPolicy> = objects::list(connection, namespace, None).await?;
+        // Without the repositories, no cluster counts as replaced.
+        let visible = repositories_of(connection, namespace).await;
+        let repositories = visible.map(|visible| visible.repositories).unwrap_or_default();
 
         Ok(Self {
             namespace: connection.namespace.clone(),
             snapshots,
-            deleted: DeletedRuns::default(),
+            deleted: history::read_bin(connection).await?,
             mounts: unmountable::find(connection, &pvcs).await,
             restores,
             pvcs,
-            policies: current.policies.clone(),
-            current,
+            live: history::live_objects(policies.clone(), &repositories),
+            policies,
             schedules: objects::list(connection, namespace, None).await?,
             allows_root: allows_root(connection).await,
             central_repositories,
         })
     }
 
-    /// Reads the deleted backups that the `selection` could pass over, which requires `--at`.
-    pub async fn read_deleted(&mut self, connection: &Connection, selection: &Selection) -> Result<()> {
-        if selection.at.is_some() {
-            self.deleted = selection.deleted_runs(connection, &self.snapshots, None).await?;
+    pub fn records(&self) -> Records<'_> {
+        Records {
+            namespace: &self.namespace,
+            snapshots: &self.snapshots,
+            deleted: &self.deleted,
+            pvcs: &self.pvcs,
+            live: &self.live,
         }
-        Ok(())
     }
 
     /// The PVC with this name, if it exists.

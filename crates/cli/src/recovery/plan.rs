@@ -2,20 +2,22 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use holdfast_api::Restore;
 use holdfast_api::health::PvcHealth;
-use holdfast_api::shared::RepositoryRef;
 use holdfast_api::terminating::TerminatingPvc;
-use holdfast_api::{Restore, Snapshot};
 use holdfast_cache::health::PvcState;
 use holdfast_cache::keys::ObjectKey;
+use holdfast_core::command::Command;
+use holdfast_core::history::choice::{Doubt, DoubtKind, Run, choose, doubts};
+use holdfast_core::history::{Loss, PvcHistory, Request, State};
 use holdfast_core::reasons::Reason;
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 
+use super::choice::{self, Choice};
 use super::namespace::NamespaceObjects;
 use super::protection::{self, LostPolicy};
-use crate::backups::choice::{self, Choice, Destination};
-use crate::backups::history::{Candidate, Candidates, PvcHistory};
+use crate::backups::candidates::{Candidates, Question, explain, explain_partial_run};
 use crate::backups::runs::Run as _;
 use crate::backups::snapshots;
 use crate::workloads::unmountable::awaited_populator;
@@ -56,13 +58,15 @@ impl Action<'_> {
         matches!(self, Self::Overwrite | Self::AskToOverwrite)
     }
 
-    /// Where the action restores the backup, if the user agrees.
-    pub fn destination(self) -> Destination {
+    /// The commands that do the same with these backups, each as `KIND/NAME`. Existing PVCs are rolled back together.
+    pub fn commands(self, backups: &[String], namespace: &str) -> Vec<Command> {
         if self.overwrites() {
-            Destination::ExistingPvc
-        } else {
-            Destination::NewPvc
+            return vec![Command::new("rollback").args(backups).namespace(namespace)];
         }
+        let each = backups
+            .iter()
+            .map(|name| Command::new("restore").arg(name).namespace(namespace));
+        each.collect()
     }
 }
 
@@ -70,35 +74,30 @@ impl Action<'_> {
 pub struct Step<'a> {
     pub choice: Choice<'a>,
     pub action: Action<'a>,
-    history: PvcHistory<'a>,
-    central_repositories: &'a [RepositoryRef],
-    /// Whether the user has chosen between the earlier and the newer data.
+    objects: &'a NamespaceObjects,
+    history: PvcHistory,
+    /// Later backups are not wanted: they follow `--at`, or the loss that the step undoes.
+    until: Option<Timestamp>,
+    /// Whether the user has answered the doubts.
     is_chosen: bool,
-    /// The backup that stands in for the newest one, whose data a restore has given up.
-    replacement: Option<&'a Snapshot>,
 }
 
 impl<'a> Step<'a> {
     /// Applies the PVC's history to the backup of the newest run, and to the `action` for a PVC without a loss.
     fn new(
         objects: &'a NamespaceObjects,
-        mut choice: Choice<'a>,
+        history: PvcHistory,
+        choice: Choice<'a>,
         action: Action<'a>,
         at: Option<Timestamp>,
     ) -> Self {
-        let history = PvcHistory::new(choice.pvc, &objects.snapshots, &objects.pvcs, &objects.policies);
-        let replacement = history.replacement(choice.snapshot, at);
-        if let Some(earlier) = replacement {
-            choice.replace(earlier);
-        }
-
         let mut step = Self {
             choice,
             action,
+            objects,
             history,
-            central_repositories: &objects.central_repositories,
+            until: at,
             is_chosen: false,
-            replacement,
         };
 
         if matches!(action, Action::Keep | Action::AskToOverwrite)
@@ -127,37 +126,46 @@ impl<'a> Step<'a> {
     /// Proposes to overwrite the existing PVC if it lacks data. A backup of the data that it has is no candidate.
     fn offer_lost_data(&mut self, pvc: &PvcState) {
         if self.history.is_of_other_volume {
-            if pvc.volume.lacks_backup(
-                self.choice.started,
-                choice::cluster(self.choice.snapshot).is_some(),
-            ) {
+            if pvc
+                .volume
+                .lacks_backup(self.choice.started(), self.choice.entry.cluster.is_some())
+            {
                 self.action = Action::AskToOverwrite;
             }
-        } else if let Some(lost) = self.history.last_earlier_loss() {
+        } else if let Some(loss) = self.last_earlier_loss().cloned() {
             self.action = Action::AskToOverwrite;
-            if choice::started(lost.snapshot) < self.choice.started {
-                self.choice.replace(lost.snapshot);
+            if loss.backup.started_at < self.choice.started()
+                && let Some(lost) = self.history.entry(&loss.backup)
+            {
+                self.choice.replace(lost, self.objects.records());
+                self.until = loss.since.checked_sub(SignedDuration::from_nanos(1)).ok();
             }
         }
     }
 
+    /// The newest open loss that a user has not passed over by restoring still earlier data.
+    fn last_earlier_loss(&self) -> Option<&Loss> {
+        let data = &self.history.data;
+        data.losses().iter().rfind(|loss| !data.is_passed_over(loss))
+    }
+
     /// Lets a PVC that the user has named get its data back although the loss was accepted. A repeated command overwrites
     /// nothing that was written after the restore.
-    pub fn request_overwrite(&mut self, objects: &NamespaceObjects) {
+    pub fn request_overwrite(&mut self) {
         if self.action != Action::Keep {
             return;
         }
-        let Some(pvc) = objects.pvc(self.choice.pvc) else {
+        let Some(pvc) = self.objects.pvc(self.choice.pvc) else {
             return;
         };
 
         let state = PvcState::of(pvc);
-        self.history.reopen_accepted_losses(&state);
-        match (state.volume.provenance.restored, self.history.last_earlier_loss()) {
+        self.history.data = self.history.data.without_acceptance(state.volume.clone());
+        match (state.volume.provenance.restored, self.last_earlier_loss()) {
             // An earlier command has restored the PVC, and no loss is left.
             (Some(_), None) => return,
             // The PVC was restored after its last loss, so it is blocked below.
-            (Some(restored), Some(lost)) if restored.at > choice::started(lost.snapshot) => {}
+            (Some(restored), Some(loss)) if restored.at > loss.backup.started_at => {}
             (Some(_), Some(_)) | (None, _) => self.offer_lost_data(&state),
         }
 
@@ -169,28 +177,66 @@ impl<'a> Step<'a> {
         }
     }
 
-    /// Takes the PVC's backup from the candidate that the user has chosen.
-    pub fn decide(&mut self, candidate: &Candidate<'a>) {
-        if let Some(backup) = candidate.get(self.choice.pvc) {
-            self.choice.replace(backup);
-            self.is_chosen = true;
+    /// Takes the PVC's backup from the run that the user has chosen.
+    pub fn decide(&mut self, run: &Run) {
+        self.is_chosen = true;
+        // The recovery of a policy needs the settings that only a Snapshot shows.
+        if run.values().any(|entry| entry.state != State::Available) {
+            self.action = Action::Blocked("You chose a deleted backup. Undelete it, and repeat the command.");
+        } else if let Some(entry) = run.get(self.choice.pvc) {
+            self.choice.replace(entry, self.objects.records());
         }
-        if self.action == Action::AskToRestore && self.choice.doubts.is_empty() {
+
+        if self.action == Action::AskToRestore && self.choice.concern.is_none() {
             self.action = Action::Restore;
         }
     }
 
+    fn doubts(&self) -> Vec<Doubt> {
+        let run = Run::from([(self.history.pvc.clone(), self.choice.entry.clone())]);
+        let request = Request {
+            at: self.until,
+            ..Request::default()
+        };
+        doubts(&[&self.history], &run, &request)
+    }
+
+    fn comparison(&self) -> Option<String> {
+        self.objects
+            .records()
+            .comparison(&self.history, &self.objects.central_repositories)
+    }
+
     /// What the user should know about the backup, as sentences.
     pub fn remarks(&self) -> Vec<String> {
-        let mut remarks = self.choice.remarks();
-        for lost in self.history.lost_before(self.choice.snapshot) {
-            remarks.push(format!(
-                "Its earlier data is in {}.",
-                snapshots::describe(lost.snapshot)
-            ));
+        let mut remarks: Vec<_> = self.choice.concern.iter().map(ToString::to_string).collect();
+        remarks.extend(self.choice.notes.iter().cloned());
+        for doubt in self.doubts() {
+            remarks.push(if matches!(doubt.kind, DoubtKind::Loss(_)) {
+                format!("Its earlier data is in {}.", doubt.backup)
+            } else {
+                explain(&doubt, &self.objects.namespace)
+            });
         }
-        remarks.extend(self.history.comparison(self.central_repositories));
+        remarks.extend(self.comparison());
         remarks
+    }
+
+    /// Whether the PVC is missing, and its backups ended long before `last`.
+    fn has_ended(&self, last: Timestamp) -> bool {
+        // After a loss, the backups went on although an earlier one was chosen.
+        let starts = self.history.entries.iter().map(|entry| entry.started_at());
+        let latest = starts
+            .filter(|at| *at <= last)
+            .fold(self.choice.started(), Timestamp::max);
+
+        self.objects.pvc(self.choice.pvc).is_none() && choice::lags(latest, self.choice.previous, last)
+    }
+
+    /// The command that does what the step would.
+    pub fn command(&self) -> Command {
+        let backups = [self.choice.entry.argument()];
+        self.action.commands(&backups, &self.objects.namespace).remove(0)
     }
 }
 
@@ -232,14 +278,23 @@ impl<'a> Plan<'a> {
             }
         }
 
-        let mut choices = choose_backups(objects, at);
-        for (name, backups) in by_pvc {
+        let records = objects.records();
+        let histories: Vec<_> = by_pvc.keys().map(|pvc| records.history(pvc)).collect();
+        let mut choices = choice::of_namespace(
+            records,
+            &histories,
+            &Request {
+                at,
+                ..Request::default()
+            },
+        );
+        for ((name, backups), history) in by_pvc.into_iter().zip(histories) {
             let pvc = objects.pvc(name);
             let key = ObjectKey::new(&objects.namespace, name);
             let health = snapshots::health(&key, pvc, backups.iter().copied(), now);
             let action = action(objects, &health);
             match choices.remove(name) {
-                Some(choice) => plan.steps.push(Step::new(objects, choice, action, at)),
+                Some(choice) => plan.steps.push(Step::new(objects, history, choice, action, at)),
                 None if action == Action::Keep => plan.other_present += 1,
                 None if health.retired => {}
                 None => {
@@ -253,7 +308,7 @@ impl<'a> Plan<'a> {
         plan
     }
 
-    /// Leaves a restore to the user if its backup is in doubt, or if the PVC has both earlier and newer data.
+    /// Leaves a restore to the user if its backup is in doubt, or if the PVC may not be wanted.
     fn ask_if_in_doubt(&mut self) {
         let undecided = self.candidates();
 
@@ -265,65 +320,63 @@ impl<'a> Plan<'a> {
             let is_undecided = undecided
                 .iter()
                 .any(|candidates| candidates.covers(step.choice.pvc));
-            // A recovery restores only Snapshots, and must not substitute one for the backup that the user has chosen.
-            let wants_deleted = step.choice.closer.as_ref().is_some_and(|run| run.is_exact);
-            if is_undecided || wants_deleted || !step.choice.doubts.is_empty() {
+            if is_undecided || step.choice.concern.is_some() {
                 step.action = Action::AskToRestore;
             }
         }
     }
 
-    /// Keeps the PVCs of a policy in one run, after the history of each has changed its backup.
+    /// If the last backup of a PVC's lost data is from an interrupted run, returns the PVC to the run that the other
+    /// overwritten PVCs of its policy get, or have got from an earlier command.
     fn align_runs(&mut self) {
-        let replacements: Vec<_> = self.steps.iter().filter_map(|step| step.replacement).collect();
         for index in 0..self.steps.len() {
             let step = &self.steps[index];
-            if let Some(restored) = step.history.restored_with(&replacements) {
-                self.steps[index].choice.replace(restored);
-            } else if step.action.overwrites()
-                && let Some(earlier) = self.before_interrupted_run(step)
-            {
-                self.steps[index].choice.return_to_run(earlier);
-            }
-        }
-    }
-
-    /// The step's backup in the run to which another PVC returns, if the step's own run lacks that PVC.
-    fn before_interrupted_run(&self, step: &Step<'a>) -> Option<&'a Snapshot> {
-        self.steps.iter().find_map(|peer| {
-            let backup = if peer.action.overwrites() {
-                peer.choice.snapshot
-            } else {
-                peer.replacement?
+            let peers = self.steps.iter().filter(|peer| {
+                peer.choice.application == step.choice.application
+                    && (peer.action.overwrites() || peer.history.data.restored_backup().is_some())
+            });
+            let request = Request {
+                at: Some(step.choice.started()),
+                ..Request::default()
             };
-            step.history
-                .before_interrupted_run(step.choice.snapshot, &peer.history, backup)
-        })
+
+            if step.action.overwrites()
+                && let histories = peers.clone().map(|peer| &peer.history).collect::<Vec<_>>()
+                && let Some(earlier) = choose(&histories, &request).run.remove(step.choice.pvc)
+                && earlier.run != step.choice.entry.run
+                && peers.clone().any(|peer| peer.choice.entry.run == earlier.run)
+            {
+                let choice = &mut self.steps[index].choice;
+                choice.notes.push(explain_partial_run(&choice.entry));
+                choice.replace(&earlier, self.objects.records());
+            }
+        }
     }
 
-    /// The choices that the user has yet to make. The PVCs of a policy share one, so that they return to the same run.
-    pub fn candidates(&self) -> Vec<Candidates<'a>> {
+    /// The doubts that the user has yet to answer. The PVCs of a policy share a question, so that they return to one run.
+    pub fn candidates(&self) -> Vec<Candidates> {
         let mut groups = BTreeMap::<_, Vec<_>>::new();
-        for Step {
-            choice,
-            action,
-            history,
-            is_chosen,
-            ..
-        } in &self.steps
-        {
-            if !is_chosen && (action.creates() || action.overwrites()) {
-                // A PVC in doubt may no longer belong to the application.
-                let separate = (!choice.doubts.is_empty()).then_some(choice.pvc);
-                let key = (choice::owner(choice.snapshot), action.creates(), separate);
-                groups.entry(key).or_default().push((history, choice.snapshot));
+        for step in self.steps.iter().filter(|step| !step.is_chosen) {
+            if step.action.creates() || step.action.overwrites() {
+                // A PVC that may be retired no longer belongs to the application.
+                let separate = step.choice.concern.as_ref().map(|_| step.choice.pvc);
+                let key = (&step.choice.application, step.action.creates(), separate);
+                groups.entry(key).or_default().push(step);
             }
         }
 
-        groups
-            .values()
-            .filter_map(|proposed| Candidates::find(proposed, &self.objects.central_repositories))
-            .collect()
+        let questions = groups.values().map(|steps| Question {
+            namespace: self.name(),
+            histories: steps.iter().map(|step| &step.history).collect(),
+            run: steps
+                .iter()
+                .map(|step| (step.history.pvc.clone(), step.choice.entry.clone()))
+                .collect(),
+            doubts: steps.iter().flat_map(|step| step.doubts()).collect(),
+            at: self.at,
+            comparisons: steps.iter().filter_map(|step| step.comparison()).collect(),
+        });
+        questions.filter_map(Question::candidates).collect()
     }
 
     /// The name of the namespace.
@@ -410,49 +463,12 @@ impl<'a> Plan<'a> {
 
     /// The start of the newest backup, if no PVC is left and the backups of all ended long before `last`.
     pub fn ended_at(&self, last: Timestamp) -> Option<Timestamp> {
-        let choices = self.choices(|_| true);
-        let newest = choices.iter().map(|choice| choice.started).max()?;
-        choices
+        let newest = self.steps.iter().map(|step| step.choice.started()).max()?;
+        self.steps
             .iter()
-            .all(|choice| self.has_ended(choice, last))
+            .all(|step| step.has_ended(last))
             .then_some(newest)
     }
-
-    /// Whether the PVC is missing, and its backups ended long before `last`.
-    fn has_ended(&self, choice: &Choice<'_>, last: Timestamp) -> bool {
-        // After a loss, the backups went on although an earlier one was chosen.
-        let backups = self.objects.snapshots.iter().filter(|snapshot| {
-            snapshots::pvc(snapshot) == Some(choice.pvc) && snapshots::is_usable(snapshot)
-        });
-        let latest = backups
-            .filter_map(snapshots::started)
-            .filter(|at| *at <= last)
-            .fold(choice.started, Timestamp::max);
-
-        self.objects.pvc(choice.pvc).is_none() && choice::lags(latest, choice.previous, last)
-    }
-}
-
-/// The backup of each PVC that had one at `at`, with any deleted backup that is closer to that time.
-fn choose_backups(objects: &NamespaceObjects, at: Option<Timestamp>) -> BTreeMap<&str, Choice<'_>> {
-    let mut choices = choice::choose(&objects.snapshots, at);
-    for choice in &mut choices {
-        objects.current.dismiss_predecessors(choice);
-    }
-
-    if let Some(at) = at {
-        let runs = objects
-            .deleted
-            .closer_than(choices.iter().map(|choice| choice.snapshot), at);
-        for choice in &mut choices {
-            choice.closer = runs
-                .iter()
-                .find(|run| run.backup_of(choice.pvc).is_some())
-                .cloned();
-        }
-    }
-
-    choices.into_iter().map(|choice| (choice.pvc, choice)).collect()
 }
 
 /// The action for a PVC that has no open loss, and whose backup is not in doubt.

@@ -15,9 +15,10 @@ use holdfast_core::units;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
 
+use super::choice::Choice;
 use super::namespace::NamespaceObjects;
 use super::review;
-use crate::backups::choice::{Choice, cluster, has_own_hostname, owner, started};
+use crate::backups::snapshots::{cluster, has_own_hostname, owner};
 use crate::backups::{retention, snapshots};
 use crate::client::text::printable;
 use crate::client::{clock, objects};
@@ -106,7 +107,7 @@ pub fn record_of(choice: &Choice<'_>, all: &[Snapshot]) -> Option<RecordedProtec
     let mut same: Vec<_> = all.iter().collect();
     same.retain(|s| snapshots::pvc(s) == Some(choice.pvc) && owner(s) == owner(choice.snapshot));
     same.sort_by_key(|s| {
-        let distance = started(s).duration_since(choice.started).abs();
+        let distance = started(s).duration_since(choice.started()).abs();
         (cluster(s) != cluster(choice.snapshot), distance)
     });
 
@@ -116,10 +117,14 @@ pub fn record_of(choice: &Choice<'_>, all: &[Snapshot]) -> Option<RecordedProtec
     RecordedProtection::decode(texts.next()?)
 }
 
+fn started(snapshot: &Snapshot) -> jiff::Timestamp {
+    snapshots::started(snapshot).unwrap_or_default()
+}
+
 /// The lost policies of the `restored` PVCs, sorted by name. A policy that a user has created is never changed.
 pub fn find<'a>(restored: &[&Choice<'a>], objects: &'a NamespaceObjects) -> Vec<LostPolicy<'a>> {
     let mut newest_first = restored.to_vec();
-    newest_first.sort_by_key(|choice| std::cmp::Reverse(choice.started));
+    newest_first.sort_by_key(|choice| std::cmp::Reverse(choice.started()));
 
     let mut by_name = BTreeMap::<String, (RecordedProtection, BTreeMap<_, _>)>::new();
     for choice in newest_first {

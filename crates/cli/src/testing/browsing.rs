@@ -1,15 +1,19 @@
-//! Tests which browse sessions the plugin reuses. The mover's own tests cover what a session answers.
+//! Tests which browse sessions the plugin opens and reuses. The mover's own tests cover what a session answers.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
-use holdfast_protocol::browse::{Backup, Request, Response, send};
+use holdfast_api::{Restore, Snapshot};
+use holdfast_protocol::browse::{Backup, File, Request, Response, send};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use kube::Api;
+use serde_json::json;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, DuplexStream};
 
 use super::TestEnv;
+use super::renames::{back_up, protected, rename};
+use crate::backups::snapshots;
 
 const REFUSAL: &str = "the storage denied access";
 
@@ -24,6 +28,8 @@ struct Keys {
 
 thread_local! {
     static KEYS: RefCell<Option<Keys>> = const { RefCell::new(None) };
+    /// The backups that sessions serve, by username. Each has one file.
+    static BACKUPS: RefCell<BTreeMap<String, Vec<(Backup, File)>>> = const { RefCell::new(BTreeMap::new()) };
 }
 
 /// Stands in for the port-forwards of `kube::Api`, which the fake cluster lacks.
@@ -42,8 +48,27 @@ impl Pods {
         };
 
         let (client, server) = tokio::io::duplex(4096);
-        tokio::spawn(serve(server, has_access));
+        match self.backups_served_by(name).await {
+            Some(backups) => tokio::spawn(serve_files(server, backups)),
+            None => tokio::spawn(serve(server, has_access)),
+        };
         Ok(Forwarder(Some(client)))
+    }
+
+    /// Those of [`BACKUPS`] that have the identity of the Snapshot which the pod's session names.
+    async fn backups_served_by(&self, pod: &str) -> Option<Vec<(Backup, File)>> {
+        let client = self.0.clone().into_client();
+        let (session, _) = pod.split_once("-restore")?;
+        let restore = Api::<Restore>::namespaced(client.clone(), "shop")
+            .get(session)
+            .await
+            .ok()?;
+        let name = restore.spec.source.snapshot_ref?.name;
+        let snapshot = Api::<Snapshot>::namespaced(client, "shop")
+            .get(&name)
+            .await
+            .ok()?;
+        BACKUPS.with_borrow(|all| all.get(snapshots::owner(&snapshot).username).cloned())
     }
 }
 
@@ -71,6 +96,66 @@ async fn serve(stream: DuplexStream, has_access: bool) -> std::io::Result<()> {
         requests.get_mut().write_all(&answer).await?;
     }
     Ok(())
+}
+
+/// Selects, lists and searches the backups of one identity.
+async fn serve_files(stream: DuplexStream, backups: Vec<(Backup, File)>) -> std::io::Result<()> {
+    let mut requests = BufReader::new(stream).lines();
+    while let Some(line) = requests.next_line().await? {
+        let request: Request = serde_json::from_str(&line)?;
+        let mut answer = Vec::new();
+        for (backup, file) in backups.iter().cloned() {
+            if matches!(&request, Request::Select(wanted) if wanted.id.as_ref() == Some(&backup.id)) {
+                send(&mut answer, &Response::Backup(backup))?;
+            } else if matches!(&request, Request::List { backup: id, .. } if *id == backup.id) {
+                send(&mut answer, &Response::File(file))?;
+            } else if matches!(&request, Request::Search { .. }) {
+                send(&mut answer, &Response::Version(backup, file))?;
+            }
+        }
+        send(&mut answer, &Response::Done)?;
+        requests.get_mut().write_all(&answer).await?;
+    }
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn diff_and_find_span_a_rename_with_one_session_for_each_identity() {
+    let env = protected().await;
+    let before = env.now();
+    rename(&env, "wiki", "docs").await;
+    back_up(&env, "docs", "v2").await;
+
+    KEYS.set(Some(Keys::default()));
+    env.edit_backups(|stored| {
+        let backup = Backup {
+            id: stored.id.as_str().into(),
+            started: stored.start,
+        };
+        let path = stored.files.keys().next();
+        let file = json!({ "path": path, "type": "file", "size": 1, "mode": 0, "uid": 0, "gid": 0, "fingerprint": path });
+        let version = (backup, serde_json::from_value(file).unwrap());
+        BACKUPS.with_borrow_mut(|all| all.entry(stored.source.username.clone()).or_default().push(version));
+    });
+
+    for line in [
+        "diff docs".to_owned(),
+        format!("diff docs {before}"),
+        format!("diff pvc/data --at {before}"),
+    ] {
+        let output = env.ok(&line).await;
+        let has_row = |change, path| {
+            output
+                .stdout
+                .lines()
+                .any(|row| row.contains(change) && row.contains(path))
+        };
+        assert!(has_row("removed", "v1") && has_row("added", "v2"), "{output}");
+    }
+
+    let found = env.ok("find docs 'v*'").await;
+    found.assert_has("v1").assert_has("v2").assert_has("policy wiki");
+    assert_eq!(env.names("restores").len(), 2);
 }
 
 fn change_keys(change: impl FnOnce(&mut Keys)) {

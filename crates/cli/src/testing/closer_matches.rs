@@ -122,7 +122,7 @@ async fn overwrite_needs_a_choice_if_the_older_backup_has_no_snapshot() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn other_commands_warn_and_continue() {
+async fn commands_that_overwrite_nothing_warn_and_a_recovery_asks() {
     let (env, Times { noted, .. }) = pruned(&["data"]).await;
 
     let output = env.ok(&format!("restore wiki --at {noted} --to copy")).await;
@@ -141,9 +141,8 @@ async fn other_commands_warn_and_continue() {
         .assert_has(&format!(" a.txt ./a-{}.txt ", env.names("deletedsnapshots")[0]));
 
     env.delete("persistentvolumeclaims/data");
-    env.ok(&format!("{RECOVER} --at {noted}"))
-        .await
-        .command("undelete deletedsnapshot/");
+    let skipped = env.run(&format!("{RECOVER} --at {noted}")).await;
+    env.ok(offered(&skipped, OLDER)[0]).await;
     assert_eq!(files(&env, "data"), "v1");
 }
 

@@ -101,22 +101,22 @@ async fn protecting_a_reinstalled_application_brings_back_its_settings_and_names
 }
 
 #[tokio::test(start_paused = true)]
-async fn command_that_would_write_the_newer_data_offers_both_backups_before_any_job() {
+async fn command_that_would_overwrite_with_the_newer_data_offers_both_backups_before_any_job() {
     let env = reinstalled(&["data"]).await;
     for line in [
         "rollback wiki",
         "rollback pvc/data",
         "rollback deployment/wiki --at 0s",
         "restore wiki --path v1",
-        "restore data --to copy",
     ] {
         let output = env.run(&format!("{line} --yes")).await;
         assert_eq!((output.code, env.take_steps().as_str()), (4, ""), "{output}");
         output.assert_has(EARLIER).assert_has(NEWER);
     }
-    let copy = env.run("restore wiki --to copy").await;
-    env.ok(offered(&copy, EARLIER)[0]).await;
-    assert_eq!([files(&env, "copy"), files(&env, "data")], ["v1", "fresh"]);
+    let copy = env.ok("restore wiki --to copy").await;
+    env.ok(&offered(&copy, EARLIER)[0].replace("copy", "earlier"))
+        .await;
+    assert_eq!([files(&env, "copy"), files(&env, "earlier")], ["fresh", "v1"]);
 
     let asked = env.answer("rollback wiki", &["yes", "1", "yes"]).await;
     assert_eq!(files(&env, "data"), "v1");
@@ -131,9 +131,7 @@ async fn command_that_would_write_the_newer_data_offers_both_backups_before_any_
 async fn restore_of_the_newer_data_leaves_the_loss_open() {
     let env = reinstalled(&["data"]).await;
     env.delete(DATA);
-    let output = env.run("restore wiki").await;
-    assert_eq!(output.code, 4, "{output}");
-    env.ok(offered(&output, NEWER)[0]).await;
+    env.ok("restore wiki").await.assert_has(EARLIER);
     assert_eq!(files(&env, "data"), "fresh");
     assert_loss_outlasts_retention(&env).await;
 }
@@ -194,13 +192,13 @@ async fn redeployed_before_the_scan() -> TestEnv {
 
 #[tokio::test(start_paused = true)]
 async fn command_that_writes_waits_for_the_scan_that_reveals_a_loss() {
-    for line in ["restore wiki --to copy", "rollback pvc/data --yes"] {
+    for (line, code) in [("restore wiki --to copy", 0), ("rollback pvc/data --yes", 4)] {
         let env = redeployed_before_the_scan().await;
         let (output, ()) = tokio::join!(env.run(line), async {
             tokio::time::sleep(std::time::Duration::from_secs(30)).await;
             env.clear_faults();
         });
-        assert_eq!(output.assert_has(EARLIER).code, 4);
+        assert_eq!(output.assert_has(EARLIER).code, code);
     }
 }
 
@@ -216,11 +214,12 @@ async fn no_backup_is_chosen_if_the_state_of_the_list_cannot_be_read() {
 #[tokio::test(start_paused = true)]
 async fn backup_that_precedes_the_scan_does_not_replace_the_earlier_data() {
     let env = redeployed_before_the_scan().await;
-    for line in ["rollback pvc/data --yes", "restore wiki --to copy"] {
-        let output = env.run(line).await;
-        assert_eq!(output.assert_has("has not listed all backups").code, 4);
-        env.ok(offered(&output, "# the newest listed backup")[0]).await;
-    }
+    env.ok("restore wiki --to copy")
+        .await
+        .assert_has("has not listed all backups");
+    let output = env.run("rollback pvc/data --yes").await;
+    assert_eq!(output.assert_has("has not listed all backups").code, 4);
+    env.ok(offered(&output, "# the newest listed backup")[0]).await;
     env.delete("namespaces/shop");
     env.clear_faults();
     env.advance("2m").await;
@@ -235,15 +234,14 @@ async fn backup_that_precedes_the_scan_does_not_replace_the_earlier_data() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn loss_that_no_snapshot_shows_is_found_before_anything_is_written() {
+async fn loss_that_no_snapshot_shows_is_found_in_the_repository() {
     let env = redeployed_before_the_scan().await;
     let spec = env.get("snapshotpolicies/wiki")["spec"].take();
     env.delete("namespaces/shop");
     env.settle().await;
     env.add_namespace("shop");
     env.put("snapshotpolicies/wiki", json!({ "spec": spec }));
-    let output = env.run("restore wiki").await;
-    assert_eq!((output.code, env.get(DATA)), (4, Value::Null), "{output}");
+    let output = env.ok("restore wiki").await;
     for (comment, file) in [(EARLIER, "v1"), (NEWER, "fresh")] {
         let flag = offered(&output, comment)[0].replace(comment, "");
         env.ok(&format!("restore wiki --to {file} {}", flag.trim())).await;

@@ -17,6 +17,7 @@ mod long_backups;
 mod lost_disks;
 mod moved_workloads;
 mod moves;
+mod one_history;
 mod properties;
 mod provenance;
 mod pruned_pvcs;

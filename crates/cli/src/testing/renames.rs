@@ -10,7 +10,7 @@ const MIB: u64 = 1 << 20;
 const LIMITS: [(&str, &str); 2] = [(QUOTA_SIZE, "5Mi"), (QUOTA_COUNT, "3")];
 
 /// Applies the policy `from` and its schedule under another name.
-async fn copy_policy(env: &TestEnv, from: &str, to: &str) {
+pub async fn copy_policy(env: &TestEnv, from: &str, to: &str) {
     let policy = env.get(&format!("snapshotpolicies/{from}"))["spec"].take();
     let mut schedule = env.get(&format!("snapshotschedules/{from}"))["spec"].take();
     schedule["policyRef"]["name"] = json!(to);
@@ -26,7 +26,7 @@ pub async fn delete_policy(env: &TestEnv, name: &str) {
     env.advance("10m").await;
 }
 
-async fn rename(env: &TestEnv, from: &str, to: &str) {
+pub async fn rename(env: &TestEnv, from: &str, to: &str) {
     copy_policy(env, from, to).await;
     delete_policy(env, from).await;
 }
@@ -238,40 +238,6 @@ async fn replaced_pvc_that_fills_the_quota_needs_no_approver() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn commands_that_read_reach_a_deleted_policy_and_those_that_write_print_its_backup() {
-    let env = protected().await;
-    let before = env.now();
-    rename(&env, "wiki", "renamed").await;
-    let old = env.names("snapshots").remove(0);
-    back_up(&env, "renamed", "v2").await;
-
-    for name in ["renamed", "wiki", "deployment/wiki"] {
-        let listed = env.ok(&format!("snapshots {name}")).await;
-        let row = listed.stdout.lines().find(|row| row.starts_with(&old));
-        assert_eq!(row.unwrap().split_whitespace().nth(1), Some("wiki"));
-    }
-    let (output, source) = browse(&env, &format!("cat renamed v1 --at {before}")).await;
-    output.assert_has("deleted policy wiki");
-    assert_eq!(source["snapshotRef"]["name"], old);
-    assert_eq!(
-        browse(&env, "ls renamed").await.1["fromPolicy"]["name"],
-        "renamed"
-    );
-
-    for (verb, flags, pvc) in [("restore", "--to copy", "copy"), ("rollback", "", "data")] {
-        let refused = env
-            .run(&format!("{verb} renamed --at {before} --yes {flags}"))
-            .await;
-        assert_eq!(refused.code, 1, "{refused}");
-        let command = refused
-            .command(&format!("{verb} snapshot/"))
-            .replace(" --yes", "");
-        env.ok(&format!("{command} --yes")).await;
-        assert!(env.files(pvc).contains_key("v1"));
-    }
-}
-
-#[tokio::test(start_paused = true)]
 async fn renamed_policy_is_recovered_without_a_decision_in_each_new_cluster() {
     let mut env = protected().await;
     rename(&env, "wiki", "renamed").await;
@@ -292,42 +258,36 @@ async fn renamed_policy_is_recovered_without_a_decision_in_each_new_cluster() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn recovery_asks_about_each_policy_that_may_have_other_data() {
-    for doubt in ["exists", "overlaps", "files", "lineage", "cluster", "unrecorded"] {
+async fn recovery_asks_only_about_a_policy_that_may_have_other_data() {
+    for (difference, code, text) in [
+        ("exists", 0, "1 restored"),
+        ("overlaps", 0, "Policy wiki also backed it up"),
+        ("files", 5, "also backed up by policy wiki"),
+        ("lineage", 5, "# the earlier data"),
+    ] {
         let env = protected().await;
         copy_policy(&env, "wiki", "second").await;
-        if doubt == "files" {
+        if difference == "files" {
             edit_policy(&env, "second", json!({ "files": { "ignoreRules": ["/media"] } })).await;
         }
-        copy_policy(&env, "second", "third").await;
-        env.edit_backups(|backup| match doubt {
-            "cluster" => backup.cluster = Some("other".to_owned()),
-            "unrecorded" => backup.tags.retain(|key, _| !key.contains("protection")),
-            _ => {}
-        });
-        if doubt == "lineage" {
+        if difference == "lineage" {
             lose_pvc(&env).await;
             env.add_application("shop", "wiki", &["data"]).await;
         }
 
         back_up(&env, "second", "v2").await;
-        back_up(&env, "third", "v3").await;
-        if doubt == "overlaps" {
-            back_up(&env, "wiki", "v4").await;
-            back_up(&env, "third", "v5").await;
+        if difference == "overlaps" {
+            back_up(&env, "wiki", "v3").await;
+            back_up(&env, "second", "v4").await;
+            delete_policy(&env, "second").await;
         }
-        delete_policy(&env, "second").await;
-        if doubt != "exists" {
+        if difference != "exists" {
             delete_policy(&env, "wiki").await;
         }
         lose_pvc(&env).await;
 
         let output = env.run("restore --all --yes").await;
-        output.assert_has("also backed up as wiki@shop");
-        assert!(
-            output.code == 5 && !output.text.contains("second@shop"),
-            "{doubt}: {output}"
-        );
+        assert_eq!(output.assert_has(text).code, code, "{difference}: {output}");
     }
 }
 

@@ -395,18 +395,25 @@ async fn doctor_reconnects_the_repository_that_a_policy_names() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn no_command_passes_over_an_unreachable_backup_or_waits_for_it() {
+async fn every_command_names_a_newer_unreachable_backup_and_none_waits_for_it() {
     let env = TestEnv::protected().await;
     connect(&env, NEW, bucket("other")).await;
     point_policy_at(&env, NEW).await;
     back_up(&env, "v2").await;
     env.delete("deployments/wiki");
     delete(&env, PVC).await;
-    for repository in [NEW, NAS] {
-        delete(&env, repository).await;
-        for line in ["restore wiki", "restore pvc/data", "restore --all --yes"] {
-            assert_ne!(env.run(line).await.assert_has("--existing").code, 0);
-        }
+    delete(&env, NEW).await;
+    assert_eq!(
+        env.run("restore --all --yes").await.assert_has("--existing").code,
+        5
+    );
+    for line in ["restore wiki --to a", "restore pvc/data --to b"] {
+        env.ok(line).await.assert_has("--existing");
+    }
+
+    delete(&env, NAS).await;
+    for line in ["restore wiki", "restore pvc/data", "restore --all --yes"] {
+        assert_ne!(env.run(line).await.assert_has("--existing").code, 0);
     }
     assert!(env.get(PVC).is_null());
 }

@@ -101,26 +101,6 @@ pub enum LossKind {
     Shrunk,
 }
 
-/// Whether every backup of a PVC is known to be in its [`History`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum BackupList {
-    Complete,
-    Incomplete,
-}
-
-/// The result of [`History::choose`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Choice<'a> {
-    /// No earlier backup has data that is lost.
-    One(&'a Backup),
-    /// The `newer` backup lacks the data of an `earlier` one. Only a user knows which is wanted.
-    Two { earlier: &'a Loss, newer: &'a Backup },
-    /// No backup matches.
-    None,
-    /// This is the best of the listed backups, but others may exist.
-    ListIncomplete(Option<&'a Backup>),
-}
-
 /// The backups of one PVC, and its open losses.
 ///
 /// # Examples
@@ -214,22 +194,20 @@ impl History {
         )
     }
 
-    /// Chooses the newest backup that started by `as_of`, or else the newest of the [candidates](Self::candidates).
+    /// The history of `volume` as if nobody had accepted a loss.
     #[must_use]
-    pub fn choose(&self, as_of: Option<Timestamp>, list: BackupList) -> Choice<'_> {
-        let newest = match as_of {
-            Some(time) => self.backups.iter().rfind(|backup| backup.started_at <= time),
-            None => self.candidates().last(),
-        };
-
-        match (newest, self.losses.first()) {
-            (Some(newer), Some(earlier)) if earlier.backup.started_at < newer.started_at => {
-                Choice::Two { earlier, newer }
-            }
-            _ if list == BackupList::Incomplete => Choice::ListIncomplete(newest),
-            (Some(backup), _) => Choice::One(backup),
-            (None, _) => Choice::None,
+    pub fn without_acceptance(&self, volume: Volume) -> Self {
+        let mut backups = self.backups.clone();
+        for record in backups.iter_mut().flat_map(|backup| &mut backup.provenance) {
+            record.accepted_before = None;
         }
+
+        let facts = Facts {
+            volume: Some(volume),
+            backups,
+            ..Facts::default()
+        };
+        Self::new(facts, self.now)
     }
 
     /// The backups that a time can select, oldest first.

@@ -4,14 +4,12 @@
 //! Selection depends only on the repository listing and the request. The caller records the choice before
 //! acting and never selects again. Restores are not blocked by held or paused deletions, or by quota.
 
-mod choose;
 mod missing;
 mod other_identities;
 mod reason;
 mod search;
 mod user;
 
-pub use choose::{Backup, Chosen, PolicyRun, choose, group_into_runs, is_exact_time};
 pub use missing::{Missing, MissingFacts, OnMissing, missing};
 pub use other_identities::{SearchScope, other_names};
 pub use reason::{ReasonClass, RestoreReason};
@@ -31,6 +29,12 @@ pub enum RepositoryScope {
 #[must_use]
 pub fn may_restore(scope: RepositoryScope, hostname: &str, namespace: &str) -> bool {
     scope == RepositoryScope::Namespaced || hostname == namespace
+}
+
+/// Whether the time `at` names the backup that began at `start`. Listed times are in whole seconds.
+#[must_use]
+pub fn is_exact_time(at: jiff::Timestamp, start: jiff::Timestamp) -> bool {
+    at.as_second() == start.as_second()
 }
 
 /// The advice for a rollback whose safety backup cannot be taken.

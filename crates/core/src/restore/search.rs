@@ -1,7 +1,7 @@
 //! Finds the snapshots of one source in a repository listing, by username, hostname and path, and selects one of
 //! them for a Restore (`docs/design/history.md#choosing-a-backup`).
 
-use crate::history::{self, Backup, History, Provenance};
+use crate::history::{Backup, History, Provenance};
 use crate::ids::SnapshotId;
 use jiff::Timestamp;
 use std::collections::BTreeSet;
@@ -92,10 +92,8 @@ pub fn search<'a>(candidates: &'a [Candidate], wanted: &Wanted) -> Choice<'a> {
             oldest: history.backups().first().map(|backup| backup.started_at),
         };
     };
-    let earlier = match history.choose(Some(snapshot.start), history::BackupList::Complete) {
-        history::Choice::Two { earlier, .. } => Some(earlier.backup.started_at),
-        history::Choice::One(_) | history::Choice::None | history::Choice::ListIncomplete(_) => None,
-    };
+    let lost = history.losses().first().map(|loss| loss.backup.started_at);
+    let earlier = lost.filter(|time| *time < snapshot.start);
     Choice::Found { snapshot, earlier }
 }
 

@@ -1,7 +1,10 @@
 //! Tests which backup has a PVC's data, by simulating what backups and restores record.
 
 use holdfast_core::health::{Facts, Kind, evaluate};
-use holdfast_core::history::{Backup, BackupList, Choice, Lineage, LossKind, Provenance, Restored, Volume};
+use holdfast_core::history::choice::choose;
+use holdfast_core::history::{
+    Backup, Entry, Lineage, LossKind, Provenance, PvcHistory, Request, Restored, Volume,
+};
 use jiff::{SignedDuration, Timestamp};
 
 /// Something that happens to a PVC.
@@ -63,6 +66,7 @@ fn take_backup(facts: &Facts, day: u8, bytes: u64) -> Backup {
     let record = facts.history(at(day)).record_backup().unwrap();
     assert_eq!(Provenance::parse(&record.to_string()).as_ref(), Some(&record));
     Backup {
+        name: day.to_string(),
         id: day.to_string().into(),
         started_at: at(day),
         ended_at: at(day),
@@ -249,36 +253,47 @@ fn loss_is_uncertain_without_a_record_or_on_an_unknown_volume() {
 #[test]
 fn backup_after_an_open_loss_is_one_of_two_candidates() {
     let reinstalled = [Own(300), Recreate, Own(200)];
-    // The further events, the day of `as_of`, whether all is listed, and the answer.
-    for (events, as_of, is_listed, expected) in [
-        (&[][..], None, true, "2 or 4"),
-        (&[], None, false, "2 or 4"),
-        (&[], Some(4), true, "2 or 4"),
-        (&[], Some(3), true, "2"),
-        (&[], Some(1), true, "none"),
-        (&[Delete], None, true, "2 or 4"),
-        (&[Accept], None, true, "4"),
-        (&[Rollback(2)], None, true, "2"),
-        (&[Rollback(2), Delete], None, true, "2 or 4"),
-        (&[Rollback(2), Own(300), Delete], None, true, "6"),
-        (&[Recreate, Rollback(2)], None, true, "2"),
-        (&[Accept, Own(5), Rollback(4)], None, true, "4"),
-        (&[Rollback(2)], Some(4), true, "4"),
-        (&[Prune(2)], None, false, "incomplete"),
+    // The further events, the day of `as_of`, and the answer.
+    for (events, as_of, expected) in [
+        (&[][..], None, "2 or 4"),
+        (&[], Some(4), "2 or 4"),
+        (&[], Some(3), "2"),
+        (&[], Some(1), ""),
+        (&[Delete], None, "2 or 4"),
+        (&[Accept], None, "4"),
+        (&[Rollback(2)], None, "2"),
+        (&[Rollback(2), Delete], None, "2 or 4"),
+        (&[Rollback(2), Own(300), Delete], None, "6"),
+        (&[Recreate, Rollback(2)], None, "2"),
+        (&[Accept, Own(5), Rollback(4)], None, "4"),
+        (&[Rollback(2)], Some(4), "4"),
+        (&[Prune(2)], None, "4"),
     ] {
-        let history = after(&[&reinstalled, events].concat()).history(at(20));
-        let list = if is_listed {
-            BackupList::Complete
-        } else {
-            BackupList::Incomplete
+        let data = after(&[&reinstalled, events].concat()).history(at(20));
+        let entries = data.backups().iter().map(|backup| Entry {
+            backup: backup.clone(),
+            run: backup.id.to_string(),
+            ..Entry::default()
+        });
+        let history = PvcHistory {
+            pvc: String::new(),
+            entries: entries.collect(),
+            policies: Vec::new(),
+            data,
+            is_of_other_volume: false,
         };
-        let answer = match history.choose(as_of.map(at), list) {
-            Choice::One(backup) => backup.id.to_string(),
-            Choice::Two { earlier, newer } => format!("{} or {}", earlier.backup.id, newer.id),
-            Choice::None => "none".to_owned(),
-            Choice::ListIncomplete(_) => "incomplete".to_owned(),
+
+        let request = Request {
+            at: as_of.map(at),
+            ..Request::default()
         };
-        assert_eq!(answer, expected, "{events:?} {as_of:?}");
+        let choice = choose(&[&history], &request);
+        let doubts = choice.doubts.iter().take(1).map(|doubt| &doubt.backup);
+        let runs: Vec<_> = doubts
+            .chain(choice.run.values())
+            .map(|entry| entry.run.as_str())
+            .collect();
+        assert_eq!(runs.join(" or "), expected, "{events:?} {as_of:?}");
     }
 }
 

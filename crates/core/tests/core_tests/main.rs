@@ -9,6 +9,7 @@
 
 mod backoff;
 mod catalog;
+mod choice;
 mod command;
 mod deletion;
 mod differential;

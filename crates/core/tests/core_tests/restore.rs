@@ -1,8 +1,8 @@
 //! Tests how a restore selects its snapshot and handles a missing one.
 
 use holdfast_core::restore::{
-    Backup, Candidate, Choice, Missing, MissingFacts, OnMissing, RepositoryScope, SearchScope, Wanted,
-    choose, may_restore, missing, other_names, pvc_size_for, search,
+    Candidate, Choice, Missing, MissingFacts, OnMissing, RepositoryScope, SearchScope, Wanted, may_restore,
+    missing, other_names, pvc_size_for, search,
 };
 use jiff::{SignedDuration, Timestamp};
 use proptest::collection::vec;
@@ -77,66 +77,6 @@ fn offset_and_as_of_go_back_from_the_newest() {
         search(&all, &any),
         Choice::Ambiguous(vec!["/pvc/a".into(), "/pvc/other".into()])
     );
-}
-
-#[test]
-fn volumes_get_one_run_that_has_every_pvc_of_its_time() {
-    let backups = [
-        ("db-1", "db", "1", 10, 1),
-        ("db-2", "db", "2", 20, 2),
-        ("web-2", "web", "2", 25, 2),
-        ("db-3", "db", "3", 30, 2),
-    ]
-    .map(|(id, volume, run, start, policy_pvcs)| Backup {
-        item: (),
-        id,
-        volume,
-        repository: None,
-        run: Some(run),
-        start: at(start),
-        policy_pvcs: Some(policy_pvcs),
-    });
-    let chosen = |volumes: &[&str], as_of: Option<i64>| -> Vec<_> {
-        let chosen = choose(&backups, volumes, as_of.map(at), 0).unwrap_or_default();
-        chosen
-            .iter()
-            .map(|chosen| (chosen.backup.id, chosen.newer.map(|newer| newer.id)))
-            .collect()
-    };
-    assert_eq!(
-        chosen(&["db", "web"], None),
-        [("db-2", Some("db-3")), ("web-2", None)]
-    );
-    assert_eq!(chosen(&["db"], None), [("db-3", None)]);
-    assert_eq!(chosen(&["web"], Some(20)), [("web-2", None)]);
-    assert_eq!(chosen(&["db", "web"], Some(19)), [("db-1", None)]);
-    assert_eq!(chosen(&["web"], Some(19)), []);
-}
-
-#[test]
-fn incomplete_run_is_passed_over_only_for_a_run_that_has_more() {
-    // The policy gains `web` and `pending` after its first run. Only the third run backs up `web`.
-    let backups = [
-        ("db", "1", 10),
-        ("db", "2", 20),
-        ("db", "3", 30),
-        ("web", "3", 30),
-        ("db", "4", 40),
-    ]
-    .map(|(volume, run, start)| Backup {
-        item: (),
-        id: run,
-        volume,
-        repository: None,
-        run: Some(run),
-        start: at(start),
-        policy_pvcs: Some(if run == "1" { 1 } else { 3 }),
-    });
-
-    for (as_of, expected) in [(10, "1"), (20, "2"), (30, "3"), (40, "3")] {
-        let chosen = choose(&backups, &["db", "web", "pending"], Some(at(as_of)), 0).unwrap();
-        assert_eq!(chosen[0].backup.run, Some(expected), "as of {as_of}");
-    }
 }
 
 #[test]

@@ -305,7 +305,7 @@ pub async fn newest(connection: &Connection) -> Result<Wanted> {
 }
 
 /// The request for the selected backup.
-async fn wanted(connection: &Connection, source: &SelectedBackup) -> Result<Wanted> {
+pub async fn wanted(connection: &Connection, source: &SelectedBackup) -> Result<Wanted> {
     if let Some(from) = &source.spec.source.from_policy {
         return Ok(Wanted {
             as_of: from.as_of,

@@ -9,21 +9,25 @@ use std::collections::BTreeSet;
 use std::io::{ErrorKind, Write as _};
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use anyhow::{Context as _, Result, anyhow, ensure};
 use holdfast_core::command::Command;
-use holdfast_protocol::browse::{Backup, File, Kind};
+use holdfast_core::history::{Entry, State};
+use holdfast_protocol::browse::{Backup, Change, File, Kind};
 use jiff::{SignedDuration, Timestamp};
 
+use crate::backups::browse::compare::{self, Evidence};
 use crate::backups::browse::download::Download;
 use crate::backups::browse::protocol::{Client, Depth, Missing, Sink, Versions};
 use crate::backups::browse::session::{self, Sessions};
+use crate::backups::candidates::writer;
+use crate::backups::proposal::Pvcs;
 use crate::backups::selected_policy::SelectedPolicy;
 use crate::backups::selection::{SelectedBackup, Selection, names, parse_at};
-use crate::backups::{former, policy_runs, snapshots};
+use crate::backups::snapshots;
 use crate::client::connect::Connection;
 use crate::client::failure::{Code, failure, is_forbidden};
 use crate::client::text::printable;
-use crate::terminal::choose::{self, Access, Request};
+use crate::terminal::choose::{self, Access, Request, Scans};
 use crate::terminal::output::{Output, note, print};
 use crate::terminal::style::bytes;
 use crate::terminal::{spinner, submit};
@@ -107,7 +111,7 @@ pub struct FindArgs {
 pub struct DiffArgs {
     #[command(flatten)]
     common: Common,
-    /// The backup to compare with: a Snapshot of the same PVC, or a time as for --at. Defaults to the newest backup,
+    /// The backup to compare with: a Snapshot, or a time as for --at. Defaults to the newest backup,
     /// or to the one before it if the newest is selected.
     other: Option<String>,
     /// Compare only this file or directory.
@@ -132,16 +136,21 @@ impl OpenSession {
         args: &Common,
         command: &dyn Fn(&[String]) -> Command,
     ) -> Result<Self> {
-        let mut source = args.backup.resolve(connection).await?;
-        source.include_former(connection).await;
+        let deadline = submit::deadline(args.timeout);
+        let proposal = choose::propose(connection, &args.backup, Pvcs::One, Scans::Refresh, deadline).await?;
         let request = Request {
-            selection: &args.backup,
+            at: args.backup.at,
             access: Access::Read,
             yes: false,
-            command: &|backups| command(backups).namespace(&connection.namespace),
+            command,
         };
-        choose::review(connection, std::slice::from_mut(&mut source), request).await?;
+        let source = choose::review(connection, vec![proposal], request)
+            .await?
+            .remove(0);
+        Self::open(connection, source, args.timeout).await
+    }
 
+    async fn open(connection: &Connection, source: SelectedBackup, timeout: SignedDuration) -> Result<Self> {
         let latest = RefCell::new(String::new());
         let report = |message: String| {
             spinner::describe(printable(&message));
@@ -149,7 +158,7 @@ impl OpenSession {
         };
         let sessions = Sessions::new(connection, &report)?;
         let opening = Box::pin(sessions.open(&source));
-        let (client, selected) = match submit::deadline(args.timeout) {
+        let (client, selected) = match submit::deadline(timeout) {
             None => opening.await?,
             Some(deadline) => tokio::time::timeout_at(deadline, opening)
                 .await
@@ -387,44 +396,93 @@ fn other_destination(destination: &Path, backups: &[String]) -> PathBuf {
 /// Searches the backups of one PVC.
 async fn search(connection: &Connection, args: &Common, path: &str) -> Result<Versions> {
     let command = |backups: &[String]| Command::new("find").args(backups).arg(path);
-    // With a time, the first session could be that of a former source, and none would search the current one.
     let mut newest = args.clone();
     newest.backup.at = None;
     let mut opened = OpenSession::new(connection, &newest, &command).await?;
-    let mut versions = opened.client.search(path).await?;
-
-    for backup in former_sources(connection, &args.backup, &opened.source).await {
-        let common = Common {
-            backup,
-            timeout: FORMER_REPOSITORY_TIMEOUT,
-        };
-        let search = async {
-            OpenSession::new(connection, &common, &command)
-                .await?
-                .client
-                .search(path)
-                .await
-        };
-        match Box::pin(search).await {
-            Ok(earlier) => {
-                versions.found.extend(earlier.found);
-                versions.unreadable.extend(earlier.unreadable);
-            }
-            Err(error) => crate::client::warn(&format!(
-                "the backups of a former policy, identity or repository were not searched: {error:#}"
-            )),
-        }
-        versions
-            .found
-            .sort_by_key(|(backup, file)| (file.path.clone(), backup.started));
-        versions.unreadable.sort_by_key(|(backup, _)| backup.started);
-    }
+    let repository = args.backup.repository.clone();
+    let mut versions =
+        search_history(connection, &mut opened.client, &opened.source, repository, path).await?;
 
     if let Some(at) = args.backup.at {
         versions.found.retain(|(backup, _)| backup.started <= at);
         versions.unreadable.retain(|(backup, _)| backup.started <= at);
     }
     Ok(versions)
+}
+
+/// Searches the backups that the session of `source` serves, and those under the other identities of its PVC's history.
+/// `repository` is the value of `--repository`.
+pub async fn search_history(
+    connection: &Connection,
+    client: &mut Client,
+    source: &SelectedBackup,
+    repository: Option<String>,
+    pattern: &str,
+) -> Result<Versions> {
+    let mut versions = client.search(pattern).await?;
+
+    for entry in other_sources(connection, source, repository)
+        .await
+        .unwrap_or_default()
+    {
+        note!("Also searching the backups of {}.", writer(&entry));
+        let search = async {
+            let other = Selection::named(&entry.argument()).resolve(connection).await?;
+            let mut opened = OpenSession::open(connection, other, FORMER_REPOSITORY_TIMEOUT).await?;
+            opened.client.search(pattern).await
+        };
+        match Box::pin(search).await {
+            Ok(other) => {
+                versions.found.extend(other.found);
+                versions.unreadable.extend(other.unreadable);
+            }
+            Err(error) => crate::client::warn(&format!("those backups were not searched: {error:#}")),
+        }
+    }
+
+    versions
+        .found
+        .sort_by_key(|(backup, file)| (file.path.clone(), backup.started));
+    versions.unreadable.sort_by_key(|(backup, _)| backup.started);
+    Ok(versions)
+}
+
+/// One backup for each further session that is needed to see all runs of the PVC. `None` if they cannot be listed.
+async fn other_sources(
+    connection: &Connection,
+    source: &SelectedBackup,
+    repository: Option<String>,
+) -> Option<Vec<Entry>> {
+    let selection = Selection {
+        repository,
+        ..Selection::named(&format!("pvc/{}", source.pvc.as_ref()?))
+    };
+    let mut proposal = Box::pin(selection.propose(connection, Pvcs::One, &[]))
+        .await
+        .ok()?;
+    let mut unseen = proposal.histories.pop()?.entries;
+    unseen.retain(|entry| selection.repository.iter().all(|name| *name == entry.repository));
+
+    let mut opened = unseen
+        .iter()
+        .find(|entry| source.id.as_ref() == Some(&entry.backup.id))?
+        .clone();
+    let mut others = Vec::new();
+    loop {
+        // A session serves all backups of its source.
+        let served = unseen.iter().filter(|entry| {
+            (&entry.repository, &entry.identity, &entry.backup.series)
+                == (&opened.repository, &opened.identity, &opened.backup.series)
+        });
+        let runs: BTreeSet<_> = served.map(|entry| entry.run.clone()).collect();
+        unseen.retain(|entry| entry.state == State::Available && !runs.contains(&entry.run));
+
+        let Some(next) = unseen.last() else {
+            return Some(others);
+        };
+        opened = next.clone();
+        others.push(next.clone());
+    }
 }
 
 /// The values of `--pvc` that cover the selection: each PVC if it has several, and otherwise only `None`.
@@ -486,6 +544,70 @@ pub async fn find(connection: &Connection, args: &FindArgs) -> Result<String> {
     Ok(text)
 }
 
+/// The second backup of a comparison.
+pub struct Counterpart {
+    backup: Backup,
+    /// Its own session, unless that of the first backup serves it.
+    session: Option<OpenSession>,
+}
+
+impl Counterpart {
+    /// Finds `other` through `client` if possible. `None` if it is not in the repository.
+    pub async fn open(
+        connection: &Connection,
+        client: &mut Client,
+        other: SelectedBackup,
+        timeout: SignedDuration,
+    ) -> Result<Option<Self>> {
+        if let Some(backup) = client.select(session::wanted(connection, &other).await?).await? {
+            return Ok(Some(Self {
+                backup,
+                session: None,
+            }));
+        }
+
+        let session = OpenSession::open(connection, other, timeout).await?;
+        let backup = session.selected.clone();
+        Ok(backup.map(|backup| Self {
+            backup,
+            session: Some(session),
+        }))
+    }
+
+    /// The older and the newer backup, and the changes between them. `client` serves `selected`, the backup of `source`.
+    pub async fn diff(
+        self,
+        client: &mut Client,
+        source: &SelectedBackup,
+        selected: Backup,
+        path: &str,
+    ) -> Result<([Backup; 2], Vec<Change>)> {
+        let is_older = self.backup.started < selected.started;
+        let [from, to] = if is_older {
+            [self.backup, selected]
+        } else {
+            [selected, self.backup]
+        };
+        let Some(mut other) = self.session else {
+            let changes = client.diff(&from, &to, path).await?;
+            return Ok(([from, to], changes));
+        };
+
+        let repository = |source: &SelectedBackup| snapshots::unique_id(source.snapshot.as_deref()?).cloned();
+        let evidence = match repository(source).zip(repository(&other.source)) {
+            Some((a, b)) if a == b => Evidence::Fingerprint,
+            Some(_) | None => Evidence::SizeAndTime,
+        };
+        let (older, newer) = if is_older {
+            (&mut other.client, client)
+        } else {
+            (client, &mut other.client)
+        };
+        let changes = compare::diff((older, &from), (newer, &to), path, evidence).await?;
+        Ok(([from, to], changes))
+    }
+}
+
 /// The backup that the second argument of `diff` names. The default is the newest backup or, if that is the `selected`
 /// one, the one before it.
 async fn other_backup(
@@ -493,66 +615,83 @@ async fn other_backup(
     opened: &mut OpenSession,
     selected: &Backup,
     args: &DiffArgs,
-) -> Result<Option<Backup>> {
-    let mut wanted = session::newest(connection).await?;
+) -> Result<Option<Counterpart>> {
+    let time = args.other.as_deref().and_then(|text| parse_at(text).ok());
+    let other = match &args.other {
+        Some(name) if time.is_none() => Some(Selection::named(name).resolve(connection).await?),
+        Some(_) | None => Box::pin(listed_backup(connection, &opened.source, time, args)).await,
+    };
     let client = &mut opened.client;
-
-    if let Some(text) = &args.other {
-        if let Ok(time) = parse_at(text) {
-            wanted.as_of = Some(time);
-            let kept = client.select(wanted.clone()).await?;
-            let Some(deleted) = deleted_at(connection, args, &opened.source, kept.as_ref(), time).await?
-            else {
-                return Ok(kept);
-            };
-            wanted.id = deleted.id;
-        } else {
-            wanted.id = Selection::named(text).resolve(connection).await?.id;
-            ensure!(
-                wanted.id.is_some(),
-                "{text} is neither a time nor a Snapshot that has data"
-            );
-        }
-        return client.select(wanted).await;
+    if let Some(other) = other {
+        return Counterpart::open(connection, client, other, args.common.timeout).await;
     }
 
-    if let Some(newest) = client.select(wanted.clone()).await?
-        && newest != *selected
-    {
-        return Ok(Some(newest));
+    // The session also knows the backups that have no Snapshot.
+    let mut wanted = session::newest(connection).await?;
+    wanted.as_of = time;
+    let mut found = client.select(wanted.clone()).await?;
+    if time.is_none() && found.as_ref() == Some(selected) {
+        wanted.as_of = Some(selected.started.checked_sub(SignedDuration::from_nanos(1))?);
+        found = client.select(wanted).await?;
     }
-    wanted.as_of = Some(selected.started.checked_sub(SignedDuration::from_nanos(1))?);
-    client.select(wanted).await
+    Ok(found.map(|backup| Counterpart {
+        backup,
+        session: None,
+    }))
 }
 
-/// The deleted backup of the source's PVC that has exactly this `time`. Warns about any other that is closer than `kept`.
-async fn deleted_at(
+/// Like [`other_backup`], for a time or the default. `None` if the history of the source's PVC has no such backup.
+async fn listed_backup(
     connection: &Connection,
-    args: &DiffArgs,
     source: &SelectedBackup,
-    kept: Option<&Backup>,
-    time: Timestamp,
-) -> Result<Option<SelectedBackup>> {
-    let deleted = args
-        .common
-        .backup
-        .deleted_runs(connection, &[], source.policy.as_ref())
-        .await?;
-    let closer = deleted
-        .newest(source.pvc.as_deref().as_slice(), Some(time))
-        .filter(|run| kept.is_none_or(|kept| kept.started < run.start));
+    at: Option<Timestamp>,
+    args: &DiffArgs,
+) -> Option<SelectedBackup> {
+    let pvc = source.pvc.as_ref()?;
+    let policy = source
+        .policy
+        .as_ref()
+        .and_then(|policy| policy.metadata.name.as_ref());
+    let mut selection = Selection {
+        source: policy.map_or_else(|| format!("pvc/{pvc}"), |name| format!("policy/{name}")),
+        at,
+        pvc: policy.and(Some(pvc.clone())),
+        repository: args.common.backup.repository.clone(),
+    };
+    let mut proposal = selection.propose(connection, Pvcs::One, &[]).await.ok()?;
 
-    match closer {
-        Some(run) if run.is_exact => Ok(SelectedBackup::of_run(connection, &run).await?.pop()),
-        Some(run) => {
-            crate::client::warn(&format!(
-                "{} To compare with it, use that name instead of the time.",
-                run.describe()
-            ));
-            Ok(None)
-        }
-        None => Ok(None),
+    if at.is_none()
+        && let Some(newest) = proposal.choice.run.get(pvc)
+        && let Some(history) = proposal.histories.first()
+        && let mut copies = history.entries.iter().filter(|entry| entry.run == newest.run)
+        && copies
+            .clone()
+            .any(|copy| source.id.as_ref() == Some(&copy.backup.id))
+    {
+        selection.at = copies
+            .next()?
+            .started_at()
+            .checked_sub(SignedDuration::from_nanos(1))
+            .ok();
+        proposal = selection.propose(connection, Pvcs::One, &[]).await.ok()?;
     }
+
+    let request = Request {
+        at: selection.at,
+        access: Access::Read,
+        yes: false,
+        command: &|backups| {
+            Command::new("diff")
+                .arg(&source.selection.source)
+                .args(backups)
+                .option("--path", &args.path)
+        },
+    };
+    let other = choose::review(connection, vec![proposal], request)
+        .await
+        .ok()?
+        .pop()?;
+    other.id.is_some().then_some(other)
 }
 
 pub async fn diff(connection: &Connection, args: &DiffArgs) -> Result<String> {
@@ -567,18 +706,6 @@ pub async fn diff(connection: &Connection, args: &DiffArgs) -> Result<String> {
     let other = other_backup(connection, &mut opened, &selected, args).await?;
 
     let Some(other) = other else {
-        if let Some(earlier) = former_sources(connection, &args.common.backup, &opened.source)
-            .await
-            .last()
-        {
-            bail!(
-                "cannot find a backup to compare with. Earlier backups have another identity, or are in the policy's \
-                 former repository: to list the files of one, run `{}`",
-                Command::new("ls")
-                    .arg(&earlier.source)
-                    .namespace(&connection.namespace)
-            );
-        }
         return Err(no_backup(
             connection,
             &mut opened.client,
@@ -587,11 +714,11 @@ pub async fn diff(connection: &Connection, args: &DiffArgs) -> Result<String> {
         .await);
     };
 
-    let mut backups = [selected, other];
-    backups.sort_by_key(|backup| backup.started);
-    let [from, to] = backups;
-    let changes = opened.client.diff(&from, &to, &args.path).await;
-    let changes = explain_missing_path(connection, &args.common.backup, &args.path, changes).await?;
+    let changes = other
+        .diff(&mut opened.client, &opened.source, selected, &args.path)
+        .await;
+    let ([from, to], changes) =
+        explain_missing_path(connection, &args.common.backup, &args.path, changes).await?;
 
     note!(
         "Changes from the backup of {:.0} to the backup of {:.0}: {}",
@@ -600,35 +727,4 @@ pub async fn diff(connection: &Connection, args: &DiffArgs) -> Result<String> {
         changes.len()
     );
     render::changes(&changes, args.output)
-}
-
-/// Selects one backup of the PVC for each former policy, identity and repository, apart from those that `opened` reads.
-async fn former_sources(
-    connection: &Connection,
-    selection: &Selection,
-    opened: &SelectedBackup,
-) -> Vec<Selection> {
-    let Some(policy) = &opened.policy else {
-        return Vec::new();
-    };
-
-    // A failed list must not hide the results from the current repository.
-    let mut all = selection.history(connection, policy).await.unwrap_or_default();
-    all.retain(|snapshot| {
-        snapshots::pvc(snapshot) == opened.pvc.as_deref() && snapshots::is_usable(snapshot)
-    });
-
-    all.retain(|snapshot| policy_runs::former_repository(snapshot, policy).is_some());
-    let former = selection
-        .former_backups(connection, opened.pvc.as_deref().as_slice())
-        .await;
-    let former = former.into_iter().flatten().map(|backup| backup.snapshot);
-    all.extend(former.filter(|snapshot| !former::writes(policy, snapshot)));
-
-    // The session of one Snapshot serves all backups of its source.
-    let source = |snapshot| (snapshots::unique_id(snapshot), snapshots::identity(snapshot));
-    let read = all.iter().filter(|s| snapshots::id(s) == opened.id.as_ref());
-    let mut seen: BTreeSet<_> = read.map(source).collect();
-    let others = all.iter().filter(|&snapshot| seen.insert(source(snapshot)));
-    others.map(Selection::of_snapshot).collect()
 }

@@ -11,8 +11,9 @@ use tokio::io::AsyncWriteExt as _;
 
 use super::render;
 use super::{Cat, only_path, read};
+use crate::backups::browse::compare::{self, Evidence};
 use crate::backups::browse::download::{Download, Summary};
-use crate::backups::browse::protocol::{Client, Disconnected};
+use crate::backups::browse::protocol::{Client, Disconnected, path_of};
 use crate::backups::selection::Names;
 use crate::terminal::output::Output;
 
@@ -139,6 +140,63 @@ async fn name_with_brackets_is_found_in_its_directory() -> Result<()> {
     read(&mut client, &backup(0), &mut path, &mut Cat::default()).await?;
 
     assert_eq!(path, photo.path);
+    Ok(())
+}
+
+/// A session that lists these files, or (`None`) lacks the path. The stream must outlive the client's requests.
+async fn listing(files: Option<&[File]>) -> Result<(Client, tokio::io::DuplexStream)> {
+    let mut answers: Vec<u8> = Vec::new();
+    send(&mut answers, &Response::Done)?;
+    for file in files.unwrap_or_default() {
+        send(&mut answers, &Response::File(file.clone()))?;
+    }
+    send(
+        &mut answers,
+        &files.map_or(Response::Missing(None), |_| Response::Done),
+    )?;
+
+    let (ours, mut theirs) = tokio::io::duplex(1 << 16);
+    theirs.write_all(&answers).await?;
+    Ok((Client::open(ours, "token").await?, theirs))
+}
+
+#[tokio::test]
+async fn backups_of_two_sessions_are_compared_by_their_listings() -> Result<()> {
+    let entries = |names: [(&str, &str); 4]| {
+        names.map(|(path, text)| {
+            file(
+                path,
+                if path == "dir" {
+                    Kind::Directory
+                } else {
+                    Kind::File
+                },
+                text,
+            )
+        })
+    };
+    let older = entries([("dir", "1"), ("dir/edited", "a"), ("removed", "a"), ("same", "a")]);
+    let newer = entries([("added", "a"), ("dir", "2"), ("dir/edited", "b"), ("same", "a")]);
+    let compare = async |older: Option<&[File]>, newer: Option<&[File]>, evidence| {
+        let (mut from, mut to) = (listing(older).await?, listing(newer).await?);
+        let changes =
+            compare::diff((&mut from.0, &backup(0)), (&mut to.0, &backup(1)), "/", evidence).await?;
+        anyhow::Ok(changes.iter().map(path_of).collect::<Vec<_>>().join(" "))
+    };
+
+    assert_eq!(
+        compare(Some(&older), Some(&newer), Evidence::Fingerprint).await?,
+        "added dir/edited removed"
+    );
+    assert_eq!(
+        compare(Some(&older), Some(&newer), Evidence::SizeAndTime).await?,
+        "added removed"
+    );
+    assert_eq!(
+        compare(Some(&older[2..]), None, Evidence::Fingerprint).await?,
+        "removed same"
+    );
+    compare(None, None, Evidence::Fingerprint).await.unwrap_err();
     Ok(())
 }
 

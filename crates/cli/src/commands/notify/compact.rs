@@ -6,7 +6,6 @@ use holdfast_api::{DeletedSnapshot, Snapshot};
 use kube::Resource as _;
 use serde_json::json;
 
-use crate::backups::choice;
 use crate::backups::deletions::Deletion;
 use crate::backups::snapshots;
 use crate::client::any_object::AnyObject;
@@ -61,7 +60,7 @@ fn group(object: &AnyObject) -> Option<String> {
         object.decoding_error().is_some(),
         (object.policy_name(), pvc_of(object), object.repository_ref()),
         snapshot.and_then(snapshots::path),
-        snapshot.map(|s| (snapshots::is_usable(s), choice::has_own_hostname(s))),
+        snapshot.map(|s| (snapshots::is_usable(s), snapshots::has_own_hostname(s))),
         entry
             .as_ref()
             .map(|entry| (&entry.policy, &entry.pvc, entry.state, entry.is_routine())),

@@ -3,10 +3,10 @@
 use std::path::{Component, Path, PathBuf};
 
 use anyhow::{Result, bail, ensure};
+use holdfast_api::Restore;
 use holdfast_api::restore::{PvcRef, RestoreOptions};
 use holdfast_api::terminating::TerminatingPvc;
 use holdfast_api::workload::{is_block, volumes_of};
-use holdfast_api::{Restore, Snapshot};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::ResourceExt as _;
 
@@ -164,14 +164,8 @@ impl ExistingPvc<'_> {
 
     /// Whether the backup's repository uses central movers. False if it is unknown, because the operator also checks.
     async fn has_central_movers(&self) -> bool {
-        let snapshot = match &self.source.spec.source.snapshot_ref {
-            Some(named) if self.is_original => {
-                objects::get::<Snapshot>(self.connection, &named.name).await.ok()
-            }
-            Some(_) | None => self.source.proposed.as_deref().cloned(),
-        };
-
-        let repositories = snapshot.iter().filter_map(snapshots::repository_ref).collect();
+        let snapshot = self.source.snapshot.as_deref();
+        let repositories = snapshot.and_then(snapshots::repository_ref).into_iter().collect();
         !catalog::with_central_movers(self.connection, repositories)
             .await
             .is_empty()

@@ -19,13 +19,14 @@ use kube::{Api, ResourceExt as _};
 
 pub use self::args::Args;
 use self::existing::{ExistingPvc, WriteMode};
+use crate::backups::proposal::Pvcs;
 use crate::backups::runs::{self, Run as _};
-use crate::backups::selection::{SelectedBackup, prefer_policy, prefer_snapshot};
+use crate::backups::selection::{SelectedBackup, parse_at};
 use crate::backups::snapshots;
 use crate::client::connect::{Connection, RequestInfo};
 use crate::client::objects;
 use crate::client::patch::RequestMode;
-use crate::terminal::choose::{self, Access, Request};
+use crate::terminal::choose::{self, Access, Request, Scans};
 use crate::terminal::submit::{self, Deleted};
 use crate::terminal::{interrupt, restore_check};
 use crate::workloads::volumes::{ensure_not_terminating, warn_if_released};
@@ -49,7 +50,6 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     };
 
     let mut spec = spec_for_namespace(connection, &source, namespace).await?;
-    let source_connection = connection;
     let connection = &connection.in_namespace(namespace);
     if !args.path.is_empty() {
         spec.selection = Some(restore::Selection {
@@ -81,9 +81,9 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     }
 
     // If no Snapshot matches, only the repository can show a loss, or which backup is closest.
-    if source.proposed.is_none() && !source.is_named() {
+    if source.snapshot.is_none() && source.spec.source.from_policy.is_some() {
         let found = Box::pin(look_up(connection, args, &manifest, target)).await?;
-        choose::review_lookup(source_connection, &source, &found, access).await?;
+        choose::review_lookup(&source, &found, access)?;
     }
 
     let mut restore: Restore = runs::create(connection, &manifest, RequestMode::Persist).await?;
@@ -139,41 +139,38 @@ async fn inspect_target(connection: &Connection, args: &Args, source: &SelectedB
     })
 }
 
-/// Selects the backup, and names its Snapshot if that avoids a lookup Job. A printed manifest keeps naming the policy,
-/// so that it stays valid after retention has pruned the Snapshot. Also returns what the command does to its target.
+/// Selects the backup. Also returns what the command does to its target.
 async fn choose_source(connection: &Connection, args: &Args) -> Result<(SelectedBackup, Access)> {
-    let mut source = args.backup.resolve(connection).await;
-    if args.flags.dry_run.is_none()
-        && !source.as_ref().is_ok_and(SelectedBackup::is_named)
-        && choose::wait_for_scan(
-            connection,
-            args.backup.repository.as_deref(),
-            args.flags.deadline(),
-        )
-        .await
-    {
-        source = args.backup.resolve(connection).await;
-    }
-    let mut source = source?;
+    let is_printed = args.flags.dry_run.is_some();
+    let scans = if is_printed {
+        Scans::None
+    } else {
+        Scans::RefreshAndWait
+    };
+    let proposal = choose::propose(connection, &args.backup, Pvcs::One, scans, args.flags.deadline()).await?;
+    // A printed manifest names the policy, so that it stays valid after retention has pruned the Snapshot.
+    let prints_policy = is_printed && proposal.is_of_policy && proposal.choice.given_up.is_empty();
 
-    let access = Box::pin(inspect_target(connection, args, &source)).await?;
+    let access = Box::pin(inspect_target(connection, args, &proposal.sources[0])).await?;
     let request = Request {
-        selection: &args.backup,
+        at: args.backup.at,
         access,
         yes: args.yes,
-        command: &|backups| args.with_backups(backups).namespace(&connection.namespace),
+        command: &|backups| args.with_backups(backups),
     };
-    choose::review(connection, std::slice::from_mut(&mut source), request).await?;
+    let mut source = choose::review(connection, vec![proposal], request)
+        .await?
+        .remove(0);
     restore_check::warn_if_incomplete(&source);
 
     let namespace = args.to.as_ref().and_then(|to| Some(to.split_once('/')?.0));
     // Another namespace reaches the backups in a Repository only through the policy.
     let needs_policy = namespace.is_some_and(|namespace| namespace != connection.namespace)
         && namespaced_repository(&source.spec, source.policy.as_ref()).is_some();
-    if needs_policy {
-        prefer_policy(connection, &mut source).await?;
-    } else if args.flags.dry_run.is_none() {
-        prefer_snapshot(&mut source);
+    if prints_policy {
+        source.prefer_policy(args.backup.at);
+    } else if needs_policy && let Some(start) = source.snapshot.as_deref().and_then(snapshots::started) {
+        source.prefer_policy(Some(parse_at(&format!("{start:.0}"))?));
     }
     Ok((source, access))
 }

@@ -98,7 +98,7 @@ pub async fn volumes(
     }
     let checks = restore_check::run(connection, requests, options.deadline).await?;
     for (plan, check) in plans.iter_mut().zip(checks) {
-        plan.apply_dry_run(connection, check, workloads).await?;
+        plan.apply_dry_run(connection, check, workloads)?;
     }
     Ok(plans)
 }
@@ -171,7 +171,7 @@ impl VolumePlan {
     }
 
     /// Makes the plan restore the snapshot that its dry run selected.
-    async fn apply_dry_run(
+    fn apply_dry_run(
         &mut self,
         connection: &Connection,
         check: Restore,
@@ -216,7 +216,7 @@ impl VolumePlan {
         }
 
         let resolved = status.resolved.context("the Restore selected no backup")?;
-        choose::review_lookup(connection, source, &resolved, choose::Access::Overwrite).await?;
+        choose::review_lookup(source, &resolved, choose::Access::Overwrite)?;
         self.backup_time = resolved.start_time.context("the backup has no start time")?;
         self.backup_bytes = resolved.size_bytes;
         if let Some(snapshot) = &mut self.safety_backup
@@ -229,7 +229,7 @@ impl VolumePlan {
         }
 
         let source = &mut self.volume.source;
-        source.keep_choice(connection, &resolved).await?;
+        source.keep_choice(&resolved)?;
         self.restore.spec.source = source.spec.source.clone();
         self.restore.spec.repository.clone_from(&source.spec.repository);
         Ok(())

@@ -8,7 +8,7 @@ use holdfast_core::reasons::Reason;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 
-use crate::backups::{catalog, choice, former, policy_runs, snapshots};
+use crate::backups::{catalog, former, snapshots};
 use crate::client::object_name::ObjectName;
 use crate::diagnosis::index::Index;
 use crate::diagnosis::inventory::Inventory;
@@ -65,7 +65,7 @@ fn former_namespace(
         Some(all) => all
             .iter()
             .filter(|other| is_namesake(other, policy, &pvc.name))
-            .flat_map(policy_runs::resolved)
+            .flat_map(holdfast_cache::history::resolved)
             .any(|resolved| resolved.unique_id == *unique_id),
         None => unplaced.iter().any(|entry| entry.policy.is_some()),
     };
@@ -78,7 +78,7 @@ fn former_namespace(
         .backups_of(pvc)
         .iter()
         .filter(|backup| former::policy_name(backup).as_ref() == Some(&policy.name))
-        .filter(|backup| choice::cluster(backup).is_none_or(|id| replaced.contains(&id)))
+        .filter(|backup| snapshots::cluster(backup).is_none_or(|id| replaced.contains(&id)))
         .find_map(|backup| snapshots::other_hostname(backup));
     discovered
         .map(str::to_owned)

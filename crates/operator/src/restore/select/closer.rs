@@ -1,4 +1,4 @@
-//! Finds the backup in the recycle bin that a Restore's `asOf` passes over (`docs/design/plugin.md#closer-matches`).
+//! Finds the backup in the recycle bin that a Restore's `asOf` passes over (`docs/design/history.md#choosing-a-backup`).
 
 use crate::cache::Cache;
 use crate::restore::facts::{RestoreFacts, SourceLookup};

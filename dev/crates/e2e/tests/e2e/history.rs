@@ -62,7 +62,8 @@ async fn earlier_data_of_a_reinstalled_application_is_offered_and_outlasts_a_pop
         "fresh\n"
     );
     delete_pvc(&scenario).await?;
-    user.expect("restore data", 4, "restore snapshot/fresh").await?;
+    user.expect("restore data --dry-run", 0, "restore snapshot/original")
+        .await?;
 
     let source = json!({ "fromPolicy": { "name": POLICY } });
     lab.create(restores::restore(

@@ -6,6 +6,7 @@ use anyhow::Result;
 use futures::{StreamExt as _, stream};
 use holdfast_api::Snapshot;
 use holdfast_core::command::Command;
+use jiff::Timestamp;
 
 use super::describe::{Layout, ShownRows};
 use super::read::{Backups, PARALLEL_NAMESPACES};
@@ -134,6 +135,11 @@ impl Recovery<'_> {
                 result => all.push(result?),
             }
         }
+
+        // The time in a printed command must not hide a newer backup that this command asks about.
+        let deleted = all.iter().flat_map(|objects| &objects.deleted);
+        let starts = deleted.filter_map(|entry| entry.start_if_usable());
+        self.backups.newest = starts.fold(self.backups.newest, Timestamp::max);
         Ok(all)
     }
 }
@@ -147,7 +153,10 @@ pub async fn read_objects(
     let reads = stream::iter(by_namespace).map(|(name, backups)| async move {
         let connection = &connection.in_namespace(&name);
         let mut objects = NamespaceObjects::read(connection, backups).await?;
-        objects.read_deleted(connection, &args.backup).await?;
+        let repository = args.backup.repository.as_ref();
+        objects
+            .deleted
+            .retain(|entry| repository.is_none_or(|name| *name == entry.repository().name));
         Ok(objects)
     });
     reads.buffered(PARALLEL_NAMESPACES).collect().await

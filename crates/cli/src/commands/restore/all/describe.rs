@@ -7,11 +7,14 @@ use holdfast_api::mounts::LostDisk;
 use holdfast_api::restore::NewPvc;
 use holdfast_api::terminating::TerminatingPvc;
 use holdfast_core::command::Command;
+use holdfast_core::history::Request;
+use holdfast_core::history::choice::choose;
 use holdfast_core::units;
 use jiff::Timestamp;
 use kube::ResourceExt as _;
 
 use super::read::Backups;
+use crate::backups::candidates::explain;
 use crate::backups::snapshots;
 use crate::client::text::printable;
 use crate::recovery::plan::{Action, LOSS_ACCEPTED, Plan, Step};
@@ -158,7 +161,7 @@ impl<'a> Row<'a> {
         }
         if action.creates() || action.overwrites() {
             row.snapshot = Some(choice.snapshot.name_any());
-            row.started = Some(choice.started);
+            row.started = Some(choice.started());
             row.bytes = snapshots::size(choice.snapshot);
             row.remarks = storage.released.describe(plan.name(), choice.pvc);
             row.remarks.extend(step.remarks());
@@ -257,11 +260,14 @@ pub fn no_choice(plan: &Plan<'_>, pvc: &str) -> String {
     if let Some(terminating) = plan.objects.pvc(pvc).and_then(TerminatingPvc::of) {
         return terminating.to_string();
     }
-    if let Some(backup) = snapshots::newer_unreachable(&plan.objects.snapshots, pvc, None, None) {
-        return format!("Its backup {}", snapshots::explain_unreachable(backup));
-    }
-    if let Some(deleted) = plan.objects.deleted.newest(&[pvc], plan.at) {
-        return deleted.describe_undeletion(plan.name());
+    let request = Request {
+        at: plan.at,
+        ..Request::default()
+    };
+    let doubts = choose(&[&plan.objects.records().history(pvc)], &request).doubts;
+    if !doubts.is_empty() {
+        let sentences: Vec<_> = doubts.iter().map(|doubt| explain(doubt, plan.name())).collect();
+        return format!("No backup can be chosen. {}", sentences.join(" "));
     }
 
     format!(

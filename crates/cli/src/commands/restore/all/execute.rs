@@ -19,13 +19,13 @@ use super::takeover::{self, Takeover};
 use super::tally::Subject;
 use super::wait::Waiter;
 use super::{overwrite, restores};
-use crate::backups::choice::Choice;
 use crate::backups::larger_pvc;
 use crate::backups::restore_user::{allow_root, allow_root_command};
 use crate::backups::runs::{self, Outcome, Run as _};
 use crate::client::any_object::AnyObject;
 use crate::client::patch::RequestMode;
 use crate::client::{MANAGER, objects};
+use crate::recovery::choice::Choice;
 use crate::recovery::plan::{Action, Plan, Step};
 use crate::terminal::{interrupt, output, progress, restore_check, transcript};
 

@@ -17,8 +17,8 @@ use super::questions;
 use super::read::{self, Backups};
 use super::tally::Subject;
 use crate::backups::catalog::catalog;
-use crate::backups::choice;
 use crate::client::{MANAGER, clock, objects};
+use crate::recovery::choice;
 use crate::recovery::plan::{LOSS_ACCEPTED, Plan};
 use crate::terminal::prompt;
 

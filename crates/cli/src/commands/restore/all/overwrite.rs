@@ -11,10 +11,10 @@ use tokio::time::Instant;
 
 use super::context::Recovery;
 use super::tally::Subject;
-use crate::backups::choice::Choice;
 use crate::backups::selection::SelectedBackup;
 use crate::client::connect::Connection;
 use crate::commands::rollback;
+use crate::recovery::choice::Choice;
 use crate::recovery::plan::{Action, Plan};
 use crate::recovery::protection;
 use crate::rollbacks::workload::{self, Workload};

@@ -13,12 +13,12 @@ use kube::ResourceExt as _;
 use super::context::Recovery;
 use super::describe::how_to_allow_root;
 use super::tally::Subject;
-use crate::backups::choice::{self, Choice};
 use crate::backups::snapshots;
 use crate::client::connect::Connection;
 use crate::client::text::word;
 use crate::client::{objects, operator};
 use crate::protection::persistent_cache;
+use crate::recovery::choice::Choice;
 use crate::recovery::namespace::NamespaceObjects;
 use crate::recovery::plan::Plan;
 use crate::recovery::protection::{self, LostPolicy, Setting};
@@ -281,7 +281,7 @@ fn protect_commands(choices: &[&Choice<'_>], policies: &[SnapshotPolicy], namesp
     let mut lost = BTreeMap::<&str, Vec<&str>>::new();
     for choice in choices {
         // A policy with the same name continues the same history.
-        let username = choice::owner(choice.snapshot).username;
+        let username = snapshots::owner(choice.snapshot).username;
         let name = word(username).filter(|name| policies.iter().all(|policy| policy.name_any() != *name));
         lost.entry(name.unwrap_or(choice.pvc))
             .or_default()

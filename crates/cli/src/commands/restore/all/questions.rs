@@ -12,7 +12,6 @@ use super::context::{Original, Recovery};
 use super::describe::{OVERWRITE_EFFECT, Row, how_to_allow_root};
 use super::takeover;
 use super::tally::Subject;
-use crate::backups::{choice, snapshots};
 use crate::client::text::printable;
 use crate::recovery::plan::{Action, Plan};
 use crate::recovery::protection::{Confirmation, Setting};
@@ -33,7 +32,7 @@ pub fn ask_all(recovery: &mut Recovery<'_>, plans: &mut Vec<Plan<'_>>) -> Result
     }
 
     choose_candidates(recovery, plans)?;
-    resolve_doubts(recovery, plans)?;
+    ask_about_concerns(recovery, plans)?;
 
     if plans.iter().any(leads_to_backups) {
         let effects = takeover::describe(recovery, plans);
@@ -172,7 +171,7 @@ pub fn allow_root<'a>(
     Ok(answer.undecided)
 }
 
-/// Asks which data each application with an open loss gets.
+/// Asks which data each application with a doubt gets.
 fn choose_candidates(recovery: &Recovery<'_>, plans: &mut [Plan<'_>]) -> Result<()> {
     if !recovery.can_ask() {
         return Ok(());
@@ -191,7 +190,7 @@ fn choose_candidates(recovery: &Recovery<'_>, plans: &mut [Plan<'_>]) -> Result<
                 .filter(|step| candidates.covers(step.choice.pvc))
             {
                 match answer {
-                    Some(candidate) => step.decide(candidate),
+                    Some(candidate) => step.decide(&candidate.run),
                     None => step.action = DECLINED,
                 }
             }
@@ -208,7 +207,7 @@ pub fn apply_overwrite_flag(recovery: &Recovery<'_>, plans: &mut [Plan<'_>]) -> 
         for step in &mut plan.steps {
             if let Some(name) = recovery.overwrite_flag(namespace, step.choice.pvc) {
                 unused.remove(name);
-                step.request_overwrite(plan.objects);
+                step.request_overwrite();
             }
         }
 
@@ -219,8 +218,7 @@ pub fn apply_overwrite_flag(recovery: &Recovery<'_>, plans: &mut [Plan<'_>]) -> 
             if step.action == Action::AskToOverwrite
                 && recovery.overwrite_flag(namespace, pvc).is_some()
                 && recovery.consent.is_original_gone()
-                && step.choice.doubts.is_empty()
-                && step.choice.closer.is_none()
+                && step.choice.concern.is_none()
                 && !candidates.iter().any(|candidates| candidates.covers(pvc))
             {
                 step.action = Action::Overwrite;
@@ -251,7 +249,7 @@ fn ask_to_overwrite(recovery: &Recovery<'_>, plans: &mut [Plan<'_>]) -> Result<(
             .iter_mut()
             .filter(|step| step.action == Action::AskToOverwrite)
         {
-            open.entry(choice::owner(step.choice.snapshot))
+            open.entry(step.choice.application.clone())
                 .or_default()
                 .push(step);
         }
@@ -265,7 +263,7 @@ fn ask_to_overwrite(recovery: &Recovery<'_>, plans: &mut [Plan<'_>]) -> Result<(
                 let remarks = printable(&step.remarks().join(" "));
                 recovery.say(&format!(
                     "  PVC {title} gets the backup of {:.0}. {remarks}",
-                    choice.started
+                    choice.started()
                 ))?;
                 titles.push(title);
             }
@@ -279,8 +277,8 @@ fn ask_to_overwrite(recovery: &Recovery<'_>, plans: &mut [Plan<'_>]) -> Result<(
     Ok(())
 }
 
-/// Asks about each missing PVC whose backup is in doubt.
-fn resolve_doubts(recovery: &Recovery<'_>, plans: &mut [Plan<'_>]) -> Result<()> {
+/// Asks about each missing PVC that the user may not want back.
+fn ask_about_concerns(recovery: &Recovery<'_>, plans: &mut [Plan<'_>]) -> Result<()> {
     if !recovery.can_ask() {
         return Ok(());
     }
@@ -294,22 +292,13 @@ fn resolve_doubts(recovery: &Recovery<'_>, plans: &mut [Plan<'_>]) -> Result<()>
         {
             let pvc = recovery.layout.title(namespace, step.choice.pvc);
             // A summarised plan may have omitted the remarks.
-            recovery.say(&format!(
-                "\nPVC {pvc}: {}",
-                printable(&step.choice.remarks().join(" "))
-            ))?;
+            recovery.say(&format!("\nPVC {pvc}: {}", printable(&step.remarks().join(" "))))?;
 
-            if prompt::ask(&format!(
-                "Restore PVC {pvc} from {}?",
-                snapshots::describe(step.choice.snapshot)
-            ))? {
+            if prompt::ask(&format!("Restore PVC {pvc} from {}?", step.choice.entry))? {
                 step.action = Action::Restore;
             } else {
+                recovery.say(&format!("To restore it later:\n    {}", step.command()))?;
                 step.action = DECLINED;
-                recovery.say(&format!(
-                    "To restore it later:{}",
-                    step.choice.commands(namespace, step.action.destination())
-                ))?;
             }
         }
     }

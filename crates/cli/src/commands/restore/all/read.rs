@@ -31,11 +31,11 @@ use crate::client::{clock, objects};
 use crate::commands::restore::args::Args;
 use crate::recovery::elsewhere;
 use crate::terminal::scan;
-use crate::terminal::transcript::tell;
+use crate::terminal::transcript::{self, tell};
 
 /// Maximum number of namespaces that the command processes concurrently.
 pub const PARALLEL_NAMESPACES: usize = 8;
-/// Age at which the command repeats a scan, because the original cluster may have taken more backups.
+/// Age at which the command repeats a scan, because another client may have changed the repository.
 const MAX_SCAN_AGE: SignedDuration = SignedDuration::from_mins(5);
 /// How long the command waits for a scan that it could not request. It then restores what is listed.
 const MAX_WAIT: Duration = Duration::from_mins(5);
@@ -92,6 +92,14 @@ impl Backups {
                 return Err(failure(Code::Partial, printable(&message)));
             }
             bail!("{}", this.explain_absence(connection, args).await);
+        }
+
+        // A user who may not read a repository cannot request its scan either.
+        let mut all = this.snapshots.values().flatten();
+        if all.any(|backup| snapshots::cluster(backup).is_some() && this.repository_of(backup).is_none()) {
+            transcript::warn(
+                "another cluster has written to the repository, and may have added backups since the last scan.",
+            );
         }
         Ok(this)
     }
@@ -217,11 +225,15 @@ impl Backups {
         self.newest = unlisted.max().unwrap_or_default();
 
         for (namespace, backups) in &self.snapshots {
-            for backup in backups.iter().filter(|backup| snapshots::is_usable(backup)) {
-                let start = snapshots::started(backup).unwrap_or_default();
+            for view in backups
+                .iter()
+                .flat_map(snapshots::view_of)
+                .filter(|view| view.is_regular())
+            {
+                let start = view.started_at();
                 self.newest = self.newest.max(start);
 
-                if let Some(pvc) = snapshots::pvc(backup) {
+                if let Some(pvc) = view.pvc().filter(|_| view.is_usable()) {
                     let oldest = self
                         .oldest_by_pvc
                         .entry((namespace.clone(), pvc.to_owned()))
@@ -546,7 +558,10 @@ fn needs_scan(repository: &AnyObject, scope: Option<&str>) -> bool {
         cluster_name(repository).is_some_and(|name| pvcs_by_suffix(repository, None).contains_key(name));
     let may_be_omitted = scope.is_some() && catalog.unplaced_omitted.is_some();
 
-    is_old || is_renamed || may_be_omitted || catalog.scan_due.is_some()
+    // Another cluster may have taken a final backup a moment ago.
+    let is_shared = !catalog.other_clusters.is_empty();
+
+    is_old || is_shared || is_renamed || may_be_omitted || catalog.scan_due.is_some()
 }
 
 /// Whether a namespace of a named cluster took a backup after this cluster connected to the repository, or both before

@@ -5,9 +5,7 @@ use holdfast_core::command::Command;
 use super::context::Recovery;
 use super::describe::{self, LACKS_DATA, OVERWRITE_EFFECT};
 use super::tally::Subject;
-use crate::backups::closer::{CLOSER_MATCH, CloserMatch, OLDER_BACKUP};
-use crate::backups::history::Candidates;
-use crate::backups::{choice, snapshots};
+use crate::backups::candidates::Candidates;
 use crate::client::text::printable;
 use crate::recovery::plan::{Action, Plan, Step};
 
@@ -24,13 +22,13 @@ pub fn count_left_out(recovery: &Recovery<'_>, plans: &[Plan<'_>]) {
     for plan in plans {
         let namespace = plan.name();
         let undecided = plan.candidates();
-        for Step { choice, action, .. } in &plan.steps {
+        for step @ Step { choice, action, .. } in &plan.steps {
             let subject = Subject::Pvc {
                 namespace,
                 name: choice.pvc,
             };
             if let Some(candidates) = undecided.iter().find(|candidates| candidates.covers(choice.pvc)) {
-                tally.fail(subject, how_to_choose(candidates, namespace, choice.pvc, *action));
+                tally.fail(subject, how_to_choose(candidates, namespace, *action));
                 continue;
             }
 
@@ -38,21 +36,18 @@ pub fn count_left_out(recovery: &Recovery<'_>, plans: &[Plan<'_>]) {
                 Action::Skip(reason) => tally.skip(subject, reason),
                 Action::Blocked(reason) => tally.fail(subject, reason),
                 Action::Terminating(pvc) => tally.fail(subject, pvc.paragraph()),
-                Action::AskToOverwrite if let Some(closer) = &choice.closer => {
-                    tally.fail(subject, offer_closer_match(plan, closer));
-                }
-                Action::AskToOverwrite if choice.doubts.is_empty() => {
+                Action::AskToOverwrite if choice.concern.is_none() => {
                     existing.push(ExistingPvc {
                         namespace,
                         name: choice.pvc,
                     });
                 }
                 Action::AskToRestore | Action::AskToOverwrite => {
-                    let remarks = printable(&choice.remarks().join(" "));
-                    let commands = choice.commands(namespace, action.destination());
+                    let remarks = printable(&step.remarks().join(" "));
+                    let command = step.command();
                     tally.fail(
                         subject,
-                        format!("It needs your decision. {remarks} To restore it:{commands}"),
+                        format!("It needs your decision. {remarks} To restore it:\n    {command}"),
                     );
                 }
                 Action::Keep | Action::Restore | Action::Overwrite | Action::Wait(_) => {}
@@ -72,41 +67,21 @@ pub fn count_left_out(recovery: &Recovery<'_>, plans: &[Plan<'_>]) {
     count_not_overwritten(recovery, existing);
 }
 
-/// The commands that choose between the earlier and the newer data of a PVC.
-fn how_to_choose(candidates: &Candidates<'_>, namespace: &str, pvc: &str, action: Action<'_>) -> String {
-    let offer =
-        candidates.offer(|backups| choice::restore_commands(backups, namespace, action.destination()));
+/// The command for each candidate. The text is the same for all PVCs of the application.
+fn how_to_choose(candidates: &Candidates, namespace: &str, action: Action<'_>) -> String {
+    let offer = candidates.offer(|backups| action.commands(backups, namespace));
     let mut text = format!("It needs your decision.\n{offer}");
 
     if action.overwrites() {
-        let accept = Command::new("accept")
-            .arg(format!("pvc/{pvc}"))
-            .namespace(namespace);
-        text += &format!("\nTo keep the current data instead:\n    {accept}");
+        text += "\nTo keep the current data instead:";
+        for pvc in candidates.pvcs() {
+            let accept = Command::new("accept")
+                .arg(format!("pvc/{pvc}"))
+                .namespace(namespace);
+            text += &format!("\n    {accept}");
+        }
     }
     text
-}
-
-/// The commands that roll back to a deleted run, and to the planned one. The text is the same for all PVCs of the run.
-fn offer_closer_match(plan: &Plan<'_>, closer: &CloserMatch) -> String {
-    let (deleted, planned): (Vec<_>, Vec<_>) = plan
-        .choices(Action::overwrites)
-        .into_iter()
-        .filter_map(|choice| {
-            Some((
-                closer.backup_of(choice.pvc)?.argument.clone(),
-                snapshots::argument(choice.snapshot),
-            ))
-        })
-        .unzip();
-    let rollback = |backups: Vec<String>| Command::new("rollback").args(backups).namespace(plan.name());
-
-    format!(
-        "It needs your decision. {} Choose the backup to restore:\n    {}\n    {}",
-        closer.describe(),
-        rollback(deleted).comment(CLOSER_MATCH),
-        rollback(planned).comment(OLDER_BACKUP)
-    )
 }
 
 /// Reports the backups whose source is not a PVC.

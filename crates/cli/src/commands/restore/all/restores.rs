@@ -8,13 +8,13 @@ use holdfast_protocol::browse::digest;
 use kube::ResourceExt as _;
 
 use super::context::Recovery;
-use crate::backups::choice::Choice;
 use crate::backups::selection::SelectedBackup;
 use crate::backups::{runs, snapshots};
 use crate::client::connect::Connection;
 use crate::client::objects;
 use crate::client::patch::RequestMode;
 use crate::commands::restore::args::Args;
+use crate::recovery::choice::Choice;
 use crate::recovery::plan::{Action, Plan};
 use crate::terminal::restore_check;
 use crate::terminal::transcript::{self, tell};

@@ -9,7 +9,7 @@ use kube::ResourceExt as _;
 
 use super::context::Recovery;
 use super::read::is_in;
-use crate::backups::{catalog, choice, snapshots};
+use crate::backups::{catalog, snapshots};
 use crate::client::any_object::AnyObject;
 use crate::client::patch::MergePatch;
 use crate::client::text::word;
@@ -63,7 +63,7 @@ fn plan_pruning<'a>(
     let replaced = catalog::replaced_clusters(repository);
     let writers: BTreeSet<_> = backups
         .iter()
-        .filter_map(|backup| word(choice::cluster(backup)?))
+        .filter_map(|backup| word(snapshots::cluster(backup)?))
         .collect();
     let clusters: Vec<_> = writers.into_iter().filter(|id| !replaced.contains(id)).collect();
     if clusters.is_empty() {

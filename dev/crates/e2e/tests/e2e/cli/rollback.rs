@@ -552,7 +552,7 @@ async fn backups_stay_usable_after_the_policy_has_moved_to_another_repository() 
     app.back_up().await?;
 
     app.tenant.expect("find app page", 0, "page").await?;
-    app.tenant.expect("diff app", 1, "former repository").await?;
+    app.tenant.expect("diff app", 0, "renamed").await?;
     app.tenant
         .expect(&format!("cat app page --at {before}"), 0, "old")
         .await?;

@@ -1,6 +1,8 @@
 //! Tests which backups a recovery chooses, and when it asks.
 
 use holdfast_api::names;
+use holdfast_cache::history::LiveObjects;
+use holdfast_core::history::choice::{Run, doubts};
 use kube::ResourceExt as _;
 use serde_json::json;
 
@@ -21,29 +23,46 @@ fn renamed(pvc: &str, day: u8, field: &str) -> Snapshot {
     })
 }
 
-/// The chosen Snapshots, each with its doubts.
+/// The chosen Snapshots, each with its concern, the alternatives of its doubts, and a mark if it has notes.
 fn chosen(all: &[Snapshot], at: Option<&str>) -> Vec<String> {
-    let choices = choose(all, at.map(|at| at.parse().unwrap()));
-    choices
-        .iter()
-        .map(|choice| {
-            let doubts = choice.doubts.iter().map(|doubt| match doubt {
-                Doubt::Retired => " retired".to_owned(),
-                Doubt::Ended(_) => " ended".to_owned(),
-                Doubt::OtherIdentity(other) => format!(" or {}", other.name_any()),
-                Doubt::Unreachable(_) => " unreachable".to_owned(),
-                Doubt::OtherHostname(_) => " foreign".to_owned(),
-            });
-            choice.snapshot.name_any() + &doubts.collect::<String>()
-        })
-        .collect::<Vec<_>>()
+    let records = Records {
+        namespace: "a",
+        snapshots: all,
+        deleted: &[],
+        pvcs: &[],
+        live: &LiveObjects::default(),
+    };
+    let request = Request {
+        at: at.map(|at| at.parse().unwrap()),
+        ..Request::default()
+    };
+    let pvcs: BTreeSet<_> = all.iter().filter_map(snapshots::pvc).collect();
+    let histories: Vec<_> = pvcs.iter().map(|pvc| records.history(pvc)).collect();
+
+    let describe = |choice: &Choice<'_>| {
+        let mut text = choice.snapshot.name_any();
+        text += match choice.concern {
+            Some(Concern::Retired) => " retired",
+            Some(Concern::Ended(_)) => " ended",
+            Some(Concern::OtherHostname(_)) => " foreign",
+            None => "",
+        };
+        let run = Run::from([(choice.pvc.to_owned(), choice.entry.clone())]);
+        for doubt in doubts(&[&records.history(choice.pvc)], &run, &request) {
+            text += &format!(" or {}", doubt.backup.backup.name);
+        }
+        text + if choice.notes.is_empty() { "" } else { "*" }
+    };
+    of_namespace(records, &histories, &request)
+        .values()
+        .map(describe)
+        .collect()
 }
 
 #[test]
 fn interrupted_run_is_passed_over() {
     let all = [backups("db", &[1, 2]), backups("web", &[1, 2, 3])].concat();
-    assert_eq!(chosen(&all, None), ["db-2", "web-2"]);
-    assert_eq!(choose(&all, None)[1].newer, all.last());
+    assert_eq!(chosen(&all, None), ["db-2", "web-2*"]);
 }
 
 #[test]
@@ -60,8 +79,7 @@ fn time_never_splits_a_run() {
 fn each_pvc_gets_its_newest_backup_if_no_run_is_recorded() {
     let mut all = [backups("db", &[1, 2]), backups("web", &[1, 2, 3])].concat();
     all.iter_mut().for_each(|snapshot| snapshot.labels_mut().clear());
-    assert_eq!(chosen(&all, None), ["db-2", "web-3"]);
-    assert!(choose(&all, None).iter().all(|choice| choice.lacks_common_run));
+    assert_eq!(chosen(&all, None), ["db-2*", "web-3*"]);
 }
 
 #[test]
@@ -91,10 +109,10 @@ fn retired_pvc_is_in_doubt_and_holds_back_no_other() {
 }
 
 #[test]
-fn other_identities_are_in_doubt() {
+fn backups_of_another_namespace_count_only_for_a_pvc_without_its_own() {
     let mut all = backups("db", &[1]);
     all.extend([renamed("db", 2, "hostname"), renamed("web", 2, "hostname")]);
-    assert_eq!(chosen(&all, None), ["db-1 or db-2", "web-2 foreign"]);
+    assert_eq!(chosen(&all, None), ["db-1", "web-2 foreign"]);
 }
 
 #[test]
