@@ -5,7 +5,6 @@ pub mod browse;
 pub mod candidates;
 pub mod catalog;
 pub mod deletions;
-pub mod former;
 pub mod history;
 pub mod larger_pvc;
 pub mod progress;

@@ -8,7 +8,7 @@ use holdfast_core::reasons::Reason;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 
-use crate::backups::{catalog, former, snapshots};
+use crate::backups::{catalog, snapshots};
 use crate::client::object_name::ObjectName;
 use crate::diagnosis::index::Index;
 use crate::diagnosis::inventory::Inventory;
@@ -77,7 +77,7 @@ fn former_namespace(
     let discovered = index
         .backups_of(pvc)
         .iter()
-        .filter(|backup| former::policy_name(backup).as_ref() == Some(&policy.name))
+        .filter(|backup| snapshots::taken_by(backup).as_ref() == Some(&policy.name))
         .filter(|backup| snapshots::cluster(backup).is_none_or(|id| replaced.contains(&id)))
         .find_map(|backup| snapshots::other_hostname(backup));
     discovered
