@@ -13,7 +13,8 @@ use crate::backups::unmanaged;
 use crate::client::object_name::ObjectName;
 use crate::client::patch::MergePatch;
 
-/// One paragraph for each group of unmanaged backups, with its commands. Only the complete form has very long ones.
+/// One paragraph for each group of unmanaged backups, with its commands. Only the complete form has very long ones, and those
+/// that delete the only backups of a deleted policy, which a user may be about to recover.
 pub fn notices(inventory: &Inventory, is_complete: bool) -> Vec<String> {
     if inventory.has_selector {
         return Vec::new();
@@ -21,11 +22,18 @@ pub fn notices(inventory: &Inventory, is_complete: bool) -> Vec<String> {
 
     let notice = |group: Group| {
         let mut advice = continuation(inventory, &group).unwrap_or_default();
-        advice.extend(if is_complete {
-            group.advice.clone()
+        if is_complete {
+            advice.extend(group.advice.clone());
+        } else if group.cause == UnmanagedCause::NoPolicy && group.may_be_only_copy {
+            advice.push(Advice {
+                command: Command::new("doctor -o wide")
+                    .namespace(&group.namespace)
+                    .to_string(),
+                note: "if you no longer need them: shows how to delete them",
+            });
         } else {
-            group.brief_advice()
-        });
+            advice.extend(group.brief_advice());
+        }
         unmanaged::describe(&group, &advice)
     };
     let groups = unmanaged::groups(inventory.iter(), &inventory.objects);

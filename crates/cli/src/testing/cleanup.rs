@@ -366,6 +366,8 @@ async fn backups_that_a_policy_in_another_namespace_takes_on_cannot_be_purged() 
     let policy = policy_spec(&env);
     lose_pvc(&env).await;
     delete_policy(&env, "wiki").await;
+    let report = env.run("doctor").await;
+    assert!(!report.assert_has("only copy").text.contains("purge"), "{report}");
     env.ok("accept pvc/data").await;
     deploy(&env, "new", &policy, json!({})).await;
     let old = env.names("snapshots").remove(0);

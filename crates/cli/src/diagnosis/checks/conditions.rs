@@ -158,17 +158,22 @@ fn retried_restore(object: &AnyObject, now: Timestamp) -> Option<Finding> {
     ))
 }
 
-/// The message of a condition. Some messages end with a kubectl command that acts without a confirmation. A finding
-/// keeps only their first sentence, because it lists its own commands, with the safe one first.
+/// The message of a condition. Some messages have a kubectl command that acts without a confirmation. A finding leaves
+/// out each sentence with such a command, because it lists its own commands, with the safe one first.
 pub fn message(condition: &Condition) -> String {
-    let (summary, _) = first_sentence(&condition.message);
+    let sentences = condition.message.split_inclusive(". ");
+    let explanation: String = sentences.filter(|text| !text.contains("kubectl ")).collect();
+    // The other sentences of a hold repeat what the finding's commands say.
+    let (summary, _) = first_sentence(&explanation);
     if condition.type_ == c::EXPIRY_HELD {
         return format!("{summary} Any others expire on their dates, unless you undelete them.");
     }
 
     match Reason::parse(&condition.reason).map(Reason::remedy) {
         Some(Remedy::DecideDeletions | Remedy::DecideReplication) => format!("{summary} {DATA_IS_KEPT}"),
-        Some(Remedy::DecideJournal | Remedy::DecidePrivileges | Remedy::RetainVolume) => summary.to_owned(),
+        Some(Remedy::DecideJournal | Remedy::DecidePrivileges | Remedy::RetainVolume) => {
+            explanation.trim_end().to_owned()
+        }
         Some(_) | None => condition.message.clone(),
     }
 }

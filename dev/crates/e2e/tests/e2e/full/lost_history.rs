@@ -368,22 +368,13 @@ async fn snapshot_of_another_cluster_is_purged_only_once_that_cluster_is_replace
             uid: "00000000-0000-4000-8000-000000000002".into(),
         };
         seed::snapshots(&other, &set, &[member]).await?;
-        let purge = async || {
+        let purge = async |code, text| {
             count::scan(lab, ns, REPOSITORY).await?;
             let command = format!("purge --yes {}", discovered(scenario, 1).await?[0]);
-            admin.expect(&command, 0, "marked for deletion").await.map(drop)
+            admin.expect(&command, code, text).await.map(drop)
         };
 
-        purge().await?;
-        eventually("the Warning PruneCancelled", || async {
-            let messages = scenario.event_messages("PruneCancelled").await?;
-            ensure!(
-                messages.iter().any(|text| text.contains("cluster")),
-                "{messages:?}"
-            );
-            Ok(())
-        })
-        .await?;
+        purge(1, "another cluster").await?;
         scenario.binned(0).await?;
         stored(scenario, 1).await?;
 
@@ -392,7 +383,7 @@ async fn snapshot_of_another_cluster_is_purged_only_once_that_cluster_is_replace
         lab.api::<Repository>(ns)
             .patch(REPOSITORY, &Default::default(), &patch)
             .await?;
-        purge().await?;
+        purge(0, "marked for deletion").await?;
         eventually("the data to be deleted", || stored(scenario, 0)).await
     })
     .await
