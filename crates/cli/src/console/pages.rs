@@ -24,7 +24,6 @@ use crate::backups::retention::{self, SAFETY_BACKUP_RETENTION};
 use crate::backups::runs::{self, Outcome, Run as _};
 use crate::backups::snapshots::{self, size};
 use crate::client::text::first_sentence;
-use crate::commands::protect;
 use crate::diagnosis::health::{self, Tone};
 use crate::diagnosis::report::{PvcRow, Report};
 use crate::diagnosis::{Finding, Severity};
@@ -449,7 +448,7 @@ fn schedule_with_zone(schedule: &SnapshotSchedule) -> String {
 
     format!(
         "{} ({})",
-        protect::describe_schedule(&schedule.spec.schedule.cron),
+        schedule::describe_schedule(&schedule.spec.schedule.cron),
         zone.unwrap_or("UTC")
     )
 }

@@ -348,7 +348,7 @@ async fn rollback_is_confirmed_after_its_check_and_attribute_loss_separately() {
 
     let page = submit("check=yes").await;
     assert!(
-        page.contains("DELETES 0 files") && page.contains(r#"name="confirm""#),
+        page.contains("no file to delete or replace") && page.contains(r#"name="confirm""#),
         "{page}"
     );
     assert!(!page.contains(checkbox), "{page}");

@@ -11,6 +11,15 @@ use crate::client::objects;
 /// Daily, at a stable minute between 02:00 and 03:00.
 pub const NIGHTLY: &str = "H 2 * * *";
 
+/// The default schedule in words, and any other as it is written.
+pub fn describe_schedule(cron: &str) -> &str {
+    if cron == NIGHTLY {
+        "daily between 02:00 and 03:00"
+    } else {
+        cron
+    }
+}
+
 /// Whether the schedule creates Snapshots for the policy.
 pub fn schedules(schedule: &SnapshotSchedule, policy: &SnapshotPolicy) -> bool {
     if schedule.metadata.namespace != policy.metadata.namespace {

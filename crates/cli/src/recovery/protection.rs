@@ -377,7 +377,7 @@ impl<'a> LostPolicy<'a> {
         let record = &self.record;
         match setting {
             Setting::Hooks => review::content(&record.hooks),
-            Setting::Tests => review::content(&record.test),
+            Setting::Tests => review::content(&record.test.clone().map(review::without_own_settings)),
             Setting::Root => review::content(&record.user),
             Setting::Pruning => Ok(format!("  {}\n", describe_retention(record))),
         }
@@ -550,7 +550,8 @@ pub fn describe_schedule(schedule: &RecordedSchedule) -> String {
     let mut details = vec![schedule.timezone.clone().unwrap_or_else(|| "UTC".to_owned())];
     details.extend(schedule.suspend.then(|| "suspended".to_owned()));
     details.extend(schedule.managed_by.map(|tool| format!("left to {}", tool.name())));
-    format!("Schedule: {} ({})", schedule.cron, details.join(", "))
+    let when = schedule::describe_schedule(&schedule.cron);
+    format!("Schedule: {when} ({})", details.join(", "))
 }
 
 fn describe_retention(record: &RecordedProtection) -> String {

@@ -1,7 +1,7 @@
 //! Presents recorded hooks and restore tests, which run commands that anyone with the repository's keys can forge
 //! (`docs/design/plugin.md#recorded-protection`). Performs no I/O.
 //!
-//! Each text is serialized from the value that is applied, so it cannot omit a field.
+//! Each text is serialized from the value that is applied, so it omits only the values that Holdfast sets itself.
 
 use anyhow::Result;
 use holdfast_api::SnapshotPolicySpec;
@@ -39,6 +39,12 @@ pub fn restrict<'a>(test: &mut RecordedTest, names: impl Iterator<Item = &'a str
     test.pods = subjects
         .map(|subject| pod::to_record(pod::build(&subject, "", &[], None)))
         .collect();
+}
+
+/// The test as a user reviews it: without the values that Holdfast gives every test, whatever the record says.
+pub fn without_own_settings(mut test: RecordedTest) -> RecordedTest {
+    test.pods.iter_mut().for_each(pod::remove_own_settings);
+    test
 }
 
 /// Formats `value` as indented YAML.
@@ -102,15 +108,16 @@ mod tests {
             "sysctls": [{ "name": "a", "value": "b" }],
         });
         let env = json!([{ "name": "ENV", "value": "$(steal)\u{1b}[2K\u{202e}" }]);
+        let mounts = json!([{ "name": "v", "mountPath": "/data" }]);
         let pod = json!({
             "securityContext": context, "tolerations": [{ "operator": "Exists" }], "nodeSelector": { "a": "b" },
-            "containers": [{ "name": "db", "image": "db:1", "env": env, "securityContext": context }],
+            "containers": [{ "name": "db", "image": "db:1", "env": env, "securityContext": context, "volumeMounts": mounts }],
             "volumes": [{ "name": "v", "persistentVolumeClaim": { "claimName": "data" } }],
         });
         let mut test: RecordedTest = from_value(json!({ "script": "true", "pods": [pod] })).unwrap();
         restrict(&mut test, ["data"].into_iter());
-        let text = content(&test).unwrap();
-        for shown in ["db:1", "$(steal)", "runAsUser: 7", "claimName: data"] {
+        let text = content(&without_own_settings(test)).unwrap();
+        for shown in ["db:1", "$(steal)", "runAsUser: 7", "copy of PVC data"] {
             assert!(text.contains(shown), "{shown}: {text}");
         }
         for absent in [
@@ -119,6 +126,7 @@ mod tests {
             "MKNOD",
             "sysctls",
             "tolerations",
+            "restartPolicy",
             "nodeSelector",
             "\u{1b}",
             "\u{202e}",

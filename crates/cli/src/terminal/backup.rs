@@ -191,22 +191,15 @@ async fn wait_until_blocked(connection: &Connection, snapshot: &Snapshot) -> Str
 
         checks += 1;
         if checks >= BLOCKED_CHECKS {
-            // Without a terminal, the last progress line stays above the error. A progress bar is erased, and the
-            // console shows its progress lines below the error.
-            let is_printed = super::progress::draw_target().is_hidden() && !transcript::is_recording();
-            let printed = is_printed.then(|| runs::message(&current));
-            return blocked_message(&runs::title(snapshot), &printable(&cause), printed.as_deref());
+            return format!(
+                "stopped waiting for {}: {}\nThe backup stays in the cluster, and starts once that is fixed. To cancel it:\n    \
+                 kubectl delete kopiasnap {} -n {}",
+                runs::title(snapshot),
+                printable(&cause),
+                snapshot.name_any(),
+                snapshot.namespace().unwrap_or_default()
+            );
         }
-    }
-}
-
-/// The error of a blocked backup. It does not repeat a cause that was `printed` as the last progress line.
-fn blocked_message(title: &str, cause: &str, printed: Option<&str>) -> String {
-    let next = "The backup starts by itself once that is fixed.";
-    if printed == Some(cause) {
-        format!("{title} cannot run for the reason above. {next}")
-    } else {
-        format!("{title} cannot run: {cause}\n{next}")
     }
 }
 
@@ -305,14 +298,6 @@ mod tests {
     use super::*;
     use crate::fixtures::{now, policy, snapshot};
     use serde_json::json;
-
-    #[test]
-    fn cause_of_a_blocked_backup_is_printed_once() {
-        for (printed, expected) in [(Some("No room."), false), (Some("Waiting."), true), (None, true)] {
-            let message = blocked_message("snapshot/x", "No room.", printed);
-            assert_eq!(message.contains("No room."), expected, "{message}");
-        }
-    }
 
     #[test]
     fn second_backup_of_a_day_displaces_the_first_unless_keep_latest_is_set() {

@@ -20,7 +20,7 @@ pub fn warn_of_shared_change(repository: &str) {
     ));
 }
 
-/// Succeeds if `yes` is set or the user types "yes"; otherwise fails with [`Code::NotConfirmed`].
+/// Succeeds if `yes` is set or the user types "yes". Fails with [`Code::NotConfirmed`] after "no", or without an answer.
 pub fn confirm(question: &str, yes: bool) -> Result<()> {
     if yes {
         return Ok(());
@@ -43,7 +43,8 @@ pub fn confirm(question: &str, yes: bool) -> Result<()> {
         ));
     }
 
-    if is_yes(&read_answer(&format!("{question} Type yes to continue: "))?) {
+    let prompt = format!("{question} Type yes to continue: ");
+    if ask_until(&prompt, &["yes".to_owned()])?.is_some() {
         return Ok(());
     }
     Err(failure(
@@ -60,25 +61,25 @@ pub fn is_possible() -> bool {
 /// Asks a yes-or-no question and returns the answer. Fails with [`Code::NotConfirmed`] if the input
 /// ends.
 pub fn ask(question: &str) -> Result<bool> {
-    let answer = ask_until(&format!("{question} Type yes or no: "), |answer| {
-        is_yes(answer).then_some(())
-    })?;
+    let answer = ask_until(&format!("{question} Type yes or no: "), &["yes".to_owned()])?;
     Ok(answer.is_some())
 }
 
 /// Asks for a number from 1 to `count`, and returns its index, or `None` for the answer no. Fails as [`ask`] does.
 pub fn choose(question: &str, count: usize) -> Result<Option<usize>> {
     let numbers: Vec<_> = (1..=count).map(|number| number.to_string()).collect();
-    ask_until(
-        &format!("{question} Type {} or no: ", numbers.join(", ")),
-        |answer| numbers.iter().position(|number| number == answer),
-    )
+    ask_until(&format!("{question} {}", list_choices(&numbers)), &numbers)
 }
 
-/// Repeats the prompt until `parse` accepts the answer, or the answer is no.
-fn ask_until<T>(prompt: &str, parse: impl Fn(&str) -> Option<T>) -> Result<Option<T>> {
+fn list_choices(choices: &[String]) -> String {
+    format!("Type {} or no: ", choices.join(", "))
+}
+
+/// Asks until the answer is one of the `choices`, and returns its index, or `None` for the answer no. A typing mistake
+/// must not end a command whose checks have taken minutes.
+fn ask_until(prompt: &str, choices: &[String]) -> Result<Option<usize>> {
+    let mut answer = read_answer(prompt)?;
     loop {
-        let answer = read_answer(prompt)?;
         // An empty line still has its line break.
         let has_input_ended = answer.is_empty();
         if has_input_ended {
@@ -88,10 +89,12 @@ fn ask_until<T>(prompt: &str, parse: impl Fn(&str) -> Option<T>) -> Result<Optio
             ));
         }
 
-        let parsed = parse(answer.trim());
-        if parsed.is_some() || answer.trim().eq_ignore_ascii_case("no") {
-            return Ok(parsed);
+        let is = |word: &str| answer.trim().eq_ignore_ascii_case(word);
+        let chosen = choices.iter().position(|choice| is(choice));
+        if chosen.is_some() || is("no") {
+            return Ok(chosen);
         }
+        answer = read_answer(&list_choices(choices))?;
     }
 }
 
@@ -105,21 +108,4 @@ fn read_answer(prompt: &str) -> Result<String> {
     // The time that the user took is not a wait.
     spinner::clear();
     Ok(answer)
-}
-
-fn is_yes(answer: &str) -> bool {
-    answer.trim().eq_ignore_ascii_case("yes")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_full_yes_confirms() {
-        assert!(is_yes("yes\n") && is_yes(" YES "));
-        for no in ["", "\n", "y", "yes please", "no"] {
-            assert!(!is_yes(no), "{no:?}");
-        }
-    }
 }

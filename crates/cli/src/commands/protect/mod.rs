@@ -34,7 +34,7 @@ use crate::diagnosis::index::Index;
 use crate::diagnosis::{checks, health};
 use crate::protection::auto::AutoProtect;
 use crate::protection::copy_method;
-use crate::protection::schedule::NIGHTLY;
+use crate::protection::schedule::{NIGHTLY, describe_schedule};
 use crate::terminal::backup::{BackupOptions, back_up};
 use crate::terminal::namespaces::NamespaceFlags;
 use crate::terminal::output::print;
@@ -139,15 +139,6 @@ impl Args {
             method,
             reads: reads.to_owned(),
         })
-    }
-}
-
-/// The default schedule in words, and any other as it is written.
-pub fn describe_schedule(cron: &str) -> &str {
-    if cron == NIGHTLY {
-        "daily between 02:00 and 03:00"
-    } else {
-        cron
     }
 }
 

@@ -24,13 +24,8 @@ pub fn describe(plan: &VolumePlan, namespace: &str) {
 
     match &plan.changes {
         Some(changes) => {
-            tell!(
-                "  The PVC has {} now. The rollback DELETES {} ({}) and REPLACES at least {}.",
-                units::bytes(changes.current_bytes),
-                units::count(changes.deleted_files, "file"),
-                units::bytes(changes.deleted_bytes),
-                units::count(changes.replaced_files, "file")
-            );
+            let current = units::bytes(changes.current_bytes);
+            tell!("  The PVC has {current} now. {}", describe_changes(changes));
             if changes.undo_needs_room && plan.safety_backup.is_some() {
                 tell!("  The volume is full, so an undo needs a larger PVC.");
             }
@@ -40,6 +35,26 @@ pub fn describe(plan: &VolumePlan, namespace: &str) {
             "  The check could not inspect the volume while it is in use. How many files the rollback DELETES and \
              REPLACES, and what an undo cannot bring back, is unknown."
         ),
+    }
+}
+
+/// A sentence about the current files that the rollback deletes or replaces.
+fn describe_changes(changes: &ExpectedChanges) -> String {
+    let deletes = format!(
+        "DELETES {} ({})",
+        units::count(changes.deleted_files, "file"),
+        units::bytes(changes.deleted_bytes)
+    );
+    let replaces = format!(
+        "REPLACES at least {}",
+        units::count(changes.replaced_files, "file")
+    );
+
+    match (changes.deleted_files, changes.replaced_files) {
+        (0, 0) => "The check found no file to delete or replace.".to_owned(),
+        (_, 0) => format!("The rollback {deletes}."),
+        (0, _) => format!("The rollback {replaces}."),
+        (_, _) => format!("The rollback {deletes} and {replaces}."),
     }
 }
 

@@ -725,3 +725,14 @@ async fn failure_says_once_that_nothing_was_changed_and_only_if_that_holds_for_a
         .assert_has("cannot restore PVC logs");
     assert!(!output.text.contains("Nothing was"), "{output}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn answer_other_than_yes_or_no_is_asked_again() {
+    let env = TestEnv::protected().await;
+
+    let declined = env.answer(ROLLBACK, &["y", "", "yes please", "no"]).await;
+    assert_eq!((declined.code, env.take_steps().as_str()), (4, "check"));
+
+    let confirmed = env.answer(ROLLBACK, &["y", " YES "]).await;
+    assert_eq!(confirmed.assert_has("no file to delete or replace").code, 0);
+}

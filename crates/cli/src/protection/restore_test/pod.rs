@@ -69,6 +69,49 @@ pub fn to_record(mut pod: PodSpec) -> PodSpec {
     pod
 }
 
+/// Shortens a recorded pod for a review, by removing the values that [`build`] sets itself. Any other value stays.
+pub fn remove_own_settings(pod: &mut PodSpec) {
+    pod.restart_policy.take_if(|policy| policy == "Never");
+    pod.automount_service_account_token.take_if(|is_on| !*is_on);
+    pod.enable_service_links.take_if(|is_on| !*is_on);
+    pod.termination_grace_period_seconds
+        .take_if(|seconds| *seconds == 1);
+
+    // Without a context of its own, a container gets the one that follows from the pod's.
+    let derived = security_context(&PodSpec {
+        containers: vec![Container::default()],
+        ..pod.clone()
+    });
+    for container in &mut pod.containers {
+        container
+            .security_context
+            .take_if(|context| Some(&*context) == derived.as_ref());
+        container
+            .termination_message_policy
+            .take_if(|policy| policy == "FallbackToLogsOnError");
+    }
+
+    // The name of a copy's volume is generated, so its mounts name the PVC instead.
+    let mut mounts: Vec<_> = pod
+        .containers
+        .iter_mut()
+        .flat_map(|container| &mut container.volume_mounts)
+        .flatten()
+        .collect();
+    pod.volumes.get_or_insert_default().retain(|volume| {
+        let Some(claim) = &volume.persistent_volume_claim else {
+            return true;
+        };
+        let mut is_mounted = false;
+        for mount in mounts.iter_mut().filter(|mount| mount.name == volume.name) {
+            mount.name = format!("copy of PVC {}", claim.claim_name);
+            is_mounted = true;
+        }
+        !is_mounted
+    });
+    pod.volumes.take_if(|volumes| volumes.is_empty());
+}
+
 /// The pod of the test named `test`. The copies keep the StorageClasses that they have in the `current` test.
 pub fn build(
     subject: &Subject<'_>,
