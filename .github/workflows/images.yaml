@@ -29,7 +29,7 @@ jobs:
           kubectl_version: v1.34.0
       - run: rustup default 1.95
       - name: Follow the installation guide
-        run: dev/follow-docs.sh install
+        run: cargo run --locked --bin follow-docs -- install
       - name: Follow the README, with a temporary S3 server
         env:
           AWS_ACCESS_KEY_ID: test
@@ -40,7 +40,7 @@ jobs:
           endpoint="http://$(docker inspect --format '{{.NetworkSettings.Networks.kind.IPAddress}}' s3):8333"
           curl --fail --retry 60 --retry-delay 2 --retry-all-errors --request PUT --aws-sigv4 aws:amz:us-east-1:s3 \
             --user "$AWS_ACCESS_KEY_ID:$AWS_SECRET_ACCESS_KEY" "$endpoint/my-bucket"
-          dev/follow-docs.sh readme --endpoint "$endpoint"
+          cargo run --locked --bin follow-docs -- readme --endpoint "$endpoint"
       - name: Show the state of the cluster
         if: failure()
         run: |

@@ -18,6 +18,7 @@ mod lost_disks;
 mod moved_workloads;
 mod moves;
 mod one_history;
+mod pages;
 mod properties;
 mod provenance;
 mod pruned_pvcs;

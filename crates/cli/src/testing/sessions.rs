@@ -1,50 +1,34 @@
-//! The common use of the commands, as shell sessions in `snapshots/` that a reviewer can read as a user would.
+//! The common use of the commands. The output that no simulated page shows is in `snapshots/`.
 
 use insta::assert_snapshot;
 use serde_json::json;
 
 use super::TestEnv;
 
-/// Runs commands that must succeed, and returns what the user saw.
-async fn session(env: &TestEnv, lines: &[&str]) -> String {
-    let mut outputs = Vec::new();
+async fn run_all(env: &TestEnv, lines: &[&str]) {
     for line in lines {
-        outputs.push(env.ok(line).await.to_string());
+        env.ok(line).await;
         env.settle().await;
     }
-    outputs.join("\n")
 }
 
 #[tokio::test(start_paused = true)]
 async fn first_day() {
     let env = TestEnv::new().await;
     env.add_application("shop", "wiki", &["data"]).await;
-    assert_snapshot!("init", env.init("").await);
-    assert_snapshot!(
-        "protect",
-        session(
-            &env,
-            &[
-                "protect deployment/wiki",
-                "protect deployment/wiki --test 'test -s /data/v1'"
-            ]
-        )
+    env.init("").await;
+    let lines = [
+        "protect deployment/wiki",
+        "protect deployment/wiki --test 'test -s /data/v1'",
+        "backup wiki",
+        "verify wiki",
+    ];
+    run_all(&env, &lines).await;
+    env.ok("doctor")
         .await
-    );
-    env.advance("3h").await;
-    assert_snapshot!("backup", session(&env, &["backup wiki", "verify wiki"]).await);
-    env.advance("3h").await;
-    assert_snapshot!(
-        "snapshots",
-        session(&env, &["snapshots", "forecast retention wiki"]).await
-    );
-    assert_snapshot!("status", session(&env, &["status", "doctor"]).await);
-    assert_snapshot!(
-        "restore",
-        session(&env, &["restore wiki --to copy", "restore wiki --path v1 --yes"]).await
-    );
+        .assert_has("No problems found in namespace shop.");
+    env.ok("restore wiki --to copy").await;
     assert_eq!(env.files("copy"), env.files("data"));
-    assert_snapshot!("suspend", session(&env, &["suspend wiki", "resume wiki"]).await);
 
     env.confine_to("shop");
     env.forbid("list", "cronjobs");
@@ -74,7 +58,7 @@ async fn deleted_backups() {
         "repositories/nas",
         json!({ "spec": { "deletionProtection": { "threshold": 2 } } }),
     );
-    session(&env, &["backup wiki", "backup wiki"]).await;
+    run_all(&env, &["backup wiki", "backup wiki"]).await;
     let delete = async |count| {
         for name in &env.names("snapshots")[..count] {
             env.delete(&format!("snapshots/{name}"));
@@ -84,11 +68,10 @@ async fn deleted_backups() {
     };
     delete(3).await;
     env.run("snapshots").await.assert_has(",Held");
-    let held = session(&env, &["deletions", "undelete wiki"]).await;
-    assert_snapshot!("undelete", held);
+    run_all(&env, &["undelete wiki"]).await;
 
     delete(2).await;
-    assert_snapshot!("approve", env.answer("approve repository/nas", &["yes"]).await);
+    env.ok("approve repository/nas --yes").await;
     env.settle().await;
     delete(1).await;
     let purge = format!("purge deletedsnapshot/{}", env.names("deletedsnapshots")[0]);

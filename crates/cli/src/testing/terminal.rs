@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use std::fmt;
 use std::sync::LazyLock;
 
+use holdfast_pages::without_progress;
 use regex::Regex;
 
 // These two replace the standard macros in the modules that are declared after `testing`.
@@ -83,15 +84,7 @@ impl fmt::Display for Output {
         static VOLATILE: LazyLock<Regex> = LazyLock::new(|| {
             Regex::new(r"(?-u)([T ]\d\d)(:\d\d:\d\d(?:\.\d+)?)|\b((?:20)?26\d{4}-?\d\d)(\d{4,7})\b|\b()([0-9a-f]{8,})\b").unwrap()
         });
-        // Which states of an object a command sees depends on timing. A terminal shows them only beside a spinner.
-        static PROGRESS: LazyLock<Regex> = LazyLock::new(|| {
-            Regex::new(r"(?m)^([a-z]+/[^ \n]+|check|progress|[^ \n]+-restore-test): .*\n").unwrap()
-        });
-        let session = format!(
-            "$ {PROGRAM}{}\n{}",
-            self.line,
-            PROGRESS.replace_all(&self.text, "")
-        );
+        let session = format!("$ {PROGRAM}{}\n{}", self.line, without_progress(&self.text));
         static AGE: LazyLock<Regex> = LazyLock::new(|| Regex::new(r"Z \([0-9]+ s ago,").unwrap());
         let session = AGE.replace_all(&session, "Z (x s ago,");
         f.write_str(&VOLATILE.replace_all(&session, |found: &regex::Captures<'_>| {

@@ -482,7 +482,10 @@ impl Mover<'_> {
             }
         }
         let not_set = holdfast_protocol::restore::Unrestored::default();
-        let restored = json!({ "snapshot_id": backup.id, "files": backup.files.len(), "bytes": backup.size(), "not_set": not_set });
+        let sizes = backup.files.iter().filter(|(name, _)| is_selected(name));
+        let (files, bytes) = sizes.fold((0, 0), |(files, bytes), (_, size)| (files + 1, bytes + size));
+        let restored =
+            json!({ "snapshot_id": backup.id, "files": files, "bytes": bytes, "not_set": not_set });
         success("restore", json!({ "restored": restored }))
     }
 }

@@ -92,7 +92,6 @@ async fn rollback_asks_first_and_can_be_undone() {
     assert_eq!(env.take_steps(), "check, check");
 
     let output = env.answer(ROLLBACK, &["yes"]).await;
-    assert_snapshot!("rollback", output);
     assert_eq!(env.take_steps(), ALL_STEPS);
     assert_eq!(contents(&env), "v1");
     assert_eq!(

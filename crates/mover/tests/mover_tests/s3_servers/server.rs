@@ -184,9 +184,8 @@ fn minio_command(address: SocketAddr, region: &str) -> Command {
 
 /// The policy in the backend guide, changed to grant `permission`.
 fn policy(bucket: &str, permission: Permission) -> Value {
-    let guide = include_str!("../../../../../docs/backends.md");
-    let (_, rest) = guide.split_once("```json").unwrap();
-    let (text, _) = rest.split_once("```").unwrap();
+    let guide = holdfast_pages::Page::read("docs/backends.md").unwrap();
+    let text = guide.code("json").next().unwrap();
     let mut policy: Value =
         serde_json::from_str(&text.replace("BUCKET", bucket).replace("PREFIX/", PREFIX)).unwrap();
 

@@ -1,9 +1,9 @@
 //! Runs the shell commands of a page in `docs/` as its reader would, with the example names replaced.
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result};
 use holdfast_e2e::scenario::shell;
 use holdfast_e2e::{Scenario, testkit};
-use std::path::{Path, PathBuf};
+use holdfast_pages::{Page, checkout};
 use std::process::Stdio;
 use std::time::Duration;
 use tempfile::TempDir;
@@ -18,28 +18,14 @@ pub struct Reader {
     port_forwards: Vec<Child>,
 }
 
-pub fn checkout() -> Result<PathBuf> {
-    Ok(Path::new(&std::env::var("CARGO_MANIFEST_DIR")?).join("../../.."))
+/// Reads `docs/{name}.md`.
+pub fn page(name: &str) -> Result<Page> {
+    Page::read(&format!("docs/{name}.md"))
 }
 
-/// Joins the `sh` blocks between `heading` and the next heading of `docs/{page}.md`.
-pub fn commands(page: &str, heading: &str) -> Result<String> {
-    code_blocks(page, heading, "sh")
-}
-
-/// Joins the code blocks in `language` between `heading` and the next heading of `docs/{page}.md`.
-pub fn code_blocks(page: &str, heading: &str, language: &str) -> Result<String> {
-    let text = std::fs::read_to_string(checkout()?.join(format!("docs/{page}.md")))?;
-    let (_, rest) = text
-        .split_once(&format!("# {heading}\n"))
-        .with_context(|| format!("{page} has no heading {heading}"))?;
-    let section = rest.split("\n##").next().unwrap_or_default();
-    let script: String = section
-        .split("```")
-        .filter_map(|block| block.strip_prefix(language)?.strip_prefix('\n'))
-        .collect();
-    ensure!(!script.is_empty(), "{page} has no commands under {heading}");
-    Ok(script)
+/// The commands between `heading` and the next heading of a [`page`].
+pub fn commands(name: &str, heading: &str) -> Result<String> {
+    page(name)?.script(heading)
 }
 
 impl Reader {

@@ -9,7 +9,6 @@ use holdfast_e2e::scenario::{Scenario, remove_namespace, suffix};
 use holdfast_e2e::{Lab, objects, pods, testkit};
 use serde_json::{Value, json};
 
-const GUIDE: &str = include_str!("../../../../../../docs/gitops.md");
 const PVC: &str = "pages";
 
 async fn namespace(lab: &Lab, name: &str) -> Result<Scenario> {
@@ -34,8 +33,9 @@ async fn run(scenario: &Scenario, script: &str) -> Result<String> {
 
 /// The spec of the Restore in step 5.
 fn restore_in_guide(old: &str, repository: &Value) -> Result<Value> {
-    let mut blocks = GUIDE.split("```").filter_map(|block| block.strip_prefix("yaml"));
-    let block = blocks
+    let guide = crate::reader::page("gitops")?;
+    let block = guide
+        .code("yaml")
         .find(|block| block.contains("namespace: shop}"))
         .context("the guide has no Restore")?;
     let mut manifest: Value = serde_saphyr::from_str(&block.replace("shop", old))?;

@@ -1,9 +1,9 @@
-//! Runs the shell commands of the tutorial and applies every example.
+//! Applies the examples that no page applies.
 
-use crate::reader::checkout;
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result};
 use holdfast_e2e::Lab;
 use holdfast_e2e::scenario::{remove_namespace, shell};
+use holdfast_pages::checkout;
 use std::time::Duration;
 
 /// Runs a script in the checkout with kubectl and the plugin on `PATH`, and returns stdout and stderr.
@@ -23,50 +23,33 @@ async fn run(lab: &Lab, script: &str) -> Result<String> {
         .with_context(|| format!("timed out: {script}"))?
 }
 
-/// Runs the `sh` blocks of a page. Each must succeed, and a later `<!-- expect: TEXT -->` must match its output.
-async fn follow(lab: &Lab, page: &str) -> Result<()> {
-    ensure!(page.contains("```sh\n"), "the page has no commands");
-    for section in page.split("```sh\n").skip(1) {
-        let (script, text) = section.split_once("```").context("unclosed code block")?;
-        let output = run(lab, &script.replace("busybox:1.37", &lab.tools_image)).await?;
-        println!("{script}---\n{output}");
-        for expected in text
-            .lines()
-            .filter_map(|line| line.strip_prefix("<!-- expect: ")?.strip_suffix(" -->"))
-        {
-            ensure!(output.contains(expected), "{script} did not print {expected:?}");
-        }
-    }
-    Ok(())
-}
-
-fn tutorial() -> Result<String> {
-    Ok(std::fs::read_to_string(checkout()?.join("docs/tutorial.md"))?)
-}
+/// The examples that other scenarios apply.
+const TESTED_ELSEWHERE: [&str; 4] = ["populator", "quota", "tutorial", "wiki"];
 
 #[tokio::test]
-#[ignore = "slow, needs cluster, kopia, helm"]
-async fn tutorial_works_as_written() -> Result<()> {
+#[ignore = "slow, needs cluster, kopia"]
+async fn nightly_example_is_backed_up_restored_and_charged() -> Result<()> {
     let lab = Lab::for_test().await?;
     remove_namespace(&lab, "holdfast-example").await?;
-    follow(&lab, &tutorial()?).await?;
-    // The nightly example uses the tutorial's namespace, so it cannot run in a concurrent test.
-    let nightly = "kubectl apply -f examples/
+    let script = r"kubectl apply -f examples/
         kubectl -n holdfast-example wait kopiasnap/photos-by-hand --for=condition=Ready --timeout=5m
+        kubectl apply -f examples/populator/ -f examples/quota/
+        kubectl -n holdfast-example wait kopiarestore/photos-restored --for=condition=Ready --timeout=5m
+        kubectl -n holdfast-example wait resourcequota/backups --timeout=5m \
+          --for=jsonpath='{.status.used.backups\.cozystack\.io/count}'
         kubectl delete namespace holdfast-example";
-    run(&lab, nightly).await.map(drop)
+    run(&lab, script).await.map(drop)
 }
 
 /// These examples need the user's bucket, so each Repository must get as far as asking for its credentials.
 #[tokio::test]
 #[ignore = "slow, needs cluster"]
-async fn examples_outside_the_tutorial_are_accepted() -> Result<()> {
+async fn other_examples_are_accepted() -> Result<()> {
     let lab = Lab::for_test().await?;
-    let tested = tutorial()? + &std::fs::read_to_string(checkout()?.join("README.md"))?;
     for entry in std::fs::read_dir(checkout()?.join("examples"))? {
         let entry = entry?;
         let files = format!("-f examples/{}/", entry.file_name().display());
-        if !entry.path().is_dir() || tested.contains(&format!("kubectl apply {files}")) {
+        if !entry.path().is_dir() || TESTED_ELSEWHERE.iter().any(|name| entry.file_name() == *name) {
             continue;
         }
         if entry.path().join("01-administrator.yaml").exists() {

@@ -7,12 +7,11 @@ use anyhow::{Context as _, Result, ensure};
 use holdfast_api::names;
 use serde_json::{Value, json};
 
-const GUIDE: &str = include_str!("../../../../../../docs/gitops.md");
-
 /// The script in the guide's patch of `argocd-cm`.
 fn script() -> Result<String> {
-    let block = GUIDE.split("```").find(|block| block.contains("health.lua:"));
-    let patch: Value = serde_saphyr::from_str(block.context("no health check")?.trim_start_matches("yaml"))?;
+    let guide = crate::reader::page("gitops")?;
+    let block = guide.code("yaml").find(|block| block.contains("health.lua:"));
+    let patch: Value = serde_saphyr::from_str(block.context("no health check")?)?;
     let text = patch["data"]["resource.customizations"].as_str();
     let customizations: Value = serde_saphyr::from_str(text.context("no customizations")?)?;
     let script = customizations[format!("{}/*", names::GROUP)]["health.lua"].as_str();

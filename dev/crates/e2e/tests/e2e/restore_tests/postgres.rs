@@ -1,7 +1,7 @@
 //! Follows the database guide with a real PostgreSQL server.
 
 use super::{claim_template, expect, only_results_remain, with_repository};
-use crate::reader::{Reader, code_blocks, commands};
+use crate::reader::{Reader, commands, page};
 use anyhow::Result;
 use holdfast_api::names;
 use holdfast_e2e::{objects, restores};
@@ -86,7 +86,11 @@ async fn backup_passes_with_its_write_ahead_log_and_fails_without() -> Result<()
 async fn dump_on_a_separate_pvc_is_tested_and_loaded() -> Result<()> {
     let reader = database("dump", 999, &[DATA, ("dump", "/dump")]).await?;
     let scenario = &reader.scenario;
-    let policy = code_blocks("database", "Back up a dump", "yaml")?;
+    let guide = page("database")?;
+    let manifests = guide
+        .section("Back up a dump")
+        .filter(|block| block.language == "yaml");
+    let policy: String = manifests.map(|block| block.text.as_str()).collect();
     // The guide's setting for storage that refuses a second, read-only mount.
     let policy = match objects::selected_csi_class() {
         Some(_) => policy.replace("# readOnly: false", "readOnly: false"),

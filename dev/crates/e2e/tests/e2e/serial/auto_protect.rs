@@ -3,8 +3,9 @@
 use anyhow::{Result, ensure};
 use holdfast_e2e::scenario::{Scenario, suffix};
 use holdfast_e2e::{Lab, objects, testkit};
+use holdfast_pages::checkout;
 
-use crate::reader::{Reader, checkout};
+use crate::reader::Reader;
 
 const ENABLE: &str = "helm upgrade holdfast charts/holdfast -n holdfast-system --reuse-values --wait \
     --set autoProtect.repository=STORE,autoProtect.namespaceSelector.matchLabels.backup=STORE,autoProtect.gracePeriod=1s";

@@ -6,11 +6,6 @@ use holdfast_e2e::scenario::{self, DATA_PVC, Scenario};
 use holdfast_e2e::{Lab, count, objects, pods, testkit};
 use serde_json::json;
 
-const GUIDE: &str = include_str!(concat!(
-    env!("CARGO_MANIFEST_DIR"),
-    "/../../../docs/migrate-from-volsync-or-k8up.md"
-));
-
 #[tokio::test]
 #[ignore = "slow, needs cluster, restic, local-cluster"]
 async fn backups_of_volsync_and_k8up_stay_restorable() -> Result<()> {
@@ -41,15 +36,15 @@ async fn backups_of_volsync_and_k8up_stay_restorable() -> Result<()> {
     let job = job_with_program(&s, restic, &[DATA_PVC], &script).await?;
     pods::run(&lab, job, TIMEOUT).await?;
 
-    let guide = GUIDE
-        .replace("shop", namespace)
-        .replace("wiki", DATA_PVC)
-        .replace("my-bucket", testkit::BUCKET)
-        .replace("minio.minio:9000", &endpoint);
-    let blocks = guide.split("```").skip(1).step_by(2);
-    let blocks: Vec<_> = blocks
-        .filter_map(|block| Some(block.split_once('\n')?.1))
-        .collect();
+    let guide = crate::reader::page("migrate-from-volsync-or-k8up")?;
+    let localize = |text: &str| {
+        text.replace("shop", namespace)
+            .replace("wiki", DATA_PVC)
+            .replace("my-bucket", testkit::BUCKET)
+            .replace("minio.minio:9000", &endpoint)
+    };
+    let blocks: Vec<_> = guide.blocks.iter().map(|block| localize(&block.text)).collect();
+    let blocks: Vec<_> = blocks.iter().map(String::as_str).collect();
     let [manifest, list, restore, protect] = blocks[..].try_into().context("four code blocks")?;
     let plugin = crate::cli::plugin()?;
     let run = async |lines: &str| {
