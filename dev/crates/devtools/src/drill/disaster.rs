@@ -1,6 +1,9 @@
 //! Rehearses `docs/disaster-recovery.md`: destroys a cluster that runs PostgreSQL, SQLite and a file share in three
 //! namespaces, and recovers their data and protection in a new cluster with only the bucket, the password and two commands.
-//! The new cluster has another StorageClass, and the file share is deployed there before the recovery.
+//! The new cluster has another StorageClass, and the file share is deployed there before the recovery. The module
+//! [`gitops`] rebuilds another cluster from manifests alone.
+
+mod gitops;
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -36,12 +39,33 @@ const LIST_FILES: &str = "cd /data; stat -c '%n %u %a' 100?; cat 100?";
 const TOTALS: &str = "SELECT (SELECT sum(abalance) FROM pgbench_accounts), (SELECT sum(tbalance) FROM pgbench_tellers), \
                       (SELECT sum(bbalance) FROM pgbench_branches), sum(delta), count(*) FROM pgbench_history";
 
-pub fn run(context: &Context) -> Result<()> {
+/// A way to recover a lost cluster. Each has its own pair of clusters.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub enum Part {
+    /// Apply the manifests of the GitOps guide.
+    Gitops,
+    /// Run `init --existing` and `restore --all`.
+    Plugin,
+}
+
+/// Runs one part, or all of them.
+pub fn run(context: &Context, only: Option<Part>) -> Result<()> {
     let step = ProgressStep::start("building the plugin");
     let plugin = deploy::build_binaries(&context.workspace, &step, &["kubectl-holdfast"], &[])?.remove(0);
     step.done("built");
-    let databases = image::databases(context.scratch.path())?;
     let storage = S3::start(context, false)?;
+
+    if only.is_none_or(|part| part == Part::Gitops) {
+        gitops::run(context, &plugin, &storage)?;
+    }
+    if only.is_none_or(|part| part == Part::Plugin) {
+        run_with_plugin(context, &plugin, &storage)?;
+    }
+    Ok(())
+}
+
+fn run_with_plugin(context: &Context, plugin: &Path, storage: &S3) -> Result<()> {
+    let databases = image::databases(context.scratch.path())?;
     storage.bucket("backups")?;
     let start = |name| -> Result<Site<'_>> {
         let site = Site::start(context, name)?;
@@ -58,7 +82,7 @@ pub fn run(context: &Context) -> Result<()> {
     let password = context.scratch.path().join("password");
 
     let original = start("drill-original")?;
-    holdfast(&plugin, &original, &init, &[])?;
+    holdfast(plugin, &original, &init, &[])?;
     original.apply(&parse(&manifests)?)?;
     let template = "-o=go-template={{.data.KOPIA_PASSWORD | base64decode}}";
     let secret = original.kubectl(deploy::NAMESPACE, &["get", "secret/shared-password", template])?;
@@ -66,7 +90,7 @@ pub fn run(context: &Context) -> Result<()> {
     let committed = start_load(&original)?;
     eventually("the share has files", || original.exec(FILES, SHARE, WRITE_FILES))?;
     let files = original.exec(FILES, SHARE, LIST_FILES)?;
-    protect(&plugin, &original)?;
+    protect(plugin, &original)?;
     let settings = read_settings(&original)?.to_string();
     drop(original);
 
@@ -82,22 +106,22 @@ pub fn run(context: &Context) -> Result<()> {
         rebuilt.exec(FILES, SHARE, "echo newer > /data/1003")
     })?;
     let connect = format!("{init} --existing --password-file {}", password.display());
-    holdfast(&plugin, &rebuilt, &connect, &[])?;
-    let offers = recover(&plugin, &rebuilt)?;
+    holdfast(plugin, &rebuilt, &connect, &[])?;
+    let offers = recover(plugin, &rebuilt)?;
     // This fails unless the restored PVCs have the sizes and the class of the manifests.
     rebuilt.apply(&late)?;
 
     check_databases(&rebuilt, &committed)?;
     let restored = eventually("the share runs", || rebuilt.exec(FILES, SHARE, LIST_FILES))?;
     ensure!(restored == files, "the files were {files}, and are {restored}");
-    paste(&plugin, &rebuilt, &offers)?;
+    paste(plugin, &rebuilt, &offers)?;
     let settings: Value = serde_json::from_str(&settings.replace(OLD_CLASS, NEW_CLASS))?;
     let recovered = read_settings(&rebuilt)?;
     ensure!(
         recovered == settings,
         "the settings were {settings:#}, and are {recovered:#}"
     );
-    check_protection(&plugin, &rebuilt)
+    check_protection(plugin, &rebuilt)
 }
 
 /// Gives the CSI driver's StorageClass another name.
@@ -159,15 +183,24 @@ fn holdfast(plugin: &Path, site: &Site<'_>, line: &str, more: &[&str]) -> Result
 
 /// Like [`holdfast`], for any exit code. Returns standard output, followed by standard error.
 fn expect(plugin: &Path, site: &Site<'_>, line: &str, more: &[&str], code: i32) -> Result<String> {
+    Ok(execute(plugin, site, line, more, code)?.concat())
+}
+
+/// Like [`expect`], and returns standard output and standard error separately.
+fn execute(plugin: &Path, site: &Site<'_>, line: &str, more: &[&str], code: i32) -> Result<[String; 2]> {
+    let waits = !line.starts_with("doctor") && !line.starts_with("snapshots");
     let result = sh::cmd(plugin, line.split(' '))
         .args(more)
-        .args((!line.starts_with("doctor")).then_some("--timeout=10m"))
+        .args(waits.then_some("--timeout=10m"))
         .env("KUBECONFIG", site.running.kubeconfig())
         .envs(CREDENTIALS)
         .output()
         .context("cannot run the plugin")?;
-    let output = String::from_utf8([result.stdout, result.stderr].concat())?;
-    print_line(format!("$ kubectl holdfast {line}\n{output}"));
+    let output = [
+        String::from_utf8(result.stdout)?,
+        String::from_utf8(result.stderr)?,
+    ];
+    print_line(format!("$ kubectl holdfast {line}\n{}", output.concat()));
     ensure!(
         result.status.code() == Some(code),
         "`{line}` ended with {} instead of {code}",

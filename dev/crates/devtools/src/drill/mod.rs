@@ -27,8 +27,11 @@ const TIMEOUT: Duration = Duration::from_secs(420);
 /// The drill to run.
 #[derive(Debug, clap::Subcommand)]
 pub enum Drill {
-    /// Destroy a cluster with three applications, and recover their data and protection in a new cluster.
-    Disaster,
+    /// Destroy a cluster, and recover its data and protection in a new cluster.
+    Disaster {
+        /// Recover only in this way.
+        part: Option<disaster::Part>,
+    },
     /// Take over a repository and objects as Kopiur leaves them.
     Migration,
     /// Back up and restore on NFS and SMB servers in a virtual machine.
@@ -89,7 +92,7 @@ impl Context {
 /// Runs `cargo xtask drill`.
 pub fn run(drill: &Drill) -> Result<()> {
     match drill {
-        Drill::Disaster => disaster::run(&Context::build()?),
+        Drill::Disaster { part } => disaster::run(&Context::build()?, *part),
         Drill::Migration => migration::run(&Context::build()?),
         Drill::Nfs { names } => exec_nfs_drill(names),
         Drill::Faults { names, keep } => faults::run(&Context::build()?, names, *keep),
