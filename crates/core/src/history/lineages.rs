@@ -221,10 +221,14 @@ impl LineageBackups {
         let series = self
             .backups
             .iter()
-            .filter(|backup| backup.series == newest.series && !self.is_given_up(backup));
+            .filter(|backup| is_comparable(backup, newest) && !self.is_given_up(backup));
 
         // Retention may not have seen the newest backups yet, and never sees those without a policy.
         let mut sizes = self.sizes.clone();
+        if series.clone().any(|backup| backup.series != newest.series) {
+            // The stored sizes begin at the rename, so the rule starts again from the oldest backup.
+            sizes.recent.clear();
+        }
         sizes.update(series.clone().filter_map(sized).collect(), now);
         sizes.exempt.retain(|exemption| exemption.recovered_at.is_none());
 
@@ -252,6 +256,12 @@ impl LineageBackups {
                 && is_as_large(newest.bytes, restored.bytes)
         })
     }
+}
+
+/// Whether the sizes of two backups can be compared: they are of one series, or their policies excluded the same files.
+pub(super) fn is_comparable(a: &Backup, b: &Backup) -> bool {
+    let [of_a, of_b] = [a, b].map(|backup| backup.provenance.as_ref()?.files_digest.as_ref());
+    a.series == b.series || (of_a.is_some() && of_a == of_b)
 }
 
 /// Converts a backup of known size for the size rule.

@@ -3,7 +3,7 @@
 //! Neither needs a complete list of backups. A backup that is not listed is not given up by a restore, so it can only
 //! show as a loss later.
 
-use super::lineages::GivenUp;
+use super::lineages::{GivenUp, is_comparable};
 use super::provenance::MAX_GIVEN_UP;
 use super::{History, Lineage, Provenance, Restored};
 use crate::retention::shrink::shrank;
@@ -99,7 +99,7 @@ impl History {
         let bytes = good.bytes?;
 
         let has_larger = lineage.backups.iter().any(|old| {
-            old.series == good.series
+            is_comparable(old, good)
                 && !lineage.is_given_up(old)
                 && old.bytes.is_some_and(|old| shrank(old, bytes))
         });
