@@ -72,7 +72,7 @@ impl Listing {
     pub fn cause(&self) -> Option<&str> {
         match self {
             Self::Complete => None,
-            Self::Pending => Some("The backups are being listed, which usually takes minutes."),
+            Self::Pending => Some("The backups were kept and are being listed, which usually takes minutes."),
             Self::Failed(message) => Some(message),
         }
     }

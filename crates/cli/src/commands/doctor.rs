@@ -1,10 +1,12 @@
 //! `kubectl holdfast doctor`: lists everything that is broken or waits for a user, with the command to run next.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use anyhow::Result;
 use jiff::Timestamp;
 use serde_json::json;
+use tokio::time::Instant;
 
 use crate::client::clock;
 use crate::client::connect::{self, Connection};
@@ -18,6 +20,10 @@ use crate::terminal::findings::{MAX_NAMES, affected, by_reason, count, headline,
 use crate::terminal::output::{Output, print};
 use crate::terminal::restore_test::last_pass;
 use crate::terminal::style::Style;
+use crate::terminal::{choose, transcript};
+
+/// How long the command waits for the scans that it requests.
+const SCAN_TIMEOUT: Duration = Duration::from_secs(60);
 
 const EXAMPLES: &str = "Exits with 6 if there are errors; warnings alone do not fail. The label selector applies to SnapshotPolicies.
 In the suggested commands, replace uppercase placeholders such as FILE. The safe remedy is first, and others are marked \
@@ -90,13 +96,27 @@ pub async fn run(connection: &connect::Args, args: &Args, style: Style) -> Resul
 }
 
 async fn check_cluster(connection: &Connection, args: &Args) -> Result<Diagnosis> {
-    let inventory =
-        Inventory::read_up_to_date(connection, &args.scope, &args.operator.operator_namespace).await?;
+    let read = || Inventory::read_up_to_date(connection, &args.scope, &args.operator.operator_namespace);
+    let mut inventory = read().await?;
+
+    // Only a scan shows whether another cluster has taken further backups.
+    let shared = checks::other_clusters::shared_repositories(&inventory, clock::now());
+    for repository in &shared {
+        if !choose::refresh(connection, repository, Some(Instant::now() + SCAN_TIMEOUT)).await {
+            transcript::warn("another cluster may have taken backups since the last scan.");
+        }
+    }
+    if !shared.is_empty() {
+        inventory = read().await?;
+    }
     let now = clock::now();
 
     let mut notes = inventory.notes.clone();
     notes.extend(checks::empty_starts::notices(&inventory, now));
-    notes.extend(unmanaged::notices(&inventory, args.output != Output::Table));
+    // These notices count backups.
+    if !inventory.is_being_listed() {
+        notes.extend(unmanaged::notices(&inventory, args.output != Output::Table));
+    }
     if args.output != Output::Table {
         notes.extend(background(&inventory, now));
     }

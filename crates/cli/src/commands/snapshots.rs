@@ -53,9 +53,11 @@ fn bin_hint(binned: &[DeletedSnapshot], policy: Option<&str>, namespace: Option<
 }
 
 pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
+    let mut is_complete = true;
     if !args.scope.all_namespaces {
         // A user who may not read the repositories still gets the Snapshots.
         for list in incomplete_lists(connection).await.unwrap_or_default() {
+            is_complete = false;
             transcript::warn(&list.warning());
         }
     }
@@ -75,7 +77,9 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
         return args.output.serialize(&output::list(&all));
     }
     if all.is_empty() {
-        note!("No matching backups {}.", args.scope.describe_empty(connection));
+        if is_complete {
+            note!("No matching backups {}.", args.scope.describe_empty(connection));
+        }
         // The hint is optional, so a failed list only omits it.
         let binned = args
             .scope

@@ -125,6 +125,8 @@ impl Layout {
         optional.retain(|heading| *heading != "POLICY" || !has_two_policies);
 
         let rows = all.iter().map(|row| {
+            let footnote = if row.by_others > 0 { "*" } else { "" };
+            let if_final = |text: String| cell((!row.is_being_listed).then_some(text));
             [
                 row.namespace.clone(),
                 row.pvc.clone(),
@@ -140,14 +142,10 @@ impl Layout {
                     None => "never".to_owned(),
                 })),
                 self.when(row.next),
-                format!(
-                    "{}{}",
-                    row.backups.len(),
-                    if row.by_others > 0 { "*" } else { "" }
-                ),
-                row.discovered.to_string(),
-                self.when(row.backups.first().copied()),
-                self.timeline(row),
+                if_final(format!("{}{footnote}", row.backups.len())),
+                if_final(row.discovered.to_string()),
+                if_final(self.when(row.backups.first().copied())),
+                if_final(self.timeline(row)),
             ]
         });
 

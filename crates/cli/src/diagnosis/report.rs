@@ -65,7 +65,7 @@ impl Report {
 
         let schedules: Vec<_> = inventory.iter().collect();
         let live = inventory.live_objects();
-        let volumes = health::volumes(&index, now).into_iter();
+        let volumes = health::reported_volumes(&index, now).into_iter();
         let (names, mut pvcs): (Vec<_>, Vec<_>) = volumes
             .map(|volume| (volume.pvc(), PvcRow::new(&index, volume, &schedules)))
             .unzip();
@@ -160,6 +160,8 @@ pub struct PvcRow {
     pub copy_method: Option<CopyMethod>,
     #[serde(flatten)]
     pub state: State,
+    /// A scan is about to create Snapshots, so the row may lack backups.
+    pub is_being_listed: bool,
     /// The open problems, as the operator last published them.
     pub problems: Vec<Problem>,
     /// The start and the logical size of the last good backup.
@@ -182,6 +184,7 @@ pub struct PvcRow {
 impl PvcRow {
     fn new(index: &Index<'_>, volume: Volume<'_>, schedules: &[&SnapshotSchedule]) -> Self {
         let state = volume.state(index);
+        let is_being_listed = volume.is_being_listed(index);
         let test = index
             .inventory
             .restore_tests
@@ -194,6 +197,7 @@ impl PvcRow {
             policy: policy.map(|policy| policy.name_any()),
             copy_method: policy.map(|policy| policy.spec.copy_method),
             state,
+            is_being_listed,
             last_good: last_good.map(|backup| backup.start_time),
             size_bytes: last_good.and_then(|backup| backup.size_bytes),
             last_verified: policy.and_then(|policy| policy.status.as_ref()?.last_verified),

@@ -177,6 +177,55 @@ async fn backups_of_a_deleted_schedule_are_being_listed_and_hold_no_expiry() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn backups_that_are_being_listed_again_have_no_count_or_date_and_raise_no_alarm() {
+    for deletes_policy in [false, true] {
+        let env = TestEnv::unprotected(&["shop"], &["data"]).await;
+        env.ok("protect deployment/wiki --keep daily=6").await;
+        env.ok("backup wiki --pin").await;
+        for _ in 0..8 {
+            env.advance("1d").await;
+        }
+        let mut scheduled = env.list("snapshots");
+        scheduled.retain(|snapshot| snapshot["metadata"]["ownerReferences"].is_array());
+        for snapshot in &scheduled[..2] {
+            env.delete(&format!(
+                "snapshots/{}",
+                snapshot["metadata"]["name"].as_str().unwrap()
+            ));
+        }
+        env.settle().await;
+        env.set_fault(Op::List, Fault::Stall);
+
+        env.delete("snapshotschedules/wiki");
+        if deletes_policy {
+            env.delete("snapshotpolicies/wiki");
+        }
+        for _ in 0..4 {
+            tokio::time::sleep(Duration::from_secs(15)).await;
+            let repository = env.get("clusterrepositories/nas")["status"]["conditions"].to_string();
+            assert!(
+                !repository.contains("HistoryAtRisk") && !repository.contains("ExpiryHeld"),
+                "{repository}"
+            );
+
+            for line in ["status", "snapshots", "doctor -o wide"] {
+                let output = env.ok(line).await;
+                output.assert_has("were kept");
+                for claim in [
+                    "No matching backups",
+                    "1 backup",
+                    "last good backup",
+                    "days ago",
+                    " 0 ",
+                ] {
+                    assert!(!output.text.contains(claim), "{claim}: {output}");
+                }
+            }
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn restore_waits_for_a_pvc_that_has_no_snapshot_yet() {
     let env = without_shop().await;
     env.set_fault(Op::List, Fault::Stall);

@@ -227,8 +227,11 @@ fn of_target(
     let mut entry = PvcHealth::new(&key.namespace, &pvc.key.name, repository_key.name(), &health);
     // Deleting a schedule removes its Snapshots, until a scan brings them back.
     if let Some(previous) = previous
-        && previous.last_good_backup.is_some()
-        && facts.backups.is_empty()
+        && let Some(good) = &previous.last_good_backup
+        && facts
+            .backups
+            .iter()
+            .all(|backup| backup.started_at < good.start_time)
         && facts.held.is_none()
         && repository.is_some_and(|view| awaits_scan(ctx, &view, &key.namespace, now))
     {

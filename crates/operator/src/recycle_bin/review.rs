@@ -351,9 +351,9 @@ struct SourceReview<'a> {
     kept: Vec<Arc<SnapshotView>>,
     /// The IDs that a terminating Snapshot still records.
     pending: HashSet<SnapshotId>,
-    /// Snapshots that a scan is about to bring back make routine prunes look like a loss. That assessment keeps the
-    /// entries from expiring, but is neither stored nor reported.
-    is_provisional: bool,
+    /// When the namespace last lost Snapshots that a scan is about to bring back. Their absence makes routine prunes and
+    /// earlier deletions look like a loss. That assessment keeps the entries from expiring, but is neither stored nor reported.
+    unlisted_at: Option<Timestamp>,
 }
 
 impl<'a> SourceReview<'a> {
@@ -390,7 +390,7 @@ impl<'a> SourceReview<'a> {
             leaving: Vec::new(),
             kept: Vec::new(),
             pending,
-            is_provisional: false,
+            unlisted_at: None,
         };
 
         let mut entries = cache.bin_entries_of_source(inputs.unique_id, key);
@@ -420,7 +420,7 @@ impl<'a> SourceReview<'a> {
         });
         kept.sort_by_key(|view| std::cmp::Reverse(backup(view).map(|backup| backup.ended_at)));
         review.kept = kept;
-        review.is_provisional = review.is_being_listed();
+        review.unlisted_at = review.last_unlisting();
         review
     }
 
@@ -557,15 +557,11 @@ impl<'a> SourceReview<'a> {
     fn summarize(&self, loss: Loss) -> Summary {
         let staying = || self.staying.iter().map(|staying| &staying.entry);
         let leaving = self.leaving.iter().map(|leaving| &leaving.entry);
-        let is_routine = staying().all(|entry| entry.spec.cause == Cause::Routine);
+        let is_deferred = staying().all(|entry| self.is_deferred(entry));
 
         let mut summary = Summary {
-            loss: if self.is_provisional && is_routine {
-                Loss::default()
-            } else {
-                loss
-            },
-            busy: self.is_provisional || !self.leaving.is_empty(),
+            loss: if is_deferred { Loss::default() } else { loss },
+            busy: self.unlisted_at.is_some() || !self.leaving.is_empty(),
             pvc: staying().find_map(|entry| entry.spec.snapshot.pvc.clone()),
             ..Summary::default()
         };
@@ -582,7 +578,8 @@ impl<'a> SourceReview<'a> {
 
     /// Whether the assessment of this entry must not be stored yet.
     fn is_deferred(&self, entry: &DeletedSnapshot) -> bool {
-        self.is_provisional && entry.spec.cause == Cause::Routine
+        self.unlisted_at
+            .is_some_and(|time| entry.spec.cause == Cause::Routine || entry.spec.snapshot.deleted_at < time)
     }
 
     /// The status to store, which also names the repository object if another one has taken over the entry.
@@ -649,17 +646,18 @@ impl<'a> SourceReview<'a> {
         None
     }
 
-    /// Whether a scan has yet to list the namespace's backups in this repository.
-    fn is_being_listed(&self) -> bool {
+    /// When the namespace last lost a Snapshot in this repository, if a scan has yet to list its backups again.
+    fn last_unlisting(&self) -> Option<Timestamp> {
         let namespace = &self.key.namespace;
-        self.cache.usable_repositories(namespace).iter().any(|view| {
-            view.unique_id() == Some(self.inputs.unique_id)
-                && view
-                    .status
-                    .catalog
-                    .iter()
-                    .any(|catalog| catalog.incomplete_namespaces.contains_key(namespace))
-                && Listing::of(&view.status, namespace) == Listing::Pending
+        self.cache.usable_repositories(namespace).iter().find_map(|view| {
+            let incomplete = view
+                .status
+                .catalog
+                .as_ref()?
+                .incomplete_namespaces
+                .get(namespace)?;
+            let is_pending = Listing::of(&view.status, namespace) == Listing::Pending;
+            (is_pending && view.unique_id() == Some(self.inputs.unique_id)).then_some(incomplete.time)
         })
     }
 

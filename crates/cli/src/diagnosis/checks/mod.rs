@@ -7,6 +7,7 @@ pub mod empty_starts;
 pub mod metadata;
 mod moves;
 mod operator;
+pub mod other_clusters;
 mod pvcs;
 mod quota;
 mod repositories;
@@ -30,7 +31,7 @@ const GRACE: SignedDuration = SignedDuration::from_mins(2);
 /// One finding for each cause, errors first.
 pub fn all(inventory: &Inventory, now: Timestamp) -> Vec<Finding> {
     let index = Index::new(inventory);
-    let volumes = health::volumes(&index, now);
+    let volumes = health::reported_volumes(&index, now);
 
     // The report has this order: problems of the operator, stopped applications, lost data, and then the rest.
     let checks = [
@@ -45,6 +46,10 @@ pub fn all(inventory: &Inventory, now: Timestamp) -> Vec<Finding> {
         auto_protect::redundant(inventory, &volumes),
         coverage::findings(&index, &volumes, now),
         empty_starts::findings(&index, now),
+        volumes
+            .iter()
+            .filter_map(|volume| other_clusters::finding(&index, volume, now))
+            .collect(),
         metadata::findings(&index),
         quota::findings(inventory),
     ];

@@ -46,6 +46,15 @@ pub fn volumes<'a>(index: &Index<'a>, now: Timestamp) -> Vec<Volume<'a>> {
     volumes
 }
 
+/// Like [`volumes`], without the last good backups that a scan may be about to supersede.
+pub fn reported_volumes<'a>(index: &Index<'a>, now: Timestamp) -> Vec<Volume<'a>> {
+    let mut all = volumes(index, now);
+    for volume in all.iter_mut().filter(|volume| volume.is_being_listed(index)) {
+        volume.health.last_good_backup = None;
+    }
+    all
+}
+
 /// The backups of one PVC in one repository.
 #[derive(Debug)]
 pub struct Volume<'a> {

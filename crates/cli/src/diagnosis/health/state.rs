@@ -1,6 +1,5 @@
 //! Sums up the health of a PVC in a word or two, for the tables of `status` and the console.
 
-use holdfast_api::Snapshot;
 use holdfast_api::health::{Problem, ProblemSeverity};
 use holdfast_api::listing::Listing;
 use holdfast_core::health::Kind;
@@ -10,7 +9,6 @@ use serde::Serialize;
 use super::{Volume, cause, kind};
 use crate::backups::catalog;
 use crate::client::any_object::AnyObject;
-use crate::client::object_name::ObjectName;
 use crate::diagnosis::Severity;
 use crate::diagnosis::index::Index;
 
@@ -86,19 +84,10 @@ impl Volume<'_> {
             || self.repository_object(index).is_some_and(AnyObject::is_suspended)
     }
 
-    /// Whether the PVC lacks the Snapshot of a good backup, and a scan is about to create Snapshots.
-    fn is_being_listed(&self, index: &Index<'_>) -> bool {
-        let namespace = &self.health.namespace;
-
-        if let Some(good) = &self.health.last_good_backup {
-            let snapshot = ObjectName::new::<Snapshot>(Some(namespace), &good.snapshot);
-            if index.get(&snapshot).is_some() {
-                return false;
-            }
-        }
-
+    /// Whether a scan is about to create Snapshots in the PVC's namespace, so that no count or date is final.
+    pub fn is_being_listed(&self, index: &Index<'_>) -> bool {
         match self.repository_object(index) {
-            Some(repository) => catalog::listing(repository, namespace) == Listing::Pending,
+            Some(repository) => catalog::listing(repository, &self.health.namespace) == Listing::Pending,
             None => index.inventory.is_being_listed(),
         }
     }
