@@ -4,8 +4,8 @@
 //! is approved, so that an annotation that stays in a manifest approves nothing later.
 
 use crate::conditions::{self, Reason};
-use crate::names;
 use crate::replication::ReplicationRun;
+use crate::{Restore, names};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::core::ObjectMeta;
@@ -17,16 +17,16 @@ pub enum Approval {
     MassDeletion,
     /// Adopting backups although a repository's journal has a gap. The value is the time of the gap.
     IncompleteJournal,
-    /// Starting a separate history for a policy. Each new value approves one change.
+    /// Changing the identity of a policy that has backups. Each new value approves one change.
     IdentityChange,
     /// Removing backups that the source lost from a replication's destination. The value is a hash of them.
     DestinationDeletion,
-    /// Completing a Restore without data. The value is `true`, because a Restore selects its backup once.
-    EmptyRestore,
+    /// Letting a Restore proceed with older data or with none. The value is the Restore's `status.approvalToken`.
+    SkippedBackups,
 }
 
 impl Approval {
-    /// The approval that a condition asks for, except that of held deletions.
+    /// The approval that a condition asks for, except that of held deletions and that of a Restore.
     fn requested_by(condition: &Condition) -> Option<Self> {
         let Condition {
             type_,
@@ -34,8 +34,6 @@ impl Approval {
             reason,
             ..
         } = condition;
-        // A SnapshotPolicy reports the same reason in a condition of its own.
-        let is_empty_backup = *type_ == conditions::READY && *reason == Reason::SourceShrank;
 
         if *type_ == conditions::JOURNAL_INCOMPLETE && status == "True" {
             Some(Self::IncompleteJournal)
@@ -43,9 +41,6 @@ impl Approval {
             Some(Self::IdentityChange)
         } else if *reason == Reason::SourceSnapshotsMissing {
             Some(Self::DestinationDeletion)
-        } else if *reason == Reason::IdentityMismatch || *reason == Reason::SnapshotsInBin || is_empty_backup
-        {
-            Some(Self::EmptyRestore)
         } else {
             None
         }
@@ -59,7 +54,7 @@ impl Approval {
             Self::IncompleteJournal => names::ALLOW_INCOMPLETE_JOURNAL,
             Self::IdentityChange => names::ALLOW_IDENTITY_CHANGE,
             Self::DestinationDeletion => names::ALLOW_DESTINATION_DELETION,
-            Self::EmptyRestore => names::ALLOW_EMPTY_RESTORE,
+            Self::SkippedBackups => names::ALLOW_SKIPPED_BACKUPS,
         }
     }
 
@@ -73,9 +68,11 @@ impl Approval {
             Self::IncompleteJournal => {
                 "lets policies adopt and prune backups that may have been retained on purpose"
             }
-            Self::IdentityChange => "starts a separate history, in which restores do not find older backups",
+            Self::IdentityChange => "changes the identity of new backups, so the next one reads all files",
             Self::DestinationDeletion => "permanently removes those backups from the destination",
-            Self::EmptyRestore => "completes the Restore with an empty volume",
+            Self::SkippedBackups => {
+                "lets the Restore skip those backups, and proceed with older data or with none"
+            }
         }
     }
 
@@ -130,8 +127,7 @@ impl Pending {
                 Approval::IncompleteJournal => time_value(condition.last_transition_time.0),
                 Approval::IdentityChange => time_value(now),
                 Approval::DestinationDeletion => last_run?.approval_token.clone()?,
-                Approval::EmptyRestore => "true".to_owned(),
-                Approval::MassDeletion => return None,
+                Approval::MassDeletion | Approval::SkippedBackups => return None,
             };
 
             Some(Self {
@@ -139,6 +135,19 @@ impl Pending {
                 value,
                 message: condition.message.clone(),
             })
+        })
+    }
+
+    /// Returns the approval that a Restore waits for.
+    #[must_use]
+    pub fn of_restore(restore: &Restore) -> Option<Self> {
+        let status = restore.status.as_ref()?;
+        Some(Self {
+            approval: Approval::SkippedBackups,
+            value: status.approval_token.clone()?,
+            message: conditions::get(&status.conditions, conditions::READY)?
+                .message
+                .clone(),
         })
     }
 }
@@ -187,13 +196,6 @@ mod tests {
                 Reason::SourceSnapshotsMissing,
                 Approval::DestinationDeletion,
                 "abc",
-            ),
-            (
-                "Ready",
-                "False",
-                Reason::IdentityMismatch,
-                Approval::EmptyRestore,
-                "true",
             ),
         ] {
             assert_eq!(pending(kind, status, reason), Some((approval, value.to_owned())));

@@ -231,8 +231,9 @@ pub const PRIVILEGED_MOVERS: &str = "kopiur.home-operations.com/privileged-mover
 pub const UNPROTECTED_LABEL: &str = "kopiur.home-operations.com/unprotected";
 /// Namespace annotation with the comma-separated names of other namespaces that may restore this namespace's backups.
 pub const ALLOW_RESTORES_TO: &str = "kopiur.home-operations.com/allow-restores-to";
-/// Restore annotation. `"true"` lets `onMissingSnapshot: Continue` apply although the repository may have data for the volume.
-pub const ALLOW_EMPTY_RESTORE: &str = "kopiur.home-operations.com/allow-empty-restore";
+/// Restore annotation that lets it pass over backups instead of waiting. The value of `status.approvalToken` ends one wait,
+/// and `"true"` ends all.
+pub const ALLOW_SKIPPED_BACKUPS: &str = "kopiur.home-operations.com/allow-skipped-backups";
 
 /// Snapshot annotation that marks the backup taken before a rollback. It runs no hooks, displaces no other backup, is
 /// restored only by name, and is kept for at least a week. On a Restore with `spec.dryRun`, it adds the check that such a

@@ -338,6 +338,12 @@ pub struct RestoreStatus {
     /// UIDs of existing PVCs whose restore completed or failed in this generation.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub finished_pvc_uids: Vec<String>,
+    /// While the Restore waits instead of passing over a backup: the value of the annotation
+    /// `kopiur.home-operations.com/allow-skipped-backups` that lets it proceed.
+    pub approval_token: Option<String>,
+    /// For each PVC that was left empty, by UID: a backup of another namespace that may have its data.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub empty_start_candidates: BTreeMap<String, String>,
     /// Progress of the restore.
     pub progress: Option<RestoreProgress>,
     /// File metadata that could not be restored.
@@ -491,6 +497,8 @@ pub struct ResolvedRestore {
     /// Start time of an earlier backup whose data this one lacks, because the PVC was re-created or emptied in between.
     /// Unset if the Restore names its backup.
     pub earlier_data_time: Option<Timestamp>,
+    /// Names a newer backup that the Restore has passed over, or a backup of another namespace if none was selected.
+    pub passed_over: Option<String>,
     /// Time the backup was selected.
     #[serde(default)]
     pub pinned_at: Timestamp,

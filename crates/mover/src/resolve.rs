@@ -4,20 +4,17 @@ use crate::failure::{Failed, failure};
 use crate::log::log;
 use crate::tree;
 use holdfast_core::history::Provenance;
-use holdfast_core::restore::{Candidate, Choice, FileAccess, SearchScope, Wanted, other_names, search};
+use holdfast_core::restore::{Candidate, Choice, FileAccess, before_move, other_names, search};
 use holdfast_engine::backup::survey::Owners;
 use holdfast_engine::files::{self, Entry, FileKind};
 use holdfast_engine::{
     EngineError, Listing, Repository, SnapshotInfo, SourceId, TAG_OMITTED, is_in_system_directory,
 };
 use holdfast_protocol::ids::SnapshotId;
-use holdfast_protocol::metadata::{BackupMetadata, BackupUser, recorded_policy};
+use holdfast_protocol::metadata::{BackupMetadata, BackupUser};
 use holdfast_protocol::outcome::{FailureClass, OperationResult};
-use holdfast_protocol::restore::{
-    EXAMPLE_LENGTH, IdentityScope, NAMES_LIMIT, ResolvedSnapshot, RestoreResult, SnapshotQuery,
-};
+use holdfast_protocol::restore::{Lookup, NAMES_LIMIT, ResolvedSnapshot, RestoreResult, SnapshotQuery};
 use holdfast_protocol::work::short_id;
-use jiff::Timestamp;
 use std::path::PathBuf;
 
 /// Maximum paths reported for an ambiguous query.
@@ -31,24 +28,22 @@ pub(crate) fn run(
     wanted: &SnapshotQuery,
 ) -> Result<OperationResult, Failed> {
     let mut listing = list(repository, wanted)?;
-    let mut result = resolve_in(&listing, cluster, wanted)?;
+    let mut lookup = resolve_in(&listing, cluster, wanted)?;
 
     // Without a snapshot, the Restore may leave its volume empty. Only a complete listing shows whether the PVC has
     // backups under another name.
-    if wanted.path.is_some() && matches!(result, RestoreResult::Resolved { found: None, .. }) {
+    if wanted.path.is_some() && lookup.found.is_none() {
         listing = repository.list()?;
-        result = resolve_in(&listing, cluster, wanted)?;
+        lookup = resolve_in(&listing, cluster, wanted)?;
     }
 
-    if let RestoreResult::Resolved {
-        found: Some(found), ..
-    } = &mut result
+    if let Some(found) = &mut lookup.found
         && let Some(snapshot) = listing.find(&found.snapshot_id)
         && let Some(owners) = read_owners(repository, snapshot, &wanted.selection)
     {
         found.owners = owners;
     }
-    Ok(OperationResult::Restore(result))
+    Ok(OperationResult::Restore(RestoreResult::Resolved(lookup)))
 }
 
 /// Lists at least the snapshots that can match the query.
@@ -170,36 +165,21 @@ pub(crate) fn describe(info: &SnapshotInfo) -> ResolvedSnapshot {
             .and_then(provenance)
             .map(|record| record.lineage_only().to_string()),
         earlier_data_time: None,
-        other_cluster: None,
     }
 }
 
-/// Like [`describe`], with the fields that depend on the query and on the `cluster` that makes it.
-fn describe_match(
-    info: &SnapshotInfo,
-    cluster: &str,
-    earlier_data_time: Option<Timestamp>,
-) -> Box<ResolvedSnapshot> {
-    Box::new(ResolvedSnapshot {
-        earlier_data_time,
-        other_cluster: info.cluster.clone().filter(|tagged| tagged != cluster),
-        ..describe(info)
-    })
-}
-
 /// Evaluates the query against a listing. Fails if an unreadable snapshot could be the requested one.
-pub(crate) fn resolve_in(
-    listing: &Listing,
-    cluster: &str,
-    query: &SnapshotQuery,
-) -> Result<RestoreResult, Failed> {
-    let result = match &query.snapshot_id {
-        Some(id) => select_by_id(listing, cluster, query, id)?,
+pub(crate) fn resolve_in(listing: &Listing, cluster: &str, query: &SnapshotQuery) -> Result<Lookup, Failed> {
+    let lookup = match &query.snapshot_id {
+        Some(id) => select_by_id(listing, query, id)?,
         None => select_by_time(listing, cluster, query)?,
     };
 
-    log_result(&result);
-    Ok(result)
+    match &lookup.found {
+        Some(found) => log(&format!("resolved to backup {}", found.snapshot_id)),
+        None => log("no backup matches"),
+    }
+    Ok(lookup)
 }
 
 /// Whether the snapshot has the query's user name and host name, and its path if the query has one.
@@ -209,12 +189,7 @@ pub(crate) fn has_identity(info: &SnapshotInfo, query: &SnapshotQuery) -> bool {
         && query.path.as_ref().is_none_or(|path| *path == info.source.path)
 }
 
-fn select_by_id(
-    listing: &Listing,
-    cluster: &str,
-    query: &SnapshotQuery,
-    id: &SnapshotId,
-) -> Result<RestoreResult, Failed> {
+fn select_by_id(listing: &Listing, query: &SnapshotQuery, id: &SnapshotId) -> Result<Lookup, Failed> {
     let of_identity: Vec<_> = listing
         .snapshots
         .iter()
@@ -225,66 +200,49 @@ fn select_by_id(
         ensure_all_readable(listing)?;
     }
 
-    Ok(RestoreResult::Resolved {
-        found: found.map(|info| describe_match(info, cluster, None)),
+    Ok(Lookup {
+        found: found.map(|info| Box::new(describe(info))),
         of_identity: of_identity.len() as u64,
-        oldest: None,
-        paths: Vec::new(),
-        others: Vec::new(),
+        ..Lookup::default()
     })
 }
 
-fn select_by_time(listing: &Listing, cluster: &str, query: &SnapshotQuery) -> Result<RestoreResult, Failed> {
+fn select_by_time(listing: &Listing, cluster: &str, query: &SnapshotQuery) -> Result<Lookup, Failed> {
     ensure_all_readable(listing)?;
 
-    let mut has_binned = false;
-    let mut failed = 0;
-    let mut candidates = Vec::new();
-    for info in &listing.snapshots {
-        if has_identity(info, query) && is_among(info, &query.binned) {
-            has_binned = true;
-        } else if has_identity(info, query) && has_failed(info, query) {
-            failed += 1;
-        } else {
-            candidates.extend(candidate(info));
+    let (excluded, eligible): (Vec<_>, Vec<_>) = listing.snapshots.iter().partition(|info| {
+        has_identity(info, query) && (is_among(info, &query.binned) || has_failed(info, query))
+    });
+    let candidates: Vec<_> = eligible.into_iter().filter_map(candidate).collect();
+
+    let mut lookup = Lookup::default();
+    match search(&candidates, query, cluster) {
+        Choice::Found {
+            snapshot,
+            earlier,
+            later,
+        } => {
+            let found = listing.find(&snapshot.id).map(|info| ResolvedSnapshot {
+                earlier_data_time: earlier,
+                ..describe(info)
+            });
+            lookup.found = found.map(Box::new);
+            lookup.of_identity = 1;
+            lookup.passed_over = later;
+        }
+        Choice::Nothing { of_identity, oldest } => {
+            let others = other_names(&candidates, query, cluster);
+            lookup.of_identity = (of_identity + excluded.len()) as u64;
+            lookup.oldest = oldest;
+            lookup.others = others.into_iter().take(NAMES_LIMIT).collect();
+            lookup.passed_over = before_move(&candidates, query, cluster);
+        }
+        Choice::Ambiguous(paths) => {
+            lookup.of_identity = paths.len() as u64;
+            lookup.paths = paths.into_iter().take(MAX_PATHS).collect();
         }
     }
-
-    let wanted = Wanted {
-        username: query.username.clone(),
-        hostname: query.hostname.clone(),
-        path: query.path.clone(),
-        offset: query.offset,
-        as_of: query.as_of,
-        cluster: cluster.to_owned(),
-    };
-
-    Ok(match search(&candidates, &wanted) {
-        Choice::Found { snapshot, earlier } => RestoreResult::Resolved {
-            found: listing
-                .find(&snapshot.id)
-                .map(|info| describe_match(info, cluster, earlier)),
-            of_identity: 1,
-            oldest: None,
-            paths: Vec::new(),
-            others: Vec::new(),
-        },
-        Choice::Nothing { of_identity: 0, .. } if has_binned => RestoreResult::OnlyBinned,
-        Choice::Nothing { of_identity, oldest } => RestoreResult::Resolved {
-            found: None,
-            of_identity: (of_identity + failed) as u64,
-            oldest,
-            paths: Vec::new(),
-            others: other_identities(&candidates, &wanted, query.others.as_ref()),
-        },
-        Choice::Ambiguous(paths) => RestoreResult::Resolved {
-            found: None,
-            of_identity: paths.len() as u64,
-            oldest: None,
-            paths: paths.into_iter().take(MAX_PATHS).collect(),
-            others: Vec::new(),
-        },
-    })
+    Ok(lookup)
 }
 
 fn is_among(info: &SnapshotInfo, short_ids: &[String]) -> bool {
@@ -294,50 +252,6 @@ fn is_among(info: &SnapshotInfo, short_ids: &[String]) -> bool {
 /// Whether the backup failed although it stored this snapshot.
 fn has_failed(info: &SnapshotInfo, query: &SnapshotQuery) -> bool {
     is_among(info, &query.failed) || BackupMetadata::from_tags(&info.tags).is_some_and(|tag| tag.inconsistent)
-}
-
-/// The names under which the wanted data may be stored instead, shortened to fit the Job's result.
-fn other_identities(
-    candidates: &[Candidate],
-    wanted: &Wanted,
-    allowed: Option<&IdentityScope>,
-) -> Vec<String> {
-    let Some(IdentityScope {
-        namespace,
-        cluster,
-        pvc,
-        moved_policy,
-        replaced_clusters,
-    }) = allowed.cloned()
-    else {
-        return Vec::new();
-    };
-
-    let scope = SearchScope {
-        namespace,
-        cluster,
-        pvc,
-        moved_policy,
-        replaced_clusters,
-    };
-    other_names(candidates, wanted, &scope)
-        .into_iter()
-        .take(NAMES_LIMIT)
-        .map(|name| name.chars().take(EXAMPLE_LENGTH).collect())
-        .collect()
-}
-
-fn log_result(result: &RestoreResult) {
-    if let RestoreResult::Resolved {
-        found: Some(found), ..
-    } = result
-    {
-        log(&format!("resolved to backup {}", found.snapshot_id));
-    } else if matches!(result, RestoreResult::OnlyBinned) {
-        log("all backups of the source are in the recycle bin");
-    } else {
-        log("no backup matches");
-    }
 }
 
 /// Fails if any snapshot is unreadable, because it could be the requested one.
@@ -375,7 +289,6 @@ fn candidate(info: &SnapshotInfo) -> Option<Candidate> {
         size_bytes: info.sizes.map(|sizes| sizes.size_bytes),
         provenance: metadata.as_ref().and_then(provenance),
         pvc: metadata.and_then(|tag| tag.pvc),
-        policy: recorded_policy(&info.tags),
         cluster: info.cluster.clone(),
     })
 }

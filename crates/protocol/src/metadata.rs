@@ -8,7 +8,7 @@ use serde_with::skip_serializing_none;
 use std::collections::BTreeMap;
 
 const TAG: &str = "kopiur-meta";
-/// The tag with the settings of the backup's policy. A mover reads only the policy's name from it.
+/// The tag with the settings of the backup's policy. A mover does not read it.
 pub const PROTECTION_TAG: &str = "kopiur-protection";
 const SCHEMA: u32 = 1;
 /// Maximum size of a [`SourceVolume`] in bytes of JSON, so that a Job's result fits in the pod's termination message.
@@ -23,13 +23,6 @@ pub const OWNERS_LIMIT: usize = 6;
 const LABEL_VALUE_LIMIT: usize = 63;
 /// The number of access modes that Kubernetes defines.
 const ACCESS_MODES: usize = 4;
-
-/// The name of the policy that took a backup, if its tags record one.
-#[must_use]
-pub fn recorded_policy(tags: &BTreeMap<String, String>) -> Option<String> {
-    let record: serde_json::Value = tags.get(PROTECTION_TAG)?.parse().ok()?;
-    record["policy"].as_str().map(str::to_owned)
-}
 
 /// Whether `text` is a valid, non-empty value of a Kubernetes label.
 #[must_use]

@@ -20,7 +20,7 @@ pub const EXAMPLE_LENGTH: usize = 120;
 
 /// Selects the snapshot to restore.
 #[skip_serializing_none]
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct SnapshotQuery {
     /// User name.
@@ -52,7 +52,7 @@ pub struct SnapshotQuery {
 
 /// Limits which other identities a result may reveal.
 #[skip_serializing_none]
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct IdentityScope {
     /// Only identities of this namespace, apart from those of `moved_policy`.
@@ -63,7 +63,7 @@ pub struct IdentityScope {
     pub pvc: Option<String>,
     /// Also search other namespaces, for the backups that a policy with this name took of the PVC.
     pub moved_policy: Option<String>,
-    /// IDs of the clusters whose backups count as this cluster's in that search.
+    /// IDs of the clusters whose backups count as this cluster's.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub replaced_clusters: Vec<String>,
 }
@@ -193,25 +193,7 @@ pub enum Existing {
 #[serde(rename_all = "camelCase")]
 pub enum RestoreResult {
     /// The snapshot query was evaluated.
-    Resolved {
-        /// The matching snapshot, if any.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        found: Option<Box<ResolvedSnapshot>>,
-        /// Number of snapshots of the identity, regardless of time.
-        of_identity: u64,
-        /// If no snapshot matches: the start of the oldest one that another time or offset would select.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        oldest: Option<Timestamp>,
-        /// Up to ten candidate paths, if the query was ambiguous.
-        #[serde(default, skip_serializing_if = "Vec::is_empty")]
-        paths: Vec<String>,
-        /// If the identity has no snapshots: other identities with this path (`user@host`) and possible
-        /// former paths (`user@host:path`). At most [`NAMES_LIMIT`], each truncated to [`EXAMPLE_LENGTH`].
-        #[serde(default, skip_serializing_if = "Vec::is_empty")]
-        others: Vec<String>,
-    },
-    /// The source has snapshots, but all are in [`SnapshotQuery::binned`].
-    OnlyBinned,
+    Resolved(Lookup),
     /// All files were restored.
     Restored {
         /// Id of the snapshot.
@@ -245,6 +227,40 @@ pub enum RestoreResult {
         /// The reason for the rejection.
         why: Rejection,
     },
+}
+
+/// The answer to a [`SnapshotQuery`].
+#[skip_serializing_none]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Lookup {
+    /// The matching snapshot, if any.
+    pub found: Option<Box<ResolvedSnapshot>>,
+    /// Number of snapshots of the identity, regardless of time. If none matches, this includes the binned and the failed ones.
+    pub of_identity: u64,
+    /// If no snapshot matches: the start of the oldest one that another time or offset would select.
+    pub oldest: Option<Timestamp>,
+    /// Up to ten candidate paths, if the query was ambiguous.
+    pub paths: Vec<String>,
+    /// If the identity has no snapshots: other identities with this path (`user@host`) and possible
+    /// former paths (`user@host:path`). At most [`NAMES_LIMIT`], each truncated to [`EXAMPLE_LENGTH`].
+    pub others: Vec<String>,
+    /// The newest snapshot that another cluster took after the one that was `found`. If none was found, the newest
+    /// that [`IdentityScope::moved_policy`] took in another namespace.
+    pub passed_over: Option<Box<OtherSnapshot>>,
+}
+
+/// A snapshot that a query does not select. Its texts are untrusted, and have at most [`EXAMPLE_LENGTH`] printable
+/// ASCII characters.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct OtherSnapshot {
+    /// `user@host`.
+    pub identity: String,
+    /// The ID of the cluster that took it, unless that is this cluster or one that it replaces.
+    pub other_cluster: Option<String>,
+    /// Start of the backup.
+    pub start_time: Timestamp,
 }
 
 /// What a restore would do to the files that its target has now.
@@ -336,8 +352,6 @@ pub struct ResolvedSnapshot {
     pub provenance: Option<String>,
     /// Unless the query has an ID: the start of an earlier snapshot whose data this one lacks.
     pub earlier_data_time: Option<Timestamp>,
-    /// The cluster that took the snapshot, if it is not this cluster.
-    pub other_cluster: Option<String>,
 }
 
 /// Numbers of files whose metadata was not restored, by attribute.
@@ -437,13 +451,18 @@ mod tests {
             version: crate::VERSION,
             unique_id: Some("u".repeat(64).into()),
             error: None,
-            result: OperationResult::Restore(RestoreResult::Resolved {
+            result: OperationResult::Restore(RestoreResult::Resolved(Lookup {
                 found: None,
                 of_identity: 0,
                 oldest: None,
                 paths: Vec::new(),
                 others: vec!["\u{1}".repeat(EXAMPLE_LENGTH); NAMES_LIMIT],
-            }),
+                passed_over: Some(Box::new(OtherSnapshot {
+                    identity: "i".repeat(EXAMPLE_LENGTH),
+                    other_cluster: Some("c".repeat(EXAMPLE_LENGTH)),
+                    start_time: Timestamp::MAX,
+                })),
+            })),
         };
         let text = outcome.encode();
         assert!(text.len() <= crate::MESSAGE_LIMIT, "{}", text.len());

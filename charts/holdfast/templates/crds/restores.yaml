@@ -1083,6 +1083,10 @@ spec:
             description: Observed state of a restore.
             nullable: true
             properties:
+              approvalToken:
+                description: "While the Restore waits instead of passing over a backup: the value of the annotation `kopiur.home-operations.com/allow-skipped-backups` that lets it proceed."
+                nullable: true
+                type: string
               attempts:
                 description: >-
                   Number of Jobs that were replaced, for example because the repository was
@@ -1140,6 +1144,11 @@ spec:
                 minimum: 0.0
                 nullable: true
                 type: integer
+              emptyStartCandidates:
+                additionalProperties:
+                  type: string
+                description: "For each PVC that was left empty, by UID: a backup of another namespace that may have its data."
+                type: object
               expectedChanges:
                 description: >-
                   What the restore would change. Set by a dry run with `enableFileDeletion` and
@@ -1469,6 +1478,12 @@ spec:
                           type: integer
                       type: object
                     type: array
+                  passedOver:
+                    description: >-
+                      Names a newer backup that the Restore has passed over, or a backup of another
+                      namespace if none was selected.
+                    nullable: true
+                    type: string
                   pinnedAt:
                     default: "1970-01-01T00:00:00Z"
                     description: Time the backup was selected.

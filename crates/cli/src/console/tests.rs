@@ -469,7 +469,7 @@ async fn overview_shows_a_deleted_password_and_holds_that_are_not_deletions() {
         browser.env.put(key, json!({ "status": value }));
     }
     let text = browser.get("?ns=a").await;
-    for part in ["Secret a/x does not exist", "starts a separate history"] {
+    for part in ["Secret a/x does not exist", "changes the identity of new backups"] {
         assert!(text.contains(part), "{part}: {text}");
     }
 }

@@ -19,6 +19,7 @@ mod moved_workloads;
 mod moves;
 mod one_history;
 mod pages;
+mod passed_over;
 mod properties;
 mod provenance;
 mod pruned_pvcs;

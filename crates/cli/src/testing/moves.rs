@@ -100,25 +100,34 @@ async fn copy_starts_empty_and_gets_a_warning_once_the_original_policy_is_gone()
 }
 
 #[tokio::test(start_paused = true)]
-async fn backups_of_another_cluster_or_policy_delay_no_populator() {
-    for is_of_other_cluster in [true, false] {
-        let env = protected().await;
-        let policy = remove(&env).await;
-        env.edit_backups(|backup| {
-            if is_of_other_cluster {
-                backup.cluster = Some("other".to_owned());
-            } else {
-                backup
-                    .tags
-                    .values_mut()
-                    .for_each(|tag| *tag = tag.replace("wiki", "blog"));
-            }
-        });
-        deploy(&env, &policy, json!({})).await;
+async fn backups_of_another_policy_delay_no_populator() {
+    let env = protected().await;
+    let policy = remove(&env).await;
+    env.edit_backups(|backup| {
+        for tag in backup.tags.values_mut() {
+            *tag = tag.replace("wiki", "blog");
+        }
+    });
+    deploy(&env, &policy, json!({})).await;
 
-        assert!(env.files("new/data").is_empty());
-        assert!(!env.run("doctor -n new").await.text.contains("IdentityMismatch"));
-    }
+    assert!(env.files("new/data").is_empty());
+    assert!(!env.run("doctor -n new").await.text.contains("IdentityMismatch"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn application_that_moves_during_a_rebuild_starts_empty_and_gets_a_warning() {
+    let env = protected().await;
+    let policy = env.get("snapshotpolicies/wiki");
+    let env = env.replace_cluster().await;
+    deploy(&env, &policy, json!({})).await;
+    assert!(env.files("new/data").is_empty());
+
+    // The warning outlasts the populator's work on a later PVC.
+    create_pvc(&env, "persistentvolumeclaims/new/later", names::GROUP, "Restore");
+    env.advance("2m").await;
+
+    let report = env.run("doctor -n new -o wide").await;
+    report.assert_has("IdentityMismatch").assert_has("wiki@shop");
 }
 
 #[tokio::test(start_paused = true)]

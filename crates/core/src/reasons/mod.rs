@@ -109,8 +109,8 @@ pub enum Remedy {
     DecidePrivileges,
     /// Return to the previous identity, or approve the new one.
     DecideIdentity,
-    /// Correct the policy's identity, or accept an empty volume.
-    DecideEmptyRestore,
+    /// Correct the policy's identity, or let the Restore skip the backups.
+    DecideSkippedBackups,
     /// Undelete or approve held deletions.
     DecideDeletions,
     /// Scan again, or accept the incomplete journal.

@@ -256,9 +256,9 @@ reasons! {
         RestoreSucceeded: Normal, NoCommand, "All files were restored. `status.notRestored` lists any metadata that could not be restored.";
         NoSnapshot: Normal, NoCommand, "There is no data: a Restore with `onMissingSnapshot: Continue` left its target unchanged, or a deleted Snapshot never completed a backup.";
         SnapshotNotFound: Error, CHOOSE_BACKUP, "No backup matches the source. The Restore waits until `spec.policy.waitTimeout` expires, and then fails.";
-        IdentityMismatch: Error, DecideEmptyRestore, "The policy's identity has no backups of its PVC, but similar backups exist, so the restore waits instead of leaving the target empty. Change the identity back, restore with `source.identity`, or allow an empty volume as the message says.";
+        IdentityMismatch: Error, DecideSkippedBackups, "The newest backup of the PVC has another identity or is from another cluster, so the restore waits instead of using older data or none. The message says how to restore that backup, and how to skip it.";
         SnapshotsInBin: Error, Run(&["kubectl holdfast undelete {policy}  # gets the backups back"]),
-            "All backups of the policy's PVC are in the recycle bin, so a restore waits. Undelete them, or allow an empty volume as the message says.";
+            "The newest backup of the PVC is in the recycle bin, so a restore waits instead of using older data or none. Undelete the backup, or skip it as the message says.";
         IdentityNotAllowed: Error, CHOOSE_BACKUP, "The backup belongs to another namespace. In a ClusterRepository, the hostname identifies the owner.";
         RestoreNotAllowed: Error, DecideRestoreAccess,
             "The source is in another namespace, which does not allow restores into this one. Delete the Restore, unless the owners of that namespace want to share all its backups.";

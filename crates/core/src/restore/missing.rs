@@ -2,14 +2,6 @@
 
 use jiff::{SignedDuration, Timestamp};
 
-/// The Restore's `onMissingSnapshot`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum OnMissing {
-    Fail,
-    /// The target is left empty.
-    Continue,
-}
-
 /// The action for a missing snapshot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Missing {
@@ -25,7 +17,8 @@ pub enum Missing {
 /// The facts about a Restore whose `spec.source` matches no snapshot.
 #[derive(Debug, Clone, Copy)]
 pub struct MissingFacts {
-    pub on_missing: OnMissing,
+    /// `onMissingSnapshot` is `Continue`.
+    pub may_leave_empty: bool,
     /// The creation time of the Restore, or of the PVC that it populates.
     pub since: Timestamp,
     /// How long after `since` a snapshot may still appear.
@@ -43,9 +36,9 @@ pub fn missing(facts: MissingFacts, now: Timestamp) -> Missing {
         return Missing::RetryUntil(until);
     }
 
-    match facts.on_missing {
-        OnMissing::Fail => Missing::Fail,
-        OnMissing::Continue if facts.has_data => Missing::HasData,
-        OnMissing::Continue => Missing::Continue,
+    match (facts.may_leave_empty, facts.has_data) {
+        (false, _) => Missing::Fail,
+        (true, true) => Missing::HasData,
+        (true, false) => Missing::Continue,
     }
 }

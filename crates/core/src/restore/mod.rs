@@ -10,10 +10,10 @@ mod reason;
 mod search;
 mod user;
 
-pub use missing::{Missing, MissingFacts, OnMissing, missing};
-pub use other_identities::{SearchScope, other_names};
+pub use missing::{Missing, MissingFacts, missing};
+pub use other_identities::{before_move, other_names};
 pub use reason::{ReasonClass, RestoreReason};
-pub use search::{Candidate, Choice, Wanted, search};
+pub use search::{Candidate, Choice, search};
 pub use user::{FileAccess, Users};
 
 /// Whether a repository object is a Repository or a ClusterRepository.

@@ -1,28 +1,14 @@
 //! Finds snapshots of a restore's source stored under a different username, hostname or path, so that an
 //! identity change does not silently produce an empty volume.
 
-use super::{Candidate, Wanted};
+use super::Candidate;
+use super::search::shorten;
 use crate::identity::{namespace_of, pvc_of_path, recorded_namespace};
-use jiff::Timestamp;
+use holdfast_protocol::restore::{IdentityScope, OtherSnapshot, SnapshotQuery};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The hostname of VolSync's restic snapshots. VolSync uses one repository per PVC and records no other identity.
 const VOLSYNC_HOST: &str = "volsync";
-
-/// Limits the search to the snapshots of one namespace.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct SearchScope {
-    /// The owning namespace; `None` searches all of a namespaced repository.
-    pub namespace: Option<String>,
-    /// `spec.identityDefaults.cluster` of the repository.
-    pub cluster: Option<String>,
-    /// Name of the PVC that the policy backs up.
-    pub pvc: Option<String>,
-    /// Also search other namespaces, for the backups that a policy with this name took of the PVC.
-    pub moved_policy: Option<String>,
-    /// IDs of the clusters whose backups count as this cluster's in that search.
-    pub replaced_clusters: Vec<String>,
-}
 
 /// The `username@hostname:path` of a snapshot.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -69,17 +55,16 @@ impl<'a> Source<'a> {
 }
 
 /// Returns the sources that may hold the requested volume's data, as `user@host`, followed by `:path` if the path differs.
-/// A source of another namespace ends with the time of its newest backup, in parentheses.
-/// Empty if no path is requested or the requested source has snapshots.
+/// Empty if the query has no path or no scope, or if the requested source has snapshots.
 #[must_use]
-pub fn other_names(candidates: &[Candidate], wanted: &Wanted, scope: &SearchScope) -> BTreeSet<String> {
-    let Some(wanted_path) = wanted.path.as_deref() else {
+pub fn other_names(candidates: &[Candidate], wanted: &SnapshotQuery, cluster: &str) -> BTreeSet<String> {
+    let Some((wanted_path, scope)) = wanted.path.as_deref().zip(wanted.others.as_ref()) else {
         return BTreeSet::new();
     };
 
     // The names of the PVCs that each source is known to have backed up.
     let mut sources: BTreeMap<Source<'_>, BTreeSet<&str>> = BTreeMap::new();
-    for candidate in candidates.iter().filter(|c| in_scope(c, wanted, scope)) {
+    for candidate in candidates.iter().filter(|c| in_scope(c, wanted, scope, cluster)) {
         let pvcs = sources.entry(Source::of(candidate)).or_default();
         pvcs.extend(candidate.pvc.as_deref());
         pvcs.extend(pvc_of_path(&candidate.path));
@@ -109,33 +94,27 @@ pub fn other_names(candidates: &[Candidate], wanted: &Wanted, scope: &SearchScop
         }
     });
 
-    let mut names: BTreeSet<_> = sources.into_keys().map(|s| s.name(wanted_path)).collect();
-    for (source, newest) in before_move(candidates, wanted, scope) {
-        names.insert(format!("{} ({newest:.0})", source.name(wanted_path)));
-    }
-    names
+    sources
+        .into_keys()
+        .map(|s| shorten(&s.name(wanted_path)))
+        .collect()
 }
 
-/// The sources that the application may have had in another namespace, with the start of their newest backups.
-fn before_move<'a>(
-    all: &'a [Candidate],
-    wanted: &Wanted,
-    scope: &SearchScope,
-) -> BTreeMap<Source<'a>, Timestamp> {
-    let is_local = |id: &String| *id == wanted.cluster || scope.replaced_clusters.contains(id);
-    let mut found: Vec<_> = all
-        .iter()
-        .filter(|c| c.policy.is_some() && c.policy == scope.moved_policy && c.pvc == scope.pvc)
-        .filter(|c| c.cluster.as_ref().is_some_and(is_local) && !in_scope(c, wanted, scope))
-        .collect();
-
-    // The map keeps the last entry of each source.
-    found.sort_by_key(|candidate| candidate.start);
-    found.into_iter().map(|c| (Source::of(c), c.start)).collect()
+/// The newest snapshot that the application may have had in another namespace. Prefers those of this cluster and of the
+/// clusters that it replaces (`docs/design/history.md#moved-applications`).
+#[must_use]
+pub fn before_move(all: &[Candidate], wanted: &SnapshotQuery, cluster: &str) -> Option<Box<OtherSnapshot>> {
+    let scope = wanted.others.as_ref()?;
+    let policy = scope.moved_policy.as_ref()?;
+    all.iter()
+        .filter(|c| c.provenance.as_ref().and_then(|record| record.policy.as_ref()) == Some(policy))
+        .filter(|c| c.pvc == scope.pvc && !in_scope(c, wanted, scope, cluster))
+        .max_by_key(|c| (c.is_local(wanted, cluster), c.start))
+        .map(|c| c.describe(wanted, cluster))
 }
 
 /// Hostnames recorded by this cluster keep their namespace when the repository's cluster suffix changes.
-fn in_scope(candidate: &Candidate, wanted: &Wanted, scope: &SearchScope) -> bool {
+fn in_scope(candidate: &Candidate, wanted: &SnapshotQuery, scope: &IdentityScope, cluster: &str) -> bool {
     let Some(namespace) = &scope.namespace else {
         return true;
     };
@@ -147,7 +126,7 @@ fn in_scope(candidate: &Candidate, wanted: &Wanted, scope: &SearchScope) -> bool
         return true;
     }
 
-    let local = candidate.cluster.as_deref() == Some(wanted.cluster.as_str());
+    let local = candidate.cluster.as_deref() == Some(cluster);
     let owner = if local {
         recorded_namespace(&candidate.hostname)
     } else {

@@ -23,10 +23,10 @@ crate::causes! {
         SnapshotNotReady => WaitingForBackup,
         PolicyNotFound => PolicyNotReady,
         PolicyInvalid => PolicyNotReady,
-        /// The path has snapshots only under another identity.
+        /// The Restore would pass over a snapshot of another identity or cluster.
         OtherIdentity => IdentityMismatch,
-        /// All snapshots of the source are in the recycle bin.
-        OnlyBinned => SnapshotsInBin,
+        /// The Restore would pass over a snapshot in the recycle bin.
+        InBin => SnapshotsInBin,
         /// The newest snapshot is empty, but an earlier one is not.
         EmptySnapshot => SourceShrank,
         TargetNotFound => PvcNotFound,
@@ -89,7 +89,7 @@ impl RestoreReason {
             | Self::PolicyNotFound
             | Self::PolicyInvalid
             | Self::OtherIdentity
-            | Self::OnlyBinned
+            | Self::InBin
             | Self::EmptySnapshot
             | Self::TargetNotFound
             | Self::WaitingForClaim

@@ -3,6 +3,7 @@
 
 use crate::history::{Backup, History, Provenance};
 use crate::ids::SnapshotId;
+use holdfast_protocol::restore::{EXAMPLE_LENGTH, OtherSnapshot, SnapshotQuery};
 use jiff::Timestamp;
 use std::collections::BTreeSet;
 
@@ -15,8 +16,6 @@ pub struct Candidate {
     pub path: String,
     /// Name of the source PVC, if recorded.
     pub pvc: Option<String>,
-    /// Name of the policy that took it, if recorded.
-    pub policy: Option<String>,
     pub start: Timestamp,
     /// Logical size in bytes, if recorded.
     pub size_bytes: Option<u64>,
@@ -26,19 +25,32 @@ pub struct Candidate {
     pub provenance: Option<Provenance>,
 }
 
-/// Selection criteria.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Wanted {
-    pub username: String,
-    pub hostname: String,
-    /// Source path; optional if the identity has only one.
-    pub path: Option<String>,
-    /// Number of snapshots to skip, counting from the newest.
-    pub offset: u32,
-    /// Consider only snapshots started at or before this time.
-    pub as_of: Option<Timestamp>,
-    /// UID of this cluster.
-    pub cluster: String,
+impl Candidate {
+    /// Whether `cluster` took the snapshot, or one that it replaces according to the query.
+    pub(super) fn is_local(&self, wanted: &SnapshotQuery, cluster: &str) -> bool {
+        let mut replaced = wanted.others.iter().flat_map(|scope| &scope.replaced_clusters);
+        self.cluster
+            .as_ref()
+            .is_some_and(|id| id == cluster || replaced.any(|other| other == id))
+    }
+
+    pub(super) fn describe(&self, wanted: &SnapshotQuery, cluster: &str) -> Box<OtherSnapshot> {
+        let other_cluster = self
+            .cluster
+            .as_deref()
+            .filter(|_| !self.is_local(wanted, cluster));
+        Box::new(OtherSnapshot {
+            identity: shorten(&format!("{}@{}", self.username, self.hostname)),
+            other_cluster: other_cluster.map(shorten),
+            start_time: self.start,
+        })
+    }
+}
+
+/// Cuts a name from the repository, so that it fits a Job's result and can be printed.
+pub(super) fn shorten(name: &str) -> String {
+    let printable = name.replace(|c: char| c != ' ' && !c.is_ascii_graphic(), "?");
+    printable.chars().take(EXAMPLE_LENGTH).collect()
 }
 
 /// Result of the selection.
@@ -49,6 +61,8 @@ pub enum Choice<'a> {
         snapshot: &'a Candidate,
         /// The start of the last snapshot before an open loss, whose data this one lacks.
         earlier: Option<Timestamp>,
+        /// The newest snapshot that was passed over because another cluster took it.
+        later: Option<Box<OtherSnapshot>>,
     },
     /// No snapshot matches.
     Nothing {
@@ -63,14 +77,15 @@ pub enum Choice<'a> {
 
 /// Selects the matching snapshot `offset` positions before the newest. On equal start times the greater ID is
 /// newer. After a data loss, the plugin lets the user choose between two backups, but a Restore takes the newer one.
+/// `cluster` is the UID of this cluster.
 #[must_use]
-pub fn search<'a>(candidates: &'a [Candidate], wanted: &Wanted) -> Choice<'a> {
+pub fn search<'a>(candidates: &'a [Candidate], wanted: &SnapshotQuery, cluster: &str) -> Choice<'a> {
     let of_identity: Vec<&Candidate> = candidates
         .iter()
         .filter(|c| c.username == wanted.username && c.hostname == wanted.hostname)
         .filter(|c| wanted.path.as_ref().is_none_or(|path| *path == c.path))
         .collect();
-    let history = history_of(&of_identity, &wanted.cluster);
+    let history = history_of(&of_identity, wanted, cluster);
 
     let paths: BTreeSet<&str> = history
         .backups()
@@ -92,13 +107,31 @@ pub fn search<'a>(candidates: &'a [Candidate], wanted: &Wanted) -> Choice<'a> {
             oldest: history.backups().first().map(|backup| backup.started_at),
         };
     };
-    let lost = history.losses().first().map(|loss| loss.backup.started_at);
-    let earlier = lost.filter(|time| *time < snapshot.start);
-    Choice::Found { snapshot, earlier }
+    let lost_at = history.losses().first().map(|loss| loss.backup.started_at);
+    let earlier = lost_at.filter(|time| *time < snapshot.start);
+
+    let later = of_identity
+        .into_iter()
+        .filter(|other| other.cluster.is_some() && other.start > snapshot.start)
+        .filter(|other| wanted.as_of.is_none_or(|time| other.start <= time))
+        .filter(|other| history.backups().iter().all(|backup| backup.id != other.id))
+        .max_by_key(|other| other.start)
+        .map(|other| other.describe(wanted, cluster));
+    Choice::Found {
+        snapshot,
+        earlier,
+        later,
+    }
 }
 
 /// A listing has no Snapshot names, so each backup is named after its position in `candidates`.
-fn history_of(candidates: &[&Candidate], cluster: &str) -> History {
+fn history_of(candidates: &[&Candidate], wanted: &SnapshotQuery, cluster: &str) -> History {
+    // A history ends the foreign backups at the first local one, which must not be that of a replaced cluster.
+    let own = candidates
+        .iter()
+        .filter(|c| c.cluster.as_deref() == Some(cluster));
+    let first_own = own.map(|c| c.start).min().unwrap_or(Timestamp::MAX);
+
     let backups = candidates.iter().enumerate().map(|(position, candidate)| Backup {
         name: position.to_string(),
         id: candidate.id.clone(),
@@ -106,7 +139,7 @@ fn history_of(candidates: &[&Candidate], cluster: &str) -> History {
         started_at: candidate.start,
         ended_at: candidate.start,
         bytes: candidate.size_bytes,
-        is_foreign: candidate.cluster.as_deref() != Some(cluster),
+        is_foreign: candidate.start < first_own || !candidate.is_local(wanted, cluster),
         provenance: candidate.provenance.clone(),
     });
     History::of_listing(backups.collect())

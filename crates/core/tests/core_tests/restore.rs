@@ -1,13 +1,14 @@
 //! Tests how a restore selects its snapshot and handles a missing one.
 
 use holdfast_core::restore::{
-    Candidate, Choice, Missing, MissingFacts, OnMissing, RepositoryScope, SearchScope, Wanted, may_restore,
-    missing, other_names, pvc_size_for, search,
+    Candidate, Choice, Missing, MissingFacts, RepositoryScope, may_restore, missing, pvc_size_for,
 };
+use holdfast_protocol::restore::{IdentityScope, SnapshotQuery};
 use jiff::{SignedDuration, Timestamp};
 use proptest::collection::vec;
 use proptest::option;
 use proptest::prelude::*;
+use std::collections::BTreeSet;
 
 fn at(second: i64) -> Timestamp {
     Timestamp::from_second(second).expect("a time")
@@ -16,7 +17,6 @@ fn at(second: i64) -> Timestamp {
 fn candidate(id: &str, path: &str, start: i64, cluster: Option<&str>) -> Candidate {
     Candidate {
         pvc: None,
-        policy: None,
         size_bytes: None,
         provenance: None,
         id: id.into(),
@@ -28,15 +28,27 @@ fn candidate(id: &str, path: &str, start: i64, cluster: Option<&str>) -> Candida
     }
 }
 
-fn wanted(offset: u32, as_of: Option<i64>) -> Wanted {
-    Wanted {
+fn wanted(offset: u32, as_of: Option<i64>) -> SnapshotQuery {
+    SnapshotQuery {
         username: "p".into(),
         hostname: "n".into(),
         path: Some("/pvc/a".into()),
         offset,
         as_of: as_of.map(at),
-        cluster: "here".into(),
+        ..SnapshotQuery::default()
     }
+}
+
+fn search<'a>(all: &'a [Candidate], wanted: &SnapshotQuery) -> Choice<'a> {
+    holdfast_core::restore::search(all, wanted, "here")
+}
+
+fn other_names(all: &[Candidate], wanted: &SnapshotQuery, scope: &IdentityScope) -> BTreeSet<String> {
+    let scoped = SnapshotQuery {
+        others: Some(scope.clone()),
+        ..wanted.clone()
+    };
+    holdfast_core::restore::other_names(all, &scoped, "here")
 }
 
 fn id<'a>(choice: &'a Choice<'a>) -> &'a str {
@@ -93,6 +105,37 @@ fn other_cluster_snapshots_are_only_a_fallback() {
 }
 
 #[test]
+fn later_snapshot_of_another_cluster_is_named_until_that_cluster_is_replaced() {
+    let all = [
+        candidate("first", "/pvc/a", 5, Some("older")),
+        candidate("trial", "/pvc/a", 10, Some("here")),
+        candidate("final", "/pvc/a", 20, Some("there")),
+        candidate("tool", "/pvc/a", 30, None),
+    ];
+    for (listed, replaced, expected) in [
+        (&all[..], "older", ("trial", Some(at(20)))),
+        (&all[..], "there", ("final", None)),
+        (&[all[0].clone(), all[2].clone()][..], "older", ("final", None)),
+    ] {
+        let scope = IdentityScope {
+            replaced_clusters: vec![replaced.to_owned()],
+            ..IdentityScope::default()
+        };
+        let wanted = SnapshotQuery {
+            others: Some(scope),
+            ..wanted(0, None)
+        };
+        let Choice::Found { snapshot, later, .. } = search(listed, &wanted) else {
+            panic!("expected a snapshot");
+        };
+        assert_eq!(
+            (snapshot.id.as_str(), later.map(|later| later.start_time)),
+            expected
+        );
+    }
+}
+
+#[test]
 fn cluster_repository_restricts_restore_to_owning_namespace() {
     assert!(may_restore(RepositoryScope::Namespaced, "anything", "n"));
     assert!(may_restore(RepositoryScope::Cluster, "n", "n"));
@@ -104,14 +147,14 @@ prop_compose! {
         id in "[a-c]{1,2}", user in "[pq]", host in "[nm]", path in "/pvc/[ab]", start in 0i64..6,
         cluster in option::of("here|there"),
     ) -> Candidate {
-        Candidate { id: id.into(), username: user, hostname: host, path, pvc: None, policy: None, start: at(start), size_bytes: None, provenance: None, cluster }
+        Candidate { id: id.into(), username: user, hostname: host, path, pvc: None, start: at(start), size_bytes: None, provenance: None, cluster }
     }
 }
 
 prop_compose! {
     fn any_query()(
         path in option::of("/pvc/[ab]"), offset in 0u32..4, as_of in option::of(0i64..6),
-    ) -> Wanted {
+    ) -> SnapshotQuery {
         let mut wanted = wanted(offset, as_of);
         wanted.path = path;
         wanted
@@ -125,19 +168,19 @@ fn other_identities_are_scoped_to_namespace() {
         hostname: hostname.into(),
         ..candidate("i", path, 1, cluster)
     };
-    let unrestricted = SearchScope {
+    let unrestricted = IdentityScope {
         pvc: None,
         namespace: None,
         cluster: None,
-        ..SearchScope::default()
+        ..IdentityScope::default()
     };
-    let shared = |cluster: Option<&str>| SearchScope {
+    let shared = |cluster: Option<&str>| IdentityScope {
         pvc: None,
         namespace: Some("n".into()),
         cluster: cluster.map(str::to_owned),
-        ..SearchScope::default()
+        ..IdentityScope::default()
     };
-    let reported = |all: &[Candidate], scope: &SearchScope| -> Vec<String> {
+    let reported = |all: &[Candidate], scope: &IdentityScope| -> Vec<String> {
         other_names(all, &wanted(0, None), scope).into_iter().collect()
     };
     let all = [
@@ -158,11 +201,11 @@ fn other_identities_are_scoped_to_namespace() {
         reported(&all, &shared(Some("lab"))),
         ["p@n.lab", "q@n", "r@n.lab"]
     );
-    let elsewhere = SearchScope {
+    let elsewhere = IdentityScope {
         pvc: None,
         namespace: Some("x".into()),
         cluster: None,
-        ..SearchScope::default()
+        ..IdentityScope::default()
     };
     assert_eq!(
         reported(&all, &elsewhere),
@@ -175,7 +218,7 @@ fn other_identities_are_scoped_to_namespace() {
         reported(&with_its_own, &unrestricted).is_empty(),
         "the name has snapshots"
     );
-    let any_path = Wanted {
+    let any_path = SnapshotQuery {
         path: None,
         ..wanted(0, None)
     };
@@ -184,11 +227,11 @@ fn other_identities_are_scoped_to_namespace() {
 
 #[test]
 fn renamed_policies_and_other_tools_prevent_an_empty_volume() {
-    let scope = SearchScope {
+    let scope = IdentityScope {
         namespace: Some("n".into()),
         cluster: None,
         pvc: Some("a".into()),
-        ..SearchScope::default()
+        ..IdentityScope::default()
     };
     for (requested, (username, hostname, path), pvc, expected) in [
         ("/data", ("renamed", "n", "/data"), Some("a"), Some("renamed@n")),
@@ -201,7 +244,7 @@ fn renamed_policies_and_other_tools_prevent_an_empty_volume() {
         ("/pvc/a", ("k8up", "n", "/data/a"), None, Some("k8up@n:/data/a")),
         ("/pvc/a", ("k8up", "n", "/data/b"), None, None),
     ] {
-        let query = Wanted {
+        let query = SnapshotQuery {
             path: Some(requested.into()),
             ..wanted(0, None)
         };
@@ -222,11 +265,11 @@ fn renamed_policies_and_other_tools_prevent_an_empty_volume() {
 
 #[test]
 fn other_paths_are_reported_except_other_pvcs() {
-    let scope = SearchScope {
+    let scope = IdentityScope {
         pvc: None,
         namespace: Some("n".into()),
         cluster: None,
-        ..SearchScope::default()
+        ..IdentityScope::default()
     };
     let reported = |paths: &[&str]| -> Vec<String> {
         let all: Vec<_> = paths.iter().map(|path| candidate("i", path, 1, None)).collect();
@@ -296,13 +339,13 @@ proptest! {
     #[test]
     fn missing_snapshot_waits_until_timeout(since in 0i64..100, wait in 0i64..100, now in 0i64..300) {
         for (on, others, end) in [
-            (OnMissing::Fail, false, Missing::Fail),
-            (OnMissing::Fail, true, Missing::Fail),
-            (OnMissing::Continue, false, Missing::Continue),
-            (OnMissing::Continue, true, Missing::HasData),
+            (false, false, Missing::Fail),
+            (false, true, Missing::Fail),
+            (true, false, Missing::Continue),
+            (true, true, Missing::HasData),
         ] {
             let facts = MissingFacts {
-                on_missing: on,
+                may_leave_empty: on,
                 since: at(since),
                 wait: SignedDuration::from_secs(wait),
                 has_data: others,

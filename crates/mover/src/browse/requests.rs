@@ -9,7 +9,7 @@ use holdfast_protocol::browse::{
     Backup, Change, FRAME_LIMIT, File, Kind, Request, Response, Wanted, digest, send,
 };
 use holdfast_protocol::ids::SnapshotId;
-use holdfast_protocol::restore::{RestoreResult, SnapshotQuery};
+use holdfast_protocol::restore::{Lookup, SnapshotQuery};
 use std::fmt::Display;
 use std::io::{self, Write};
 use std::path::Path;
@@ -99,7 +99,7 @@ impl View<'_> {
         };
 
         match resolve_in(&self.listing, self.cluster, &query) {
-            Ok(RestoreResult::Resolved {
+            Ok(Lookup {
                 found: Some(found), ..
             }) => {
                 let id = found.snapshot_id;

@@ -686,7 +686,7 @@ mod tests {
     use super::*;
     use crate::resolve::resolve_in;
     use holdfast_engine::SYSTEM_DIRECTORIES;
-    use holdfast_protocol::restore::{IdentityScope, SnapshotQuery, WriteOptions};
+    use holdfast_protocol::restore::{IdentityScope, Lookup, SnapshotQuery, WriteOptions};
     use holdfast_protocol::work::SourceId;
     use std::collections::BTreeMap;
     use std::fs;
@@ -783,7 +783,7 @@ mod tests {
         let query = serde_json::json!({ "username": "p", "hostname": "n" });
         let mut wanted: SnapshotQuery = serde_json::from_value(query).expect("a query");
         wanted.as_of = Some(jiff::Timestamp::MIN);
-        let Ok(RestoreResult::Resolved { oldest, .. }) = resolve_in(&listing, "c", &wanted) else {
+        let Ok(Lookup { oldest, .. }) = resolve_in(&listing, "c", &wanted) else {
             panic!("no result");
         };
         assert_eq!(oldest, Some(listing.snapshots[1].start));
@@ -798,7 +798,7 @@ mod tests {
         for (failed, expected) in [(&["b"][..], (Some("a"), 1)), (&["a", "b"][..], (None, 2))] {
             let query = serde_json::json!({ "username": "p", "hostname": "n", "failed": failed });
             let wanted: SnapshotQuery = serde_json::from_value(query).expect("a query");
-            let Ok(RestoreResult::Resolved {
+            let Ok(Lookup {
                 found, of_identity, ..
             }) = resolve_in(&listing, "c", &wanted)
             else {
@@ -829,8 +829,7 @@ mod tests {
                 others,
             };
             match resolve_in(&listing, "c", &wanted) {
-                Ok(RestoreResult::Resolved { others, .. }) => others,
-                Ok(other) => panic!("{other:?}"),
+                Ok(Lookup { others, .. }) => others,
                 Err(failed) => panic!("{:?}", failed.failure),
             }
         };
@@ -876,8 +875,7 @@ mod tests {
             others: None,
         };
         let found = |listing: &Listing, id: Option<&str>| match resolve_in(listing, "c", &wanted(id)) {
-            Ok(RestoreResult::Resolved { found, .. }) => Ok(found.map(|found| found.snapshot_id)),
-            Ok(other) => panic!("{other:?}"),
+            Ok(Lookup { found, .. }) => Ok(found.map(|found| found.snapshot_id)),
             Err(failed) => Err(failed.failure.class),
         };
         let a = Some(SnapshotId::from("a"));

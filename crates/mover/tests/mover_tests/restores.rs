@@ -5,7 +5,7 @@ use crate::support::{Fixture, Run, source};
 use holdfast_devcluster::loop_volume::LoopVolume;
 use holdfast_protocol::outcome::{OperationResult, TakenSnapshot};
 use holdfast_protocol::restore::{
-    Existing, Rejection, ResolvedSnapshot, RestoreItem, RestoreResult, SnapshotQuery, Unrestored,
+    Existing, Lookup, Rejection, ResolvedSnapshot, RestoreItem, RestoreResult, SnapshotQuery, Unrestored,
     WriteOptions,
 };
 use holdfast_protocol::work::Operation;
@@ -40,7 +40,7 @@ pub fn wanted(offset: u32) -> Operation {
 impl Fixture {
     pub fn found(&self, offset: u32) -> Option<ResolvedSnapshot> {
         match result(&self.run(wanted(offset))) {
-            RestoreResult::Resolved { found, .. } => found.as_deref().cloned(),
+            RestoreResult::Resolved(Lookup { found, .. }) => found.as_deref().cloned(),
             other => panic!("not resolved: {other:?}"),
         }
     }
@@ -219,7 +219,7 @@ fn applies_as_of_and_file_deletion() {
     };
     wanted.as_of = Some(older.start_time);
     let run = fixture.run(Operation::Resolve { wanted });
-    let RestoreResult::Resolved { found, .. } = result(&run) else {
+    let RestoreResult::Resolved(Lookup { found, .. }) = result(&run) else {
         panic!("not resolved: {}", run.message);
     };
     assert_eq!(found.as_ref().unwrap().snapshot_id, older.snapshot_id);

@@ -9,7 +9,7 @@ use crate::support::{Fixture, Run, batch, member, random_bytes, source};
 use crate::volumes::SmallVolume;
 use holdfast_protocol::outcome::{OperationResult, TakenSnapshot};
 use holdfast_protocol::replication::Replication;
-use holdfast_protocol::restore::{Existing, RestoreResult};
+use holdfast_protocol::restore::{Existing, Lookup, RestoreResult};
 use holdfast_protocol::work::{Effort, EngineKind, Operation, Ownership};
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -133,7 +133,7 @@ impl Stored {
         let run = fixture.run(wanted(0));
         let is_newest = matches!(
             &run.outcome().result,
-            OperationResult::Restore(RestoreResult::Resolved { found: Some(found), .. })
+            OperationResult::Restore(RestoreResult::Resolved(Lookup { found: Some(found), .. }))
                 if found.snapshot_id == self.newest.snapshot_id
         );
         let has_vanished = succeeded(&run) && !is_newest;

@@ -1,12 +1,11 @@
 //! Finds the snapshots in a repository's recycle bin, for scans, restores and quota accounting (`docs/design/bin.md`).
 
+use crate::cache::Cache;
 use crate::cache::keys::ObjectKey;
 use crate::cache::recycle_bin::SourceKey;
 use crate::cache::views::{RepositoryView, SnapshotView};
-use crate::cache::{Cache, Term};
 use holdfast_api::DeletedSnapshot;
 use holdfast_core::hash::hex_digest;
-use holdfast_protocol::ids::SnapshotId;
 use holdfast_protocol::work::SourceId;
 use std::sync::Arc;
 
@@ -76,32 +75,6 @@ pub fn entries_of_source(
     entries.retain(|entry| entry.spec.snapshot.storage == storage);
     entries.sort_by_key(|entry| std::cmp::Reverse(entry.ended_at()));
     entries
-}
-
-/// Whether a Snapshot object records data of this source that a restore by time could select, other than `binned`.
-#[must_use]
-pub fn has_other_snapshot(
-    cache: &Cache,
-    repository: &RepositoryView,
-    namespace: &str,
-    source: &SourceId,
-    binned: &[SnapshotId],
-) -> bool {
-    let term = Term::Source([
-        namespace,
-        source.username.as_str(),
-        source.hostname.as_str(),
-        source.path.as_str(),
-    ]);
-    let queue = cache.queue_of(&repository.key);
-    cache.snapshots_with([term]).iter().any(|view| {
-        cache.could_belong_to(view, &queue)
-            && !view.is_vanished()
-            && !view.is_safety_backup()
-            && view
-                .snapshot_id()
-                .is_some_and(|id| binned.iter().all(|other| other != id))
-    })
 }
 
 /// The entries whose data is in the storage of this repository object. A replica has the same unique ID, but the bin

@@ -6,7 +6,7 @@ use super::destination::{Target, in_place, new_pvc};
 use super::facts::RestoreFacts;
 use super::pvcs::Pvc;
 use super::stage::Stage;
-use super::step::{PROGRESS_INTERVAL, RestoreStep};
+use super::step::{POLL_INTERVAL, PROGRESS_INTERVAL, RestoreStep};
 use super::write::user::set_primary_group;
 use super::{finish, job, record, start, status};
 use crate::cache::keys::ObjectKey;
@@ -15,7 +15,9 @@ use crate::jobs::pod::colocation;
 use crate::jobs::{self, Blocked, MoverJob, Owner, StartError, Workloads};
 use crate::provenance;
 use crate::repository_state::damage;
-use holdfast_api::restore::{PvcIdentity, ResolvedRestore, RestoreProgress, RestoreStatus, TargetStatus};
+use holdfast_api::restore::{
+    PvcIdentity, Resolution, ResolvedRestore, RestoreProgress, RestoreStatus, TargetStatus,
+};
 use holdfast_api::snapshot::RunFailure;
 use holdfast_core::backoff;
 use holdfast_core::reasons::Reason;
@@ -59,6 +61,9 @@ pub async fn apply(
             cleanup::sync_credentials_while_waiting(ctx, facts).await?;
             status::report_wait(ctx, facts, reason, &message, now).await?;
             Ok(delay.into())
+        }
+        RestoreStep::AwaitApproval(reason, message, token) => {
+            Box::pin(await_approval(ctx, facts, reason, &message, token, now)).await
         }
         RestoreStep::Fail(reason, message) | RestoreStep::Finish(reason, message) => {
             finish::end(ctx, facts, reason, &message, now).await
@@ -108,6 +113,29 @@ pub async fn apply(
             }
         },
     }
+}
+
+/// Publishes the approval that the Restore waits for. What a lookup Job has found is checked again by another Job.
+async fn await_approval(
+    ctx: &Context,
+    facts: &RestoreFacts,
+    reason: RestoreReason,
+    message: &str,
+    token: String,
+    now: Timestamp,
+) -> Result<Next, Error> {
+    let record = |status: &mut RestoreStatus| status.approval_token = Some(token);
+    if facts.job.is_some() {
+        return retry(ctx, facts, reason, message, None, now, record).await;
+    }
+
+    cleanup::sync_credentials_while_waiting(ctx, facts).await?;
+    status::update(ctx, facts, |status| {
+        status::set_phase(status, facts, reason, message, now);
+        record(status);
+    })
+    .await?;
+    Ok(POLL_INTERVAL.into())
 }
 
 async fn await_pvc(ctx: &Context, facts: &RestoreFacts, now: Timestamp) -> Result<Next, Error> {
@@ -199,6 +227,13 @@ async fn select(
         None => "No backup was found, so the target stays unchanged.".to_owned(),
     };
     status::update(ctx, facts, |status| {
+        let candidates = &mut status.empty_start_candidates;
+        candidates.retain(|uid, _| facts.claims.iter().any(|pvc| pvc.uid == *uid));
+        if snapshot.resolution == Resolution::NoSnapshot {
+            let uid = facts.populating_uid().map(str::to_owned);
+            candidates.extend(uid.zip(snapshot.passed_over.clone()));
+        }
+
         status.resolved = Some(snapshot);
         status.queued_since = None;
         status.queued_seconds = None;
@@ -361,8 +396,8 @@ async fn retry(
         status.next_attempt_at = Some(next);
         status.job = None;
         status.job_uid = None;
-        change(status);
         status::set_phase(status, facts, reason, &message, now);
+        change(status);
     })
     .await?;
 

@@ -1,6 +1,8 @@
 //! The state from which the next step of a Restore is chosen.
 
 use super::pvcs::Pvc;
+use super::select::approval::Outcome;
+use super::select::newer::NewerBackup;
 use super::stage::Stage;
 use crate::cache::keys::{self, ObjectKey, RepositoryKey};
 use crate::cache::views::{JobView, RepositoryView};
@@ -28,8 +30,6 @@ pub struct RestoreFacts {
     pub is_background: bool,
     /// What `spec.source` refers to, until a snapshot is recorded.
     pub source: Option<SourceLookup>,
-    /// Names a backup in the recycle bin that matches `asOf` better than the selected one.
-    pub closer_match: Option<String>,
     /// The repository for the next Job, or why it cannot be used.
     pub repository: Option<Result<Arc<RepositoryView>, Blocked>>,
     /// Which projected credentials the next Job gets, if any.
@@ -79,14 +79,20 @@ pub enum SourceLookup {
 }
 
 /// The input of a lookup Job.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct Query {
     pub repository: Option<RepositoryKey>,
     pub wanted: SnapshotQuery,
     /// The snapshot, if it is already known and the Job only reads what the backup recorded about its source.
     pub known: Option<Box<ResolvedRestore>>,
-    /// The start of the last backup with lost data, if it is in a repository that the Job does not search.
-    pub loss_elsewhere: Option<jiff::Timestamp>,
+    /// The start of the last backup with lost data. The Job does not see those of other identities and repositories.
+    pub lost_at: Option<Timestamp>,
+    /// The newest backup that the Restore passes over, unless the Job finds a still newer one.
+    pub newer: Option<NewerBackup>,
+    /// What passing over `newer` leads to, if a complete list of Snapshots shows that without a Job.
+    pub expected: Option<Outcome>,
+    /// Another namespace has a policy like this one on the same storage, so the application has not moved from there.
+    pub is_copy: bool,
     /// The unique ID of the repository to search. A scan or an edit of the policy can change it while the Job runs.
     pub unique_id: Option<RepositoryId>,
     /// Why another repository may have the backup, if the Job finds none.
@@ -103,7 +109,6 @@ impl RestoreFacts {
             restore,
             is_background: false,
             source: None,
-            closer_match: None,
             repository: None,
             project_credentials: None,
             quota_refusal: None,

@@ -233,13 +233,15 @@ pub fn summary(facts: &RestoreFacts, status: &RestoreStatus) -> String {
         ""
     };
 
-    let earlier = status
-        .resolved
-        .as_ref()
-        .and_then(|resolved| resolved.earlier_data_time);
+    let resolved = status.resolved.as_ref();
+    let earlier = resolved.and_then(|resolved| resolved.earlier_data_time);
     let loss = earlier.map_or_else(String::new, |time| {
         format!(" The backup of {time} has earlier data, from before the PVC was re-created or emptied. To restore that data, \
              use this time as asOf.")
+    });
+    let newer = resolved.and_then(|resolved| resolved.passed_over.as_ref());
+    let newer = newer.map_or_else(String::new, |text| {
+        format!(" A newer backup was passed over. {text}")
     });
     let owners = status
         .owner_change()
@@ -250,7 +252,7 @@ pub fn summary(facts: &RestoreFacts, status: &RestoreStatus) -> String {
         .map_or_else(String::new, metadata_caveat);
 
     format!(
-        "Restored {restored} ({}){unchanged}.{loss}{owners}{caveat}",
+        "Restored {restored} ({}){unchanged}.{newer}{loss}{owners}{caveat}",
         units::bytes(progress.bytes_restored)
     )
 }

@@ -16,7 +16,7 @@
 
 use super::destination::{Target, prime};
 use super::facts::{RestoreFacts, SourceLookup};
-use super::select::{access, closer, source};
+use super::select::{access, source};
 use super::stage::Stage;
 use super::write::request;
 use super::{job, pvcs};
@@ -68,7 +68,6 @@ async fn observe_progress(ctx: &Context, facts: &mut RestoreFacts, target: Targe
     if facts.stage() == Stage::Selecting {
         facts.source = Some(source::observe(ctx, facts).await?);
     }
-    facts.closer_match = closer::describe(&ctx.cache, facts);
 
     let writes = facts.stage().snapshot_to_write().is_some();
     let needs_lookup = matches!(facts.source, Some(SourceLookup::Query(_)));

@@ -71,16 +71,12 @@ pub fn set_phase(
 
     status.observed_generation = facts.restore.metadata.generation;
     status.phase = Some(phase);
+    status.approval_token = None;
     if reason.reason() == Reason::ConcurrencyLimitReached {
         status.queued_since.get_or_insert(now);
     } else if status.queued_since.take().is_some() {
         status.queued_seconds = facts.queued_for(now).as_secs().try_into().ok();
     }
-
-    let message = &match &facts.closer_match {
-        Some(closer) => format!("{message} {closer}"),
-        None => message.to_owned(),
-    };
 
     let mut list = ConditionSet::new(&mut status.conditions, &facts.restore.metadata, now);
     if facts.is_background && reason != RestoreReason::InvalidSpec {
@@ -146,6 +142,7 @@ pub fn reset(status: &mut RestoreStatus, facts: &RestoreFacts) {
         finished_pvc_uids,
         source_kind: status.source_kind.take(),
         test: status.test.take(),
+        empty_start_candidates: std::mem::take(&mut status.empty_start_candidates),
         ..RestoreStatus::default()
     };
 }

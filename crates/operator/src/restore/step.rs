@@ -25,6 +25,8 @@ pub enum RestoreStep {
     Idle(Option<SignedDuration>),
     /// Report an obstacle and requeue.
     Wait(RestoreReason, String, SignedDuration),
+    /// Like `Wait` or, after a Job, like `Retry`. Also records the value of the annotation that ends the wait.
+    AwaitApproval(RestoreReason, String, String),
     Fail(RestoreReason, String),
     Finish(RestoreReason, String),
     /// Start populating this PVC.

@@ -3,6 +3,7 @@
 use super::decide::decide;
 use super::facts::{Query, RestoreFacts, SourceLookup};
 use super::pvcs::{self, Pvc};
+use super::select::newer::NewerBackup;
 use super::stage::Stage;
 use super::step::RestoreStep;
 use super::write::request;
@@ -15,7 +16,9 @@ use holdfast_api::Restore;
 use holdfast_api::restore::{Resolution, RestoreOptions};
 use holdfast_core::restore::RestoreReason;
 use holdfast_protocol::outcome::{Failure, FailureClass, OperationResult, Outcome};
-use holdfast_protocol::restore::{Existing, Rejection, ResolvedSnapshot, RestoreResult, SnapshotQuery};
+use holdfast_protocol::restore::{
+    Existing, Lookup, Rejection, ResolvedSnapshot, RestoreResult, SnapshotQuery,
+};
 use holdfast_protocol::work::SourceId as SourceIdentity;
 use jiff::Timestamp;
 use serde_json::{Value, json};
@@ -67,27 +70,16 @@ fn repository(unique_id: &str) -> Arc<RepositoryView> {
 }
 
 fn query() -> SourceLookup {
+    let repository = RepositoryKey::Repository {
+        namespace: "a".into(),
+        name: "r".into(),
+    };
+    let wanted: SnapshotQuery =
+        serde_json::from_value(json!({ "username": "p", "hostname": "a", "path": "/pvc/c" })).unwrap();
     SourceLookup::Query(Box::new(Query {
-        loss_elsewhere: None,
-        unique_id: None,
-        unlisted_elsewhere: None,
-        repository: Some(RepositoryKey::Repository {
-            namespace: "a".into(),
-            name: "r".into(),
-        }),
-        wanted: SnapshotQuery {
-            binned: Vec::new(),
-            failed: Vec::new(),
-            selection: Vec::new(),
-            username: "p".into(),
-            hostname: "a".into(),
-            path: Some("/pvc/c".into()),
-            snapshot_id: None,
-            offset: 0,
-            as_of: None,
-            others: None,
-        },
-        known: None,
+        repository: Some(repository),
+        wanted,
+        ..Query::default()
     }))
 }
 
@@ -187,7 +179,7 @@ fn snapshot_is_recorded_before_data_is_written() {
     assert!(matches!(decide(&fresh, at(1)), RestoreStep::StartLookup(..)));
     let mut found = fresh.clone();
     found.job = Some(ended(
-        OperationResult::Restore(RestoreResult::Resolved {
+        OperationResult::Restore(RestoreResult::Resolved(Lookup {
             found: Some(Box::new(ResolvedSnapshot {
                 backup_user: None,
                 application_user: None,
@@ -205,13 +197,13 @@ fn snapshot_is_recorded_before_data_is_written() {
                 },
                 start_time: at(0),
                 size_bytes: Some(7),
-                other_cluster: None,
             })),
             of_identity: 1,
             oldest: None,
             paths: Vec::new(),
             others: Vec::new(),
-        }),
+            passed_over: None,
+        })),
         None,
     ));
     let RestoreStep::Select(resolved) = decide(&found, at(2)) else {
@@ -246,13 +238,14 @@ fn replaced_repository_fails_the_restore() {
 
 #[test]
 fn missing_snapshot_policy_applies_after_the_wait_timeout() {
-    let nothing = OperationResult::Restore(RestoreResult::Resolved {
+    let nothing = OperationResult::Restore(RestoreResult::Resolved(Lookup {
         found: None,
         of_identity: 0,
         oldest: None,
         paths: Vec::new(),
         others: Vec::new(),
-    });
+        passed_over: None,
+    }));
     let with = |policy: Value, now: i64| {
         let mut facts = facts(json!({ "policy": policy }), json!({ "phase": "Resolving" }));
         facts.job = Some(ended(nothing.clone(), None));
@@ -287,13 +280,14 @@ fn missing_snapshot_policy_applies_after_the_wait_timeout() {
 #[test]
 fn time_before_every_snapshot_names_the_oldest() {
     let mut facts = facts(json!({}), json!({ "phase": "Resolving" }));
-    let nothing = RestoreResult::Resolved {
+    let nothing = RestoreResult::Resolved(Lookup {
         found: None,
         of_identity: 3,
         oldest: Some(at(-60)),
         paths: Vec::new(),
         others: Vec::new(),
-    };
+        passed_over: None,
+    });
     facts.job = Some(ended(OperationResult::Restore(nothing), None));
     let step = format!("{:?}", decide(&facts, at(0)));
     assert!(
@@ -306,21 +300,21 @@ fn time_before_every_snapshot_names_the_oldest() {
 fn existing_data_allows_an_empty_volume_only_by_annotation() {
     for (of_identity, others) in [(3, vec![]), (0, vec!["q@a".to_owned()])] {
         let mut facts = facts(json!({}), json!({ "phase": "Resolving" }));
-        let nothing = RestoreResult::Resolved {
+        let nothing = RestoreResult::Resolved(Lookup {
             found: None,
             of_identity,
             oldest: None,
             paths: Vec::new(),
             others,
-        };
+            passed_over: None,
+        });
         facts.job = Some(ended(OperationResult::Restore(nothing), None));
         assert!(matches!(
             (of_identity, decide(&facts, at(0))),
-            (3, RestoreStep::Fail(RestoreReason::SnapshotMissing, _))
-                | (0, RestoreStep::Retry(RestoreReason::OtherIdentity, ..))
+            (3, RestoreStep::Fail(RestoreReason::SnapshotMissing, _)) | (0, RestoreStep::AwaitApproval(..))
         ));
         let annotation = (
-            holdfast_api::names::ALLOW_EMPTY_RESTORE.to_owned(),
+            holdfast_api::names::ALLOW_SKIPPED_BACKUPS.to_owned(),
             "true".to_owned(),
         );
         Arc::make_mut(&mut facts.restore).metadata.annotations = Some([annotation].into());
@@ -328,17 +322,54 @@ fn existing_data_allows_an_empty_volume_only_by_annotation() {
     }
 }
 
+/// The facts after a lookup with this result, which passes over a deleted backup.
+fn passing_over_deleted_backup(policy: Value, result: Value) -> RestoreFacts {
+    let mut facts = facts(json!({ "policy": policy }), json!({ "phase": "Resolving" }));
+    if let Some(SourceLookup::Query(query)) = &mut facts.source {
+        query.newer = Some(NewerBackup {
+            started_at: at(-10),
+            reason: RestoreReason::InBin,
+            description: String::new(),
+        });
+    }
+    let result = serde_json::from_value(json!({ "resolved": result })).unwrap();
+    facts.job = Some(ended(OperationResult::Restore(result), None));
+    facts
+}
+
 #[test]
 fn job_that_finds_only_binned_snapshots_neither_fails_nor_leaves_the_volume_empty() {
     for policy in [json!({}), json!({ "onMissingSnapshot": "Fail" })] {
-        let mut facts = facts(json!({ "policy": policy }), json!({ "phase": "Resolving" }));
-        facts.job = Some(ended(OperationResult::Restore(RestoreResult::OnlyBinned), None));
-        let step = decide(&facts, at(0));
+        let step = decide(
+            &passing_over_deleted_backup(policy, json!({ "of_identity": 1 })),
+            at(0),
+        );
         assert!(
-            matches!(step, RestoreStep::Retry(RestoreReason::OnlyBinned, ..)),
+            matches!(step, RestoreStep::AwaitApproval(RestoreReason::InBin, ..)),
             "{step:?}"
         );
     }
+}
+
+#[test]
+fn approval_of_an_older_backup_permits_no_empty_volume() {
+    let source = json!({ "username": "p", "hostname": "a", "path": "/pvc/c" });
+    let found = json!({ "snapshotId": "s", "startTime": at(-20), "source": source });
+    let mut older = passing_over_deleted_backup(json!({}), json!({ "of_identity": 2, "found": found }));
+    let mut nothing = passing_over_deleted_backup(json!({}), json!({ "of_identity": 2 }));
+    let RestoreStep::AwaitApproval(_, _, token) = decide(&older, at(0)) else {
+        panic!("expected a wait");
+    };
+
+    for facts in [&mut older, &mut nothing] {
+        let annotation = (
+            holdfast_api::names::ALLOW_SKIPPED_BACKUPS.to_owned(),
+            token.clone(),
+        );
+        Arc::make_mut(&mut facts.restore).metadata.annotations = Some([annotation].into());
+    }
+    assert!(matches!(decide(&older, at(0)), RestoreStep::Select(_)));
+    assert!(matches!(decide(&nothing, at(0)), RestoreStep::AwaitApproval(..)));
 }
 
 #[test]
@@ -369,10 +400,10 @@ fn newest_snapshot_that_is_empty_is_not_restored_and_a_small_one_is_reported() {
     );
     assert!(matches!(
         step(populator.clone(), 0),
-        RestoreStep::Retry(RestoreReason::EmptySnapshot, ..)
+        RestoreStep::AwaitApproval(RestoreReason::EmptySnapshot, ..)
     ));
     let annotation = (
-        holdfast_api::names::ALLOW_EMPTY_RESTORE.to_owned(),
+        holdfast_api::names::ALLOW_SKIPPED_BACKUPS.to_owned(),
         "true".to_owned(),
     );
     Arc::make_mut(&mut populator.restore).metadata.annotations = Some([annotation].into());
@@ -383,18 +414,19 @@ fn newest_snapshot_that_is_empty_is_not_restored_and_a_small_one_is_reported() {
 fn snapshots_under_another_identity_prevent_an_empty_volume() {
     let with = |others: &[&str], policy: Value, now: i64| {
         let mut facts = facts(json!({ "policy": policy }), json!({ "phase": "Resolving" }));
-        let nothing = OperationResult::Restore(RestoreResult::Resolved {
+        let nothing = OperationResult::Restore(RestoreResult::Resolved(Lookup {
             found: None,
             of_identity: 0,
             oldest: None,
             paths: Vec::new(),
             others: others.iter().map(|&name| name.to_owned()).collect(),
-        });
+            passed_over: None,
+        }));
         facts.job = Some(ended(nothing, None));
         decide(&facts, at(now))
     };
     for policy in [json!({}), json!({ "onMissingSnapshot": "Continue" })] {
-        let RestoreStep::Retry(RestoreReason::OtherIdentity, message, None) =
+        let RestoreStep::AwaitApproval(RestoreReason::OtherIdentity, message, _) =
             with(&["q@a", "p@b"], policy, 0)
         else {
             panic!("must not continue with an empty volume");

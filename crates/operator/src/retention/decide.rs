@@ -421,8 +421,7 @@ fn identity_held(policy: &SnapshotPolicy, resolved: &Resolved) -> Option<String>
     let command = Approval::IdentityChange.command(policy.metadata.namespace.as_deref(), &object, NOW);
     Some(format!(
         "The requested identity (username@hostname) {}@{} differs from {}@{}, which this policy's \
-         backups use. Backups keep the existing identity, because a change starts a separate history: \
-         restores from this policy would not find older backups, and the next backup would read all \
+         backups use. Backups keep the existing identity, because the first backup after a change reads all \
          files. To change it: {command}. To keep it, set spec.identity to the existing identity.",
         requested.username, requested.hostname, named.username, named.hostname,
     ))

@@ -396,7 +396,7 @@ async fn restore_from_a_policy_waits_without_jobs_until_a_binned_snapshot_is_und
             });
         let (reason, message, has_job) = bin.fixture.resolve_restore().await;
         assert_eq!((reason.as_str(), has_job), ("SnapshotsInBin", false), "{message}");
-        assert!(message.contains("undelete policy/p -n backup"), "{message}");
+        assert!(message.contains("undelete deletedsnapshot/s0-"), "{message}");
         bin.request("s0", names::UNDELETE).await;
         let (reason, message, has_job) = bin.fixture.resolve_restore().await;
         assert!(has_job, "{reason}: {message}");

@@ -195,6 +195,19 @@ impl Cluster {
         self.jobs().storage.values_mut().flatten().for_each(change);
     }
 
+    /// Adds the backups that `other` has taken since [`Self::successor`], as if both clusters used the same storage.
+    pub fn receive_backups_of(&self, other: &Self) {
+        for (repository, backups) in other.jobs().storage.clone() {
+            let mut jobs = self.jobs();
+            let stored = jobs.storage.entry(repository).or_default();
+            for backup in backups {
+                if stored.iter().all(|known| known.id != backup.id) {
+                    stored.push(backup);
+                }
+            }
+        }
+    }
+
     /// Removes the newest backup from each repository, as another client could.
     pub fn lose_newest_backup(&self) {
         for backups in self.jobs().storage.values_mut() {

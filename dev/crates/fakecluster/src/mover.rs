@@ -7,9 +7,9 @@ use axum::http::Request;
 use futures::FutureExt as _;
 use holdfast_api::names::MOVER_SERVICE_ACCOUNT;
 use holdfast_core::history::Provenance;
-use holdfast_core::restore::{Candidate, Choice, SearchScope, Wanted, other_names, search};
+use holdfast_core::restore::{Candidate, Choice, before_move, other_names, search};
 use holdfast_protocol::chunks::{self, ListedMetadata};
-use holdfast_protocol::metadata::{BackupMetadata, PROTECTION_TAG, recorded_policy};
+use holdfast_protocol::metadata::{BackupMetadata, PROTECTION_TAG};
 use holdfast_protocol::outcome::{FailureClass, Outcome};
 use holdfast_protocol::restore::{AttributeLoss, Existing, ExpectedChanges, RestoreItem, SnapshotQuery};
 use holdfast_protocol::work::{BackupItem, EngineKind, MoverJobSpec, Operation, SourceId, short_id};
@@ -332,7 +332,6 @@ impl Mover<'_> {
         let found = |id: &str, earlier: Option<Timestamp>| {
             let found = backups.iter().find(|backup| backup.id == id).map(|backup| {
                 let mut found = backup.resolved();
-                found["otherCluster"] = json!(backup.cluster.as_ref().filter(|id| **id != self.spec.cluster));
                 found["earlierDataTime"] = json!(earlier);
                 found
             });
@@ -358,37 +357,28 @@ impl Mover<'_> {
             path: backup.source.path.clone(),
             start: backup.start,
             size_bytes: Some(backup.size()),
-            policy: recorded_policy(&backup.tags),
             pvc: backup.metadata().and_then(|tag| tag.pvc),
             cluster: backup.cluster.clone(),
             provenance: backup.provenance(),
         });
-        let wanted = Wanted {
-            username: query.username.clone(),
-            hostname: query.hostname.clone(),
-            path: query.path.clone(),
-            offset: query.offset,
-            as_of: query.as_of,
-            cluster: self.spec.cluster.clone(),
-        };
-        let scope = query.others.as_ref().map(|others| SearchScope {
-            namespace: others.namespace.clone(),
-            cluster: others.cluster.clone(),
-            pvc: others.pvc.clone(),
-            moved_policy: others.moved_policy.clone(),
-            replaced_clusters: others.replaced_clusters.clone(),
-        });
 
         let candidates: Vec<_> = candidates.collect();
-        let result = match search(&candidates, &wanted) {
-            Choice::Found { snapshot, earlier } => found(&snapshot.id, earlier),
-            Choice::Nothing { of_identity: 0, .. } if !query.binned.is_empty() => json!("onlyBinned"),
-            Choice::Nothing { of_identity, oldest } => {
-                let others = scope
-                    .map(|scope| other_names(&candidates, &wanted, &scope))
-                    .unwrap_or_default();
-                json!({ "resolved": { "of_identity": of_identity, "oldest": oldest, "others": others } })
+        let cluster = &self.spec.cluster;
+        let result = match search(&candidates, query, cluster) {
+            Choice::Found {
+                snapshot,
+                earlier,
+                later,
+            } => {
+                let mut result = found(&snapshot.id, earlier);
+                result["resolved"]["passed_over"] = json!(later);
+                result
             }
+            Choice::Nothing { of_identity, oldest } => json!({ "resolved": {
+                "of_identity": of_identity + query.binned.len(), "oldest": oldest,
+                "others": other_names(&candidates, query, cluster),
+                "passed_over": before_move(&candidates, query, cluster),
+            } }),
             Choice::Ambiguous(paths) => json!({ "resolved": { "of_identity": paths.len(), "paths": paths } }),
         };
         success("restore", result)

@@ -37,7 +37,8 @@ pub async fn run(
     let last_run = object
         .get::<RepositoryReplication>()
         .and_then(|replication| replication.status.as_ref()?.last_run.as_ref());
-    let pending = Pending::of(object.conditions(), last_run, clock::now());
+    let of_restore = object.get().and_then(Pending::of_restore);
+    let pending = of_restore.or_else(|| Pending::of(object.conditions(), last_run, clock::now()));
 
     if object.is_repository() && (has_held_deletions(object.conditions()) || pending.is_none()) {
         return Ok(None);

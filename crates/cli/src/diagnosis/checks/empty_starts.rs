@@ -1,14 +1,16 @@
 //! Reports the PVCs that a volume populator has left empty (`docs/design/history.md#moved-applications`).
 
-use holdfast_api::approval::Approval;
+use holdfast_api::approval::{Approval, NOW};
 use holdfast_api::{Restore, workload};
-use holdfast_cache::history::is_namesake;
+use holdfast_cache::history::{is_namesake, resolved};
 use holdfast_cache::keys::ObjectKey;
 use holdfast_core::reasons::Reason;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use kube::ResourceExt as _;
 
-use crate::backups::{catalog, snapshots};
+use crate::backups::catalog;
+use crate::client::any_object::AnyObject;
 use crate::client::object_name::ObjectName;
 use crate::diagnosis::index::Index;
 use crate::diagnosis::inventory::Inventory;
@@ -22,7 +24,7 @@ pub fn notices(inventory: &Inventory, now: Timestamp) -> impl Iterator<Item = St
     pvcs.map(|pvc| format!("PVC {pvc} started empty, because its populator found no backup. {GUIDE}"))
 }
 
-/// A warning for each PVC whose populator would now wait for the backups of another namespace.
+/// A warning for each PVC whose populator has recorded a backup of another namespace, unless the PVC is a copy.
 pub fn findings(index: &Index<'_>, now: Timestamp) -> Vec<Finding> {
     let pvcs = index.inventory.empty_starts(now);
     pvcs.filter_map(|pvc| finding(index, pvc)).collect()
@@ -34,53 +36,42 @@ fn finding(index: &Index<'_>, claim: &PersistentVolumeClaim) -> Option<Finding> 
     let name = workload::populator(claim)?;
     let restore = index.get(&ObjectName::new::<Restore>(Some(namespace), name))?;
     let related = index.related(restore);
-    let repository = related.repository?;
-    let approval = Approval::EmptyRestore.value(&restore.get::<Restore>()?.metadata);
-    if approval == Some("true") || repository.namespace.is_none() {
+    let restore = restore.get::<Restore>()?;
+    let candidate = restore
+        .status
+        .as_ref()?
+        .empty_start_candidates
+        .get(&claim.uid()?)?;
+
+    // A time ends the warning for the PVCs that existed then, and approves nothing.
+    let approval = Approval::SkippedBackups
+        .value(&restore.metadata)
+        .unwrap_or_default();
+    let is_dismissed = approval == "true" || approval.parse().ok() >= Some(claim.creation_timestamp()?.0);
+    let policy = ObjectKey::new(namespace, related.policy?.name);
+    if is_dismissed || is_copy(index, index.get(&related.repository?)?, &policy, &pvc.name) {
         return None;
     }
 
-    let policy = ObjectKey::new(namespace, related.policy?.name);
-    let origin = former_namespace(index, &repository, &policy, &pvc)?;
-    let message = format!("The PVC started empty, but the backups from {origin} may have its data. {GUIDE}");
-    let approve = Approval::EmptyRestore.command(Some(namespace), &format!("kopiarestore/{name}"), "true");
+    let message = format!("The PVC started empty, but the backups of {candidate} may have its data. {GUIDE}");
+    let dismiss = Approval::SkippedBackups.command(Some(namespace), &format!("kopiarestore/{name}"), NOW);
     let finding = Finding::new(Severity::Warning, &pvc, Reason::IdentityMismatch, &message);
-    Some(finding.with([Step::new(approve, "only if the PVC was meant to start empty")]))
+    Some(finding.with([Step::new(dismiss, "only if the PVC was meant to start empty")]))
 }
 
-/// Another namespace whose backups have the names of the policy and the PVC, unless any still has such a policy.
-fn former_namespace(
-    index: &Index<'_>,
-    repository: &ObjectName,
-    policy: &ObjectKey,
-    pvc: &ObjectName,
-) -> Option<String> {
-    let repository = index.get(repository)?;
-    let unique_id = &repository.repository_status()?.unique_id;
-    // These backups had their Snapshots in another namespace at the last scan.
-    let mut unplaced = catalog::catalog(repository).unplaced;
-    unplaced.retain(|entry| entry.pvc == pvc.name && entry.policy.iter().all(|name| *name == policy.name));
-
-    let is_copy = match &index.inventory.all_policies {
+/// Whether another namespace still has a policy with this name and PVC on the repository's storage.
+fn is_copy(index: &Index<'_>, repository: &AnyObject, policy: &ObjectKey, pvc: &str) -> bool {
+    let unique_id = repository.repository_status().map(|status| &status.unique_id);
+    match &index.inventory.all_policies {
         Some(all) => all
             .iter()
-            .filter(|other| is_namesake(other, policy, &pvc.name))
-            .flat_map(holdfast_cache::history::resolved)
-            .any(|resolved| resolved.unique_id == *unique_id),
-        None => unplaced.iter().any(|entry| entry.policy.is_some()),
-    };
-    if is_copy {
-        return None;
+            .filter(|other| is_namesake(other, policy, pvc))
+            .flat_map(resolved)
+            .any(|resolved| Some(&resolved.unique_id) == unique_id),
+        // The last scan shows the policies that manage backups in other namespaces.
+        None => catalog::catalog(repository)
+            .unplaced
+            .iter()
+            .any(|entry| entry.pvc == pvc && entry.policy.as_ref() == Some(&policy.name)),
     }
-
-    let replaced = catalog::replaced_clusters(repository);
-    let discovered = index
-        .backups_of(pvc)
-        .iter()
-        .filter(|backup| snapshots::taken_by(backup).as_ref() == Some(&policy.name))
-        .filter(|backup| snapshots::cluster(backup).is_none_or(|id| replaced.contains(&id)))
-        .find_map(|backup| snapshots::other_hostname(backup));
-    discovered
-        .map(str::to_owned)
-        .or(unplaced.pop().map(|entry| entry.namespace))
 }

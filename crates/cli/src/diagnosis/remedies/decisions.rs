@@ -153,16 +153,19 @@ impl Context<'_> {
         vec![keep, self.approve(Approval::IdentityChange)]
     }
 
-    pub(super) fn decide_empty_restore(&self) -> Vec<Step> {
+    pub(super) fn decide_skipped_backups(&self) -> Vec<Step> {
         let correct = match self.other_policy_with_backups() {
             // Two policies cannot share an identity.
             Some(other) => self.edit(
                 Target::This,
                 &format!("set spec.source.fromPolicy.name to {other} for this restore"),
             ),
-            None => edit(&self.policy, "set spec.identity to the identity in the message"),
+            None => edit(
+                &self.policy,
+                "set spec.identity to the identity in the message, if it differs",
+            ),
         };
-        vec![correct, self.approve(Approval::EmptyRestore)]
+        vec![correct, self.approve(Approval::SkippedBackups)]
     }
 
     /// The name of another policy that has backups of a PVC of this one.

@@ -134,7 +134,7 @@ impl<'a> Context<'a> {
             Remedy::DecidePrivileges => self.decide_privileges(),
             Remedy::DecideRestoreAccess => self.decide_restore_access(),
             Remedy::DecideIdentity => self.decide_identity(),
-            Remedy::DecideEmptyRestore => self.decide_empty_restore(),
+            Remedy::DecideSkippedBackups => self.decide_skipped_backups(),
             Remedy::DecideDeletions => self.decide_deletions(),
             Remedy::DecideJournal => self.decide_journal(),
             Remedy::DecideReplication => self.decide_replication(),

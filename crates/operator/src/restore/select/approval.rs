@@ -1,46 +1,89 @@
-//! The annotation with which a user lets a Restore proceed without data, although the repository may have some.
+//! The annotation with which a user lets a Restore pass over backups (`docs/design.md#approvals`).
+//!
+//! A volume populator keeps its annotations while it serves later PVCs. The value therefore identifies the outcome, the
+//! PVCs that exist now, and the time up to which backups are passed over.
 
+use crate::restore::destination::Target;
 use crate::restore::facts::RestoreFacts;
+use crate::restore::step::RestoreStep;
 use holdfast_api::approval::Approval;
-use holdfast_api::conditions;
-use holdfast_api::reference::name_or_placeholder;
 use holdfast_core::command::Command;
+use holdfast_core::hash::hex_digest_of;
 use holdfast_core::restore::RestoreReason;
+use jiff::Timestamp;
 
-/// The waits that the annotation ends.
-const WAITS: [RestoreReason; 3] = [
-    RestoreReason::OtherIdentity,
-    RestoreReason::OnlyBinned,
-    RestoreReason::EmptySnapshot,
-];
+/// The value with which a manifest approves everything, for an application whose data does not matter.
+const ALWAYS: &str = "true";
+const DIGEST_BYTES: usize = 4;
 
-/// Whether the Restore has the annotation.
-pub fn allows_empty(facts: &RestoreFacts) -> bool {
-    Approval::EmptyRestore.value(&facts.restore.metadata) == Some("true")
+/// What a Restore provides if a user approves.
+#[derive(Debug, Clone, Copy)]
+pub enum Outcome {
+    OlderBackup,
+    /// Approving this also approves an older backup.
+    NoData,
+}
+
+impl Outcome {
+    /// The start of the annotation's value, which a time follows.
+    fn prefix(self, facts: &RestoreFacts) -> String {
+        let name = match self {
+            Self::OlderBackup => "older",
+            Self::NoData => "empty",
+        };
+        let pvcs = facts.claims.iter().map(|pvc| &pvc.uid);
+        let digest = hex_digest_of(facts.restore.metadata.uid.iter().chain(pvcs), DIGEST_BYTES);
+        format!("{name}-{digest}-")
+    }
+
+    /// Whether a user has approved this outcome. `newest` is the start of the newest backup that it passes over, if known.
+    pub fn is_approved(self, facts: &RestoreFacts, newest: Option<Timestamp>) -> bool {
+        let value = annotation(facts).unwrap_or_default();
+        let until = [self, Self::NoData]
+            .into_iter()
+            .find_map(|outcome| value.strip_prefix(&outcome.prefix(facts))?.parse().ok());
+
+        value == ALWAYS || (until.is_some() && newest <= until)
+    }
+
+    /// The step that waits for the approval. `problem` names the backups, and says how to restore them.
+    pub fn request(
+        self,
+        facts: &RestoreFacts,
+        newest: Option<Timestamp>,
+        reason: RestoreReason,
+        problem: &str,
+    ) -> RestoreStep {
+        // The later time also covers the backups of the populator's other PVCs, which started moments apart.
+        let requested_at = Target::of(&facts.restore).requested_at(facts);
+        let until = newest.unwrap_or_default().max(requested_at);
+        let token = format!("{}{until}", self.prefix(facts));
+
+        let name = facts.key().name;
+        let approve = Command::new("approve")
+            .arg(format!("restore/{name}"))
+            .namespace(facts.namespace());
+        let annotate = Approval::SkippedBackups.command(
+            Some(facts.namespace()),
+            &format!("kopiarestore/{name}"),
+            &token,
+        );
+        let goal = match self {
+            Self::OlderBackup => "restore the older backup instead",
+            Self::NoData => "proceed without data",
+        };
+
+        let message = format!("{problem} To {goal}, run `{approve}` or `{annotate}`.");
+        RestoreStep::AwaitApproval(reason, message, token)
+    }
+}
+
+fn annotation(facts: &RestoreFacts) -> Option<&str> {
+    Approval::SkippedBackups.value(&facts.restore.metadata)
 }
 
 /// Whether the Restore has asked for the annotation and now has it, so that it need not wait for its next lookup.
 pub fn ends_wait(facts: &RestoreFacts) -> bool {
-    let ready = conditions::get(&facts.status().conditions, conditions::READY);
-    allows_empty(facts) && ready.is_some_and(|ready| WAITS.iter().any(|wait| ready.reason == wait.reason()))
-}
-
-/// The command that sets the annotation.
-pub fn command(facts: &RestoreFacts) -> String {
-    let object = format!("kopiarestore/{}", facts.key().name);
-    Approval::EmptyRestore.command(Some(facts.namespace()), &object, "true")
-}
-
-/// Explains the wait of a `fromPolicy` Restore whose source has snapshots only in the recycle bin.
-pub fn only_binned_message(facts: &RestoreFacts) -> String {
-    let from = facts.restore.spec.source.from_policy.as_ref();
-    let policy = name_or_placeholder(from.map_or("", |from| &from.name));
-    let undelete = Command::new("undelete")
-        .arg(format!("policy/{policy}"))
-        .namespace(name_or_placeholder(facts.source_namespace()));
-    format!(
-        "All backups of the source are in the recycle bin. The Restore continues when they are back: {undelete}. \
-         To ignore them, run: {}",
-        command(facts)
-    )
+    let token = facts.status().approval_token.as_deref();
+    token.is_some() && [token, Some(ALWAYS)].contains(&annotation(facts))
 }

@@ -2,11 +2,13 @@
 //! `spec.policy` if there is none.
 
 pub mod access;
-mod approval;
-pub mod closer;
+pub mod approval;
+pub mod newer;
 mod repository;
 pub mod source;
 
+use self::approval::Outcome;
+use self::newer::NewerBackup;
 use super::destination::Target;
 use super::facts::{Query, RestoreFacts, SourceLookup};
 use super::job;
@@ -17,11 +19,10 @@ use crate::jobs::volumes::recorded;
 use holdfast_api::names;
 use holdfast_api::restore::{OnMissingSnapshot, Resolution, ResolvedRestore};
 use holdfast_api::shared::{Identity, duration};
-use holdfast_core::command::Command;
 use holdfast_core::reasons::Reason;
-use holdfast_core::restore::{Missing, MissingFacts, OnMissing, RestoreReason, missing};
+use holdfast_core::restore::{Missing, MissingFacts, RestoreReason, missing};
 use holdfast_protocol::ids::RepositoryId;
-use holdfast_protocol::restore::{ResolvedSnapshot, RestoreResult};
+use holdfast_protocol::restore::{OtherSnapshot, ResolvedSnapshot, RestoreResult};
 use jiff::Timestamp;
 use kube::ResourceExt as _;
 
@@ -41,90 +42,123 @@ pub fn decide(facts: &RestoreFacts, now: Timestamp) -> RestoreStep {
         Some(SourceLookup::Missing(problem)) => no_snapshot(facts, &problem, 0, &[], now),
         Some(SourceLookup::Known(snapshot)) => RestoreStep::Select(snapshot),
         Some(SourceLookup::Query(query)) => match &facts.job {
-            None => {
+            None => wait_without_lookup(facts, &query).unwrap_or_else(|| {
                 RestoreStep::with_repository(facts, |repository| RestoreStep::StartLookup(query, repository))
-            }
+            }),
             Some(job) if job.is_finished() => after_lookup(facts, &query, job, now),
             Some(job) => RestoreStep::Monitor(Box::new(job.clone())),
         },
     }
 }
 
-fn after_lookup(facts: &RestoreFacts, query: &Query, job: &MoverJob, now: Timestamp) -> RestoreStep {
-    let result = job::result(job);
-    if result == Some(RestoreResult::OnlyBinned) {
-        if approval::allows_empty(facts) {
-            let problem = "All backups of the source are in the recycle bin";
-            return no_snapshot(facts, problem, 0, &[], now);
-        }
-        return RestoreStep::Retry(
-            RestoreReason::OnlyBinned,
-            approval::only_binned_message(facts),
-            None,
-        );
-    }
+/// The cache shows an undelete or a reconnection at once, so a wait for those needs no Jobs.
+fn wait_without_lookup(facts: &RestoreFacts, query: &Query) -> Option<RestoreStep> {
+    let newer = query
+        .newer
+        .as_ref()
+        .filter(|newer| newer.reason != RestoreReason::OtherIdentity)?;
+    newer.wait(facts, query.expected?)
+}
 
-    let Some(RestoreResult::Resolved {
-        found,
-        of_identity,
-        oldest,
-        paths,
-        others,
-    }) = result
-    else {
+fn after_lookup(facts: &RestoreFacts, query: &Query, job: &MoverJob, now: Timestamp) -> RestoreStep {
+    let Some(RestoreResult::Resolved(mut lookup)) = job::result(job) else {
         return RestoreStep::after_failure(job);
     };
 
-    let searched = searched_unique_id(job);
-    if searched.is_some() && query.unique_id.is_some() && searched != query.unique_id {
-        let message = "The backup is in another repository than the one that was searched.".to_owned();
+    // A scan or an edit of the policy can change the query while the Job runs.
+    let searched = searched_unique_id(job).zip(query.unique_id.clone());
+    let has_other_identity = lookup.found.iter().any(|found| {
+        found.source.username != query.wanted.username || found.source.hostname != query.wanted.hostname
+    });
+    if has_other_identity || searched.is_some_and(|(searched, wanted)| searched != wanted) {
+        let message =
+            "The backup has another repository or identity than the one that was searched.".to_owned();
         return RestoreStep::Retry(RestoreReason::SnapshotNotFound, message, Some(now));
     }
 
-    match (query.known.clone(), found) {
+    match (query.known.clone(), &lookup.found) {
         (Some(known), Some(found)) => {
-            return RestoreStep::Select(known.with_source(recorded::source(&found)).into());
+            return RestoreStep::Select(known.with_source(recorded::source(found)).into());
         }
         // The snapshot's ID may have changed, and the restore Job then finds it by its start time.
         (Some(known), None) => return RestoreStep::Select(known),
         (None, Some(found)) => {
-            let snapshot = resolved(&found, query, job, now);
-            return reject_empty_snapshot(facts, query, &snapshot)
-                .unwrap_or_else(|| RestoreStep::Select(snapshot.into()));
+            let snapshot = resolved(found, query, job, now);
+            return select_or_wait(facts, query, snapshot, lookup.passed_over.as_deref());
         }
         (None, None) => {}
     }
 
-    if !paths.is_empty() {
-        let paths = paths.join(", ");
+    if !lookup.paths.is_empty() {
+        let paths = lookup.paths.join(", ");
         let message = format!(
             "The source identity (username and hostname) has backups of several paths: {paths}. Create a \
              new Restore that sets spec.source.identity.sourcePath."
         );
         return RestoreStep::Fail(RestoreReason::AmbiguousIdentity, message);
     }
-
-    let problem = describe_mismatch(query, of_identity, oldest);
-    let step = no_snapshot(facts, &problem, of_identity, &others, now);
-    if matches!(step, RestoreStep::Select(_))
-        && let Some(cause) = &query.unlisted_elsewhere
-        && !approval::allows_empty(facts)
+    if let Some(newer) = &query.newer
+        && let Some(wait) = newer.wait(facts, Outcome::NoData)
     {
-        let message = format!(
-            "{cause} To proceed without data, run: {}",
-            approval::command(facts)
-        );
-        return RestoreStep::Wait(Reason::RepositoryNotReady.into(), message, POLL_INTERVAL);
+        return wait;
+    }
+
+    // A copy, or a namesake in another cluster, starts empty. `doctor` then shows the candidate.
+    let passed_over = lookup.passed_over;
+    let has_moved = !query.is_copy && passed_over.iter().any(|other| other.other_cluster.is_none());
+    let mut candidate = passed_over.map(|other| format!("{} ({:.0})", other.identity, other.start_time));
+    lookup.others.extend(candidate.take_if(|_| has_moved));
+
+    let problem = describe_mismatch(query, lookup.of_identity, lookup.oldest);
+    let mut step = no_snapshot(facts, &problem, lookup.of_identity, &lookup.others, now);
+    if let RestoreStep::Select(empty) = &mut step
+        && !Outcome::NoData.is_approved(facts, None)
+    {
+        if let Some(cause) = &query.unlisted_elsewhere {
+            return Outcome::NoData.request(facts, None, Reason::RepositoryNotReady.into(), cause);
+        }
+        empty.passed_over = candidate;
     }
     step
 }
 
-/// Whether a lookup Job has ended without a matching snapshot.
-fn has_found_nothing(facts: &RestoreFacts) -> bool {
-    matches!(
-        facts.job.as_ref().and_then(job::result),
-        Some(RestoreResult::Resolved { found: None, .. } | RestoreResult::OnlyBinned)
-    )
+/// Selects the `snapshot` that a lookup has found, unless a user must decide. `later` is from the same lookup.
+fn select_or_wait(
+    facts: &RestoreFacts,
+    query: &Query,
+    mut snapshot: ResolvedRestore,
+    later: Option<&OtherSnapshot>,
+) -> RestoreStep {
+    let of_lookup = later.map(|other| {
+        let cluster = other.other_cluster.as_deref().unwrap_or_default();
+        NewerBackup::of_other_cluster(other.start_time, &other.identity, cluster)
+    });
+    // Snapshots can have the time in whole seconds.
+    let selected_at = snapshot.start_time.unwrap_or_default().as_second();
+    let newer = query
+        .newer
+        .clone()
+        .into_iter()
+        .chain(of_lookup)
+        .filter(|newer| newer.started_at.as_second() > selected_at)
+        .max_by_key(|newer| newer.started_at);
+
+    let wait = newer
+        .as_ref()
+        .and_then(|newer| newer.wait(facts, Outcome::OlderBackup));
+    snapshot.passed_over = newer.map(|newer| newer.description);
+    wait.or_else(|| reject_empty_snapshot(facts, query, &snapshot))
+        .unwrap_or_else(|| RestoreStep::Select(snapshot.into()))
+}
+
+/// Whether `onMissingSnapshot` is `Continue`, which is the default only for `fromPolicy`.
+fn may_leave_empty(facts: &RestoreFacts) -> bool {
+    let spec = &facts.restore.spec;
+    match spec.policy.as_ref().and_then(|policy| policy.on_missing_snapshot) {
+        Some(OnMissingSnapshot::Fail | OnMissingSnapshot::Unknown) => false,
+        Some(OnMissingSnapshot::Continue) => true,
+        None => spec.source.from_policy.is_some(),
+    }
 }
 
 /// The unique ID of the repository that a lookup Job has opened.
@@ -163,7 +197,7 @@ fn resolved(found: &ResolvedSnapshot, query: &Query, job: &MoverJob, now: Timest
         provenance: found.provenance.clone(),
         earlier_data_time: found
             .earlier_data_time
-            .or(query.loss_elsewhere.filter(|time| *time < found.start_time)),
+            .or(query.lost_at.filter(|time| *time < found.start_time)),
         pinned_at: now,
         ..ResolvedRestore::default()
     };
@@ -177,7 +211,7 @@ fn reject_empty_snapshot(
     found: &ResolvedRestore,
 ) -> Option<RestoreStep> {
     let wants_newest = query.wanted.as_of.is_none() && query.wanted.offset == 0;
-    if !wants_newest || found.size_bytes != Some(0) || approval::allows_empty(facts) {
+    if !wants_newest || found.size_bytes != Some(0) || Outcome::NoData.is_approved(facts, None) {
         return None;
     }
 
@@ -189,11 +223,7 @@ fn reject_empty_snapshot(
     if !Target::of(&facts.restore).repeats() {
         return Some(RestoreStep::Fail(RestoreReason::SnapshotMissing, problem));
     }
-    let message = format!(
-        "{problem} To proceed without data, run: {}",
-        approval::command(facts)
-    );
-    Some(RestoreStep::Retry(RestoreReason::EmptySnapshot, message, None))
+    Some(Outcome::NoData.request(facts, None, RestoreReason::EmptySnapshot, &problem))
 }
 
 /// Applies `spec.policy` when none of the source's `backup_count` snapshots matches. `others` are sources that may be the same volume.
@@ -204,7 +234,7 @@ fn no_snapshot(
     others: &[String],
     now: Timestamp,
 ) -> RestoreStep {
-    let has_data = (backup_count > 0 || !others.is_empty()) && !approval::allows_empty(facts);
+    let has_data = (backup_count > 0 || !others.is_empty()) && !Outcome::NoData.is_approved(facts, None);
     let suffix = match others {
         [] => String::new(),
         _ => format!("; backups exist for {}", others.join(", ")),
@@ -212,13 +242,6 @@ fn no_snapshot(
     let problem = format!("{problem}{suffix}");
 
     let policy = facts.restore.spec.policy.clone().unwrap_or_default();
-    let from_policy = facts.restore.spec.source.from_policy.is_some();
-    let on_missing = match policy.on_missing_snapshot {
-        Some(OnMissingSnapshot::Fail | OnMissingSnapshot::Unknown) => OnMissing::Fail,
-        Some(OnMissingSnapshot::Continue) => OnMissing::Continue,
-        None if from_policy => OnMissing::Continue,
-        None => OnMissing::Fail,
-    };
     let wait = policy
         .wait_timeout
         .as_deref()
@@ -228,7 +251,7 @@ fn no_snapshot(
     let since = Target::of(&facts.restore).requested_at(facts);
 
     let unmatched = MissingFacts {
-        on_missing,
+        may_leave_empty: may_leave_empty(facts),
         since,
         wait,
         has_data,
@@ -276,14 +299,10 @@ fn prevent_empty_volume(facts: &RestoreFacts, problem: &str, backup_count: u64) 
         return RestoreStep::Fail(RestoreReason::SnapshotMissing, message);
     }
 
-    let message = format!(
+    let problem = format!(
         "{problem}. They may be backups of this volume, so the Restore does not proceed with an empty \
          volume. To restore one of them, use a Restore with spec.source.identity or snapshotRef, or give the policy that \
-         username and hostname in spec.identity. To proceed without data, run `{}`, or: {}",
-        Command::new("approve")
-            .arg(format!("restore/{}", facts.key().name))
-            .namespace(facts.namespace()),
-        approval::command(facts)
+         username and hostname in spec.identity."
     );
-    RestoreStep::Retry(RestoreReason::OtherIdentity, message, None)
+    Outcome::NoData.request(facts, None, RestoreReason::OtherIdentity, &problem)
 }

@@ -1,19 +1,17 @@
-//! Chooses the repository that a Restore reads, which need not be the one that its Snapshot or policy names
+//! Chooses the repository and the identity that a Restore reads, which need not be those that its Snapshot or policy names
 //! (`docs/design/history.md#storage`).
 
-use super::approval;
+use super::approval::Outcome;
 use crate::cache::keys::RepositoryKey;
 use crate::cache::views::{RepositoryView, SnapshotView};
-use crate::cache::{Cache, ResolvedTo, history};
-use crate::context::Context;
+use crate::cache::{Cache, ResolvedTo, Term};
 use crate::repository_state::storage::Address;
 use crate::restore::facts::RestoreFacts;
 use holdfast_api::conditions::{self, HasConditions as _};
 use holdfast_api::listing::{Listing, awaiting_scan};
-use holdfast_api::restore::{FromPolicy, OnMissingSnapshot};
-use holdfast_core::reasons::Reason;
+use holdfast_api::restore::FromPolicy;
+use holdfast_core::history::{Backup, Entry, PvcHistory, Request};
 use holdfast_protocol::work::SourceId;
-use jiff::Timestamp;
 use std::cmp::Reverse;
 use std::sync::Arc;
 
@@ -45,81 +43,101 @@ pub fn unreachable_message(view: &SnapshotView) -> String {
     format!("Snapshot {} is unreachable. {cause}", view.key())
 }
 
-/// What a Restore does instead of searching its policy's current repository.
-pub enum Former {
-    /// Search a repository that the policy used before.
-    Search {
-        repository: Arc<RepositoryView>,
-        source: SourceId,
-        /// The Restore's offset, counting only the backups in this repository.
-        offset: u32,
-    },
-    Wait(Reason, String),
+/// What a Restore with `fromPolicy` searches.
+pub struct Search {
+    pub repository: Arc<RepositoryView>,
+    pub source: SourceId,
+    /// The Restore's offset, counting only the backups of this source in this repository.
+    pub offset: u32,
+    /// What the Restore provides if it passes over `newer`.
+    pub outcome: Outcome,
+    /// The newest backup that the Restore would pass over, according to the Snapshots.
+    pub newer: Option<Entry>,
 }
 
-/// Returns `None` unless the backup that `spec` selects is in a repository that the policy used before `current`.
-/// `source` is what the policy backs up now.
-pub fn former(
+/// Searches the policy's `current` repository and `source`, unless the backup that `spec` selects is from a time when the
+/// policy had others. `history` is that of the source's PVC.
+pub fn search(
     cache: &Cache,
     facts: &RestoreFacts,
     spec: &FromPolicy,
-    current: &RepositoryView,
+    history: &PvcHistory,
+    current: &Arc<RepositoryView>,
     source: &SourceId,
-) -> Option<Former> {
-    if facts.restore.spec.repository.is_some() {
-        return None;
-    }
-
+) -> Search {
+    let named = facts.restore.spec.repository.as_ref();
     let namespace = facts.source_namespace();
-    let mut backups = cache.snapshots_in(namespace);
-    backups.retain(|view| is_candidate(view, spec, source));
-    backups.sort_by_key(|view| Reverse(view.started_at()));
-    let (reachable, unreachable): (Vec<_>, Vec<_>) = backups
-        .iter()
-        .partition(|view| may_be_in(view, current) || reader(cache, view).is_some());
+    let of_source = Term::Source([namespace, &source.username, &source.hostname, &source.path]);
+    let mut candidates = cache.snapshots_with([of_source, Term::Pvc(namespace, &history.pvc)]);
+    candidates.retain(|view| {
+        is_candidate(view, spec, history, source)
+            && (may_be_in(view, current) || (named.is_none() && reader(cache, view).is_some()))
+    });
+    candidates.sort_by_key(|view| Reverse(view.started_at()));
 
-    // Unreachable backups must prevent an empty volume, but need not delay a Restore that would fail instead.
-    let on_missing = facts
-        .restore
-        .spec
-        .policy
-        .as_ref()
-        .and_then(|policy| policy.on_missing_snapshot);
-    if reachable.is_empty() && on_missing != Some(OnMissingSnapshot::Fail) && !approval::allows_empty(facts) {
-        let message = format!(
-            "{} To ignore it, run: {}",
-            unreachable_message(unreachable.first()?),
-            approval::command(facts)
-        );
-        return Some(Former::Wait(Reason::RepositoryNotFound, message));
-    }
-
-    // An offset beyond the oldest backup is applied to that backup's repository, which then reports the mismatch.
-    let offset = usize::try_from(spec.offset).ok()?;
-    let chosen = reachable.get(offset).or(reachable.last())?;
-    let elsewhere = reachable
+    // An offset beyond the oldest backup is applied to that backup's source, whose lookup then reports the mismatch.
+    let offset = usize::try_from(spec.offset).unwrap_or(usize::MAX);
+    let chosen = candidates.get(offset).or(candidates.last());
+    let place = |view: &Arc<SnapshotView>| {
+        let former = (!may_be_in(view, current)).then(|| view.recorded_unique_id().cloned());
+        (former, view.source())
+    };
+    let elsewhere = candidates
         .iter()
         .take(offset)
-        .filter(|view| view.recorded_unique_id() != chosen.recorded_unique_id());
-    let offset_in_repository = u32::try_from(offset - elsewhere.count()).ok()?;
-    if may_be_in(chosen, current) {
-        return None;
-    }
+        .filter(|view| Some(place(view)) != chosen.map(place));
 
-    Some(match Listing::of(&current.status, namespace).cause() {
-        None => Former::Search {
-            repository: reader(cache, chosen)?,
-            source: chosen.source()?,
-            offset: offset_in_repository,
+    let selected = chosen.map(|view| Entry {
+        backup: Backup {
+            started_at: view.started_at(),
+            ..Backup::default()
         },
-        Some(cause) => Former::Wait(
-            Reason::RepositoryNotReady,
-            format!(
-                "{} may have newer backups than Snapshot {}. {cause}",
-                current.key,
-                chosen.key()
-            ),
-        ),
+        run: view.run().to_owned(),
+        ..Entry::default()
+    });
+    let request = Request {
+        policy: Some(&spec.name),
+        repository: named.map(|repository| repository.name.as_str()),
+        at: spec.as_of,
+        ..Request::default()
+    };
+    let newer = history
+        .newer_than(selected.as_ref(), &request)
+        .find(|entry| candidates.iter().all(|view| !is_snapshot_of(view, entry)));
+
+    let former = chosen
+        .filter(|view| !may_be_in(view, current))
+        .and_then(|view| reader(cache, view));
+    Search {
+        repository: former.unwrap_or_else(|| Arc::clone(current)),
+        source: chosen
+            .and_then(|view| view.source())
+            .unwrap_or_else(|| source.clone()),
+        offset: spec.offset - u32::try_from(elsewhere.count()).unwrap_or(0),
+        outcome: chosen.map_or(Outcome::NoData, |_| Outcome::OlderBackup),
+        newer: newer.cloned(),
+    }
+}
+
+/// Why the Restore must wait before it `searched` a repository: a list that may gain a newer backup. A failing scan counts
+/// only if the Restore would leave the policy's `current` repository for a former one.
+pub fn awaited_scan(
+    cache: &Cache,
+    facts: &RestoreFacts,
+    current: &RepositoryView,
+    searched: &RepositoryView,
+) -> Option<String> {
+    let namespace = facts.source_namespace();
+    let mut usable = cache.usable_repositories(namespace);
+    usable.retain(|view| facts.restore.spec.repository.is_none() || view.unique_id() == current.unique_id());
+
+    usable.iter().find_map(|view| {
+        let listing = Listing::of(&view.status, namespace);
+        let cause = listing.cause()?;
+        let is_awaited =
+            listing == Listing::Pending && !view.spec.suspend && super::newer::wants_newest(facts);
+        let is_left = view.key == current.key && view.key != searched.key;
+        (is_awaited || is_left).then(|| format!("{} may have newer backups. {cause}", view.key))
     })
 }
 
@@ -131,23 +149,6 @@ fn may_be_in(view: &SnapshotView, repository: &RepositoryView) -> bool {
 
 fn reader(cache: &Cache, view: &SnapshotView) -> Option<Arc<RepositoryView>> {
     Address::of(view)?.reader(cache)
-}
-
-/// The start of the last backup before the source's oldest open loss, if a lookup in `searched` cannot see that backup.
-pub fn loss_elsewhere(
-    ctx: &Context,
-    namespace: &str,
-    spec: &FromPolicy,
-    searched: &RepositoryView,
-    source: &SourceId,
-) -> Option<Timestamp> {
-    let mut backups = ctx.cache.snapshots_in(namespace);
-    backups.retain(|view| is_candidate(view, spec, source));
-
-    let history = history::of_pvc(None, &backups, std::iter::empty(), ctx.clock.now());
-    let lost = &history.losses().first()?.backup;
-    let view = backups.iter().find(|view| view.key().name == lost.name)?;
-    (view.recorded_unique_id()? != searched.unique_id()?).then_some(lost.started_at)
 }
 
 /// Why a repository other than the `searched` one may have backups of the policy that no Snapshot shows yet. A repository
@@ -170,17 +171,23 @@ pub fn unlisted_elsewhere(cache: &Cache, facts: &RestoreFacts, searched: &Reposi
     })
 }
 
-/// Whether the Snapshot is a backup of the source that `spec` can select. This includes unreachable and terminating
-/// Snapshots, whose data must also prevent an empty volume.
-fn is_candidate(view: &SnapshotView, spec: &FromPolicy, source: &SourceId) -> bool {
-    is_of_source(view, spec, source)
-        && view.is_regular()
-        && spec.as_of.is_none_or(|time| view.started_at() <= time)
+/// Whether `spec` can select a Snapshot of the PVC: it has the policy's identity, or is the policy's own under an earlier identity.
+fn is_candidate(view: &SnapshotView, spec: &FromPolicy, history: &PvcHistory, source: &SourceId) -> bool {
+    let is_of_source = view.source().is_some_and(|recorded| match view.policy() {
+        Some(policy) => policy.name == spec.name,
+        None => {
+            let is_own = |entry: &Entry| entry.policy == spec.name && entry.origin.is_own();
+            recorded == *source
+                || history
+                    .entries
+                    .iter()
+                    .any(|entry| is_snapshot_of(view, entry) && is_own(entry))
+        }
+    });
+
+    is_of_source && view.is_regular() && spec.as_of.is_none_or(|time| view.started_at() <= time)
 }
 
-fn is_of_source(view: &SnapshotView, spec: &FromPolicy, source: &SourceId) -> bool {
-    view.source().is_some_and(|recorded| match view.policy() {
-        Some(policy) => policy.name == spec.name && recorded.path == source.path,
-        None => recorded == *source,
-    })
+fn is_snapshot_of(view: &SnapshotView, entry: &Entry) -> bool {
+    view.metadata.name.as_ref() == Some(&entry.backup.name)
 }

@@ -1,19 +1,21 @@
 //! Resolves a Restore's `spec.source` to a specific snapshot, or to a query for a lookup Job.
 
-use super::repository::{self, Former};
-use super::{access, approval};
+use super::newer::{self, NewerBackup};
+use super::{access, repository};
 use crate::cache::Cache;
 use crate::cache::history::is_namesake;
 use crate::cache::keys::{self, ObjectKey, RepositoryKey};
-use crate::cache::views::SnapshotView;
+use crate::cache::views::{RepositoryView, SnapshotView};
 use crate::context::{Context, Error};
 use crate::identity::{self, IdentityOrigin};
+use crate::repository_state::access::find as find_repository;
 use crate::repository_state::binned;
 use crate::repository_state::storage::Address;
 use crate::restore::destination::Target;
 use crate::restore::facts::{Query, RestoreFacts, SourceLookup};
 use crate::targets;
 use holdfast_api::SnapshotPolicy;
+use holdfast_api::listing::Listing;
 use holdfast_api::restore::{FromIdentity, FromPolicy, RecordedSource, ResolvedRestore};
 use holdfast_api::shared::{Identity, LocalRef};
 use holdfast_api::snapshot::{Snapshot, SnapshotPhase};
@@ -168,12 +170,10 @@ fn complete_or_look_up(
         ..query_newest(identity.username, identity.hostname, Some(identity.source_path))
     };
     SourceLookup::Query(Box::new(Query {
+        known: Some(Box::new(snapshot)),
         repository: Some(repository),
         wanted,
-        known: Some(Box::new(snapshot)),
-        loss_elsewhere: None,
-        unique_id: None,
-        unlisted_elsewhere: None,
+        ..Query::default()
     }))
 }
 
@@ -219,15 +219,20 @@ fn from_identity(ctx: &Context, facts: &RestoreFacts, spec: &FromIdentity) -> So
         repository = Some(reader.key.clone());
     }
 
-    authorize(ctx, facts, repository, wanted, None)
+    let query = Query {
+        repository,
+        wanted,
+        ..Query::default()
+    };
+    authorize(ctx, facts, query)
 }
 
 fn from_policy(ctx: &Context, facts: &RestoreFacts, spec: &FromPolicy) -> SourceLookup {
     let namespace = facts.source_namespace();
     let FromPolicy {
         name,
-        offset,
-        as_of,
+        offset: _,      // Read by `repository::search`.
+        as_of: _,       // Read by `search_history`.
         source_path: _, // Read by `select_target`.
         namespace: _,   // Read by `source_namespace`.
     } = spec;
@@ -243,17 +248,18 @@ fn from_policy(ctx: &Context, facts: &RestoreFacts, spec: &FromPolicy) -> Source
         return invalid_policy(&key, &errors.join("; "));
     }
 
-    let policy = match select_target(&ctx.cache, &policy, facts, spec) {
-        Ok(target) => target.reduced(),
+    let target = match select_target(&ctx.cache, &policy, facts, spec) {
+        Ok(target) => target,
         Err(error) => return invalid_policy(&key, &error.to_string()),
     };
+    let policy = target.reduced();
     let path = identity::path(&policy).unwrap_or_default();
     let SourceIdentity { username, hostname } = match identity::for_restore(&ctx.cache, &key, &policy) {
         Ok(identity) => identity,
         Err(error) => return invalid_policy(&key, &error.message()),
     };
 
-    let mut repository = match &facts.restore.spec.repository {
+    let repository = match &facts.restore.spec.repository {
         Some(_) => named_repository(facts),
         None => policy
             .spec
@@ -261,73 +267,74 @@ fn from_policy(ctx: &Context, facts: &RestoreFacts, spec: &FromPolicy) -> Source
             .as_ref()
             .and_then(|r| keys::resolve(r, namespace)),
     };
-    let mut source = work::SourceId {
+    let current = match find_repository(&ctx.cache, repository.as_ref()) {
+        Ok(current) => current,
+        Err(error) => return SourceLookup::Pending(Reason::RepositoryNotFound.into(), error.to_string()),
+    };
+
+    let source = work::SourceId {
         username,
         hostname,
         path,
     };
+    let pvc = ObjectKey::new(namespace, target.pvc_name());
+    search_history(ctx, facts, spec, &pvc, &current, &source)
+}
 
-    let mut view = repository.as_ref().and_then(|key| ctx.cache.repository(key));
-    let mut offset = *offset;
-    let former = view
-        .as_ref()
-        .and_then(|view| repository::former(&ctx.cache, facts, spec, view, &source));
-    match former {
-        Some(Former::Wait(reason, message)) => return SourceLookup::Pending(reason.into(), message),
-        Some(Former::Search {
-            repository: former_view,
-            source: former_source,
-            offset: former_offset,
-        }) => {
-            repository = Some(former_view.key.clone());
-            view = Some(former_view);
-            source = former_source;
-            offset = former_offset;
-        }
-        None => {}
+/// Builds the query for the policy of `spec`, which now backs up `pvc` as `source` to the `current` repository.
+fn search_history(
+    ctx: &Context,
+    facts: &RestoreFacts,
+    spec: &FromPolicy,
+    pvc: &ObjectKey,
+    current: &Arc<RepositoryView>,
+    source: &work::SourceId,
+) -> SourceLookup {
+    let cache = &*ctx.cache;
+    let namespace = &pvc.namespace;
+    let policy = ObjectKey::new(namespace, &spec.name);
+    let history = newer::history(ctx, pvc);
+    let search = repository::search(cache, facts, spec, &history, current, source);
+    let searched = &search.repository;
+    if let Some(message) = repository::awaited_scan(cache, facts, current, searched) {
+        return SourceLookup::Pending(Reason::RepositoryNotReady.into(), message);
     }
 
-    let loss_elsewhere = view
-        .as_ref()
-        .and_then(|view| repository::loss_elsewhere(ctx, namespace, spec, view, &source));
-    let entries = view.as_ref().map_or_else(Vec::new, |view| {
-        binned::entries_of_source(&ctx.cache, view, namespace, source.clone())
-    });
     // Its exact time selects a backup even in the recycle bin.
+    let entries = binned::entries_of_source(cache, searched, namespace, search.source.clone());
     let (named, skipped): (Vec<_>, Vec<_>) = entries.iter().partition(|entry| {
-        let times = as_of.zip(entry.start_if_usable());
+        let times = spec.as_of.zip(entry.start_if_usable());
         times.is_some_and(|(as_of, start)| is_exact_time(as_of, start))
     });
-    let binned: Vec<_> = skipped
+    let binned = skipped
         .iter()
-        .map(|entry| entry.spec.snapshot.id.clone())
-        .collect();
+        .map(|entry| work::short_id(&entry.spec.snapshot.id).to_owned());
 
-    // The cache shows an undelete at once, so the wait needs no Jobs. Without a volume, nothing is left empty.
-    let awaits_undelete = !binned.is_empty()
-        && named.is_empty()
-        && Target::of(&facts.restore).has_volume()
-        && !approval::allows_empty(facts)
-        && view
-            .is_some_and(|view| !binned::has_other_snapshot(&ctx.cache, &view, namespace, &source, &binned));
-    if awaits_undelete {
-        return SourceLookup::Pending(RestoreReason::OnlyBinned, approval::only_binned_message(facts));
-    }
-
-    let binned = binned
-        .iter()
-        .take(MAX_BINNED)
-        .map(|id| work::short_id(id).to_owned());
+    let source = search.source;
     let wanted = SnapshotQuery {
-        binned: binned.collect(),
-        failed: failed_ids(&ctx.cache, &key),
-        offset,
-        as_of: *as_of,
+        binned: binned.take(MAX_BINNED).collect(),
+        failed: failed_ids(cache, &policy),
+        offset: search.offset,
+        as_of: spec.as_of,
         // If the policy was renamed or moved, its old snapshots must prevent an empty volume.
-        others: Some(former_identity_scope(ctx, repository.as_ref(), &policy)),
+        others: Some(former_identity_scope(searched, &policy, &pvc.name)),
         ..query_newest(source.username, source.hostname, Some(source.path))
     };
-    authorize(ctx, facts, repository, wanted, loss_elsewhere)
+
+    let is_certain = named.is_empty() && Listing::of(&searched.status, namespace).is_complete();
+    let policies = cache.policies_of(&cache.queue_of(&searched.key));
+    let query = Query {
+        newer: search.newer.map(|entry| NewerBackup::of(&entry, namespace)),
+        expected: is_certain.then_some(search.outcome),
+        lost_at: history.data.losses().first().map(|loss| loss.backup.started_at),
+        is_copy: policies
+            .iter()
+            .any(|other| is_namesake(other, &policy, &pvc.name)),
+        repository: Some(searched.key.clone()),
+        wanted,
+        ..Query::default()
+    };
+    authorize(ctx, facts, query)
 }
 
 fn invalid_policy(key: &ObjectKey, cause: &str) -> SourceLookup {
@@ -343,13 +350,7 @@ fn query_newest(username: String, hostname: String, path: Option<String>) -> Sna
         username,
         hostname,
         path,
-        snapshot_id: None,
-        offset: 0,
-        as_of: None,
-        others: None,
-        binned: Vec::new(),
-        failed: Vec::new(),
-        selection: Vec::new(),
+        ..SnapshotQuery::default()
     }
 }
 
@@ -424,17 +425,15 @@ fn select_target(
 }
 
 /// Rejects a query for another namespace's snapshots.
-fn authorize(
-    ctx: &Context,
-    facts: &RestoreFacts,
-    repository: Option<RepositoryKey>,
-    wanted: SnapshotQuery,
-    loss_elsewhere: Option<jiff::Timestamp>,
-) -> SourceLookup {
-    if let Some(view) = repository.as_ref().and_then(|key| ctx.cache.repository(key)) {
+fn authorize(ctx: &Context, facts: &RestoreFacts, mut query: Query) -> SourceLookup {
+    if let Some(view) = query
+        .repository
+        .as_ref()
+        .and_then(|key| ctx.cache.repository(key))
+    {
         let named = SourceIdentity {
-            username: wanted.username.clone(),
-            hostname: wanted.hostname.clone(),
+            username: query.wanted.username.clone(),
+            hostname: query.wanted.hostname.clone(),
         };
         let origin = access::identity_origin(&ctx.cache, facts, &view, &named);
         if let Some(message) =
@@ -442,57 +441,30 @@ fn authorize(
         {
             return SourceLookup::Rejected(RestoreReason::IdentityNotAllowed, message);
         }
-    } else if let Some(key @ RepositoryKey::ClusterRepository { .. }) = &repository {
+
+        query.unique_id = view.unique_id().cloned();
+        query.unlisted_elsewhere = repository::unlisted_elsewhere(&ctx.cache, facts, &view);
+    } else if let Some(key @ RepositoryKey::ClusterRepository { .. }) = &query.repository {
         // Ownership depends on the repository's spec and cannot be decided yet.
         let message = format!("{key} does not exist. Create it.");
         return SourceLookup::Pending(Reason::RepositoryNotFound.into(), message);
     }
 
-    let searched = repository.as_ref().and_then(|key| ctx.cache.repository(key));
-    SourceLookup::Query(Box::new(Query {
-        unique_id: searched.as_ref().and_then(|view| view.unique_id()).cloned(),
-        unlisted_elsewhere: searched
-            .and_then(|view| repository::unlisted_elsewhere(&ctx.cache, facts, &view)),
-        repository,
-        wanted,
-        known: None,
-        loss_elsewhere,
-    }))
+    SourceLookup::Query(Box::new(query))
 }
 
-/// Limits the search for a policy's former identities to its own namespace, unless the policy may have moved.
-fn former_identity_scope(
-    ctx: &Context,
-    repository: Option<&RepositoryKey>,
-    policy: &SnapshotPolicy,
-) -> IdentityScope {
-    let view = repository.and_then(|key| ctx.cache.repository(key));
-    let defaults = view
-        .as_ref()
-        .and_then(|view| view.spec.identity_defaults.as_ref());
-    let source = policy.spec.sources.first();
-    let pvc = source.and_then(|source| Some(source.pvc.as_ref()?.name.clone()));
-
-    let key = ObjectKey::of(policy);
-    let target = view.as_ref().zip(pvc.as_ref());
-    let may_have_moved = target.is_some_and(|(view, pvc)| may_have_moved(&ctx.cache, &view.key, &key, pvc));
-    IdentityScope {
-        namespace: Some(key.namespace),
-        pvc,
-        cluster: defaults.and_then(|defaults| defaults.cluster.clone()),
-        moved_policy: may_have_moved.then_some(key.name),
-        replaced_clusters: view.iter().flat_map(|view| view.replaced_clusters()).collect(),
-    }
-}
-
-/// Whether another namespace's backups may be those of this application (`docs/design/history.md#moved-applications`).
-fn may_have_moved(cache: &Cache, repository: &RepositoryKey, policy: &ObjectKey, pvc: &str) -> bool {
-    let is_original = |other: &Arc<SnapshotPolicy>| is_namesake(other, policy, pvc);
-
+/// Limits the search for a policy's former identities to its own namespace, unless the application may have moved
+/// (`docs/design/history.md#moved-applications`).
+fn former_identity_scope(repository: &RepositoryView, policy: &ObjectKey, pvc: &str) -> IdentityScope {
+    let defaults = repository.spec.identity_defaults.as_ref();
     // Only a Repository lets its namespace restore the backups of others.
-    repository.namespace() == Some(policy.namespace.as_str())
-        && !cache
-            .policies_of(&cache.queue_of(repository))
-            .iter()
-            .any(is_original)
+    let may_have_moved = repository.key.namespace() == Some(policy.namespace.as_str());
+
+    IdentityScope {
+        namespace: Some(policy.namespace.clone()),
+        pvc: Some(pvc.to_owned()),
+        cluster: defaults.and_then(|defaults| defaults.cluster.clone()),
+        moved_policy: may_have_moved.then(|| policy.name.clone()),
+        replaced_clusters: repository.replaced_clusters(),
+    }
 }

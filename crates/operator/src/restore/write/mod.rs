@@ -73,9 +73,7 @@ pub fn decide(facts: &RestoreFacts, snapshot: &ResolvedRestore, now: Timestamp) 
         Some(RestoreResult::TargetUnwritable) => {
             RestoreStep::Fail(RestoreReason::TargetUnsuitable, error.unwrap_or_default())
         }
-        Some(RestoreResult::Resolved { .. } | RestoreResult::OnlyBinned) | None => {
-            RestoreStep::after_failure(job)
-        }
+        Some(RestoreResult::Resolved(_)) | None => RestoreStep::after_failure(job),
     }
 }
 

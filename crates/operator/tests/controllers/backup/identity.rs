@@ -374,6 +374,7 @@ async fn restore_works_after_cluster_suffix_is_removed() {
         .server
         .edit(SHARED, |r| r["spec"]["identityDefaults"] = Value::Null);
     let restores = snapshot_path("back").replace("/snapshots/", "/restores/");
+    fixture.mark_scanned();
     let typed = json!({ "identity": { "username": "p", "hostname": "backup.lab" } });
     for (source, typed) in [
         (json!({ "snapshotRef": { "name": "a" } }), false),

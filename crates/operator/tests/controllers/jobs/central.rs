@@ -12,7 +12,7 @@ use holdfast_operator::controllers::{reconcile_restore, reconcile_snapshot};
 use holdfast_operator::jobs::backup::abandoned;
 use holdfast_operator::jobs::central::gc;
 use holdfast_protocol::outcome::{OperationResult, Outcome};
-use holdfast_protocol::restore::RestoreResult;
+use holdfast_protocol::restore::{Lookup, RestoreResult};
 use holdfast_protocol::work::{MoverJobSpec, Operation};
 use holdfast_runtime::leader::Leadership;
 use holdfast_runtime::write::Writer;
@@ -196,7 +196,7 @@ fn result_of(job: &Value) -> String {
             pinned: true,
             set_by_operator: true,
         },
-        names::OP_RESOLVE => OperationResult::Restore(RestoreResult::Resolved {
+        names::OP_RESOLVE => OperationResult::Restore(RestoreResult::Resolved(Lookup {
             found: serde_json::from_value(json!({
                 "snapshotId": "s", "startTime": "2026-01-01T00:00:00Z",
                 "source": { "username": "p", "hostname": "backup", "path": "/pvc/data" },
@@ -206,7 +206,8 @@ fn result_of(job: &Value) -> String {
             oldest: None,
             paths: Vec::new(),
             others: Vec::new(),
-        }),
+            passed_over: None,
+        })),
         _ => OperationResult::Restore(RestoreResult::Restored {
             snapshot_id: "s".into(),
             files: 1,

@@ -94,6 +94,7 @@ impl Fixture {
 
     /// Creates a Restore into the PVC `data`, merging `spec` into its spec.
     pub fn restore_of(&self, spec: Value) {
+        self.mark_scanned();
         self.server.put(
             "/api/v1/namespaces/backup/persistentvolumeclaims/data",
             json!({ "metadata": { "name": "data", "uid": "data-uid" }, "spec": {} }),

@@ -43,14 +43,11 @@ impl Fixture {
     }
 }
 
-pub fn found(other: Value) -> Value {
-    let mut found = json!({
+pub fn found() -> Value {
+    let found = json!({
         "snapshotId": "k", "startTime": "2026-01-01T00:00:00Z", "sizeBytes": 1,
         "source": { "username": "p", "hostname": "backup", "path": "/pvc/data" },
     });
-    if !other.is_null() {
-        found["otherCluster"] = other;
-    }
     json!({ "resolved": { "found": found, "of_identity": 1, "paths": ["/pvc/data"] } })
 }
 
@@ -118,7 +115,7 @@ async fn waiting_restore_drops_projected_secret() {
     });
     restores(&fixture).await;
     assert_eq!(fixture.projected_secrets().len(), 1);
-    fixture.finish_restore_job(found(json!("another")));
+    fixture.finish_restore_job(found());
     restores(&fixture).await;
     fixture.assert_cause(&fixture.restored(), "Ready", "PvcNotFound", "spec.target.pvcRef");
     assert_eq!(fixture.server.under(JOBS).len(), 1);
@@ -128,6 +125,7 @@ async fn waiting_restore_drops_projected_secret() {
     let fixture = projection_fixture();
     let path = restoring(&fixture);
     fixture.projecting("a");
+    fixture.mark_scanned();
     fixture.server.edit(&path, |r| {
         r["spec"]["source"] = json!({ "fromPolicy": { "name": "p" } })
     });
@@ -142,7 +140,7 @@ async fn waiting_restore_drops_projected_secret() {
     let fixture = projection_fixture();
     restoring(&fixture);
     restores(&fixture).await;
-    fixture.finish_restore_job(found(Value::Null));
+    fixture.finish_restore_job(found());
     restores(&fixture).await;
     assert_eq!(
         fixture.projected_secrets().len(),
@@ -168,7 +166,7 @@ async fn finished_or_retried_restore_leaves_no_projected_secret() {
         let fixture = projection_fixture();
         restoring(&fixture);
         restores(&fixture).await;
-        fixture.finish_restore_job(found(Value::Null));
+        fixture.finish_restore_job(found());
         restores(&fixture).await;
         assert_eq!(fixture.projected_secrets().len(), 1);
         if unreachable {

@@ -595,6 +595,7 @@ async fn restore_starts_above_the_limit_unless_it_checks_safety_backups_that_do_
         let cluster = Cluster::new(1, hard.clone()).await;
         let Fixture { server, ctx } = &cluster.fixture;
         cluster.fixture.run("a");
+        cluster.fixture.mark_scanned();
         let path = snapshot_path("back").replace("/snapshots/", "/restores/");
         let mut restore = json!({
             "apiVersion": names::API_VERSION, "kind": "Restore",

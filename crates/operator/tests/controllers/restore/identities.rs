@@ -2,6 +2,7 @@
 
 use crate::deletion::cluster_repository::{SHARED, shared};
 use crate::fixture::{Fixture, JOBS, settle, snapshot_path};
+use holdfast_api::names::API_VERSION;
 use holdfast_operator::cache::keys::ObjectKey;
 use holdfast_operator::controllers::reconcile_restore;
 use serde_json::{Value, json};
@@ -15,7 +16,19 @@ fn restore_path() -> String {
 }
 
 impl Fixture {
+    /// Records a scan of each repository, for which a Restore with `fromPolicy` would wait.
+    pub fn mark_scanned(&self) {
+        for plural in ["namespaces/backup/repositories", "clusterrepositories"] {
+            for (path, _) in self.server.under(&format!("/apis/{API_VERSION}/{plural}")) {
+                self.server.edit(&path, |r| {
+                    r["status"]["catalog"]["lastRefreshAt"] = json!(self.ctx.clock.now());
+                });
+            }
+        }
+    }
+
     pub fn add_restore(&self, repository: Value, source: Value) {
+        self.mark_scanned();
         let mut spec = json!({ "source": source, "target": { "pvcRef": { "name": "data" } } });
         if !repository.is_null() {
             spec["repository"] = repository;
@@ -181,7 +194,7 @@ async fn missing_repository_does_not_fail_restore_permanently() {
 #[tokio::test]
 async fn own_identity_is_restored_from_another_cluster_without_annotation() {
     use holdfast_protocol::outcome::{OperationResult, Outcome};
-    use holdfast_protocol::restore::{ResolvedSnapshot, RestoreResult};
+    use holdfast_protocol::restore::{Lookup, ResolvedSnapshot, RestoreResult};
     let fixture = lab();
     fixture.add_restore(
         vault(),
@@ -202,19 +215,19 @@ async fn own_identity_is_restored_from_another_cluster_without_annotation() {
         source: serde_json::from_value(source).unwrap(),
         start_time: jiff::Timestamp::UNIX_EPOCH,
         size_bytes: None,
-        other_cluster: Some("other".into()),
     };
     let outcome = Outcome {
         version: holdfast_protocol::VERSION,
         unique_id: None,
         error: None,
-        result: OperationResult::Restore(RestoreResult::Resolved {
+        result: OperationResult::Restore(RestoreResult::Resolved(Lookup {
             found: Some(found.into()),
             of_identity: 1,
             oldest: None,
             paths: Vec::new(),
             others: Vec::new(),
-        }),
+            passed_over: None,
+        })),
     };
     fixture.end(&format!("{JOBS}/back-restore-find"), &outcome.encode(), true);
     assert_eq!(fixture.resolve_restore().await.0, "Running");

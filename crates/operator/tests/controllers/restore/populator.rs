@@ -36,6 +36,7 @@ async fn create_pvc(fixture: &Fixture, name: &str, restore: Option<&str>, phase:
 async fn finished_populator_makes_no_requests_until_a_pvc_names_it() {
     let fixture = Fixture::new(10);
     fixture.run("a");
+    fixture.mark_scanned();
     let object = json!({
         "apiVersion": names::API_VERSION, "kind": "Restore",
         "metadata": { "name": "back", "namespace": "backup", "uid": "back", "generation": 1 },

@@ -17,7 +17,7 @@ async fn mover_progress_appears_in_restore_status() {
     });
     restoring(&fixture);
     restores(&fixture).await;
-    fixture.finish_restore_job(found(Value::Null));
+    fixture.finish_restore_job(found());
     restores(&fixture).await;
     let jobs = fixture.server.under(JOBS);
     let (_, writer) = jobs

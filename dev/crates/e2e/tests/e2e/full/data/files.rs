@@ -191,7 +191,7 @@ async fn renamed_policy_gets_an_empty_volume_only_on_request() -> Result<()> {
         &s,
         "Restore",
         "renamed",
-        json!({ "metadata": { "annotations": { names::ALLOW_EMPTY_RESTORE: "true" } } }),
+        json!({ "metadata": { "annotations": { names::ALLOW_SKIPPED_BACKUPS: "true" } } }),
     )
     .await?;
     restores::wait_for_reason(&s.lab, &s.namespace, "renamed", "NoSnapshot").await?;

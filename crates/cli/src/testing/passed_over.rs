@@ -1,0 +1,281 @@
+//! Checks that a Restore with `fromPolicy` never passes over a newer backup in silence
+//! (`docs/design/history.md#choosing-a-backup`).
+
+use holdfast_api::names;
+use holdfast_protocol::outcome::FailureClass;
+use serde_json::{Value, json};
+
+use super::history::{create_pvc, files};
+use super::renames::{back_up, copy_policy, delete_policy, edit_policy, protected, rename};
+use super::{Fault, Op, TestEnv};
+
+const PVC: &str = "persistentvolumeclaims/data";
+const POPULATOR: &str = "restores/fill";
+
+/// Replaces PVC `data` with one that a volume populator fills from this policy.
+async fn repopulate(env: &TestEnv, policy: &str) {
+    for key in ["deployments/wiki", PVC] {
+        if !env.get(key).is_null() {
+            env.delete(key);
+        }
+    }
+    env.settle().await;
+
+    let spec = json!({ "source": { "fromPolicy": { "name": policy } }, "target": { "populator": {} } });
+    env.put(POPULATOR, json!({ "spec": spec }));
+    let source = json!({ "apiGroup": names::GROUP, "kind": "Restore", "name": "fill" });
+    create_pvc(env, "data", json!({ "dataSourceRef": source }));
+    env.settle().await;
+}
+
+fn ready(env: &TestEnv, restore: &str) -> Value {
+    let conditions = env.get(restore)["status"]["conditions"].take();
+    let mut conditions = conditions.as_array().unwrap().iter();
+    conditions.find(|found| found["type"] == "Ready").unwrap().clone()
+}
+
+/// Asserts that the populator waits with this reason, and that its message has this text.
+#[track_caller]
+fn assert_waits(env: &TestEnv, reason: &str, text: &str) {
+    let ready = ready(env, POPULATOR);
+    assert_eq!(env.get(PVC)["status"]["phase"], "Pending", "{ready}");
+    assert_eq!(ready["reason"], reason, "{ready}");
+    assert!(ready["message"].as_str().unwrap().contains(text), "{ready}");
+}
+
+async fn approve(env: &TestEnv) {
+    env.ok("approve restore/fill --yes").await.assert_has("Approved");
+    env.settle().await;
+}
+
+/// Moves the newest backup to the recycle bin.
+async fn delete_newest(env: &TestEnv) {
+    let mut all = env.list("snapshots");
+    all.sort_by_key(|snapshot| snapshot["status"]["timing"]["startTime"].to_string());
+    let name = all.pop().unwrap()["metadata"]["name"].take();
+    env.delete(&format!("snapshots/{}", name.as_str().unwrap()));
+    env.settle().await;
+}
+
+/// Policy `wiki` has the backup `v1`. While it was named `docs`, it took the backup `v2`.
+async fn reverted_rename() -> TestEnv {
+    let env = protected().await;
+    rename(&env, "wiki", "docs").await;
+    back_up(&env, "docs", "v2").await;
+    rename(&env, "docs", "wiki").await;
+    env
+}
+
+/// A cluster that has backed up its `trial` copy, after which the old cluster has taken the backup `final`.
+async fn migration() -> TestEnv {
+    let old = protected().await;
+    let policy = old.get("snapshotpolicies/wiki")["spec"].take();
+    let new = old.replace_cluster().await;
+    new.init("--existing").await;
+    new.put("snapshotpolicies/wiki", json!({ "spec": policy }));
+    repopulate(&new, "wiki").await;
+    back_up(&new, "wiki", "trial").await;
+
+    old.start_operator().await;
+    back_up(&old, "wiki", "final").await;
+    old.stop_operator().await;
+    new.receive_backups_of(&old);
+    new.connection();
+    new
+}
+
+#[tokio::test(start_paused = true)]
+async fn populator_waits_after_a_reverted_rename_until_a_user_chooses_either_backup() {
+    for file in ["v1", "v2"] {
+        let env = reverted_rename().await;
+        repopulate(&env, "wiki").await;
+        assert_waits(&env, "IdentityMismatch", "docs@shop");
+
+        if file == "v1" {
+            approve(&env).await;
+        } else {
+            edit_policy(&env, "wiki", json!({ "identity": { "username": "docs" } })).await;
+            env.ok("approve snapshotpolicy/wiki --yes").await;
+            env.advance("10m").await;
+        }
+        assert_eq!(files(&env, "data"), file);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn populator_takes_the_newest_backup_of_its_policy_under_an_earlier_identity() {
+    let env = protected().await;
+    rename(&env, "wiki", "docs").await;
+    back_up(&env, "docs", "v2").await;
+    edit_policy(&env, "docs", json!({ "identity": { "username": "wiki" } })).await;
+    env.ok("approve snapshotpolicy/docs --yes").await;
+    env.advance("10m").await;
+
+    repopulate(&env, "docs").await;
+    assert_eq!(files(&env, "data"), "v2");
+}
+
+#[tokio::test(start_paused = true)]
+async fn newer_backup_of_another_live_policy_delays_no_populator() {
+    let env = protected().await;
+    copy_policy(&env, "wiki", "hourly").await;
+    back_up(&env, "hourly", "v2").await;
+
+    repopulate(&env, "wiki").await;
+    assert_eq!(files(&env, "data"), "v1");
+}
+
+#[tokio::test(start_paused = true)]
+async fn volume_that_was_emptied_during_a_rename_has_shrunk() {
+    let env = protected().await;
+    env.set_files("data", &[("left", 6)]);
+    rename(&env, "wiki", "docs").await;
+
+    // The size rule looks back ten backups, and the loss must outlast them.
+    for _ in 0..12 {
+        env.ok("backup docs").await;
+        assert!(env.findings("").await.contains(&"Error SourceShrank".to_owned()));
+    }
+
+    env.delete("deployments/wiki");
+    env.delete(PVC);
+    env.settle().await;
+    let output = env.run("restore --all --yes").await;
+    assert!(output.code != 0 && env.get(PVC).is_null(), "{output}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn populator_waits_while_the_newest_backup_is_in_the_recycle_bin() {
+    let env = protected().await;
+    let mut schedule = env.get("snapshotschedules/wiki")["spec"].take();
+    schedule["deletion"] = json!({ "onScheduleDelete": "Delete" });
+    env.put("snapshotschedules/wiki", json!({ "spec": schedule }));
+    env.set_files("data", &[("v2", 2 << 20)]);
+    env.advance("1d").await;
+
+    let policy = env.get("snapshotpolicies/wiki")["spec"].take();
+    env.delete("snapshotschedules/wiki");
+    env.settle().await;
+    env.delete("snapshotpolicies/wiki");
+    env.settle().await;
+    env.put("snapshotpolicies/wiki", json!({ "spec": policy }));
+    repopulate(&env, "wiki").await;
+    env.advance("2m").await;
+    assert_waits(&env, "SnapshotsInBin", &env.names("deletedsnapshots")[0]);
+
+    let report = env.run("doctor").await;
+    env.ok(&report.command("undelete")).await;
+    env.settle().await;
+    assert_eq!(files(&env, "data"), "v2");
+}
+
+#[tokio::test(start_paused = true)]
+async fn populator_waits_for_a_later_backup_of_another_cluster_that_no_scan_has_listed() {
+    for file in ["trial", "final"] {
+        let env = migration().await;
+        let old = env.get("repositories/nas")["status"]["catalog"]["otherClusters"][0].take();
+        repopulate(&env, "wiki").await;
+        assert_waits(&env, "IdentityMismatch", old.as_str().unwrap());
+
+        if file == "trial" {
+            approve(&env).await;
+        } else {
+            let annotations = json!({ names::REPLACES_CLUSTERS: old });
+            env.put(
+                "repositories/nas",
+                json!({ "metadata": { "annotations": annotations } }),
+            );
+            env.advance("10m").await;
+        }
+        assert_eq!(files(&env, "data"), file);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn doctor_reports_a_second_cluster_that_still_backs_up_under_the_same_identity() {
+    let env = migration().await;
+    let warning = "Warning OtherClustersFound".to_owned();
+    assert!(env.findings("").await.contains(&warning));
+
+    // The other cluster's next backup would delay a recovery again, so the warning lasts for a week.
+    back_up(&env, "wiki", "later").await;
+    assert!(env.findings("").await.contains(&warning));
+    env.advance("8d").await;
+    assert!(!env.findings("").await.contains(&warning));
+}
+
+#[tokio::test(start_paused = true)]
+async fn approval_covers_no_later_backup_and_permits_no_empty_volume() {
+    let env = reverted_rename().await;
+    repopulate(&env, "wiki").await;
+    approve(&env).await;
+
+    back_up(&env, "wiki", "v3").await;
+    delete_newest(&env).await;
+    repopulate(&env, "wiki").await;
+    assert_waits(&env, "SnapshotsInBin", "older backup");
+
+    let snapshots = env.list("snapshots");
+    let last = snapshots
+        .iter()
+        .find(|snapshot| snapshot["spec"]["policyRef"].is_object());
+    env.delete(&format!(
+        "snapshots/{}",
+        last.unwrap()["metadata"]["name"].as_str().unwrap()
+    ));
+    env.settle().await;
+    assert_waits(&env, "SnapshotsInBin", "without data");
+}
+
+#[tokio::test(start_paused = true)]
+async fn approval_of_an_empty_volume_does_not_cover_the_next_pvc() {
+    let env = protected().await;
+    rename(&env, "wiki", "docs").await;
+    repopulate(&env, "docs").await;
+    approve(&env).await;
+    assert_eq!(files(&env, "data"), "");
+
+    repopulate(&env, "docs").await;
+    assert_waits(&env, "IdentityMismatch", "wiki@shop");
+}
+
+#[tokio::test(start_paused = true)]
+async fn populator_waits_for_a_pending_scan_but_not_for_a_failing_one() {
+    let env = protected().await;
+    env.set_fault(Op::List, Fault::Stall);
+    let policy = env.get("snapshotpolicies/wiki")["spec"].take();
+    env.delete("snapshotpolicies/wiki");
+    env.settle().await;
+    env.put("snapshotpolicies/wiki", json!({ "spec": policy }));
+    repopulate(&env, "wiki").await;
+    assert_waits(&env, "RepositoryNotReady", "being listed");
+
+    env.clear_faults();
+    env.set_fault(Op::List, Fault::Fail(FailureClass::OperationFailed, "unreadable"));
+    env.advance("2m").await;
+    assert_eq!(files(&env, "data"), "v1");
+}
+
+#[tokio::test(start_paused = true)]
+async fn restore_with_a_time_or_an_offset_continues_and_names_the_newer_backup() {
+    let env = protected().await;
+    back_up(&env, "wiki", "v2").await;
+    rename(&env, "wiki", "docs").await;
+    back_up(&env, "docs", "v3").await;
+    copy_policy(&env, "docs", "wiki").await;
+    delete_policy(&env, "docs").await;
+
+    for (name, mut source, file) in [
+        ("by-time", json!({ "asOf": env.now() }), "v2"),
+        ("by-offset", json!({ "offset": 1 }), "v1"),
+    ] {
+        source["name"] = json!("wiki");
+        let key = format!("restores/{name}");
+        let spec = json!({ "source": { "fromPolicy": source }, "target": { "pvc": { "name": name } } });
+        env.put(&key, json!({ "spec": spec }));
+        env.settle().await;
+
+        assert_eq!(files(&env, name), file);
+        assert!(ready(&env, &key).to_string().contains("docs@shop"), "{name}");
+    }
+}

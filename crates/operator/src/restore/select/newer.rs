@@ -1,0 +1,118 @@
+//! Describes the newer backup that a Restore passes over, and decides whether the Restore waits for a user
+//! (`docs/design/history.md#choosing-a-backup`).
+
+use super::approval::Outcome;
+use crate::cache::history::{LiveObjects, pvc_of_deleted};
+use crate::cache::keys::ObjectKey;
+use crate::context::Context;
+use crate::restore::destination::Target;
+use crate::restore::facts::RestoreFacts;
+use crate::restore::step::RestoreStep;
+use holdfast_api::names::REPLACES_CLUSTERS;
+use holdfast_core::command::Command;
+use holdfast_core::history::{Entry, Origin, PvcHistory, State};
+use holdfast_core::reasons::Reason;
+use holdfast_core::restore::RestoreReason;
+use jiff::Timestamp;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// A backup that is newer than the one which a Restore selects.
+#[derive(Debug, Clone)]
+pub struct NewerBackup {
+    pub started_at: Timestamp,
+    pub reason: RestoreReason,
+    /// Sentences that name the backup, and say how to restore it.
+    pub description: String,
+}
+
+impl NewerBackup {
+    /// Describes an entry of a history in `namespace`.
+    pub fn of(entry: &Entry, namespace: &str) -> Self {
+        let identity = &entry.identity;
+        let (reason, details) = match (&entry.state, &entry.cluster) {
+            (State::InBin | State::Terminating, _) => {
+                let undelete = Command::new("undelete")
+                    .arg(entry.argument())
+                    .namespace(namespace);
+                (
+                    RestoreReason::InBin,
+                    format!("was deleted. To restore it, run `{undelete}`."),
+                )
+            }
+            (State::Unreachable(remedy), _) => (
+                Reason::RepositoryNotFound.into(),
+                format!("is unreachable. {remedy}"),
+            ),
+            (State::Available, Some(cluster)) if entry.origin == Origin::OtherCluster => {
+                return Self::of_other_cluster(entry.started_at(), identity, cluster);
+            }
+            (State::Available, _) => (
+                RestoreReason::OtherIdentity,
+                format!(
+                    "has the identity {identity}. To restore it, give the policy that identity in spec.identity."
+                ),
+            ),
+        };
+
+        Self {
+            started_at: entry.started_at(),
+            reason,
+            description: format!("The backup {entry} {details}"),
+        }
+    }
+
+    pub fn of_other_cluster(started_at: Timestamp, identity: &str, cluster: &str) -> Self {
+        Self {
+            started_at,
+            reason: RestoreReason::OtherIdentity,
+            description: format!(
+                "Cluster {cluster} took a backup as {identity} at {started_at:.0}. To restore it, the policy needs that \
+                 identity, and the repository needs that cluster in its annotation {REPLACES_CLUSTERS}. Add only a cluster \
+                 that no longer backs up, because retention then prunes its backups."
+            ),
+        }
+    }
+
+    /// The step that waits instead of passing over this backup. `None` if the Restore may proceed with this outcome.
+    pub fn wait(&self, facts: &RestoreFacts, outcome: Outcome) -> Option<RestoreStep> {
+        let is_needed = match outcome {
+            Outcome::OlderBackup => wants_newest(facts),
+            // A Restore that fails instead leaves no volume empty. It waits only for an undelete, which takes moments.
+            Outcome::NoData => {
+                Target::of(&facts.restore).has_volume()
+                    && (self.reason == RestoreReason::InBin || super::may_leave_empty(facts))
+            }
+        };
+
+        let newest = Some(self.started_at);
+        (is_needed && !outcome.is_approved(facts, newest))
+            .then(|| outcome.request(facts, newest, self.reason, &self.description))
+    }
+}
+
+/// Whether the Restore promises an application the newest backup of a policy.
+pub fn wants_newest(facts: &RestoreFacts) -> bool {
+    let from = facts.restore.spec.source.from_policy.as_ref();
+    from.is_some_and(|from| from.as_of.is_none() && from.offset == 0)
+        && Target::of(&facts.restore).has_volume()
+        && !facts.restore.is_test()
+}
+
+/// The history of a PVC according to the cache.
+pub fn history(ctx: &Context, pvc: &ObjectKey) -> PvcHistory {
+    let cache = &ctx.cache;
+    let ObjectKey { namespace, name } = pvc;
+    let policies = cache.policies_selected(namespace, &Default::default());
+    let live = LiveObjects::new(policies, cache.usable_repositories(namespace));
+
+    let entries = cache.bin_entries_in(namespace);
+    let deleted: Vec<_> = entries
+        .iter()
+        .map(Arc::as_ref)
+        .filter(|entry| entry.spec.snapshot.namespace == *namespace && pvc_of_deleted(entry) == Some(name))
+        .collect();
+
+    let snapshots = cache.snapshots_of_pvc(pvc, &BTreeSet::new());
+    live.history(namespace, name, None, &snapshots, &deleted, ctx.clock.now())
+}
