@@ -93,7 +93,7 @@ enum Command {
     /// Send doctor's new errors to a webhook, and ping a heartbeat URL. The chart's CronJob runs this command.
     #[command(hide = true)]
     Notify(notify::Args),
-    /// List the deletions that are held for approval or recoverable from the recycle bin.
+    /// List held deletions, and the backups in the recycle bin.
     Deletions(deletions::Args),
     /// Get held or recently deleted backups back.
     Undelete(undelete::Args),
@@ -102,7 +102,7 @@ enum Command {
     Forecast(forecast::Command),
     /// Approve what an object waits for, such as permanently deleting held backups.
     Approve(approve::Args),
-    /// Permanently delete recoverable or discovered backups now.
+    /// Permanently delete backups that are in the recycle bin or unmanaged.
     Purge(purge::Args),
     /// Show backup storage usage, quota limits and ways to free space.
     Quota(quota::Args),

@@ -20,7 +20,7 @@ pub struct RestoreUser {
     /// application keeps its access, or refuses the restore.
     #[arg(long, value_name = "UID[:GID]", value_parser = parse_ids, conflicts_with = "privileged")]
     user: Option<Ids>,
-    /// Restore as root, which keeps the owners of the files. The namespace must allow privileged movers.
+    /// Restore as root, which keeps the owners of the files. The namespace must allow root Jobs.
     #[arg(long)]
     privileged: bool,
 }

@@ -38,7 +38,7 @@ Examples:
   kubectl holdfast accept pvc/spool --always  # is often nearly empty
   kubectl holdfast accept pvc/old-name        # was renamed or removed
   kubectl holdfast accept pvc/scratch         # has no policy, and needs none
-  kubectl holdfast accept pvc/photos          # does not need its extended attributes, ACLs or hard links
+  kubectl holdfast accept pvc/wiki            # does not need its extended attributes, ACLs or hard links
   kubectl holdfast accept policy/wiki         # is suspended or has no schedule on purpose
   kubectl holdfast accept namespace/staging   # was deleted; needs write access to the ClusterRepository";
 

@@ -18,10 +18,10 @@ use crate::terminal::transcript::warn;
 use crate::workloads::volumes::ensure_not_terminating;
 
 const EXAMPLES: &str = "Examples:
-  kubectl holdfast backup photos
-  kubectl holdfast backup photos --pin --description 'before the upgrade'
+  kubectl holdfast backup wiki
+  kubectl holdfast backup wiki --pin --description 'before the upgrade'
   kubectl holdfast backup -A -l tier=database
-  kubectl holdfast backup photos --dry-run -o yaml";
+  kubectl holdfast backup wiki --dry-run -o yaml";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]

@@ -18,8 +18,8 @@ use crate::terminal::review::{dates, minute, size};
 use crate::terminal::style::{Style, ago};
 
 const EXAMPLES: &str = "Examples:
-  kubectl holdfast deletions -A       # one row for each PVC and cause
-  kubectl holdfast deletions photos   # one row for each backup of a policy";
+  kubectl holdfast deletions -A    # one row for each PVC and cause
+  kubectl holdfast deletions wiki  # one row for each backup of a policy";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]

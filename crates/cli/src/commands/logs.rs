@@ -19,8 +19,8 @@ use crate::terminal::spinner;
 use crate::workloads::pods::{newest_pod, read_log};
 
 const EXAMPLES: &str = "Examples:
-  kubectl holdfast logs photos -f    # the policy's latest backup or verification
-  kubectl holdfast logs restore/photos-x7k2p
+  kubectl holdfast logs wiki -f  # the policy's latest backup or verification
+  kubectl holdfast logs restore/wiki-x7k2p
   kubectl holdfast logs maintenance/backups";
 
 #[derive(Debug, clap::Args)]

@@ -19,13 +19,13 @@ use crate::terminal::output::{Output, note, print_stderr};
 use crate::terminal::style::Style;
 use crate::terminal::{choose, prompt, review};
 
-const HELP: &str = "Needs the verb acknowledge on the repository. Never deletes a backup that a policy manages, that is pinned, \
+const HELP: &str = "Needs the role holdfast-approver, and cannot be undone. Never deletes a backup that a policy manages, that is pinned, \
 or that another cluster took. `kubectl holdfast doctor` lists the unmanaged backups, with the command for each group.";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = HELP)]
 pub struct Args {
-    /// DeletedSnapshots, by their own or their former names, or the Snapshots of unmanaged backups. policy/NAME and
+    /// Backups in the recycle bin, by the name that their Snapshots had, or unmanaged backups. policy/NAME and
     /// pvc/NAME each stand for one group of unmanaged backups.
     #[arg(value_name = "NAME", required = true)]
     object: Vec<String>,

@@ -19,10 +19,10 @@ use crate::terminal::output::{self, Output, print};
 use crate::terminal::prompt;
 
 const EXAMPLES: &str = "Examples:
-  kubectl holdfast suspend photos                  # no backups and no pruning
-  kubectl holdfast suspend schedule/photos-nightly # manual backups still run
-  kubectl holdfast suspend repository/backups      # no backups and no deletions
-  kubectl holdfast resume -A -l tier=database      # all matching policies";
+  kubectl holdfast suspend wiki                # no backups and no pruning
+  kubectl holdfast suspend schedule/wiki       # manual backups still run
+  kubectl holdfast suspend repository/backups  # no backups and no deletions
+  kubectl holdfast resume -A -l tier=database  # all matching policies";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]

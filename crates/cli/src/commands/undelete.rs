@@ -38,13 +38,13 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_SCAN_REQUEST_WAIT: Duration = Duration::from_mins(2);
 
 const EXAMPLES: &str =
-    "Routine prunes come back only by name. A repository selects each policy that has a held deletion.
+    "To undelete a backup that aged out, name that backup. A repository stands for its policies that have held deletions.
 A backup that retention would prune again comes back pinned.
 
 Examples:
-  kubectl holdfast undelete photos-x7k2p     # one backup
-  kubectl holdfast undelete policy/photos
-  kubectl holdfast undelete repository/main
+  kubectl holdfast undelete wiki-x7k2p  # one backup
+  kubectl holdfast undelete policy/wiki
+  kubectl holdfast undelete repository/backups
   kubectl holdfast undelete --all";
 
 #[derive(Debug, clap::Args)]

@@ -37,12 +37,12 @@ const EXAMPLES: &str = "Starts a read-only pod, which later commands reuse until
 create Restores and to forward ports to pods.
 
 Examples:
-  kubectl holdfast ls photos 2025 --at 2d
-  kubectl holdfast find photos cat.jpg                   # every version of a file
-  kubectl holdfast cat snapshot/wiki-x7k2p pages/home.md
-  kubectl holdfast download photos 2025 ./photos-2025 --at 2026-03-01
-  kubectl holdfast diff photos                           # what the newest backup changed
-  kubectl holdfast diff photos --at 7d --path 2025       # what changed in a week";
+  kubectl holdfast ls wiki images --at 2d
+  kubectl holdfast find wiki home.md                # every version of a file
+  kubectl holdfast cat snapshot/wiki-x7k2p home.md
+  kubectl holdfast download wiki images ./images --at 2026-03-01
+  kubectl holdfast diff wiki                        # what the newest backup changed
+  kubectl holdfast diff wiki --at 7d --path images  # what changed in a week";
 
 /// A policy may have left a repository because its storage is gone.
 const FORMER_REPOSITORY_TIMEOUT: SignedDuration = SignedDuration::from_secs(60);

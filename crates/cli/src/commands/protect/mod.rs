@@ -52,11 +52,11 @@ To change them, repeat the command with other flags. Without flags, a deleted po
 Repeating the command also adds a workload's new PVCs.
 
 Examples:
-  kubectl holdfast protect photos
+  kubectl holdfast protect wiki
   kubectl holdfast protect statefulset/db --schedule @hourly
   kubectl holdfast protect --all --keep daily=30,monthly=12
   kubectl holdfast protect --all -A
-  kubectl holdfast protect deployment/wiki --test 'test -s /data/wiki.db'
+  kubectl holdfast protect deployment/wiki --test 'test -s /wiki/home.md'
   kubectl holdfast protect deployment/wiki --dry-run -o yaml";
 
 #[derive(Debug, Clone, clap::Args)]

@@ -10,12 +10,12 @@ use crate::terminal::namespaces::NamespaceFlags;
 use crate::terminal::submit::Flags;
 
 const EXAMPLES: &str = "Examples:
-  kubectl holdfast restore --all                         # every missing PVC, such as after `init --existing`
-  kubectl holdfast restore --all -A                      # the same for every namespace, which is created if needed
-  kubectl holdfast restore photos --to photos-copy       # the newest backup, into a new PVC
-  kubectl holdfast restore photos --path 2025/cat.jpg    # one file, back into the original PVC
-  kubectl holdfast restore photos --at 2026-03-01 --to old # the last backup by the end of that day
-  kubectl holdfast restore snapshot/photos-x7k2p --to photos-copy --dry-run -o yaml";
+  kubectl holdfast restore --all                          # every missing PVC, such as after `init --existing`
+  kubectl holdfast restore --all -A                       # the same for every namespace, which is created if needed
+  kubectl holdfast restore wiki --to wiki-copy            # the newest backup, into a new PVC
+  kubectl holdfast restore wiki --path home.md            # one file, back into the original PVC
+  kubectl holdfast restore wiki --at 2026-03-01 --to old  # the last backup by the end of that day
+  kubectl holdfast restore snapshot/wiki-x7k2p --to wiki-copy --dry-run -o yaml";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES, mut_arg("source", optional_with_all))]
