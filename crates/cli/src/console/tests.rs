@@ -127,6 +127,48 @@ async fn read(response: Response) -> (u16, HeaderMap, String) {
     (head.status.as_u16(), head.headers, text.replace("&#x2f;", "/"))
 }
 
+/// The scene of the README's first picture. Saves the pages in the directory `SAVE_CONSOLE_PAGES`, if that is set.
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn deleting_a_schedule_with_four_weeks_of_backups_is_held() {
+    let env = TestEnv::new().await;
+    env.init("").await;
+    for (name, mebibytes) in [("orders", 6200_u64), ("uploads", 3400), ("wiki", 740)] {
+        env.add_application("shop", name, &[name]).await;
+        env.set_files(name, &[("v1", mebibytes << 20)]);
+        env.ok(&format!("protect deployment/{name} --keep daily=30"))
+            .await;
+    }
+    env.put(
+        "snapshotschedules/wiki",
+        json!({ "spec": { "deletion": { "onScheduleDelete": "Delete" } } }),
+    );
+
+    // From noon to the end of the hour in which the schedules run.
+    env.advance("15h").await;
+    for _ in 1..28 {
+        env.advance("1d").await;
+    }
+    env.advance("6h").await;
+    env.delete("snapshotschedules/wiki");
+    env.settle().await;
+
+    let console = Rc::new(Console::new(env.connection(), Vec::new()).await.unwrap());
+    let browser = Browser { console, env };
+    let overview = browser.get("?ns=shop").await;
+    let deletions = browser.get("deletions?ns=shop").await;
+
+    if let Some(directory) = std::env::var_os("SAVE_CONSOLE_PAGES") {
+        let directory = std::path::PathBuf::from(directory);
+        std::fs::write(directory.join("overview.html"), &overview).unwrap();
+        std::fs::write(directory.join("deletions.html"), &deletions).unwrap();
+    }
+    assert!(
+        deletions.contains("holds the deletion of 28 backups"),
+        "{deletions}"
+    );
+}
+
 #[tokio::test(start_paused = true)]
 async fn requests_need_the_token_a_loopback_host_and_the_same_origin() {
     let browser = Browser::new(false).await;
