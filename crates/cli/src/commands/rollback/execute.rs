@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use super::leftovers::Leftovers;
 use super::lock::{Lock, Superseded};
 use super::plan::VolumePlan;
-use super::{conflicts, effects};
+use super::{conflicts, effects, gitops};
 use crate::backups::runs::{self, Outcome, Run as _};
 use crate::backups::{quota, snapshots};
 use crate::client::connect::Connection;
@@ -372,12 +372,11 @@ impl<'a> Rollback<'a> {
     /// application consistent data, so the workloads are stopped again.
     async fn keep_stopped(&self) -> Result<(), Halt> {
         let current = workload::find(self.connection, &pvcs(self.plans)).await?;
-        let started = current.iter().filter(|workload| workload.replicas > 0);
 
-        for title in started.map(Workload::title) {
-            let cause = format!(
-                "something started {title} during the rollback, probably a GitOps controller or an autoscaler"
-            );
+        for started in current.iter().filter(|workload| workload.replicas > 0) {
+            let title = started.title();
+            let manager = gitops::scaled_by(self.connection, started).await;
+            let cause = format!("{manager} started {title} during the rollback");
             if !self.has_begun_restoring() && self.leftovers.written.is_empty() {
                 return Err(Halt::Refused(format!("{cause}: suspend it first.")));
             }

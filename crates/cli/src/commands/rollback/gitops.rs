@@ -1,4 +1,4 @@
-//! Finds out whether Flux or Argo CD would start a workload that a rollback has stopped.
+//! Finds out whether Flux, Argo CD or kro would start a workload that a rollback has stopped.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ManagedFieldsEntry;
 use kube::api::{ApiResource, DynamicObject, GroupVersionKind, ListParams};
@@ -13,6 +13,7 @@ use crate::terminal::transcript;
 
 const KUSTOMIZE: &str = "kustomize.toolkit.fluxcd.io";
 const HELM: &str = "helm.toolkit.fluxcd.io";
+const KRO_RECONCILE: &str = "kro.run/reconcile";
 
 /// The GitOps controllers that correct the workload's replicas. If the user cannot read a controller's settings, its
 /// default is assumed: only a Flux Kustomization corrects drift by default.
@@ -26,6 +27,7 @@ pub async fn conflicts(connection: &Connection, workload: &Workload) -> Vec<Conf
         kustomization(connection, workload).await,
         helm_release(connection, workload).await,
         application(connection, workload, &managed).await,
+        kro_instance(connection, workload).await,
     ];
     found.into_iter().flatten().collect()
 }
@@ -33,8 +35,25 @@ pub async fn conflicts(connection: &Connection, workload: &Workload) -> Vec<Conf
 /// Whether no manifest sets `spec.replicas`. The name of the field's manager proves nothing: scaling takes the field
 /// over, and Flux takes it back only when the value differs.
 fn has_default_replicas(managed: &[ManagedFieldsEntry]) -> bool {
-    let mut fields = managed.iter().flat_map(|entry| &entry.fields_v1);
-    !managed.is_empty() && fields.all(|fields| fields.0["f:spec"]["f:replicas"].is_null())
+    !managed.is_empty() && !managed.iter().any(sets_replicas)
+}
+
+fn sets_replicas(entry: &ManagedFieldsEntry) -> bool {
+    let mut fields = entry.fields_v1.iter();
+    fields.any(|fields| !fields.0["f:spec"]["f:replicas"].is_null())
+}
+
+/// Names what has scaled up a workload that the rollback had stopped. Changing the field made it the field's only manager.
+pub async fn scaled_by(connection: &Connection, workload: &Workload) -> String {
+    let managed = workload.managed_fields(connection).await.unwrap_or_default();
+    match managed
+        .into_iter()
+        .find(sets_replicas)
+        .and_then(|entry| entry.manager)
+    {
+        Some(manager) => format!("the field manager {manager:?}"),
+        None => "something".to_owned(),
+    }
 }
 
 fn annotation_or_label<'a>(workload: &'a Workload, key: &str) -> Option<&'a str> {
@@ -164,6 +183,49 @@ async fn application(
         cause: format!("Argo CD's self-healing would start {} again.", workload.title()),
         remedy: patch_command(&object, &namespace, &disable),
         afterwards: Some(patch_command(&object, &namespace, &enable)),
+    })
+}
+
+/// kro sets no owner reference. The workload's labels name the instance, and cannot contain what a shell interprets.
+async fn kro_instance(connection: &Connection, workload: &Workload) -> Option<Conflict> {
+    let labels = workload.metadata.labels.as_ref()?;
+    let label = |part: &str| labels.get(&format!("kro.run/instance-{part}"));
+    let kind = GroupVersionKind::gvk(label("group")?, label("version")?, label("kind")?);
+    let name = label("name")?;
+
+    // The plural of a user's kind can be irregular.
+    let discovered = kube::discovery::pinned_kind(&connection.client, &kind).await;
+    let resource = discovered.map_or_else(|_| ApiResource::from_gvk(&kind), |(resource, _)| resource);
+    let client = connection.client.clone();
+    let (api, scope) = match label("namespace") {
+        Some(namespace) => (
+            Api::namespaced_with(client, namespace, &resource),
+            format!(" -n {namespace}"),
+        ),
+        None => (Api::<DynamicObject>::all_with(client, &resource), String::new()),
+    };
+    let Ok(instance) = api.get_opt(name).await else {
+        warn_unreadable("kro instance", "reconciliation", workload);
+        return None;
+    };
+
+    let state = instance?
+        .annotations()
+        .get(KRO_RECONCILE)
+        .map(|value| value.to_lowercase());
+    if matches!(state.as_deref(), Some("suspended" | "disabled")) {
+        return None;
+    }
+
+    let annotate = format!(
+        "kubectl annotate {}.{}/{name}{scope} {KRO_RECONCILE}",
+        kind.kind.to_lowercase(),
+        kind.group
+    );
+    Some(Conflict {
+        cause: format!("kro would start {} again.", workload.title()),
+        remedy: format!("{annotate}=suspended --overwrite --field-manager={MANAGER}"),
+        afterwards: Some(format!("{annotate}-")),
     })
 }
 

@@ -13,7 +13,13 @@ const CONFIRMED: &str = "rollback wiki --yes";
 const WORKLOAD: &str = "deployments/wiki";
 
 fn scale(env: &TestEnv, replicas: u8) {
-    env.put(WORKLOAD, json!({ "spec": { "replicas": replicas } }));
+    env.put(
+        WORKLOAD,
+        json!({ "metadata": { "managedFields": [
+        { "manager": "helm", "fieldsV1": { "f:spec": { "f:template": {} } } },
+        { "manager": "scaler", "fieldsV1": { "f:spec": { "f:replicas": {} } } },
+    ] }, "spec": { "replicas": replicas } }),
+    );
 }
 
 /// Scales the workload up every five seconds, and checks that it is stopped again without ever having a pod.
@@ -45,7 +51,7 @@ async fn scale_up_during_the_safety_backup_ends_the_rollback_without_a_change() 
         scale(&env, 2);
     });
 
-    output.assert_has("GitOps");
+    output.assert_has("the field manager \"scaler\" started deployment/wiki");
     assert_eq!(contents(&env), "v2");
 }
 
@@ -60,7 +66,11 @@ async fn scale_up_during_the_restore_is_reverted_and_the_rollback_finishes() {
         env.clear_faults();
     });
 
-    assert_eq!(output.text.matches("something started").count(), 1, "{output}");
+    assert_eq!(
+        output.text.matches("started deployment/wiki").count(),
+        1,
+        "{output}"
+    );
     assert_eq!(contents(&env), "v1");
     assert_eq!(env.get(WORKLOAD)["spec"]["replicas"], 2);
 }
