@@ -45,7 +45,8 @@ pub struct MoverDefaults {
     pub ttl_seconds_after_finished: Option<i32>,
     /// Bandwidth limits of each Job. Kopia only, and only in a repository's `moverDefaults`.
     pub throttle: Option<Throttle>,
-    /// Additional pod labels.
+    /// Additional labels of the pod, and of the Job and its temporary PVCs, VolumeSnapshots and Secrets. Labels by which
+    /// GitOps tools prune go only on the pod.
     #[schemars(extend("maxProperties" = 32))]
     pub pod_labels: Option<BTreeMap<String, String>>,
     /// Additional pod annotations.

@@ -20,12 +20,13 @@ pub const SIZE_LIMIT: usize = holdfast_core::catalog::PROTECTION_LIMIT;
 pub const SCHEDULES_LIMIT: usize = 8;
 
 /// The labels and annotations with which deployment tools mark their objects.
-const MANAGER_KEYS: [(&str, Manager); 5] = [
+const MANAGER_KEYS: [(&str, Manager); 6] = [
     ("kustomize.toolkit.fluxcd.io/name", Manager::Flux),
     ("helm.toolkit.fluxcd.io/name", Manager::Flux),
     ("argocd.argoproj.io/tracking-id", Manager::ArgoCd),
     ("argocd.argoproj.io/instance", Manager::ArgoCd),
     ("meta.helm.sh/release-name", Manager::Helm),
+    ("kro.run/instance-id", Manager::Kro),
 ];
 
 /// A deployment tool that creates objects from its own manifests.
@@ -37,6 +38,8 @@ pub enum Manager {
     ArgoCd,
     /// A Helm release.
     Helm,
+    /// An instance of a kro ResourceGraphDefinition.
+    Kro,
 }
 
 impl Manager {
@@ -56,6 +59,7 @@ impl Manager {
             Self::Flux => "Flux",
             Self::ArgoCd => "Argo CD",
             Self::Helm => "Helm",
+            Self::Kro => "kro",
         }
     }
 }

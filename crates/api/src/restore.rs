@@ -565,12 +565,17 @@ pub struct RecordedVolume {
     /// The volume was provisioned dynamically, so a new PVC of any class gets the same size.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub provisioned: bool,
-    /// Name of the PVC. Only a new PVC with this name gets `labels` and `helmRelease`.
+    /// Name of the PVC. Only a new PVC with this name gets the labels, the Helm release and the populator.
     pub name: Option<String>,
     /// Node that the volume was provisioned for.
     pub node: Option<String>,
     /// Name of the Helm release that owned the PVC.
     pub helm_release: Option<String>,
+    /// Name of the Restore that `spec.dataSourceRef` referred to.
+    pub populator: Option<String>,
+    /// The PVC had the selector `holdfast: none`, which makes every provisioner wait for the populator.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub populator_selector: bool,
     /// Labels of the PVC.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,

@@ -78,6 +78,8 @@ pub struct ListedMetadata {
     /// The source volume was provisioned dynamically.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub provisioned: bool,
+    /// Name of the Restore that the source PVC had as its data source.
+    pub populator: Option<String>,
     /// ID of the run, which is a valid label value.
     pub run: Option<String>,
     /// The backup was taken before a rollback.
@@ -122,6 +124,7 @@ impl From<BackupMetadata> for ListedMetadata {
             capacity: volume.capacity.filter(|size| size.len() <= QUANTITY_LIMIT),
             class: volume.storage_class_name.filter(|name| name.len() <= NAME_LIMIT),
             modes: listed_modes(volume.access_modes),
+            populator: volume.populator.filter(|name| name.len() <= NAME_LIMIT),
             run: tag.run.filter(|id| is_label_value(id)),
             safety: tag.safety,
             incomplete: tag.incomplete,

@@ -85,6 +85,11 @@ pub struct SourceVolume {
     pub node: Option<String>,
     /// The name of the Helm release that owns the PVC.
     pub helm_release: Option<String>,
+    /// Name of the Restore that `spec.dataSourceRef` referred to.
+    pub populator: Option<String>,
+    /// The PVC had the selector `holdfast: none`, which makes every provisioner wait for the populator.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub populator_selector: bool,
     /// The labels of the PVC, as far as they fit.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,

@@ -95,6 +95,9 @@ pub struct RestoreItem {
     /// [`RestoreResult::NeedsGroup`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub repository_group: Option<u32>,
+    /// The application's `fsGroup`, if the Job lacks it and requires an empty target. See [`RestoreResult::NeedsFsGroup`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fs_group: Option<u32>,
     /// The UIDs that must keep access to their files, the most important first. If the storage cannot provide that, the
     /// result is [`Rejection::TargetDenied`]. For a non-root Job, the only possible entry is 0.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -220,6 +223,11 @@ pub enum RestoreResult {
     /// Nothing was written, because the repository's file server ignores the Job's supplemental groups.
     NeedsGroup {
         /// [`RestoreItem::repository_group`], which the next Job needs as its primary group.
+        gid: u32,
+    },
+    /// Nothing was written. The target is empty, so the next Job can have an `fsGroup` without changing any file.
+    NeedsFsGroup {
+        /// [`RestoreItem::fs_group`].
         gid: u32,
     },
     /// Nothing was written.

@@ -2,17 +2,17 @@
 //!
 //! [`Deletion`] is one view of a terminating Snapshot and of an entry in the recycle bin.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Result, bail};
 use holdfast_api::bin::Cause;
 use holdfast_api::shared::DeletionPolicy;
-use holdfast_api::{DeletedSnapshot, Snapshot, conditions, names};
+use holdfast_api::{DeletedSnapshot, Snapshot, SnapshotSchedule, conditions, names};
 pub use holdfast_cache::history::pvc_of_deleted as pvc_of;
-use holdfast_cache::keys::resolve;
+use holdfast_cache::keys::{ObjectKey, resolve};
 use holdfast_core::deletion::RepositoryKey;
 use jiff::Timestamp;
-use kube::ResourceExt as _;
+use kube::{Resource as _, ResourceExt as _};
 use serde::{Serialize, Serializer};
 use serde_with::skip_serializing_none;
 
@@ -22,10 +22,13 @@ use crate::client::connect::Connection;
 use crate::client::kinds::Kind;
 use crate::client::objects;
 use crate::client::patch::MergePatch;
+use crate::client::text::{first_sentence, printable};
 
 /// The values of [`Deletion::kind`].
 const SNAPSHOT: &str = "Snapshot";
 const DELETED_SNAPSHOT: &str = "DeletedSnapshot";
+/// The most causes in the explanation of one hold.
+const MAX_CAUSES: usize = 5;
 
 /// How far a deletion has progressed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -178,6 +181,15 @@ impl Deletion {
         self.kind == DELETED_SNAPSHOT
     }
 
+    /// The cause in a table. [`explain_holds`] says more about a held Snapshot than its cause does.
+    pub fn cause_in_table(&self) -> &str {
+        if self.state == State::Held {
+            "See the hold"
+        } else {
+            &self.cause
+        }
+    }
+
     /// Whether retention pruned the snapshot in the ordinary course.
     pub fn is_routine(&self) -> bool {
         self.cause == Cause::Routine.as_str()
@@ -220,6 +232,16 @@ impl Listing {
         })
     }
 
+    /// The result of [`explain_holds`]. Without permission to list schedules, it does not say that one exists again.
+    pub async fn explain_holds(
+        &self,
+        connection: &Connection,
+        namespace: Option<&str>,
+    ) -> BTreeMap<RepositoryKey, String> {
+        let schedules = objects::list(connection, namespace, None).await;
+        explain_holds(&self.snapshots, &schedules.unwrap_or_default())
+    }
+
     /// The deletions that would destroy data, oldest backup first.
     pub fn deletions(&self) -> Vec<Deletion> {
         let mut all: Vec<Deletion> = self.entries.iter().map(Deletion::of_entry).collect();
@@ -235,6 +257,58 @@ impl Listing {
         all.sort_by_key(|deletion| deletion.started_at);
         all
     }
+}
+
+/// For each repository with held Snapshots, a paragraph that says what happened and what an approval does.
+pub fn explain_holds<'a>(
+    snapshots: impl IntoIterator<Item = &'a Snapshot>,
+    schedules: &[SnapshotSchedule],
+) -> BTreeMap<RepositoryKey, String> {
+    let existing = schedules
+        .iter()
+        .filter(|schedule| schedule.metadata.deletion_timestamp.is_none());
+    let uids: BTreeMap<_, _> = existing
+        .map(|schedule| (ObjectKey::of(schedule), schedule.uid()))
+        .collect();
+
+    let mut causes = BTreeMap::<_, BTreeSet<String>>::new();
+    for snapshot in snapshots.into_iter().filter(|snapshot| destroys_data(snapshot)) {
+        let Deletion {
+            state: State::Held,
+            repository: Some(repository),
+            namespace,
+            ..
+        } = Deletion::of_snapshot(snapshot)
+        else {
+            continue;
+        };
+
+        let held = conditions::get(snapshot.conditions(), conditions::DELETION_HELD);
+        let mut cause = printable(first_sentence(held.map_or("", |held| &held.message)).0);
+        if repository.namespace().is_none() {
+            cause = format!("In namespace {namespace}: {cause}");
+        }
+        let is_recreated = snapshot.owner_references().iter().any(|owner| {
+            let current = uids.get(&ObjectKey::new(&namespace, &owner.name));
+            owner.kind == SnapshotSchedule::kind(&())
+                && current.is_some_and(|uid| uid.as_ref() != Some(&owner.uid))
+        });
+        if is_recreated {
+            cause.push_str(" The schedule exists again.");
+        }
+        causes.entry(repository).or_default().insert(cause);
+    }
+
+    let paragraphs = causes.into_iter().map(|(repository, causes)| {
+        let mut sentences: Vec<_> = causes.into_iter().collect();
+        if sentences.len() > MAX_CAUSES {
+            let others = sentences.split_off(MAX_CAUSES - 1).len();
+            sentences.push(format!("{others} other causes are not shown."));
+        }
+        sentences.push("An approval deletes the backups at once and permanently.".to_owned());
+        (repository, sentences.join(" "))
+    });
+    paragraphs.collect()
 }
 
 /// Whether the Snapshot is being deleted together with its data.

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::Result;
 use holdfast_api::bin::Cause;
 use holdfast_core::command::Command;
+use holdfast_core::deletion::RepositoryKey;
 use jiff::Timestamp;
 use serde_json::json;
 
@@ -36,7 +37,8 @@ pub struct Args {
 
 pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<String> {
     let namespace = (!args.all_namespaces).then_some(connection.namespace.as_str());
-    let mut all = Listing::read(connection, namespace).await?.deletions();
+    let mut listing = Listing::read(connection, namespace).await?;
+    let mut all = listing.deletions();
     if let Some(policy) = &args.policy {
         let recorded = all.iter().filter_map(|deletion| deletion.policy.as_deref());
         let wanted = BackupFilter::new(connection, policy, recorded).await?;
@@ -59,12 +61,19 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
     } else {
         Rows::Grouped
     };
-    Ok(list(&all, namespace, rows, args.output, clock::now(), style))
+    let listed: BTreeSet<_> = all.iter().map(|deletion| Some(&deletion.uid)).collect();
+    listing
+        .snapshots
+        .retain(|snapshot| listed.contains(&snapshot.metadata.uid.as_ref()));
+    let holds = listing.explain_holds(connection, namespace).await;
+
+    let table = list(&all, namespace, rows, args.output, clock::now(), style);
+    Ok(table + &decisions(&all, &holds, namespace, style))
 }
 
 /// What a row of the table stands for.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Rows {
+pub enum Rows {
     PerBackup,
     /// The backups of one PVC that have the same repository, state and cause.
     Grouped,
@@ -89,20 +98,9 @@ fn list(
 
     let per_backup = rows == Rows::PerBackup;
     let wide = output == Output::Wide;
-    let mut groups: BTreeMap<_, Vec<&Deletion>> = BTreeMap::new();
-    for (index, deletion) in all.iter().enumerate() {
-        let source = (&deletion.namespace, &deletion.policy, &deletion.pvc);
-        let key = (
-            source,
-            per_backup.then_some(index),
-            &deletion.repository,
-            deletion.state,
-            &deletion.cause,
-        );
-        groups.entry(key).or_default().push(deletion);
-    }
-
-    let cells = groups.values().map(|group| row(group, output, now));
+    let cells = groups(all, rows)
+        .into_iter()
+        .map(|group| row(&group, output, now));
 
     let columns = [
         Column::new("NAMESPACE").shown_if(namespace.is_none()),
@@ -127,19 +125,31 @@ fn list(
     fitted_table(columns, optional, wide, cells) + &legend(all) + &commands(all, namespace, style)
 }
 
-/// The cells for a group of deletions, which is not empty.
-fn row(group: &[&Deletion], output: Output, now: Timestamp) -> [String; 10] {
+/// The deletions of each row, by namespace, policy and PVC.
+pub fn groups(all: &[Deletion], rows: Rows) -> Vec<Vec<&Deletion>> {
+    let mut groups: BTreeMap<_, Vec<&Deletion>> = BTreeMap::new();
+    for (index, deletion) in all.iter().enumerate() {
+        let source = (&deletion.namespace, &deletion.policy, &deletion.pvc);
+        let key = (
+            source,
+            (rows == Rows::PerBackup).then_some(index),
+            &deletion.repository,
+            deletion.state,
+            deletion.cause_in_table(),
+        );
+        groups.entry(key).or_default().push(deletion);
+    }
+    groups.into_values().collect()
+}
+
+/// The namespace, name, policy, PVC, count, dates, size, cause, state and expiry of a group, which is not empty.
+pub fn row(group: &[&Deletion], output: Output, now: Timestamp) -> [String; 10] {
     let first = group[0];
-    let state = if first.state.is_held() {
-        "Held".to_owned()
-    } else {
-        format!("{:?}", first.state)
-    };
     let next_expiry = group.iter().filter_map(|deletion| deletion.expires_at).min();
     let expires = match next_expiry {
         Some(at) if first.state == State::Recoverable && output == Output::Wide => minute(at),
         Some(at) if first.state == State::Recoverable => ago(at, now),
-        Some(_) | None if first.state.is_held() => "on approval".to_owned(),
+        Some(_) | None if first.state == State::Held => "on approval".to_owned(),
         Some(_) | None => "-".to_owned(),
     };
 
@@ -151,14 +161,14 @@ fn row(group: &[&Deletion], output: Output, now: Timestamp) -> [String; 10] {
         group.len().to_string(),
         dates(group.iter().copied()),
         size(group),
-        first.cause.clone(),
-        state,
+        first.cause_in_table().to_owned(),
+        format!("{:?}", first.state),
         expires,
     ]
 }
 
-/// Explains the causes and states in the table that are not self-explanatory. [`commands`] explains a held wave.
-fn legend(all: &[Deletion]) -> String {
+/// Explains the causes and states in the table that are not self-explanatory. [`decisions`] explains a held wave.
+pub fn legend(all: &[Deletion]) -> String {
     let mut text = String::new();
     if needs_explanation(all, Cause::External) {
         text += "External: a user or another controller deleted the Snapshot.\n";
@@ -171,8 +181,8 @@ fn legend(all: &[Deletion]) -> String {
     }
 
     if all.iter().any(|deletion| deletion.state == State::ExpiryHeld) {
-        text += "Held: a backup stays in the recycle bin until an approver confirms the deletion, if it is \
-                 the last of its PVC or too many days would have no backup.\n";
+        text += "ExpiryHeld: the backup stays in the recycle bin, because it is the last of its PVC or too many days \
+                 would have no backup. After an approval, it can be undeleted until it expires.\n";
     }
     text
 }
@@ -218,7 +228,17 @@ fn commands(all: &[Deletion], namespace: Option<&str>, style: Style) -> String {
             style.strong(&undelete.comment("the newest").to_string())
         ));
     }
+    text
+}
 
+/// For each repository with a hold, what happened and the two ways to end it.
+fn decisions(
+    all: &[Deletion],
+    holds: &BTreeMap<RepositoryKey, String>,
+    namespace: Option<&str>,
+    style: Style,
+) -> String {
+    let mut text = String::new();
     let held = all.iter().filter(|deletion| deletion.state.is_held());
     let repositories: BTreeSet<_> = held.filter_map(|deletion| deletion.repository.as_ref()).collect();
     for key in repositories {
@@ -229,8 +249,9 @@ fn commands(all: &[Deletion], namespace: Option<&str>, style: Style) -> String {
         }
 
         text.push_str(&format!(
-            "\n{} Get the backups back, or review and approve their deletion:\n    {}\n    {}\n",
+            "\n{}\n{}To get the backups back:\n    {}\nTo review their deletion:\n    {}\n",
             style.bad(&format!("Deletions are held on {key}.")),
+            holds.get(key).map(|text| format!("{text}\n")).unwrap_or_default(),
             style.strong(&undelete.to_string()),
             style.strong(&approve.to_string()),
         ));
@@ -274,17 +295,11 @@ mod tests {
             lines(&text)[..5],
             [
                 "POLICY PVC BACKUPS TAKEN CAUSE STATE NEXT EXPIRY",
-                "p data 1 2025-12-04 02:00Z External Held on approval",
+                "p data 1 2025-12-04 02:00Z External ExpiryHeld -",
                 "p data 2 2025-12-01 to 2025-12-02 External Recoverable in 6 d",
                 "p data 1 2025-12-03 02:00Z Routine Recoverable in 6 d",
-                "p db 1 2026-01-01 00:00Z External Held on approval",
+                "p db 1 2026-01-01 00:00Z See the hold Held on approval",
             ]
-        );
-        assert_eq!(
-            text.matches("kubectl holdfast approve repository/main -n a\n")
-                .count(),
-            1,
-            "{text}"
         );
         assert!(
             text.contains("\nExternal: a user") && !text.contains("Flood"),

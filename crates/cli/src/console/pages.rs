@@ -18,17 +18,19 @@ use super::data::Data;
 use super::http::Params;
 use super::render::{PAGE_SIZE, Page, paged};
 use super::{Console, actions, approval, plot};
-use crate::backups::deletions::{Deletion, State};
+use crate::backups::deletions::{Deletion, State, explain_holds};
 use crate::backups::history;
 use crate::backups::retention::{self, SAFETY_BACKUP_RETENTION};
 use crate::backups::runs::{self, Outcome, Run as _};
 use crate::backups::snapshots::{self, size};
 use crate::client::text::first_sentence;
+use crate::commands::deletions::{self as table, Rows};
 use crate::diagnosis::health::{self, Tone};
 use crate::diagnosis::report::{PvcRow, Report};
 use crate::diagnosis::{Finding, Severity};
 use crate::protection::schedule;
 use crate::terminal::findings;
+use crate::terminal::output::Output;
 
 /// Maximum problems on a page.
 const MAX_PROBLEMS: usize = 20;
@@ -224,13 +226,15 @@ fn repository_rows(data: &Data) -> Vec<Value> {
     rows.collect()
 }
 
-/// The number of PVCs in each state. A PVC with several policies or repositories counts once, with its worst state.
+/// The numbers in the overview's tiles. A PVC counts once in each, even with several policies or repositories.
 fn totals(status: &Report) -> Value {
-    let healthy = pvcs_where(status, |row| row.state.tone == Tone::Good);
+    let backed_up = pvcs_where(status, |row| {
+        row.last_good.is_some() && !is_missing(row) && row.state.state != "Retired"
+    });
     let failing = pvcs_where(status, |row| matches!(row.state.tone, Tone::Bad | Tone::Warn));
 
     json!({
-        "healthy": healthy.difference(&failing).count(),
+        "backed_up": backed_up.len(),
         "failing": failing.len(),
         "missing": pvcs_where(status, is_missing).len(),
         "unprotected": status.uncovered_pvcs.len(),
@@ -288,7 +292,7 @@ pub fn overview(data: &Data, params: &Params) -> Page {
             "repository_count": status.repositories.len(),
             "running": status.running.iter().take(PAGE_SIZE).collect::<Vec<_>>(),
             "held": held,
-            "deleted": deletions.iter().filter(|deletion| can_undelete(deletion)).count(),
+            "holds": explain_holds(&data.listing.snapshots, &data.schedules).into_values().take(MAX_PROBLEMS).collect::<Vec<_>>(),
             "binned": deletions.iter().filter(|deletion| deletion.is_in_bin()).count(),
             "unmanaged": unmanaged.collect::<Vec<_>>(),
         }),
@@ -531,10 +535,12 @@ fn backup_row(data: &Data, snapshot: &Snapshot, policy: Option<&str>) -> Value {
     })
 }
 
-/// The held deletions of each repository, and every deleted snapshot whose data still exists.
+/// The held deletions of each repository, and the table of `deletions`. With the field `pvc`, the table has each
+/// deleted backup of that PVC.
 pub fn deletions(data: &Data, params: &Params) -> Page {
     let mut all = data.listing.deletions();
     all.reverse();
+    let explanations = explain_holds(&data.listing.snapshots, &data.schedules);
 
     let mut held = BTreeMap::<_, Vec<Deletion>>::new();
     let mut policies = BTreeMap::<_, usize>::new();
@@ -556,7 +562,7 @@ pub fn deletions(data: &Data, params: &Params) -> Page {
             "object": format!("{}/{}", key.kind().to_lowercase(), key.name()),
             "name": key.name(),
             "namespace": key.namespace().or(data.namespace.as_deref()),
-            "reasons": group.iter().map(|deletion| deletion.state).collect::<BTreeSet<_>>(),
+            "explanation": explanations.get(*key),
             "count": group.len(),
             "empties_pvc": !approval::loss(group, &data.listing, 0)["warning"].is_null(),
         })
@@ -566,18 +572,14 @@ pub fn deletions(data: &Data, params: &Params) -> Page {
         |((namespace, policy), count)| json!({ "namespace": namespace, "policy": policy, "count": count }),
     );
 
-    let rows = paged(&all, params, |deletion| {
+    let pvc = params.get("pvc");
+    let mut shown = table::groups(&all, pvc.map_or(Rows::Grouped, |_| Rows::PerBackup));
+    shown.retain(|group| pvc.is_none() || group[0].pvc.as_deref() == pvc);
+    let rows = paged(&shown, params, |group| {
         json!({
-            "namespace": deletion.namespace,
-            "object": format!("{}/{}", deletion.kind.to_lowercase(), deletion.name),
-            "name": deletion.snapshot,
-            "pvc": deletion.pvc,
-            "started": deletion.started_at,
-            "size": deletion.size_bytes,
-            "state": deletion.state,
-            "cause": deletion.cause,
-            "expires": deletion.expires_at,
-            "can_browse": data.can_browse(deletion),
+            "cells": table::row(group, Output::Table, data.read_at),
+            "object": format!("{}/{}", group[0].kind.to_lowercase(), group[0].name),
+            "can_browse": data.can_browse(group[0]),
         })
     });
 
@@ -587,9 +589,9 @@ pub fn deletions(data: &Data, params: &Params) -> Page {
             "holds": holds.collect::<Vec<_>>(),
             "hold_count": held.len(),
             "groups": groups.collect::<Vec<_>>(),
-            "undeletable": all.iter().filter(|deletion| can_undelete(deletion)).count(),
+            "undeletable": all.iter().any(can_undelete),
             "group_count": policies.len(),
-            "routine": all.iter().filter(|deletion| deletion.is_routine() && deletion.state == State::Recoverable).count(),
+            "legend": table::legend(&all).lines().collect::<Vec<_>>(),
             "deleted": rows,
             "read_at": data.read_at,
         }),

@@ -12,10 +12,10 @@ use tokio::time::Instant;
 use super::*;
 use crate::backups::browse::protocol::{Client, Versions};
 use crate::diagnosis::inventory::tests::condition;
-use crate::fixtures::{discovered, listing, of_pvc, policy, snapshot};
+use crate::fixtures::{discovered, lines, listing, of_pvc, policy, snapshot};
 use crate::terminal::submit;
 use crate::terminal::transcript::{SharedTranscript, recording};
-use crate::testing::{TestEnv, terminating_pvcs};
+use crate::testing::{TestEnv, other_controllers, terminating_pvcs};
 
 const HOST: &str = "127.0.0.1:8080";
 const HOSTILE: &str = "\"><script>alert(1)<\u{202e}'$(reboot)&x=#.html";
@@ -705,10 +705,10 @@ async fn pages_stay_small_with_ten_thousand_snapshots() {
         browser.env.apply(object);
     }
     for (page, expected) in [
-        ("?ns=a", "keeps 5002 of them"),
+        ("?ns=a", "deletion of 5002 backups"),
         ("history?ns=a&policy=p&pvc=data", "Page 1 of 201"),
         ("history?ns=a&policy=p&pvc=data&p=999", "Page 201 of 201"),
-        ("deletions?ns=a&p=2", "Page 2 of 101"),
+        ("deletions?ns=a&pvc=data&p=2", "Page 2 of 101"),
     ] {
         let text = browser.get(page).await;
         assert!(
@@ -843,19 +843,32 @@ async fn quota_page_says_how_to_free_and_change_an_existing_quota() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn deletions_page_accounts_for_every_backup_that_its_button_leaves_out() {
-    let browser = Browser::new(false).await;
-    let undeleting = json!({ "metadata": { "annotations": { names::UNDELETE: "true" } } });
-    browser.env.put("deletedsnapshots/a/one-0a1b2c3d", undeleting);
+async fn hold_has_the_words_groups_and_counts_of_the_plugin() {
+    let env = other_controllers::with_scheduled_backups().await;
+    env.delete("snapshotschedules/wiki");
+    env.settle().await;
+    let plugin = lines(&env.ok("deletions").await.stdout);
+    assert!(
+        plugin[1].starts_with("wiki data 3 ") && plugin[1].ends_with("See the hold Held on approval"),
+        "{plugin:#?}"
+    );
 
-    let page = browser.get("deletions").await;
-    for expected in [
-        "5 deleted backups",
-        "Undelete 3 of 5",
-        "1 backup that retention pruned",
-        "1 backup whose",
-    ] {
-        assert!(page.contains(expected), "{expected}: {page}");
+    let console = Rc::new(Console::new(env.connection(), Vec::new()).await.unwrap());
+    let browser = Browser { console, env };
+    let cause = "The schedule <code>wiki</code> was deleted, and has <code>onScheduleDelete: Delete</code>.";
+
+    let overview = browser.get("?ns=shop").await;
+    for expected in [cause, "The deletion of 3 backups is held", "1</b>PVC backed up"] {
+        assert!(overview.contains(expected), "{expected}: {overview}");
+    }
+
+    for (page, rows) in [("deletions?ns=shop", 1), ("deletions?ns=shop&pvc=data", 3)] {
+        let html = browser.get(page).await;
+        assert!(
+            html.contains(cause) && html.contains("holds the deletion of 3 backups"),
+            "{html}"
+        );
+        assert_eq!(html.matches(">See the hold<").count(), rows, "{html}");
     }
 }
 

@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use holdfast_api::health::ScheduledBackups;
+use holdfast_api::provenance::volume_name;
 use holdfast_api::terminating::TerminatingPvc;
+use holdfast_api::workload::populator;
 use holdfast_api::{DeletedSnapshot, Restore, Snapshot, SnapshotPolicy};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::Resource as _;
@@ -11,6 +13,7 @@ use kube::Resource as _;
 use super::finding::Related;
 use super::inventory::Inventory;
 use crate::backups::deletions::{self, Deletion};
+use crate::backups::runs::Run as _;
 use crate::backups::snapshots;
 use crate::client::any_object::AnyObject;
 use crate::client::object_name::ObjectName;
@@ -28,6 +31,8 @@ pub struct Index<'a> {
     pub terminating: BTreeMap<ObjectName, TerminatingPvc<'a>>,
     /// The explanation for each PVC that waits for the volume populator of another tool.
     pub unpopulated: BTreeMap<ObjectName, String>,
+    /// The Restore that has yet to create or fill each PVC. A volume populator may not exist.
+    pub awaited_restores: BTreeMap<ObjectName, ObjectName>,
     /// The Snapshots of each PVC.
     backups: BTreeMap<ObjectName, Vec<&'a Snapshot>>,
     /// The entries that each PVC has in the recycle bin.
@@ -74,6 +79,7 @@ impl<'a> Index<'a> {
         let unpopulated = pvcs.filter_map(|pvc| Some((ObjectName::of(pvc), awaited_populator(pvc)?)));
 
         Self {
+            awaited_restores: awaited_restores(inventory),
             unpopulated: unpopulated.collect(),
             terminating: terminating.collect(),
             scheduled: scheduled.collect(),
@@ -138,6 +144,25 @@ impl<'a> Index<'a> {
             repository,
         }
     }
+}
+
+/// The value of [`Index::awaited_restores`].
+fn awaited_restores(inventory: &Inventory) -> BTreeMap<ObjectName, ObjectName> {
+    let unbound = inventory.pvcs.iter().filter(|pvc| volume_name(pvc).is_none());
+    let populated = unbound.filter_map(|pvc| {
+        let restore = ObjectName::new::<Restore>(pvc.metadata.namespace.as_deref(), populator(pvc)?);
+        Some((ObjectName::of(pvc), restore))
+    });
+
+    let restores = inventory.iter::<Restore>();
+    let unfinished = restores.filter(|restore| restore.outcome().is_none() && !restore.spec.dry_run);
+    let created = unfinished.filter_map(|restore| {
+        let name = &restore.spec.target.pvc.as_ref()?.name;
+        let pvc = ObjectName::new::<PersistentVolumeClaim>(restore.metadata.namespace.as_deref(), name);
+        Some((pvc, ObjectName::of(restore)))
+    });
+
+    populated.chain(created).collect()
 }
 
 /// The PVC that a Snapshot reads or a Restore writes. A Snapshot that has not started may name none.

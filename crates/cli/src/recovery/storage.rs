@@ -1,12 +1,14 @@
 //! Predicts how a restored PVC differs from the original on the storage that the cluster has today.
 
+use std::collections::BTreeSet;
+
 use anyhow::Result;
 use holdfast_api::names;
 use holdfast_api::policy::CopyMethod;
 use holdfast_api::restore::{NewPvc, RecordedVolume};
 use holdfast_core::units;
 use holdfast_quota_core::amount;
-use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, ResourceQuota};
 use k8s_openapi::api::storage::v1::StorageClass;
 use kube::api::DynamicObject;
 use kube::{Api, ResourceExt as _};
@@ -14,7 +16,7 @@ use kube::{Api, ResourceExt as _};
 use crate::client::connect::{self, Connection, RequestInfo};
 use crate::client::objects;
 use crate::protection::copy_method;
-use crate::workloads::volumes::ReleasedVolumes;
+use crate::workloads::volumes::{APPLY_MANIFESTS, ReleasedVolumes};
 
 const DEFAULT_CLASS: &str = "storageclass.kubernetes.io/is-default-class";
 
@@ -49,11 +51,13 @@ pub struct Storage {
     flags: StorageFlags,
     classes: Option<Vec<StorageClass>>,
     snapshot_classes: Option<Vec<DynamicObject>>,
+    /// The namespaces in which a ResourceQuota limits PVCs.
+    limited_namespaces: BTreeSet<String>,
     pub released: ReleasedVolumes,
 }
 
 impl Storage {
-    /// Lists the StorageClasses, VolumeSnapshotClasses and released volumes. A missing permission is not an error.
+    /// Lists the StorageClasses, VolumeSnapshotClasses, quotas and released volumes. A missing permission is not an error.
     pub async fn read(connection: &Connection, flags: StorageFlags) -> Result<Self> {
         let classes = match connect::list(&Api::<StorageClass>::all(connection.client.clone())).await {
             Ok(classes) => Some(classes),
@@ -61,7 +65,14 @@ impl Storage {
             Err(error) => return Err(objects::failed("list", "storageclasses", None, error)),
         };
 
+        let mut quotas = objects::list::<ResourceQuota>(connection, None, None).await;
+        if quotas.is_err() {
+            quotas = objects::list(connection, Some(&connection.namespace), None).await;
+        }
+        let limiting = quotas.iter().flatten().filter(|quota| limits_pvcs(quota));
+
         Ok(Self {
+            limited_namespaces: limiting.filter_map(|quota| quota.namespace()).collect(),
             flags,
             classes,
             snapshot_classes: copy_method::snapshot_classes(connection).await?,
@@ -138,8 +149,14 @@ impl Storage {
         }
     }
 
-    /// A sentence for each way in which the `new` PVC differs from the original, with the way to override it.
-    pub fn differences(&self, recorded: Option<&RecordedVolume>, new: &NewPvc) -> Vec<String> {
+    /// A sentence for each way in which the `new` PVC differs from the original, with the way to override it,
+    /// and what that means for its manifest.
+    pub fn differences(
+        &self,
+        namespace: &str,
+        recorded: Option<&RecordedVolume>,
+        new: &NewPvc,
+    ) -> Vec<String> {
         let mut sentences = Vec::new();
         if let Some(difference) = self.class_difference(recorded, new) {
             sentences.push(format!("{difference}. To choose one, use --storage-class."));
@@ -165,7 +182,29 @@ impl Storage {
                  choose it, first restore the PVC on its own with --size."
             ));
         }
+
+        if recorded.populator.is_some() {
+            sentences.push(format!(
+                "{APPLY_MANIFESTS} {}",
+                self.later_apply(namespace, recorded, new)
+            ));
+        }
         sentences
+    }
+
+    /// Says whether the original PVC's manifest can be applied to the `new` PVC, whose spec is immutable.
+    fn later_apply(&self, namespace: &str, recorded: &RecordedVolume, new: &NewPvc) -> &'static str {
+        let is_same = recorded.storage_class_name == new.storage_class_name
+            && recorded.access_modes == new.access_modes
+            && recorded.capacity == new.capacity;
+
+        if !is_same {
+            "If you restore now, a manifest with the original class, size and access modes cannot be applied later."
+        } else if self.limited_namespaces.contains(namespace) {
+            "If you restore now and the ResourceQuota has no room for a second, temporary PVC, they cannot be applied later."
+        } else {
+            "If you restore now, you can still apply them later."
+        }
     }
 
     /// A stand-in for the `new` PVC, for [`Self::copy_method`]. Returns `None` if its provisioner is unknown.
@@ -186,6 +225,11 @@ impl Storage {
         };
         if is_possible { recorded } else { CopyMethod::Direct }
     }
+}
+
+fn limits_pvcs(quota: &ResourceQuota) -> bool {
+    let mut limits = quota.spec.iter().flat_map(|spec| spec.hard.iter().flatten());
+    limits.any(|(key, _)| key.ends_with("persistentvolumeclaims") || key.ends_with("requests.storage"))
 }
 
 /// The capacity of a PVC, for display. A computed capacity is a number of bytes.

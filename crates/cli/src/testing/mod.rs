@@ -18,6 +18,7 @@ mod lost_disks;
 mod moved_workloads;
 mod moves;
 mod one_history;
+pub mod other_controllers;
 mod pages;
 mod passed_over;
 mod properties;

@@ -11,6 +11,10 @@ use kube::{Api, ResourceExt as _};
 
 use crate::client::connect::{self, Connection, RequestInfo};
 
+/// The first remedy for a lost PVC that named a volume populator.
+pub const APPLY_MANIFESTS: &str =
+    "Applying the application's manifests brings the data back, because they name a Restore.";
+
 /// Fails if any of the PVCs is a [`TerminatingPvc`], with the remedy for each.
 pub fn ensure_not_terminating<'a>(pvcs: impl IntoIterator<Item = &'a PersistentVolumeClaim>) -> Result<()> {
     let terminating = pvcs.into_iter().filter_map(TerminatingPvc::of);

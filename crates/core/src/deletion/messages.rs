@@ -63,8 +63,8 @@ pub fn skip_command(keys: AnnotationKeys<'_>, namespace: &str, name: &str) -> St
 pub fn held(keys: AnnotationKeys<'_>, repository: &RepositoryPlan, member: &SnapshotFacts) -> Option<String> {
     let hold = repository.hold.as_ref()?;
     Some(format!(
-        "{}. No backup data is deleted without approval. To get the backups back: {}. To approve all deletions \
-         held so far on {}: {}. To remove this Snapshot but keep its data: {}",
+        "{}. No backup data is deleted without approval. To get the backups back: {}. To permanently delete \
+         all that are held so far on {}: {}. To remove this Snapshot but keep its data: {}",
         hold_cause(repository),
         Command::new("undelete")
             .object(&repository.key)
@@ -91,8 +91,8 @@ pub fn mass_deletion(keys: AnnotationKeys<'_>, repository: &RepositoryPlan) -> O
     };
 
     Some(format!(
-        "{}. {} held for approval since {}, in namespaces: {}. To get them back: {}. To delete all of \
-         them: {}. To remove a Snapshot but keep its data, annotate it with {}.",
+        "{}. {} held for approval since {}, in namespaces: {}. To get them back: {}. An approval is \
+         permanent. To delete all of them: {}. To remove a Snapshot but keep its data, annotate it with {}.",
         hold_cause(repository),
         hold.held,
         render(hold.since),

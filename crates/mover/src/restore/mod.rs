@@ -69,7 +69,15 @@ pub(crate) fn run(
     let snapshots = outage::retry(|| repository.list_including(&item.source, &ids))?;
     let snapshot = require_snapshot(&snapshots, item).map_err(|failed| before_writing(failed, item))?;
 
-    if item.skip_target {
+    let missing_group = missing_fs_group(item);
+    if let Some(gid) = missing_group
+        && !item.dry_run
+    {
+        return Ok(OperationResult::Restore(RestoreResult::NeedsFsGroup { gid }));
+    }
+
+    // A dry run gets no `fsGroup`, so it cannot judge a volume that needs one.
+    if item.skip_target || missing_group.is_some() {
         preflight::check_data(repository, &snapshot, item, TargetState::HasData)?;
         return Ok(OperationResult::Restore(RestoreResult::Checked { changes: None }));
     }
@@ -104,6 +112,16 @@ pub(crate) fn run(
         Plan::Files(plan) => plan.execute(item).map_err(|failed| offer_recovery(failed, item)),
     })?;
     to_result(snapshot.id, restored, item)
+}
+
+/// [`RestoreItem::fs_group`], if the target is empty and does not have that group yet.
+fn missing_fs_group(item: &RestoreItem) -> Option<u32> {
+    let gid = item.fs_group?;
+    let to = Path::new(&item.to);
+
+    let names = access::list_target(to).ok()?;
+    let is_empty = names.iter().all(|name| is_in_system_directory(name));
+    (is_empty && to.metadata().ok()?.gid() != gid).then_some(gid)
 }
 
 /// Adds how to get the readable files of a damaged backup. A rollback cannot use that option.
@@ -715,6 +733,7 @@ mod tests {
         RestoreItem {
             check_repository: false,
             repository_group: None,
+            fs_group: None,
             users: Vec::new(),
             dry_run: false,
             check_safety_backup: false,

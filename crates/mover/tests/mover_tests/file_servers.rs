@@ -82,3 +82,27 @@ fn restricted_root_backup_says_to_turn_privileged_mode_off() {
     let remedy = "privilegedMode: false and spec.mover.securityContext.runAsUser: 1000";
     assert!(run.cause().contains(remedy), "{}", run.message);
 }
+
+#[test]
+#[ignore = "needs root"]
+fn restore_asks_for_an_fs_group_only_if_the_volume_is_empty() {
+    let (fixture, taken) = Fixture::with_two_users(EngineKind::Restic);
+    fixture.directory("target", 0o755);
+    fixture.directory("target/lost+found", 0o700);
+    let mut item = restore_item(&fixture, &taken, Existing::Reject);
+    item.fs_group = Some(2000);
+    let restore = || fixture.run_as(1050, Operation::Restore { item: item.clone() });
+
+    let empty = restore();
+    assert_eq!(result(&empty), &RestoreResult::NeedsFsGroup { gid: 2000 });
+    assert_eq!(empty.code, Some(0), "the same Job must not try again");
+
+    fs::write(fixture.path("target/mine"), "").unwrap();
+    let why = Rejection::TargetNotEmpty;
+    assert_eq!(result(&restore()), &RestoreResult::Rejected { why });
+
+    fs::remove_file(fixture.path("target/mine")).unwrap();
+    chown(fixture.path("target"), None, Some(2000)).unwrap();
+    fixture.directory("target", 0o2775);
+    assert!(matches!(result(&restore()), RestoreResult::Restored { .. }));
+}

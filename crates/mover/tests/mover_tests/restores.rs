@@ -50,6 +50,7 @@ pub fn restore_item(fixture: &Fixture, taken: &TakenSnapshot, existing: Existing
     RestoreItem {
         check_repository: false,
         repository_group: None,
+        fs_group: None,
         users: Vec::new(),
         dry_run: false,
         check_safety_backup: false,

@@ -111,7 +111,7 @@ impl StatusUpdate {
             repository,
         });
 
-        let hint = "The deletion needs approval; see the DeletionHeld condition.";
+        let hint = "The deletion is held; see the DeletionHeld condition.";
         self.condition(DELETION_HELD, ConditionStatus::True, reason, message)
             .unblocked(reason, hint)
     }

@@ -14,7 +14,9 @@ use crate::jobs::{self, NoResult};
 use crate::repository_state::acknowledgement::ANNOTATION_KEYS;
 use holdfast_api::conditions::{self, ConditionStatus, DELETION_BLOCKED};
 use holdfast_api::names;
-use holdfast_core::deletion::{Decision, DeletionPlan, DeletionVerdict, HeldChange, Wait, messages};
+use holdfast_core::deletion::{
+    Decision, DeletionPlan, DeletionVerdict, HeldChange, NamespaceState, Owner, SnapshotFacts, Wait, messages,
+};
 use holdfast_core::reasons::Reason;
 use holdfast_runtime::events::Published;
 use holdfast_runtime::tasks::run_all;
@@ -49,6 +51,38 @@ struct WriteOutcome {
     written: Written,
     /// The repository to notify of a new hold, because the Snapshot's namespace accepts no events.
     notify: Option<RepositoryKey>,
+}
+
+/// The first sentence of `DeletionHeld`, which the plugin shows. It is recorded when the hold begins, because the deleted
+/// object may be re-created, and a later deletion is not the cause.
+fn what_happened(ctx: &Context, view: &SnapshotView, facts: &SnapshotFacts) -> String {
+    if facts.namespace_state == NamespaceState::Terminating {
+        let name = &facts.namespace;
+        return format!(
+            "The namespace `{name}` was deleted, and the repository has `onNamespaceDelete: Delete`."
+        );
+    }
+
+    if let Some(schedule) = view.schedule_owner()
+        && matches!(facts.owner, Owner::Gone | Owner::Replaced | Owner::Terminating)
+    {
+        let name = &schedule.name;
+        return format!("The schedule `{name}` was deleted, and has `onScheduleDelete: Delete`.");
+    }
+
+    // A policy lets go of its finalizer as soon as its Snapshots are terminating, so its settings are unknown.
+    if let Some(key) = view.policy()
+        && ctx.cache.policy(&key).is_none_or(|policy| {
+            let is_successor = policy.creation_timestamp() > view.creation_timestamp()
+                && policy.creation_timestamp() >= view.metadata.deletion_timestamp;
+            is_successor || policy.metadata.deletion_timestamp.is_some()
+        })
+    {
+        return format!("The policy `{}` was deleted.", key.name);
+    }
+
+    "The Snapshots were deleted, and Holdfast saw no deletion of their schedule, policy or namespace."
+        .to_owned()
 }
 
 impl Reconciler<'_> {
@@ -113,7 +147,9 @@ impl Reconciler<'_> {
             return Some(update);
         };
         if decision.held_change == HeldChange::Set {
-            return Some(update.held(decision.verdict.reason(), &message(), decision.repository.clone()));
+            let facts = self.observed.snapshot_facts(&decision.uid)?;
+            let message = format!("{} {}", what_happened(self.ctx, view, facts), message());
+            return Some(update.held(decision.verdict.reason(), &message, decision.repository.clone()));
         }
 
         Some(match decision.waits_for() {

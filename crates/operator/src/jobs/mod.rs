@@ -14,6 +14,7 @@
 //! Mover pods have no Kubernetes API access and a read-only root filesystem. They run as non-root without
 //! capabilities unless their namespace opts in (see [`pod::privileged`]).
 
+pub mod admission;
 pub mod backup;
 mod blocked;
 pub mod central;

@@ -1,5 +1,6 @@
 //! Builds the Kubernetes Job that runs a mover, the short-lived container that accesses a backup repository.
 
+use super::admission::PodLabels;
 use super::credentials::projection::{ProjectedSecret, ProjectionScope};
 use super::operation::{Cleanup, Profile};
 use super::pod::fs_group::AllowedFsGroup;
@@ -289,6 +290,11 @@ impl Mover {
         self.mounts_source(MountMode::Writable)
     }
 
+    /// The labels for the Job and for the objects that it needs.
+    pub(crate) fn pod_labels(&self) -> PodLabels {
+        PodLabels(self.settings.pod_labels.clone())
+    }
+
     fn job_labels(&self) -> BTreeMap<String, String> {
         let mut labels = self.labels.clone();
         labels.insert(names::MANAGED_BY_LABEL.into(), names::MANAGED_BY.into());
@@ -320,13 +326,19 @@ impl Mover {
             pod_annotations.insert(names::ALLOWED_FS_GROUP.into(), group);
         }
 
+        let mut spec = pod::spec(self)?;
+        let volumes = spec.volumes.iter_mut().flatten();
+        for claim in volumes.filter_map(|volume| volume.ephemeral.as_mut()?.volume_claim_template.as_mut()) {
+            self.pod_labels().add_to(claim.metadata.get_or_insert_default());
+        }
+
         Ok(PodTemplateSpec {
             metadata: Some(ObjectMeta {
                 labels: Some(pod_labels),
                 annotations: Some(pod_annotations),
                 ..ObjectMeta::default()
             }),
-            spec: Some(pod::spec(self)?),
+            spec: Some(spec),
         })
     }
 

@@ -7,7 +7,6 @@ use super::facts::RestoreFacts;
 use super::pvcs::Pvc;
 use super::stage::Stage;
 use super::step::{POLL_INTERVAL, PROGRESS_INTERVAL, RestoreStep};
-use super::write::user::set_primary_group;
 use super::{finish, job, record, start, status};
 use crate::cache::keys::ObjectKey;
 use crate::context::{Context, Error};
@@ -16,7 +15,7 @@ use crate::jobs::{self, Blocked, MoverJob, Owner, StartError, Workloads};
 use crate::provenance;
 use crate::repository_state::damage;
 use holdfast_api::restore::{
-    PvcIdentity, Resolution, ResolvedRestore, RestoreProgress, RestoreStatus, TargetStatus,
+    PvcIdentity, RecordedUser, Resolution, ResolvedRestore, RestoreProgress, RestoreStatus, TargetStatus,
 };
 use holdfast_api::snapshot::RunFailure;
 use holdfast_core::backoff;
@@ -92,7 +91,7 @@ pub async fn apply(
             })
             .await
         }
-        RestoreStep::RetryWithGroup(gid) => Box::pin(retry_with_group(ctx, facts, gid, now)).await,
+        RestoreStep::RetryAs(user, cause) => Box::pin(retry_as(ctx, facts, user, &cause, now)).await,
         RestoreStep::CreatePrime => {
             let create = async { prime::create(ctx, facts, &target.admitted_pvc(ctx, facts).await?).await };
             create_pvc(ctx, facts, Box::pin(create), now).await
@@ -412,27 +411,25 @@ async fn retry(
     Ok(next.duration_since(now).into())
 }
 
-/// Starts another attempt at once, and records its primary group in `status.user`.
-async fn retry_with_group(
+/// Starts another attempt at once, and records its groups in `status.user`.
+async fn retry_as(
     ctx: &Context,
     facts: &RestoreFacts,
-    gid: u32,
+    user: RecordedUser,
+    cause: &str,
     now: Timestamp,
 ) -> Result<Next, Error> {
     record::wrote_nothing(ctx, facts).await?;
 
-    let cause =
-        format!("The repository's file server ignores supplemental groups. Starting a Job with group {gid}.");
+    let set_user = |status: &mut RestoreStatus| status.user = Some(user);
     retry(
         ctx,
         facts,
         RestoreReason::Restoring,
-        &cause,
+        cause,
         Some(now),
         now,
-        |status| {
-            set_primary_group(status.user.get_or_insert_default(), gid.into());
-        },
+        set_user,
     )
     .await
 }

@@ -3,8 +3,10 @@
 
 use super::facts::RestoreFacts;
 use super::stage::Stage;
+use crate::cache::keys::{self, ObjectKey};
 use crate::cache::views::RepositoryView;
 use crate::context::Context;
+use crate::jobs::admission::PodLabels;
 use crate::jobs::driver::limits::Class;
 use crate::jobs::{Mover, MoverJob, Owner, job_name, short_hash};
 use holdfast_api::mover::MoverSpec;
@@ -109,6 +111,27 @@ pub fn mover(
     }
     mover.report_to_operator(ctx, &progress_id(facts));
     mover
+}
+
+/// The `podLabels` for the Restore's PVCs. In the operator's namespace, only the repository's apply.
+#[must_use]
+pub fn pod_labels(ctx: &Context, facts: &RestoreFacts) -> PodLabels {
+    let spec = &facts.restore.spec;
+    // A Restore that has found no backup records no repository.
+    let key = facts.repository_key().or_else(|| {
+        let from = spec.source.from_policy.as_ref();
+        let policy = from.and_then(|from| ctx.cache.policy(&ObjectKey::new(facts.namespace(), &from.name)));
+        let of_policy = policy.iter().flat_map(|policy| policy.spec.repository_refs());
+        keys::resolve(spec.repository.iter().chain(of_policy).next()?, facts.namespace())
+    });
+
+    let repository = key.and_then(|key| ctx.cache.repository(&key));
+    let own = if facts.central.is_none() {
+        spec.mover.as_ref()
+    } else {
+        None
+    };
+    PodLabels::of(own, repository.as_deref())
 }
 
 /// Whether the namespace must allow privileged movers.

@@ -58,8 +58,8 @@ pub fn set_phase(
     // Between attempts, a Restore keeps its volume. A dry run has nothing to keep.
     let started = status.timing.is_some() && (status.job.is_some() || !facts.restore.spec.dry_run);
     let (phase, state) = match reason.class() {
-        // A populator without a PVC has nothing to do, and must not fail the health checks of GitOps tools.
-        ReasonClass::Waiting if reason == RestoreReason::WaitingForClaim => {
+        // A controller such as kro creates the PVC and the pod only while the populator is Ready.
+        ReasonClass::Waiting if reason.reason() == Reason::WaitingForConsumer => {
             (RestorePhase::Pending, State::Ready)
         }
         ReasonClass::Running if !restoring => (RestorePhase::Resolving, State::Reconciling),

@@ -5,7 +5,7 @@ use super::pvcs::Pvc;
 use crate::cache::views::{JobView, RepositoryView};
 use crate::jobs::driver::output::{NoResult, RAISE_DEADLINE};
 use crate::jobs::{MoverJob, UNEXPECTED_RESULT};
-use holdfast_api::restore::ResolvedRestore;
+use holdfast_api::restore::{RecordedUser, ResolvedRestore};
 use holdfast_core::reasons::Reason;
 use holdfast_core::restore::RestoreReason;
 use holdfast_protocol::outcome::FailureClass;
@@ -49,8 +49,8 @@ pub enum RestoreStep {
     Retry(RestoreReason, String, Option<Timestamp>),
     /// Like `Retry`, and record how many pods have crashed so far.
     RetryAfterCrash(u32, String),
-    /// Replace a Job that has written nothing with one that has this primary group.
-    RetryWithGroup(u32),
+    /// Replace a Job that has written nothing with one that has these groups.
+    RetryAs(RecordedUser, String),
     /// Create the temporary ("prime") PVC that receives the data on behalf of the target PVC.
     CreatePrime,
     /// Create the PVC of `spec.target.pvc`.

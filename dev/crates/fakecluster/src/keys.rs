@@ -28,6 +28,7 @@ const NAMESPACED: &[(&str, &str)] = &[
     ("argoproj.io/v1alpha1", "Application"),
     ("helm.toolkit.fluxcd.io/v2", "HelmRelease"),
     ("kustomize.toolkit.fluxcd.io/v1", "Kustomization"),
+    ("kro.run/v1alpha1", "BackedUpApp"),
 ];
 const CLUSTER_SCOPED: &[(&str, &str)] = &[
     (API_VERSION, "ClusterRepository"),

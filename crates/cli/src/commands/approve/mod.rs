@@ -88,6 +88,9 @@ async fn approve_deletions(connection: &Connection, args: &Args, style: Style) -
         return nothing_to_approve(args.output, format!("{key} has no held deletions.\n"));
     };
 
+    if let Some(explanation) = listing.explain_holds(connection, key.namespace()).await.get(key) {
+        note!("{explanation}");
+    }
     print_stderr(&render(
         &review,
         key,

@@ -1,5 +1,7 @@
 //! Reports the PVCs that a volume populator has left empty (`docs/design/history.md#moved-applications`).
 
+use std::collections::BTreeMap;
+
 use holdfast_api::approval::{Approval, NOW};
 use holdfast_api::{Restore, workload};
 use holdfast_cache::history::{is_namesake, resolved};
@@ -12,16 +14,37 @@ use kube::ResourceExt as _;
 use crate::backups::catalog;
 use crate::client::any_object::AnyObject;
 use crate::client::object_name::ObjectName;
+use crate::client::text::some_of;
 use crate::diagnosis::index::Index;
 use crate::diagnosis::inventory::Inventory;
 use crate::diagnosis::{Finding, Severity, Step};
 
 const GUIDE: &str = "If the application has moved, see docs/gitops.md#move-an-application.";
+/// The most PVCs that a notice names.
+const MAX_NAMES: usize = 4;
 
-/// One notice for each PVC. It is no finding, because every new application starts so.
+/// One notice for the PVCs of each policy. It is no finding, because every new application starts so.
 pub fn notices(inventory: &Inventory, now: Timestamp) -> impl Iterator<Item = String> {
-    let pvcs = inventory.empty_starts(now).map(ObjectKey::of);
-    pvcs.map(|pvc| format!("PVC {pvc} started empty, because its populator found no backup. {GUIDE}"))
+    let mut applications = BTreeMap::<_, Vec<_>>::new();
+    for claim in inventory.empty_starts(now) {
+        let pvc = ObjectKey::of(claim);
+        let policy = inventory.policy_of(&pvc.namespace, &pvc.name);
+        let name = policy
+            .and_then(|policy| policy.metadata.name.as_deref())
+            .or(workload::populator(claim));
+        applications
+            .entry((pvc.namespace.clone(), name))
+            .or_default()
+            .push(pvc.to_string());
+    }
+
+    applications.into_values().map(|pvcs| {
+        let noun = if pvcs.len() == 1 { "PVC" } else { "PVCs" };
+        format!(
+            "{noun} {} started empty, because the populator found no backup. {GUIDE}",
+            some_of(&pvcs, MAX_NAMES)
+        )
+    })
 }
 
 /// A warning for each PVC whose populator has recorded a backup of another namespace, unless the PVC is a copy.

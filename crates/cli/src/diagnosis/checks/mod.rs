@@ -17,12 +17,16 @@ mod stopped;
 #[cfg(test)]
 mod tests;
 
+use holdfast_api::Snapshot;
+use holdfast_api::conditions::MASS_DELETION_HELD;
 use holdfast_core::command::Command;
+use holdfast_core::reasons::Reason;
 use jiff::{SignedDuration, Timestamp};
 
 use super::index::Index;
 use super::inventory::Inventory;
 use super::{Finding, Step, causes, health};
+use crate::backups::deletions;
 use crate::client::object_name::ObjectName;
 
 /// How long the operator may take to reconcile an object, or a pod to start.
@@ -39,6 +43,7 @@ pub fn all(inventory: &Inventory, now: Timestamp) -> Vec<Finding> {
         rollbacks::findings(inventory, now),
         pvcs::missing_namespaces(inventory),
         pvcs::findings(&index, &volumes),
+        pvcs::waiting_for_data(&index),
         repositories::findings(inventory),
         conditions::findings(&index, &volumes, now),
         restore_tests::findings(inventory, now),
@@ -57,7 +62,27 @@ pub fn all(inventory: &Inventory, now: Timestamp) -> Vec<Finding> {
     let mut findings: Vec<_> = checks.into_iter().flatten().collect();
     stopped::add(&index, &volumes, &mut findings);
     findings.sort_by_key(|finding| finding.severity);
-    causes::merge(&index, findings)
+    explain_holds(inventory, causes::merge(&index, findings))
+}
+
+/// Adds what happened to each finding that reports held Snapshots.
+fn explain_holds(inventory: &Inventory, findings: Vec<Finding>) -> Vec<Finding> {
+    let holds = deletions::explain_holds(inventory.iter::<Snapshot>(), &inventory.typed());
+
+    let explained = findings.into_iter().map(|finding| {
+        let is_hold =
+            finding.reason.is(MASS_DELETION_HELD) || finding.reason.is(Reason::SnapshotDeletionHeld);
+        let repository = finding
+            .related
+            .repository
+            .as_ref()
+            .map(|name| (name.namespace.as_deref(), name.name.as_str()));
+        let hold = holds
+            .iter()
+            .find(|(key, _)| is_hold && repository == Some((key.namespace(), key.name())));
+        finding.explain(hold.map(|(_, explanation)| explanation))
+    });
+    explained.collect()
 }
 
 /// The command that labels a PVC as unprotected.

@@ -11,15 +11,15 @@ use holdfast_core::units;
 use k8s_openapi::api::core::v1::Namespace;
 
 use super::{conditions, restore_tests, rollbacks};
-use crate::backups::history;
+use crate::backups::{catalog, history, snapshots};
 use crate::client::any_object::AnyObject;
 use crate::client::object_name::ObjectName;
 use crate::diagnosis::health::{self, Volume};
 use crate::diagnosis::index::Index;
-use crate::diagnosis::inventory::Inventory;
+use crate::diagnosis::inventory::{Inventory, needs_backups};
 use crate::diagnosis::remedies::{self, kubectl};
 use crate::diagnosis::{Finding, FindingReason, Severity, Step};
-use crate::workloads::volumes::ReleasedVolume;
+use crate::workloads::volumes::{APPLY_MANIFESTS, ReleasedVolume};
 
 /// One finding for each problem, most urgent kind first. [`super::stopped`] reports stopped backups.
 pub fn findings(index: &Index<'_>, volumes: &[Volume<'_>]) -> Vec<Finding> {
@@ -47,6 +47,36 @@ pub fn findings(index: &Index<'_>, volumes: &[Volume<'_>]) -> Vec<Finding> {
         .into_iter()
         .map(|(volume, problem)| finding(index, representative(volumes, volume, problem), problem))
         .collect()
+}
+
+/// A warning for each existing PVC that a Restore has yet to fill. The Restore can be `Ready` meanwhile.
+pub fn waiting_for_data(index: &Index<'_>) -> Vec<Finding> {
+    let pvcs = index.inventory.pvcs.iter().filter(|pvc| needs_backups(pvc));
+    let waiting = pvcs.filter_map(|pvc| index.awaited_restores.get_key_value(&ObjectName::of(pvc)));
+
+    let findings = waiting.map(|(pvc, restore)| {
+        let message = format!("PVC {} has no data yet.", pvc.name);
+        let finding = Finding::new(Severity::Warning, pvc, Reason::WaitingForVolume, &message);
+        point_to_restore(index, finding, restore)
+    });
+    findings.collect()
+}
+
+/// Completes the finding of a PVC with the state of the Restore that it waits for.
+fn point_to_restore(index: &Index<'_>, finding: Finding, restore: &ObjectName) -> Finding {
+    let Some(object) = index.get(restore) else {
+        let cause = format!(
+            "It names Restore {}, which does not exist. Apply its manifest.",
+            restore.name
+        );
+        let describe = kubectl::describe(&finding.object, "");
+        return finding.explain([cause]).with([describe]);
+    };
+
+    finding
+        .explain([format!("It waits for Restore {}.", restore.name)])
+        .explain(c::get(object.conditions(), c::READY).map(conditions::message))
+        .with([kubectl::describe(restore, "")])
 }
 
 /// The volume whose backups a finding names. Of several policies of a missing PVC, it is the one with the newest backup.
@@ -127,10 +157,16 @@ fn finding(index: &Index<'_>, volume: &Volume<'_>, problem: &Problem) -> Finding
     let explanation = source.map(|object| details(object, finding.cause));
 
     match health::kind(problem) {
-        Some(Kind::Missing) => finding.explain(last_good(volume)).with([
-            restore_all(Some(&volume.health.namespace)),
-            accept_loss(&volume.pvc()),
-        ]),
+        Some(Kind::Missing) if let Some(restore) = index.awaited_restores.get(&volume.pvc()) => {
+            point_to_restore(index, finding, restore)
+        }
+        Some(Kind::Missing) => finding
+            .explain(had_populator(index, volume).then_some(APPLY_MANIFESTS))
+            .explain(last_good(volume))
+            .with([
+                restore_all(Some(&volume.health.namespace)),
+                accept_loss(&volume.pvc()),
+            ]),
         Some(kind @ (Kind::Recreated | Kind::Shrunk)) => finding
             .explain(last_good(volume))
             .with(compare_and_decide(index, volume, kind)),
@@ -284,6 +320,16 @@ fn reconnection(index: &Index<'_>, volume: &Volume<'_>) -> Option<String> {
     Some(format!("Its earlier backups are unreachable. {cause}"))
 }
 
+/// Whether the PVC named a volume populator at the time of its last good backup.
+fn had_populator(index: &Index<'_>, volume: &Volume<'_>) -> bool {
+    let name = volume.health.last_good_backup.as_ref().map(|good| &good.snapshot);
+    let mut backups = index.backups_of(&volume.pvc()).iter();
+    let recorded = backups
+        .find(|backup| backup.metadata.name.as_ref() == name)
+        .and_then(|backup| snapshots::volume(backup));
+    recorded.is_some_and(|recorded| recorded.populator.is_some())
+}
+
 fn last_good(volume: &Volume<'_>) -> Option<String> {
     let backup = volume.health.last_good_backup.as_ref()?;
     let size = backup
@@ -415,6 +461,13 @@ pub fn missing_namespaces(inventory: &Inventory) -> Vec<Finding> {
     all.sort_by_key(|missing| (missing.severity, missing.last_backup_time));
     let by_name: BTreeMap<_, _> = all.into_iter().map(|missing| (&missing.name, missing)).collect();
 
+    let unplaced =
+        health::of_repositories(inventory).flat_map(|(object, _)| catalog::catalog(object).unplaced);
+    let with_populator: BTreeSet<_> = unplaced
+        .filter(|pvc| pvc.volume.iter().any(|recorded| recorded.populator.is_some()))
+        .map(|pvc| pvc.namespace)
+        .collect();
+
     let listed = by_name.into_iter().map(|(name, missing)| {
         let object = ObjectName::new::<Namespace>(None, name);
         let message = format!(
@@ -428,6 +481,7 @@ pub fn missing_namespaces(inventory: &Inventory) -> Vec<Finding> {
             Reason::NamespaceMissing,
             &message,
         )
+        .explain(with_populator.contains(name).then_some(APPLY_MANIFESTS))
         .explain(released_in(inventory, name))
         .with([restore_all(Some(name)), accept_loss(&object)])
     });

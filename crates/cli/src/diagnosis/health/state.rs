@@ -16,7 +16,7 @@ use crate::diagnosis::index::Index;
 #[derive(Debug, Clone, Serialize)]
 pub struct State {
     /// For scripts: the reason of a problem, or `Healthy`, `Pending`, `BeingListed`, `Suspended`, `Unscheduled`,
-    /// `Retired` or `Unknown`.
+    /// `WaitingForData`, `Retired` or `Unknown`.
     pub state: String,
     /// For people.
     pub label: String,
@@ -66,6 +66,8 @@ impl Volume<'_> {
     fn state_without_problem(&self, index: &Index<'_>) -> State {
         if self.health.retired {
             State::new("Retired", "Retired", Tone::Plain)
+        } else if index.awaited_restores.contains_key(&self.pvc()) {
+            State::new("WaitingForData", "Waiting for data", Tone::Warn)
         } else if self.is_suspended(index) {
             State::new("Suspended", "Suspended", Tone::Warn)
         } else if self.is_being_listed(index) {

@@ -11,6 +11,7 @@ use super::prerequisites::Credentials;
 use crate::cache::keys::{ObjectKey, RepositoryKey};
 use crate::cache::views::{JobView, RepositoryView};
 use crate::context::{Context, Error};
+use crate::jobs::admission::{self, PodLabels};
 use crate::jobs::driver::lifecycle::is_namespace_gone;
 use crate::jobs::owner::controlling_job;
 use crate::jobs::{
@@ -102,6 +103,7 @@ pub struct ProjectedSecret<'a> {
     owner: &'a Owner,
     job: &'a str,
     pub(crate) key: ObjectKey,
+    pub(crate) labels: PodLabels,
 }
 
 impl<'a> ProjectedSecret<'a> {
@@ -110,7 +112,12 @@ impl<'a> ProjectedSecret<'a> {
     pub fn new(owner: &'a Owner, job: &'a str) -> Self {
         let name = job_name(&format!("{job}-credentials-{}", short_hash(&owner.uid)));
         let key = ObjectKey::new(&owner.key.namespace, name);
-        Self { owner, job, key }
+        Self {
+            owner,
+            job,
+            key,
+            labels: PodLabels::default(),
+        }
     }
 
     /// Creates or updates the Secret. The Job's owner controls it until `job_uid` is known.
@@ -135,7 +142,8 @@ impl<'a> ProjectedSecret<'a> {
                 "Cannot copy the repository credentials to Secret {key}: {cause}. Check the \
                  operator's RBAC permissions, admission policies and the namespace's ResourceQuota."
             );
-            return Err(blocked(Reason::CredentialProjectionNotAllowed, message));
+            let denial = admission::denial(&format!("Secret {key}"), error);
+            return Err(denial.unwrap_or_else(|| blocked(Reason::CredentialProjectionNotAllowed, message)));
         }
         written
     }
@@ -172,6 +180,7 @@ impl<'a> ProjectedSecret<'a> {
             string_data: None,
         };
         secret.labels_mut().extend(labels);
+        self.labels.add_to(&mut secret.metadata);
         secret.annotations_mut().extend(annotations);
         secret.owner_references_mut().push(match job_uid {
             Some(uid) => controlling_job(self.job, uid),

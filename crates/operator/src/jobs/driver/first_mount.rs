@@ -5,11 +5,12 @@
 //! a second Job, whose pod mounts the copy writable and exits. Only then is the parallelism raised.
 
 use super::lifecycle::delete;
-use super::output::{pods, suggest_exemption};
+use super::output::pods;
 use super::stuck::termination;
 use crate::cache::keys::ObjectKey;
 use crate::cache::views::{JobState, JobView};
 use crate::context::{Context, Error};
+use crate::jobs::admission::{PodLabels, suggest_exemption};
 use crate::jobs::owner::controlling_job;
 use crate::jobs::pod::source;
 use crate::jobs::{MOVER_UID, StartError, blocked, managed_metadata};
@@ -128,7 +129,7 @@ fn build(backup: &JobView, spec: JobSpec) -> Job {
     let key = key(backup);
     let snapshot = backup.annotation(names::JOB_OWNER).unwrap_or_default();
     let mut metadata = managed_metadata(&key.namespace, &key.name);
-    metadata.labels = Some(labels.clone());
+    PodLabels(Some(labels.clone())).add_to(&mut metadata);
     metadata.annotations = Some([(names::JOB_OWNER.to_owned(), snapshot.to_owned())].into());
     metadata.owner_references = Some(vec![controlling_job(&backup.key().name, backup.uid())]);
 

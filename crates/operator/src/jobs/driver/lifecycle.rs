@@ -6,6 +6,7 @@ use super::output::{self, Output};
 use super::{completion, limits, stuck};
 use crate::cache::views::JobView;
 use crate::context::{Context, Error};
+use crate::jobs::admission::suggest_exemption;
 use crate::jobs::credentials::projection::ProjectedSecret;
 use crate::jobs::credentials::{ca_bundle, mirror};
 use crate::jobs::operation::{Cleanup, Lock};
@@ -88,7 +89,7 @@ pub async fn start_if(
 pub async fn pod_template(ctx: &Context, mover: &Mover) -> Result<PodTemplateSpec, StartError> {
     central::check_placement(ctx, mover)?;
     mirror::apply(ctx, mover).await?;
-    ensure_service_account(ctx, &mover.owner.key.namespace).await?;
+    ensure_service_account(ctx, mover).await?;
 
     let mut template = mover.job()?.spec.unwrap_or_default().template;
     Box::pin(ca_bundle::provide(ctx, mover, &mut template)).await?;
@@ -115,7 +116,8 @@ async fn with_credentials(
 
     // Copy nothing for a Job that has to wait, but do not hold the lock during slow Secret writes either.
     drop(acquire_lock(ctx, mover).await?);
-    let secret = ProjectedSecret::new(&mover.owner, &mover.name);
+    let mut secret = ProjectedSecret::new(&mover.owner, &mover.name);
+    secret.labels = mover.pod_labels();
     secret.apply(ctx, &mover.repository, scope, None).await?;
 
     let created = create.await;
@@ -156,6 +158,7 @@ fn build(ctx: &Context, mover: &Mover) -> Result<Job, StartError> {
         BuildError::TooLarge(_) | BuildError::Json(_) => error.into(),
     })?;
 
+    mover.pod_labels().add_to(&mut job.metadata);
     let labels = job.metadata.labels.get_or_insert_default();
     labels.insert(names::REPOSITORY_UID_LABEL.into(), mover.repository.uid().into());
 
@@ -207,7 +210,7 @@ async fn create(ctx: &Context, mover: &Mover) -> Result<String, StartError> {
 async fn submit(ctx: &Context, mover: &Mover, job: &Job) -> Result<String, StartError> {
     let key = mover.key();
     let created = async {
-        ensure_service_account(ctx, &key.namespace).await?;
+        ensure_service_account(ctx, mover).await?;
         ctx.writer.create(&ctx.api(&key.namespace), job).await
     };
 
@@ -237,7 +240,7 @@ async fn submit(ctx: &Context, mover: &Mover, job: &Job) -> Result<String, Start
             error if error.is_rejection() => Err(cannot_create(
                 mover,
                 Reason::ApiRequestRejected,
-                &output::suggest_exemption(&error.to_string()),
+                &suggest_exemption(&error.to_string()),
             )),
             error => Err(error.into()),
         },
@@ -256,6 +259,7 @@ async fn create_owned_pvc(ctx: &Context, mover: &Mover, job_uid: &str) {
     };
 
     let key = mover.key();
+    mover.pod_labels().add_to(&mut pvc.metadata);
     pvc.metadata.owner_references = Some(vec![job_reference(&key.name, job_uid)]);
     if let Err(error) = ctx.writer.create(&ctx.api(&key.namespace), &*pvc).await {
         tracing::debug!(job = %key, %error, "cannot create the Job's PVC yet");
@@ -280,17 +284,19 @@ pub(crate) fn is_namespace_gone(error: &WriteError) -> bool {
 }
 
 /// Creates the mover ServiceAccount, which has no RBAC permissions.
-async fn ensure_service_account(ctx: &Context, namespace: &str) -> Result<(), WriteError> {
+async fn ensure_service_account(ctx: &Context, mover: &Mover) -> Result<(), WriteError> {
+    let namespace = &mover.key().namespace;
     let api = ctx.api::<ServiceAccount>(namespace);
     if find(&api, names::MOVER_SERVICE_ACCOUNT).await?.is_some() {
         return Ok(());
     }
 
-    let account = ServiceAccount {
+    let mut account = ServiceAccount {
         metadata: managed_metadata(namespace, names::MOVER_SERVICE_ACCOUNT),
         automount_service_account_token: Some(false),
         ..ServiceAccount::default()
     };
+    mover.pod_labels().add_to(&mut account.metadata);
     match ctx.writer.create(&api, &account).await {
         Ok(_) | Err(WriteError::Conflict) => Ok(()),
         Err(error) => Err(error),

@@ -7,6 +7,7 @@ use super::volume_wait::{self, DataVolume, MountFailure};
 use super::{completion, events, first_mount, stuck};
 use crate::cache::views::{JobState, JobView};
 use crate::context::{Context, Error};
+use crate::jobs::admission::suggest_exemption;
 use crate::jobs::pod::application::phase;
 use crate::jobs::pod::{CONTAINER, fs_group};
 pub use crate::repository_state::lock::pods;
@@ -428,22 +429,6 @@ fn explain_rejection(job: &JobView, text: &str) -> String {
          level. Change the spec or, if namespace {} is trusted, have an administrator set its label \
          pod-security.kubernetes.io/enforce to baseline",
         job.key().namespace
-    )
-}
-
-/// Adds the remedy to the rejection of a Job or pod, if an admission webhook or policy has denied it. The text of such a
-/// rule need not name the field that it requires.
-pub(super) fn suggest_exemption(rejection: &str) -> String {
-    let is_denial = rejection.contains("denied request") || rejection.contains("denied the request");
-    if !is_denial || rejection.contains(names::OP_LABEL) {
-        return rejection.to_owned();
-    }
-
-    format!(
-        "{}. If the rule requires a setting that Holdfast must omit, such as an fsGroup, have an administrator exempt \
-         Jobs and pods with the label {} from it",
-        rejection.trim_end().trim_end_matches('.'),
-        names::OP_LABEL
     )
 }
 

@@ -69,6 +69,7 @@ pub(crate) async fn provide(
     };
 
     let mut metadata = managed_metadata(&owner.key.namespace, &name);
+    mover.pod_labels().add_to(&mut metadata);
     metadata.owner_references = Some(vec![owner.reference()]);
     metadata.annotations = Some([(names::CACHE_CREATED_FOR.to_owned(), mover.owner.uid.clone())].into());
     let pvc = PersistentVolumeClaim {

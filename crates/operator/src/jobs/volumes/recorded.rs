@@ -4,25 +4,25 @@
 //! Any client of the repository can forge the record. Annotations can instruct Kubernetes and storage drivers, so only
 //! Helm's are restored.
 
+use crate::jobs::admission::{APPLY_SET_LABEL, ARGO_CD_LABELS};
 use crate::jobs::pod::colocation::SELECTED_NODE;
-use holdfast_api::names;
 use holdfast_api::reference::is_name;
 use holdfast_api::restore::{RecordedSource, RecordedUser, RecordedVolume};
+use holdfast_api::{Restore, names, workload};
 use holdfast_protocol::chunks::ListedMetadata;
 use holdfast_protocol::metadata::{BackupUser, SourceVolume, is_label_value};
 use holdfast_protocol::restore::ResolvedSnapshot;
-use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, TypedObjectReference};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+use kube::Resource as _;
 use kube::api::ObjectMeta;
 
 const HELM_RELEASE: &str = "meta.helm.sh/release-name";
 const HELM_NAMESPACE: &str = "meta.helm.sh/release-namespace";
-/// kro and `kubectl apply --prune` delete an object with this label if their manifests lack it.
-const APPLY_SET_LABEL: &str = "applyset.kubernetes.io/part-of";
-/// Argo CD can do the same for these labels. They are restored anyway, because selectors may need them.
-const TRACKING_LABELS: [&str; 2] = ["app.kubernetes.io/instance", "argocd.argoproj.io/instance"];
 
 /// What a backup of `pvc` stores about it.
 pub fn record(pvc: PersistentVolumeClaim) -> SourceVolume {
+    let populator = workload::populator(&pvc).map(str::to_owned);
     let spec = pvc.spec.unwrap_or_default();
     let mut annotations = pvc.metadata.annotations.unwrap_or_default();
     let provisioned = annotations.contains_key(names::STORAGE_PROVISIONER);
@@ -37,6 +37,8 @@ pub fn record(pvc: PersistentVolumeClaim) -> SourceVolume {
         name: pvc.metadata.name,
         node: annotations.remove(SELECTED_NODE).filter(|name| is_name(name)),
         helm_release: annotations.remove(HELM_RELEASE).filter(|name| is_name(name)),
+        populator: populator.filter(|name| is_name(name)),
+        populator_selector: spec.selector == Some(populator_selector()),
         labels: pvc.metadata.labels.unwrap_or_default(),
     };
     volume.truncated()
@@ -59,6 +61,8 @@ pub fn source(found: &ResolvedSnapshot) -> RecordedSource {
             name: volume.name,
             node: volume.node,
             helm_release: volume.helm_release,
+            populator: volume.populator,
+            populator_selector: volume.populator_selector,
             labels: volume.labels,
         }),
     }
@@ -75,6 +79,7 @@ pub fn listed(metadata: &ListedMetadata) -> Option<Box<RecordedVolume>> {
             .unwrap_or_else(|| vec!["ReadWriteOnce".to_owned()]),
         volume_mode: metadata.block.then(|| "Block".to_owned()),
         provisioned: metadata.provisioned,
+        populator: metadata.populator.clone(),
         ..RecordedVolume::default()
     }))
 }
@@ -104,7 +109,8 @@ pub fn metadata(recorded: Option<&RecordedVolume>, namespace: &str, name: &str) 
 
     // The PVC may have been lost because it was pruned, and the next sync must not prune it again.
     labels.remove(APPLY_SET_LABEL);
-    if TRACKING_LABELS.iter().any(|key| labels.contains_key(*key)) {
+    // Argo CD's labels stay, because selectors may need them.
+    if ARGO_CD_LABELS.iter().any(|key| labels.contains_key(*key)) {
         let (key, value) = names::ARGO_CD_NO_PRUNE;
         let annotations = metadata.annotations.get_or_insert_default();
         annotations.insert(key.into(), value.into());
@@ -116,6 +122,32 @@ pub fn metadata(recorded: Option<&RecordedVolume>, namespace: &str, name: &str) 
         annotations.insert(HELM_NAMESPACE.into(), namespace.into());
     }
     metadata
+}
+
+/// Gives a restored PVC the original's data source and selector. Both are immutable, so its manifest could not be applied
+/// without them. The PVC must name its volume, because it would otherwise wait for the populator.
+pub fn add_populator(pvc: &mut PersistentVolumeClaim, recorded: Option<&RecordedVolume>) {
+    let Some(recorded) = recorded.filter(|recorded| recorded.name == pvc.metadata.name) else {
+        return;
+    };
+
+    let spec = pvc.spec.get_or_insert_default();
+    let populator = recorded.populator.clone().filter(|name| is_name(name));
+    spec.data_source_ref = populator.map(|name| TypedObjectReference {
+        api_group: Some(names::GROUP.to_owned()),
+        kind: Restore::kind(&()).into_owned(),
+        name,
+        namespace: None,
+    });
+    spec.selector = recorded.populator_selector.then(populator_selector);
+}
+
+/// The selector of `docs/gitops.md#protect-an-application`, which matches no volume.
+fn populator_selector() -> LabelSelector {
+    LabelSelector {
+        match_labels: Some([("holdfast".to_owned(), "none".to_owned())].into()),
+        match_expressions: None,
+    }
 }
 
 /// One invalid label would make the API server reject the PVC.

@@ -3,7 +3,9 @@
 //! The objects are named after the Snapshot's UID and owned by it, so a restarted operator finds them and the garbage
 //! collector deletes them at the latest. Objects with another owner are never used or deleted.
 
+use crate::cache::ResolvedTo;
 use crate::context::{Context, Error};
+use crate::jobs::admission::{self, PodLabels};
 use crate::jobs::driver::volume_wait::provisioning_error;
 use crate::jobs::operation::DEFAULT_STARTUP_SECONDS;
 use crate::jobs::{Mover, Owner, StartError, blocked, managed_metadata};
@@ -319,9 +321,15 @@ async fn ensure(
         None => {
             let mut object = DynamicObject::new(&name, resource).data(json!({ "spec": spec }));
             object.metadata = managed_metadata(&owner.key.namespace, &name);
+            pod_labels(ctx, owner).add_to(&mut object.metadata);
             object.owner_references_mut().push(owner.reference());
             match ctx.writer.create(&api, &object).await.map_err(Error::from) {
-                Err(error) if error.is_rejection() => error.to_string(),
+                Err(error) if error.is_rejection() => {
+                    if let Some(denial) = admission::denial(&format!("{} {name}", resource.kind), &error) {
+                        return Err(denial);
+                    }
+                    error.to_string()
+                }
                 created => return Ok(created?),
             }
         }
@@ -329,6 +337,23 @@ async fn ensure(
 
     let message = format!("Cannot create {} {name}: {cause}", resource.kind);
     Err(blocked(Reason::StagingFailed, message))
+}
+
+/// The `podLabels` of a Snapshot. Hooks create its VolumeSnapshot before its Job is described.
+fn pod_labels(ctx: &Context, owner: &Owner) -> PodLabels {
+    let Some(snapshot) = ctx.cache.snapshot(&owner.key) else {
+        return PodLabels::default();
+    };
+
+    let policy = snapshot.policy().and_then(|key| ctx.cache.policy(&key));
+    let repository = match ctx.cache.resolve(&snapshot) {
+        ResolvedTo::Repository(key) => ctx.cache.repository(&key),
+        ResolvedTo::Gone | ResolvedTo::Unknown => None,
+    };
+    PodLabels::of(
+        policy.as_ref().and_then(|policy| policy.spec.mover.as_ref()),
+        repository.as_deref(),
+    )
 }
 
 /// The state of a backup's VolumeSnapshot.

@@ -5,8 +5,9 @@
 
 use crate::context::{Context, Error};
 use crate::jobs::volumes::recorded;
-use crate::jobs::{StartError, blocked};
+use crate::jobs::{StartError, admission, blocked};
 use crate::restore::facts::RestoreFacts;
+use crate::restore::job;
 use crate::restore::pvcs::Pvc;
 use crate::restore::step::RestoreStep;
 use holdfast_api::names;
@@ -75,6 +76,8 @@ pub(super) async fn create(ctx: &Context, facts: &RestoreFacts, new: &NewPvc) ->
             .insert(prime.storage())
             .volume_name
             .clone_from(&prime.volume);
+        let original = facts.resolved().and_then(|resolved| resolved.volume.as_ref());
+        recorded::add_populator(&mut pvc, original);
         prime.share_node_with(&mut pvc);
         // Kubernetes annotates only the prime PVC. Without the driver, `protect` would not use VolumeSnapshots.
         if let Some(driver) = prime.object.annotations().get(names::STORAGE_PROVISIONER) {
@@ -96,6 +99,7 @@ pub(super) fn not_created(pvc: &PersistentVolumeClaim, error: WriteError) -> Sta
         format!("Waiting for the previous PVC {name} to be deleted.")
     } else {
         match Error::from(error) {
+            error if let Some(denial) = admission::denial(&format!("PVC {name}"), &error) => return denial,
             error if error.is_rejection() => format!("Cannot create PVC {name}: {error}."),
             error => return error.into(),
         }
@@ -159,6 +163,15 @@ async fn manifest(ctx: &Context, facts: &RestoreFacts, new: &NewPvc) -> Result<P
     let uid = facts.restore.uid().unwrap_or_default();
     pvc.annotations_mut()
         .insert(names::CREATED_BY_RESTORE.into(), uid);
+
+    // The PVC outlives the Restore, and a policy could select it by `podLabels`, so it gets them only if it needs them.
+    let labels = job::pod_labels(ctx, facts);
+    if labels.0.is_some()
+        && let Err(error) = ctx.writer.create_dry_run(&ctx.api(facts.namespace()), &pvc).await
+        && admission::is_denial(&Error::from(error).to_string())
+    {
+        labels.add_to(&mut pvc.metadata);
+    }
     Ok(pvc)
 }
 

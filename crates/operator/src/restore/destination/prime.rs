@@ -93,6 +93,7 @@ pub async fn create(ctx: &Context, facts: &RestoreFacts, target: &Pvc) -> Result
 
     let namespace = facts.job_namespace();
     let mut prime = manifest(facts, target);
+    job::pod_labels(ctx, facts).add_to(&mut prime.metadata);
     let job = facts
         .job
         .as_ref()

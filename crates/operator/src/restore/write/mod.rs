@@ -11,7 +11,7 @@ use super::{job, record};
 use crate::cache::views::RepositoryView;
 use crate::jobs::driver::interruption::Interruption;
 use crate::jobs::{MoverJob, NoResult, Output};
-use holdfast_api::restore::ResolvedRestore;
+use holdfast_api::restore::{RecordedUser, ResolvedRestore};
 use holdfast_core::restore::{RestoreReason, may_restore};
 use holdfast_protocol::outcome::FailureClass;
 use holdfast_protocol::restore::{Rejection, RestoreResult};
@@ -58,7 +58,16 @@ pub fn decide(facts: &RestoreFacts, snapshot: &ResolvedRestore, now: Timestamp) 
             failed: error,
         })),
         Some(RestoreResult::Checked { changes }) => RestoreStep::Checked(changes),
-        Some(RestoreResult::NeedsGroup { gid }) => RestoreStep::RetryWithGroup(gid),
+        Some(RestoreResult::NeedsGroup { gid }) => {
+            let cause = format!(
+                "The repository's file server ignores supplemental groups. Starting a Job with group {gid}."
+            );
+            retry_as(facts, cause, |next| user::set_primary_group(next, gid.into()))
+        }
+        Some(RestoreResult::NeedsFsGroup { gid }) => {
+            let cause = format!("The volume is empty. Starting a Job with the application's fsGroup, {gid}.");
+            retry_as(facts, cause, |next| next.fs_group = Some(gid.into()))
+        }
         _ if let Some(interruption) = &facts.interruption
             && target.is_exclusive(&facts.restore) =>
         {
@@ -75,6 +84,13 @@ pub fn decide(facts: &RestoreFacts, snapshot: &ResolvedRestore, now: Timestamp) 
         }
         Some(RestoreResult::Resolved(_)) | None => RestoreStep::after_failure(job),
     }
+}
+
+/// Replaces the Job with one whose user has this `change`.
+fn retry_as(facts: &RestoreFacts, cause: String, change: impl FnOnce(&mut RecordedUser)) -> RestoreStep {
+    let mut next = facts.status().user.clone().unwrap_or_default();
+    change(&mut next);
+    RestoreStep::RetryAs(next, cause)
 }
 
 /// Fails a dry run whose pod has reached its startup deadline, or was refused the application's volume and could take it

@@ -152,6 +152,7 @@ pub fn item(facts: &RestoreFacts, resolved: &ResolvedRestore) -> RestoreItem {
         options: write_options(restore.spec.options.as_ref()),
         check_repository: false,
         repository_group: None,
+        fs_group: None,
         users: Vec::new(),
         skip_target: false,
         data_check: None,

@@ -28,6 +28,8 @@ struct Inputs<'a> {
     spec: &'a RestoreSpec,
     /// Whether the volume is provisioned for this restore.
     is_new_volume: bool,
+    /// Whether an earlier Job has found the existing volume empty (`RestoreResult::NeedsFsGroup`).
+    is_known_empty: bool,
     /// `spec.mover` with `inheritSecurityContextFrom` resolved.
     mover: MoverSpec,
     /// The repository's `moverDefaults`.
@@ -114,6 +116,11 @@ pub async fn apply(
         if mover.privileged {
             item.users = inputs.users_to_check(&users);
         } else {
+            if user.fs_group.is_none() && !inputs.is_new_volume && !mover.block {
+                item.fs_group = inputs
+                    .fs_group_for_empty_volume()
+                    .and_then(|gid| gid.try_into().ok());
+            }
             item.check_repository =
                 inputs.explicit_uid().is_none() && uid != inputs.defaults.user().unwrap_or(MOVER_UID);
             if mover.repository.storage().is_on_volume() && user.gid != Some(repository_group) {
@@ -191,6 +198,7 @@ async fn observe<'a>(
     Ok(Inputs {
         spec: &facts.restore.spec,
         is_new_volume: target.is_new_volume(),
+        is_known_empty: facts.status().user.iter().any(|user| user.fs_group.is_some()),
         backup: resolved
             .backup_user
             .clone()
@@ -353,7 +361,7 @@ impl Inputs<'_> {
         } else if self.is_new_volume {
             self.fs_group_for_new_volume(uid, gid)
         } else {
-            self.fs_group_for_existing_volume(uid)
+            self.fs_group_for_existing_volume()
         };
 
         let configured = self.mover.over(&self.defaults).pod_security_context;
@@ -400,17 +408,24 @@ impl Inputs<'_> {
             .or(Some(MOVER_UID))
     }
 
-    /// The kubelet applies an `fsGroup` to every file, so an existing PVC gets only the one that the Restore sets. A
-    /// restore that requires an empty volume also takes that of the PVC's workload, which may not have mounted it yet.
-    fn fs_group_for_existing_volume(&self, uid: i64) -> Option<i64> {
-        let existing = write_options(self.spec.options.as_ref()).existing;
-        let fills = existing == Existing::Reject && self.spec.selection.is_none();
+    /// The kubelet applies an `fsGroup` to every file before the mover can refuse the volume. An existing PVC therefore
+    /// gets only the one that the Restore sets, until it is known to be empty.
+    fn fs_group_for_existing_volume(&self) -> Option<i64> {
         let explicit = self.spec.mover.as_ref().and_then(|mover| fs_group(&mover.own));
-        if fills && uid != 0 {
-            explicit.or(non_root(self.workload.fs_group))
+        if self.is_known_empty {
+            explicit.or(self.fs_group_for_empty_volume())
         } else {
             explicit
         }
+    }
+
+    /// The application's `fsGroup`, if the restore requires an empty volume.
+    fn fs_group_for_empty_volume(&self) -> Option<i64> {
+        let existing = write_options(self.spec.options.as_ref()).existing;
+        if existing != Existing::Reject || self.spec.selection.is_some() {
+            return None;
+        }
+        non_root(self.workload.fs_group.or(self.recorded.fs_group))
     }
 }
 

@@ -1,7 +1,7 @@
 //! Tests backups from CSI VolumeSnapshots and clones, and that the temporary objects are always removed.
 
 use crate::fake_api::Handling;
-use crate::fixture::{Fixture, JOBS, settle, snapshot_path};
+use crate::fixture::{Fixture, JOBS, repository_path, settle, snapshot_path};
 use crate::jobs::pod_fields::{merge, policy_path, work};
 use axum::http::{Method, StatusCode};
 use holdfast_operator::cache::keys::ObjectKey;
@@ -380,6 +380,47 @@ async fn switching_to_direct_removes_the_copy() {
     advance(&fixture).await;
     assert!(fixture.job_of("a").is_some());
     assert_no_leak(&fixture);
+}
+
+#[tokio::test]
+async fn temporary_objects_get_the_pod_labels_that_no_gitops_tool_prunes_by() {
+    let fixture = csi(json!({ "mover": { "cache": { "storageClassName": "fast" } } }));
+    fixture.server.require_label("team");
+    advance(&fixture).await;
+    for text in ["the label team is required", "spec.moverDefaults.podLabels"] {
+        fixture.assert_cause(&snapshot(&fixture), "Ready", "ApiRequestRejected", text);
+    }
+
+    let labels = json!({ "team": "docs", "app.kubernetes.io/instance": "wiki", "applyset.kubernetes.io/part-of": "x" });
+    fixture.server.edit(&repository_path(), |repository| {
+        repository["spec"]["engine"] = json!("Kopia");
+        repository["spec"]["moverDefaults"] = json!({ "podLabels": labels });
+    });
+    advance(&fixture).await;
+
+    let job = fixture.server.under(JOBS).remove(0).1;
+    let pod = &job["spec"]["template"];
+    assert_eq!(pod["metadata"]["labels"]["app.kubernetes.io/instance"], "wiki");
+
+    let mut volumes = pod["spec"]["volumes"].as_array().unwrap().iter();
+    let cache = volumes.find_map(|volume| volume["ephemeral"].get("volumeClaimTemplate"));
+    let pvc = fixture.server.get(PVC).unwrap();
+    for object in [&job, cache.unwrap(), &pvc, &fixture.server.get(SNAPSHOT).unwrap()] {
+        let found = &object["metadata"]["labels"];
+        let copied = labels
+            .as_object()
+            .unwrap()
+            .keys()
+            .filter(|key| found.get(key).is_some());
+        assert_eq!(copied.collect::<Vec<_>>(), ["team"], "{object}");
+    }
+
+    let metadata = serde_json::from_value(pvc["metadata"].clone()).unwrap();
+    assert_eq!(
+        holdfast_api::workload::selectable(&metadata),
+        None,
+        "no policy backs up the copy"
+    );
 }
 
 #[tokio::test]

@@ -1,5 +1,6 @@
 //! Tests that backup and restore Jobs run as the application's user and leave other files alone.
 
+use crate::backup::csi::put;
 use crate::fixture::{Fixture, JOBS, repository_path, settle, snapshot_path};
 use crate::jobs::pod_fields::{merge, policy_path, restore_path, work};
 use holdfast_api::names;
@@ -398,6 +399,40 @@ async fn restore_takes_the_repositorys_group_if_its_server_ignores_supplemental_
 
     assert_eq!(ids(&second), json!([1000, 65532, null, [1002, 7, 1001]]));
     assert_eq!(offered_group(&second), Value::Null);
+}
+
+#[tokio::test]
+async fn existing_pvc_gets_the_applications_fs_group_only_once_a_job_has_found_it_empty() {
+    let offered_group = |job: &Value| work(job)["operation"]["restore"]["item"]["fsGroup"].clone();
+    let recorded = json!({ "applicationUser": { "uid": 1000, "gid": 1001, "fsGroup": 1002 } });
+
+    for (fixture, recorded) in [(Fixture::new(10), recorded), (with_application(), json!({}))] {
+        fixture.restore_of(json!({}));
+        if let Some(pod) = fixture.server.get(POD) {
+            let spec = json!({ "replicas": 0, "selector": {}, "template": { "spec": pod["spec"] } });
+            put(
+                &fixture,
+                "/apis/apps/v1/namespaces/backup/deployments",
+                "app",
+                json!({ "spec": spec }),
+            );
+            fixture.server.remove(POD);
+        }
+
+        let first = select(&fixture, recorded).await.unwrap();
+        assert_eq!(
+            (&ids(&first)[2], offered_group(&first)),
+            (&Value::Null, json!(1002))
+        );
+
+        let second = finish(&fixture, json!({ "needsFsGroup": { "gid": 1002 } }))
+            .await
+            .unwrap();
+        assert_eq!(
+            (&ids(&second)[2], offered_group(&second)),
+            (&json!(1002), Value::Null)
+        );
+    }
 }
 
 #[tokio::test]

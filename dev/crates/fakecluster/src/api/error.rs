@@ -149,6 +149,15 @@ impl ApiError {
         Self::plain(StatusCode::GONE, "Expired", message)
     }
 
+    /// The denial of a ValidatingAdmissionPolicy that demands a label.
+    pub fn lacks_label(plural: &str, name: &Value, label: &str) -> Self {
+        let message = format!(
+            "{plural} {name} is forbidden: ValidatingAdmissionPolicy 'labels' with binding 'labels' denied request: \
+             the label {label} is required"
+        );
+        Self::plain(StatusCode::UNPROCESSABLE_ENTITY, "Invalid", &message)
+    }
+
     /// An error injected by a test.
     pub fn injected(code: StatusCode) -> Self {
         let reason = match code {

@@ -78,6 +78,7 @@ struct Inner {
     reads: Mutex<Vec<String>>,
     hook: Mutex<Option<Hook>>,
     after: Mutex<Option<After>>,
+    required_label: Mutex<Option<&'static str>>,
     cache: Option<Arc<Cache>>,
     /// Changes to Snapshots do not reach `cache`.
     stalled: AtomicBool,
@@ -115,6 +116,7 @@ impl Server {
             reads: Mutex::default(),
             hook: Mutex::default(),
             after: Mutex::default(),
+            required_label: Mutex::default(),
             cache,
             stalled: AtomicBool::new(false),
             changed: watch::Sender::new(()),
@@ -145,6 +147,21 @@ impl Server {
     /// Sets a hook that runs before each write. It can modify objects or reject the write.
     pub fn on_write(&self, hook: impl FnMut(&Write, &mut Objects) -> Option<StatusCode> + Send + 'static) {
         *self.0.hook.lock().unwrap() = Some(Box::new(hook));
+    }
+
+    /// Simulates a ValidatingAdmissionPolicy that demands this label on new Jobs, PVCs, VolumeSnapshots and Secrets.
+    pub fn require_label(&self, label: &'static str) {
+        *self.0.required_label.lock().unwrap() = Some(label);
+    }
+
+    fn denial(&self, write: &Write) -> Option<ApiError> {
+        let label = (*self.0.required_label.lock().unwrap())?;
+        let plural = write.path.rsplit('/').next()?;
+        let metadata = &write.body["metadata"];
+
+        let is_matched = ["jobs", "persistentvolumeclaims", "volumesnapshots", "secrets"].contains(&plural);
+        (is_matched && write.method == Method::POST && metadata["labels"][label].is_null())
+            .then(|| ApiError::lacks_label(plural, &metadata["name"], label))
     }
 
     /// Sets a hook that runs after each successful write.
@@ -340,6 +357,9 @@ impl Server {
             path,
             body: serde_json::from_slice(&bytes).unwrap_or(Value::Null),
         };
+        if let Some(denial) = self.denial(&write) {
+            return denial.into_response();
+        }
         if let Some(hook) = self.0.hook.lock().unwrap().as_mut() {
             let rejected = hook(&write, &mut self.objects());
             if let Some(status) = rejected {

@@ -170,7 +170,7 @@ impl<'a> Row<'a> {
         if action.creates() {
             let recorded = snapshots::volume(choice.snapshot);
             row.new = storage.predict(recorded, row.bytes);
-            row.differences = storage.differences(recorded, &row.new);
+            row.differences = storage.differences(plan.name(), recorded, &row.new);
         } else if action.overwrites() {
             row.remarks.push(LACKS_DATA.to_owned());
         }
@@ -199,7 +199,7 @@ impl<'a> Row<'a> {
 
         row.remarks = storage.released.describe(&pvc.namespace, &pvc.pvc);
         row.new = storage.predict(pvc.volume.as_deref(), pvc.size_bytes);
-        row.differences = storage.differences(pvc.volume.as_deref(), &row.new);
+        row.differences = storage.differences(&pvc.namespace, pvc.volume.as_deref(), &row.new);
         if at.is_some_and(|at| at < pvc.start_time) {
             row.remarks
                 .push("The backup for --at is known only once the namespace exists.".to_owned());

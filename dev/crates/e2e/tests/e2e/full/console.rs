@@ -346,7 +346,7 @@ async fn tenant_rescues_files_and_backups_and_an_administrator_approves() -> Res
 
     scenario.delete(&scenario.managed(2).await?[0].name_any()).await?;
     scenario.binned(1).await?;
-    browser.choose("Deletions", "1 deleted backup").await?;
+    browser.choose("Deletions", "Recoverable").await?;
     browser.inspect("bin")?;
     browser.act("Undelete").await?;
     scenario.binned(0).await?;
@@ -358,9 +358,9 @@ async fn tenant_rescues_files_and_backups_and_an_administrator_approves() -> Res
         .choose("Review the deletion…", "you lack the verb")
         .await?;
     browser
-        .choose("Go back to undelete them", "2 deleted backups")
+        .choose("Go back to undelete them", "holds the deletion of 2 backups")
         .await?;
-    browser.act("Undelete all 2").await?;
+    browser.act("Undelete all").await?;
     scenario.binned(0).await?;
     eventually("the held Snapshots to be replaced", || async {
         let all = scenario.recorded().await?;
