@@ -164,6 +164,26 @@ pub fn flux(workspace: &Path) -> Result<PathBuf> {
     Ok(dir.join(binary_name(MODULE)))
 }
 
+/// Builds kro's controller. The binary's directory also has kro's CRDs in `crds.yaml`.
+pub fn kro(workspace: &Path) -> Result<PathBuf> {
+    const MODULE: &str = "github.com/kubernetes-sigs/kro";
+    let module = workspace.join("dev/kro");
+    let version = required(&module, MODULE)?;
+    let package = format!("{MODULE}/cmd/controller");
+    let dir = build("kro", &version, &module, Flags::Unoptimized, &[package])?;
+
+    populate(&dir, &["kro", "crds.yaml"], |staging| {
+        fs::hard_link(dir.join("controller"), staging.join("kro"))?;
+
+        let mut crds = Vec::new();
+        for entry in fs::read_dir(format!("{}/helm/crds", module_source(&module, MODULE)?))? {
+            crds.push(fs::read_to_string(entry?.path())?);
+        }
+        Ok(fs::write(staging.join("crds.yaml"), crds.join("\n---\n"))?)
+    })?;
+    Ok(dir.join("kro"))
+}
+
 /// Downloads a dependency of the Go module in `module`, and returns the directory of its source.
 fn module_source(module: &Path, dependency: &str) -> Result<String> {
     let mut download = cmd("go", ["mod", "download", "-json", dependency]);

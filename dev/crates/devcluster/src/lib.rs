@@ -41,7 +41,9 @@ use std::time::Instant;
 use anyhow::{Context, Result, bail};
 use clap::Subcommand;
 
-pub use self::binaries::{DEFAULT_MINOR, MINORS, flux, helm, nextest, s3_servers, storage_servers, weed};
+pub use self::binaries::{
+    DEFAULT_MINOR, MINORS, flux, helm, kro, nextest, s3_servers, storage_servers, weed,
+};
 pub use self::conda::{INSTALL as INSTALL_MICROMAMBA, is_available as has_micromamba};
 pub use self::ip_family::IpFamily;
 use self::node::Node;

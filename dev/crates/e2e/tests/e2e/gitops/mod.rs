@@ -2,7 +2,9 @@
 
 mod argo_cd;
 mod flux;
+mod kro;
 mod local_path;
+mod required_label;
 
 use std::fs;
 
