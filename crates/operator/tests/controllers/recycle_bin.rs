@@ -519,7 +519,7 @@ async fn delete_now_on_a_snapshot_of_a_policy_is_refused_with_a_warning() {
     assert!(bin.snapshot("s0")["metadata"]["annotations"][names::DELETE_NOW].is_null());
     let events = bin.fixture.events_with_reason("PruneCancelled");
     assert!(
-        json!(events).to_string().contains("belongs to a SnapshotPolicy"),
+        json!(events).to_string().contains("a SnapshotPolicy manages it"),
         "{events:?}"
     );
     assert!(bin.fixture.entries().is_empty());
@@ -553,6 +553,7 @@ async fn delete_now_deletes_a_discovered_snapshot_unless_another_cluster_took_it
             s["spec"] = json!({ "deletionPolicy": "Retain" });
             s["status"]["origin"] = json!("discovered");
             s["status"]["phase"] = json!("Discovered");
+            s["status"]["snapshot"]["identity"]["username"] = json!("deleted-policy");
         });
         for pin in [true, false] {
             bin.fixture
