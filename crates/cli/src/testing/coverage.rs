@@ -75,7 +75,7 @@ async fn accepting_a_removed_application_prints_the_command_that_frees_its_stora
     env.advance("5m").await;
 
     let purge = env.ok("accept pvc/data").await.command("purge");
-    env.ok(&format!("{purge} --yes")).await;
+    assert_eq!(env.answer(&purge, &["yes"]).await.code, 0);
     env.advance("10m").await;
 
     let mut stored = 0;

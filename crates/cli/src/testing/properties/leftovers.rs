@@ -93,9 +93,11 @@ impl World {
 
     async fn apply(&mut self, change: Change) {
         let (env, name) = (&self.env, self.policy.clone());
+        let has_logs = !env.get("persistentvolumeclaims/logs").is_null();
+        let target = if has_logs { name.as_str() } else { "pvc/data" };
         match change {
-            Change::Backup => drop(env.ok(&format!("backup {name}")).await),
-            Change::PinnedBackup => drop(env.ok(&format!("backup {name} --pin")).await),
+            Change::Backup => drop(env.ok(&format!("backup {target}")).await),
+            Change::PinnedBackup => drop(env.ok(&format!("backup {target} --pin")).await),
             Change::Retain => {
                 if let Some(newest) = env.names("snapshots").pop() {
                     let key = format!("snapshots/{newest}");
@@ -111,10 +113,11 @@ impl World {
                 env.put(&self.policy_key(), json!({ "spec": { "sources": sources } }));
             }
             Change::RetirePvc => {
-                if !env.get("persistentvolumeclaims/logs").is_null() {
+                if has_logs {
                     env.delete("persistentvolumeclaims/logs");
                     env.settle().await;
-                    env.ok("accept pvc/logs").await;
+                    // There is nothing to accept if this cluster has no backup of the PVC.
+                    env.run("accept pvc/logs").await;
                 }
             }
             Change::Disown(author) => {

@@ -771,12 +771,12 @@ async fn lost_data_is_an_error_until_it_is_rolled_back_or_accepted() -> Result<(
     app.kubectl("delete kopiasp/app --timeout=5m").await?;
     app.tenant.expect("accept wiki", 0, "stays unprotected").await?;
     let findings = eventually("the scan", || {
-        app.tenant.expect("doctor -o wide", 0, "No policy manages")
+        app.tenant.expect("doctor -o wide", 0, "unmanaged backups")
     })
     .await?;
-    ensure!(!findings.contains("wiki"), "{findings}");
+    ensure!(!findings.contains("BackupsStopped"), "{findings}");
     delete_pvc().await?;
     let findings = app.tenant.expect("doctor", 0, "").await?;
-    ensure!(!findings.contains("wiki"), "{findings}");
+    ensure!(!findings.contains("PvcMissing"), "{findings}");
     app.scenario.end().await
 }

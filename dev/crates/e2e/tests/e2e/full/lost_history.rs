@@ -179,9 +179,7 @@ async fn history_of_a_replaced_schedule_is_reported_and_adopted_again() -> Resul
         scenario.delete_schedule("nightly").await?;
         scenario.schedule("nightly", "Retain").await?;
         discovered(scenario, 12).await?;
-        editor
-            .expect("doctor -o wide", 0, "No policy manages 12 discovered backups")
-            .await?;
+        editor.expect("doctor -o wide", 0, "12 unmanaged backups").await?;
         editor.expect("status -o wide", 0, "DISCOVERED").await?;
 
         policies
