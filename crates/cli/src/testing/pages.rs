@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
-use holdfast_api::names::{ALLOW_RESTORES_TO, OPERATOR_NAMESPACE, QUOTA_COUNT, QUOTA_SIZE};
+use holdfast_api::names::{ALLOW_RESTORES_TO, BREAKDOWN, OPERATOR_NAMESPACE, QUOTA_COUNT, QUOTA_SIZE};
 use holdfast_pages::{Command, Page, Place, Replay, Step, checkout};
 use holdfast_protocol::outcome::FailureClass;
 use jiff::Timestamp;
@@ -281,10 +281,10 @@ impl Wiki {
 
     async fn set_count_limit(&self, count: &str) {
         let hard = json!({ QUOTA_SIZE: "10Gi", QUOTA_COUNT: count });
-        self.env.put(
-            "resourcequotas/backups",
-            json!({ "spec": { "hard": hard }, "status": { "hard": hard } }),
-        );
+        // The operator publishes this with the status, but the fake API server ignores the annotations of such a write.
+        let annotations = json!({ BREAKDOWN: r#"{"enforced":true}"# });
+        let quota = json!({ "metadata": { "annotations": annotations }, "spec": { "hard": hard } });
+        self.env.put("resourcequotas/backups", quota);
         self.env.advance("2m").await;
     }
 

@@ -89,6 +89,12 @@ pub fn without_progress(text: &str) -> String {
     PROGRESS.replace_all(text, "").into_owned()
 }
 
+/// Removes the two lines that the plugin prints once a backup has taken a minute.
+pub fn without_advice_to_leave(text: &str) -> String {
+    static ADVICE: LazyLock<Regex> = LazyLock::new(|| compile(r"(?m)^You can leave with Ctrl-C.*\n.*\n"));
+    ADVICE.replace_all(text, "").into_owned()
+}
+
 /// Breaks long lines of prose. Table rows and commands stay whole.
 pub fn wrapped(text: &str) -> String {
     const NO_BREAK: &str = "\u{a0}";

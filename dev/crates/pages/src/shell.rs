@@ -28,6 +28,10 @@ const PATIENCE: Duration = Duration::from_mins(3);
 /// An update waits in vain for each output that has changed.
 const PATIENCE_OF_UPDATE: Duration = Duration::from_secs(30);
 
+/// Discards the unused answers at the end, because `script` would wait two seconds for their reader.
+const RUN_SCRIPT: &str =
+    "bash -eo pipefail .script > .output 2>&1; code=$?; while read -r -t 0.05; do :; done; exit $code";
+
 /// More than any command of an `sh` block asks.
 const MAX_QUESTIONS: usize = 8;
 
@@ -148,7 +152,8 @@ impl Shell {
         // Only the input is a terminal, so that the plugin asks its questions but draws no spinners.
         let status = process::Command::new("timeout")
             .args(["10m", "script", "--quiet", "--return", "--command"])
-            .args(["bash -eo pipefail .script > .output 2>&1", "/dev/null"])
+            .args([RUN_SCRIPT, "/dev/null"])
+            .env("SHELL", "/bin/bash")
             .current_dir(self.directory.path())
             .env("KUBECACHEDIR", file(".cache"))
             .envs(self.variables.iter().cloned())
@@ -162,6 +167,8 @@ impl Shell {
         for (example, actual) in &self.replacements {
             printed = printed.replace(actual, example);
         }
+        // A slow machine gets this advice, however small the backup is.
+        let printed = output::without_advice_to_leave(&printed);
         println!("$ {script}\n{printed}");
         let exit_code = status.code().and_then(|code| code.try_into().ok());
         Ok((printed, exit_code.unwrap_or(u8::MAX)))
@@ -179,5 +186,22 @@ impl Shell {
             script = script.replace(example, actual);
         }
         script + "\n"
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn command_gets_a_terminal_and_its_output_shows_the_answers_and_the_example_values() {
+        let mut shell = Shell::new().unwrap();
+        shell.use_bucket("archive");
+        let script = r#"test -t 0; printf 'Sure? Type yes or no: ' >&2; read -r answer
+            echo "$answer" my-bucket $(echo my-bucket | wc -c); exit 6"#;
+
+        let (printed, exit_code) = shell.execute(script, Some(vec!["no".to_owned()])).unwrap();
+        assert_eq!(printed, "Sure? Type yes or no: no\nno my-bucket 8\n");
+        assert_eq!(exit_code, 6);
     }
 }
