@@ -215,7 +215,7 @@ async fn backups_that_are_being_listed_again_have_no_count_or_date_and_raise_no_
                     "No matching backups",
                     "1 backup",
                     "last good backup",
-                    "days ago",
+                    " d ago",
                     " 0 ",
                 ] {
                     assert!(!output.text.contains(claim), "{claim}: {output}");
