@@ -127,24 +127,21 @@ async fn read(response: Response) -> (u16, HeaderMap, String) {
     (head.status.as_u16(), head.headers, text.replace("&#x2f;", "/"))
 }
 
-/// The scene of the README's first picture. Saves the pages in the directory `SAVE_CONSOLE_PAGES`, if that is set.
+/// The scene of the README's first picture. Saves the page to the file `SAVE_CONSOLE_PAGE`, if that is set.
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn deleting_a_schedule_with_four_weeks_of_backups_is_held() {
     let env = TestEnv::new().await;
     env.init("").await;
-    for (name, mebibytes) in [("orders", 6200_u64), ("uploads", 3400), ("wiki", 740)] {
-        env.add_application("shop", name, &[name]).await;
-        env.set_files(name, &[("v1", mebibytes << 20)]);
-        env.ok(&format!("protect deployment/{name} --keep daily=30"))
-            .await;
-    }
+    env.add_application("shop", "wiki", &["wiki"]).await;
+    env.set_files("wiki", &[("v1", 740 << 20)]);
+    env.ok("protect deployment/wiki --keep daily=30").await;
     env.put(
         "snapshotschedules/wiki",
         json!({ "spec": { "deletion": { "onScheduleDelete": "Delete" } } }),
     );
 
-    // From noon to the end of the hour in which the schedules run.
+    // From noon to the end of the hour in which the schedule runs.
     env.advance("15h").await;
     for _ in 1..28 {
         env.advance("1d").await;
@@ -155,13 +152,10 @@ async fn deleting_a_schedule_with_four_weeks_of_backups_is_held() {
 
     let console = Rc::new(Console::new(env.connection(), Vec::new()).await.unwrap());
     let browser = Browser { console, env };
-    let overview = browser.get("?ns=shop").await;
     let deletions = browser.get("deletions?ns=shop").await;
 
-    if let Some(directory) = std::env::var_os("SAVE_CONSOLE_PAGES") {
-        let directory = std::path::PathBuf::from(directory);
-        std::fs::write(directory.join("overview.html"), &overview).unwrap();
-        std::fs::write(directory.join("deletions.html"), &deletions).unwrap();
+    if let Some(path) = std::env::var_os("SAVE_CONSOLE_PAGE") {
+        std::fs::write(path, &deletions).unwrap();
     }
     assert!(
         deletions.contains("holds the deletion of 28 backups"),
