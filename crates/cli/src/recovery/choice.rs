@@ -103,7 +103,9 @@ pub fn of_namespace<'a>(
                 newest,
                 is_retired: snapshots::is_retired(snapshot),
             };
-            applications.entry(series.application()).or_default().push(series);
+            // Another namespace can have a policy with the same name.
+            let key = (series.application(), newest.origin.is_in_history());
+            applications.entry(key).or_default().push(series);
         }
     }
 

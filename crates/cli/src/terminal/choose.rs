@@ -19,6 +19,7 @@ use crate::backups::catalog::{catalog, incomplete_lists, repositories_of};
 use crate::backups::proposal::{Proposal, Pvcs, select_run};
 use crate::backups::selection::{SelectedBackup, Selection};
 use crate::client::any_object::AnyObject;
+use crate::client::clock;
 use crate::client::connect::Connection;
 use crate::client::failure::{Code, failure};
 use crate::terminal::transcript::{self, tell};
@@ -130,6 +131,11 @@ pub async fn propose(
         for list in &proposal.incomplete_lists {
             transcript::warn(&list.warning());
         }
+    } else if !proposal.incomplete_lists.is_empty()
+        && let Some(lookup) = proposal.sources[0].spec.source.from_policy.as_mut()
+    {
+        // The command has waited long enough. Without a time, the operator would wait for the same scan.
+        lookup.as_of.get_or_insert(clock::now());
     }
     Ok(proposal)
 }

@@ -172,16 +172,16 @@ async fn remedy_for_omitted_attributes_protects_a_plain_rollback_and_its_undo() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn rollback_advises_no_new_backup_while_only_the_second_repository_has_one() {
+async fn rollback_uses_the_second_repository_while_only_that_has_a_backup() {
     let env = TestEnv::protected().await;
     add_restic_repository(&env).await;
     let both = json!({ "repository": null, "repositories": [{ "name": "restic" }, { "name": "nas" }] });
     env.put("snapshotpolicies/wiki", json!({ "spec": both }));
     env.settle().await;
 
-    let output = env.run("rollback wiki --yes").await;
-    output.assert_has("add --repository nas");
-    assert!(!output.text.contains("Take a backup"), "{output}");
+    env.set_files("data", &[("damaged", 1 << 30)]);
+    env.ok("rollback wiki --yes").await;
+    assert!(env.files("data").contains_key("v1"));
 }
 
 #[tokio::test(start_paused = true)]

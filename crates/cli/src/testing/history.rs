@@ -353,7 +353,7 @@ async fn recreated_static_volume_is_compared_before_a_rollback() {
         "clusterrepositories/nas",
         json!({ "spec": { "execution": { "mode": "Central" }, "credentialProjection": null } }),
     );
-    let output = env.run("restore wiki --to copy").await;
+    let output = env.run("restore wiki --to copy --dry-run").await;
     assert!(
         !output.assert_has(EARLIER).text.contains("holdfast diff"),
         "{output}"

@@ -1,5 +1,5 @@
 //! Compares two backups that no single session serves, because they have different identities or repositories
-//! (`docs/design/browse.md#reading`). Each session is subject to its own access check.
+//! (`docs/design/browse.md`). Each session is subject to its own access check.
 
 use std::collections::BTreeMap;
 

@@ -84,6 +84,9 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     if source.snapshot.is_none() && source.spec.source.from_policy.is_some() {
         let found = Box::pin(look_up(connection, args, &manifest, target)).await?;
         choose::review_lookup(&source, &found, access)?;
+        if let Some(from) = &mut manifest.spec.source.from_policy {
+            from.as_of = found.start_time.or(from.as_of);
+        }
     }
 
     let mut restore: Restore = runs::create(connection, &manifest, RequestMode::Persist).await?;
