@@ -205,6 +205,7 @@ async fn s3_bootstrap_with_private_ca_and_parameters() {
 async fn populator_restores_as_root_with_projected_credentials() {
     let file = "05-clusterrepo-s3-ca-deletion-guards";
     let fixture = connected(repository(file, &json!({})));
+    fixture.mark_scanned();
     let apps = format!("{GROUP}/namespaces/apps");
     fixture.server.put(
         &format!("{apps}/snapshotpolicies/wiki"),

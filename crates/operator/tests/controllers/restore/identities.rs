@@ -186,6 +186,7 @@ async fn missing_repository_does_not_fail_restore_permanently() {
         assert_eq!(reason, "RepositoryNotFound", "{message}");
         assert!(!has_job);
         fixture.server.put(SHARED, late);
+        fixture.mark_scanned();
         let (reason, message, has_job) = fixture.resolve_restore().await;
         assert!(has_job, "{reason}: {message}");
     }
