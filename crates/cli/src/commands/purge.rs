@@ -20,7 +20,7 @@ use crate::terminal::style::Style;
 use crate::terminal::{choose, prompt, review};
 
 const HELP: &str = "Needs the role holdfast-approver, and cannot be undone. Never deletes a backup that a policy manages, that is pinned, \
-or that another cluster took. `kubectl holdfast doctor` lists the unmanaged backups, with the command for each group.";
+or that another cluster took. The command doctor lists the unmanaged backups, with the command for each group.";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = HELP)]

@@ -19,7 +19,7 @@ use serde_json::{Value, json};
 
 const START: &str = "2026-01-01T00:00:00.000000007Z";
 
-/// Creates a succeeded Snapshot that is not being deleted.
+/// Creates a succeeded Snapshot that is not being deleted. Its policy does not exist, as the operator has recorded.
 fn add_snapshot(fixture: &Fixture, name: &str, edit: impl FnOnce(&mut Value)) {
     let mut object = json!({
         "apiVersion": "kopiur.home-operations.com/v1alpha1", "kind": "Snapshot",
@@ -29,7 +29,7 @@ fn add_snapshot(fixture: &Fixture, name: &str, edit: impl FnOnce(&mut Value)) {
         },
         "spec": { "policyRef": { "name": "p" } },
         "status": {
-            "phase": "Succeeded", "origin": "manual",
+            "phase": "Succeeded", "origin": "manual", "unmanaged": "NoPolicy",
             "snapshot": {
                 "kopiaSnapshotID": format!("id-{name}"),
                 "identity": { "username": "p", "hostname": "backup", "sourcePath": "/pvc/data" },
