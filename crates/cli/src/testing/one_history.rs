@@ -203,7 +203,8 @@ async fn assert_doubt(env: &TestEnv, older: &str, newer: &str, label: &str) {
     env.ok(offered(&refused, label)[0]).await;
     assert_eq!(files(env, "data"), newer);
 
-    lose_pvc(env).await;
+    env.delete("persistentvolumeclaims/data");
+    env.settle().await;
     let skipped = env.run("restore --all --yes").await;
     assert_eq!(skipped.assert_has("0 restored").code, 5);
     env.ok(offered(&skipped, label)[0]).await;
@@ -353,9 +354,9 @@ async fn check_generated_history(seed: usize) {
         }
     }
 
-    let (expected, _) = backups.iter().rfind(|(_, is_deleted)| !is_deleted).unwrap();
+    let (expected_file, _) = backups.iter().rfind(|(_, is_deleted)| !is_deleted).unwrap();
     let (newest, is_in_doubt) = backups.last().unwrap();
-    let [expected, newest] = [expected, newest].map(|file| backup_with(&env, file));
+    let [expected, newest] = [expected_file, newest].map(|file| backup_with(&env, file));
     for source in [policy, "pvc/data"] {
         let (output, snapshot) = opened(&env, &format!("ls {source}")).await;
         assert_eq!(snapshot, expected, "{seed}");
@@ -371,11 +372,15 @@ async fn check_generated_history(seed: usize) {
 
     lose_pvc(&env).await;
     let output = env.run("restore --all --yes").await;
-    assert_eq!(
-        output.assert_has(&expected).code,
-        if *is_in_doubt { 5 } else { 0 },
-        "{seed}: {output}"
-    );
+    if *is_in_doubt {
+        assert_eq!(output.assert_has(&expected).assert_has(&newest).code, 5, "{seed}");
+    } else {
+        assert_eq!(
+            (output.code, &files(&env, "data")),
+            (0, expected_file),
+            "{seed}: {output}"
+        );
+    }
 }
 
 #[tokio::test(start_paused = true)]
