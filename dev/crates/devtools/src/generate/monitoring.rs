@@ -11,8 +11,6 @@ use super::{Generated, MARKDOWN_HEAD, cell};
 
 /// Directory of the Prometheus rule files.
 pub const ALERTS: &str = "charts/holdfast/alerts";
-/// Directory of the Grafana dashboards.
-pub const DASHBOARDS: &str = "charts/holdfast/dashboards";
 
 #[derive(Deserialize)]
 struct Group {
@@ -128,7 +126,7 @@ mod tests {
 
     #[test]
     fn dashboard_panels_fit_the_grid_without_overlap() {
-        for path in files(&workspace().join(DASHBOARDS)).expect("dashboards") {
+        for path in files(&workspace().join("charts/holdfast/dashboards")).expect("dashboards") {
             let dashboard: Value = serde_json::from_slice(&fs::read(path).expect("readable")).expect("JSON");
             let mut occupied = BTreeSet::new();
             for panel in dashboard["panels"].as_array().expect("panels") {
