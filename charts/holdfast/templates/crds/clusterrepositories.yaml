@@ -1057,7 +1057,9 @@ spec:
                         additionalProperties:
                           maxLength: 63
                           type: string
-                        description: Additional pod labels.
+                        description: >-
+                          Additional labels of the pod, and of the Job and its temporary PVCs,
+                          VolumeSnapshots and Secrets.
                         maxProperties: 32
                         nullable: true
                         type: object
@@ -1605,7 +1607,9 @@ spec:
                     additionalProperties:
                       maxLength: 63
                       type: string
-                    description: Additional pod labels.
+                    description: >-
+                      Additional labels of the pod, and of the Job and its temporary PVCs,
+                      VolumeSnapshots and Secrets. Labels by which GitOps tools prune go only on the pod.
                     maxProperties: 32
                     nullable: true
                     type: object
@@ -2827,13 +2831,22 @@ spec:
                               description: Labels of the PVC.
                               type: object
                             name:
-                              description: Name of the PVC. Only a new PVC with this name gets `labels` and `helmRelease`.
+                              description: >-
+                                Name of the PVC. Only a new PVC with this name gets the labels, the Helm
+                                release and the populator.
                               nullable: true
                               type: string
                             node:
                               description: Node that the volume was provisioned for.
                               nullable: true
                               type: string
+                            populator:
+                              description: Name of the Restore that `spec.dataSourceRef` referred to.
+                              nullable: true
+                              type: string
+                            populatorSelector:
+                              description: "The PVC had the selector `holdfast: none`, which makes every provisioner wait for the populator."
+                              type: boolean
                             provisioned:
                               description: >-
                                 The volume was provisioned dynamically, so a new PVC of any class gets the same

@@ -192,7 +192,9 @@ spec:
                     additionalProperties:
                       maxLength: 63
                       type: string
-                    description: Additional pod labels.
+                    description: >-
+                      Additional labels of the pod, and of the Job and its temporary PVCs,
+                      VolumeSnapshots and Secrets. Labels by which GitOps tools prune go only on the pod.
                     maxProperties: 32
                     nullable: true
                     type: object

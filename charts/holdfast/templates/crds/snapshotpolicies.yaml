@@ -678,7 +678,9 @@ spec:
                     additionalProperties:
                       maxLength: 63
                       type: string
-                    description: Additional pod labels.
+                    description: >-
+                      Additional labels of the pod, and of the Job and its temporary PVCs,
+                      VolumeSnapshots and Secrets. Labels by which GitOps tools prune go only on the pod.
                     maxProperties: 32
                     nullable: true
                     type: object
@@ -1620,9 +1622,7 @@ spec:
                     nullable: true
                     type: string
                   initialScanTargets:
-                    description: >-
-                      Each identity and repository for which the initial scan has been requested or
-                      was not needed.
+                    description: Each identity and repository for which the initial scan has been requested.
                     items:
                       type: string
                     type: array
@@ -1638,8 +1638,8 @@ spec:
                     type: array
                   skippedByRetention:
                     description: >-
-                      Snapshots not adopted because retention would immediately prune the object and
-                      keep the data.
+                      Backups not adopted because retention would prune them at once, which needs a
+                      recycle bin and the deletion policy Delete.
                     format: int64
                     nullable: true
                     type: integer
@@ -1925,6 +1925,7 @@ spec:
                           - Flux
                           - ArgoCd
                           - Helm
+                          - Kro
                           nullable: true
                           type: string
                         suspend:

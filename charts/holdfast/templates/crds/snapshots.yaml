@@ -342,8 +342,8 @@ spec:
                     type: string
                   retained:
                     description: >-
-                      The backup's earlier Snapshot had a deletion policy that keeps the data, or that
-                      policy is unknown.
+                      The backup's earlier Snapshot had a deletion policy that keeps the data, or
+                      that policy is unknown.
                     type: boolean
                   scheduled:
                     description: The settings in `protection` include a schedule.
@@ -371,13 +371,22 @@ spec:
                         description: Labels of the PVC.
                         type: object
                       name:
-                        description: Name of the PVC. Only a new PVC with this name gets `labels` and `helmRelease`.
+                        description: >-
+                          Name of the PVC. Only a new PVC with this name gets the labels, the Helm
+                          release and the populator.
                         nullable: true
                         type: string
                       node:
                         description: Node that the volume was provisioned for.
                         nullable: true
                         type: string
+                      populator:
+                        description: Name of the Restore that `spec.dataSourceRef` referred to.
+                        nullable: true
+                        type: string
+                      populatorSelector:
+                        description: "The PVC had the selector `holdfast: none`, which makes every provisioner wait for the populator."
+                        type: boolean
                       provisioned:
                         description: >-
                           The volume was provisioned dynamically, so a new PVC of any class gets the same
@@ -993,13 +1002,22 @@ spec:
                         description: Labels of the PVC.
                         type: object
                       name:
-                        description: Name of the PVC. Only a new PVC with this name gets `labels` and `helmRelease`.
+                        description: >-
+                          Name of the PVC. Only a new PVC with this name gets the labels, the Helm
+                          release and the populator.
                         nullable: true
                         type: string
                       node:
                         description: Node that the volume was provisioned for.
                         nullable: true
                         type: string
+                      populator:
+                        description: Name of the Restore that `spec.dataSourceRef` referred to.
+                        nullable: true
+                        type: string
+                      populatorSelector:
+                        description: "The PVC had the selector `holdfast: none`, which makes every provisioner wait for the populator."
+                        type: boolean
                       provisioned:
                         description: >-
                           The volume was provisioned dynamically, so a new PVC of any class gets the same
@@ -1115,9 +1133,7 @@ spec:
                     type: string
                 type: object
               unmanaged:
-                description: >-
-                  Why no retention rule will ever remove the backup. Unset while a policy manages it,
-                  or has yet to adopt it.
+                description: Why no retention rule will ever remove a backup.
                 enum:
                 - RepositoryGone
                 - OtherCluster
