@@ -1,5 +1,5 @@
 //! Reads from a pod's events which volumes it cannot mount, and says how to recover if their disks are gone. The operator
-//! and the plugin share both (`docs/design/health.md#lost-disks`).
+//! and the plugin share both (`docs/design/health.md#volumes-that-may-have-newer-data`).
 
 use crate::terminating::retain_command;
 use holdfast_core::command::Command;

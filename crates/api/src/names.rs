@@ -36,7 +36,7 @@ pub const DELETE_NOW: &str = "kopiur.home-operations.com/delete-now";
 /// Annotation on a SnapshotPolicy or repository: each new value approves one change of backup identity.
 pub const ALLOW_IDENTITY_CHANGE: &str = "kopiur.home-operations.com/allow-identity-change";
 /// Annotation on a repository: approves the held deletions that were requested up to this time, RFC 3339
-/// (`docs/design/deletion.md#acknowledgement`).
+/// (`docs/design/deletion.md#approval`).
 pub const ALLOW_MASS_DELETION: &str = "kopiur.home-operations.com/allow-mass-deletion";
 /// Annotation on a repository: resumes adoption despite an incomplete journal. The value is the time shown by
 /// the JournalIncomplete condition.
@@ -112,7 +112,7 @@ pub const POLICY_FINALIZER: &str = "kopiur.home-operations.com/policy-cleanup";
 pub const HOOKS_FINALIZER: &str = "kopiur.home-operations.com/after-hooks";
 
 /// Label on a Snapshot: an opaque ID that the Snapshots of one run of a policy share. A Snapshot without it is a run
-/// of its own, whose ID is its UID (`docs/design/backups.md#runs`).
+/// of its own, whose ID is its UID (`docs/design/backups.md#targets`).
 pub const RUN_LABEL: &str = "kopiur.home-operations.com/run";
 
 /// Annotation on a verification Job: the source and repository that it checks.
@@ -384,7 +384,7 @@ pub const QUOTA_SIZE: &str = "backups.cozystack.io/size";
 /// ResourceQuota key: number of stored artifacts.
 pub const QUOTA_COUNT: &str = "backups.cozystack.io/count";
 
-/// Annotation on a strategy: its driver's capabilities, JSON (`docs/design/quota.md#driver-capabilities`).
+/// Annotation on a strategy: its driver's capabilities, JSON.
 pub const CAPABILITIES: &str = "ledger.backups.cozystack.io/capabilities";
 /// Annotation on a ResourceQuota: breakdown of the published usage, JSON.
 pub const BREAKDOWN: &str = "ledger.backups.cozystack.io/breakdown";

@@ -1,4 +1,4 @@
-//! Derives the PVC that a Restore creates from the PVC that was backed up (`docs/design/backups.md#new-pvcs`). The
+//! Derives the PVC that a Restore creates from the PVC that was backed up (`docs/design/restores.md#new-pvcs`). The
 //! operator creates that PVC, and the plan of a recovery shows it beforehand.
 
 use crate::restore::{NewPvc, RecordedVolume};

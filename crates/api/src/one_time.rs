@@ -1,5 +1,5 @@
 //! Recognizes a Restore or manual Snapshot that was exported and created again without its status, as Velero does
-//! (`docs/design/backups.md#one-time-objects`). Such a copy looks like a new request, but must not run.
+//! (`docs/design/restores.md#one-time-objects`). Such a copy looks like a new request, but must not run.
 
 use crate::names;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;

@@ -1,5 +1,5 @@
 //! The settings of a policy that each backup records, so that a recovery can protect the restored PVCs as before
-//! (`docs/design/plugin.md#recorded-protection`).
+//! (`docs/design/recovery.md#recorded-protection`).
 //!
 //! Any client of the repository can forge a record. A setting that has no field here is never applied.
 

@@ -1,5 +1,5 @@
 //! The results of a restore test, which runs a user's command on restored copies of an application's PVCs
-//! (`docs/design/backups.md#restore-tests`).
+//! (`docs/design/restores.md#restore-tests`).
 
 use crate::{Restore, names};
 use jiff::Timestamp;

@@ -60,7 +60,7 @@ pub enum CascadePolicy {
     Unknown,
 }
 
-/// Effect of deleting a namespace on its Snapshots' data (`docs/design/deletion.md#terminating-namespace`).
+/// Effect of deleting a namespace on its Snapshots' data (`docs/design/deletion.md#deletion-rules`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub enum NamespaceDeletePolicy {
     /// The data is kept.

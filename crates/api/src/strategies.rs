@@ -2,7 +2,7 @@
 //! driver.
 //!
 //! Holdfast reads only their metadata: the [`crate::names::CAPABILITIES`] annotation declares how the driver
-//! reports sizes and deletes data (`docs/design/quota.md#driver-capabilities`).
+//! reports sizes and deletes data.
 
 use crate::backups::FreeForm;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;

@@ -1,5 +1,5 @@
 //! Explains a PVC that is being deleted while its volume still exists, in the same words for the operator and the plugin
-//! (`docs/design/health.md#terminating-pvcs`).
+//! (`docs/design/health.md#volumes-that-may-have-newer-data`).
 
 use holdfast_core::command::quote;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;

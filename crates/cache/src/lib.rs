@@ -479,7 +479,7 @@ impl Cache {
     }
 
     /// A Snapshot other than `except` that still references this snapshot ID
-    /// (`docs/design/deletion.md#shared-snapshots-and-unknown-repositories`).
+    /// (`docs/design/deletion.md#deletion-rules`).
     #[must_use]
     pub fn other_reference(
         &self,

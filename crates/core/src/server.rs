@@ -1,5 +1,5 @@
 //! Decides where to deploy or remove kopia's web UI for a repository (`spec.server`,
-//! `docs/design/backups.md#movers`).
+//! `docs/design/movers.md`).
 
 /// The desired and recorded state of a web UI.
 pub struct ServerFacts<'a> {

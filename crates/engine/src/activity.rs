@@ -1,4 +1,4 @@
-//! Tells whether this process and its kopia processes are still doing work (`docs/design/backups.md#stalls`).
+//! Tells whether this process and its kopia processes are still doing work (`docs/design/movers.md#stalls`).
 //!
 //! A byte count of finished files stands still during a scan or one slow request. The kernel's counters for each thread
 //! do not, so they cover every phase and backend. Threads that only keep time exclude themselves with [`Idle`].

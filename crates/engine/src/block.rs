@@ -1,7 +1,10 @@
 //! Reads and writes block volumes, which a snapshot stores as the single file [`IMAGE`].
 //!
 //! Both engines cut the image into chunks of a fixed size, because a disk's data never shifts. Memory use does not
-//! depend on the data, apart from the list of chunks (`docs/design/engines.md#block-volumes`).
+//! depend on the data, apart from the list of chunks.
+//!
+//! A device is stored as an ordinary file, so that retention, verification, browsing and quota need no second code
+//! path.
 
 use crate::files::Entry;
 use crate::restore::DeviceWriter;

@@ -1,5 +1,5 @@
 //! Recognizes common storage failures in the error text of kopia, rustic and their HTTP clients
-//! (`docs/design/engines.md#storage-errors`).
+//! (`docs/design/engines.md#storage-backends`).
 
 mod response;
 

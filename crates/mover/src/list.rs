@@ -1,5 +1,5 @@
 //! The list operation: posts all snapshots in the repository to the operator
-//! (`docs/design/backups.md#mover-protocol`).
+//! (`docs/design/movers.md#mover-protocol`).
 //!
 //! An unreadable snapshot fails the operation, because omitting it would make it look deleted.
 

@@ -1,5 +1,5 @@
 //! Ends an operation that makes no progress, and writes the heartbeat that the readiness probe checks
-//! (`docs/design/backups.md#stalls`).
+//! (`docs/design/movers.md#stalls`).
 //!
 //! A stalled call cannot be cancelled, so a second thread writes the result and exits the process.
 

@@ -2,6 +2,9 @@
 //!
 //! Each target has its own Snapshots, identity, retention and verification, so a failing target does not stop the
 //! others. A `pvcSelector` contributes one source for each PVC that it matches (`docs/design/backups.md#targets`).
+//!
+//! A selector stays within its namespace, because the policy's author may have no access to others. A policy with too
+//! many targets runs no backups, because backing up only some would report a false success.
 
 use crate::cache::keys::{self, ObjectKey, RepositoryKey};
 use crate::cache::retention;

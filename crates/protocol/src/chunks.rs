@@ -1,5 +1,5 @@
 //! Transfers a snapshot listing from a Job to the operator in numbered JSON chunks
-//! (`docs/design/backups.md#mover-protocol`).
+//! (`docs/design/movers.md#mover-protocol`).
 //!
 //! [`Assembly`] returns the listing only if every chunk arrived and the digest matches the Job's termination
 //! message. An identical duplicate chunk is harmless; a differing one invalidates the scan.

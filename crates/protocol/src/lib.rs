@@ -5,7 +5,7 @@
 //! are posted in [`chunks`].
 //!
 //! The job spec is a pod template annotation read through the downward API, so it is created atomically with
-//! the Job (`docs/design/backups.md#mover-protocol`). It contains no secrets; credentials are mounted as
+//! the Job (`docs/design/movers.md#mover-protocol`). It contains no secrets; credentials are mounted as
 //! files.
 #![warn(missing_docs)]
 

@@ -1,4 +1,4 @@
-//! The progress that the mover of a backup or restore posts to the operator (`docs/design/backups.md#progress`).
+//! The progress that the mover of a backup or restore posts to the operator (`docs/design/movers.md#mover-protocol`).
 
 use serde::{Deserialize, Serialize};
 use std::time::Duration;

@@ -123,7 +123,7 @@ pub struct RestoreItem {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub exclusive: bool,
     /// The ID of the snapshot that a rollback has just taken of the target. The mover checks whether it still describes the
-    /// target (`docs/design/engines.md#unchanged-files`).
+    /// target (`docs/design/writer.md#unchanged-files`).
     pub safety_backup: Option<SnapshotId>,
 }
 

@@ -51,7 +51,7 @@ pub struct RepositoryAccess {
     /// still learn it; every other operation fails with `RepositoryReplaced` on a different id.
     pub unique_id: Option<RepositoryId>,
     /// The UID that owns the repository's files. A mover that started as root switches to it and keeps its capabilities,
-    /// unless its NFS volume needs root (`docs/design/backups.md#file-servers`).
+    /// unless its NFS volume needs root (`docs/design/restores.md#file-servers`).
     pub user: Option<u32>,
     /// Limits of kopia's cache in [`crate::CACHE_DIR`]. If absent, default limits and a temporary directory
     /// are used.
@@ -213,7 +213,7 @@ pub enum Operation {
         /// The snapshot and its desired pin state.
         item: PinItem,
     },
-    /// List every snapshot and post it in chunks (`docs/design/backups.md#mover-protocol`).
+    /// List every snapshot and post it in chunks (`docs/design/movers.md#mover-protocol`).
     List {
         /// Also measure the stored bytes of each snapshot, which reads all of their directories.
         #[serde(default, skip_serializing_if = "Option::is_none")]

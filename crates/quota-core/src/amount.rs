@@ -1,7 +1,7 @@
 //! Parses, compares and formats the Kubernetes quantities (`10Gi`, `500M`) used in a ResourceQuota.
 //!
 //! Results match the API server: fractions round away from zero, and a limit must be a non-negative integer
-//! of at most about 8 Pi (`docs/design/quota.md#sizes-and-usage`). Arithmetic saturates instead of
+//! of at most about 8 Pi (`docs/design/quota.md#ledger`). Arithmetic saturates instead of
 //! overflowing.
 
 /// The largest published value, 8 Pi. The API server validates quantities as 64-bit milli-units, so it

@@ -1,5 +1,4 @@
-//! The table of Cozystack's backup drivers, and the annotation that overrides a driver's capabilities
-//! (`docs/design/quota.md#driver-capabilities`).
+//! The table of Cozystack's backup drivers, and the annotation that overrides a driver's capabilities.
 //!
 //! Usage is correct without the table, because listings decide what is stored. The table only lets some charges end
 //! sooner, and selects the applications that may back up above their limit in order to prune.

@@ -2,7 +2,7 @@
 //!
 //! Two Backups share an artifact only if namespace, strategy kind, bucket and key all match. A Backup without
 //! a key is its own artifact. Record names are stable across releases. Tenants must not be allowed to write
-//! Backups (`docs/design/quota.md#artifact-identity`).
+//! Backups (`docs/design/quota.md#ledger`).
 
 use holdfast_core::hash::hex_digest_of;
 use holdfast_core::purge::names::label_part;
@@ -51,7 +51,7 @@ pub struct Identity {
 
 impl Identity {
     /// Name of the record: `<kind>-<16 hex of SHA-256 of the identity>`
-    /// (`docs/design/quota.md#artifact-identity`).
+    /// (`docs/design/quota.md#ledger`).
     #[must_use]
     pub fn record_name(&self) -> String {
         let (tag, base_uri, key) = match &self.artifact_id {

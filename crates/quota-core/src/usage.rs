@@ -1,4 +1,4 @@
-//! Running totals of the backup storage used by one namespace (`docs/design/quota.md#sizes-and-usage`).
+//! Running totals of the backup storage used by one namespace (`docs/design/quota.md#ledger`).
 //!
 //! Adding and removing records in any order gives the same result as a recount, provided that a record is
 //! removed with the values it was added with. Reported totals saturate and are never negative.

@@ -1,5 +1,5 @@
 //! Cozystack's Backup resource, which records a completed backup. Quota accounting reads its location and
-//! size (`docs/design/quota.md#sizes-and-usage`).
+//! size (`docs/design/quota.md#ledger`).
 
 use super::{FreeForm, NameRef, TypedRef, empty_is_absent};
 use jiff::Timestamp;

@@ -1,5 +1,4 @@
-//! Estimates the space that a repository occupies now: its last measured size, plus what later backups added
-//! (`docs/design/plugin.md#repository-size`).
+//! Estimates the space that a repository occupies now: its last measured size, plus what later backups added.
 
 use std::collections::BTreeMap;
 

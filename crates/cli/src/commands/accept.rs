@@ -1,5 +1,5 @@
 //! `kubectl holdfast accept`: records that a PVC or namespace is gone, lost its data or has no backups on purpose. It
-//! changes only labels and annotations, with the values that the operator has published (`docs/design/plugin.md#health`).
+//! changes only labels and annotations, with the values that the operator has published (`docs/design/plugin.md#findings`).
 
 use std::time::Duration;
 

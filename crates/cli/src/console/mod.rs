@@ -2,6 +2,8 @@
 //! (`docs/design/plugin.md#web-console`).
 //!
 //! [`http`] checks each request, the page modules return a template's name and data, and [`render`] makes HTML of them.
+//!
+//! The command starts no browser, because other local users could read the token in the browser's arguments.
 
 mod actions;
 mod approval;

@@ -1,5 +1,5 @@
 //! Gives a policy a persistent cache if its backups would otherwise download the same indexes many times a day
-//! (`docs/design/backups.md#persistent-cache`).
+//! (`docs/design/movers.md#persistent-cache`).
 
 use holdfast_api::SnapshotPolicySpec;
 use holdfast_api::mover::{CacheMode, MoverCache};

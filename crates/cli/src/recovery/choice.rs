@@ -1,5 +1,5 @@
 //! Groups the PVCs of a namespace into applications, and chooses a run for each, also if their policies are lost
-//! (`docs/design/plugin.md#recovery`). Performs no I/O.
+//! (`docs/design/recovery.md`). Performs no I/O.
 
 #[cfg(test)]
 mod tests;

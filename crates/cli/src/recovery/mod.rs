@@ -1,4 +1,4 @@
-//! Finds what a repository has and the cluster lacks (`docs/design/plugin.md#recovery`).
+//! Finds what a repository has and the cluster lacks (`docs/design/recovery.md`).
 
 pub mod choice;
 pub mod elsewhere;

@@ -1,5 +1,5 @@
 //! Plans the policies, schedules and restore tests that a recovery creates from the settings that backups record
-//! (`docs/design/plugin.md#recorded-protection`). Performs no I/O.
+//! (`docs/design/recovery.md#recorded-protection`). Performs no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,5 @@
 //! Presents recorded hooks and restore tests, which run commands that anyone with the repository's keys can forge
-//! (`docs/design/plugin.md#recorded-protection`). Performs no I/O.
+//! (`docs/design/recovery.md#recorded-protection`). Performs no I/O.
 //!
 //! Each text is serialized from the value that is applied, so it omits only the values that Holdfast sets itself.
 

@@ -1,4 +1,4 @@
-//! Creates the objects of a recorded policy (`docs/design/plugin.md#recorded-protection`).
+//! Creates the objects of a recorded policy (`docs/design/recovery.md#recorded-protection`).
 
 use std::collections::BTreeSet;
 

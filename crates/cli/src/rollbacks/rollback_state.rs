@@ -1,4 +1,4 @@
-//! What a rollback records on a workload that it has stopped (`docs/design/plugin.md#rollback`).
+//! What a rollback records on a workload that it has stopped (`docs/design/rollback.md`).
 //!
 //! Anyone who can edit the workload can write the record, so it never decides what a rollback backs up or restores.
 

@@ -80,7 +80,7 @@ pub async fn wait_for_safety_backup(
 }
 
 /// The Restore that checks whether `restore` would work. Its name is generated, so the operator deletes it if this
-/// command does not (`docs/design/backups.md#checks-before-writing`).
+/// command does not (`docs/design/restores.md#checks-before-writing`).
 pub fn dry_run_of(connection: &Connection, restore: &Restore) -> Restore {
     let mut check = restore.clone();
     check.metadata = ObjectMeta {

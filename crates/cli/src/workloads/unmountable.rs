@@ -1,5 +1,5 @@
 //! Finds the PVCs that an application cannot mount, because their disks or their populators may be gone
-//! (`docs/design/health.md#lost-disks`).
+//! (`docs/design/health.md#volumes-that-may-have-newer-data`).
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! Finds the volumes of deleted PVCs, which can have newer data than any backup (`docs/design/health.md#terminating-pvcs`).
+//! Finds the volumes of deleted PVCs, which can have newer data than any backup (`docs/design/health.md#volumes-that-may-have-newer-data`).
 
 use std::collections::{BTreeMap, BTreeSet};
 

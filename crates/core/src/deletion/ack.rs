@@ -1,5 +1,5 @@
 //! Parses the `allow-mass-deletion` annotation, with which a user approves held snapshot deletions up to a
-//! timestamp (`docs/design/deletion.md#acknowledgement`).
+//! timestamp (`docs/design/deletion.md#approval`).
 //!
 //! - An acknowledgement takes effect only once it is recorded in the repository's status.
 //! - A future timestamp is clamped, so it covers only the deletions that were pending when it was first seen.

@@ -37,7 +37,7 @@ pub struct DeletionQueue {
     /// Another operator manages this API group, so nothing is decided
     /// (`docs/design/runtime.md#other-operators`).
     pub foreign_manager: bool,
-    /// The Snapshot CRD is being deleted (`docs/design/deletion.md#crd-deletion`).
+    /// The Snapshot CRD is being deleted (`docs/design/deletion.md#deletion-rules`).
     pub crd_terminating: bool,
     /// Size limit of the next batch after delete Jobs crashed ([`crate::purge::split`]).
     pub max_batch_size: Option<usize>,
@@ -177,7 +177,7 @@ pub enum OnNamespaceDelete {
     Unknown,
 }
 
-/// Facts about one Snapshot that is being deleted (`docs/design/deletion.md#decision-inputs`).
+/// Facts about one Snapshot that is being deleted (`docs/design/deletion.md#deletion-rules`).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SnapshotFacts {
     pub uid: String,

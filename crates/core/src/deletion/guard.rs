@@ -286,7 +286,7 @@ pub fn prune_annotation_is_fresh(member: &SnapshotFacts) -> bool {
 }
 
 /// Returns the stricter of the Snapshot's and the schedule's `onScheduleDelete`, so that an edit protects
-/// data before it has propagated (`docs/design/deletion.md#schedule-cascade-guard`). `snapshot` defaults to
+/// data before it has propagated (`docs/design/deletion.md#deletion-rules`). `snapshot` defaults to
 /// Retain. `schedule` is `None` if no schedule has the recorded UID.
 #[must_use]
 pub fn effective_cascade(snapshot: Option<Cascade>, schedule: Option<Cascade>) -> Cascade {
@@ -336,7 +336,7 @@ impl Origin {
     }
 }
 
-/// Returns the effective deletion policy (`docs/design/deletion.md#decision-inputs`). A discovered,
+/// Returns the effective deletion policy (`docs/design/deletion.md#deletion-rules`). A discovered,
 /// conflicting or unrecognized origin forces Retain; otherwise `spec` applies and defaults to Delete.
 #[must_use]
 pub fn effective_policy(spec: Option<Policy>, label: Option<Origin>, status: Option<Origin>) -> Policy {

@@ -1,4 +1,4 @@
-//! Reports a PVC that is missing, or whose [history](crate::history) has an open loss (`docs/design/health.md#losses`).
+//! Reports a PVC that is missing, or whose [history](crate::history) has an open loss (`docs/design/health.md#problems`).
 
 use super::{Evidence, Facts, Health, Kind, Problem, SizeChange, covering, warning_at};
 use crate::history::{History, LossKind};

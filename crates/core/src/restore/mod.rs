@@ -25,7 +25,7 @@ pub enum RepositoryScope {
 
 /// Whether `namespace` may restore snapshots with this hostname. A Repository's namespace owns all its
 /// snapshots; in a ClusterRepository the hostname identifies the owner
-/// (`docs/design/backups.md#access-to-snapshots`).
+/// (`docs/design/restores.md#access-to-backups`).
 #[must_use]
 pub fn may_restore(scope: RepositoryScope, hostname: &str, namespace: &str) -> bool {
     scope == RepositoryScope::Namespaced || hostname == namespace

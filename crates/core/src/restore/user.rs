@@ -1,4 +1,4 @@
-//! Chooses the user of a restore that names none (`docs/design/backups.md#choice-of-user`).
+//! Chooses the user of a restore that names none (`docs/design/restores.md#choice-of-user`).
 //!
 //! Root keeps the owners of the files. Any other user becomes the owner of all of them.
 

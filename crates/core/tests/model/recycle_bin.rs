@@ -230,6 +230,7 @@ impl Model for Bin {
     }
 }
 
+/// Invariant 11 (`docs/design.md#invariants`).
 #[test]
 fn undelete_and_expiry_never_both_succeed() {
     Bin(None).checker().spawn_bfs().join().assert_properties();

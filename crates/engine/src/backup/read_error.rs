@@ -1,7 +1,9 @@
-//! Explains why an engine could not read a file or directory of the volume, if permissions are not the cause
-//! (`docs/design/engines.md#source-errors`).
+//! Explains why an engine could not read a file or directory of the volume, if permissions are not the cause.
 //!
 //! Both engines report such an error as `<absolute path>: <the system's message>`. The explanations quote only the path.
+//!
+//! kopia stops at an entry that the application has just deleted, and cannot ignore that error without ignoring
+//! unreadable files too. On a live volume, the error is therefore temporary, and a retry reuses the uploaded data.
 
 use crate::{EngineError, ErrorClass};
 use holdfast_protocol::work::EngineKind;

@@ -1,4 +1,4 @@
-//! Proves which files of a volume a Kopia rollback need not write (`docs/design/engines.md#unchanged-files`).
+//! Proves which files of a volume a Kopia rollback need not write (`docs/design/writer.md#unchanged-files`).
 //!
 //! A safety backup reads every file and records the volume's state. While that state is the same, the safety backup describes
 //! the volume's contents, so the restore need not read them again.

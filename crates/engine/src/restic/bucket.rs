@@ -2,6 +2,8 @@
 //!
 //! A listing is complete or an error. `config` is written conditionally, so only one of two concurrent creations
 //! succeeds on servers that support `If-None-Match`.
+//!
+//! rustic's own `opendal` backend is not used, because it would add another HTTP stack and TLS provider.
 
 use super::convert::listed_size;
 use super::layout::{self, Contents, LOCKS};

@@ -121,7 +121,7 @@ pub(crate) struct Layout {
 }
 
 /// The files and symlinks of the target whose contents are known without reading them
-/// (`docs/design/engines.md#unchanged-files`).
+/// (`docs/design/writer.md#unchanged-files`).
 #[derive(Default)]
 pub(crate) struct ProvenFiles(HashSet<[u8; 16]>);
 

@@ -1,4 +1,4 @@
-//! Reports the progress of a blocking backup or restore from a second thread (`docs/design/backups.md#progress`).
+//! Reports the progress of a blocking backup or restore from a second thread (`docs/design/movers.md#mover-protocol`).
 
 use crate::job::post::ResultsClient;
 use crate::log::log;

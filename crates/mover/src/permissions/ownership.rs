@@ -1,4 +1,4 @@
-//! Finds out whether other users can use the files that a Job creates (`docs/design/backups.md#file-servers`).
+//! Finds out whether other users can use the files that a Job creates (`docs/design/restores.md#file-servers`).
 //!
 //! A file server may deny or ignore a change of owner, and may still give every user access. Only an access as that user
 //! tells these cases apart.

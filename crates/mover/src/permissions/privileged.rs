@@ -1,8 +1,11 @@
 //! Decides whether a Job that started as root switches to the UID that owns the repository's files
-//! (`docs/design/backups.md#file-servers`).
+//! (`docs/design/restores.md#file-servers`).
 //!
 //! The switch suits every repository, and costs nothing on a local volume, because the process keeps its capabilities. An
 //! NFS server sees only the user, so the Job stays root if its volume needs that and the repository allows it.
+//!
+//! No fixed choice works: a read-only mount does not show whether the server squashes root, and a single private file
+//! makes the wrong user fail.
 
 use crate::failure::operation_failed;
 use crate::job::location;

@@ -522,7 +522,7 @@ fn to_result(
 }
 
 /// Whether the mismatch is only that a directory no longer belongs to root. The kubelet creates `subPath` directories as
-/// root, and an application does not depend on that owner (`docs/design/backups.md#choice-of-user`).
+/// root, and an application does not depend on that owner (`docs/design/restores.md#choice-of-user`).
 fn is_owner_of_kubelet_directory(entry: &Mismatch, to: &Path) -> bool {
     let Attribute::Owner(credentials::ROOT, group) = entry.attribute else {
         return false;

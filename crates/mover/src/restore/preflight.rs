@@ -1,5 +1,5 @@
 //! Checks, without changing the target, that the repository has the data that a restore needs
-//! (`docs/design/backups.md#checks-before-writing`).
+//! (`docs/design/restores.md#checks-before-writing`).
 
 use crate::failure::Failed;
 use crate::log::log;

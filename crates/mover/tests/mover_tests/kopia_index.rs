@@ -1,5 +1,4 @@
-//! Tests that a Job downloads a Kopia index once, and the errors of a restore that has not connected kopia
-//! (`docs/design/engines.md#loading-the-index`).
+//! Tests that a Job downloads a Kopia index once, and the errors of a restore that has not connected kopia.
 
 use crate::bucket::Bucket;
 use crate::known_damage::corrupt;

@@ -1,4 +1,4 @@
-//! Tests Restic's backups, deletions and maintenance on storage that has an outage (`docs/design/engines.md#outages`).
+//! Tests Restic's backups, deletions and maintenance on storage that has an outage (`docs/design/engines.md#restic`).
 
 use crate::bucket::Bucket;
 use crate::faults::{Fault, FaultyProxy};

@@ -1,5 +1,4 @@
-//! Tests backups of a volume whose files are deleted meanwhile, or whose disk fails
-//! (`docs/design/engines.md#source-errors`).
+//! Tests backups of a volume whose files are deleted meanwhile, or whose disk fails.
 
 use crate::kopia::{connect, manifests};
 use crate::privileged::walk;

@@ -1,4 +1,4 @@
-//! Copies the progress that a backup's mover reports to the Snapshot's status (`docs/design/backups.md#progress`).
+//! Copies the progress that a backup's mover reports to the Snapshot's status (`docs/design/movers.md#mover-protocol`).
 
 use crate::cache::views::{SnapshotStatusView, SnapshotView};
 use crate::context::Context;

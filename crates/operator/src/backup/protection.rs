@@ -1,4 +1,4 @@
-//! Collects the settings that a backup records about its policy (`docs/design/plugin.md#recorded-protection`).
+//! Collects the settings that a backup records about its policy (`docs/design/recovery.md#recorded-protection`).
 
 use super::observe::BackupInputs;
 use crate::cache::Cache;

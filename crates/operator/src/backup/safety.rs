@@ -1,5 +1,5 @@
 //! Provides the settings in which a safety backup departs from its SnapshotPolicy, and all settings if that policy does
-//! not exist, as during a recovery (`docs/design/plugin.md#recovery`).
+//! not exist, as during a recovery (`docs/design/recovery.md`).
 
 use crate::cache::keys::{self, ObjectKey};
 use crate::cache::views::{RepositoryView, SnapshotView};

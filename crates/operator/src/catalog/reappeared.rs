@@ -1,5 +1,5 @@
 //! Protects snapshots that a scan lists although their deletion was confirmed
-//! (`docs/design/deletion.md#reappeared-snapshots`).
+//! (`docs/design/deletion.md#reappeared-backups`).
 //!
 //! A replica and a restored bucket have the unique ID of the original, so the operator cannot tell a lost deletion from
 //! a recovery. A reappeared snapshot is therefore recorded in the journal as retained. Like any retained snapshot, it

@@ -1,5 +1,5 @@
 //! Reports the PVCs whose backups a scan cannot show as Snapshots, so that a recovery can create their namespaces or
-//! name the namespace that has the Snapshots (`docs/design/plugin.md#recovery`).
+//! name the namespace that has the Snapshots (`docs/design/recovery.md`).
 
 use super::plan::{Scan, history_of, pvc_of};
 use crate::repository_state::status::size_of_json;

@@ -1,4 +1,4 @@
-//! The two kinds of object in a deletion queue (`docs/design/deletion.md#queue-members`).
+//! The two kinds of object in a deletion queue (`docs/design/deletion.md#deletion-queues`).
 
 use crate::cache::keys::ObjectKey;
 use crate::cache::recycle_bin::SourceKey;

@@ -4,6 +4,9 @@
 //! This covers the repository objects and the Snapshots' schedules, policies and namespaces. Snapshots are too many to
 //! list for every Job, so the controller instead waits until the cache shows a write that it has just made.
 //! Any read error ends the reconcile.
+//!
+//! Waiting for the resourceVersion of a list would not work, because an idle watch advances only by bookmarks, which
+//! are optional.
 
 use super::member::Member;
 use super::queue::{ObservedQueue, References, Uncached, UnseenDeletion, queue};

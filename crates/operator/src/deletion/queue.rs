@@ -536,7 +536,7 @@ impl Sources<'_> {
             ResolvedTo::Repository(key) => match facts::other_unique_id(view, self.key) {
                 // The object now points to different storage, where a missing ID proves nothing. A key
                 // outside this queue makes the deletion wait
-                // (`docs/design/deletion.md#shared-snapshots-and-unknown-repositories`).
+                // (`docs/design/deletion.md#deletion-rules`).
                 Some(unique_id) => Resolution::Resolved(RepositoryKey::ClusterRepository {
                     name: format!("(of unique id {unique_id})"),
                 }),

@@ -1,5 +1,5 @@
 //! Keeps a ClusterRepository's list of the deleted namespaces that it has backups of
-//! (`docs/design/health.md#deleted-namespaces`).
+//! (`docs/design/health.md#where-health-is-published`).
 //!
 //! A namespace enters the list when the operator sees it go. Each scan then replaces the list.
 

@@ -1,5 +1,5 @@
 //! Runs movers: the Kubernetes Jobs that back up, restore, delete and otherwise access repository data on the
-//! operator's behalf (`docs/design/backups.md#movers`).
+//! operator's behalf (`docs/design/movers.md`).
 //!
 //! Every operation follows the same lifecycle:
 //!

@@ -1,5 +1,5 @@
 //! Periodically cleans up after snapshot deletions: removes expired log ConfigMaps, abandoned delete Jobs and idle Leases.
-//! Removes the bin entries and resumes the backup Jobs of a Repository that is gone (`docs/design/deletion.md#garbage-collection`).
+//! Removes the bin entries and resumes the backup Jobs of a Repository that is gone.
 //!
 //! Runs on the leader. Nothing is deleted while another operator manages the same API group.
 

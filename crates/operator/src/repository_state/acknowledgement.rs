@@ -1,5 +1,5 @@
 //! Keeps a future-dated `allow-mass-deletion` annotation, for example in a GitOps manifest, from approving more than
-//! one mass deletion (`docs/design/deletion.md#acknowledgement`).
+//! one mass deletion (`docs/design/deletion.md#approval`).
 
 use super::lease::DeletionLease;
 use super::status;

@@ -1,5 +1,5 @@
 //! Logs which snapshots each delete Job (a batch) was given and which it deleted, in ConfigMaps that are kept for
-//! 24 hours in the operator's namespace (`docs/design/deletion.md#reappeared-snapshots`).
+//! 24 hours in the operator's namespace (`docs/design/deletion.md#reappeared-backups`).
 //!
 //! The log is used to replicate deletions and to detect deleted snapshots that reappear. A batch is logged before
 //! its Job is created, and its result before any finalizer is removed.

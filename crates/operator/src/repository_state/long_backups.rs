@@ -1,5 +1,8 @@
 //! Records in a repository's `status.longBackups` which unfinished backups have uploaded data that maintenance would
 //! discard (`docs/design/backups.md#long-backups`).
+//!
+//! rustic's `keep_pack` option is no alternative, because it would keep the data of every large, mistaken backup for
+//! days.
 
 use super::status;
 use crate::cache::keys::ObjectKey;

@@ -1,4 +1,4 @@
-//! Lets the verifications of a repository share one check of all its packs (`docs/design/engines.md#pack-checks`).
+//! Lets the verifications of a repository share one check of all its packs (`docs/design/engines.md#verification`).
 
 use crate::cache::views::RepositoryView;
 use jiff::{SignedDuration, Timestamp};

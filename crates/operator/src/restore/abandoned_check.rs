@@ -1,4 +1,4 @@
-//! Deletes the dry runs that a killed client has left behind (`docs/design/backups.md#checks-before-writing`).
+//! Deletes the dry runs that a killed client has left behind (`docs/design/restores.md#checks-before-writing`).
 
 use holdfast_api::restore::RestorePhase;
 use holdfast_api::{Restore, conditions};

@@ -1,5 +1,5 @@
 //! Reconciles Restores: selects a snapshot, then runs a Job that writes its files to a PVC
-//! (`docs/design/backups.md#restores`).
+//! (`docs/design/restores.md`).
 //!
 //! A reconcile gathers the facts in `observe`, chooses one step in `decide`, and carries it out in `act`. Start with
 //! [`Stage`]. `select` and `write` choose the steps of their stages, and `destination` has everything that differs between a
@@ -72,7 +72,7 @@ pub(crate) async fn reconcile(ctx: &Context, restore: Arc<Restore>) -> Result<Ne
 }
 
 /// Records the UID of a one-time Restore before it first acts, so that a copy of the object can be recognized
-/// (`docs/design/backups.md#one-time-objects`). Returns the updated object.
+/// (`docs/design/restores.md#one-time-objects`). Returns the updated object.
 pub(crate) async fn record_uid(ctx: &Context, restore: Arc<Restore>) -> Result<Arc<Restore>, Error> {
     if Target::of(&restore).repeats() || Start::of(&restore.metadata) != Start::NotRecorded {
         return Ok(restore);

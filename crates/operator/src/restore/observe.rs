@@ -143,7 +143,7 @@ async fn observe_volume_users(
     Ok(())
 }
 
-/// Whether the volume is not free yet when the mover has exited (`docs/design/backups.md#early-results`).
+/// Whether the volume is not free yet when the mover has exited (`docs/design/movers.md#early-results`).
 async fn needs_complete_job(ctx: &Context, facts: &RestoreFacts) -> Result<bool, Error> {
     // Kubernetes would still replace the pod if it were evicted now, and the new pod would write again.
     if !request::has_one_pod(&facts.restore) && !facts.restore.spec.dry_run {

@@ -1,4 +1,4 @@
-//! Names the stages of a Restore (`docs/design/backups.md#stages`).
+//! Names the stages of a Restore (`docs/design/restores.md#stages`).
 
 use holdfast_api::Restore;
 use holdfast_api::restore::{Resolution, ResolvedRestore, RestorePhase};

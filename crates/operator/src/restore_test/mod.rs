@@ -1,5 +1,5 @@
 //! Supervises the runs of a restore test: populates the volumes of its Job, records the result, and deletes the Job
-//! (`docs/design/backups.md#restore-tests`). A CronJob or a user creates the Job.
+//! (`docs/design/restores.md#restore-tests`). A CronJob or a user creates the Job.
 
 mod observe;
 mod verdict;

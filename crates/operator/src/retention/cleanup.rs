@@ -1,5 +1,5 @@
 //! Finalizes a deleted SnapshotPolicy by deleting its Snapshot objects
-//! (`docs/design/deletion.md#deletions-by-the-operator`).
+//! (`docs/design/deletion.md#deletion-rules`).
 //!
 //! With `onPolicyDelete: Retain` they are first annotated so that their data is kept. With `Delete` they carry no prune
 //! annotation, so mass-deletion protection counts them. The policy does not wait for the deletions to finish.

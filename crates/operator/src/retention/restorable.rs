@@ -1,5 +1,5 @@
 //! Reports on a SnapshotPolicy that a restore of its backups would wait for root movers to be allowed
-//! (`docs/design/backups.md#choice-of-user`).
+//! (`docs/design/restores.md#choice-of-user`).
 
 use super::decide::{PolicyFacts, TargetFacts};
 use crate::context::Context;

@@ -1,7 +1,7 @@
 //! Finalizes a deleted SnapshotSchedule by copying its last `onScheduleDelete` value to its Snapshots.
 //!
 //! Kubernetes garbage collection deletes the Snapshots, and that value decides whether their data is deleted too. The finalizer
-//! ensures that an edit made just before the deletion takes effect (`docs/design/deletion.md#schedule-cascade-guard`).
+//! ensures that an edit made just before the deletion takes effect (`docs/design/deletion.md#deletion-rules`).
 
 use crate::cache::keys::ObjectKey;
 use crate::cache::views::{ScheduleView, SnapshotView};

@@ -2,7 +2,7 @@
 //! exists.
 //!
 //! The deletion controller stops their Jobs and keeps any data that they wrote
-//! (`docs/design/deletion.md#deletions-by-the-operator`).
+//! (`docs/design/deletion.md#deletion-rules`).
 
 use super::observe::ObservedSchedule;
 use crate::cache::views::SnapshotView;

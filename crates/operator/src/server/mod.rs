@@ -1,5 +1,5 @@
 //! Runs kopia's web UI for a repository with `spec.server`, as a Deployment and a Service
-//! (`docs/design/backups.md#movers`).
+//! (`docs/design/movers.md`).
 //!
 //! The UI's namespace is recorded in the status before anything is created there, so that a moved or removed UI is
 //! always cleaned up. If the spec cannot be applied, the UI is stopped: the old pod may have a weaker login.

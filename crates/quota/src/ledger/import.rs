@@ -3,6 +3,9 @@
 //!
 //! These Backups are already charged in memory, so publishing usage and admission do not wait for this task. Nor
 //! does a Backup that changes or is deleted: its own reconcile creates the Artifact immediately.
+//!
+//! A charge is lost if the leader stops and the Backup is deleted before its Artifact exists. Finalizers would not
+//! close that gap, because adding them also takes one write for each Backup.
 
 use super::persist;
 use crate::{QuotaContext, marker};

@@ -149,6 +149,7 @@ async fn job_always_counts_in_its_own_namespace() {
     tenant.end().await;
 }
 
+/// Invariant 10 (`docs/design.md#invariants`).
 #[tokio::test]
 #[ignore = "needs control-plane"]
 async fn webhook_outage_blocks_only_new_backup_jobs() {

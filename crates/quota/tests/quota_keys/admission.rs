@@ -4,6 +4,7 @@ use serde_json::json;
 
 use super::fixture::{CONTROLLER_MANAGER, COUNT, Fixture, SIZE, rejection};
 
+/// Invariant 10 (`docs/design.md#invariants`).
 #[tokio::test]
 #[ignore = "slow, needs control-plane"]
 async fn unpublished_backup_usage_blocks_no_pod() {
@@ -14,6 +15,7 @@ async fn unpublished_backup_usage_blocks_no_pod() {
     fixture.end().await;
 }
 
+/// Invariant 10 (`docs/design.md#invariants`).
 /// Only Holdfast's webhook enforces backup limits.
 #[tokio::test]
 #[ignore = "needs control-plane"]

@@ -365,7 +365,7 @@ impl<'a> Rollback<'a> {
         }
     }
 
-    /// Handles the workloads that something else has scaled up (`docs/design/plugin.md#rollback`).
+    /// Handles the workloads that something else has scaled up (`docs/design/rollback.md`).
     ///
     /// # Errors
     /// [`Halt::Refused`] if no volume can have been written to yet. Afterwards, only finishing the rollback gives the

@@ -1,5 +1,5 @@
 //! `kubectl holdfast rollback`: stops the workloads that use some PVCs, backs the PVCs up, restores their backups
-//! exactly, and starts the workloads again (`docs/design/plugin.md#rollback`).
+//! exactly, and starts the workloads again (`docs/design/rollback.md`).
 //!
 //! Only [`execute`] changes a workload or a volume. The other modules check everything that can be known before. Each
 //! run does what its own arguments say, and never continues an earlier one.

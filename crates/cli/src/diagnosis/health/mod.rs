@@ -1,5 +1,5 @@
 //! Collects the health that the operator publishes for each PVC, and puts it in plain words
-//! (`docs/design/plugin.md#health`). This module has no rule of its own for what is healthy.
+//! (`docs/design/plugin.md#findings`). This module has no rule of its own for what is healthy.
 
 mod lag;
 mod published;

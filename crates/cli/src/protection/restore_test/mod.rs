@@ -1,5 +1,5 @@
 //! Builds, finds and starts restore tests. A test is a CronJob with a Restore of the same name, whose status has the results
-//! (`docs/design/backups.md#restore-tests`).
+//! (`docs/design/restores.md#restore-tests`).
 
 pub mod manifests;
 pub mod pod;

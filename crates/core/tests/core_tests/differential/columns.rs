@@ -1,5 +1,5 @@
 //! Reduces a Snapshot's deletion inputs to the independent columns of the reference decision table
-//! (`docs/design/deletion.md#decision-inputs`).
+//! (`docs/design/deletion.md#deletion-rules`).
 
 use holdfast_core::deletion::{
     Cascade, DeletionQueue, HeldCondition, JobNamespace, NamespaceState, OnNamespaceDelete, OwnMover, Owner,

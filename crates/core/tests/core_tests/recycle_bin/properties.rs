@@ -238,6 +238,7 @@ fn unchanged_policies_need_no_approval_and_keep_the_bin_small() {
     );
 }
 
+/// Invariant 11 (`docs/design.md#invariants`).
 #[test]
 fn deletions_and_edits_stay_recoverable_as_promised() {
     let outcome = simulate(true);

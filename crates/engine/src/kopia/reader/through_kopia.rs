@@ -1,4 +1,4 @@
-//! Reads the chunks that only kopia can reach or decode (`docs/design/engines.md#reading-through-kopia`).
+//! Reads the chunks that only kopia can reach or decode (`docs/design/engines.md#reading-kopia-repositories`).
 //!
 //! kopia requests each chunk separately unless its cache has the whole pack. Many small chunks are therefore read in rounds,
 //! each of which first downloads a few packs into that cache.

@@ -1,4 +1,4 @@
-//! Decides which names of a restore become hard links to one file (`docs/design/writer.md#hard-links`).
+//! Decides which names of a restore become hard links to one file.
 
 use super::decide::Step;
 use crate::files::Entry;

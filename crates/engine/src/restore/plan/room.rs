@@ -18,7 +18,7 @@ use std::num::Saturating;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-/// What a rollback has to leave free for the metadata that no estimate knows (`docs/design/writer.md#close-fits`).
+/// What a rollback has to leave free for the metadata that no estimate knows (`docs/design/writer.md#room`).
 const MARGIN_BYTES: u64 = 64 << 10;
 /// The margin grows by one byte for this many written ones, for the filesystem's maps of their blocks.
 const BYTES_PER_MARGIN_BYTE: u64 = 4096;

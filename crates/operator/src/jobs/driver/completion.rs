@@ -1,5 +1,5 @@
 //! Takes the result of a Job that a user waits for as soon as its container has exited with code 0
-//! (`docs/design/backups.md#early-results`). Kubernetes marks the Job as complete about two seconds later.
+//! (`docs/design/movers.md#early-results`). Kubernetes marks the Job as complete about two seconds later.
 
 use super::live_mount::LiveMount;
 use super::output::{self, MoverJob};

@@ -3,6 +3,8 @@
 //!
 //! The backup Job is created with `parallelism: 0`, so it holds its lock and its concurrency slot but has no pod. It owns
 //! a second Job, whose pod mounts the copy writable and exits. Only then is the parallelism raised.
+//!
+//! `suspend` is not used for this, because deletions set that field and tenants may clear it.
 
 use super::lifecycle::delete;
 use super::output::pods;

@@ -1,4 +1,4 @@
-//! Tells a Job that was stopped from outside from one that failed by itself (`docs/design/backups.md#attempts`).
+//! Tells a Job that was stopped from outside from one that failed by itself (`docs/design/restores.md#attempts`).
 
 use super::output::{self, MoverJob, NoResult, Output};
 use super::stuck::termination;

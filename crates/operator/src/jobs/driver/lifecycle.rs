@@ -1,4 +1,4 @@
-//! Creates, suspends and deletes the Jobs that access backup repositories (`docs/design/backups.md#movers`).
+//! Creates, suspends and deletes the Jobs that access backup repositories (`docs/design/movers.md`).
 //!
 //! An existing Job is never overwritten, so repeating a start is harmless.
 
@@ -303,7 +303,7 @@ async fn ensure_service_account(ctx: &Context, mover: &Mover) -> Result<(), Writ
     }
 }
 
-/// Suspends a Job permanently, which stops its pod (`docs/design/deletion.md#no-recorded-snapshot`). A Job
+/// Suspends a Job permanently, which stops its pod (`docs/design/deletion.md#deletion-rules`). A Job
 /// whose pod has already succeeded is left alone, because the Job controller would delete the pod and its
 /// result.
 pub async fn suspend(ctx: &Context, job: &JobView) -> Result<(), Error> {

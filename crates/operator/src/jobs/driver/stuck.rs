@@ -155,7 +155,7 @@ pub(super) fn startup_time(job: &JobView, pods: &[Pod], now: Timestamp) -> Signe
         .unwrap_or_default()
 }
 
-/// Whether the readiness probe of a running mover keeps failing (`docs/design/backups.md#stalls`).
+/// Whether the readiness probe of a running mover keeps failing (`docs/design/movers.md#stalls`).
 fn is_not_responding(pod: &Pod, now: Timestamp) -> bool {
     unready_since(pod).is_some_and(|since| now.duration_since(since) > UNREADY_MARGIN)
 }

@@ -1,5 +1,5 @@
-//! Finds out from events and PVCs whether a pending pod waits for a slow copy or cannot mount a volume
-//! (`docs/design/backups.md#slow-copies-and-failed-mounts`). The pod's own status shows neither.
+//! Finds out from events and PVCs whether a pending pod waits for a slow copy or cannot mount a volume.
+//! The pod's own status shows neither.
 
 use super::events;
 use super::live_mount;

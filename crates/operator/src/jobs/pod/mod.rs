@@ -298,7 +298,7 @@ fn has_probe(operation: &Operation) -> bool {
     )
 }
 
-/// Checks the heartbeat of the mover's stall detection (`docs/design/backups.md#stalls`).
+/// Checks the heartbeat of the mover's stall detection (`docs/design/movers.md#stalls`).
 fn readiness_probe() -> Probe {
     Probe {
         exec: Some(ExecAction {

@@ -1,5 +1,5 @@
 //! Leaves the user and the `fsGroup` of a mover pod to OpenShift, which assigns them from a range of the pod's
-//! namespace and rejects all others (`docs/design/backups.md#mover-pods`).
+//! namespace and rejects all others (`docs/design/movers.md#mover-pods`).
 
 use crate::jobs::{MOVER_UID, Mover};
 use k8s_openapi::api::core::v1::{PodSecurityContext, SecurityContext};

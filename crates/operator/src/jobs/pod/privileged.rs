@@ -76,7 +76,7 @@ fn configured_user(mover: &Mover) -> i64 {
 }
 
 /// The UID that a privileged mover can switch to before it opens a repository on a volume. Only the mover sees whether it
-/// has to (`docs/design/backups.md#file-servers`).
+/// has to (`docs/design/restores.md#file-servers`).
 pub(crate) fn repository_user(mover: &Mover) -> Option<i64> {
     (mover.privileged && mover.repository.storage().is_on_volume()).then(|| configured_user(mover))
 }

@@ -124,7 +124,7 @@ pub fn default_user(snapshot: &SnapshotView, spec: &MoverSpec, repository: &Repo
 }
 
 /// Adds the application's non-root user and groups to the result of [`backup_settings`], unless a user is configured
-/// (`docs/design/backups.md#choice-of-user`). The primary group and the `fsGroup` stay, so no volume changes and
+/// (`docs/design/restores.md#choice-of-user`). The primary group and the `fsGroup` stay, so no volume changes and
 /// other movers can use the new files.
 #[must_use]
 pub fn as_application(

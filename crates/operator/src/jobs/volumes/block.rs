@@ -1,5 +1,4 @@
-//! Gives a backup or restore Job its PVC as a device, if the PVC has `volumeMode: Block`
-//! (`docs/design/engines.md#block-volumes`).
+//! Gives a backup or restore Job its PVC as a device, if the PVC has `volumeMode: Block`.
 //!
 //! The kubelet does not apply `fsGroup` to a device. The container runtime gives it either to the container's user or to
 //! its owner on the node, usually `root:disk`. The pod therefore joins that group, which needs no privilege and opens no

@@ -1,5 +1,5 @@
 //! Creates the PVC that keeps kopia's cache between Jobs, and lets a Job run without that PVC if it keeps the pod from
-//! starting (`docs/design/backups.md#persistent-cache`).
+//! starting (`docs/design/movers.md#persistent-cache`).
 
 use super::cache_volume::{VOLUME, empty_dir, pvc_name, pvc_spec};
 use crate::context::{Context, Error};

@@ -1,5 +1,5 @@
 //! Records a PVC's settings and labels in a backup, and turns them back into the metadata of a restored PVC
-//! (`docs/design/backups.md#new-pvcs`).
+//! (`docs/design/restores.md#new-pvcs`).
 //!
 //! Any client of the repository can forge the record. Annotations can instruct Kubernetes and storage drivers, so only
 //! Helm's are restored.

@@ -1,5 +1,5 @@
 //! Keeps the restore of a whole existing volume from overlapping with another pod
-//! (`docs/design/backups.md#exclusive-use`).
+//! (`docs/design/restores.md#exclusive-use`).
 
 use crate::cache::keys::ObjectKey;
 use crate::context::{Context, Error};
@@ -166,7 +166,7 @@ fn first_writer(ctx: &Context, facts: &RestoreFacts, pvc: &str) -> Option<String
 
 /// The name of a Snapshot whose unfinished Job reads `pvc` itself, and not a copy. A Job with a recorded early result does
 /// not count, because it has stopped reading and its mount cannot make the next one read-only
-/// (`docs/design/backups.md#early-results`).
+/// (`docs/design/movers.md#early-results`).
 async fn running_backup(ctx: &Context, facts: &RestoreFacts, pvc: &str) -> Result<Option<String>, Error> {
     let namespace = facts.namespace();
     let running = ctx.cache.jobs(|job| {

@@ -1,5 +1,5 @@
 //! Fills the PVC of `spec.target.pvc` like an existing one, if a ResourceQuota has no room for a prime PVC as well
-//! (`docs/design/backups.md#new-pvcs`).
+//! (`docs/design/restores.md#new-pvcs`).
 
 use super::{existing_pvc, new_pvc};
 use crate::context::{Context, Error};

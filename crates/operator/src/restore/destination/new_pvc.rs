@@ -1,4 +1,4 @@
-//! Creates the PVC of `spec.target.pvc` (`docs/design/backups.md#new-pvcs`).
+//! Creates the PVC of `spec.target.pvc` (`docs/design/restores.md#new-pvcs`).
 //!
 //! The PVC starts as a *reservation*: its `volumeName` is the volume that the prime PVC still holds. It therefore takes
 //! its name and its quota, but no provisioner acts on it and no pod can mount it.

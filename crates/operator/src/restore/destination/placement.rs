@@ -1,5 +1,5 @@
 //! Schedules the Job that fills `spec.target.pvc` on a node that the PVC's workload can use. With `WaitForFirstConsumer`,
-//! the Job's node decides where the volume is provisioned (`docs/design/backups.md#new-pvcs`).
+//! the Job's node decides where the volume is provisioned (`docs/design/restores.md#new-pvcs`).
 
 use crate::context::{Context, Error};
 use crate::jobs::pod::colocation;

@@ -1,5 +1,5 @@
 //! Creates the temporary ("prime") PVC that a restore Job fills, and moves its volume to the target PVC
-//! (`docs/design/backups.md#new-pvcs`).
+//! (`docs/design/restores.md#new-pvcs`).
 //!
 //! The first Job owns the prime PVC, also in the operator's namespace, where the Restore cannot own anything. That Job
 //! therefore stays until the Restore ends, even if later attempts replace it.

@@ -1,5 +1,5 @@
 //! Checks that a snapshot belongs to the Restore's namespace, or to one that allows the restore
-//! (`docs/design/backups.md#access-to-snapshots`).
+//! (`docs/design/restores.md#access-to-backups`).
 
 use crate::cache::Cache;
 use crate::cache::keys::ObjectKey;

@@ -1,5 +1,5 @@
 //! Chooses the steps of the stages `Preparing`, `Writing` and `Interrupted`: starts a restore Job, reads its result, and
-//! decides whether another attempt follows (`docs/design/backups.md#attempts`).
+//! decides whether another attempt follows (`docs/design/restores.md#attempts`).
 
 pub mod request;
 pub mod user;

@@ -1,8 +1,12 @@
 //! Sets the user and groups of a restore Job, so that the application can use the restored files
-//! (`docs/design/backups.md#choice-of-user`). The rule itself is [`Users::choose`].
+//! (`docs/design/restores.md#choice-of-user`). The rule itself is [`Users::choose`].
 //!
 //! IDs from pods, snapshot tags and the status are untrusted. They never give the Job group 0, and lead to user 0 only if
 //! the namespace allows root movers.
+//!
+//! The Job's primary group is the application's, because new files get that group. If a file server ignores
+//! supplemental groups, a second Job takes the repository's group instead. That is not the default, because such a
+//! server may also refuse to change the group of the restored files.
 
 use super::request::write_options;
 use crate::cache::keys::ObjectKey;

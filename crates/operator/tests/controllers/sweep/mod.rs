@@ -242,6 +242,7 @@ fn uninstall_survives_every_failed_write() {
     assert_eq!(tally.failures.into_inner().unwrap(), Vec::<String>::new());
 }
 
+/// Invariant 5 (`docs/design.md#invariants`).
 #[test]
 fn crash_after_any_request_converges_to_same_state() {
     let begin = Wall::now();

@@ -1,4 +1,4 @@
-//! Plans and writes the restore tests of `protect --test` (`docs/design/backups.md#restore-tests`).
+//! Plans and writes the restore tests of `protect --test` (`docs/design/restores.md#restore-tests`).
 
 mod subject;
 #[cfg(test)]

@@ -1,5 +1,5 @@
 //! `kubectl holdfast restore --all`: brings back the lost PVCs and their protection in one namespace or, with `-A`, in
-//! the cluster (`docs/design/plugin.md#recovery`).
+//! the cluster (`docs/design/recovery.md`).
 //!
 //! The command shows the plan, asks its questions, creates the missing namespaces, and then works on all namespaces at
 //! once. It keeps no state, so it can be repeated. A failure affects only its own namespace.

@@ -1,6 +1,6 @@
 //! The questions of `restore --all`, which all come before the first Restore. `--yes` answers only the last one, so that
 //! a script never acts on a forged backup, overwrites a volume, or takes over from a cluster that still runs
-//! (`docs/design/plugin.md#recorded-protection`).
+//! (`docs/design/recovery.md#recorded-protection`).
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,9 +1,12 @@
 //! Makes backups, restores and verifications wait while their repository runs as many of them as it allows
-//! (`docs/design/backups.md#concurrency-limits`).
+//! (`docs/design/movers.md#concurrency-limits`).
 //!
 //! Objects wait in memory. When a concurrency limit has room, one object gets a grant, which is the permission to create
 //! its Job, and is reconciled. The namespace with the fewest Jobs goes first, round-robin among equals. Grants decide the
 //! order only: an uncached count enforces the limit.
+//!
+//! Each namespace has a separate slot for one Job of a rollback. Any tenant can set that label, so such a Job must not
+//! use up a shared limit.
 
 pub mod requeue;
 mod slots;

@@ -1,5 +1,5 @@
 //! Requeues a backup, restore or verification whose pod cannot start while other objects wait for the same concurrency
-//! limit (`docs/design/backups.md#concurrency-limits`).
+//! limit (`docs/design/movers.md#concurrency-limits`).
 //!
 //! The records are in memory. After a restart of the operator, the backoff and the startup deadline begin again.
 
