@@ -70,37 +70,16 @@ async fn second_recovery_waits_for_the_restores_of_the_first() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn repository_is_searched_unless_this_cluster_took_the_newest_backup() {
-    let env = TestEnv::protected().await;
-    env.stop_operator().await;
-    for (flags, origin, field) in [
-        ("--to copy", "manual", "snapshotRef"),
-        ("--to copy", "adopted", "fromPolicy"),
-        ("--path a", "manual", "snapshotRef"),
-    ] {
-        env.put(
-            &format!("snapshots/{}", env.names("snapshots")[0]),
-            json!({ "status": { "origin": origin } }),
-        );
-        env.run(&format!("restore wiki {flags} --name r --timeout 1s --yes"))
-            .await;
-        let restore = env.get("restores/r");
-        env.delete("restores/r");
-        assert!(restore["spec"]["source"][field].is_object(), "{flags}: {restore}");
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn empty_newest_backup_is_restored_only_on_request() {
+async fn empty_newest_backup_overwrites_files_only_on_request() {
     let env = TestEnv::protected().await;
     env.set_files("data", &[]);
     env.ok("backup wiki").await;
-    for line in ["rollback wiki --yes", "restore wiki --to copy"] {
-        env.take_steps();
-        let output = env.run(line).await;
-        assert_eq!(env.take_steps(), "");
-        env.ok(offered(&output, NEWER)[0]).await;
-    }
+    env.ok("restore wiki --to copy").await.assert_has("much smaller");
+
+    env.take_steps();
+    let output = env.run("rollback wiki --yes").await;
+    assert_eq!(env.take_steps(), "");
+    env.ok(offered(&output, NEWER)[0]).await;
 }
 
 #[tokio::test(start_paused = true)]

@@ -193,7 +193,14 @@ impl World {
     /// Runs a command that restores `pvcs`, and then the offered commands with the `answer`.
     async fn restore(&mut self, line: &str, pvcs: &[&'static str], answer: Answer) {
         let output = self.env.run(&format!("{line} --timeout 3m")).await;
-        if output.code == 0 {
+        if output.code == 0 && line.starts_with("restore pvc/") && output.text.contains(EARLIER) {
+            // This command overwrites nothing, so it has only warned. A user who wants the earlier data starts again.
+            if answer != Some(EARLIER) {
+                return;
+            }
+            self.env.delete(&format!("persistentvolumeclaims/{}", pvcs[0]));
+            self.env.settle().await;
+        } else if output.code == 0 {
             for pvc in pvcs {
                 let mut earlier = self.installations[pvc].range(..self.current(pvc).unwrap());
                 assert!(
