@@ -181,10 +181,10 @@ impl Deletion {
         self.kind == DELETED_SNAPSHOT
     }
 
-    /// The cause in a table. [`explain_holds`] says more about a held Snapshot than its cause does.
+    /// The cause in a table. A held Snapshot has none there, because [`explain_holds`] says what happened.
     pub fn cause_in_table(&self) -> &str {
         if self.state == State::Held {
-            "See the hold"
+            "-"
         } else {
             &self.cause
         }

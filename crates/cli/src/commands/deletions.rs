@@ -110,7 +110,7 @@ fn list(
         Column::new("BACKUPS").shown_if(!per_backup),
         Column::new("TAKEN").shown_if(wide || namespace.is_some()),
         Column::new("SIZE").shown_if(wide),
-        Column::new("CAUSE"),
+        Column::new("CAUSE").shown_if(all.iter().any(|deletion| deletion.state != State::Held)),
         Column::new("STATE"),
         Column::new(if per_backup { "EXPIRES" } else { "NEXT EXPIRY" }),
     ];
@@ -298,7 +298,7 @@ mod tests {
                 "p data 1 2025-12-04 02:00Z External ExpiryHeld -",
                 "p data 2 2025-12-01 to 2025-12-02 External Recoverable in 6 d",
                 "p data 1 2025-12-03 02:00Z Routine Recoverable in 6 d",
-                "p db 1 2026-01-01 00:00Z See the hold Held on approval",
+                "p db 1 2026-01-01 00:00Z - Held on approval",
             ]
         );
         assert!(

@@ -843,7 +843,7 @@ async fn hold_has_the_words_groups_and_counts_of_the_plugin() {
     env.settle().await;
     let plugin = lines(&env.ok("deletions").await.stdout);
     assert!(
-        plugin[1].starts_with("wiki data 3 ") && plugin[1].ends_with("See the hold Held on approval"),
+        plugin[1].starts_with("wiki data 3 ") && plugin[1].ends_with("Held on approval"),
         "{plugin:#?}"
     );
 
@@ -862,7 +862,7 @@ async fn hold_has_the_words_groups_and_counts_of_the_plugin() {
             html.contains(cause) && html.contains("holds the deletion of 3 backups"),
             "{html}"
         );
-        assert_eq!(html.matches(">See the hold<").count(), rows, "{html}");
+        assert_eq!(html.matches(">on approval<").count(), rows, "{html}");
     }
 }
 

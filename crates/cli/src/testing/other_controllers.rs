@@ -307,9 +307,5 @@ async fn hold_does_not_blame_a_schedule_that_was_deleted_afterwards() {
     env.settle().await;
 
     env.delete("snapshotschedules/wiki");
-    assert_explained(
-        &env,
-        "Holdfast saw no deletion of their schedule, policy or namespace.",
-    )
-    .await;
+    assert_explained(&env, "A user or a controller deleted the Snapshots.").await;
 }

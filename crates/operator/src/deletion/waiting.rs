@@ -81,8 +81,7 @@ fn what_happened(ctx: &Context, view: &SnapshotView, facts: &SnapshotFacts) -> S
         return format!("The policy `{}` was deleted.", key.name);
     }
 
-    "The Snapshots were deleted, and Holdfast saw no deletion of their schedule, policy or namespace."
-        .to_owned()
+    "A user or a controller deleted the Snapshots.".to_owned()
 }
 
 impl Reconciler<'_> {
