@@ -141,6 +141,8 @@ async fn estimate_is_marked_and_no_deletion_is_advised_until_a_scan_succeeds() {
 async fn rollback_causes_a_measurement_but_an_ordinary_backup_does_not() {
     let all = [("pages", 3 * MIB), ("cache", 12 * MIB)];
     let env = protected(&all).await;
+    // The new policy has requested a scan.
+    env.advance("2m").await;
     let scanned_at = last_scan(&env);
     set_limit(&env, "1Gi").await;
 

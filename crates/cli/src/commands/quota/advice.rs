@@ -74,12 +74,16 @@ fn for_snapshots(namespace: &Namespace, cluster: &Cluster) -> Vec<String> {
     }
 
     let mut advice = Vec::new();
-    for group in unmanaged::groups(local, &cluster.repositories) {
-        let text = unmanaged::describe(&group, &group.brief_advice());
-        advice.extend(text.lines().map(str::to_owned));
+    // Nobody should delete data because of a charge that may be too high.
+    let is_estimated = namespace.parts.estimated > 0;
+    if !is_estimated {
+        for group in unmanaged::groups(local, &cluster.repositories) {
+            let text = unmanaged::describe(&group, &group.brief_advice());
+            advice.extend(text.lines().map(str::to_owned));
+        }
     }
     advice.extend(advise(name, |remedy| match remedy {
-        Remedy::Measure => namespace.parts.estimated > 0,
+        Remedy::Measure => is_estimated,
         Remedy::Delete => namespace.used_bytes > namespace.parts.binned,
         Remedy::EmptyBin => namespace.parts.binned > 0,
         Remedy::PurgeUnmanaged | Remedy::PurgeAll => false,
