@@ -58,12 +58,7 @@ pub fn explain(doubt: &Doubt, namespace: &str) -> String {
         ),
         (DoubtKind::OtherFiles, _) => format!("{also} That backup may exclude other files."),
         (DoubtKind::OtherCluster | DoubtKind::OtherIdentity | DoubtKind::Unreachable, _) => also,
-        (DoubtKind::IncompleteList, _) => {
-            format!(
-                "Repository {} may have backups that are not listed.",
-                backup.repository
-            )
-        }
+        (DoubtKind::IncompleteList, _) => format!("PVC {pvc} may have backups that are not listed."),
     }
 }
 

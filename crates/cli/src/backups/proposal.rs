@@ -126,7 +126,7 @@ impl Selection {
         // A scan can end at any time, so its state is read before the Snapshots that it creates.
         let mut lists = incomplete_lists(connection).await?;
         lists.retain(|list| self.repository.as_ref().is_none_or(|name| *name == list.name));
-        let incomplete: Vec<_> = lists
+        let mut incomplete: Vec<String> = lists
             .iter()
             .map(|list| &list.name)
             .chain(outdated)
@@ -134,9 +134,11 @@ impl Selection {
             .collect();
 
         let namespace = Some(connection.namespace.as_str());
+        let has_one_pvc =
+            |policy: &SnapshotPolicy| selection.pvc.is_some() || policy.active_pvcs().len() == 1;
         let snapshots = match objects::list::<Snapshot>(connection, namespace, None).await {
-            // A user who may not list Snapshots can still restore from the policy.
-            list if policy.is_some() => unless_forbidden(list)?,
+            // A user who may not list Snapshots can still restore one PVC from the policy.
+            list if policy.as_ref().is_some_and(has_one_pvc) => unless_forbidden(list)?,
             list => list?,
         };
         let records = Records {
@@ -152,6 +154,22 @@ impl Selection {
             return Err(not_found(connection, &name).await);
         }
         let mut entries = histories.iter().flat_map(|history| &history.entries);
+
+        // New backups go to a policy's first repository, so its list also puts those in any other in doubt.
+        let is_first_incomplete = records
+            .live
+            .policies(records.namespace)
+            .filter(|live| {
+                histories
+                    .iter()
+                    .any(|history| history.policies.contains(&live.name_any()))
+            })
+            .filter_map(|live| live.spec.repository_refs().next())
+            .any(|first| incomplete.contains(&first.name));
+        if is_first_incomplete {
+            incomplete.extend(entries.clone().map(|entry| entry.repository.clone()));
+        }
+
         let names_policy = policy.is_some()
             || (!selection.names_pvc(records, &name) && entries.any(|entry| entry.policy == name));
         let request = Request {

@@ -6,6 +6,7 @@ use holdfast_api::Restore;
 use holdfast_api::health::PvcHealth;
 use holdfast_api::terminating::TerminatingPvc;
 use holdfast_cache::health::PvcState;
+use holdfast_cache::history::pvc_of_deleted;
 use holdfast_cache::keys::ObjectKey;
 use holdfast_core::command::Command;
 use holdfast_core::history::choice::{Doubt, DoubtKind, Run, choose, doubts};
@@ -275,6 +276,13 @@ impl<'a> Plan<'a> {
             match snapshots::pvc(snapshot) {
                 Some(pvc) => by_pvc.entry(pvc).or_default().push(snapshot),
                 None => plan.other_paths.extend(snapshots::path(snapshot)),
+            }
+        }
+
+        // A protected PVC is also missed if all its backups are in the recycle bin.
+        for pvc in objects.deleted.iter().filter_map(pvc_of_deleted) {
+            if objects.pvc(pvc).is_none() && objects.policies_of(pvc).any(|policy| !policy.is_retired(pvc)) {
+                by_pvc.entry(pvc).or_default();
             }
         }
 

@@ -22,6 +22,7 @@ use crate::client::any_object::AnyObject;
 use crate::client::clock;
 use crate::client::connect::Connection;
 use crate::client::failure::{Code, failure};
+use crate::client::text::printable;
 use crate::terminal::transcript::{self, tell};
 use crate::terminal::{prompt, scan};
 
@@ -290,11 +291,15 @@ pub fn review_lookup(source: &SelectedBackup, found: &ResolvedRestore, access: A
     }
 
     let newer = source.passed_over.filter(|time| *time > start);
-    let label = match (found.earlier_data_time, newer) {
-        (Some(_), _) => NEWER_DATA,
-        (None, Some(_)) => OLDER_BACKUP,
-        (None, None) => return Ok(()),
+    let label = match found.earlier_data_time {
+        Some(_) => NEWER_DATA,
+        None if newer.is_some() || found.passed_over.is_some() => OLDER_BACKUP,
+        None => return Ok(()),
     };
+    // The operator also sees the Snapshots that the user may not list.
+    if let Some(sentence) = &found.passed_over {
+        transcript::warn(&printable(sentence));
+    }
     let flag = |time: Option<Timestamp>, label: &str| {
         time.map(|time| format!("\n    --at {time:.0}  # {label}"))
             .unwrap_or_default()

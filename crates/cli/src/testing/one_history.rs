@@ -222,6 +222,31 @@ async fn newest_backup_in_the_recycle_bin_is_a_doubt() {
     assert_doubt(&env, "v1", "v2", "# the newer backup").await;
 }
 
+#[tokio::test(start_paused = true)]
+async fn recovery_names_a_pvc_whose_only_backup_is_in_the_recycle_bin() {
+    let env = super::history::protected(&["data", "index"]).await;
+    let mut snapshots = env.names("snapshots").into_iter();
+    let name = snapshots.find(|name| name.contains("index")).unwrap();
+    env.delete(&format!("snapshots/{name}"));
+    env.delete("persistentvolumeclaims/index");
+    env.settle().await;
+
+    let output = env.run("restore --all --yes").await;
+    assert_eq!(output.assert_has("holdfast undelete").code, 5);
+}
+
+#[tokio::test(start_paused = true)]
+async fn user_who_may_not_list_snapshots_is_asked_about_a_newer_backup() {
+    let env = protected().await;
+    rename(&env, "wiki", "docs").await;
+    back_up(&env, "docs", "v2").await;
+    rename(&env, "docs", "wiki").await;
+    env.forbid("list", "snapshots");
+
+    let refused = env.run("restore wiki --path v1 --at 0s --yes").await;
+    assert_eq!(refused.assert_has("docs@shop").code, 4);
+}
+
 /// A new cluster that has backed up its trial copy. The old cluster then takes a final backup, which no scan has seen.
 async fn migrating(flags: &str) -> TestEnv {
     let old = TestEnv::new().await;

@@ -94,9 +94,21 @@ impl Backups {
             bail!("{}", this.explain_absence(connection, args).await);
         }
 
-        // A user who may not read a repository cannot request its scan either.
+        // A user who may not patch a repository cannot request its scan.
+        let last_scan = |list: &Self, backup: &Snapshot| {
+            list.repository_of(backup).map(|repository| {
+                let catalog = catalog(repository);
+                (catalog.last_refresh_at, catalog.scan_request_honored)
+            })
+        };
+        let is_outdated = |backup: &Snapshot| match this.repository_of(backup) {
+            Some(repository) if catalog(repository).other_clusters.is_empty() => false,
+            Some(_) | None => last_scan(&before, backup) == last_scan(&this, backup),
+        };
         let mut all = this.snapshots.values().flatten();
-        if all.any(|backup| snapshots::cluster(backup).is_some() && this.repository_of(backup).is_none()) {
+        if args.flags.dry_run.is_none()
+            && all.any(|backup| snapshots::cluster(backup).is_some() && is_outdated(backup))
+        {
             transcript::warn(
                 "another cluster has written to the repository, and may have added backups since the last scan.",
             );
