@@ -142,7 +142,10 @@ impl Layout {
                     None => "never".to_owned(),
                 })),
                 self.when(row.next),
-                if_final(format!("{}{footnote}", row.backups.len())),
+                if_final(match row.held.len() {
+                    0 => format!("{}{footnote}", row.backups.len()),
+                    held => format!("{}{footnote} + {held} held", row.backups.len()),
+                }),
                 if_final(row.discovered.to_string()),
                 if_final(self.when(row.backups.first().copied())),
                 if_final(self.timeline(row)),
@@ -247,7 +250,12 @@ fn day_of(time: Timestamp) -> i64 {
 
 /// The timeline's character for one day.
 fn mark(row: &PvcRow, day: i64) -> char {
-    if row.backups.iter().any(|time| day_of(*time) == day) {
+    if row
+        .backups
+        .iter()
+        .chain(&row.held)
+        .any(|time| day_of(*time) == day)
+    {
         '●'
     } else if row.failures.iter().any(|time| day_of(*time) == day) {
         'x'

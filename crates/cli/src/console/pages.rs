@@ -163,8 +163,8 @@ fn volume_row(data: &Data, volume: &Volume<'_>) -> Value {
         row,
         ..
     } = *volume;
-    let (good, failed) = row
-        .map(|row| (&row.backups[..], &row.failures[..]))
+    let (good, held, failed) = row
+        .map(|row| (&row.backups[..], &row.held[..], &row.failures[..]))
         .unwrap_or_default();
 
     json!({
@@ -173,6 +173,7 @@ fn volume_row(data: &Data, volume: &Volume<'_>) -> Value {
         "policy": policy,
         "state": volume.state,
         "count": good.len(),
+        "held": held.len(),
         "last": row.and_then(|row| row.last_good),
         "size": row.and_then(|row| row.size_bytes),
         "next": row.and_then(|row| row.next),
@@ -180,7 +181,7 @@ fn volume_row(data: &Data, volume: &Volume<'_>) -> Value {
         "copy_method": row.and_then(|row| row.copy_method),
         "capacity": data.capacities.get(&format!("{namespace}/{pvc}")),
         "joins": data.policies_to_join.get(&format!("{namespace}/{pvc}")),
-        "days": plot::timeline(good, failed, data.read_at),
+        "days": plot::timeline(&[good, held].concat(), failed, data.read_at),
         "problems": findings_of(data, namespace, policy, Some(pvc)).len(),
     })
 }
@@ -229,7 +230,7 @@ fn repository_rows(data: &Data) -> Vec<Value> {
 /// The numbers in the overview's tiles. A PVC counts once in each, even with several policies or repositories.
 fn totals(status: &Report) -> Value {
     let backed_up = pvcs_where(status, |row| {
-        row.last_good.is_some() && !is_missing(row) && row.state.state != "Retired"
+        (row.last_good.is_some() || !row.held.is_empty()) && !is_missing(row) && row.state.state != "Retired"
     });
     let failing = pvcs_where(status, |row| matches!(row.state.tone, Tone::Bad | Tone::Warn));
 

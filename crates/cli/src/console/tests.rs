@@ -841,6 +841,7 @@ async fn hold_has_the_words_groups_and_counts_of_the_plugin() {
     let env = other_controllers::with_scheduled_backups().await;
     env.delete("snapshotschedules/wiki");
     env.settle().await;
+    env.ok("status -o wide").await.assert_has("1 + 3 held");
     let plugin = lines(&env.ok("deletions").await.stdout);
     assert!(
         plugin[1].starts_with("wiki data 3 ") && plugin[1].ends_with("Held on approval"),
@@ -852,7 +853,12 @@ async fn hold_has_the_words_groups_and_counts_of_the_plugin() {
     let cause = "The schedule <code>wiki</code> was deleted, and has <code>onScheduleDelete: Delete</code>.";
 
     let overview = browser.get("?ns=shop").await;
-    for expected in [cause, "The deletion of 3 backups is held", "1</b>PVC backed up"] {
+    for expected in [
+        cause,
+        "The deletion of 3 backups is held",
+        "1</b>PVC backed up",
+        "1 + 3 held",
+    ] {
         assert!(overview.contains(expected), "{expected}: {overview}");
     }
 

@@ -175,6 +175,8 @@ pub struct PvcRow {
     /// The starts of the backups that can be restored, oldest first, and of those that failed.
     pub backups: Vec<Timestamp>,
     pub failures: Vec<Timestamp>,
+    /// The starts of the deleted backups that a hold keeps intact.
+    pub held: Vec<Timestamp>,
     /// Number of the backups that no policy manages.
     pub discovered: usize,
     /// Number of the backups that another policy or cluster took.
@@ -209,6 +211,7 @@ impl PvcRow {
             problems: health.problems,
             backups: Vec::new(),
             failures: Vec::new(),
+            held: Vec::new(),
             discovered: 0,
             by_others: 0,
         }
@@ -235,6 +238,8 @@ fn add_history(rows: &mut [PvcRow], history: &[&AnyObject], live: &LiveObjects) 
                 row.backups.extend(object.started());
                 row.discovered += usize::from(view.policy().is_none());
                 row.by_others += usize::from(is_of_other_policy || snapshots::cluster(snapshot).is_some());
+            } else if conditions::is_true(object.conditions(), conditions::DELETION_HELD) {
+                row.held.extend(object.started());
             } else if object.has_failed() || object.failure().is_some() {
                 row.failures.extend(object.started());
             }
