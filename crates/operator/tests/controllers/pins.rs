@@ -516,6 +516,8 @@ async fn bin_entry_with_a_stale_id_is_recognized_by_scans_and_corrected_after_an
     fixture.run("other");
     fixture.server.remove(&snapshot_path("other"));
     add_snapshot(&fixture, "a", request_pin);
+    // The policy exists here, so the first reconcile only corrects `status.unmanaged`.
+    fixture.reconcile_snapshot("a").await;
     let path = start_pin_job(&fixture, "a").await;
     delete(&fixture, "a");
     fixture.end(&path, "", false);
