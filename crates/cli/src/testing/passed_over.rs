@@ -5,6 +5,7 @@ use holdfast_api::names;
 use holdfast_protocol::outcome::FailureClass;
 use serde_json::{Value, json};
 
+use super::cleanup::wait;
 use super::history::{create_pvc, files};
 use super::renames::{back_up, copy_policy, delete_policy, edit_policy, protected, rename};
 use super::{Fault, Op, TestEnv};
@@ -278,4 +279,100 @@ async fn restore_with_a_time_or_an_offset_continues_and_names_the_newer_backup()
         assert_eq!(files(&env, name), file);
         assert!(ready(&env, &key).to_string().contains("docs@shop"), "{name}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn populator_waits_for_the_binned_backups_of_a_deleted_namespace() {
+    let env = TestEnv::unprotected(&["shop"], &["data"]).await;
+    env.put(
+        "clusterrepositories/nas",
+        json!({ "spec": { "onNamespaceDelete": "Delete" } }),
+    );
+    env.set_files("data", &[("v1", 2 << 20)]);
+    env.ok("protect deployment/wiki --keep latest=9").await;
+    env.settle().await;
+    back_up(&env, "wiki", "v2").await;
+
+    let policy = env.get("snapshotpolicies/wiki")["spec"].take();
+    env.delete("namespaces/shop");
+    wait(&env).await;
+    env.add_namespace("shop");
+    env.put("snapshotpolicies/wiki", json!({ "spec": policy }));
+    repopulate(&env, "wiki").await;
+    env.advance("2m").await;
+    assert_waits(&env, "SnapshotsInBin", names::OPERATOR_NAMESPACE);
+
+    let message = ready(&env, POPULATOR)["message"].take();
+    let undelete = message.as_str().unwrap().split('`').nth(1).unwrap();
+    env.ok(undelete).await;
+    wait(&env).await;
+    assert_eq!(files(&env, "data"), "v2");
+}
+
+#[tokio::test(start_paused = true)]
+async fn approval_covers_no_backup_that_only_the_lookup_finds() {
+    let env = migration().await;
+    back_up(&env, "wiki", "deleted").await;
+    delete_newest(&env).await;
+    env.advance("1m").await;
+
+    let now = env.now();
+    env.edit_backups(|backup| {
+        if backup.files.contains_key("final") {
+            backup.start = now;
+        }
+    });
+    env.advance("1m").await;
+    repopulate(&env, "wiki").await;
+    assert_waits(&env, "SnapshotsInBin", "older backup");
+
+    approve(&env).await;
+    assert_waits(&env, "IdentityMismatch", "took a backup as wiki@shop");
+}
+
+#[tokio::test(start_paused = true)]
+async fn approval_covers_no_other_pvc_of_the_populator() {
+    let env = protected().await;
+    rename(&env, "wiki", "docs").await;
+    repopulate(&env, "docs").await;
+    let source = env.get(PVC)["spec"]["dataSourceRef"].take();
+    create_pvc(&env, "second", json!({ "dataSourceRef": source }));
+    env.settle().await;
+
+    approve(&env).await;
+    assert_eq!(files(&env, "data"), "");
+    assert_eq!(
+        env.get("persistentvolumeclaims/second")["status"]["phase"],
+        "Pending"
+    );
+    assert_eq!(ready(&env, POPULATOR)["reason"], "IdentityMismatch");
+}
+
+#[tokio::test(start_paused = true)]
+async fn later_backup_of_another_tool_hides_no_binned_backup() {
+    let env = protected().await;
+    back_up(&env, "wiki", "tool").await;
+    back_up(&env, "wiki", "v2").await;
+    delete_newest(&env).await;
+    env.advance("1m").await;
+
+    let now = env.now();
+    env.edit_backups(|backup| {
+        if backup.files.contains_key("tool") {
+            backup.id = format!("f{}", backup.id);
+            backup.start = now;
+            backup.cluster = None;
+            backup.snapshot_uid = None;
+            backup.tags.clear();
+        }
+    });
+    let annotations = json!({ names::SCAN_REQUESTED_AT: now });
+    env.put(
+        "repositories/nas",
+        json!({ "metadata": { "annotations": annotations } }),
+    );
+    wait(&env).await;
+
+    repopulate(&env, "wiki").await;
+    assert_waits(&env, "SnapshotsInBin", "older backup");
 }
