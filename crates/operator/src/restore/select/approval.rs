@@ -1,7 +1,7 @@
 //! The annotation with which a user lets a Restore pass over backups (`docs/design.md#approvals`).
 //!
 //! A volume populator keeps its annotations while it serves later PVCs. The value therefore identifies the outcome, the
-//! PVCs that exist now, and the time up to which backups are passed over.
+//! PVC that is being filled, and the time up to which backups are passed over.
 
 use crate::restore::destination::Target;
 use crate::restore::facts::RestoreFacts;
@@ -31,8 +31,8 @@ impl Outcome {
             Self::OlderBackup => "older",
             Self::NoData => "empty",
         };
-        let pvcs = facts.claims.iter().map(|pvc| &pvc.uid);
-        let digest = hex_digest_of(facts.restore.metadata.uid.iter().chain(pvcs), DIGEST_BYTES);
+        let uids = [facts.restore.metadata.uid.as_deref(), facts.populating_uid()];
+        let digest = hex_digest_of(uids.into_iter().flatten(), DIGEST_BYTES);
         format!("{name}-{digest}-")
     }
 
@@ -54,9 +54,8 @@ impl Outcome {
         reason: RestoreReason,
         problem: &str,
     ) -> RestoreStep {
-        // The later time also covers the backups of the populator's other PVCs, which started moments apart.
-        let requested_at = Target::of(&facts.restore).requested_at(facts);
-        let until = newest.unwrap_or_default().max(requested_at);
+        // A later time than that of the named backup would also cover one that only the lookup finds.
+        let until = newest.unwrap_or_else(|| Target::of(&facts.restore).requested_at(facts));
         let token = format!("{}{until}", self.prefix(facts));
 
         let name = facts.key().name;

@@ -28,13 +28,20 @@ pub struct NewerBackup {
 
 impl NewerBackup {
     /// Describes an entry of a history in `namespace`.
-    pub fn of(entry: &Entry, namespace: &str) -> Self {
+    pub fn of(ctx: &Context, entry: &Entry, namespace: &str) -> Self {
+        let local = ObjectKey::new(namespace, &entry.backup.name);
+        let stored_in = if entry.state == State::InBin && ctx.cache.bin_entry(&local).is_none() {
+            ctx.settings.namespace.as_str()
+        } else {
+            namespace
+        };
+
         let identity = &entry.identity;
         let (reason, details) = match (&entry.state, &entry.cluster) {
             (State::InBin | State::Terminating, _) => {
                 let undelete = Command::new("undelete")
                     .arg(entry.argument())
-                    .namespace(namespace);
+                    .namespace(stored_in);
                 (
                     RestoreReason::InBin,
                     format!("was deleted. To restore it, run `{undelete}`."),
@@ -106,7 +113,11 @@ pub fn history(ctx: &Context, pvc: &ObjectKey) -> PvcHistory {
     let policies = cache.policies_selected(namespace, &Default::default());
     let live = LiveObjects::new(policies, cache.usable_repositories(namespace));
 
-    let entries = cache.bin_entries_in(namespace);
+    // The operator's namespace stores the entries of a namespace that was deleted, or that rejected them.
+    let mut entries = cache.bin_entries_in(namespace);
+    if *namespace != ctx.settings.namespace {
+        entries.extend(cache.bin_entries_in(&ctx.settings.namespace));
+    }
     let deleted: Vec<_> = entries
         .iter()
         .map(Arc::as_ref)

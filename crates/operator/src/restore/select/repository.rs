@@ -87,7 +87,13 @@ pub fn search(
         .take(offset)
         .filter(|view| Some(place(view)) != chosen.map(place));
 
-    let selected = chosen.map(|view| Entry {
+    // The lookup ignores other tools' backups after Holdfast's first one, even if a policy has adopted them. They record
+    // no provenance.
+    let of_holdfast = candidates
+        .iter()
+        .skip(offset)
+        .find(|view| view.provenance().is_some() && Some(place(view)) == chosen.map(place));
+    let selected = of_holdfast.or(chosen).map(|view| Entry {
         backup: Backup {
             started_at: view.started_at(),
             ..Backup::default()

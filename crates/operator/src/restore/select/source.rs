@@ -324,7 +324,7 @@ fn search_history(
     let is_certain = named.is_empty() && Listing::of(&searched.status, namespace).is_complete();
     let policies = cache.policies_of(&cache.queue_of(&searched.key));
     let query = Query {
-        newer: search.newer.map(|entry| NewerBackup::of(&entry, namespace)),
+        newer: search.newer.map(|entry| NewerBackup::of(ctx, &entry, namespace)),
         expected: is_certain.then_some(search.outcome),
         lost_at: history.data.losses().first().map(|loss| loss.backup.started_at),
         is_copy: policies
