@@ -245,6 +245,13 @@ async fn rollback_is_refused_until_the_kro_instance_is_suspended() {
         json!({ "metadata": { "annotations": suspended } }),
     );
     env.ok("rollback wiki --yes").await;
+
+    env.forbid("get", "backedupapps");
+    env.run("rollback wiki --yes")
+        .await
+        .assert_has("&& kubectl scale deployment/wiki -n shop --replicas=0");
+    env.put("deployments/wiki", json!({ "spec": { "replicas": 0 } }));
+    env.ok("rollback wiki --yes").await;
 }
 
 /// A policy with three scheduled backups, whose schedule deletes them. Two deletions are held.

@@ -114,14 +114,16 @@ pub(crate) fn run(
     to_result(snapshot.id, restored, item)
 }
 
-/// [`RestoreItem::fs_group`], if the target is empty and does not have that group yet.
+/// [`RestoreItem::fs_group`], if the target is empty and that group may not write to it yet.
 fn missing_fs_group(item: &RestoreItem) -> Option<u32> {
     let gid = item.fs_group?;
     let to = Path::new(&item.to);
 
     let names = access::list_target(to).ok()?;
     let is_empty = names.iter().all(|name| is_in_system_directory(name));
-    (is_empty && to.metadata().ok()?.gid() != gid).then_some(gid)
+    let root = to.metadata().ok()?;
+    let is_writable_by_group = root.gid() == gid && root.mode() & 0o020 != 0;
+    (is_empty && !is_writable_by_group).then_some(gid)
 }
 
 /// Adds how to get the readable files of a damaged backup. A rollback cannot use that option.

@@ -52,7 +52,7 @@ pub(crate) fn is_denial(rejection: &str) -> bool {
 fn suggest_labels(denial: &str) -> String {
     format!(
         "{}. If the rule requires a label, add it to the repository's spec.moverDefaults.podLabels, which applies to \
-         backups and restores",
+         backups and restores, and also to spec.mover.podLabels if the policy or Restore sets that",
         denial.trim_end().trim_end_matches('.')
     )
 }

@@ -16,7 +16,7 @@ const HELM: &str = "helm.toolkit.fluxcd.io";
 const KRO_RECONCILE: &str = "kro.run/reconcile";
 
 /// The GitOps controllers that correct the workload's replicas. If the user cannot read a controller's settings, its
-/// default is assumed: only a Flux Kustomization corrects drift by default.
+/// default is assumed: only kro and a Flux Kustomization correct drift by default.
 pub async fn conflicts(connection: &Connection, workload: &Workload) -> Vec<Conflict> {
     let managed = workload.managed_fields(connection).await.unwrap_or_default();
     if has_default_replicas(&managed) {
@@ -204,29 +204,37 @@ async fn kro_instance(connection: &Connection, workload: &Workload) -> Option<Co
         ),
         None => (Api::<DynamicObject>::all_with(client, &resource), String::new()),
     };
-    let Ok(instance) = api.get_opt(name).await else {
-        warn_unreadable("kro instance", "reconciliation", workload);
-        return None;
-    };
 
-    let state = instance?
-        .annotations()
-        .get(KRO_RECONCILE)
-        .map(|value| value.to_lowercase());
-    if matches!(state.as_deref(), Some("suspended" | "disabled")) {
-        return None;
-    }
-
+    let title = workload.title();
     let annotate = format!(
         "kubectl annotate {}.{}/{name}{scope} {KRO_RECONCILE}",
         kind.kind.to_lowercase(),
         kind.group
     );
+    let mut remedy = format!("{annotate}=suspended --overwrite --field-manager={MANAGER}");
+
+    match api.get_opt(name).await {
+        Ok(Some(instance)) if !is_suspended(&instance) => {}
+        // If the user cannot read the instance, only a workload that stays at zero shows that it is suspended.
+        Err(_) if workload.replicas > 0 => {
+            remedy += &format!(
+                " && kubectl scale {title} -n {} --replicas=0",
+                connection.namespace
+            );
+        }
+        Ok(_) | Err(_) => return None,
+    }
+
     Some(Conflict {
-        cause: format!("kro would start {} again.", workload.title()),
-        remedy: format!("{annotate}=suspended --overwrite --field-manager={MANAGER}"),
+        cause: format!("kro would start {title} again."),
+        remedy,
         afterwards: Some(format!("{annotate}-")),
     })
+}
+
+fn is_suspended(instance: &DynamicObject) -> bool {
+    let state = instance.annotations().get(KRO_RECONCILE);
+    state.is_some_and(|value| matches!(value.to_lowercase().as_str(), "suspended" | "disabled"))
 }
 
 fn warn_unreadable(kind: &str, feature: &str, workload: &Workload) {
