@@ -166,7 +166,6 @@ pub fn lowest_limit<'a>(
 
 /// Whether the ledger's usage is reliable enough for admission.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[expect(clippy::large_enum_variant, reason = "the large variant is the usual one")]
 pub enum LedgerState {
     /// The initial sync is complete and the watches are healthy.
     Current(Usage),

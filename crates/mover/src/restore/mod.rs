@@ -120,7 +120,7 @@ fn missing_fs_group(item: &RestoreItem) -> Option<u32> {
     let to = Path::new(&item.to);
 
     let names = access::list_target(to).ok()?;
-    let is_empty = names.iter().all(|name| is_in_system_directory(name));
+    let is_empty = names.iter().all(is_in_system_directory);
     let root = to.metadata().ok()?;
     let is_writable_by_group = root.gid() == gid && root.mode() & 0o020 != 0;
     (is_empty && !is_writable_by_group).then_some(gid)
