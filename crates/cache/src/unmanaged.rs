@@ -231,7 +231,7 @@ impl Group {
                     "delete",
                     |_| true,
                     "",
-                    "then removes their Snapshots, but no data",
+                    "only after the write-off: removes their Snapshots; DELETES DATA if the storage is connected again",
                 ),
             ]
         } else if self.cause == UnmanagedCause::OtherCluster {

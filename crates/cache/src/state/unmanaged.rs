@@ -64,6 +64,11 @@ impl State {
             }
         }
         self.requeue_snapshots(&Term::Policy(key.clone()), dirty);
+
+        // A selector reports no missing PVC, but the backups of one keep their policy.
+        if policy.spec.has_selector() {
+            self.requeue_snapshots(&Term::Namespace(&key.namespace), dirty);
+        }
     }
 
     /// Requeues the Snapshots of each PVC for which the repository has stored a new acceptance.

@@ -274,6 +274,24 @@ async fn advice_ends_the_wait_after_a_cluster_is_rebuilt() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn purge_skips_what_the_policy_of_a_rebuilt_cluster_retains() {
+    let old = protected().await;
+    let retaining = json!({ "defaultDeletionPolicy": "Retain", "retention": { "keepLatest": 1 } });
+    edit_policy(&old, "wiki", retaining).await;
+    back_up(&old, "wiki", "v3").await;
+    let env = rebuild_cluster(&old).await;
+    follow_doctor(&env, "shop").await;
+    let before = stored(&env);
+
+    let purge = env.run("purge policy/wiki --yes").await;
+    wait(&env).await;
+
+    assert_eq!(purge.code, 1, "{purge}");
+    purge.assert_has("those that a deletionPolicy retains");
+    assert_eq!(stored(&env), before);
+}
+
+#[tokio::test(start_paused = true)]
 async fn advice_ends_the_wait_after_a_move() {
     let env = protected().await;
     move_application(&env).await;

@@ -182,9 +182,18 @@ pub struct Leftover {
 impl Leftover {
     fn of(inputs: &adopt::Inputs<'_>, listed: &ListedSnapshot, declined_by: Option<String>) -> Self {
         let entry = inputs.journal.get(listed);
+        // A rebuilt cluster has no journal, so only the policy says that its backups are retained.
+        let mut adopters = inputs.adopters.iter();
+        let is_retained_by_policy = adopters.any(|adopter| {
+            adopter.source == listed.source
+                && adopter.policy.spec.default_deletion_policy != DeletionPolicy::Delete
+        });
+
         Self {
             pin: listed.pin_is_ours || entry.as_ref().is_some_and(|entry| entry.pinned),
-            retained: inputs.incomplete || entry.is_some_and(|entry| entry.policy != DeletionPolicy::Delete),
+            retained: inputs.incomplete
+                || is_retained_by_policy
+                || entry.is_some_and(|entry| entry.policy != DeletionPolicy::Delete),
             declined_by,
         }
     }

@@ -2,7 +2,7 @@
 //! (`docs/design/retention.md#unmanaged-backups`).
 //!
 //! Only the operator can decide this, because a policy in any namespace can have the backup's identity. A decision reads
-//! the cache's indexes, so its cost does not depend on the number of policies or Snapshots.
+//! the cache's indexes, and for a PVC that was accepted as gone also that PVC's Snapshots.
 
 use crate::cache::history::LiveObjects;
 use crate::cache::keys::{self, ObjectKey, QueueKey};
