@@ -1,8 +1,6 @@
 //! The state from which the next step of a Restore is chosen.
 
 use super::pvcs::Pvc;
-use super::select::approval::Outcome;
-use super::select::newer::NewerBackup;
 use super::stage::Stage;
 use crate::cache::keys::{self, ObjectKey, RepositoryKey};
 use crate::cache::views::{JobView, RepositoryView};
@@ -97,6 +95,23 @@ pub struct Query {
     pub unique_id: Option<RepositoryId>,
     /// Why another repository may have the backup, if the Job finds none.
     pub unlisted_elsewhere: Option<String>,
+}
+
+/// A backup that is newer than the one which a Restore selects.
+#[derive(Debug, Clone)]
+pub struct NewerBackup {
+    pub started_at: Timestamp,
+    pub reason: RestoreReason,
+    /// Sentences that name the backup, and say how to restore it.
+    pub description: String,
+}
+
+/// What a Restore provides if a user approves.
+#[derive(Debug, Clone, Copy)]
+pub enum Outcome {
+    OlderBackup,
+    /// Approving this also approves an older backup.
+    NoData,
 }
 
 impl RestoreFacts {

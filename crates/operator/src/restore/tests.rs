@@ -1,9 +1,8 @@
 //! Tests the choice of the next step for a Restore.
 
 use super::decide::decide;
-use super::facts::{Query, RestoreFacts, SourceLookup};
+use super::facts::{NewerBackup, Query, RestoreFacts, SourceLookup};
 use super::pvcs::{self, Pvc};
-use super::select::newer::NewerBackup;
 use super::stage::Stage;
 use super::step::RestoreStep;
 use super::write::request;

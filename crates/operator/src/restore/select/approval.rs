@@ -4,7 +4,7 @@
 //! PVC that is being filled, and the time up to which backups are passed over.
 
 use crate::restore::destination::Target;
-use crate::restore::facts::RestoreFacts;
+use crate::restore::facts::{Outcome, RestoreFacts};
 use crate::restore::step::RestoreStep;
 use holdfast_api::approval::Approval;
 use holdfast_core::command::Command;
@@ -15,14 +15,6 @@ use jiff::Timestamp;
 /// The value with which a manifest approves everything, for an application whose data does not matter.
 const ALWAYS: &str = "true";
 const DIGEST_BYTES: usize = 4;
-
-/// What a Restore provides if a user approves.
-#[derive(Debug, Clone, Copy)]
-pub enum Outcome {
-    OlderBackup,
-    /// Approving this also approves an older backup.
-    NoData,
-}
 
 impl Outcome {
     /// The start of the annotation's value, which a time follows.

@@ -2,15 +2,13 @@
 //! `spec.policy` if there is none.
 
 pub mod access;
-pub mod approval;
-pub mod newer;
+mod approval;
+mod newer;
 mod repository;
 pub mod source;
 
-use self::approval::Outcome;
-use self::newer::NewerBackup;
 use super::destination::Target;
-use super::facts::{Query, RestoreFacts, SourceLookup};
+use super::facts::{NewerBackup, Outcome, Query, RestoreFacts, SourceLookup};
 use super::job;
 use super::step::{POLL_INTERVAL, RestoreStep};
 use crate::cache::keys;

@@ -1,12 +1,11 @@
 //! Describes the newer backup that a Restore passes over, and decides whether the Restore waits for a user
 //! (`docs/design/history.md#choosing-a-backup`).
 
-use super::approval::Outcome;
 use crate::cache::history::{LiveObjects, pvc_of_deleted};
 use crate::cache::keys::ObjectKey;
 use crate::context::Context;
 use crate::restore::destination::Target;
-use crate::restore::facts::RestoreFacts;
+use crate::restore::facts::{NewerBackup, Outcome, RestoreFacts};
 use crate::restore::step::RestoreStep;
 use holdfast_api::names::REPLACES_CLUSTERS;
 use holdfast_core::command::Command;
@@ -16,15 +15,6 @@ use holdfast_core::restore::RestoreReason;
 use jiff::Timestamp;
 use std::collections::BTreeSet;
 use std::sync::Arc;
-
-/// A backup that is newer than the one which a Restore selects.
-#[derive(Debug, Clone)]
-pub struct NewerBackup {
-    pub started_at: Timestamp,
-    pub reason: RestoreReason,
-    /// Sentences that name the backup, and say how to restore it.
-    pub description: String,
-}
 
 impl NewerBackup {
     /// Describes an entry of a history in `namespace`.

@@ -1,12 +1,11 @@
 //! Chooses the repository and the identity that a Restore reads, which need not be those that its Snapshot or policy names
 //! (`docs/design/history.md#storage`).
 
-use super::approval::Outcome;
 use crate::cache::keys::RepositoryKey;
 use crate::cache::views::{RepositoryView, SnapshotView};
 use crate::cache::{Cache, ResolvedTo, Term};
 use crate::repository_state::storage::Address;
-use crate::restore::facts::RestoreFacts;
+use crate::restore::facts::{Outcome, RestoreFacts};
 use holdfast_api::conditions::{self, HasConditions as _};
 use holdfast_api::listing::{Listing, awaiting_scan};
 use holdfast_api::restore::FromPolicy;

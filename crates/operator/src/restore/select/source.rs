@@ -1,7 +1,6 @@
 //! Resolves a Restore's `spec.source` to a specific snapshot, or to a query for a lookup Job.
 
-use super::newer::{self, NewerBackup};
-use super::{access, repository};
+use super::{access, newer, repository};
 use crate::cache::Cache;
 use crate::cache::history::is_namesake;
 use crate::cache::keys::{self, ObjectKey, RepositoryKey};
@@ -12,7 +11,7 @@ use crate::repository_state::access::find as find_repository;
 use crate::repository_state::binned;
 use crate::repository_state::storage::Address;
 use crate::restore::destination::Target;
-use crate::restore::facts::{Query, RestoreFacts, SourceLookup};
+use crate::restore::facts::{NewerBackup, Query, RestoreFacts, SourceLookup};
 use crate::targets;
 use holdfast_api::SnapshotPolicy;
 use holdfast_api::listing::Listing;

@@ -68,6 +68,7 @@ const RESTORE_LAYERS: &[&str] = &[
     "cancel",
     "select::access",
     "select::approval",
+    "select::newer",
     "select::repository",
     "select::source",
     "select",
