@@ -566,7 +566,8 @@ fn with_a_bin_only_retained_and_untagged_snapshots_are_spared_the_prune() {
             left.map(|item| item.snapshot_id.as_str()).collect::<Vec<_>>(),
             declined
         );
-        assert_eq!(plan.leftover(&listing[2]).retained, journal != "Delete");
+        let is_retained = default != "Delete" || journal != "Delete";
+        assert_eq!(plan.leftover(&listing[2]).retained, is_retained);
     }
 }
 
