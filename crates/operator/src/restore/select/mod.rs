@@ -15,7 +15,7 @@ use crate::cache::keys;
 use crate::jobs::MoverJob;
 use crate::jobs::volumes::recorded;
 use holdfast_api::names;
-use holdfast_api::restore::{OnMissingSnapshot, Resolution, ResolvedRestore};
+use holdfast_api::restore::{Resolution, ResolvedRestore};
 use holdfast_api::shared::{Identity, duration};
 use holdfast_core::reasons::Reason;
 use holdfast_core::restore::{Missing, MissingFacts, RestoreReason, missing};
@@ -149,16 +149,6 @@ fn select_or_wait(
         .unwrap_or_else(|| RestoreStep::Select(snapshot.into()))
 }
 
-/// Whether `onMissingSnapshot` is `Continue`, which is the default only for `fromPolicy`.
-fn may_leave_empty(facts: &RestoreFacts) -> bool {
-    let spec = &facts.restore.spec;
-    match spec.policy.as_ref().and_then(|policy| policy.on_missing_snapshot) {
-        Some(OnMissingSnapshot::Fail | OnMissingSnapshot::Unknown) => false,
-        Some(OnMissingSnapshot::Continue) => true,
-        None => spec.source.from_policy.is_some(),
-    }
-}
-
 /// The unique ID of the repository that a lookup Job has opened.
 fn searched_unique_id(job: &MoverJob) -> Option<RepositoryId> {
     job.output.outcome().ok()?.unique_id.clone()
@@ -249,7 +239,7 @@ fn no_snapshot(
     let since = Target::of(&facts.restore).requested_at(facts);
 
     let unmatched = MissingFacts {
-        may_leave_empty: may_leave_empty(facts),
+        may_leave_empty: newer::may_leave_empty(facts),
         since,
         wait,
         has_data,

@@ -8,6 +8,7 @@ use crate::restore::destination::Target;
 use crate::restore::facts::{NewerBackup, Outcome, RestoreFacts};
 use crate::restore::step::RestoreStep;
 use holdfast_api::names::REPLACES_CLUSTERS;
+use holdfast_api::restore::OnMissingSnapshot;
 use holdfast_core::command::Command;
 use holdfast_core::history::{Entry, Origin, PvcHistory, State};
 use holdfast_core::reasons::Reason;
@@ -78,13 +79,23 @@ impl NewerBackup {
             // A Restore that fails instead leaves no volume empty. It waits only for an undelete, which takes moments.
             Outcome::NoData => {
                 Target::of(&facts.restore).has_volume()
-                    && (self.reason == RestoreReason::InBin || super::may_leave_empty(facts))
+                    && (self.reason == RestoreReason::InBin || may_leave_empty(facts))
             }
         };
 
         let newest = Some(self.started_at);
         (is_needed && !outcome.is_approved(facts, newest))
             .then(|| outcome.request(facts, newest, self.reason, &self.description))
+    }
+}
+
+/// Whether `onMissingSnapshot` is `Continue`, which is the default only for `fromPolicy`.
+pub fn may_leave_empty(facts: &RestoreFacts) -> bool {
+    let spec = &facts.restore.spec;
+    match spec.policy.as_ref().and_then(|policy| policy.on_missing_snapshot) {
+        Some(OnMissingSnapshot::Fail | OnMissingSnapshot::Unknown) => false,
+        Some(OnMissingSnapshot::Continue) => true,
+        None => spec.source.from_policy.is_some(),
     }
 }
 
