@@ -183,6 +183,10 @@ pub struct BackupMetadata {
     /// is known too late for this tag.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub inconsistent: bool,
+    /// A database file that changed while the backup read the live volume, so that its copy may be inconsistent. The
+    /// path is relative to the volume's root. Set by the mover.
+    #[serde(rename = "changedDatabase")]
+    pub changed_database: Option<String>,
     /// Which data the backup holds (`docs/design/history.md#what-is-recorded`).
     pub provenance: Option<String>,
 }
@@ -209,6 +213,7 @@ impl BackupMetadata {
             safety: false,
             incomplete: false,
             inconsistent: false,
+            changed_database: None,
             provenance: None,
         }
     }
