@@ -11,11 +11,12 @@ use serde_with::skip_serializing_none;
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Verification {
-    /// Checks all backups of the source and reads a sample of the files.
+    /// Checks all backups of the source and reads a sample of their data.
     pub quick: Option<QuickVerification>,
     /// Restores the newest backup to a temporary volume, which defaults to `moverDefaults.scratch`.
     pub deep: Option<DeepVerification>,
-    /// Percentage of files that a quick run reads. Defaults to 1.
+    /// Percentage of the stored chunks that a run reads. Unless it is 0, a run also reads up to 16 MiB of the newest
+    /// backup. Defaults to 1.
     #[schemars(range(min = 0, max = 100))]
     pub verify_files_percent: Option<u8>,
     /// CEL expression over `stats`, `snapshot`, `restored` and `tier` that must be true for a run to pass, such
@@ -38,13 +39,13 @@ pub struct QuickVerification {
     /// Number of directories checked at the same time. Kopia only.
     #[schemars(range(min = 1, max = 1024))]
     pub parallel: Option<u32>,
-    /// Number of files read at the same time. Kopia only.
+    /// Number of files that kopia checks or reads at the same time. Kopia only.
     #[schemars(range(min = 1, max = 1024))]
     pub file_parallelism: Option<u32>,
-    /// Number of files that may wait to be read. Kopia only.
+    /// Number of files that may wait to be checked. Kopia only.
     #[schemars(range(min = 1, max = 10000000))]
     pub file_queue_length: Option<u32>,
-    /// Number of errors after which the check stops. 0 selects the default of 10000. Kopia only.
+    /// Number of errors after which kopia stops reading directories. 0 selects the default of 10000. Kopia only.
     #[schemars(range(min = 0, max = 1000000))]
     pub max_errors: Option<u32>,
 }

@@ -1,11 +1,11 @@
-//! The verify operation: checks that a source's snapshots are intact, and walks the newest one as a restore would or
+//! The verify operation: checks that a source's snapshots are intact, and checks the newest one as a rollback would or
 //! restores it to a scratch volume.
 
 use crate::failure::{Failed, operation_failed};
 use crate::log::log;
 use holdfast_engine::{
-    Damage, DataToRead, EngineError, ErrorClass, Existing, Listing, ProgressCounter, READ_ALL, Repository,
-    RestoreOptions, Restored, SnapshotInfo, outage,
+    Damage, DataToRead, EngineError, ErrorClass, Existing, Listing, ProgressCounter, READ_ALL, READ_NOTHING,
+    Repository, RestoreOptions, Restored, SnapshotInfo, outage,
 };
 use holdfast_protocol::outcome::{DAMAGED_LIMIT, Failure, FailureClass, OperationResult, Verification};
 use holdfast_protocol::work::{SourceId, VerifyTuning};
@@ -28,10 +28,15 @@ pub(crate) fn run(
     snapshots.retain(|snapshot| snapshot.source == *source);
     snapshots.sort_by_key(|snapshot| Reverse(snapshot.start));
 
+    // A small percentage can miss the few chunks of a small volume, or the old data of a volume with a long history.
+    let sample = match read_percent {
+        READ_NOTHING | READ_ALL => DataToRead::OnlyListings,
+        _ => DataToRead::RandomSample,
+    };
     // The engine's verification accepts some listings that a restore rejects. It can take hours, after which the newest
     // snapshot may be pinned or pruned, so the walk comes first.
     let walked = match snapshots.first() {
-        Some(newest) if restore_to.is_none() => repository.check_data(newest, &[], DataToRead::OnlyListings),
+        Some(newest) if restore_to.is_none() => repository.check_data(newest, &[], sample),
         Some(_) | None => Ok(()),
     };
 
@@ -39,11 +44,6 @@ pub(crate) fn run(
         snapshots: snapshots.len() as u64,
         ..Verification::default()
     };
-    if !tuning.skip_pack_check
-        && let Some(kopia) = repository.as_kopia()
-    {
-        result.packs_intact = Some(outage::retry(|| kopia.check_packs())?);
-    }
 
     let mut damage = repository.verify(&snapshots, read_percent)?;
     if damage.is_empty()

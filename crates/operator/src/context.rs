@@ -61,8 +61,6 @@ pub struct Context {
     pub wait_list: crate::jobs::driver::limits::WaitList,
     /// When a Job last used each repository successfully.
     pub last_success: crate::jobs::driver::last_success::LastSuccess,
-    /// When the packs of each repository were last found intact.
-    pub pack_checks: crate::repository_state::pack_checks::PackChecks,
     /// The persistent caches that kept a pod from starting.
     pub skipped_caches: crate::jobs::volumes::persistent_cache::SkippedCaches,
     /// The PVCs whose copies and safety backups use a read-only mount, because admission added an `fsGroup` to an earlier
@@ -114,7 +112,6 @@ impl Context {
             locks: Locks::default(),
             wait_list: Default::default(),
             last_success: Default::default(),
-            pack_checks: Default::default(),
             skipped_caches: Default::default(),
             starting_backups: Mutex::default(),
             read_only_sources: Mutex::default(),

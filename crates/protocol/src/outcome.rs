@@ -269,8 +269,6 @@ pub struct Verification {
     pub newest_files: Option<u64>,
     /// Logical size of that snapshot in bytes, if its metadata has the total.
     pub newest_bytes: Option<u64>,
-    /// Whether the whole repository has no truncated pack. `None` if that was not checked.
-    pub packs_intact: Option<bool>,
 }
 
 /// A newly created snapshot.

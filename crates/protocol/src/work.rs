@@ -127,9 +127,6 @@ pub struct VerifyTuning {
     pub max_errors: Option<u32>,
     /// Number of files restored at the same time.
     pub restore_parallel: Option<u32>,
-    /// Do not search the whole repository for truncated packs, because a recent search found none.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub skip_pack_check: bool,
 }
 
 /// Format and parameters of a Kopia repository. Absent fields keep kopia's default or the current value.

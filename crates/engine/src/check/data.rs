@@ -13,6 +13,7 @@ use crate::source::{Chunk, PackRange};
 use crate::{Damage, EngineError, ErrorClass, SnapshotInfo, outage};
 use parking_lot::Mutex;
 use std::collections::HashMap;
+use std::hash::{BuildHasher as _, RandomState};
 use std::path::Path;
 
 /// How many copies of entries and chunks are compared by their paths. A forged backup can have any number.
@@ -24,8 +25,10 @@ pub enum DataToRead<'a> {
     /// The check only shows that a restore accepts the snapshot's listings and chunk lists.
     OnlyListings,
     Nothing,
-    /// Up to 32 chunks with at most 16 MiB.
+    /// Up to 32 chunks with at most 16 MiB. Each check reads the same ones, so that a restore agrees with its dry run.
     Sample,
+    /// Like [`Self::Sample`], but each check chooses its chunks anew.
+    RandomSample,
     /// The chunks that this snapshot, if any, lacks at the same path: up to 100,000 with at most 1 GiB. Those that it lacks
     /// entirely come first.
     NotIn(Option<&'a SnapshotInfo>),
@@ -37,11 +40,17 @@ pub enum DataToRead<'a> {
 impl DataToRead<'_> {
     /// An empty sample with the limits of this check. `None` if it has no limits.
     fn sample(self) -> Option<ChunkSample> {
+        let seed = if self == Self::RandomSample {
+            RandomState::new().hash_one(())
+        } else {
+            0
+        };
+
         match self {
-            Self::OnlyListings | Self::Nothing => Some(ChunkSample::new(0, 0)),
+            Self::OnlyListings | Self::Nothing => Some(ChunkSample::new(0, 0, seed)),
             // Twice the largest chunk of both engines, and about 15 seconds at 10 Mbit/s.
-            Self::Sample => Some(ChunkSample::new(32, 16 << 20)),
-            Self::NotIn(_) => Some(ChunkSample::new(100_000, 1 << 30)),
+            Self::Sample | Self::RandomSample => Some(ChunkSample::new(32, 16 << 20, seed)),
+            Self::NotIn(_) => Some(ChunkSample::new(100_000, 1 << 30, seed)),
             Self::AllNotIn(_) | Self::All => None,
         }
     }
@@ -114,15 +123,19 @@ pub(crate) fn check_data(
 }
 
 /// Returns the `snapshots` that need missing or corrupt data, each with the path of one such file. Checks that all chunks
-/// exist, and reads those for which `should_read` is true, once each (`docs/design/engines.md#verification`).
+/// exist, and reads a random `read_percent` of them, once each (`docs/design/engines.md#verification`).
 ///
 /// # Errors
 /// If something cannot be read for another reason than damage.
 pub(crate) fn find_damage<'s>(
     source: &impl Inventory,
     snapshots: impl IntoIterator<Item = &'s SnapshotInfo>,
-    should_read: impl Fn(&Chunk) -> bool,
+    read_percent: u8,
 ) -> Result<Vec<Damage>, EngineError> {
+    // Selects the same chunks wherever they are referenced in this run.
+    let sampler = RandomState::new();
+    let should_read = |chunk: &Chunk| sampler.hash_one(chunk) % 100 < u64::from(read_percent);
+
     let mut walk = ChunkWalk::new(source, Scope::Verified);
     let mut check = Check::new(source, None);
     // The gaps in a sample of small files would add up to most of the repository.

@@ -30,28 +30,30 @@ struct RankedChunk {
 }
 
 /// A sample of chunks in which the chance of each is proportional to its size, so that it spreads evenly over the packs
-/// (priority sampling). The same input gives the same sample, so a restore agrees with its dry run.
+/// (priority sampling). The same seed and input give the same sample.
 pub(super) struct ChunkSample {
     chunks: BTreeSet<RankedChunk>,
     /// Each chunk can take one request.
     max_chunks: usize,
     max_bytes: u64,
+    seed: u64,
     has_dropped_chunks: bool,
 }
 
 impl ChunkSample {
-    pub(super) fn new(max_chunks: usize, max_bytes: u64) -> Self {
+    pub(super) fn new(max_chunks: usize, max_bytes: u64, seed: u64) -> Self {
         Self {
             chunks: BTreeSet::new(),
             max_chunks,
             max_bytes,
+            seed,
             has_dropped_chunks: false,
         }
     }
 
     pub(super) fn offer(&mut self, needed: FileChunk, bytes: u64, priority: Priority) {
         let mut hasher = DefaultHasher::new();
-        needed.chunk.id.hash(&mut hasher);
+        (self.seed, &needed.chunk.id).hash(&mut hasher);
         self.chunks.insert(RankedChunk {
             priority,
             rank: hasher.finish() / bytes.max(1),
@@ -87,7 +89,7 @@ mod tests {
 
     #[test]
     fn chunks_of_low_priority_get_only_the_remaining_room() {
-        let mut sample = ChunkSample::new(10, 1_002);
+        let mut sample = ChunkSample::new(10, 1_002, 0);
         for number in 0..100_u8 {
             let (length, priority) = if number < 98 {
                 (501, Priority::Low)

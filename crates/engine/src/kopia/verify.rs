@@ -1,19 +1,17 @@
-//! Finds damaged Kopia snapshots with `kopia snapshot verify`.
+//! Finds damaged Kopia snapshots with `kopia snapshot verify` and the engine's data check
+//! (`docs/design/engines.md#verification`).
 //!
-//! kopia reports shared data for one snapshot only, and can mistake a dropped connection for truncation. Its findings are
-//! therefore only suspects, which the engine's data check reads again (`docs/design/engines.md#verification`). Snapshots are
-//! addressed by their root object, which stays valid if they are pinned or pruned meanwhile.
-//!
-//! `snapshot verify` does not compare the length of a pack with the index, so `content verify` runs first.
+//! kopia reads only the directories, because it samples whole files, and so rarely reads one of a few large files. It reports
+//! shared data for one snapshot only, and can mistake a dropped connection for truncation, so only the data check declares
+//! damage. Snapshots are addressed by their root object, which stays valid if they are pinned or pruned meanwhile.
 
 use super::classify::{self, CommandPhase, DAMAGE};
 use super::command::{Access, Call, FULL_STDERR_LIMIT};
+use super::reader::KopiaSource;
 use super::{Connection, output};
-use crate::check::{self, Inventory as _};
-use crate::files::Entry;
+use crate::check;
 use crate::source::Source as _;
-use crate::{Damage, EngineError, SnapshotInfo};
-use holdfast_kopia_format::ObjectId;
+use crate::{Damage, EngineError, READ_NOTHING, RestoreOptions, SnapshotInfo};
 use holdfast_protocol::work::VerifyTuning;
 use serde::Deserialize;
 use std::collections::BTreeSet;
@@ -29,15 +27,11 @@ struct Report {
     error_strings: Vec<String>,
 }
 
-fn max_errors(tuning: VerifyTuning) -> u32 {
-    let limit = tuning.max_errors.filter(|count| *count > 0);
-    limit.unwrap_or(DEFAULT_MAX_ERRORS)
-}
-
 /// Flags of `snapshot verify`.
 fn flags(tuning: VerifyTuning) -> impl Iterator<Item = String> {
+    let max_errors = tuning.max_errors.filter(|count| *count > 0);
     [
-        ("max-errors", Some(max_errors(tuning))),
+        ("max-errors", max_errors.or(Some(DEFAULT_MAX_ERRORS))),
         ("parallel", tuning.parallel),
         ("file-parallelism", tuning.file_parallelism),
         ("file-queue-length", tuning.file_queue_length),
@@ -50,17 +44,6 @@ impl Connection {
     /// Sets the limits of later verifications and restores.
     pub fn tune(&mut self, tuning: VerifyTuning) {
         self.tuning = tuning;
-    }
-
-    /// Searches the whole repository for truncated packs, and returns whether it has none. In that case, later
-    /// verifications on this connection do not repeat the search.
-    ///
-    /// # Errors
-    /// If the index or the list of packs cannot be read.
-    pub fn check_packs(&mut self) -> Result<bool, EngineError> {
-        let is_intact = !self.has_truncated_packs()?;
-        self.tuning.skip_pack_check = is_intact;
-        Ok(is_intact)
     }
 
     pub(super) fn find_damage(
@@ -76,62 +59,38 @@ impl Connection {
             return Ok(Vec::new());
         }
 
-        let has_truncated_packs = self.has_truncated_packs()?;
-        let errors = self.verification_errors(&roots, read_percent)?;
+        let errors = self.verification_errors(&roots)?;
         let lacks_root = snapshots.iter().any(|snapshot| snapshot.root.is_none());
-        if errors.is_empty() && !has_truncated_packs && !lacks_root {
+        let is_suspect = !errors.is_empty() || lacks_root;
+        if read_percent == READ_NOTHING && !is_suspect && !self.has_truncated_packs()? {
             return Ok(Vec::new());
         }
 
-        let unread_files: Vec<_> = errors
-            .iter()
-            .filter_map(|error| error.strip_prefix("error reading object ")?.split(':').next())
-            .filter(|id| id.parse::<ObjectId>().is_ok())
-            .map(Entry::root)
-            .collect();
-        let damage = self.confirm_damage(snapshots, &unread_files)?;
-
-        // After any other error, and at its limit, kopia has left out files that it does not name.
-        let is_complete =
-            unread_files.len() == errors.len() && errors.len() < max_errors(self.tuning) as usize;
-        if damage.is_empty() && !is_complete {
-            let why = format!(
-                "a second read found no damage, but kopia has skipped data: {}",
-                self.session.redact(&errors[0])
-            );
-            return Err(EngineError::storage(CONTEXT, why));
-        }
-        Ok(damage)
-    }
-
-    /// Searches the snapshots for missing data, and reads the `suspects` from the storage.
-    fn confirm_damage(
-        &self,
-        snapshots: &[SnapshotInfo],
-        suspects: &[Entry],
-    ) -> Result<Vec<Damage>, EngineError> {
+        let options = RestoreOptions {
+            parallel: self.tuning.file_parallelism,
+            ..RestoreOptions::default()
+        };
+        // kopia's walk can take hours, so the cache and the index may be out of date.
         self.clear_cache()?;
-        let source = self.open_reader()?;
+        let source = KopiaSource::new(self, &options)?;
         source.reload()?;
 
-        let mut contents = BTreeSet::new();
-        source.stored_chunks(&suspects.iter().collect::<Vec<_>>(), &mut |chunks| {
-            contents.extend(chunks.into_iter().map(|chunk| chunk.id));
-            Ok(())
-        })?;
+        let damage = check::find_damage(&source, snapshots, read_percent)?;
 
-        // Older repository formats mark a compressed object with `Z`.
-        check::find_damage(&source, snapshots, |chunk| {
-            contents.contains(chunk.id.strip_prefix(b"Z").unwrap_or(&chunk.id))
-        })
+        match errors.first() {
+            Some(error) if damage.is_empty() => {
+                let why = format!(
+                    "a second read found no damage, but kopia has skipped data: {}",
+                    self.session.redact(error)
+                );
+                Err(EngineError::storage(CONTEXT, why))
+            }
+            Some(_) | None => Ok(damage),
+        }
     }
 
-    /// Whether the index may have data beyond the end of its pack.
+    /// Whether the index may have data beyond the end of its pack, which `snapshot verify` does not notice.
     fn has_truncated_packs(&self) -> Result<bool, EngineError> {
-        if self.tuning.skip_pack_check {
-            return Ok(false);
-        }
-
         let mut call = Call::new(CONTEXT, Access::ReadOnly, ["content", "verify"]);
         call.stderr_limit = FULL_STDERR_LIMIT;
         let result = self.session.run(&call)?;
@@ -141,13 +100,9 @@ impl Connection {
         Ok(result.truncated || result.stderr.contains(" out of bounds of its pack blob "))
     }
 
-    /// kopia's errors about the data under `roots`. They are not redacted, because that could change an object ID.
-    /// Fails if kopia fails, and none of them suggests damage.
-    fn verification_errors(
-        &self,
-        roots: &BTreeSet<&str>,
-        read_percent: u8,
-    ) -> Result<Vec<String>, EngineError> {
+    /// kopia's unredacted errors about the directories under `roots`, and about data that is missing. Fails if kopia fails,
+    /// and none of them suggests damage.
+    fn verification_errors(&self, roots: &BTreeSet<&str>) -> Result<Vec<String>, EngineError> {
         // Without arguments, kopia would verify the whole repository.
         if roots.is_empty() {
             return Ok(Vec::new());
@@ -155,7 +110,7 @@ impl Connection {
 
         let mut arguments: Vec<String> = ["snapshot", "verify", "--json"].map(str::to_owned).into();
         arguments.extend(flags(self.tuning));
-        arguments.push(format!("--verify-files-percent={read_percent}"));
+        arguments.push("--verify-files-percent=0".to_owned());
         for root in roots {
             let kind = if output::is_directory_id(root) {
                 "directory"

@@ -4,7 +4,6 @@ use super::Connection;
 use super::reader::Blobs;
 use crate::check::{self, Inventory as _};
 use crate::{Damage, EngineError, SnapshotInfo, outage};
-use std::hash::{BuildHasher as _, RandomState};
 
 pub(super) const CONTEXT: &str = "cannot verify backups";
 
@@ -19,12 +18,7 @@ impl Connection {
         let existing = snapshots
             .iter()
             .filter(|snapshot| source.stored_root(snapshot).is_ok() || self.storage.may_exist(&snapshot.id));
-
-        // Selects the same chunks wherever they are referenced in this run.
-        let sampler = RandomState::new();
-        let damage = check::find_damage(&source, existing, |chunk| {
-            sampler.hash_one(chunk) % 100 < u64::from(read_percent)
-        })?;
+        let damage = check::find_damage(&source, existing, read_percent)?;
 
         // Snapshots also appear to be deleted when the whole repository is unmounted.
         outage::retry(|| self.check_unique_id(CONTEXT))?;

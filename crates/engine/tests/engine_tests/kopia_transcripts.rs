@@ -108,8 +108,8 @@ const REPLAYS: [(&str, Replay); 33] = [
         // Only the exit code of this command matters if it finds nothing.
         kopia.responses("content-verify", &[recorded("connect")]);
         let snapshots = listed(recorded("list after")).snapshots;
-        assert_eq!(kopia.connect().unwrap().verify(&snapshots, 100).unwrap(), []);
-        assert!(kopia.called("snapshot verify")[0].contains("--verify-files-percent=100"));
+        assert_eq!(kopia.connect().unwrap().verify(&snapshots, 0).unwrap(), []);
+        assert!(kopia.called("snapshot verify")[0].contains("--verify-files-percent=0"));
     }),
     ("content stats", |run| {
         // Human-readable output of a different command must not parse as a size.

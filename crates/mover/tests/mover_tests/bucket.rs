@@ -64,6 +64,8 @@ struct State {
     is_down: bool,
     /// The error code with which every download fails.
     download_error: Option<&'static str>,
+    /// The packs that are in an archive storage class.
+    archived: Vec<PathBuf>,
     /// The error code with which every request fails.
     error: Option<&'static str>,
     /// Whether the next download gets HTTP 404.
@@ -77,6 +79,9 @@ impl State {
         }
         if is_download(root, path) && std::mem::take(&mut self.misses_once) {
             return Some("NoSuchKey");
+        }
+        if is_download(root, path) && self.archived.contains(&root.join(path.trim_start_matches('/'))) {
+            return Some("InvalidObjectState");
         }
         if self.download_error.is_some() && is_download(root, path) {
             return self.download_error;
@@ -262,6 +267,11 @@ impl Bucket {
     /// Answers every download with this S3 error code.
     pub fn refuse_downloads(&self, code: &'static str) {
         self.state.lock().unwrap().download_error = Some(code);
+    }
+
+    /// Moves those of the repository's `files` that are packs to an archive storage class.
+    pub fn archive(&self, files: Vec<PathBuf>) {
+        self.state.lock().unwrap().archived = files;
     }
 
     /// Answers every request with this S3 error code.

@@ -4,13 +4,15 @@ use crate::bucket::Bucket;
 use crate::privileged::walk;
 use crate::support::{Fixture, OUTAGE_TIMEOUT, on_both_engines, random_bytes, source};
 use holdfast_protocol::outcome::{FailureClass, OperationResult, Verification};
-use holdfast_protocol::work::{EngineKind, Operation, VerifyTuning};
+use holdfast_protocol::work::{EngineKind, Operation};
 use std::fs;
 use std::hash::{BuildHasher, RandomState};
 
 on_both_engines! {
     |engine| Bucket::new(engine);
     pack_that_is_missing_for_one_request_is_not_damaged, "needs kopia";
+    default_check_finds_that_a_few_large_files_are_archived, "needs kopia";
+    verification_reads_a_part_of_one_large_file: "slow", "slow, needs kopia";
     verification_downloads_only_its_sample: "slow", "slow, needs kopia";
 }
 
@@ -30,6 +32,53 @@ fn pack_that_is_missing_for_one_request_is_not_damaged(bucket: Bucket) {
 
     bucket.miss_once();
     bucket.run(quick_check(100));
+}
+
+fn default_check_finds_that_a_few_large_files_are_archived(bucket: Bucket) {
+    let write = |name: String, bytes| fs::write(bucket.fixture.path(&name), random_bytes(bytes)).unwrap();
+    let back_up = |uid| {
+        let items = vec![bucket.fixture.item(uid)];
+        bucket.run(Operation::Backup { items });
+    };
+    (0..4).for_each(|number| write(format!("source/large-{number}"), 1 << 20));
+    back_up("first");
+    let old_packs = walk(&bucket.fixture.path("repository"));
+    (0..300).for_each(|number| write(format!("source/small-{number}"), 20_000));
+    back_up("second");
+
+    bucket.archive(old_packs);
+    let command = bucket.command(bucket.fixture.spec(quick_check(1)));
+    let run = bucket.fixture.finish(command);
+    assert_eq!(
+        run.class(),
+        Some(FailureClass::OperationFailed),
+        "{}",
+        run.message
+    );
+    assert!(run.cause().contains("archive storage class"), "{}", run.message);
+    bucket.run(quick_check(0));
+}
+
+/// A sample of whole files would read either all of the file, or nothing.
+fn verification_reads_a_part_of_one_large_file(mut bucket: Bucket) {
+    let downloaded = bucket.count_downloaded_bytes();
+    fs::write(bucket.fixture.path("source/large"), random_bytes(100 << 20)).unwrap();
+    let items = vec![bucket.fixture.item("first")];
+    bucket.run(Operation::Backup { items });
+
+    let kilobytes = [1; 3].map(|read_percent| {
+        let before = downloaded();
+        bucket.run(quick_check(read_percent));
+        (downloaded() - before) / 1_000
+    });
+    assert!(
+        kilobytes.iter().all(|read| (2_000..60_000).contains(read)),
+        "{kilobytes:?}"
+    );
+    assert!(
+        kilobytes.iter().any(|read| read.abs_diff(kilobytes[0]) > 10),
+        "{kilobytes:?}"
+    );
 }
 
 fn verification_downloads_only_its_sample(mut bucket: Bucket) {
@@ -113,8 +162,6 @@ fn damaged_pack_names_affected_snapshots(engine: EngineKind) {
         (quick.newest_id.as_ref(), quick.newest_files, quick.newest_bytes),
         (affected.first(), Some(3), Some(201_500))
     );
-    let is_kopia = engine == EngineKind::Kopia;
-    assert_eq!(quick.packs_intact, is_kopia.then_some(true));
 
     let files = walk(&fixture.path("repository")).into_iter();
     let pack = files.max_by_key(|path| path.metadata().unwrap().len()).unwrap();
@@ -134,10 +181,9 @@ fn damaged_pack_names_affected_snapshots(engine: EngineKind) {
             .unwrap()
             .set_len(length)
             .unwrap();
-        for read_percent in [0, 100] {
+        for read_percent in [0, 1, 100] {
             let (result, message) = verify(&fixture, read_percent, None);
             assert_eq!(result.damaged_ids, affected, "{message}");
-            assert_eq!(result.packs_intact, is_kopia.then_some(false));
             assert!(
                 message.contains("sub/moved") && message.contains("truncated"),
                 "{message}"
@@ -186,28 +232,4 @@ fn snapshot_that_is_pruned_during_the_run_is_not_damaged() {
     let run = fixture.run_wrapped(&prune, quick_check(100));
     assert!(!fixture.path("pruned").exists());
     assert_eq!(run.class(), None, "{}", run.message);
-}
-
-#[test]
-#[ignore = "slow, needs kopia"]
-fn verification_after_a_pack_check_covers_only_its_source() {
-    let fixture = Fixture::with(EngineKind::Kopia);
-    fixture.back_up(0..1);
-    let verify = Operation::Verify {
-        source: source(),
-        read_percent: 1,
-        restore_to: None,
-        tuning: VerifyTuning {
-            skip_pack_check: true,
-            ..VerifyTuning::default()
-        },
-    };
-    let run = fixture.run_wrapped(r#"case "$*" in *"content verify"*) exit 1 ;; esac"#, verify);
-    let OperationResult::Verified(result) = &run.outcome().result else {
-        panic!("{}", run.message)
-    };
-    assert_eq!(
-        (run.class(), result.snapshots, result.packs_intact),
-        (None, 1, None)
-    );
 }

@@ -13,7 +13,6 @@ pub mod lease;
 pub mod lock;
 pub mod long_backups;
 pub mod ownership;
-pub mod pack_checks;
 pub mod prune;
 pub mod scan;
 pub mod snapshot_status;

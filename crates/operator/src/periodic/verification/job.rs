@@ -1,6 +1,6 @@
 //! Describes the Job that verifies a SnapshotPolicy's backups.
 
-use super::{Mode, known_damage, last_run, recurrence, request_id};
+use super::{Mode, known_damage, last_run};
 use crate::cache::keys::{self, ObjectKey};
 use crate::cache::views::RepositoryView;
 use crate::context::Context;
@@ -57,24 +57,12 @@ pub(super) async fn mover(
     // Another sample could miss known damage and clear the alert.
     let damaged = may_be_damaged(ctx, target);
     let percent = spec.verify_files_percent.unwrap_or(DEFAULT_READ_PERCENT);
-    let run = recurrence(target, mode, None);
-    let request = match &run.request {
-        Some(request) if run.is_requested() => Some(request_id(policy, request)),
-        Some(_) | None => None,
-    };
-    let skip_pack_check = !damaged
-        && ctx
-            .pack_checks
-            .covers(&repository, request.as_deref(), ctx.clock.now());
 
     let operation = Operation::Verify {
         source: identity::source_of(resolved.in_force.named(), policy),
         read_percent: if damaged { 100 } else { percent },
         restore_to: (mode == Mode::Deep).then(|| RESTORE_DIR.to_owned()),
-        tuning: VerifyTuning {
-            skip_pack_check,
-            ..tuning(spec)
-        },
+        tuning: tuning(spec),
     };
 
     let mut mover = Mover::new(ctx, &repository, Owner::of(policy), name, operation);
@@ -130,7 +118,6 @@ fn tuning(spec: &Verification) -> VerifyTuning {
         file_queue_length,
         max_errors,
         restore_parallel: deep.as_ref().and_then(|deep| deep.parallel),
-        skip_pack_check: false,
     }
 }
 

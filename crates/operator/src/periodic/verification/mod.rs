@@ -183,11 +183,6 @@ fn request(policy: &SnapshotPolicy) -> Option<String> {
     policy.annotations().get(names::RUN_REQUESTED).cloned()
 }
 
-/// Identifies a value of the policy's `run-requested` annotation among those of all policies.
-fn request_id(policy: &SnapshotPolicy, request: &str) -> String {
-    format!("{}/{request}", policy.uid().unwrap_or_default())
-}
-
 /// The policy's checks and their schedules. A policy that configures none gets a quick check on request.
 fn modes(policy: &SnapshotPolicy) -> Vec<(Mode, Option<PeriodicSchedule>)> {
     let spec = policy.spec.verification.clone().unwrap_or_default();

@@ -1,11 +1,11 @@
 //! Reports the results of backup verification in a SnapshotPolicy's status, events and metrics.
 
-use super::{Mode, known_damage, last_run, modes, request_id, run_in, run_key, target_of};
+use super::{Mode, known_damage, last_run, modes, run_in, run_key, target_of};
 use crate::cache::keys::ObjectKey;
 use crate::context::{Context, Error};
 use crate::jobs::{Blocked, MoverJob};
 use crate::periodic::driver::{RunError, handled_request};
-use crate::repository_state::{access, damage};
+use crate::repository_state::damage;
 use crate::targets;
 use holdfast_api::conditions::{ConditionStatus, VERIFIED};
 use holdfast_api::diff;
@@ -39,7 +39,6 @@ pub async fn record(ctx: &Context, policy: &Arc<SnapshotPolicy>, job: &MoverJob)
         Some("deep") => Mode::Deep,
         _ => Mode::Quick,
     };
-    record_pack_check(ctx, policy, &target, job);
 
     let last = last_run(&target, mode);
     let verdict = parse_result(ctx, policy, job, mode);
@@ -124,21 +123,6 @@ fn store_run(status: &mut SnapshotPolicyStatus, target: &targets::Target, mode: 
     match mode {
         Mode::Quick => status.quick_verification = Some(run),
         Mode::Deep => status.deep_verification = Some(run),
-    }
-}
-
-fn record_pack_check(ctx: &Context, policy: &SnapshotPolicy, target: &targets::Target, job: &MoverJob) {
-    if let Ok(OperationResult::Verified(result)) = job.output.outcome().map(|outcome| &outcome.result)
-        && let Some(is_intact) = result.packs_intact
-        && let Some(created) = &job.job.metadata.creation_timestamp
-        && let Some(repository) = target.repository_key().and_then(|key| ctx.cache.repository(&key))
-        // A tenant can point its policy at any repository while the Job runs.
-        && job.job.label(names::REPOSITORY_UID_LABEL) == Some(repository.uid())
-        && access::check_namespace(&ctx.cache, &repository, &ObjectKey::of(policy).namespace).is_ok()
-    {
-        let request = handled_request(job).map(|request| request_id(policy, &request));
-        ctx.pack_checks
-            .record(repository.uid(), is_intact, created.0, request);
     }
 }
 

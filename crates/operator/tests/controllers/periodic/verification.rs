@@ -55,7 +55,6 @@ fn checked(snapshots: u64, damaged: &[&str]) -> String {
         newest_id: Some("newest".into()),
         newest_files: Some(3),
         newest_bytes: None,
-        packs_intact: Some(true),
     });
     json!({ "version": 1, "uniqueId": "id", "result": result }).to_string()
 }
@@ -489,10 +488,6 @@ async fn backups_are_checked_until_every_policy_has_passed_since_the_damage() {
     assert_eq!(verify_now(&fixture, "p", &checked(1, &[])).await, 1);
 }
 
-fn skips_pack_check(job: &Value) -> bool {
-    work(job)["operation"]["verify"]["tuning"]["skipPackCheck"] == true
-}
-
 /// A limit of one verification, and the key of a second policy that is due.
 fn contended() -> (Fixture, ObjectKey) {
     let fixture = verifying(json!({ "quick": yearly() }));
@@ -523,32 +518,19 @@ async fn verification_whose_pod_cannot_start_is_requeued() {
 }
 
 #[tokio::test]
-async fn policies_take_turns_and_share_a_pack_check_that_found_nothing() {
-    for (is_intact, is_requested) in [(true, false), (false, false), (true, true)] {
-        let (fixture, key) = contended();
-        let reconcile_other = async || {
-            Box::pin(verification::reconcile(&fixture.ctx, &key))
-                .await
-                .unwrap()
-        };
-        reconcile_other().await;
-        if is_requested {
-            fixture.server.edit(&policy_path(), |policy| {
-                policy["metadata"]["annotations"][names::RUN_REQUESTED] = json!(Timestamp::now());
-            });
-        }
-        assert_eq!(reconcile(&fixture).await, Next::AwaitChange);
-        assert_eq!(verified(&fixture).1, "ConcurrencyLimitReached");
+async fn policies_take_turns() {
+    let (fixture, key) = contended();
+    let reconcile_other = async || {
+        Box::pin(verification::reconcile(&fixture.ctx, &key))
+            .await
+            .unwrap()
+    };
+    reconcile_other().await;
+    assert_eq!(reconcile(&fixture).await, Next::AwaitChange);
+    assert_eq!(verified(&fixture).1, "ConcurrencyLimitReached");
 
-        let (path, first) = fixture.only_job();
-        assert!(!skips_pack_check(&first));
-        fixture.end(
-            &path,
-            &checked(1, &[]).replace("true", &is_intact.to_string()),
-            true,
-        );
-        reconcile_other().await;
-        let second = run(&fixture, &checked(1, &[])).await;
-        assert_eq!(skips_pack_check(&second), is_intact && !is_requested);
-    }
+    fixture.end(&fixture.only_job().0, &checked(1, &[]), true);
+    reconcile_other().await;
+    run(&fixture, &checked(1, &[])).await;
+    assert_eq!(verified(&fixture).0, "True");
 }

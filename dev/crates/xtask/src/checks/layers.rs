@@ -88,7 +88,6 @@ const EXCEPTIONS: &[(&str, &str)] = &[
     ("context", "backup::exec::HookRunner"),
     ("context", "backup::overlap::Claim"),
     ("context", "jobs::driver::limits::WaitList"),
-    ("context", "repository_state::pack_checks::PackChecks"),
     ("context", "jobs::driver::last_success::LastSuccess"),
     ("context", "jobs::volumes::persistent_cache::SkippedCaches"),
     ("context", "recycle_bin::Review"),
