@@ -92,6 +92,8 @@ pub struct BinnedSnapshot {
     pub policy: Option<String>,
     /// Name of the PVC that was backed up.
     pub pvc: Option<String>,
+    /// The Snapshot's `original-name` annotation.
+    pub original_name: Option<String>,
     /// The Snapshot's `run` label.
     pub run: Option<String>,
     /// Repository or ClusterRepository that holds the data.

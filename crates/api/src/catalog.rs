@@ -6,7 +6,7 @@ use jiff::{SignedDuration, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_with::skip_serializing_none;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The key in `status.catalog.incompleteNamespaces` that stands for every namespace.
 pub const ALL_NAMESPACES: &str = "*";
@@ -144,6 +144,9 @@ pub struct CatalogStatus {
 pub struct IncompleteNamespace {
     /// Last time a Snapshot was removed without its data, or could not be created.
     pub time: Timestamp,
+    /// The PVCs that may lack Snapshots. If it is empty, any PVC may.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub pvcs: BTreeSet<String>,
     /// Error that kept the last scan from creating a Snapshot.
     pub error: Option<String>,
 }

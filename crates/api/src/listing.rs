@@ -5,15 +5,15 @@ use crate::catalog::ALL_NAMESPACES;
 use crate::conditions::{self, Reason};
 use crate::repository::{RepositoryPhase, RepositoryStatus};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The state of a namespace's list of backups in one repository.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Listing {
     /// Every backup has a Snapshot, except those that `spec.catalog.retain` hides.
     Complete,
-    /// A scan is about to create Snapshots.
-    Pending,
+    /// A scan is about to create Snapshots of these PVCs or, if the set is empty, of any PVC.
+    Pending(BTreeSet<String>),
     /// The list stays incomplete until someone acts. The message says nothing about other namespaces.
     Failed(String),
 }
@@ -40,9 +40,9 @@ impl Listing {
     pub fn of(status: &RepositoryStatus, namespace: &str) -> Self {
         let awaiting = awaiting_scan(status);
         let catalog = status.catalog.as_ref();
-        let needs_scan = catalog.is_none_or(|catalog| catalog.last_refresh_at.is_none())
-            || awaiting.contains_key(namespace)
+        let lacks_all = catalog.is_none_or(|catalog| catalog.last_refresh_at.is_none())
             || awaiting.contains_key(ALL_NAMESPACES);
+        let needs_scan = lacks_all || awaiting.contains_key(namespace);
 
         // Whatever made a failed scan necessary may concern any namespace.
         if catalog.is_some_and(|catalog| catalog.failures > 0) || (needs_scan && !can_scan(status)) {
@@ -50,12 +50,14 @@ impl Listing {
                 "The repository cannot be scanned. An administrator finds the cause in its status."
                     .to_owned(),
             )
-        } else if let Some(Some(error)) = awaiting.get(namespace) {
+        } else if let Some(error) = awaiting.get(namespace).and_then(|gap| gap.error) {
             Self::Failed(format!(
                 "The operator cannot create Snapshots, and tries again every ten minutes: {error}"
             ))
-        } else if needs_scan {
-            Self::Pending
+        } else if lacks_all {
+            Self::Pending(BTreeSet::new())
+        } else if let Some(gap) = awaiting.get(namespace) {
+            Self::Pending(gap.pvcs.cloned().unwrap_or_default())
         } else {
             Self::Complete
         }
@@ -67,34 +69,61 @@ impl Listing {
         *self == Self::Complete
     }
 
+    /// Whether this is [`Self::Pending`].
+    #[must_use]
+    pub fn is_pending(&self) -> bool {
+        matches!(self, Self::Pending(_))
+    }
+
+    /// Whether backups of this PVC may be missing from the list.
+    #[must_use]
+    pub fn may_lack(&self, pvc: &str) -> bool {
+        match self {
+            Self::Complete => false,
+            Self::Pending(pvcs) => pvcs.is_empty() || pvcs.contains(pvc),
+            Self::Failed(_) => true,
+        }
+    }
+
     /// Why the list is incomplete, or `None` if it is complete.
     #[must_use]
     pub fn cause(&self) -> Option<&str> {
         match self {
             Self::Complete => None,
-            Self::Pending => Some("The backups were kept and are being listed, which usually takes minutes."),
+            Self::Pending(_) => {
+                Some("The backups were kept and are being listed, which usually takes minutes.")
+            }
             Self::Failed(message) => Some(message),
         }
     }
 }
 
-/// The namespaces that are known to lack Snapshots, each with the error that kept the last scan from creating them.
-/// A namespace may not exist, or may not be allowed to use the repository.
+/// What is known about the Snapshots that a namespace lacks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Gap<'a> {
+    /// The PVCs that they belong to. If there is none, they may belong to any PVC.
+    pub pvcs: Option<&'a BTreeSet<String>>,
+    /// The error that kept the last scan from creating them.
+    pub error: Option<&'a str>,
+}
+
+/// The namespaces that are known to lack Snapshots. A namespace may not exist, or may not be allowed to use the repository.
 #[must_use]
-pub fn awaiting_scan(status: &RepositoryStatus) -> BTreeMap<&str, Option<&str>> {
+pub fn awaiting_scan(status: &RepositoryStatus) -> BTreeMap<&str, Gap<'_>> {
     let Some(catalog) = &status.catalog else {
         return BTreeMap::new();
     };
 
-    let unplaced = catalog
-        .unplaced_namespaces
-        .iter()
-        .map(|entry| (entry.name.as_str(), None));
-    let incomplete = catalog
-        .incomplete_namespaces
-        .iter()
-        .map(|(name, entry)| (name.as_str(), entry.error.as_deref()));
-    unplaced.chain(incomplete).collect()
+    let mut gaps = BTreeMap::<&str, Gap<'_>>::new();
+    for (name, entry) in &catalog.incomplete_namespaces {
+        let gap = gaps.entry(name).or_default();
+        gap.pvcs = Some(&entry.pvcs);
+        gap.error = entry.error.as_deref();
+    }
+    for entry in &catalog.unplaced_namespaces {
+        gaps.entry(&entry.name).or_default().pvcs = None;
+    }
+    gaps
 }
 
 /// Whether the repository is connected, or is about to be.

@@ -235,6 +235,9 @@ pub const ALLOW_RESTORES_TO: &str = "kopiur.home-operations.com/allow-restores-t
 /// and `"true"` ends all.
 pub const ALLOW_SKIPPED_BACKUPS: &str = "kopiur.home-operations.com/allow-skipped-backups";
 
+/// Annotation on a discovered or adopted Snapshot: the name of the Snapshot that took the backup. Commands that read or
+/// restore a backup accept that name too.
+pub const ORIGINAL_NAME: &str = "kopiur.home-operations.com/original-name";
 /// Snapshot annotation that marks the backup taken before a rollback. It runs no hooks, displaces no other backup, is
 /// restored only by name, and is kept for at least a week. On a Restore with `spec.dryRun`, it adds the check that such a
 /// backup of the target can be taken. On a rollback's Snapshot, the value is the ID of the snapshot that the rollback

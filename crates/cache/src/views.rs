@@ -20,7 +20,7 @@ use holdfast_api::snapshot::{
 };
 use holdfast_api::source_options;
 use holdfast_api::{SnapshotSchedule, names};
-use holdfast_core::catalog::discovered_name;
+use holdfast_core::catalog::{adopted_suffix, discovered_name};
 use holdfast_core::deletion::{Policy, guard};
 use holdfast_core::identity::pattern::Pattern;
 use holdfast_core::identity::pvc_of_path;
@@ -184,22 +184,18 @@ pub fn cache_pvc_size(cache: &MoverCache) -> String {
 }
 
 impl SnapshotView {
-    /// Whether this Snapshot has replaced the discovered Snapshot `name`. Adoption changes the name, but Restores and
-    /// printed commands may still have the former one.
+    /// Whether a scan gives `name` to this backup when it discovers or adopts it. Deleting or applying a policy replaces
+    /// one name with the other, but Restores and printed commands may still have the former one.
     #[must_use]
-    pub fn was_discovered_as(&self, name: &str) -> bool {
-        self.name_if_discovered().as_deref() == Some(name)
-    }
-
-    /// The name that a scan gives the discovered Snapshot of this backup.
-    fn name_if_discovered(&self) -> Option<String> {
-        let repository = self.recorded_repository()?;
-        let repository_uid = self.label(names::REPOSITORY_UID_LABEL)?;
-        Some(discovered_name(
-            repository.name(),
-            repository_uid,
-            self.snapshot_id()?,
-        ))
+    pub fn was_listed_as(&self, name: &str) -> bool {
+        let (Some(repository), Some(uid), Some(id)) = (
+            self.recorded_repository(),
+            self.label(names::REPOSITORY_UID_LABEL),
+            self.snapshot_id(),
+        ) else {
+            return false;
+        };
+        name == discovered_name(repository.name(), uid, id) || name.ends_with(&adopted_suffix(uid, id))
     }
 
     #[must_use]

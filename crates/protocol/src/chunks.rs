@@ -80,6 +80,8 @@ pub struct ListedMetadata {
     pub provisioned: bool,
     /// Name of the Restore that the source PVC had as its data source.
     pub populator: Option<String>,
+    /// Name of the Snapshot that took the backup.
+    pub name: Option<String>,
     /// ID of the run, which is a valid label value.
     pub run: Option<String>,
     /// The backup was taken before a rollback.
@@ -114,17 +116,17 @@ impl From<BackupMetadata> for ListedMetadata {
     /// Drops malformed names, for which the API server would reject the snapshot's object.
     fn from(tag: BackupMetadata) -> Self {
         let volume = tag.volume.unwrap_or_default();
+        let is_name = |name: &String| name.len() <= NAME_LIMIT && has_label_syntax(name);
 
         Self {
-            pvc: tag
-                .pvc
-                .filter(|name| name.len() <= NAME_LIMIT && has_label_syntax(name)),
+            pvc: tag.pvc.filter(is_name),
             block: volume.is_block(),
             provisioned: volume.provisioned,
             capacity: volume.capacity.filter(|size| size.len() <= QUANTITY_LIMIT),
             class: volume.storage_class_name.filter(|name| name.len() <= NAME_LIMIT),
             modes: listed_modes(volume.access_modes),
             populator: volume.populator.filter(|name| name.len() <= NAME_LIMIT),
+            name: tag.name.filter(is_name),
             run: tag.run.filter(|id| is_label_value(id)),
             safety: tag.safety,
             incomplete: tag.incomplete,

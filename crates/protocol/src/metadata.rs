@@ -171,6 +171,8 @@ pub struct BackupMetadata {
     pub volume: Option<SourceVolume>,
     /// Whether the backup read the PVC or a copy. `None` if that is unknown, as in Kopiur's backups.
     pub read: Option<VolumeRead>,
+    /// Name of the Snapshot that took the backup.
+    pub name: Option<String>,
     /// ID of the run of the policy, which the backups of its other PVCs share.
     pub run: Option<String>,
     /// The backup was taken before a rollback, so only its ID selects it.
@@ -209,6 +211,7 @@ impl BackupMetadata {
             owners: Vec::new(),
             volume: None,
             read: Some(VolumeRead::Live),
+            name: None,
             run: None,
             safety: false,
             incomplete: false,

@@ -48,7 +48,9 @@ pub fn imminent_request(catalog: &CatalogStatus, now: Timestamp) -> Option<Times
 pub fn listing(repository: &AnyObject, namespace: &str) -> Listing {
     repository
         .repository_status()
-        .map_or(Listing::Pending, |status| Listing::of(status, namespace))
+        .map_or(Listing::Pending(BTreeSet::new()), |status| {
+            Listing::of(status, namespace)
+        })
 }
 
 /// Whether the repository allows the namespace. Without the namespace's `labels`, a selector is assumed to match.

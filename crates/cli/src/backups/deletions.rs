@@ -327,20 +327,11 @@ pub fn destroys_data(snapshot: &Snapshot) -> bool {
     snapshot.metadata.deletion_timestamp.is_some() && has_data && has_finalizer && !keeps_data
 }
 
-/// Finds a DeletedSnapshot in the selected namespace by its own name, or by the name that its Snapshot had.
-///
-/// # Errors
-/// If several deleted Snapshots had that name, or the user may not read the bin.
-pub async fn find_entry(connection: &Connection, name: &str) -> Result<Option<DeletedSnapshot>> {
-    if let Some(entry) = objects::find(connection, name).await? {
-        return Ok(Some(entry));
-    }
-    let all: Vec<DeletedSnapshot> = objects::list(connection, Some(&connection.namespace), None).await?;
-    Ok(by_former_name(&all, name)?.cloned())
-}
-
 /// The entry whose Snapshot had this name. Fails if there are several.
-pub fn by_former_name<'a>(entries: &'a [DeletedSnapshot], name: &str) -> Result<Option<&'a DeletedSnapshot>> {
+pub fn by_snapshot_name<'a>(
+    entries: &'a [DeletedSnapshot],
+    name: &str,
+) -> Result<Option<&'a DeletedSnapshot>> {
     let mut all: Vec<_> = entries
         .iter()
         .filter(|entry| entry.spec.snapshot.name == name)

@@ -126,12 +126,6 @@ impl Selection {
         // A scan can end at any time, so its state is read before the Snapshots that it creates.
         let mut lists = incomplete_lists(connection).await?;
         lists.retain(|list| self.repository.as_ref().is_none_or(|name| *name == list.name));
-        let mut incomplete: Vec<String> = lists
-            .iter()
-            .map(|list| &list.name)
-            .chain(outdated)
-            .cloned()
-            .collect();
 
         let namespace = Some(connection.namespace.as_str());
         let has_one_pvc =
@@ -154,6 +148,22 @@ impl Selection {
             return Err(not_found(connection, &name).await);
         }
         let mut entries = histories.iter().flat_map(|history| &history.entries);
+
+        // The PVCs of a deleted policy are known only from its backups, so any unlisted PVC may be one of them.
+        let selected = match (&policy, selection.pvc.as_deref()) {
+            (_, Some(pvc)) => Some(vec![pvc]),
+            (Some(policy), None) => Some(policy.active_pvcs()),
+            (None, None) => selection.names_pvc(records, &name).then(|| vec![name.as_str()]),
+        };
+        if let Some(pvcs) = selected {
+            lists.retain(|list| pvcs.iter().any(|pvc| list.listing.may_lack(pvc)));
+        }
+        let mut incomplete: Vec<String> = lists
+            .iter()
+            .map(|list| &list.name)
+            .chain(outdated)
+            .cloned()
+            .collect();
 
         // New backups go to a policy's first repository, so its list also puts those in any other in doubt.
         let is_first_incomplete = records

@@ -7,8 +7,8 @@ use holdfast_api::mover::{InheritSecurityContext, MoverCache, MoverSpec};
 use holdfast_api::restore::{
     FromIdentity, FromPolicy, OnMissingSnapshot, ResolvedRestore, RestorePolicy, RestoreSource, SnapshotRef,
 };
-use holdfast_api::shared::{Identity, Origin};
-use holdfast_api::{DeletedSnapshot, RestoreSpec, Snapshot, SnapshotPolicy, names};
+use holdfast_api::shared::Identity;
+use holdfast_api::{DeletedSnapshot, RestoreSpec, Snapshot, SnapshotPolicy};
 use holdfast_cache::history::has_identity;
 use holdfast_core::command::Command;
 use holdfast_protocol::ids::SnapshotId;
@@ -17,6 +17,7 @@ use jiff::tz::TimeZone;
 use jiff::{Span, Timestamp};
 use kube::ResourceExt as _;
 
+use crate::backups::history::unless_forbidden;
 use crate::backups::selected_policy::SelectedPolicy;
 use crate::backups::{deletions, snapshots};
 use crate::client::clock;
@@ -222,14 +223,14 @@ impl Selection {
         }
 
         let name = &arguments::any_snapshot(name)?;
+        let has_kind = self.source.contains('/');
         let source = if let Some(snapshot) = objects::find::<Snapshot>(connection, name).await? {
             SelectedBackup::read(connection, &snapshot).await?
-        } else if let Some(entry) = deletions::find_entry(connection, name).await? {
-            let policy = find_policy(connection, entry.spec.snapshot.policy.as_deref()).await?;
-            of_entry(&entry, policy.as_ref())
-        } else if let Some(snapshot) = find_adopted(connection, name).await? {
-            SelectedBackup::read(connection, &snapshot).await?
-        } else if self.source.contains('/') {
+        } else if let Some(entry) = objects::find::<DeletedSnapshot>(connection, name).await? {
+            read_entry(connection, &entry).await?
+        } else if let Some(source) = find_by_former_name(connection, name, has_kind).await? {
+            source
+        } else if has_kind {
             return Err(not_found(connection, name).await);
         } else {
             return Ok(Subject::Name(name.clone()));
@@ -317,20 +318,25 @@ pub type Names = BTreeMap<SnapshotId, String>;
 /// Names the namespace's backups, including those in the recycle bin. Fails if they cannot be listed.
 pub async fn names(connection: &Connection) -> Result<Names> {
     let namespace = Some(connection.namespace.as_str());
+    let binned = objects::list(connection, namespace, None).await?;
+    let live = objects::list(connection, namespace, None).await?;
+    Ok(names_of(&live, &binned))
+}
+
+fn names_of(live: &[Snapshot], binned: &[DeletedSnapshot]) -> Names {
     let mut names = Names::new();
-    for entry in objects::list::<DeletedSnapshot>(connection, namespace, None).await? {
+    for entry in binned {
         names.insert(
             entry.spec.snapshot.id.clone(),
             format!("deletedsnapshot/{}", entry.name_any()),
         );
     }
 
-    for snapshot in objects::list::<Snapshot>(connection, namespace, None).await? {
+    for snapshot in live {
         let name = format!("snapshot/{}", snapshot.name_any());
-        let stored = snapshot.status.and_then(|status| status.snapshot);
-        names.extend(stored.map(|stored| (stored.kopia_snapshot_id, name)));
+        names.extend(snapshots::id(snapshot).map(|id| (id.clone(), name)));
     }
-    Ok(names)
+    names
 }
 
 async fn find_policy(connection: &Connection, name: Option<&str>) -> Result<Option<SnapshotPolicy>> {
@@ -340,13 +346,47 @@ async fn find_policy(connection: &Connection, name: Option<&str>) -> Result<Opti
     }
 }
 
-/// The Snapshot that replaced the discovered Snapshot `name` when a policy adopted it.
-async fn find_adopted(connection: &Connection, name: &str) -> Result<Option<Snapshot>> {
-    let adopted = format!("{}={}", names::ORIGIN_LABEL, Origin::Adopted.as_str());
-    let all = objects::list::<Snapshot>(connection, Some(&connection.namespace), Some(&adopted)).await?;
-    Ok(all
-        .into_iter()
-        .find(|snapshot| snapshots::view_of(snapshot).is_ok_and(|view| view.was_discovered_as(name))))
+async fn read_entry(connection: &Connection, entry: &DeletedSnapshot) -> Result<SelectedBackup> {
+    let policy = find_policy(connection, entry.spec.snapshot.policy.as_deref()).await?;
+    Ok(of_entry(entry, policy.as_ref()))
+}
+
+/// The backup whose Snapshot had this name before it was deleted, or replaced by a scan
+/// (`docs/design/retention.md#former-names`). Unless the user gave a kind, a PVC with that name takes precedence.
+///
+/// # Errors
+/// If several backups had the name, or the user may not read the bin.
+async fn find_by_former_name(
+    connection: &Connection,
+    name: &str,
+    has_kind: bool,
+) -> Result<Option<SelectedBackup>> {
+    let namespace = Some(connection.namespace.as_str());
+    let mut live: Vec<Snapshot> = unless_forbidden(objects::list(connection, namespace, None).await)?;
+    if !has_kind && live.iter().any(|snapshot| snapshots::pvc(snapshot) == Some(name)) {
+        return Ok(None);
+    }
+    live.retain(|snapshot| snapshots::had_name(snapshot, name));
+
+    let mut binned: Vec<DeletedSnapshot> = objects::list(connection, namespace, None).await?;
+    binned.retain(|entry| {
+        let deleted = &entry.spec.snapshot;
+        deleted.name == name || deleted.original_name.as_deref() == Some(name)
+    });
+
+    // While one object replaces another, both have the same backup.
+    let candidates = names_of(&live, &binned);
+    ensure!(
+        candidates.len() <= 1,
+        "several backups were named {name}: choose one of {}",
+        candidates.into_values().collect::<Vec<_>>().join(", ")
+    );
+
+    match (live.first(), binned.first()) {
+        (Some(snapshot), _) => SelectedBackup::read(connection, snapshot).await.map(Some),
+        (None, Some(entry)) => read_entry(connection, entry).await.map(Some),
+        (None, None) => Ok(None),
+    }
 }
 
 pub(super) async fn not_found(connection: &Connection, name: &str) -> anyhow::Error {

@@ -48,6 +48,13 @@ pub fn pvc(snapshot: &Snapshot) -> Option<&str> {
         .filter(|name| is_name(name))
 }
 
+/// Whether an earlier Snapshot of the same backup had this name.
+pub fn had_name(snapshot: &Snapshot, name: &str) -> bool {
+    let original = snapshot.annotations().get(names::ORIGINAL_NAME);
+    original.is_some_and(|original| original == name)
+        || view_of(snapshot).is_ok_and(|view| view.was_listed_as(name))
+}
+
 /// The snapshot's ID in the repository.
 pub fn id(snapshot: &Snapshot) -> Option<&SnapshotId> {
     Some(&snapshot.status.as_ref()?.snapshot.as_ref()?.kopia_snapshot_id)

@@ -183,7 +183,7 @@ fn select(listing: &Listing, namespace: &str, name: &str) -> Result<Deletion> {
         .find(|snapshot| snapshot.name_any() == name);
     // An existing object takes precedence, so that a reused name never selects other data.
     if entry.is_none() && snapshot.is_none() {
-        entry = deletions::by_former_name(&listing.entries, name)?;
+        entry = deletions::by_snapshot_name(&listing.entries, name)?;
     }
 
     let found = match (entry, snapshot) {

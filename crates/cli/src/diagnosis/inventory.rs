@@ -366,7 +366,7 @@ impl Inventory {
             .namespace
             .iter()
             .flat_map(|namespace| self.listings(namespace));
-        listings.any(|(_, listing)| listing == Listing::Pending)
+        listings.any(|(_, listing)| listing.is_pending())
     }
 
     /// Adds `objects` to the one note that names everything that the user may not list.

@@ -113,6 +113,17 @@ impl RepositoryRow {
         let unique_id = status.unique_id.unwrap_or_default();
         let bin = status.deletion_protection.and_then(|protection| protection.bin);
 
+        // Without the Snapshots that the next scan brings back, the estimate would be too low.
+        let incomplete = status.catalog.unwrap_or_default().incomplete_namespaces;
+        let lacks_snapshots = match &inventory.namespace {
+            Some(namespace) => incomplete.contains_key(namespace),
+            None => !incomplete.is_empty(),
+        };
+        let stored_bytes = match status.stored_size {
+            Some(size) if !lacks_snapshots => growth.estimate(&unique_id, size, now),
+            Some(_) | None => None,
+        };
+
         Self {
             kind: object.kind.name.clone(),
             namespace: object.namespace(),
@@ -122,9 +133,7 @@ impl RepositoryRow {
                 .to_owned(),
             backend: status.backend,
             binned: bin.map_or(0, |bin| bin.snapshots),
-            stored_bytes: status
-                .stored_size
-                .and_then(|size| growth.estimate(&unique_id, size, now)),
+            stored_bytes,
             measured: status.stored_size,
         }
     }

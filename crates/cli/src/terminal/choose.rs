@@ -4,7 +4,6 @@
 use std::time::Duration;
 
 use anyhow::Result;
-use holdfast_api::listing::Listing;
 use holdfast_api::restore::ResolvedRestore;
 use holdfast_core::command::Command;
 use holdfast_core::restore::is_exact_time;
@@ -44,7 +43,7 @@ pub async fn wait_for_scan(
         // An error ends only the wait, because the selection reads the lists again.
         let mut lists = incomplete_lists(connection).await.unwrap_or_default();
         lists.retain(|list| repository.is_none_or(|name| name == list.name));
-        if Instant::now() >= deadline || lists.iter().all(|list| list.listing != Listing::Pending) {
+        if Instant::now() >= deadline || !lists.iter().any(|list| list.listing.is_pending()) {
             for list in lists {
                 transcript::warn(&list.warning());
             }
@@ -103,7 +102,10 @@ pub async fn propose(
         return proposal;
     }
     let wanted = selection.repository.as_deref();
-    if scans == Scans::RefreshAndWait && wait_for_scan(connection, wanted, deadline).await {
+    let is_listed = proposal
+        .as_ref()
+        .is_ok_and(|found| found.incomplete_lists.is_empty());
+    if scans == Scans::RefreshAndWait && !is_listed && wait_for_scan(connection, wanted, deadline).await {
         proposal = Box::pin(selection.propose(connection, pvcs, &[])).await;
     }
 

@@ -11,6 +11,7 @@ pub mod browsing;
 mod cleanup;
 mod closer_matches;
 mod coverage;
+mod former_names;
 mod history;
 mod listing;
 mod long_backups;

@@ -10,6 +10,7 @@ pub const PROTECTION_LIMIT: usize = 16 * 1024;
 /// How much of the repository's name and of the snapshot ID fit a 63-character name.
 const REPOSITORY_PREFIX_CHARS: usize = 40;
 const ID_PREFIX_CHARS: usize = 8;
+const HASH_BYTES: usize = 6;
 
 /// The name of the discovered Snapshot for the snapshot `id`: `<repository>-<ID prefix>-<hash>`.
 #[must_use]
@@ -22,6 +23,12 @@ pub fn discovered_name(repository: &str, repository_uid: &str, id: &SnapshotId) 
         .take(ID_PREFIX_CHARS)
         .collect();
 
-    let hash = hex_digest(format!("{repository_uid}/{id}"), 6);
+    let hash = hex_digest(format!("{repository_uid}/{id}"), HASH_BYTES);
     format!("{prefix}-{id_prefix}-{hash}")
+}
+
+/// The last part of the name of the adopted Snapshot for the snapshot `id`.
+#[must_use]
+pub fn adopted_suffix(repository_uid: &str, id: &SnapshotId) -> String {
+    hex_digest(format!("{repository_uid}/adopted/{id}"), HASH_BYTES)
 }

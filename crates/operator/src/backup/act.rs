@@ -450,6 +450,7 @@ async fn describe_job(
     let settings = jobs::pod::security::as_application(application.as_ref(), view, &inputs.mover, repository);
 
     let mut metadata = jobs::pod::security::metadata(application.as_ref(), view, pvc, &settings, repository);
+    metadata.name = Some(view.key().name);
     metadata.run = Some(view.run().to_owned());
     let access = workloads.file_access(pvc).await?;
     metadata.access = access.map(|access| access.as_str().to_owned());

@@ -11,7 +11,7 @@ use holdfast_api::conditions::ConditionStatus;
 use holdfast_api::shared::{Origin, PolicyRef};
 use holdfast_api::snapshot::{Snapshot, SnapshotPhase, SnapshotSpec};
 use holdfast_api::{conditions, names};
-use holdfast_core::hash::hex_digest;
+use holdfast_core::catalog::adopted_suffix;
 use holdfast_core::jobs::job_name;
 use holdfast_core::reasons::Reason;
 use holdfast_protocol::ids::SnapshotId;
@@ -19,16 +19,14 @@ use jiff::Timestamp;
 use kube::api::ObjectMeta;
 use serde_json::Value;
 
-/// The lengths of two parts of a name. With the time, the name fits in a label value.
+/// How much of the policy's name is used. With the time and the hash, the name fits in a label value.
 const MAX_PREFIX_CHARS: usize = 32;
-const HASH_BYTES: usize = 6;
 
 /// Returns the key `<policy>-<start time>-<hash>` in the policy's namespace.
 #[must_use]
 pub fn key(repository: &RepositoryView, adoptee: &Adoptee<'_>) -> ObjectKey {
     let policy = ObjectKey::of(adoptee.policy.as_ref());
-    let text = format!("{}/adopted/{}", repository.uid(), adoptee.listed.snapshot_id);
-    let hash = hex_digest(text, HASH_BYTES);
+    let hash = adopted_suffix(repository.uid(), &adoptee.listed.snapshot_id);
     let prefix: String = policy.name.chars().take(MAX_PREFIX_CHARS).collect();
     let prefix = prefix.trim_end_matches(['-', '.']);
     let when = adoptee.listed.start_time.strftime("%Y%m%d%H%M%S");

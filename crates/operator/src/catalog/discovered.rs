@@ -21,6 +21,7 @@ use holdfast_protocol::ids::SnapshotId;
 use jiff::Timestamp;
 use kube::api::ObjectMeta;
 use serde_json::{Value, json};
+use std::collections::BTreeMap;
 
 const MAX_LABEL_LENGTH: usize = 63;
 
@@ -41,7 +42,7 @@ pub fn label(id: &SnapshotId) -> String {
     kept.trim_matches(['-', '_', '.']).to_owned()
 }
 
-/// The metadata of a discovered or adopted Snapshot, with the run and the safety mark of the original Snapshot.
+/// The metadata of a discovered or adopted Snapshot, with the name, the run and the safety mark of the original Snapshot.
 #[must_use]
 pub fn metadata(
     repository: &RepositoryView,
@@ -57,14 +58,19 @@ pub fn metadata(
     ];
     labels.extend(listed.metadata.run.clone().map(|run| (names::RUN_LABEL, run)));
 
+    let mut annotations = BTreeMap::new();
+    if let Some(name) = &listed.metadata.name {
+        annotations.insert(names::ORIGINAL_NAME.to_owned(), name.clone());
+    }
+    if listed.metadata.safety {
+        annotations.insert(names::SAFETY_BACKUP.to_owned(), "true".to_owned());
+    }
+
     ObjectMeta {
         name: Some(key.name.clone()),
         namespace: Some(key.namespace.clone()),
         labels: Some(labels.into_iter().map(|(k, v)| (k.to_owned(), v)).collect()),
-        annotations: listed
-            .metadata
-            .safety
-            .then(|| [(names::SAFETY_BACKUP.to_owned(), "true".to_owned())].into()),
+        annotations: (!annotations.is_empty()).then_some(annotations),
         ..ObjectMeta::default()
     }
 }

@@ -22,12 +22,12 @@ pub async fn reconcile(ctx: &Context, key: &RepositoryKey) -> Result<(), Error> 
         let now = ctx.clock.now();
         let is_awaited = awaiting_scan(&view.status)
             .into_iter()
-            .any(|(name, error)| error.is_none() && may_use(ctx, &view, name));
+            .any(|(name, gap)| gap.error.is_none() && may_use(ctx, &view, name));
 
         status::update(ctx, &view, |status| {
             for namespace in &unlisted {
                 if namespace != ALL_NAMESPACES || lacks_discovered(ctx, &view) {
-                    scan::schedule_for(ctx, status, namespace, now);
+                    scan::schedule_for(ctx, status, namespace, None, now);
                 }
             }
 

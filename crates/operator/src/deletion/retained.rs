@@ -45,7 +45,13 @@ impl Reconciler<'_> {
                 && let Some(repository) = &decision.repository
                 && let Some(member) = self.observed.members.get(&decision.uid)
             {
-                retained.insert((repository, member.tenant().to_owned()));
+                // A deleted namespace also loses its bin entries, which may be of other PVCs.
+                let pvc = if matches!(decision.verdict, DeletionVerdict::Orphan(_)) {
+                    None
+                } else {
+                    member.snapshot().and_then(|view| view.recorded_pvc())
+                };
+                retained.insert((repository, member.tenant().to_owned(), pvc.map(str::to_owned)));
             }
         }
 
@@ -53,8 +59,8 @@ impl Reconciler<'_> {
         let now = self.now;
         for view in self.repositories() {
             self.update_repository(&view, |status| {
-                for (_, namespace) in retained.iter().filter(|(key, _)| **key == view.key) {
-                    scan::schedule_for(ctx, status, namespace, now);
+                for (_, namespace, pvc) in retained.iter().filter(|(key, ..)| **key == view.key) {
+                    scan::schedule_for(ctx, status, namespace, pvc.as_deref(), now);
                 }
             })
             .await?;

@@ -218,7 +218,7 @@ fn of_target(
     if pvc.snapshots.iter().any(|view| view.is_unreachable())
         && repository
             .as_ref()
-            .is_some_and(|view| Listing::of(&view.status, &key.namespace) == Listing::Pending)
+            .is_some_and(|view| Listing::of(&view.status, &key.namespace).is_pending())
     {
         health.problems.retain(|problem| problem.kind != Kind::NoBackup);
         health.recheck_by(Some(now + SCAN_POLL_INTERVAL));

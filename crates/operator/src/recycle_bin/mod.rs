@@ -71,6 +71,7 @@ fn entry(
         deleted_at,
         policy: view.policy().map(|policy| policy.name),
         pvc: view.recorded_pvc().map(str::to_owned),
+        original_name: view.annotation(names::ORIGINAL_NAME).map(str::to_owned),
         run: view.label(names::RUN_LABEL).map(str::to_owned),
         repository: keys::reference_to(&repository.key),
         unique_id: repository.unique_id()?.to_owned(),

@@ -656,7 +656,7 @@ impl<'a> SourceReview<'a> {
                 .as_ref()?
                 .incomplete_namespaces
                 .get(namespace)?;
-            let is_pending = Listing::of(&view.status, namespace) == Listing::Pending;
+            let is_pending = Listing::of(&view.status, namespace).is_pending();
             (is_pending && view.unique_id() == Some(self.inputs.unique_id)).then_some(incomplete.time)
         })
     }

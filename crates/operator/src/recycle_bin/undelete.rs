@@ -86,6 +86,9 @@ pub fn caused_prunes(
 fn annotations(entry: &DeletedSnapshot) -> BTreeMap<String, String> {
     let snapshot = &entry.spec.snapshot;
     let mut all = BTreeMap::from([(names::UNDELETED_FROM.to_owned(), snapshot.uid.clone())]);
+    if let Some(name) = &snapshot.original_name {
+        all.insert(names::ORIGINAL_NAME.to_owned(), name.clone());
+    }
     if snapshot.safety_backup {
         all.insert(names::SAFETY_BACKUP.to_owned(), "true".to_owned());
     }

@@ -322,7 +322,13 @@ fn scan_id(facts: &RepositoryFacts, request: &ScanRequest) -> String {
 
 async fn start_scan(ctx: &Context, facts: &RepositoryFacts, request: &ScanRequest) -> Result<Next, Error> {
     let measure = crate::repository_state::usage::measure_by(ctx, &facts.view);
-    let size = facts.view.status.stored_size.is_none();
+    // The plugin adds each later backup to the measured size, and only the removed Snapshots knew what theirs had added.
+    let status = &facts.view.status;
+    let has_lost_snapshots = status
+        .catalog
+        .iter()
+        .any(|catalog| !catalog.incomplete_namespaces.is_empty());
+    let size = status.stored_size.is_none() || has_lost_snapshots;
     let mut mover = mover(
         ctx,
         &facts.view,

@@ -13,7 +13,7 @@ use holdfast_api::catalog::{ALL_NAMESPACES, IncompleteNamespace};
 use holdfast_api::repository::{CatalogStatus, RepositoryStatus, ScanDue};
 use holdfast_core::deletion::{DeletionVerdict, OrphanReason, RetainReason};
 use jiff::{SignedDuration, Timestamp};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum delay after the first request.
 const MAX_DELAY: SignedDuration = SignedDuration::from_secs(600);
@@ -24,7 +24,7 @@ const FIRST_BACKOFF_SECONDS: i64 = 10;
 const MAX_BACKOFF_SECONDS: i64 = 600;
 /// Maximum backoff of a scan that a user has requested.
 const MAX_REQUESTED_BACKOFF: SignedDuration = SignedDuration::from_secs(60);
-/// Maximum number of names in `status.catalog.incompleteNamespaces`.
+/// Maximum number of namespaces, and of PVCs in all namespaces, in `status.catalog.incompleteNamespaces`.
 const MAX_INCOMPLETE: usize = 500;
 /// Maximum length of a namespace's error in bytes.
 const MAX_ERROR_BYTES: usize = 400;
@@ -90,19 +90,43 @@ pub fn schedule(ctx: &Context, status: &mut RepositoryStatus, now: Timestamp) {
     }
 }
 
-/// Like [`schedule`], and records that the namespace may lack Snapshots until that scan.
-pub fn schedule_for(ctx: &Context, status: &mut RepositoryStatus, namespace: &str, now: Timestamp) {
+/// Like [`schedule`], and records that the namespace may lack Snapshots until that scan: those of `pvc`, or else of any PVC.
+pub fn schedule_for(
+    ctx: &Context,
+    status: &mut RepositoryStatus,
+    namespace: &str,
+    pvc: Option<&str>,
+    now: Timestamp,
+) {
     schedule(ctx, status, now);
-    mark_incomplete(status.catalog.get_or_insert_default(), namespace, None, now);
+    mark_incomplete(status.catalog.get_or_insert_default(), namespace, pvc, None, now);
 }
 
-fn mark_incomplete(catalog: &mut CatalogStatus, namespace: &str, error: Option<&str>, now: Timestamp) {
+fn mark_incomplete(
+    catalog: &mut CatalogStatus,
+    namespace: &str,
+    pvc: Option<&str>,
+    error: Option<&str>,
+    now: Timestamp,
+) {
     let all = &mut catalog.incomplete_namespaces;
     let fits = all.len() < MAX_INCOMPLETE || all.contains_key(namespace);
     let name = if fits { namespace } else { ALL_NAMESPACES };
     let error = if fits { error } else { None };
 
+    // An entry without PVCs covers all of them, and so must stay empty.
+    let has_room = all.values().map(|entry| entry.pvcs.len()).sum::<usize>() < MAX_INCOMPLETE;
+    let pvcs = match (pvc, all.remove(name)) {
+        (Some(pvc), None) if has_room => [pvc.to_owned()].into(),
+        (Some(pvc), Some(mut earlier)) if has_room && !earlier.pvcs.is_empty() => {
+            earlier.pvcs.insert(pvc.to_owned());
+            earlier.pvcs
+        }
+        _ => BTreeSet::new(),
+    };
+
     let entry = IncompleteNamespace {
+        pvcs,
         // With whole seconds, a burst of deletions needs few updates.
         time: Timestamp::from_second(now.as_second()).unwrap_or(now),
         error: error.map(|text| text[..text.floor_char_boundary(MAX_ERROR_BYTES)].to_owned()),
@@ -308,7 +332,7 @@ pub fn after_scan(
             catalog.last_error.clone_from(&summary.error);
             catalog.failures = 0;
             for (namespace, error) in &summary.incomplete {
-                mark_incomplete(&mut catalog, namespace, error.as_deref(), now);
+                mark_incomplete(&mut catalog, namespace, None, error.as_deref(), now);
             }
 
             // A request made during the scan moved the due time and remains open.

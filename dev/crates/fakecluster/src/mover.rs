@@ -281,7 +281,8 @@ impl Mover<'_> {
                 .now_or_never()
                 .expect("an upload in memory does not wait");
         }
-        let stored: u64 = backups.iter().map(StoredBackup::size).sum();
+        let measures_size = matches!(self.spec.operation, Operation::List { size: true, .. });
+        let stored = measures_size.then(|| backups.iter().map(StoredBackup::size).sum::<u64>());
         success(
             "listed",
             json!({ "snapshots": backups.len(), "chunks": 1, "digest": digest, "storedBytes": stored }),

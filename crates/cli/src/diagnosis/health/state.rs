@@ -86,11 +86,17 @@ impl Volume<'_> {
             || self.repository_object(index).is_some_and(AnyObject::is_suspended)
     }
 
-    /// Whether a scan is about to create Snapshots in the PVC's namespace, so that no count or date is final.
+    /// Whether a scan is about to create Snapshots of the PVC, so that no count or date is final.
     pub fn is_being_listed(&self, index: &Index<'_>) -> bool {
+        let namespace = &self.health.namespace;
+        let is_pending = |listing: &Listing| listing.is_pending() && listing.may_lack(&self.health.pvc);
         match self.repository_object(index) {
-            Some(repository) => catalog::listing(repository, &self.health.namespace) == Listing::Pending,
-            None => index.inventory.is_being_listed(),
+            Some(repository) => is_pending(&catalog::listing(repository, namespace)),
+            None => index
+                .inventory
+                .listings(namespace)
+                .iter()
+                .any(|(_, listing)| is_pending(listing)),
         }
     }
 

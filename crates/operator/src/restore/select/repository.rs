@@ -139,8 +139,7 @@ pub fn awaited_scan(
     usable.iter().find_map(|view| {
         let listing = Listing::of(&view.status, namespace);
         let cause = listing.cause()?;
-        let is_awaited =
-            listing == Listing::Pending && !view.spec.suspend && super::newer::wants_newest(facts);
+        let is_awaited = listing.is_pending() && !view.spec.suspend && super::newer::wants_newest(facts);
         let is_left = view.key == current.key && view.key != searched.key;
         (is_awaited || is_left).then(|| format!("{} may have newer backups. {cause}", view.key))
     })
@@ -170,8 +169,7 @@ pub fn unlisted_elsewhere(cache: &Cache, facts: &RestoreFacts, searched: &Reposi
     others.iter().find_map(|other| {
         let listing = Listing::of(&other.status, namespace);
         let cause = listing.cause()?;
-        let may_have_backups =
-            listing == Listing::Pending || awaiting_scan(&other.status).contains_key(namespace);
+        let may_have_backups = listing.is_pending() || awaiting_scan(&other.status).contains_key(namespace);
         may_have_backups.then(|| format!("{} may have earlier backups of the policy. {cause}", other.key))
     })
 }

@@ -52,11 +52,11 @@ pub async fn observe(ctx: &Context, facts: &RestoreFacts) -> Result<SourceLookup
     )
 }
 
-/// Finds a Snapshot by its name, or by the name that it had before it was adopted.
+/// Finds a Snapshot by its name, or by the name that an earlier scan gave it.
 fn find_snapshot(cache: &Cache, key: &ObjectKey) -> Option<Arc<SnapshotView>> {
     cache.snapshot(key).or_else(|| {
         let mut all = cache.snapshots_in(&key.namespace).into_iter();
-        all.find(|view| view.was_discovered_as(&key.name))
+        all.find(|view| view.was_listed_as(&key.name))
     })
 }
 

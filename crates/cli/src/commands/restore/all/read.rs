@@ -206,7 +206,7 @@ impl Backups {
     fn is_pending(&self) -> bool {
         self.incomplete()
             .iter()
-            .any(|repository| repository.listing == Listing::Pending)
+            .any(|repository| repository.listing.is_pending())
     }
 
     /// Like [`Self::read`], but requests no scan.
