@@ -24,7 +24,7 @@ use serde_with::skip_serializing_none;
     derive = "PartialEq",
     printcolumn = r#"{"name":"Policy","type":"string","jsonPath":".spec.snapshot.policy"}"#,
     printcolumn = r#"{"name":"PVC","type":"string","jsonPath":".spec.snapshot.pvc"}"#,
-    printcolumn = r#"{"name":"Taken","type":"date","jsonPath":".spec.snapshot.timing.startTime"}"#,
+    printcolumn = r#"{"name":"Taken","type":"date","jsonPath":".spec.snapshot['dataTime','timing.startTime']"}"#,
     printcolumn = r#"{"name":"Cause","type":"string","jsonPath":".spec.cause"}"#,
     printcolumn = r#"{"name":"Expires","type":"string","jsonPath":".spec.expiresAt"}"#,
     printcolumn = r#"{"name":"Held","type":"string","jsonPath":".status.hold.reason"}"#,
@@ -113,6 +113,8 @@ pub struct BinnedSnapshot {
     pub identity: Identity,
     /// Description stored with the backup.
     pub description: Option<String>,
+    /// The Snapshot's `status.dataTime`.
+    pub data_time: Option<Timestamp>,
     /// Start and end of the backup.
     #[serde(default)]
     pub timing: Timing,
@@ -223,6 +225,13 @@ impl DeletedSnapshot {
             return None;
         }
         binned.timing.start_time
+    }
+
+    /// The time that the backup's data is from.
+    #[must_use]
+    pub fn data_time(&self) -> Option<Timestamp> {
+        let binned = &self.spec.snapshot;
+        binned.data_time.or(binned.timing.start_time)
     }
 
     /// Whether a Job is deleting the data.

@@ -198,9 +198,11 @@ pub struct UnplacedPvc {
     pub policy: Option<String>,
     /// Start of the backup.
     pub start_time: Timestamp,
+    /// When the VolumeSnapshot that the backup read was taken. If unset, the data is from `startTime`.
+    pub data_time: Option<Timestamp>,
     /// Start of the backup before it.
     pub previous_start_time: Option<Timestamp>,
-    /// Start of the last backup whose data this one lacks, because the PVC was re-created or emptied.
+    /// Time of the last backup whose data this one lacks, because the PVC was re-created or emptied.
     pub earlier_data_time: Option<Timestamp>,
     /// Logical size in bytes.
     pub size_bytes: Option<i64>,

@@ -204,8 +204,18 @@ pub struct GoodBackup {
     pub snapshot: String,
     /// Start of the backup.
     pub start_time: Timestamp,
+    /// When the VolumeSnapshot that the backup read was taken. If unset, the data is from `startTime`.
+    pub data_time: Option<Timestamp>,
     /// Logical size in bytes.
     pub size_bytes: Option<i64>,
+}
+
+impl GoodBackup {
+    /// The time that the backup's data is from.
+    #[must_use]
+    pub fn data_time(&self) -> Timestamp {
+        self.data_time.unwrap_or(self.start_time)
+    }
 }
 
 /// An open problem of a PVC.
@@ -405,6 +415,7 @@ impl PvcHealth {
             last_good_backup: health.last_good.as_ref().map(|backup| GoodBackup {
                 snapshot: backup.name.clone(),
                 start_time: backup.started_at,
+                data_time: backup.data_time,
                 size_bytes: backup.bytes.and_then(|bytes| bytes.try_into().ok()),
             }),
             retired: health.is_retired,

@@ -121,7 +121,7 @@ pub struct FromPolicy {
     /// Number of backups to go back. 0 selects the latest.
     #[serde(default)]
     pub offset: u32,
-    /// Consider only backups started at or before this time.
+    /// Consider only backups whose data is from this time or earlier.
     pub as_of: Option<Timestamp>,
     /// Defaults to the Restore's namespace. Another namespace must name that one in its annotation
     /// `kopiur.home-operations.com/allow-restores-to`.
@@ -149,7 +149,7 @@ pub struct FromIdentity {
     #[schemars(length(min = 1, max = 64))]
     #[schemars(with = "Option<String>")]
     pub snapshot_id: Option<SnapshotId>,
-    /// Consider only backups started at or before this time.
+    /// Consider only backups whose data is from this time or earlier.
     pub as_of: Option<Timestamp>,
     /// Number of backups to go back. 0 selects the latest.
     #[serde(default)]
@@ -477,6 +477,8 @@ pub struct ResolvedRestore {
     pub identity: Option<Identity>,
     /// Start time of the backup.
     pub start_time: Option<Timestamp>,
+    /// When the VolumeSnapshot that the backup read was taken. If unset, the data is from `startTime`.
+    pub data_time: Option<Timestamp>,
     /// Logical size of the backup in bytes, if known.
     pub size_bytes: Option<i64>,
     /// The user and groups that the backup ran with, if it records them.
@@ -494,7 +496,7 @@ pub struct ResolvedRestore {
     pub volume: Option<RecordedVolume>,
     /// The backup's PVC and lineage, in the format of a Snapshot's `status.provenance`. A whole restore passes the lineage on.
     pub provenance: Option<String>,
-    /// Start time of an earlier backup whose data this one lacks, because the PVC was re-created or emptied in between.
+    /// Time of an earlier backup whose data this one lacks, because the PVC was re-created or emptied in between.
     /// Unset if the Restore names its backup.
     pub earlier_data_time: Option<Timestamp>,
     /// Names a newer backup that the Restore has passed over, or a backup of another namespace if none was selected.
@@ -505,6 +507,12 @@ pub struct ResolvedRestore {
 }
 
 impl ResolvedRestore {
+    /// The time that the backup's data is from. As `asOf`, it selects the backup again.
+    #[must_use]
+    pub fn data_time(&self) -> Option<Timestamp> {
+        self.data_time.or(self.start_time)
+    }
+
     /// Adds what the backup recorded about its source.
     #[must_use]
     pub fn with_source(self, source: RecordedSource) -> Self {

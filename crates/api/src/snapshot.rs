@@ -137,6 +137,8 @@ pub struct SnapshotStatus {
     /// (where the data began), the data that was given up, the name of the policy, and a digest of its `files`.
     /// Unset if another tool took the backup.
     pub provenance: Option<String>,
+    /// When the VolumeSnapshot that the backup read was taken. If unset, the data is from `timing.startTime`.
+    pub data_time: Option<Timestamp>,
     /// Start and end of the backup.
     pub timing: Option<Timing>,
     /// Size and file counts of the backup.

@@ -79,6 +79,7 @@ pub fn backup(view: &SnapshotView, now: Timestamp) -> Option<Backup> {
         series: series.unwrap_or_default(),
         started_at: view.started_at(),
         ended_at: retention::ended_at(view, now).unwrap_or(view.started_at()),
+        data_time: view.status.as_ref()?.data_time,
         bytes: stats.and_then(|stats| stats.size_bytes.try_into().ok()),
         is_foreign: view.is_foreign(),
         provenance: view.provenance(),

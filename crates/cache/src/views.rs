@@ -85,6 +85,9 @@ pub struct SnapshotStatusView {
     /// Which data the backup holds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub provenance: Option<String>,
+    /// When the backup's VolumeSnapshot was taken.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub data_time: Option<jiff::Timestamp>,
     /// Start and end of the backup.
     pub timing: Option<Timing>,
     /// Sizes and file counts.
@@ -296,6 +299,13 @@ impl SnapshotView {
             .and_then(|status| status.timing.as_ref()?.start_time);
         let created = self.metadata.creation_timestamp.as_ref().map(|time| time.0);
         recorded.or(created).unwrap_or_default()
+    }
+
+    /// See [`holdfast_core::history::Backup::data_time()`].
+    #[must_use]
+    pub fn data_time(&self) -> jiff::Timestamp {
+        let recorded = self.status.as_ref().and_then(|status| status.data_time);
+        recorded.unwrap_or(self.started_at())
     }
 
     /// The value of `status.discovered`.

@@ -192,6 +192,7 @@ fn rows(snapshots: Vec<SnapshotInfo>) -> Vec<ListedSnapshot> {
     for mut snapshot in snapshots {
         let tag = BackupMetadata::from_tags(&snapshot.tags);
         let mut metadata = tag.clone().map(ListedMetadata::from).unwrap_or_default();
+        metadata.data_time = tag.as_ref().and_then(|tag| tag.data_time(snapshot.start));
         metadata.restore_needs_root = tag.is_some_and(restore_needs_root);
 
         if with_owners.contains(&snapshot.id) {

@@ -140,6 +140,11 @@ fn omitted(info: &SnapshotInfo) -> Option<String> {
     (!text.is_empty()).then_some(text)
 }
 
+/// See [`BackupMetadata::data_time()`].
+pub(crate) fn data_time(info: &SnapshotInfo) -> Option<jiff::Timestamp> {
+    BackupMetadata::from_tags(&info.tags)?.data_time(info.start)
+}
+
 /// What the snapshot itself records, regardless of the other snapshots and of the cluster that reads it.
 pub(crate) fn describe(info: &SnapshotInfo) -> ResolvedSnapshot {
     let metadata = BackupMetadata::from_tags(&info.tags);
@@ -148,6 +153,7 @@ pub(crate) fn describe(info: &SnapshotInfo) -> ResolvedSnapshot {
         snapshot_id: info.id.clone(),
         source: info.source.clone(),
         start_time: info.start,
+        data_time: data_time(info),
         backup_user: metadata.as_ref().map(|tag| tag.user.clone().into()),
         application_user: metadata
             .as_ref()
@@ -286,6 +292,7 @@ fn candidate(info: &SnapshotInfo) -> Option<Candidate> {
         hostname: info.source.hostname.clone(),
         path: info.source.path.clone(),
         start: info.start,
+        data_time: metadata.as_ref().and_then(|tag| tag.data_time(info.start)),
         size_bytes: info.sizes.map(|sizes| sizes.size_bytes),
         provenance: metadata.as_ref().and_then(provenance),
         pvc: metadata.and_then(|tag| tag.pvc),

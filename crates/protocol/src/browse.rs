@@ -70,7 +70,7 @@ pub enum Request {
 pub struct Wanted {
     /// Selects this snapshot. Otherwise the newest is selected.
     pub id: Option<SnapshotId>,
-    /// Considers only snapshots started at or before this time.
+    /// Considers only snapshots whose data is from this time or earlier.
     pub as_of: Option<Timestamp>,
     /// IDs, shortened by [`crate::work::short_id`], that only `id` can select.
     pub binned: Vec<String>,
@@ -105,7 +105,7 @@ pub enum Response {
 pub struct Backup {
     /// Full snapshot ID.
     pub id: SnapshotId,
-    /// Start of the backup.
+    /// The time that the backup's data is from.
     pub started: Timestamp,
 }
 

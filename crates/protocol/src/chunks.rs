@@ -93,6 +93,8 @@ pub struct ListedMetadata {
     /// The application restarted between the hooks.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub inconsistent: bool,
+    /// See [`BackupMetadata::data_time()`].
+    pub data_time: Option<Timestamp>,
     /// See [`BackupMetadata::provenance`].
     pub provenance: Option<String>,
     /// Only root can restore the files so that the application keeps its access to them.
@@ -132,6 +134,7 @@ impl From<BackupMetadata> for ListedMetadata {
             incomplete: tag.incomplete,
             inconsistent: tag.inconsistent,
             provenance: tag.provenance.filter(|text| text.len() <= PROVENANCE_LIMIT),
+            data_time: None,
             restore_needs_root: false,
             protection: None,
             resolved: None,

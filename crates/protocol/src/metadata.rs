@@ -3,6 +3,7 @@
 //! The format is Kopiur's, with additional keys. Any client of the repository can write the tag, so its values are
 //! untrusted.
 
+use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use serde_with::skip_serializing_none;
 use std::collections::BTreeMap;
@@ -134,7 +135,7 @@ pub enum VolumeRead {
     /// The volume itself.
     Live,
     /// A CSI snapshot or clone that was taken at this time or later.
-    CopiedAfter(jiff::Timestamp),
+    CopiedAfter(Timestamp),
 }
 
 /// The value of the tag.
@@ -173,6 +174,9 @@ pub struct BackupMetadata {
     pub read: Option<VolumeRead>,
     /// Name of the Snapshot that took the backup.
     pub name: Option<String>,
+    /// The `creationTime` of the VolumeSnapshot that the backup read. Read it with [`Self::data_time`].
+    #[serde(rename = "dataTime")]
+    pub data_time: Option<Timestamp>,
     /// ID of the run of the policy, which the backups of its other PVCs share.
     pub run: Option<String>,
     /// The backup was taken before a rollback, so only its ID selects it.
@@ -212,6 +216,7 @@ impl BackupMetadata {
             volume: None,
             read: Some(VolumeRead::Live),
             name: None,
+            data_time: None,
             run: None,
             safety: false,
             incomplete: false,
@@ -224,6 +229,19 @@ impl BackupMetadata {
     /// Records that the Job's user was copied from a workload.
     pub fn mark_user_as_inherited(&mut self) {
         "inherited".clone_into(&mut self.src);
+    }
+
+    /// When the backup's VolumeSnapshot was taken, limited to the span between the creation of the Snapshot and the
+    /// engine's `start`, because the storage has its own clock (`docs/design/history.md#the-time-of-a-backup`). `None` if
+    /// the backup read no VolumeSnapshot.
+    #[must_use]
+    pub fn data_time(&self, start: Timestamp) -> Option<Timestamp> {
+        let VolumeRead::CopiedAfter(created) = self.read? else {
+            return None;
+        };
+        // The API server rejects a status with a negative year.
+        let earliest = created.max(Timestamp::UNIX_EPOCH);
+        Some(self.data_time?.max(earliest).min(start))
     }
 
     /// Returns the tag's key and value.

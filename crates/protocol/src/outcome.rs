@@ -282,6 +282,8 @@ pub struct TakenSnapshot {
     pub snapshot_id: SnapshotId,
     /// When the run began, as recorded in the repository.
     pub start_time: Timestamp,
+    /// See [`crate::metadata::BackupMetadata::data_time()`].
+    pub data_time: Option<Timestamp>,
     /// When the run ended.
     pub end_time: Timestamp,
     /// Logical size of the source in bytes.

@@ -34,7 +34,7 @@ pub struct SnapshotQuery {
     /// Number of snapshots to go back from the newest.
     #[serde(default)]
     pub offset: u32,
-    /// Considers only snapshots started at or before this time.
+    /// Considers only snapshots whose data is from this time or earlier.
     pub as_of: Option<Timestamp>,
     /// Where to look for other identities with this path if the identity has no snapshots. Absent disables
     /// the search.
@@ -246,7 +246,7 @@ pub struct Lookup {
     pub found: Option<Box<ResolvedSnapshot>>,
     /// Number of snapshots of the identity, regardless of time. If none matches, this includes the binned and the failed ones.
     pub of_identity: u64,
-    /// If no snapshot matches: the start of the oldest one that another time or offset would select.
+    /// If no snapshot matches: the data time of the oldest one that another time or offset would select.
     pub oldest: Option<Timestamp>,
     /// Up to ten candidate paths, if the query was ambiguous.
     pub paths: Vec<String>,
@@ -341,6 +341,8 @@ pub struct ResolvedSnapshot {
     pub source: SourceId,
     /// Start of the backup.
     pub start_time: Timestamp,
+    /// See [`crate::metadata::BackupMetadata::data_time()`].
+    pub data_time: Option<Timestamp>,
     /// Logical size in bytes, when the repository records it.
     pub size_bytes: Option<u64>,
     /// The user and groups that the backup ran with, if recorded.
@@ -358,7 +360,7 @@ pub struct ResolvedSnapshot {
     pub volume: Option<Box<crate::metadata::SourceVolume>>,
     /// The PVC and lineage of [`crate::metadata::BackupMetadata::provenance`], if recorded.
     pub provenance: Option<String>,
-    /// Unless the query has an ID: the start of an earlier snapshot whose data this one lacks.
+    /// Unless the query has an ID: the data time of an earlier snapshot whose data this one lacks.
     pub earlier_data_time: Option<Timestamp>,
 }
 

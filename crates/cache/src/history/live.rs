@@ -190,6 +190,7 @@ fn deleted_entry(deleted: &DeletedSnapshot) -> Option<Entry> {
         id: binned.id.clone(),
         started_at,
         ended_at: started_at,
+        data_time: binned.data_time,
         bytes: binned
             .stats
             .as_ref()

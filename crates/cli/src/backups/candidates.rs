@@ -198,13 +198,13 @@ impl Candidate {
     }
 }
 
-/// The total size and the first start of some backups, as in `2 GiB of 2026-03-01T12:00:00Z`.
+/// The total size and the earliest data time of some backups, as in `2 GiB of 2026-03-01T12:00:00Z`.
 pub fn summary<'a>(backups: impl IntoIterator<Item = &'a Entry> + Clone) -> String {
     let sizes = backups.clone().into_iter().filter_map(|entry| entry.backup.bytes);
     let bytes = sizes.reduce(u64::saturating_add);
     let start = backups
         .into_iter()
-        .map(Entry::started_at)
+        .map(Entry::data_time)
         .min()
         .unwrap_or_default();
 

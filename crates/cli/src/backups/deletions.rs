@@ -76,7 +76,7 @@ pub struct Deletion {
     pub pvc: Option<String>,
     #[serde(serialize_with = "as_text")]
     pub repository: Option<RepositoryKey>,
-    /// Start of the backup.
+    /// The time that the backup's data is from.
     pub started_at: Option<Timestamp>,
     /// Logical size.
     pub size_bytes: i64,
@@ -125,7 +125,7 @@ impl Deletion {
                 .or(snapshots::path(snapshot))
                 .map(str::to_owned),
             repository: status.and_then(|s| resolve(s.resolved.as_ref()?.repository.as_ref()?, &namespace)),
-            started_at: snapshots::started(snapshot),
+            started_at: snapshots::data_time(snapshot),
             size_bytes: status
                 .and_then(|s| s.stats.as_ref())
                 .map_or(0, |stats| stats.size_bytes.max(0)),
@@ -165,7 +165,7 @@ impl Deletion {
             policy: binned.policy.clone(),
             pvc: Some(pvc_of(entry).unwrap_or(&binned.identity.source_path).to_owned()),
             repository: resolve(entry.repository(), &binned.namespace),
-            started_at: binned.timing.start_time,
+            started_at: entry.data_time(),
             size_bytes: entry.size_bytes(),
             pinned: entry.is_pinned(),
             state,

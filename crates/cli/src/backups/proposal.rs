@@ -302,7 +302,7 @@ impl Selection {
             // The settings of a successor reach the repository, and show whether a backup may have only a dump.
             let mut source =
                 SelectedBackup::of_snapshot(snapshot, find_policy(&entry.policy).or(policy).cloned());
-            source.description = format!("the backup of {:.0} ({})", entry.started_at(), source.description);
+            source.description = format!("the backup of {:.0} ({})", entry.data_time(), source.description);
             proposal.sources.push(source);
         }
 
@@ -330,7 +330,7 @@ impl Selection {
             matches!(
                 doubt.kind,
                 DoubtKind::Deleted | DoubtKind::OtherCluster | DoubtKind::OtherIdentity
-            ) && is_exact_time(at, doubt.backup.started_at())
+            ) && is_exact_time(at, doubt.backup.data_time())
         })?;
         Some(doubt.alternative(
             &proposal.histories.iter().collect::<Vec<_>>(),
@@ -355,7 +355,7 @@ impl Selection {
             && doubts.iter().all(|doubt| doubt.kind != DoubtKind::Unreachable)
         {
             let mut source = self.of_policy(policy)?;
-            source.passed_over = doubts.iter().map(|doubt| doubt.backup.started_at()).max();
+            source.passed_over = doubts.iter().map(|doubt| doubt.backup.data_time()).max();
             proposal.sources.push(source);
             return Ok(proposal);
         }

@@ -34,7 +34,7 @@ pub struct Selection {
     /// Name of a SnapshotPolicy or a PVC, for its newest backup, or of a Snapshot, also one in the recycle bin. Write
     /// pvc/NAME or snapshot/NAME if a policy has the same name. A workload, as KIND/NAME, stands for its policy.
     pub source: String,
-    /// Use the newest backup started by this time: 2026-03-01T12:00:00Z, 2026-03-01 for the end of that day
+    /// Use the newest backup of data from this time or earlier: 2026-03-01T12:00:00Z, 2026-03-01 for the end of that day
     /// in UTC, or an age such as 3h or 2d.
     #[arg(long, value_name = "TIME", value_parser = parse_at)]
     pub at: Option<Timestamp>,
@@ -148,7 +148,7 @@ impl SelectedBackup {
         let identity = chosen.identity.as_ref().context("the backup has no identity")?;
         self.spec.repository.clone_from(&chosen.repository);
         self.spec.source = source_by_id(identity, id);
-        self.selection.at = chosen.start_time;
+        self.selection.at = chosen.data_time();
         Ok(())
     }
 }

@@ -152,6 +152,12 @@ pub fn started(snapshot: &Snapshot) -> Option<Timestamp> {
     recorded.or(snapshot.creation_timestamp().map(|time| time.0))
 }
 
+/// See [`SnapshotView::data_time`].
+pub fn data_time(snapshot: &Snapshot) -> Option<Timestamp> {
+    let recorded = snapshot.status.as_ref().and_then(|status| status.data_time);
+    recorded.or(started(snapshot))
+}
+
 /// The Snapshot as `snapshot/NAME`.
 pub fn argument(snapshot: &Snapshot) -> String {
     format!("snapshot/{}", snapshot.name_any())
@@ -162,7 +168,7 @@ pub fn describe(snapshot: &Snapshot) -> String {
     format!(
         "{} of {:.0}",
         argument(snapshot),
-        started(snapshot).unwrap_or_default()
+        data_time(snapshot).unwrap_or_default()
     )
 }
 

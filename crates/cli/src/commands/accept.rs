@@ -377,7 +377,8 @@ async fn accept_loss(
     let kept = newest.map(|backup| {
         format!(
             "The last backup with its earlier data is snapshot/{}, from {:.0}.\n",
-            backup.snapshot, backup.start_time
+            backup.snapshot,
+            backup.data_time()
         )
     });
     Ok(format!(

@@ -15,8 +15,8 @@ use crate::backups::catalog::incomplete_lists;
 use crate::backups::history::{self, Records};
 use crate::backups::selected_policy::BackupFilter;
 use crate::backups::snapshots::{
-    cluster, is_incomplete, is_inconsistent, is_safety_backup, other_hostname, policy, pvc, repository,
-    started, taken_by,
+    cluster, data_time, is_incomplete, is_inconsistent, is_safety_backup, other_hostname, policy, pvc,
+    repository, taken_by,
 };
 use crate::client::clock;
 use crate::client::connect::Connection;
@@ -63,7 +63,7 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     }
 
     let mut all: Vec<Snapshot> = args.scope.list(connection).await?;
-    all.sort_by_cached_key(|snapshot| (snapshot.namespace(), started(snapshot)));
+    all.sort_by_cached_key(|snapshot| (snapshot.namespace(), data_time(snapshot)));
     // Without these objects, the Snapshots alone still show most of a history.
     let scope = args.scope.namespace(connection);
     let live = history::read_live(connection, scope).await.unwrap_or_default();
@@ -282,8 +282,8 @@ fn row(snapshot: &Snapshot, lost: &BTreeSet<ObjectKey>) -> [String; 13] {
         cell(taken_by(snapshot)),
         cell(pvc(snapshot)),
         state(snapshot, lost),
-        cell(started(snapshot).map(|time| format!("{time:.0}"))),
-        cell(started(snapshot).map(|time| span(clock::now().duration_since(time)))),
+        cell(data_time(snapshot).map(|time| format!("{time:.0}"))),
+        cell(data_time(snapshot).map(|time| span(clock::now().duration_since(time)))),
         cell(display.duration),
         cell(display.size),
         cell(display.id),

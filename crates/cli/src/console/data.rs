@@ -110,7 +110,7 @@ impl Data {
         };
         listing
             .snapshots
-            .sort_by_cached_key(|snapshot| std::cmp::Reverse(snapshots::started(snapshot)));
+            .sort_by_cached_key(|snapshot| std::cmp::Reverse(snapshots::data_time(snapshot)));
 
         Self {
             namespace: namespace.map(str::to_owned),
@@ -230,7 +230,7 @@ impl Data {
             Some(Readable {
                 source: snapshots::argument(snapshot),
                 id: stored.kopia_snapshot_id.clone(),
-                started: snapshots::started(snapshot),
+                started: snapshots::data_time(snapshot),
                 series: snapshots::pvc(snapshot).or(snapshots::path(snapshot))?.to_owned(),
                 run: snapshots::run(snapshot)
                     .unwrap_or(stored.kopia_snapshot_id.as_str())
@@ -243,7 +243,7 @@ impl Data {
             Readable {
                 source: format!("deletedsnapshot/{}", entry.name_any()),
                 id: stored.id.clone(),
-                started: stored.timing.start_time,
+                started: entry.data_time(),
                 series: pvc_of_deleted(entry)
                     .unwrap_or(&stored.identity.source_path)
                     .to_owned(),

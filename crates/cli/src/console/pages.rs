@@ -408,7 +408,7 @@ fn chart(backups: &[&Snapshot], value: fn(&Snapshot) -> Option<i64>) -> Value {
     let values: Vec<_> = backups
         .iter()
         .filter(|backup| !snapshots::is_safety_backup(backup))
-        .filter_map(|&backup| snapshots::started(backup).zip(value(backup)))
+        .filter_map(|&backup| snapshots::data_time(backup).zip(value(backup)))
         .collect();
     plot::chart(&values)
 }
@@ -468,7 +468,7 @@ fn last_restore(data: &Data, pvc: Option<&str>) -> Option<Value> {
 
     let (at, backup, partial) = restores
         .filter_map(|restore| {
-            let backup = restore.status.as_ref()?.resolved.as_ref()?.start_time?;
+            let backup = restore.status.as_ref()?.resolved.as_ref()?.data_time()?;
             Some((
                 restore.creation_timestamp()?.0,
                 backup,
@@ -518,7 +518,7 @@ fn backup_row(data: &Data, snapshot: &Snapshot, policy: Option<&str>) -> Value {
 
     json!({
         "name": snapshot.name_any(),
-        "started": snapshots::started(snapshot),
+        "started": snapshots::data_time(snapshot),
         "state": backup_state(snapshot, &deletion),
         "usable": usable,
         "size": size(snapshot),

@@ -173,7 +173,7 @@ pub struct PvcRow {
     pub is_being_listed: bool,
     /// The open problems, as the operator last published them.
     pub problems: Vec<Problem>,
-    /// The start and the logical size of the last good backup.
+    /// The data time and the logical size of the last good backup.
     pub last_good: Option<Timestamp>,
     pub size_bytes: Option<i64>,
     pub last_verified: Option<Timestamp>,
@@ -181,10 +181,10 @@ pub struct PvcRow {
     pub test: Option<TestStatus>,
     /// The next scheduled backup.
     pub next: Option<Timestamp>,
-    /// The starts of the backups that can be restored, oldest first, and of those that failed.
+    /// The times of the backups that can be restored, oldest first, and of those that failed.
     pub backups: Vec<Timestamp>,
     pub failures: Vec<Timestamp>,
-    /// The starts of the deleted backups that a hold keeps intact.
+    /// The times of the deleted backups that a hold keeps intact.
     pub held: Vec<Timestamp>,
     /// Number of the backups that no policy manages.
     pub discovered: usize,
@@ -209,7 +209,7 @@ impl PvcRow {
             copy_method: policy.map(|policy| policy.spec.copy_method),
             state,
             is_being_listed,
-            last_good: last_good.map(|backup| backup.start_time),
+            last_good: last_good.map(|backup| backup.data_time()),
             size_bytes: last_good.and_then(|backup| backup.size_bytes),
             last_verified: policy.and_then(|policy| policy.status.as_ref()?.last_verified),
             test: test.map(|test| test.restore.test_status()),
@@ -244,11 +244,11 @@ fn add_history(rows: &mut [PvcRow], history: &[&AnyObject], live: &LiveObjects) 
         for row in rows.iter_mut().filter(|row| Some(nearness(row)) == nearest) {
             if view.is_restore_point() {
                 let is_of_other_policy = row.policy.is_some() && snapshots::taken_by(snapshot) != row.policy;
-                row.backups.extend(object.started());
+                row.backups.push(view.data_time());
                 row.discovered += usize::from(view.policy().is_none());
                 row.by_others += usize::from(is_of_other_policy || snapshots::cluster(snapshot).is_some());
             } else if conditions::is_true(object.conditions(), conditions::DELETION_HELD) {
-                row.held.extend(object.started());
+                row.held.push(view.data_time());
             } else if object.has_failed() || object.failure().is_some() {
                 row.failures.extend(object.started());
             }

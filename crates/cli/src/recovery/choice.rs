@@ -87,7 +87,7 @@ pub fn of_namespace<'a>(
 ) -> BTreeMap<&'a str, Choice<'a>> {
     // A time never splits a run.
     let entries = histories.iter().flat_map(|history| &history.entries);
-    let started = entries.filter(|entry| request.at.is_none_or(|time| entry.started_at() <= time));
+    let started = entries.filter(|entry| request.at.is_none_or(|time| entry.data_time() <= time));
     let runs: BTreeSet<_> = started.map(|entry| &entry.run).collect();
 
     let mut applications = BTreeMap::<_, Vec<_>>::new();

@@ -344,7 +344,7 @@ impl<'a> Plan<'a> {
                     && (peer.action.overwrites() || peer.history.data.restored_backup().is_some())
             });
             let request = Request {
-                at: Some(step.choice.started()),
+                at: Some(step.choice.entry.data_time()),
                 ..Request::default()
             };
 

@@ -118,7 +118,7 @@ fn pruned_message(snapshot: &Snapshot) -> String {
     format!(
         "Retention pruned snapshot/{name} of {}, which this backup displaces. While it is in the recycle bin, you \
          can get it back:\n    {}\n",
-        cell(snapshots::started(snapshot).map(|time| format!("{time:.0}"))),
+        cell(snapshots::data_time(snapshot).map(|time| format!("{time:.0}"))),
         Command::new("undelete")
             .arg(format!("snapshot/{name}"))
             .namespace(&namespace)

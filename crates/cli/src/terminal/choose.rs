@@ -280,12 +280,12 @@ pub fn ask(candidates: &Candidates) -> Result<Option<&Candidate>> {
 }
 
 /// Checks the backup that a dry run has `found` for the `source`, because [`review`] sees only backups that have a
-/// Snapshot. A user names any other backup by its exact start.
+/// Snapshot. A user names any other backup by its exact time.
 ///
 /// # Errors
-/// With [`Code::NotConfirmed`] and the start of each candidate, if the command overwrites files and there is a doubt.
+/// With [`Code::NotConfirmed`] and the time of each candidate, if the command overwrites files and there is a doubt.
 pub fn review_lookup(source: &SelectedBackup, found: &ResolvedRestore, access: Access) -> Result<()> {
-    let (Some(from), Some(start)) = (&source.spec.source.from_policy, found.start_time) else {
+    let (Some(from), Some(start)) = (&source.spec.source.from_policy, found.data_time()) else {
         return Ok(());
     };
     if from.as_of.is_some_and(|at| is_exact_time(at, start)) {

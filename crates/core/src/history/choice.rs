@@ -190,7 +190,7 @@ fn other_writers<'a>(
             && !history.is_of_other_policy(entry, request)
     }) {
         let known = nearest.entry((&entry.identity, &entry.cluster)).or_insert(entry);
-        if request.at.is_none_or(|time| entry.started_at() <= time) {
+        if request.at.is_none_or(|time| entry.data_time() <= time) {
             *known = entry;
         }
     }

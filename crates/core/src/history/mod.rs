@@ -35,12 +35,22 @@ pub struct Backup {
     pub series: String,
     pub started_at: Timestamp,
     pub ended_at: Timestamp,
+    /// When its VolumeSnapshot was taken, if it read one.
+    pub data_time: Option<Timestamp>,
     /// The logical size.
     pub bytes: Option<u64>,
     /// Another cluster or tool took the backup, and no policy has adopted it.
     pub is_foreign: bool,
     /// `None` if another tool took the backup.
     pub provenance: Option<Provenance>,
+}
+
+impl Backup {
+    /// The time that users see and select the backup by (`docs/design/history.md#the-time-of-a-backup`).
+    #[must_use]
+    pub fn data_time(&self) -> Timestamp {
+        self.data_time.unwrap_or(self.started_at)
+    }
 }
 
 /// A PVC that exists.

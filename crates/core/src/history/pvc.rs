@@ -48,6 +48,12 @@ impl Entry {
         self.backup.started_at
     }
 
+    /// See [`Backup::data_time()`].
+    #[must_use]
+    pub fn data_time(&self) -> Timestamp {
+        self.backup.data_time()
+    }
+
     /// The argument that names the backup in a command: `snapshot/NAME` or `deletedsnapshot/NAME`.
     #[must_use]
     pub fn argument(&self) -> String {
@@ -75,7 +81,7 @@ impl Entry {
 
 impl std::fmt::Display for Entry {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{} of {:.0}", self.argument(), self.started_at())
+        write!(f, "{} of {:.0}", self.argument(), self.data_time())
     }
 }
 
@@ -86,7 +92,7 @@ pub struct Request<'a> {
     pub policy: Option<&'a str>,
     /// Leaves out the backups in all other repositories.
     pub repository: Option<&'a str>,
-    /// Leaves out the runs that started later.
+    /// Leaves out the runs whose data is from a later time.
     pub at: Option<Timestamp>,
     /// The repositories that may have backups without an entry.
     pub incomplete: &'a [String],
@@ -138,7 +144,7 @@ impl PvcHistory {
             .filter(move |entry| is_requested(entry, request) && entry.origin != Origin::OtherTool)
             .filter(move |entry| is_former || !self.is_of_other_policy(entry, request))
             .filter(move |entry| match request.at {
-                Some(time) => entry.started_at() <= time,
+                Some(time) => entry.data_time() <= time,
                 None => !self.data.is_replaced(&entry.backup),
             })
     }

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 /// The backups of one run. Those that failed or were pruned are missing.
 pub(super) struct PolicyRun<'a> {
-    /// The start of the first backup.
+    /// The earliest data time of the backups.
     start: Timestamp,
     /// The best copy of each PVC's backup.
     pub backups: BTreeMap<&'a str, &'a Entry>,
@@ -32,10 +32,10 @@ pub(super) fn group(mut entries: Vec<&Entry>, at: Option<Timestamp>) -> Vec<Poli
     let mut by_id = BTreeMap::new();
     for entry in entries {
         let run = by_id.entry(&entry.run).or_insert_with(|| PolicyRun {
-            start: entry.started_at(),
+            start: entry.data_time(),
             backups: BTreeMap::new(),
         });
-        run.start = run.start.min(entry.started_at());
+        run.start = run.start.min(entry.data_time());
         run.backups.entry(&entry.pvc).or_insert(entry);
     }
 

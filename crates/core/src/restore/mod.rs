@@ -31,10 +31,10 @@ pub fn may_restore(scope: RepositoryScope, hostname: &str, namespace: &str) -> b
     scope == RepositoryScope::Namespaced || hostname == namespace
 }
 
-/// Whether the time `at` names the backup that began at `start`. Listed times are in whole seconds.
+/// Whether the time `at` names the backup that has this `data_time`. Listed times are in whole seconds.
 #[must_use]
-pub fn is_exact_time(at: jiff::Timestamp, start: jiff::Timestamp) -> bool {
-    at.as_second() == start.as_second()
+pub fn is_exact_time(at: jiff::Timestamp, data_time: jiff::Timestamp) -> bool {
+    at.as_second() == data_time.as_second()
 }
 
 /// The advice for a rollback whose safety backup cannot be taken.

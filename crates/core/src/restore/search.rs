@@ -17,6 +17,8 @@ pub struct Candidate {
     /// Name of the source PVC, if recorded.
     pub pvc: Option<String>,
     pub start: Timestamp,
+    /// See [`Backup::data_time`](Backup#structfield.data_time).
+    pub data_time: Option<Timestamp>,
     /// Logical size in bytes, if recorded.
     pub size_bytes: Option<u64>,
     /// UID of the cluster that took it, if recorded.
@@ -59,7 +61,7 @@ pub enum Choice<'a> {
     Found {
         /// The matching snapshot.
         snapshot: &'a Candidate,
-        /// The start of the last snapshot before an open loss, whose data this one lacks.
+        /// The data time of the last snapshot before an open loss, whose data this one lacks.
         earlier: Option<Timestamp>,
         /// The newest snapshot that was passed over because another cluster took it.
         later: Option<Box<OtherSnapshot>>,
@@ -68,7 +70,7 @@ pub enum Choice<'a> {
     Nothing {
         /// Number of snapshots of the identity, ignoring time and offset.
         of_identity: usize,
-        /// Start of the oldest snapshot that another time or offset would select.
+        /// Data time of the oldest snapshot that another time or offset would select.
         oldest: Option<Timestamp>,
     },
     /// No path was given, and the identity has snapshots of these paths.
@@ -96,24 +98,34 @@ pub fn search<'a>(candidates: &'a [Candidate], wanted: &SnapshotQuery, cluster: 
         return Choice::Ambiguous(paths.into_iter().map(str::to_owned).collect());
     }
 
-    let newest_first = history.backups().iter().rev();
+    let mut oldest_first: Vec<_> = history.backups().iter().collect();
+    oldest_first.sort_by_key(|backup| backup.data_time());
+
+    let newest_first = oldest_first.iter().rev();
     let selected = newest_first
-        .filter(|backup| wanted.as_of.is_none_or(|time| backup.started_at <= time))
+        .filter(|backup| wanted.as_of.is_none_or(|time| backup.data_time() <= time))
         .nth(usize::try_from(wanted.offset).unwrap_or(usize::MAX));
     let found = selected.and_then(|backup| of_identity.get(backup.name.parse::<usize>().ok()?).copied());
     let Some(snapshot) = found else {
         return Choice::Nothing {
             of_identity: of_identity.len(),
-            oldest: history.backups().first().map(|backup| backup.started_at),
+            oldest: oldest_first.first().map(|backup| backup.data_time()),
         };
     };
-    let lost_at = history.losses().first().map(|loss| loss.backup.started_at);
-    let earlier = lost_at.filter(|time| *time < snapshot.start);
+    let lost = history
+        .losses()
+        .first()
+        .filter(|loss| loss.backup.started_at < snapshot.start);
+    let earlier = lost.map(|loss| loss.backup.data_time());
 
     let later = of_identity
         .into_iter()
         .filter(|other| other.cluster.is_some() && other.start > snapshot.start)
-        .filter(|other| wanted.as_of.is_none_or(|time| other.start <= time))
+        .filter(|other| {
+            wanted
+                .as_of
+                .is_none_or(|time| other.data_time.unwrap_or(other.start) <= time)
+        })
         .filter(|other| history.backups().iter().all(|backup| backup.id != other.id))
         .max_by_key(|other| other.start)
         .map(|other| other.describe(wanted, cluster));
@@ -138,6 +150,7 @@ fn history_of(candidates: &[&Candidate], wanted: &SnapshotQuery, cluster: &str) 
         series: candidate.path.clone(),
         started_at: candidate.start,
         ended_at: candidate.start,
+        data_time: candidate.data_time,
         bytes: candidate.size_bytes,
         is_foreign: candidate.start < first_own || !candidate.is_local(wanted, cluster),
         provenance: candidate.provenance.clone(),

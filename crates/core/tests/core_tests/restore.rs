@@ -24,6 +24,7 @@ fn candidate(id: &str, path: &str, start: i64, cluster: Option<&str>) -> Candida
         hostname: "n".into(),
         path: path.into(),
         start: at(start),
+        data_time: None,
         cluster: cluster.map(str::to_owned),
     }
 }
@@ -147,7 +148,7 @@ prop_compose! {
         id in "[a-c]{1,2}", user in "[pq]", host in "[nm]", path in "/pvc/[ab]", start in 0i64..6,
         cluster in option::of("here|there"),
     ) -> Candidate {
-        Candidate { id: id.into(), username: user, hostname: host, path, pvc: None, start: at(start), size_bytes: None, provenance: None, cluster }
+        Candidate { id: id.into(), username: user, hostname: host, path, pvc: None, start: at(start), data_time: None, size_bytes: None, provenance: None, cluster }
     }
 }
 

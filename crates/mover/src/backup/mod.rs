@@ -355,6 +355,7 @@ impl Report {
             uid: item.uid.clone(),
             snapshot_id: info.id.clone(),
             start_time: info.start,
+            data_time: crate::resolve::data_time(info),
             end_time: info.end.unwrap_or(info.start),
             size_bytes: sizes.size_bytes,
             bytes_new: sizes.bytes_new,

@@ -103,7 +103,7 @@ impl View<'_> {
                 found: Some(found), ..
             }) => {
                 let id = found.snapshot_id;
-                let started = found.start_time;
+                let started = found.data_time.unwrap_or(found.start_time);
                 emit(output, &Response::Backup(Backup { id, started }))?;
                 Ok(Response::Done)
             }
@@ -325,7 +325,7 @@ impl<W: Write> Write for Splitter<'_, W> {
 fn backup(snapshot: &SnapshotInfo) -> Backup {
     Backup {
         id: snapshot.id.clone(),
-        started: snapshot.start,
+        started: crate::resolve::data_time(snapshot).unwrap_or(snapshot.start),
     }
 }
 

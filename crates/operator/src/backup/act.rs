@@ -527,6 +527,10 @@ async fn create_job(
     }
 
     source.prepare(ctx, workloads, &mut mover).await?;
+    if BackupVolume::uses_volume_snapshot(view) {
+        jobs::volumes::staging::record_data_time(ctx, &mut mover).await?;
+    }
+
     let queued = limits::queued_for(ctx, &Dirty::Snapshot(view.key()));
     jobs::start(ctx, mover).await?;
 

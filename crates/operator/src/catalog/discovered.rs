@@ -140,6 +140,7 @@ pub fn listed_status(
             }),
             description: None,
         }),
+        data_time: listed.metadata.data_time,
         timing: Some(Timing {
             start_time: Some(listed.start_time),
             ..Timing::default()

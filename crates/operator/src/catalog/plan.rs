@@ -117,6 +117,7 @@ pub(super) fn history_of(of_source: &[&ListedSnapshot]) -> History {
         id: listed.snapshot_id.clone(),
         started_at: listed.start_time,
         ended_at: listed.start_time,
+        data_time: listed.metadata.data_time,
         bytes: listed.size_bytes,
         provenance: listed.metadata.provenance.as_deref().and_then(Provenance::parse),
         ..Backup::default()

@@ -146,12 +146,13 @@ fn describe(unplaced: &Unplaced<'_>) -> UnplacedPvc {
         pvc: unplaced.pvc.to_owned(),
         policy: unplaced.policy.clone(),
         start_time: newest.start_time,
+        data_time: newest.metadata.data_time,
         previous_start_time: history
             .backups()
             .iter()
             .nth_back(1)
             .map(|backup| backup.started_at),
-        earlier_data_time: history.losses().last().map(|loss| loss.backup.started_at),
+        earlier_data_time: history.losses().last().map(|loss| loss.backup.data_time()),
         size_bytes: newest.size_bytes.and_then(|bytes| bytes.try_into().ok()),
         needs_root: newest.metadata.restore_needs_root || record.is_some_and(|record| record.needs_root()),
         volume: crate::jobs::volumes::recorded::listed(&newest.metadata),

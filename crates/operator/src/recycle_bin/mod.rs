@@ -80,6 +80,7 @@ fn entry(
         id: recorded.kopia_snapshot_id.clone(),
         identity: recorded.identity.clone()?,
         description: recorded.description.clone(),
+        data_time: status.data_time,
         timing: status.timing.clone().unwrap_or_default(),
         stats: status.stats.clone(),
         provenance: status.provenance.clone(),

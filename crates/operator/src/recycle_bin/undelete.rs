@@ -244,6 +244,7 @@ fn recorded_status(entry: &DeletedSnapshot) -> SnapshotStatusView {
             identity: Some(snapshot.identity.clone()),
             description: snapshot.description.clone(),
         }),
+        data_time: snapshot.data_time,
         timing: Some(snapshot.timing.clone()),
         stats: snapshot.stats.clone(),
         provenance: snapshot.provenance.clone(),

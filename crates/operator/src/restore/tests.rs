@@ -180,6 +180,7 @@ fn snapshot_is_recorded_before_data_is_written() {
     found.job = Some(ended(
         OperationResult::Restore(RestoreResult::Resolved(Lookup {
             found: Some(Box::new(ResolvedSnapshot {
+                data_time: None,
                 backup_user: None,
                 application_user: None,
                 volume: None,

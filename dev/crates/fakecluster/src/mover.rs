@@ -114,6 +114,10 @@ impl StoredBackup {
         BackupMetadata::from_tags(&self.tags)
     }
 
+    fn data_time(&self) -> Option<Timestamp> {
+        self.metadata()?.data_time(self.start)
+    }
+
     fn provenance(&self) -> Option<Provenance> {
         Provenance::parse(&self.metadata()?.provenance?)
     }
@@ -123,6 +127,7 @@ impl StoredBackup {
         let tag = json!(self.metadata());
         json!({
             "snapshotId": self.id, "source": self.source, "startTime": self.start, "sizeBytes": self.size(),
+            "dataTime": self.data_time(),
             "backupUser": self.metadata().map(|tag| tag.user), "applicationUser": tag["application"],
             "provenance": self.provenance().map(|record| record.lineage_only().to_string()),
             "omitted": tag["attributesOmitted"].as_u64().map(|_| "extended attributes and ACLs"),
@@ -137,6 +142,7 @@ impl StoredBackup {
                 .metadata()
                 .map(|_| serde_json::from_value(self.resolved()).unwrap()),
             protection: self.tags.get(PROTECTION_TAG).cloned(),
+            data_time: self.data_time(),
             ..self.metadata().map(Into::into).unwrap_or_default()
         };
         json!({
@@ -320,7 +326,7 @@ impl Mover<'_> {
         backups.retain(|earlier_attempt| earlier_attempt.id != backup.id);
         let taken = json!({
             "uid": item.uid, "snapshotId": backup.id, "startTime": backup.start, "endTime": self.now,
-            "sizeBytes": backup.size(), "bytesNew": backup.size(),
+            "dataTime": backup.data_time(), "sizeBytes": backup.size(), "bytesNew": backup.size(),
             "filesNew": backup.files.len(), "filesModified": 0, "filesUnchanged": 0,
             "firstOfSource": backups.iter().all(|other| other.source != backup.source),
             "incomplete": tag.incomplete, "attributesOmitted": tag.attributes_omitted, "resolved": backup.resolved(),
@@ -357,6 +363,7 @@ impl Mover<'_> {
             hostname: backup.source.hostname.clone(),
             path: backup.source.path.clone(),
             start: backup.start,
+            data_time: backup.data_time(),
             size_bytes: Some(backup.size()),
             pvc: backup.metadata().and_then(|tag| tag.pvc),
             cluster: backup.cluster.clone(),

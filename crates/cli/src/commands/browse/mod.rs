@@ -663,14 +663,14 @@ async fn listed_backup(
     if at.is_none()
         && let Some(newest) = proposal.choice.run.get(pvc)
         && let Some(history) = proposal.histories.first()
-        && let mut copies = history.entries.iter().filter(|entry| entry.run == newest.run)
+        && let copies = history.entries.iter().filter(|entry| entry.run == newest.run)
         && copies
             .clone()
             .any(|copy| source.id.as_ref() == Some(&copy.backup.id))
     {
         selection.at = copies
-            .next()?
-            .started_at()
+            .map(|copy| copy.data_time())
+            .min()?
             .checked_sub(SignedDuration::from_nanos(1))
             .ok();
         proposal = selection.propose(connection, Pvcs::One, &[]).await.ok()?;

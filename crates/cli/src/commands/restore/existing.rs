@@ -155,7 +155,7 @@ impl ExistingPvc<'_> {
 
             // A backup that is taken during the prompt must not replace the one that was checked.
             if let Some(from) = &mut manifest.spec.source.from_policy {
-                let checked = check.status.and_then(|status| status.resolved?.start_time);
+                let checked = check.status.and_then(|status| status.resolved?.data_time());
                 from.as_of = checked.or(from.as_of);
             }
         }

@@ -85,7 +85,7 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
         let found = Box::pin(look_up(connection, args, &manifest, target)).await?;
         choose::review_lookup(&source, &found, access)?;
         if let Some(from) = &mut manifest.spec.source.from_policy {
-            from.as_of = found.start_time.or(from.as_of);
+            from.as_of = found.data_time().or(from.as_of);
         }
     }
 
@@ -172,7 +172,7 @@ async fn choose_source(connection: &Connection, args: &Args) -> Result<(Selected
         && namespaced_repository(&source.spec, source.policy.as_ref()).is_some();
     if prints_policy {
         source.prefer_policy(args.backup.at);
-    } else if needs_policy && let Some(start) = source.snapshot.as_deref().and_then(snapshots::started) {
+    } else if needs_policy && let Some(start) = source.snapshot.as_deref().and_then(snapshots::data_time) {
         source.prefer_policy(Some(parse_at(&format!("{start:.0}"))?));
     }
     Ok((source, access))
@@ -252,7 +252,7 @@ async fn fail_if_refused(
 
 fn report(args: &Args, restore: Restore, target: &str) -> Result<String> {
     let status = restore.status.as_ref();
-    let taken = status.and_then(|status| status.resolved.as_ref()?.start_time);
+    let taken = status.and_then(|status| status.resolved.as_ref()?.data_time());
     let omissions = restore_check::omissions(&restore);
 
     let mut text = args.flags.report(&[restore])?;

@@ -545,7 +545,7 @@ impl<'a> Rollback<'a> {
         if let Some(snapshot) = first {
             text += &format!(
                 "To return to the files of {:.0}, from before the first unfinished rollback: {}\n",
-                snapshots::started(snapshot).unwrap_or_default(),
+                snapshots::data_time(snapshot).unwrap_or_default(),
                 self.undo_command(snapshot)
             );
         }

@@ -217,7 +217,7 @@ impl VolumePlan {
 
         let resolved = status.resolved.context("the Restore selected no backup")?;
         choose::review_lookup(source, &resolved, choose::Access::Overwrite)?;
-        self.backup_time = resolved.start_time.context("the backup has no start time")?;
+        self.backup_time = resolved.data_time().context("the backup has no start time")?;
         self.backup_bytes = resolved.size_bytes;
         if let Some(snapshot) = &mut self.safety_backup
             && let Some(id) = &resolved.kopia_snapshot_id

@@ -185,7 +185,7 @@ fn warn_about_member(source: &SelectedBackup, at: Option<Timestamp>) {
     };
 
     if let Some(at) = at
-        && let Some(started) = snapshots::started(snapshot)
+        && let Some(started) = snapshots::data_time(snapshot)
         && started > at
     {
         transcript::warn(&format!(

@@ -337,7 +337,7 @@ fn last_good(volume: &Volume<'_>) -> Option<String> {
         .map(|bytes| format!(" and has {}", units::bytes(bytes)));
     Some(format!(
         "Its last good backup is from {:.0}{}.",
-        backup.start_time,
+        backup.data_time(),
         size.unwrap_or_default()
     ))
 }

@@ -207,6 +207,6 @@ fn backup_time(restore: &Restore) -> Option<Timestamp> {
     let chosen = restore
         .status
         .as_ref()
-        .and_then(|status| status.resolved.as_ref()?.start_time);
+        .and_then(|status| status.resolved.as_ref()?.data_time());
     chosen.or_else(|| restore.spec.source.from_policy.as_ref()?.as_of)
 }

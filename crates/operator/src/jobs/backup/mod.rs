@@ -398,6 +398,7 @@ fn set_succeeded(
         end_time: Some(end_time),
         duration_seconds: Some(taken.end_time.duration_since(taken.start_time).as_secs()),
     });
+    status.data_time = taken.data_time;
     status.stats = Some(stats(taken));
     status.source = taken.resolved.as_deref().map(recorded::source).map(Box::new);
 

@@ -12,6 +12,8 @@ use crate::jobs::{Mover, Owner, StartError, blocked, managed_metadata};
 use holdfast_api::names;
 use holdfast_api::policy::{CopyMethod, Staging};
 use holdfast_core::reasons::Reason;
+use holdfast_protocol::metadata::BackupMetadata;
+use holdfast_protocol::work::Operation;
 use holdfast_runtime::read::{find, list};
 use holdfast_runtime::write::ignore_gone;
 use jiff::SignedDuration;
@@ -382,6 +384,24 @@ pub(crate) async fn capture(ctx: &Context, owner: &Owner) -> Result<Capture, Err
         Some(_) => Capture::Requested,
         None => Capture::Absent,
     })
+}
+
+/// Adds the `creationTime` of the backup's VolumeSnapshot, which must be ready, to the tag that the Job stores.
+pub(crate) async fn record_data_time(ctx: &Context, mover: &mut Mover) -> Result<(), Error> {
+    let snapshots = api(ctx, &mover.owner.key.namespace, &volume_snapshots());
+    let snapshot = snapshots.get(&name(&mover.owner)).await?;
+    let taken = snapshot.data["status"]["creationTime"].as_str();
+
+    if let Operation::Backup { items } = &mut mover.document.operation
+        && let [item] = &mut items[..]
+        && let Some(mut metadata) = BackupMetadata::from_tags(&item.tags)
+    {
+        metadata.data_time = taken.and_then(|text| text.parse().ok());
+        // The engine cannot start before its Job exists.
+        metadata.data_time = metadata.data_time(ctx.clock.now());
+        item.tags.extend([metadata.tag()]);
+    }
+    Ok(())
 }
 
 /// Deletes the temporary PVC and then the VolumeSnapshot, whose deletion a pending PVC would block.

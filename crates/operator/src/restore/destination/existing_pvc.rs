@@ -93,7 +93,7 @@ pub fn check(facts: &RestoreFacts, now: Timestamp) -> Option<RestoreStep> {
     // Without a time, the command would restore the newest backup instead of the one that the user chose.
     let rollback = Command::new("rollback")
         .arg(format!("pvc/{pvc}"))
-        .options("--at", facts.resolved().and_then(|resolved| resolved.start_time))
+        .options("--at", facts.resolved().and_then(|resolved| resolved.data_time()))
         .namespace(facts.restore.metadata.namespace.as_deref().unwrap_or_default());
     if facts.has_had_job() {
         let message = format!(

@@ -181,11 +181,12 @@ fn resolved(found: &ResolvedSnapshot, query: &Query, job: &MoverJob, now: Timest
             source_path: found.source.path.clone(),
         }),
         start_time: Some(found.start_time),
+        data_time: found.data_time,
         size_bytes: found.size_bytes.map(|n| i64::try_from(n).unwrap_or(i64::MAX)),
         provenance: found.provenance.clone(),
-        earlier_data_time: found
-            .earlier_data_time
-            .or(query.lost_at.filter(|time| *time < found.start_time)),
+        earlier_data_time: found.earlier_data_time.or(query
+            .lost_at
+            .filter(|time| *time < found.data_time.unwrap_or(found.start_time))),
         pinned_at: now,
         ..ResolvedRestore::default()
     };

@@ -72,7 +72,7 @@ pub fn search(
         is_candidate(view, spec, history, source)
             && (may_be_in(view, current) || (named.is_none() && reader(cache, view).is_some()))
     });
-    candidates.sort_by_key(|view| Reverse(view.started_at()));
+    candidates.sort_by_key(|view| Reverse((view.data_time(), view.started_at())));
 
     // An offset beyond the oldest backup is applied to that backup's source, whose lookup then reports the mismatch.
     let offset = usize::try_from(spec.offset).unwrap_or(usize::MAX);
@@ -188,7 +188,7 @@ fn is_candidate(view: &SnapshotView, spec: &FromPolicy, history: &PvcHistory, so
         }
     });
 
-    is_of_source && view.is_regular() && spec.as_of.is_none_or(|time| view.started_at() <= time)
+    is_of_source && view.is_regular() && spec.as_of.is_none_or(|time| view.data_time() <= time)
 }
 
 fn is_snapshot_of(view: &SnapshotView, entry: &Entry) -> bool {

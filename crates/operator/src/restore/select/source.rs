@@ -126,6 +126,7 @@ async fn from_snapshot(ctx: &Context, facts: &RestoreFacts, name: &str) -> Resul
             .status
             .as_ref()
             .and_then(|status| status.timing.as_ref()?.start_time),
+        data_time: view.status.as_ref().and_then(|status| status.data_time),
         provenance: view.provenance().map(|record| record.lineage_only().to_string()),
         size_bytes: status.stats.map(|stats| stats.size_bytes),
         pinned_at: ctx.clock.now(),
@@ -302,8 +303,8 @@ fn search_history(
     // Its exact time selects a backup even in the recycle bin.
     let entries = binned::entries_of_source(cache, searched, namespace, search.source.clone());
     let (named, skipped): (Vec<_>, Vec<_>) = entries.iter().partition(|entry| {
-        let times = spec.as_of.zip(entry.start_if_usable());
-        times.is_some_and(|(as_of, start)| is_exact_time(as_of, start))
+        let times = spec.as_of.zip(entry.start_if_usable().and(entry.data_time()));
+        times.is_some_and(|(as_of, data_time)| is_exact_time(as_of, data_time))
     });
     let binned = skipped
         .iter()
@@ -325,7 +326,7 @@ fn search_history(
     let query = Query {
         newer: search.newer.map(|entry| NewerBackup::of(ctx, &entry, namespace)),
         expected: is_certain.then_some(search.outcome),
-        lost_at: history.data.losses().first().map(|loss| loss.backup.started_at),
+        lost_at: history.data.losses().first().map(|loss| loss.backup.data_time()),
         is_copy: policies
             .iter()
             .any(|other| is_namesake(other, &policy, &pvc.name)),

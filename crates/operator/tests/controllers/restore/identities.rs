@@ -215,6 +215,7 @@ async fn own_identity_is_restored_from_another_cluster_without_annotation() {
         snapshot_id: "s".into(),
         source: serde_json::from_value(source).unwrap(),
         start_time: jiff::Timestamp::UNIX_EPOCH,
+        data_time: None,
         size_bytes: None,
     };
     let outcome = Outcome {

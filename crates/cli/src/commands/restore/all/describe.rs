@@ -161,7 +161,7 @@ impl<'a> Row<'a> {
         }
         if action.creates() || action.overwrites() {
             row.snapshot = Some(choice.snapshot.name_any());
-            row.started = Some(choice.started());
+            row.started = Some(choice.entry.data_time());
             row.bytes = snapshots::size(choice.snapshot);
             row.remarks = storage.released.describe(plan.name(), choice.pvc);
             row.remarks.extend(step.remarks());
@@ -200,13 +200,14 @@ impl<'a> Row<'a> {
         row.remarks = storage.released.describe(&pvc.namespace, &pvc.pvc);
         row.new = storage.predict(pvc.volume.as_deref(), pvc.size_bytes);
         row.differences = storage.differences(&pvc.namespace, pvc.volume.as_deref(), &row.new);
-        if at.is_some_and(|at| at < pvc.start_time) {
+        let data_time = pvc.data_time.unwrap_or(pvc.start_time);
+        if at.is_some_and(|at| at < data_time) {
             row.remarks
                 .push("The backup for --at is known only once the namespace exists.".to_owned());
             return row;
         }
 
-        row.started = Some(pvc.start_time);
+        row.started = Some(data_time);
         row.bytes = pvc.size_bytes;
         if let Some(earlier) = pvc
             .earlier_data_time

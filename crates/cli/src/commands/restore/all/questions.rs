@@ -263,7 +263,7 @@ fn ask_to_overwrite(recovery: &Recovery<'_>, plans: &mut [Plan<'_>]) -> Result<(
                 let remarks = printable(&step.remarks().join(" "));
                 recovery.say(&format!(
                     "  PVC {title} gets the backup of {:.0}. {remarks}",
-                    choice.started()
+                    choice.entry.data_time()
                 ))?;
                 titles.push(title);
             }
