@@ -248,6 +248,8 @@ pub const SAFETY_BACKUP: &str = "kopiur.home-operations.com/safety-backup";
 pub const SAFETY_REPOSITORY: &str = "kopiur.home-operations.com/safety-repository";
 /// Label on a PVC: if `true`, the user accepts that its backups lack extended attributes, ACLs and hard links.
 pub const METADATA_OPTIONAL_LABEL: &str = "kopiur.home-operations.com/metadata-optional";
+/// Label on a PVC: if `true`, the user accepts that a database changes while its backups read it.
+pub const CONSISTENCY_OPTIONAL_LABEL: &str = "kopiur.home-operations.com/consistency-optional";
 /// Annotation of a Deployment or StatefulSet that `kubectl holdfast rollback` has stopped: what is needed to start it
 /// again and to undo the rollback, JSON. Also a label on a rollback's Snapshots and Restores: the ID of its run.
 pub const ROLLBACK: &str = "kopiur.home-operations.com/rollback";

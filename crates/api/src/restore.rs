@@ -489,6 +489,8 @@ pub struct ResolvedRestore {
     pub application_access: Option<String>,
     /// What the backup did not store although the policy did not exclude it, such as hard links.
     pub omitted: Option<String>,
+    /// A database file that changed while the backup read the live volume, so that the backup may be inconsistent.
+    pub changed_database: Option<String>,
     /// The most common owners and groups of the files to restore, if they are known.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub owners: Vec<RecordedUser>,
@@ -511,6 +513,16 @@ impl ResolvedRestore {
     #[must_use]
     pub fn data_time(&self) -> Option<Timestamp> {
         self.data_time.or(self.start_time)
+    }
+
+    /// Sentences about `changed_database`, if it is set.
+    #[must_use]
+    pub fn inconsistency(&self) -> Option<String> {
+        Some(format!(
+            "The backup may be inconsistent, because the database file {} changed while it was read. Check the restored \
+             database before you rely on it.",
+            self.changed_database.as_ref()?
+        ))
     }
 
     /// Adds what the backup recorded about its source.

@@ -336,6 +336,9 @@ pub struct Stats {
     /// The bytes that a restore needs, if they exceed the source volume only because hard links become copies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expanded_bytes: Option<i64>,
+    /// A database file that changed while the backup read the live volume, so that the backup may be inconsistent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub changed_database: Option<String>,
 }
 
 /// Formatted copies of status fields, because a CRD's printer columns cannot format values.

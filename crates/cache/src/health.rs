@@ -33,6 +33,8 @@ pub struct PvcState {
     pub accepted_before: Option<Timestamp>,
     /// The PVC has [`names::UNPROTECTED_LABEL`].
     pub needs_no_backups: bool,
+    /// The PVC has [`names::CONSISTENCY_OPTIONAL_LABEL`].
+    pub accepts_inconsistency: bool,
     /// The value of [`names::RESTORE_UNFINISHED`].
     pub unfinished_restore: Option<UnfinishedRestore>,
     /// The value of [`names::SCHEDULED_BACKUPS`].
@@ -58,6 +60,7 @@ impl PvcState {
             },
             accepted_before: accepted_before(&pvc.metadata),
             needs_no_backups: has_flag(pvc, names::UNPROTECTED_LABEL),
+            accepts_inconsistency: has_flag(pvc, names::CONSISTENCY_OPTIONAL_LABEL),
             unfinished_restore: UnfinishedRestore::of(&pvc.metadata),
             scheduled_backups: ScheduledBackups::of(&pvc.metadata),
             overdue_clocks: RecordedClocks::of(&pvc.metadata),
@@ -148,9 +151,19 @@ pub fn facts(pvc: Option<&PvcState>, snapshots: &[Arc<SnapshotView>], now: Times
             restore: Some(record.restore),
             ..Evidence::since(record.time)
         }),
+        changed_database: newest.and_then(|(_, view)| changed_database(pvc?, view)),
         backups: backups.into_iter().map(|(backup, _)| backup).collect(),
         ..Facts::default()
     }
+}
+
+/// The evidence that a database changed during this backup of the PVC, unless a user has accepted that.
+fn changed_database(pvc: &PvcState, view: &SnapshotView) -> Option<Evidence> {
+    let file = view.status.as_ref()?.stats.as_ref()?.changed_database.clone()?;
+    (!pvc.accepts_inconsistency).then(|| Evidence {
+        file: Some(file),
+        ..Evidence::since(view.started_at())
+    })
 }
 
 /// The evidence that the Snapshot's deletion is held, if it is.

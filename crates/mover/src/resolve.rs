@@ -165,6 +165,7 @@ pub(crate) fn describe(info: &SnapshotInfo) -> ResolvedSnapshot {
             .and_then(|tag| tag.access.clone())
             .filter(|name| FileAccess::parse(name).is_some()),
         omitted: omitted(info),
+        changed_database: metadata.as_ref().and_then(|tag| tag.changed_database.clone()),
         owners: metadata.iter().flat_map(|tag| tag.owners.clone()).collect(),
         provenance: metadata
             .as_ref()

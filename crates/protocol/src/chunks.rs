@@ -93,6 +93,8 @@ pub struct ListedMetadata {
     /// The application restarted between the hooks.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub inconsistent: bool,
+    /// See [`BackupMetadata::changed_database`].
+    pub changed_database: Option<String>,
     /// See [`BackupMetadata::data_time()`].
     pub data_time: Option<Timestamp>,
     /// See [`BackupMetadata::provenance`].
@@ -133,6 +135,7 @@ impl From<BackupMetadata> for ListedMetadata {
             safety: tag.safety,
             incomplete: tag.incomplete,
             inconsistent: tag.inconsistent,
+            changed_database: tag.changed_database,
             provenance: tag.provenance.filter(|text| text.len() <= PROVENANCE_LIMIT),
             data_time: None,
             restore_needs_root: false,

@@ -20,6 +20,8 @@ pub(crate) const PROVENANCE_LIMIT: usize = 2_048;
 pub const GROUPS_LIMIT: usize = 16;
 /// Maximum number of recorded owners. Three users show that root is needed, and the other entries add groups.
 pub const OWNERS_LIMIT: usize = 6;
+/// Maximum bytes of [`BackupMetadata::changed_database`], so that a Job's result fits in the pod's termination message.
+const PATH_LIMIT: usize = 120;
 /// Kubernetes' limit for the value of a label, in bytes.
 const LABEL_VALUE_LIMIT: usize = 63;
 /// The number of access modes that Kubernetes defines.
@@ -190,7 +192,7 @@ pub struct BackupMetadata {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub inconsistent: bool,
     /// A database file that changed while the backup read the live volume, so that its copy may be inconsistent. The
-    /// path is relative to the volume's root. Set by the mover.
+    /// path is relative to the volume's root. Set by the mover. [`Self::from_tags`] makes it short and printable.
     #[serde(rename = "changedDatabase")]
     pub changed_database: Option<String>,
     /// Which data the backup holds (`docs/design/history.md#what-is-recorded`).
@@ -253,7 +255,8 @@ impl BackupMetadata {
     /// Reads the tag. `None` if it is absent, malformed or of an unknown version.
     #[must_use]
     pub fn from_tags(tags: &BTreeMap<String, String>) -> Option<Self> {
-        let metadata: Self = serde_json::from_str(tags.get(TAG)?).ok()?;
+        let mut metadata: Self = serde_json::from_str(tags.get(TAG)?).ok()?;
+        metadata.changed_database = metadata.changed_database.as_deref().map(printable_path);
         metadata.is_valid().then_some(metadata)
     }
 
@@ -270,6 +273,16 @@ impl BackupMetadata {
             && self.application.iter().all(BackupUser::is_valid)
             && self.volume.iter().all(SourceVolume::is_valid)
     }
+}
+
+/// Replaces control characters, and keeps the end of a long path, because that names the file.
+fn printable_path(path: &str) -> String {
+    let mut path = path.replace(char::is_control, "?");
+    if path.len() > PATH_LIMIT {
+        let start = path.ceil_char_boundary(path.len() - PATH_LIMIT + '…'.len_utf8());
+        path.replace_range(..start, "…");
+    }
+    path
 }
 
 #[cfg(test)]

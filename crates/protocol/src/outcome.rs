@@ -311,6 +311,8 @@ pub struct TakenSnapshot {
     pub attributes_omitted: Option<u64>,
     /// See [`crate::metadata::BackupMetadata::expanded_bytes`].
     pub expanded_bytes: Option<u64>,
+    /// See [`crate::metadata::BackupMetadata::changed_database`].
+    pub changed_database: Option<String>,
     /// Only root can restore the files so that the application keeps its access to them.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub restore_needs_root: bool,

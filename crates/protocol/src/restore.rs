@@ -353,6 +353,8 @@ pub struct ResolvedSnapshot {
     pub application_access: Option<String>,
     /// What the backup did not store although the policy did not exclude it.
     pub omitted: Option<String>,
+    /// See [`crate::metadata::BackupMetadata::changed_database`].
+    pub changed_database: Option<String>,
     /// The most common owners and groups of the files, if they are known.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub owners: Vec<crate::metadata::BackupUser>,

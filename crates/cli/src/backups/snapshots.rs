@@ -222,6 +222,11 @@ pub fn is_incomplete(snapshot: &Snapshot) -> bool {
     stats.is_some_and(|stats| stats.incomplete)
 }
 
+/// See [`Stats::changed_database`].
+pub fn changed_database(snapshot: &Snapshot) -> Option<&str> {
+    stats(snapshot)?.changed_database.as_deref()
+}
+
 /// See [`SnapshotView::is_inconsistent`].
 pub fn is_inconsistent(snapshot: &Snapshot) -> bool {
     view_of(snapshot).is_ok_and(|view| view.is_inconsistent())

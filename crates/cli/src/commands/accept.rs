@@ -39,6 +39,7 @@ Examples:
   kubectl holdfast accept pvc/old-name        # was renamed or removed
   kubectl holdfast accept pvc/scratch         # has no policy, and needs none
   kubectl holdfast accept pvc/wiki            # does not need its extended attributes, ACLs or hard links
+  kubectl holdfast accept pvc/cache --inconsistent  # has a database that you do not need
   kubectl holdfast accept policy/wiki         # is suspended or has no schedule on purpose
   kubectl holdfast accept namespace/staging   # was deleted; needs write access to the ClusterRepository";
 
@@ -50,6 +51,12 @@ pub struct Args {
     /// Also accept every later drop in the PVC's size. Re-creating the PVC is still an error.
     #[arg(long)]
     always: bool,
+    /// Accept only that a database changes during the PVC's backups, now and later. A loss stays open.
+    #[arg(long, conflicts_with_all = ["always", "loss"])]
+    inconsistent: bool,
+    /// Accept only the PVC's loss. Needed if the PVC also has a warning about a database.
+    #[arg(long)]
+    loss: bool,
     /// Has no effect, because the command asks no question.
     #[arg(short = 'y', long = "yes")]
     _yes: bool,
@@ -62,13 +69,15 @@ pub struct Args {
 /// not respond.
 pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     match args.object.split_once('/').unwrap_or(("pvc", &args.object)) {
-        (kind, name) if arguments::is_pvc(kind) => accept_pvc(connection, name, args).await,
-        ("ns" | "namespace" | "namespaces", name) => {
-            ensure!(!args.always, "--always applies only to a PVC: remove it");
-            accept_namespace(connection, name).await
+        (kind, name) if arguments::is_pvc(kind) && args.inconsistent => {
+            accept_inconsistency(connection, name).await
         }
+        (kind, name) if arguments::is_pvc(kind) => accept_pvc(connection, name, args).await,
+        _ if args.always || args.inconsistent || args.loss => {
+            bail!("--always, --inconsistent and --loss apply only to a PVC: remove the flag")
+        }
+        ("ns" | "namespace" | "namespaces", name) => accept_namespace(connection, name).await,
         (kind, name) if Kind::named(kind).is_ok_and(|kind| kind.is::<SnapshotPolicy>()) => {
-            ensure!(!args.always, "--always applies only to a PVC: remove it");
             accept_stop(connection, name).await
         }
         _ => bail!(
@@ -239,6 +248,12 @@ impl Observed {
         problems.filter_map(|problem| problem.accept_with).max()
     }
 
+    /// Whether `doctor` warns that a database changed during the PVC's newest backup.
+    fn may_be_inconsistent(&self) -> bool {
+        let mut all = self.health.iter();
+        all.any(|health| health.problem(Reason::DatabaseChanged).is_some())
+    }
+
     /// Whether `doctor` warns that the PVC's backups lack attributes or hard links.
     fn lacks_metadata(&self) -> bool {
         let findings = checks::metadata::findings(&Index::new(&self.inventory));
@@ -277,6 +292,18 @@ async fn accept_pvc(connection: &Connection, name: &str, args: &Args) -> Result<
 
     let mut text = String::new();
     if let Some(value) = observed.acceptance() {
+        // A user who only wants to end the warning must not give up data.
+        let accept = Command::new("accept")
+            .arg(format!("pvc/{name}"))
+            .namespace(&connection.namespace);
+        ensure!(
+            args.loss || args.always || !observed.may_be_inconsistent(),
+            "nothing was changed, because PVC {name} has both a possible loss of data and a warning about a database. \
+             Choose what to accept:\n    {}\n    {}",
+            accept.clone().flag("--inconsistent"),
+            accept.flag("--loss")
+        );
+
         text += &accept_loss(connection, &observed, name, value).await?;
         wait_for("confirmed the acceptance", read, |now| {
             now.acceptance() != Some(value)
@@ -289,15 +316,18 @@ async fn accept_pvc(connection: &Connection, name: &str, args: &Args) -> Result<
         if args.always {
             let effect = "may vary in size. A much smaller backup is no longer an error";
             text += &label(connection, pvc, names::SIZE_VARIES_LABEL, effect).await?;
-        } else if observed.acceptance().is_none() {
+        } else if observed.acceptance().is_none() && !args.loss {
             text += &accept_lack_of_backups(connection, &observed, pvc).await?;
         }
 
-        // The label is permanent, so it must not be a side effect of accepting something else.
-        if text.is_empty() && observed.lacks_metadata() {
+        // These labels are permanent, so they must not be a side effect of accepting something else.
+        if text.is_empty() && !args.loss && observed.lacks_metadata() {
             let effect = "needs no backups of its extended attributes, ACLs and hard links. A rollback still asks before \
                 it destroys attributes or ACLs";
             text += &label(connection, pvc, names::METADATA_OPTIONAL_LABEL, effect).await?;
+        }
+        if text.is_empty() && !args.loss && observed.may_be_inconsistent() {
+            text += &accept_inconsistency(connection, name).await?;
         }
     }
 
@@ -306,6 +336,17 @@ async fn accept_pvc(connection: &Connection, name: &str, args: &Args) -> Result<
     } else {
         Ok(text)
     }
+}
+
+/// Ends the warning about a changed database, also for later backups. A label on the PVC outlasts its policy.
+async fn accept_inconsistency(connection: &Connection, name: &str) -> Result<String> {
+    let pvc = objects::get(connection, name).await?;
+    let effect = "may have an inconsistent database in its backups. Only a restore still warns about that";
+    let text = label(connection, &pvc, names::CONSISTENCY_OPTIONAL_LABEL, effect).await?;
+
+    let read = async || Observed::read(connection, name).await;
+    wait_for("confirmed the acceptance", read, |now| !now.may_be_inconsistent()).await?;
+    Ok(text)
 }
 
 /// Accepts that the PVC's policies have stopped or, if it has none, labels it as unprotected.
@@ -444,7 +485,8 @@ async fn label(
 /// Succeeds only for a known PVC without a problem, as when the command is repeated.
 async fn nothing_to_accept(connection: &Connection, observed: &Observed, name: &str) -> Result<String> {
     let namespace = &connection.namespace;
-    if let Some(problem) = observed.health.iter().find_map(|health| health.problems.first()) {
+    let mut problems = observed.health.iter().flat_map(|health| &health.problems);
+    if let Some(problem) = problems.find(|problem| problem.reason != Reason::DatabaseChanged) {
         bail!(
             "you can accept only a PVC that has backups and is missing, was re-created or has shrunk. {} For the remedy:\n    {}",
             problem.message,

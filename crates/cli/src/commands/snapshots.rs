@@ -15,8 +15,8 @@ use crate::backups::catalog::incomplete_lists;
 use crate::backups::history::{self, Records};
 use crate::backups::selected_policy::BackupFilter;
 use crate::backups::snapshots::{
-    cluster, data_time, is_incomplete, is_inconsistent, is_safety_backup, other_hostname, policy, pvc,
-    repository, taken_by,
+    changed_database, cluster, data_time, is_incomplete, is_inconsistent, is_safety_backup, other_hostname,
+    policy, pvc, repository, taken_by,
 };
 use crate::client::clock;
 use crate::client::connect::Connection;
@@ -262,6 +262,9 @@ fn state(snapshot: &Snapshot, lost: &BTreeSet<ObjectKey>) -> String {
     }
     if is_inconsistent(snapshot) {
         state.push_str(",Inconsistent");
+    }
+    if changed_database(snapshot).is_some() {
+        state.push_str(",DatabaseChanged");
     }
 
     // Retention honors a pin before a Job has stored it, and one that another client set.

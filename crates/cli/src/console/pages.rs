@@ -529,6 +529,7 @@ fn backup_row(data: &Data, snapshot: &Snapshot, policy: Option<&str>) -> Value {
         "cause": is_deleted.then_some(&deletion.cause),
         "kept_until": kept_until,
         "needs_quota": needs_quota,
+        "changed_database": snapshots::changed_database(snapshot),
         "can_browse": data.can_browse(&deletion),
         "central": data.has_central_movers(&deletion),
         "added": status.and_then(|status| status.stats.as_ref()?.bytes_new),

@@ -6,9 +6,12 @@ use std::time::Duration;
 use anyhow::{Result, bail, ensure};
 use holdfast_api::shared::{LocalRef, PolicyRef};
 use holdfast_api::{Snapshot, SnapshotPolicy, SnapshotSpec, conditions, names};
+use holdfast_cache::health::PvcState;
 use holdfast_core::command::Command;
+use holdfast_core::health::inconsistency_warning;
 use holdfast_core::reasons::Reason;
 use jiff::Timestamp;
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
 use tokio::time::Instant;
 
@@ -149,7 +152,32 @@ pub async fn wait_for_run(
     for sibling in members.into_iter().filter(|member| member.uid() != uid) {
         finished.push(wait(connection, sibling, deadline).await?);
     }
+
+    for snapshot in &finished {
+        warn_if_database_changed(connection, snapshot).await;
+    }
     Ok(finished)
+}
+
+/// Prints the warning that `doctor` has after this backup, unless a user has accepted it.
+async fn warn_if_database_changed(connection: &Connection, snapshot: &Snapshot) {
+    let Some((pvc, file)) = snapshots::pvc(snapshot).zip(snapshots::changed_database(snapshot)) else {
+        return;
+    };
+    let connection = &connection.in_namespace(&snapshot.namespace().unwrap_or_default());
+    let claim = objects::get::<PersistentVolumeClaim>(connection, pvc).await;
+    if claim.is_ok_and(|claim| PvcState::of(&claim).accepts_inconsistency) {
+        return;
+    }
+
+    let accept = Command::new("accept")
+        .arg(format!("pvc/{pvc}"))
+        .flag("--inconsistent");
+    transcript::warn(&format!(
+        "{} If you do not need this database:\n    {}",
+        inconsistency_warning(pvc, &printable(file)),
+        accept.namespace(&connection.namespace)
+    ));
 }
 
 /// Waits for the backup to finish. Returns an error if the backup stays blocked by a problem that a user must fix.

@@ -219,9 +219,16 @@ pub fn omissions(restore: &Restore) -> Option<String> {
     Some(format!("The backup does not preserve: {}.", printable(omitted)))
 }
 
+/// Names a database that changed during the backup, in sentences.
+pub fn inconsistency(restore: &Restore) -> Option<String> {
+    Some(printable(
+        &restore.status.as_ref()?.resolved.as_ref()?.inconsistency()?,
+    ))
+}
+
 /// The ways in which the restored files will differ from those that were backed up, each as a sentence.
 pub fn differences(check: &Restore, source: &SelectedBackup) -> Vec<String> {
-    let mut sentences: Vec<_> = omissions(check).into_iter().collect();
+    let mut sentences: Vec<_> = inconsistency(check).into_iter().chain(omissions(check)).collect();
     if let Some(rules) = excluded_rules(source) {
         let deletes = check
             .spec

@@ -36,6 +36,7 @@ crate::causes! {
         NoBackup => NoBackup,
         TestFailing => RestoreTestFailed,
         Stopped => BackupsStopped,
+        Inconsistent => DatabaseChanged,
     }
 }
 
@@ -58,6 +59,8 @@ pub struct Facts {
     pub unfinished_restore: Option<Evidence>,
     /// A backup whose deletion awaits approval.
     pub held: Option<Evidence>,
+    /// A database that changed during the newest backup, unless a user has accepted that.
+    pub changed_database: Option<Evidence>,
     /// `None` if no policy backs up the PVC.
     pub protection: Option<Protection>,
 }
@@ -128,6 +131,8 @@ pub struct Evidence {
     pub snapshot: Option<String>,
     /// The name of a Restore.
     pub restore: Option<String>,
+    /// For a changed database: the path of one of its files.
+    pub file: Option<String>,
     /// For overdue backups: the schedule or its policy is absent, or newer than the first missed run.
     pub is_schedule_replaced: bool,
     /// For a loss: the PVC has returned to data that is older than the lost data.
@@ -166,7 +171,8 @@ pub struct Problem {
 }
 
 impl Problem {
-    /// One sentence about the PVC named `pvc`. It has no output of a Job, because notifications send it elsewhere.
+    /// One sentence about the PVC named `pvc`. That of an error has no output of a Job, because notifications send it
+    /// elsewhere.
     #[must_use]
     pub fn message(&self, pvc: &str) -> String {
         let since = self.evidence.since;
@@ -229,8 +235,20 @@ impl Problem {
             (Kind::Stopped, _) => {
                 format!("Backups of PVC {pvc} stopped at {since:.0}. It no longer has a policy.")
             }
+            (Kind::Inconsistent, _) => {
+                inconsistency_warning(pvc, self.evidence.file.as_deref().unwrap_or_default())
+            }
         }
     }
+}
+
+/// One sentence that says that the database `file` changed during the newest backup of `pvc`, and what to do.
+#[must_use]
+pub fn inconsistency_warning(pvc: &str, file: &str) -> String {
+    format!(
+        "The newest backup of PVC {pvc} may be inconsistent because the database file {file} changed while it was read, \
+         so back up a dump or a VolumeSnapshot instead (see docs/database.md)."
+    )
 }
 
 /// The health of one PVC.
@@ -255,6 +273,16 @@ impl Health {
         self.problems.extend(evidence.map(|evidence| Problem {
             kind,
             severity: Severity::Error,
+            evidence,
+            accept_with: None,
+        }));
+    }
+
+    /// Like [`Self::report`], for a state that may be intended.
+    fn warn(&mut self, kind: Kind, evidence: Option<Evidence>) {
+        self.problems.extend(evidence.map(|evidence| Problem {
+            kind,
+            severity: Severity::Warning,
             evidence,
             accept_with: None,
         }));
@@ -286,6 +314,7 @@ pub fn evaluate(facts: &Facts, now: Timestamp) -> Health {
         // The backups of a PVC that is gone fail and fall behind, which says nothing new.
         if let Some(volume) = &facts.volume {
             health.report(Kind::TestFailing, protection.failed_test.clone());
+            health.warn(Kind::Inconsistent, facts.changed_database.clone());
             check_attempts(&mut health, protection, now);
             check_age(&mut health, facts, volume, protection, now);
         } else if facts.backups.is_empty() && !health.is_retired {
@@ -336,15 +365,8 @@ fn check_attempts(health: &mut Health, protection: &Protection, now: Timestamp) 
         .waits
         .iter()
         .find(|wait| wait.cause == Some(Reason::WaitingForRestore));
-    if blocking.is_none()
-        && let Some(wait) = restore
-    {
-        health.problems.push(Problem {
-            kind: Kind::Blocked,
-            severity: Severity::Warning,
-            evidence: wait.clone(),
-            accept_with: None,
-        });
+    if blocking.is_none() {
+        health.warn(Kind::Blocked, restore.cloned());
     }
 }
 

@@ -368,6 +368,7 @@ impl Report {
             omitted: info.tags.get(TAG_OMITTED).cloned(),
             attributes_omitted: metadata.as_ref().and_then(|tag| tag.attributes_omitted),
             expanded_bytes: metadata.as_ref().and_then(|tag| tag.expanded_bytes),
+            changed_database: metadata.as_ref().and_then(|tag| tag.changed_database.clone()),
             restore_needs_root: metadata.is_some_and(restore_needs_root),
             resolved: Some(Box::new(crate::resolve::describe(info))),
         };

@@ -202,6 +202,9 @@ pub fn ready_patch(
     if listed.metadata.incomplete {
         patch["stats"]["incomplete"] = json!(true);
     }
+    if let Some(file) = &listed.metadata.changed_database {
+        patch["stats"]["changedDatabase"] = json!(file);
+    }
     if let Some(resolved) = &listed.metadata.resolved {
         patch["source"] = json!(crate::jobs::volumes::recorded::source(resolved));
     }

@@ -243,6 +243,8 @@ pub fn summary(facts: &RestoreFacts, status: &RestoreStatus) -> String {
     let newer = newer.map_or_else(String::new, |text| {
         format!(" A newer backup was passed over. {text}")
     });
+    let database = resolved.and_then(|resolved| resolved.inconsistency());
+    let database = database.map_or_else(String::new, |text| format!(" {text}"));
     let owners = status
         .owner_change()
         .map_or_else(String::new, |sentence| format!(" {sentence}"));
@@ -252,7 +254,7 @@ pub fn summary(facts: &RestoreFacts, status: &RestoreStatus) -> String {
         .map_or_else(String::new, metadata_caveat);
 
     format!(
-        "Restored {restored} ({}){unchanged}.{newer}{loss}{owners}{caveat}",
+        "Restored {restored} ({}){unchanged}.{database}{newer}{loss}{owners}{caveat}",
         units::bytes(progress.bytes_restored)
     )
 }

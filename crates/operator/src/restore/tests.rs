@@ -181,6 +181,7 @@ fn snapshot_is_recorded_before_data_is_written() {
         OperationResult::Restore(RestoreResult::Resolved(Lookup {
             found: Some(Box::new(ResolvedSnapshot {
                 data_time: None,
+                changed_database: None,
                 backup_user: None,
                 application_user: None,
                 volume: None,

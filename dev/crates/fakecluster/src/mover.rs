@@ -9,7 +9,7 @@ use holdfast_api::names::MOVER_SERVICE_ACCOUNT;
 use holdfast_core::history::Provenance;
 use holdfast_core::restore::{Candidate, Choice, before_move, other_names, search};
 use holdfast_protocol::chunks::{self, ListedMetadata};
-use holdfast_protocol::metadata::{BackupMetadata, PROTECTION_TAG};
+use holdfast_protocol::metadata::{BackupMetadata, PROTECTION_TAG, VolumeRead};
 use holdfast_protocol::outcome::{FailureClass, Outcome};
 use holdfast_protocol::restore::{AttributeLoss, Existing, ExpectedChanges, RestoreItem, SnapshotQuery};
 use holdfast_protocol::work::{BackupItem, EngineKind, MoverJobSpec, Operation, SourceId, short_id};
@@ -29,6 +29,9 @@ const MARKER: &str = ".holdfast-restore-";
 
 /// A file whose name has this suffix has an extended attribute.
 const ATTRIBUTE_SUFFIX: &str = ".xattr";
+
+/// A file whose name has this suffix is a database that changes during every backup of the live volume.
+const BUSY_SUFFIX: &str = ".busy";
 
 /// A bucket with this suffix is a replica: on its first use, it gets the unique ID and the backups of the bucket without.
 const REPLICA_SUFFIX: &str = "-replica";
@@ -127,7 +130,7 @@ impl StoredBackup {
         let tag = json!(self.metadata());
         json!({
             "snapshotId": self.id, "source": self.source, "startTime": self.start, "sizeBytes": self.size(),
-            "dataTime": self.data_time(),
+            "dataTime": self.data_time(), "changedDatabase": tag["changedDatabase"],
             "backupUser": self.metadata().map(|tag| tag.user), "applicationUser": tag["application"],
             "provenance": self.provenance().map(|record| record.lineage_only().to_string()),
             "omitted": tag["attributesOmitted"].as_u64().map(|_| "extended attributes and ACLs"),
@@ -312,6 +315,13 @@ impl Mover<'_> {
         if self.spec.repository.engine == EngineKind::Kopia && with_attributes > 0 {
             tag.attributes_omitted = Some(with_attributes as u64);
         }
+        if tag.read == Some(VolumeRead::Live) {
+            tag.changed_database = self
+                .files
+                .keys()
+                .find(|name| name.ends_with(BUSY_SUFFIX))
+                .cloned();
+        }
         let backup = StoredBackup {
             id: id_of(&json!([self.spec.cluster, item.uid])),
             source: item.source.clone(),
@@ -329,6 +339,7 @@ impl Mover<'_> {
             "dataTime": backup.data_time(), "sizeBytes": backup.size(), "bytesNew": backup.size(),
             "filesNew": backup.files.len(), "filesModified": 0, "filesUnchanged": 0,
             "firstOfSource": backups.iter().all(|other| other.source != backup.source),
+            "changedDatabase": tag.changed_database,
             "incomplete": tag.incomplete, "attributesOmitted": tag.attributes_omitted, "resolved": backup.resolved(),
         });
         backups.push(backup);

@@ -187,6 +187,15 @@ fn finding(index: &Index<'_>, volume: &Volume<'_>, problem: &Problem) -> Finding
         },
         Some(Kind::Held) => with_remedy(index, finding.explain([conditions::DATA_IS_KEPT]), source),
         Some(Kind::TestFailing) => restore_tests::explain_failure(index.inventory, finding, problem),
+        Some(Kind::Inconsistent) => {
+            let note = "add a hook that writes a dump and exclude the database, or set copyMethod: Snapshot";
+            let accept = Command::new("accept")
+                .object(&volume.pvc())
+                .flag("--inconsistent");
+            finding
+                .with(owner.map(|policy| kubectl::edit(&policy, note)))
+                .with([Step::new(accept, "or, if you do not need this database")])
+        }
         // The usual remedy, another backup, would upload the same data beside the running one.
         Some(Kind::Late) if let Some(running) = evidence(volume, problem) => {
             let logs = Command::new("logs").object(&running);
@@ -427,7 +436,10 @@ fn restore_all(namespace: Option<&str>) -> Step {
 }
 
 fn accept(volume: &Volume<'_>, kind: Kind) -> Vec<Step> {
-    let once = Command::new("accept").object(&volume.pvc());
+    let is_ambiguous = volume.health.problem(Reason::DatabaseChanged).is_some();
+    let once = Command::new("accept")
+        .object(&volume.pvc())
+        .flag_if("--loss", is_ambiguous);
     if kind != Kind::Shrunk {
         return vec![Step::new(
             once,

@@ -59,6 +59,12 @@ impl Volume<'_> {
             ProblemSeverity::Error => State::new(&urgent.reason, label(urgent), Tone::Bad),
             // The row shows no backups yet, and the reason for that matters more than a warning.
             ProblemSeverity::Warning if self.is_being_listed(index) => self.state_without_problem(index),
+            // A suspension is no problem at first, and must not be hidden by a warning about an earlier backup.
+            ProblemSeverity::Warning
+                if urgent.reason == Reason::DatabaseChanged && self.is_suspended(index) =>
+            {
+                self.state_without_problem(index)
+            }
             ProblemSeverity::Warning => State::new(&urgent.reason, label(urgent), Tone::Warn),
         }
     }
@@ -122,6 +128,7 @@ fn label(problem: &Problem) -> &str {
         Some(Kind::TestFailing) => "Test failing",
         Some(Kind::Stopped) if cause(problem) == Some(Reason::Suspended) => "Suspended",
         Some(Kind::Stopped) => "Stopped",
+        Some(Kind::Inconsistent) => "May be inconsistent",
         None => &problem.reason,
     }
 }

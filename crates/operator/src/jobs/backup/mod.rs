@@ -657,6 +657,7 @@ fn stats(taken: &TakenSnapshot) -> Stats {
         restore_needs_root: taken.restore_needs_root,
         attributes_omitted: taken.attributes_omitted.map(signed),
         expanded_bytes: taken.expanded_bytes.map(signed),
+        changed_database: taken.changed_database.clone(),
     }
 }
 

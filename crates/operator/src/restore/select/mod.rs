@@ -183,6 +183,7 @@ fn resolved(found: &ResolvedSnapshot, query: &Query, job: &MoverJob, now: Timest
         start_time: Some(found.start_time),
         data_time: found.data_time,
         size_bytes: found.size_bytes.map(|n| i64::try_from(n).unwrap_or(i64::MAX)),
+        changed_database: found.changed_database.clone(),
         provenance: found.provenance.clone(),
         earlier_data_time: found.earlier_data_time.or(query
             .lost_at

@@ -128,7 +128,8 @@ async fn from_snapshot(ctx: &Context, facts: &RestoreFacts, name: &str) -> Resul
             .and_then(|status| status.timing.as_ref()?.start_time),
         data_time: view.status.as_ref().and_then(|status| status.data_time),
         provenance: view.provenance().map(|record| record.lineage_only().to_string()),
-        size_bytes: status.stats.map(|stats| stats.size_bytes),
+        size_bytes: status.stats.as_ref().map(|stats| stats.size_bytes),
+        changed_database: status.stats.and_then(|stats| stats.changed_database),
         pinned_at: ctx.clock.now(),
         ..ResolvedRestore::default()
     };

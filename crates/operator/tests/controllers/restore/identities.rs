@@ -209,6 +209,7 @@ async fn own_identity_is_restored_from_another_cluster_without_annotation() {
         volume: None,
         application_access: None,
         omitted: None,
+        changed_database: None,
         owners: Vec::new(),
         provenance: None,
         earlier_data_time: None,

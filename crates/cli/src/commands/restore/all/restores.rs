@@ -44,6 +44,7 @@ pub async fn preview(recovery: &Recovery<'_>, plans: &[Plan<'_>]) -> Result<Stri
 /// Prints how the restored files differ from the originals.
 pub fn warn_about_differences(restore: &Restore, pvc: &str) {
     let sentences = [
+        restore_check::inconsistency(restore),
         restore_check::omissions(restore),
         restore_check::owner_change(restore),
     ];
