@@ -1,6 +1,8 @@
 //! Tests a backup with hooks through a real CSI VolumeSnapshot.
 
-use anyhow::Result;
+use crate::reader::Reader;
+use anyhow::{Context as _, Result};
+use holdfast_api::Snapshot;
 use holdfast_api::conditions::HOOKS_SUCCEEDED;
 use holdfast_api::names::STAGE_PREFIX;
 use holdfast_e2e::scenario::{REPOSITORY, Scenario};
@@ -141,8 +143,9 @@ async fn volume_snapshot_round_trip_keeps_modes_and_leaks_nothing() -> Result<()
     let policy = policy(
         &scenario.namespace,
         "disk",
-        "echo secret > key && chmod 600 key",
-        "rm key",
+        "echo secret > key && chmod 600 key && date +%s > time",
+        // The engine starts only after this hook.
+        "rm key && date +%s > resumed && sleep 3",
     );
     assert_eq!(
         scenario.lab.create(policy).await?.data["spec"]["copyMethod"],
@@ -156,5 +159,33 @@ async fn volume_snapshot_round_trip_keeps_modes_and_leaks_nothing() -> Result<()
         restored(&scenario, "one", "echo $(cat key) $(stat -c %a key)").await?,
         "secret 600"
     );
+
+    let status = scenario
+        .lab
+        .api::<Snapshot>(&scenario.namespace)
+        .get("one")
+        .await?
+        .status;
+    let status = status.context("the Snapshot has no status")?;
+    let data_time = status.data_time.context("the Snapshot has no data time")?;
+    let started = status.timing.and_then(|timing| timing.start_time);
+    let hooks = scenario.kubectl("exec app -- cat time resumed").await?;
+    let hooks: Vec<i64> = hooks
+        .split_whitespace()
+        .map(str::parse)
+        .collect::<Result<_, _>>()?;
+    assert!(
+        (hooks[0]..=hooks[1]).contains(&data_time.as_second()),
+        "{data_time} {hooks:?}"
+    );
+    assert!(
+        started.is_some_and(|time| time.as_second() >= hooks[1] + 3),
+        "{started:?}"
+    );
+
+    let listed = Reader::new(scenario.clone())?
+        .run("kubectl holdfast snapshots -n shop")
+        .await?;
+    assert!(listed.contains(&format!("{data_time:.0}")), "{listed}");
     end_without_leaks(scenario).await
 }

@@ -1,6 +1,7 @@
 //! Tests `protect --test`, which runs a command on restored copies of an application's PVCs.
 
 mod postgres;
+mod sqlite;
 
 use crate::barrier;
 use crate::reader::Reader;

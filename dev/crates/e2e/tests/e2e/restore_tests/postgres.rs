@@ -2,13 +2,14 @@
 
 use super::{claim_template, expect, only_results_remain, with_repository};
 use crate::reader::{Reader, commands, page};
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use holdfast_api::names;
 use holdfast_e2e::{objects, restores};
 use serde_json::json;
 
-/// Starts the guide's StatefulSet with a PVC for each of `mounts`. With `user` 0, it starts as the official image does.
-async fn database(name: &str, user: i64, mounts: &[(&str, &str)]) -> Result<Reader> {
+/// Starts the guide's StatefulSet with a PVC of `class` for each of `mounts`. With `user` 0, it starts as the official
+/// image does.
+async fn database(name: &str, user: i64, class: &str, mounts: &[(&str, &str)]) -> Result<Reader> {
     let mut reader = with_repository(name).await?;
     let scenario = reader.scenario.clone();
     let namespace = &scenario.namespace;
@@ -17,7 +18,7 @@ async fn database(name: &str, user: i64, mounts: &[(&str, &str)]) -> Result<Read
     set["kind"] = json!("StatefulSet");
     set["spec"]["volumeClaimTemplates"] = mounts
         .iter()
-        .map(|(name, _)| claim_template(name, objects::csi_class()))
+        .map(|(name, _)| claim_template(name, class))
         .collect();
     let pod = &mut set["spec"]["template"]["spec"];
     pod["volumes"] = json!([{ "name": "socket", "emptyDir": {} }]);
@@ -59,7 +60,7 @@ const BACK_UP_AND_FAIL: &str =
 #[tokio::test]
 #[ignore = "slow, needs cluster, csi, databases"]
 async fn backup_passes_with_its_write_ahead_log_and_fails_without() -> Result<()> {
-    let reader = database("wal", 0, &[DATA]).await?;
+    let reader = database("wal", 0, objects::csi_class(), &[DATA]).await?;
     expect(
         &reader,
         &commands("database", "Back up a VolumeSnapshot")?,
@@ -81,10 +82,60 @@ async fn backup_passes_with_its_write_ahead_log_and_fails_without() -> Result<()
     reader.scenario.end().await
 }
 
+/// Protects a database on `class` with the default settings while pgbench writes to it.
+async fn protect_busy_database(name: &str, class: &str) -> Result<Reader> {
+    let reader = database(name, 999, class, &[DATA]).await?;
+    reader
+        .run(
+            "kubectl exec postgres-0 -n shop -- pgbench --initialize --scale=2 postgres
+            kubectl exec postgres-0 -n shop -- sh -c 'pgbench --time=1200 --rate=100 postgres >/dev/null 2>&1 &'
+            kubectl holdfast protect statefulset/postgres -n shop",
+        )
+        .await?;
+    Ok(reader)
+}
+
+const WARNING: &str = "may be inconsistent because the database file pgdata/";
+
+#[tokio::test]
+#[ignore = "slow, needs cluster, databases"]
+async fn busy_database_on_a_live_volume_gets_a_warning() -> Result<()> {
+    let reader = protect_busy_database("live-postgres", "holdfast-hostpath").await?;
+    for command in ["backup postgres", "status", "doctor"] {
+        expect(
+            &reader,
+            &format!("kubectl holdfast {command} -n shop"),
+            &[WARNING],
+        )
+        .await?;
+    }
+
+    let accept =
+        "kubectl holdfast accept pvc/data-postgres-0 --inconsistent -n shop; kubectl holdfast doctor -n shop";
+    expect(&reader, accept, &["No problems found"]).await?;
+    let restore = "kubectl holdfast restore postgres --to copy -n shop";
+    expect(&reader, restore, &["The backup may be inconsistent"]).await?;
+    reader.scenario.end().await
+}
+
+#[tokio::test]
+#[ignore = "slow, needs cluster, csi, databases"]
+async fn busy_database_on_a_volume_snapshot_gets_no_warning() -> Result<()> {
+    let reader = protect_busy_database("csi-postgres", objects::csi_class()).await?;
+    let output = reader
+        .run("kubectl holdfast backup postgres -n shop; kubectl holdfast doctor -n shop")
+        .await?;
+    ensure!(
+        output.contains("No problems found") && !output.contains("inconsistent"),
+        "{output}"
+    );
+    reader.scenario.end().await
+}
+
 #[tokio::test]
 #[ignore = "slow, needs cluster, csi, databases"]
 async fn dump_on_a_separate_pvc_is_tested_and_loaded() -> Result<()> {
-    let reader = database("dump", 999, &[DATA, ("dump", "/dump")]).await?;
+    let reader = database("dump", 999, objects::csi_class(), &[DATA, ("dump", "/dump")]).await?;
     let scenario = &reader.scenario;
     let guide = page("database")?;
     let manifests = guide
