@@ -873,6 +873,24 @@ async fn hold_has_the_words_groups_and_counts_of_the_plugin() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn changed_database_is_shown_with_its_file_and_remedy() {
+    let env = TestEnv::protected().await;
+    env.set_files("data", &[("<db>.busy", 1 << 30)]);
+    env.ok("backup wiki").await;
+    env.settle().await;
+    let console = Rc::new(Console::new(env.connection(), Vec::new()).await.unwrap());
+    let browser = Browser { console, env };
+
+    for page in ["?ns=shop", "history?ns=shop&policy=wiki"] {
+        let text = browser.get(page).await;
+        for part in ["May be inconsistent", "&lt;db&gt;.busy", "back up a dump"] {
+            assert!(text.contains(part), "{page} lacks {part}: {text}");
+        }
+        assert!(!text.contains("<db>"), "{page}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn terminating_pvc_is_restored_only_into_a_new_pvc() {
     let env = TestEnv::protected().await;
     terminating_pvcs::delete_while_in_use(&env).await;

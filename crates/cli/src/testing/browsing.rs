@@ -119,13 +119,8 @@ async fn serve_files(stream: DuplexStream, backups: Vec<(Backup, File)>) -> std:
     Ok(())
 }
 
-#[tokio::test(start_paused = true)]
-async fn diff_and_find_span_a_rename_with_one_session_for_each_identity() {
-    let env = protected().await;
-    let before = env.now();
-    rename(&env, "wiki", "docs").await;
-    back_up(&env, "docs", "v2").await;
-
+/// Makes sessions serve the first file of each stored backup.
+pub(super) fn simulate_sessions(env: &TestEnv) {
     KEYS.set(Some(Keys::default()));
     env.edit_backups(|stored| {
         let backup = Backup {
@@ -137,6 +132,16 @@ async fn diff_and_find_span_a_rename_with_one_session_for_each_identity() {
         let version = (backup, serde_json::from_value(file).unwrap());
         BACKUPS.with_borrow_mut(|all| all.entry(stored.source.username.clone()).or_default().push(version));
     });
+}
+
+#[tokio::test(start_paused = true)]
+async fn diff_and_find_span_a_rename_with_one_session_for_each_identity() {
+    let env = protected().await;
+    let before = env.now();
+    rename(&env, "wiki", "docs").await;
+    back_up(&env, "docs", "v2").await;
+
+    simulate_sessions(&env);
 
     for line in [
         "diff docs".to_owned(),

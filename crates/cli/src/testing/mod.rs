@@ -12,6 +12,8 @@ mod cleanup;
 mod closer_matches;
 mod coverage;
 mod former_names;
+mod data_time;
+mod databases;
 mod history;
 mod listing;
 mod long_backups;

@@ -8,6 +8,7 @@ use holdfast_protocol::work::{MeasureBy, Operation, ResultsEndpoint};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
 use rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
+use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
@@ -130,6 +131,46 @@ fn read(stream: &mut impl BufRead) -> Option<Request> {
         authorization,
         body,
     })
+}
+
+/// Stores a snapshot whose tag has these keys, and returns it as its backup, a lookup and a listing report it.
+fn reports_of_tag(mut tag: Value) -> [Value; 3] {
+    let fixture = Fixture::new();
+    let mut item = fixture.item("tagged");
+    tag["schema"] = json!(1);
+    item.tags.insert("kopiur-meta".to_owned(), tag.to_string());
+    let taken = fixture.run(Operation::Backup { items: vec![item] }).taken();
+
+    let server = Server::start(&[]);
+    let list = Operation::List {
+        measure: None,
+        size: false,
+    };
+    fixture.run_spec(&fixture.with_results(list, server.endpoint()));
+    let rows: Value = serde_json::from_slice(&server.requests.try_recv().unwrap().body).unwrap();
+    let mut listed = rows[0]["metadata"].clone();
+    listed["startTime"] = rows[0]["startTime"].clone();
+
+    [json!(taken[0]), json!(fixture.found(0)), listed]
+}
+
+#[test]
+fn data_time_and_changed_database_are_reported_within_their_limits() {
+    let read = json!({ "copiedAfter": "2020-01-01T00:00:00Z" });
+
+    let tag = json!({ "read": read, "dataTime": "2020-01-01T00:01:00Z", "changedDatabase": "db/app.db" });
+    for report in reports_of_tag(tag.clone()) {
+        assert_eq!(report["dataTime"], tag["dataTime"]);
+        assert_eq!(report["changedDatabase"], tag["changedDatabase"]);
+    }
+
+    let hostile = format!("{}\u{1b}[2J\napp.db", "ä\"".repeat(3_000));
+    let tag = json!({ "read": read, "dataTime": "2999-01-01T00:00:00Z", "changedDatabase": hostile });
+    for report in reports_of_tag(tag) {
+        assert_eq!(report["dataTime"], report["startTime"]);
+        let file = report["changedDatabase"].as_str().unwrap();
+        assert!(file.len() <= 120 && file.ends_with("?[2J?app.db"), "{file}");
+    }
 }
 
 #[test]

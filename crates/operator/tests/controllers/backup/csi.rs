@@ -157,9 +157,13 @@ async fn writable_source_lets_fs_group_change_only_the_copy() {
 
 /// What a backup Job records about the volume that it reads.
 pub fn recorded_read(job: &Value) -> Value {
+    recorded_tag(job)["read"].take()
+}
+
+fn recorded_tag(job: &Value) -> Value {
     let work = work(job);
     let tag = work["operation"]["backup"]["items"][0]["tags"]["kopiur-meta"].as_str();
-    serde_json::from_str::<Value>(tag.unwrap()).unwrap()["read"].take()
+    serde_json::from_str(tag.unwrap()).unwrap()
 }
 
 #[tokio::test]
@@ -177,6 +181,57 @@ async fn backup_records_the_earliest_time_of_its_copy() {
         advance(&fixture).await;
         assert_eq!(recorded_read(&fixture.job_of("a").unwrap()), expected, "{method}");
     }
+}
+
+/// The `dataTime` in the tag of a backup that was requested at `created`, and whose VolumeSnapshot has this `creationTime`.
+async fn recorded_data_time(created: Timestamp, creation_time: Value) -> Option<Timestamp> {
+    let fixture = csi(json!({}));
+    fixture.server.set_created(&snapshot_path("a"), created);
+    fixture.runs("a").await;
+    run_driver(&fixture);
+    fixture
+        .server
+        .edit(SNAPSHOT, |s| s["status"]["creationTime"] = creation_time.clone());
+
+    advance(&fixture).await;
+    serde_json::from_value(recorded_tag(&fixture.job_of("a").unwrap())["dataTime"].take()).unwrap()
+}
+
+#[tokio::test]
+async fn backup_records_the_creation_time_of_its_volume_snapshot_within_its_own_lifetime() {
+    let created = Timestamp::from_second(Timestamp::now().as_second() - 3600).unwrap();
+    let taken = created + SignedDuration::from_mins(1);
+
+    assert_eq!(recorded_data_time(created, json!(taken)).await, Some(taken));
+    assert_eq!(recorded_data_time(created, json!(null)).await, None);
+
+    // The clock of the storage is wrong.
+    let early = recorded_data_time(created, json!(Timestamp::UNIX_EPOCH)).await;
+    assert_eq!(early, Some(created));
+    let late = recorded_data_time(created, json!("2999-01-01T00:00:00Z")).await;
+    assert!(late.is_some_and(|time| taken < time && time <= Timestamp::now()));
+}
+
+#[tokio::test]
+async fn status_has_the_data_time_and_the_changed_database_beside_the_times_of_the_engine() {
+    let fixture = csi(json!({}));
+    advance(&fixture).await;
+    let taken = json!({
+        "uid": "u-a", "snapshotId": "id-a", "dataTime": "2026-01-01T00:00:00Z", "changedDatabase": "app.db",
+        "startTime": "2026-01-01T03:00:00Z", "endTime": "2026-01-01T03:01:00Z",
+        "sizeBytes": 1, "filesNew": 1, "filesModified": 0, "filesUnchanged": 0,
+    });
+    let result =
+        json!({ "version": 1, "uniqueId": "id", "result": { "backedUp": { "taken": 1, "first": taken } } });
+    fixture.end(&format!("{JOBS}/a"), &result.to_string(), true);
+    advance(&fixture).await;
+
+    let status = snapshot(&fixture)["status"].take();
+    assert_eq!(status["phase"], "Succeeded");
+    assert_eq!(status["dataTime"], taken["dataTime"]);
+    assert_eq!(status["stats"]["changedDatabase"], "app.db");
+    assert_eq!(status["timing"]["startTime"], taken["startTime"]);
+    assert_eq!(status["timing"]["durationSeconds"], 60);
 }
 
 #[tokio::test]
