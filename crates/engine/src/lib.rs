@@ -20,7 +20,7 @@ mod disk_cache;
 mod encoding;
 mod error;
 pub mod files;
-mod fs_type;
+pub mod fs_type;
 pub mod kopia;
 pub mod outage;
 pub mod restic;
@@ -344,7 +344,8 @@ pub trait Repository: Send {
     /// first error; earlier snapshots remain.
     ///
     /// Each request is first passed to `prepare` with a survey of its source. `prepare` may add tags and set
-    /// `force_hash_percent`. An engine that walks the source for its own checks surveys it meanwhile.
+    /// `force_hash_percent`. An engine that walks the source for its own checks surveys it meanwhile. The snapshot of a
+    /// live volume records a [database that changed](backup::databases) while it was read.
     ///
     /// # Errors
     /// [`ErrorClass::SourceUnreadable`] if part of a source is unreadable. No snapshot of that source is
@@ -369,6 +370,19 @@ pub trait Repository: Send {
     /// interrupted first. `listing` has the snapshots of the same source.
     fn may_be_partial(&self, _snapshot: &SnapshotInfo, _listing: &Listing) -> bool {
         false
+    }
+
+    /// Returns a `snapshot` that an attempt of `request` has saved but not reported. If that attempt may have ended before
+    /// it could record a changed database, any database that has changed since is recorded, which changes the ID.
+    ///
+    /// # Errors
+    /// If the repository cannot be written or listed.
+    fn finish_interrupted(
+        &self,
+        _request: &BackupRequest,
+        snapshot: &SnapshotInfo,
+    ) -> Result<SnapshotInfo, EngineError> {
+        Ok(snapshot.clone())
     }
 
     /// Makes later backups add the source bytes that they have processed, changed or not, to `counter`. The backup of

@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 /// The redo log of MariaDB, which is sampled at any size.
 const REDO_LOG: &str = "ib_logfile0";
 /// Databases and memory-mapped files consist of whole pages of this many bytes.
-const PAGE: u64 = 4096;
+pub(super) const PAGE: u64 = 4096;
 /// The size of the smallest sampled file. It excludes the shared-memory files of SQLite and LMDB, which hold no data.
 const MIN_BYTES: u64 = 128 << 10;
 /// The most bytes that a backup reads for the sample, apart from redo logs.
@@ -136,13 +136,16 @@ impl Sample {
 }
 
 /// Opens a file that a scan has found. The application may have put a symlink or a named pipe in its place.
-pub(crate) fn open(path: &Path) -> io::Result<File> {
+///
+/// # Errors
+/// If the file is unreadable or a symlink.
+pub fn open(path: &Path) -> io::Result<File> {
     let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK;
     Ok(rustix::fs::open(path, flags, Mode::empty())?.into())
 }
 
 /// The first 64 bits of the SHA-256 digest, in hexadecimal.
-fn checksum(data: impl io::Read) -> io::Result<String> {
+pub(super) fn checksum(data: impl io::Read) -> io::Result<String> {
     let mut reader = BufReader::with_capacity(READ_BUFFER_BYTES, data);
     let mut hasher = Sha256::new();
     while !reader.fill_buf()?.is_empty() {

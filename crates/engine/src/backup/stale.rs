@@ -2,8 +2,10 @@
 //! (`docs/design/engines.md#stale-contents-in-a-copy`).
 //!
 //! A copy of a mounted file system can have a file's new size and times with its old contents. An engine would skip that
-//! file in every later backup, so the files that changed shortly before the copy are compared with the parent.
+//! file in every later backup, so the files that changed shortly before the copy are compared with the parent. The same
+//! holds for a database that was written through mapped memory while the parent read the live volume.
 
+use crate::backup::databases;
 use crate::files::{Entry, FileKind, Reader, failed};
 use crate::restore::have_chunks;
 use crate::source::Source;
@@ -25,9 +27,9 @@ const MAX_FILES: usize = 50_000;
 /// Which files of a backup's parent can have outdated contents.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Risk<'a> {
-    /// There is no parent, or it read the live volume.
+    /// There is no parent, or it read the live volume and found no changed database.
     NoFile,
-    /// The parent read a copy, which has all writes from before `since`.
+    /// The parent read a copy or a changing database, and has all writes from before `since`.
     RecentFiles {
         parent: &'a SnapshotInfo,
         since: Timestamp,
@@ -42,13 +44,15 @@ impl<'a> Risk<'a> {
             return Self::NoFile;
         };
 
-        match BackupMetadata::from_tags(&parent.tags).and_then(|tag| tag.read) {
-            Some(VolumeRead::Live) => Self::NoFile,
-            Some(VolumeRead::CopiedAfter(time)) => Self::RecentFiles {
-                parent,
-                since: time.checked_sub(MARGIN).unwrap_or(Timestamp::MIN),
-            },
-            None => Self::AnyFile,
+        let time = match BackupMetadata::from_tags(&parent.tags).and_then(|tag| tag.read) {
+            Some(VolumeRead::Live) if databases::recorded(&parent.tags).is_some() => parent.start,
+            Some(VolumeRead::Live) => return Self::NoFile,
+            Some(VolumeRead::CopiedAfter(time)) => time,
+            None => return Self::AnyFile,
+        };
+        Self::RecentFiles {
+            parent,
+            since: time.checked_sub(MARGIN).unwrap_or(Timestamp::MIN),
         }
     }
 
@@ -129,7 +133,10 @@ pub(crate) fn check(
         Risk::RecentFiles { parent, .. } => {
             match is_current(repository, parent, &request.read_from, recent) {
                 Ok(true) => return,
-                Ok(false) => "the previous backup read a copy that lacked recent writes".to_owned(),
+                Ok(false) => {
+                    "the previous backup lacks writes that left a file's modification time unchanged"
+                        .to_owned()
+                }
                 Err(error) => format!("the comparison with the previous backup failed: {}", error.why()),
             }
         }

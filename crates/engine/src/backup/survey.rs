@@ -1,6 +1,7 @@
 //! Scans a source before its backup for what a restore has to know in advance: who owns the files, and how much room
 //! holes and compression save. Read errors are left for the engine to report.
 
+use crate::backup::databases::PagedFiles;
 use crate::backup::exclusions::{Directory, is_cache};
 use crate::backup::sample::Candidates;
 use crate::backup::savings::Savings;
@@ -78,6 +79,7 @@ pub struct Survey {
     /// The files to check for changes that keep the modification time.
     pub candidates: Candidates,
     pub(crate) recent: RecentFiles,
+    pub(crate) paged_files: PagedFiles,
     pub owners: Owners,
     /// The logical size of the files in bytes.
     pub bytes: u64,
@@ -119,15 +121,21 @@ impl Survey {
         // One level at a time, because recursion could overflow the stack.
         let mut level = vec![root];
         while !level.is_empty() {
-            let scanned: Vec<_> = level
-                .par_drain(..)
+            // Merging at once keeps the limits on the collected files, however many directories the level has.
+            let (found, subdirectories) = level
+                .into_par_iter()
                 .filter(|directory| !(skips_caches && is_cache(&directory.path)))
                 .map(|directory| Self::directory(directory, &ignore_files, engine, risk))
-                .collect();
-            for (found, subdirectories) in scanned {
-                survey.merge(found);
-                level.extend(subdirectories);
-            }
+                .reduce(
+                    Default::default,
+                    |(mut all, mut next), (found, subdirectories)| {
+                        all.merge(found);
+                        next.extend(subdirectories);
+                        (all, next)
+                    },
+                );
+            survey.merge(found);
+            level = subdirectories;
         }
         survey
     }
@@ -167,6 +175,7 @@ impl Survey {
         if found.is_file() {
             self.candidates.add(path, found);
             self.recent.add(path, found, risk);
+            self.paged_files.add(path, found);
             self.bytes = self.bytes.saturating_add(found.len());
             self.savings += Savings::of(path, found, engine);
         }
@@ -180,6 +189,7 @@ impl Survey {
         }
         self.candidates.merge(other.candidates);
         self.recent.merge(other.recent);
+        self.paged_files.merge(other.paged_files);
     }
 }
 

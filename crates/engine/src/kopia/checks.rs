@@ -3,6 +3,7 @@
 //! Every kopia process spends a third of a second on starting and deriving the key. The checks therefore share their
 //! listings, and independent processes run at the same time.
 
+use super::changed_database::is_recorded_copy;
 use super::parents::Parents;
 use super::{Connection, is_unambiguous, memory, policy};
 use crate::{EngineError, ErrorClass, Listing, SnapshotInfo, SourceId};
@@ -40,13 +41,19 @@ impl Connection {
         Ok(manifests.listing)
     }
 
-    /// Reads a new snapshot back in a separate process. Returns it with the bytes added since its predecessor, and the
-    /// snapshots of its source. `before` is a listing from before the backup.
+    /// Records the `changed_database` of a new snapshot, if any, and reads the snapshot back in a separate process. Returns
+    /// it with its final ID and the bytes added since its predecessor, and the snapshots of its source. `before` is a
+    /// listing from before the backup.
     pub(super) fn read_back(
         &self,
         created: &SnapshotInfo,
+        changed_database: Option<&str>,
         before: Option<&Listing>,
     ) -> Result<(SnapshotInfo, Listing), EngineError> {
+        if let Some(name) = changed_database {
+            self.record_changed_database(created, name)?;
+        }
+
         let id = &created.id;
         let source = created.source.to_string();
         let context = format!("cannot read the new backup {id} back");
@@ -67,7 +74,12 @@ impl Connection {
         let measured = measured?;
 
         // The snapshot is not among the latest two if another client wrote the same source, or if clocks differ.
-        let Some(mut info) = measured.find(id).or_else(|| after.find(id)).cloned() else {
+        let mut listed = measured.snapshots.iter().chain(&after.snapshots);
+        let found = listed.find(|found| match changed_database {
+            Some(_) => is_recorded_copy(found, created),
+            None => found.id == *id,
+        });
+        let Some(mut info) = found.cloned() else {
             let why = "kopia created it, but the repository does not list it";
             let advice =
                 "The backup is retried. Check whether another client deletes backups in this repository";

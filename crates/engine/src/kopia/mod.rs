@@ -10,6 +10,7 @@
 
 mod block;
 mod cache;
+mod changed_database;
 mod checks;
 mod classify;
 mod command;
@@ -41,6 +42,7 @@ mod transcript_tests;
 mod unchanged;
 mod verify;
 
+use crate::backup::databases;
 use crate::backup::stale::{self, Risk};
 use crate::backup::survey::{Prepare, Survey};
 use crate::backup::{read_error, request};
@@ -529,6 +531,7 @@ impl Connection {
         let Scanned { mut survey, omitted } =
             source_scan::scan(&check, files, &request.options, exclusions, risk, source_use)?;
         let recent = std::mem::take(&mut survey.recent);
+        let paged_files = std::mem::take(&mut survey.paged_files);
 
         request.read_from.clone_from(&read_from);
         prepare(&mut request, survey, parents.complete.as_ref());
@@ -544,13 +547,15 @@ impl Connection {
 
         let create = |request: &BackupRequest| {
             let arguments = create_arguments(request, &read_from, omitted.clone());
-            let result = self.run_backup(context, arguments, BackupInput::Directory(&read_from))?;
+            let read = || self.run_backup(context, arguments, BackupInput::Directory(&read_from));
+            let (result, changed_database) = databases::watch(request, &paged_files, read)?;
+
             let created = self
                 .created_snapshot(context, request, &result)
                 .map_err(|error| {
                     explain_source_error(&result.stderr, &read_from, source_use).unwrap_or(error)
                 })?;
-            self.read_back(&created, before)
+            self.read_back(&created, changed_database.as_deref(), before)
         };
         let (created, after) = create(&request)?;
         if !parents::reused_unchecked(&created, &after) {
@@ -817,6 +822,17 @@ impl Repository for Connection {
         has_unrecorded_errors || parents::reused_unchecked(snapshot, listing)
     }
 
+    fn finish_interrupted(
+        &self,
+        request: &BackupRequest,
+        snapshot: &SnapshotInfo,
+    ) -> Result<SnapshotInfo, EngineError> {
+        match databases::changed_since(request, snapshot, EngineKind::Kopia) {
+            Some(name) => Ok(self.read_back(snapshot, Some(&name), None)?.0),
+            None => Ok(snapshot.clone()),
+        }
+    }
+
     fn check_safety_backup(&self, source: &SourceId, root: &Path) -> Result<(), EngineError> {
         let files = policy::read(&self.session, source)?.files_of_safety_backup();
         let check = SourceCheck {
@@ -893,7 +909,7 @@ impl Repository for Connection {
             let mut request = request.clone();
             let (done, after) = if is_device {
                 prepare(&mut request, Survey::default(), None);
-                self.read_back(&self.snapshot_device(&request)?, listing.as_ref())?
+                self.read_back(&self.snapshot_device(&request)?, None, listing.as_ref())?
             } else {
                 self.snapshot_directory(request, &files, &parents, listing.as_ref(), prepare)?
             };

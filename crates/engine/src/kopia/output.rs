@@ -3,6 +3,8 @@
 //! A listed snapshot that cannot be parsed counts as present. Incomplete snapshots (checkpoints, interrupted
 //! runs) are not part of a listing; see [`super::incomplete`].
 
+use super::changed_database;
+use crate::backup::databases;
 use crate::{
     EngineError, ErrorClass, Listing, PIN, Sizes, SnapshotInfo, SourceId, TAG_CLUSTER, TAG_SNAPSHOT,
 };
@@ -193,6 +195,14 @@ impl Manifest {
             }
         }
 
+        let mut pins = Vec::new();
+        for pin in self.pins.into_iter().flatten() {
+            match pin.strip_prefix(changed_database::PIN_PREFIX) {
+                Some(name) => databases::record(&mut tags, name),
+                None => pins.push(pin),
+            }
+        }
+
         let root = self.root_entry.as_ref().and_then(|root| root.obj.clone());
         let summary = self.root_entry.as_ref().and_then(|root| root.summ.as_ref());
         // Clients that omit `--fail-fast` save snapshots with failed entries as complete.
@@ -220,8 +230,8 @@ impl Manifest {
             cluster,
             snapshot_uid,
             root,
-            pinned: self.pins.as_ref().is_some_and(|pins| !pins.is_empty()),
-            pin_is_ours: self.pins.is_some_and(|pins| pins.iter().any(|pin| pin == PIN)),
+            pinned: !pins.is_empty(),
+            pin_is_ours: pins.iter().any(|pin| pin == PIN),
             tags,
             sizes,
         }
@@ -280,6 +290,7 @@ pub(super) fn manifests(context: &str, stdout: &[u8], stderr: &str) -> Result<Ma
         }
     }
 
+    changed_database::share_among_copies(&mut listing.snapshots);
     listing.snapshots.sort_by(|a, b| a.id.cmp(&b.id));
     listing.unreadable.sort();
     listing.unreadable.dedup();
@@ -351,6 +362,22 @@ mod tests {
         assert_eq!(listing.snapshots.len(), 1);
         assert_eq!(listing.snapshots[0].sizes.unwrap().size_bytes, 7);
         assert_eq!(listing.unreadable, ["bbbbcfac0f51c8f3e9eb2251cabb1bb8"]);
+    }
+
+    #[test]
+    fn manifest_that_came_back_has_the_changed_database_of_its_rewritten_copy() {
+        let with = |fields: &str| {
+            let tags = r#""tags":{"tag:kopiur-meta":"{\"schema\":1}"}"#;
+            ROW.replace("\"stats\"", &format!("{tags},{fields}\"stats\""))
+        };
+        let rewritten = with(r#""pins":["holdfast-changed-database:a.db"],"#).replace("2538", "aaaa");
+        let next_day = with("").replace("2538", "bbbb").replace("-11-30", "-12-01");
+
+        let text = format!("[{},{rewritten},{next_day}]", with(""));
+        let snapshots = listing("it failed", text.as_bytes(), "").unwrap().snapshots;
+        let names: Vec<_> = snapshots.iter().map(|s| databases::recorded(&s.tags)).collect();
+        assert_eq!(names, [Some("a.db".to_owned()), Some("a.db".to_owned()), None]);
+        assert!(snapshots.iter().all(|snapshot| !snapshot.pinned));
     }
 
     #[test]

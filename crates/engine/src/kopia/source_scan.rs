@@ -102,13 +102,15 @@ pub(super) fn scan(
     // One level at a time, because recursion could overflow the stack.
     let mut level = vec![Directory::root(root)];
     while !level.is_empty() {
-        let scanned: Vec<Findings> = level
+        // Merging at once keeps the limits on the collected files, however many directories the level has.
+        let scanned = level
             .into_par_iter()
             .map(|directory| scan.inspect_directory(directory))
-            .collect::<Result<_, _>>()?;
-        for findings in scanned {
-            found.merge(findings);
-        }
+            .try_reduce(Findings::default, |mut all, findings| {
+                all.merge(findings);
+                Ok(all)
+            })?;
+        found.merge(scanned);
         level = std::mem::take(&mut found.subdirectories);
     }
 
@@ -257,7 +259,7 @@ impl Scan<'_> {
                 found.invalid.push(display(root, &path));
             }
             if let Ok(metadata) = entry.metadata() {
-                if !is_system {
+                if !is_system && !self.is_too_large(&metadata) {
                     found.survey.add(&path, &metadata, EngineKind::Kopia, self.risk);
                 }
                 if !is_dir {
@@ -279,6 +281,11 @@ impl Scan<'_> {
     fn is_system(&self, path: &Path) -> bool {
         let relative = path.strip_prefix(self.root).unwrap_or(path);
         is_in_system_directory(relative)
+    }
+
+    /// Whether the policy's size limit excludes an entry.
+    fn is_too_large(&self, entry: &Metadata) -> bool {
+        !entry.is_dir() && self.policy.max_file_size > 0 && entry.len() > self.policy.max_file_size
     }
 
     fn inspect_ignore_files(&self, directory: &Path, found: &mut Findings) -> Result<(), EngineError> {
@@ -310,7 +317,7 @@ impl Scan<'_> {
             if self.options.ignore_unknown_types.is_none() {
                 found.note("sockets, pipes and devices", self.root, path);
             }
-        } else if self.policy.max_file_size > 0 && metadata.len() > self.policy.max_file_size {
+        } else if self.is_too_large(metadata) {
             found.note("files over the repository's size limit", self.root, path);
             found.excluded.get_or_insert_with(|| display(self.root, path));
         } else if metadata.nlink() > 1 {

@@ -4,6 +4,7 @@ use super::convert::{self, failed};
 use super::source_errors::WatchedSource;
 use super::writer::Writer;
 use super::{Connection, hex, root_dir};
+use crate::backup::databases::{self, PagedFiles};
 use crate::backup::stale::{self, Risk};
 use crate::backup::survey::{Prepare, Survey};
 use crate::backup::{read_error, request};
@@ -80,8 +81,9 @@ impl Connection {
                 convert::info(hex(file.id), &file)
             } else {
                 let parent = parents.get(&group);
-                self.survey_source(&mut request, parent, prepare);
-                self.back_up_with_index(writer, &request, &mut index, parent.map(|parent| &parent.id))?
+                let paged_files = self.survey_source(&mut request, parent, prepare);
+                let parent = parent.map(|parent| &parent.id);
+                self.back_up_with_index(writer, &request, &paged_files, &mut index, parent)?
             };
 
             let previous = snapshots
@@ -114,19 +116,22 @@ impl Connection {
         self.measure(&[both], TIMEOUT).remove(&new.id)
     }
 
-    /// Completes the request for a directory, and decides whether it may reuse the files of `parent`.
+    /// Completes the request for a directory, and decides whether it may reuse the files of `parent`. Returns the files
+    /// that may be databases.
     fn survey_source(
         &self,
         request: &mut BackupRequest,
         parent: Option<&SnapshotInfo>,
         prepare: Prepare<'_>,
-    ) {
+    ) -> PagedFiles {
         let risk = Risk::of(parent);
         let mut survey = Survey::with_risk(&request.read_from, &request.options, EngineKind::Restic, risk);
         let recent = std::mem::take(&mut survey.recent);
+        let paged_files = std::mem::take(&mut survey.paged_files);
 
         prepare(request, survey, parent);
         stale::check(self, request, risk, &recent);
+        paged_files
     }
 
     /// Backs up a directory. Uses the index in `cached`, if any, and leaves it there if it is still complete.
@@ -134,6 +139,7 @@ impl Connection {
         &self,
         writer: &Arc<Writer>,
         request: &BackupRequest,
+        paged_files: &PagedFiles,
         cached: &mut Option<BackupIndex>,
         parent: Option<&SnapshotId>,
     ) -> Result<SnapshotInfo, EngineError> {
@@ -149,7 +155,15 @@ impl Connection {
                 .map_err(|e| convert::index_failed(CONTEXT, &e))?,
         };
 
-        let file = back_up_directory(writer, request, &index, parent)?;
+        let read = || writer.without_commit(|| back_up_directory(writer, request, &index, parent));
+        let (mut file, changed_database) = databases::watch(request, paged_files, read)?;
+        if let Some(name) = changed_database {
+            let mut amended = request.clone();
+            databases::record(&mut amended.tags, &name);
+            file.tags = convert::snapshot_file(&amended, file.time.timestamp())?.tags;
+        }
+
+        let file = writer.commit(&index, file).map_err(|e| failed(CONTEXT, &e))?;
         let summary = file.summary.as_ref();
 
         // The in-memory index omits newly added blobs.

@@ -3,7 +3,7 @@
 //! rustic skips unreadable entries and continues. These wrappers record each error so that the snapshot is
 //! not committed. A file deleted from a live volume during the backup is not an error, unless the whole volume is gone.
 
-use crate::backup::read_error;
+use crate::backup::{databases, read_error};
 use parking_lot::{Mutex, MutexGuard};
 use rustic_core::repofile::Node;
 use rustic_core::{
@@ -95,7 +95,7 @@ pub(super) struct WatchedOpen {
 
 #[derive(Debug)]
 pub(super) struct WatchedReader {
-    file: File,
+    file: io::Take<File>,
     path: PathBuf,
     source_errors: Arc<SourceErrors>,
 }
@@ -168,7 +168,7 @@ impl ReadSourceOpen for WatchedOpen {
     type Reader = WatchedReader;
 
     fn open(self) -> RusticResult<WatchedReader> {
-        match File::open(&self.path) {
+        match File::open(&self.path).and_then(|file| databases::limit_wal(&self.path, file)) {
             Ok(file) => Ok(WatchedReader {
                 file,
                 path: self.path,
@@ -226,6 +226,23 @@ mod tests {
         // A directory opens, and reading it fails.
         assert!(open("").open().unwrap().read(&mut [0]).is_err());
         assert!(source_errors.summary().unwrap().contains("Is a directory"));
+    }
+
+    #[test]
+    fn growing_write_ahead_log_is_read_up_to_its_size_when_it_was_opened() {
+        let dir = tempfile::tempdir().unwrap();
+        for (name, expected) in [("a.db-wal", "old"), ("other", "old and new")] {
+            let path = dir.path().join(name);
+            std::fs::write(&path, "old").unwrap();
+            let file = WatchedOpen {
+                path: path.clone(),
+                source_errors: Arc::default(),
+            };
+
+            let reader = file.open().unwrap();
+            std::fs::write(&path, "old and new").unwrap();
+            assert_eq!(io::read_to_string(reader).unwrap(), expected);
+        }
     }
 
     #[test]

@@ -3,6 +3,7 @@
 //! rustic has no hook before it commits a backup or deletes a file, so this backend refuses the unsafe changes. It also
 //! repeats each request during an outage, because rustic cannot resume an operation.
 
+use super::backup::BackupIndex;
 use super::convert::{failed, reason};
 use super::lock::{Lock, LockError, LockFiles, LockPurpose, REFRESH_INTERVAL};
 use super::reader::read_failed;
@@ -11,7 +12,10 @@ use super::storage::retry;
 use super::{Connection, catch_panic};
 use crate::{EngineError, ErrorClass, outage};
 use bytes::Bytes;
+use parking_lot::Mutex;
+use rustic_core::repofile::SnapshotFile;
 use rustic_core::{BytesList, ErrorKind, FileType, Id, ReadBackend, RusticError, RusticResult, WriteBackend};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 impl Connection {
@@ -62,6 +66,9 @@ pub(super) struct Writer {
     pub(super) source_errors: Arc<SourceErrors>,
     /// Why the storage first failed to write a file.
     failed_write: OnceLock<String>,
+    discards_snapshots: AtomicBool,
+    /// The ID of the last snapshot file, which rustic does not always return.
+    last_snapshot: Mutex<Id>,
 }
 
 impl Writer {
@@ -71,7 +78,28 @@ impl Writer {
             lock,
             source_errors: Arc::default(),
             failed_write: OnceLock::new(),
+            discards_snapshots: AtomicBool::new(false),
+            last_snapshot: Mutex::default(),
         }
+    }
+
+    /// Runs `backup` without storing its snapshot file, so that the caller can complete the file before [`Self::commit`].
+    pub(super) fn without_commit<T>(&self, backup: impl FnOnce() -> T) -> T {
+        self.discards_snapshots.store(true, Ordering::SeqCst);
+        let result = backup();
+        self.discards_snapshots.store(false, Ordering::SeqCst);
+        result
+    }
+
+    /// Stores a snapshot file in `repository`, which must write through this backend. Returns it with its ID.
+    pub(super) fn commit(
+        &self,
+        repository: &BackupIndex,
+        mut file: SnapshotFile,
+    ) -> RusticResult<SnapshotFile> {
+        repository.save_snapshots(vec![file.clone()])?;
+        file.id = (*self.last_snapshot.lock()).into();
+        Ok(file)
     }
 
     fn require(&self, check: fn(&Lock) -> Result<(), LockError>) -> RusticResult<()> {
@@ -101,8 +129,13 @@ impl WriteBackend for Writer {
                     "Part of the source is unreadable; the backup was not saved.",
                 ));
             }
+            FileType::Snapshot if self.discards_snapshots.load(Ordering::SeqCst) => return Ok(()),
+            FileType::Snapshot => {
+                *self.last_snapshot.lock() = *id;
+                Lock::check_held
+            }
             // An index of pruned packs would also damage every later backup of the same data.
-            FileType::Index | FileType::Snapshot | FileType::Key => Lock::check_held,
+            FileType::Index | FileType::Key => Lock::check_held,
         };
 
         let write = || {

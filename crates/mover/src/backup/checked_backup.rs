@@ -85,7 +85,9 @@ pub(crate) fn find(
     request: &BackupRequest,
 ) -> Result<Option<SnapshotInfo>, EngineError> {
     let listing = repository.list_source(&request.source)?;
-    Ok(saved_for(request, &listing).pop().cloned())
+    let last = saved_for(request, &listing).pop();
+    last.map(|saved| repository.finish_interrupted(request, saved))
+        .transpose()
 }
 
 /// The snapshots that attempts of the request have saved, oldest first.
@@ -111,17 +113,21 @@ pub(crate) fn resume(
     prepare: Prepare<'_>,
 ) -> Result<SnapshotInfo, EngineError> {
     let saved = saved_for(request, before);
-    let complete = saved
-        .iter()
-        .find(|earlier| !repository.may_be_partial(earlier, before));
+    let mut complete = None;
+    for earlier in &saved {
+        let finished = repository.finish_interrupted(request, earlier)?;
+        if !repository.may_be_partial(earlier, before) {
+            complete.get_or_insert(finished);
+        }
+    }
 
     let snapshot = match complete {
-        Some(&earlier) => {
+        Some(earlier) => {
             log(&format!(
                 "checking the backup {} of an earlier attempt",
                 earlier.id
             ));
-            Some(earlier.clone())
+            Some(earlier)
         }
         None if saved.is_empty() => None,
         None => {

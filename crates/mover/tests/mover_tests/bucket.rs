@@ -12,7 +12,7 @@ use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, mpsc};
 use std::thread;
 use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
@@ -70,10 +70,16 @@ struct State {
     error: Option<&'static str>,
     /// Whether the next download gets HTTP 404.
     misses_once: bool,
+    /// Reports the next upload of file contents, which then waits for an answer.
+    pause: Option<(mpsc::Sender<bool>, mpsc::Receiver<()>)>,
 }
 
 impl State {
     fn admit(&mut self, root: &Path, path: &str) -> Option<&'static str> {
+        if let Some((is_paused, resume)) = self.pause.take_if(|_| is_new_pack(root, path)) {
+            let _ = is_paused.send(true);
+            let _ = resume.recv();
+        }
         if self.error.is_some() {
             return self.error;
         }
@@ -107,6 +113,11 @@ impl State {
 fn is_download(root: &Path, path: &str) -> bool {
     let object = root.join(path.trim_start_matches('/')).metadata();
     object.is_ok_and(|object| object.is_file() && object.len() > 50_000)
+}
+
+fn is_new_pack(root: &Path, path: &str) -> bool {
+    let is_pack = path.starts_with("/repository/data/") || path.starts_with("/repository/p");
+    is_pack && !root.join(path.trim_start_matches('/')).exists()
 }
 
 /// Copies and counts bytes in the background, until either side closes.
@@ -175,8 +186,12 @@ impl Bucket {
         self.command_at(self.address, spec)
     }
 
-    fn command_at(&self, address: SocketAddr, mut spec: MoverJobSpec) -> Command {
-        spec.repository.backend = BackendAccess::S3(BucketAccess {
+    pub fn backend(&self) -> BackendAccess {
+        Self::backend_at(self.address)
+    }
+
+    fn backend_at(address: SocketAddr) -> BackendAccess {
+        BackendAccess::S3(BucketAccess {
             name: "repository".to_owned(),
             prefix: String::new(),
             endpoint: Some(address.to_string()),
@@ -186,7 +201,11 @@ impl Bucket {
             private_ca: false,
             point_in_time: None,
             workload_identity: false,
-        });
+        })
+    }
+
+    fn command_at(&self, address: SocketAddr, mut spec: MoverJobSpec) -> Command {
+        spec.repository.backend = Self::backend_at(address);
         let mut command = self.fixture.command(&spec);
         command.env("HOLDFAST_BACKEND_DIR", self.fixture.path("secret"));
         command
@@ -197,6 +216,28 @@ impl Bucket {
         let run = self.fixture.finish(self.command(self.fixture.spec(operation)));
         assert_eq!(run.class(), None, "{}", run.message);
         run
+    }
+
+    /// Runs a backup that has new data, and calls `meanwhile` while its first upload waits.
+    pub fn pause_backup(&self, command: Command, meanwhile: impl FnOnce()) -> Run {
+        let (is_paused, paused) = mpsc::channel();
+        let (resume, resumed) = mpsc::channel();
+        self.state.lock().unwrap().pause = Some((is_paused.clone(), resumed));
+
+        thread::scope(move |scope| {
+            let backup = scope.spawn(move || {
+                let run = self.fixture.finish(command);
+                let _ = is_paused.send(false);
+                run
+            });
+            if !paused.recv().unwrap() {
+                panic!("the backup uploaded nothing: {}", backup.join().unwrap().message);
+            }
+
+            meanwhile();
+            drop(resume);
+            backup.join().unwrap()
+        })
     }
 
     /// Runs an operation until a planned outage has stopped it and `is_ready` is true, kills it, and ends the outage.

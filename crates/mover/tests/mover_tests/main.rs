@@ -7,6 +7,7 @@ mod browse;
 mod bucket;
 mod central;
 mod data_check;
+mod databases;
 mod ext4;
 mod failed_backups;
 mod faults;

@@ -1,0 +1,108 @@
+//! Selects the files that may be databases during the scan of a source, by their sizes and names alone.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::Metadata;
+use std::path::{Path, PathBuf};
+use std::time::SystemTime;
+
+/// Added to the name of an SQLite database for its write-ahead log.
+pub const WAL_SUFFIX: &str = "-wal";
+/// Added to the name of an SQLite database for the file that has the log's index and locks.
+pub const SHM_SUFFIX: &str = "-shm";
+/// The endings of files that are overwritten beside a database. Readers also write to the shared-memory and lock files.
+const COMPANIONS: [&str; 5] = [WAL_SUFFIX, "-journal", SHM_SUFFIX, "-lock", "/lock.mdb"];
+/// SQLite's smallest page, in bytes.
+const MIN_PAGE: u64 = 512;
+/// The most files that a backup watches, which bounds its memory and its requests to the volume.
+const MAX_FILES: usize = 10_000;
+
+/// The most recently modified files that consist of whole pages or are write-ahead logs.
+#[derive(Debug, Default)]
+pub(crate) struct PagedFiles(BTreeSet<(SystemTime, PathBuf)>);
+
+/// A file that may be a database.
+pub(super) struct Candidate<'a> {
+    pub(super) path: &'a Path,
+    /// The last write to the file or its log before the scan.
+    pub(super) modified: SystemTime,
+    /// Whether the file had a write-ahead log that the backup includes.
+    pub(super) includes_wal: bool,
+}
+
+impl PagedFiles {
+    /// Adds a regular file that the backup includes, if it has a matching size or name.
+    pub(crate) fn add(&mut self, path: &Path, file: &Metadata) {
+        let has_pages = file.len() > 0 && file.len().is_multiple_of(MIN_PAGE);
+        if (has_pages || ends_with(path, WAL_SUFFIX))
+            && let Ok(modified) = file.modified()
+        {
+            self.0.insert((modified, path.to_owned()));
+            self.drop_oldest();
+        }
+    }
+
+    pub(crate) fn merge(&mut self, other: Self) {
+        self.0.extend(other.0);
+        self.drop_oldest();
+    }
+
+    fn drop_oldest(&mut self) {
+        while self.0.len() > MAX_FILES {
+            self.0.pop_first();
+        }
+    }
+
+    /// Pairs the files with their logs. The most recently written one comes first.
+    pub(super) fn candidates(&self) -> Vec<Candidate<'_>> {
+        let times: BTreeMap<_, _> = self.0.iter().map(|(time, path)| (path.as_path(), time)).collect();
+
+        let mut candidates = Vec::new();
+        for (modified, path) in &self.0 {
+            if !COMPANIONS.iter().any(|ending| ends_with(path, ending)) {
+                let wal_modified = times.get(with_suffix(path, WAL_SUFFIX).as_path()).copied();
+                candidates.push(Candidate {
+                    path,
+                    modified: *modified.max(wal_modified.unwrap_or(modified)),
+                    includes_wal: wal_modified.is_some(),
+                });
+            }
+        }
+
+        candidates.sort_by_key(|candidate| Reverse(candidate.modified));
+        candidates
+    }
+}
+
+/// The path of a file that SQLite keeps beside `database`.
+#[must_use]
+pub fn with_suffix(database: &Path, suffix: &str) -> PathBuf {
+    let mut path = database.as_os_str().to_owned();
+    path.push(suffix);
+    path.into()
+}
+
+pub(super) fn ends_with(path: &Path, ending: &str) -> bool {
+    path.as_os_str().as_encoded_bytes().ends_with(ending.as_bytes())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::time::Duration;
+
+    #[test]
+    fn only_the_newest_files_are_kept() {
+        let files = |seconds: std::ops::Range<u64>| {
+            let time = |second| SystemTime::UNIX_EPOCH + Duration::from_secs(second);
+            PagedFiles(seconds.map(|n| (time(n), n.to_string().into())).collect())
+        };
+        let mut all = files(9_000..18_000);
+        all.merge(files(0..9_000));
+
+        let candidates = all.candidates();
+        assert_eq!(candidates.len(), MAX_FILES);
+        assert_eq!(candidates[0].path, Path::new("17999"));
+        assert_eq!(candidates[MAX_FILES - 1].path, Path::new("8000"));
+    }
+}

@@ -1,0 +1,224 @@
+//! Finds a database that changed while a backup read the live volume, so that its copy may be inconsistent
+//! (`docs/design/backups.md#live-databases`).
+//!
+//! A database is a file of whole pages that is overwritten in place, or any file with SQLite's header.
+
+mod candidates;
+mod reader;
+
+pub(crate) use candidates::PagedFiles;
+pub use candidates::{SHM_SUFFIX, WAL_SUFFIX, with_suffix};
+pub use reader::READER_ARGUMENT;
+
+use super::sample::{PAGE, checksum, open};
+use super::survey::{Survey, display};
+use crate::{BackupRequest, EngineError, SnapshotInfo};
+use candidates::{Candidate, ends_with};
+use holdfast_protocol::metadata::{BackupMetadata, VolumeRead};
+use holdfast_protocol::work::EngineKind;
+use rayon::prelude::*;
+use reader::Readers;
+use std::collections::BTreeMap;
+use std::fs::{File, Metadata};
+use std::io::{self, Read as _};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+use std::time::{Duration, SystemTime};
+
+const SQLITE_HEADER: &[u8] = b"SQLite format 3\0";
+/// The header of a write-ahead log changes whenever SQLite begins to overwrite the log.
+const WAL_HEADER_BYTES: u64 = 32;
+/// The most files whose contents are compared.
+const MAX_CHECKSUMS: usize = 64;
+/// The most bytes that are read for their checksums, both before and after the backup.
+const CHECKSUM_BYTES: u64 = 32 << 20;
+/// How long a process can write to mapped memory without a new modification time, with the kernel's default settings.
+const MODIFICATION_LAG: Duration = Duration::from_secs(60);
+
+/// Runs `read`, in which an engine lists and reads the files of the request. Returns its result with the name of the
+/// largest database whose copy may be inconsistent. Protects and checks the databases only on a live volume.
+pub(crate) fn watch<T>(
+    request: &BackupRequest,
+    files: &PagedFiles,
+    read: impl FnOnce() -> Result<T, EngineError>,
+) -> Result<(T, Option<String>), EngineError> {
+    if !is_live(&request.tags) {
+        return Ok((read()?, None));
+    }
+
+    // The header of a log counts only while the transaction lasts, so the states are read within it.
+    let candidates = files.candidates();
+    let readers = Readers::start(&candidates);
+    let mut watched: Vec<_> = candidates.par_iter().filter_map(WatchedFile::new).collect();
+    add_checksums(&mut watched);
+
+    let result = read()?;
+
+    let states: Vec<_> = watched.par_iter().map(|file| State::read(file.path)).collect();
+    let protected = readers.finish();
+
+    let changed = watched.iter().zip(states).filter_map(|(file, after)| {
+        let is_protected = protected.contains(&file.path);
+        file.has_changed(&after?, is_protected).then_some(file)
+    });
+    let largest = changed.max_by_key(|file| file.before.file.len());
+    Ok((result, largest.map(|file| display(&request.read_from, file.path))))
+}
+
+/// Shares [`CHECKSUM_BYTES`] among the first files that SQLite's own rules do not cover.
+fn add_checksums(watched: &mut [WatchedFile<'_>]) {
+    let files: Vec<_> = watched
+        .iter_mut()
+        .filter(|file| has_pages(&file.before.file) && !file.includes_wal)
+        .take(MAX_CHECKSUMS)
+        .collect();
+
+    let share = CHECKSUM_BYTES / files.len().max(1) as u64;
+    for file in files {
+        let bytes = file.before.file.len().min(share);
+        file.start = checksum_of_start(file.path, bytes).map(|checksum| (bytes, checksum));
+    }
+}
+
+/// Names a database that may have changed during the backup `snapshot`, for an attempt that could not finish its
+/// [`watch`]. Every database that was written since then is in doubt.
+pub(crate) fn changed_since(
+    request: &BackupRequest,
+    snapshot: &SnapshotInfo,
+    engine: EngineKind,
+) -> Option<String> {
+    if !is_live(&snapshot.tags) || recorded(&snapshot.tags).is_some() {
+        return None;
+    }
+
+    let since = SystemTime::from(snapshot.start).checked_sub(MODIFICATION_LAG)?;
+    let survey = Survey::of(&request.read_from, &request.options, engine);
+    let candidates = survey.paged_files.candidates();
+
+    let changed = candidates.iter().find(|Candidate { path, modified, .. }| {
+        *modified >= since && (path.symlink_metadata().is_ok_and(|file| has_pages(&file)) || is_sqlite(path))
+    })?;
+    Some(display(&request.read_from, changed.path))
+}
+
+/// Ends the open file `path` at its current size if it is a write-ahead log. During a read transaction, the application
+/// can append to the log faster than an engine reads it.
+pub(crate) fn limit_wal(path: &Path, file: File) -> io::Result<io::Take<File>> {
+    if !ends_with(path, WAL_SUFFIX) {
+        return Ok(file.take(u64::MAX));
+    }
+    let bytes = file.metadata()?.len();
+    Ok(file.take(bytes))
+}
+
+/// The value of [`BackupMetadata::changed_database`] in a snapshot's tags.
+pub(crate) fn recorded(tags: &BTreeMap<String, String>) -> Option<String> {
+    BackupMetadata::from_tags(tags)?.changed_database
+}
+
+/// Sets [`BackupMetadata::changed_database`] in a snapshot's tags.
+pub(crate) fn record(tags: &mut BTreeMap<String, String>, name: &str) {
+    if let Some(mut metadata) = BackupMetadata::from_tags(tags) {
+        metadata.changed_database = Some(name.to_owned());
+        tags.extend([metadata.tag()]);
+    }
+}
+
+fn is_live(tags: &BTreeMap<String, String>) -> bool {
+    BackupMetadata::from_tags(tags).is_some_and(|tag| tag.read == Some(VolumeRead::Live))
+}
+
+fn has_pages(file: &Metadata) -> bool {
+    file.len().is_multiple_of(PAGE)
+}
+
+fn is_sqlite(path: &Path) -> bool {
+    first_bytes(path, SQLITE_HEADER.len() as u64).is_ok_and(|start| start == SQLITE_HEADER)
+}
+
+fn first_bytes(path: &Path, count: u64) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    open(path)?.take(count).read_to_end(&mut bytes)?;
+    Ok(bytes)
+}
+
+fn checksum_of_start(path: &Path, bytes: u64) -> Option<String> {
+    checksum(open(path).ok()?.take(bytes)).ok()
+}
+
+struct WatchedFile<'a> {
+    path: &'a Path,
+    includes_wal: bool,
+    before: State,
+    /// The length and checksum of the file's start. A database that grows also rewrites its first pages.
+    start: Option<(u64, String)>,
+}
+
+impl<'a> WatchedFile<'a> {
+    fn new(candidate: &Candidate<'a>) -> Option<Self> {
+        Some(Self {
+            path: candidate.path,
+            includes_wal: candidate.includes_wal,
+            before: State::read(candidate.path)?,
+            start: None,
+        })
+    }
+
+    /// Whether the copy may be inconsistent. A read transaction keeps overwritten pages in the log.
+    fn has_changed(&self, after: &State, is_protected: bool) -> bool {
+        let before = &self.before;
+
+        // SQLite resets a log only after a checkpoint, so one that was empty at first matters only if pages have changed.
+        let is_reset = after.wal_header != before.wal_header;
+        let lacks_writes = !self.includes_wal && after.wal_modified != before.wal_modified;
+        let lacks_wal = !before.wal_header.is_empty() && (is_reset || lacks_writes);
+
+        lacks_wal || (!is_protected && self.is_overwritten(&after.file))
+    }
+
+    fn is_overwritten(&self, after: &Metadata) -> bool {
+        let before = &self.before.file;
+
+        // The engine reads a replaced file in one of its versions. File systems reuse the numbers of deleted inodes.
+        if after.ino() != before.ino() || after.created().ok() != before.created().ok() {
+            return false;
+        }
+
+        let is_written = after.len() != before.len() || after.modified().ok() != before.modified().ok();
+        if is_written && is_sqlite(self.path) {
+            return true;
+        }
+        if !has_pages(before) || !has_pages(after) {
+            return false;
+        }
+
+        match &self.start {
+            // Only the contents tell an append from other writes, and show the writes to mapped memory.
+            Some((bytes, checksum)) if after.len() > before.len() || !is_written => {
+                checksum_of_start(self.path, *bytes).is_some_and(|now| now != *checksum)
+            }
+            Some(_) | None => is_written,
+        }
+    }
+}
+
+/// The metadata of a file and of its write-ahead log.
+struct State {
+    file: Metadata,
+    /// Empty if the log is empty or absent.
+    wal_header: Vec<u8>,
+    wal_modified: Option<SystemTime>,
+}
+
+impl State {
+    /// `None` if the file is gone or unreadable, which is for the engine to report.
+    fn read(path: &Path) -> Option<Self> {
+        let wal = with_suffix(path, WAL_SUFFIX);
+        Some(Self {
+            // NFS answers from its cache, unless the file is opened.
+            file: open(path).ok()?.metadata().ok()?,
+            wal_header: first_bytes(&wal, WAL_HEADER_BYTES).unwrap_or_default(),
+            wal_modified: wal.symlink_metadata().and_then(|wal| wal.modified()).ok(),
+        })
+    }
+}

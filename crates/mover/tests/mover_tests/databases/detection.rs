@@ -1,0 +1,199 @@
+//! Tests which changes during a live backup count as those of a database, and that the repository keeps the finding.
+
+use super::{Application, backup_command, changed_database, finding, list, live_item, taken};
+use crate::bucket::Bucket;
+use crate::restores::restore_item;
+use crate::support::{batch, member, on_both_engines, random_bytes, source};
+use holdfast_protocol::metadata::BackupMetadata;
+use holdfast_protocol::restore::Existing;
+use holdfast_protocol::work::{BackupItem, EngineKind, Operation, PinItem};
+use std::fs::{self, File};
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
+
+on_both_engines! {
+    |engine| &Bucket::new(engine);
+    changed_database_is_recorded_until_its_backup_is_deleted, "needs kopia";
+    other_changes_are_not_reported, "slow, needs kopia";
+    file_of_whole_pages_is_reported_at_any_size: "slow", "slow, needs kopia";
+    copy_of_the_volume_reports_nothing, "slow, needs kopia";
+    safety_backup_records_a_changed_database, "slow, needs kopia";
+    next_backup_does_not_reuse_a_copy_that_lacks_a_write_to_mapped_memory, "needs kopia";
+    sqlite_is_recognized_by_its_header: "needs sqlite", "slow, needs kopia, sqlite";
+}
+
+const PAGE: u64 = 4096;
+
+/// Creates a sparse file in the volume that was last written an hour ago.
+fn create(bucket: &Bucket, name: &str, bytes: u64) -> PathBuf {
+    let path = bucket.fixture.path("source").join(name);
+    let file = File::create(&path).unwrap();
+    file.set_len(bytes).unwrap();
+    file.set_modified(SystemTime::now() - Duration::from_secs(3600))
+        .unwrap();
+    path
+}
+
+fn write_page(path: &Path, number: u64) {
+    let file = File::options().write(true).open(path).unwrap();
+    file.write_all_at(&random_bytes(PAGE as usize), number * PAGE)
+        .unwrap();
+}
+
+/// Takes a backup during which `change` runs, and returns its finding.
+fn back_up(bucket: &Bucket, item: BackupItem, change: impl FnOnce()) -> Option<String> {
+    finding(bucket, &bucket.pause_backup(backup_command(bucket, item), change))
+}
+
+fn back_up_live(bucket: &Bucket, uid: &str, change: impl FnOnce()) -> Option<String> {
+    back_up(bucket, live_item(&bucket.fixture, uid), change)
+}
+
+fn changed_database_is_recorded_until_its_backup_is_deleted(bucket: &Bucket) {
+    let control = create(bucket, "control", 2 * PAGE);
+    let table = create(bucket, "sub/table, 1", 10 * PAGE);
+    let item = live_item(&bucket.fixture, "uid");
+    let backup = taken(&bucket.pause_backup(backup_command(bucket, item.clone()), || {
+        write_page(&control, 0);
+        write_page(&table, 5);
+    }));
+
+    let only_snapshot = |is_pinned| {
+        let [snapshot] = list(&bucket.fixture, &bucket.backend()).try_into().unwrap();
+        assert_eq!(changed_database(&snapshot).as_deref(), Some("sub/table, 1"));
+        assert_eq!(snapshot.pinned, is_pinned);
+        snapshot
+    };
+    assert_eq!(only_snapshot(false).id, backup.snapshot_id);
+
+    let retried = bucket.run(Operation::Backup { items: vec![item] });
+    assert_eq!(taken(&retried).snapshot_id, backup.snapshot_id);
+
+    for on in [true, false] {
+        let item = PinItem {
+            uid: backup.uid.clone(),
+            snapshot_id: backup.snapshot_id.clone(),
+            source: source(),
+            start_time: Some(backup.start_time),
+            on,
+        };
+        bucket.run(Operation::Pin { item });
+        only_snapshot(on);
+    }
+
+    assert_eq!(bucket.run(batch(vec![member(&backup)])).result_codes(), "D");
+    assert_eq!(list(&bucket.fixture, &bucket.backend()), []);
+}
+
+fn other_changes_are_not_reported(bucket: &Bucket) {
+    create(bucket, "idle", 4 * PAGE);
+    let appended =
+        [("log", 3), ("empty", 0)].map(|(name, pages)| (create(bucket, name, pages * PAGE), pages));
+    let overwritten = ["a.db-shm", "lock.mdb", "excluded.db"].map(|name| create(bucket, name, 8 * PAGE));
+    let text = create(bucket, "text", PAGE + 512);
+    let replaced = create(bucket, "replaced", PAGE);
+    let deleted = create(bucket, "deleted", PAGE);
+
+    let mut item = live_item(&bucket.fixture, "uid");
+    item.options.ignore = Some(vec!["excluded.*".to_owned()]);
+    let found = back_up(bucket, item, || {
+        for (path, pages) in &appended {
+            write_page(path, *pages);
+        }
+        for path in overwritten.iter().chain([&text]) {
+            write_page(path, 0);
+        }
+        // The second file usually gets the inode of the original.
+        for _ in 0..2 {
+            let temporary = replaced.with_extension("tmp");
+            fs::write(&temporary, random_bytes(PAGE as usize)).unwrap();
+            fs::rename(&temporary, &replaced).unwrap();
+        }
+        fs::remove_file(&deleted).unwrap();
+    });
+    assert_eq!(found, None);
+}
+
+fn file_of_whole_pages_is_reported_at_any_size(bucket: &Bucket) {
+    for (name, pages, written) in [
+        ("one-page", 1, &[0][..]),
+        ("grown", 1000, &[700, 1000]),
+        ("large", 10_000, &[9_000]),
+        ("large-and-grown", 10_000, &[0, 10_000]),
+    ] {
+        let path = create(bucket, name, pages * PAGE);
+        let change = || written.iter().for_each(|page| write_page(&path, *page));
+        assert_eq!(back_up_live(bucket, name, change).as_deref(), Some(name));
+        fs::remove_file(path).unwrap();
+    }
+}
+
+fn copy_of_the_volume_reports_nothing(bucket: &Bucket) {
+    let table = create(bucket, "table", PAGE);
+    let item = bucket.fixture.item_of_copy("uid");
+    assert_eq!(back_up(bucket, item, || write_page(&table, 0)), None);
+}
+
+fn safety_backup_records_a_changed_database(bucket: &Bucket) {
+    let table = create(bucket, "table", PAGE);
+    let mut item = live_item(&bucket.fixture, "uid");
+    let mut metadata = BackupMetadata::from_tags(&item.tags).unwrap();
+    metadata.safety = true;
+    item.tags.extend([metadata.tag()]);
+
+    let found = back_up(bucket, item, || write_page(&table, 0));
+    assert_eq!(found.as_deref(), Some("table"));
+}
+
+fn next_backup_does_not_reuse_a_copy_that_lacks_a_write_to_mapped_memory(bucket: &Bucket) {
+    // Too small for the sample that every backup compares with its parent.
+    let path = bucket.fixture.path("source/mapped");
+    fs::write(&path, random_bytes(4 * PAGE as usize)).unwrap();
+    let modified = path.metadata().unwrap().modified().unwrap();
+
+    let found = back_up_live(bucket, "torn", || {
+        write_page(&path, 1);
+        File::open(&path).unwrap().set_modified(modified).unwrap();
+    });
+    assert_eq!(found.as_deref(), Some("mapped"));
+
+    let items = vec![live_item(&bucket.fixture, "idle")];
+    let next = bucket.run(Operation::Backup { items });
+    assert_eq!(finding(bucket, &next), None);
+
+    bucket.fixture.directory("target", 0o755);
+    let item = restore_item(&bucket.fixture, &taken(&next), Existing::Reject);
+    bucket.run(Operation::Restore { item });
+    bucket.fixture.assert_restored("");
+}
+
+fn sqlite_is_recognized_by_its_header(bucket: &Bucket) {
+    let path = bucket.fixture.path("source/journaled");
+    let mut application = Application::open(&path);
+    assert_eq!(application.run("PRAGMA page_size=512; CREATE TABLE t(v);"), "");
+    assert_ne!(path.metadata().unwrap().len() % PAGE, 0);
+
+    let insert = || assert_eq!(application.run("INSERT INTO t VALUES(zeroblob(600));"), "");
+    assert_eq!(back_up_live(bucket, "uid", insert).as_deref(), Some("journaled"));
+}
+
+/// Restic saves the finding and the snapshot in one file.
+#[test]
+#[ignore = "needs kopia"]
+fn retry_records_the_database_that_an_interrupted_kopia_backup_could_not() {
+    let bucket = &Bucket::new(EngineKind::Kopia);
+    let table = create(bucket, "table", PAGE);
+    let item = live_item(&bucket.fixture, "uid");
+
+    let mut command = backup_command(bucket, item.clone());
+    let kill = r#"case "$*" in *"snapshot pin"*) kill -9 $PPID; exit 1;; esac"#;
+    command.env("KOPIA_BIN", crate::kopia::program(&bucket.fixture, kill));
+    let killed = bucket.pause_backup(command, || write_page(&table, 0));
+    assert_eq!(killed.code, None, "{}", killed.message);
+
+    let retried = bucket.run(Operation::Backup { items: vec![item] });
+    let [snapshot] = list(&bucket.fixture, &bucket.backend()).try_into().unwrap();
+    assert_eq!(snapshot.id, taken(&retried).snapshot_id);
+    assert_eq!(changed_database(&snapshot).as_deref(), Some("table"));
+}

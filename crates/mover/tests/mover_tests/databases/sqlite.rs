@@ -1,0 +1,155 @@
+//! Tests when a read transaction protects an SQLite database in a backup, by changing the database at a known point.
+
+use super::{Application, backup_command, finding, in_pod, live_item, with_read_only_mount};
+use crate::bucket::Bucket;
+use crate::support::{on_both_engines, wait_until};
+use holdfast_protocol::work::{BackupItem, EngineKind};
+use rustix::fs::{CWD, Mode, mkfifoat};
+use rustix::process::{Pid, Signal, kill_process};
+use std::cell::RefCell;
+use std::fs;
+
+on_both_engines! {
+    |engine| &Bucket::new(engine);
+    database_is_protected_by_an_unprivileged_mover_in_another_pod: "needs root, sqlite", "needs kopia, root, sqlite";
+    transaction_that_has_ended_protects_nothing: "needs root, sqlite", "slow, needs kopia, root, sqlite";
+    database_whose_log_is_excluded_is_reported: "needs root, sqlite", "slow, needs kopia, root, sqlite";
+    log_that_is_reset_during_the_transaction_is_reported: "slow, needs root, sqlite", "slow, needs kopia, root, sqlite";
+    without_a_transaction_only_a_checkpoint_is_reported: "needs sqlite", "slow, needs kopia, sqlite";
+    hostile_databases_do_not_fail_the_backup: "slow, needs root, sqlite", "slow, needs kopia, root, sqlite";
+}
+
+/// Has the characters that are special in an SQLite URI.
+const NAME: &str = "app?#%41.db";
+const USER: u32 = 1000;
+
+fn application(bucket: &Bucket) -> Application {
+    Application::create(&bucket.fixture.path("source").join(NAME))
+}
+
+fn item(bucket: &Bucket) -> BackupItem {
+    live_item(&bucket.fixture, "uid")
+}
+
+/// Takes a backup in a pod during which `change` runs, and returns its finding.
+fn back_up(bucket: &Bucket, item: BackupItem, change: impl FnOnce()) -> Option<String> {
+    let command = in_pod(&bucket.fixture, &backup_command(bucket, item), USER);
+    finding(bucket, &bucket.pause_backup(command, change))
+}
+
+fn database_is_protected_by_an_unprivileged_mover_in_another_pod(bucket: &Bucket) {
+    let mut application = application(bucket);
+
+    let found = back_up(bucket, item(bucket), || {
+        assert!(!application.write_and_checkpoint())
+    });
+
+    assert_eq!(found, None);
+    assert!(application.write_and_checkpoint(), "the transaction has ended");
+}
+
+fn transaction_that_has_ended_protects_nothing(bucket: &Bucket) {
+    let mut application = application(bucket);
+
+    // This checkpoint waits for the reader, and leaves the log's header alone.
+    let found = back_up(bucket, item(bucket), || {
+        let result =
+            application.run(".timeout 300000\nINSERT INTO t VALUES(2); PRAGMA wal_checkpoint(FULL);");
+        assert!(result.starts_with("0|"), "{result}");
+    });
+
+    assert_eq!(found.as_deref(), Some(NAME));
+}
+
+fn database_whose_log_is_excluded_is_reported(bucket: &Bucket) {
+    let mut application = application(bucket);
+    let mut item = item(bucket);
+    item.options.ignore = Some(vec!["*-wal".to_owned()]);
+
+    let found = back_up(bucket, item, || {
+        assert_eq!(application.run("INSERT INTO t VALUES(2);"), "")
+    });
+
+    assert_eq!(found.as_deref(), Some(NAME));
+}
+
+fn log_that_is_reset_during_the_transaction_is_reported(bucket: &Bucket) {
+    let mut application = application(bucket);
+    assert!(application.write_and_checkpoint());
+
+    let found = back_up(bucket, item(bucket), || {
+        assert!(!application.write_and_checkpoint())
+    });
+
+    assert_eq!(found.as_deref(), Some(NAME));
+}
+
+fn without_a_transaction_only_a_checkpoint_is_reported(bucket: &Bucket) {
+    let mut application = application(bucket);
+
+    for (sql, expected) in [
+        ("INSERT INTO t VALUES(2);", None),
+        ("PRAGMA wal_checkpoint;", Some(NAME)),
+    ] {
+        let command = backup_command(bucket, live_item(&bucket.fixture, &sql[..6]));
+        let run = bucket.pause_backup(command, || drop(application.run(sql)));
+        assert_eq!(finding(bucket, &run).as_deref(), expected, "{sql}");
+    }
+}
+
+fn hostile_databases_do_not_fail_the_backup(bucket: &Bucket) {
+    let path = |name: &str| bucket.fixture.path("source").join(name);
+    let _applications = ["garbage", "blocked", "truncated"].map(|name| Application::create(&path(name)));
+
+    // The applications keep their locks, so that the readers try to open each database.
+    fs::write(path("garbage-wal"), [0xff; 5000]).unwrap();
+    fs::write(path("garbage"), [0xff; 4096]).unwrap();
+    fs::write(path("truncated-shm"), []).unwrap();
+    for name in ["pipe", "pipe-wal", "link", "link-wal"] {
+        fs::write(path(name), [0; 4096]).unwrap();
+    }
+    std::os::unix::fs::symlink("/dev/zero", path("link-shm")).unwrap();
+    for name in ["blocked-journal", "pipe-shm"] {
+        mkfifoat(CWD, path(name), Mode::from_raw_mode(0o666)).unwrap();
+    }
+
+    assert_eq!(back_up(bucket, item(bucket), || ()), None);
+}
+
+#[test]
+#[ignore = "slow, needs root, sqlite"]
+fn at_most_sixteen_databases_are_protected() {
+    let bucket = &Bucket::new(EngineKind::Restic);
+    let create = |number| Application::create(&bucket.fixture.path(&format!("source/{number}.db")));
+    let mut applications: Vec<_> = (0..18).map(create).collect();
+
+    let found = back_up(bucket, item(bucket), || {
+        let checkpoints = applications.iter_mut().map(Application::write_and_checkpoint);
+        assert_eq!(checkpoints.filter(|is_complete| !is_complete).count(), 16);
+    });
+
+    assert!(found.is_some());
+}
+
+#[test]
+#[ignore = "needs root, sqlite"]
+fn reader_does_not_outlive_a_killed_mover() {
+    let bucket = &Bucket::new(EngineKind::Restic);
+    let application = RefCell::new(application(bucket));
+
+    // Without a PID namespace, whose end would kill the reader.
+    let pid_file = bucket.fixture.path("pid");
+    let write_pid = format!(r#"sh -c 'echo $$ > {} && exec "$0"'"#, pid_file.display());
+    let command = backup_command(bucket, item(bucket));
+    let command = with_read_only_mount(&command, &bucket.fixture.path("source"), &write_pid);
+
+    let killed = bucket.pause_backup(command, || {
+        assert!(!application.borrow_mut().write_and_checkpoint());
+        let pid = fs::read_to_string(&pid_file).unwrap().trim().parse().unwrap();
+        kill_process(Pid::from_raw(pid).unwrap(), Signal::KILL).unwrap();
+        wait_until("the reader ends", || {
+            application.borrow_mut().write_and_checkpoint()
+        });
+    });
+    assert_eq!(killed.code, None);
+}
