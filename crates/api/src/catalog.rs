@@ -237,6 +237,15 @@ pub struct ScanProgress {
     pub total: i64,
 }
 
+/// The IDs in a repository's annotation [`crate::names::REPLACES_CLUSTERS`].
+#[must_use]
+pub fn replaced_clusters(repository: &kube::core::ObjectMeta) -> Vec<String> {
+    let annotations = repository.annotations.as_ref();
+    let list = annotations.and_then(|all| all.get(crate::names::REPLACES_CLUSTERS));
+    let ids = list.into_iter().flat_map(|list| list.split(',')).map(str::trim);
+    ids.filter(|id| !id.is_empty()).map(str::to_owned).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

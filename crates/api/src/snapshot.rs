@@ -256,6 +256,9 @@ pub struct RecordedSnapshot {
 pub struct Discovered {
     /// ID of the cluster that took the backup, unless that is this cluster.
     pub other_cluster: Option<String>,
+    /// The repository's `replaces-clusters` annotation lists `otherCluster`. The operator sets this field.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub cluster_replaced: bool,
     /// Size, StorageClass and modes of the PVC that was backed up.
     pub volume: Option<Box<crate::restore::RecordedVolume>>,
     /// Settings of the policy that took the backup, as JSON. Only the newest backups of a source show them.

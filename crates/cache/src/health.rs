@@ -126,7 +126,7 @@ pub fn facts(pvc: Option<&PvcState>, snapshots: &[Arc<SnapshotView>], now: Times
         .collect();
     backups.sort_by_key(|(backup, _)| backup.started_at);
     // The newest local backup, or else the newest foreign one.
-    let newest_local = backups.iter().rfind(|(backup, _)| !backup.is_foreign);
+    let newest_local = backups.iter().rfind(|(backup, _)| backup.is_local());
     let newest = newest_local.or(backups.last());
 
     // A backup fails on a half-restored volume. It can copy the volume before it starts, but not before it is requested.
@@ -187,8 +187,8 @@ pub fn newest_and_accepting(snapshots: impl Iterator<Item = Arc<SnapshotView>>) 
             continue;
         }
 
-        let is_foreign = view.is_usable().then(|| view.is_foreign());
-        let group = (view.recorded_repository(), is_foreign, view.is_of_own_namespace());
+        let origin = view.is_usable().then(|| view.backup_origin());
+        let group = (view.recorded_repository(), origin, view.is_of_own_namespace());
         let entry = newest.entry(group).or_insert_with(|| Arc::clone(&view));
         if view.started_at() >= entry.started_at() {
             *entry = view;

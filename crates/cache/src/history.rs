@@ -12,7 +12,7 @@ use crate::retention;
 use crate::views::SnapshotView;
 use holdfast_api::SnapshotPolicy;
 use holdfast_api::snapshot::SnapshotPhase;
-use holdfast_core::history::{Backup, History, Origin, OriginFacts, Provenance, Sizes};
+use holdfast_core::history::{Backup, History, Origin, Provenance, Sizes};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
@@ -42,7 +42,7 @@ pub fn stored_sizes<'a>(
     snapshots: &[Arc<SnapshotView>],
     policies: impl IntoIterator<Item = &'a SnapshotPolicy>,
 ) -> Sizes {
-    let newest = backups.iter().rfind(|backup| !backup.is_foreign);
+    let newest = backups.iter().rfind(|backup| backup.is_local());
     newest
         .and_then(|backup| sizes_in_policy(backup, snapshots, policies))
         .unwrap_or_default()
@@ -81,7 +81,7 @@ pub fn backup(view: &SnapshotView, now: Timestamp) -> Option<Backup> {
         ended_at: retention::ended_at(view, now).unwrap_or(view.started_at()),
         data_time: view.status.as_ref()?.data_time,
         bytes: stats.and_then(|stats| stats.size_bytes.try_into().ok()),
-        is_foreign: view.is_foreign(),
+        origin: view.backup_origin(),
         provenance: view.provenance(),
     })
 }
@@ -136,24 +136,37 @@ impl SnapshotView {
         self.is_regular() && self.is_restore_point()
     }
 
-    /// Whether another cluster, namespace or tool took the backup, and no policy has adopted it.
+    /// Who took the backup, according to the Snapshot alone. [`LiveObjects::origin`] adds what policies and repositories say.
     #[must_use]
-    pub fn is_foreign(&self) -> bool {
-        Origin::of(self.origin_facts()) != Origin::ThisCluster
+    pub fn backup_origin(&self) -> Origin {
+        if self.is_of_own_namespace() {
+            self.origin_in_any_namespace()
+        } else {
+            Origin::OtherNamespace
+        }
     }
 
-    /// What the Snapshot alone says about its origin. [`LiveObjects::origin`] adds what policies and repositories say.
-    fn origin_facts(&self) -> OriginFacts<'_> {
-        let is_managed = self.policy().is_some();
-        let other_cluster = self.discovered().and_then(|found| found.other_cluster.as_deref());
-
-        OriginFacts {
-            is_of_namespace: self.is_of_own_namespace(),
+    fn origin_in_any_namespace(&self) -> Origin {
+        match self.other_cluster() {
+            Some(_) if self.is_of_replaced_cluster() => Origin::ReplacedCluster,
+            Some(_) => Origin::OtherCluster,
             // Only Holdfast records the name of the PVC.
-            is_of_holdfast: is_managed || self.recorded_pvc().is_some(),
-            other_cluster: other_cluster.filter(|_| !is_managed),
-            ..OriginFacts::default()
+            None if self.policy().is_some() || self.recorded_pvc().is_some() => Origin::ThisCluster,
+            None => Origin::OtherTool,
         }
+    }
+
+    /// The ID of the other cluster that took the backup, unless a policy has adopted it.
+    #[must_use]
+    pub fn other_cluster(&self) -> Option<&str> {
+        let cluster = self.discovered()?.other_cluster.as_deref();
+        cluster.filter(|_| self.policy().is_none())
+    }
+
+    /// The value of `status.discovered.clusterReplaced`.
+    #[must_use]
+    pub fn is_of_replaced_cluster(&self) -> bool {
+        self.discovered().is_some_and(|found| found.cluster_replaced)
     }
 
     /// A Repository, and a ClusterRepository's `fallbackNamespace`, also show the backups of other namespaces.

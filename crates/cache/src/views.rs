@@ -125,6 +125,7 @@ pub struct SnapshotStatusView {
 #[serde(rename_all = "camelCase", default)]
 pub struct DiscoveredView {
     pub other_cluster: Option<String>,
+    pub cluster_replaced: bool,
     pub inconsistent: bool,
     pub scheduled: bool,
     pub retained: bool,
@@ -577,12 +578,13 @@ impl RepositoryView {
     /// IDs of the clusters that an approver has declared replaced by this one.
     #[must_use]
     pub fn replaced_clusters(&self) -> Vec<String> {
-        let list = self.annotation(names::REPLACES_CLUSTERS).unwrap_or_default();
-        list.split(',')
-            .map(str::trim)
-            .filter(|id| !id.is_empty())
-            .map(str::to_owned)
-            .collect()
+        holdfast_api::catalog::replaced_clusters(&self.metadata)
+    }
+
+    /// Whether an approver has declared the other `cluster` replaced by this one.
+    #[must_use]
+    pub fn replaces(&self, cluster: &str) -> bool {
+        holdfast_core::history::Origin::is_replaced(cluster, &self.replaced_clusters())
     }
 
     /// The namespace of the repository's Maintenance and its Jobs.

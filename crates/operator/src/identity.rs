@@ -150,6 +150,15 @@ pub fn is_in_use(cache: &Cache, key: &ObjectKey, view: &RepositoryView, named: &
     used_identities(cache, key, view).any(|used| used.named == *named)
 }
 
+/// Whether the policy cannot get this identity in the repository, even with an approval: the repository is shared, and
+/// gives the identity to another namespace.
+#[must_use]
+pub fn is_refused(cache: &Cache, key: &ObjectKey, view: &RepositoryView, named: &SourceIdentity) -> bool {
+    let owner = assigned_namespace(cache, view, named)
+        .unwrap_or_else(|| identity::namespace_of(&named.hostname, cluster(view)).to_owned());
+    owner != key.namespace && is_shared(cache, view) && !is_in_use(cache, key, view, named)
+}
+
 fn cluster(view: &RepositoryView) -> Option<&str> {
     view.spec.identity_defaults.as_ref()?.cluster.as_deref()
 }

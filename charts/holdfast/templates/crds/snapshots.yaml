@@ -323,6 +323,9 @@ spec:
                 description: What the repository records about a discovered or adopted backup.
                 nullable: true
                 properties:
+                  clusterReplaced:
+                    description: The repository's `replaces-clusters` annotation lists `otherCluster`. The operator sets this field.
+                    type: boolean
                   declinedBy:
                     description: UID of the policy that has the backup's identity, and did not adopt it.
                     nullable: true

@@ -6,7 +6,7 @@ use holdfast_api::conditions::{self, HasConditions as _};
 use holdfast_api::policy::PolicyResolved;
 use holdfast_api::shared::Identity;
 use holdfast_api::{DeletedSnapshot, SnapshotPolicy, names};
-use holdfast_core::history::{Backup, Entry, Origin, OriginFacts, Provenance, PvcHistory, State};
+use holdfast_core::history::{Backup, Entry, Origin, Provenance, PvcHistory, State};
 use holdfast_core::identity::pvc_of_path;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
@@ -23,7 +23,7 @@ pub struct LiveObjects {
 }
 
 impl LiveObjects {
-    /// The objects can be of several namespaces. Without its repository, no cluster counts as replaced or as named.
+    /// The objects can be of several namespaces. Without its repository, no cluster counts as named.
     #[must_use]
     pub fn new(
         policies: impl IntoIterator<Item = Arc<SnapshotPolicy>>,
@@ -55,9 +55,6 @@ impl LiveObjects {
         let repository = view
             .recorded_repository()
             .and_then(|key| self.repositories.get(&key));
-        let replaced_clusters = repository
-            .map(|found| found.replaced_clusters())
-            .unwrap_or_default();
         let suffix = view
             .identity()
             .and_then(|identity| identity.hostname.split_once('.'));
@@ -68,14 +65,13 @@ impl LiveObjects {
                 && defaults.and_then(|defaults| defaults.cluster.as_deref()) != Some(suffix)
         });
 
-        let facts = view.origin_facts();
-        let has_own_identity = self.writer_of(view).is_some();
-        Origin::of(OriginFacts {
-            is_of_namespace: facts.is_of_namespace || has_own_identity,
-            has_other_cluster_name: has_other_suffix && !has_own_identity,
-            replaced_clusters: &replaced_clusters,
-            ..facts
-        })
+        if self.writer_of(view).is_some() {
+            view.origin_in_any_namespace()
+        } else if has_other_suffix && view.backup_origin() == Origin::OtherCluster {
+            Origin::NamedCluster
+        } else {
+            view.backup_origin()
+        }
     }
 
     /// The policy that has the backup's username and hostname, and backs up its PVC. Policies can share an identity if
@@ -120,8 +116,8 @@ impl LiveObjects {
         entries.sort_by(|a, b| (a.started_at(), &a.backup.id).cmp(&(b.started_at(), &b.backup.id)));
 
         let mut snapshots = snapshots.to_vec();
-        if entries.iter().any(|entry| entry.origin.is_in_history()) {
-            entries.retain(|entry| entry.origin.is_in_history());
+        if entries.iter().any(|entry| entry.origin().is_in_history()) {
+            entries.retain(|entry| entry.origin().is_in_history());
             snapshots.retain(|view| self.origin(view).is_in_history());
         }
 
@@ -155,7 +151,8 @@ impl LiveObjects {
             _ if view.metadata.deletion_timestamp.is_some() => State::Terminating,
             _ => State::Available,
         };
-        let backup = super::backup(view, now)?;
+        let mut backup = super::backup(view, now)?;
+        backup.origin = self.origin(view);
         let repository = view.recorded_repository();
         let policy = self.policy_of(view).unwrap_or_default();
         let is_in_first_repository = self
@@ -164,11 +161,10 @@ impl LiveObjects {
 
         Some(Entry {
             pvc: view.pvc()?.to_owned(),
-            origin: self.origin(view),
             state,
             policy,
             identity: view.identity().map(user_at_host).unwrap_or_default(),
-            cluster: view.origin_facts().other_cluster.map(str::to_owned),
+            cluster: view.other_cluster().map(str::to_owned),
             run: view
                 .label(names::RUN_LABEL)
                 .unwrap_or(backup.id.as_str())

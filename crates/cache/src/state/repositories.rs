@@ -147,6 +147,7 @@ fn seen_by_snapshots(view: &RepositoryView) -> impl PartialEq + use<> {
         view.is_read_only(),
         view.allowed.clone(),
         view.replaced_clusters(),
+        view.spec.identity_defaults.clone(),
         view.spec.catalog.as_ref().and_then(|catalog| catalog.adoption),
     )
 }

@@ -15,7 +15,8 @@ use std::sync::Arc;
 pub(super) type UserAndHost = (String, String);
 
 /// The identities that a policy uses, and those that its spec requests. A request counts before the operator has resolved
-/// it or a user has approved it, because the policy may then adopt that identity's backups.
+/// it or a user has approved it, because the policy may then adopt that identity's backups. The operator
+/// leaves out the requests that a repository refuses.
 pub(super) fn identities(policy: &SnapshotPolicy) -> BTreeSet<UserAndHost> {
     let used = resolved(policy).filter_map(|resolved| resolved.identity.clone());
     let mut all: BTreeSet<_> = used.map(|used| (used.username, used.hostname)).collect();

@@ -27,7 +27,7 @@ pub fn newer_label(at: Option<Timestamp>) -> &'static str {
 pub fn writer(entry: &Entry) -> String {
     let record = entry.backup.provenance.as_ref();
     let name = match record.and_then(|record| record.policy.as_ref()) {
-        _ if entry.origin == Origin::OtherTool || !entry.origin.is_in_history() => entry.identity.clone(),
+        _ if entry.origin() == Origin::OtherTool || !entry.origin().is_in_history() => entry.identity.clone(),
         recorded => format!("policy {}", recorded.unwrap_or(&entry.policy)),
     };
     let cluster = entry.cluster.as_ref().map(|id| format!(" in cluster {id}"));

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Result;
 use holdfast_api::listing::{Listing, UsableRepository, awaiting_scan};
-use holdfast_api::names::{REPLACES_CLUSTERS, REPOSITORIES_CONFIG_MAP, REPOSITORIES_KEY};
+use holdfast_api::names::{REPOSITORIES_CONFIG_MAP, REPOSITORIES_KEY};
 use holdfast_api::repository::CatalogStatus;
 use holdfast_api::shared::{RepositoryKind, RepositoryRef};
 use holdfast_api::{ClusterRepository, Repository};
@@ -29,13 +29,6 @@ pub fn catalog(repository: &AnyObject) -> CatalogStatus {
         .repository_status()
         .and_then(|status| status.catalog.clone());
     catalog.unwrap_or_default()
-}
-
-/// The IDs of the clusters whose backups this cluster already manages.
-pub fn replaced_clusters(repository: &AnyObject) -> Vec<&str> {
-    let list = repository.annotations().get(REPLACES_CLUSTERS);
-    let ids = list.into_iter().flat_map(|list| list.split(',')).map(str::trim);
-    ids.filter(|id| !id.is_empty()).collect()
 }
 
 /// When the operator requested the scan that is running or about to start, if there is one.

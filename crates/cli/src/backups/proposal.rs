@@ -8,7 +8,7 @@ use holdfast_api::{Snapshot, SnapshotPolicy};
 use holdfast_cache::health::PvcState;
 use holdfast_cache::history::pvc_of_deleted;
 use holdfast_core::command::Command;
-use holdfast_core::history::choice::{Choice, DoubtKind, Run, choose};
+use holdfast_core::history::choice::{Choice, DoubtKind, Run, choose, is_past_rehearsal};
 use holdfast_core::history::{Entry, Origin, PvcHistory, Request};
 use holdfast_core::restore::is_exact_time;
 use kube::ResourceExt as _;
@@ -62,14 +62,18 @@ impl Proposal {
 
     /// The repositories to which another cluster may have added backups of these PVCs since the last scan.
     pub fn shared_repositories(&self) -> BTreeSet<String> {
-        let entries = self.histories.iter().flat_map(|history| {
-            // Another cluster's backups under an identity that no policy has now are of a policy that was renamed.
-            history.entries.iter().filter(|entry| {
-                entry.origin == Origin::OtherCluster
-                    && (history.policies.is_empty() || history.policies.contains(&entry.policy))
-            })
-        });
+        let entries = self.histories.iter().flat_map(of_other_clusters);
         entries.map(|entry| entry.repository.clone()).collect()
+    }
+
+    /// Whether the other clusters have only rehearsed in the repository, and are not expected to add backups.
+    pub fn has_only_past_rehearsals(&self, repository: &str) -> bool {
+        self.histories.iter().all(|history| {
+            let chosen = self.choice.run.get(&history.pvc);
+            of_other_clusters(history)
+                .filter(|other| other.repository == repository)
+                .all(|other| chosen.is_some_and(|chosen| is_past_rehearsal(history, other, chosen)))
+        })
     }
 
     /// Names the newer backups that the choice leaves out for certain, and another policy or cluster that took it.
@@ -87,6 +91,14 @@ impl Proposal {
         self.notes
             .extend(self.choice.of_partial_runs.iter().map(explain_partial_run));
     }
+}
+
+/// The backups of other clusters, except those under an identity that no policy has now, as after a rename.
+fn of_other_clusters(history: &PvcHistory) -> impl Iterator<Item = &Entry> {
+    history.entries.iter().filter(|entry| {
+        entry.origin() == Origin::OtherCluster
+            && (history.policies.is_empty() || history.policies.contains(&entry.policy))
+    })
 }
 
 /// Selects the backups of a run, as if the user had named them.

@@ -210,12 +210,6 @@ pub fn is_pinned(snapshot: &Snapshot) -> bool {
     snapshot.spec.pin || snapshot.status.iter().any(|status| status.pinned == Some(true))
 }
 
-/// Whether a user has accepted that the PVC of the backup is gone.
-pub fn is_retired(snapshot: &Snapshot) -> bool {
-    // The backups of a PVC that still exists can have an acceptance that covers only earlier ones.
-    holdfast_api::health::accepted_before(&snapshot.metadata) > started(snapshot)
-}
-
 /// Whether the backup is of a volume whose restore was unfinished.
 pub fn is_incomplete(snapshot: &Snapshot) -> bool {
     let stats = snapshot.status.as_ref().and_then(|status| status.stats.as_ref());

@@ -5,12 +5,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use holdfast_api::Snapshot;
+use holdfast_api::catalog::replaced_clusters;
 use holdfast_api::snapshot::UnmanagedCause;
 use holdfast_cache::keys::RepositoryKey;
 use holdfast_cache::unmanaged::{self, Advice, Group};
 use holdfast_core::command::Operand as _;
+use kube::Resource as _;
 
-use crate::backups::{catalog, snapshots};
+use crate::backups::snapshots;
 use crate::client::any_object::AnyObject;
 use crate::client::text::printable;
 
@@ -31,10 +33,7 @@ pub fn groups<'a>(all: impl IntoIterator<Item = &'a Snapshot>, objects: &[AnyObj
     by_namespace.retain(|_, all| all.iter().any(|snapshot| cause(snapshot).is_some()));
 
     let replaced = |key: &RepositoryKey| {
-        let ids = find_repository(objects, key)
-            .into_iter()
-            .flat_map(catalog::replaced_clusters);
-        ids.map(str::to_owned).collect()
+        find_repository(objects, key).map_or_else(Vec::new, |found| replaced_clusters(found.meta()))
     };
     let groups = by_namespace.into_values().flat_map(|all| {
         let views: Vec<_> = all

@@ -95,23 +95,22 @@ pub fn of_namespace<'a>(
         let mut backups = history.selectable(request);
         backups.retain(|entry| runs.contains(&entry.run));
         if let Some(newest) = backups.last().copied()
-            && let Some(snapshot) = records.snapshot(&newest.backup.name)
+            && records.snapshot(&newest.backup.name).is_some()
         {
             let series = Series {
                 history,
                 backups,
                 newest,
-                is_retired: snapshots::is_retired(snapshot),
             };
             // Another namespace can have a policy with the same name.
-            let key = (series.application(), newest.origin.is_in_history());
+            let key = (series.application(), newest.origin().is_in_history());
             applications.entry(key).or_default().push(series);
         }
     }
 
     // A backup with another hostname counts only if the namespace has none of its own.
     let newest = applications.values().flatten().map(|series| series.newest);
-    let Some(last) = newest.max_by_key(|entry| (entry.origin.is_in_history(), entry.started_at())) else {
+    let Some(last) = newest.max_by_key(|entry| (entry.origin().is_in_history(), entry.started_at())) else {
         return BTreeMap::new();
     };
 
@@ -145,9 +144,9 @@ fn of_application<'a>(
         };
         let snapshot = records.snapshot(&entry.backup.name)?;
 
-        let concern = if snapshots::is_retired(snapshot) {
+        let concern = if series.history.data.is_retired() {
             Some(Concern::Retired)
-        } else if last.origin.is_in_history() && !entry.origin.is_in_history() {
+        } else if last.origin().is_in_history() && !entry.origin().is_in_history() {
             Some(Concern::OtherHostname(printable(
                 snapshots::owner(snapshot).hostname,
             )))
@@ -187,7 +186,6 @@ struct Series<'h> {
     /// Oldest first.
     backups: Vec<&'h Entry>,
     newest: &'h Entry,
-    is_retired: bool,
 }
 
 impl<'h> Series<'h> {
@@ -221,7 +219,7 @@ impl<'h> Series<'h> {
         });
         let missed: BTreeSet<_> = later.map(|entry| &entry.run).collect();
 
-        self.is_retired
+        self.history.data.is_retired()
             || missed.len() >= ENDED_AFTER_RUNS
             || lags(self.newest.started_at(), self.previous(), last)
     }

@@ -122,6 +122,7 @@ pub async fn propose(
                 }
             }
         }
+        shared.retain(|name| !proposal.has_only_past_rehearsals(name));
         for name in &shared {
             transcript::warn(&format!(
                 "another cluster has written to repository {name}, and may have added backups since the last scan."

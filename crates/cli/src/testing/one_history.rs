@@ -291,6 +291,48 @@ async fn final_backup_of_another_cluster_stays_a_doubt_until_it_is_restored() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn rehearsal_is_no_doubt_a_week_after_its_last_backup() {
+    for flags in ["", "--cluster"] {
+        let live = TestEnv::new().await;
+        live.init(flags).await;
+        live.add_application("shop", "wiki", &["data"]).await;
+        live.set_files("data", &[("v1", 2 * MIB)]);
+        live.ok("protect deployment/wiki --keep latest=20").await;
+        live.advance("1m").await;
+
+        let rehearsal = rebuild_from_git(&live, flags, &["data"]).await;
+        back_up(&rehearsal, "wiki", "rehearsal").await;
+        rehearsal.stop_operator().await;
+        live.receive_backups_of(&rehearsal);
+        live.connection();
+        live.start_operator().await;
+
+        live.advance("10m").await;
+        back_up(&live, "wiki", "v2").await;
+        let repository = if flags.is_empty() {
+            "repositories/nas"
+        } else {
+            "clusterrepositories/nas"
+        };
+        let annotations = json!({ holdfast_api::names::SCAN_REQUESTED_AT: live.now() });
+        live.put(repository, json!({ "metadata": { "annotations": annotations } }));
+        live.settle().await;
+        let refused = live.run("rollback wiki --yes").await;
+        assert_eq!(refused.assert_has("# the other cluster's backup").code, 4);
+
+        live.advance("7d").await;
+        back_up(&live, "wiki", "v3").await;
+        if !flags.is_empty() {
+            live.confine_to("shop");
+        }
+        live.ok("rollback wiki --yes").await;
+        lose_pvc(&live).await;
+        live.ok("restore --all --yes").await;
+        assert_eq!(files(&live, "data"), "v3");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn user_who_cannot_request_a_scan_is_asked_while_another_cluster_may_write() {
     let env = migrating("--cluster").await;
     env.confine_to("shop");

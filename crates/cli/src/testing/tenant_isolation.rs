@@ -3,7 +3,9 @@
 use holdfast_api::names;
 use serde_json::{Value, json};
 
+use super::cleanup::wait;
 use super::published_health::shared;
+use super::renames::{delete_policy, edit_policy, rename};
 use super::{Fault, Op, TestEnv};
 
 const NEGATIVE_YEAR: &str = "-000001-01-01T00:00:00Z";
@@ -131,6 +133,36 @@ async fn remedy_for_a_restore_from_another_namespace_starts_with_its_deletion() 
         commands[0].contains("kubectl delete ") && commands[1].contains("WIDENS ACCESS"),
         "{output}"
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn refused_identity_blocks_no_purge_of_a_neighbour() {
+    // A policy that has backups keeps its identity, and a new one gets none.
+    for policy in ["wiki", "new"] {
+        let env = shared(&["a", "shop"]).await;
+        delete_policy(&env, "wiki").await;
+
+        let mut spec = env.get("snapshotpolicies/a/wiki")["spec"].take();
+        spec["identity"] = json!({ "username": "wiki", "hostname": "shop" });
+        env.put(&format!("snapshotpolicies/a/{policy}"), json!({ "spec": spec }));
+        wait(&env).await;
+
+        env.ok("purge policy/wiki --yes").await;
+        wait(&env).await;
+        let mut hostnames = Vec::new();
+        env.edit_backups(|backup| hostnames.push(backup.source.hostname.clone()));
+        assert_eq!(hostnames, ["a"], "{policy}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn identity_that_awaits_approval_protects_its_backups() {
+    let env = shared(&["shop"]).await;
+    rename(&env, "wiki", "docs").await;
+    env.ok("backup docs").await;
+    edit_policy(&env, "docs", json!({ "identity": { "username": "wiki" } })).await;
+
+    assert_eq!(env.run("purge policy/wiki --yes").await.code, 1);
 }
 
 #[tokio::test(start_paused = true)]

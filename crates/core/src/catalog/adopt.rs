@@ -11,20 +11,8 @@
 //! listing.
 
 use crate::deletion::Policy;
+use crate::history::Origin;
 use crate::identity::recorded_namespace;
-
-/// The snapshot's `holdfast-cluster` tag.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Tagged {
-    /// Tagged by this cluster.
-    ThisCluster,
-    /// Tagged by another cluster.
-    OtherCluster,
-    /// Tagged by a cluster that an approver has declared replaced by this one.
-    ReplacedCluster,
-    /// Untagged: created by another client, which may still be active.
-    Untagged,
-}
 
 /// Whether a Snapshot object records the snapshot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -64,8 +52,8 @@ pub struct Identity<'a> {
 /// A snapshot in a repository listing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Found<'a> {
-    /// The cluster tag.
-    pub tagged: Tagged,
+    /// Who took the snapshot, [according to its tag](Origin::of_tag).
+    pub origin: Origin,
     /// Whether an object records the snapshot.
     pub recorded: Recorded,
     /// The snapshot's source.
@@ -142,10 +130,7 @@ pub fn adopt(found: &Found<'_>, adopter: &Adopter<'_>) -> Adoption {
 }
 
 fn check_cluster(found: &Found<'_>) -> Option<SkipReason> {
-    match found.tagged {
-        Tagged::OtherCluster => Some(SkipReason::OtherCluster),
-        Tagged::ThisCluster | Tagged::ReplacedCluster | Tagged::Untagged => None,
-    }
+    (found.origin == Origin::OtherCluster).then_some(SkipReason::OtherCluster)
 }
 
 fn check_unrecorded(found: &Found<'_>) -> Option<SkipReason> {
@@ -173,10 +158,7 @@ fn check_conflicts(found: &Found<'_>, adopter: &Adopter<'_>) -> Option<SkipReaso
         return Some(SkipReason::RetainedUnderPolicy);
     }
 
-    match found.tagged {
-        Tagged::Untagged => found.taken_since.then_some(SkipReason::CreatedByOtherClient),
-        Tagged::ThisCluster | Tagged::ReplacedCluster | Tagged::OtherCluster => None,
-    }
+    (found.origin == Origin::OtherTool && found.taken_since).then_some(SkipReason::CreatedByOtherClient)
 }
 
 /// Applies the stricter of the previous and the new deletion policy, and preserves any pin.

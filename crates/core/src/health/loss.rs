@@ -18,7 +18,7 @@ pub(super) fn evaluate(facts: &Facts, now: Timestamp) -> Health {
         && let Some(mut problem) = most_urgent_loss(facts, &history, now)
     {
         let may_be_intended = facts.protection.is_none()
-            && (last_good.is_foreign
+            && (!last_good.is_local()
                 || (problem.kind == Kind::Missing && health.is_due(warning_at(problem.evidence.since), now)));
         if may_be_intended {
             problem.severity = Severity::Warning;

@@ -2,8 +2,12 @@
 //! (`docs/design/history.md#choosing-a-backup`).
 
 use super::pvc::is_requested;
-use super::{Entry, LossKind, Origin, PvcHistory, Request, State, runs};
+use super::{Entry, LossKind, Origin, Provenance, PvcHistory, Request, State, runs};
+use jiff::SignedDuration;
 use std::collections::BTreeMap;
+
+/// How long after its last backup another cluster is assumed to take more.
+pub const CLUSTER_ACTIVE_FOR: SignedDuration = SignedDuration::from_hours(7 * 24);
 
 /// One backup for each of several PVCs, by the name of the PVC.
 pub type Run = BTreeMap<String, Entry>;
@@ -56,7 +60,7 @@ impl DoubtKind {
         match entry.state {
             State::InBin | State::Terminating => Self::Deleted,
             State::Unreachable(_) => Self::Unreachable,
-            State::Available if entry.origin == Origin::OtherCluster => Self::OtherCluster,
+            State::Available if entry.origin() == Origin::OtherCluster => Self::OtherCluster,
             State::Available => Self::OtherIdentity,
         }
     }
@@ -152,7 +156,8 @@ pub fn doubts(histories: &[&PvcHistory], run: &Run, request: &Request<'_>) -> Ve
     all
 }
 
-/// For each reason, the newest backup that a command could not take.
+/// The backups that are newer than `chosen`, but that a command may not take by itself. Returns only the newest of each
+/// kind: for example, one from the recycle bin and one of another cluster.
 fn newer_backups<'a>(
     history: &'a PvcHistory,
     chosen: Option<&Entry>,
@@ -202,7 +207,7 @@ fn other_writers<'a>(
             && request.policy != Some(&chosen.policy);
         let kind = if ran_beside(history, other, chosen) {
             DoubtKind::OtherCluster
-        } else if !other.origin.is_in_history() && other.identity != chosen.identity {
+        } else if !other.origin().is_in_history() && other.identity != chosen.identity {
             DoubtKind::OtherIdentity
         } else if is_other_policy && other.files_digest() != chosen.files_digest() {
             DoubtKind::OtherFiles
@@ -225,15 +230,53 @@ fn ran_beside(history: &PvcHistory, other: &Entry, chosen: &Entry) -> bool {
         .iter()
         .find(|entry| entry.cluster == chosen.cluster);
 
-    other.origin == Origin::OtherCluster
+    other.origin() == Origin::OtherCluster
         && other.cluster != chosen.cluster
         && first.is_some_and(|first| (first.started_at()..chosen.started_at()).contains(&other.started_at()))
         && settled_until < Some(other.started_at())
+        && !is_past_rehearsal(history, other, chosen)
+}
+
+/// Whether the cluster that took `other` only rehearsed a recovery of the PVC (`docs/design/history.md#other-clusters`).
+/// It began to back up after the cluster of `chosen`, stopped a week before `chosen`, and is not where the data came from.
+#[must_use]
+pub fn is_past_rehearsal(history: &PvcHistory, other: &Entry, chosen: &Entry) -> bool {
+    let all = || history.entries.iter();
+    let is_theirs = |entry: &&Entry| entry.cluster == other.cluster;
+    let first = all().find(is_theirs).unwrap_or(other);
+    let last = all().rfind(is_theirs).unwrap_or(other);
+    let ours = || all().filter(|entry| entry.cluster == chosen.cluster);
+
+    ours().any(|entry| entry.started_at() < first.started_at())
+        && chosen.started_at().duration_since(last.started_at()) >= CLUSTER_ACTIVE_FOR
+        && !ours().any(|entry| may_be_restored_from(history, entry, first))
+}
+
+/// Whether the volume of `entry` may have been restored from the cluster whose oldest remaining backup is `first`.
+fn may_be_restored_from(history: &PvcHistory, entry: &Entry, first: &Entry) -> bool {
+    let record = entry.backup.provenance.as_ref();
+    let Some(time) = record.and_then(|record| Some(record.restored?.backup_started_at)) else {
+        return false;
+    };
+
+    // Snapshots can have the time in whole seconds.
+    let is_source = |source: &&Entry| source.started_at().as_second() == time.as_second();
+    if let Some(source) = history.entries.iter().find(is_source) {
+        return source.cluster == first.cluster;
+    }
+
+    // The restored backup was pruned. The other cluster can have taken it only if it had the data by then.
+    let record = first.backup.provenance.as_ref();
+    let since = record.and_then(Provenance::has_data_since);
+    since.unwrap_or(first.started_at()) <= time
 }
 
 impl Doubt {
-    /// The backups that replace `run` if the user wants the backup of this doubt. Each other PVC gets its backup of the
-    /// same run, or else its next lost data, or else keeps its backup.
+    /// The backups to restore instead of `run` if the user prefers [`Self::backup`].
+    ///
+    /// The PVCs of an application must match, so each PVC gets its backup from the same run as that one. A PVC without such
+    /// a backup keeps the one in `run`, with one exception: if the doubt is about a loss, and this PVC lost its data
+    /// later, it gets its last backup before its own loss.
     #[must_use]
     pub fn alternative(&self, histories: &[&PvcHistory], run: &Run) -> Run {
         let mut alternative = run.clone();

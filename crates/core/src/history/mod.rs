@@ -14,7 +14,7 @@ mod record;
 mod runs;
 
 pub use exempt::Exemptions;
-pub use origin::{Origin, OriginFacts};
+pub use origin::Origin;
 pub use provenance::{Lineage, Provenance, Restored};
 pub use pvc::{Entry, PvcHistory, Request, State};
 
@@ -39,8 +39,7 @@ pub struct Backup {
     pub data_time: Option<Timestamp>,
     /// The logical size.
     pub bytes: Option<u64>,
-    /// Another cluster or tool took the backup, and no policy has adopted it.
-    pub is_foreign: bool,
+    pub origin: Origin,
     /// `None` if another tool took the backup.
     pub provenance: Option<Provenance>,
 }
@@ -50,6 +49,12 @@ impl Backup {
     #[must_use]
     pub fn data_time(&self) -> Timestamp {
         self.data_time.unwrap_or(self.started_at)
+    }
+
+    /// Whether this cluster took the backup in the PVC's namespace, or a policy there has adopted it.
+    #[must_use]
+    pub fn is_local(&self) -> bool {
+        self.origin == Origin::ThisCluster
     }
 }
 
@@ -300,16 +305,11 @@ impl History {
         self.lineages.last()?.backups.last()
     }
 
-    /// Whether the PVC is missing, and a user has accepted its loss.
+    /// Whether the PVC is missing, and [retired](is_retired).
     #[must_use]
     pub fn is_retired(&self) -> bool {
-        let Some(accepted_before) = self.given_up.accepted_before else {
-            return false;
-        };
-        self.volume.is_none()
-            && self
-                .newest()
-                .is_none_or(|newest| newest.started_at < accepted_before)
+        let newest = self.newest().map(|backup| backup.started_at);
+        self.volume.is_none() && is_retired(newest, self.given_up.accepted_before)
     }
 
     /// The value of [`Facts::accepted_before`] that ends the open losses, and covers no later backup.
@@ -435,22 +435,29 @@ impl History {
     }
 }
 
-/// Removes the backups that another cluster or tool took after this cluster's first one, and returns the backups that can
-/// be lost. If foreign backups continued after the PVC appeared here, their volume still exists, so none of them is lost.
+/// Removes the foreign backups that [do not count](origin::drop_later_foreign), and returns the backups that can be lost.
+/// If foreign backups continued after the PVC appeared here, their volume still exists, so none of them is lost.
 fn separate_foreign(backups: &mut Vec<Backup>, volume: Option<&Volume>) -> Vec<Backup> {
-    let first_local = backups.iter().find(|backup| !backup.is_foreign);
-    let first_local = first_local.map_or(Timestamp::MAX, |backup| backup.started_at);
-    let appeared_at = volume.map_or(first_local, |volume| volume.created_at.min(first_local));
-    let has_continued = backups
+    let created_at = volume.map_or(Timestamp::MAX, |volume| volume.created_at);
+    let has_newer_foreign = backups
         .iter()
-        .any(|backup| backup.is_foreign && backup.started_at >= appeared_at);
+        .any(|backup| !backup.origin.is_own() && backup.started_at >= created_at);
 
-    backups.retain(|backup| !backup.is_foreign || backup.started_at < first_local);
-    backups
+    let count = backups.len();
+    origin::drop_later_foreign(backups, |backup| backup);
+    let has_continued = has_newer_foreign || backups.len() < count;
+
+    let related = backups
         .iter()
-        .filter(|backup| !(backup.is_foreign && has_continued))
-        .cloned()
-        .collect()
+        .filter(|backup| backup.origin.is_own() || !has_continued);
+    related.cloned().collect()
+}
+
+/// Whether a missing PVC is retired: a user's acceptance covers its newest backup, which started at `newest`. An
+/// acceptance that covers only older backups was about an earlier loss. Use [`History::is_retired`] if the backups are known.
+#[must_use]
+pub fn is_retired(newest: Option<Timestamp>, accepted_before: Option<Timestamp>) -> bool {
+    newest < accepted_before
 }
 
 /// The acceptance that covers a backup which started at `started_at`. The margin allows for the precision of listings.

@@ -1,7 +1,9 @@
 //! Says who took a backup, as seen from one namespace of this cluster (`docs/design/history.md#terms`).
 
+use super::Backup;
+
 /// Who took a backup. It follows from what the backup records, which can be forged, so it grants no access.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub enum Origin {
     /// Holdfast took the backup in this namespace, or a policy here has adopted it.
     #[default]
@@ -18,35 +20,24 @@ pub enum Origin {
     OtherNamespace,
 }
 
-/// The inputs of [`Origin::of`].
-#[derive(Debug, Clone, Copy, Default)]
-pub struct OriginFacts<'a> {
-    /// The hostname is that of the namespace, or one of its policies has the backup's identity.
-    pub is_of_namespace: bool,
-    /// The backup has Holdfast's record of its PVC.
-    pub is_of_holdfast: bool,
-    /// The ID of the cluster that took the backup, unless that is this cluster.
-    pub other_cluster: Option<&'a str>,
-    /// The hostname ends in a cluster name that this cluster does not use.
-    pub has_other_cluster_name: bool,
-    /// The IDs in the repository's `replaces-clusters` annotation.
-    pub replaced_clusters: &'a [String],
-}
-
 impl Origin {
-    /// Classifies a backup that no policy has adopted.
+    /// Classifies a backup in a repository's listing by its cluster `tag` alone, for a caller that compares identities
+    /// itself. `this` is the ID of this cluster.
     #[must_use]
-    pub fn of(facts: OriginFacts<'_>) -> Self {
-        match facts.other_cluster {
-            _ if !facts.is_of_namespace => Self::OtherNamespace,
-            Some(id) if facts.replaced_clusters.iter().any(|replaced| replaced == id) => {
-                Self::ReplacedCluster
-            }
-            Some(_) if facts.has_other_cluster_name => Self::NamedCluster,
-            Some(_) => Self::OtherCluster,
-            None if facts.is_of_holdfast => Self::ThisCluster,
+    pub fn of_tag(tag: Option<&str>, this: &str, replaced: &[String]) -> Self {
+        match tag {
             None => Self::OtherTool,
+            Some(id) if id == this => Self::ThisCluster,
+            Some(id) if Self::is_replaced(id, replaced) => Self::ReplacedCluster,
+            Some(_) => Self::OtherCluster,
         }
+    }
+
+    /// Whether this cluster replaces another `cluster`. `replaced` has the IDs in the `replaces-clusters` annotation of the
+    /// backup's repository (`docs/design/retention.md#other-clusters`).
+    #[must_use]
+    pub fn is_replaced(cluster: &str, replaced: &[String]) -> bool {
+        replaced.iter().any(|id| id == cluster)
     }
 
     /// Whether this cluster took the backup, or one that it replaces.
@@ -60,4 +51,16 @@ impl Origin {
     pub fn is_in_history(self) -> bool {
         !matches!(self, Self::NamedCluster | Self::OtherNamespace)
     }
+}
+
+/// Removes the backups that another cluster or tool took after this cluster's first backup of the PVC. From then on, the
+/// PVC has its own data here, so they are of another volume (`docs/design/history.md#choosing-a-backup`).
+pub(super) fn drop_later_foreign<T>(all: &mut Vec<T>, backup_of: impl Fn(&T) -> &Backup) {
+    let local = all.iter().map(&backup_of).filter(|backup| backup.is_local());
+    let first_local = local.map(|backup| backup.started_at).min();
+
+    all.retain(|item| {
+        let backup = backup_of(item);
+        backup.origin.is_own() || first_local.is_none_or(|first| backup.started_at < first)
+    });
 }

@@ -107,6 +107,14 @@ impl Provenance {
         [&self.pvc_uid].into_iter().chain(&self.volume_uid)
     }
 
+    /// A time at which the volume had its lineage's data: the start of the lineage if it began here, or else the last restore.
+    pub(super) fn has_data_since(&self) -> Option<Timestamp> {
+        match &self.lineage {
+            Some(lineage) if self.uids().any(|uid| *uid == lineage.id) => Some(lineage.began_at),
+            Some(_) | None => Some(self.restored?.at),
+        }
+    }
+
     /// Whether the lineage began on this volume, as far as the writer of the record knew.
     pub(super) fn starts_lineage(&self) -> bool {
         let Some(lineage) = &self.lineage else {

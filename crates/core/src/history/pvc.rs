@@ -1,6 +1,7 @@
 //! The history of one PVC: its backups by any policy, in any repository and in any cluster
 //! (`docs/design/history.md#terms`).
 
+use super::origin::drop_later_foreign;
 use super::{Backup, History, Origin};
 use jiff::Timestamp;
 
@@ -24,7 +25,6 @@ pub struct Entry {
     /// Its name is that of the DeletedSnapshot if the state is [`State::InBin`].
     pub backup: Backup,
     pub pvc: String,
-    pub origin: Origin,
     pub state: State,
     /// The policy that manages the backup or has its identity, or else the one that took it. It need not exist.
     pub policy: String,
@@ -52,6 +52,11 @@ impl Entry {
     #[must_use]
     pub fn data_time(&self) -> Timestamp {
         self.backup.data_time()
+    }
+
+    #[must_use]
+    pub fn origin(&self) -> Origin {
+        self.backup.origin
     }
 
     /// The argument that names the backup in a command: `snapshot/NAME` or `deletedsnapshot/NAME`.
@@ -141,7 +146,7 @@ impl PvcHistory {
                 selected.is_none_or(|selected| entry.started_at() > selected.started_at())
             })
             .filter(move |entry| selected.is_none_or(|selected| entry.run != selected.run))
-            .filter(move |entry| is_requested(entry, request) && entry.origin != Origin::OtherTool)
+            .filter(move |entry| is_requested(entry, request) && entry.origin() != Origin::OtherTool)
             .filter(move |entry| is_former || !self.is_of_other_policy(entry, request))
             .filter(move |entry| match request.at {
                 Some(time) => entry.data_time() <= time,
@@ -158,11 +163,7 @@ impl PvcHistory {
                 && is_requested(entry, request)
                 && !self.is_of_other_policy(entry, request)
         });
-
-        // Once this cluster backs up the PVC, the later backups of others are of another volume.
-        let first_own = all.iter().find(|entry| entry.origin == Origin::ThisCluster);
-        let first_own = first_own.map_or(Timestamp::MAX, |entry| entry.started_at());
-        all.retain(|entry| entry.origin.is_own() || entry.started_at() < first_own);
+        drop_later_foreign(&mut all, |entry| &entry.backup);
         all
     }
 
@@ -180,7 +181,7 @@ impl PvcHistory {
 /// backups under other identities.
 pub(super) fn is_requested(entry: &Entry, request: &Request<'_>) -> bool {
     let is_related = request.policy.is_none_or(|name| {
-        entry.origin.is_in_history() && (entry.origin != Origin::OtherTool || entry.policy == name)
+        entry.origin().is_in_history() && (entry.origin() != Origin::OtherTool || entry.policy == name)
     });
     is_related && request.repository.is_none_or(|name| name == entry.repository)
 }

@@ -109,7 +109,7 @@ pub fn before_move(all: &[Candidate], wanted: &SnapshotQuery, cluster: &str) -> 
     all.iter()
         .filter(|c| c.provenance.as_ref().and_then(|record| record.policy.as_ref()) == Some(policy))
         .filter(|c| c.pvc == scope.pvc && !in_scope(c, wanted, scope, cluster))
-        .max_by_key(|c| (c.is_local(wanted, cluster), c.start))
+        .max_by_key(|c| (c.origin(wanted, cluster).is_own(), c.start))
         .map(|c| c.describe(wanted, cluster))
 }
 

@@ -1,7 +1,7 @@
 //! Finds the snapshots of one source in a repository listing, by username, hostname and path, and selects one of
 //! them for a Restore (`docs/design/history.md#choosing-a-backup`).
 
-use crate::history::{Backup, History, Provenance};
+use crate::history::{Backup, History, Origin, Provenance};
 use crate::ids::SnapshotId;
 use holdfast_protocol::restore::{EXAMPLE_LENGTH, OtherSnapshot, SnapshotQuery};
 use jiff::Timestamp;
@@ -28,19 +28,20 @@ pub struct Candidate {
 }
 
 impl Candidate {
-    /// Whether `cluster` took the snapshot, or one that it replaces according to the query.
-    pub(super) fn is_local(&self, wanted: &SnapshotQuery, cluster: &str) -> bool {
-        let mut replaced = wanted.others.iter().flat_map(|scope| &scope.replaced_clusters);
-        self.cluster
+    /// Who took the snapshot, as seen from `cluster`.
+    pub(super) fn origin(&self, wanted: &SnapshotQuery, cluster: &str) -> Origin {
+        let replaced = wanted
+            .others
             .as_ref()
-            .is_some_and(|id| id == cluster || replaced.any(|other| other == id))
+            .map(|scope| scope.replaced_clusters.as_slice());
+        Origin::of_tag(self.cluster.as_deref(), cluster, replaced.unwrap_or_default())
     }
 
     pub(super) fn describe(&self, wanted: &SnapshotQuery, cluster: &str) -> Box<OtherSnapshot> {
         let other_cluster = self
             .cluster
             .as_deref()
-            .filter(|_| !self.is_local(wanted, cluster));
+            .filter(|_| !self.origin(wanted, cluster).is_own());
         Box::new(OtherSnapshot {
             identity: shorten(&format!("{}@{}", self.username, self.hostname)),
             other_cluster: other_cluster.map(shorten),
@@ -138,12 +139,6 @@ pub fn search<'a>(candidates: &'a [Candidate], wanted: &SnapshotQuery, cluster: 
 
 /// A listing has no Snapshot names, so each backup is named after its position in `candidates`.
 fn history_of(candidates: &[&Candidate], wanted: &SnapshotQuery, cluster: &str) -> History {
-    // A history ends the foreign backups at the first local one, which must not be that of a replaced cluster.
-    let own = candidates
-        .iter()
-        .filter(|c| c.cluster.as_deref() == Some(cluster));
-    let first_own = own.map(|c| c.start).min().unwrap_or(Timestamp::MAX);
-
     let backups = candidates.iter().enumerate().map(|(position, candidate)| Backup {
         name: position.to_string(),
         id: candidate.id.clone(),
@@ -152,7 +147,7 @@ fn history_of(candidates: &[&Candidate], wanted: &SnapshotQuery, cluster: &str) 
         ended_at: candidate.start,
         data_time: candidate.data_time,
         bytes: candidate.size_bytes,
-        is_foreign: candidate.start < first_own || !candidate.is_local(wanted, cluster),
+        origin: candidate.origin(wanted, cluster),
         provenance: candidate.provenance.clone(),
     });
     History::of_listing(backups.collect())

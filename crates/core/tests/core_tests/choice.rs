@@ -2,7 +2,7 @@
 
 use holdfast_core::history::choice::{Choice, DoubtKind, choose};
 use holdfast_core::history::{
-    Backup, Entry, History, Lineage, Origin, Provenance, PvcHistory, Request, State,
+    Backup, Entry, History, Lineage, Origin, Provenance, PvcHistory, Request, Restored, State,
 };
 use proptest::collection::vec;
 use proptest::option;
@@ -133,6 +133,99 @@ fn copy_in_a_second_repository_is_no_newer_backup() {
     }
 }
 
+#[test]
+fn other_cluster_is_a_doubt_unless_it_only_rehearsed_a_week_ago() {
+    /// A backup of a volume that began on day 0, or of a copy that was restored on one day from the backup of another.
+    fn of_volume(day: u8, restored: Option<(u8, u8)>) -> Entry {
+        let mut entry = entry("db", day, "app", 1);
+        let record = entry.backup.provenance.as_mut().unwrap();
+        record.pvc_uid = if restored.is_some() { "copy" } else { "db" }.to_owned();
+        record.lineage = Some(Lineage {
+            id: "db".to_owned(),
+            began_at: at(0),
+        });
+        record.restored = restored.map(|(day, from)| Restored {
+            at: at(day),
+            backup_started_at: at(from),
+            bytes: None,
+        });
+        entry
+    }
+
+    let copy = Some((3, 2));
+    let late_copy = Some((9, 5));
+    for (situation, ours, our_restore, theirs, their_restore, is_doubt) in [
+        ("rehearsal", &[5, 17][..], None, &[10][..], late_copy, false),
+        ("recent rehearsal", &[5, 16], None, &[10], late_copy, true),
+        (
+            "rehearsal that continued",
+            &[5, 20],
+            None,
+            &[10, 15],
+            late_copy,
+            true,
+        ),
+        (
+            "rehearsal after a restore of our own backup",
+            &[2, 5, 20],
+            copy,
+            &[10],
+            late_copy,
+            false,
+        ),
+        (
+            "the same, after that backup was pruned",
+            &[5, 20],
+            copy,
+            &[10],
+            late_copy,
+            false,
+        ),
+        ("migration", &[5, 20], copy, &[2, 10], None, true),
+        (
+            "migration without a restore",
+            &[5, 20],
+            None,
+            &[2, 10],
+            None,
+            true,
+        ),
+        (
+            "migration of which only the final backup is left",
+            &[5, 20],
+            copy,
+            &[10],
+            None,
+            true,
+        ),
+        (
+            "the same, from a cluster that was itself recovered",
+            &[5, 20],
+            copy,
+            &[10],
+            Some((1, 0)),
+            true,
+        ),
+    ] {
+        let mut all: Vec<_> = ours.iter().map(|day| of_volume(*day, our_restore)).collect();
+        all.extend(theirs.iter().map(|day| {
+            let mut entry = of_volume(*day, their_restore);
+            entry.backup.origin = Origin::OtherCluster;
+            entry.cluster = Some("other".to_owned());
+            entry
+        }));
+        all.sort_by_key(Entry::started_at);
+
+        let doubts = choose_by(&all, &["db"], None).doubts;
+        let kinds: Vec<_> = doubts.iter().map(|doubt| doubt.kind).collect();
+        assert_eq!(
+            kinds == [DoubtKind::OtherCluster],
+            is_doubt,
+            "{situation}: {kinds:?}"
+        );
+    }
+}
+
 /// What happens to an application with two PVCs on one day.
 #[derive(Debug, Clone, Copy)]
 enum Event {
@@ -178,9 +271,8 @@ fn play(events: &[Event]) -> (Vec<Entry>, &'static str) {
             Event::PartialBackup => all.extend(run(policy).into_iter().take(1)),
             Event::SecondPolicy => all.extend(run("hourly")),
             Event::SecondCluster => all.extend(run(policy).map(|mut entry| {
-                entry.origin = Origin::OtherCluster;
+                entry.backup.origin = Origin::OtherCluster;
                 entry.cluster = Some("other".to_owned());
-                entry.backup.is_foreign = true;
                 entry
             })),
             Event::Rename => policy = if policy == "app" { "docs" } else { "app" },

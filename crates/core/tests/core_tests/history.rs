@@ -3,7 +3,7 @@
 use holdfast_core::health::{Facts, Kind, evaluate};
 use holdfast_core::history::choice::choose;
 use holdfast_core::history::{
-    Backup, Entry, Lineage, LossKind, Provenance, PvcHistory, Request, Restored, Volume,
+    Backup, Entry, Lineage, LossKind, Origin, Provenance, PvcHistory, Request, Restored, Volume,
 };
 use jiff::{SignedDuration, Timestamp};
 
@@ -93,7 +93,7 @@ pub fn after(events: &[Event]) -> Facts {
                 facts.backups.push(take_backup(&unlisted, day, bytes));
             }
             Foreign(bytes) => facts.backups.push(Backup {
-                is_foreign: true,
+                origin: Origin::OtherTool,
                 provenance: None,
                 ..take_backup(&facts, day, bytes)
             }),

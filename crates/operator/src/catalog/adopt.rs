@@ -17,9 +17,10 @@ use crate::targets;
 use holdfast_api::SnapshotPolicy;
 use holdfast_api::shared::{AdoptionMode, DeletionPolicy};
 use holdfast_core::catalog::adopt::{
-    Adopter, Adoption, Found, Identity, JournalEntry, Recorded, SkipReason, Tagged, adopt,
+    Adopter, Adoption, Found, Identity, JournalEntry, Recorded, SkipReason, adopt,
 };
 use holdfast_core::deletion::Policy;
+use holdfast_core::history::Origin;
 use holdfast_core::retention::retain;
 use holdfast_protocol::chunks::ListedSnapshot;
 use holdfast_protocol::ids::SnapshotId;
@@ -227,7 +228,7 @@ pub fn decide<'a>(
 /// Whether a snapshot that this scan does not adopt stays so. The next scan adopts what a schedule left, and so does the
 /// scan that follows the declaration that a cluster is replaced.
 fn is_final(inputs: &Inputs<'_>, listed: &ListedSnapshot) -> bool {
-    tagged(inputs, listed) != Tagged::OtherCluster
+    origin(inputs, listed) != Origin::OtherCluster
         && cascade_stage(inputs, listed) != Some(CascadeStage::AwaitingDiscovery)
 }
 
@@ -250,7 +251,7 @@ fn merge_reports(next: &mut PolicyReport, report: &mut PolicyReport) -> bool {
 fn candidates<'a>(inputs: &Inputs<'_>, mut of_source: Vec<&'a ListedSnapshot>) -> Vec<&'a ListedSnapshot> {
     if of_source
         .iter()
-        .any(|listed| tagged(inputs, listed) == Tagged::OtherCluster)
+        .any(|listed| origin(inputs, listed) == Origin::OtherCluster)
     {
         of_source.retain(|listed| listed.cluster.is_some());
     }
@@ -266,7 +267,7 @@ fn evaluate(
     matching: &[ObjectKey],
     ambiguity: Option<&PauseReason>,
 ) -> Adoption {
-    let tagged = tagged(inputs, listed);
+    let origin = origin(inputs, listed);
     let entry = inputs.journal.get(listed);
     let journal_entry = if inputs.incomplete {
         JournalEntry::Unreadable
@@ -280,7 +281,7 @@ fn evaluate(
     };
 
     let found = Found {
-        tagged,
+        origin,
         recorded: if ambiguity.is_some() {
             Recorded::Unknown
         } else {
@@ -291,7 +292,7 @@ fn evaluate(
         pinned: listed.pinned,
         taken_since: taken_since(adopter, listed),
         retained: cascade_stage(inputs, listed) != Some(CascadeStage::Discovered)
-            && deleted_under_policy(adopter, listed, tagged, entry.as_ref()),
+            && deleted_under_policy(adopter, listed, origin, entry.as_ref()),
     };
 
     let key = adopter.key();
@@ -349,12 +350,12 @@ pub fn cascade_stage(inputs: &Inputs<'_>, listed: &ListedSnapshot) -> Option<Cas
 fn deleted_under_policy(
     adopter: &AdoptingPolicy,
     listed: &ListedSnapshot,
-    tagged: Tagged,
+    origin: Origin,
     entry: Option<&Entry>,
 ) -> bool {
     match entry {
         Some(entry) => entry.policy_uid.is_some() && entry.policy_uid.as_deref() == adopter.uid(),
-        None => tagged == Tagged::ThisCluster && taken_since(adopter, listed) && !listed.metadata.safety,
+        None => origin == Origin::ThisCluster && taken_since(adopter, listed) && !listed.metadata.safety,
     }
 }
 
@@ -396,10 +397,10 @@ fn pruned_immediately(
 /// Whether to adopt a snapshot even if retention prunes it at once. A user must be able to undo the prune, or must have
 /// agreed to it. It must also delete the data, because a prune that keeps the data would lead to another adoption.
 fn may_prune_at_once(inputs: &Inputs<'_>, adoptee: &Adoptee<'_>) -> bool {
-    let is_allowed = match tagged(inputs, adoptee.listed) {
-        Tagged::ReplacedCluster => true,
-        Tagged::ThisCluster => inputs.has_bin,
-        Tagged::OtherCluster | Tagged::Untagged => false,
+    let is_allowed = match origin(inputs, adoptee.listed) {
+        Origin::ReplacedCluster => true,
+        Origin::ThisCluster => inputs.has_bin,
+        Origin::OtherCluster | Origin::OtherTool | Origin::NamedCluster | Origin::OtherNamespace => false,
     };
     is_allowed && adoptee.deletion_policy == DeletionPolicy::Delete
 }
@@ -408,13 +409,9 @@ fn is_recent_safety_backup(listed: &ListedSnapshot, now: Timestamp) -> bool {
     listed.metadata.safety && now.duration_since(listed.start_time) < retention::SAFETY_BACKUP_RETENTION
 }
 
-fn tagged(inputs: &Inputs<'_>, listed: &ListedSnapshot) -> Tagged {
-    match &listed.cluster {
-        None => Tagged::Untagged,
-        Some(id) if id == inputs.cluster => Tagged::ThisCluster,
-        Some(id) if inputs.repository.replaced_clusters().contains(id) => Tagged::ReplacedCluster,
-        Some(_) => Tagged::OtherCluster,
-    }
+fn origin(inputs: &Inputs<'_>, listed: &ListedSnapshot) -> Origin {
+    let replaced = inputs.repository.replaced_clusters();
+    Origin::of_tag(listed.cluster.as_deref(), inputs.cluster, &replaced)
 }
 
 fn identity(source: &SourceId) -> Identity<'_> {

@@ -113,6 +113,7 @@ pub fn status(
     let mut patch = ready_patch(status, listed, Reason::Discovered, &message, generation, now);
     if let Some(cluster) = foreign {
         patch["discovered"]["otherCluster"] = json!(cluster);
+        patch["discovered"]["clusterReplaced"] = json!(repository.replaces(cluster));
     }
     patch
 }

@@ -23,12 +23,11 @@ pub struct OtherClusters {
 
 /// Finds the other clusters in a listing, and emits an event if they have changed.
 pub async fn report(ctx: &Context, view: &RepositoryView, listing: &[ListedSnapshot]) -> OtherClusters {
-    let replaced = view.replaced_clusters();
     let mut ids: BTreeSet<&String> = listing
         .iter()
         .filter_map(|listed| listed.cluster.as_ref())
         .collect();
-    ids.retain(|id| is_cluster_id(id) && **id != ctx.cluster && !replaced.contains(id));
+    ids.retain(|id| is_cluster_id(id) && **id != ctx.cluster && !view.replaces(id));
     let omitted = ids.len().saturating_sub(MAX_REPORTED);
     let ids: Vec<String> = ids.into_iter().take(MAX_REPORTED).cloned().collect();
 

@@ -4,32 +4,50 @@
 //! Only the operator can decide this, because a policy in any namespace can have the backup's identity. A decision reads
 //! the cache's indexes, and for a PVC that was accepted as gone also that PVC's Snapshots.
 
+use crate::cache::health::{facts, newest_and_accepting};
 use crate::cache::history::LiveObjects;
 use crate::cache::keys::{self, ObjectKey, QueueKey};
 use crate::cache::views::{RepositoryView, SnapshotView};
 use crate::cache::{Cache, CachedNamespace, Term, retention};
 use crate::context::{Context, Error};
+use crate::identity;
 use crate::repository_state::storage::Address;
 use crate::repository_state::{adoption, snapshot_status};
 use holdfast_api::SnapshotPolicy;
 use holdfast_api::shared::AdoptionMode;
 use holdfast_api::snapshot::UnmanagedCause;
 use holdfast_core::history::Origin;
+use holdfast_core::identity::SourceIdentity;
 use std::sync::Arc;
 
-/// Brings `status.unmanaged` up to date. Returns whether the Snapshot was changed.
+/// Brings `status.unmanaged` and `status.discovered.clusterReplaced` up to date. Health and the plugin read the latter,
+/// because a tenant may not read a ClusterRepository. Returns whether the Snapshot was changed.
 ///
 /// # Errors
 /// Fails if the status cannot be written.
 pub async fn publish(ctx: &Context, view: &SnapshotView) -> Result<bool, Error> {
     let cause = cause(&ctx.cache, view);
+    let repository = view
+        .recorded_repository()
+        .and_then(|key| ctx.cache.repository(&key));
+    let cluster = view.discovered().and_then(|found| found.other_cluster.as_ref());
+    let is_replaced = repository
+        .zip(cluster)
+        .is_some_and(|(found, id)| found.replaces(id));
+
+    let is_current = cause == view.unmanaged() && is_replaced == view.is_of_replaced_cluster();
     // The objects of a terminating namespace disappear in any order.
-    if cause == view.unmanaged() || ctx.cache.namespace(&view.key().namespace) == CachedNamespace::Terminating
-    {
+    if is_current || ctx.cache.namespace(&view.key().namespace) == CachedNamespace::Terminating {
         return Ok(false);
     }
 
-    snapshot_status::update(ctx, view, |status| status.unmanaged = cause).await?;
+    snapshot_status::update(ctx, view, |status| {
+        status.unmanaged = cause;
+        if let Some(discovered) = &mut status.discovered {
+            discovered.cluster_replaced = is_replaced;
+        }
+    })
+    .await?;
     Ok(true)
 }
 
@@ -62,23 +80,21 @@ pub fn cause(cache: &Cache, view: &SnapshotView) -> Option<UnmanagedCause> {
     let origin = LiveObjects::new(policies, [Arc::clone(&repository)]).origin(view);
     let is_retired = is_retired(cache, view, &repository);
     let is_awaited = writers.iter().any(|writer| writer.may_adopt(view, is_retired));
+    // Unlike the Snapshot's status, this is never outdated.
+    let is_of_other_cluster = view.other_cluster().is_some_and(|id| !repository.replaces(id));
 
     Some(match origin {
-        Origin::OtherCluster | Origin::NamedCluster => UnmanagedCause::OtherCluster,
         // No delete Job deletes the backups of such a cluster, whichever namespace took them.
-        Origin::OtherNamespace if is_of_unreplaced_cluster(view, &repository) => UnmanagedCause::OtherCluster,
+        _ if is_of_other_cluster => UnmanagedCause::OtherCluster,
         _ if is_awaited => return None,
         Origin::OtherNamespace => UnmanagedCause::OtherNamespace,
         Origin::OtherTool => UnmanagedCause::OtherTool,
-        Origin::ThisCluster | Origin::ReplacedCluster if is_retired => UnmanagedCause::PvcRetired,
-        Origin::ThisCluster | Origin::ReplacedCluster if writers.is_empty() => UnmanagedCause::NoPolicy,
-        Origin::ThisCluster | Origin::ReplacedCluster => UnmanagedCause::NotAdopted,
+        _ if is_retired => UnmanagedCause::PvcRetired,
+        _ if writers.is_empty() => UnmanagedCause::NoPolicy,
+        Origin::ThisCluster | Origin::ReplacedCluster | Origin::OtherCluster | Origin::NamedCluster => {
+            UnmanagedCause::NotAdopted
+        }
     })
-}
-
-fn is_of_unreplaced_cluster(view: &SnapshotView, repository: &RepositoryView) -> bool {
-    let cluster = view.discovered().and_then(|found| found.other_cluster.as_ref());
-    cluster.is_some_and(|id| !repository.replaced_clusters().contains(id))
 }
 
 /// Whether the Snapshot's own policy still takes backups that can displace it, or will once its PVC is back. Retention
@@ -123,17 +139,17 @@ fn missing_pvc(cache: &Cache, view: &SnapshotView) -> Option<ObjectKey> {
     cache.pvc(&pvc).is_none().then_some(pvc)
 }
 
-/// Whether the backup's PVC is missing, and an acceptance covers all its backups. An acceptance that covers only some is
-/// that of an earlier loss.
+/// Whether the backup's PVC is retired, according to the acceptance that the repository has stored.
 fn is_retired(cache: &Cache, view: &SnapshotView, repository: &RepositoryView) -> bool {
     if let Some(pvc) = missing_pvc(cache, view)
         && let Some(health) = &repository.status.pvc_health
-        && let Some(accepted_before) = health.accepted_losses.get(&pvc.to_string())
+        && let Some(&accepted) = health.accepted_losses.get(&pvc.to_string())
     {
-        let mut backups = cache.iter_snapshots([Term::Pvc(&pvc.namespace, &pvc.name)].into());
-        return !backups.any(|other| {
-            other.started_at() >= *accepted_before && other.is_usable() && other.is_of_own_namespace()
-        });
+        let all = cache.iter_snapshots([Term::Pvc(&pvc.namespace, &pvc.name)].into());
+        // The answer does not depend on the current time.
+        let mut facts = facts(None, &newest_and_accepting(all), accepted);
+        facts.accepted_before = Some(accepted);
+        return facts.history(accepted).is_retired();
     }
     false
 }
@@ -144,14 +160,17 @@ struct Writer {
     mode: AdoptionMode,
 }
 
-/// The writers of a backup in all namespaces.
+/// The writers of a backup in all namespaces. A policy whose request for the identity is refused is not among them.
 fn writers(cache: &Cache, address: &Address<'_>) -> Vec<Writer> {
-    let identity = address.identity;
-    let policies = cache.policies_with_identity(&identity.username, &identity.hostname);
+    let named = SourceIdentity {
+        username: address.identity.username.clone(),
+        hostname: address.identity.hostname.clone(),
+    };
+    let policies = cache.policies_with_identity(&named.username, &named.hostname);
 
     let writers = policies.into_iter().filter_map(|policy| {
         // A selector cannot match a missing PVC, which keeps its policy nevertheless.
-        let pvc = source_at(&policy, &identity.source_path)?;
+        let pvc = source_at(&policy, &address.identity.source_path)?;
         if policy.metadata.deletion_timestamp.is_some()
             || (cache.pvc(&pvc).is_some() && !backs_up(cache, &policy, &pvc))
         {
@@ -161,7 +180,8 @@ fn writers(cache: &Cache, address: &Address<'_>) -> Vec<Writer> {
         let repository = keys::repositories(&policy)
             .filter(|key| !cache.excludes(key, &pvc.namespace))
             .filter_map(|key| cache.repository(&key))
-            .find(|repository| repository.unique_id() == Some(address.unique_id))?;
+            .filter(|repository| repository.unique_id() == Some(address.unique_id))
+            .find(|repository| !identity::is_refused(cache, &ObjectKey::of(&*policy), repository, &named))?;
         let mode = adoption::mode(&policy, &repository);
         Some(Writer { policy, mode })
     });

@@ -139,7 +139,7 @@ impl StatefulSets {
         let is_accepted = facts
             .accepted_before
             .is_some_and(|accepted| accepted > newest.started_at);
-        let is_open_loss = facts.volume.is_none() && !newest.is_foreign && !is_accepted;
+        let is_open_loss = facts.volume.is_none() && newest.is_local() && !is_accepted;
         if !is_open_loss || ctx.cache.namespace(&pvc.namespace) != CachedNamespace::Live {
             return Ok(());
         }

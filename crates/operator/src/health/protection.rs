@@ -130,7 +130,7 @@ pub fn add_earlier_results(
     attempts: &[Arc<SnapshotView>],
     previous: Option<&PvcHealth>,
 ) {
-    let discovered = facts.backups.iter().rfind(|backup| !backup.is_foreign);
+    let discovered = facts.backups.iter().rfind(|backup| backup.is_local());
     let success = discovered.map(|backup| Success {
         started_at: backup.started_at,
         ended_at: backup.ended_at,

@@ -165,7 +165,7 @@ impl Tracker {
         let mut facts = pvc.facts(&ctx.cache, Some(view), is_here, self.problems.get(&key), now);
         facts.accepted_before = facts.accepted_before.max(self.accepted.get(&key).copied());
 
-        if let Some(newest) = facts.backups.iter().rfind(|backup| !backup.is_foreign) {
+        if let Some(newest) = facts.backups.iter().rfind(|backup| backup.is_local()) {
             self.newest.insert(key.clone(), newest.clone());
             self.unlisted.remove(&key);
         } else if let Some(newest) = self.newest.get(&key) {

@@ -367,10 +367,7 @@ fn decide_list(facts: &RepositoryFacts, now: Timestamp) -> RepositoryStep {
 
     let catalog = view.status.catalog.clone().unwrap_or_default();
     // Only a scan adopts the snapshots of a cluster that has just been declared replaced.
-    let has_newly_replaced = view
-        .replaced_clusters()
-        .iter()
-        .any(|id| catalog.other_clusters.contains(id));
+    let has_newly_replaced = catalog.other_clusters.iter().any(|id| view.replaces(id));
     let interval = if has_newly_replaced {
         Some(SignedDuration::ZERO)
     } else {

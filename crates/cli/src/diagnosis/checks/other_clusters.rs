@@ -5,20 +5,18 @@ use std::collections::BTreeSet;
 
 use holdfast_api::names::REPLACES_CLUSTERS;
 use holdfast_cache::history::has_identity;
+use holdfast_core::history::choice::CLUSTER_ACTIVE_FOR;
 use holdfast_core::reasons::Reason;
-use jiff::{SignedDuration, Timestamp};
+use jiff::Timestamp;
 use kube::ResourceExt as _;
 
-use crate::backups::{catalog, snapshots};
+use crate::backups::snapshots;
 use crate::client::any_object::AnyObject;
 use crate::diagnosis::health::{self, Volume};
 use crate::diagnosis::index::Index;
 use crate::diagnosis::inventory::Inventory;
 use crate::diagnosis::remedies::kubectl;
 use crate::diagnosis::{Finding, Severity};
-
-/// How long after its last backup a cluster is assumed to take more.
-const ACTIVE_FOR: SignedDuration = SignedDuration::from_hours(7 * 24);
 
 /// The repositories in which another cluster has backed up a protected PVC under the same identity.
 pub fn shared_repositories(inventory: &Inventory, now: Timestamp) -> Vec<AnyObject> {
@@ -36,17 +34,14 @@ pub fn shared_repositories(inventory: &Inventory, now: Timestamp) -> Vec<AnyObje
 /// The start of the newest such backup, and the ID of its cluster. The clusters that this one replaces do not count.
 fn newest_of_other_cluster<'a>(index: &Index<'a>, volume: &Volume<'_>) -> Option<(Timestamp, &'a str)> {
     let policy = volume.policy?;
-    let repository = index.get(volume.repository.as_ref()?);
-    let replaced = repository.map(catalog::replaced_clusters).unwrap_or_default();
 
     let backups = index.backups_of(&volume.pvc()).iter().copied();
     backups
         .filter(|backup| snapshots::identity(backup).is_some_and(|identity| has_identity(policy, identity)))
         .filter(|backup| snapshots::repository(backup) == Some(volume.health.repository.as_str()))
-        .filter_map(|backup| {
-            snapshots::started(backup).zip(snapshots::discovered(backup)?.other_cluster.as_deref())
-        })
-        .filter(|(_, cluster)| !replaced.contains(cluster))
+        .filter_map(|backup| snapshots::started(backup).zip(snapshots::discovered(backup)))
+        .filter(|(_, recorded)| !recorded.cluster_replaced)
+        .filter_map(|(start, recorded)| Some((start, recorded.other_cluster.as_deref()?)))
         .max()
 }
 
@@ -58,7 +53,7 @@ pub fn finding(index: &Index<'_>, volume: &Volume<'_>, now: Timestamp) -> Option
         .last_good_backup
         .iter()
         .all(|good| good.start_time <= start);
-    let is_active = is_newest || now.duration_since(start) < ACTIVE_FOR;
+    let is_active = is_newest || now.duration_since(start) < CLUSTER_ACTIVE_FOR;
     if !is_active || start < volume.policy?.creation_timestamp()?.0 {
         return None;
     }

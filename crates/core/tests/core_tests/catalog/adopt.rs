@@ -1,9 +1,10 @@
 //! Tests which snapshots found in a repository a SnapshotPolicy may adopt
 //! (`docs/design/retention.md#adoption`).
 use holdfast_core::catalog::adopt::{
-    Adopter, Adoption, Found, Identity, JournalEntry, Recorded, SkipReason, Tagged, adopt,
+    Adopter, Adoption, Found, Identity, JournalEntry, Recorded, SkipReason, adopt,
 };
 use holdfast_core::deletion::Policy;
+use holdfast_core::history::Origin;
 
 const IDENTITY: Identity<'static> = Identity {
     username: "p",
@@ -12,7 +13,7 @@ const IDENTITY: Identity<'static> = Identity {
 };
 
 const FOUND: Found<'static> = Found {
-    tagged: Tagged::ThisCluster,
+    origin: Origin::ThisCluster,
     recorded: Recorded::Free,
     identity: IDENTITY,
     journal_entry: JournalEntry::Nothing,
@@ -45,24 +46,24 @@ fn matching_snapshot_is_adopted_with_policy_default() {
         policy: Policy::Delete,
         pinned: false,
     };
-    for tagged in [Tagged::ThisCluster, Tagged::Untagged] {
-        assert_eq!(adopt(&Found { tagged, ..FOUND }, &ADOPTER), adopted);
+    for origin in [Origin::ThisCluster, Origin::OtherTool] {
+        assert_eq!(adopt(&Found { origin, ..FOUND }, &ADOPTER), adopted);
     }
 }
 
 #[test]
 fn untagged_snapshot_newer_than_policy_is_not_adopted() {
-    let since = |tagged| Found {
-        tagged,
+    let since = |origin| Found {
+        origin,
         taken_since: true,
         ..FOUND
     };
     assert_eq!(
-        adopt(&since(Tagged::Untagged), &ADOPTER),
+        adopt(&since(Origin::OtherTool), &ADOPTER),
         Adoption::Leave(SkipReason::CreatedByOtherClient)
     );
     assert!(matches!(
-        adopt(&since(Tagged::ThisCluster), &ADOPTER),
+        adopt(&since(Origin::ThisCluster), &ADOPTER),
         Adoption::Adopt { .. }
     ));
 }
@@ -70,7 +71,7 @@ fn untagged_snapshot_newer_than_policy_is_not_adopted() {
 #[test]
 fn snapshot_of_other_cluster_is_not_adopted() {
     let found = Found {
-        tagged: Tagged::OtherCluster,
+        origin: Origin::OtherCluster,
         ..FOUND
     };
     assert_eq!(adopt(&found, &ADOPTER), Adoption::Leave(SkipReason::OtherCluster));
@@ -266,7 +267,7 @@ fn no_input_combination_adopts_unsafely() {
     let mut all = 0;
     let mut adopted = 0;
     for journal_entry in journal_entry {
-        for tagged in [Tagged::ThisCluster, Tagged::OtherCluster, Tagged::Untagged] {
+        for origin in [Origin::ThisCluster, Origin::OtherCluster, Origin::OtherTool] {
             for recorded in [Recorded::Free, Recorded::ByObject, Recorded::Unknown] {
                 for identity in identities {
                     for (policy_identity, shared, grants_hostname, policy) in
@@ -280,7 +281,7 @@ fn no_input_combination_adopts_unsafely() {
                     {
                         for (retained, contested) in [(true, false), (false, true), (true, true)] {
                             let found = Found {
-                                tagged,
+                                origin,
                                 recorded,
                                 identity,
                                 journal_entry,
@@ -300,7 +301,7 @@ fn no_input_combination_adopts_unsafely() {
                         }
                         all += 1;
                         let found = Found {
-                            tagged,
+                            origin,
                             recorded,
                             identity,
                             journal_entry,
@@ -323,7 +324,7 @@ fn no_input_combination_adopts_unsafely() {
                             continue;
                         };
                         adopted += 1;
-                        assert!(tagged != Tagged::OtherCluster && recorded == Recorded::Free);
+                        assert!(origin != Origin::OtherCluster && recorded == Recorded::Free);
                         assert_eq!(identity, policy_identity);
                         assert!(!shared || grants_hostname || identity.hostname == "app");
                         assert_ne!(becomes, Policy::Unknown);
@@ -369,7 +370,7 @@ fn hostname_with_cluster_suffix_belongs_to_namespace() {
         ..IDENTITY
     };
     let found = Found {
-        tagged: Tagged::Untagged,
+        origin: Origin::OtherTool,
         identity: foreign,
         ..FOUND
     };

@@ -42,7 +42,7 @@ impl NewerBackup {
                 Reason::RepositoryNotFound.into(),
                 format!("is unreachable. {remedy}"),
             ),
-            (State::Available, Some(cluster)) if entry.origin == Origin::OtherCluster => {
+            (State::Available, Some(cluster)) if entry.origin() == Origin::OtherCluster => {
                 return Self::of_other_cluster(entry.started_at(), identity, cluster);
             }
             (State::Available, _) => (

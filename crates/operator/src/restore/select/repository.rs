@@ -179,7 +179,7 @@ fn is_candidate(view: &SnapshotView, spec: &FromPolicy, history: &PvcHistory, so
     let is_of_source = view.source().is_some_and(|recorded| match view.policy() {
         Some(policy) => policy.name == spec.name,
         None => {
-            let is_own = |entry: &Entry| entry.policy == spec.name && entry.origin.is_own();
+            let is_own = |entry: &Entry| entry.policy == spec.name && entry.origin().is_own();
             recorded == *source
                 || history
                     .entries

@@ -11,7 +11,7 @@ use holdfast_api::catalog::{
 use holdfast_api::listing::{Listing, UsableRepository};
 use holdfast_api::{ClusterRepository, Repository, Snapshot, health};
 use holdfast_core::command::Command;
-use holdfast_core::units;
+use holdfast_core::{history, units};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Namespace;
 use kube::{Api, ResourceExt as _};
@@ -306,7 +306,7 @@ impl Backups {
 
     /// Whether a user has accepted the loss of the PVC since its newest backup.
     pub fn is_retired(&self, pvc: &UnplacedPvc) -> bool {
-        self.is_accepted_since(pvc, pvc.start_time)
+        history::is_retired(Some(pvc.start_time), self.acceptance(pvc))
     }
 
     /// Whether a user has accepted a loss of the PVC or its namespace after `time`.

@@ -2,14 +2,16 @@
 
 use std::collections::BTreeSet;
 
+use holdfast_api::catalog::replaced_clusters;
 use holdfast_api::maintenance::RepositoryMaintenance;
 use holdfast_api::repository::Engine;
 use holdfast_api::{Snapshot, names};
-use kube::ResourceExt as _;
+use holdfast_core::history::Origin;
+use kube::{Resource as _, ResourceExt as _};
 
 use super::context::Recovery;
 use super::read::is_in;
-use crate::backups::{catalog, snapshots};
+use crate::backups::snapshots;
 use crate::client::any_object::AnyObject;
 use crate::client::patch::MergePatch;
 use crate::client::text::word;
@@ -60,12 +62,13 @@ fn plan_pruning<'a>(
     backups: &[&Snapshot],
     plans: &[Plan<'_>],
 ) -> Option<Takeover<'a>> {
-    let replaced = catalog::replaced_clusters(repository);
+    let replaced = replaced_clusters(repository.meta());
     let writers: BTreeSet<_> = backups
         .iter()
         .filter_map(|backup| word(snapshots::cluster(backup)?))
         .collect();
-    let clusters: Vec<_> = writers.into_iter().filter(|id| !replaced.contains(id)).collect();
+    let mut clusters: Vec<_> = writers.into_iter().map(str::to_owned).collect();
+    clusters.retain(|id| !Origin::is_replaced(id, &replaced));
     if clusters.is_empty() {
         return None;
     }
