@@ -4,10 +4,12 @@
 //! is approved, so that an annotation that stays in a manifest approves nothing later.
 
 use crate::conditions::{self, Reason};
+use crate::reference::is_name;
 use crate::replication::ReplicationRun;
 use crate::{Restore, names};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
+use kube::ResourceExt as _;
 use kube::core::ObjectMeta;
 
 /// What a user approves.
@@ -68,7 +70,9 @@ impl Approval {
             Self::IncompleteJournal => {
                 "lets policies adopt and prune backups that may have been retained on purpose"
             }
-            Self::IdentityChange => "changes the identity of new backups, so the next one reads all files",
+            Self::IdentityChange => {
+                "changes the identity, and lets the policy's retention prune any backup that already has the new identity"
+            }
             Self::DestinationDeletion => "permanently removes those backups from the destination",
             Self::SkippedBackups => {
                 "lets the Restore skip those backups, and proceed with older data or with none"
@@ -149,6 +153,35 @@ impl Pending {
                 .message
                 .clone(),
         })
+    }
+}
+
+/// Instead of skipping a backup, a user can choose it. The annotation of [`Approval::SkippedBackups`] then has the value
+/// `snapshot:NAME:UID`, in which the UID limits the choice to one PVC (`docs/design/history.md#restores-from-manifests`).
+impl Restore {
+    /// The name of the Snapshot that a user has chosen for the current PVC. The Snapshot need not exist.
+    #[must_use]
+    pub fn chosen_snapshot(&self) -> Option<&str> {
+        let value = Approval::SkippedBackups.value(&self.metadata)?;
+        let (name, uid) = value.strip_prefix("snapshot:")?.split_once(':')?;
+        (Some(uid) == self.choice_uid() && is_name(name)).then_some(name)
+    }
+
+    /// The kubectl command that chooses the Snapshot with this name for the current PVC.
+    #[must_use]
+    pub fn choice_command(&self, snapshot: &str) -> String {
+        let value = format!("snapshot:{snapshot}:{}", self.choice_uid().unwrap_or_default());
+        let object = format!("kopiarestore/{}", self.name_any());
+        Approval::SkippedBackups.command(self.metadata.namespace.as_deref(), &object, &value)
+    }
+
+    /// The UID of the PVC that a volume populator is filling. Any other Restore has only one PVC, and uses its own UID.
+    fn choice_uid(&self) -> Option<&str> {
+        if self.spec.target.populator.is_none() {
+            return self.metadata.uid.as_deref();
+        }
+        let target = self.status.as_ref()?.target.as_ref()?;
+        target.pvc_ref.as_ref()?.uid.as_deref()
     }
 }
 

@@ -232,7 +232,7 @@ pub const UNPROTECTED_LABEL: &str = "kopiur.home-operations.com/unprotected";
 /// Namespace annotation with the comma-separated names of other namespaces that may restore this namespace's backups.
 pub const ALLOW_RESTORES_TO: &str = "kopiur.home-operations.com/allow-restores-to";
 /// Restore annotation that lets it pass over backups instead of waiting. The value of `status.approvalToken` ends one wait,
-/// and `"true"` ends all.
+/// and `"true"` ends all. A value `snapshot:NAME:UID` makes the Restore use that Snapshot for one PVC instead.
 pub const ALLOW_SKIPPED_BACKUPS: &str = "kopiur.home-operations.com/allow-skipped-backups";
 
 /// Annotation on a discovered or adopted Snapshot: the name of the Snapshot that took the backup. Commands that read or

@@ -256,8 +256,8 @@ impl Group {
 
         is_cluster_id(&self.subject).then(|| Advice {
             command: format!("kubectl annotate {object} {}={clusters}{overwrite}", names::REPLACES_CLUSTERS),
-            note: "only if that cluster is permanently gone: lets the policies of this repository adopt and prune its \
-                   backups; needs the role holdfast-approver; with GitOps, do this in Git",
+            note: "only if that cluster is permanently gone: lets each policy of this repository prune any backup that \
+                   the cluster took under the policy's identity; needs the role holdfast-approver; with GitOps, do this in Git",
         })
     }
 

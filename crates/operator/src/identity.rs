@@ -84,8 +84,8 @@ impl IdentityError {
             }
             Self::Taken { by, named } => format!(
                 "SnapshotPolicy {by} already backs up the same path to the same repository as {}@{}. \
-                 Backups cannot run because the two histories would be mixed. Set a different \
-                 spec.identity on one of the policies.",
+                 Backups cannot run because the two histories would be mixed. Give one of the policies a \
+                 spec.identity that no backup has, because its retention can prune any backup of that identity.",
                 named.username, named.hostname
             ),
         }

@@ -53,7 +53,7 @@ fn continuation(inventory: &Inventory, group: &Group) -> Option<Vec<Advice>> {
     Some(vec![
         Advice {
             command: kubectl::patch(&object, &patch, "").line,
-            note: "to continue them under that policy's retention; with GitOps, do this in Git",
+            note: "to continue them under that policy, whose retention can then prune any backup of their identity; with GitOps, do this in Git",
         },
         Advice {
             command: Command::new("approve").object(&object).to_string(),

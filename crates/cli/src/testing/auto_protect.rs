@@ -6,6 +6,7 @@ use http::StatusCode;
 use serde_json::json;
 
 use super::history::{create_pvc, has_snapshot_with};
+use super::passed_over::{annotate, offered_choice};
 use super::{Fault, Op, Output, TestEnv};
 
 const CRON_JOB: &str = "cronjobs/holdfast-system/holdfast-auto-protect";
@@ -186,7 +187,7 @@ async fn automatic_policy_is_not_removed_while_a_pvc_depends_on_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn populator_of_a_later_policy_is_pointed_to_the_policy_that_has_the_backups() {
+async fn populator_of_a_later_policy_is_offered_the_backup_of_the_policy_that_has_one() {
     let env = enabled().await;
     run_after(&env, "1h").await;
     let files = env.files("data");
@@ -200,16 +201,10 @@ async fn populator_of_a_later_policy_is_pointed_to_the_policy_that_has_the_backu
     env.advance("10m").await;
 
     let report = env.run("doctor").await;
-    report
-        .assert_has("IdentityMismatch")
-        .assert_has("spec.source.fromPolicy.name to wiki");
+    report.assert_has("IdentityMismatch");
     assert!(!report.text.contains("kubectl delete"), "{report}");
 
-    env.put(
-        "restores/fill",
-        json!({ "spec": { "source": { "fromPolicy": { "name": "wiki" } } } }),
-    );
-    env.advance("10m").await;
+    annotate(&env, "restores/fill", &offered_choice(&report.text)).await;
     assert_eq!(env.files("data"), files);
 }
 

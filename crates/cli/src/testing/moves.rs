@@ -4,6 +4,7 @@ use holdfast_api::names;
 use serde_json::{Value, json};
 
 use super::TestEnv;
+use super::passed_over::{annotate, offered_choice};
 use super::renames::{back_up, browse, delete_policy, edit_policy, lose_pvc, protected};
 
 const PVC: &str = "persistentvolumeclaims/new/data";
@@ -60,13 +61,7 @@ async fn moved_populator_waits_until_a_user_chooses_the_data_or_an_empty_volume(
             .assert_has("IdentityMismatch")
             .assert_has("wiki@shop (2026-01-01T12:");
         if wants_data {
-            report.assert_has("set spec.identity to the identity in the message");
-            edit_policy(
-                &env,
-                "new/wiki",
-                json!({ "identity": { "username": "wiki", "hostname": "shop" } }),
-            )
-            .await;
+            annotate(&env, RESTORE, &offered_choice(&report.text)).await;
         } else {
             env.answer(&report.command("approve"), &["yes"]).await;
         }

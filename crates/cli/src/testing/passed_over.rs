@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 
 use super::cleanup::wait;
 use super::history::{create_pvc, files};
+use super::published_health::shared;
 use super::renames::{back_up, copy_policy, delete_policy, edit_policy, protected, rename};
 use super::{Fault, Op, TestEnv};
 
@@ -46,6 +47,32 @@ fn assert_waits(env: &TestEnv, reason: &str, text: &str) {
 
 async fn approve(env: &TestEnv) {
     env.ok("approve restore/fill --yes").await.assert_has("Approved");
+    env.settle().await;
+}
+
+/// The annotation value with which the text says to restore a Snapshot.
+#[track_caller]
+pub fn offered_choice(text: &str) -> String {
+    let mut quoted = text.split('"');
+    let value = quoted.find(|value| value.starts_with("snapshot:"));
+    value.unwrap_or_else(|| panic!("no choice in: {text}")).to_owned()
+}
+
+/// The choice that a waiting Restore offers. Its message must advise nothing that starts pruning.
+#[track_caller]
+fn choice_of(env: &TestEnv, restore: &str) -> String {
+    let message = ready(env, restore)["message"].take();
+    let message = message.as_str().unwrap();
+    assert!(
+        !message.contains("spec.identity") && !message.contains("replaces-clusters"),
+        "{message}"
+    );
+    offered_choice(message)
+}
+
+pub async fn annotate(env: &TestEnv, restore: &str, value: &str) {
+    let annotations = json!({ names::ALLOW_SKIPPED_BACKUPS: value });
+    env.put(restore, json!({ "metadata": { "annotations": annotations } }));
     env.settle().await;
 }
 
@@ -95,12 +122,81 @@ async fn populator_waits_after_a_reverted_rename_until_a_user_chooses_either_bac
         if file == "v1" {
             approve(&env).await;
         } else {
-            edit_policy(&env, "wiki", json!({ "identity": { "username": "docs" } })).await;
-            env.ok("approve snapshotpolicy/wiki --yes").await;
-            env.advance("10m").await;
+            annotate(&env, POPULATOR, &choice_of(&env, POPULATOR)).await;
         }
         assert_eq!(files(&env, "data"), file);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn choosing_the_newer_backup_prunes_nothing_and_covers_no_later_pvc() {
+    let env = protected().await;
+    copy_policy(&env, "wiki", "archive").await;
+    edit_policy(&env, "wiki", json!({ "retention": { "keepLatest": 2 } })).await;
+    for file in ["a1", "a2", "a3", "a4"] {
+        back_up(&env, "archive", file).await;
+    }
+    delete_policy(&env, "archive").await;
+    let snapshots = env.names("snapshots");
+
+    repopulate(&env, "wiki").await;
+    let report = env.run("doctor").await;
+    let choice = choice_of(&env, POPULATOR);
+    report.assert_has(&choice);
+    annotate(&env, POPULATOR, &choice).await;
+    wait(&env).await;
+    assert_eq!(files(&env, "data"), "a4");
+    assert_eq!(env.names("snapshots"), snapshots);
+
+    // The manifest is applied again, and the annotation stays.
+    repopulate(&env, "wiki").await;
+    assert_waits(&env, "IdentityMismatch", "archive@shop");
+
+    annotate(&env, POPULATOR, "true").await;
+    assert_eq!(files(&env, "data"), "v1");
+}
+
+#[tokio::test(start_paused = true)]
+async fn restore_into_a_new_pvc_takes_the_chosen_backup() {
+    let env = reverted_rename().await;
+    let source = json!({ "fromPolicy": { "name": "wiki" } });
+    let spec = json!({ "source": source, "target": { "pvc": { "name": "copy" } } });
+    env.put("restores/copy", json!({ "spec": spec }));
+    env.settle().await;
+
+    annotate(&env, "restores/copy", &choice_of(&env, "restores/copy")).await;
+    assert_eq!(files(&env, "copy"), "v2");
+}
+
+#[tokio::test(start_paused = true)]
+async fn choice_reaches_no_other_tenants_backup_and_leaves_no_volume_empty() {
+    let env = shared(&["bank", "shop"]).await;
+    rename(&env, "wiki", "docs").await;
+    repopulate(&env, "docs").await;
+    let offered = choice_of(&env, POPULATOR);
+    let (_, uid) = offered.rsplit_once(':').unwrap();
+
+    let mut all = env.list("snapshots").into_iter();
+    let of_bank = all.find(|found| found["metadata"]["namespace"] == "bank");
+    let name = of_bank.unwrap()["metadata"]["name"].take();
+    let name = name.as_str().unwrap();
+    annotate(&env, POPULATOR, &format!("snapshot:{name}:{uid}")).await;
+    assert_waits(&env, "SnapshotNotFound", &format!("shop/{name} does not exist"));
+    annotate(&env, POPULATOR, &format!("snapshot:bank/{name}:{uid}")).await;
+    env.advance("10m").await;
+    assert_waits(&env, "IdentityMismatch", "wiki@shop");
+
+    annotate(&env, POPULATOR, &offered).await;
+    assert_eq!(files(&env, "data"), "v1");
+}
+
+#[tokio::test(start_paused = true)]
+async fn approval_of_another_identity_says_what_retention_then_prunes() {
+    let env = reverted_rename().await;
+    edit_policy(&env, "wiki", json!({ "identity": { "username": "docs" } })).await;
+
+    let output = env.answer("approve snapshotpolicy/wiki", &["yes"]).await;
+    output.assert_has("prune any backup that already has the new identity");
 }
 
 #[tokio::test(start_paused = true)]
@@ -181,14 +277,43 @@ async fn populator_waits_for_a_later_backup_of_another_cluster_that_no_scan_has_
         if file == "trial" {
             approve(&env).await;
         } else {
-            let annotations = json!({ names::REPLACES_CLUSTERS: old });
-            env.put(
-                "repositories/nas",
-                json!({ "metadata": { "annotations": annotations } }),
-            );
-            env.advance("10m").await;
+            env.advance("3m").await;
+            annotate(&env, POPULATOR, &choice_of(&env, POPULATOR)).await;
         }
         assert_eq!(files(&env, "data"), file);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn health_and_restores_count_a_replaced_clusters_backup_that_no_policy_adopts() {
+    let env = migration().await;
+    edit_policy(&env, "wiki", json!({ "adoption": "Ignore" })).await;
+    let old = env.get("repositories/nas")["status"]["catalog"]["otherClusters"][0].take();
+    let last_good = || {
+        let health = env.get("snapshotpolicies/wiki")["status"]["health"].take();
+        health["pvcs"][0]["lastGoodBackup"]["startTime"].clone()
+    };
+    let of_trial = last_good();
+
+    for (replaced, file) in [(old, "final"), (Value::Null, "trial")] {
+        let annotations = json!({ names::REPLACES_CLUSTERS: replaced });
+        env.put(
+            "repositories/nas",
+            json!({ "metadata": { "annotations": annotations } }),
+        );
+        wait(&env).await;
+        assert_eq!(last_good() == of_trial, file == "trial");
+
+        env.ok(&format!("restore wiki --to {file}")).await;
+        assert_eq!(files(&env, file), file);
+        let source = json!({ "fromPolicy": { "name": "wiki", "asOf": env.now() } });
+        let target = json!({ "pvc": { "name": format!("{file}-2") } });
+        env.put(
+            &format!("restores/{file}-2"),
+            json!({ "spec": { "source": source, "target": target } }),
+        );
+        env.settle().await;
+        assert_eq!(files(&env, &format!("{file}-2")), file);
     }
 }
 

@@ -161,10 +161,10 @@ reasons! {
         JournalIncomplete: Error, DecideJournal, "The record of retained backups was lost or cannot be written, so adoption is paused. It resumes when a scan finds no discovered backups or a user runs the command in the message.";
     }
     "Policies and schedules" {
-        IdentityInvalid: Error, Edit(Policy, "change spec.identity"), "The username or hostname cannot be resolved. No backups run until you correct it.";
-        IdentityConflict: Error, Edit(Policy, "change spec.identity, or set spec.adoption to Ignore on all but one policy"),
-            "Another policy uses the same repository, username, hostname and path, which would merge their histories. Change `spec.identity` on one of them.";
-        IdentityChangeHeld: Error, DecideIdentity, "A spec change would alter the policy's identity. Backups keep the old identity until a user runs the command in the message.";
+        IdentityInvalid: Error, Edit(Policy, "correct spec.identity; retention can then prune any backup of that identity"), "The username or hostname cannot be resolved. No backups run until you correct it.";
+        IdentityConflict: Error, Edit(Policy, "set a spec.identity that no backup has, or set spec.adoption to Ignore on all but one policy"),
+            "Another policy uses the same repository, username, hostname and path, which would merge their histories. Give one of them a `spec.identity` that no backup has, because its retention can prune any backup of that identity.";
+        IdentityChangeHeld: Error, DecideIdentity, "A spec change would alter the policy's identity. Backups keep the old identity until a user runs the command in the message. The policy's retention can then also prune any backup that already has the new identity.";
         SourceShrank: Error, NoCommand,
             "A backup was less than a tenth of the size of an earlier one, which retention therefore keeps. Compare the two, because a new exclusion, or an application that compacts its files, has the same effect as a loss. The problem lasts until the PVC is restored, its size recovers, or you accept the loss. A populator does not restore an empty newest backup until you confirm it.";
         PvcRecreated: Error, NoCommand, "The PVC was created again, and Holdfast has not restored its earlier data. Compare its files with the last good backup. The problem lasts until you restore the PVC or accept it as it is.";
@@ -258,7 +258,7 @@ reasons! {
         RestoreSucceeded: Normal, NoCommand, "All files were restored. `status.notRestored` lists any metadata that could not be restored.";
         NoSnapshot: Normal, NoCommand, "There is no data: a Restore with `onMissingSnapshot: Continue` left its target unchanged, or a deleted Snapshot never completed a backup.";
         SnapshotNotFound: Error, CHOOSE_BACKUP, "No backup matches the source. The Restore waits until `spec.policy.waitTimeout` expires, and then fails.";
-        IdentityMismatch: Error, DecideSkippedBackups, "The newest backup of the PVC has another identity or is from another cluster, so the restore waits instead of using older data or none. The message says how to restore that backup, and how to skip it.";
+        IdentityMismatch: Error, DecideSkippedBackups, "The newest backup of the PVC has another identity or is from another cluster, so the restore waits instead of using older data or none. The message says how to restore that backup, and how to skip it. Neither prunes anything.";
         SnapshotsInBin: Error, Run(&["kubectl holdfast undelete {policy}  # gets the backups back"]),
             "The newest backup of the PVC is in the recycle bin, so a restore waits instead of using older data or none. Undelete the backup, or skip it as the message says.";
         IdentityNotAllowed: Error, CHOOSE_BACKUP, "The backup belongs to another namespace. In a ClusterRepository, the hostname identifies the owner.";

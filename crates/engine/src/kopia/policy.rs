@@ -420,7 +420,8 @@ fn reject_overlap(source: &SourceId, paths: &[String]) -> Result<(), EngineError
 
     let why =
         format!("{source} overlaps the path {path} of the same identity, and kopia would mix their settings");
-    let advice = "No backup was saved. Choose another sourcePathOverride or spec.identity.username";
+    let advice =
+        "No backup was saved. Choose a sourcePathOverride or spec.identity.username that no backup has";
     Err(EngineError::explained(
         ErrorClass::Failed,
         SET_CONTEXT,

@@ -40,7 +40,7 @@ pub async fn report(ctx: &Context, view: &RepositoryView, listing: &[ListedSnaps
         let note = format!(
             "Other clusters have backups in this repository: {}. These backups can be restored but are never \
              pruned. If a cluster is permanently gone, add its ID to the annotation {} (in Git, if GitOps manages \
-             the repository).",
+             the repository). Each policy's retention can then prune any backup that the cluster took under the policy's identity.",
             ids.join(", "),
             names::REPLACES_CLUSTERS
         );

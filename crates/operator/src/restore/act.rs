@@ -13,7 +13,7 @@ use crate::context::{Context, Error};
 use crate::jobs::pod::colocation;
 use crate::jobs::{self, Blocked, MoverJob, Owner, StartError, Workloads};
 use crate::provenance;
-use crate::repository_state::damage;
+use crate::repository_state::{damage, scan};
 use holdfast_api::restore::{
     PvcIdentity, RecordedUser, Resolution, ResolvedRestore, RestoreProgress, RestoreStatus, TargetStatus,
 };
@@ -21,6 +21,7 @@ use holdfast_api::snapshot::RunFailure;
 use holdfast_core::backoff;
 use holdfast_core::reasons::Reason;
 use holdfast_core::restore::RestoreReason;
+use holdfast_protocol::restore::RestoreResult;
 use holdfast_runtime::log;
 use holdfast_runtime::queue::Next;
 use jiff::Timestamp;
@@ -124,7 +125,8 @@ async fn await_approval(
     now: Timestamp,
 ) -> Result<Next, Error> {
     let record = |status: &mut RestoreStatus| status.approval_token = Some(token);
-    if facts.job.is_some() {
+    if let Some(job) = &facts.job {
+        list_passed_over(ctx, facts, job, now).await?;
         return retry(ctx, facts, reason, message, None, now, record).await;
     }
 
@@ -135,6 +137,28 @@ async fn await_approval(
     })
     .await?;
     Ok(POLL_INTERVAL.into())
+}
+
+/// Requests a scan if the lookup `job` names a backup that may have no Snapshot yet, so that a user can choose it.
+async fn list_passed_over(
+    ctx: &Context,
+    facts: &RestoreFacts,
+    job: &MoverJob,
+    now: Timestamp,
+) -> Result<(), Error> {
+    if let Some(RestoreResult::Resolved(lookup)) = job::result(job)
+        && let Some(other) = lookup.passed_over
+        && let Some(repository) = facts.repository_key().and_then(|key| ctx.cache.repository(&key))
+    {
+        // The backup can have ended long after its start. A forged start in the future must not cause endless scans.
+        let requested_at = Target::of(&facts.restore).requested_at(facts);
+        let catalog = repository.status.catalog.as_ref();
+        let scanned_at = catalog.and_then(|catalog| catalog.last_scan_started_at);
+        if scanned_at < Some(requested_at.max(other.start_time)) && other.start_time <= now {
+            scan::request(ctx, &repository, now).await?;
+        }
+    }
+    Ok(())
 }
 
 async fn await_pvc(ctx: &Context, facts: &RestoreFacts, now: Timestamp) -> Result<Next, Error> {

@@ -12,6 +12,7 @@ use holdfast_api::Restore;
 use holdfast_api::restore::{ResolvedRestore, RestoreStatus, TargetStatus};
 use holdfast_api::workload::is_block;
 use holdfast_core::backoff;
+use holdfast_core::history::Entry;
 use holdfast_core::restore::RestoreReason;
 use holdfast_protocol::ids::RepositoryId;
 use holdfast_protocol::restore::SnapshotQuery;
@@ -87,6 +88,8 @@ pub struct Query {
     pub lost_at: Option<Timestamp>,
     /// The newest backup that the Restore passes over, unless the Job finds a still newer one.
     pub newer: Option<NewerBackup>,
+    /// The PVC's backups that a user can choose instead, oldest first.
+    pub available: Vec<Entry>,
     /// What passing over `newer` leads to, if a complete list of Snapshots shows that without a Job.
     pub expected: Option<Outcome>,
     /// Another namespace has a policy like this one on the same storage, so the application has not moved from there.
@@ -102,8 +105,10 @@ pub struct Query {
 pub struct NewerBackup {
     pub started_at: Timestamp,
     pub reason: RestoreReason,
-    /// Sentences that name the backup, and say how to restore it.
+    /// Sentences that name the backup and, unless it is available, say how to get it back.
     pub description: String,
+    /// The name of its Snapshot, if the backup is available.
+    pub snapshot: Option<String>,
 }
 
 /// What a Restore provides if a user approves.

@@ -33,6 +33,8 @@ pub fn name(facts: &RestoreFacts) -> String {
     }
     if matches!(facts.stage(), Stage::Selecting | Stage::LeavingEmpty) {
         name.push_str("-find");
+        // A lookup that began before a user's choice has searched for another backup.
+        name.extend(facts.restore.chosen_snapshot().map(short_hash));
     }
     name.push_str(&generation_suffix(&facts.restore));
     if let Some(attempts @ 1..) = facts.status().attempts {

@@ -331,6 +331,7 @@ fn passing_over_deleted_backup(policy: Value, result: Value) -> RestoreFacts {
             started_at: at(-10),
             reason: RestoreReason::InBin,
             description: String::new(),
+            snapshot: None,
         });
     }
     let result = serde_json::from_value(json!({ "resolved": result })).unwrap();
@@ -433,7 +434,7 @@ fn snapshots_under_another_identity_prevent_an_empty_volume() {
             panic!("must not continue with an empty volume");
         };
         assert!(message.contains("q@a, p@b"), "{message}");
-        assert!(message.contains("spec.source.identity"), "{message}");
+        assert!(message.contains("snapshot:NAME:"), "{message}");
     }
     assert!(matches!(with(&[], json!({}), 0), RestoreStep::Select(_)));
     let fails = json!({ "onMissingSnapshot": "Fail" });

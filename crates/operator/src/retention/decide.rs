@@ -411,7 +411,7 @@ fn identity_held(policy: &SnapshotPolicy, resolved: &Resolved) -> Option<String>
         Err(why) => {
             return Some(format!(
                 "{why}. New backups keep using the existing identity {}@{}. Correct the error, or \
-                 set spec.identity to the existing identity.",
+                 set spec.identity to the existing identity, so that retention reaches the same backups as before.",
                 named.username, named.hostname
             ));
         }
@@ -421,8 +421,8 @@ fn identity_held(policy: &SnapshotPolicy, resolved: &Resolved) -> Option<String>
     let command = Approval::IdentityChange.command(policy.metadata.namespace.as_deref(), &object, NOW);
     Some(format!(
         "The requested identity (username@hostname) {}@{} differs from {}@{}, which this policy's \
-         backups use. Backups keep the existing identity, because the first backup after a change reads all \
-         files. To change it: {command}. To keep it, set spec.identity to the existing identity.",
+         backups use. After a change, the next backup reads all files, and the policy's retention can prune any backup \
+         that already has the new identity. To change it: {command}. To keep it, set spec.identity to the existing identity.",
         requested.username, requested.hostname, named.username, named.hostname,
     ))
 }

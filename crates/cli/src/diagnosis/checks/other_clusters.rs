@@ -61,7 +61,7 @@ pub fn finding(index: &Index<'_>, volume: &Volume<'_>, now: Timestamp) -> Option
     let message = format!(
         "Cluster {cluster} also backs up this PVC under the same identity, last at {start:.0}. While its backup is the \
          newest, a recovery waits for a decision. If that cluster is gone, add its ID to the repository's annotation \
-         {REPLACES_CLUSTERS}."
+         {REPLACES_CLUSTERS}. Each policy's retention can then prune any backup that the cluster took under the policy's identity."
     );
     let finding = Finding::new(
         Severity::Warning,

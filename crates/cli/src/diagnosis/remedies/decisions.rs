@@ -1,10 +1,9 @@
 //! The commands for a problem that needs a user's decision, because a way to end it deletes data or widens access.
 
 use holdfast_api::approval::Approval;
-use holdfast_api::{Maintenance, Restore, Snapshot, SnapshotPolicy};
+use holdfast_api::{Maintenance, Restore, Snapshot};
 use holdfast_core::command::{Command, Operand as _};
 use holdfast_core::reasons::Target;
-use kube::ResourceExt as _;
 
 use super::kubectl::{self, delete, describe, edit};
 use super::{Context, word_or};
@@ -148,40 +147,18 @@ impl Context<'_> {
     pub(super) fn decide_identity(&self) -> Vec<Step> {
         let keep = edit(
             &self.this,
-            "keeps the history if you set spec.identity to the existing identity",
+            "set spec.identity to the existing identity, so that retention reaches the same backups as before",
         );
         vec![keep, self.approve(Approval::IdentityChange)]
     }
 
     pub(super) fn decide_skipped_backups(&self) -> Vec<Step> {
-        let correct = match self.other_policy_with_backups() {
-            // Two policies cannot share an identity.
-            Some(other) => self.edit(
-                Target::This,
-                &format!("set spec.source.fromPolicy.name to {other} for this restore"),
-            ),
-            None => edit(
-                &self.policy,
-                "set spec.identity to the identity in the message, if it differs",
-            ),
+        let note = "restores the Snapshot NAME, such as the one in the message; prunes nothing";
+        let choose = match self.object.get::<Restore>() {
+            Some(restore) => Step::new(restore.choice_command("NAME"), note),
+            None => describe(&self.this, ""),
         };
-        vec![correct, self.approve(Approval::SkippedBackups)]
-    }
-
-    /// The name of another policy that has backups of a PVC of this one.
-    fn other_policy_with_backups(&self) -> Option<String> {
-        let pvcs = self.policy_object()?.reported_pvcs();
-        let mut others = self.index.inventory.iter::<SnapshotPolicy>().filter(|other| {
-            other.metadata.namespace == self.policy.namespace && other.name_any() != self.policy.name
-        });
-
-        let found = others.find(|other| {
-            let health = other.status.iter().flat_map(|status| &status.health);
-            health
-                .flat_map(|health| &health.pvcs)
-                .any(|entry| entry.last_good_backup.is_some() && pvcs.contains(&entry.pvc.as_str()))
-        });
-        found.map(|other| other.name_any())
+        vec![choose, self.approve(Approval::SkippedBackups)]
     }
 
     pub(super) fn decide_deletions(&self) -> Vec<Step> {

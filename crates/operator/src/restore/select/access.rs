@@ -60,6 +60,8 @@ pub fn identity_origin(
     let source = &facts.restore.spec.source;
     let is_recorded = match (&source.snapshot_ref, &source.from_policy) {
         (Some(_), _) => true,
+        // A user has chosen a Snapshot.
+        _ if facts.resolved().is_some_and(|found| found.snapshot_ref.is_some()) => true,
         (None, Some(policy)) => {
             let key = ObjectKey::new(facts.source_namespace(), &policy.name);
             identity::is_in_use(cache, &key, view, named)

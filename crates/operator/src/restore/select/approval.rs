@@ -76,5 +76,6 @@ fn annotation(facts: &RestoreFacts) -> Option<&str> {
 /// Whether the Restore has asked for the annotation and now has it, so that it need not wait for its next lookup.
 pub fn ends_wait(facts: &RestoreFacts) -> bool {
     let token = facts.status().approval_token.as_deref();
-    token.is_some() && [token, Some(ALWAYS)].contains(&annotation(facts))
+    let is_approved = [token, Some(ALWAYS)].contains(&annotation(facts));
+    token.is_some() && (is_approved || facts.restore.chosen_snapshot().is_some())
 }

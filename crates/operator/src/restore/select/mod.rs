@@ -17,6 +17,7 @@ use crate::jobs::volumes::recorded;
 use holdfast_api::names;
 use holdfast_api::restore::{Resolution, ResolvedRestore};
 use holdfast_api::shared::{Identity, duration};
+use holdfast_core::history::Entry;
 use holdfast_core::reasons::Reason;
 use holdfast_core::restore::{Missing, MissingFacts, RestoreReason, missing};
 use holdfast_protocol::ids::RepositoryId;
@@ -127,10 +128,7 @@ fn select_or_wait(
     mut snapshot: ResolvedRestore,
     later: Option<&OtherSnapshot>,
 ) -> RestoreStep {
-    let of_lookup = later.map(|other| {
-        let cluster = other.other_cluster.as_deref().unwrap_or_default();
-        NewerBackup::of_other_cluster(other.start_time, &other.identity, cluster)
-    });
+    let of_lookup = later.map(|other| NewerBackup::of_lookup(other, &query.available));
     // Snapshots can have the time in whole seconds.
     let selected_at = snapshot.start_time.unwrap_or_default().as_second();
     let newer = query
@@ -271,7 +269,7 @@ fn no_snapshot(
             };
             RestoreStep::Fail(RestoreReason::SnapshotMissing, format!("{problem}. {remedy}"))
         }
-        Missing::HasData => prevent_empty_volume(facts, &problem, backup_count),
+        Missing::HasData => prevent_empty_volume(facts, &problem, backup_count, others),
         Missing::Continue => RestoreStep::Select(Box::new(ResolvedRestore {
             resolution: Resolution::NoSnapshot,
             pinned_at: now,
@@ -280,7 +278,12 @@ fn no_snapshot(
     }
 }
 
-fn prevent_empty_volume(facts: &RestoreFacts, problem: &str, backup_count: u64) -> RestoreStep {
+fn prevent_empty_volume(
+    facts: &RestoreFacts,
+    problem: &str,
+    backup_count: u64,
+    others: &[String],
+) -> RestoreStep {
     if backup_count > 0 {
         let message = format!(
             "{problem}. The Restore does not proceed with an empty volume while the source has backups. \
@@ -289,10 +292,25 @@ fn prevent_empty_volume(facts: &RestoreFacts, problem: &str, backup_count: u64) 
         return RestoreStep::Fail(RestoreReason::SnapshotMissing, message);
     }
 
+    // Each of `others` starts with an identity, which a path or a time can follow.
+    let identities: Vec<_> = others
+        .iter()
+        .flat_map(|other| other.split([':', ' ']).next())
+        .collect();
+    let available: &[Entry] = match &facts.source {
+        Some(SourceLookup::Query(query)) => &query.available,
+        Some(_) | None => &[],
+    };
+    let offer = match available
+        .iter()
+        .rfind(|entry| identities.contains(&entry.identity.as_str()))
+    {
+        Some(newest) => newer::offer(facts, &newest.backup.name),
+        None => " `kubectl holdfast snapshots` lists their names.".to_owned() + &newer::offer(facts, "NAME"),
+    };
+
     let problem = format!(
-        "{problem}. They may be backups of this volume, so the Restore does not proceed with an empty \
-         volume. To restore one of them, use a Restore with spec.source.identity or snapshotRef, or give the policy that \
-         username and hostname in spec.identity."
+        "{problem}. They may be backups of this volume, so the Restore does not proceed with an empty volume.{offer}"
     );
     Outcome::NoData.request(facts, None, RestoreReason::OtherIdentity, &problem)
 }

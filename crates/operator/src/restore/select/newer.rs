@@ -7,13 +7,12 @@ use crate::context::Context;
 use crate::restore::destination::Target;
 use crate::restore::facts::{NewerBackup, Outcome, RestoreFacts};
 use crate::restore::step::RestoreStep;
-use holdfast_api::names::REPLACES_CLUSTERS;
 use holdfast_api::restore::OnMissingSnapshot;
 use holdfast_core::command::Command;
-use holdfast_core::history::{Entry, Origin, PvcHistory, State};
+use holdfast_core::history::{Entry, PvcHistory, State};
 use holdfast_core::reasons::Reason;
-use holdfast_core::restore::RestoreReason;
-use jiff::Timestamp;
+use holdfast_core::restore::{RestoreReason, is_exact_time};
+use holdfast_protocol::restore::OtherSnapshot;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -42,14 +41,13 @@ impl NewerBackup {
                 Reason::RepositoryNotFound.into(),
                 format!("is unreachable. {remedy}"),
             ),
-            (State::Available, Some(cluster)) if entry.origin() == Origin::OtherCluster => {
-                return Self::of_other_cluster(entry.started_at(), identity, cluster);
-            }
-            (State::Available, _) => (
+            (State::Available, Some(cluster)) => (
                 RestoreReason::OtherIdentity,
-                format!(
-                    "has the identity {identity}. To restore it, give the policy that identity in spec.identity."
-                ),
+                format!("has the identity {identity}, and is from cluster {cluster}."),
+            ),
+            (State::Available, None) => (
+                RestoreReason::OtherIdentity,
+                format!("has the identity {identity}."),
             ),
         };
 
@@ -57,18 +55,26 @@ impl NewerBackup {
             started_at: entry.started_at(),
             reason,
             description: format!("The backup {entry} {details}"),
+            snapshot: (entry.state == State::Available).then(|| entry.backup.name.clone()),
         }
     }
 
-    pub fn of_other_cluster(started_at: Timestamp, identity: &str, cluster: &str) -> Self {
+    /// Describes a backup of another cluster that a lookup Job has found. `available` may have its entry.
+    pub fn of_lookup(other: &OtherSnapshot, available: &[Entry]) -> Self {
+        let (identity, started_at) = (&other.identity, other.start_time);
+        let entry = available.iter().find(|entry| {
+            entry.cluster == other.other_cluster && is_exact_time(started_at, entry.started_at())
+        });
+        let cluster = other.other_cluster.as_deref().unwrap_or_default();
+        let unlisted = entry.map_or(" You can choose it once a scan has listed it.", |_| "");
+
         Self {
             started_at,
             reason: RestoreReason::OtherIdentity,
             description: format!(
-                "Cluster {cluster} took a backup as {identity} at {started_at:.0}. To restore it, the policy needs that \
-                 identity, and the repository needs that cluster in its annotation {REPLACES_CLUSTERS}. Add only a cluster \
-                 that no longer backs up, because retention then prunes its backups."
+                "Cluster {cluster} took a backup as {identity} at {started_at:.0}.{unlisted}"
             ),
+            snapshot: entry.map(|entry| entry.backup.name.clone()),
         }
     }
 
@@ -83,10 +89,18 @@ impl NewerBackup {
             }
         };
 
+        let offer = self.snapshot.as_ref().map(|name| offer(facts, name));
+        let problem = self.description.clone() + &offer.unwrap_or_default();
         let newest = Some(self.started_at);
         (is_needed && !outcome.is_approved(facts, newest))
-            .then(|| outcome.request(facts, newest, self.reason, &self.description))
+            .then(|| outcome.request(facts, newest, self.reason, &problem))
     }
+}
+
+/// The sentence that says how to restore a Snapshot, with a leading space.
+pub fn offer(facts: &RestoreFacts, snapshot: &str) -> String {
+    let command = facts.restore.choice_command(snapshot);
+    format!(" To restore Snapshot {snapshot}, which changes no policy and prunes nothing, run `{command}`.")
 }
 
 /// Whether `onMissingSnapshot` is `Continue`, which is the default only for `fromPolicy`.

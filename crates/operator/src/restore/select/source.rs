@@ -15,9 +15,11 @@ use crate::restore::facts::{NewerBackup, Query, RestoreFacts, SourceLookup};
 use crate::targets;
 use holdfast_api::SnapshotPolicy;
 use holdfast_api::listing::Listing;
+use holdfast_api::names::ALLOW_SKIPPED_BACKUPS;
 use holdfast_api::restore::{FromIdentity, FromPolicy, RecordedSource, ResolvedRestore};
 use holdfast_api::shared::{Identity, LocalRef};
 use holdfast_api::snapshot::{Snapshot, SnapshotPhase};
+use holdfast_core::history::{Entry, State};
 use holdfast_core::identity::SourceIdentity;
 use holdfast_core::reasons::Reason;
 use holdfast_core::restore::{RestoreReason, is_exact_time};
@@ -42,6 +44,7 @@ pub async fn observe(ctx: &Context, facts: &RestoreFacts) -> Result<SourceLookup
     Ok(
         match (&source.snapshot_ref, &source.from_policy, &source.identity) {
             (Some(snapshot), _, _) => from_snapshot(ctx, facts, &snapshot.name).await?,
+            _ if let Some(name) = facts.restore.chosen_snapshot() => from_choice(ctx, facts, name).await?,
             (None, Some(policy), _) => from_policy(ctx, facts, policy),
             (None, None, Some(identity)) => from_identity(ctx, facts, identity),
             (None, None, None) => {
@@ -58,6 +61,21 @@ fn find_snapshot(cache: &Cache, key: &ObjectKey) -> Option<Arc<SnapshotView>> {
         let mut all = cache.snapshots_in(&key.namespace).into_iter();
         all.find(|view| view.was_listed_as(&key.name))
     })
+}
+
+/// Treats the Snapshot that a user has chosen like one in `snapshotRef`. If it cannot be restored, the Restore waits for
+/// another choice, instead of failing or leaving the volume empty.
+async fn from_choice(ctx: &Context, facts: &RestoreFacts, name: &str) -> Result<SourceLookup, Error> {
+    let problem = match from_snapshot(ctx, facts, name).await? {
+        SourceLookup::Missing(problem) | SourceLookup::Rejected(_, problem) => problem,
+        found @ (SourceLookup::Pending(..) | SourceLookup::Known(_) | SourceLookup::Query(_)) => {
+            return Ok(found);
+        }
+    };
+    let message = format!(
+        "Correct or remove the annotation {ALLOW_SKIPPED_BACKUPS}, whose Snapshot cannot be restored: {problem}"
+    );
+    Ok(SourceLookup::Pending(RestoreReason::SnapshotNotFound, message))
 }
 
 async fn from_snapshot(ctx: &Context, facts: &RestoreFacts, name: &str) -> Result<SourceLookup, Error> {
@@ -324,7 +342,9 @@ fn search_history(
 
     let is_certain = named.is_empty() && Listing::of(&searched.status, namespace).is_complete();
     let policies = cache.policies_of(&cache.queue_of(&searched.key));
+    let is_available = |entry: &&Entry| entry.state == State::Available;
     let query = Query {
+        available: history.entries.iter().filter(is_available).cloned().collect(),
         newer: search.newer.map(|entry| NewerBackup::of(ctx, &entry, namespace)),
         expected: is_certain.then_some(search.outcome),
         lost_at: history.data.losses().first().map(|loss| loss.backup.data_time()),
