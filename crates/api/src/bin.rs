@@ -204,6 +204,26 @@ impl DeletedSnapshot {
         self.spec.snapshot.undelete || self.annotations().contains_key(names::UNDELETE)
     }
 
+    /// Whether retention asked for the Snapshot back, because the policy's rules keep the backup.
+    #[must_use]
+    pub fn is_wanted_by_retention(&self) -> bool {
+        let value = self.annotations().get(names::UNDELETE);
+        value.is_some_and(|value| value == names::UNDELETE_BY_RETENTION)
+    }
+
+    /// Whether retention pruned the backup, and no user has asked to delete it.
+    #[must_use]
+    pub fn is_prune(&self) -> bool {
+        let is_external = matches!(self.spec.cause, Cause::External | Cause::Unknown);
+        !is_external && !self.is_delete_now_requested()
+    }
+
+    /// Whether this is a prune that is neither routine nor approved.
+    #[must_use]
+    pub fn is_unusual_prune(&self) -> bool {
+        self.is_prune() && self.spec.cause != Cause::Routine && !self.is_approved()
+    }
+
     /// Whether an approver asked to delete the data now. The request has no effect on a pinned backup.
     #[must_use]
     pub fn is_delete_now_requested(&self) -> bool {

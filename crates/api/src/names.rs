@@ -28,6 +28,8 @@ pub const PRUNE_CAUSE: &str = "kopiur.home-operations.com/prune-cause";
 
 /// Annotation on a DeletedSnapshot or a terminating Snapshot: return the backup to its policy.
 pub const UNDELETE: &str = "kopiur.home-operations.com/undelete";
+/// The value of [`UNDELETE`] with which retention gets back a backup that its rules keep. It causes no pin.
+pub const UNDELETE_BY_RETENTION: &str = "retention";
 /// Annotation on an undeleted Snapshot: UID of the Snapshot that was deleted.
 pub const UNDELETED_FROM: &str = "kopiur.home-operations.com/undeleted-from";
 /// Annotation on a DeletedSnapshot or a discovered Snapshot: delete the data without a recovery window.

@@ -569,9 +569,17 @@ pub struct SourceSizes {
     /// The last ten backups, oldest first, including pruned ones.
     #[serde(default)]
     pub recent: Vec<BackupSize>,
-    /// The backups that retention keeps because a later one was much smaller.
+    /// The backups that retention keeps because a later one was much smaller. Some may have no Snapshot.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub exempt: Vec<BackupSize>,
+}
+
+impl SourceSizes {
+    /// Whether both entries are of the same source and lineage.
+    #[must_use]
+    pub fn is_of_lineage_of(&self, other: &Self) -> bool {
+        self.source == other.source && self.lineage == other.lineage
+    }
 }
 
 /// The size of one backup.

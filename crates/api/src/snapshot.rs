@@ -274,6 +274,11 @@ pub struct Discovered {
     pub retained: bool,
     /// UID of the policy that has the backup's identity, and did not adopt it.
     pub declined_by: Option<String>,
+    /// The operator has saved `spec.pin`, so that it outlasts this object.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub pin_saved: bool,
+    /// What the backup's deleted policy knew about the sizes of the source, and so about its losses.
+    pub sizes: Option<Box<crate::policy::SourceSizes>>,
 }
 
 /// Start and end of a backup or restore.

@@ -153,6 +153,7 @@ pub fn facts(pvc: Option<&PvcState>, snapshots: &[Arc<SnapshotView>], now: Times
         }),
         changed_database: newest.and_then(|(_, view)| changed_database(pvc?, view)),
         backups: backups.into_iter().map(|(backup, _)| backup).collect(),
+        sizes: crate::retention::discovered_sizes(snapshots),
         ..Facts::default()
     }
 }

@@ -45,7 +45,7 @@ pub fn stored_sizes<'a>(
     let newest = backups.iter().rfind(|backup| backup.is_local());
     newest
         .and_then(|backup| sizes_in_policy(backup, snapshots, policies))
-        .unwrap_or_default()
+        .unwrap_or_else(|| retention::discovered_sizes(snapshots))
 }
 
 /// The sizes that the policy of `backup` has stored. `None` if it is not among `policies`.

@@ -3,6 +3,7 @@
 //! Many entries are compressed like Snapshots, and decoded after releasing the cache lock.
 
 use crate::keys::ObjectKey;
+use crate::state::{link, unlink};
 use crate::store::{COMPRESS_FROM, Stored};
 use crate::views::SnapshotView;
 use crate::{Cache, Kind};
@@ -39,6 +40,13 @@ impl SourceKey {
     }
 }
 
+/// The SnapshotPolicy of the deleted Snapshot.
+#[must_use]
+pub fn policy_key(entry: &DeletedSnapshot) -> Option<ObjectKey> {
+    let snapshot = &entry.spec.snapshot;
+    Some(ObjectKey::new(&snapshot.namespace, snapshot.policy.as_ref()?))
+}
+
 #[derive(Default)]
 struct SourceEntries {
     /// Changes whenever an entry or a Snapshot of the source does.
@@ -51,6 +59,9 @@ struct SourceEntries {
 pub(crate) struct Index {
     entries: BTreeMap<Arc<ObjectKey>, Stored<DeletedSnapshot>>,
     by_unique_id: HashMap<RepositoryId, BTreeMap<Arc<SourceKey>, SourceEntries>>,
+    by_policy: HashMap<Option<ObjectKey>, BTreeSet<Arc<ObjectKey>>>,
+    /// See [`Cache::take_lost_bin_entries`].
+    lost: BTreeMap<ObjectKey, Arc<DeletedSnapshot>>,
     version: u64,
 }
 
@@ -62,6 +73,9 @@ impl Index {
         let source = sources.or_default().entry(Arc::new(SourceKey::of(&entry)));
         source.or_default().keys.insert(Arc::clone(&key));
         self.touch(&entry.spec.snapshot.unique_id, &SourceKey::of(&entry));
+        link(&mut self.by_policy, policy_key(&entry), Arc::clone(&key));
+        // An update removes the entry first.
+        self.lost.remove(&*key);
 
         let stored = if self.entries.len() >= COMPRESS_FROM {
             Stored::compact(entry)
@@ -72,7 +86,14 @@ impl Index {
     }
 
     pub(crate) fn remove(&mut self, key: &ObjectKey) -> Option<Arc<DeletedSnapshot>> {
-        let entry = self.entries.remove(key)?.view();
+        let (shared_key, stored) = self.entries.remove_entry(key)?;
+        let entry = stored.view();
+        unlink(&mut self.by_policy, &policy_key(&entry), &shared_key);
+        let deletion = entry.status.as_ref().and_then(|status| status.deletion.as_ref());
+        if !entry.is_undelete_requested() && deletion.is_none_or(|deletion| deletion.job.is_none()) {
+            self.lost.insert(key.clone(), Arc::clone(&entry));
+        }
+
         let unique_id = &entry.spec.snapshot.unique_id;
         let source = SourceKey::of(&entry);
         self.touch(unique_id, &source);
@@ -165,6 +186,11 @@ impl Index {
         keys.filter_map(|key| self.entries.get(key).cloned()).collect()
     }
 
+    fn of_policy(&self, policy: &ObjectKey) -> Vec<Stored<DeletedSnapshot>> {
+        let keys = self.by_policy.get(&Some(policy.clone())).into_iter().flatten();
+        keys.filter_map(|key| self.entries.get(key).cloned()).collect()
+    }
+
     fn of_repository(&self, unique_id: &RepositoryId) -> Vec<Stored<DeletedSnapshot>> {
         let sources = self.by_unique_id.get(unique_id).into_iter().flatten();
         let keys = sources.flat_map(|(_, entries)| &entries.keys);
@@ -183,6 +209,21 @@ impl Cache {
     #[must_use]
     pub fn bin_entries_in(&self, namespace: &str) -> Vec<Arc<DeletedSnapshot>> {
         self.bin_entries_with_prefix(namespace, "")
+    }
+
+    /// The bin entries of the Snapshots that named a policy.
+    #[must_use]
+    pub fn bin_entries_of_policy(&self, policy: &ObjectKey) -> Vec<Arc<DeletedSnapshot>> {
+        let stored = self.read().bin.of_policy(policy);
+        decode(&stored)
+    }
+
+    /// The entries that have disappeared since the last call, for example with their namespace, although they were
+    /// neither undeleted nor assigned to a delete Job.
+    #[must_use]
+    pub fn take_lost_bin_entries(&self) -> Vec<Arc<DeletedSnapshot>> {
+        let lost = std::mem::take(&mut self.state.write().bin.lost);
+        lost.into_values().collect()
     }
 
     /// Whether the bin of the repository with this unique ID has entries.

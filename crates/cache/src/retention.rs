@@ -1,15 +1,17 @@
 //! Converts policies and Snapshots to the inputs of [`holdfast_core::retention`]. The operator and the plugin's
 //! retention preview share these conversions.
 
+use crate::keys::{self, RepositoryKey};
 use crate::views::SnapshotView;
 use holdfast_api::policy::{BackupSize, Retention, SourceSizes};
 use holdfast_api::shared::Origin;
 use holdfast_api::snapshot::SnapshotPhase;
-use holdfast_api::{SnapshotPolicy, conditions, names};
+use holdfast_api::{DeletedSnapshot, SnapshotPolicy, conditions, names};
 use holdfast_core::history::Sizes;
 use holdfast_core::reasons::Reason;
 use holdfast_core::retention::shrink::{Backup, Exemption, SizeHistory};
 use holdfast_core::retention::{Completed, Keep, ended};
+use holdfast_protocol::ids::RepositoryId;
 use jiff::{SignedDuration, Timestamp};
 use std::sync::Arc;
 
@@ -58,6 +60,27 @@ pub fn completed(view: &SnapshotView, now: Timestamp) -> Option<Completed> {
     })
 }
 
+/// Converts an entry of the recycle bin, as retention would see it once it is undeleted. Its UID is that of the deleted
+/// Snapshot. `None` for a failed backup, which retention ignores.
+#[must_use]
+pub fn undeleted(entry: &DeletedSnapshot, now: Timestamp) -> Option<Completed> {
+    let snapshot = &entry.spec.snapshot;
+    let repository = keys::resolve(entry.repository(), &snapshot.namespace);
+    let unique_id = (!snapshot.unverified).then_some(&snapshot.unique_id);
+    let ended_at = ended::known(entry.ended_at(), now);
+    let is_exempt = snapshot.safety_backup && now.duration_since(ended_at) < SAFETY_BACKUP_RETENTION;
+
+    snapshot.restarted_pod.is_none().then(|| Completed {
+        uid: snapshot.uid.clone(),
+        id: snapshot.id.clone(),
+        group: group_name(repository, unique_id, &snapshot.identity.source_path),
+        ended_at,
+        pinned: entry.is_pinned() || is_exempt,
+        supplementary: snapshot.partial || snapshot.safety_backup,
+        vanished: false,
+    })
+}
+
 /// Whether retention considers the Snapshot.
 #[must_use]
 pub fn counts(view: &SnapshotView) -> bool {
@@ -84,22 +107,25 @@ pub fn is_policy_managed(view: &SnapshotView) -> bool {
 /// one.
 #[must_use]
 pub fn group(view: &SnapshotView) -> Option<String> {
-    let status = view.status.as_ref()?;
-    let source = status
-        .snapshot
-        .as_ref()?
-        .identity
-        .as_ref()
-        .map(|i| i.source_path.clone());
-    let repository = view
-        .recorded_repository()
-        .map(|k| k.to_string())
-        .unwrap_or_default();
-    // A re-created repository object may point to different storage.
-    let unique_id = status.resolved.as_ref().and_then(|r| r.unique_id.clone());
-    let unique_id = unique_id.unwrap_or_default();
+    let identity = view.status.as_ref()?.snapshot.as_ref()?.identity.as_ref();
+    let path = identity.map_or("", |identity| &identity.source_path);
+    Some(group_name(
+        view.recorded_repository(),
+        view.recorded_unique_id(),
+        path,
+    ))
+}
 
-    Some(format!("{repository}|{unique_id}|{}", source.unwrap_or_default()))
+/// Includes the unique ID, because a re-created repository object may point to different storage.
+fn group_name(repository: Option<RepositoryKey>, unique_id: Option<&RepositoryId>, path: &str) -> String {
+    let repository = repository.map(|key| key.to_string()).unwrap_or_default();
+    format!("{repository}|{}|{path}", unique_id.unwrap_or_default())
+}
+
+/// The unique ID of the repository of a [`group`].
+#[must_use]
+pub fn unique_id_of(group: &str) -> RepositoryId {
+    group.split('|').nth(1).unwrap_or_default().into()
 }
 
 /// The end time, clamped to when the result was recorded in case the node's clock was ahead.
@@ -124,18 +150,33 @@ pub fn is_recent_safety_backup(view: &SnapshotView, now: Timestamp) -> bool {
 #[must_use]
 pub fn stored_sizes(policy: &SnapshotPolicy, group: &str) -> Sizes {
     let retention = policy.status.iter().flat_map(|status| &status.retention);
-    let mut stored: Vec<_> = retention
-        .flat_map(|retention| &retention.sizes)
-        .filter(|sizes| without_repository_name(&sizes.source) == without_repository_name(group))
-        .collect();
+    let stored = retention.flat_map(|retention| &retention.sizes);
+    merged(stored.filter(|sizes| without_repository_name(&sizes.source) == without_repository_name(group)))
+}
 
-    // While both names exist, a lineage has two entries, of which the last counts. Prefer the one with
-    // exemptions, and then the one under the current name.
-    stored.sort_by_key(|sizes| (!sizes.exempt.is_empty(), sizes.source == group));
-    stored
-        .into_iter()
-        .map(|sizes| (sizes.lineage.clone(), size_history(sizes)))
-        .collect()
+/// The sizes that deleted policies have left on the discovered Snapshots of a PVC.
+#[must_use]
+pub fn discovered_sizes(snapshots: &[Arc<SnapshotView>]) -> Sizes {
+    merged(
+        snapshots
+            .iter()
+            .filter_map(|view| view.discovered()?.sizes.as_deref()),
+    )
+}
+
+/// A lineage has several entries after an adoption, and while a renamed repository has both names.
+fn merged<'a>(entries: impl Iterator<Item = &'a SourceSizes>) -> Sizes {
+    let mut entries: Vec<_> = entries.collect();
+    entries.sort_by_key(|entry| entry.recent.last().map(|newest| newest.ended_at));
+
+    let mut sizes = Sizes::new();
+    for entry in entries.into_iter().rev() {
+        sizes
+            .entry(entry.lineage.clone())
+            .or_default()
+            .merge(size_history(entry));
+    }
+    sizes
 }
 
 /// The unique ID and the path of a [`group`].

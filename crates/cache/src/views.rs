@@ -130,6 +130,10 @@ pub struct DiscoveredView {
     pub scheduled: bool,
     pub retained: bool,
     pub declined_by: Option<String>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub pin_saved: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sizes: Option<Box<holdfast_api::policy::SourceSizes>>,
 }
 
 /// The fields of a SnapshotSchedule that affect the deletion of its Snapshots.

@@ -80,8 +80,18 @@ impl Backup {
     }
 
     fn day(self) -> i64 {
-        self.ended_at.as_second().div_euclid(DAY.as_secs())
+        day_of(self.ended_at)
     }
+}
+
+fn day_of(time: Timestamp) -> i64 {
+    time.as_second().div_euclid(DAY.as_secs())
+}
+
+/// The number of days from the earliest to the latest time, including both.
+fn period_in_days(times: &[Timestamp]) -> usize {
+    let ends = times.iter().min().zip(times.iter().max());
+    ends.map_or(0, |(first, last)| (day_of(*first)..=day_of(*last)).count())
 }
 
 /// A snapshot in the bin.
@@ -164,6 +174,18 @@ pub struct Loss {
 }
 
 impl Loss {
+    /// How much the period from a source's oldest to its newest backup shrinks if the `pruned` backups expire. Both lists
+    /// have end times. Unlike [`assess`], this also counts the days between two backups, so an annual one weighs a year.
+    #[must_use]
+    pub fn of_period(pruned: &[Timestamp], kept: &[Timestamp]) -> Self {
+        let remaining_days = period_in_days(kept);
+        Self {
+            unusual_days: period_in_days(&[pruned, kept].concat()) - remaining_days,
+            flood_days: 0,
+            remaining_days,
+        }
+    }
+
     /// All days that would lose their last snapshot.
     #[must_use]
     pub fn days(self) -> usize {

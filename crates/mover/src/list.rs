@@ -211,6 +211,7 @@ fn row(snapshot: SnapshotInfo, metadata: ListedMetadata) -> ListedSnapshot {
         snapshot_id: snapshot.id,
         source: snapshot.source,
         start_time: snapshot.start,
+        end_time: snapshot.end,
         size_bytes: snapshot.sizes.map(|s| s.size_bytes),
         stored_bytes: None,
         cluster: snapshot.cluster,

@@ -36,6 +36,9 @@ pub struct ListedSnapshot {
     pub source: SourceId,
     /// Start of the backup.
     pub start_time: Timestamp,
+    /// End of the backup, when the repository records it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub end_time: Option<Timestamp>,
     /// Logical size in bytes, when the repository records it.
     pub size_bytes: Option<u64>,
     /// Stored bytes that no newer snapshot of the same [`crate::work::MeasureBy`] group has, if they were measured.
@@ -304,6 +307,7 @@ mod tests {
                     path: "/pvc/data".into(),
                 },
                 start_time: Timestamp::UNIX_EPOCH,
+                end_time: None,
                 size_bytes: Some(i as u64),
                 stored_bytes: None,
                 cluster: None,

@@ -134,6 +134,7 @@ fn listing(n: usize) -> Vec<ListedSnapshot> {
                 path: "/pvc/data".into(),
             },
             start_time: jiff::Timestamp::UNIX_EPOCH,
+            end_time: None,
             size_bytes: Some(i as u64),
             stored_bytes: None,
             cluster: None,

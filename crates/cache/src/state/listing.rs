@@ -2,7 +2,8 @@
 //! change (`docs/design/history.md#complete-lists`).
 
 use super::{Kind, State, link, unlink};
-use crate::keys::{ObjectKey, QueueKey, RepositoryKey};
+use crate::keys::{QueueKey, RepositoryKey};
+use crate::recycle_bin::policy_key;
 use crate::views::{RepositoryView, SnapshotView};
 use crate::{Cache, Dirty, Term};
 use holdfast_api::DeletedSnapshot;
@@ -101,10 +102,7 @@ impl State {
     /// A Snapshot that is undeleted without its policy lacks the recorded settings until a scan adds them.
     pub(super) fn bin_entry_removed(&mut self, entry: &DeletedSnapshot, dirty: &mut BTreeSet<Dirty>) {
         let snapshot = &entry.spec.snapshot;
-        let has_policy = snapshot.policy.as_ref().is_some_and(|name| {
-            self.policies
-                .contains_key(&ObjectKey::new(&snapshot.namespace, name))
-        });
+        let has_policy = policy_key(entry).is_some_and(|key| self.policies.contains_key(&key));
 
         if entry.is_undelete_requested() && !has_policy {
             self.mark_unlisted(&snapshot.namespace, &snapshot.unique_id, dirty);

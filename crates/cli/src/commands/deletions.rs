@@ -207,11 +207,12 @@ fn commands(all: &[Deletion], namespace: Option<&str>, style: Style) -> String {
         );
     }
 
-    if all
-        .iter()
-        .any(|deletion| deletion.cause == Cause::RetentionChange.as_str())
-    {
-        text.push_str("Correct the policy's retention first. Otherwise its backups come back pinned.\n");
+    if all.iter().any(|deletion| {
+        [Cause::RetentionChange, Cause::Adoption]
+            .map(Cause::as_str)
+            .contains(&&*deletion.cause)
+    }) {
+        text.push_str("If the retention rules are wrong, correct them instead. Their backups then return without a pin.\n");
     }
 
     if let Some(newest) = all

@@ -36,7 +36,7 @@ pub struct Index<'a> {
     /// The Snapshots of each PVC.
     backups: BTreeMap<ObjectName, Vec<&'a Snapshot>>,
     /// The entries that each PVC has in the recycle bin.
-    binned: BTreeMap<ObjectName, Vec<&'a DeletedSnapshot>>,
+    pub binned: BTreeMap<ObjectName, Vec<&'a DeletedSnapshot>>,
 }
 
 impl<'a> Index<'a> {

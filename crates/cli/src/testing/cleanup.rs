@@ -254,7 +254,7 @@ async fn backups_continue_at_the_limit_after_a_namespace_is_recreated() {
 
     let entries = env.list("deletedsnapshots");
     assert_eq!(entries.len(), 1, "the backup that was in the bin is there again");
-    assert_eq!(entries[0]["spec"]["cause"], "Adoption");
+    assert_eq!(entries[0]["spec"]["cause"], "Routine");
     assert_eq!(back_up_and_recover(&env, "shop", "data").await, 0);
 }
 

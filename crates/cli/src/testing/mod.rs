@@ -29,6 +29,7 @@ mod provenance;
 mod pruned_pvcs;
 mod published_health;
 mod quota;
+mod reapply;
 mod recreated_objects;
 mod renames;
 mod restores;

@@ -3,6 +3,7 @@
 
 mod leftovers;
 mod losses;
+mod reapply;
 
 use std::collections::BTreeSet;
 

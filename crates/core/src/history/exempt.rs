@@ -44,7 +44,7 @@ impl History {
                 .iter()
                 .filter(|backup| backups.contains(backup))
                 .collect();
-            limit_to(&mut sizes, &kept);
+            limit_to(&mut sizes, &kept, &lineage.backups);
 
             let id = &lineage.lineage.id;
             let is_needed = *id == self.current.id || !kept.is_empty();
@@ -104,8 +104,13 @@ impl History {
 }
 
 /// Moves each size exemption that exceeds [`MAX_EXEMPT`] to the next backup that is `kept`, so that its loss stays open.
-fn limit_to(sizes: &mut SizeHistory, kept: &[&Backup]) {
+/// The exemption of a backup that is not among the `existing` ones takes no place, and stays as it is.
+fn limit_to(sizes: &mut SizeHistory, kept: &[&Backup], existing: &[Backup]) {
     let moved = sizes.exempt.drain(..).filter_map(|exemption| {
+        if existing.iter().all(|backup| backup.id != exemption.backup.id) {
+            return Some(exemption);
+        }
+
         let next = kept
             .iter()
             .find(|backup| backup.ended_at >= exemption.backup.ended_at)?;

@@ -236,7 +236,7 @@ reasons! {
         Undeleted: Normal, NoCommand, "The backup was returned from the recycle bin.";
         ExpiryHeld: Error, DecideDeletions, "Emptying the recycle bin would leave at least `spec.deletionProtection.threshold` days without a backup, or delete the last backup of a source. Undelete the backups, or run the approval command in the message.";
         HistoryAtRisk: Warning, Run(&["kubectl holdfast deletions {scope}  # shows how to undelete the backups before they expire"]),
-            "A source will lose more than half of its days of history when its backups in the recycle bin expire.";
+            "A source will lose more than half of its days of history when its backups in the recycle bin expire. If retention pruned them by mistake, correct the policy, and they return.";
         DeletionsPaused: Warning, ResumeDeletions, "The Helm value `deletions.paused` is set, which pauses deletions and maintenance that reclaims space.";
         QuietWindow: Normal, NoCommand, "The operator waits briefly to group this deletion with others.";
         WaitingForDeleteJob: Normal, NoCommand, "The deletion is queued for a later delete Job of this repository.";

@@ -42,9 +42,10 @@ impl Backup {
             return;
         }
 
-        let renamed = existing
-            .iter()
-            .rfind(|other| other.ended_at == self.ended_at && other.bytes == self.bytes);
+        // The end of a backup may have been clamped to a time in whole seconds before it was adopted.
+        let renamed = existing.iter().rfind(|other| {
+            other.ended_at.as_second() == self.ended_at.as_second() && other.bytes == self.bytes
+        });
         if let Some(renamed) = renamed {
             self.id.clone_from(&renamed.id);
         }
@@ -65,11 +66,24 @@ pub struct Exemption {
 pub struct SizeHistory {
     /// The last backups, oldest first, including pruned ones.
     pub recent: Vec<Backup>,
-    /// At most two: the largest and the most recent.
+    /// At most two of existing backups: the largest and the most recent. The others take effect if their backup comes
+    /// back, by an adoption or from the recycle bin.
     pub exempt: Vec<Exemption>,
 }
 
 impl SizeHistory {
+    /// Adds what an `earlier` state of the same lineage knows.
+    pub fn merge(&mut self, mut earlier: Self) {
+        earlier
+            .exempt
+            .retain(|exemption| !self.is_exempt(&exemption.backup.id));
+        self.exempt.append(&mut earlier.exempt);
+
+        earlier.recent.retain(|backup| !backup.is_among(&self.recent));
+        self.recent.append(&mut earlier.recent);
+        self.trim_recent();
+    }
+
     /// Processes the backups in `existing` that are new since the last call.
     pub fn update(&mut self, mut existing: Vec<Backup>, now: Timestamp) {
         existing.sort_by(|a, b| (a.ended_at, &a.id).cmp(&(b.ended_at, &b.id)));
@@ -108,11 +122,17 @@ impl SizeHistory {
         let earlier = self.exempt.drain(..).filter(|e| e.backup.is_among(existing));
         let largest = earlier.max_by_key(|e| e.backup.bytes);
         self.exempt.extend(largest);
-        self.exempt.push(Exemption {
-            backup,
-            recovered_at: None,
-        });
+        self.exempt(backup);
         true
+    }
+
+    fn exempt(&mut self, backup: Backup) {
+        if !self.is_exempt(&backup.id) {
+            self.exempt.push(Exemption {
+                backup,
+                recovered_at: None,
+            });
+        }
     }
 
     /// Compares the newest backup again, because a larger one may have been undeleted or adopted since it was added.
@@ -125,10 +145,7 @@ impl SizeHistory {
             .iter()
             .filter(|old| self.is_recent(old) && shrank(old.bytes, newest.bytes));
         if let Some(backup) = larger.max_by_key(|old| old.bytes).cloned() {
-            self.exempt = vec![Exemption {
-                backup,
-                recovered_at: None,
-            }];
+            self.exempt(backup);
         }
     }
 
@@ -152,27 +169,39 @@ impl SizeHistory {
         }
         self.expire(new.ended_at);
 
-        let mut larger = self.recent.iter().filter(|old| {
-            old.ended_at <= new.ended_at && shrank(old.bytes, new.bytes) && old.is_among(existing)
-        });
-        let largest = larger.clone().max_by_key(|old| old.bytes).cloned();
-        let newest = larger.next_back().cloned();
-        if let Some(largest) = largest
-            && let Some(newest) = newest
+        let mut larger = self.recent.clone();
+        larger.retain(|old| old.ended_at <= new.ended_at && shrank(old.bytes, new.bytes));
+        let present = larger.iter().filter(|old| old.is_among(existing));
+        if let Some([largest, newest]) = largest_and_newest(present)
             && !self.exempt_if_newer(largest, existing)
         {
             self.exempt_if_newer(newest, existing);
         }
 
-        self.recent.push(new.clone());
-        self.recent.sort_by_key(|backup| backup.ended_at);
-        if self.recent.len() > LOOKBACK {
-            self.recent.remove(0);
+        // A backup may only be waiting for its adoption, or for the correction of the rules that pruned it.
+        for backup in largest_and_newest(larger.iter()).into_iter().flatten() {
+            if !backup.is_among(existing) {
+                self.exempt(backup);
+            }
         }
+
+        self.recent.push(new.clone());
+        self.trim_recent();
+    }
+
+    fn trim_recent(&mut self) {
+        self.recent.sort_by_key(|backup| backup.ended_at);
+        self.recent.drain(..self.recent.len().saturating_sub(LOOKBACK));
     }
 
     fn expire(&mut self, now: Timestamp) {
         self.exempt
             .retain(|e| e.recovered_at.is_none_or(|at| now.duration_since(at) < RECOVERY));
     }
+}
+
+/// `backups` must be oldest first.
+fn largest_and_newest<'a>(backups: impl Iterator<Item = &'a Backup> + Clone) -> Option<[Backup; 2]> {
+    let largest = backups.clone().max_by_key(|backup| backup.bytes)?;
+    Some([largest.clone(), backups.last()?.clone()])
 }

@@ -15,6 +15,7 @@ use crate::repository_state::adoption;
 use crate::repository_state::journal::{Entries, Entry};
 use crate::targets;
 use holdfast_api::SnapshotPolicy;
+use holdfast_api::bin::Cause;
 use holdfast_api::shared::{AdoptionMode, DeletionPolicy};
 use holdfast_core::catalog::adopt::{
     Adopter, Adoption, Found, Identity, JournalEntry, Recorded, SkipReason, adopt,
@@ -88,6 +89,8 @@ pub struct Adoptee<'a> {
     pub deletion_policy: DeletionPolicy,
     /// `spec.pin` of the new Snapshot.
     pub pinned: bool,
+    /// What the journal has about the snapshot, or an empty entry.
+    pub journal_entry: Entry,
 }
 
 /// The result of adoption for one policy.
@@ -186,6 +189,7 @@ pub fn decide<'a>(
                     policy: Arc::clone(&adopter.policy),
                     deletion_policy: protection.apply_to(to_api_policy(policy)),
                     pinned: pinned || protection.pin,
+                    journal_entry: inputs.journal.get(listed).unwrap_or_default(),
                 }),
                 Adoption::Leave(SkipReason::Contested) => contested = true,
                 Adoption::Leave(SkipReason::Unknown) => {
@@ -343,7 +347,8 @@ pub fn cascade_stage(inputs: &Inputs<'_>, listed: &ListedSnapshot) -> Option<Cas
 }
 
 /// Whether the snapshot's object was deleted during this policy's lifetime: either the journal says so or, without an
-/// entry, this cluster took the snapshot after the policy was created.
+/// entry, this cluster took the snapshot after the policy was created. A backup that a user moved to the recycle bin counts
+/// for every policy, because it could displace one that the user kept.
 ///
 /// For a safety backup, only the journal counts. A rollback that gives up cancels its safety backup, whose Job may have
 /// saved a snapshot that nobody chose to keep.
@@ -353,7 +358,8 @@ fn deleted_under_policy(
     origin: Origin,
     entry: Option<&Entry>,
 ) -> bool {
-    match entry {
+    match entry.filter(|entry| !entry.is_amendment()) {
+        Some(entry) if entry.binned == Some(Cause::External) => true,
         Some(entry) => entry.policy_uid.is_some() && entry.policy_uid.as_deref() == adopter.uid(),
         None => origin == Origin::ThisCluster && taken_since(adopter, listed) && !listed.metadata.safety,
     }
@@ -387,7 +393,7 @@ fn pruned_immediately(
 
     selected
         .iter()
-        .filter(|adoptee| !may_prune_at_once(inputs, adoptee))
+        .filter(|adoptee| !may_prune_at_once(inputs, adoptee) && !is_exempt(adoptee))
         .filter(|adoptee| !is_recent_safety_backup(adoptee.listed, inputs.now))
         .map(|adoptee| adoptee.listed.snapshot_id.clone())
         .filter(|id| pruned.contains(&adopted::uid(id)))
@@ -403,6 +409,12 @@ fn may_prune_at_once(inputs: &Inputs<'_>, adoptee: &Adoptee<'_>) -> bool {
         Origin::OtherCluster | Origin::OtherTool | Origin::NamedCluster | Origin::OtherNamespace => false,
     };
     is_allowed && adoptee.deletion_policy == DeletionPolicy::Delete
+}
+
+/// Whether the snapshot's deleted policy kept it because its PVC has lost the data.
+fn is_exempt(adoptee: &Adoptee<'_>) -> bool {
+    let mut exempt = adoptee.journal_entry.sizes.iter().flat_map(|sizes| &sizes.exempt);
+    exempt.any(|backup| backup.id == adoptee.listed.snapshot_id)
 }
 
 fn is_recent_safety_backup(listed: &ListedSnapshot, now: Timestamp) -> bool {

@@ -91,6 +91,7 @@ fn listed(id: &str, days: i64) -> ListedSnapshot {
             path: "/pvc/data".into(),
         },
         start_time: at(STARTED - days * DAY),
+        end_time: None,
         size_bytes: Some(7),
         stored_bytes: None,
         cluster: Some("here".into()),

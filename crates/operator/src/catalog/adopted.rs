@@ -7,6 +7,7 @@ use super::adopt::Adoptee;
 use super::discovered;
 use crate::cache::keys::ObjectKey;
 use crate::cache::views::{RepositoryView, SnapshotSpecView, SnapshotStatusView, SnapshotView};
+use holdfast_api::bin::Cause;
 use holdfast_api::conditions::ConditionStatus;
 use holdfast_api::shared::{Origin, PolicyRef};
 use holdfast_api::snapshot::{Snapshot, SnapshotPhase, SnapshotSpec};
@@ -41,6 +42,11 @@ pub fn object(repository: &RepositoryView, adoptee: &Adoptee<'_>) -> Snapshot {
     let labels = metadata.labels.get_or_insert_default();
     labels.insert(names::CONFIG_LABEL.to_owned(), job_name(&policy));
     metadata.finalizers = Some(vec![names::FINALIZER.to_owned()]);
+    if adoptee.journal_entry.binned == Some(Cause::Routine) {
+        // Retention repeats the prune with this cause, or removes the annotation if its rules keep the backup.
+        let annotations = metadata.annotations.get_or_insert_default();
+        annotations.insert(names::PRUNE_CAUSE.to_owned(), Cause::Routine.as_str().to_owned());
+    }
 
     Snapshot {
         metadata,
@@ -82,7 +88,6 @@ pub fn view(repository: &RepositoryView, adoptee: &Adoptee<'_>, now: Timestamp) 
     }
 }
 
-/// Listings have no end time, so the start time is used for both.
 fn recorded(
     repository: &RepositoryView,
     adoptee: &Adoptee<'_>,
@@ -93,7 +98,8 @@ fn recorded(
     let namespace = adoptee.policy.metadata.namespace.as_deref().unwrap_or_default();
     let pvc = adoptee.policy.spec.pvc_at(namespace, &listed.source.path);
     let mut status = discovered::listed_status(repository, listed, pvc);
-    status.timing.get_or_insert_default().end_time = Some(listed.start_time);
+    // Retention ignores a Snapshot without an end time, which the backups of some tools lack.
+    status.timing.get_or_insert_default().end_time = listed.end_time.or(Some(listed.start_time));
 
     let mut list = Vec::new();
     if adoptee.listed.partial {

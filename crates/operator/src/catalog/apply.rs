@@ -246,14 +246,20 @@ impl Progress {
         view: &RepositoryView,
         plan: &CatalogPlan<'_>,
     ) -> Result<(), Error> {
-        let policies: BTreeMap<_, _> = plan
-            .adopt
-            .iter()
-            .map(|a| (a.policy(), &a.adoptee.policy))
-            .collect();
+        let mut policies = BTreeMap::new();
+        for planned in &plan.adopt {
+            let adoptee = &planned.adoptee;
+            let (_, sizes) = policies
+                .entry(planned.policy())
+                .or_insert((&adoptee.policy, Vec::new()));
+            // A policy that has had the Snapshot before knows more than the policy before it.
+            if adoptee.journal_entry.policy_uid != adoptee.policy.metadata.uid {
+                sizes.extend(adoptee.journal_entry.sizes.as_deref());
+            }
+        }
 
-        for (key, policy) in policies {
-            let result = adoption::begin(ctx, policy, &view.key).await;
+        for (key, (policy, sizes)) in policies {
+            let result = adoption::begin(ctx, policy, &view.key, &sizes).await;
             self.note_error(&key.namespace, &result);
             match self.tolerate(result)?.flatten() {
                 Some(before) => self.policies.entry(key).or_default().may_have_created = is_adopting(&before),

@@ -144,6 +144,7 @@ pub fn listed_status(
         data_time: listed.metadata.data_time,
         timing: Some(Timing {
             start_time: Some(listed.start_time),
+            end_time: listed.end_time,
             ..Timing::default()
         }),
         resolved: Some(Resolved {

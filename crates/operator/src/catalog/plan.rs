@@ -11,6 +11,7 @@ use super::{discovered, pin_sync};
 use crate::cache::keys::ObjectKey;
 use crate::cache::views::{RepositoryView, SnapshotView};
 use crate::repository_state::snapshot_status::{pin_is_older_than, pin_result_lost_at};
+use holdfast_api::policy::SourceSizes;
 use holdfast_api::reference::is_name;
 use holdfast_api::repository::CatalogRetain;
 use holdfast_api::shared::{DeletionPolicy, Origin};
@@ -178,6 +179,8 @@ pub struct Leftover {
     pub retained: bool,
     /// `status.discovered.declinedBy`.
     pub declined_by: Option<String>,
+    /// `status.discovered.sizes`.
+    pub sizes: Option<Box<SourceSizes>>,
 }
 
 impl Leftover {
@@ -192,6 +195,7 @@ impl Leftover {
 
         Self {
             pin: listed.pin_is_ours || entry.as_ref().is_some_and(|entry| entry.pinned),
+            sizes: entry.as_ref().and_then(|entry| entry.sizes.clone()),
             retained: inputs.incomplete
                 || is_retained_by_policy
                 || entry.is_some_and(|entry| entry.policy != DeletionPolicy::Delete),

@@ -90,14 +90,12 @@ pub async fn retain(
             snapshot_id: listed.snapshot_id.clone(),
             entry: Entry {
                 policy: DeletionPolicy::Retain,
-                pinned: false,
                 // The current policy must not adopt the snapshot, which could displace other backups in its retention.
                 policy_uid: policies.get(&listed.source).and_then(|p| p.metadata.uid.clone()),
-                cascade: false,
                 snapshot_uid: deletion.uid.clone(),
                 at: Some(now),
                 fingerprint: Some(journal::fingerprint(&listed.source, listed.start_time)),
-                missing_since: None,
+                ..Entry::default()
             },
         })
         .collect();

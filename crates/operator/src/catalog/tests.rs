@@ -46,6 +46,7 @@ fn listed(id: &str, uid: Option<&str>) -> ListedSnapshot {
             path: "/pvc/data".into(),
         },
         start_time: at(500),
+        end_time: None,
         size_bytes: Some(7),
         stored_bytes: None,
         cluster: Some("here".into()),

@@ -176,6 +176,7 @@ mod tests {
                 path: path.into(),
             },
             start_time: at(start) + SignedDuration::from_millis(250),
+            end_time: None,
             size_bytes: None,
             stored_bytes: None,
             cluster: None,

@@ -1,9 +1,8 @@
 //! The two kinds of object in a deletion queue (`docs/design/deletion.md#deletion-queues`).
 
 use crate::cache::keys::ObjectKey;
-use crate::cache::recycle_bin::SourceKey;
+use crate::cache::recycle_bin::{SourceKey, policy_key};
 use crate::cache::views::SnapshotView;
-use crate::repository_state::binned;
 use holdfast_api::events::Subject;
 use holdfast_api::snapshot::DeletionStatus;
 use holdfast_api::{DeletedSnapshot, names};
@@ -77,7 +76,7 @@ impl Member {
     pub fn policy(&self) -> Option<ObjectKey> {
         match self {
             Self::Snapshot(view) => view.policy(),
-            Self::Entry { entry, .. } => binned::policy_key(entry),
+            Self::Entry { entry, .. } => policy_key(entry),
         }
     }
 

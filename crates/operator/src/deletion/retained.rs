@@ -12,9 +12,10 @@ use crate::cache::keys::QueueKey;
 use crate::context::Error;
 use crate::repository_state::journal::{self, Entry, NewEntry, WRITE_FAILED, WriteReport};
 use crate::repository_state::lease::DeletionLease;
-use crate::repository_state::scan;
-use holdfast_api::conditions;
+use crate::repository_state::{prune, scan};
+use holdfast_api::bin::Cause;
 use holdfast_api::shared::DeletionPolicy;
+use holdfast_api::{DeletedSnapshot, conditions, names};
 use holdfast_core::deletion::{
     Decision, DeletionPlan, DeletionVerdict, NoDataReason, OrphanReason, Policy, RetainReason,
 };
@@ -22,6 +23,7 @@ use holdfast_core::reasons::Reason;
 use holdfast_protocol::ids::RepositoryId;
 use jiff::SignedDuration;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 /// How long after a Snapshot's deletion transient errors are retried before a gap is recorded instead.
 const RETRY_PERIOD: SignedDuration = SignedDuration::from_mins(5);
@@ -81,10 +83,12 @@ impl Reconciler<'_> {
 
     /// Writes the journal entries. Returns the UIDs of the Snapshots that must keep their finalizer for now.
     pub(crate) async fn record_retained(&mut self, plan: &DeletionPlan) -> Result<BTreeSet<String>, Error> {
+        let lost = self.ctx.cache.take_lost_bin_entries();
         let entries = plan
             .decisions
             .iter()
             .filter_map(|decision| self.journal_entry(decision))
+            .chain(lost.into_iter().map(|entry| self.lost_bin_entry(entry)))
             .collect();
         let report = journal::record(self.ctx, entries).await?;
         self.track_config_maps(&report).await?;
@@ -130,16 +134,47 @@ impl Reconciler<'_> {
                 snapshot_uid: member.uid().to_owned(),
                 at: Some(self.ctx.clock.now()),
                 fingerprint: start.map(|(source, start)| journal::fingerprint(&source, start)),
-                missing_since: None,
+                ..Entry::default()
             },
         })
+    }
+
+    /// Keeps the cause of a lost bin entry for the adoption of its backup. If that fails, the backup is adopted like any other.
+    fn lost_bin_entry(&self, entry: Arc<DeletedSnapshot>) -> NewEntry {
+        let snapshot = entry.spec.snapshot.clone();
+        let cause = if entry.is_prune() {
+            entry.spec.cause
+        } else {
+            Cause::External
+        };
+        let kept_ids = Vec::new();
+
+        NewEntry {
+            unique_id: snapshot.unique_id,
+            snapshot_id: snapshot.id,
+            entry: Entry {
+                pinned: snapshot.pin,
+                policy_uid: self.policy_uid(&Member::Entry { entry, kept_ids }),
+                snapshot_uid: snapshot.uid,
+                binned: Some(cause),
+                // A replica that becomes the leader may have seen the loss long ago, and must not override a later entry.
+                at: Some(snapshot.deleted_at),
+                ..Entry::default()
+            },
+        }
     }
 
     /// The UID of the member's SnapshotPolicy. A policy created after the deletion merely has the same name.
     fn policy_uid(&self, member: &Member) -> Option<String> {
         let policy = self.ctx.cache.policy(&member.policy()?)?;
         let created_at = policy.metadata.creation_timestamp.as_ref().map(|time| time.0);
-        if created_at > member.deleted_at() {
+        // Both times are whole seconds, and a policy can be deleted and applied again within one.
+        let pruned_by = member
+            .snapshot()
+            .and_then(|view| view.annotation(names::PRUNED_BY));
+        let is_successor =
+            pruned_by == Some(prune::BY_POLICY_CASCADE) && policy.metadata.deletion_timestamp.is_none();
+        if is_successor || created_at > member.deleted_at() {
             return None;
         }
 

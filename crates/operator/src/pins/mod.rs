@@ -13,6 +13,7 @@ use crate::cache::keys::{ObjectKey, QueueKey};
 use crate::cache::views::SnapshotView;
 use crate::context::{Context, Error};
 use crate::jobs::{self, Blocked, Inputs, MoverJob, Owner, Progress, StartError, backup};
+use crate::repository_state::journal::{self, Entry, NewEntry};
 use crate::repository_state::snapshot_status::{
     needs_pin_result, observed_pin, pin_status, set_pinned, update, update_conditions,
 };
@@ -23,12 +24,18 @@ use holdfast_core::backoff;
 use holdfast_core::pins::{Hold, PinFacts, PinReason, PinStep, decide};
 use holdfast_runtime::queue::Next;
 use jiff::{SignedDuration, Timestamp};
+use serde_json::json;
 
 const POLL_INTERVAL: SignedDuration = SignedDuration::from_secs(10);
+/// The time between two attempts to write to a journal that the API server rejects.
+const REJECTED_INTERVAL: SignedDuration = SignedDuration::from_mins(5);
 
 /// Reconciles the pin of a succeeded or discovered Snapshot that is not being deleted.
 pub async fn reconcile(ctx: &Context, view: &SnapshotView) -> Result<Next, Error> {
     let now = ctx.clock.now();
+    if let Some(next) = Box::pin(save_discovered_pin(ctx, view)).await? {
+        return Ok(next);
+    }
     if let Some(job) = Owner::of(view).find(ctx, Some(names::OP_PIN), None).await? {
         return Box::pin(drive(ctx, view, &job, now)).await;
     }
@@ -46,6 +53,35 @@ pub async fn reconcile(ctx: &Context, view: &SnapshotView) -> Result<Next, Error
             Err(StartError::Failed(error)) => Err(error),
         },
     }
+}
+
+/// Copies a changed `spec.pin` of a discovered Snapshot to the journal. The Snapshot has no finalizer that could do that
+/// later, and its backup is never rewritten to pin it. Returns `None` if there is nothing to save.
+async fn save_discovered_pin(ctx: &Context, view: &SnapshotView) -> Result<Option<Next>, Error> {
+    let pinned = view.spec.pin;
+    let is_changed = view.is_discovered() && view.discovered().is_some_and(|found| found.pin_saved != pinned);
+    let (true, Some(unique_id), Some(id)) = (is_changed, view.recorded_unique_id(), view.snapshot_id())
+    else {
+        return Ok(None);
+    };
+
+    let amendment = NewEntry {
+        unique_id: unique_id.clone(),
+        snapshot_id: id.clone(),
+        entry: Entry {
+            pinned,
+            unpins: !pinned,
+            at: Some(ctx.clock.now()),
+            ..Entry::default()
+        },
+    };
+    if !journal::amend(ctx, vec![amendment]).await? {
+        return Ok(Some(REJECTED_INTERVAL.into()));
+    }
+
+    let patch = json!({ "discovered": { "pinSaved": pinned } });
+    ctx.writer.update_status(view, patch).await?;
+    Ok(Some(Next::AwaitChange))
 }
 
 /// Completes the pin Job of a terminating Snapshot, so that the recycle bin gets the snapshot's new ID.

@@ -6,6 +6,7 @@
 use super::undelete::{Placement, caused_prunes, undeleted};
 use super::{Action, Findings, ReviewInputs};
 use crate::cache::keys::{ObjectKey, QueueKey};
+use crate::cache::recycle_bin::policy_key;
 use crate::cache::views::SnapshotView;
 use crate::cache::{CachedNamespace, retention};
 use crate::context::{Context, Error};
@@ -17,7 +18,7 @@ use crate::deletion::{
 use crate::jobs::Owner;
 use crate::metrics::DeletionOutcome;
 use crate::purge::BatchJob;
-use crate::repository_state::binned::{entry_of, policy_key};
+use crate::repository_state::binned::entry_of;
 use crate::repository_state::snapshot_status::needs_pin_result;
 use holdfast_api::bin::Cause;
 use holdfast_api::snapshot::UnmanagedCause;

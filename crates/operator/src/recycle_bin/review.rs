@@ -122,7 +122,7 @@ fn earliest(a: Option<Timestamp>, b: Option<Timestamp>) -> Option<Timestamp> {
     a.into_iter().chain(b).min()
 }
 
-/// A source that would lose more than half of its days.
+/// A source that would lose more than half of its days, or of the period that its backups cover.
 #[derive(Debug)]
 pub struct SourceAtRisk {
     /// `PVC namespace/name` or, if no entry records the PVC, `namespace: user@host:path`.
@@ -491,16 +491,17 @@ impl<'a> SourceReview<'a> {
 
     /// Adds the source's actions and expired entries to `findings`.
     fn decide(self, threshold: Threshold, findings: &mut Findings) -> Summary {
+        let corrected_at = self.last_correction();
         let mut assessed: Vec<_> = self
             .staying
             .iter()
-            .map(|staying| to_core(&staying.entry, staying.repository))
+            .map(|staying| to_core(&staying.entry, staying.repository, corrected_at))
             .collect();
         let kept: Vec<_> = self.kept.iter().filter_map(|view| backup(view)).collect();
         let loss = recycle_bin::assess(&mut assessed, &kept, self.shared.rules, threshold, || {
             self.is_backed_up()
         });
-        let mut summary = self.summarize(loss);
+        let mut summary = self.summarize(loss, &kept);
 
         for Leaving { entry, action } in &self.leaving {
             match action {
@@ -553,14 +554,35 @@ impl<'a> SourceReview<'a> {
         summary
     }
 
+    /// When a backup last came back from the bin to rules that keep it without a pin.
+    fn last_correction(&self) -> Option<Timestamp> {
+        let undeleted = self
+            .kept
+            .iter()
+            .filter(|view| view.annotation(names::UNDELETED_FROM).is_some());
+        let kept_by_rules = undeleted.filter(|view| retention::counts(view) && !view.is_kept_by_pin());
+        kept_by_rules
+            .filter_map(|view| Some(view.creation_timestamp()?.0))
+            .max()
+    }
+
     /// The part of the summary that does not depend on the decisions about the staying entries.
-    fn summarize(&self, loss: Loss) -> Summary {
+    fn summarize(&self, loss: Loss, kept: &[Backup]) -> Summary {
         let staying = || self.staying.iter().map(|staying| &staying.entry);
         let leaving = self.leaving.iter().map(|leaving| &leaving.entry);
         let is_deferred = staying().all(|entry| self.is_deferred(entry));
 
+        let prunes = staying().filter(|entry| entry.is_unusual_prune());
+        let pruned: Vec<_> = prunes.map(|entry| entry.ended_at()).collect();
+        let kept: Vec<_> = kept.iter().map(|backup| backup.ended_at).collect();
+        let reported = if loss.is_most() {
+            loss
+        } else {
+            Loss::of_period(&pruned, &kept)
+        };
+
         let mut summary = Summary {
-            loss: if is_deferred { Loss::default() } else { loss },
+            loss: if is_deferred { Loss::default() } else { reported },
             busy: self.unlisted_at.is_some() || !self.leaving.is_empty(),
             pvc: staying().find_map(|entry| entry.spec.snapshot.pvc.clone()),
             ..Summary::default()
@@ -783,7 +805,16 @@ fn lineage_began_at(provenance: Option<&str>) -> Option<Timestamp> {
     Some(Provenance::parse(provenance?)?.lineage?.began_at)
 }
 
-fn to_core(entry: &DeletedSnapshot, repository: Option<&Repository>) -> recycle_bin::Entry {
+/// A prune that was held before the rules were corrected at `corrected_at` is assessed anew. Otherwise the backups that aged
+/// out during the mistake would need an approval.
+fn to_core(
+    entry: &DeletedSnapshot,
+    repository: Option<&Repository>,
+    corrected_at: Option<Timestamp>,
+) -> recycle_bin::Entry {
+    let is_outdated = |hold: &Hold| {
+        hold.reason == HoldReason::ThresholdExceeded && entry.is_prune() && Some(hold.since) < corrected_at
+    };
     let acknowledgement = repository.and_then(|repository| repository.acknowledgement.as_ref());
     let acknowledged = entry
         .hold()
@@ -805,10 +836,13 @@ fn to_core(entry: &DeletedSnapshot, repository: Option<&Repository>) -> recycle_
         class: class(entry.spec.cause),
         deleted_at: entry.spec.snapshot.deleted_at,
         expires_at: entry.spec.expires_at,
-        hold: entry.hold().map(|hold| match hold.reason {
-            HoldReason::ThresholdExceeded => recycle_bin::Hold::Threshold,
-            HoldReason::LastSnapshot => recycle_bin::Hold::LastSnapshot,
-        }),
+        hold: entry
+            .hold()
+            .filter(|hold| !is_outdated(hold))
+            .map(|hold| match hold.reason {
+                HoldReason::ThresholdExceeded => recycle_bin::Hold::Threshold,
+                HoldReason::LastSnapshot => recycle_bin::Hold::LastSnapshot,
+            }),
         approved: entry.is_approved() || entry.is_delete_now_requested() || acknowledged,
     }
 }

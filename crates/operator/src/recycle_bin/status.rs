@@ -154,7 +154,8 @@ impl Reconciler<'_> {
         (!sources.is_empty()).then(|| {
             format!(
                 "Sources that lose more than half of their days of history when the recycle bin is emptied: {}, \
-                 including {}. To list the backups and undelete them: {}",
+                 including {}. If retention pruned the backups by mistake, correct the policy, and they return. To \
+                 list the backups and undelete them: {}",
                 sources.len(),
                 named.collect::<Vec<_>>().join(", "),
                 list_command(view)

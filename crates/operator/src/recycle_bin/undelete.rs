@@ -1,7 +1,7 @@
 //! Builds the Snapshot that replaces an undeleted bin entry (`docs/design/bin.md#undeleting`).
 
 use crate::cache::keys::ObjectKey;
-use crate::cache::views::{SnapshotSpecView, SnapshotStatusView, SnapshotView};
+use crate::cache::views::SnapshotStatusView;
 use crate::cache::{Cache, retention};
 use holdfast_api::bin::BinnedSnapshot;
 use holdfast_api::conditions::{self, ConditionStatus, Kstatus, Reason};
@@ -40,7 +40,8 @@ pub struct Placement {
 }
 
 /// What `policy` would prune because `entries` are undeleted together: the UIDs of the Snapshots that they displace,
-/// and the `spec.snapshot.uid` of the entries that it does not keep.
+/// and the `spec.snapshot.uid` of the entries that it does not keep. The entries that retention has asked for are left out,
+/// because its rules have the last word on them.
 #[must_use]
 pub fn caused_prunes(
     cache: &Cache,
@@ -52,29 +53,8 @@ pub fn caused_prunes(
     let keep = policy.spec.retention.as_ref().map(retention::keep);
     let before: BTreeSet<_> = retain(&all, keep.as_ref()).prune.into_iter().collect();
 
-    // Retention ignores a failed backup.
-    for entry in entries
-        .iter()
-        .filter(|entry| entry.spec.snapshot.restarted_pod.is_none())
-    {
-        let view = SnapshotView {
-            metadata: ObjectMeta {
-                namespace: Some(entry.spec.snapshot.namespace.clone()),
-                uid: Some(entry.spec.snapshot.uid.clone()),
-                annotations: Some(annotations(entry)),
-                ..ObjectMeta::default()
-            },
-            spec: SnapshotSpecView {
-                pin: entry.spec.snapshot.pin,
-                ..SnapshotSpecView::default()
-            },
-            status: Some(status(entry, Origin::Adopted, now)),
-        };
-        if let Some(mut completed) = retention::completed(&view, now) {
-            completed.pinned |= retention::is_recent_safety_backup(&view, now);
-            all.push(completed);
-        }
-    }
+    let requested = entries.iter().filter(|entry| !entry.is_wanted_by_retention());
+    all.extend(requested.filter_map(|entry| retention::undeleted(entry, now)));
 
     retain(&all, keep.as_ref())
         .prune

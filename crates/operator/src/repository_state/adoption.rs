@@ -10,7 +10,7 @@ use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};
 use holdfast_api::SnapshotPolicy;
 use holdfast_api::diff;
-use holdfast_api::policy::SnapshotPolicyStatus;
+use holdfast_api::policy::{SnapshotPolicyStatus, SourceSizes};
 use holdfast_api::shared::AdoptionMode;
 use holdfast_runtime::read;
 use holdfast_runtime::write::WriteError;
@@ -54,7 +54,8 @@ pub fn is_unchanged(planned: &SnapshotPolicy, latest: &SnapshotPolicy) -> bool {
         && latest.deletion_timestamp.is_none()
 }
 
-/// Pauses retention. Returns the policy as it was before, or `None` if it has changed and must not adopt.
+/// Pauses retention, and passes on the `sizes` that an earlier policy has left in the journal. Returns the policy as it was
+/// before, or `None` if it has changed and must not adopt.
 ///
 /// # Errors
 /// See [`update_policy`].
@@ -62,6 +63,7 @@ pub async fn begin(
     ctx: &Context,
     policy: &SnapshotPolicy,
     repository: &RepositoryKey,
+    sizes: &[&SourceSizes],
 ) -> Result<Option<SnapshotPolicy>, Error> {
     let unchanged = |latest: &SnapshotPolicy| is_unchanged(policy, latest);
     update_policy(ctx, &ObjectKey::of(policy), unchanged, |status| {
@@ -71,8 +73,28 @@ pub async fn begin(
         if !policy.spec.repositories.is_empty() && !adoption.repositories.contains(&name) {
             adoption.repositories.push(name);
         }
+
+        if !sizes.is_empty() {
+            inherit(&mut status.retention.get_or_insert_default().sizes, sizes);
+        }
     })
     .await
+}
+
+/// Adds entries to `status.retention.sizes`. Retention merges those of one lineage when it reads them.
+fn inherit(stored: &mut Vec<SourceSizes>, inherited: &[&SourceSizes]) {
+    // The backups that the policy has taken so far must be compared again, with the inherited ones.
+    for own in stored.iter_mut() {
+        if inherited.iter().any(|sizes| sizes.is_of_lineage_of(own)) {
+            own.recent.clear();
+        }
+    }
+
+    for &sizes in inherited {
+        if !stored.contains(sizes) {
+            stored.push(sizes.clone());
+        }
+    }
 }
 
 /// Ends the adoption from `repository`, or from all if `None`, and resumes retention after the last.

@@ -86,10 +86,3 @@ pub fn entries(cache: &Cache, repository: &RepositoryView) -> Vec<Arc<DeletedSna
     entries.retain(|entry| entry.spec.snapshot.storage == storage);
     entries
 }
-
-/// The SnapshotPolicy of the deleted Snapshot.
-#[must_use]
-pub fn policy_key(entry: &DeletedSnapshot) -> Option<ObjectKey> {
-    let snapshot = &entry.spec.snapshot;
-    Some(ObjectKey::new(&snapshot.namespace, snapshot.policy.as_ref()?))
-}

@@ -1,20 +1,21 @@
 //! Carries out a SnapshotPolicy's retention decision by annotating and deleting Snapshot objects, one at a time.
 
 use super::decide::{PolicyDecision, PolicyFacts};
-use super::{REQUEUE_LATER, REQUEUE_SOON, report, sources};
+use super::{REQUEUE_LATER, REQUEUE_SOON, report, returns, sources};
 use crate::cache::foreign_writes;
 use crate::cache::keys::ObjectKey;
-use crate::cache::views::SnapshotView;
 use crate::context::{Context, Error};
 use crate::repository_state::prune;
 use crate::repository_state::prune::{Prune, is_adopting, missing_deletion_policy};
 use holdfast_api::SnapshotPolicy;
+use holdfast_api::names::{UNDELETE, UNDELETE_BY_RETENTION};
 use holdfast_api::policy::PrunedName;
 use holdfast_core::retention::recreated::{self, Pruned};
 use holdfast_runtime::queue::Next;
 use holdfast_runtime::read;
 use holdfast_runtime::write::WriteError;
 use jiff::Timestamp;
+use kube::Resource;
 use serde_json::json;
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,13 +32,13 @@ struct Progress {
 }
 
 impl Progress {
-    /// Returns whether a write succeeded. A conflict or rejection skips only that Snapshot.
-    fn record<T>(&mut self, view: &SnapshotView, result: Result<T, WriteError>) -> Result<bool, Error> {
+    /// Returns whether a write succeeded. A conflict or rejection skips only that object.
+    fn record<T>(&mut self, object: &impl Resource, result: Result<T, WriteError>) -> Result<bool, Error> {
         match result.map_err(Error::from) {
             Ok(_) => return Ok(true),
             Err(Error::Conflict) => self.conflict = true,
             Err(error) if error.is_rejection() => {
-                tracing::warn!(snapshot = %view.key(), %error, "cannot prune a Snapshot; skipping it");
+                tracing::warn!(object = %ObjectKey::of(object), %error, "retention cannot write an object; skipping it");
                 self.rejected = true;
             }
             Err(error) => return Err(error),
@@ -58,6 +59,7 @@ fn next_reconcile(
     } else if let Some(delay) = sources.recheck_after(&facts.policy, now) {
         Next::After(delay)
     } else if progress.rejected
+        || !decision.returning.is_empty()
         || facts.targets.iter().any(|t| t.identity.is_err())
         || decision.identity_held.is_some()
     {
@@ -77,6 +79,12 @@ pub async fn apply(
     now: Timestamp,
 ) -> Result<Next, Error> {
     let mut progress = Progress::default();
+    for entry in &decision.returning {
+        if returns::is_ready(&ctx.cache, entry) {
+            let patch = json!({ "metadata": { "annotations": { UNDELETE: UNDELETE_BY_RETENTION } } });
+            progress.record(&**entry, ctx.writer.update(&**entry, patch).await)?;
+        }
+    }
     repair_snapshots(ctx, &facts, &decision, &mut progress).await?;
 
     let has_prunes = !decision.prune.is_empty() || !decision.inherited_prunes.is_empty();
@@ -118,11 +126,11 @@ async fn prune_snapshots(
             progress.conflict |= !progress.rejected;
         } else if index < decision.prune.len() {
             let result = prune::delete(ctx, view, prune::BY_RETENTION, Some(planned)).await;
-            if progress.record(view, result)? {
+            if progress.record(&**view, result)? {
                 progress.pruned += 1;
             }
         } else {
-            progress.record(view, annotate_terminating(ctx, planned).await)?;
+            progress.record(&**view, annotate_terminating(ctx, planned).await)?;
         }
     }
 
@@ -138,14 +146,14 @@ async fn repair_snapshots(
 ) -> Result<(), Error> {
     for view in &decision.stale_prunes {
         if !decision.prune.iter().any(|p| p.view.uid() == view.uid()) {
-            progress.record(view, prune::unmark(ctx, view).await)?;
+            progress.record(&**view, prune::unmark(ctx, view).await)?;
         }
     }
 
     for view in &facts.snapshots {
         if let Some(default) = missing_deletion_policy(&facts.policy, view) {
             let patch = json!({ "spec": { "deletionPolicy": default } });
-            progress.record(view, ctx.writer.update(&**view, patch).await)?;
+            progress.record(&**view, ctx.writer.update(&**view, patch).await)?;
         }
     }
     Ok(())

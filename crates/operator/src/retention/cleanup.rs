@@ -4,11 +4,12 @@
 //! With `onPolicyDelete: Retain` they are first annotated so that their data is kept. With `Delete` they carry no prune
 //! annotation, so mass-deletion protection counts them. The policy does not wait for the deletions to finish.
 
+use super::exempt;
 use crate::cache::keys::ObjectKey;
 use crate::cache::retention::is_policy_managed;
 use crate::cache::views::SnapshotView;
 use crate::context::{Context, Error};
-use crate::repository_state::prune;
+use crate::repository_state::{journal, prune};
 use holdfast_api::policy::PolicyDeletion;
 use holdfast_api::shared::CascadePolicy;
 use holdfast_api::{Snapshot, SnapshotPolicy, names};
@@ -32,6 +33,10 @@ pub async fn finalize(ctx: &Context, key: &ObjectKey, cached: &SnapshotPolicy) -
     if policy.metadata.uid != cached.metadata.uid {
         return Err(Error::Conflict);
     }
+
+    // A journal that rejects writes must not block the deletion. It rejects the entries of the Snapshots too, which
+    // pauses adoption.
+    journal::amend(ctx, exempt::amendments(&policy, ctx.clock.now())).await?;
 
     // Deleting a namespace or uninstalling the CRDs is not a request to delete backups.
     let teardown = is_deleted::<Namespace>(ctx, &key.namespace).await?

@@ -2,7 +2,7 @@
 //!
 //! This module applies the rules in `holdfast_core::retention` to cached objects. It performs no I/O.
 
-use super::exempt;
+use super::{exempt, returns};
 use crate::cache::Cache;
 use crate::cache::health::PvcState;
 use crate::cache::keys::ObjectKey;
@@ -17,7 +17,7 @@ use crate::targets::{self, Target};
 use holdfast_api::approval::{Approval, NOW};
 use holdfast_api::bin::Cause;
 use holdfast_api::policy::SourceSizes;
-use holdfast_api::{SnapshotPolicy, conditions, names};
+use holdfast_api::{DeletedSnapshot, SnapshotPolicy, conditions, names};
 use holdfast_core::identity::InForce;
 use holdfast_core::reasons::Reason;
 use holdfast_core::retention::{self, Completed, Keep, KeepReason, Retained, justify, pruned_by};
@@ -37,6 +37,10 @@ pub struct PolicyFacts {
     pub selection_problem: Option<(Reason, String)>,
     /// Every Snapshot that names this policy.
     pub snapshots: Vec<Arc<SnapshotView>>,
+    /// The policy's entries in the recycle bin.
+    pub binned: Vec<Arc<DeletedSnapshot>>,
+    /// The discovered Snapshots that compete with those entries once they are adopted.
+    pub awaiting_adoption: Vec<Arc<SnapshotView>>,
     /// The source PVCs that exist, by name.
     pub volumes: BTreeMap<String, Arc<PvcState>>,
 }
@@ -131,6 +135,8 @@ pub struct PolicyDecision {
     pub prune: Vec<Prune>,
     /// Terminating Snapshots that Kopiur pruned and that need Holdfast's prune annotations.
     pub inherited_prunes: Vec<Prune>,
+    /// Pruned backups to get back from the recycle bin.
+    pub returning: Vec<Arc<DeletedSnapshot>>,
     /// Whether retention was evaluated.
     pub evaluated: bool,
     /// The `IdentityChangeHeld` message, if the requested identity needs approval.
@@ -163,8 +169,11 @@ pub fn observe(cache: &Cache, key: &ObjectKey, policy: Arc<SnapshotPolicy>) -> P
         let state = cache.pvc(&ObjectKey::new(&key.namespace, pvc))?;
         Some((pvc.to_owned(), state))
     });
+    let binned = cache.bin_entries_of_policy(key);
     PolicyFacts {
         selection_problem,
+        awaiting_adoption: returns::awaiting_adoption(cache, &policy, &binned),
+        binned,
         volumes: volumes.collect(),
         targets: all
             .into_iter()
@@ -197,6 +206,7 @@ pub fn decide(facts: &PolicyFacts, now: Timestamp) -> PolicyDecision {
             .min(),
         prune: Vec::new(),
         inherited_prunes: Vec::new(),
+        returning: Vec::new(),
         evaluated: false,
         identity_held: None,
         shrank: None,
@@ -306,6 +316,12 @@ fn plan_prunes(
         })
         .collect();
     decision.inherited_prunes = inherited_prunes(facts, &completed, keep.as_ref(), now);
+    decision.returning = returns::decide(facts, &completed, keep.as_ref(), now);
+    // If the rules keep an adopted backup, its earlier prune says nothing about the next one.
+    let readopted = active.iter().filter(|view| was_routine_prune(view));
+    decision
+        .stale_prunes
+        .extend(readopted.map(|view| Arc::clone(view)));
     decision.retained = retained;
     decision.evaluated = true;
 
@@ -346,7 +362,9 @@ fn postpone_prunes(facts: &PolicyFacts, decision: &mut PolicyDecision) {
     decision
         .prune
         .retain(|p| pin_status(&p.view).is_none_or(|pin| pin.job.is_none()));
-    decision.postponed = decision.prune.len() < decision.retained.prune.len();
+    // A returning backup can displace another. That prune is the result of the edit, and so not routine.
+    decision.postponed =
+        decision.prune.len() < decision.retained.prune.len() || !decision.returning.is_empty();
 }
 
 /// Tells routine prunes from those that follow a change (`docs/design/bin.md#causes`).
@@ -394,12 +412,18 @@ impl Causes {
                     .is_none_or(|newest| pin.last_transition_time.0.as_second() >= newest)
         });
 
-        if self.routine.contains(view.uid()) && !was_pinned {
+        if (self.routine.contains(view.uid()) || was_routine_prune(view)) && !was_pinned {
             Cause::Routine
         } else {
             self.otherwise
         }
     }
+}
+
+/// Whether a scan has adopted the backup from a lost bin entry whose cause was Routine.
+fn was_routine_prune(view: &SnapshotView) -> bool {
+    view.annotation(names::PRUNE_CAUSE) == Some(Cause::Routine.as_str())
+        && view.annotation(names::PRUNED_BY).is_none()
 }
 
 fn identity_held(policy: &SnapshotPolicy, resolved: &Resolved) -> Option<String> {

@@ -1,16 +1,22 @@
 //! Exempts the last Snapshots with the data that a PVC has lost from its policy's retention
-//! (`docs/design/history.md#retention`). The recent sizes are stored in the policy's status.
+//! (`docs/design/history.md#retention`). The recent sizes are stored in the policy's status, and move to the journal
+//! when the policy is deleted.
 
 use super::decide::{PolicyDecision, PolicyFacts};
-use crate::cache::retention::{counts, group, stored_sizes};
+use crate::cache::retention::{counts, group, stored_sizes, unique_id_of};
 use crate::cache::views::SnapshotView;
 use crate::cache::{health, history};
+use crate::repository_state::journal::{Entry, NewEntry};
+use holdfast_api::SnapshotPolicy;
 use holdfast_api::policy::{BackupSize, SourceSizes};
 use holdfast_core::history::{Facts, History};
 use holdfast_core::retention::shrink::{Backup, SizeHistory};
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+
+/// How long after its last backup the sizes of a lineage without Snapshots and exemptions are stored.
+const ABSENT_SIZES_RETENTION: SignedDuration = SignedDuration::from_hours(7 * 24);
 
 fn size_status(backup: Backup, recovered_at: Option<Timestamp>) -> BackupSize {
     let Backup { id, ended_at, bytes } = backup;
@@ -51,7 +57,7 @@ pub(super) fn decide(facts: &PolicyFacts, decision: &mut PolicyDecision, now: Ti
             .push(Arc::clone(view));
     }
 
-    decision.sizes.clear();
+    let stored = std::mem::take(&mut decision.sizes);
     decision.exempt_backups.clear();
     let mut uids = BTreeSet::new();
     let mut names = BTreeSet::new();
@@ -74,6 +80,8 @@ pub(super) fn decide(facts: &PolicyFacts, decision: &mut PolicyDecision, now: Ti
             .extend(sizes.map(|(lineage, sizes)| history_status(&source, lineage, sizes)));
     }
 
+    keep_absent(&mut decision.sizes, stored, facts, now);
+
     let names: Vec<_> = names.into_iter().collect();
     decision.shrank = (!names.is_empty()).then(|| format!(
         "Retention keeps Snapshot {}, because a later backup was much smaller or is of a re-created PVC. Check \
@@ -82,6 +90,47 @@ pub(super) fn decide(facts: &PolicyFacts, decision: &mut PolicyDecision, now: Ti
         names.join(" and ")
     ));
     uids
+}
+
+/// Keeps the `stored` sizes of the lineages that have lost their Snapshots. If those were deleted with their schedule, the
+/// policy adopts the backups again.
+fn keep_absent(
+    sizes: &mut Vec<SourceSizes>,
+    mut stored: Vec<SourceSizes>,
+    facts: &PolicyFacts,
+    now: Timestamp,
+) {
+    let counted = facts.snapshots.iter().filter(|view| counts(view));
+    let present: BTreeSet<_> = counted.filter_map(|view| view.snapshot_id()).collect();
+    let is_recent = |backup: &BackupSize| now.duration_since(backup.ended_at) < ABSENT_SIZES_RETENTION;
+
+    stored.retain(|old| {
+        let mut backups = old.recent.iter().chain(&old.exempt);
+        backups.all(|backup| !present.contains(&backup.id))
+            && (!old.exempt.is_empty() || old.recent.iter().any(is_recent))
+            && !sizes.iter().any(|new| new.is_of_lineage_of(old))
+    });
+    sizes.append(&mut stored);
+}
+
+/// What a deleted policy leaves in the journal: the sizes of each lineage, with its newest and its exempt backups.
+pub(super) fn amendments(policy: &SnapshotPolicy, now: Timestamp) -> Vec<NewEntry> {
+    let retention = policy.status.iter().flat_map(|status| &status.retention);
+    let mut amendments = Vec::new();
+    for sizes in retention.flat_map(|retention| &retention.sizes) {
+        for backup in sizes.exempt.iter().chain(sizes.recent.last()) {
+            amendments.push(NewEntry {
+                unique_id: unique_id_of(&sizes.source),
+                snapshot_id: backup.id.clone(),
+                entry: Entry {
+                    sizes: Some(Box::new(sizes.clone())),
+                    at: Some(now),
+                    ..Entry::default()
+                },
+            });
+        }
+    }
+    amendments
 }
 
 /// The history of the retention group `source`, whose Snapshots are `views`.

@@ -10,6 +10,7 @@ pub mod decide;
 mod exempt;
 mod report;
 mod restorable;
+mod returns;
 mod sources;
 #[cfg(test)]
 mod tests;

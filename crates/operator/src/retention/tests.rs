@@ -45,6 +45,8 @@ fn facts(spec: Value, snapshots: Vec<Arc<SnapshotView>>) -> PolicyFacts {
     .unwrap();
     let policy = Arc::new(policy);
     PolicyFacts {
+        binned: Vec::new(),
+        awaiting_adoption: Vec::new(),
         selection_problem: None,
         volumes: Default::default(),
         targets: vec![TargetFacts {

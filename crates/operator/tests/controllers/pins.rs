@@ -634,6 +634,7 @@ fn listed(id: &str, pinned: bool, ours: bool) -> ListedSnapshot {
             path: "/pvc/data".into(),
         },
         start_time: START.parse().unwrap(),
+        end_time: None,
         size_bytes: Some(1),
         stored_bytes: None,
         cluster: Some("cluster".into()),

@@ -14,7 +14,7 @@ use holdfast_protocol::outcome::{FailureClass, Outcome};
 use holdfast_protocol::restore::{AttributeLoss, Existing, ExpectedChanges, RestoreItem, SnapshotQuery};
 use holdfast_protocol::work::{BackupItem, EngineKind, MoverJobSpec, Operation, SourceId, short_id};
 use holdfast_runtime::results::Results;
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use tower::ServiceExt as _;
@@ -98,6 +98,7 @@ pub struct StoredBackup {
     pub id: String,
     pub source: SourceId,
     pub start: Timestamp,
+    pub duration: SignedDuration,
     /// The ID of the cluster that took it, and the UID of its Snapshot. Absent if another tool took it.
     pub cluster: Option<String>,
     pub snapshot_uid: Option<String>,
@@ -151,7 +152,7 @@ impl StoredBackup {
         json!({
             "snapshotId": self.id, "source": self.source, "startTime": self.start, "sizeBytes": self.size(),
             "cluster": self.cluster, "snapshotUid": self.snapshot_uid, "pinned": self.pinned, "pinIsOurs": self.pinned,
-            "metadata": metadata,
+            "endTime": self.start + self.duration, "metadata": metadata,
         })
     }
 }
@@ -326,6 +327,7 @@ impl Mover<'_> {
             id: id_of(&json!([self.spec.cluster, item.uid])),
             source: item.source.clone(),
             start: self.started,
+            duration: self.now.duration_since(self.started),
             cluster: Some(self.spec.cluster.clone()),
             snapshot_uid: Some(item.uid.clone()),
             tags: item.tags.clone().into_iter().chain([tag.tag()]).collect(),

@@ -8,6 +8,7 @@ pub mod metadata;
 mod moves;
 mod operator;
 pub mod other_clusters;
+mod pruned_history;
 mod pvcs;
 mod quota;
 mod repositories;
@@ -46,6 +47,7 @@ pub fn all(inventory: &Inventory, now: Timestamp) -> Vec<Finding> {
         pvcs::waiting_for_data(&index),
         repositories::findings(inventory),
         conditions::findings(&index, &volumes, now),
+        pruned_history::findings(&index),
         restore_tests::findings(inventory, now),
         auto_protect::failing(inventory, now).into_iter().collect(),
         auto_protect::redundant(inventory, &volumes),

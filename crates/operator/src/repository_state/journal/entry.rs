@@ -6,6 +6,8 @@
 //! list it.
 
 use crate::cache::views::SnapshotView;
+use holdfast_api::bin::Cause;
+use holdfast_api::policy::SourceSizes;
 use holdfast_api::shared::DeletionPolicy;
 use holdfast_protocol::chunks::ListedSnapshot;
 use holdfast_protocol::ids::SnapshotId;
@@ -25,7 +27,7 @@ const MAX_ID_LENGTH: usize = 64;
 const FINGERPRINT_BYTES: usize = 8;
 
 /// The settings of a deleted Snapshot object whose data was retained.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Entry {
     /// The deletion policy; Retain if cleanup was skipped or the prune was cancelled.
@@ -39,8 +41,17 @@ pub struct Entry {
     /// Only the deletion of a schedule removed the object, so no user chose to keep the data.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub cascade: bool,
-    /// UID of the Snapshot object.
+    /// UID of the Snapshot object. Empty for an [amendment](Self::is_amendment).
     pub snapshot_uid: String,
+    /// The snapshot was in the recycle bin for this cause, and its DeletedSnapshot was lost.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub binned: Option<Cause>,
+    /// The recent sizes and the exemptions of the snapshot's lineage, from the status of its deleted policy.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sizes: Option<Box<SourceSizes>>,
+    /// Makes an amendment remove the pin from the stored entry.
+    #[serde(skip)]
+    pub unpins: bool,
     /// When the entry was written. Earlier scans cannot expire it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub at: Option<Timestamp>,
@@ -53,6 +64,12 @@ pub struct Entry {
 }
 
 impl Entry {
+    /// Whether the entry records no removal of an object, and only adds a pin or sizes to any entry that does.
+    #[must_use]
+    pub fn is_amendment(&self) -> bool {
+        self.snapshot_uid.is_empty()
+    }
+
     /// Whether both entries have the same object and settings, ignoring timestamps.
     pub fn has_same_settings(&self, other: &Self) -> bool {
         self.policy == other.policy
@@ -60,6 +77,8 @@ impl Entry {
             && self.cascade == other.cascade
             && self.policy_uid == other.policy_uid
             && self.snapshot_uid == other.snapshot_uid
+            && self.binned == other.binned
+            && self.sizes == other.sizes
     }
 
     /// Merges two entries for one snapshot, keeping the stricter settings and the newer UIDs.
@@ -70,12 +89,16 @@ impl Entry {
         } else {
             (other, self)
         };
+        let last_removal = if newer.is_amendment() { &older } else { &newer };
         Self {
             policy: stricter(older.policy, newer.policy),
-            pinned: older.pinned || newer.pinned,
+            pinned: newer.pinned || (older.pinned && !newer.unpins),
+            cascade: last_removal.cascade && (older.cascade || older.is_amendment()),
+            snapshot_uid: last_removal.snapshot_uid.clone(),
+            binned: last_removal.binned,
             policy_uid: newer.policy_uid.or(older.policy_uid),
-            cascade: older.cascade && newer.cascade,
-            snapshot_uid: newer.snapshot_uid,
+            sizes: newer.sizes.or(older.sizes),
+            unpins: false,
             // If either age is unknown, so is the result's.
             at: older.at.and(newer.at),
             fingerprint: newer.fingerprint.or(older.fingerprint),
@@ -329,6 +352,7 @@ mod tests {
                 path: "/p".into(),
             },
             start_time: Timestamp::from_second(start).unwrap(),
+            end_time: None,
             size_bytes: None,
             stored_bytes: None,
             cluster: None,
@@ -359,11 +383,9 @@ mod tests {
             policy,
             pinned,
             policy_uid: Some(policy_uid.to_owned()),
-            cascade: false,
             snapshot_uid: policy_uid.to_owned(),
             at: Timestamp::from_second(at).ok(),
-            fingerprint: None,
-            missing_since: None,
+            ..Entry::default()
         };
         let strict = entry(DeletionPolicy::Retain, true, "old", 1);
         let loose = entry(DeletionPolicy::Delete, false, "new", 2);

@@ -3,6 +3,8 @@
 //! (`docs/design/retention.md#journal-of-retained-snapshots`).
 //!
 //! The deletion controller calls [`record`] before it removes a finalizer, and repository scans read a [`Journal`].
+//! The journal also has what would otherwise be lost with other objects: a deleted policy's exemptions, the pin of a
+//! discovered Snapshot, and the cause in a lost entry of the recycle bin.
 //! Entries are stored in ConfigMaps. If a write failed (noted in the repository's Lease) or a ConfigMap named in the
 //! repository's status is missing, the journal is incomplete and nothing is adopted, until a user accepts the loss or
 //! every snapshot has an object again.
@@ -11,7 +13,7 @@ mod entry;
 mod store;
 
 pub use entry::{Entries, Entry, fingerprint, fingerprint_of, stricter};
-pub use store::{NewEntry, WriteReport, record};
+pub use store::{NewEntry, WriteReport, amend, record};
 
 use super::lease::DeletionLease;
 use crate::cache::views::{RepositoryView, SnapshotView};

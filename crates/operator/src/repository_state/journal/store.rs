@@ -112,6 +112,18 @@ pub async fn record(ctx: &Context, entries: Vec<NewEntry>) -> Result<WriteReport
     Ok(report)
 }
 
+/// Writes [amendments](Entry::is_amendment). Returns false if the API server rejects them.
+///
+/// # Errors
+/// [`Error::Conflict`] if a write has failed and is worth repeating, or [`Error::NotLeader`].
+pub async fn amend(ctx: &Context, amendments: Vec<NewEntry>) -> Result<bool, Error> {
+    let report = record(ctx, amendments).await?;
+    if !report.failed.is_empty() {
+        return Err(Error::Conflict);
+    }
+    Ok(report.rejected.is_empty())
+}
+
 async fn write_with_retries(ctx: &Context, shard: ShardId, pending: Pending) -> ShardWrite {
     let mut retries = 0;
     loop {
@@ -232,13 +244,11 @@ mod tests {
     fn entry(snapshot_uid: &str, at: i64) -> Entry {
         Entry {
             policy: DeletionPolicy::Retain,
-            pinned: false,
             policy_uid: Some("p".repeat(36)),
-            cascade: false,
             snapshot_uid: snapshot_uid.to_owned(),
             at: jiff::Timestamp::from_second(at).ok(),
             fingerprint: Some("t".repeat(16)),
-            missing_since: None,
+            ..Entry::default()
         }
     }
 

@@ -56,6 +56,7 @@ fn listed(id: &str, start_time: Timestamp) -> ListedSnapshot {
             path: "/pvc/data".into(),
         },
         start_time,
+        end_time: None,
         size_bytes: Some(1),
         stored_bytes: None,
         cluster: Some("cluster".into()),
@@ -148,7 +149,7 @@ async fn every_source_adopts_and_retention_waits_for_every_repository() {
     let far = holdfast_operator::cache::keys::repositories(&policy)
         .last()
         .unwrap();
-    begin(&fixture.ctx, &policy, &far).await.unwrap();
+    begin(&fixture.ctx, &policy, &far, &[]).await.unwrap();
     let mut all = listing(3);
     all[1].source.path = "/pvc/logs".into();
     all[2].source.path = "/pvc/other".into();

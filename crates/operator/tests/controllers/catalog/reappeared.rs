@@ -25,6 +25,7 @@ pub fn listed(name: &str) -> ListedSnapshot {
             path: "/pvc/data".into(),
         },
         start_time: Timestamp::UNIX_EPOCH,
+        end_time: None,
         size_bytes: Some(1),
         stored_bytes: None,
         cluster: Some("cluster".into()),

@@ -25,6 +25,7 @@ fn listing(count: usize) -> Vec<ListedSnapshot> {
                 path: "/pvc/data".into(),
             },
             start_time: Timestamp::UNIX_EPOCH,
+            end_time: None,
             size_bytes: Some(1),
             stored_bytes: None,
             cluster: Some("cluster".into()),

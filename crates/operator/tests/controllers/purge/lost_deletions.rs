@@ -148,6 +148,7 @@ fn listed(id: &str) -> ListedSnapshot {
             path: "/pvc/data".into(),
         },
         start_time: Timestamp::UNIX_EPOCH,
+        end_time: None,
         size_bytes: None,
         stored_bytes: None,
         cluster: None,
