@@ -309,7 +309,8 @@ fn requested(
             Some(owner) if owner == key.namespace => return Ok(named),
             Some(owner) => {
                 return Err(InvalidIdentity(format!(
-                    "spec.identityDefaults of {} assigns {}@{} to namespace {owner}: rename the policy or change its spec.identity",
+                    "spec.identityDefaults of {} assigns {}@{} to namespace {owner}: rename the policy, or give it a \
+                     spec.identity that no backup has, because its retention can prune any backup of that identity",
                     view.key, named.username, named.hostname
                 )));
             }

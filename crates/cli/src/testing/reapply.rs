@@ -340,6 +340,21 @@ async fn open_loss_outlives_each_object() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn open_loss_outlives_a_schedule_and_a_policy_that_are_replaced_at_once() {
+    let mut app = after_a_loss(Scope::Namespace).await;
+    app.delete(Object::Schedule);
+    app.delete(Object::Policy);
+    while !app.env.get(POLICY).is_null() {
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+    app.apply();
+    wait(&app.env).await;
+
+    assert_eq!(app.managed(), "v1 v3");
+    assert!(app.reports("SourceShrank").await);
+}
+
+#[tokio::test(start_paused = true)]
 async fn loss_is_reported_while_its_policy_is_deleted() {
     let mut app = after_a_loss(Scope::Namespace).await;
     app.delete(Object::Policy);

@@ -169,11 +169,12 @@ impl Reconciler<'_> {
         let policy = self.ctx.cache.policy(&member.policy()?)?;
         let created_at = policy.metadata.creation_timestamp.as_ref().map(|time| time.0);
         // Both times are whole seconds, and a policy can be deleted and applied again within one.
-        let pruned_by = member
-            .snapshot()
-            .and_then(|view| view.annotation(names::PRUNED_BY));
-        let is_successor =
-            pruned_by == Some(prune::BY_POLICY_CASCADE) && policy.metadata.deletion_timestamp.is_none();
+        let is_successor = member.snapshot().is_some_and(|view| {
+            let is_cascade = view.annotation(names::PRUNED_BY) == Some(prune::BY_POLICY_CASCADE);
+            let is_newer = policy.metadata.creation_timestamp > view.metadata.creation_timestamp;
+            (is_cascade && policy.metadata.deletion_timestamp.is_none())
+                || (is_newer && created_at == member.deleted_at())
+        });
         if is_successor || created_at > member.deleted_at() {
             return None;
         }
