@@ -100,6 +100,8 @@ struct Monitor {
     wal: Metadata,
     /// When the application was last seen to have the database open.
     open_at: Instant,
+    /// The application has closed the database, and has not written since.
+    has_closed: bool,
     /// When no checkpoint was last seen to wait.
     unblocked_at: Instant,
 }
@@ -113,6 +115,7 @@ impl Monitor {
             wal: wal_path.symlink_metadata()?,
             wal_path,
             open_at: Instant::now(),
+            has_closed: false,
             unblocked_at: Instant::now(),
         };
 
@@ -145,9 +148,12 @@ impl Monitor {
         let now = Instant::now();
         let wal = self.wal_path.symlink_metadata()?;
 
-        // Another backup's reader also has a connection, and is recognized by its read lock. Only the application writes.
+        // A restarted application may be waiting for an exclusive lock, so only a write shows that it runs again.
         let is_written = wal.modified()? != self.wal.modified()?;
-        if is_written || (!self.is_locked(READ_LOCKS)? && self.is_locked(CONNECTION_LOCK)?) {
+        self.has_closed = !is_written && (self.has_closed || !self.is_locked(CONNECTION_LOCK)?);
+
+        // Another backup's reader also has a connection, and is recognized by its read lock.
+        if is_written || (!self.has_closed && !self.is_locked(READ_LOCKS)?) {
             self.open_at = now;
         }
         if now - self.open_at >= MAX_CLOSED {

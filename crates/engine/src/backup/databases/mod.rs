@@ -170,8 +170,7 @@ impl<'a> WatchedFile<'a> {
 
         // SQLite resets a log only after a checkpoint, so one that was empty at first matters only if pages have changed.
         let is_reset = after.wal_header != before.wal_header;
-        let lacks_writes = !self.includes_wal && after.wal_modified != before.wal_modified;
-        let lacks_wal = !before.wal_header.is_empty() && (is_reset || lacks_writes);
+        let lacks_wal = !before.wal_header.is_empty() && (is_reset || !self.includes_wal);
 
         lacks_wal || (!is_protected && self.is_overwritten(&after.file))
     }
@@ -207,7 +206,6 @@ struct State {
     file: Metadata,
     /// Empty if the log is empty or absent.
     wal_header: Vec<u8>,
-    wal_modified: Option<SystemTime>,
 }
 
 impl State {
@@ -218,7 +216,6 @@ impl State {
             // NFS answers from its cache, unless the file is opened.
             file: open(path).ok()?.metadata().ok()?,
             wal_header: first_bytes(&wal, WAL_HEADER_BYTES).unwrap_or_default(),
-            wal_modified: wal.symlink_metadata().and_then(|wal| wal.modified()).ok(),
         })
     }
 }

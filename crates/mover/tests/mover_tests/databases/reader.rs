@@ -106,6 +106,22 @@ fn application_restarts_in_exclusive_mode_within_three_seconds_beside_two_backup
 
 #[test]
 #[ignore = "needs root, sqlite"]
+fn application_that_reads_before_it_becomes_exclusive_restarts_within_three_seconds() {
+    let (_volume, path) = database();
+    let application = Application::create(&path);
+    let reader = start(&path);
+
+    application.close();
+    // The reader must see the closed database, as it does while a pod restarts.
+    std::thread::sleep(std::time::Duration::from_millis(500));
+    let sql = ".timeout 3000\nPRAGMA journal_mode; PRAGMA locking_mode=EXCLUSIVE; INSERT INTO t VALUES(2);";
+    assert_eq!(Application::open(&path).run(sql), "wal\nexclusive");
+
+    assert_ends(reader, "closed the database");
+}
+
+#[test]
+#[ignore = "needs root, sqlite"]
 fn transaction_ends_when_its_locks_no_longer_reach_the_application() {
     let (_volume, path) = database();
     let _application = Application::create(&path);

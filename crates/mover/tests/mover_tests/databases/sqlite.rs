@@ -66,9 +66,9 @@ fn database_whose_log_is_excluded_is_reported(bucket: &Bucket) {
     let mut item = item(bucket);
     item.options.ignore = Some(vec!["*-wal".to_owned()]);
 
-    let found = back_up(bucket, item, || {
-        assert_eq!(application.run("INSERT INTO t VALUES(2);"), "")
-    });
+    // Only the log has this transaction.
+    assert_eq!(application.run("INSERT INTO t VALUES(2);"), "");
+    let found = back_up(bucket, item, || {});
 
     assert_eq!(found.as_deref(), Some(NAME));
 }
