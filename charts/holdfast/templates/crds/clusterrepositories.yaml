@@ -2678,6 +2678,11 @@ spec:
                           description: Error that kept the last scan from creating a Snapshot.
                           nullable: true
                           type: string
+                        pvcs:
+                          description: The PVCs that may lack Snapshots. If it is empty, any PVC may.
+                          items:
+                            type: string
+                          type: array
                         time:
                           description: Last time a Snapshot was removed without its data, or could not be created.
                           format: date-time
@@ -2774,9 +2779,16 @@ spec:
                     items:
                       description: The newest backup of a PVC that has no Snapshot objects.
                       properties:
+                        dataTime:
+                          description: >-
+                            When the VolumeSnapshot that the backup read was taken. If unset, the data is
+                            from `startTime`.
+                          format: date-time
+                          nullable: true
+                          type: string
                         earlierDataTime:
                           description: >-
-                            Start of the last backup whose data this one lacks, because the PVC was
+                            Time of the last backup whose data this one lacks, because the PVC was
                             re-created or emptied.
                           format: date-time
                           nullable: true
@@ -3260,6 +3272,11 @@ spec:
                           description: Newest backup that has the PVC's data.
                           nullable: true
                           properties:
+                            dataTime:
+                              description: When the VolumeSnapshot that the backup read was taken.
+                              format: date-time
+                              nullable: true
+                              type: string
                             sizeBytes:
                               description: Logical size in bytes.
                               format: int64
@@ -3329,7 +3346,7 @@ spec:
                                 description: >-
                                   PvcMissing, RestoreIncomplete, PvcRecreated, SourceShrank,
                                   SnapshotDeletionHeld, SnapshotsDamaged, BackupBlocked, BackupFailed, BackupsOverdue, NoBackup,
-                                  RestoreTestFailed or BackupsStopped.
+                                  RestoreTestFailed, BackupsStopped or DatabaseChanged.
                                 type: string
                               restore:
                                 description: Restore that has the details.

@@ -28,7 +28,7 @@ spec:
     - jsonPath: .spec.snapshot.pvc
       name: PVC
       type: string
-    - jsonPath: .spec.snapshot.timing.startTime
+    - jsonPath: .spec.snapshot['dataTime','timing.startTime']
       name: Taken
       type: date
     - jsonPath: .spec.cause
@@ -84,6 +84,12 @@ spec:
               snapshot:
                 description: The deleted Snapshot and its data. Immutable.
                 properties:
+                  dataTime:
+                    description: The Snapshot's `status.dataTime`.
+                    format: date-time
+                    nullable: true
+                    pattern: ^[0-8][-0-9]{9}[Tt][:0-9]{8}(\.[0-9]{1,9})?([Zz]|[-+][01][0-9]:[0-5][0-9])$
+                    type: string
                   deletedAt:
                     description: Time the backup entered the bin.
                     format: date-time
@@ -120,6 +126,10 @@ spec:
                     description: >-
                       Namespace of the Snapshot. If that namespace cannot hold this object, the
                       operator's namespace does.
+                    type: string
+                  originalName:
+                    description: The Snapshot's `original-name` annotation.
+                    nullable: true
                     type: string
                   partial:
                     description: The backup skipped unreadable files.
@@ -205,6 +215,12 @@ spec:
                         minimum: -9007199254740992.0
                         nullable: true
                         type: integer
+                      changedDatabase:
+                        description: >-
+                          A database file that changed while the backup read the live volume, so that the
+                          backup may be inconsistent.
+                        nullable: true
+                        type: string
                       expandedBytes:
                         description: >-
                           The bytes that a restore needs, if they exceed the source volume only because

@@ -859,7 +859,7 @@ spec:
                     nullable: true
                     properties:
                       asOf:
-                        description: Consider only backups started at or before this time.
+                        description: Consider only backups whose data is from this time or earlier.
                         format: date-time
                         nullable: true
                         pattern: ^[0-8][-0-9]{9}[Tt][:0-9]{8}(\.[0-9]{1,9})?([Zz]|[-+][01][0-9]:[0-5][0-9])$
@@ -901,7 +901,7 @@ spec:
                     nullable: true
                     properties:
                       asOf:
-                        description: Consider only backups started at or before this time.
+                        description: Consider only backups whose data is from this time or earlier.
                         format: date-time
                         nullable: true
                         pattern: ^[0-8][-0-9]{9}[Tt][:0-9]{8}(\.[0-9]{1,9})?([Zz]|[-+][01][0-9]:[0-5][0-9])$
@@ -1417,9 +1417,22 @@ spec:
                         nullable: true
                         type: integer
                     type: object
+                  changedDatabase:
+                    description: >-
+                      A database file that changed while the backup read the live volume, so that the
+                      backup may be inconsistent.
+                    nullable: true
+                    type: string
+                  dataTime:
+                    description: >-
+                      When the VolumeSnapshot that the backup read was taken. If unset, the data is
+                      from `startTime`.
+                    format: date-time
+                    nullable: true
+                    type: string
                   earlierDataTime:
                     description: >-
-                      Start time of an earlier backup whose data this one lacks, because the PVC was
+                      Time of an earlier backup whose data this one lacks, because the PVC was
                       re-created or emptied in between. Unset if the Restore names its backup.
                     format: date-time
                     nullable: true

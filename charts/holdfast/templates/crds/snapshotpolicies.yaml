@@ -1484,20 +1484,20 @@ spec:
                         type: string
                     type: object
                   quick:
-                    description: Checks all backups of the source and reads a sample of the files.
+                    description: Checks all backups of the source and reads a sample of their data.
                     nullable: true
                     properties:
                       cron:
                         description: Not supported.
                         type: string
                       fileParallelism:
-                        description: Number of files read at the same time. Kopia only.
+                        description: Number of files that kopia checks or reads at the same time. Kopia only.
                         maximum: 1024.0
                         minimum: 1.0
                         nullable: true
                         type: integer
                       fileQueueLength:
-                        description: Number of files that may wait to be read. Kopia only.
+                        description: Number of files that may wait to be checked. Kopia only.
                         maximum: 10000000.0
                         minimum: 1.0
                         nullable: true
@@ -1507,8 +1507,8 @@ spec:
                         type: string
                       maxErrors:
                         description: >-
-                          Number of errors after which the check stops. 0 selects the default of 10000.
-                          Kopia only.
+                          Number of errors after which kopia stops reading directories. 0 selects the
+                          default of 10000. Kopia only.
                         maximum: 1000000.0
                         minimum: 0.0
                         nullable: true
@@ -1558,7 +1558,9 @@ spec:
                     nullable: true
                     type: string
                   verifyFilesPercent:
-                    description: Percentage of files that a quick run reads. Defaults to 1.
+                    description: >-
+                      Percentage of the stored chunks that a run reads. Unless it is 0, a run also
+                      reads up to 16 MiB of the newest backup. Defaults to 1.
                     maximum: 100.0
                     minimum: 0.0
                     nullable: true
@@ -1782,6 +1784,13 @@ spec:
                             taken after an open loss.
                           nullable: true
                           properties:
+                            dataTime:
+                              description: >-
+                                When the VolumeSnapshot that the backup read was taken. If unset, the data is
+                                from `startTime`.
+                              format: date-time
+                              nullable: true
+                              type: string
                             sizeBytes:
                               description: Logical size in bytes.
                               format: int64
@@ -1855,7 +1864,7 @@ spec:
                                 description: >-
                                   PvcMissing, RestoreIncomplete, PvcRecreated, SourceShrank,
                                   SnapshotDeletionHeld, SnapshotsDamaged, BackupBlocked, BackupFailed, BackupsOverdue, NoBackup,
-                                  RestoreTestFailed or BackupsStopped. Later versions can add reasons.
+                                  RestoreTestFailed, BackupsStopped or DatabaseChanged. Later versions can add reasons.
                                 type: string
                               restore:
                                 description: Restore that has the details. It may have been deleted.
@@ -2203,7 +2212,9 @@ spec:
                       description: Recent backup sizes of one lineage of a source in one repository.
                       properties:
                         exempt:
-                          description: The backups that retention keeps because a later one was much smaller.
+                          description: >-
+                            The backups that retention keeps because a later one was much smaller. Some may
+                            have no Snapshot.
                           items:
                             description: The size of one backup.
                             properties:

@@ -284,6 +284,13 @@ spec:
                   - type
                   type: object
                 type: array
+              dataTime:
+                description: >-
+                  When the VolumeSnapshot that the backup read was taken. If unset, the data is
+                  from `timing.startTime`.
+                format: date-time
+                nullable: true
+                type: string
               deletion:
                 description: Status of deleting the data.
                 nullable: true
@@ -324,7 +331,9 @@ spec:
                 nullable: true
                 properties:
                   clusterReplaced:
-                    description: The repository's `replaces-clusters` annotation lists `otherCluster`. The operator sets this field.
+                    description: >-
+                      The repository's `replaces-clusters` annotation lists `otherCluster`. The
+                      operator sets this field.
                     type: boolean
                   declinedBy:
                     description: UID of the policy that has the backup's identity, and did not adopt it.
@@ -337,6 +346,9 @@ spec:
                     description: ID of the cluster that took the backup, unless that is this cluster.
                     nullable: true
                     type: string
+                  pinSaved:
+                    description: The operator has saved `spec.pin`, so that it outlasts this object.
+                    type: boolean
                   protection:
                     description: >-
                       Settings of the policy that took the backup, as JSON. Only the newest backups
@@ -351,6 +363,79 @@ spec:
                   scheduled:
                     description: The settings in `protection` include a schedule.
                     type: boolean
+                  sizes:
+                    description: >-
+                      What the backup's deleted policy knew about the sizes of the source, and so
+                      about its losses.
+                    nullable: true
+                    properties:
+                      exempt:
+                        description: >-
+                          The backups that retention keeps because a later one was much smaller. Some may
+                          have no Snapshot.
+                        items:
+                          description: The size of one backup.
+                          properties:
+                            bytes:
+                              description: Logical size in bytes.
+                              format: int64
+                              type: integer
+                            endedAt:
+                              description: End of the backup.
+                              format: date-time
+                              type: string
+                            id:
+                              description: Snapshot ID in the repository.
+                              type: string
+                            recoveredAt:
+                              description: For an exempt backup, since when later backups have been at least half its size.
+                              format: date-time
+                              nullable: true
+                              type: string
+                          required:
+                          - bytes
+                          - endedAt
+                          - id
+                          type: object
+                        type: array
+                      lineage:
+                        description: ID of the lineage.
+                        type: string
+                      recent:
+                        default: []
+                        description: The last ten backups, oldest first, including pruned ones.
+                        items:
+                          description: The size of one backup.
+                          properties:
+                            bytes:
+                              description: Logical size in bytes.
+                              format: int64
+                              type: integer
+                            endedAt:
+                              description: End of the backup.
+                              format: date-time
+                              type: string
+                            id:
+                              description: Snapshot ID in the repository.
+                              type: string
+                            recoveredAt:
+                              description: For an exempt backup, since when later backups have been at least half its size.
+                              format: date-time
+                              nullable: true
+                              type: string
+                          required:
+                          - bytes
+                          - endedAt
+                          - id
+                          type: object
+                        type: array
+                      source:
+                        description: The repository and the source path.
+                        type: string
+                    required:
+                    - lineage
+                    - source
+                    type: object
                   volume:
                     description: Size, StorageClass and modes of the PVC that was backed up.
                     nullable: true
@@ -1067,6 +1152,12 @@ spec:
                     format: int64
                     nullable: true
                     type: integer
+                  changedDatabase:
+                    description: >-
+                      A database file that changed while the backup read the live volume, so that the
+                      backup may be inconsistent.
+                    nullable: true
+                    type: string
                   expandedBytes:
                     description: >-
                       The bytes that a restore needs, if they exceed the source volume only because

@@ -505,7 +505,7 @@ async fn overview_shows_a_deleted_password_and_holds_that_are_not_deletions() {
         browser.env.put(key, json!({ "status": value }));
     }
     let text = browser.get("?ns=a").await;
-    for part in ["Secret a/x does not exist", "changes the identity of new backups"] {
+    for part in ["Secret a/x does not exist", "changes the identity, and lets"] {
         assert!(text.contains(part), "{part}: {text}");
     }
 }

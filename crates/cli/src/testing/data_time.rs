@@ -60,7 +60,10 @@ async fn new_cluster_lists_and_selects_backups_by_the_time_of_their_data() {
 
     // The engine of the first backup started after the second VolumeSnapshot was taken.
     simulate_sessions(&env);
-    env.ok("diff pvc/data").await.assert_has("first");
+    env.ok("diff pvc/data")
+        .await
+        .assert_has(&format!("of {SECOND}, from policy wiki"))
+        .assert_has(&format!("of {FIRST}, from policy wiki"));
 }
 
 #[tokio::test(start_paused = true)]

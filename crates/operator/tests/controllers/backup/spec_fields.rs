@@ -164,7 +164,7 @@ async fn identity_source_and_tags_are_passed_to_mover() {
     assert_eq!(
         metadata,
         json!({
-            "schema": 1, "src": "explicit", "uid": 65532, "gid": 65532, "pvc": "photos", "run": "u-a",
+            "schema": 1, "src": "explicit", "uid": 65532, "gid": 65532, "pvc": "photos", "name": "a", "run": "u-a",
             "volume": { "name": "photos", "accessModes": [] }, "read": "live",
             "provenance": r#"{"pvcUid":"claim","volumeUid":"disk","lineage":{"id":"disk","beganAt":"2026-01-01T00:00:00Z"},"policyPvcs":1,"policy":"p","filesDigest":"0b77e48bc46f2f4f"}"#,
         })
