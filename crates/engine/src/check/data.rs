@@ -96,6 +96,11 @@ pub(crate) fn check_data(
     }
 
     let mut check = Check::new(source, read.sample());
+    if read == DataToRead::RandomSample {
+        // The gaps between small files would multiply what each verification downloads.
+        check.downloader.max_gap_bytes = 0;
+    }
+
     let mut offered = Seen::default();
     walk.visit_new(root, &mut |path, chunk| {
         let priority = if !other_walk.has_visited(&chunk) {
