@@ -291,7 +291,7 @@ mod tests {
             (false, 1),
             "the entry overflows to the next ConfigMap"
         );
-        assert_eq!(write(""), (true, 0));
+        assert_eq!(write("x"), (true, 0));
     }
 
     #[test]
