@@ -26,7 +26,6 @@ async fn backups_of_a_busy_database_on_a_live_volume_pass_its_integrity_check() 
 
     let mut notes = objects::idle_deployment(namespace, "notes", IMAGE, "data");
     notes["spec"]["template"]["spec"]["containers"][0]["command"] = json!(["sh", "-ec", WRITER]);
-    lab.create(objects::pvc(namespace, "data")).await?;
     lab.create(notes).await?;
     eventually("the database to be filled", || {
         scenario.kubectl("exec deployment/notes -- test -e /volumes/data/ready")
