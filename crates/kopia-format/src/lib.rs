@@ -6,9 +6,10 @@
 //! |---|---|---|
 //! | Blob | `storage` | A file or an S3 object |
 //! | Content | `keys`, `repository` | kopia's term for a chunk. It is encrypted in a *pack* blob, and its ID is a keyed hash of the plaintext |
-//! | Index | `epoch`, `index_blob`, `index_cache`, `index` | Says where each content is |
+//! | Index | `epoch`, `index_blob`, `index` | Says where each content is |
 //! | Object | `object` | A file, a symlink's target or a directory listing, which consists of contents |
 //! | Manifest | `manifest` | The record of a snapshot, which names its root object |
+//! | Cache | `local_cache` | kopia's local copies of blobs |
 //!
 //! Everything in a repository is untrusted. No input causes a panic, recursion or unbounded decompression.
 
@@ -16,8 +17,8 @@ mod epoch;
 mod id;
 mod index;
 mod index_blob;
-mod index_cache;
 mod keys;
+mod local_cache;
 mod manifest;
 mod object;
 mod parallel;
@@ -28,8 +29,9 @@ mod tests;
 
 pub use id::{ContentId, ObjectId};
 pub use index::{Index, IndexBuilder, IndexEntry, Location};
-pub use index_cache::IndexCache;
 pub use keys::{FORMAT_BLOB, Keys};
+pub use local_cache::{LocalCache, METADATA_PACK};
+pub use manifest::{Labels, Manifest};
 pub use object::{Chunk, MAX_CHUNK_BYTES, parse_chunk_list, read_objects};
 pub use parallel::try_in_parallel;
 pub use repository::Repository;

@@ -1,4 +1,4 @@
-//! Finds snapshots by ID in the contents that hold manifests (kopia's `repo/manifest`).
+//! Finds the records of snapshots and policies in the contents that hold manifests (kopia's `repo/manifest`).
 //!
 //! One such content can hold every manifest of a repository as gzipped JSON, so it is parsed as a stream.
 
@@ -6,7 +6,7 @@ use crate::Error;
 use flate2::read::GzDecoder;
 use jiff::Timestamp;
 use serde::de::{DeserializeSeed, IgnoredAny, MapAccess, SeqAccess, Visitor};
-use serde::{Deserialize, Deserializer};
+use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -15,33 +15,62 @@ use std::io::{BufReader, Read as _};
 /// Each manifest has a random ID, so real ones shrink far less than this.
 const MAX_COMPRESSION_RATIO: u64 = 100;
 
-#[derive(Deserialize)]
-struct Entry {
-    id: String,
-    modified: Timestamp,
+/// The labels by which kopia finds a manifest. A policy for more than one source lacks the last ones.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Labels {
+    /// Such as `snapshot` or `policy`.
+    #[serde(rename = "type", default)]
+    pub kind: String,
+    pub hostname: Option<String>,
+    pub username: Option<String>,
+    pub path: Option<String>,
+}
+
+/// A record in the repository.
+#[derive(Debug, Deserialize)]
+pub struct Manifest {
+    pub id: String,
+    pub modified: Timestamp,
     #[serde(default)]
     deleted: bool,
-    labels: Option<Labels>,
+    /// A deletion has none.
+    pub labels: Option<Labels>,
     #[serde(default)]
-    data: Value,
+    pub data: Value,
 }
 
-#[derive(Deserialize)]
-struct Labels {
-    #[serde(rename = "type", default)]
-    kind: String,
+impl Manifest {
+    /// Whether the manifest describes a snapshot.
+    #[must_use]
+    pub fn is_snapshot(&self) -> bool {
+        self.labels
+            .as_ref()
+            .is_some_and(|labels| labels.kind == "snapshot")
+    }
+
+    /// The row that `kopia snapshot list --json` prints. `None` for another kind of manifest, or if its data is no object.
+    #[must_use]
+    pub fn into_snapshot(self) -> Option<Value> {
+        let (true, Value::Object(mut fields)) = (self.is_snapshot(), self.data) else {
+            return None;
+        };
+        fields.insert("id".to_owned(), self.id.into());
+        Some(fields.into())
+    }
 }
 
-/// The newest entry so far for each wanted ID. It can be a deletion.
+type Filter<'a> = &'a (dyn Fn(&str, &Labels) -> bool + Sync);
+
+/// The newest entry so far for each wanted or deleted ID.
 pub(crate) struct Search<'a> {
-    wanted: &'a [&'a str],
-    newest: BTreeMap<String, Entry>,
+    is_wanted: Filter<'a>,
+    newest: BTreeMap<String, Manifest>,
 }
 
 impl<'a> Search<'a> {
-    pub(crate) fn new(wanted: &'a [&'a str]) -> Self {
+    pub(crate) fn new(is_wanted: Filter<'a>) -> Self {
         Self {
-            wanted,
+            is_wanted,
             newest: BTreeMap::new(),
         }
     }
@@ -53,9 +82,12 @@ impl<'a> Search<'a> {
             .map_err(|cause| Error::invalid("manifest", cause))
     }
 
-    fn offer(&mut self, entry: Entry) {
-        let rank = |entry: &Entry| (entry.modified, entry.deleted);
-        if self.wanted.contains(&entry.id.as_str())
+    fn offer(&mut self, entry: Manifest) {
+        let labels = entry.labels.as_ref();
+        let is_wanted = labels.is_some_and(|labels| (self.is_wanted)(&entry.id, labels));
+
+        let rank = |entry: &Manifest| (entry.modified, entry.deleted);
+        if (is_wanted || entry.deleted)
             && self
                 .newest
                 .get(&entry.id)
@@ -65,19 +97,9 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// The snapshots that exist, sorted by ID.
-    pub(crate) fn finish(self) -> Vec<Value> {
-        let mut snapshots = Vec::new();
-        for (id, entry) in self.newest {
-            if !entry.deleted
-                && entry.labels.is_some_and(|labels| labels.kind == "snapshot")
-                && let Value::Object(mut fields) = entry.data
-            {
-                fields.insert("id".to_owned(), id.into());
-                snapshots.push(fields.into());
-            }
-        }
-        snapshots
+    /// The wanted manifests that exist, sorted by ID.
+    pub(crate) fn finish(self) -> Vec<Manifest> {
+        self.newest.into_values().filter(|entry| !entry.deleted).collect()
     }
 }
 

@@ -3,8 +3,8 @@
 use crate::epoch::{self, LiveIndexes};
 use crate::id::HASH_BYTES;
 use crate::{
-    Blob, ContentId, Error, Index, IndexBuilder, IndexCache, Keys, Location, MAX_CHUNK_BYTES, ObjectId,
-    Storage, index_blob, manifest, try_in_parallel,
+    Blob, ContentId, Error, Index, IndexBuilder, Keys, Labels, LocalCache, Location, MAX_CHUNK_BYTES,
+    Manifest, ObjectId, Storage, index_blob, manifest, try_in_parallel,
 };
 use parking_lot::{Mutex, RwLock};
 use std::ops::{Range, RangeInclusive};
@@ -30,7 +30,7 @@ pub struct Repository {
     storage: Box<dyn Storage>,
     keys: Keys,
     temporary_directory: PathBuf,
-    cache: Option<IndexCache>,
+    cache: Option<LocalCache>,
     /// The blobs from which `index` was built. Its lock is held during a reload.
     loaded: Mutex<LiveIndexes>,
     index: RwLock<Arc<Index>>,
@@ -48,6 +48,8 @@ struct Wanted {
 struct Request {
     pack: u32,
     range: Range<u64>,
+    /// Whether `range` is the whole pack, which is then added to the cache.
+    fills_cache: bool,
     contents: Vec<Wanted>,
 }
 
@@ -62,7 +64,7 @@ impl Repository {
         storage: Box<dyn Storage>,
         keys: Keys,
         temporary_directory: &Path,
-        cache: Option<IndexCache>,
+        cache: Option<LocalCache>,
     ) -> Result<Self, Error> {
         let repository = Self {
             storage,
@@ -117,14 +119,23 @@ impl Repository {
             return Err(invalid());
         }
 
-        if let Some(plain) = self.cache.as_ref().and_then(|cache| cache.get(blob, &self.keys)) {
+        if let Some(plain) = self
+            .cache
+            .as_ref()
+            .and_then(|cache| cache.index(blob, &self.keys))
+        {
             return index_blob::parse(&plain, &mut builder.lock());
         }
 
         let hash = hash_in_name(&blob.name).ok_or_else(invalid)?;
         let mut sealed = self.storage.read(&blob.name, 0..blob.bytes)?;
         let plain = self.keys.decrypt(&hash, &mut sealed).ok_or_else(invalid)?;
-        index_blob::parse(plain, &mut builder.lock())
+        index_blob::parse(plain, &mut builder.lock())?;
+
+        if let Some(cache) = &self.cache {
+            cache.add_index(blob, plain);
+        }
+        Ok(())
     }
 
     /// Reads metadata, with one request for neighbours in a pack. Calls `deliver` once for each position in `ids`, in any order,
@@ -150,7 +161,7 @@ impl Repository {
             }
         }
 
-        let requests = merge(wanted);
+        let requests = merge(wanted, |pack| self.reserve_pack(&index, pack));
         let largest = requests
             .iter()
             .map(|request| request.range.end - request.range.start)
@@ -161,9 +172,7 @@ impl Repository {
         let outage = std::sync::OnceLock::new();
         try_in_parallel(&requests, threads, |request| {
             let mut response = match outage.get() {
-                None => self
-                    .storage
-                    .read(index.pack_name(request.pack), request.range.clone()),
+                None => self.fetch(index.pack_name(request.pack), request),
                 Some(error) => Err(Error::clone(error)),
             };
             if let Err(error @ Error::Storage(_)) = &response {
@@ -181,6 +190,28 @@ impl Repository {
             }
             Ok(())
         })
+    }
+
+    /// The size of a pack, if it should be downloaded as a whole for the cache.
+    fn reserve_pack(&self, index: &Index, pack: u32) -> Option<u64> {
+        let cache = self.cache.as_ref()?;
+        let bytes = index.pack_bytes(pack);
+        (bytes <= REQUEST_BYTES && cache.reserve_pack(index.pack_name(pack), bytes)).then_some(bytes)
+    }
+
+    fn fetch(&self, pack: &str, request: &Request) -> Result<Vec<u8>, Error> {
+        let cache = self.cache.as_ref();
+        if let Some(bytes) = cache.and_then(|cache| cache.pack(pack, &request.range)) {
+            return Ok(bytes);
+        }
+
+        let bytes = self.storage.read(pack, request.range.clone())?;
+        if let Some(cache) = cache
+            && request.fills_cache
+        {
+            cache.add_pack(pack, &bytes);
+        }
+        Ok(bytes)
     }
 
     /// The blobs whose names start with `prefix`.
@@ -231,16 +262,28 @@ impl Repository {
         Ok(plain)
     }
 
-    /// The manifests of those of the snapshots `ids` that exist, sorted by ID, as `kopia snapshot list --json` prints them.
+    /// The existing manifests for whose ID and labels `is_wanted` returns true, sorted by ID.
     ///
     /// # Errors
     /// If any of the repository's manifests cannot be read, because it could be a deletion.
-    pub fn snapshots(&self, ids: &[&str]) -> Result<Vec<serde_json::Value>, Error> {
-        let search = Mutex::new(manifest::Search::new(ids));
+    pub fn manifests(
+        &self,
+        is_wanted: impl Fn(&str, &Labels) -> bool + Sync,
+    ) -> Result<Vec<Manifest>, Error> {
+        let search = Mutex::new(manifest::Search::new(&is_wanted));
         self.read(&self.index().manifests()?, |_, content| {
             search.lock().scan(&content?)
         })?;
         Ok(search.into_inner().finish())
+    }
+
+    /// Those of the snapshots `ids` that exist, as [`Manifest::into_snapshot`] returns them.
+    ///
+    /// # Errors
+    /// As for [`Self::manifests`].
+    pub fn snapshots(&self, ids: &[&str]) -> Result<Vec<serde_json::Value>, Error> {
+        let found = self.manifests(|id, _| ids.contains(&id))?;
+        Ok(found.into_iter().filter_map(Manifest::into_snapshot).collect())
     }
 }
 
@@ -269,7 +312,8 @@ impl Index {
     }
 }
 
-fn merge(mut wanted: Vec<Wanted>) -> Vec<Request> {
+/// `reserve` is called for each request that could read a whole pack instead, and returns the pack's size if it should.
+fn merge(mut wanted: Vec<Wanted>, reserve: impl Fn(u32) -> Option<u64>) -> Vec<Request> {
     wanted.sort_unstable_by_key(|content| content.location);
 
     let mut requests: Vec<Request> = Vec::new();
@@ -285,9 +329,11 @@ fn merge(mut wanted: Vec<Wanted>) -> Vec<Request> {
             last.range.end = last.range.end.max(range.end);
             last.contents.push(content);
         } else {
+            let whole_pack = reserve(pack).map(|bytes| 0..bytes);
             requests.push(Request {
                 pack,
-                range,
+                fills_cache: whole_pack.is_some(),
+                range: whole_pack.unwrap_or(range),
                 contents: vec![content],
             });
         }

@@ -26,8 +26,8 @@ use std::path::Path;
 
 /// The message for a repository that was connected before and is absent now.
 const REPOSITORY_LOST: &str = "The backups are gone: the storage no longer contains the repository. If its volume is not mounted, \
-    or spec.backend or spec.engine was changed, correct that. Otherwise restore the repository from a copy, or start \
-    again with the commands that `kubectl holdfast doctor` prints.";
+    or spec.backend or spec.engine was changed, correct that. Otherwise restore the repository from a copy. To start \
+    again instead, run the commands that `kubectl holdfast doctor` prints.";
 
 /// A cache volume is full if both its free share and its free bytes are below these limits.
 const MIN_FREE_CACHE_PERCENT: u64 = 5;
@@ -176,9 +176,11 @@ fn checks_data(operation: &Operation) -> bool {
     matches!(operation, Operation::Verify { .. } | Operation::Replicate(_))
 }
 
-/// Whether the operation only reads a backup whose ID it knows. The check for a safety backup also reads kopia's policy.
-fn can_finish_without_kopia(operation: &Operation) -> bool {
-    matches!(operation, Operation::Restore { item } if !(item.dry_run && item.check_safety_backup))
+/// Whether the Job should start as few kopia processes as possible. The others run `repository connect`, which also proves
+/// that kopia can open the repository.
+fn connects_on_demand(spec: &MoverJobSpec) -> bool {
+    let is_backup = matches!(spec.operation, Operation::Backup { .. });
+    (is_backup && !spec.central) || matches!(spec.operation, Operation::Restore { .. })
 }
 
 fn configure_engine(spec: &MoverJobSpec, settings: &Settings) -> Box<dyn Engine> {
@@ -204,7 +206,7 @@ fn configure_engine(spec: &MoverJobSpec, settings: &Settings) -> Box<dyn Engine>
             format: repository.kopia.clone().unwrap_or_default(),
             throttle: repository.throttle.unwrap_or_default(),
             central: spec.central,
-            connects_on_demand: can_finish_without_kopia(&spec.operation),
+            connects_on_demand: connects_on_demand(spec),
         }),
         EngineKind::Restic => Box::new(Restic),
     }

@@ -37,6 +37,23 @@ pub fn is_exact_time(at: jiff::Timestamp, data_time: jiff::Timestamp) -> bool {
     at.as_second() == data_time.as_second()
 }
 
+/// Directories that filesystems and file servers create in a volume's root. Backups ignore them by default, a rollback
+/// leaves them alone, and a volume that has only these counts as empty.
+pub const SYSTEM_DIRECTORIES: [&str; 6] = [
+    "lost+found",
+    "System Volume Information",
+    "$RECYCLE.BIN",
+    "@eaDir",
+    ".snapshot",
+    ".zfs",
+];
+
+/// The ignore rules that match the [`SYSTEM_DIRECTORIES`]. Deeper paths with these names may be application data.
+#[must_use]
+pub fn system_directory_rules() -> Vec<String> {
+    SYSTEM_DIRECTORIES.map(|name| format!("/{name}")).into()
+}
+
 /// The advice for a rollback whose safety backup cannot be taken.
 pub const SKIP_SAFETY_BACKUP: &str = "To roll back without a safety backup, add --no-safety-backup. The current data, \
     including any files that backups exclude, is then lost for good.";

@@ -15,6 +15,7 @@ use holdfast_protocol::backend::BackendAccess;
 use jiff::Timestamp;
 use object_store::ObjectStore;
 pub use s3::{Bucket, S3Credentials};
+use serde_json::{Value, json};
 pub use service::Service;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -32,6 +33,11 @@ pub enum Location {
     /// A network service that only kopia can reach.
     Service(Service),
 }
+
+/// The modes in a Kopia repository. Movers run as several users, and a file server may ignore the supplemental group of one
+/// that reads. The files are encrypted, and Restic's have the same modes.
+const FILE_MODE: u32 = 0o664;
+const DIRECTORY_MODE: u32 = 0o775;
 
 /// What the kopia CLI needs to reach a location.
 #[derive(Default)]
@@ -115,6 +121,19 @@ impl Location {
         }
     }
 
+    /// The field `storage` that `kopia repository connect` would write to its config file. It has the credentials. `None` for
+    /// storage that only kopia can reach.
+    pub(crate) fn kopia_config(&self) -> Option<Value> {
+        match self {
+            Self::Directory(root) => Some(json!({
+                "type": "filesystem",
+                "config": { "path": root.to_str()?, "fileMode": FILE_MODE, "dirMode": DIRECTORY_MODE },
+            })),
+            Self::S3(bucket) => Some(json!({ "type": "s3", "config": bucket.kopia_config() })),
+            Self::Service(_) => None,
+        }
+    }
+
     /// Writes the files that kopia's arguments refer to into the private directory `home`.
     pub(crate) fn kopia_storage(&self, home: &Path) -> io::Result<KopiaStorage> {
         match self {
@@ -122,10 +141,8 @@ impl Location {
                 arguments: vec![
                     "filesystem".into(),
                     path_flag("--path=", root),
-                    // Movers run as several users, and a file server may ignore the supplemental group of one that reads.
-                    // The files are encrypted, and Restic's have the same modes.
-                    "--file-mode=0664".into(),
-                    "--dir-mode=0775".into(),
+                    format!("--file-mode={FILE_MODE:04o}").into(),
+                    format!("--dir-mode={DIRECTORY_MODE:04o}").into(),
                 ],
                 ..KopiaStorage::default()
             }),

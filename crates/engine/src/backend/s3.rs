@@ -4,6 +4,7 @@ use super::listing::CheckedConnector;
 use super::{Error, KopiaStorage, MountedFiles, finish_within, identity, path_flag, request_runtime};
 use crate::outage::Outage;
 use crate::{EngineError, ErrorClass, Password, diagnosis};
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use holdfast_protocol::BACKEND_CA;
 use holdfast_protocol::backend::BucketAccess;
 use holdfast_s3::region;
@@ -11,6 +12,7 @@ use object_store::aws::{AmazonS3, AmazonS3Builder, AwsCredential, AwsCredentialP
 use object_store::client::{HttpClient, HttpConnector, ReqwestConnector};
 use object_store::list::{PaginatedListOptions, PaginatedListStore};
 use object_store::{Certificate, ClientOptions, ObjectStoreExt as _, RetryConfig, StaticCredentialProvider};
+use serde_json::{Value, json};
 use std::ffi::OsString;
 use std::path::Path;
 use std::sync::Arc;
@@ -125,6 +127,26 @@ impl Bucket {
             environment: vec![(KEY_ID, keys.id.clone())],
             secrets,
             files: Vec::new(),
+        })
+    }
+
+    /// The settings of [`Self::kopia_storage`] as in kopia's config file, where null is the default (kopia's `s3.Options`).
+    pub(super) fn kopia_config(&self) -> Value {
+        let access = &self.access;
+        let keys = self.keys.as_ref();
+
+        json!({
+            "bucket": access.name,
+            "prefix": access.prefix,
+            "endpoint": access.endpoint.as_deref().unwrap_or("s3.amazonaws.com"),
+            "region": access.region,
+            "doNotUseTLS": access.disable_tls,
+            "doNotVerifyTLS": access.insecure_skip_verify,
+            "rootCA": self.ca_bundle.as_ref().map(|pem| BASE64_STANDARD.encode(pem)),
+            "pointInTime": access.point_in_time,
+            "accessKeyID": keys.map(|keys| &keys.id),
+            "secretAccessKey": keys.map(|keys| keys.secret.expose()),
+            "sessionToken": keys.and_then(|keys| keys.session.as_ref()).map(Password::expose),
         })
     }
 

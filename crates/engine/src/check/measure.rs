@@ -25,7 +25,30 @@ pub(crate) fn measure<S: Inventory>(
         .take_while(|_| Instant::now() < deadline)
         .filter_map(|group| measure_group(&source, group, deadline).inspect_err(log).ok())
         .flatten()
+        .map(|measured| (measured.id, measured.bytes))
         .collect()
+}
+
+/// The stored bytes of the chunks that `snapshot` has and `previous` lacks. `None` unless every listing of both snapshots
+/// can be read within `timeout`, and the index has all their chunks.
+pub(crate) fn added_bytes<S: Inventory>(
+    source: &S,
+    previous: &SnapshotInfo,
+    snapshot: &SnapshotInfo,
+    timeout: Duration,
+) -> Option<u64> {
+    let sizes = measure_group(source, &[previous, snapshot], Instant::now() + timeout).ok()?;
+    if sizes.iter().any(|measured| measured.lacks_chunks) {
+        return None;
+    }
+    Some(sizes.last()?.bytes)
+}
+
+struct Measured {
+    id: SnapshotId,
+    bytes: u64,
+    /// Whether the index lacks chunks, which `bytes` therefore omits.
+    lacks_chunks: bool,
 }
 
 /// Gives each chunk to the first of `snapshots` that has it.
@@ -33,19 +56,24 @@ fn measure_group<S: Inventory>(
     source: &S,
     snapshots: &[&SnapshotInfo],
     deadline: Instant,
-) -> Result<Vec<(SnapshotId, u64)>, EngineError> {
+) -> Result<Vec<Measured>, EngineError> {
     let mut walk = ChunkWalk::new(source, Scope::Stored { deadline });
     let mut sizes = Vec::new();
 
     for snapshot in snapshots {
-        let mut bytes = 0;
+        let mut measured = Measured {
+            id: snapshot.id.clone(),
+            bytes: 0,
+            lacks_chunks: false,
+        };
         walk.visit_new(source.stored_root(snapshot)?, &mut |_, chunk| {
-            if let Some(range) = source.position(&chunk)? {
-                bytes += range.length + S::INDEX_BYTES;
+            match source.position(&chunk)? {
+                Some(range) => measured.bytes += range.length + S::INDEX_BYTES,
+                None => measured.lacks_chunks = true,
             }
             Ok(())
         })?;
-        sizes.push((snapshot.id.clone(), bytes));
+        sizes.push(measured);
     }
     Ok(sizes)
 }

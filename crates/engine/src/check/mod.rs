@@ -9,7 +9,7 @@ mod walk;
 
 pub use data::DataToRead;
 pub(crate) use data::{check_data, find_damage};
-pub(crate) use measure::measure;
+pub(crate) use measure::{added_bytes, measure};
 
 use crate::files::Entry;
 use crate::source::{Chunk, PackRange, Source};

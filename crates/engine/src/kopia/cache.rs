@@ -5,9 +5,9 @@
 use super::command::{Access, Call};
 use super::{Connection, memory};
 use crate::{EngineError, ErrorClass};
-use holdfast_kopia_format::IndexCache;
+use holdfast_kopia_format::LocalCache;
 use holdfast_protocol::work::CacheSizes;
-use serde_json::Value;
+use serde_json::{Value, json};
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::{fs, io};
@@ -47,8 +47,31 @@ impl Cache {
 }
 
 impl Connection {
-    pub(super) fn index_cache(&self) -> IndexCache {
-        IndexCache::new(&self.session.cache)
+    pub(super) fn local_cache(&self) -> LocalCache {
+        if !self.shares_cache {
+            return LocalCache::new(&self.session.cache);
+        }
+
+        let [_, hard_limit_mib] = self.cache_sizes().metadata;
+        LocalCache::shared(&self.session.cache, u64::from(hard_limit_mib) << 20)
+    }
+
+    fn cache_sizes(&self) -> CacheSizes {
+        let cache = self.settings.cache.as_ref();
+        cache.map(|cache| cache.sizes).unwrap_or_default()
+    }
+
+    /// The field `caching` of kopia's config file, with the settings of [`Cache::arguments`].
+    pub(super) fn cache_config(&self) -> Value {
+        let CacheSizes { contents, metadata } = self.cache_sizes();
+        let bytes = |mib: u32| u64::from(mib) << 20;
+
+        json!({
+            "maxCacheSize": bytes(contents[0]),
+            "contentCacheSizeLimitBytes": bytes(contents[1]),
+            "maxMetadataCacheSize": bytes(metadata[0]),
+            "metadataCacheSizeLimitBytes": bytes(metadata[1]),
+        })
     }
 
     /// Removes the corrupt index blobs from a persistent cache. kopia would report the packs that they name as missing.
@@ -58,7 +81,7 @@ impl Connection {
             return Ok(());
         };
 
-        self.index_cache().remove_corrupt(&keys).map_err(|cause| {
+        self.local_cache().remove_corrupt_indexes(&keys).map_err(|cause| {
             let why = format!("a corrupt file cannot be removed from the cache ({cause})");
             EngineError::new(ErrorClass::Failed, context, why, "Delete the Job's cache PVC")
         })
@@ -66,8 +89,7 @@ impl Connection {
 
     /// The hard limit of the cache for the contents of files.
     pub(super) fn content_cache_bytes(&self) -> u64 {
-        let sizes = self.settings.cache.as_ref().map(|cache| cache.sizes);
-        let [_, hard_limit_mib] = sizes.unwrap_or_default().contents;
+        let [_, hard_limit_mib] = self.cache_sizes().contents;
         u64::from(hard_limit_mib) << 20
     }
 
@@ -105,7 +127,7 @@ impl Connection {
     /// Whether kopia should download this many chunks into its cache before it reads them.
     pub(super) fn may_prefetch(&self, chunks: u64) -> bool {
         chunks >= MIN_PREFETCHED_CHUNKS
-            && chunks >= self.index_cache().bytes() / INDEX_BYTES_PER_CHUNK
+            && chunks >= self.local_cache().index_bytes() / INDEX_BYTES_PER_CHUNK
             && self.content_cache_bytes() >= MIN_PREFETCH_CACHE_BYTES
             && self.at.directory().is_none()
             // kopia throttles each process separately, so each new process could exceed the limit.

@@ -1,10 +1,11 @@
 //! The listings that precede and follow a backup.
 //!
 //! Every kopia process spends a third of a second on starting and deriving the key. The checks therefore share their
-//! listings, and independent processes run at the same time.
+//! listings, and independent processes run at the same time. A [routine backup](super::routine) needs none of them.
 
 use super::changed_database::is_recorded_copy;
 use super::parents::Parents;
+use super::routine::KnownPolicy;
 use super::{Connection, is_unambiguous, memory, policy};
 use crate::{EngineError, ErrorClass, Listing, SnapshotInfo, SourceId};
 
@@ -14,7 +15,7 @@ pub(super) struct BackupReads {
     /// The source's snapshots after the latest successful step.
     pub(super) listing: Option<Listing>,
     /// The policy of the source that is backed up first.
-    pub(super) policy: Option<(SourceId, policy::Current)>,
+    pub(super) policy: Option<(SourceId, KnownPolicy)>,
     /// The parents of that source.
     pub(super) parents: Option<(SourceId, Parents)>,
 }
@@ -24,24 +25,32 @@ impl Connection {
     pub(super) fn list_and_read_policy(&mut self, source: &SourceId) -> Result<Listing, EngineError> {
         self.require_repository()?;
 
-        let session = &self.session;
-        let (manifests, current) = memory::join(
-            || self.source_manifests(source),
-            || is_unambiguous(source).then(|| policy::read(session, source)),
-        );
-        let manifests = manifests?;
+        self.shares_cache = !self.settings.central;
+        let (routine, mut known) = self.recall_policy(source);
 
-        // After an error, the backup reads the policy again and reports the cause.
-        let current = current.and_then(Result::ok);
+        let manifests = if let Some(manifests) = routine {
+            self.check_unique_id("cannot list backups")?;
+            manifests
+        } else {
+            let session = &self.session;
+            let (manifests, current) = memory::join(
+                || self.source_manifests(source),
+                || is_unambiguous(source).then(|| policy::read(session, source)),
+            );
+            // After an error, the backup reads the policy again and reports the cause.
+            known.current = current.and_then(Result::ok);
+            manifests?
+        };
+
         self.backup_reads = BackupReads {
             listing: Some(manifests.listing.clone()),
             parents: Some((source.clone(), Parents::of(source, &manifests))),
-            policy: current.map(|current| (source.clone(), current)),
+            policy: Some((source.clone(), known)),
         };
         Ok(manifests.listing)
     }
 
-    /// Records the `changed_database` of a new snapshot, if any, and reads the snapshot back in a separate process. Returns
+    /// Records the `changed_database` of a new snapshot, if any, and reads the snapshot back from the storage. Returns
     /// it with its final ID and the bytes added since its predecessor, and the snapshots of its source. `before` is a
     /// listing from before the backup.
     pub(super) fn read_back(
@@ -55,6 +64,16 @@ impl Connection {
         }
 
         let id = &created.id;
+        let is_created = |found: &SnapshotInfo| match changed_database {
+            Some(_) => is_recorded_copy(found, created),
+            None => found.id == *id,
+        };
+        if let Some(read) =
+            before.and_then(|before| self.read_back_directly(&created.source, before, is_created))
+        {
+            return Ok(read);
+        }
+
         let source = created.source.to_string();
         let context = format!("cannot read the new backup {id} back");
         let list = || self.list_snapshots(&context, &[source.as_str()]);
@@ -75,11 +94,7 @@ impl Connection {
 
         // The snapshot is not among the latest two if another client wrote the same source, or if clocks differ.
         let mut listed = measured.snapshots.iter().chain(&after.snapshots);
-        let found = listed.find(|found| match changed_database {
-            Some(_) => is_recorded_copy(found, created),
-            None => found.id == *id,
-        });
-        let Some(mut info) = found.cloned() else {
+        let Some(mut info) = listed.find(|found| is_created(found)).cloned() else {
             let why = "kopia created it, but the repository does not list it";
             let advice =
                 "The backup is retried. Check whether another client deletes backups in this repository";
@@ -96,9 +111,13 @@ impl Connection {
 }
 
 /// Whether the previous snapshot of the same source has the same files.
-fn is_unchanged(snapshot: &SnapshotInfo, listing: &Listing) -> bool {
+pub(super) fn is_unchanged(snapshot: &SnapshotInfo, listing: &Listing) -> bool {
+    previous(snapshot, listing)
+        .is_some_and(|previous| previous.root.is_some() && previous.root == snapshot.root)
+}
+
+pub(super) fn previous<'a>(snapshot: &SnapshotInfo, listing: &'a Listing) -> Option<&'a SnapshotInfo> {
     let all = listing.snapshots.iter();
     all.filter(|other| other.source == snapshot.source && other.start < snapshot.start)
         .max_by_key(|other| other.start)
-        .is_some_and(|previous| previous.root.is_some() && previous.root == snapshot.root)
 }

@@ -126,8 +126,8 @@ pub(super) struct Session {
     pub(super) storage: KopiaStorage,
     /// Applies to the calls that are [`Call::throttled`].
     pub(super) throttle: Throttle,
-    /// The arguments of a `repository connect` that has to precede the next command. Its lock is held while that runs.
-    pending_connect: Mutex<Option<Vec<OsString>>>,
+    /// The config file of the read-only connection, until the first command has written it.
+    pending_config: Mutex<Option<Value>>,
 }
 
 /// Output of a finished command.
@@ -153,8 +153,6 @@ pub(super) struct Call<'a> {
     /// Only for optional work and probes. Any other command runs for as long as it makes progress.
     pub(super) timeout: Option<Duration>,
     is_throttled: bool,
-    /// False for the pending `repository connect` itself.
-    needs_connection: bool,
     /// Setting this flag ends the command like a timeout.
     pub(super) cancel: Option<&'a AtomicBool>,
     /// Standard input.
@@ -181,7 +179,6 @@ impl<'a> Call<'a> {
             arguments: arguments.into_iter().map(Into::into).collect(),
             timeout: None,
             is_throttled: false,
-            needs_connection: true,
             cancel: None,
             stdin: None,
             stderr_limit: STDERR_LIMIT,
@@ -280,30 +277,28 @@ impl Session {
             binary,
             cache: cache.unwrap_or_else(|| home.path().join("cache")),
             throttle: Throttle::default(),
-            pending_connect: Mutex::default(),
+            pending_config: Mutex::default(),
             home,
             storage,
         })
     }
 
-    /// Makes the first command run `repository connect` with these `arguments` before itself.
-    pub(super) fn connect_on_demand(&mut self, arguments: Vec<OsString>) {
-        *self.pending_connect.get_mut() = Some(arguments);
+    /// Makes the first command write this config file, in place of a `repository connect --readonly`.
+    pub(super) fn connect_on_demand(&mut self, config: Value) {
+        *self.pending_config.get_mut() = Some(config);
     }
 
-    /// Runs the pending `repository connect`, if there is one. After a failure, it stays pending.
+    /// Writes the pending config file, if there is one. After a failure, it stays pending.
     fn ensure_connected(&self) -> Result<(), EngineError> {
-        let mut pending = self.pending_connect.lock();
-        let Some(arguments) = &*pending else {
+        let mut pending = self.pending_config.lock();
+        let Some(config) = &*pending else {
             return Ok(());
         };
 
         // kopia would write into the empty mount point of a lost volume.
         self.at.directory().map_or(Ok(()), layout::require_repository)?;
-        let mut call = Call::new(OPEN_CONTEXT, Access::ReadOnly, arguments);
-        call.needs_connection = false;
-        // The password has opened this repository, so a missing or another one is a change during the Job.
-        self.run_in(CommandPhase::Working, &call)?;
+        write_config(&self.config_path(Access::ReadOnly), config)
+            .map_err(|cause| home_unwritable(OPEN_CONTEXT, cause))?;
 
         *pending = None;
         Ok(())
@@ -418,9 +413,7 @@ impl Session {
     }
 
     fn spawn(&self, call: &Call<'_>) -> Result<KillOnDrop, EngineError> {
-        if call.needs_connection {
-            self.ensure_connected()?;
-        }
+        self.ensure_connected()?;
 
         let run_error = |cause| self.run_error(call, &cause);
         let config = if call.is_throttled {
@@ -724,10 +717,14 @@ fn copy_config(
 fn write_edited_config(from: &Path, to: &Path, edit: impl FnOnce(&mut Map<String, Value>)) -> io::Result<()> {
     let mut config: Map<String, Value> = serde_json::from_slice(&fs::read(from)?)?;
     edit(&mut config);
+    write_config(to, &config.into())
+}
 
-    // A kopia process of another thread may be reading the file, so it is replaced in one step.
+/// Writes a file that only the owner can read. A kopia process of another thread may be reading it, so it is replaced in
+/// one step.
+fn write_config(to: &Path, config: &Value) -> io::Result<()> {
     let new = tempfile::NamedTempFile::new_in(to.parent().unwrap_or(to))?;
-    fs::write(new.path(), serde_json::to_vec(&config)?)?;
+    fs::write(new.path(), serde_json::to_vec(config)?)?;
     new.persist(to).map(drop).map_err(io::Error::from)
 }
 

@@ -3,7 +3,7 @@
 //! - Reads use a read-only connection, and neither index lists nor the format blob are cached.
 //! - Only full manifest ids from a fresh listing are passed to `snapshot delete`.
 //! - kopia's own retention and automatic maintenance are disabled for Holdfast's sources.
-//! - Exit code 0 is not proof: a new snapshot is reported only after a second kopia process has listed it.
+//! - Exit code 0 is not proof: a new snapshot is reported only after it was read back from the storage.
 //!
 //! kopia can lose a deletion when another client writes concurrently. The caller must keep writers out
 //! and confirm deletions with a later listing.
@@ -33,6 +33,7 @@ mod reader;
 mod repair;
 mod replica;
 mod restore;
+mod routine;
 mod sandbox;
 mod server;
 mod source_check;
@@ -64,6 +65,7 @@ pub use layout::FORMAT;
 use output::{Manifest, Manifests, Row, Status};
 use parents::Parents;
 pub use replica::{BlobTimes, Blobs, Replica};
+use serde_json::{Value, json};
 use source_check::SourceCheck;
 use source_scan::{Exclusions, Scanned, SourceUse};
 use std::collections::BTreeSet;
@@ -109,8 +111,8 @@ pub struct Kopia {
     pub throttle: Throttle,
     /// Whether backups read the volumes of tenants who must not obtain the repository's keys or each other's data.
     pub central: bool,
-    /// Whether [`Engine::open`] checks the password itself where it can, so that kopia connects only before its first
-    /// command. This is slower for an operation that always runs kopia.
+    /// Whether [`Engine::open`] checks the password and writes kopia's config file itself where it can. It then starts no
+    /// process, and so does not prove that kopia can open the repository.
     pub connects_on_demand: bool,
 }
 
@@ -132,6 +134,8 @@ pub struct Connection {
     backup_progress: Option<ProgressCounter>,
     tuning: VerifyTuning,
     backup_reads: checks::BackupReads,
+    /// Whether Holdfast's reader assists a backup, and shares its downloads with kopia.
+    shares_cache: bool,
     password: Password,
     keys: OnceLock<Result<Keys, holdfast_kopia_format::Error>>,
     direct: OnceLock<reader::Direct>,
@@ -146,11 +150,13 @@ impl Engine for Kopia {
         }
 
         let mut connection = Connection::new(self, at, password)?;
-        let has_earlier_cache = connection.index_cache().bytes() > 0;
+        let has_earlier_cache = connection.local_cache().index_bytes() > 0;
 
-        if self.connects_on_demand && connection.unlock_without_kopia() {
-            let arguments = connection.read_only_arguments();
-            connection.session.connect_on_demand(arguments);
+        if self.connects_on_demand
+            && let Some(config) = connection.read_only_config()
+            && connection.unlock_without_kopia()
+        {
+            connection.session.connect_on_demand(config);
         } else {
             // Only kopia reports why a repository cannot be opened.
             connection.probe(OPEN_CONTEXT)?;
@@ -272,6 +278,7 @@ impl Connection {
             backup_progress: None,
             tuning: VerifyTuning::default(),
             backup_reads: checks::BackupReads::default(),
+            shares_cache: false,
             password: password.clone(),
             keys: OnceLock::new(),
             direct: OnceLock::new(),
@@ -293,16 +300,22 @@ impl Connection {
         arguments
     }
 
-    /// Arguments of `repository connect`.
-    fn read_only_arguments(&self) -> Vec<OsString> {
-        let mut arguments = self.connection_arguments("connect");
-        arguments.push("--readonly".into());
-        arguments
+    /// The config file that [`Self::open`] would leave, with the settings of [`CONNECTION`] (kopia's `repo.LocalConfig`).
+    fn read_only_config(&self) -> Option<Value> {
+        Some(json!({
+            "storage": self.at.kopia_config()?,
+            "caching": self.cache_config(),
+            "hostname": "holdfast",
+            "username": "holdfast",
+            "readonly": true,
+            "formatBlobCacheDuration": -1,
+        }))
     }
 
     /// Connects for reading.
     fn open(&self, context: &str, phase: CommandPhase) -> Result<(), EngineError> {
-        let call = Call::new(context, Access::ReadOnly, self.read_only_arguments());
+        let mut call = Call::new(context, Access::ReadOnly, self.connection_arguments("connect"));
+        call.arguments.push("--readonly".into());
         self.session.run_in(phase, &call).map(drop)
     }
 
@@ -539,25 +552,26 @@ impl Connection {
             unchanged::read_every_file(&mut request);
         }
         stale::check(self, &mut request, risk, &recent);
-        // The index will lack the new snapshot, and kopia needs its memory.
-        self.direct.take();
         if stale::applies(&request.tags) {
             request.tags.extend(parents.tag());
         }
 
-        let create = |request: &BackupRequest| {
+        let create = |connection: &mut Self, request: &BackupRequest| {
+            // The index will lack the new snapshot, and kopia needs its memory.
+            connection.direct.take();
+
             let arguments = create_arguments(request, &read_from, omitted.clone());
-            let read = || self.run_backup(context, arguments, BackupInput::Directory(&read_from));
+            let read = || connection.run_backup(context, arguments, BackupInput::Directory(&read_from));
             let (result, changed_database) = databases::watch(request, &paged_files, read)?;
 
-            let created = self
+            let created = connection
                 .created_snapshot(context, request, &result)
                 .map_err(|error| {
                     explain_source_error(&result.stderr, &read_from, source_use).unwrap_or(error)
                 })?;
-            self.read_back(&created, changed_database.as_deref(), before)
+            connection.read_back(&created, changed_database.as_deref(), before)
         };
-        let (created, after) = create(&request)?;
+        let (created, after) = create(self, &request)?;
         if !parents::reused_unchecked(&created, &after) {
             return Ok((created, after));
         }
@@ -565,7 +579,7 @@ impl Connection {
         eprintln!("reading every file, because another backup of this source was saved or deleted meanwhile");
         self.delete_manifests(context, &[created.id])?;
         request.options.force_hash_percent = Some(100);
-        create(&request)
+        create(self, &request)
     }
 
     /// Checks the output of `snapshot create`. A partial snapshot is deleted, because no Snapshot would own its data.
@@ -834,7 +848,7 @@ impl Repository for Connection {
     }
 
     fn check_safety_backup(&self, source: &SourceId, root: &Path) -> Result<(), EngineError> {
-        let files = policy::read(&self.session, source)?.files_of_safety_backup();
+        let files = self.files_of_safety_backup(source)?;
         let check = SourceCheck {
             root,
             ignore_files: &files.ignore_dot_files,
@@ -874,7 +888,7 @@ impl Repository for Connection {
         self.check_unique_id(CONTEXT)?;
 
         let mut applied = None;
-        let mut files = policy::Files::default();
+        let mut confirmation = routine::Confirmation::default();
         for (number, request) in requests.iter().enumerate() {
             validate(request)?;
             if self.settings.central {
@@ -885,16 +899,11 @@ impl Repository for Connection {
             // Requests for the same source may have different options.
             let policy_inputs = (&request.source, &request.options, is_device);
             if applied != Some(policy_inputs) {
-                let current = match first_policy.take() {
-                    Some((source, current)) if source == request.source => current,
-                    Some(_) | None => policy::read(&self.session, &request.source)?,
+                let known = match first_policy.take() {
+                    Some((source, known)) if source == request.source => known,
+                    Some(_) | None => routine::KnownPolicy::default(),
                 };
-                let apply = if is_device {
-                    policy::apply_to_device
-                } else {
-                    policy::apply
-                };
-                files = apply(&self.session, &request.source, &request.options, current)?;
+                confirmation = self.confirm_policy(request, is_device, known)?;
                 applied = Some(policy_inputs);
             }
 
@@ -907,11 +916,14 @@ impl Repository for Connection {
             };
 
             let mut request = request.clone();
+            request.tags.extend(confirmation.tag());
             let (done, after) = if is_device {
                 prepare(&mut request, Survey::default(), None);
+                // kopia needs the index's memory.
+                self.direct.take();
                 self.read_back(&self.snapshot_device(&request)?, None, listing.as_ref())?
             } else {
-                self.snapshot_directory(request, &files, &parents, listing.as_ref(), prepare)?
+                self.snapshot_directory(request, &confirmation.files, &parents, listing.as_ref(), prepare)?
             };
             listing = Some(after);
             taken(number, &done);
@@ -990,6 +1002,7 @@ impl Repository for Connection {
     }
 
     fn drop_caches(&mut self) -> Result<(), EngineError> {
+        self.shares_cache = false;
         self.direct.take();
         self.clear_cache()
     }

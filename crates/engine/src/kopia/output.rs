@@ -262,9 +262,14 @@ pub(super) struct Manifests {
 /// [`ErrorClass::Failed`] if a row has no id or stderr has an error that names no manifest, because snapshots
 /// could then be missing.
 pub(super) fn manifests(context: &str, stdout: &[u8], stderr: &str) -> Result<Manifests, EngineError> {
+    from_rows(context, parse(context, stdout)?, stderr)
+}
+
+/// Like [`manifests`], with the output's rows.
+pub(super) fn from_rows(context: &str, rows: Vec<Value>, stderr: &str) -> Result<Manifests, EngineError> {
     let mut incomplete = Vec::new();
     let mut listing = Listing::default();
-    for row in parse::<Vec<Value>>(context, stdout)? {
+    for row in rows {
         let Some(id) = row.get("id").and_then(Value::as_str).map(SnapshotId::from) else {
             return Err(unsupported_version(context, "a listed backup has no id"));
         };

@@ -10,7 +10,8 @@
 use super::command::{Access, Call, Session};
 use super::output;
 use crate::{BackupOptions, EngineError, ErrorClass, SourceId};
-use serde::Deserialize;
+use holdfast_core::restore::system_directory_rules;
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 
@@ -106,7 +107,7 @@ struct ErrorHandling {
     ignore_unknown_types: bool,
 }
 
-#[derive(Debug, Default, Deserialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(super) struct Files {
     pub(super) ignore: Vec<String>,
@@ -120,6 +121,16 @@ impl Files {
     /// kopia skips cache directories by default.
     pub(super) fn skips_caches(&self) -> bool {
         self.ignore_cache_dirs.unwrap_or(true)
+    }
+
+    /// What [`apply`] would make of this policy for a backup that excludes only the system directories. `inherited` are
+    /// the source's [`Current::inherited_rules`].
+    pub(super) fn of_safety_backup(self, inherited: Vec<String>) -> Self {
+        Self {
+            ignore: [system_directory_rules(), inherited].concat(),
+            ignore_cache_dirs: Some(false),
+            ..self
+        }
     }
 }
 
@@ -444,15 +455,15 @@ pub(super) struct Current {
 }
 
 impl Current {
-    /// The file policy that [`apply`] would return for a backup that excludes only the system directories.
+    /// The ignore rules that a backup has in addition to those that it requests.
+    pub(super) fn inherited_rules(&self) -> Vec<String> {
+        copied_rules(&self.inherited.files.ignore).to_vec()
+    }
+
+    /// See [`Files::of_safety_backup`].
     pub(super) fn files_of_safety_backup(self) -> Files {
-        let mut ignore = crate::SYSTEM_DIRECTORIES.map(|name| format!("/{name}")).to_vec();
-        ignore.extend_from_slice(copied_rules(&self.inherited.files.ignore));
-        Files {
-            ignore,
-            ignore_cache_dirs: Some(false),
-            ..self.own.files
-        }
+        let inherited = self.inherited_rules();
+        self.own.files.of_safety_backup(inherited)
     }
 }
 
@@ -466,7 +477,8 @@ pub(super) fn read(session: &Session, source: &SourceId) -> Result<Current, Engi
     })
 }
 
-/// Disables kopia's retention for `source`, applies the backup options, and returns the effective file policy.
+/// Disables kopia's retention for `source`, applies the backup options, and returns the effective file policy. Calls
+/// `changed` after it has changed the policy, and before kopia confirms the result.
 ///
 /// # Errors
 /// If kopia fails, or a setting has no effect. No snapshot may be taken then.
@@ -475,6 +487,7 @@ pub(super) fn apply(
     source: &SourceId,
     options: &BackupOptions,
     current: Current,
+    changed: &mut dyn FnMut(),
 ) -> Result<Files, EngineError> {
     let name = source.to_string();
     let Current { own, inherited } = current;
@@ -486,6 +499,7 @@ pub(super) fn apply(
     let arguments = ["policy".to_owned(), "set".to_owned(), name.clone()];
     let arguments = arguments.into_iter().chain(changes).map(OsString::from);
     session.run_checked(&Call::new(SET_CONTEXT, Access::ReadWrite, arguments))?;
+    changed();
 
     let now = effective(session, SET_CONTEXT, std::slice::from_ref(&name))?;
     let unapplied: Vec<String> = now
@@ -514,6 +528,7 @@ pub(super) fn apply_to_device(
     source: &SourceId,
     options: &BackupOptions,
     mut current: Current,
+    changed: &mut dyn FnMut(),
 ) -> Result<Files, EngineError> {
     const SPLITTER: &str = "FIXED-1M";
 
@@ -532,7 +547,7 @@ pub(super) fn apply_to_device(
         compressor: options.compressor.clone(),
         ..BackupOptions::default()
     };
-    apply(session, source, &options, current)
+    apply(session, source, &options, current, changed)
 }
 
 /// Whether this output of `policy show --json` keeps every snapshot.

@@ -1,13 +1,14 @@
 //! Compares the index, the snapshots and the files that the reader finds with kopia's, over generated histories.
 
 use super::{Files, PASSWORD, open, read_files, unlock};
-use crate::{DirectoryStorage, Error, Repository, Storage as _};
+use crate::{DirectoryStorage, Error, Manifest, Repository, Storage as _};
 use proptest::prelude::*;
 use proptest::sample::Index;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
-use std::process::Command;
-use std::{env, fs};
+use std::process::{Command, Stdio};
+use std::time::Duration;
+use std::{env, fs, thread};
 use tempfile::TempDir;
 
 #[derive(Debug, Clone, Copy)]
@@ -21,6 +22,10 @@ enum Step {
     Delete(Index),
     /// Gives the snapshot a new ID.
     Pin(Index),
+    /// Kills a backup after it has saved an incomplete snapshot.
+    Checkpoint,
+    /// Deletes a snapshot while another client takes one.
+    SecondWriter(Index),
     NextEpoch,
     QuickMaintenance,
     /// Without safety margins, so that it moves and drops contents at once.
@@ -51,7 +56,12 @@ fn history() -> impl Strategy<Value = Vec<Step>> {
         ]
         .concat()
     });
-    prop::collection::vec(epoch, 6).prop_map(|epochs| epochs.concat())
+    (prop::collection::vec(epoch, 6), any::<Index>()).prop_map(|(mut epochs, choice)| {
+        epochs[1].insert(1, Step::Checkpoint);
+        epochs[2].insert(1, Step::Pin(choice));
+        epochs[3].insert(1, Step::SecondWriter(choice));
+        epochs.concat()
+    })
 }
 
 struct Kopia {
@@ -61,7 +71,6 @@ struct Kopia {
     /// By the snapshot's start time, which a pin does not change.
     backed_up: BTreeMap<String, Files>,
     /// Every ID that has ever existed.
-    snapshot_ids: BTreeSet<String>,
     content_ids: BTreeSet<String>,
 }
 
@@ -72,7 +81,6 @@ impl Kopia {
             epoch: 0,
             source: Files::new(),
             backed_up: BTreeMap::new(),
-            snapshot_ids: BTreeSet::new(),
             content_ids: BTreeSet::new(),
         };
         kopia.run(&format!(
@@ -89,8 +97,9 @@ impl Kopia {
         kopia
     }
 
-    fn run(&self, arguments: &str) -> Vec<u8> {
-        let output = Command::new(env::var_os("KOPIA_BIN").unwrap_or("kopia".into()))
+    fn command(&self, arguments: &str) -> Command {
+        let mut command = Command::new(env::var_os("KOPIA_BIN").unwrap_or("kopia".into()));
+        command
             .env_clear()
             .envs(env::var_os("PATH").map(|path| ("PATH", path)))
             .env("HOME", self.home.path())
@@ -98,9 +107,12 @@ impl Kopia {
             .env("KOPIA_CHECK_FOR_UPDATES", "false")
             .current_dir(&self.home)
             .args(["--no-auto-maintenance", "--disable-file-logging"])
-            .args(arguments.split(' '))
-            .output()
-            .unwrap();
+            .args(arguments.split(' '));
+        command
+    }
+
+    fn run(&self, arguments: &str) -> Vec<u8> {
+        let output = self.command(arguments).output().unwrap();
         assert!(output.status.success(), "{arguments}: {output:?}");
         output.stdout
     }
@@ -133,7 +145,52 @@ impl Kopia {
         }
     }
 
-    fn apply(&mut self, step: Step) {
+    fn interrupt_backup(&self) {
+        let endless = self.home.path().join("endless");
+        fs::create_dir(&endless).unwrap();
+        let file = fs::File::create(endless.join("file")).unwrap();
+        file.set_len(1 << 40).unwrap();
+
+        let mut command = self.command("snapshot create endless --checkpoint-interval=1s");
+        let mut backup = command.stderr(Stdio::null()).spawn().unwrap();
+        while !self.snapshots().values().any(is_incomplete) {
+            assert!(backup.try_wait().unwrap().is_none());
+            thread::sleep(Duration::from_millis(200));
+        }
+        backup.kill().unwrap();
+        backup.wait().unwrap();
+    }
+
+    /// Meanwhile, each listing of `reader` must fail, or lack at most the deleted snapshot.
+    fn delete_beside_second_writer(&mut self, choice: Index, reader: &Repository) {
+        let before = self.snapshots();
+        let created = thread::scope(|scope| {
+            let backup = scope.spawn(|| {
+                let mut command =
+                    self.command("snapshot create source --json --override-source=other@host:/data");
+                command.env("KOPIA_CACHE_DIRECTORY", self.home.path().join("other-cache"));
+                command.output().unwrap().stdout
+            });
+            let deletion = scope.spawn(|| self.run_on_snapshot("snapshot delete --delete", choice));
+
+            while !backup.is_finished() || !deletion.is_finished() {
+                if let Ok(listed) = reader.reload().and_then(|()| snapshots(reader)) {
+                    assert!(before.values().filter(|old| !listed.contains(old)).count() <= 1);
+                }
+                thread::sleep(Duration::from_millis(20));
+            }
+            backup.join().unwrap()
+        });
+        self.record_backup(&created);
+    }
+
+    fn record_backup(&mut self, printed: &[u8]) {
+        let snapshot: Value = serde_json::from_slice(printed).unwrap();
+        self.backed_up
+            .insert(snapshot["startTime"].to_string(), self.source.clone());
+    }
+
+    fn apply(&mut self, step: Step, reader: &Repository) {
         match step {
             Step::BackUp {
                 file,
@@ -147,13 +204,12 @@ impl Kopia {
                 let compression = if is_compressed { "zstd" } else { "none" };
                 self.run(&format!("policy set --global --compression={compression}"));
 
-                let snapshot: Value =
-                    serde_json::from_slice(&self.run("snapshot create source --json")).unwrap();
-                self.backed_up
-                    .insert(snapshot["startTime"].to_string(), self.source.clone());
+                self.record_backup(&self.run("snapshot create source --json"));
             }
             Step::Delete(choice) => self.run_on_snapshot("snapshot delete --delete", choice),
             Step::Pin(choice) => self.run_on_snapshot("snapshot pin --add=keep", choice),
+            Step::Checkpoint => self.interrupt_backup(),
+            Step::SecondWriter(choice) => self.delete_beside_second_writer(choice, reader),
             Step::NextEpoch => {
                 // kopia would write this marker after ten minutes at the earliest.
                 self.epoch += 1;
@@ -167,14 +223,14 @@ impl Kopia {
 
     /// `reader` still has the index from before the last step, like a restore that is running.
     fn compare(&mut self, reader: &Repository) {
-        let snapshots = self.snapshots();
-        let with_old_index: Vec<_> = snapshots
-            .values()
-            .map(|snapshot| read_files(reader, snapshot))
+        let listed: Vec<_> = self.snapshots().into_values().collect();
+        let complete = listed.iter().filter(|snapshot| !is_incomplete(snapshot));
+        let with_old_index: Vec<_> = complete
+            .map(|snapshot| (snapshot, read_files(reader, snapshot)))
             .collect();
         reader.reload().unwrap();
 
-        for (snapshot, files) in snapshots.values().zip(with_old_index) {
+        for (snapshot, files) in with_old_index {
             let files = match files {
                 Err(Error::Damaged(_)) => read_files(reader, snapshot),
                 files => files,
@@ -182,12 +238,11 @@ impl Kopia {
             assert!(files.unwrap() == self.backed_up[&snapshot["startTime"].to_string()]);
         }
 
-        self.snapshot_ids.extend(snapshots.keys().cloned());
-        let ids: Vec<&str> = self.snapshot_ids.iter().map(String::as_str).collect();
-        assert_eq!(
-            reader.snapshots(&ids).unwrap(),
-            snapshots.into_values().collect::<Vec<_>>()
-        );
+        assert_eq!(snapshots(reader).unwrap(), listed);
+
+        let policies = self.list("manifest list --json --filter=type:policy", "id");
+        let found = reader.manifests(|_, labels| labels.kind == "policy").unwrap();
+        assert!(found.iter().map(|policy| &policy.id).eq(policies.keys()));
 
         self.compare_index(&reader.index());
     }
@@ -209,6 +264,15 @@ impl Kopia {
     }
 }
 
+fn snapshots(reader: &Repository) -> Result<Vec<Value>, Error> {
+    let found = reader.manifests(|_, labels| labels.kind == "snapshot")?;
+    Ok(found.into_iter().filter_map(Manifest::into_snapshot).collect())
+}
+
+fn is_incomplete(snapshot: &Value) -> bool {
+    snapshot.get("incomplete").is_some()
+}
+
 proptest! {
     #![proptest_config(ProptestConfig {
         cases: env::var("HOLDFAST_DIFFERENTIAL_CASES").map_or(1, |cases| cases.parse().unwrap()),
@@ -222,7 +286,7 @@ proptest! {
         let mut kopia = Kopia::create();
         let reader = open(kopia.storage(), &unlock(&kopia.storage()))?;
         for step in steps {
-            kopia.apply(step);
+            kopia.apply(step, &reader);
             kopia.compare(&reader);
         }
 

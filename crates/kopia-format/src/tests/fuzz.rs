@@ -82,10 +82,10 @@ proptest! {
     #[test]
     fn search_returns_only_the_wanted_snapshot(json in mutated(manifests())) {
         let snapshot = fixture_snapshot("/plain");
-        let wanted = [snapshot["id"].as_str().unwrap()];
-        let mut search = crate::manifest::Search::new(&wanted);
+        let is_wanted = |id: &str, _: &crate::Labels| snapshot["id"] == id;
+        let mut search = crate::manifest::Search::new(&is_wanted);
         let _ = search.scan(&read_all(GzEncoder::new(json.as_slice(), Compression::none())));
-        prop_assert!(search.finish().iter().all(|found| found["id"] == snapshot["id"]));
+        prop_assert!(search.finish().iter().all(|found| snapshot["id"] == found.id));
     }
 
     #[test]

@@ -130,7 +130,7 @@ fn index_blob_is_downloaded_unless_kopia_has_an_authentic_copy() {
         std::fs::write(cache.path().join(format!("indexes/{}.sndx", blob.name)), copy).unwrap();
     }
 
-    let copies = crate::IndexCache::new(cache.path());
+    let copies = crate::LocalCache::new(cache.path());
     let storage = Tampered(|name: &str, _: &mut Vec<u8>| DOWNLOADED.lock().push(name.to_owned()));
     let repository = Repository::open(Box::new(storage), KEYS.clone(), cache.path(), Some(copies)).unwrap();
 

@@ -6,13 +6,21 @@ use holdfast_protocol::restore::Existing;
 use holdfast_protocol::work::{EngineKind, Operation};
 use std::fs;
 
-/// Runs an operation that must succeed, and compares its kopia commands, which are sorted because some overlap.
+/// Runs an operation that must succeed, and compares its kopia commands.
 #[track_caller]
-fn assert_commands(fixture: &Fixture, operation: Operation, expected: &str) -> Run {
+pub fn assert_commands(fixture: &Fixture, operation: Operation, expected: &str) -> Run {
+    let (run, commands) = run_and_record(fixture, "", operation);
+    assert_eq!(run.class(), None, "{}", run.message);
+    assert_eq!(commands, expected);
+    run
+}
+
+/// Like [`Fixture::run_wrapped`]. Also returns the kopia commands, which are sorted because some overlap.
+pub fn run_and_record(fixture: &Fixture, first: &str, operation: Operation) -> (Run, String) {
     let log = fixture.path("calls");
     fs::write(&log, "").unwrap();
-    let run = fixture.run_wrapped(&format!("echo \"$*\" >> '{}'", log.display()), operation);
-    assert_eq!(run.class(), None, "{}", run.message);
+    let run = fixture.run_wrapped(&format!("echo \"$*\" >> '{}'\n{first}", log.display()), operation);
+
     let is_name =
         |word: &&str| !word.starts_with('-') && word.chars().all(|c| c.is_ascii_lowercase() || c == '-');
     let name = |call: &str| {
@@ -22,8 +30,7 @@ fn assert_commands(fixture: &Fixture, operation: Operation, expected: &str) -> R
     };
     let mut commands: Vec<_> = fs::read_to_string(log).unwrap().lines().map(name).collect();
     commands.sort();
-    assert_eq!(commands.join(", "), expected);
-    run
+    (run, commands.join(", "))
 }
 
 #[test]
@@ -38,8 +45,7 @@ fn jobs_repeat_no_read_and_list_other_sources_only_if_they_find_no_backup() {
     let items = vec![fixture.item_of_copy("first")];
     assert_eq!(fixture.run(Operation::Backup { items }).class(), None);
     let items = vec![fixture.item_of_copy("unchanged")];
-    let expected = "policy show, repository connect, snapshot create, snapshot list, snapshot list";
-    let taken = assert_commands(&fixture, Operation::Backup { items }, expected)
+    let taken = assert_commands(&fixture, Operation::Backup { items }, "snapshot create")
         .taken()
         .remove(0);
 
@@ -67,7 +73,7 @@ fn jobs_repeat_no_read_and_list_other_sources_only_if_they_find_no_backup() {
     item.snapshot_id = "0".repeat(32).into();
     item.start_time = Some(taken.start_time);
     let operation = without_data_check(Operation::Restore { item });
-    assert_commands(&fixture, operation, "repository connect, snapshot list");
+    assert_commands(&fixture, operation, "snapshot list");
 
     // The data check needs no kopia either.
     let mut item = restore_item(&fixture, &taken, Existing::Replace);

@@ -9,6 +9,7 @@ use holdfast_protocol::backend::BackendAccess;
 use holdfast_protocol::outcome::FailureClass;
 use holdfast_protocol::restore::{Existing, RestoreItem};
 use holdfast_protocol::work::{BackupItem, CacheSizes, EngineKind, MoverJobSpec, Operation};
+use std::collections::BTreeSet;
 use std::fs;
 
 /// The sorted names of the repository's index blobs.
@@ -93,6 +94,34 @@ fn backup_with_a_persistent_cache_downloads_only_new_index_blobs() {
 
 #[test]
 #[ignore = "needs kopia"]
+fn backups_with_a_persistent_cache_download_each_index_blob_and_pack_once() {
+    let (bucket, _) = restorable();
+    let fixture = &bucket.fixture;
+
+    let downloads_of_backup = |uid: &str| {
+        fs::write(fixture.path("source/a"), uid).unwrap();
+        let existing = walk(&fixture.path("repository"));
+        let mut requests = bucket.requests_of(|| back_up_with_cache(&bucket, fixture.item_of_copy(uid)));
+        requests.retain(|path| path.starts_with("/repository/xn") || path.starts_with("/repository/q"));
+        requests.retain(|path| existing.contains(&fixture.path(&path[1..])));
+        requests
+    };
+
+    let mut neighbour = fixture.item_of_copy("neighbour");
+    neighbour.source.hostname = "neighbour".to_owned();
+    let items = vec![neighbour];
+    bucket.run(Operation::Backup { items });
+
+    let downloads = downloads_of_backup("second");
+    let distinct: BTreeSet<_> = downloads.iter().collect();
+    assert!(downloads.iter().any(|path| path.starts_with("/repository/q")));
+    assert_eq!(downloads.len(), distinct.len(), "{downloads:#?}");
+
+    assert_eq!(downloads_of_backup("third"), Vec::<String>::new());
+}
+
+#[test]
+#[ignore = "needs kopia"]
 fn restore_and_dry_run_download_each_index_blob_once() {
     let (bucket, restore) = restorable();
     let dry_run_of_rollback = RestoreItem {
@@ -142,7 +171,10 @@ fn assert_fails_like_kopia(
     });
 
     assert_eq!(restore.class(), Some(class), "{}", restore.message);
-    assert_eq!(restore.cause(), bootstrap.cause());
+    // A damaged index fails the first kopia command, which differs between the two Jobs.
+    let [restore, bootstrap] =
+        [&restore, &bootstrap].map(|run| run.cause().rsplit("error loading indexes").next());
+    assert_eq!(restore, bootstrap);
 }
 
 #[test]

@@ -16,6 +16,7 @@ mod known_damage;
 mod kopia;
 mod kopia_commands;
 mod kopia_index;
+mod kopia_routine;
 mod listing;
 mod object_lock;
 mod operations;

@@ -52,9 +52,9 @@ impl Direct {
         let limit = Arc::new(DownloadLimit::new(connection.session.throttle.download));
         let keys = connection.keys();
         let cache = &connection.session.cache;
-        let load = || match storage::open(&connection.at, &limit)? {
+        let load = || match storage::open(connection, &limit)? {
             Some(storage) => {
-                Repository::open(storage, keys.clone()?, cache, Some(connection.index_cache())).map(Some)
+                Repository::open(storage, keys.clone()?, cache, Some(connection.local_cache())).map(Some)
             }
             None => Ok(None),
         };
@@ -109,6 +109,17 @@ impl Connection {
     /// Holdfast's own reader of the repository, which needs no kopia process. `None` unless it is already open.
     pub(super) fn opened_directly(&self) -> Option<&Repository> {
         self.direct.get()?.repository.as_ref()
+    }
+
+    /// Holdfast's own reader with the current index. `None` after any error, and if only kopia can read the repository.
+    pub(in crate::kopia) fn reload_directly(&self) -> Option<&Repository> {
+        if let Some(repository) = self.opened_directly() {
+            return repository.reload().ok().map(|()| repository);
+        }
+        if self.at.is_kopia_only() || self.keys().is_err() {
+            return None;
+        }
+        self.direct().ok()?.repository.as_ref()
     }
 
     /// The manifests of the snapshots `ids`, as of the loaded index. Only kopia can tell that an omitted one does not exist.

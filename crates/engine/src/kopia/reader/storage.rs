@@ -1,8 +1,9 @@
 //! The storage from which the engine reads a Kopia repository without kopia: a directory or S3, with a download limit.
 
 use crate::disk_cache::DiskCache;
+use crate::kopia::Connection;
 use crate::{Location, activity, diagnosis};
-use holdfast_kopia_format::{Blob, DirectoryStorage, Error, FORMAT_BLOB, Storage};
+use holdfast_kopia_format::{Blob, DirectoryStorage, Error, FORMAT_BLOB, METADATA_PACK, Storage};
 use object_store::ObjectStoreExt as _;
 use object_store::aws::AmazonS3;
 use object_store::list::{PaginatedListOptions, PaginatedListStore as _};
@@ -16,16 +17,17 @@ use std::thread;
 use std::time::{Duration, Instant};
 use tokio::runtime::{Builder, Runtime};
 
-/// The name prefix of the pack blobs that store directory listings, chunk lists and manifests.
-const METADATA_PACK: char = 'q';
-
 /// The unit in which metadata is downloaded and cached.
 const BLOCK_BYTES: u64 = 256 << 10;
 /// Under a download limit, a request has the bytes of one second, or at least these.
 const MIN_LIMITED_REQUEST_BYTES: u64 = 1 << 20;
 
-/// `None` if only kopia can read the location. Sends no request.
-pub(super) fn open(at: &Location, limit: &Arc<DownloadLimit>) -> Result<Option<Box<dyn Storage>>, Error> {
+/// `None` if only kopia can read the repository's location. Sends no request.
+pub(super) fn open(
+    connection: &Connection,
+    limit: &Arc<DownloadLimit>,
+) -> Result<Option<Box<dyn Storage>>, Error> {
+    let at = &connection.at;
     let limit = Arc::clone(limit);
     if let Some(root) = at.directory() {
         let storage = DirectoryStorage::open(root)?;
@@ -36,7 +38,12 @@ pub(super) fn open(at: &Location, limit: &Arc<DownloadLimit>) -> Result<Option<B
     }
 
     let storage = BucketStorage::new(at)?;
-    Ok(Some(Box::new(MetadataCache::new(Limited { storage, limit }))))
+    let storage = Limited { storage, limit };
+    if connection.shares_cache {
+        // kopia's cache keeps the metadata.
+        return Ok(Some(Box::new(storage)));
+    }
+    Ok(Some(Box::new(MetadataCache::new(storage))))
 }
 
 fn failed(cause: impl Display) -> Error {

@@ -1,0 +1,160 @@
+//! Shares index blobs and metadata packs with kopia through its cache directory (kopia's `repo/content` and `internal/cache`).
+//!
+//! kopia trusts its decrypted copies of index blobs without a checksum. A blob's name has the keyed hash of its plaintext,
+//! which proves a copy. A pack stays encrypted, so each of its contents is authenticated when it is read.
+
+use crate::keys::SEAL_BYTES;
+use crate::repository::hash_in_name;
+use crate::{Blob, Keys};
+use std::fs::{self, File};
+use std::io::{self, Read as _, Write as _};
+use std::ops::Range;
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
+
+const INDEXES: &str = "indexes";
+const INDEX_SUFFIX: &str = ".sndx";
+const PACKS: &str = "metadata";
+
+/// The name prefix of the pack blobs that store directory listings, chunk lists and manifests.
+pub const METADATA_PACK: char = 'q';
+
+/// kopia's copies of blobs. Only kopia prunes them.
+pub struct LocalCache {
+    directory: PathBuf,
+    /// The bytes of packs that may still be added. `None` unless the cache is [`Self::shared`].
+    room: Option<AtomicU64>,
+}
+
+impl LocalCache {
+    /// A cache from which only index blobs are read. `directory` is kopia's cache directory, which need not exist.
+    #[must_use]
+    pub fn new(directory: &Path) -> Self {
+        Self {
+            directory: directory.to_owned(),
+            room: None,
+        }
+    }
+
+    /// A cache that also supplies metadata packs, and receives the downloads, so that kopia does not repeat them. No pack is
+    /// added beyond `max_pack_bytes` in all. A cached pack can hide that the storage has lost it.
+    #[must_use]
+    pub fn shared(directory: &Path, max_pack_bytes: u64) -> Self {
+        let shards = entries(&directory.join(PACKS));
+        let used = total_bytes(shards.flat_map(|shard| entries(&shard.path())));
+
+        Self {
+            directory: directory.to_owned(),
+            room: Some(max_pack_bytes.saturating_sub(used).into()),
+        }
+    }
+
+    /// The size of all copies of index blobs.
+    #[must_use]
+    pub fn index_bytes(&self) -> u64 {
+        total_bytes(entries(&self.directory.join(INDEXES)))
+    }
+
+    /// Removes the copies of index blobs that are corrupt or unreadable, so that kopia downloads them again.
+    ///
+    /// # Errors
+    /// If such a copy cannot be removed.
+    pub fn remove_corrupt_indexes(&self, keys: &Keys) -> io::Result<()> {
+        for file in entries(&self.directory.join(INDEXES)) {
+            let name = file.file_name().display().to_string();
+            if let Some(hash) = name.strip_suffix(INDEX_SUFFIX).and_then(hash_in_name)
+                && !File::open(file.path()).is_ok_and(|copy| keys.has_hash(copy, &hash))
+            {
+                fs::remove_file(file.path())?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The plaintext of `blob`. `None` unless its copy is authentic and has the listed size.
+    pub(crate) fn index(&self, blob: &Blob, keys: &Keys) -> Option<Vec<u8>> {
+        let mut file = File::open(self.index_path(blob)).ok()?;
+        let mut plain = vec![0; (blob.bytes as usize).checked_sub(SEAL_BYTES)?];
+        file.read_exact(&mut plain).ok()?;
+
+        keys.has_hash(plain.as_slice(), &hash_in_name(&blob.name)?)
+            .then_some(plain)
+    }
+
+    pub(crate) fn add_index(&self, blob: &Blob, plain: &[u8]) {
+        if self.room.is_some() {
+            add(&self.index_path(blob), plain);
+        }
+    }
+
+    /// A part of a pack. `None` unless the cache has all of that part.
+    pub(crate) fn pack(&self, name: &str, range: &Range<u64>) -> Option<Vec<u8>> {
+        let file = File::open(self.pack_path(name)?).ok()?;
+        let mut bytes = vec![0; (range.end - range.start) as usize];
+        file.read_exact_at(&mut bytes, range.start).ok()?;
+        Some(bytes)
+    }
+
+    /// Makes room for a pack of this size. Returns false if the cache has the pack, or does not take it.
+    pub(crate) fn reserve_pack(&self, name: &str, bytes: u64) -> bool {
+        let (Some(room), Some(path)) = (&self.room, self.pack_path(name)) else {
+            return false;
+        };
+
+        let take = |room: u64| room.checked_sub(bytes);
+        !path.exists()
+            && room
+                .fetch_update(Ordering::Relaxed, Ordering::Relaxed, take)
+                .is_ok()
+    }
+
+    /// Stores a pack up to its last content. kopia appends a checksum to its own copies, but reads only their contents.
+    pub(crate) fn add_pack(&self, name: &str, bytes: &[u8]) {
+        if let Some(path) = self.pack_path(name) {
+            add(&path, bytes);
+        }
+    }
+
+    fn index_path(&self, blob: &Blob) -> PathBuf {
+        let name = format!("{}{INDEX_SUFFIX}", blob.name);
+        self.directory.join(INDEXES).join(name)
+    }
+
+    /// `None` if the cache does not hold such a pack.
+    fn pack_path(&self, name: &str) -> Option<PathBuf> {
+        self.room.as_ref()?;
+        let (shard, rest) = name.strip_prefix(METADATA_PACK)?.split_at_checked(2)?;
+        let name = format!("{rest}{METADATA_PACK}.f");
+        Some(self.directory.join(PACKS).join(shard).join(name))
+    }
+}
+
+fn entries(directory: &Path) -> impl Iterator<Item = fs::DirEntry> + use<> {
+    fs::read_dir(directory)
+        .into_iter()
+        .flatten()
+        .map_while(Result::ok)
+}
+
+fn total_bytes(files: impl Iterator<Item = fs::DirEntry>) -> u64 {
+    files
+        .flat_map(|file| file.metadata())
+        .map(|file| file.len())
+        .sum()
+}
+
+/// Creates a file in one step. A failure costs only another download, and is ignored.
+fn add(path: &Path, bytes: &[u8]) {
+    let write = || -> io::Result<()> {
+        let directory = path.parent().unwrap_or(path);
+        fs::create_dir_all(directory)?;
+
+        let mut file = tempfile::NamedTempFile::new_in(directory)?;
+        file.write_all(bytes)?;
+        file.as_file().sync_data()?;
+        file.persist(path)?;
+        Ok(())
+    };
+    let _ = write();
+}
