@@ -35,6 +35,7 @@ use state::State;
 pub use state::{Change, Kind, NamespaceView, Observed, PvcView, is_excluded};
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 pub use store::Term;
 use views::{JobView, RepositoryView, SnapshotView};
 
@@ -71,6 +72,8 @@ pub struct SelectedPvc {
 #[derive(Default)]
 pub struct Cache {
     state: RwLock<State>,
+    /// See [`Self::reads`].
+    policy_reads: AtomicUsize,
 }
 
 /// The state of a namespace according to the cache.
@@ -206,7 +209,9 @@ impl Cache {
     /// The policies that reference this physical repository and whose namespace may use it.
     #[must_use]
     pub fn policies_of(&self, queue: &QueueKey) -> Vec<Arc<SnapshotPolicy>> {
-        self.read().policies_of(queue)
+        let policies = self.read().policies_of(queue);
+        self.policy_reads.fetch_add(policies.len(), Ordering::Relaxed);
+        policies
     }
 
     /// The policies in a namespace that match a label selector, sorted by name.
@@ -601,6 +606,14 @@ impl Cache {
     #[must_use]
     pub fn snapshots_in(&self, namespace: &str) -> Vec<Arc<SnapshotView>> {
         self.snapshots_with([Term::Namespace(namespace)])
+    }
+
+    /// How many Snapshots all lookups have visited, and how many policies [`Self::policies_of`] has returned. Tests
+    /// compare these numbers between clusters of different sizes.
+    #[must_use]
+    pub fn reads(&self) -> (usize, usize) {
+        let snapshots = self.read().snapshots.reads.load(Ordering::Relaxed);
+        (snapshots, self.policy_reads.load(Ordering::Relaxed))
     }
 
     /// How many Snapshots there are.

@@ -4,9 +4,9 @@
 use crate::keys::{self, RepositoryKey};
 use crate::views::SnapshotView;
 use holdfast_api::policy::{BackupSize, Retention, SourceSizes};
-use holdfast_api::shared::Origin;
+use holdfast_api::shared::{Origin, timetable};
 use holdfast_api::snapshot::SnapshotPhase;
-use holdfast_api::{DeletedSnapshot, SnapshotPolicy, conditions, names};
+use holdfast_api::{DeletedSnapshot, SnapshotPolicy, SnapshotSchedule, conditions, names};
 use holdfast_core::history::Sizes;
 use holdfast_core::reasons::Reason;
 use holdfast_core::retention::shrink::{Backup, Exemption, SizeHistory};
@@ -37,6 +37,22 @@ pub fn keep(retention: &Retention) -> Keep {
         monthly: *keep_monthly,
         annual: *keep_annual,
     }
+}
+
+/// The shortest time between two runs of one of a policy's schedules, or a day if it has no valid schedule.
+pub fn backup_interval<'a>(schedules: impl IntoIterator<Item = &'a SnapshotSchedule>) -> SignedDuration {
+    let shortest = schedules.into_iter().filter_map(shortest_interval).min();
+    shortest.unwrap_or(SignedDuration::from_hours(24))
+}
+
+/// The shortest time between two of a schedule's first runs in a year. `None` if the schedule is invalid.
+fn shortest_interval(schedule: &SnapshotSchedule) -> Option<SignedDuration> {
+    const SAMPLED_RUNS: usize = 8;
+    let timetable = timetable(&schedule.spec.schedule.cron, None, None, "").ok()?;
+
+    let runs = std::iter::successors(Some(Timestamp::UNIX_EPOCH), |run| timetable.next_after(*run).ok());
+    let runs: Vec<_> = runs.skip(1).take(SAMPLED_RUNS).collect();
+    runs.windows(2).map(|pair| pair[1].duration_since(pair[0])).min()
 }
 
 /// Converts the Snapshots that retention considers.

@@ -26,6 +26,7 @@ use holdfast_protocol::ids::RepositoryId;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::core::ObjectMeta;
+use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::hash::Hash;
 use std::sync::Arc;
@@ -207,6 +208,8 @@ pub struct State {
     pub(super) policies: BTreeMap<ObjectKey, Arc<SnapshotPolicy>>,
     pub(super) schedules: HashMap<ObjectKey, Arc<SnapshotSchedule>>,
     pub(super) snapshots: Store,
+    /// The results of [`crate::Cache::newest_and_accepting`] that are still valid.
+    newest_by_pvc: Mutex<HashMap<ObjectKey, Vec<Arc<SnapshotView>>>>,
     pub(super) bin: recycle_bin::Index,
     pub(super) restores: BTreeMap<ObjectKey, Arc<Restore>>,
     restores_by_uid: HashMap<String, ObjectKey>,
@@ -241,6 +244,8 @@ pub struct State {
     /// The backup Jobs with a running mover, by the UID of their repository object.
     pub(super) uploading_jobs: HashMap<String, BTreeSet<ObjectKey>>,
     pub(super) batch_jobs: BTreeSet<ObjectKey>,
+    /// The unique IDs of the repositories that have had a maintenance Job, and no event of a writing Job since.
+    maintained: HashSet<String>,
     /// Pending and running Snapshots by policy. Changes to the policy or its repository requeue them.
     unfinished: HashMap<ObjectKey, BTreeSet<ObjectKey>>,
     /// The running Snapshots that are not being deleted.

@@ -13,11 +13,12 @@ use serde::de::DeserializeOwned;
 use std::cell::RefCell;
 use std::collections::{BTreeSet, HashMap};
 use std::hash::{BuildHasher, RandomState};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, LazyLock};
 use zstd::bulk::{Compressor, Decompressor};
 
 /// Below this number of Snapshots, the memory saved is not worth the decoding.
-pub(crate) const COMPRESS_FROM: usize = 5_000;
+pub(crate) const COMPRESS_FROM: usize = 1_000;
 /// The number of variants of [`Term`].
 const TERMS: usize = 9;
 /// Stands for a term that a Snapshot lacks. No term has this hash.
@@ -149,6 +150,8 @@ pub(crate) struct Store {
     /// Holds hashes because the values would be larger than the compressed Snapshots.
     index: BTreeSet<(u64, Arc<ObjectKey>)>,
     hasher: RandomState,
+    /// See [`crate::Cache::reads`].
+    pub(crate) reads: AtomicUsize,
 }
 
 impl Store {
@@ -206,6 +209,7 @@ impl Store {
     }
 
     pub(crate) fn get(&self, key: &ObjectKey) -> Option<Arc<SnapshotView>> {
+        self.reads.fetch_add(1, Ordering::Relaxed);
         Some(self.entries.get(key)?.stored.view())
     }
 
@@ -218,7 +222,10 @@ impl Store {
         self.index
             .range((hash, Arc::new(ObjectKey::new("", "")))..)
             .take_while(move |(other, _)| *other == hash)
-            .filter_map(|(_, key)| Some((&**key, &self.entries.get(key)?.stored)))
+            .filter_map(|(_, key)| {
+                self.reads.fetch_add(1, Ordering::Relaxed);
+                Some((&**key, &self.entries.get(key)?.stored))
+            })
     }
 
     /// The [candidates](Self::candidates) for a PVC, without the Snapshots of `policies` that accept no loss.
@@ -273,6 +280,10 @@ mod tests {
             ("OBJECT_UID", 36),
             ("SNAPSHOT_ID", 64),
             ("UNIQUE_ID", 64),
+            ("RUN_HASH", 8),
+            ("DIGEST", 16),
+            ("PVC_UID", 36),
+            ("VOLUME_UID", 36),
         ] {
             let hex = holdfast_core::hash::hex_digest(format!("{field}{n}"), 32);
             json = json.replace(field, &hex[..length]);
@@ -355,6 +366,32 @@ mod tests {
         view.metadata.annotations = Some([acceptance].into());
         set(&cache, &view);
         assert_eq!(cache.snapshots_of_pvc(&pvc, &skipped).len(), 1);
+    }
+
+    #[test]
+    fn newest_snapshots_of_a_pvc_are_read_again_only_if_they_change() {
+        let cache = Cache::new();
+        let backup = |hour: i64| {
+            let mut view = snapshot(1);
+            view.metadata.name = Some(hour.to_string());
+            let timing = view.status.as_mut().unwrap().timing.as_mut().unwrap();
+            timing.start_time = Timestamp::from_second(hour * 3600).ok();
+            view
+        };
+        let pvc = ObjectKey::new("tenant-a", "data");
+        let newest = || cache.newest_and_accepting(&pvc)[0].key().name;
+        set(&cache, &backup(2));
+        assert_eq!(newest(), "2");
+
+        set(&cache, &backup(1));
+        let reads = cache.reads();
+        assert_eq!((newest(), cache.reads()), ("2".to_owned(), reads));
+
+        set(&cache, &backup(3));
+        assert_eq!(newest(), "3");
+        let gone = Change::Gone(Observed::Snapshot(Box::new(backup(3))));
+        cache.apply(gone, Timestamp::UNIX_EPOCH);
+        assert_eq!(newest(), "2");
     }
 
     #[test]

@@ -194,7 +194,7 @@ fn resolve(
     let view = view.as_deref();
 
     let requested = requested(cache, key, policy, view);
-    let existing = existing_identity(cache, key, policy, view);
+    let existing = existing_identity(cache, key, policy, view, source_path.as_deref());
     let allowed_by = allowed_by(policy, view);
     let requests_change =
         existing.is_some() && requested.is_ok() && requested.as_ref().ok() != existing.as_ref();
@@ -258,7 +258,7 @@ pub fn for_restore(
 
     let view = repository_key(key, policy).and_then(|key| cache.repository(&key));
     let view = view.as_deref();
-    existing_identity(cache, key, policy, view)
+    existing_identity(cache, key, policy, view, path(policy).as_deref())
         .or_else(|| Some(recorded_for(cache, policy, key, view)?.named))
         .ok_or(error)
 }
@@ -374,21 +374,35 @@ fn may_keep(cache: &Cache, key: &ObjectKey, view: Option<&RepositoryView>, named
 }
 
 /// The identity of the policy's existing snapshots: the one in its status, or else that of the newest
-/// snapshot.
+/// snapshot. `source_path` only speeds up the search.
 fn existing_identity(
     cache: &Cache,
     key: &ObjectKey,
     policy: &SnapshotPolicy,
     view: Option<&RepositoryView>,
+    source_path: Option<&str>,
 ) -> Option<SourceIdentity> {
-    let mut used = used_identities(cache, key, view?).filter(|used| may_keep(cache, key, view, &used.named));
+    let repository = view?;
+    let recorded = recorded_for(cache, policy, key, view);
+
+    // This runs for each PVC of a policy, so the usual case must not visit the Snapshots of the others.
+    if let Some((Recorded { named, .. }, path)) = recorded.as_ref().zip(source_path) {
+        let source = Term::Source([&key.namespace, &named.username, &named.hostname, path]);
+        let mut snapshots = cache.iter_snapshots([source].into());
+        if snapshots.any(|snapshot| is_of_policy_in(&snapshot, key, repository)) {
+            return Some(named.clone());
+        }
+    }
+
+    let mut used =
+        used_identities(cache, key, repository).filter(|used| may_keep(cache, key, view, &used.named));
     let first = used.next()?;
 
-    let recorded = recorded_for(cache, policy, key, view).or_else(|| {
+    let recorded = recorded.or_else(|| {
         // Kopiur records no unique ID, so look for a snapshot with the recorded identity.
-        let recorded = recorded(policy, None).filter(|recorded| recorded.unique_id.is_none())?;
+        let recorded = self::recorded(policy, None).filter(|recorded| recorded.unique_id.is_none())?;
         let is_in_use =
-            may_keep(cache, key, view, &recorded.named) && is_in_use(cache, key, view?, &recorded.named);
+            may_keep(cache, key, view, &recorded.named) && is_in_use(cache, key, repository, &recorded.named);
         is_in_use.then_some(recorded)
     });
 
@@ -414,13 +428,17 @@ fn used_identities(
 ) -> impl Iterator<Item = UsedIdentity> {
     let policy_snapshots = cache.iter_snapshots([Term::Policy(key.clone())].into());
     policy_snapshots
-        .filter(|snapshot| is_policy_managed(snapshot) && is_in(snapshot, view))
+        .filter(|snapshot| is_of_policy_in(snapshot, key, view))
         .filter_map(|snapshot| {
             Some(UsedIdentity {
                 named: username_and_hostname(&snapshot)?,
                 started_at: start_time(&snapshot),
             })
         })
+}
+
+fn is_of_policy_in(snapshot: &SnapshotView, policy: &ObjectKey, view: &RepositoryView) -> bool {
+    snapshot.policy().as_ref() == Some(policy) && is_policy_managed(snapshot) && is_in(snapshot, view)
 }
 
 /// Compares unique IDs, or repository objects for Snapshots created by Kopiur, which records no unique ID.
@@ -502,13 +520,20 @@ fn conflicting_policy(
     wanted: &Recorded,
 ) -> Option<ObjectKey> {
     let shared = view.is_some_and(|view| is_shared(cache, view));
-    let is_established = has_reserved(policy, wanted) || has_snapshots_at(cache, key, view, wanted);
+    let is_established = || has_reserved(policy, wanted) || has_snapshots_at(cache, key, view, wanted);
     let owning_namespace = identity::recorded_namespace(&wanted.named.hostname);
     let owns_hostname = key.namespace == owning_namespace;
+    let objects = cache.repositories_of(&cache.queue_of(repository));
 
-    for other in cache.policies_of(&cache.queue_of(repository)) {
+    for other in cache.policies_with_identity(&wanted.named.username, &wanted.named.hostname) {
         let other_key = ObjectKey::of(other.as_ref());
         if other_key == *key || other.metadata.deletion_timestamp.is_some() || !has_reserved(&other, wanted) {
+            continue;
+        }
+        let uses_storage = keys::repositories(&other).any(|used| {
+            objects.iter().any(|object| object.key == used) && !cache.excludes(&used, &other_key.namespace)
+        });
+        if !uses_storage {
             continue;
         }
 
@@ -518,7 +543,7 @@ fn conflicting_policy(
         let has_priority = if shared && other_owns_hostname != owns_hostname {
             other_owns_hostname
         } else {
-            !is_established || is_older
+            !is_established() || is_older
         };
         if has_priority {
             return Some(other_key);
@@ -540,7 +565,7 @@ fn has_snapshots_at(
 
     let policy_snapshots = cache.iter_snapshots([Term::Policy(key.clone())].into());
     policy_snapshots
-        .filter(|snapshot| is_policy_managed(snapshot) && is_in(snapshot, view))
+        .filter(|snapshot| is_of_policy_in(snapshot, key, view))
         .filter_map(|snapshot| snapshot_identity(&snapshot))
         .any(|identity| {
             identity.username == wanted.named.username

@@ -320,8 +320,14 @@ impl Target {
     /// Whether the target has a backup in its current repository, other than a safety backup.
     #[must_use]
     pub fn has_backup(&self, cache: &Cache) -> bool {
+        let policy = ObjectKey::of(&*self.policy);
+        let term = match &self.pvc {
+            Some(pvc) => Term::Pvc(self.namespace(), &pvc.name),
+            None => Term::Policy(policy.clone()),
+        };
         let mut backups = cache
-            .iter_snapshots([Term::Policy(ObjectKey::of(&*self.policy))].into())
+            .iter_snapshots([term].into())
+            .filter(|view| view.policy().as_ref() == Some(&policy))
             .filter(|view| retention::counts(view) && self.covers(view) && !view.is_safety_backup())
             .peekable();
 

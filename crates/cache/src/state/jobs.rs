@@ -1,9 +1,9 @@
 //! Stores mover Jobs, and requeues the objects that wait for them.
 
-use super::{State, deletion_queue, link, unlink};
-use crate::Dirty;
+use super::{Kind, State, deletion_queue, link, unlink};
 use crate::keys::{self, ObjectKey, QueueKey};
 use crate::views::JobView;
+use crate::{Cache, Dirty};
 use holdfast_api::names;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,6 +13,13 @@ impl State {
         let key = new.key();
         if let Some(old) = self.jobs.insert(key.clone(), Arc::clone(&new)) {
             self.unlink_job(&old);
+        } else if !self.listing.contains_key(&Kind::Job) {
+            // Only a watch delivers Jobs in the order in which they ran.
+            let maintained = new.annotation(names::MAINTENANCE_REPOSITORY_ID);
+            self.maintained.extend(maintained.map(str::to_owned));
+        }
+        if let Some(unique_id) = written_repository(&new) {
+            self.maintained.remove(unique_id);
         }
 
         // A tenant can set the owner label, but admission reserves the operation label.
@@ -127,5 +134,21 @@ impl State {
             }
             _ => {}
         }
+    }
+}
+
+/// The unique ID of the repository that a backup, pin or delete Job writes to.
+fn written_repository(job: &JobView) -> Option<&str> {
+    job.annotation(names::BACKUP_REPOSITORY_ID)
+        .or(job.annotation(names::PIN_REPOSITORY_ID))
+        .or(job.annotation(names::DELETE_REPOSITORY_ID))
+}
+
+impl Cache {
+    /// Whether this process has seen a maintenance Job of the repository begin, and no Job has written to it since.
+    #[must_use]
+    pub fn is_unchanged_since_maintenance(&self, unique_id: &str) -> bool {
+        let is_writing = |job: &Arc<JobView>| written_repository(job) == Some(unique_id);
+        self.read().maintained.contains(unique_id) && !self.unfinished_jobs().iter().any(is_writing)
     }
 }

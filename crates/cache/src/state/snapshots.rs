@@ -54,9 +54,15 @@ impl State {
             }
         }
 
+        self.invalidate_newest(&new);
         self.snapshot_changed(&new, dirty);
         self.source_changed(&new, dirty);
         self.backup_health_changed(&new, dirty);
+
+        // The end of the initial list requeues every Snapshot, and no reconcile acts before then.
+        if self.listing.contains_key(&Kind::Snapshot) && !self.synced.contains(&Kind::Snapshot) {
+            dirty.remove(&Dirty::Snapshot(new.key()));
+        }
     }
 
     /// The holds in a bin depend on the snapshots that each source keeps.
@@ -68,7 +74,9 @@ impl State {
         }
     }
 
-    pub(super) fn unlink_snapshot(&mut self, old: &SnapshotView) {
+    pub(super) fn unlink_snapshot(&mut self, old: &Arc<SnapshotView>) {
+        self.invalidate_newest(old);
+
         let key = old.key();
         if let Some(policy) = old.policy() {
             unlink(&mut self.unfinished, &policy, &key);

@@ -2,9 +2,10 @@
 //! watch event (`docs/design/retention.md#unmanaged-backups`).
 
 use super::State;
+use crate::health::newest_and_accepting;
 use crate::history::resolved;
 use crate::keys::{self, ObjectKey};
-use crate::views::RepositoryView;
+use crate::views::{RepositoryView, SnapshotView};
 use crate::{Cache, Dirty, Term};
 use holdfast_api::SnapshotPolicy;
 use kube::ResourceExt as _;
@@ -72,6 +73,21 @@ impl State {
         }
     }
 
+    /// Drops the result of [`Cache::newest_and_accepting`] if this old or new version of a Snapshot belongs in it.
+    pub(super) fn invalidate_newest(&mut self, view: &Arc<SnapshotView>) {
+        let pvc = ObjectKey::new(view.key().namespace, view.pvc().unwrap_or_default());
+        let results = self.newest_by_pvc.get_mut();
+        let Some(known) = results.get(&pvc) else {
+            return;
+        };
+
+        let updated = newest_and_accepting(known.iter().chain([view]).cloned());
+        let mut members = known.iter().chain(&updated);
+        if members.any(|member| member.metadata.name == view.metadata.name) {
+            results.remove(&pvc);
+        }
+    }
+
     /// Requeues the Snapshots of each PVC for which the repository has stored a new acceptance.
     pub(super) fn acceptances_changed(
         &self,
@@ -93,6 +109,18 @@ impl State {
 }
 
 impl Cache {
+    /// Applies [`newest_and_accepting`] to a PVC's Snapshots. The result is kept, because each Snapshot of a retired PVC
+    /// needs it.
+    #[must_use]
+    pub fn newest_and_accepting(&self, pvc: &ObjectKey) -> Vec<Arc<SnapshotView>> {
+        let state = self.read();
+        let mut results = state.newest_by_pvc.lock();
+        let result = results.entry(pvc.clone()).or_insert_with(|| {
+            newest_and_accepting(self.iter_snapshots([Term::Pvc(&pvc.namespace, &pvc.name)].into()))
+        });
+        result.clone()
+    }
+
     /// The policies in any namespace that use or request this username and hostname in one of their repositories.
     #[must_use]
     pub fn policies_with_identity(&self, username: &str, hostname: &str) -> Vec<Arc<SnapshotPolicy>> {

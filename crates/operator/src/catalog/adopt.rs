@@ -27,7 +27,7 @@ use holdfast_protocol::chunks::ListedSnapshot;
 use holdfast_protocol::ids::SnapshotId;
 use holdfast_protocol::work::SourceId;
 use jiff::Timestamp;
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 /// One source of a SnapshotPolicy with adoption enabled.
@@ -37,7 +37,7 @@ pub struct AdoptingPolicy {
     /// The user, host and path that the policy backs up.
     pub source: SourceId,
     /// The policy's existing Snapshots.
-    pub snapshots: Vec<Arc<SnapshotView>>,
+    pub snapshots: Arc<[Arc<SnapshotView>]>,
 }
 
 impl AdoptingPolicy {
@@ -64,6 +64,8 @@ pub fn adopters(cache: &Cache, repository: &RepositoryView) -> Vec<AdoptingPolic
                 && adoption::mode(policy, repository) == AdoptionMode::Adopt
         });
 
+    // The targets of a policy share one decoded copy of its Snapshots.
+    let mut decoded = BTreeMap::new();
     selected
         .flat_map(|policy| targets::of(cache, &policy))
         .filter(|target| target.repository_key().as_ref() == Some(&repository.key))
@@ -71,9 +73,12 @@ pub fn adopters(cache: &Cache, repository: &RepositoryView) -> Vec<AdoptingPolic
             let policy = Arc::clone(&target.policy);
             let key = ObjectKey::of(policy.as_ref());
             let source = crate::identity::source(cache, &key, &target)?;
+            let snapshots = decoded
+                .entry(key)
+                .or_insert_with_key(|key| Arc::from(cache.snapshots_of_policy(key)));
             Some(AdoptingPolicy {
                 source,
-                snapshots: cache.snapshots_of_policy(&key),
+                snapshots: Arc::clone(snapshots),
                 policy,
             })
         })

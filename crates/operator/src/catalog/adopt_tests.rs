@@ -77,7 +77,7 @@ fn adopter(edit: impl FnOnce(&mut Value)) -> AdoptingPolicy {
     AdoptingPolicy {
         source: crate::identity::source_of(&named, &policy),
         policy: Arc::new(policy),
-        snapshots: Vec::new(),
+        snapshots: Arc::default(),
     }
 }
 

@@ -2,13 +2,13 @@
 //! (`docs/design/retention.md#unmanaged-backups`).
 //!
 //! Only the operator can decide this, because a policy in any namespace can have the backup's identity. A decision reads
-//! the cache's indexes, and for a PVC that was accepted as gone also that PVC's Snapshots.
+//! the cache's indexes, and for a PVC that was accepted as gone also that PVC's newest Snapshots.
 
-use crate::cache::health::{facts, newest_and_accepting};
+use crate::cache::health::facts;
 use crate::cache::history::LiveObjects;
 use crate::cache::keys::{self, ObjectKey, QueueKey};
 use crate::cache::views::{RepositoryView, SnapshotView};
-use crate::cache::{Cache, CachedNamespace, Term, retention};
+use crate::cache::{Cache, CachedNamespace, retention};
 use crate::context::{Context, Error};
 use crate::identity;
 use crate::repository_state::storage::Address;
@@ -145,9 +145,8 @@ fn is_retired(cache: &Cache, view: &SnapshotView, repository: &RepositoryView) -
         && let Some(health) = &repository.status.pvc_health
         && let Some(&accepted) = health.accepted_losses.get(&pvc.to_string())
     {
-        let all = cache.iter_snapshots([Term::Pvc(&pvc.namespace, &pvc.name)].into());
         // The answer does not depend on the current time.
-        let mut facts = facts(None, &newest_and_accepting(all), accepted);
+        let mut facts = facts(None, &cache.newest_and_accepting(&pvc), accepted);
         facts.accepted_before = Some(accepted);
         return facts.history(accepted).is_retired();
     }

@@ -40,6 +40,13 @@ pub async fn reconcile(ctx: &Context, view: &SnapshotView) -> Result<Next, Error
         return Box::pin(drive(ctx, view, &job, now)).await;
     }
 
+    let never_pinned = view.status.as_ref().is_none_or(|s| {
+        s.pin.is_none() && s.pinned.is_none() && conditions::get(&s.conditions, PINNED).is_none()
+    });
+    if never_pinned && !view.spec.pin {
+        return Ok(Next::AwaitChange);
+    }
+
     let duplicate = find_duplicate(ctx, view);
     let step = decide(&observe(view, duplicate.as_ref(), now), now);
     tracing::debug!(?step, "chose a step for the pin");
@@ -182,13 +189,6 @@ async fn report_pin_state(
     duplicate: Option<ObjectKey>,
     now: Timestamp,
 ) -> Result<Next, Error> {
-    let never_pinned = view.status.as_ref().is_none_or(|s| {
-        s.pin.is_none() && s.pinned.is_none() && conditions::get(&s.conditions, PINNED).is_none()
-    });
-    if never_pinned && reason == PinReason::NotPinned {
-        return Ok(Next::AwaitChange);
-    }
-
     let other = duplicate.map(|key| key.to_string()).unwrap_or_default();
     let message = format!(
         "Cannot change the pin in the repository: Snapshot {other} has the same snapshot \

@@ -3,8 +3,8 @@
 //! `restore::write::user` completes the result for a restore.
 
 use super::application;
-use crate::cache::Cache;
 use crate::cache::views::{RepositoryView, SnapshotView};
+use crate::cache::{Cache, Term};
 use crate::context::Error;
 use crate::jobs::mover::MOVER_UID;
 use crate::jobs::{StartError, Workloads, blocked};
@@ -98,12 +98,14 @@ fn previous_backup(
     pvc: &str,
     repository: &RepositoryView,
 ) -> Option<Arc<SnapshotView>> {
-    let mut others = cache.snapshots_of_policy(&snapshot.policy()?);
+    let policy = snapshot.policy()?;
+    let mut others = cache.snapshots_with([Term::Pvc(&policy.namespace, pvc)]);
     others.retain(|other| {
         matches!(
             other.phase(),
             Some(SnapshotPhase::Succeeded | SnapshotPhase::Failed)
         ) && other.recorded_pvc() == Some(pvc)
+            && other.policy().as_ref() == Some(&policy)
             && other.recorded_unique_id() == repository.unique_id()
     });
 

@@ -15,6 +15,8 @@ use kube::ResourceExt;
 
 /// How long backups can postpone the runs that free storage.
 const MAX_POSTPONEMENT: SignedDuration = SignedDuration::from_hours(7 * 24);
+/// For how long after a successful run quick runs can be skipped. The operator cannot see every client that writes.
+const MAX_SKIP: SignedDuration = SignedDuration::from_hours(24);
 
 /// Blocks if the spec is invalid, or sets a field that the repository's engine does not support.
 pub fn check_spec(maintenance: &Maintenance, repository: Option<&RepositoryView>) -> Result<(), Blocked> {
@@ -78,6 +80,34 @@ pub async fn check_repository(
         return Err(Blocked::because(Reason::DuplicateMaintenance).into());
     }
     Ok(())
+}
+
+/// Whether nothing is known to have been written since the last run (`docs/design/runtime.md#periodic-jobs`). Restic's
+/// quick run is always needed, because it deletes the files that an earlier run has marked.
+pub fn is_quick_run_needless(ctx: &Context, maintenance: &Maintenance, repository: &RepositoryView) -> bool {
+    let status = maintenance.status.iter();
+    let mut runs = status.flat_map(|status| status.quick.iter().chain(&status.full));
+    let last_success = runs.clone().filter_map(|run| run.last_run_at).max();
+    let has_succeeded = last_success.is_some_and(|at| ctx.clock.now().duration_since(at) < MAX_SKIP)
+        && runs.all(|run| run.consecutive_failures == 0);
+
+    // The backups of other clusters and tools are among those that no policy has adopted.
+    let catalogs = repository.status.catalog.iter();
+    let mut unadopted = catalogs.flat_map(|c| {
+        [
+            c.discovered_backup_count,
+            c.over_limit_count,
+            c.without_namespace_count,
+        ]
+    });
+    let may_have_other_writers = repository.spec.server.is_some() || unadopted.any(|count| count > Some(0));
+
+    repository.spec.engine == Engine::Kopia
+        && has_succeeded
+        && !may_have_other_writers
+        && repository
+            .unique_id()
+            .is_some_and(|id| ctx.cache.is_unchanged_since_maintenance(id.as_str()))
 }
 
 fn creation_order(maintenance: &Maintenance) -> (Timestamp, ObjectKey) {

@@ -14,7 +14,7 @@ use super::driver::{self, Activity, PeriodicJob};
 use crate::cache::keys::{self, ObjectKey};
 use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};
-use crate::jobs::{Blocked, Inputs, Mover, MoverJob, StartError};
+use crate::jobs::{Blocked, Inputs, Mover, MoverJob, Owner, StartError};
 use holdfast_api::{Maintenance, names};
 use holdfast_core::periodic::Recurrence;
 use holdfast_core::periodic::maintenance::Effort;
@@ -46,6 +46,10 @@ pub async fn reconcile(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
         tasks: schedule::tasks(&maintenance, ctx.clock.now()),
         maintenance,
     };
+    if periodic.skips_quick_run(ctx) {
+        report::skip_quick_run(ctx, &periodic.maintenance).await?;
+        return Ok(MaintenanceJob::POLL.into());
+    }
     driver::reconcile(ctx, &periodic).await
 }
 
@@ -61,6 +65,22 @@ impl MaintenanceJob {
         self.repository
             .as_deref()
             .ok_or_else(|| Blocked::because(Reason::RepositoryNotFound))
+    }
+
+    /// Whether a scheduled quick run is due, and would have nothing to do.
+    fn skips_quick_run(&self, ctx: &Context) -> bool {
+        let now = ctx.clock.now();
+        let is_scheduled = self.tasks.iter().flatten().any(|(effort, recurrence)| {
+            *effort == Effort::Quick
+                && !recurrence.is_requested()
+                && recurrence.next_at(now).is_some_and(|at| at <= now)
+        });
+
+        is_scheduled
+            && Owner::of(self.object()).jobs(ctx).is_empty()
+            && self
+                .repository()
+                .is_ok_and(|view| checks::is_quick_run_needless(ctx, &self.maintenance, view))
     }
 }
 

@@ -53,6 +53,14 @@ async fn update(ctx: &Context, maintenance: &Maintenance, status: &MaintenanceSt
     Ok(())
 }
 
+/// Records that the due quick run was skipped.
+pub async fn skip_quick_run(ctx: &Context, maintenance: &Maintenance) -> Result<(), Error> {
+    tracing::info!("skipping quick maintenance, because nothing was written since the last run");
+    let mut status = maintenance.status.clone().unwrap_or_default();
+    status.quick.get_or_insert_default().last_handled_at = Some(ctx.clock.now());
+    update(ctx, maintenance, &status).await
+}
+
 /// Marks a request with an invalid mode as handled, so that it is reported only once.
 pub async fn reject_request(ctx: &Context, maintenance: &Maintenance, request: &str) -> Result<(), Error> {
     let note = "The run-requested annotation is ignored, because the run-mode annotation is neither quick nor full. \

@@ -304,6 +304,75 @@ async fn invalid_request_is_reported_and_failed_run_is_retried() {
 }
 
 #[tokio::test]
+async fn quick_run_on_kopia_is_skipped_only_if_nothing_was_written_since_the_last_run() {
+    for case in [
+        "idle",
+        "backup",
+        "running backup",
+        "restart",
+        "other client",
+        "Restic",
+        "request",
+        "next day",
+    ] {
+        let mut fixture = Fixture::with_kopia();
+        let edit_repository = |fixture: &Fixture, edit: Edit| fixture.server.edit(&repository_path(), edit);
+        let start_backup = async |fixture: &Fixture| {
+            fixture.run("a");
+            settle(fixture, async || fixture.reconcile_snapshot("a").await).await;
+            assert!(fixture.server.get(&format!("{JOBS}/a")).is_some());
+        };
+        if case == "running backup" {
+            start_backup(&fixture).await;
+        }
+
+        request_run(&fixture, |maintenance| {
+            maintenance["spec"]["schedule"] = json!({ "full": { "cron": "0 0 29 2 *" } });
+        });
+        reconcile(&fixture).await;
+        let (path, _) = run(&fixture.server).expect(case);
+        fixture.end(&path, &success_message(json!("backup/nas")), true);
+        reconcile(&fixture).await;
+
+        match case {
+            "backup" => {
+                start_backup(&fixture).await;
+                fixture.end(&format!("{JOBS}/a"), "", false);
+            }
+            "restart" => {
+                // A new process has the status, but has seen no Job.
+                let maintenance = fixture.server.get(PATH).unwrap();
+                fixture = Fixture::with_kopia();
+                fixture.server.put(PATH, maintenance);
+            }
+            "other client" => edit_repository(&fixture, |repository| {
+                repository["status"]["catalog"] = json!({ "discoveredBackupCount": 1 });
+            }),
+            "Restic" => edit_repository(&fixture, |repository| {
+                repository["spec"]["engine"] = json!("Restic")
+            }),
+            "request" => fixture.server.edit(PATH, |maintenance| {
+                maintenance["metadata"]["annotations"] =
+                    json!({ REQUESTED: "again", holdfast_api::names::RUN_MODE: "quick" });
+            }),
+            "next day" => super::advance_clock(&mut fixture, 18 * 60),
+            _ => {}
+        }
+
+        super::advance_clock(&mut fixture, 6 * 60 + 1);
+        reconcile(&fixture).await;
+        assert_eq!(run(&fixture.server).is_none(), case == "idle", "{case}");
+
+        if case == "idle" {
+            let quick = fixture.server.get(PATH).unwrap()["status"]["quick"].take();
+            let next: Timestamp = quick["nextScheduledAt"].as_str().unwrap().parse().unwrap();
+            assert!(next > fixture.ctx.clock.now(), "{quick}");
+            assert_eq!(ready(&fixture), ("True".into(), "Scheduled".into()));
+        }
+    }
+}
+
+#[tokio::test]
 async fn rejected_pod_is_reported_with_the_admission_error() {
     let fixture = Fixture::new(10);
     request_run(&fixture, |_| {});

@@ -28,8 +28,7 @@ const ORIGINAL: &str = "application-original";
 
 /// The namespaces of a benchmark, and the objects to copy into them.
 pub struct Tenants {
-    /// Each namespace, with its repository's unique ID.
-    all: Vec<(Scenario, String)>,
+    all: Vec<(Scenario, RepositoryIds)>,
     /// Name of the real Snapshot in the first namespace.
     pub original: String,
     date: Date,
@@ -37,6 +36,12 @@ pub struct Tenants {
     schedule: Template,
     snapshot: Template,
     pub etcd: Etcd,
+}
+
+/// What a Snapshot records about its repository. With another `storage`, the operator would patch each copy as moved.
+struct RepositoryIds {
+    unique_id: String,
+    storage: String,
 }
 
 /// A copied policy and its schedule, which have the same name.
@@ -62,7 +67,7 @@ impl Tenants {
             .buffered(10)
             .try_collect()
             .await?;
-        let (first, unique_id) = &all[0];
+        let (first, repository) = &all[0];
         let ns = &first.namespace;
         lab.create(objects::policy(ns, POLICY, REPOSITORY, DATA_PVC, None))
             .await?;
@@ -100,7 +105,8 @@ impl Tenants {
             original.clone(),
             ORIGINAL.to_owned(),
             ns.clone(),
-            unique_id.clone(),
+            repository.unique_id.clone(),
+            repository.storage.clone(),
             text(&policy["metadata"]["uid"])?,
             text(&schedule["metadata"]["uid"])?,
             text(&snapshot["metadata"]["uid"])?,
@@ -126,8 +132,8 @@ impl Tenants {
     }
 
     /// The variables of an application's Snapshot that is `age` days old.
-    fn values(&self, application: Application, age: usize) -> [String; 9] {
-        let (tenant, unique_id) = &self.all[application.tenant];
+    fn values(&self, application: Application, age: usize) -> [String; 10] {
+        let (tenant, repository) = &self.all[application.tenant];
         let name = application.name();
         let number = application.number;
         let date = self.date - (age as i64).days();
@@ -136,7 +142,8 @@ impl Tenants {
             format!("{name}-{}", date.strftime("%Y%m%d000000")),
             name,
             tenant.namespace.clone(),
-            unique_id.clone(),
+            repository.unique_id.clone(),
+            repository.storage.clone(),
             uid(1, 0),
             uid(2, 0),
             uid(3, age),
@@ -207,7 +214,7 @@ impl Tenants {
     }
 }
 
-async fn tenant(lab: &Lab) -> Result<(Scenario, String)> {
+async fn tenant(lab: &Lab) -> Result<(Scenario, RepositoryIds)> {
     let tenant = Scenario::bare(lab, "tenant").await?;
     let ns = &tenant.namespace;
     lab.create(objects::secret(ns, SECRET, objects::PASSWORD)).await?;
@@ -217,15 +224,16 @@ async fn tenant(lab: &Lab) -> Result<(Scenario, String)> {
     // Probe pods would compete with a measurement for the CPU.
     repository["spec"]["health"] = json!({ "probe": { "interval": "24h" } });
     lab.create(repository).await?;
-    let unique_id = tenant
-        .repository_ready()
-        .await?
-        .status
-        .and_then(|status| status.unique_id);
-    Ok((
-        tenant,
-        unique_id.context("the repository has no unique ID")?.into(),
-    ))
+
+    let status = tenant.repository_ready().await?.status.unwrap_or_default();
+    let ids = RepositoryIds {
+        unique_id: status
+            .unique_id
+            .context("the repository has no unique ID")?
+            .into(),
+        storage: status.storage.context("the repository has no storage ID")?,
+    };
+    Ok((tenant, ids))
 }
 
 /// Reads an object as etcd stores it.
