@@ -88,11 +88,7 @@ async fn accountant_sees_artifacts_and_tenant_sees_published_usage() {
     ] {
         assert_eq!(namespace[field], value, "{field} of {namespace:#}");
     }
-    let notes = report["notes"].to_string();
-    assert!(
-        notes.contains("list artifacts") && notes.contains("holdfast-accountant"),
-        "{notes}"
-    );
+    assert_eq!(report["notes"], json!([]));
 
     let rejected = fixture.user(Access::None).await.run(&["quota", "-o", "json"]);
     assert_eq!(

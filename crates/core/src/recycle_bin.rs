@@ -13,6 +13,9 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The recovery window if neither the repository nor the operator sets one.
 pub const DEFAULT_WINDOW: SignedDuration = SignedDuration::from_hours(7 * 24);
 const DAY: SignedDuration = SignedDuration::from_hours(24);
+/// The time of day, in UTC, at which routine prunes expire together: between the default times of backups and of the
+/// full maintenance that frees their storage.
+const SHARED_EXPIRY_TIME: SignedDuration = SignedDuration::from_hours(6);
 /// A flood takes at least this many days of history. Daily backups with jitter displace two within 24 hours.
 const MIN_FLOOD_DAYS: usize = 3;
 /// The longest time between two checks of a bin.
@@ -125,6 +128,19 @@ pub fn expiry(class: Class, deleted_at: Timestamp, window: SignedDuration) -> Ti
         Class::Routine => after(deleted_at, window.min(DAY)),
         Class::Flood | Class::Unusual => after(deleted_at, window),
     }
+}
+
+/// Like [`expiry`], but rounds a routine prune up to the next 06:00 UTC, so that the prunes of a day share a delete Job
+/// and a scan. A `window` under a day asks for prompt deletion, and is not rounded.
+#[must_use]
+pub fn shared_expiry(class: Class, deleted_at: Timestamp, window: SignedDuration) -> Timestamp {
+    let earliest = expiry(class, deleted_at, window);
+    if class != Class::Routine || window < DAY {
+        return earliest;
+    }
+
+    let seconds = (SHARED_EXPIRY_TIME.as_secs() - earliest.as_second()).rem_euclid(DAY.as_secs());
+    after(earliest, SignedDuration::from_secs(seconds))
 }
 
 /// The settings of one repository's bin.

@@ -68,6 +68,8 @@ pub struct Context {
     pub read_only_sources: Mutex<HashSet<ObjectKey>>,
     /// Quota accounting, if it is enabled.
     pub quota: OnceLock<Arc<dyn SnapshotQuota>>,
+    /// What makes room for the backups that wait for quota, by namespace.
+    pub quota_verdicts: Mutex<HashMap<String, crate::backup::verdict::LastVerdict>>,
     /// What earlier reconciles found in each recycle bin, by the repository's unique ID.
     pub bin_reviews: Mutex<HashMap<RepositoryId, Review>>,
     /// What earlier reconciles found out about the PVCs of each repository.
@@ -116,6 +118,7 @@ impl Context {
             starting_backups: Mutex::default(),
             read_only_sources: Mutex::default(),
             quota: OnceLock::new(),
+            quota_verdicts: Mutex::default(),
             bin_reviews: Mutex::default(),
             health: Mutex::default(),
             last_workloads: Mutex::default(),

@@ -298,12 +298,8 @@ holdfast_core::causes! {
     RejectReason {
         /// A limit is reached.
         ExceededQuota => QuotaExceeded,
-        /// A Snapshot would fit if the recycle bin were empty.
-        RecycleBinFull => QuotaExceeded,
         /// A Snapshot may fit once the estimated charges are measured.
         UsageEstimated => QuotaExceeded,
-        /// A Snapshot would exceed a limit even if its namespace deleted all the others.
-        DeletionInsufficient => QuotaExceeded,
         /// A backup of the same application is running and its size cannot be estimated.
         SizeUnknown => WaitingForBackup,
         /// The initial sync is not complete.

@@ -10,27 +10,35 @@ use super::record::{Reason, Record, SizeSource, State};
 
 /// An amount in both dimensions of the quota.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) struct Totals {
+pub struct Totals {
     pub bytes: i64,
     /// Number of backups.
     pub count: i64,
 }
 
 impl Totals {
-    /// At least as much as any usage.
-    pub const MAX: Self = Self {
-        bytes: i64::MAX,
-        count: i64::MAX,
-    };
+    /// One backup with this charge.
+    #[must_use]
+    pub fn one(bytes: i64) -> Self {
+        Self { bytes, count: 1 }
+    }
 
-    pub fn get(self, dimension: Dimension) -> i64 {
+    pub(crate) fn get(self, dimension: Dimension) -> i64 {
         match dimension {
             Dimension::Size => self.bytes,
             Dimension::Count => self.count,
         }
     }
 
+    pub(crate) fn minus(self, other: Self) -> Self {
+        Self {
+            bytes: self.bytes.saturating_sub(other.bytes),
+            count: self.count.saturating_sub(other.count),
+        }
+    }
+
     /// The sum, saturating.
+    #[must_use]
     pub fn plus(self, other: Self) -> Self {
         Self {
             bytes: self.bytes.saturating_add(other.bytes),
@@ -200,6 +208,13 @@ impl Usage {
     #[must_use]
     pub fn binned_count(&self) -> i64 {
         self.binned_count.max(0)
+    }
+
+    pub(super) fn in_bin(&self) -> Totals {
+        Totals {
+            bytes: self.binned(),
+            count: self.binned_count(),
+        }
     }
 
     /// The bytes and the number of the recent safety backups.

@@ -4,9 +4,9 @@
 
 use futures::future::BoxFuture;
 use holdfast_core::ids::RepositoryId;
-use holdfast_quota_core::Location;
 use holdfast_quota_core::admission::Decision;
-use holdfast_quota_core::snapshots::{Listing, Run, SnapshotFact};
+use holdfast_quota_core::snapshots::{LimitUsage, Listing, Run, SnapshotFact};
+use holdfast_quota_core::{Dimension, Location, Record};
 use holdfast_runtime::Error;
 use jiff::Timestamp;
 use std::collections::{BTreeMap, BTreeSet};
@@ -49,11 +49,17 @@ pub trait SnapshotQuota: Send + Sync {
         storage: Option<&str>,
     ) -> BTreeMap<String, Timestamp>;
 
-    /// The unique IDs of the repositories in which the namespace is charged for backups that no policy manages.
-    fn repositories_with_unmanaged(&self, namespace: &str) -> BTreeSet<String>;
+    /// The Artifacts that charge the namespace for Holdfast's own backups.
+    fn charges(&self, namespace: &str) -> Vec<Record>;
+
+    /// See [`holdfast_quota_core::snapshots::Limits::usage`].
+    fn limits(&self, namespace: &str) -> Vec<(Dimension, LimitUsage)>;
 
     /// Whether the namespace has a backup limit or shares an ancestor's; `None` until the cache has synced.
     fn is_limited(&self, namespace: &str) -> Option<bool>;
+
+    /// Whether a size limit applies to the namespace, its own or an ancestor's. True until the cache has synced.
+    fn may_limit_size(&self, namespace: &str) -> bool;
 
     /// Whether any namespace has a backup limit.
     fn has_limits(&self) -> bool;

@@ -13,8 +13,11 @@ use futures::future::BoxFuture;
 use holdfast_core::ids::RepositoryId;
 use holdfast_quota_core::admission::{Decision, LedgerState};
 use holdfast_quota_core::reservations::Reservations;
-use holdfast_quota_core::snapshots::{self, Limits, Listing, Run, Runs, SnapshotFact, Stage, Tenant};
-use holdfast_quota_core::{Change, Location};
+use holdfast_quota_core::snapshots::{
+    self, LimitUsage, Limits, Listing, Run, Runs, SnapshotFact, Stage, Tenant,
+};
+use holdfast_quota_core::tenancy::ancestors;
+use holdfast_quota_core::{Change, Dimension, Ledger, Location, Record};
 use holdfast_runtime::Error;
 use holdfast_runtime::queue::Next;
 use jiff::Timestamp;
@@ -316,21 +319,33 @@ impl SnapshotQuota for QuotaContext {
             .read(|ledger| snapshots::measurement::estimated_since(ledger, repository, storage))
     }
 
-    fn repositories_with_unmanaged(&self, namespace: &str) -> BTreeSet<String> {
+    fn charges(&self, namespace: &str) -> Vec<Record> {
         self.ledger.read(|ledger| {
-            let unmanaged = ledger
-                .of_namespace(namespace)
-                .filter(|record| record.is_unmanaged());
-            unmanaged
-                .filter_map(|record| Some(record.repository()?.to_owned()))
-                .collect()
+            let records = ledger.of_namespace(namespace);
+            let charged = records.filter(|record| record.is_snapshot() && record.state.is_charged());
+            charged.cloned().collect()
         })
+    }
+
+    fn limits(&self, namespace: &str) -> Vec<(Dimension, LimitUsage)> {
+        let all = self.snapshots.lock();
+        self.ledger
+            .read(|ledger| limits(self, ledger, namespace, &all).usage())
     }
 
     fn is_limited(&self, namespace: &str) -> Option<bool> {
         self.cache
             .is_synced(&Kind::Quota)
             .then(|| self.cache.tenants().is_limited(namespace))
+    }
+
+    fn may_limit_size(&self, namespace: &str) -> bool {
+        let is_synced = self.cache.is_synced(&Kind::Quota);
+        let limits = self.cache.tenants().limits;
+        let mut dimensions = ancestors(namespace)
+            .chain([namespace])
+            .filter_map(|name| limits.get(name));
+        !is_synced || dimensions.any(|limited| limited.contains(&Dimension::Size))
     }
 
     fn has_limits(&self) -> bool {
@@ -360,10 +375,20 @@ enum Purpose<'a> {
     Predict { assumed: &'a [SnapshotFact] },
 }
 
+/// The limits of the namespace, and those that it shares.
+fn limits(ctx: &QuotaContext, ledger: &Ledger, namespace: &str, all: &AllPending) -> Limits<'static> {
+    let shared = ctx.cache.tenants().shared_limits(namespace);
+    let state = |holder| ctx.shared_state(ledger, holder, &Reservations::default(), all);
+
+    Limits {
+        dimensions: DIMENSIONS,
+        states: std::iter::once(namespace).chain(shared).map(state).collect(),
+        floor: ctx.settings.floor,
+    }
+}
+
 /// Decides whether `run` may start.
 fn decide(ctx: &QuotaContext, namespace: &str, run: Run, purpose: Purpose<'_>) -> Decision {
-    let shared = ctx.cache.tenants().shared_limits(namespace);
-
     // One lock covers all namespaces, so that tenants that share a limit cannot take the same room.
     let mut all = ctx.snapshots.lock();
     let mut pending = all.remove(namespace).unwrap_or_default();
@@ -387,18 +412,12 @@ fn decide(ctx: &QuotaContext, namespace: &str, run: Run, purpose: Purpose<'_>) -
         Purpose::Predict { .. } => &mut pending.runs.clone(),
     };
     let decision = ctx.ledger.read(|ledger| {
-        let state = |holder| {
-            let mut state = ctx.shared_state(ledger, holder, &Reservations::default(), &all);
-            if !is_synced {
+        let mut limits = limits(ctx, ledger, namespace, &all);
+        if !is_synced {
+            for state in &mut limits.states {
                 state.ledger_state = LedgerState::LedgerNotSynced;
             }
-            state
-        };
-        let limits = Limits {
-            dimensions: DIMENSIONS,
-            states: std::iter::once(namespace).chain(shared).map(state).collect(),
-            floor: ctx.settings.floor,
-        };
+        }
         runs.admit(ledger, tenant, limits, run, ctx.clock.now())
     });
 

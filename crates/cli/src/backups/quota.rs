@@ -1,12 +1,10 @@
 //! Reads backup limits and their published usage from ResourceQuotas.
 
 use anyhow::Result;
-use holdfast_api::shared::timetable;
 use holdfast_api::{SnapshotPolicy, SnapshotSchedule, names};
-use holdfast_cache::retention::keep;
+use holdfast_cache::retention::{backup_interval, keep};
 use holdfast_quota_core::amount;
 use holdfast_quota_core::snapshots::LimitUsage;
-use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::ResourceQuota;
 use kube::ResourceExt as _;
 use serde::Serialize;
@@ -134,9 +132,8 @@ impl Limit {
         let mut total = Some(0_i64);
         for (policy, pvcs, schedules) in policies.into_iter().filter(|(_, pvcs, _)| *pvcs > 0) {
             let histories = i64::try_from(pvcs * policy.spec.repository_refs().count()).ok()?;
-            let interval = schedules.into_iter().filter_map(shortest_interval).min();
             let rules = policy.spec.retention.as_ref().map(keep).unwrap_or_default();
-            let kept = rules.most_kept(interval.unwrap_or(SignedDuration::from_hours(24)));
+            let kept = rules.most_kept(backup_interval(schedules));
             total = total
                 .zip(kept)
                 .map(|(total, kept)| total.saturating_add(kept.saturating_mul(histories)));
@@ -172,16 +169,6 @@ impl Limit {
             self.show(self.hard)
         )
     }
-}
-
-/// The shortest time between two of a schedule's first runs in a year. `None` if the schedule is invalid.
-fn shortest_interval(schedule: &SnapshotSchedule) -> Option<SignedDuration> {
-    const SAMPLED_RUNS: usize = 8;
-    let timetable = timetable(&schedule.spec.schedule.cron, None, None, "").ok()?;
-
-    let runs = std::iter::successors(Some(Timestamp::UNIX_EPOCH), |run| timetable.next_after(*run).ok());
-    let runs: Vec<_> = runs.skip(1).take(SAMPLED_RUNS).collect();
-    runs.windows(2).map(|pair| pair[1].duration_since(pair[0])).min()
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::Result;
+use holdfast_api::shared::RepositoryKind;
 use jiff::Timestamp;
 use serde_json::json;
 use tokio::time::Instant;
@@ -139,11 +140,32 @@ fn background(inventory: &Inventory, now: Timestamp) -> Vec<String> {
         let note = "Not checked: ClusterRepositories that this namespace does not use. Add -A to check them.";
         notes.push(note.to_owned());
     }
+    let mut used = inventory
+        .objects
+        .iter()
+        .filter_map(|object| object.repository_ref());
+    if inventory.lacks_cluster_repositories && used.any(|used| used.kind == RepositoryKind::ClusterRepository)
+    {
+        notes.push(
+            "Not checked: the ClusterRepositories in use, except for their effect on backups.".to_owned(),
+        );
+    }
     notes
 }
 
 fn command_line(step: &Step, style: Style) -> String {
     format!("  $ {}", style.strong(&printable(&step.to_string())))
+}
+
+/// Drops the sentences that send the user to `doctor`, which the operator writes for those who read a message elsewhere.
+fn without_own_command(message: &str, is_complete: bool) -> String {
+    let is_circular = |sentence: &str| {
+        sentence.contains("kubectl holdfast doctor") && (is_complete || !sentence.contains("doctor -o wide"))
+    };
+    let sentences = message
+        .split_inclusive(". ")
+        .filter(|sentence| !is_circular(sentence));
+    sentences.collect::<String>().trim_end().to_owned()
 }
 
 /// Shows the errors in full. By default, it shows one warning for each reason, with its safe commands.
@@ -162,7 +184,10 @@ fn render(diagnosis: &Diagnosis, args: &Args, style: Style) -> String {
     let mut lines = Vec::new();
     for finding in &full {
         lines.push(headline(finding, style));
-        lines.push(format!("  {}", printable(&finding.message)));
+        lines.push(format!(
+            "  {}",
+            printable(&without_own_command(&finding.message, is_complete))
+        ));
         let limit = if is_complete { usize::MAX } else { MAX_NAMES };
         lines.extend(affected(finding, limit));
         lines.extend(finding.commands.iter().map(|step| command_line(step, style)));

@@ -1,8 +1,8 @@
-//! Tests that estimated charges are measured, with the quota controllers running beside the backup controllers.
+//! Tests the verdict at a limit and the measurement of estimated charges, with the quota controllers running beside the backup controllers.
 
 use std::sync::Arc;
 
-use holdfast_api::names::{LEDGER_GROUP, QUOTA_SIZE};
+use holdfast_api::names::{LEDGER_GROUP, QUOTA_COUNT, QUOTA_SIZE};
 use holdfast_operator::context::Context;
 use holdfast_operator::repository_state::usage;
 use holdfast_quota::QuotaContext;
@@ -10,7 +10,7 @@ use holdfast_quota::settings::QuotaSettings;
 use holdfast_runtime::supervisor::Tasks;
 use serde_json::{Value, json};
 
-use super::{Fault, Op, TestEnv};
+use super::{Fault, Op, Output, TestEnv, cleanup};
 
 const MIB: u64 = 1 << 20;
 const POLICY: &str = "snapshotpolicies/wiki";
@@ -126,7 +126,13 @@ async fn estimate_is_marked_and_no_deletion_is_advised_until_a_scan_succeeds() {
     env.ok("backup wiki --wait=false").await;
     env.settle().await;
     let waiting = env.list("snapshots").pop().unwrap().to_string();
-    assert!(waiting.contains("The usage is an estimate"), "{waiting}");
+    assert!(
+        waiting.contains("The usage is an estimate") && waiting.contains("holdfast doctor"),
+        "{waiting}"
+    );
+    let doctor = env.run("doctor").await;
+    doctor.assert_has("The usage is an estimate");
+    assert!(!doctor.stdout.contains("holdfast doctor -n"), "{doctor}");
 
     env.stop_operator().await;
     env.clear_faults();
@@ -156,4 +162,173 @@ async fn rollback_causes_a_measurement_but_an_ordinary_backup_does_not() {
     env.ok("rollback wiki --yes").await;
     env.settle().await;
     assert_measured(&env, 15 * MIB).await;
+}
+
+async fn set_count_limit(env: &TestEnv, count: u32) {
+    let hard = json!({ QUOTA_COUNT: count.to_string() });
+    env.put("resourcequotas/backups", json!({ "spec": { "hard": hard } }));
+    env.advance("2m").await;
+}
+
+/// Asserts that the waiting backups start, and those of the next seven nights too.
+async fn assert_backups_run_for_a_week(env: &TestEnv) {
+    let assert_none_waits = async || {
+        let listed = env.ok("snapshots").await;
+        assert!(!listed.text.contains("Pending"), "{listed}");
+    };
+    env.settle().await;
+    env.advance("2m").await;
+    assert_none_waits().await;
+
+    for _ in 0..7 {
+        let before = env.names("snapshots");
+        env.advance("1d").await;
+        assert_ne!(env.names("snapshots"), before);
+        assert_none_waits().await;
+    }
+}
+
+/// The Snapshots that the printed `kubectl delete` command names.
+pub fn advised_deletions(output: &Output) -> Vec<String> {
+    let (_, command) = output
+        .text
+        .split_once("`kubectl delete kopiasnap ")
+        .expect(&output.text);
+    let names = command.split(' ').take_while(|word| *word != "-n");
+    names.map(str::to_owned).collect()
+}
+
+#[tokio::test(start_paused = true)]
+async fn limit_below_what_retention_keeps_gets_one_verdict_that_advises_no_deletion() {
+    let env = TestEnv::without_reconcilers();
+    install(&env);
+    env.add_application("shop", "db", &["data-db-0", "data-db-1"])
+        .await;
+    env.start_operator().await;
+    env.init("").await;
+    env.ok("protect deployment/db").await;
+    for _ in 0..3 {
+        env.advance("1d").await;
+    }
+    assert_eq!(env.names("snapshots").len(), 8);
+
+    set_count_limit(&env, 20).await;
+    let forecast = env.findings("").await.concat();
+    assert!(
+        forecast.contains("InvalidQuota") && !forecast.contains("QuotaExceeded"),
+        "{forecast}"
+    );
+
+    set_count_limit(&env, 5).await;
+    env.ok("quota").await.assert_has("Do not delete backups yet");
+    let backup = env.run("backup db").await;
+    env.settle().await;
+    let (quota, doctor) = (env.ok("quota").await, env.run("doctor").await);
+    for output in [&backup, &quota, &doctor] {
+        output.assert_has(
+            "with 8 of 5 backups used. The policies keep more than the limit allows, so deleting backups would not help for \
+             long. An administrator can raise the limit to 50 backups. Or make `keepDaily: 2` the only retention rule",
+        );
+    }
+    assert!(!quota.stdout.contains("kubectl"), "{quota}");
+
+    let mut retention = env.get("snapshotpolicies/db")["spec"]["retention"].take();
+    retention
+        .as_object_mut()
+        .unwrap()
+        .values_mut()
+        .for_each(|count| *count = Value::Null);
+    retention["keepDaily"] = json!(2);
+    env.put(
+        "snapshotpolicies/db",
+        json!({ "spec": { "retention": retention } }),
+    );
+    assert_backups_run_for_a_week(&env).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn rollback_at_the_limit_does_not_warn_about_an_undo_that_fits() {
+    let env = protected(&[("v1", MIB)]).await;
+    env.ok("backup wiki").await;
+    set_count_limit(&env, 2).await;
+
+    env.set_files("data", &[("v2", MIB)]);
+    let rollback = env.ok("rollback wiki --yes").await;
+    assert!(!rollback.stdout.contains("--no-safety-backup"), "{rollback}");
+    env.ok(&format!("{} --yes", rollback.command("rollback"))).await;
+    assert!(env.files("data").contains_key("v2"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn verdict_names_the_fewest_backups_to_delete_and_says_if_that_is_held() {
+    let env = protected(&[("v1", MIB)]).await;
+    for _ in 0..5 {
+        env.ok("backup wiki").await;
+    }
+    let oldest_first = env.names("snapshots");
+    env.put(
+        &format!("snapshots/{}", oldest_first[0]),
+        json!({ "spec": { "pin": true } }),
+    );
+    env.settle().await;
+    env.put(POLICY, json!({ "spec": { "suspend": true } }));
+    env.add_application("shop", "blog", &["posts"]).await;
+    env.ok("protect deployment/blog --keep latest=2").await;
+    set_count_limit(&env, 5).await;
+
+    let backup = env.run("backup blog").await;
+    assert!(
+        !backup.assert_has("3 backups must go").text.contains("held"),
+        "{backup}"
+    );
+    assert_eq!(advised_deletions(&backup), oldest_first[1..4]);
+
+    let set_threshold = |count: u32| {
+        env.put(
+            "repositories/nas",
+            json!({ "spec": { "deletionProtection": { "threshold": count } } }),
+        );
+    };
+    set_threshold(3);
+    env.advance("2m").await;
+    env.ok("quota").await.assert_has("The deletion will be held");
+    set_threshold(10);
+    env.settle().await;
+
+    for name in advised_deletions(&backup) {
+        env.delete(&format!("snapshots/{name}"));
+    }
+    assert_backups_run_for_a_week(&env).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn verdict_names_only_as_many_unmanaged_backups_as_must_go() {
+    let env = protected(&[("v1", MIB)]).await;
+    for _ in 0..5 {
+        env.ok("backup wiki").await;
+    }
+    env.delete(POLICY);
+    cleanup::wait(&env).await;
+    env.add_application("shop", "blog", &["posts"]).await;
+    env.ok("protect deployment/blog --keep latest=2").await;
+    set_count_limit(&env, 5).await;
+
+    let backup = env.run("backup blog").await;
+    backup
+        .assert_has("3 backups must go")
+        .assert_has("the oldest 3 backups that no policy manages");
+
+    cleanup::follow(&env, &backup.command("purge")).await;
+    assert_backups_run_for_a_week(&env).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn tenant_gets_a_note_about_artifacts_only_with_the_output_that_lists_them() {
+    let env = protected(&[("v1", MIB)]).await;
+    set_limit(&env, "1Gi").await;
+    env.forbid("list", "artifacts");
+
+    let report = env.ok("quota").await;
+    assert!(!report.text.contains("note:"), "{report}");
+    env.ok("quota -o wide").await.assert_has("list artifacts");
 }

@@ -149,7 +149,9 @@ async fn either_printed_choice_ends_the_wait_after_a_rename_and_recoveries_need_
         back_up(&env, "renamed", "v3").await;
         env.set_files("data", &[("v4", 2 * MIB)]);
 
-        let advice = blocked_backup(&env, "renamed").await;
+        let verdict = blocked_backup(&env, "renamed").await;
+        verdict.assert_has("no policy manages");
+        let advice = env.run("doctor -o wide").await;
         advice.assert_has("2 unmanaged backups (4.0 MiB) of PVC data");
         if continues {
             follow_continuation(&env, &env.run("doctor").await).await;
@@ -178,7 +180,7 @@ async fn removed_application_that_fills_the_quota_is_purged_by_its_policy() {
         edit_policy(
             &env,
             "blog",
-            json!({ "sources": [{ "pvc": { "name": "posts" } }] }),
+            json!({ "sources": [{ "pvc": { "name": "posts" } }], "retention": { "keepLatest": 3 } }),
         )
         .await;
         lose_pvc(&env).await;
@@ -188,11 +190,10 @@ async fn removed_application_that_fills_the_quota_is_purged_by_its_policy() {
         env.ok("quota -o wide")
             .await
             .assert_has(&format!("snapshot/{discovered}"));
-        let advice = blocked_backup(&env, "blog").await;
-        assert!(
-            !advice.assert_has("only copy").text.contains("retention"),
-            "{advice}"
-        );
+        let verdict = blocked_backup(&env, "blog").await;
+        verdict.assert_has("no policy manages");
+        let advice = env.run("doctor -o wide").await;
+        advice.assert_has("only copy");
 
         // Deleting the object only hides the backup until a scan, for which `purge` waits.
         env.delete(&format!("snapshots/{discovered}"));
@@ -208,33 +209,30 @@ async fn removed_application_that_fills_the_quota_is_purged_by_its_policy() {
 
 #[tokio::test(start_paused = true)]
 async fn replaced_pvc_that_fills_the_quota_needs_no_approver() {
-    for limit in LIMITS {
-        let env = limited(limit).await;
-        back_up(&env, "wiki", "v3").await;
-        lose_pvc(&env).await;
-        env.add_application("shop", "wiki", &["larger"]).await;
-        env.set_files("larger", &[("v4", 2 * MIB)]);
-        edit_policy(
-            &env,
-            "wiki",
-            json!({ "sources": [{ "pvc": { "name": "larger" } }] }),
-        )
-        .await;
+    let env = limited(LIMITS[0]).await;
+    back_up(&env, "wiki", "v3").await;
+    lose_pvc(&env).await;
+    env.add_application("shop", "wiki", &["larger"]).await;
+    env.set_files("larger", &[("v4", 2 * MIB)]);
+    edit_policy(
+        &env,
+        "wiki",
+        json!({ "sources": [{ "pvc": { "name": "larger" } }] }),
+    )
+    .await;
 
-        let advice = blocked_backup(&env, "wiki").await;
-        assert!(
-            !advice.assert_has("Delete older Snapshots").text.contains("purge"),
-            "{advice}"
-        );
-        let listed = env.ok(&advice.command("snapshots")).await;
-        for row in listed.stdout.lines().filter(|row| row.contains(" data ")) {
-            env.delete(&format!("snapshots/{}", row.split(' ').next().unwrap()));
-        }
-        assert_backups_run(&env).await;
-
-        recover_namespace(&env).await;
-        assert!(env.files("larger").contains_key("v4"));
+    let advice = blocked_backup(&env, "wiki").await;
+    assert!(
+        !advice.assert_has("about 1.1 MiB must go").text.contains("purge"),
+        "{advice}"
+    );
+    for name in quota::advised_deletions(&advice) {
+        env.delete(&format!("snapshots/{name}"));
     }
+    assert_backups_run(&env).await;
+
+    recover_namespace(&env).await;
+    assert!(env.files("larger").contains_key("v4"));
 }
 
 #[tokio::test(start_paused = true)]

@@ -297,7 +297,7 @@ reasons! {
             "The namespace's backup quota is used up, so Snapshots wait and BackupJobs are rejected. A Snapshot's message says what makes room.";
         QuotaUnknown: Transient, ReadOperatorLogs, "The operator is still computing usage, or its watches or writes are behind. Retry, and check the operator's log if this persists.";
         LeaderChanged: Normal, NoCommand, "A new leader rejects BackupJobs for one minute, until those that the previous leader admitted are visible.";
-        InvalidQuota: Warning, NoCommand, "A backup limit is not a usable quantity, has a wrong key, or is in a scoped ResourceQuota. The message names the key and the fix.";
+        InvalidQuota: Warning, NoCommand, "A backup limit is not a usable quantity, has a wrong key, or is in a scoped ResourceQuota. `kubectl holdfast doctor` also reports a count limit that is lower than what retention will keep. The message names the key and the fix.";
         QuotaUsageOverwritten: Warning, NoCommand, "Another client changed the backup usage in the ResourceQuota, and the operator restored it.";
         InvalidBackupSize: Warning, NoCommand, "The backup driver reported an implausible size, which counts as unknown. Check the driver.";
         InvalidCapabilities: Warning, NoCommand, "A strategy's capabilities annotation cannot be parsed. Correct it.";

@@ -18,6 +18,7 @@ mod safety;
 mod split;
 #[cfg(test)]
 mod tests;
+pub mod verdict;
 
 use crate::cache::views::SnapshotView;
 use crate::context::{Context, Error};

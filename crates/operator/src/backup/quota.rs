@@ -5,8 +5,8 @@
 //! against it; otherwise a policy that exactly fills its quota would never run again.
 
 use super::observe::BackupInputs;
+use super::verdict;
 use crate::cache::keys;
-use crate::cache::unmanaged::{self, Advice};
 use crate::cache::views::{RepositoryView, SnapshotView};
 use crate::context::Context;
 use crate::identity;
@@ -18,22 +18,15 @@ use holdfast_api::shared::Identity;
 use holdfast_api::snapshot::{RecordedSnapshot, Resolved, SnapshotPhase, Timing};
 use holdfast_core::command::Command;
 use holdfast_core::reasons::Reason;
-use holdfast_core::units;
 use holdfast_quota_core::Location;
 use holdfast_quota_core::admission::{Decision, RejectReason};
 use holdfast_quota_core::snapshots::Run;
 use jiff::{SignedDuration, Timestamp};
-use kube::ResourceExt as _;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// How long backups under a quota can go on without a scan checking their reported results.
 const SCAN_INTERVAL: SignedDuration = SignedDuration::from_hours(24);
-
-/// Maximum objects that a message names.
-const MAX_NAMES: usize = 10;
-/// Maximum groups of unmanaged backups that a message describes.
-const MAX_GROUPS: usize = 3;
 
 /// Reserves quota for the backup, unless no limit is enforced or the backup is already running.
 ///
@@ -79,22 +72,21 @@ pub async fn admit(ctx: &Context, view: &SnapshotView, inputs: &BackupInputs) ->
                 request_scan(ctx, &inputs.repository, created.0).await;
             }
 
-            let (subject, remedy) = if reason == RejectReason::RecycleBinFull {
-                ("the recycle bin to be emptied", bin_remedy(ctx, &namespace))
-            } else if reason == RejectReason::ExceededQuota {
-                ("quota", pin_remedy(ctx, &namespace))
-            } else {
-                ("quota", None)
-            };
-            let remedy = remedy
-                .unwrap_or_else(|| format!("For details: {}", Command::new("quota").namespace(&namespace)));
             // Nobody should delete data because of a charge that may be too high.
-            let unmanaged = if reason == RejectReason::UsageEstimated {
-                String::new()
+            let verdict = if reason == RejectReason::UsageEstimated {
+                format!(
+                    "The usage is an estimate that can be too high. Wait a few minutes until Holdfast has measured it. If \
+                     the estimate remains, check the repositories with `{}`.",
+                    Command::new("doctor").namespace(&namespace)
+                )
+            } else if view.is_safety_backup() {
+                "Deleting backups makes no room for a safety backup while they are in the recycle bin. An administrator can \
+                 raise the limit."
+                    .to_owned()
             } else {
-                describe_unmanaged(ctx, &namespace, quota.repositories_with_unmanaged(&namespace))
+                verdict::of(ctx, quota.as_ref(), view, &inputs.repository)
             };
-            let message = format!("The backup is waiting for {subject}: {message}. {unmanaged}{remedy}");
+            let message = format!("The backup is waiting for quota: {message}. {verdict}");
             Err(blocked(Reason::QuotaExceeded, message))
         }
         Decision::Reject { message, .. } => Err(blocked(
@@ -102,92 +94,6 @@ pub async fn admit(ctx: &Context, view: &SnapshotView, inputs: &BackupInputs) ->
             format!("The backup is waiting and is retried automatically: {message}."),
         )),
     }
-}
-
-/// Describes the namespace's unmanaged backups, as sentences that each end with a space. `charged` has the unique IDs of
-/// the repositories in which such backups count toward the quota.
-fn describe_unmanaged(ctx: &Context, namespace: &str, mut charged: BTreeSet<String>) -> String {
-    let replaced = |key: &_| ctx.cache.repository(key).map(|view| view.replaced_clusters());
-    let groups = unmanaged::groups(&ctx.cache.snapshots_in(namespace), |key| {
-        replaced(key).unwrap_or_default()
-    });
-    let mut parts: Vec<_> = groups
-        .iter()
-        .map(|group| (group.to_string(), group.brief_advice()))
-        .collect();
-
-    // Discovered Snapshots are deleted with their repository object, so only their charges show these backups.
-    let repositories = ctx.cache.usable_repositories(namespace);
-    charged.retain(|id| {
-        repositories
-            .iter()
-            .all(|view| view.unique_id().is_none_or(|known| known.as_str() != id))
-            && groups.iter().all(|group| group.subject != *id)
-    });
-    for id in charged {
-        let text = "The usage includes backups whose repository is gone.";
-        parts.push((text.to_owned(), vec![unmanaged::write_off(&id, namespace)]));
-    }
-
-    let mut text = String::new();
-    for (description, advice) in parts.iter().take(MAX_GROUPS) {
-        text += &format!("{description} ");
-        for Advice { command, note } in advice {
-            text += &format!("`{command}` ({note}). ");
-        }
-    }
-    if parts.len() > MAX_GROUPS {
-        text += &format!(
-            "To see the other unmanaged backups, run `{}`. ",
-            Command::new("doctor").namespace(namespace)
-        );
-    }
-    text
-}
-
-/// Says when the namespace's recycle bin empties, and who can empty it now. `None` if it has no entries of its own.
-fn bin_remedy(ctx: &Context, namespace: &str) -> Option<String> {
-    let mut entries = ctx.cache.bin_entries_in(namespace);
-    entries.retain(|entry| entry.spec.snapshot.namespace == namespace);
-    let last = entries.iter().map(|entry| entry.spec.expires_at).max()?;
-    let expiry = if entries.iter().any(|entry| entry.hold().is_some()) {
-        format!("The deleted backups expire by {last:.0}, but only with approval, because some are held")
-    } else {
-        format!("The deleted backups expire by {last:.0}")
-    };
-
-    // `purge` refuses a pinned snapshot.
-    entries.retain(|entry| !entry.is_pinned());
-    let (action, command) = if (1..=MAX_NAMES).contains(&entries.len()) {
-        let names = entries.iter().map(|entry| entry.name_any());
-        ("delete their data now", Command::new("purge").args(names))
-    } else {
-        ("purge them now. To list them", Command::new("deletions -o wide"))
-    };
-    let command = command.namespace(namespace);
-    Some(format!(
-        "{expiry}. A user with the role holdfast-approver can {action}: {command}"
-    ))
-}
-
-/// Names the namespace's pinned Snapshots, which use quota that retention cannot free. `None` if there are none.
-fn pin_remedy(ctx: &Context, namespace: &str) -> Option<String> {
-    let mut pinned = ctx.cache.snapshots_in(namespace);
-    pinned
-        .retain(|view| view.spec.pin && crate::cache::retention::counts(view) && view.unmanaged().is_none());
-    if pinned.is_empty() {
-        return None;
-    }
-
-    let mut names: Vec<_> = pinned.iter().map(|view| view.key().name).collect();
-    names.sort();
-    names.truncate(MAX_NAMES);
-    Some(format!(
-        "The usage includes {}, which retention does not prune. To unpin and let retention decide: kubectl patch \
-         kopiasnap {} -n {namespace} --type=merge -p '{{\"spec\":{{\"pin\":false}}}}'",
-        units::count(pinned.len(), "pinned Snapshot"),
-        names.join(" ")
-    ))
 }
 
 /// Requests a scan if the last one predates `since`. A tenant can falsify or suppress a backup's result, and periodic

@@ -153,7 +153,7 @@ impl Reconciler<'_> {
         } else {
             Cause::External
         };
-        let entry = super::entry(view, repository, cause, window, self.now)?;
+        let entry = super::entry(self.ctx, view, repository, cause, window, self.now)?;
         Some(Move { view, entry })
     }
 
@@ -571,7 +571,8 @@ pub async fn delete_now(
     }
 
     let now = ctx.clock.now();
-    let Some(mut entry) = super::entry(view, &repository, Cause::External, SignedDuration::ZERO, now) else {
+    let Some(mut entry) = super::entry(ctx, view, &repository, Cause::External, SignedDuration::ZERO, now)
+    else {
         return Ok(Next::After(RETRY_DELAY));
     };
 

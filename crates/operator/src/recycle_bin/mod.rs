@@ -13,11 +13,12 @@ pub use review::{Action, Expired, Findings, HeldEntries, Review, ReviewInputs, S
 
 use crate::cache::keys;
 use crate::cache::views::{RepositoryView, SnapshotView};
+use crate::context::Context;
 use crate::repository_state::binned::{entry_name, storage_id};
 use holdfast_api::bin::{BinnedSnapshot, Cause, DeletedSnapshotSpec};
 use holdfast_api::{DeletedSnapshot, names};
 use holdfast_core::deletion::PrunedBy;
-use holdfast_core::recycle_bin::{Class, expiry};
+use holdfast_core::recycle_bin::{Class, expiry, shared_expiry};
 use jiff::{SignedDuration, Timestamp};
 use kube::core::ObjectMeta;
 
@@ -45,6 +46,7 @@ fn prune_cause(view: &SnapshotView) -> Cause {
 /// Builds the entry for a Snapshot that enters the bin of `repository` at `now`. `None` if the Snapshot records no
 /// snapshot ID or source, or the repository has no unique ID.
 fn entry(
+    ctx: &Context,
     view: &SnapshotView,
     repository: &RepositoryView,
     cause: Cause,
@@ -56,7 +58,13 @@ fn entry(
     let recorded = status.snapshot.as_ref()?;
 
     let deleted_at = Timestamp::from_second(now.as_second()).ok()?;
-    let mut expires_at = expiry(class(cause), deleted_at, window);
+    // The bin counts toward a size limit, so a longer stay could make a backup wait.
+    let quota = ctx.quota.get();
+    let mut expires_at = if quota.is_some_and(|quota| quota.may_limit_size(&key.namespace)) {
+        expiry(class(cause), deleted_at, window)
+    } else {
+        shared_expiry(class(cause), deleted_at, window)
+    };
     // A routine prune soon after an undelete must not expire before the undeleted entry would have.
     if view.annotation(names::UNDELETED_FROM).is_some()
         && let Some(created) = &view.metadata.creation_timestamp

@@ -135,7 +135,8 @@ pub fn safety_backup_refusal(ctx: &Context, namespace: &str, policies: &str) -> 
             if decision.exceeds_quota() || *reason == RejectReason::LimitUnreadable =>
         {
             Some(format!(
-                "The safety backup does not fit: {message}. {SKIP_SAFETY_BACKUP}"
+                "The safety backup does not fit: {message}. An administrator can raise the limit, or purge backups from \
+                 the recycle bin. {SKIP_SAFETY_BACKUP}"
             ))
         }
         Decision::Reject { .. } | Decision::Admit(_) | Decision::AlreadyExists => None,

@@ -213,17 +213,24 @@ async fn deleted_snapshot_goes_at_once_and_its_data_after_the_window() {
 }
 
 #[tokio::test]
-async fn routine_prunes_expire_after_a_day_and_others_after_the_window() {
+async fn routine_prunes_expire_at_the_shared_time_and_others_after_the_window() {
     let mut bin = Bin::new(4, 10).await;
     bin.backup("new", 0);
     bin.prune().await;
     bin.keep_latest(3).await;
     assert_eq!(bin.fixture.causes(), ["RetentionChange", "Routine"]);
-    bin.pass(23).await;
+
+    let routine = bin.fixture.entries().remove(1).1;
+    let expires_at: Timestamp = routine["spec"]["expiresAt"].as_str().unwrap().parse().unwrap();
+    assert!(expires_at.to_string().ends_with("T06:00:00Z"), "{expires_at}");
+    let hours = expires_at.duration_since(bin.now).as_hours();
+    assert!((23..48).contains(&hours), "{hours}");
+
+    bin.pass(hours - 1).await;
     assert_eq!(bin.destroyed, [""; 0]);
-    bin.pass(3).await;
+    bin.pass(4).await;
     assert_eq!(bin.destroyed, ["s3"]);
-    bin.pass(48).await;
+    bin.pass(71 - hours).await;
     assert_eq!(bin.destroyed, ["s2", "s3"]);
     assert!(bin.fixture.events_with_reason("ExpiryHeld").is_empty());
 }
@@ -452,7 +459,7 @@ async fn routine_prunes_expire_while_other_entries_are_held() {
     }
     (0..4).for_each(|n| bin.backup(&format!("new{n}"), 0));
     bin.prune().await;
-    bin.pass(26).await;
+    bin.pass(50).await;
     assert_eq!(bin.destroyed, ["s0"]);
     assert_eq!(bin.holds(), ["ThresholdExceeded"; 3]);
     // Maintenance and replication wait only for this condition.
@@ -752,7 +759,7 @@ async fn backups_of_an_emptied_volume_do_not_release_the_last_snapshot() {
         bin.backup(name, 0);
         bin.set_size(name, 0);
         bin.prune().await;
-        bin.pass(26).await;
+        bin.pass(50).await;
     }
     assert_eq!(bin.destroyed, ["empty1"]);
     assert_eq!(bin.holds(), ["LastSnapshot"]);

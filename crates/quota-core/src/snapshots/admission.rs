@@ -1,6 +1,5 @@
 //! Decides whether one of Holdfast's own backups may start (`docs/design/quota.md#snapshot-admission`).
 
-use super::advice::{Remedy, advise};
 use super::{SnapshotFact, Stage, Tenant, application, desired_records, record_at};
 use crate::admission::{
     AdmitReason, Decision, InFlight, LedgerState, NameExists, NamespaceState, Operation, Quota, RejectReason,
@@ -42,6 +41,14 @@ impl LimitUsage {
     pub fn is_reached(self) -> bool {
         self.checked() >= self.limit
     }
+
+    /// The lowest limit that [`Self::checked`] does not exceed once the backups outside the allowance amount to `regular`,
+    /// and `newly_binned` has moved to the recycle bin.
+    pub(super) fn lowest_limit_for(self, regular: i64, newly_binned: i64) -> i64 {
+        let parts = [self.binned, self.safety, newly_binned];
+        let used = parts.into_iter().fold(regular, i64::saturating_add);
+        regular.max(used - used / 2)
+    }
 }
 
 /// The limits that apply to a namespace's backups.
@@ -55,6 +62,28 @@ pub struct Limits<'a> {
 }
 
 impl Limits<'_> {
+    /// The lowest limit of each state in each dimension, with its usage. Omits the states whose usage is unknown.
+    #[must_use]
+    pub fn usage(&self) -> Vec<(Dimension, LimitUsage)> {
+        let mut all = Vec::new();
+        for state in &self.states {
+            for dimension in [Dimension::Count, Dimension::Size] {
+                if let LedgerState::Current(usage) = &state.ledger_state
+                    && let Some(limit) = lowest_limit(self.dimensions, state.quotas.iter(), dimension)
+                {
+                    let usage = LimitUsage {
+                        limit,
+                        used: usage.used().get(dimension),
+                        binned: usage.in_bin().get(dimension),
+                        safety: usage.safety_backups().get(dimension),
+                    };
+                    all.push((dimension, usage));
+                }
+            }
+        }
+        all
+    }
+
     /// Adds the finished and running backups that no Artifact records yet.
     fn add_pending(&mut self, unrecorded: Usage, running: &[InFlight]) {
         for state in &mut self.states {
@@ -134,8 +163,6 @@ impl Runs {
     ///    safety backup, the other backups are subtracted instead, up to twice the limit and the largest of them.
     /// 3. A backup that fits only without the whole bin starts once the namespace has had no backup for
     ///    [`Limits::floor`], oldest Snapshot first.
-    ///
-    /// The message of a rejection at a limit ends with what would make room, found by deciding again as if it were done.
     pub fn admit(
         &mut self,
         ledger: &Ledger,
@@ -167,17 +194,10 @@ impl Runs {
         }
 
         if decision.exceeds_quota()
-            && let Decision::Reject { reason, message, .. } = &mut decision
+            && let Decision::Reject { reason, .. } = &mut decision
+            && check.fits_without_estimates()
         {
-            let makes_room = |remedy| check.fits_after(remedy, &records);
-            if makes_room(Remedy::Measure) {
-                *reason = RejectReason::UsageEstimated;
-            } else if *reason == RejectReason::ExceededQuota && !makes_room(Remedy::Delete) {
-                *reason = RejectReason::DeletionInsufficient;
-            }
-
-            let advice = advise(tenant.namespace, makes_room).join(" ");
-            *message = format!("{message}. {}", advice.trim_end_matches('.'));
+            *reason = RejectReason::UsageEstimated;
         }
 
         if is_admitted(&decision) {
@@ -213,11 +233,10 @@ impl Runs {
             return Decision::Admit(AdmitReason::AllowedForPruning);
         }
 
-        if let Decision::Reject { reason, message, .. } = &mut rejection {
-            *reason = RejectReason::RecycleBinFull;
-            if let Some(due) = due.filter(|at| *at > now) {
-                message.push_str(&format!(". One waiting backup starts at {due:.0} regardless"));
-            }
+        if let Decision::Reject { message, .. } = &mut rejection
+            && let Some(due) = due.filter(|at| *at > now)
+        {
+            message.push_str(&format!(". One waiting backup starts at {due:.0} regardless"));
         }
 
         rejection
@@ -318,12 +337,6 @@ impl<'a> Records<'a> {
             .max()?;
         last_backup.checked_add(floor).ok()
     }
-
-    /// Each Artifact once, as the next sync will leave it.
-    fn latest(&self) -> impl Iterator<Item = &Record> {
-        let latest: BTreeMap<_, _> = self.versions().map(|record| (&record.name, record)).collect();
-        latest.into_values()
-    }
 }
 
 /// Selects the rule for a backup's allowance.
@@ -375,11 +388,6 @@ struct LimitCheck<'a> {
 
 impl LimitCheck<'_> {
     fn decide(&self, bin: BinAllowance) -> Decision {
-        self.decide_after_deleting(Totals::default(), bin)
-    }
-
-    /// Decides as if `deleted` had been moved to the recycle bin.
-    fn decide_after_deleting(&self, deleted: Totals, bin: BinAllowance) -> Decision {
         let mut states = self.limits.states.clone();
         for state in &mut states {
             let LedgerState::Current(usage) = &mut state.ledger_state else {
@@ -387,9 +395,9 @@ impl LimitCheck<'_> {
             };
 
             // A replaced snapshot keeps its bytes in the bin, but not its count.
-            let binned = deleted.plus(Totals {
-                bytes: usage.binned().saturating_add(self.freed.bytes),
-                count: usage.binned_count(),
+            let binned = usage.in_bin().plus(Totals {
+                bytes: self.freed.bytes,
+                count: 0,
             });
             let bytes = self.allowance(Dimension::Size, &state.quotas, usage, binned, bin);
             let count = self.allowance(Dimension::Count, &state.quotas, usage, binned, bin);
@@ -436,12 +444,12 @@ impl LimitCheck<'_> {
         }
     }
 
-    /// Decides as if `change` had been applied to the usage.
-    fn decide_after(&self, change: impl Fn(&mut Usage)) -> Decision {
+    /// Whether a measurement could bring the backup within the limits.
+    fn fits_without_estimates(&self) -> bool {
         let mut limits = self.limits.clone();
         for state in &mut limits.states {
             if let LedgerState::Current(usage) = &mut state.ledger_state {
-                change(usage);
+                usage.remove_estimates();
             }
         }
 
@@ -451,25 +459,7 @@ impl LimitCheck<'_> {
             kind: self.kind,
             freed: self.freed,
         };
-        check.decide(BinAllowance::UpToLimit)
-    }
-
-    /// Whether the backup would be within the limits after the remedy.
-    fn fits_after(&self, remedy: Remedy, records: &Records<'_>) -> bool {
-        let decision = match remedy {
-            Remedy::Measure => self.decide_after(Usage::remove_estimates),
-            Remedy::PurgeUnmanaged => self.decide_after(|usage| {
-                let unmanaged = records.latest().filter(|record| record.is_unmanaged());
-                unmanaged.for_each(|record| usage.remove(record));
-            }),
-            Remedy::Delete => {
-                let deletable = Usage::count_all(records.latest().filter(|record| is_regular(record)));
-                self.decide_after_deleting(deletable.used(), BinAllowance::UpToLimit)
-            }
-            Remedy::EmptyBin => self.decide(BinAllowance::Unlimited),
-            Remedy::PurgeAll => self.decide_after_deleting(Totals::MAX, BinAllowance::Unlimited),
-        };
-        !decision.exceeds_quota()
+        !check.decide(BinAllowance::UpToLimit).exceeds_quota()
     }
 }
 

@@ -5,8 +5,8 @@
 //! objects refer to that snapshot. Only a confirmed deletion or a complete repository listing frees a record.
 
 mod admission;
-pub mod advice;
 pub mod measurement;
+pub mod verdict;
 
 pub use admission::{LimitUsage, Limits, Run, Runs};
 

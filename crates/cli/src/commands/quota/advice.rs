@@ -1,23 +1,20 @@
 //! Chooses the advice of `kubectl holdfast quota`. Only admission knows what makes room for a backup, so the
-//! advice repeats the message of one that waits.
+//! advice repeats the verdict in the message of one that waits.
 
 use std::collections::BTreeSet;
 
 use holdfast_api::approval::NOW;
-use holdfast_api::conditions;
 use holdfast_api::ledger::{BackupStore, LayoutPreset};
 use holdfast_api::names::{LIST_REQUESTED_AT, POLICY_KIND};
-use holdfast_core::reasons::Reason;
+use holdfast_core::command::Command;
 use holdfast_quota_core::inventory::COZYSTACK_DRIVERS;
-use holdfast_quota_core::snapshots::advice::{Remedy, advise};
 use holdfast_quota_core::{Ledger, State};
 use kube::ResourceExt as _;
 
 use super::read::Cluster;
 use super::report::Namespace;
-use crate::backups::{snapshots, unmanaged};
+use crate::backups::{runs, snapshots, unmanaged};
 use crate::client::MANAGER;
-use crate::client::text::printable;
 
 const AWAITS_LISTINGS: &str = "Cozystack applications: deleted data counts until two listings of its bucket in a row miss \
     it, which takes 6 to 12 hours by default. An administrator can request each listing at once.";
@@ -60,34 +57,31 @@ pub fn of(namespace: &Namespace, cluster: &Cluster) -> Vec<String> {
 /// How to free the quota that Holdfast's own backups use.
 fn for_snapshots(namespace: &Namespace, cluster: &Cluster) -> Vec<String> {
     let name = &namespace.namespace;
-    let local = cluster
-        .snapshots
-        .iter()
-        .filter(|snapshot| snapshot.metadata.namespace.as_ref() == Some(name));
-    let waiting = local.clone().find_map(|snapshot| {
-        let ready = conditions::get(&snapshot.status.as_ref()?.conditions, conditions::READY)?;
-        (ready.reason == Reason::QuotaExceeded)
-            .then(|| format!("{}: {}", snapshots::argument(snapshot), ready.message))
-    });
-    if let Some(message) = waiting {
-        return vec![printable(&message)];
+    if let Some(snapshot) = cluster.waiting_backup(name) {
+        return vec![format!(
+            "{}: {}",
+            snapshots::argument(snapshot),
+            runs::message(snapshot)
+        )];
+    }
+    // Nobody should delete data because of a charge that may be too high.
+    if namespace.parts.estimated > 0 {
+        return vec!["Wait a few minutes until Holdfast has measured the usage.".to_owned()];
+    }
+
+    if namespace.limit_reached {
+        return vec![format!(
+            "Do not delete backups yet, because that may not help. A backup that has to wait says what makes room. To find \
+             out now, run `{}`.",
+            Command::new("backup POLICY").namespace(name)
+        )];
     }
 
     let mut advice = Vec::new();
-    // Nobody should delete data because of a charge that may be too high.
-    let is_estimated = namespace.parts.estimated > 0;
-    if !is_estimated {
-        for group in unmanaged::groups(local, &cluster.repositories) {
-            let text = unmanaged::describe(&group, &group.brief_advice());
-            advice.extend(text.lines().map(str::to_owned));
-        }
+    for group in unmanaged::groups(cluster.snapshots_in(name), &cluster.repositories) {
+        let text = unmanaged::describe(&group, &group.brief_advice());
+        advice.extend(text.lines().map(str::to_owned));
     }
-    advice.extend(advise(name, |remedy| match remedy {
-        Remedy::Measure => is_estimated,
-        Remedy::Delete => namespace.used_bytes > namespace.parts.binned,
-        Remedy::EmptyBin => namespace.parts.binned > 0,
-        Remedy::PurgeUnmanaged | Remedy::PurgeAll => false,
-    }));
     advice
 }
 

@@ -73,6 +73,10 @@ async fn show_usage(connection: &Connection, args: &Args, style: Style) -> Resul
             cluster.backups = selection::names(connection).await.unwrap_or_default();
         }
     }
+    // The ResourceQuotas have everything but the Artifacts that `-o wide` lists.
+    if namespace.is_some() && cluster.ledger.is_none() && args.output != Output::Wide {
+        cluster.notes.clear();
+    }
     let mut report = report::report(&cluster, namespace);
 
     if let Some(selector) = &args.selector {

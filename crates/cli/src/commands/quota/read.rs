@@ -16,6 +16,7 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kube::Api;
 use kube::core::PartialObjectMeta;
 
+use crate::backups::runs;
 use crate::backups::selection::Names;
 use crate::client::any_object::AnyObject;
 use crate::client::connect::{Connection, RequestInfo, list, scoped};
@@ -108,6 +109,18 @@ async fn quotas(
 }
 
 impl Cluster {
+    /// The namespace's Snapshots, if it is the selected one.
+    pub fn snapshots_in(&self, namespace: &str) -> impl Iterator<Item = &Snapshot> {
+        let all = self.snapshots.iter();
+        all.filter(move |snapshot| snapshot.metadata.namespace.as_deref() == Some(namespace))
+    }
+
+    /// One of the namespace's backups that wait for quota.
+    pub fn waiting_backup(&self, namespace: &str) -> Option<&Snapshot> {
+        self.snapshots_in(namespace)
+            .find(|snapshot| runs::needs_quota(*snapshot))
+    }
+
     async fn records(&mut self, connection: &Connection) -> Result<Option<Vec<Artifact>>> {
         match list::<Artifact>(&Api::all(connection.client.clone())).await {
             Ok(all) => Ok(Some(all)),

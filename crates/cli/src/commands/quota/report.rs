@@ -274,7 +274,9 @@ fn namespace(cluster: &Cluster, tenants: &Tenants, name: &str, unaccounted: Opti
         None => report.fill_from_quotas(&quotas),
     }
 
-    report.limit_reached = report.limits().into_iter().any(LimitUsage::is_reached);
+    // Admission also counts the running backups, so a backup can wait before the usage shows why.
+    report.limit_reached =
+        cluster.waiting_backup(name).is_some() || report.limits().into_iter().any(LimitUsage::is_reached);
     report.advice = super::advice::of(&report, cluster);
     report
 }

@@ -2,6 +2,8 @@ use super::capabilities::{CapabilitiesReport, Strategy, table};
 use super::read::{Cluster, quota};
 use super::report::{UsageSource, report};
 use super::{permissions, render, write_off};
+use crate::diagnosis::inventory::tests::condition;
+use crate::fixtures::snapshot;
 use crate::terminal::output::Output;
 use crate::terminal::style::Style;
 use holdfast_api::ledger::{Artifact, BackupStore};
@@ -280,32 +282,17 @@ fn tenant_sees_whether_the_limit_is_enforced() {
 }
 
 #[test]
-fn without_a_waiting_backup_the_advice_follows_the_parts_of_the_usage() {
-    for (used, binned, expected) in [
-        (15, 0, "Delete older Snapshots"),
-        (21, 21, "Wait until the backups in the recycle bin expire"),
-    ] {
-        let consumers = json!([{ "name": "SnapshotPolicy/app", "bytes": used, "count": 1 }]);
-        let published = resource_quota(
-            json!({ names::QUOTA_SIZE: "10" }),
-            json!({ names::QUOTA_SIZE: used.to_string() }),
-            Some(&json!({ "binned": binned, "consumers": consumers }).to_string()),
-        );
-        let cluster = Cluster {
-            quotas: vec![quota(&published).unwrap()],
-            ..Cluster::default()
-        };
-        let advice = report(&cluster, Some("tenant-a")).namespaces[0].advice.concat();
-        assert!(
-            advice.starts_with(expected) && !advice.contains("Cozystack"),
-            "{advice}"
-        );
-    }
-}
-
-#[test]
 fn limit_is_not_reached_while_admission_lets_backups_run() {
-    for (binned, safety, is_reached) in [(12, 0, false), (3, 3, false), (5, 0, true)] {
+    let waiting = snapshot("waiting", |s| {
+        s["metadata"]["namespace"] = json!("tenant-a");
+        s["status"] = json!({ "conditions": [condition("Ready", "False", "QuotaExceeded", "")] });
+    });
+    for (binned, safety, waiting, is_reached) in [
+        (12, 0, None, false),
+        (3, 3, None, false),
+        (5, 0, None, true),
+        (12, 0, Some(waiting), true),
+    ] {
         let breakdown = json!({ "binned": binned, "safety": safety, "logical": 15, "enforced": true });
         let published = resource_quota(
             json!({ names::QUOTA_SIZE: "10" }),
@@ -314,6 +301,7 @@ fn limit_is_not_reached_while_admission_lets_backups_run() {
         );
         let cluster = Cluster {
             quotas: vec![quota(&published).unwrap()],
+            snapshots: waiting.into_iter().collect(),
             ..Cluster::default()
         };
 

@@ -1,11 +1,12 @@
 //! Finds the backup quotas that are used up, and the count limits that retention will reach.
 
-use holdfast_api::SnapshotPolicy;
+use holdfast_api::{Snapshot, SnapshotPolicy};
 use holdfast_core::command::Command;
 use holdfast_core::reasons::Reason;
 use k8s_openapi::api::core::v1::ResourceQuota;
 
 use crate::backups::quota::Limit;
+use crate::backups::runs;
 use crate::client::object_name::ObjectName;
 use crate::diagnosis::Severity::{Error, Warning};
 use crate::diagnosis::inventory::Inventory;
@@ -41,7 +42,7 @@ pub fn findings(inventory: &Inventory) -> Vec<Finding> {
             findings.push(finding(inventory, &limit, &object).explain(warning));
         } else if let Some(message) = warning {
             let raise = kubectl::edit(&object, "as an administrator, to raise the limit");
-            findings.push(Finding::new(Warning, &object, Reason::QuotaExceeded, &message).with([raise]));
+            findings.push(Finding::new(Warning, &object, Reason::InvalidQuota, &message).with([raise]));
         }
     }
     findings
@@ -56,12 +57,18 @@ fn finding(inventory: &Inventory, limit: &Limit, object: &ObjectName) -> Finding
     let has_policy = inventory
         .iter::<SnapshotPolicy>()
         .any(|policy| policy.metadata.namespace == object.namespace);
+    let has_waiting_backup = inventory
+        .iter::<Snapshot>()
+        .any(|snapshot| snapshot.metadata.namespace == object.namespace && runs::needs_quota(snapshot));
 
     let (severity, effect) = match inventory.operator.enforces_quota {
         Some(false) => (
             Warning,
             "Backups still run, because the Helm value quota.enforcement is false.",
         ),
+        Some(true) | None if has_waiting_backup => {
+            (Warning, "The message of the waiting backup says what makes room.")
+        }
         // Retention can keep a policy running at the limit. A PVC whose backups are blocked has an error of its own.
         Some(true) | None if has_policy => (
             Warning,
@@ -81,7 +88,7 @@ fn finding(inventory: &Inventory, limit: &Limit, object: &ObjectName) -> Finding
     Finding::new(severity, object, Reason::QuotaExceeded, &message).with([
         Step::new(
             Command::new("quota").namespace(&limit.namespace),
-            "shows how to free space",
+            "shows what uses the quota",
         ),
         kubectl::edit(object, "or, as an administrator, raise the limit"),
     ])

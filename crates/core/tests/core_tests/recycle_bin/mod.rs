@@ -41,6 +41,29 @@ fn entry(day: i64, class: Class, deleted: i64) -> Entry {
 }
 
 #[test]
+fn routine_prunes_of_a_day_expire_together_and_never_earlier() {
+    let time = |text: &str| text.parse::<jiff::Timestamp>().unwrap();
+    let day = SignedDuration::from_secs(DAY);
+
+    for (deleted_at, expected) in [
+        ("2026-01-01T06:00:01Z", "2026-01-03T06:00:00Z"),
+        ("2026-01-02T02:30:00Z", "2026-01-03T06:00:00Z"),
+        ("2026-01-02T06:00:00Z", "2026-01-03T06:00:00Z"),
+        ("2026-01-02T06:00:01Z", "2026-01-04T06:00:00Z"),
+    ] {
+        let deleted_at = time(deleted_at);
+        let shared = |class, window| recycle_bin::shared_expiry(class, deleted_at, window);
+        assert_eq!(shared(Class::Routine, DEFAULT_WINDOW), time(expected));
+        assert_eq!(shared(Class::Routine, day), time(expected));
+
+        assert_eq!(shared(Class::Routine, day / 2), deleted_at + day / 2);
+        for class in [Class::Flood, Class::Unusual] {
+            assert_eq!(shared(class, DEFAULT_WINDOW), deleted_at + DEFAULT_WINDOW);
+        }
+    }
+}
+
+#[test]
 fn only_approved_deletions_skip_the_bin() {
     for threshold in [0, 10] {
         let plan = decide(&with_bin(threshold, vec![member("a", 100), prune("p", 100)]));

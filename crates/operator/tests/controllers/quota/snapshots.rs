@@ -311,6 +311,33 @@ async fn prunes_that_delete_nothing_make_no_room() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn only_a_size_limit_keeps_routine_prunes_from_sharing_their_expiry() {
+    for (hard, is_shared) in [
+        (json!({ QUOTA_COUNT: "2" }), true),
+        (json!({ QUOTA_SIZE: "1Gi" }), false),
+    ] {
+        let cluster = Cluster::new(2, hard).await;
+        cluster.fixture.set_window("48h");
+        assert_eq!(cluster.request("s2").await, "Running");
+        cluster.succeed("s2").await;
+        cluster.fixture.retention().await;
+        cluster.fixture.reconcile().await;
+
+        let entry: holdfast_api::DeletedSnapshot =
+            serde_json::from_value(cluster.fixture.entries().remove(0).1).unwrap();
+        let expires_at = entry.spec.expires_at;
+        if is_shared {
+            assert!(expires_at.to_string().ends_with("T06:00:00Z"), "{expires_at}");
+        } else {
+            assert_eq!(
+                expires_at,
+                entry.spec.snapshot.deleted_at + SignedDuration::from_hours(24)
+            );
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn binned_snapshots_stay_charged_but_do_not_block_the_next_backup() {
     let cluster = Cluster::new(2, json!({ QUOTA_COUNT: "2" })).await;
     cluster.fixture.set_window("48h");
@@ -348,7 +375,7 @@ async fn backup_that_waits_for_the_recycle_bin_names_it_with_the_date_and_who_ca
     cluster.fixture.set_window("48h");
     assert_eq!(cluster.request("a").await, "QuotaExceeded");
     let message = cluster.message("a");
-    assert!(message.contains("may not be enough"), "{message}");
+    assert!(message.contains("deleting backups would not help"), "{message}");
 
     cluster.delete("s0");
     cluster.fixture.reconcile().await;
@@ -357,7 +384,7 @@ async fn backup_that_waits_for_the_recycle_bin_names_it_with_the_date_and_who_ca
     assert_eq!(cluster.reconcile("a").await, "QuotaExceeded");
     let message = cluster.message("a");
     for part in [
-        "The backup is waiting for the recycle bin",
+        "The recycle bin and recent safety backups take the room",
         "with 100 of ",
         "One waiting backup starts at 20",
         "holdfast-approver",
@@ -365,11 +392,11 @@ async fn backup_that_waits_for_the_recycle_bin_names_it_with_the_date_and_who_ca
     ] {
         assert!(message.contains(part), "{part}: {message}");
     }
-    assert!(!message.contains("Delete older Snapshots"), "{message}");
+    assert!(!message.contains("kubectl delete"), "{message}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn backup_that_waits_because_of_a_pin_names_it_and_starts_after_unpinning() {
+async fn backup_that_waits_because_of_a_pin_says_so_and_starts_after_unpinning() {
     let mut cluster = Cluster::new(4, json!({ QUOTA_COUNT: "3" })).await;
     cluster.keep = 3;
     let server = &cluster.fixture.server;
@@ -377,7 +404,11 @@ async fn backup_that_waits_because_of_a_pin_names_it_and_starts_after_unpinning(
     pin(true);
     assert_eq!(cluster.request("a").await, "QuotaExceeded");
     let message = cluster.message("a");
-    for part in ["with 4 of 3 backups used", "kubectl patch kopiasnap s0 -n backup"] {
+    for part in [
+        "with 4 of 3 backups used",
+        "limit to 4 backups",
+        "1 pinned Snapshot",
+    ] {
         assert!(message.contains(part), "{part}: {message}");
     }
     pin(false);

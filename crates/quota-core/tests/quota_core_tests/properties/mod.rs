@@ -8,6 +8,7 @@
 mod actions;
 mod simulation;
 mod steps;
+mod verdict;
 
 use holdfast_quota_core::Reason;
 use holdfast_quota_core::transitions::BackupFact;

@@ -36,8 +36,7 @@ async fn rollbacks_at_the_limit_work_until_their_safety_backups_fill_the_allowan
     let user = crate::cli::User::new(&limited.scenario)?;
     let rollback = "rollback snapshot/first --yes --timeout 5m";
     for _ in 0..2 {
-        user.expect(rollback, 0, "the undo may need --no-safety-backup")
-            .await?;
+        user.expect(rollback, 0, "was rolled back").await?;
     }
     user.expect(rollback, 1, "The safety backup does not fit").await?;
     user.expect(&format!("{rollback} --no-safety-backup"), 0, "was rolled back")

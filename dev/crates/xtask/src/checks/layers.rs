@@ -87,6 +87,7 @@ const EXCEPTIONS: &[(&str, &str)] = &[
     ("context", "repository_state::lock::Locks"),
     ("context", "backup::exec::HookRunner"),
     ("context", "backup::overlap::Claim"),
+    ("context", "backup::verdict::LastVerdict"),
     ("context", "jobs::driver::limits::WaitList"),
     ("context", "jobs::driver::last_success::LastSuccess"),
     ("context", "jobs::volumes::persistent_cache::SkippedCaches"),

@@ -1,0 +1,449 @@
+//! Tells a backup that waits for quota what makes room (`docs/design/quota.md#the-verdict`).
+//!
+//! This module collects the facts for [`Outlook::verdict`], and puts its result into words.
+
+use crate::cache::keys::ObjectKey;
+use crate::cache::retention::{backup_interval, completed, counts, is_recent_safety_backup, keep};
+use crate::cache::unmanaged::{self, Advice, Selector};
+use crate::cache::views::{RepositoryView, SnapshotView};
+use crate::context::Context;
+use crate::repository_state::usage;
+use crate::targets;
+use holdfast_api::shared::{DeletionPolicy, LabelSelector};
+use holdfast_api::snapshot::SnapshotPhase;
+use holdfast_api::{SnapshotPolicy, names};
+use holdfast_core::command::Command;
+use holdfast_core::deletion::breaker;
+use holdfast_core::units;
+use holdfast_quota::snapshot_quota::SnapshotQuota;
+use holdfast_quota_core::snapshots::LimitUsage;
+use holdfast_quota_core::snapshots::verdict::{Backup, Obstacle, Outlook, RUNS, Source, Verdict};
+use holdfast_quota_core::usage::Totals;
+use holdfast_quota_core::{Dimension, Location, Record};
+use jiff::{SignedDuration, Timestamp};
+use kube::ResourceExt as _;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// How long a verdict can lag behind a change that shows neither in the usage nor in a policy, such as a pin.
+const MAX_AGE: SignedDuration = SignedDuration::from_mins(1);
+/// Maximum objects that a message names.
+const MAX_NAMES: usize = 30;
+/// Maximum groups of unmanaged backups that a message describes.
+const MAX_GROUPS: usize = 3;
+
+/// The last verdict of a namespace. Its waiting backups share it, because reaching one reads the whole namespace.
+pub struct LastVerdict {
+    text: String,
+    reached_at: Timestamp,
+    limits: Vec<(Dimension, LimitUsage)>,
+    policies: Vec<Arc<SnapshotPolicy>>,
+    /// The UIDs of the unfinished Snapshots that it makes room for.
+    unfinished: BTreeSet<String>,
+}
+
+/// The verdict for a backup that admission has rejected at a limit, as sentences.
+pub fn of(
+    ctx: &Context,
+    quota: &dyn SnapshotQuota,
+    view: &SnapshotView,
+    repository: &RepositoryView,
+) -> String {
+    let now = ctx.clock.now();
+    let namespace = view.key().namespace;
+    let limits = quota.limits(&namespace);
+    let policies = ctx.cache.policies_selected(&namespace, &LabelSelector::default());
+
+    let is_fresh = |last: &LastVerdict| now.duration_since(last.reached_at).abs() < MAX_AGE;
+    if let Some(last) = ctx.quota_verdicts.lock().get(&namespace)
+        && is_fresh(last)
+        && last.unfinished.contains(view.uid())
+        && (&last.limits, &last.policies) == (&limits, &policies)
+    {
+        return last.text.clone();
+    }
+
+    let records = quota.charges(&namespace).into_iter();
+    let facts = Facts {
+        ctx,
+        repository,
+        namespace: &namespace,
+        snapshots: ctx.cache.snapshots_in(&namespace),
+        records: records
+            .filter_map(|record| Some((record.location()?.clone(), record)))
+            .collect(),
+        now,
+    };
+    let text = facts.describe(facts.outlook(&limits, &policies).verdict());
+
+    let unfinished = facts.snapshots.iter().filter(|view| is_unfinished(view));
+    let last = LastVerdict {
+        text: text.clone(),
+        reached_at: now,
+        limits,
+        policies,
+        unfinished: unfinished.map(|view| view.uid().to_owned()).collect(),
+    };
+    let mut verdicts = ctx.quota_verdicts.lock();
+    verdicts.retain(|_, last| is_fresh(last));
+    verdicts.insert(namespace.clone(), last);
+    text
+}
+
+fn is_unfinished(view: &SnapshotView) -> bool {
+    let is_open = matches!(
+        view.phase(),
+        None | Some(SnapshotPhase::Pending | SnapshotPhase::Running)
+    );
+    is_open && view.metadata.deletion_timestamp.is_none()
+}
+
+/// The backups of one namespace.
+struct Facts<'a> {
+    ctx: &'a Context,
+    namespace: &'a str,
+    /// The repository of the waiting backup, whose deletion protection is assumed for all.
+    repository: &'a RepositoryView,
+    snapshots: Vec<Arc<SnapshotView>>,
+    /// The charged Artifacts.
+    records: BTreeMap<Location, Record>,
+    now: Timestamp,
+}
+
+impl Facts<'_> {
+    fn record(&self, view: &SnapshotView) -> Option<&Record> {
+        self.records.get(&usage::stored(&self.ctx.cache, view)?.at)
+    }
+
+    fn outlook(&self, limits: &[(Dimension, LimitUsage)], policies: &[Arc<SnapshotPolicy>]) -> Outlook {
+        let mut by_policy = BTreeMap::<_, Vec<&SnapshotView>>::new();
+        for view in self.snapshots.iter().filter(|view| view.unmanaged().is_none()) {
+            by_policy.entry(view.policy()).or_default().push(view);
+        }
+        let sources = policies.iter().flat_map(|policy| {
+            let views = by_policy.remove(&Some(ObjectKey::of(&**policy)));
+            self.sources(policy, &views.unwrap_or_default())
+        });
+
+        let terminating = self
+            .snapshots
+            .iter()
+            .filter(|view| view.is_pending_deletion() && view.deletes_data())
+            .filter_map(|view| self.record(view))
+            .filter(|record| !record.is_unmanaged() && !record.is_binned());
+        Outlook {
+            limits: limits.to_vec(),
+            sources: sources.collect(),
+            unmanaged: charges(self.records.values().filter(|record| record.is_unmanaged())),
+            purgeable: self.purgeable(),
+            terminating: charges(terminating),
+            has_bin: self.repository.protection().recovery_window.is_some(),
+            now: self.now,
+        }
+    }
+
+    /// The backups that `purge pvc/NAME` would delete, except the last good one of each PVC.
+    fn purgeable(&self) -> Vec<(String, i64)> {
+        let mut views: Vec<_> = self
+            .snapshots
+            .iter()
+            .filter(|view| view.unmanaged().is_some())
+            .collect();
+        views.sort_by_key(|view| view.started_at());
+        let good = views.iter().filter(|view| view.is_usable() && !view.is_partial());
+        let last_good: BTreeMap<_, _> = good.map(|view| (view.pvc(), view.uid())).collect();
+
+        let mut purgeable = Vec::new();
+        for view in &views {
+            if let Some(pvc) = view.pvc()
+                && Selector::Pvc(pvc.to_owned()).deletes(view)
+                && last_good.get(&Some(pvc)).is_some_and(|last| *last != view.uid())
+                && let Some(record) = self.record(view).filter(|record| record.is_unmanaged())
+            {
+                purgeable.push((view.name_any(), record.size.bytes.unwrap_or(0)));
+            }
+        }
+        purgeable
+    }
+
+    /// The sources that the policy backs up, and those of which it only has backups. `views` are its Snapshots.
+    fn sources(&self, policy: &Arc<SnapshotPolicy>, views: &[&SnapshotView]) -> Vec<Source> {
+        let mut histories = BTreeMap::<_, Vec<&SnapshotView>>::new();
+        // Recent safety backups have an allowance of their own.
+        for view in views
+            .iter()
+            .filter(|view| counts(view) && !is_recent_safety_backup(view, self.now))
+        {
+            let key = (
+                view.recorded_repository(),
+                view.source().map(|source| source.path),
+            );
+            histories.entry(key).or_default().push(view);
+        }
+
+        let mut sources = Vec::new();
+        if !policy.spec.suspend {
+            let mut schedules = self.ctx.cache.schedules_of(policy);
+            schedules.retain(|schedule| !schedule.spec.schedule.suspend);
+            let interval = backup_interval(schedules.iter().map(Arc::as_ref));
+            let unfinished: Vec<_> = views.iter().filter(|view| is_unfinished(view)).collect();
+            for target in targets::active(&self.ctx.cache, policy) {
+                let history = histories.remove(&(target.repository_key(), target.path()));
+                sources.push(Source {
+                    interval: (!schedules.is_empty() || !unfinished.is_empty()).then_some(interval),
+                    unfinished: unfinished.iter().filter(|view| target.covers(view)).count(),
+                    ..self.source(policy, history.unwrap_or_default())
+                });
+            }
+        }
+
+        sources.extend(
+            histories
+                .into_values()
+                .map(|history| self.source(policy, history)),
+        );
+        sources
+    }
+
+    /// Describes the backups of one source as if it were no longer backed up.
+    fn source(&self, policy: &SnapshotPolicy, mut history: Vec<&SnapshotView>) -> Source {
+        history.sort_by_key(|view| view.started_at());
+        let last_good = history
+            .iter()
+            .rposition(|view| view.is_usable() && !view.is_partial());
+        let retention = policy
+            .status
+            .as_ref()
+            .and_then(|status| status.retention.as_ref());
+        let kept_for_loss = retention.map_or(&[][..], |retention| &retention.exempt_backups);
+
+        let mut backups = Vec::new();
+        for (index, view) in history.iter().enumerate() {
+            if let Some(mut completed) = completed(view, self.now)
+                && let Some(record) = self.record(view)
+            {
+                completed.uid = view.name_any();
+                completed.pinned |= kept_for_loss.contains(&completed.id) || !view.deletes_data();
+                backups.push(Backup {
+                    completed,
+                    bytes: record.size.bytes.unwrap_or(0),
+                    is_last_good: last_good == Some(index) || index + 1 == history.len(),
+                });
+            }
+        }
+
+        // The first backup of a source adds all of its data.
+        let later = history.iter().skip(1).filter_map(|view| self.record(view));
+        let mut added: Vec<i64> = later
+            .filter_map(|record| record.snapshot.as_ref()?.added_bytes)
+            .collect();
+        added.sort_unstable();
+
+        let frees_quota = !policy.spec.suspend
+            && !self.ctx.settings.deletions_paused
+            && policy.spec.default_deletion_policy == DeletionPolicy::Delete;
+        Source {
+            backups,
+            keep: frees_quota.then(|| policy.spec.retention.as_ref().map(keep).unwrap_or_default()),
+            added_bytes: added.get(added.len().saturating_sub(1) / 2).copied().unwrap_or(0),
+            ..Source::default()
+        }
+    }
+
+    fn describe(&self, verdict: Verdict) -> String {
+        match verdict {
+            Verdict::Wait => format!(
+                "No further backup has to be deleted. The backup starts once the running backups and the requested deletions \
+                 have finished. To see whether those need approval, run `{}`.",
+                Command::new("deletions").namespace(self.namespace)
+            ),
+            Verdict::Remove {
+                excess,
+                purged,
+                snapshots,
+            } => {
+                format!(
+                    "For the next {RUNS} scheduled runs to start, {} must go. An administrator can raise the limit instead.{}{}",
+                    amounts(&excess),
+                    self.describe_purge(&purged),
+                    self.describe_deletion(&snapshots)
+                )
+            }
+            Verdict::Reconfigure {
+                obstacle,
+                limits,
+                keep_daily,
+            } => {
+                let (cause, details) = self.describe_obstacle(obstacle);
+                let shorter = keep_daily.map_or_else(String::new, |days| {
+                    format!(
+                        " Or make `keepDaily: {days}` the only retention rule of each policy, as `protect --keep \
+                         daily={days},latest=0` does. That prunes the other backups, and their expiry may need approval."
+                    )
+                });
+                format!(
+                    "{cause} An administrator can raise the limit to {}.{shorter}{details}",
+                    amounts(&limits)
+                )
+            }
+        }
+    }
+
+    /// The verdict's first sentence, and further ones that each begin with a space.
+    fn describe_obstacle(&self, obstacle: Obstacle) -> (&'static str, String) {
+        match obstacle {
+            Obstacle::Retention => (
+                "The policies keep more than the limit allows, so deleting backups would not help for long.",
+                self.describe_pins(),
+            ),
+            Obstacle::NoRetention => (
+                "No limit fits for long, because a policy has no retention rules, or does not delete the data that it prunes.",
+                format!(" The higher limit lasts for {RUNS} scheduled runs."),
+            ),
+            Obstacle::Deletion => (
+                "Deleting backups would not let the next runs start, because too much would still count, also in the \
+                 recycle bin.",
+                String::new(),
+            ),
+            Obstacle::Bin => (
+                "The recycle bin and recent safety backups take the room, so deleting more backups would not help.",
+                self.describe_bin().unwrap_or_default(),
+            ),
+            Obstacle::Unmanaged => (
+                "Backups that no policy manages take the room, and may still be needed.",
+                format!(" {}", self.describe_unmanaged().trim_end()),
+            ),
+        }
+    }
+
+    fn describe_purge(&self, snapshots: &[String]) -> String {
+        if snapshots.is_empty() {
+            return String::new();
+        }
+
+        let named = &snapshots[..snapshots.len().min(MAX_NAMES)];
+        format!(
+            " To delete the oldest {} that no policy manages, a user with the role holdfast-approver can run `{}`.",
+            units::count(named.len(), "backup"),
+            Command::new("purge").args(named).namespace(self.namespace)
+        )
+    }
+
+    fn describe_deletion(&self, snapshots: &[String]) -> String {
+        if snapshots.is_empty() {
+            return String::new();
+        }
+
+        let cache = &self.ctx.cache;
+        let repositories = cache.repositories_of(&cache.queue_of(&self.repository.key));
+        let thresholds = repositories
+            .iter()
+            .map(|view| view.spec.deletion_protection.as_ref()?.threshold);
+        let threshold = breaker::strictest(thresholds, names::DEFAULT_THRESHOLD) as usize;
+        let held = if (1..=snapshots.len()).contains(&threshold) || self.repository.holds_mass_deletion() {
+            " The deletion will be held until a user with the role holdfast-approver approves it."
+        } else {
+            ""
+        };
+
+        let named = &snapshots[..snapshots.len().min(MAX_NAMES)];
+        format!(
+            "{held} To delete the oldest {} that can go, run `kubectl delete kopiasnap {} -n {}`.",
+            units::count(named.len(), "Snapshot"),
+            named.join(" "),
+            self.namespace
+        )
+    }
+
+    /// Describes the unmanaged backups, as sentences that each end with a space.
+    fn describe_unmanaged(&self) -> String {
+        let Self { ctx, namespace, .. } = *self;
+        let replaced = |key: &_| ctx.cache.repository(key).map(|view| view.replaced_clusters());
+        let groups = unmanaged::groups(&self.snapshots, |key| replaced(key).unwrap_or_default());
+        let mut parts: Vec<_> = groups
+            .iter()
+            .map(|group| (group.to_string(), group.brief_advice()))
+            .collect();
+
+        // Discovered Snapshots are deleted with their repository object, so only their charges show these backups.
+        let repositories = ctx.cache.usable_repositories(namespace);
+        let records = self.records.values().filter(|record| record.is_unmanaged());
+        let mut charged: BTreeSet<&str> = records.filter_map(Record::repository).collect();
+        charged.retain(|id| {
+            repositories
+                .iter()
+                .all(|view| view.unique_id().is_none_or(|known| known.as_str() != *id))
+                && groups.iter().all(|group| group.subject != *id)
+        });
+        for id in charged {
+            let text = "The usage includes backups whose repository is gone.";
+            parts.push((text.to_owned(), vec![unmanaged::write_off(id, namespace)]));
+        }
+
+        let mut text = String::new();
+        for (description, advice) in parts.iter().take(MAX_GROUPS) {
+            text += &format!("{description} ");
+            for Advice { command, note } in advice {
+                text += &format!("`{command}` ({note}). ");
+            }
+        }
+        if parts.len() > MAX_GROUPS {
+            text += &format!(
+                "To see the other unmanaged backups, run `{}`. ",
+                Command::new("doctor").namespace(namespace)
+            );
+        }
+        text
+    }
+
+    /// Says when the recycle bin empties, and who can empty it now. `None` if the namespace has no entries of its own.
+    fn describe_bin(&self) -> Option<String> {
+        let mut entries = self.ctx.cache.bin_entries_in(self.namespace);
+        entries.retain(|entry| entry.spec.snapshot.namespace == self.namespace);
+        let last = entries.iter().map(|entry| entry.spec.expires_at).max()?;
+        let expiry = if entries.iter().any(|entry| entry.hold().is_some()) {
+            format!("The deleted backups expire by {last:.0}, but only with approval, because some are held")
+        } else {
+            format!("The deleted backups expire by {last:.0}")
+        };
+
+        // `purge` refuses a pinned snapshot.
+        entries.retain(|entry| !entry.is_pinned());
+        let (action, command) = if (1..=MAX_NAMES).contains(&entries.len()) {
+            let names = entries.iter().map(|entry| entry.name_any());
+            ("delete their data now", Command::new("purge").args(names))
+        } else {
+            ("purge them now. To list them", Command::new("deletions -o wide"))
+        };
+        let command = command.namespace(self.namespace);
+        Some(format!(
+            " {expiry}. A user with the role holdfast-approver can {action}: {command}"
+        ))
+    }
+
+    fn describe_pins(&self) -> String {
+        let pinned = self.snapshots.iter().filter(|view| view.spec.pin && counts(view));
+        match pinned.count() {
+            0 => String::new(),
+            count => format!(
+                " The usage includes {}, which retention does not prune.",
+                units::count(count, "pinned Snapshot")
+            ),
+        }
+    }
+}
+
+fn charges<'a>(records: impl Iterator<Item = &'a Record>) -> Totals {
+    let all = records.map(|record| Totals::one(record.size.bytes.unwrap_or(0)));
+    all.fold(Totals::default(), Totals::plus)
+}
+
+/// For example, `3 backups and about 1.5 GiB`.
+fn amounts(amounts: &[(Dimension, i64)]) -> String {
+    let describe = |&(dimension, amount): &(Dimension, i64)| match dimension {
+        Dimension::Count => units::count(amount, "backup"),
+        // The margin keeps the rounding from making the amount too low.
+        Dimension::Size => format!("about {}", units::bytes(amount.saturating_add(amount / 10))),
+    };
+    amounts.iter().map(describe).collect::<Vec<_>>().join(" and ")
+}
