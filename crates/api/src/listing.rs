@@ -29,6 +29,9 @@ pub struct UsableRepository {
     pub writable: bool,
     /// Whether its Jobs run in the operator's namespace.
     pub central_movers: bool,
+    /// Its `spec.moverDefaults.podLabels`, which the namespace's restore tests need.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub pod_labels: BTreeMap<String, String>,
     /// Whether the namespace's backups all have Snapshots.
     pub listing: Listing,
 }

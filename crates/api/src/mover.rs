@@ -31,6 +31,9 @@ pub struct MoverDefaults {
     /// Tolerations of the pod.
     #[schemars(length(max = 32))]
     pub tolerations: Option<Vec<Toleration>>,
+    /// PriorityClass of the pod, so that it can evict other pods from a full node. Not for restore tests, or if
+    /// `spec.mover` sets resources or placement.
+    pub priority_class_name: Option<String>,
     /// Local cache of repository data. Kopia only.
     pub cache: Option<MoverCache>,
     /// Volume for deep verification. Only in a repository's `moverDefaults`.
@@ -327,6 +330,16 @@ impl MoverSpec {
     #[must_use]
     pub fn needs_consent(&self) -> bool {
         self.requests_privileges() || self.own.elevated_field().is_some()
+    }
+
+    /// Whether the spec chooses the pod's size or its nodes, and thus which pods a priority would let it evict.
+    #[must_use]
+    pub fn sets_resources_or_placement(&self) -> bool {
+        let own = &self.own;
+        own.resources.is_some()
+            || own.node_selector.is_some()
+            || own.tolerations.is_some()
+            || own.affinity.is_some()
     }
 
     /// Only the user, the groups and `privilegedMode`, which is all that a tenant decides in a central pod.

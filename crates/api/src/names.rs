@@ -216,6 +216,21 @@ pub const SIZE_VARIES_LABEL: &str = "kopiur.home-operations.com/size-varies";
 /// The key and value of the annotation that keeps Argo CD from deleting an object.
 pub const ARGO_CD_NO_PRUNE: (&str, &str) = ("argocd.argoproj.io/sync-options", "Prune=false,Delete=false");
 
+/// kro and `kubectl apply --prune` delete an object with this label if their manifests lack it.
+pub const APPLY_SET_LABEL: &str = "applyset.kubernetes.io/part-of";
+/// Argo CD can do the same for these labels.
+pub const ARGO_CD_LABELS: [&str; 2] = ["app.kubernetes.io/instance", "argocd.argoproj.io/instance"];
+/// The prefixes of the labels by which kro and Flux recognize their objects.
+const OWNERSHIP_PREFIXES: [&str; 2] = ["kro.run/", "kustomize.toolkit.fluxcd.io/"];
+
+/// Whether a GitOps tool may delete an object because it has this label.
+#[must_use]
+pub fn is_pruned_by(label: &str) -> bool {
+    label == APPLY_SET_LABEL
+        || ARGO_CD_LABELS.contains(&label)
+        || OWNERSHIP_PREFIXES.iter().any(|prefix| label.starts_with(prefix))
+}
+
 /// Kubernetes' annotation on a provisioned PVC: its CSI driver. Tenants can read it, unlike the PersistentVolume.
 pub const STORAGE_PROVISIONER: &str = "volume.kubernetes.io/storage-provisioner";
 /// Label on a restore pod that fills a new PVC. Pods with the same value prefer the same node.

@@ -331,7 +331,7 @@ pub struct DeletionProtection {
     /// Defaults to 10. 0 disables both checks.
     #[schemars(range(min = 0))]
     pub threshold: Option<u32>,
-    /// How long a deleted backup can be undeleted, such as `168h`. Routine prunes are kept for at most 24h. 0 deletes
+    /// How long a deleted backup can be undeleted, such as `168h`. Routine prunes are kept for at most 48h. 0 deletes
     /// data at once. Defaults to the Helm value `deletions.recoveryWindow`, which defaults to `168h`.
     #[serde(default)]
     #[schemars(schema_with = "window_schema")]

@@ -410,6 +410,9 @@ pub struct ExpectedChanges {
     /// Logical size of those files in bytes.
     #[serde(default)]
     pub deleted_bytes: i64,
+    /// Paths of the first few of those files, possibly shortened.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub deleted_examples: Vec<String>,
     /// Minimum number of files that the restore overwrites.
     #[serde(default)]
     pub replaced_files: i64,

@@ -491,6 +491,9 @@ pub struct RunFailure {
     pub class: String,
     /// Human-readable cause and remedy.
     pub message: String,
+    /// Last lines of the log of the last Job that failed, at most 4 KiB. Never set if the repository uses central movers.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stderr_tail: Option<String>,
 }
 
 /// Status of pinning a backup in its repository (`docs/design/retention.md#pins`).

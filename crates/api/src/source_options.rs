@@ -4,20 +4,10 @@
 use crate::policy::SnapshotPolicySpec;
 use crate::shared::UnsupportedValue;
 use holdfast_core::hash::hex_digest;
+use holdfast_core::restore::system_directory_rules;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_with::skip_serializing_none;
-
-/// Default `ignoreRules`: system directories at the volume root. Deeper paths with these names may be
-/// application data.
-pub const IGNORED: [&str; 6] = [
-    "/lost+found",
-    "/System Volume Information",
-    "/$RECYCLE.BIN",
-    "/@eaDir",
-    "/.snapshot",
-    "/.zfs",
-];
 
 /// How new data is compressed.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
@@ -93,7 +83,7 @@ impl SnapshotPolicySpec {
     #[must_use]
     pub fn ignore_rules(&self) -> Vec<String> {
         let configured = self.files.as_ref().and_then(|files| files.ignore_rules.clone());
-        configured.unwrap_or_else(|| IGNORED.map(str::to_owned).into())
+        configured.unwrap_or_else(system_directory_rules)
     }
 
     /// A digest of the settings in `spec.files` that exclude files, as 16 hex digits. The order of the rules is ignored.

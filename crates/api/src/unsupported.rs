@@ -81,6 +81,7 @@ pub const REPOSITORY: &[Unsupported] = fields! {
     "spec.maintenance.mover" {
         scratch: Object => DEFAULTS_ONLY,
         throttle: Object => DEFAULTS_ONLY,
+        priorityClassName: String => DEFAULTS_ONLY,
         privilegedMode: Boolean => REMOVE,
         ttlSecondsAfterFinished: Integer => REMOVE,
         inheritSecurityContextFrom: Object => BACKUPS_ONLY,
@@ -127,6 +128,7 @@ pub const POLICY: &[Unsupported] = fields! {
     "spec.mover" {
         scratch: Object => DEFAULTS_ONLY,
         throttle: Object => DEFAULTS_ONLY,
+        priorityClassName: String => DEFAULTS_ONLY,
     }
     "spec.upload" {
         maxParallelSnapshots: Integer => "remove the field; each Job takes one backup",
@@ -176,6 +178,7 @@ pub const MAINTENANCE: &[Unsupported] = fields! {
     "spec.mover" {
         scratch: Object => DEFAULTS_ONLY,
         throttle: Object => DEFAULTS_ONLY,
+        priorityClassName: String => DEFAULTS_ONLY,
         privilegedMode: Boolean => "remove the field; maintenance never runs as root",
         inheritSecurityContextFrom: Object => "set spec.mover.securityContext",
         sourceColocation: Object => BACKUPS_ONLY,
@@ -198,6 +201,7 @@ pub const REPLICATION: &[Unsupported] = fields! {
     "spec.mover" {
         scratch: Object => DEFAULTS_ONLY,
         throttle: Object => DEFAULTS_ONLY,
+        priorityClassName: String => DEFAULTS_ONLY,
         cache: Object => "remove the field; replication reads each object once",
         inheritSecurityContextFrom: Object => BACKUPS_ONLY,
         sourceColocation: Object => BACKUPS_ONLY,
@@ -234,6 +238,7 @@ pub const RESTORE: &[Unsupported] = fields! {
     "spec.mover" {
         scratch: Object => DEFAULTS_ONLY,
         throttle: Object => DEFAULTS_ONLY,
+        priorityClassName: String => DEFAULTS_ONLY,
         sourceColocation: Object => BACKUPS_ONLY,
     }
     "spec.mover.inheritSecurityContextFrom" {

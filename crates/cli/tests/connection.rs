@@ -261,3 +261,55 @@ fn init_prints_manifests_without_a_kubeconfig() -> Result<()> {
     }
     Ok(())
 }
+
+/// Runs the plugin without a kubeconfig, and returns its exit code and standard error.
+fn run_offline(line: &str, variables: &[(&str, &str)]) -> Result<(Option<i32>, String)> {
+    let home = tempfile::tempdir()?;
+    std::fs::write(home.path().join("password.txt"), "password")?;
+    let output = Command::new(env!("CARGO_BIN_EXE_kubectl-holdfast"))
+        .args(line.split(' '))
+        .current_dir(home.path())
+        .env_clear()
+        .env("HOME", home.path())
+        .envs(variables.iter().copied())
+        .output()?;
+    Ok((output.status.code(), String::from_utf8(output.stderr)?))
+}
+
+#[test]
+fn session_token_is_refused_for_a_new_repository_and_only_a_warning_for_an_existing_one() -> Result<()> {
+    let keys = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"].map(|name| (name, "x"));
+    for (flags, expected, prefix) in [
+        ("", 1, "error"),
+        (" --existing --password-file password.txt", 0, "warning"),
+    ] {
+        let (code, stderr) = run_offline(&format!("init s3://bucket/shop --dry-run{flags}"), &keys)?;
+
+        assert_eq!(code, Some(expected), "{stderr}");
+        for text in [
+            &format!("{prefix}: AWS_SESSION_TOKEN"),
+            "workload identity",
+            "--credentials-secret",
+        ] {
+            assert!(stderr.contains(text), "{stderr}");
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn commands_say_when_a_date_ends() -> Result<()> {
+    for command in ["cat wiki home.md", "ls wiki", "restore wiki", "rollback wiki"] {
+        for (zone, end) in [
+            (
+                "<+14>-14",
+                "2027-01-02T09:59:59Z, the end of that day in your time zone",
+            ),
+            ("PST8", "2027-01-02T23:59:59Z, the end of that day in UTC"),
+        ] {
+            let (_, stderr) = run_offline(&format!("{command} --at 2027-01-02"), &[("TZ", zone)])?;
+            assert_eq!(stderr.matches(end).count(), 1, "{stderr}");
+        }
+    }
+    Ok(())
+}

@@ -66,6 +66,13 @@ const KNOWN: &[KnownFailure] = &[
     },
     KnownFailure {
         class: CredentialsRefused,
+        patterns: &["expiredtoken", "provided token has expired"],
+        cause: "the session token has expired",
+        fix: "Put permanent keys in the Secret and remove its AWS_SESSION_TOKEN, or use workload identity \
+         (spec.backend.s3.auth.workloadIdentity)",
+    },
+    KnownFailure {
+        class: CredentialsRefused,
         patterns: auth::UNKNOWN_SSH_KEY,
         cause: "the SFTP server does not accept the key for this user",
         fix: "Check the username, and that the server authorizes the key in the Secret's KOPIA_SFTP_KEY_DATA",
@@ -437,6 +444,11 @@ mod tests {
                 ErrorClass::CredentialsRefused,
                 "<Code>InvalidAccessKeyId</Code>",
                 "AWS_ACCESS_KEY_ID",
+            ),
+            (
+                ErrorClass::CredentialsRefused,
+                "can't connect to storage: The provided token has expired.",
+                "workload identity",
             ),
             (
                 ErrorClass::Unreachable,

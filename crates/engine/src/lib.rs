@@ -9,6 +9,10 @@
 //!
 //! Calls block and may use every CPU ([`init_thread_pool`]), so keep them off async executors.
 
+// First, because its macro applies to the modules after it.
+#[macro_use]
+pub mod log;
+
 pub mod activity;
 mod attributes;
 mod backend;
@@ -70,8 +74,7 @@ pub const TAG_VOLUME_STATE: &str = "holdfast-volume-state";
 /// Reserved tag prefix. User tags that start with it are rejected.
 pub const TAG_PREFIX: &str = "holdfast-";
 
-/// Directories created by filesystems and file servers. A volume that has only these counts as empty.
-pub const SYSTEM_DIRECTORIES: [&str; 4] = ["lost+found", ".snapshot", ".zfs", "@eaDir"];
+pub use holdfast_core::restore::SYSTEM_DIRECTORIES;
 
 /// Whether `path`, relative to a volume's root, is one of the [`SYSTEM_DIRECTORIES`] or is inside one.
 #[must_use]

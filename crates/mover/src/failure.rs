@@ -62,15 +62,13 @@ pub(crate) fn failure_of(error: &EngineError) -> Failure {
     match error.plain() {
         // Only the server's message says which key or permission it has rejected.
         Some(plain) if class == FailureClass::CredentialsRefused => Failure {
-            class,
-            message: plain.to_owned(),
             details: Some(format!("{plain}. The error was: {}", error.why())),
+            ..failure(class, plain)
         },
         Some(plain) => failure(class, plain),
         None => Failure {
-            class,
-            message: error.classified(),
             details: Some(error.to_string()),
+            ..failure(class, error.classified())
         },
     }
 }
@@ -80,6 +78,7 @@ pub(crate) fn failure(class: FailureClass, message: impl Into<String>) -> Failur
         class,
         message: message.into(),
         details: None,
+        log: Vec::new(),
     }
 }
 

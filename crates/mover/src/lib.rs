@@ -120,7 +120,7 @@ fn work() -> ExitCode {
         Ok(()) => catch_unwind(|| run::perform(&settings)).unwrap_or_else(|_| outcome_of_panic()),
         Err(failure) => job::outcome(Err(failure.into()), None),
     };
-    job::finish(&settings, &outcome).into()
+    job::finish(&settings, outcome).into()
 }
 
 fn set_up_process() {

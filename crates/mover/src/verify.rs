@@ -146,6 +146,7 @@ fn report_damage(mut result: Verification, damage: &[Damage]) -> Failed {
             .first()
             .map(|newest| format!("In the newest: {}", newest.reason)),
         message,
+        log: Vec::new(),
     };
     Failed::new(failure, OperationResult::Verified(result))
 }

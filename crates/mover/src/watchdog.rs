@@ -73,7 +73,7 @@ fn exit_stalled(deadline: Duration, settings: &Settings) -> ! {
         None => stalled.into(),
     };
 
-    let code = crate::job::finish(settings, &outcome(Err(failed), None));
+    let code = crate::job::finish(settings, outcome(Err(failed), None));
     activity::kill_children();
     std::process::exit(code.into())
 }

@@ -1,6 +1,6 @@
 //! The result that a Job reports to the operator in its container's termination message.
 //!
-//! Only the error text is truncated to fit [`crate::MESSAGE_LIMIT`]. A truncated, empty or unrelated message
+//! Only the error's log and text are truncated to fit [`crate::MESSAGE_LIMIT`]. A truncated, empty or unrelated message
 //! fails to decode and confirms nothing.
 
 use crate::ids::{RepositoryId, SnapshotId};
@@ -38,6 +38,9 @@ pub struct Failure {
     /// mover reports this. It is for the operator's log, and must never reach a status or an event.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub details: Option<String>,
+    /// The last lines of the mover's log, oldest first. Empty for a central mover, whose log tenants must not read.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub log: Vec<String>,
 }
 
 impl Failure {
@@ -45,9 +48,9 @@ impl Failure {
     #[must_use]
     pub fn map(self, reword: impl Fn(String) -> String) -> Self {
         Self {
-            class: self.class,
             message: reword(self.message),
             details: self.details.map(reword),
+            ..self
         }
     }
 
@@ -329,7 +332,8 @@ pub enum OutcomeError {
 }
 
 impl Outcome {
-    /// Encodes as JSON. To fit [`crate::MESSAGE_LIMIT`], drops [`TakenSnapshot::resolved`] and then truncates the error text.
+    /// Encodes as JSON. To fit [`crate::MESSAGE_LIMIT`], drops the oldest lines of [`Failure::log`], then
+    /// [`TakenSnapshot::resolved`], and then truncates the error text.
     #[must_use]
     pub fn encode(&self) -> String {
         let mut shortened = self.clone();
@@ -339,6 +343,10 @@ impl Outcome {
                 return text;
             }
 
+            if let Some(failure) = shortened.error.as_mut().filter(|failure| !failure.log.is_empty()) {
+                failure.log.remove(0);
+                continue;
+            }
             if let OperationResult::BackedUp {
                 first: Some(taken), ..
             } = &mut shortened.result
@@ -418,6 +426,9 @@ mod tests {
                 class: FailureClass::OperationFailed,
                 message: message.to_owned(),
                 details: Some(message.to_owned()),
+                log: (0..20)
+                    .map(|line| format!("{line} {}", "ä\"".repeat(100)))
+                    .collect(),
             }),
             result: OperationResult::Batch {
                 missing: vec!["f".repeat(crate::work::KEPT_ID_LENGTH); MISSING_LIMIT],
@@ -441,6 +452,17 @@ mod tests {
             text.ends_with(&format!("{}\"}}}}}}", "D".repeat(200))),
             "result codes come last"
         );
+    }
+
+    #[test]
+    fn log_loses_its_oldest_lines_before_the_message_is_cut() {
+        let outcome = batch("D", "the cause");
+        let text = outcome.encode();
+        assert!(text.len() <= crate::MESSAGE_LIMIT, "{}", text.len());
+
+        let kept = Outcome::decode(&text).expect("decodes").error.expect("an error");
+        assert_eq!(kept.message, "the cause");
+        assert!(!kept.log.is_empty() && outcome.error.expect("an error").log.ends_with(&kept.log));
     }
 
     #[test]

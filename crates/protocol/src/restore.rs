@@ -12,6 +12,9 @@ use serde_with::skip_serializing_none;
 /// Maximum number of example paths in a result, to fit [`crate::MESSAGE_LIMIT`].
 pub const EXAMPLES_LIMIT: usize = 10;
 
+/// Maximum number of files to delete that a dry run names.
+pub const DELETED_EXAMPLES_LIMIT: usize = 5;
+
 /// Maximum number of other identities in a result.
 pub const NAMES_LIMIT: usize = 4;
 
@@ -105,6 +108,9 @@ pub struct RestoreItem {
     /// Stop before the first write. The result is [`RestoreResult::Checked`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub dry_run: bool,
+    /// Whether the restore is a rollback or its dry run, which changes nothing in the volume's system directories.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub rollback: bool,
     /// In a dry run, also check that a safety backup of the target would hold every file.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub check_safety_backup: bool,
@@ -281,6 +287,8 @@ pub struct ExpectedChanges {
     pub deleted_files: u64,
     /// Logical size of those files in bytes.
     pub deleted_bytes: u64,
+    /// The paths of the first [`DELETED_EXAMPLES_LIMIT`] of those entries, escaped and shortened.
+    pub deleted_examples: Vec<String>,
     /// Number of files whose type, size or time differs from the backup. Other files may differ too.
     pub replaced_files: u64,
     /// The volume is so full that a rollback to its current files would be refused.

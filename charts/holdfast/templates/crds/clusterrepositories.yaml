@@ -776,7 +776,7 @@ spec:
                   recoveryWindow:
                     description: >-
                       How long a deleted backup can be undeleted, such as `168h`. Routine prunes are
-                      kept for at most 24h. 0 deletes data at once. Defaults to the Helm value
+                      kept for at most 48h. 0 deletes data at once. Defaults to the Helm value
                       `deletions.recoveryWindow`, which defaults to `168h`.
                     maxLength: 32
                     maximum: 0.0
@@ -985,41 +985,41 @@ spec:
                         nullable: true
                         properties:
                           capacity:
-                            description: See spec.moverDefaults.
+                            description: See moverDefaults.
                             maxLength: 32
                             nullable: true
                             type: string
                           contentCacheSize:
-                            description: See spec.moverDefaults.
+                            description: See moverDefaults.
                             maxLength: 32
                             nullable: true
                             type: string
                           contentCacheSizeMb:
-                            description: See spec.moverDefaults.
+                            description: See moverDefaults.
                             maximum: 1048576.0
                             minimum: 1.0
                             nullable: true
                             type: integer
                           metadataCacheSize:
-                            description: See spec.moverDefaults.
+                            description: See moverDefaults.
                             maxLength: 32
                             nullable: true
                             type: string
                           metadataCacheSizeMb:
-                            description: See spec.moverDefaults.
+                            description: See moverDefaults.
                             maximum: 1048576.0
                             minimum: 1.0
                             nullable: true
                             type: integer
                           mode:
-                            description: See spec.moverDefaults.
+                            description: See moverDefaults.
                             enum:
                             - Ephemeral
                             - Persistent
                             nullable: true
                             type: string
                           storageClassName:
-                            description: See spec.moverDefaults.
+                            description: See moverDefaults.
                             maxLength: 253
                             minLength: 1
                             nullable: true
@@ -1068,86 +1068,86 @@ spec:
                         nullable: true
                         properties:
                           appArmorProfile:
-                            description: See spec.moverDefaults.
+                            description: See moverDefaults.
                             properties:
                               localhostProfile:
-                                description: See spec.moverDefaults.
+                                description: See moverDefaults.
                                 maxLength: 4096
                                 type: string
                               type:
-                                description: See spec.moverDefaults.
+                                description: See moverDefaults.
                                 maxLength: 4096
                                 type: string
                             required:
                             - type
                             type: object
                           fsGroup:
-                            description: See spec.moverDefaults.
+                            description: See moverDefaults.
                             format: int64
                             maximum: 9007199254740992.0
                             minimum: -9007199254740992.0
                             type: integer
                           fsGroupChangePolicy:
-                            description: See spec.moverDefaults.
+                            description: See moverDefaults.
                             enum:
                             - OnRootMismatch
                             - Always
                             type: string
                           runAsGroup:
-                            description: See spec.moverDefaults.
+                            description: See moverDefaults.
                             format: int64
                             maximum: 9007199254740992.0
                             minimum: -9007199254740992.0
                             type: integer
                           runAsNonRoot:
-                            description: See spec.moverDefaults.
+                            description: See moverDefaults.
                             type: boolean
                           runAsUser:
-                            description: See spec.moverDefaults.
+                            description: See moverDefaults.
                             format: int64
                             maximum: 9007199254740992.0
                             minimum: -9007199254740992.0
                             type: integer
                           seLinuxChangePolicy:
-                            description: See spec.moverDefaults.
+                            description: See moverDefaults.
                             maxLength: 4096
                             type: string
                           seLinuxOptions:
-                            description: See spec.moverDefaults.
+                            description: See moverDefaults.
                             properties:
                               level:
-                                description: See spec.moverDefaults.
+                                description: See moverDefaults.
                                 maxLength: 4096
                                 type: string
                               role:
-                                description: See spec.moverDefaults.
+                                description: See moverDefaults.
                                 maxLength: 4096
                                 type: string
                               type:
-                                description: See spec.moverDefaults.
+                                description: See moverDefaults.
                                 maxLength: 4096
                                 type: string
                               user:
-                                description: See spec.moverDefaults.
+                                description: See moverDefaults.
                                 maxLength: 4096
                                 type: string
                             type: object
                           seccompProfile:
-                            description: See spec.moverDefaults.
+                            description: See moverDefaults.
                             properties:
                               localhostProfile:
-                                description: See spec.moverDefaults.
+                                description: See moverDefaults.
                                 maxLength: 4096
                                 type: string
                               type:
-                                description: See spec.moverDefaults.
+                                description: See moverDefaults.
                                 maxLength: 4096
                                 type: string
                             required:
                             - type
                             type: object
                           supplementalGroups:
-                            description: See spec.moverDefaults.
+                            description: See moverDefaults.
                             items:
                               format: int64
                               maximum: 9007199254740992.0
@@ -1156,20 +1156,20 @@ spec:
                             maxItems: 32
                             type: array
                           supplementalGroupsPolicy:
-                            description: See spec.moverDefaults.
+                            description: See moverDefaults.
                             maxLength: 4096
                             type: string
                           sysctls:
-                            description: See spec.moverDefaults.
+                            description: See moverDefaults.
                             items:
-                              description: See spec.moverDefaults.
+                              description: See moverDefaults.
                               properties:
                                 name:
-                                  description: See spec.moverDefaults.
+                                  description: See moverDefaults.
                                   maxLength: 4096
                                   type: string
                                 value:
-                                  description: See spec.moverDefaults.
+                                  description: See moverDefaults.
                                   maxLength: 4096
                                   type: string
                               required:
@@ -1179,25 +1179,28 @@ spec:
                             maxItems: 64
                             type: array
                           windowsOptions:
-                            description: See spec.moverDefaults.
+                            description: See moverDefaults.
                             properties:
                               gmsaCredentialSpec:
-                                description: See spec.moverDefaults.
+                                description: See moverDefaults.
                                 maxLength: 4096
                                 type: string
                               gmsaCredentialSpecName:
-                                description: See spec.moverDefaults.
+                                description: See moverDefaults.
                                 maxLength: 4096
                                 type: string
                               hostProcess:
-                                description: See spec.moverDefaults.
+                                description: See moverDefaults.
                                 type: boolean
                               runAsUserName:
-                                description: See spec.moverDefaults.
+                                description: See moverDefaults.
                                 maxLength: 4096
                                 type: string
                             type: object
                         type: object
+                      priorityClassName:
+                        description: Not supported.
+                        type: string
                       privilegedMode:
                         description: Not supported.
                         type: boolean
@@ -1242,34 +1245,34 @@ spec:
                         nullable: true
                         properties:
                           allowPrivilegeEscalation:
-                            description: See spec.moverDefaults.
+                            description: See moverDefaults.
                             type: boolean
                           appArmorProfile:
-                            description: See spec.moverDefaults.
+                            description: See moverDefaults.
                             properties:
                               localhostProfile:
-                                description: See spec.moverDefaults.
+                                description: See moverDefaults.
                                 maxLength: 4096
                                 type: string
                               type:
-                                description: See spec.moverDefaults.
+                                description: See moverDefaults.
                                 maxLength: 4096
                                 type: string
                             required:
                             - type
                             type: object
                           capabilities:
-                            description: See spec.moverDefaults.
+                            description: See moverDefaults.
                             properties:
                               add:
-                                description: See spec.moverDefaults.
+                                description: See moverDefaults.
                                 items:
                                   maxLength: 4096
                                   type: string
                                 maxItems: 64
                                 type: array
                               drop:
-                                description: See spec.moverDefaults.
+                                description: See moverDefaults.
                                 items:
                                   maxLength: 4096
                                   type: string
@@ -1277,80 +1280,80 @@ spec:
                                 type: array
                             type: object
                           privileged:
-                            description: See spec.moverDefaults.
+                            description: See moverDefaults.
                             type: boolean
                           procMount:
-                            description: See spec.moverDefaults.
+                            description: See moverDefaults.
                             maxLength: 4096
                             type: string
                           readOnlyRootFilesystem:
-                            description: See spec.moverDefaults.
+                            description: See moverDefaults.
                             type: boolean
                           runAsGroup:
-                            description: See spec.moverDefaults.
+                            description: See moverDefaults.
                             format: int64
                             maximum: 9007199254740992.0
                             minimum: -9007199254740992.0
                             type: integer
                           runAsNonRoot:
-                            description: See spec.moverDefaults.
+                            description: See moverDefaults.
                             type: boolean
                           runAsUser:
-                            description: See spec.moverDefaults.
+                            description: See moverDefaults.
                             format: int64
                             maximum: 9007199254740992.0
                             minimum: -9007199254740992.0
                             type: integer
                           seLinuxOptions:
-                            description: See spec.moverDefaults.
+                            description: See moverDefaults.
                             properties:
                               level:
-                                description: See spec.moverDefaults.
+                                description: See moverDefaults.
                                 maxLength: 4096
                                 type: string
                               role:
-                                description: See spec.moverDefaults.
+                                description: See moverDefaults.
                                 maxLength: 4096
                                 type: string
                               type:
-                                description: See spec.moverDefaults.
+                                description: See moverDefaults.
                                 maxLength: 4096
                                 type: string
                               user:
-                                description: See spec.moverDefaults.
+                                description: See moverDefaults.
                                 maxLength: 4096
                                 type: string
                             type: object
                           seccompProfile:
-                            description: See spec.moverDefaults.
+                            description: See moverDefaults.
                             properties:
                               localhostProfile:
-                                description: See spec.moverDefaults.
+                                description: See moverDefaults.
                                 maxLength: 4096
                                 type: string
                               type:
-                                description: See spec.moverDefaults.
+                                description: See moverDefaults.
                                 maxLength: 4096
                                 type: string
                             required:
                             - type
                             type: object
                           windowsOptions:
-                            description: See spec.moverDefaults.
+                            description: See moverDefaults.
                             properties:
                               gmsaCredentialSpec:
-                                description: See spec.moverDefaults.
+                                description: See moverDefaults.
                                 maxLength: 4096
                                 type: string
                               gmsaCredentialSpecName:
-                                description: See spec.moverDefaults.
+                                description: See moverDefaults.
                                 maxLength: 4096
                                 type: string
                               hostProcess:
-                                description: See spec.moverDefaults.
+                                description: See moverDefaults.
                                 type: boolean
                               runAsUserName:
-                                description: See spec.moverDefaults.
+                                description: See moverDefaults.
                                 maxLength: 4096
                                 type: string
                             type: object
@@ -1371,25 +1374,25 @@ spec:
                             triple <key,value,effect> using the matching operator <operator>.
                           properties:
                             effect:
-                              description: See spec.moverDefaults.
+                              description: See moverDefaults.
                               maxLength: 4096
                               type: string
                             key:
-                              description: See spec.moverDefaults.
+                              description: See moverDefaults.
                               maxLength: 4096
                               type: string
                             operator:
-                              description: See spec.moverDefaults.
+                              description: See moverDefaults.
                               maxLength: 4096
                               type: string
                             tolerationSeconds:
-                              description: See spec.moverDefaults.
+                              description: See moverDefaults.
                               format: int64
                               maximum: 9007199254740992.0
                               minimum: -9007199254740992.0
                               type: integer
                             value:
-                              description: See spec.moverDefaults.
+                              description: See moverDefaults.
                               maxLength: 4096
                               type: string
                           type: object
@@ -1405,6 +1408,8 @@ spec:
                       rule: "!has(self.scratch)"
                     - message: "spec.maintenance.mover.throttle is not supported by this release: set it in the repository's spec.moverDefaults"
                       rule: "!has(self.throttle)"
+                    - message: "spec.maintenance.mover.priorityClassName is not supported by this release: set it in the repository's spec.moverDefaults"
+                      rule: "!has(self.priorityClassName)"
                     - message: "spec.maintenance.mover.privilegedMode is not supported by this release: remove the field"
                       rule: "!has(self.privilegedMode)"
                     - message: "spec.maintenance.mover.ttlSecondsAfterFinished is not supported by this release: remove the field"
@@ -1769,6 +1774,14 @@ spec:
                       rule: >-
                         (!has(self.fsGroup) || self.fsGroup > 0) && (!has(self.supplementalGroups) ||
                         self.supplementalGroups.all(g, g > 0))
+                  priorityClassName:
+                    description: >-
+                      PriorityClass of the pod, so that it can evict other pods from a full node. Not
+                      for restore tests, or if `spec.mover` sets resources or placement.
+                    maxLength: 253
+                    nullable: true
+                    pattern: ^([a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)?$
+                    type: string
                   resources:
                     description: Compute resources of the container.
                     nullable: true
@@ -2262,86 +2275,86 @@ spec:
                     nullable: true
                     properties:
                       appArmorProfile:
-                        description: See spec.moverDefaults.
+                        description: See moverDefaults.
                         properties:
                           localhostProfile:
-                            description: See spec.moverDefaults.
+                            description: See moverDefaults.
                             maxLength: 4096
                             type: string
                           type:
-                            description: See spec.moverDefaults.
+                            description: See moverDefaults.
                             maxLength: 4096
                             type: string
                         required:
                         - type
                         type: object
                       fsGroup:
-                        description: See spec.moverDefaults.
+                        description: See moverDefaults.
                         format: int64
                         maximum: 9007199254740992.0
                         minimum: -9007199254740992.0
                         type: integer
                       fsGroupChangePolicy:
-                        description: See spec.moverDefaults.
+                        description: See moverDefaults.
                         enum:
                         - OnRootMismatch
                         - Always
                         type: string
                       runAsGroup:
-                        description: See spec.moverDefaults.
+                        description: See moverDefaults.
                         format: int64
                         maximum: 9007199254740992.0
                         minimum: -9007199254740992.0
                         type: integer
                       runAsNonRoot:
-                        description: See spec.moverDefaults.
+                        description: See moverDefaults.
                         type: boolean
                       runAsUser:
-                        description: See spec.moverDefaults.
+                        description: See moverDefaults.
                         format: int64
                         maximum: 9007199254740992.0
                         minimum: -9007199254740992.0
                         type: integer
                       seLinuxChangePolicy:
-                        description: See spec.moverDefaults.
+                        description: See moverDefaults.
                         maxLength: 4096
                         type: string
                       seLinuxOptions:
-                        description: See spec.moverDefaults.
+                        description: See moverDefaults.
                         properties:
                           level:
-                            description: See spec.moverDefaults.
+                            description: See moverDefaults.
                             maxLength: 4096
                             type: string
                           role:
-                            description: See spec.moverDefaults.
+                            description: See moverDefaults.
                             maxLength: 4096
                             type: string
                           type:
-                            description: See spec.moverDefaults.
+                            description: See moverDefaults.
                             maxLength: 4096
                             type: string
                           user:
-                            description: See spec.moverDefaults.
+                            description: See moverDefaults.
                             maxLength: 4096
                             type: string
                         type: object
                       seccompProfile:
-                        description: See spec.moverDefaults.
+                        description: See moverDefaults.
                         properties:
                           localhostProfile:
-                            description: See spec.moverDefaults.
+                            description: See moverDefaults.
                             maxLength: 4096
                             type: string
                           type:
-                            description: See spec.moverDefaults.
+                            description: See moverDefaults.
                             maxLength: 4096
                             type: string
                         required:
                         - type
                         type: object
                       supplementalGroups:
-                        description: See spec.moverDefaults.
+                        description: See moverDefaults.
                         items:
                           format: int64
                           maximum: 9007199254740992.0
@@ -2350,20 +2363,20 @@ spec:
                         maxItems: 32
                         type: array
                       supplementalGroupsPolicy:
-                        description: See spec.moverDefaults.
+                        description: See moverDefaults.
                         maxLength: 4096
                         type: string
                       sysctls:
-                        description: See spec.moverDefaults.
+                        description: See moverDefaults.
                         items:
-                          description: See spec.moverDefaults.
+                          description: See moverDefaults.
                           properties:
                             name:
-                              description: See spec.moverDefaults.
+                              description: See moverDefaults.
                               maxLength: 4096
                               type: string
                             value:
-                              description: See spec.moverDefaults.
+                              description: See moverDefaults.
                               maxLength: 4096
                               type: string
                           required:
@@ -2373,21 +2386,21 @@ spec:
                         maxItems: 64
                         type: array
                       windowsOptions:
-                        description: See spec.moverDefaults.
+                        description: See moverDefaults.
                         properties:
                           gmsaCredentialSpec:
-                            description: See spec.moverDefaults.
+                            description: See moverDefaults.
                             maxLength: 4096
                             type: string
                           gmsaCredentialSpecName:
-                            description: See spec.moverDefaults.
+                            description: See moverDefaults.
                             maxLength: 4096
                             type: string
                           hostProcess:
-                            description: See spec.moverDefaults.
+                            description: See moverDefaults.
                             type: boolean
                           runAsUserName:
-                            description: See spec.moverDefaults.
+                            description: See moverDefaults.
                             maxLength: 4096
                             type: string
                         type: object
@@ -2435,34 +2448,34 @@ spec:
                     nullable: true
                     properties:
                       allowPrivilegeEscalation:
-                        description: See spec.moverDefaults.
+                        description: See moverDefaults.
                         type: boolean
                       appArmorProfile:
-                        description: See spec.moverDefaults.
+                        description: See moverDefaults.
                         properties:
                           localhostProfile:
-                            description: See spec.moverDefaults.
+                            description: See moverDefaults.
                             maxLength: 4096
                             type: string
                           type:
-                            description: See spec.moverDefaults.
+                            description: See moverDefaults.
                             maxLength: 4096
                             type: string
                         required:
                         - type
                         type: object
                       capabilities:
-                        description: See spec.moverDefaults.
+                        description: See moverDefaults.
                         properties:
                           add:
-                            description: See spec.moverDefaults.
+                            description: See moverDefaults.
                             items:
                               maxLength: 4096
                               type: string
                             maxItems: 64
                             type: array
                           drop:
-                            description: See spec.moverDefaults.
+                            description: See moverDefaults.
                             items:
                               maxLength: 4096
                               type: string
@@ -2470,80 +2483,80 @@ spec:
                             type: array
                         type: object
                       privileged:
-                        description: See spec.moverDefaults.
+                        description: See moverDefaults.
                         type: boolean
                       procMount:
-                        description: See spec.moverDefaults.
+                        description: See moverDefaults.
                         maxLength: 4096
                         type: string
                       readOnlyRootFilesystem:
-                        description: See spec.moverDefaults.
+                        description: See moverDefaults.
                         type: boolean
                       runAsGroup:
-                        description: See spec.moverDefaults.
+                        description: See moverDefaults.
                         format: int64
                         maximum: 9007199254740992.0
                         minimum: -9007199254740992.0
                         type: integer
                       runAsNonRoot:
-                        description: See spec.moverDefaults.
+                        description: See moverDefaults.
                         type: boolean
                       runAsUser:
-                        description: See spec.moverDefaults.
+                        description: See moverDefaults.
                         format: int64
                         maximum: 9007199254740992.0
                         minimum: -9007199254740992.0
                         type: integer
                       seLinuxOptions:
-                        description: See spec.moverDefaults.
+                        description: See moverDefaults.
                         properties:
                           level:
-                            description: See spec.moverDefaults.
+                            description: See moverDefaults.
                             maxLength: 4096
                             type: string
                           role:
-                            description: See spec.moverDefaults.
+                            description: See moverDefaults.
                             maxLength: 4096
                             type: string
                           type:
-                            description: See spec.moverDefaults.
+                            description: See moverDefaults.
                             maxLength: 4096
                             type: string
                           user:
-                            description: See spec.moverDefaults.
+                            description: See moverDefaults.
                             maxLength: 4096
                             type: string
                         type: object
                       seccompProfile:
-                        description: See spec.moverDefaults.
+                        description: See moverDefaults.
                         properties:
                           localhostProfile:
-                            description: See spec.moverDefaults.
+                            description: See moverDefaults.
                             maxLength: 4096
                             type: string
                           type:
-                            description: See spec.moverDefaults.
+                            description: See moverDefaults.
                             maxLength: 4096
                             type: string
                         required:
                         - type
                         type: object
                       windowsOptions:
-                        description: See spec.moverDefaults.
+                        description: See moverDefaults.
                         properties:
                           gmsaCredentialSpec:
-                            description: See spec.moverDefaults.
+                            description: See moverDefaults.
                             maxLength: 4096
                             type: string
                           gmsaCredentialSpecName:
-                            description: See spec.moverDefaults.
+                            description: See moverDefaults.
                             maxLength: 4096
                             type: string
                           hostProcess:
-                            description: See spec.moverDefaults.
+                            description: See moverDefaults.
                             type: boolean
                           runAsUserName:
-                            description: See spec.moverDefaults.
+                            description: See moverDefaults.
                             maxLength: 4096
                             type: string
                         type: object

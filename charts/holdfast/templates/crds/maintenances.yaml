@@ -354,6 +354,9 @@ spec:
                       rule: >-
                         (!has(self.fsGroup) || self.fsGroup > 0) && (!has(self.supplementalGroups) ||
                         self.supplementalGroups.all(g, g > 0))
+                  priorityClassName:
+                    description: Not supported.
+                    type: string
                   privilegedMode:
                     description: Not supported.
                     type: boolean
@@ -587,6 +590,8 @@ spec:
                   rule: "!has(self.scratch)"
                 - message: "spec.mover.throttle is not supported by this release: set it in the repository's spec.moverDefaults"
                   rule: "!has(self.throttle)"
+                - message: "spec.mover.priorityClassName is not supported by this release: set it in the repository's spec.moverDefaults"
+                  rule: "!has(self.priorityClassName)"
                 - message: "spec.mover.privilegedMode is not supported by this release: remove the field; maintenance never runs as root"
                   rule: "!has(self.privilegedMode)"
                 - message: "spec.mover.inheritSecurityContextFrom is not supported by this release: set spec.mover.securityContext"

@@ -679,6 +679,9 @@ spec:
                             type: string
                         type: object
                     type: object
+                  priorityClassName:
+                    description: Not supported.
+                    type: string
                   privilegedMode:
                     description: Not supported.
                     type: boolean
@@ -907,6 +910,8 @@ spec:
                   rule: "!has(self.scratch)"
                 - message: "spec.mover.throttle is not supported by this release: set it in the repository's spec.moverDefaults"
                   rule: "!has(self.throttle)"
+                - message: "spec.mover.priorityClassName is not supported by this release: set it in the repository's spec.moverDefaults"
+                  rule: "!has(self.priorityClassName)"
                 - message: "spec.mover.cache is not supported by this release: remove the field; replication reads each object once"
                   rule: "!has(self.cache)"
                 - message: "spec.mover.inheritSecurityContextFrom is not supported by this release: remove the field; it applies only to backups"

@@ -438,6 +438,9 @@ spec:
                             type: string
                         type: object
                     type: object
+                  priorityClassName:
+                    description: Not supported.
+                    type: string
                   privilegedMode:
                     description: "Run as root with the capabilities to read or restore any file. The namespace must have the annotation kopiur.home-operations.com/privileged-movers: \"true\". Defaults to true if runAsUser is 0."
                     nullable: true
@@ -673,6 +676,8 @@ spec:
                   rule: "!has(self.scratch)"
                 - message: "spec.mover.throttle is not supported by this release: set it in the repository's spec.moverDefaults"
                   rule: "!has(self.throttle)"
+                - message: "spec.mover.priorityClassName is not supported by this release: set it in the repository's spec.moverDefaults"
+                  rule: "!has(self.priorityClassName)"
                 - message: "spec.mover.sourceColocation is not supported by this release: remove the field; it applies only to backups"
                   rule: "!has(self.sourceColocation)"
                 - message: "spec.mover: runAsUser must not be negative, and 0 requires privilegedMode: true or unset"
@@ -1169,6 +1174,11 @@ spec:
                     description: Logical size of those files in bytes.
                     format: int64
                     type: integer
+                  deletedExamples:
+                    description: Paths of the first few of those files, possibly shortened.
+                    items:
+                      type: string
+                    type: array
                   deletedFiles:
                     default: 0
                     description: Number of files that the restore deletes.
@@ -1239,6 +1249,12 @@ spec:
                     type: string
                   message:
                     description: Human-readable cause and remedy.
+                    type: string
+                  stderrTail:
+                    description: >-
+                      Last lines of the log of the last Job that failed, at most 4 KiB. Never set if
+                      the repository uses central movers.
+                    nullable: true
                     type: string
                 required:
                 - kopiaErrorClass
@@ -1634,6 +1650,12 @@ spec:
                     type: string
                   message:
                     description: Human-readable cause and remedy.
+                    type: string
+                  stderrTail:
+                    description: >-
+                      Last lines of the log of the last Job that failed, at most 4 KiB. Never set if
+                      the repository uses central movers.
+                    nullable: true
                     type: string
                 required:
                 - kopiaErrorClass

@@ -835,6 +835,9 @@ spec:
                             type: string
                         type: object
                     type: object
+                  priorityClassName:
+                    description: Not supported.
+                    type: string
                   privilegedMode:
                     description: "Run as root with the capabilities to read or restore any file. The namespace must have the annotation kopiur.home-operations.com/privileged-movers: \"true\". Defaults to true if runAsUser is 0."
                     nullable: true
@@ -1084,6 +1087,8 @@ spec:
                   rule: "!has(self.scratch)"
                 - message: "spec.mover.throttle is not supported by this release: set it in the repository's spec.moverDefaults"
                   rule: "!has(self.throttle)"
+                - message: "spec.mover.priorityClassName is not supported by this release: set it in the repository's spec.moverDefaults"
+                  rule: "!has(self.priorityClassName)"
                 - message: "spec.mover: runAsUser must not be negative, and 0 requires privilegedMode: true or unset"
                   rule: "[has(self.securityContext) && has(self.securityContext.runAsUser) ? self.securityContext.runAsUser : 1, has(self.podSecurityContext) && has(self.podSecurityContext.runAsUser) ? self.podSecurityContext.runAsUser : 1].all(id, id > 0 || (id == 0 && (!has(self.privilegedMode) || self.privilegedMode)))"
                 - message: "spec.mover.podLabels has a key that is reserved for the operator or the Job controller, or that weakens pod security: remove the key"

@@ -517,6 +517,12 @@ spec:
                   message:
                     description: Human-readable cause and remedy.
                     type: string
+                  stderrTail:
+                    description: >-
+                      Last lines of the log of the last Job that failed, at most 4 KiB. Never set if
+                      the repository uses central movers.
+                    nullable: true
+                    type: string
                 required:
                 - kopiaErrorClass
                 - message
@@ -675,6 +681,12 @@ spec:
                         type: string
                       message:
                         description: Human-readable cause and remedy.
+                        type: string
+                      stderrTail:
+                        description: >-
+                          Last lines of the log of the last Job that failed, at most 4 KiB. Never set if
+                          the repository uses central movers.
+                        nullable: true
                         type: string
                     required:
                     - kopiaErrorClass

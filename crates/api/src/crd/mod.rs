@@ -316,7 +316,7 @@ fn shorten_repeated_descriptions(schema: &mut Value) {
         "spec.server.securityContext",
     ] {
         if let Some(children) = node(schema, path).and_then(|field| field.get_mut("properties")) {
-            edit_descriptions(children, |_| "See spec.moverDefaults.".to_owned());
+            edit_descriptions(children, |_| "See moverDefaults.".to_owned());
         }
     }
 }

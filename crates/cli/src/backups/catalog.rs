@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::Result;
 use holdfast_api::listing::{Listing, UsableRepository, awaiting_scan};
 use holdfast_api::names::{REPOSITORIES_CONFIG_MAP, REPOSITORIES_KEY};
-use holdfast_api::repository::CatalogStatus;
+use holdfast_api::repository::{CatalogStatus, RepositorySpec};
 use holdfast_api::shared::{RepositoryKind, RepositoryRef};
 use holdfast_api::{ClusterRepository, Repository};
 use holdfast_cache::views::allows;
@@ -70,6 +70,21 @@ pub async fn usable_repositories(connection: &Connection) -> Result<Option<Vec<U
         found => found?,
     };
     Ok(found.and_then(|found| serde_json::from_str(found.data?.get(REPOSITORIES_KEY)?).ok()))
+}
+
+/// `None` if the repository cannot be read. Tenants may not read a ClusterRepository.
+pub async fn repository_spec(connection: &Connection, reference: &RepositoryRef) -> Option<RepositorySpec> {
+    let name = &reference.name;
+    if reference.kind == RepositoryKind::Repository {
+        let found = objects::find::<Repository>(connection, name).await.ok().flatten();
+        found.map(|repository| repository.spec)
+    } else {
+        let found = Api::<ClusterRepository>::all(connection.client.clone())
+            .get(name)
+            .await
+            .ok();
+        found.map(|repository| repository.spec.repository)
+    }
 }
 
 /// The names of the ClusterRepositories that have central movers. `recorded` is the result of [`usable_repositories`].

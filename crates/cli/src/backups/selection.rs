@@ -12,9 +12,9 @@ use holdfast_api::{DeletedSnapshot, RestoreSpec, Snapshot, SnapshotPolicy};
 use holdfast_cache::history::has_identity;
 use holdfast_core::command::Command;
 use holdfast_protocol::ids::SnapshotId;
-use jiff::civil::{Date, Time};
+use jiff::civil::Date;
 use jiff::tz::TimeZone;
-use jiff::{Span, Timestamp};
+use jiff::{SignedDuration, Span, Timestamp};
 use kube::ResourceExt as _;
 
 use crate::backups::history::unless_forbidden;
@@ -24,6 +24,7 @@ use crate::client::clock;
 use crate::client::connect::Connection;
 use crate::client::text::printable;
 use crate::client::{arguments, objects};
+use crate::terminal::transcript::tell;
 
 /// The last nanosecond of a second.
 const END_OF_SECOND: i32 = 999_999_999;
@@ -35,7 +36,7 @@ pub struct Selection {
     /// pvc/NAME or snapshot/NAME if a policy has the same name. A workload, as KIND/NAME, stands for its policy.
     pub source: String,
     /// Use the newest backup of data from this time or earlier: 2026-03-01T12:00:00Z, 2026-03-01 for the end of that day
-    /// in UTC, or an age such as 3h or 2d.
+    /// in your time zone or in UTC, whichever is earlier, or an age such as 3h or 2d.
     #[arg(long, value_name = "TIME", value_parser = parse_at)]
     pub at: Option<Timestamp>,
     /// The PVC that was backed up, if the policy has several.
@@ -498,7 +499,7 @@ fn mover_for_restore(mut mover: MoverSpec) -> MoverSpec {
     mover
 }
 
-/// Parses the value of `--at`.
+/// Parses the value of `--at`. For a date, tells the user which instant it stands for.
 pub fn parse_at(text: &str) -> Result<Timestamp> {
     parse_time(text, clock::now())
 }
@@ -516,13 +517,31 @@ fn parse_time(text: &str, now: Timestamp) -> Result<Timestamp> {
 
     // `Date::from_str` would ignore a time after the date.
     if let Ok(date) = Date::strptime("%Y-%m-%d", text) {
-        return Ok(date.to_datetime(Time::MAX).to_zoned(TimeZone::UTC)?.timestamp());
+        return end_of_date(date, TimeZone::system());
     }
 
     let age: Span = text.parse().ok().context(
         "use a time such as 2026-03-01T12:00:00Z, a date such as 2026-03-01, or an age such as 3h or 2d",
     )?;
     Ok(now.to_zoned(TimeZone::UTC).checked_sub(age.abs())?.timestamp())
+}
+
+/// The last instant of `date` in `local` or in UTC, whichever is earlier. Backups are listed in UTC, so a later instant
+/// could select one that is from the next day by either clock.
+fn end_of_date(date: Date, local: TimeZone) -> Result<Timestamp> {
+    let next = date.tomorrow()?;
+    let local_midnight = next.to_zoned(local)?.timestamp();
+    let utc_midnight = next.to_zoned(TimeZone::UTC)?.timestamp();
+
+    let midnight = local_midnight.min(utc_midnight);
+    let end = midnight.checked_sub(SignedDuration::from_nanos(1))?;
+    let zone = if local_midnight < utc_midnight {
+        "your time zone"
+    } else {
+        "UTC"
+    };
+    tell!("The date {date} stands for {end:.0}, the end of that day in {zone}.");
+    Ok(end)
 }
 
 #[cfg(test)]
@@ -540,8 +559,25 @@ mod tests {
             parse("2026-03-01T12:00:00+01:00").unwrap(),
             "2026-03-01T11:00:00.999999999Z"
         );
-        assert_eq!(parse("2026-03-01").unwrap(), "2026-03-01T23:59:59.999999999Z");
         parse("2026-03-01 12:00").expect_err("the time zone is ambiguous");
+    }
+
+    #[test]
+    fn date_never_reaches_into_the_next_day_by_either_clock() {
+        for (zone, date, end) in [
+            ("<+14>-14", "2027-01-02", "2027-01-02T09:59:59.999999999Z"),
+            ("UTC0", "2027-01-02", "2027-01-02T23:59:59.999999999Z"),
+            ("PST8", "2027-01-02", "2027-01-02T23:59:59.999999999Z"),
+            // Daylight saving time skips this midnight.
+            (
+                "EET-2EEST,M3.5.0/0,M10.5.0/0",
+                "2027-03-27",
+                "2027-03-27T21:59:59.999999999Z",
+            ),
+        ] {
+            let found = end_of_date(date.parse().unwrap(), TimeZone::posix(zone).unwrap());
+            assert_eq!(found.unwrap().to_string(), end, "{zone}");
+        }
     }
 
     #[test]

@@ -25,7 +25,9 @@ use crate::client::patch::{MergePatch, RequestMode};
 use crate::diagnosis::index::Index;
 use crate::diagnosis::inventory::Inventory;
 use crate::diagnosis::{checks, health};
+use crate::terminal::output::print;
 use crate::terminal::spinner;
+use crate::workloads::pvc_group;
 
 /// How long to wait for the operator. After the deletion of a policy, it first scans the repository.
 const TIMEOUT: Duration = Duration::from_secs(180);
@@ -34,7 +36,7 @@ const MIN_POLL_INTERVAL: Duration = Duration::from_millis(250);
 const EXAMPLES: &str = "Deletes nothing. A later loss is reported again, unless you add --always.
 
 Examples:
-  kubectl holdfast accept pvc/data-db-1       # has shrunk or was re-created, and lacks nothing that you need
+  kubectl holdfast accept statefulset/db      # has shrunk or was re-created, and lacks nothing that you need
   kubectl holdfast accept pvc/spool --always  # is often nearly empty
   kubectl holdfast accept pvc/old-name        # was renamed or removed
   kubectl holdfast accept pvc/scratch         # has no policy, and needs none
@@ -46,8 +48,9 @@ Examples:
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// A PVC as NAME or pvc/NAME, a policy as policy/NAME, or a deleted namespace as namespace/NAME.
-    object: String,
+    /// A PVC, or a workload, a policy or a deleted namespace as KIND/NAME.
+    #[arg(value_name = "PVC|KIND/NAME", required = true)]
+    objects: Vec<String>,
     /// Also accept every later drop in the PVC's size. Re-creating the PVC is still an error.
     #[arg(long)]
     always: bool,
@@ -66,25 +69,52 @@ pub struct Args {
 ///
 /// # Errors
 /// If the object is unknown, its problem is not a loss, the user may not record the acceptance, or the operator does
-/// not respond.
+/// not respond. The objects before it stay accepted.
 pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
-    match args.object.split_once('/').unwrap_or(("pvc", &args.object)) {
-        (kind, name) if arguments::is_pvc(kind) && args.inconsistent => {
-            accept_inconsistency(connection, name).await
+    let has_flag = args.always || args.inconsistent || args.loss;
+    for object in &args.objects {
+        match object.split_once('/').unwrap_or(("pvc", object)) {
+            (kind, name) if arguments::is_pvc(kind) => print(&accept_pvc(connection, name, args).await?)?,
+            ("ns" | "namespace" | "namespaces", name) if !has_flag => {
+                print(&accept_namespace(connection, name).await?)?;
+            }
+            (kind, name) if !has_flag && Kind::named(kind).is_ok_and(|kind| kind.is::<SnapshotPolicy>()) => {
+                print(&accept_stop(connection, name).await?)?;
+            }
+            (kind, name) => {
+                for pvc in pvcs_of_workload(connection, kind, name, args).await? {
+                    print(&accept_pvc(connection, &pvc, args).await?)?;
+                }
+            }
         }
-        (kind, name) if arguments::is_pvc(kind) => accept_pvc(connection, name, args).await,
-        _ if args.always || args.inconsistent || args.loss => {
-            bail!("--always, --inconsistent and --loss apply only to a PVC: remove the flag")
-        }
-        ("ns" | "namespace" | "namespaces", name) => accept_namespace(connection, name).await,
-        (kind, name) if Kind::named(kind).is_ok_and(|kind| kind.is::<SnapshotPolicy>()) => {
-            accept_stop(connection, name).await
-        }
-        _ => bail!(
-            "cannot accept {}: name a pvc/NAME, a policy/NAME or a namespace/NAME",
-            args.object
-        ),
     }
+    Ok(String::new())
+}
+
+/// The workload's PVCs that have a loss, or else all. Accepting a loss must not put a permanent label on another PVC.
+async fn pvcs_of_workload(
+    connection: &Connection,
+    kind: &str,
+    name: &str,
+    args: &Args,
+) -> Result<Vec<String>> {
+    let all = objects::list(connection, Some(&connection.namespace), None).await?;
+    let Some(group) = pvc_group::find_group(connection, kind, name, &all).await? else {
+        bail!(
+            "cannot accept {kind}/{name}: name a PVC or a workload or, without flags, a policy or a namespace"
+        );
+    };
+
+    let mut lost = Vec::new();
+    for pvc in &group.pvcs {
+        let read = async || Observed::read(connection, pvc).await;
+        let observed = wait_for("reported the state of the PVC", read, Observed::is_up_to_date).await?;
+        if observed.acceptance().is_some() {
+            lost.push(pvc.clone());
+        }
+    }
+    let applies_to_all = lost.is_empty() || args.always || args.inconsistent;
+    Ok(if applies_to_all { group.pvcs } else { lost })
 }
 
 /// The health of the policy's PVCs that get no scheduled backups from it.
@@ -287,6 +317,10 @@ impl Observed {
 }
 
 async fn accept_pvc(connection: &Connection, name: &str, args: &Args) -> Result<String> {
+    if args.inconsistent {
+        return accept_inconsistency(connection, name).await;
+    }
+
     let read = async || Observed::read(connection, name).await;
     let observed = wait_for("reported the state of the PVC", read, Observed::is_up_to_date).await?;
 

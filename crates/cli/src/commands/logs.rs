@@ -3,7 +3,10 @@
 
 use anyhow::{Context as _, Result};
 use holdfast_api::conditions::{self, HasConditions as _};
-use holdfast_api::{Snapshot, SnapshotPolicy, names};
+use holdfast_api::snapshot::RunFailure;
+use holdfast_api::{Restore, Snapshot, SnapshotPolicy, names};
+use holdfast_core::command::Operand as _;
+use holdfast_core::reasons::Reason;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::ResourceExt as _;
 use kube::api::LogParams;
@@ -77,8 +80,8 @@ struct JobHistory {
     uids: Vec<String>,
     /// The namespace of the newest Job, if it is a central mover.
     central_namespace: Option<String>,
-    /// The newest Snapshot.
-    backup: Option<Snapshot>,
+    /// The newest Snapshot of a policy.
+    backup: Option<AnyObject>,
     /// The text to print if there is no log.
     results: String,
 }
@@ -90,7 +93,7 @@ impl JobHistory {
         let mut history = Self {
             uids: object.uid().into_iter().collect(),
             central_namespace: object.job().and_then(|job| job.namespace.clone()),
-            backup: object.get::<Snapshot>().cloned(),
+            backup: None,
             results: recorded(&object.kind.name, &name, object.conditions()),
         };
         if !object.kind.is::<SnapshotPolicy>() {
@@ -112,9 +115,9 @@ impl JobHistory {
             .rev()
             .find_map(|backup| backup.status.as_ref()?.job.as_ref());
         history.central_namespace = newest_job.and_then(|job| job.namespace.clone());
-        history.backup = backups.pop();
-        if let Some(newest) = &history.backup {
+        if let Some(newest) = backups.pop() {
             history.results += &recorded(names::SNAPSHOT_KIND, &newest.name_any(), newest.conditions());
+            history.backup = Some(newest.try_into()?);
         }
         Ok(history)
     }
@@ -132,7 +135,7 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
         results,
     } = JobHistory::read(connection, &subject).await?;
 
-    let pod = match &central_namespace {
+    let mut pod = match &central_namespace {
         Some(central) => newest_pod(connection, Some(central), &uids).await.with_context(|| {
             format!(
                 "the repository uses central movers, whose logs are in namespace {central}. For the result and its \
@@ -143,28 +146,32 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
         None => newest_pod(connection, namespace.as_deref(), &uids).await,
     };
 
-    // A backup that failed in a hook has no pod, and the log of an earlier backup would mislead.
+    // The Job that looked up a Restore's backup can outlast the one that wrote the files.
+    if let (Ok(pod), Some(_)) = (&mut pod, object.get::<Restore>()) {
+        let job = object.job().map(|job| &job.name);
+        pod.take_if(|pod| pod.owner_references().first().map(|owner| &owner.name) != job);
+    }
+
+    // A failed run may have no pod, and the log of an earlier backup would mislead.
+    let run = backup.as_ref().unwrap_or(object);
     let started = pod.iter().flatten().find_map(|pod| pod.creation_timestamp());
-    if let Some(backup) = backup
-        && started < backup.creation_timestamp()
-        && let Some(failure) = backup
-            .status
-            .as_ref()
-            .and_then(|status| status.reported_failure())
+    let no_log = format!(
+        "{} has no log, because {}.",
+        run.object_name().kind_and_name(),
+        why_no_log(run)
+    );
+    if started < run.creation_timestamp()
+        && let Some(failure) = last_failure(run)
     {
-        note!(
-            "No Job log of snapshot/{} is available. Its error was:",
-            backup.name_any()
-        );
-        return Ok(format!("{}\n", printable(&failure.message)));
+        note!("{no_log} It has recorded this:");
+        let lines = failure.stderr_tail.iter().flat_map(|tail| tail.lines());
+        let tail: String = lines.map(|line| printable(line) + "\n").collect();
+        return Ok(format!("{tail}Error: {}\n", printable(&failure.message)));
     }
 
     // Advice names this command long after a Job has ended.
     let Some(pod) = pod? else {
-        note!(
-            "There is no log: no Job has started, or the Job was cleaned up (by default within an hour). These are \
-             the recorded results."
-        );
+        note!("{no_log} These are the recorded results:");
         return Ok(results);
     };
 
@@ -180,6 +187,47 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     })
     .await?;
     Ok(String::new())
+}
+
+/// The failure of a Snapshot or Restore, also one that `doctor` does not report yet because a retry follows.
+fn last_failure(run: &AnyObject) -> Option<&RunFailure> {
+    let backup = run.get::<Snapshot>().and_then(|backup| backup.status.as_ref());
+    run.failure()
+        .or_else(|| backup?.interrupted.as_ref()?.failure.as_ref())
+}
+
+/// Why no pod exists for the object. `docs/reference/movers.md#logs` has the operator's rules.
+fn why_no_log(run: &AnyObject) -> &'static str {
+    let uses_temporary_pvc = match (run.get::<Snapshot>(), run.get::<Restore>()) {
+        (Some(_), _) => conditions::is_true(run.conditions(), conditions::SOURCE_STAGED),
+        (_, Some(restore)) => {
+            let mut target = restore.status.iter().flat_map(|status| &status.target);
+            target.any(|target| target.pvc_prime.is_some() || target.volume.is_some())
+        }
+        (None, None) => {
+            return "none of its Jobs is running. Its Jobs are deleted as soon as their results are recorded";
+        }
+    };
+    let failure = last_failure(run);
+    let awaits_pod = conditions::is_true(run.conditions(), conditions::RECONCILING)
+        || failure.is_some_and(|failure| failure.class == Reason::PodNotStarted);
+
+    match run.job() {
+        None if failure.is_some_and(|failure| failure.stderr_tail.is_some() || !run.has_failed()) => {
+            "a failed Job is deleted before a retry"
+        }
+        None => "it has no Job",
+        Some(_) if awaits_pod => "its pod has not started",
+        Some(job) if job.namespace.is_some() => {
+            "the Job of a central mover is deleted within a minute of its end"
+        }
+        Some(_) if uses_temporary_pvc => {
+            "a Job that uses a temporary PVC is deleted as soon as it ends, to free that PVC"
+        }
+        Some(_) => {
+            "its pod was deleted. By default, a pod stays for an hour, unless its Job is stopped or its PVC is deleted"
+        }
+    }
 }
 
 /// One line for each condition of an object, except those that repeat `Ready`.

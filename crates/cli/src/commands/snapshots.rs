@@ -174,9 +174,11 @@ fn table(rows: Vec<[String; 13]>, args: &Args, names_policy: bool) -> String {
     let wide = args.output == Output::Wide;
     let mut optional = vec!["ID", "DURATION"];
     optional.extend((!names_policy).then_some("POLICY"));
-    let text = fitted_table(columns(args, TimeColumn::Started), &optional, wide, rows.clone());
-    if wide || output::fits(&text) {
-        return text;
+    for optional in [&["ID", "DURATION", "SIZE"][..], &optional[..]] {
+        let text = fitted_table(columns(args, TimeColumn::Started), optional, wide, rows.clone());
+        if wide || output::fits(&text) {
+            return text;
+        }
     }
 
     // The longest names, those of safety backups and of a run's further PVCs, contain the PVC's name.

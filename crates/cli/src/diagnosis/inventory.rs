@@ -1,6 +1,7 @@
 //! Reads the backup objects, PVCs and ResourceQuotas that `status` and `doctor` report on.
 //!
-//! A kind that the user may not list is named in a note, so that it never looks healthy or empty.
+//! A kind that the user may not list is named in a note, so that it never looks healthy or empty. A report on one namespace
+//! needs no cluster-scoped kind (`docs/design/plugin.md#findings`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -77,7 +78,7 @@ pub struct Inventory {
     /// unprotected PVC may concern.
     pub applications: Vec<Application>,
     pub restore_tests: Vec<RestoreTest>,
-    /// The workloads whose rollback is unfinished.
+    /// The workloads whose rollback is unfinished. [`Self::read_for_report`] omits those whose command is known to run.
     pub rollbacks: Vec<Unfinished>,
     /// The password Secrets that [`Self::read_for_report`] found missing.
     pub missing_passwords: Vec<MissingPassword>,
@@ -125,6 +126,13 @@ impl Inventory {
         let mut this = Self::read(connection, scope).await?;
         this.read_passwords(connection).await;
         this.note_incomplete_lists();
+        if !this.rollbacks.is_empty() {
+            // For a user who may not list Leases, every rollback may have died.
+            let leases = objects::list(connection, scope.namespace(connection), None).await;
+            let leases = leases.unwrap_or_default();
+            this.rollbacks
+                .retain(|stopped| !leases.iter().any(|lease| stopped.renews(lease)));
+        }
         if this.has_loss() {
             this.released = ReleasedVolumes::read(connection).await;
         }
@@ -256,7 +264,10 @@ impl Inventory {
                 Err(kube::Error::Api(status)) if status.code == 404 => {}
                 Err(error) if RequestInfo::forbidden(&error) && !kind.namespaced => {
                     self.lacks_cluster_repositories |= kind.is::<ClusterRepository>();
-                    self.note_forbidden(plural);
+                    // The operator publishes in each namespace what these objects mean for its backups.
+                    if scope.all_namespaces {
+                        self.note_forbidden(plural);
+                    }
                 }
                 Err(error) => return Err(objects::failed("list", plural, namespace, error)),
             }

@@ -347,6 +347,7 @@ impl<'a> LostPolicy<'a> {
         &self,
         policy: &SnapshotPolicy,
         pvcs: &[&PersistentVolumeClaim],
+        pod_labels: &BTreeMap<String, String>,
     ) -> Result<Vec<PlannedTest>> {
         let Some(test) = &self.record.test else {
             return Ok(Vec::new());
@@ -360,7 +361,8 @@ impl<'a> LostPolicy<'a> {
         let command = pod::shell_command(&test.script);
         let tests = subjects.enumerate().map(|(index, subject)| {
             let name = manifests::name(&self.record.policy, index);
-            PlannedTest::new(policy, &name, &pod::build(&subject, &name, &command, None), None)
+            let pod = pod::build(&subject, &name, &command, None);
+            PlannedTest::new(policy, &name, &pod, pod_labels, None)
         });
         tests.collect()
     }

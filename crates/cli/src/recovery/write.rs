@@ -49,7 +49,8 @@ pub async fn write(
     if let Some(stored) = &stored {
         restore_test::record_on_policy(connection, stored, lost.record.test.as_ref()).await?;
     }
-    for test in lost.tests(policy, pvcs)? {
+    let pod_labels = restore_test::pod_labels(connection, policy).await?;
+    for test in lost.tests(policy, pvcs, &pod_labels)? {
         test.write(connection, stored.as_ref(), RequestMode::DryRun)
             .await?;
         test.write(connection, stored.as_ref(), RequestMode::Persist)

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use holdfast_api::names;
 use holdfast_core::command::Command;
 use jiff::Timestamp;
+use k8s_openapi::api::coordination::v1::Lease;
 use kube::api::ObjectMeta;
 use serde::{Deserialize, Serialize};
 
@@ -138,6 +139,19 @@ impl Unfinished {
             namespace: namespace.clone(),
             run,
         })
+    }
+
+    /// Whether the rollback's command holds the Lease and has renewed it in time, and thus still runs.
+    pub fn renews(&self, lease: &Lease) -> bool {
+        let spec = lease.spec.clone().unwrap_or_default();
+        // A time far in the future, from a wrong clock, must not hide a dead rollback.
+        let age = spec
+            .renew_time
+            .map(|time| clock::now().duration_since(time.0).abs());
+
+        lease.metadata.namespace.as_ref() == Some(&self.namespace)
+            && spec.holder_identity.as_ref() == Some(&self.run.id)
+            && age.is_some_and(|age| age.as_secs() < spec.lease_duration_seconds.unwrap_or(0).into())
     }
 }
 

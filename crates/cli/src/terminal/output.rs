@@ -14,9 +14,9 @@ use serde_json::{Value, json};
 use crate::client::text::printable;
 use crate::terminal::{spinner, transcript, wrap};
 #[cfg(test)]
-use crate::testing::terminal::stdout;
+use crate::testing::terminal::{stdout, terminal_width};
 
-/// Maximum width of a table without `-o wide`.
+/// Maximum width of a table without `-o wide`, unless the terminal is wider.
 const WIDTH: usize = 100;
 /// The spaces between two columns, as in kubectl.
 const COLUMN_GAP: u16 = 3;
@@ -92,7 +92,7 @@ pub fn table<const N: usize>(columns: [Column; N], rows: impl IntoIterator<Item 
     format!("{}\n", table.trim_fmt())
 }
 
-/// Formats a [`table`]. Unless `wide` is set, hides the `optional` columns, in their order, until it fits in [`WIDTH`].
+/// Formats a [`table`]. Unless `wide` is set, hides the `optional` columns, in their order, until it [`fits`].
 pub fn fitted_table<const N: usize>(
     mut columns: [Column; N],
     optional: &[&str],
@@ -112,9 +112,16 @@ pub fn fitted_table<const N: usize>(
     text
 }
 
-/// Whether no line of a table exceeds [`WIDTH`].
+/// Whether no line of a table exceeds both [`WIDTH`] and the terminal's width.
 pub fn fits(table: &str) -> bool {
-    table.lines().all(|line| line.chars().count() <= WIDTH)
+    let width = terminal_width().max(WIDTH);
+    table.lines().all(|line| line.chars().count() <= width)
+}
+
+/// 0 unless standard output is a terminal.
+#[cfg(not(test))]
+fn terminal_width() -> usize {
+    Term::stdout().size_checked().map_or(0, |(_, width)| width.into())
 }
 
 /// A table cell for a value that may be unknown.

@@ -262,6 +262,7 @@ pub fn excluded_rules(source: &SelectedBackup) -> Option<String> {
 
     let policy = source.policy.as_ref()?;
     let mut rules = policy.spec.files.as_ref()?.ignore_rules.clone()?;
-    rules.retain(|rule| rule != "/lost+found");
+    let left_alone = holdfast_core::restore::system_directory_rules();
+    rules.retain(|rule| !left_alone.contains(rule));
     (!rules.is_empty()).then(|| printable(&rules.join(", ")))
 }

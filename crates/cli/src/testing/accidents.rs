@@ -284,6 +284,7 @@ async fn recover(env: &TestEnv, expected: Expected) {
 
     // The application uses the newest PVC. Only a PVC that it has left may cause a warning.
     let mut pvcs = env.names("persistentvolumeclaims");
+    pvcs.retain(|name| !name.starts_with(names::CACHE_PREFIX));
     let pvc = pvcs.pop().unwrap();
     if pvcs.is_empty() {
         assert_eq!(env.findings("").await, [""; 0]);

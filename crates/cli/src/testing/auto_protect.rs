@@ -73,6 +73,29 @@ async fn new_application_is_backed_up_after_the_grace_period_and_recovered_after
 }
 
 #[tokio::test(start_paused = true)]
+async fn backups_keep_their_cache_unless_a_quota_limits_volumes() {
+    let env = enabled().await;
+    env.add_application("shop", "db", &["tables"]).await;
+    env.add_application("limited", "blog", &["posts"]).await;
+    env.put(
+        "resourcequotas/limited/volumes",
+        json!({ "spec": { "hard": { "persistentvolumeclaims": "5" } } }),
+    );
+
+    run_after(&env, "1h").await;
+    let cache_of =
+        |policy: &str| env.get(&format!("snapshotpolicies/{policy}"))["spec"]["mover"]["cache"].take();
+    assert_eq!(cache_of("wiki"), json!({ "mode": "Persistent" }));
+    assert!(cache_of("limited/blog").is_null());
+
+    // The caches are not protected in turn.
+    let pvcs = env.names("persistentvolumeclaims");
+    let caches = pvcs.iter().filter(|name| name.starts_with(names::CACHE_PREFIX));
+    assert_eq!(caches.count(), 2, "{pvcs:?}");
+    assert_eq!(run_after(&env, "2h").await.text, "");
+}
+
+#[tokio::test(start_paused = true)]
 async fn only_its_own_policy_gets_a_missing_schedule() {
     let env = enabled().await;
     env.add_application("shop", "db", &["tables"]).await;

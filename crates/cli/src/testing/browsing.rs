@@ -163,6 +163,14 @@ async fn diff_and_find_span_a_rename_with_one_session_for_each_identity() {
     assert_eq!(env.names("restores").len(), 2);
 }
 
+#[tokio::test(start_paused = true)]
+async fn find_explains_that_a_path_is_not_that_of_the_container() {
+    let env = TestEnv::protected().await;
+    KEYS.set(Some(Keys::default()));
+    let output = env.run("find wiki /data/v1").await;
+    assert_eq!(output.assert_has("relative to the volume's root").code, 1);
+}
+
 fn change_keys(change: impl FnOnce(&mut Keys)) {
     KEYS.with_borrow_mut(|keys| change(keys.get_or_insert_default()));
 }

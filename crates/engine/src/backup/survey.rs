@@ -6,7 +6,8 @@ use crate::backup::exclusions::{Directory, is_cache};
 use crate::backup::sample::Candidates;
 use crate::backup::savings::Savings;
 use crate::backup::stale::{RecentFiles, Risk};
-use crate::{BackupOptions, BackupRequest, SYSTEM_DIRECTORIES, SnapshotInfo};
+use crate::{BackupOptions, BackupRequest, SnapshotInfo};
+use holdfast_core::restore::system_directory_rules;
 use holdfast_protocol::metadata::{BackupUser, OWNERS_LIMIT};
 use holdfast_protocol::work::EngineKind;
 use rayon::prelude::*;
@@ -105,7 +106,7 @@ impl Survey {
         risk: Risk<'_>,
     ) -> Self {
         let mut ignore = options.ignore.clone().unwrap_or_default();
-        ignore.extend(SYSTEM_DIRECTORIES.map(|name| format!("/{name}")));
+        ignore.extend(system_directory_rules());
         let mut root = Directory::root(root);
         root.add_rules(&ignore, &[]);
 
@@ -201,8 +202,13 @@ pub(crate) fn display(root: &Path, path: &Path) -> String {
         return "the root directory".to_owned();
     }
 
+    end_of(text)
+}
+
+/// Shortens a path to its last `PATH_LIMIT` bytes.
+pub(crate) fn end_of(text: String) -> String {
     match text.len().saturating_sub(PATH_LIMIT) {
         0 => text,
-        excess => format!("…{}", &text[excess..]),
+        excess => format!("…{}", &text[text.ceil_char_boundary(excess)..]),
     }
 }

@@ -117,6 +117,8 @@ pub struct RestoreOptions {
     /// Delete files that are not in the snapshot, except the [system directories](crate::SYSTEM_DIRECTORIES).
     /// Incompatible with [`Existing::Keep`].
     pub delete_extra: bool,
+    /// Do not restore the snapshot's system directories, because a safety backup lacks the files that they would replace.
+    pub skip_system_directories: bool,
     /// The name of a file, in any directory, that the restore leaves alone. It also identifies the restore.
     pub marker: Option<PathBuf>,
     /// Whether the target has the marker of another unfinished restore.
@@ -197,6 +199,7 @@ impl Default for RestoreOptions {
             exclusive: false,
             existing: Existing::Replace,
             delete_extra: false,
+            skip_system_directories: false,
             marker: None,
             has_other_marker: false,
             owners: true,

@@ -3,9 +3,9 @@
 use super::loss::{Loss, ValueOrLoss};
 use super::source::Source;
 use super::{PlanError, Skipped};
-use crate::EngineError;
 use crate::files::{Entry, FileKind, MAX_PATH_BYTES, keep_newest_entries};
 use crate::selection::Selection;
+use crate::{EngineError, is_in_system_directory};
 use std::collections::HashSet;
 use std::path::{Path, PathBuf};
 
@@ -36,6 +36,7 @@ pub(super) struct Walk<'a> {
     pub(super) root: &'a Entry,
     pub(super) selection: &'a Selection,
     pub(super) loss: Loss,
+    pub(super) skips_system_directories: bool,
     /// Entries to leave out, because an earlier walk has skipped them.
     pub(super) skipped: &'a HashSet<PathBuf>,
 }
@@ -95,6 +96,9 @@ impl Walk<'_> {
         visit: Visitor<'_>,
     ) -> Result<(), PlanError> {
         select_entries(self.selection, directory, &mut entries);
+        if self.skips_system_directories && directory == Path::new("") {
+            entries.retain(|entry| !is_in_system_directory(&entry.name));
+        }
 
         let mut invalid = HashSet::new();
         for entry in &entries {

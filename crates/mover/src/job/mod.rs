@@ -95,14 +95,18 @@ fn confirms_all_deletions(result: &OperationResult) -> bool {
 
 /// Writes the outcome and turns it into an exit code. If the operation and the watchdog both call this, the second call
 /// blocks until the first caller has ended the process.
-pub(crate) fn finish(settings: &Settings, outcome: &Outcome) -> u8 {
+pub(crate) fn finish(settings: &Settings, mut outcome: Outcome) -> u8 {
     static IS_FINISHED: AtomicBool = AtomicBool::new(false);
     while IS_FINISHED.swap(true, Ordering::Relaxed) {
         std::thread::park();
     }
 
-    if let Some(failure) = &outcome.error {
+    if let Some(failure) = &mut outcome.error {
         eprintln!("failed ({:?}): {}", failure.class, failure.message);
+        // The log quotes the engine, whose words the tenants of a central mover must not read.
+        if read_spec(&settings.work).is_ok_and(|spec| !spec.central) {
+            failure.log = holdfast_engine::log::tail();
+        }
     }
     if let Err(cause) = std::fs::write(&settings.termination, outcome.encode()) {
         eprintln!(
@@ -112,7 +116,7 @@ pub(crate) fn finish(settings: &Settings, outcome: &Outcome) -> u8 {
         return EXIT_RETRY;
     }
 
-    if needs_no_retry(outcome) {
+    if needs_no_retry(&outcome) {
         EXIT_NO_RETRY
     } else {
         EXIT_RETRY

@@ -454,6 +454,7 @@ fn engine_options(item: &RestoreItem, earlier: Option<&Marker>) -> RestoreOption
         exclusive: item.exclusive,
         existing,
         delete_extra: item.options.delete_extra,
+        skip_system_directories: item.rollback,
         marker: Some(Marker::of(item).name().into()),
         owners: item.options.owners,
         sparse: item.options.sparse,
@@ -575,6 +576,7 @@ fn report_skipped(files: u64, skipped: &[Skipped]) -> Failed {
         // The paths come from the repository, whose contents the tenants of central movers must not read in a status.
         details: Some(format!("{message}. First: {examples:?}")),
         message,
+        log: Vec::new(),
     })
 }
 
@@ -738,6 +740,7 @@ mod tests {
             fs_group: None,
             users: Vec::new(),
             dry_run: false,
+            rollback: false,
             check_safety_backup: false,
             attribute_loss: None,
             skip_target: false,

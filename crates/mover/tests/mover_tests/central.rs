@@ -209,3 +209,31 @@ fn no_operation_shows_engine_output_to_tenants() {
     );
     assert!(run.cause().contains("PRIVATE (secret)"), "{}", run.message);
 }
+
+#[test]
+#[ignore = "needs kopia"]
+fn failed_mover_reports_its_last_lines_without_secrets_unless_it_is_central() {
+    let mut fixture = fixture();
+    let script = r#"case "$*" in *'snapshot create'*)
+        seq 500 >&2
+        echo "last $KOPIA_PASSWORD" >&2
+        exit 1
+    esac"#;
+    let mut log = |central| {
+        fixture.central = central;
+        let items = vec![fixture.item("new")];
+        let run = fixture.run_wrapped(script, Operation::Backup { items });
+        run.outcome().error.clone().unwrap().log
+    };
+
+    assert_eq!(log(true), Vec::<String>::new());
+    let lines = log(false);
+    assert!(lines.len() <= 20, "{lines:?}");
+    for expected in ["kopia: 500", "kopia: last (secret)"] {
+        assert!(lines.iter().any(|line| line == expected), "{lines:?}");
+    }
+    assert!(
+        lines.iter().any(|line| line.starts_with("details: ")),
+        "{lines:?}"
+    );
+}

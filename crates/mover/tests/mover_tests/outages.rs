@@ -260,7 +260,7 @@ fn dry_run_reports_a_silent_server_after_one_request(scenario: &Scenario) {
 
 #[test]
 #[ignore = "slow, needs kopia"]
-fn dry_run_reports_an_outage_that_starts_while_kopia_runs() {
+fn dry_run_reports_an_outage_that_starts_while_the_index_is_loaded() {
     let scenario = Scenario::new(Bucket::new(EngineKind::Kopia));
     assert_probe_reports_silence(&scenario, "/repository/xn", "15");
 }

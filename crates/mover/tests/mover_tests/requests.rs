@@ -313,7 +313,7 @@ fn kopia_rollback_of_one_file_among_5000_needs_few_requests() {
     });
 
     println!("{} requests", requests.len());
-    assert!(requests.len() <= 190, "{requests:?}");
+    assert!(requests.len() <= 149, "{requests:?}");
     assert_eq!(fixture.path("source/a").metadata().unwrap().len(), 1000);
 }
 

@@ -53,6 +53,7 @@ pub fn restore_item(fixture: &Fixture, taken: &TakenSnapshot, existing: Existing
         fs_group: None,
         users: Vec::new(),
         dry_run: false,
+        rollback: false,
         check_safety_backup: false,
         attribute_loss: None,
         skip_target: false,

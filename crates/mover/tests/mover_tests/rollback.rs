@@ -15,6 +15,7 @@ use crate::known_damage::{assert_restorable, corrupt, with_large_file};
 use crate::privileged::walk;
 use crate::restores::restore_item;
 use crate::support::{Fixture, Run, on_both_engines, random_bytes};
+use holdfast_core::restore::{SYSTEM_DIRECTORIES, system_directory_rules};
 use holdfast_protocol::metadata::{BackupMetadata, BackupUser};
 use holdfast_protocol::outcome::{FailureClass, TakenSnapshot};
 use holdfast_protocol::restore::{AttributeLoss, DataCheck, Existing, RestoreItem};
@@ -28,6 +29,7 @@ on_both_engines! {
     |engine| engine;
     corrupt_data_that_only_the_safety_backup_needs_is_found, "needs kopia";
     moved_file_with_a_corrupt_chunk_survives, "needs kopia";
+    rollback_leaves_system_directories_alone_and_its_undo_returns_excluded_files, "needs kopia";
     safety_backup_reads_new_copies_and_no_unchanged_ones: "slow", "slow, needs kopia";
     edit_that_keeps_size_and_time_is_rolled_back_and_can_be_undone, "needs kopia";
     rollback_of_one_file_downloads_a_small_part_of_the_volume: "slow", "slow, needs kopia";
@@ -83,6 +85,7 @@ fn replace_volume(fixture: &Fixture, chosen: &TakenSnapshot) -> RestoreItem {
     let mut item = restore_item(fixture, chosen, Existing::Replace);
     item.to = fixture.path("source").display().to_string();
     item.options.delete_extra = true;
+    item.rollback = true;
     item
 }
 
@@ -130,6 +133,74 @@ fn first_byte(fixture: &Fixture, path: &str) -> char {
 fn change_time(fixture: &Fixture, path: &str) -> (i64, i64) {
     let found = fixture.path(path).metadata().unwrap();
     (found.ctime(), found.ctime_nsec())
+}
+
+/// Gives a backup the options of `protect`, except that it excludes `rules`. Those of a safety backup are the defaults.
+fn excluding(rules: Vec<String>, mut backup: Operation) -> Operation {
+    if let Operation::Backup { items } = &mut backup {
+        let options = &mut items[0].options;
+        options.ignore = Some(rules);
+        options.ignore_cache_dirs = Some(false);
+        options.compressor = Some("zstd".to_owned());
+    }
+    backup
+}
+
+fn rollback_leaves_system_directories_alone_and_its_undo_returns_excluded_files(engine: EngineKind) {
+    let fixture = Fixture::with(engine);
+    let path = |name: &str| fixture.path("source").join(name);
+    let write = |name: &str, text: &str| {
+        fs::create_dir_all(path(name).parent().unwrap()).unwrap();
+        fs::write(path(name), text).unwrap();
+    };
+    let read = |name: &str| fs::read_to_string(path(name)).ok();
+
+    // The policy's own rules replace the defaults, so its backup has the system directories.
+    let changed = SYSTEM_DIRECTORIES.map(|name| format!("{name}/changed"));
+    let added = SYSTEM_DIRECTORIES.map(|name| format!("{name}/added"));
+    for name in &changed {
+        write(name, "old");
+    }
+    let rules = vec!["/cache".to_owned(), "*.tmp".to_owned()];
+    let chosen = take(&fixture, excluding(rules, backup(&fixture, "first")));
+
+    let deleted = ["cache/page", "sub/upload.tmp", "sub/$RECYCLE.BIN/page"];
+    let system_files = || changed.iter().chain(&added).map(String::as_str);
+    for name in system_files().chain(deleted) {
+        write(name, "newer");
+    }
+
+    succeeded(fixture.run(dry_run(&fixture, &chosen)));
+    let safety = excluding(system_directory_rules(), safety_backup(&fixture, &chosen));
+    let safety = take(&fixture, safety);
+    succeeded(fixture.run(restore(&fixture, &chosen, &safety)));
+    assert_eq!(deleted.map(read), [None, None, None]);
+
+    let item = replace_volume(&fixture, &safety);
+    succeeded(fixture.run(Operation::Restore { item }));
+    for name in system_files().chain(deleted) {
+        assert_eq!(read(name).as_deref(), Some("newer"), "{name}");
+    }
+}
+
+#[test]
+#[ignore = "needs kopia"]
+fn dry_run_is_refused_by_a_global_kopia_rule_before_and_after_a_backup_has_recorded_it() {
+    let fixture = Fixture::with(EngineKind::Kopia);
+    let with_exclusion = |uid| excluding(vec!["/sub".to_owned()], backup(&fixture, uid));
+    let chosen = take(&fixture, with_exclusion("first"));
+    succeeded(fixture.run(dry_run(&fixture, &chosen)));
+
+    let assert_refused = || {
+        let run = fixture.run(dry_run(&fixture, &chosen));
+        assert!(run.message.contains("could delete a,"), "{}", run.message);
+    };
+    crate::kopia::connect(&fixture);
+    crate::kopia::kopia(&fixture, &["policy", "set", "--global", "--add-ignore=/a"]);
+    assert_refused();
+
+    take(&fixture, with_exclusion("second"));
+    assert_refused();
 }
 
 fn corrupt_data_that_only_the_safety_backup_needs_is_found(engine: EngineKind) {

@@ -258,7 +258,11 @@ fn set_recreated(status: &mut SnapshotStatusView, view: &SnapshotView, pruned_at
     list.set_state(State::Stalled, Reason::RecreatedAfterPrune, &message);
     status.phase = Some(SnapshotPhase::Failed);
     status.origin = Some(Origin::Manual);
-    status.failure = Some(RunFailure { class, message });
+    status.failure = Some(RunFailure {
+        class,
+        message,
+        stderr_tail: None,
+    });
 }
 
 async fn report_blocked(
@@ -711,11 +715,11 @@ fn set_projection(list: &mut ConditionSet<'_>, projection: Option<Projection>) {
     }
 }
 
-/// A safety backup must hold everything that its rollback can delete, which is all but these directories.
+/// A safety backup must hold everything that its rollback can delete, which is all but the system directories. With the
+/// settings of `protect`, this changes nothing, so kopia's policy stays as it is.
 fn without_exclusions(options: BackupOptions) -> BackupOptions {
-    let never_deleted = ["/lost+found", "/@eaDir", "/.snapshot", "/.zfs"];
     BackupOptions {
-        ignore: Some(never_deleted.map(str::to_owned).into()),
+        ignore: Some(holdfast_core::restore::system_directory_rules()),
         ignore_cache_dirs: Some(false),
         ignore_file_errors: false,
         ignore_dir_errors: false,

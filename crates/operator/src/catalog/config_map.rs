@@ -61,6 +61,7 @@ fn describe(view: &RepositoryView, namespace: &str) -> UsableRepository {
         name: view.key.name().to_owned(),
         writable: !view.is_read_only(),
         central_movers: view.central,
+        pod_labels: view.mover_defaults().pod_labels.unwrap_or_default(),
         listing: Listing::of(&view.status, namespace),
     }
 }

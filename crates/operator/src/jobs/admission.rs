@@ -9,13 +9,6 @@ use holdfast_core::reasons::Reason;
 use kube::api::ObjectMeta;
 use std::collections::BTreeMap;
 
-/// kro and `kubectl apply --prune` delete an object with this label if their manifests lack it.
-pub(crate) const APPLY_SET_LABEL: &str = "applyset.kubernetes.io/part-of";
-/// Argo CD can do the same for these labels.
-pub(crate) const ARGO_CD_LABELS: [&str; 2] = ["app.kubernetes.io/instance", "argocd.argoproj.io/instance"];
-/// The prefixes of the labels by which kro and Flux recognize their objects.
-const OWNERSHIP_PREFIXES: [&str; 2] = ["kro.run/", "kustomize.toolkit.fluxcd.io/"];
-
 /// The value of `podLabels`.
 #[derive(Debug, Clone, Default)]
 pub struct PodLabels(pub Option<BTreeMap<String, String>>);
@@ -30,17 +23,16 @@ impl PodLabels {
 
     /// Adds the labels that the object lacks, except those that could make a GitOps tool delete it.
     pub fn add_to(&self, object: &mut ObjectMeta) {
-        for (key, value) in self.0.iter().flatten().filter(|(key, _)| !is_pruned_by(key)) {
+        for (key, value) in self
+            .0
+            .iter()
+            .flatten()
+            .filter(|(key, _)| !names::is_pruned_by(key))
+        {
             let labels = object.labels.get_or_insert_default();
             labels.entry(key.clone()).or_insert_with(|| value.clone());
         }
     }
-}
-
-fn is_pruned_by(label: &str) -> bool {
-    label == APPLY_SET_LABEL
-        || ARGO_CD_LABELS.contains(&label)
-        || OWNERSHIP_PREFIXES.iter().any(|prefix| label.starts_with(prefix))
 }
 
 /// Whether the API server's message says that an admission webhook or policy has denied a request. It has no

@@ -210,9 +210,16 @@ impl Mover {
 
     /// Merges an object's pod settings over the current ones. A central pod takes only the user and groups.
     fn override_settings(&mut self, spec: &MoverSpec) {
+        // Only the repository grants a priority (`docs/design/movers.md#priority`).
+        let priority = self.settings.priority_class_name.take();
         self.settings = match self.central {
             Some(_) => spec.identity_only().over(&self.settings),
             None => spec.over(&self.settings),
+        };
+        self.settings.priority_class_name = if spec.sets_resources_or_placement() {
+            None
+        } else {
+            priority
         };
     }
 
@@ -564,6 +571,15 @@ pub(crate) mod tests {
             pod["containers"][0]["securityContext"]["allowPrivilegeEscalation"],
             true
         );
+    }
+
+    #[test]
+    fn priority_in_a_spec_is_ignored_even_if_validation_missed_it() {
+        let mover = mover(
+            pvc_backend(),
+            json!({ "priorityClassName": "system-node-critical" }),
+        );
+        assert_eq!(pod::spec(&mover).unwrap().priority_class_name, None);
     }
 
     #[test]

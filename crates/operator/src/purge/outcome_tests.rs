@@ -12,6 +12,7 @@ fn read(unique_id: &str, result_codes: Option<&str>, class: Option<FailureClass>
                 class,
                 message: "disk full".to_owned(),
                 details: None,
+                log: Vec::new(),
             }),
             result: result_codes.map_or(OperationResult::None, |result_codes| OperationResult::Batch {
                 missing: Vec::new(),

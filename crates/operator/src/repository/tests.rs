@@ -98,6 +98,7 @@ fn outcome(unique_id: Option<&str>, error: Option<FailureClass>) -> Output {
                 class,
                 message: "why".into(),
                 details: None,
+                log: Vec::new(),
             }),
             result,
         }),

@@ -414,6 +414,7 @@ async fn retry(
             status.retried_failure = at.is_none().then(|| RunFailure {
                 class: reason.reason().to_string(),
                 message: cause.to_owned(),
+                stderr_tail: facts.job.as_ref().and_then(|job| job.output.log_tail()),
             });
         }
         status.next_attempt_at = Some(next);

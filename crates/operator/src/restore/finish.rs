@@ -98,6 +98,7 @@ fn expected_changes(changes: &protocol::ExpectedChanges) -> ExpectedChanges {
         current_bytes: signed(changes.current_bytes),
         deleted_files: signed(changes.deleted_files),
         deleted_bytes: signed(changes.deleted_bytes),
+        deleted_examples: changes.deleted_examples.clone(),
         replaced_files: signed(changes.replaced_files),
         undo_needs_room: changes.undo_needs_room,
         lost_attributes: affected(&changes.losses.attributes),
@@ -119,6 +120,7 @@ pub async fn salvaged(
         status.failure = Some(RunFailure {
             class: RestoreReason::RestoreFailed.reason().to_string(),
             message: cause,
+            stderr_tail: facts.job.as_ref().and_then(|job| job.output.log_tail()),
         });
     })
     .await?;
@@ -158,6 +160,7 @@ async fn end_with(
     after.failure = failed.then(|| RunFailure {
         class: reason.reason().to_string(),
         message: message.to_owned(),
+        stderr_tail: facts.job.as_ref().and_then(|job| job.output.log_tail()),
     });
     after.next_attempt_at = None;
     after.retried_failure = None;

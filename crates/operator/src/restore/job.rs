@@ -110,6 +110,7 @@ pub fn mover(
     mover.is_rollback = facts.restore.labels().contains_key(names::ROLLBACK);
     if facts.restore.is_test() {
         mover.profile.class = Some(Class::Verification);
+        mover.settings.priority_class_name = None;
     }
     mover.report_to_operator(ctx, &progress_id(facts));
     mover

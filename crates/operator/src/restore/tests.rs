@@ -105,6 +105,7 @@ fn ended(result: OperationResult, error: Option<FailureClass>) -> MoverJob {
             class,
             message: "why".into(),
             details: None,
+            log: Vec::new(),
         }),
         result,
     };

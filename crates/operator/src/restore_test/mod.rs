@@ -66,7 +66,8 @@ pub async fn reconcile(ctx: &Context, restore: Arc<Restore>) -> Result<Next, Err
             .waiting_since
             .is_some_and(|since| now.duration_since(since) > USUAL_STARTUP);
         let mut run = observe::run(ctx, &facts, job).await?;
-        if is_slow {
+        // Only an event says that a pod was rejected.
+        if is_slow || run.pod.is_none() {
             run.warnings = observe::warnings(ctx, &run).await?;
         }
         if run.skips_all_pvcs() {

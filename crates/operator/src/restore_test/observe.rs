@@ -20,7 +20,7 @@ pub struct Run {
     pub job: Job,
     /// The Job's newest pod. The Job replaces a pod that was evicted.
     pub pod: Option<Pod>,
-    /// The result of [`warnings`]. Empty during a normal start.
+    /// The result of [`warnings`]. Empty during the normal start of a pod.
     pub warnings: Vec<String>,
     /// Whether each PVC that the Job copies is retired, by its name.
     retired: BTreeMap<String, bool>,

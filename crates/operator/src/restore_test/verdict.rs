@@ -1,6 +1,7 @@
 //! Decides whether a run of a restore test has passed or failed. Performs no I/O.
 
 use super::observe::Run;
+use crate::jobs::admission::is_denial;
 use crate::restore::{Pvc, RestoreFacts, Stage};
 use holdfast_api::conditions;
 use holdfast_api::restore::{Resolution, RestorePhase};
@@ -12,7 +13,7 @@ use kube::ResourceExt as _;
 
 /// How long a run waits for something that can be slow, such as provisioning or an image pull.
 const STARTUP_LIMIT: SignedDuration = SignedDuration::from_mins(30);
-/// How long a run waits for a restore that only a user can unblock.
+/// How long a run waits for a restore or a pod that probably only a user can unblock.
 const ERROR_LIMIT: SignedDuration = SignedDuration::from_secs(90);
 /// How many times a run tries to reach the repository. With the backoff, these attempts take about half an hour.
 const MAX_ATTEMPTS: u32 = 8;
@@ -105,16 +106,38 @@ fn verdict(facts: &RestoreFacts, run: &Run) -> RunOutcome {
         return RunOutcome::Running("The command is running.".into());
     }
 
-    restore_progress(facts).unwrap_or_else(|| {
-        let cause = command.waiting.and_then(|waiting| waiting.message);
-        let message = format!(
-            "Waiting for the test's pod to start. {}",
-            cause.unwrap_or_else(|| run.warnings.join(" "))
-        );
-        RunOutcome::Waiting(
-            message.trim_end().chars().take(MAX_MESSAGE_CHARS).collect(),
-            STARTUP_LIMIT,
-        )
+    restore_progress(facts)
+        .or_else(|| rejection(run))
+        .unwrap_or_else(|| {
+            let cause = command.waiting.and_then(|waiting| waiting.message);
+            let message = format!(
+                "Waiting for the test's pod to start. {}",
+                cause.unwrap_or_else(|| run.warnings.join(" "))
+            );
+            RunOutcome::Waiting(
+                message.trim_end().chars().take(MAX_MESSAGE_CHARS).collect(),
+                STARTUP_LIMIT,
+            )
+        })
+}
+
+/// The outcome of a run whose pod or PVCs the API server does not accept.
+fn rejection(run: &Run) -> Option<RunOutcome> {
+    let mut warnings = run.warnings.iter();
+    let warning = warnings.find(|warning| run.pod.is_none() || is_denial(warning))?;
+    let cause: String = warning.chars().take(MAX_MESSAGE_CHARS).collect();
+    let message = format!("The test's pod was rejected. {}.", cause.trim_end_matches('.'));
+
+    Some(if is_denial(warning) {
+        RunOutcome::Failed(format!(
+            "{message} If the rule requires a label, add it to the repository's spec.moverDefaults.podLabels, and \
+             update the test with `protect --test`."
+        ))
+    } else if warning.contains("is forbidden") && !warning.contains("exceeded quota") {
+        RunOutcome::Failed(message)
+    } else {
+        // A pod that has just ended may still count toward a quota, and a webhook may be restarting.
+        RunOutcome::Waiting(message, ERROR_LIMIT)
     })
 }
 

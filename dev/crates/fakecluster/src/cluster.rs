@@ -195,6 +195,13 @@ impl Cluster {
         self.jobs().storage.values_mut().flatten().for_each(change);
     }
 
+    /// Adds a backup to each repository, before those that it has.
+    pub fn add_older_backup(&self, backup: &StoredBackup) {
+        for backups in self.jobs().storage.values_mut() {
+            backups.insert(0, backup.clone());
+        }
+    }
+
     /// Adds the backups that `other` has taken since [`Self::successor`], as if both clusters used the same storage.
     pub fn receive_backups_of(&self, other: &Self) {
         for (repository, backups) in other.jobs().storage.clone() {

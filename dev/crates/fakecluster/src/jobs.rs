@@ -90,6 +90,12 @@ impl Jobs {
             fail_mount(objects, job, &pod_name, cause);
             return None;
         }
+        if let Some(Fault::RequireLabel(label)) = fault
+            && job["spec"]["template"]["metadata"]["labels"][*label].is_null()
+        {
+            reject_pod(objects, job, &pod_name, label);
+            return None;
+        }
 
         let is_running = run_pod(objects, job, &pod_name);
         let status = json!({ "active": 1, "ready": u8::from(is_running), "startTime": job["metadata"]["creationTimestamp"] });
@@ -119,7 +125,8 @@ impl Jobs {
             return None;
         }
         let Some(spec) = spec else {
-            finish(objects, job, &pod, fault.is_none(), "");
+            let succeeds = matches!(fault, None | Some(Fault::RequireLabel(_)));
+            finish(objects, job, &pod, succeeds, "");
             return None;
         };
         let mover = Mover {
@@ -165,6 +172,20 @@ fn fail_mount(objects: &mut Objects, job: &Value, pod_name: &str, cause: &str) {
         "involvedObject": { "uid": pod["metadata"]["uid"] },
         "reason": "FailedMount",
         "message": format!("MountVolume.SetUp failed for volume \"{volume}\" : {cause}"),
+    });
+    objects.merge(&beside(job, "events", pod_name), &event);
+}
+
+/// Reports, as the Job controller does, that an admission rule has rejected a pod without `label`.
+fn reject_pod(objects: &mut Objects, job: &Value, pod_name: &str, label: &str) {
+    let event = json!({
+        "involvedObject": { "uid": job["metadata"]["uid"] },
+        "type": "Warning",
+        "reason": "FailedCreate",
+        "message": format!(
+            "Error creating: pods \"{pod_name}\" is forbidden: ValidatingAdmissionPolicy 'labels' with binding 'labels' \
+             denied request: the label {label} is required"
+        ),
     });
     objects.merge(&beside(job, "events", pod_name), &event);
 }

@@ -11,7 +11,9 @@ use holdfast_core::restore::{Candidate, Choice, before_move, other_names, search
 use holdfast_protocol::chunks::{self, ListedMetadata};
 use holdfast_protocol::metadata::{BackupMetadata, PROTECTION_TAG, VolumeRead};
 use holdfast_protocol::outcome::{FailureClass, Outcome};
-use holdfast_protocol::restore::{AttributeLoss, Existing, ExpectedChanges, RestoreItem, SnapshotQuery};
+use holdfast_protocol::restore::{
+    AttributeLoss, DELETED_EXAMPLES_LIMIT, Existing, ExpectedChanges, RestoreItem, SnapshotQuery,
+};
 use holdfast_protocol::work::{BackupItem, EngineKind, MoverJobSpec, Operation, SourceId, short_id};
 use holdfast_runtime::results::Results;
 use jiff::{SignedDuration, Timestamp};
@@ -82,6 +84,8 @@ pub enum Fault {
     Stall,
     /// The kubelet cannot mount the source or target for this cause, until the fault is cleared.
     FailMount(&'static str),
+    /// An admission rule rejects the pod unless it has this label.
+    RequireLabel(&'static str),
     /// The mover fails with this message before it changes anything.
     Fail(FailureClass, &'static str),
     /// A restore fails, and leaves the volume half restored.
@@ -414,6 +418,8 @@ impl Mover<'_> {
             if stored.is_none() {
                 changes.deleted_files += 1;
                 changes.deleted_bytes += size;
+                changes.deleted_examples.push(name.clone());
+                changes.deleted_examples.truncate(DELETED_EXAMPLES_LIMIT);
             }
             if item.attribute_loss.is_some() && name.ends_with(ATTRIBUTE_SUFFIX) && stored != Some(size) {
                 changes.losses.attributes.count += 1;

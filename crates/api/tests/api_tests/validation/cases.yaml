@@ -54,6 +54,7 @@ groups:
     valid:
       - [engine, Restic]
       - [concurrency.maxConcurrentDeleteJobs, 2]
+      - [moverDefaults.priorityClassName, backups]
       - [moverDefaults.cache, {contentCacheSize: 512Mi, metadataCacheSize: 2G}]
       - [backend, {azure: *azure}]
       - [backend, {gcs: *gcs}]

@@ -538,7 +538,8 @@ pub async fn find(connection: &Connection, args: &FindArgs) -> Result<String> {
     }
     ensure!(
         !found.is_empty(),
-        "found no backup that has {:?}. To match a part of a name, use a pattern such as '*report*'",
+        "found no backup that has {:?}. Paths are relative to the volume's root, not to the container's. To search every \
+         directory, give only a name, or a pattern such as '*report*'",
         args.path
     );
     Ok(text)

@@ -18,6 +18,10 @@ use crate::client::text::printable;
 use crate::protection::mover_resources;
 use crate::{diagnosis, recovery};
 
+/// The errors of these servers look like any other, so every error of an S3 server can have this cause.
+const UNSUPPORTED_SERVERS: &str = "\nHoldfast does not support a server that accepts only virtual-hosted requests, or a \
+    bucket that demands an encryption header. In those cases, use other storage, or the bucket's default encryption.";
+
 /// Says why the repository has not connected, and what to correct.
 pub fn failure(repository: &Repository, password_file: Option<&Path>, quotas: &[ResourceQuota]) -> String {
     let name = repository.name_any();
@@ -61,15 +65,23 @@ pub fn failure(repository: &Repository, password_file: Option<&Path>, quotas: &[
     } else {
         "Fix that, and run init again."
     };
-    let hint = if matches!(repository.spec.backend.storage(), Storage::S3(s3) if s3.endpoint.is_none()) {
-        " If the bucket is not on AWS, add --endpoint URL."
-    } else {
-        ""
-    };
-    format!(
-        "{kind} {name} at {at} is not ready: {}.\n{fix}{hint}",
+    let mut text = format!(
+        "{kind} {name} at {at} is not ready: {}.\n{fix}",
         message.trim_end_matches('.')
-    )
+    );
+
+    if let Storage::S3(s3) = repository.spec.backend.storage() {
+        if s3.endpoint.is_none() {
+            text.push_str(" If the bucket is not on AWS, add --endpoint URL.");
+        }
+        if matches!(
+            reason,
+            Some(Reason::CredentialsRefused | Reason::BackendUnreachable)
+        ) {
+            text.push_str(UNSUPPORTED_SERVERS);
+        }
+    }
+    text
 }
 
 /// The command to run next. `missing` are the PVCs that have backups but do not exist.

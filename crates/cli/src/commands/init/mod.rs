@@ -205,19 +205,20 @@ impl Plan {
 
         let reference = &spec.encryption.password_secret_ref;
         let existing = objects::find::<Secret>(connection, &reference.name).await?;
+        let has_backups = args.existing || connected.is_some();
         let choice = secrets::PasswordChoice {
             stored: existing
                 .as_ref()
                 .map(|secret| secrets::value(secret, &reference.key)),
             given: given_password,
-            has_backups: args.existing || connected.is_some(),
+            has_backups,
         };
         let password = PasswordSecret::choose(choice, &connection.namespace, spec)?;
 
         // The environment may hold a user's personal keys, which must not replace keys that work.
         let credentials = match spec.backend.storage().secret() {
             Some(_) if old.as_ref().is_some_and(is_ready) => None,
-            Some(needed) => secrets::credentials(connection, needed, args).await?,
+            Some(needed) => secrets::credentials(connection, needed, args, has_backups).await?,
             None => None,
         };
 
@@ -774,6 +775,28 @@ mod tests {
         assert!(suggests("init s3://b/shop"));
         assert!(!suggests("init s3://b/shop --endpoint s3.example.org"));
         assert!(!suggests("init pvc://vault"));
+    }
+
+    #[test]
+    fn failure_of_an_s3_server_names_the_servers_that_no_repetition_fixes() {
+        use crate::diagnosis::inventory::tests::condition;
+
+        for (url, reason, is_named) in [
+            ("s3://b/shop", "CredentialsRefused", true),
+            ("s3://b/shop", "BackendUnreachable", true),
+            ("s3://b/shop", "RepositoryFull", false),
+            ("gs://b/shop", "CredentialsRefused", false),
+        ] {
+            let mut failed = repository(&format!("init {url}"));
+            let ready = serde_json::from_value(condition("Ready", "False", reason, "")).unwrap();
+            failed.status.get_or_insert_default().conditions = vec![ready];
+
+            let message = messages::failure(&failed, None, &[]);
+
+            for limit in ["virtual-hosted", "encryption header"] {
+                assert_eq!(message.contains(limit), is_named, "{message}");
+            }
+        }
     }
 
     #[test]

@@ -59,7 +59,7 @@ pub fn preview(connection: &connect::Args, args: &Args) -> Result<String> {
     if let Some(needed) = spec.backend.storage().secret()
         && args.credentials_secret.is_none()
     {
-        let found = secrets::environment_credentials(namespace, &needed)?;
+        let found = secrets::environment_credentials(namespace, &needed, args.existing)?;
         new_secrets.push(found.ok_or_else(|| secrets::missing_credentials(&needed))?);
     }
 

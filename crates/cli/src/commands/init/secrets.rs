@@ -17,9 +17,15 @@ use crate::backups::runs;
 use crate::client::connect::Connection;
 use crate::client::objects;
 use crate::client::patch::{MergePatch, RequestMode};
+use crate::terminal::transcript;
 
 /// The random bytes in a generated password.
 const PASSWORD_BYTES: usize = 24;
+
+const SESSION_TOKEN: &str = "AWS_SESSION_TOKEN";
+const TEMPORARY_KEYS: &str = "AWS_SESSION_TOKEN is set, so the keys are temporary, and backups stop when they expire. \
+    Use permanent keys and unset that variable, use workload identity (spec.backend.s3.auth.workloadIdentity), or give \
+    --credentials-secret a Secret that another tool renews";
 
 /// Reads the password from a file, or from standard input for `-`. Fails if it is empty.
 pub fn read_password(file: &Path) -> Result<String> {
@@ -123,10 +129,13 @@ pub async fn credentials(
     connection: &Connection,
     needed: BackendSecret<'_>,
     args: &Args,
+    has_backups: bool,
 ) -> Result<Option<Secret>> {
     let name = &needed.reference.name;
     let from_environment = args.credentials_secret.is_none();
-    if from_environment && let Some(secret) = environment_credentials(&connection.namespace, &needed)? {
+    if from_environment
+        && let Some(secret) = environment_credentials(&connection.namespace, &needed, has_backups)?
+    {
         return Ok(Some(secret));
     }
 
@@ -141,8 +150,16 @@ pub async fn credentials(
     Err(missing_credentials(&needed))
 }
 
-/// The Secret with the credentials from the environment; `None` if it has none. Fails if they are incomplete.
-pub fn environment_credentials(namespace: &str, needed: &BackendSecret<'_>) -> Result<Option<Secret>> {
+/// The Secret with the credentials from the environment; `None` if it has none.
+///
+/// # Errors
+/// If they are incomplete or temporary. If the repository `has_backups`, temporary keys only cause a warning, because
+/// they may be all that a user has for a recovery.
+pub fn environment_credentials(
+    namespace: &str,
+    needed: &BackendSecret<'_>,
+    has_backups: bool,
+) -> Result<Option<Secret>> {
     let keys = needed.required_keys.iter().chain(needed.optional_keys);
     let found: BTreeMap<String, String> = keys
         .filter_map(|key| Some(((*key).to_owned(), std::env::var(key).ok()?)))
@@ -156,6 +173,10 @@ pub fn environment_credentials(namespace: &str, needed: &BackendSecret<'_>) -> R
         needed.required_keys.iter().all(|key| found.contains_key(*key)),
         missing_credentials(needed)
     );
+    if found.contains_key(SESSION_TOKEN) {
+        ensure!(has_backups, "{TEMPORARY_KEYS}. Nothing was changed.");
+        transcript::warn(TEMPORARY_KEYS);
+    }
     Ok(Some(secret(namespace, &needed.reference.name, found)))
 }
 
@@ -179,7 +200,7 @@ pub async fn store_credentials(connection: &Connection, secret: &Secret) -> Resu
     // A token belongs to the keys that it came with, so the patch removes any old one. A new token is not removed,
     // because `stringData` takes precedence over `data`.
     let tokens =
-        ["AWS_SESSION_TOKEN", "AZURE_STORAGE_SAS_TOKEN"].map(|key| (key.to_owned(), ByteString::default()));
+        [SESSION_TOKEN, "AZURE_STORAGE_SAS_TOKEN"].map(|key| (key.to_owned(), ByteString::default()));
     let with_tokens = Secret {
         data: Some(tokens.into()),
         ..Secret::default()

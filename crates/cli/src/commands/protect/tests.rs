@@ -331,6 +331,41 @@ fn frequent_kopia_backups_to_remote_storage_get_a_persistent_cache() {
 }
 
 #[test]
+fn nightly_backups_to_a_shared_repository_get_a_persistent_cache_with_the_same_exceptions() {
+    let bucket = json!({ "s3": { "bucket": "b", "auth": { "secretRef": { "name": "keys" } } } });
+    let volume = json!({ "filesystem": { "volume": { "pvc": { "name": "vault" } } } });
+    let chosen = "Cache: persistent, on a PVC of 3471Mi for each volume (6.8Gi in all)";
+
+    for (field, value, expected) in [
+        ("engine", json!("Kopia"), chosen),
+        ("engine", json!("Restic"), "Verifies: weekly\nFiles"),
+        ("backend", volume, "Verifies: weekly\nFiles"),
+        (
+            "moverDefaults",
+            json!({ "cache": { "mode": "Ephemeral" } }),
+            "Verifies: weekly\nFiles",
+        ),
+    ] {
+        let mut shared =
+            json!({ "engine": "Kopia", "backend": bucket, "allowedNamespaces": { "all": true } });
+        shared[field] = value;
+        let mut state = state();
+        state
+            .inventory
+            .insert("ClusterRepository", "all", 1, shared, json!({}));
+
+        let group = Group {
+            pvcs: vec!["db-0".to_owned(), "db-1".to_owned()],
+            ..Group::of_pvc("db")
+        };
+        let line = "protect db --repository clusterrepository/all";
+        let plan = plan(&state, line, group).unwrap().policies.remove(0);
+        assert!(plan.summary.contains(expected), "{}", plan.summary);
+        assert_eq!(plan.policy.object.spec.mover.is_some(), expected == chosen);
+    }
+}
+
+#[test]
 fn update_names_the_new_schedule_and_what_is_suspended() {
     let mut state = protected();
     let summary = plan_photos(&state, "--schedule @weekly").unwrap().summary;

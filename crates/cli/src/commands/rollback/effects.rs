@@ -26,6 +26,9 @@ pub fn describe(plan: &VolumePlan, namespace: &str) {
         Some(changes) => {
             let current = units::bytes(changes.current_bytes);
             tell!("  The PVC has {current} now. {}", describe_changes(changes));
+            if !changes.deleted_examples.is_empty() {
+                tell!("  Files to delete: {}", name_deleted_files(changes));
+            }
             if changes.undo_needs_room && plan.safety_backup.is_some() {
                 tell!("  The volume is full, so an undo needs a larger PVC.");
             }
@@ -55,6 +58,16 @@ fn describe_changes(changes: &ExpectedChanges) -> String {
         (_, 0) => format!("The rollback {deletes}."),
         (0, _) => format!("The rollback {replaces}."),
         (_, _) => format!("The rollback {deletes} and {replaces}."),
+    }
+}
+
+/// Names the first files that the rollback deletes, and counts the others.
+fn name_deleted_files(changes: &ExpectedChanges) -> String {
+    let names = printable(&changes.deleted_examples.join(", "));
+    let total = usize::try_from(changes.deleted_files).unwrap_or_default();
+    match total.saturating_sub(changes.deleted_examples.len()) {
+        0 => names,
+        others => format!("{names} and {others} more"),
     }
 }
 

@@ -17,8 +17,8 @@ use super::lock::{Lock, Superseded};
 use super::plan::VolumePlan;
 use super::{conflicts, effects, gitops};
 use crate::backups::runs::{self, Outcome, Run as _};
-use crate::backups::{quota, snapshots};
-use crate::client::connect::Connection;
+use crate::backups::snapshots;
+use crate::client::connect::{Connection, scoped};
 use crate::client::objects;
 use crate::client::patch::RequestMode;
 use crate::rollbacks::rollback_state::{RollbackRun, RollbackState};
@@ -146,11 +146,6 @@ impl<'a> Rollback<'a> {
         for plan in self.plans {
             text.extend(effects::offer_excluded_files(plan, &self.connection.namespace));
         }
-
-        let limits = quota::limits(self.connection, Some(&self.connection.namespace)).await;
-        if limits.iter().flatten().any(quota::Limit::is_reached) {
-            text += "The backup quota is full, so the undo may need --no-safety-backup, which loses newer files for good.\n";
-        }
         text
     }
 
@@ -206,6 +201,7 @@ impl<'a> Rollback<'a> {
     /// Waits for the pods of the workloads and of cancelled Restores, which write until they have ended.
     async fn wait_until_unused(&self) -> Result<(), Halt> {
         let pvcs = pvcs(self.plans);
+        let api = scoped::<Pod>(self.connection, Some(&self.connection.namespace));
         let mut announced = String::new();
         loop {
             let pods = objects::list::<Pod>(self.connection, Some(&self.connection.namespace), None).await?;
@@ -228,7 +224,7 @@ impl<'a> Rollback<'a> {
             }
 
             self.check_other_pods().await?;
-            tokio::time::sleep(POLL_INTERVAL).await;
+            objects::changed(&api, pod, POLL_INTERVAL).await;
         }
     }
 

@@ -4,20 +4,20 @@ use anyhow::{Context as _, Result, bail, ensure};
 use holdfast_api::reference::is_name;
 use holdfast_api::repository::{Engine, Mode, RepositorySpec};
 use holdfast_api::restore::{ExpectedChanges, PvcRef, RestoreSpec};
-use holdfast_api::shared::{LocalRef, PolicyRef, RepositoryKind, RepositoryRef};
+use holdfast_api::shared::{LocalRef, PolicyRef, RepositoryRef};
 use holdfast_api::snapshot::{FailurePolicy, SnapshotSpec};
-use holdfast_api::{ClusterRepository, Repository, Restore, Snapshot, SnapshotPolicy, names};
+use holdfast_api::{Restore, Snapshot, SnapshotPolicy, names};
 use holdfast_core::command::Command;
 use holdfast_core::reasons::Reason;
 use holdfast_core::restore::SKIP_SAFETY_BACKUP;
 use jiff::Timestamp;
+use kube::ResourceExt as _;
 use kube::api::ObjectMeta;
-use kube::{Api, ResourceExt as _};
 use serde_json::json;
 
 use super::select::Volume;
 use super::{Options, conflicts, effects};
-use crate::backups::{runs, snapshots};
+use crate::backups::{catalog, runs, snapshots};
 use crate::client::connect::Connection;
 use crate::client::objects;
 use crate::rollbacks::workload::Workload;
@@ -346,28 +346,13 @@ async fn repository_of<'a>(
 
     if let Some(source) = restored_from
         && let Some(same) = all.find(|other| other.kind == source.kind && other.name == source.name)
-        && let Some(spec) = repository_spec(connection, same).await
+        && let Some(spec) = catalog::repository_spec(connection, same).await
         && spec.engine == Engine::Restic
         && takes_backups(&spec)
     {
         return Ok(same);
     }
     Ok(first)
-}
-
-/// `None` if the repository cannot be read. Tenants may not read a ClusterRepository.
-async fn repository_spec(connection: &Connection, reference: &RepositoryRef) -> Option<RepositorySpec> {
-    let name = &reference.name;
-    if reference.kind == RepositoryKind::Repository {
-        let found = objects::find::<Repository>(connection, name).await.ok().flatten();
-        found.map(|repository| repository.spec)
-    } else {
-        let found = Api::<ClusterRepository>::all(connection.client.clone())
-            .get(name)
-            .await
-            .ok();
-        found.map(|repository| repository.spec.repository)
-    }
 }
 
 fn takes_backups(spec: &RepositorySpec) -> bool {
@@ -377,7 +362,7 @@ fn takes_backups(spec: &RepositorySpec) -> bool {
 /// Fails if the repository serves restores but takes no backups.
 async fn check_writable(connection: &Connection, reference: &RepositoryRef) -> Result<()> {
     let name = &reference.name;
-    let spec = repository_spec(connection, reference).await;
+    let spec = catalog::repository_spec(connection, reference).await;
 
     ensure!(
         spec.as_ref().is_none_or(takes_backups),

@@ -137,6 +137,9 @@ async fn safety_backup_reads_the_live_volume_and_each_job_knows_the_other_backup
     });
     let id = |index: usize| env.list("snapshots")[index]["status"]["snapshot"]["kopiaSnapshotID"].clone();
     assert_eq!(check["restore"]["item"]["dataCheck"], Value::Null);
+    for job in [&check, &restore] {
+        assert_eq!(job["restore"]["item"]["rollback"], true);
+    }
     assert_eq!(backup["backup"]["items"][0]["rollbackTo"], id(0));
     assert_eq!(restore["restore"]["item"]["dataCheck"], "Exists");
     assert_eq!(restore["restore"]["item"]["safetyBackup"], id(1));
@@ -179,7 +182,7 @@ async fn excluded_and_omitted_files_are_named_except_for_a_safety_backup() {
     let env = changed().await;
     env.put(
         "snapshotpolicies/wiki",
-        json!({ "spec": { "files": { "ignoreRules": ["/pgdata", "/lost+found"] } } }),
+        json!({ "spec": { "files": { "ignoreRules": ["/pgdata", "/lost+found", "/$RECYCLE.BIN"] } } }),
     );
     let taken = json!({ "omitted": "hard links", "resolved": { "omitted": "hard links" } });
     env.set_fault(
@@ -702,6 +705,17 @@ async fn confirmation_says_what_each_pvc_loses() {
         .assert_has("has 96 B now. The rollback DELETES 1 file (0 B) and REPLACES at least 1 file.")
         .assert_has("an undo needs a larger PVC");
     assert_eq!(output.text.matches("safety backup").count(), 1, "{output}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn question_names_the_first_files_to_delete() {
+    let env = TestEnv::protected().await;
+    let names = ["a\u{1b}[2J", "b", "c", "d", "e", "f", "g"];
+    env.set_files("data", &names.map(|name| (name, 1)));
+
+    let output = env.answer(ROLLBACK, &["no"]).await;
+
+    output.assert_has("  Files to delete: a [2J, b, c, d, e and 2 more\n");
 }
 
 #[tokio::test(start_paused = true)]

@@ -13,7 +13,7 @@ use crate::diagnosis::inventory::Inventory;
 use crate::diagnosis::{Finding, Severity, Step};
 use crate::rollbacks::rollback_state::Unfinished;
 
-/// A warning for each rollback that appears to be in progress, and an error for each other one.
+/// A warning for each rollback that may still be in progress, and an error for each other one.
 pub fn findings(inventory: &Inventory, now: Timestamp) -> Vec<Finding> {
     inventory
         .rollbacks

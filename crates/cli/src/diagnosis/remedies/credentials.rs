@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use holdfast_api::backend::Storage;
 use holdfast_api::{BackupStore, RepositoryReplication, names};
 use holdfast_core::command::Operand as _;
 use holdfast_core::reasons::Target;
@@ -129,10 +130,15 @@ impl Context<'_> {
         }
 
         let secret = ObjectName::new::<Secret>(namespace, reference.map_or("NAME", |secret| &secret.name));
-        edit(
+        let mut step = edit(
             &secret,
             "correct the keys, or else the permissions on the storage",
-        )
+        );
+        if matches!(self.storage(), Storage::S3(_)) {
+            step.note
+                .push_str(". Replace temporary keys with permanent ones, or with workload identity");
+        }
+        step
     }
 
     pub(super) fn create_ca_bundle(&self) -> Step {

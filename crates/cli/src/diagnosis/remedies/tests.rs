@@ -204,6 +204,17 @@ fn refused_credentials_name_the_secret_or_service_account() {
 }
 
 #[test]
+fn refused_s3_keys_suggest_workload_identity() {
+    let backend = json!({ "s3": { "bucket": "b", "auth": { "secretRef": { "name": "keys" } } } });
+    let found = commands(
+        "Repository",
+        Reason::CredentialsRefused,
+        json!({ "backend": backend }),
+    );
+    assert!(found[0].contains("workload identity"), "{found:?}");
+}
+
+#[test]
 fn patches_have_only_the_field_to_change() {
     for (kind, reason, spec) in [
         (

@@ -25,6 +25,7 @@ use crate::client::connect::{Connection, scoped};
 use crate::client::manifest::Manifest;
 use crate::client::objects::{self, Object};
 use crate::client::patch::RequestMode;
+use crate::client::text::printable;
 use crate::protection::new_policy;
 
 /// The default schedule of a restore test: weekly, after the default times of the backup and the verification.
@@ -71,6 +72,7 @@ impl PlannedTest {
         policy: &SnapshotPolicy,
         name: &str,
         pod: &PodSpec,
+        pod_labels: &BTreeMap<String, String>,
         current: Option<&RestoreTest>,
     ) -> Result<Self> {
         let namespace = policy.namespace().unwrap_or_default();
@@ -101,14 +103,14 @@ impl PlannedTest {
                 spec: Some(deny_all_traffic(&labels)),
             },
             restore,
-            summary: summary(name, &schedule, zone, pod),
+            summary: summary(name, &schedule, zone, pod) + &describe_labels(pod_labels),
             cron_job: CronJob {
                 metadata,
                 spec: Some(CronJobSpec {
                     schedule,
                     time_zone: Some(zone.to_owned()),
                     concurrency_policy: Some("Forbid".to_owned()),
-                    job_template: job_template(&labels, pod),
+                    job_template: job_template(&labels, pod_labels, pod),
                     ..CronJobSpec::default()
                 }),
                 status: None,
@@ -176,15 +178,31 @@ fn deny_all_traffic(labels: &BTreeMap<String, String>) -> NetworkPolicySpec {
     }
 }
 
-fn job_template(labels: &BTreeMap<String, String>, pod: &PodSpec) -> JobTemplateSpec {
+/// The test's `own` labels take precedence over the repository's.
+fn job_template(
+    own: &BTreeMap<String, String>,
+    of_repository: &BTreeMap<String, String>,
+    pod: &PodSpec,
+) -> JobTemplateSpec {
+    // Admission rules may also demand the labels on the Job and the copies, which a GitOps tool must not prune.
+    let mut labels = of_repository.clone();
+    labels.retain(|key, _| !names::is_pruned_by(key));
+    let mut pod = pod.clone();
+    let volumes = pod.volumes.iter_mut().flatten();
+    for copy in volumes.filter_map(|volume| volume.ephemeral.as_mut()?.volume_claim_template.as_mut()) {
+        copy.metadata.get_or_insert_default().labels = (!labels.is_empty()).then(|| labels.clone());
+    }
+
+    labels.extend(own.clone());
     let metadata = ObjectMeta {
-        labels: Some(labels.clone()),
+        labels: Some(labels),
         ..ObjectMeta::default()
     };
 
     // The proxy of a service mesh would bring a token, and could not start without the network.
     let mut pod_metadata = metadata.clone();
-    let pod_labels = pod_metadata.labels.get_or_insert_default();
+    let pod_labels = pod_metadata.labels.insert(of_repository.clone());
+    pod_labels.extend(own.clone());
     pod_labels.insert("sidecar.istio.io/inject".to_owned(), "false".to_owned());
     pod_metadata.annotations = Some([("linkerd.io/inject".to_owned(), "disabled".to_owned())].into());
 
@@ -198,7 +216,7 @@ fn job_template(labels: &BTreeMap<String, String>, pod: &PodSpec) -> JobTemplate
                 metadata: Some(pod_metadata),
                 spec: Some(PodSpec {
                     active_deadline_seconds: Some(DEADLINE_SECONDS),
-                    ..pod.clone()
+                    ..pod
                 }),
             },
             ..JobSpec::default()
@@ -262,6 +280,22 @@ fn describe_paths(pod: &PodSpec, container: &Container, is_wanted: fn(&Volume) -
     } else {
         paths.join(", ")
     }
+}
+
+/// The summary's line about the repository's `podLabels`. Empty if there are none.
+fn describe_labels(labels: &BTreeMap<String, String>) -> String {
+    if labels.is_empty() {
+        return String::new();
+    }
+
+    let pairs: Vec<_> = labels
+        .iter()
+        .map(|(key, value)| format!("{key}={value}"))
+        .collect();
+    format!(
+        "  Labels from the repository: {}. A NetworkPolicy that selects them opens the test's network\n",
+        printable(&pairs.join(", "))
+    )
 }
 
 fn summary(name: &str, schedule: &str, zone: &str, pod: &PodSpec) -> String {

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 
 use anyhow::Result;
 use holdfast_api::protection::RecordedTest;
+use holdfast_api::shared::RepositoryKind;
 use holdfast_api::{Restore, SnapshotPolicy, names};
 use k8s_openapi::api::batch::v1::{CronJob, Job};
 use k8s_openapi::api::core::v1::{Container, PersistentVolumeClaimTemplate, PodSpec};
@@ -16,7 +17,7 @@ use kube::api::ListParams;
 use kube::api::ObjectMeta;
 use kube::{Resource as _, ResourceExt as _};
 
-use crate::backups::runs;
+use crate::backups::{catalog, runs};
 use crate::client::budget::Budget;
 use crate::client::connect::{Connection, scoped};
 use crate::client::objects;
@@ -102,6 +103,30 @@ impl RestoreTest {
             && !copies.is_empty()
             && copies.keys().all(|pvc| policy.is_retired(pvc))
     }
+}
+
+/// The `podLabels` of the repository from which the policy's tests restore. Empty if that does not exist.
+pub async fn pod_labels(
+    connection: &Connection,
+    policy: &SnapshotPolicy,
+) -> Result<BTreeMap<String, String>> {
+    let Some(reference) = policy.spec.repository_refs().next() else {
+        return Ok(BTreeMap::new());
+    };
+
+    let labels = match catalog::repository_spec(connection, reference).await {
+        Some(spec) => spec.mover_defaults.and_then(|defaults| defaults.pod_labels),
+        None if reference.kind == RepositoryKind::ClusterRepository => {
+            let recorded = catalog::usable_repositories(connection).await?;
+            let found = recorded
+                .into_iter()
+                .flatten()
+                .find(|usable| usable.name == reference.name);
+            found.map(|usable| usable.pod_labels)
+        }
+        None => None,
+    };
+    Ok(labels.unwrap_or_default())
 }
 
 /// Stores or removes the annotation from which the policy's backups record its test.

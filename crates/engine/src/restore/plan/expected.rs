@@ -9,7 +9,9 @@ use crate::restore::local::has_size_and_time;
 use crate::restore::target::Handle;
 use crate::restore::{EarlierAttempt, PlanError};
 use crate::{is_in_system_directory, is_marker};
-use holdfast_protocol::restore::{AffectedFiles, AttributeLoss, ExpectedChanges, Losses, Rejection};
+use holdfast_protocol::restore::{
+    AffectedFiles, AttributeLoss, DELETED_EXAMPLES_LIMIT, ExpectedChanges, Losses, Rejection,
+};
 use std::ffi::{OsStr, OsString};
 use std::fs::Metadata;
 use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
@@ -60,6 +62,9 @@ impl Prediction {
         changes.current_bytes = changes.current_bytes.saturating_add(file_bytes(found));
         changes.deleted_bytes = changes.deleted_bytes.saturating_add(file_bytes(found));
         changes.deleted_files += u64::from(!found.is_dir());
+        if !found.is_dir() && changes.deleted_examples.len() < DELETED_EXAMPLES_LIMIT {
+            changes.deleted_examples.push(example(path));
+        }
         if self.attribute_loss.is_some() {
             let location = directory.child(path.file_name().unwrap_or_default());
             Unstored::of(&location, found).add_to(&mut changes.losses, path);
@@ -129,9 +134,14 @@ impl Unstored {
     }
 }
 
+/// The path as its owner would recognize it in any script, with unprintable characters escaped.
+fn example(path: &Path) -> String {
+    survey::end_of(path.to_string_lossy().escape_debug().to_string())
+}
+
 fn add(files: &mut AffectedFiles, path: &Path) {
     if files.count == 0 {
-        files.example = survey::display(Path::new(""), path);
+        files.example = example(path);
     }
     files.count += 1;
 }

@@ -60,6 +60,7 @@ impl Request<'_> {
             root: &self.layout.root,
             selection: &self.selection,
             loss: self.options.loss(),
+            skips_system_directories: self.options.skip_system_directories,
             skipped,
         }
     }

@@ -68,11 +68,30 @@ fn sizes_are_those_of_the_live_volume_without_system_directories() {
         current_bytes: 1_010,
         deleted_files: 1,
         deleted_bytes: 1_000,
+        deleted_examples: vec!["media/2026/film".to_owned()],
         replaced_files: 0,
         undo_needs_room: false,
         losses: Losses::default(),
     };
     assert_eq!(expected(&backup, root), sizes);
+}
+
+#[test]
+fn first_files_to_delete_are_named_readably_and_safely() {
+    let (backup, volume) = restored();
+    let long = format!("d{}e", "ä".repeat(100));
+    for name in ["b\u{1b}[2J\n\u{202e}", "c報告.pdf", &long, "e", "f", "g"] {
+        fs::write(volume.path().join(name), "").unwrap();
+    }
+
+    let changes = expected(&backup, volume.path());
+
+    let shortened = format!("…{}e", "ä".repeat(29));
+    assert_eq!(changes.deleted_files, 6);
+    assert_eq!(
+        changes.deleted_examples,
+        [r"b\u{1b}[2J\n\u{202e}", "c報告.pdf", &shortened, "e", "f"]
+    );
 }
 
 #[test]

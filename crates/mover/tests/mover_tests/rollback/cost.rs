@@ -1,11 +1,12 @@
 //! Tests that the downloads and processes of a rollback follow the changed contents.
 
 use super::{
-    backup, dry_run, edit_in_place, replace_volume, restore, roll_back, safety_backup, set_default_acl,
-    succeeded, take,
+    backup, dry_run, edit_in_place, excluding, replace_volume, restore, roll_back, safety_backup,
+    set_default_acl, succeeded, take,
 };
 use crate::bucket::Bucket;
 use crate::support::{Fixture, on_both_engines, random_bytes};
+use holdfast_core::restore::system_directory_rules;
 use holdfast_protocol::metadata::{BackupMetadata, VolumeRead};
 use holdfast_protocol::outcome::TakenSnapshot;
 use holdfast_protocol::work::{EngineKind, Operation};
@@ -125,7 +126,8 @@ fn kopia_commands_of_rollback(depth: usize, bytes: usize) -> Vec<String> {
     let original = random_bytes(bytes);
     fs::write(&file, &original).unwrap();
 
-    let first = reading(
+    let with_defaults = |read, backup| excluding(system_directory_rules(), reading(read, backup));
+    let first = with_defaults(
         VolumeRead::CopiedAfter(Timestamp::now()),
         backup(fixture, "first"),
     );
@@ -140,7 +142,7 @@ fn kopia_commands_of_rollback(depth: usize, bytes: usize) -> Vec<String> {
         succeeded(fixture.finish(command))
     };
     run(dry_run(fixture, &chosen));
-    let safety = run(reading(VolumeRead::Live, safety_backup(fixture, &chosen)));
+    let safety = run(with_defaults(VolumeRead::Live, safety_backup(fixture, &chosen)));
     run(restore(fixture, &chosen, &safety.taken()[0]));
 
     assert!(fs::read(&file).unwrap() == original);
@@ -152,14 +154,20 @@ fn kopia_commands_of_rollback(depth: usize, bytes: usize) -> Vec<String> {
 }
 
 #[test]
-#[ignore = "slow, needs kopia"]
-fn rollback_starts_at_most_11_kopia_processes_at_any_depth_and_size() {
-    let small = kopia_commands_of_rollback(0, 1_000);
-    println!("{} processes", small.len());
-    assert!(small.len() <= 11, "{small:#?}");
+#[ignore = "needs kopia"]
+fn rollback_starts_kopia_only_to_take_its_safety_backup() {
+    let commands = kopia_commands_of_rollback(0, 1_000);
+    assert!(
+        matches!(commands.as_slice(), [only] if only.contains("snapshot create")),
+        "{commands:#?}"
+    );
+}
 
-    let large = kopia_commands_of_rollback(10, 64 << 20);
-    assert_eq!(large.len(), small.len(), "{large:#?}");
+#[test]
+#[ignore = "slow, needs kopia"]
+fn rollback_of_a_large_file_in_a_deep_tree_starts_no_further_kopia_process() {
+    let commands = kopia_commands_of_rollback(10, 64 << 20);
+    assert_eq!(commands.len(), 1, "{commands:#?}");
 }
 
 #[test]

@@ -167,7 +167,7 @@ pub async fn fail(
 ) -> Result<(), Error> {
     let failure = Failure { reason, message };
     snapshot_status::update(ctx, view, |status| {
-        status.interrupted = None;
+        let log = status.interrupted.take().and_then(|run| run.failure?.stderr_tail);
         status.job = None;
 
         let mut list = ConditionSet::new(&mut status.conditions, &view.metadata, now);
@@ -180,7 +180,7 @@ pub async fn fail(
                 &failure.message,
             );
         }
-        set_failed(status, view, &failure, now);
+        set_failed(status, view, &failure, log, now);
     })
     .await?;
 
@@ -267,7 +267,7 @@ pub async fn record(
             set_succeeded(status, view, taken, now);
         }
         if let Err(failure) = &outcome {
-            set_failed(status, view, failure, now);
+            set_failed(status, view, failure, output.log_tail(), now);
             if output.is_refused_mount() {
                 set_mount_refused(status, view, failure, now);
             }
@@ -446,7 +446,13 @@ fn set_mount_refused(
     );
 }
 
-fn set_failed(status: &mut SnapshotStatusView, view: &SnapshotView, failure: &Failure, now: Timestamp) {
+fn set_failed(
+    status: &mut SnapshotStatusView,
+    view: &SnapshotView,
+    failure: &Failure,
+    log: Option<String>,
+    now: Timestamp,
+) {
     let mut list = ConditionSet::new(&mut status.conditions, &view.metadata, now);
     let Failure { reason, message } = failure;
 
@@ -476,6 +482,7 @@ fn set_failed(status: &mut SnapshotStatusView, view: &SnapshotView, failure: &Fa
     status.failure = Some(RunFailure {
         class: reason.to_string(),
         message: message.clone(),
+        stderr_tail: log,
     });
     list.set_state(State::Stalled, Reason::SnapshotFailed, message);
 }
@@ -575,6 +582,7 @@ async fn next_attempt(
             failure: Some(RunFailure {
                 class: failure.reason.to_string(),
                 message: failure.message.clone(),
+                stderr_tail: output.log_tail(),
             }),
             retry_until: retry.until,
         })
@@ -609,7 +617,7 @@ async fn failure_policy(ctx: &Context, view: &SnapshotView) -> Result<FailurePol
 fn success_message(taken: &TakenSnapshot) -> String {
     let added = match taken.bytes_new {
         Some(0) => " and needed no more storage".to_owned(),
-        Some(bytes) => format!(" and needed {} more storage", units::bytes(bytes)),
+        Some(bytes) => format!(" and added an estimated {}", units::bytes(bytes)),
         None => String::new(),
     };
     let omitted = taken.omitted.as_ref().map_or_else(String::new, |omitted| {

@@ -55,6 +55,12 @@ impl Output {
         }
     }
 
+    /// The last lines of the log, if the mover has reported them with a failure.
+    pub(crate) fn log_tail(&self) -> Option<String> {
+        let lines = &self.outcome().ok()?.error.as_ref()?.log;
+        (!lines.is_empty()).then(|| lines.join("\n"))
+    }
+
     /// Whether the node refuses a backup pod the volume that it has mounted for the application.
     pub(crate) fn is_refused_mount(&self) -> bool {
         let Self::Missing(NoResult::MountFailed(failure)) = self else {
@@ -371,6 +377,9 @@ fn log_details(job: &JobView, output: &Output) {
     let failure = output.outcome().ok().and_then(|outcome| outcome.error.as_ref());
     if let Some(details) = failure.and_then(|failure| failure.details.as_deref()) {
         tracing::warn!(job = %job.key(), details, "a Job failed");
+    } else if let Some(log) = output.log_tail() {
+        // Only Snapshots and Restores keep these lines in their status.
+        tracing::info!(job = %job.key(), ?log, "a Job failed");
     }
 }
 

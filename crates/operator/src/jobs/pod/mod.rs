@@ -217,6 +217,7 @@ pub(crate) fn spec(mover: &Mover) -> Result<PodSpec, BuildError> {
         node_selector,
         tolerations,
         affinity,
+        priority_class_name,
         // Read by `pod_security_context` and `container_security_context`.
         security_context: _,
         pod_security_context: _,
@@ -281,6 +282,7 @@ pub(crate) fn spec(mover: &Mover) -> Result<PodSpec, BuildError> {
         volumes: Some(volumes),
         node_selector,
         tolerations,
+        priority_class_name,
         affinity: affinity.map(|a| serde_json::from_value(a.0)).transpose()?,
         ..PodSpec::default()
     })

@@ -4,7 +4,6 @@
 //! Any client of the repository can forge the record. Annotations can instruct Kubernetes and storage drivers, so only
 //! Helm's are restored.
 
-use crate::jobs::admission::{APPLY_SET_LABEL, ARGO_CD_LABELS};
 use crate::jobs::pod::colocation::SELECTED_NODE;
 use holdfast_api::reference::is_name;
 use holdfast_api::restore::{RecordedSource, RecordedUser, RecordedVolume};
@@ -108,9 +107,9 @@ pub fn metadata(recorded: Option<&RecordedVolume>, namespace: &str, name: &str) 
     labels.retain(|key, value| is_label(key, value) && !is_reserved(key, value));
 
     // The PVC may have been lost because it was pruned, and the next sync must not prune it again.
-    labels.remove(APPLY_SET_LABEL);
+    labels.remove(names::APPLY_SET_LABEL);
     // Argo CD's labels stay, because selectors may need them.
-    if ARGO_CD_LABELS.iter().any(|key| labels.contains_key(*key)) {
+    if names::ARGO_CD_LABELS.iter().any(|key| labels.contains_key(*key)) {
         let (key, value) = names::ARGO_CD_NO_PRUNE;
         let annotations = metadata.annotations.get_or_insert_default();
         annotations.insert(key.into(), value.into());

@@ -29,7 +29,13 @@ pub async fn apply(
     }
 
     if let Some(pod) = workloads.consumer(&pvc.name, mover).await? {
+        let configured = mover.settings.affinity.clone();
         follow_pod(mover, &pod);
+        if mover.settings.affinity != configured {
+            // A tenant writes these constraints, so they must not choose which pods the Job evicts.
+            mover.settings.priority_class_name = None;
+        }
+
         let claims = pod
             .volumes
             .iter()

@@ -159,6 +159,7 @@ pub fn item(facts: &RestoreFacts, resolved: &ResolvedRestore) -> RestoreItem {
         safety_backup: None,
         attribute_loss: None,
         dry_run: restore.spec.dry_run,
+        rollback: restore.labels().contains_key(names::ROLLBACK),
         check_safety_backup: restore.annotations().contains_key(names::SAFETY_BACKUP),
         exclusive: Target::of(restore).is_exclusive(restore) || checks_whole_volume,
     }

@@ -217,7 +217,7 @@ async fn safety_backup_runs_no_hooks_excludes_nothing_and_is_tagged() {
     assert!(tag.contains(r#""safety":true"#), "{tag}");
     assert_eq!(
         work["operation"]["backup"]["items"][0]["options"],
-        json!({ "ignore": ["/lost+found", "/@eaDir", "/.snapshot", "/.zfs"], "ignoreCacheDirs": false })
+        json!({ "ignore": holdfast_core::restore::system_directory_rules(), "ignoreCacheDirs": false })
     );
 }
 

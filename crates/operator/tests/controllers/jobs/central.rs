@@ -368,6 +368,22 @@ async fn central_backup_records_the_earliest_time_of_its_copy() {
 }
 
 #[tokio::test]
+async fn central_pod_has_the_priority_of_the_repository_only_with_its_resources() {
+    let resources = json!({ "resources": { "requests": { "cpu": "64" } } });
+    for (mover, expected) in [(json!({}), Some("backups")), (resources, None)] {
+        let fixture = backup(json!({ "mover": mover }));
+        fixture.server.edit(SHARED, |repository| {
+            repository["spec"]["moverDefaults"]["priorityClassName"] = json!("backups");
+        });
+
+        let (_, job) = start(&fixture, names::OP_BACKUP).await;
+
+        let priority = job["spec"]["template"]["spec"]["priorityClassName"].as_str();
+        assert_eq!(priority, expected);
+    }
+}
+
+#[tokio::test]
 async fn tenant_chooses_only_the_user_and_groups_of_a_central_pod() {
     let mover = json!({
         "securityContext": { "runAsUser": 1000, "runAsGroup": 1001 },

@@ -348,6 +348,33 @@ async fn repository_mover_defaults_reach_pod() {
     assert_restore_settings(fixture.writing_job().await, json!([1053]));
 }
 
+/// Gives the movers of the fixture's Repository the PriorityClass `backups`.
+pub fn grant_priority(fixture: &Fixture) {
+    fixture.server.edit(&repository_path(), |r| {
+        r["spec"]["moverDefaults"]["priorityClassName"] = json!("backups");
+    });
+}
+
+#[tokio::test]
+async fn priority_applies_unless_the_policy_sets_resources_or_placement() {
+    for (field, has_priority) in [
+        ("securityContext", true),
+        ("resources", false),
+        ("nodeSelector", false),
+        ("tolerations", false),
+        ("affinity", false),
+    ] {
+        let fixture = Fixture::new(10);
+        grant_priority(&fixture);
+        let policy = json!({ "mover": { field: mover_settings()[field] } });
+
+        let job = fixture.backup_job(policy, json!({})).await;
+
+        let priority = job["spec"]["template"]["spec"]["priorityClassName"].as_str();
+        assert_eq!(priority, has_priority.then_some("backups"), "{field}");
+    }
+}
+
 #[tokio::test]
 async fn cluster_repository_mover_defaults_reach_pod() {
     let fixture = shared(10);

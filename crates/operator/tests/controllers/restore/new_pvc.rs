@@ -2,7 +2,7 @@
 
 use crate::backup::csi::put;
 use crate::fixture::{Fixture, JOBS};
-use crate::jobs::pod_fields::restore_path;
+use crate::jobs::pod_fields::{grant_priority, restore_path};
 use holdfast_protocol::restore::RestoreResult;
 use serde_json::{Value, json};
 
@@ -118,6 +118,7 @@ async fn pvc_stays_unbound_while_the_job_runs_and_follows_a_replaced_volume() {
 async fn job_follows_a_stopped_workload_and_its_other_volume_if_the_node_matters() {
     for (mode, follows) in [("WaitForFirstConsumer", true), ("Immediate", false)] {
         let fixture = restoring("data-db-1", json!({}));
+        grant_priority(&fixture);
         let class = json!({ "provisioner": "csi", "volumeBindingMode": mode });
         put(&fixture, "/apis/storage.k8s.io/v1/storageclasses", "local", class);
         let pod = json!({ "containers": [], "nodeSelector": { "pool": "databases" }, "tolerations": [{ "key": "dedicated" }] });
@@ -147,6 +148,8 @@ async fn job_follows_a_stopped_workload_and_its_other_volume_if_the_node_matters
         ] {
             assert_eq!(pod[field].to_string().contains(word), follows, "{mode}: {pod}");
         }
+        // A tenant's template must not aim a pod that can evict others.
+        assert_eq!(pod["priorityClassName"].is_null(), follows, "{mode}: {pod}");
     }
 }
 

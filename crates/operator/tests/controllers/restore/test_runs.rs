@@ -126,6 +126,30 @@ async fn run_without_progress_fails_with_its_obstacle() {
 }
 
 #[tokio::test]
+async fn rejected_pod_fails_the_run_at_once_unless_the_cause_can_pass() {
+    for (cause, can_pass) in [
+        ("admission webhook w denied the request: name your team", false),
+        ("pods run is forbidden: violates PodSecurity", false),
+        ("pods run is forbidden: exceeded quota: compute", true),
+        ("Internal error occurred: failed calling webhook w", true),
+    ] {
+        let mut fixture = run(json!({}), None);
+        fixture.server.remove("/api/v1/namespaces/backup/pods/run");
+        let event = json!({
+            "metadata": { "name": "run", "namespace": "backup" }, "involvedObject": { "uid": "job" },
+            "type": "Warning", "reason": "FailedCreate", "message": format!("Error creating: {cause}"),
+        });
+        fixture.server.put("/api/v1/namespaces/backup/events/run", event);
+
+        if can_pass {
+            assert!(settle(&fixture).await["lastRun"].is_null());
+            crate::periodic::advance_clock(&mut fixture, 2);
+        }
+        assert_fails(&fixture, cause).await;
+    }
+}
+
+#[tokio::test]
 async fn failed_restore_fails_the_run_at_once() {
     let fixture = run(json!({}), None);
     settle(&fixture).await;

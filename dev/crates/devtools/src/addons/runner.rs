@@ -343,6 +343,7 @@ fn failure(error: &anyhow::Error) -> String {
             class: FailureClass::OperationFailed,
             message: format!("{error:#}. Use a cluster with a node"),
             details: None,
+            log: Vec::new(),
         }),
         result: OperationResult::None,
     };

@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Result, bail};
 use holdfast_api::health::ScheduledBackups;
-use holdfast_api::mover::CacheMode;
 use holdfast_api::protection::Manager;
 use holdfast_api::terminating::TerminatingPvc;
 use holdfast_api::{Snapshot, SnapshotPolicy, SnapshotSchedule};
 use holdfast_core::command::Command;
+use holdfast_quota_core::amount;
 use kube::ResourceExt as _;
 
 use crate::backups::runs::{self, Run as _};
@@ -341,13 +341,19 @@ fn resume(state: &NamespaceState, args: &Args, policy: &SnapshotPolicy) -> Resul
     })
 }
 
-/// A table of the planned PVCs of all namespaces, followed by each remark once.
+/// A table of the planned PVCs of all namespaces, followed by the total size of their caches, and by each remark once.
 pub fn describe(namespaces: &[NamespacePlan], output: Output) -> String {
     let mut rows = Vec::<[String; 8]>::new();
     let mut remarks = BTreeMap::<&str, Vec<String>>::new();
+    let mut all_caches = 0_i64;
     for plan in namespaces {
+        let objects = plan.state.inventory.all_objects();
         for policy in &plan.policies {
-            rows.extend(policy.pvcs.iter().map(|pvc| row(&plan.state, policy, pvc)));
+            let cache = persistent_cache::total_bytes(&policy.policy.object.spec, &objects, 1);
+            for pvc in &policy.pvcs {
+                rows.push(row(&plan.state, policy, pvc, cache));
+                all_caches = all_caches.saturating_add(cache);
+            }
             for remark in policy.remarks.lines().chain(policy.pruning_warning.as_deref()) {
                 let policies = remarks.entry(remark).or_default();
                 policies.push(format!("{}/{}", plan.namespace(), policy.name()));
@@ -355,7 +361,6 @@ pub fn describe(namespaces: &[NamespacePlan], output: Output) -> String {
         }
     }
 
-    let has_cache = rows.iter().any(|[.., cache]| cache != "-");
     let columns = [
         Column::new("NAMESPACE"),
         Column::new("POLICY"),
@@ -364,27 +369,27 @@ pub fn describe(namespaces: &[NamespacePlan], output: Output) -> String {
         Column::new("REPOSITORY"),
         Column::new("COPY METHOD"),
         Column::new("USER"),
-        Column::new("CACHE").shown_if(has_cache),
+        Column::new("CACHE").shown_if(all_caches > 0),
     ];
     let wide = output == Output::Wide;
 
     let mut text = fitted_table(columns, &["COPY METHOD", "POLICY", "ACTION"], wide, rows);
+    if all_caches > 0 {
+        let total = amount::rounded_bytes(all_caches);
+        text.push_str(&format!("\nThe cache PVCs request {total} in all."));
+    }
     for (remark, policies) in remarks {
         text.push_str(&format!("\nPolicy {}: {remark}", policies.join(", ")));
     }
     text
 }
 
-fn row(state: &NamespaceState, plan: &PolicyPlan, pvc: &str) -> [String; 8] {
+fn row(state: &NamespaceState, plan: &PolicyPlan, pvc: &str, cache_bytes: i64) -> [String; 8] {
     let spec = &plan.policy.object.spec;
     let repositories: Vec<_> = spec
         .repository_refs()
         .map(|reference| reference.name.as_str())
         .collect();
-    let cache = spec
-        .mover
-        .as_ref()
-        .and_then(|mover| mover.own.cache.as_ref()?.mode);
 
     let user = if update::is_privileged(&plan.policy.object) {
         "root"
@@ -406,11 +411,6 @@ fn row(state: &NamespaceState, plan: &PolicyPlan, pvc: &str) -> [String; 8] {
         repositories.join(","),
         format!("{:?}", spec.copy_method),
         user.to_owned(),
-        cell((cache == Some(CacheMode::Persistent)).then(|| {
-            format!(
-                "{} each",
-                persistent_cache::size(spec, &state.inventory.all_objects())
-            )
-        })),
+        cell((cache_bytes > 0).then(|| amount::rounded_bytes(cache_bytes))),
     ]
 }

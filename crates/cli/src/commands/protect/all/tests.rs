@@ -180,6 +180,23 @@ fn backups_of_a_re_created_namespace_are_not_adopted_unasked() {
 }
 
 #[test]
+fn plan_shows_the_total_size_of_the_caches() {
+    let mut state = with_cluster_repository(json!({
+        "engine": "Kopia",
+        "backend": { "s3": { "bucket": "b", "auth": { "secretRef": { "name": "keys" } } } },
+        "moverDefaults": { "cache": { "capacity": "2Gi" } },
+    }));
+    for name in ["db-0", "db-1"] {
+        add_pvc(&mut state, name, json!({}));
+    }
+
+    let plan = NamespacePlan::new(state, vec![workload("db", &["db-0", "db-1"])], &args("-A"));
+    let text = plan::describe(&[plan], crate::terminal::output::Output::Table);
+    assert_eq!(text.matches(" 2Gi").count(), 3, "{text}");
+    assert!(text.contains("The cache PVCs request 6Gi in all."), "{text}");
+}
+
+#[test]
 fn backup_that_could_only_wait_is_refused() {
     let central = with_cluster_repository(json!({ "execution": { "mode": "Central" } }));
     let mut without_repository = with_cluster_repository(json!({}));

@@ -58,7 +58,7 @@ pub struct TestPlan {
 }
 
 impl TestPlan {
-    /// Plans a test for each pod that mounts PVCs of the policies. Reads the namespace's ServiceAccounts.
+    /// Plans a test for each pod that mounts PVCs of the policies. Reads the ServiceAccounts and the repositories.
     ///
     /// # Errors
     /// Fails if no container mounts a policy's PVCs, if there is no command, or if another tool would undo the change.
@@ -76,7 +76,8 @@ impl TestPlan {
 
         let mut this = Self::default();
         for plan in plans {
-            this.add(state, args, plan, &accounts)?;
+            let pod_labels = restore_test::pod_labels(connection, &plan.policy.object).await?;
+            this.add(state, args, plan, &accounts, &pod_labels)?;
         }
         Ok(this)
     }
@@ -88,6 +89,7 @@ impl TestPlan {
         args: &Args,
         plan: &PolicyPlan,
         accounts: &[ServiceAccount],
+        pod_labels: &BTreeMap<String, String>,
     ) -> Result<()> {
         let TestArgs { test, no_test, .. } = &args.test;
         let policy = plan.name();
@@ -124,7 +126,7 @@ impl TestPlan {
             return Ok(());
         }
 
-        self.build_tests(state, args, plan, &existing, accounts)
+        self.build_tests(state, args, plan, &existing, accounts, pod_labels)
     }
 
     /// Plans a test for each pod that mounts the policy's PVCs. The `existing` tests supply what the flags omit.
@@ -135,6 +137,7 @@ impl TestPlan {
         plan: &PolicyPlan,
         existing: &[&RestoreTest],
         accounts: &[ServiceAccount],
+        pod_labels: &BTreeMap<String, String>,
     ) -> Result<()> {
         let TestArgs {
             test, test_container, ..
@@ -162,8 +165,13 @@ impl TestPlan {
             subject.inherit_pull_secrets(accounts);
 
             let pod = pod::build(&subject, &name, &command, current);
-            self.tests
-                .push(PlannedTest::new(&plan.policy.object, &name, &pod, current)?);
+            self.tests.push(PlannedTest::new(
+                &plan.policy.object,
+                &name,
+                &pod,
+                pod_labels,
+                current,
+            )?);
             self.obsolete.retain(|other| *other != name);
             if let Some(container) = pod.containers.first() {
                 record.container.clone_from(&container.name);

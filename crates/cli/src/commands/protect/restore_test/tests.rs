@@ -52,6 +52,7 @@ fn planned(state: &NamespaceState, pvcs: &[&str], flags: &str) -> Result<TestPla
         &args,
         &plan::for_groups(state, &args, &[group])?.policies[0],
         &[from_value(account)?],
+        &BTreeMap::new(),
     )?;
     Ok(tests)
 }
@@ -309,6 +310,13 @@ fn noted_test_yields_the_same_pod_without_the_application() {
         &pod::shell_command(&note.script),
         None,
     );
-    let rebuilt = PlannedTest::new(&crate::fixtures::policy(), "app-restore-test", &rebuilt, None).unwrap();
+    let rebuilt = PlannedTest::new(
+        &crate::fixtures::policy(),
+        "app-restore-test",
+        &rebuilt,
+        &BTreeMap::new(),
+        None,
+    )
+    .unwrap();
     assert_eq!(pod_of(&rebuilt), pod_of(&plan.tests[0]));
 }
