@@ -72,6 +72,7 @@ struct State {
     affected: BTreeSet<Request>,
     latency: Duration,
     traffic: Traffic,
+    downloads: BTreeSet<String>,
     /// The bytes per second that all responses share, and the time at which the bytes so far have been sent.
     link: Option<(f64, Instant)>,
 }
@@ -120,6 +121,11 @@ impl Proxy {
         std::mem::take(&mut self.state().traffic)
     }
 
+    /// Returns the keys of the objects that were read, whole or in part, since the last call.
+    pub fn take_downloads(&self) -> BTreeSet<String> {
+        std::mem::take(&mut self.state().downloads)
+    }
+
     /// Counts a part of a response, and returns how long it must wait for the link.
     fn reserve_download(&self, bytes: usize) -> Duration {
         let mut state = self.state();
@@ -156,6 +162,10 @@ impl Proxy {
     /// Waits while the request is stalled, and returns the mode that then applies to the request.
     fn admit(&self, request: &Request) -> Mode {
         self.state().traffic.requests += 1;
+        if request.method == "GET" {
+            self.state().downloads.insert(request.key.clone());
+        }
+
         let latency = self.state().latency;
         thread::sleep(latency);
         loop {

@@ -3,6 +3,7 @@
 
 mod application;
 mod commands;
+mod everyday;
 mod files;
 mod latency;
 mod pack_order;
@@ -39,8 +40,6 @@ pub struct Limits {
     seconds_ratio: f64,
     /// The same multiple for a first Restic backup.
     first_restic_backup_ratio: f64,
-    /// The same multiple for an unchanged Kopia backup. It only detects a regression.
-    unchanged_kopia_backup_ratio: f64,
     /// The multiple of the CLI's time that a Kopia restore from S3 may take.
     small_files_restore_ratio_kopia: f64,
     /// The same multiple at 50 ms per request, for a large file or a block volume.
@@ -69,6 +68,11 @@ pub struct Limits {
     changed_chunks_download_percent_kopia: f64,
     /// The kopia processes of a rollback's dry run, safety backup and restore.
     rollback_kopia_processes: f64,
+    /// The kopia processes and the S3 requests of a Kopia backup of one changed file.
+    small_backup_kopia_processes: f64,
+    small_backup_requests_kopia: f64,
+    /// The index files and packs that a backup with a persistent cache downloads although the previous one did.
+    repeated_downloads: f64,
 }
 
 #[derive(Clone, Debug, clap::Args)]
@@ -103,6 +107,9 @@ pub fn run(harness: &Harness, limits: &Limits, args: &Args) -> Result<()> {
         part(&format!("small-s3-{name}"), engine, &|| {
             small_files(&fixtures.on_s3(engine)?, args.files, runs, limits)
         });
+        part(&format!("unchanged-s3-{name}"), engine, &|| {
+            unchanged_files(&fixtures.on_s3(engine)?, args.files, runs, limits)
+        });
         part(&format!("large-{name}"), engine, &|| {
             let setup = fixtures.in_directory(engine, &harness.workspace.join("target"))?;
             large_file(&setup, args.large, runs, limits)
@@ -126,8 +133,14 @@ pub fn run(harness: &Harness, limits: &Limits, args: &Args) -> Result<()> {
     part("restore-memory-kopia", kopia, &|| {
         restore_memory(&fixtures.in_scratch(kopia)?, args.files, runs, limits)
     });
-    part("rollback-processes-kopia", kopia, &|| {
-        rollback_jobs::kopia_processes(fixtures.on_s3(kopia)?, runs, limits)
+    part("everyday-backup", kopia, &|| {
+        everyday::small_backup(fixtures.on_s3(kopia)?, runs, limits)
+    });
+    part("everyday-rollback", kopia, &|| {
+        everyday::rollback(fixtures.on_s3(kopia)?, runs, limits)
+    });
+    part("everyday-shared", kopia, &|| {
+        everyday::shared_repository(&fixtures.on_s3(kopia)?, runs, limits)
     });
 
     // Each of these parts runs both engines on one cluster.
@@ -277,21 +290,22 @@ fn small_files(setup: &Setup, count: u32, runs: usize, limits: &Limits) -> Resul
         EngineKind::Kopia => limits.seconds_ratio,
         EngineKind::Restic => limits.first_restic_backup_ratio,
     };
-    let unchanged_backup_ratio = match setup.engine {
-        EngineKind::Kopia => limits.unchanged_kopia_backup_ratio,
-        EngineKind::Restic => limits.seconds_ratio,
-    };
 
     let steps = [
         ("First backup", Operation::Backup, Some(first_backup_ratio)),
-        (
-            "Unchanged backup",
-            Operation::Backup,
-            Some(unchanged_backup_ratio),
-        ),
         ("Restore", Operation::Restore, Some(restore_ratio)),
     ];
     compare_with_cli(setup, &steps, runs, limits)
+}
+
+/// The runs share one first backup, which takes several times as long as each of them.
+fn unchanged_files(setup: &Setup, count: u32, runs: usize, limits: &Limits) -> Result<Report> {
+    files::write_small(&setup.source(), count)?;
+    let unchanged = ("Unchanged backup", Operation::Backup, Some(limits.seconds_ratio));
+
+    let mut steps = vec![("First backup", Operation::Backup, None)];
+    steps.extend(std::iter::repeat_n(unchanged, runs));
+    compare_with_cli(setup, &steps, 1, limits)
 }
 
 fn large_file(setup: &Setup, mebibytes: u32, runs: usize, limits: &Limits) -> Result<Report> {

@@ -1,18 +1,20 @@
 //! Backs up to and restores from a temporary repository, with either Holdfast's mover or the restic or kopia CLI.
 //!
 //! The mover creates every repository, so that both clients use the same format and key derivation cost. Each
-//! operation starts in an empty home directory, as a Job does.
+//! operation starts in an empty home directory, as a Job does. Backups have the settings of `kubectl holdfast protect`.
 
 use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::rc::Rc;
 
 use anyhow::{Result, ensure};
+use holdfast_core::restore::system_directory_rules;
 use holdfast_devcluster::seaweed::{BUCKET, KEY_ID, Seaweed};
 use holdfast_protocol::metadata::{BackupMetadata, BackupUser, VolumeRead};
 use holdfast_protocol::outcome::{OperationResult, Outcome};
-use holdfast_protocol::work::{EngineKind, KopiaFormat};
+use holdfast_protocol::work::{CacheSizes, EngineKind, KopiaFormat};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -21,6 +23,9 @@ use super::process::{self, Usage};
 
 /// The repository password and the S3 secret key.
 pub const PASSWORD: &str = "benchmark-password";
+/// The compression that `kubectl holdfast protect` chooses.
+const COMPRESSOR: &str = "zstd";
+const NAMESPACE: &str = "namespace";
 /// Files for the mover, and environment variables for the CLIs.
 const SECRETS: [(&str, &str); 4] = [
     ("KOPIA_PASSWORD", PASSWORD),
@@ -75,8 +80,14 @@ pub struct Repository<'a> {
     pub client: Client,
     /// The address of the S3 server. `None` selects the filesystem backend.
     pub endpoint: Option<SocketAddr>,
+    /// The directory to back up.
+    pub source: PathBuf,
+    /// The hostname of the mover's backups.
+    namespace: String,
+    /// The mover's persistent cache.
+    cache: Option<TempDir>,
     /// On S3, only the name is used, as the prefix.
-    directory: TempDir,
+    directory: Rc<TempDir>,
     unique_id: Option<String>,
     snapshot_ids: Vec<String>,
 }
@@ -88,13 +99,34 @@ impl<'a> Repository<'a> {
             setup,
             client,
             endpoint: setup.s3.as_ref().map(|server| server.address),
-            directory,
+            source: setup.source(),
+            namespace: NAMESPACE.to_owned(),
+            cache: None,
+            directory: Rc::new(directory),
             unique_id: None,
             snapshot_ids: Vec::new(),
         };
         let home = TempDir::new_in(&setup.directory)?;
         repository.run_mover(home.path(), json!({ "bootstrap": { "create": true } }))?;
+        if matches!(client, Client::Cli) && setup.engine == EngineKind::Kopia {
+            repository.set_kopia_policy(home.path())?;
+        }
         Ok(repository)
+    }
+
+    /// The same repository as a ClusterRepository of `namespace`, which has its own source and a persistent cache.
+    pub fn shared_with(&self, namespace: String) -> Result<Self> {
+        Ok(Self {
+            setup: self.setup,
+            client: Client::Mover,
+            endpoint: self.endpoint,
+            source: self.source.join(&namespace),
+            namespace,
+            cache: Some(TempDir::new_in(&self.setup.directory)?),
+            directory: Rc::clone(&self.directory),
+            unique_id: self.unique_id.clone(),
+            snapshot_ids: Vec::new(),
+        })
     }
 
     /// Runs an operation. Fails if the client fails or the restored files differ from the source.
@@ -104,7 +136,7 @@ impl<'a> Repository<'a> {
         fs::create_dir(&target)?;
         let usage = self.run(home.path(), operation, &target)?;
         if operation == Operation::Restore {
-            files::compare(&self.setup.source(), &target)?;
+            files::compare(&self.source, &target)?;
         }
         Ok(usage)
     }
@@ -127,15 +159,17 @@ impl<'a> Repository<'a> {
             RollbackJob::SafetyBackup => {
                 let mut metadata = BackupMetadata::new("data", BackupUser::default());
                 metadata.safety = true;
-                operation = self.mover_operation(Operation::Backup, &self.setup.source());
+                metadata.read = Some(VolumeRead::Live);
+                operation = self.mover_operation(Operation::Backup, &self.source);
                 let item = &mut operation["backup"]["items"][0];
                 item["tags"] = [metadata.tag()].into_iter().collect();
                 item["rollbackTo"] = json!(chosen);
             }
             RollbackJob::DryRun | RollbackJob::Restore => {
-                operation = self.mover_operation(Operation::Restore, &self.setup.source());
+                operation = self.mover_operation(Operation::Restore, &self.source);
                 let item = &mut operation["restore"]["item"];
                 item["snapshotId"] = json!(chosen);
+                item["rollback"] = json!(true);
                 item["options"]["existing"] = json!("replace");
                 item["options"]["deleteExtra"] = json!(true);
                 if matches!(job, RollbackJob::DryRun) {
@@ -165,7 +199,8 @@ impl<'a> Repository<'a> {
         let uid = format!("uid-{}", self.snapshot_ids.len());
         match operation {
             Operation::Backup => {
-                let mut item = backup_item(&uid, &self.setup.source());
+                let mut item = backup_item(&uid, &self.source);
+                item["source"] = source(&self.namespace);
                 if !self.snapshot_ids.is_empty() {
                     item["known"] =
                         json!({ "ids": self.snapshot_ids, "attemptedSince": jiff::Timestamp::now() });
@@ -173,7 +208,7 @@ impl<'a> Repository<'a> {
                 json!({ "backup": { "items": [item] } })
             }
             Operation::Restore => json!({ "restore": { "item": {
-                "uid": uid, "source": source(), "snapshotId": self.snapshot_ids.last(), "to": target,
+                "uid": uid, "source": source(&self.namespace), "snapshotId": self.snapshot_ids.last(), "to": target,
                 "exclusive": true,
                 "options": {
                     "existing": "reject", "deleteExtra": false, "owners": true, "sparse": true, "strictMetadata": false,
@@ -195,6 +230,7 @@ impl<'a> Repository<'a> {
             "repository": {
                 "engine": self.setup.engine, "backend": backend,
                 "passwordKey": "KOPIA_PASSWORD", "uniqueId": self.unique_id, "kopia": self.setup.format,
+                "cache": self.cache.is_some().then(CacheSizes::default),
             },
             "operation": operation,
         });
@@ -212,6 +248,10 @@ impl<'a> Repository<'a> {
             // As in the mover image.
             .env("MALLOC_ARENA_MAX", "2")
             .env("TZ", "UTC0");
+        if let Some(cache) = &self.cache {
+            mover.env("HOLDFAST_CACHE_DIR", cache.path());
+        }
+
         let usage = process::measure(vec![mover])?;
         let outcome = Outcome::decode(&fs::read_to_string(home.join("outcome"))?)?;
         ensure!(outcome.error.is_none(), "the mover failed: {:?}", outcome.error);
@@ -231,7 +271,7 @@ impl<'a> Repository<'a> {
             None => restic.arg(self.directory.path()),
         };
         match operation {
-            Operation::Backup => restic.args(["backup", "."]).current_dir(self.setup.source()),
+            Operation::Backup => restic.args(["backup", "."]).current_dir(&self.source),
             Operation::Restore => restic.args(["restore", "latest", "--target"]).arg(target),
         };
         process::measure(vec![restic])
@@ -266,16 +306,27 @@ impl<'a> Repository<'a> {
         connect
     }
 
+    /// Makes the kopia CLI compress and exclude the same files as the mover.
+    fn set_kopia_policy(&self, home: &Path) -> Result<()> {
+        let mut set = self.kopia(home);
+        set.args(["policy", "set", "--global", "--ignore-cache-dirs=false"])
+            .arg(format!("--compression={COMPRESSOR}"));
+        for rule in system_directory_rules() {
+            set.arg(format!("--add-ignore={rule}"));
+        }
+        process::measure(vec![self.connect_kopia(home), set]).map(drop)
+    }
+
     fn run_kopia(&self, home: &Path, operation: Operation, target: &Path) -> Result<Usage> {
         let mut transfer = self.kopia(home);
         match operation {
-            Operation::Backup => transfer.args(["snapshot", "create"]).arg(self.setup.source()),
+            Operation::Backup => transfer.args(["snapshot", "create"]).arg(&self.source),
             Operation::Restore => {
                 // Only the mover's backups have a known ID.
                 let backup = self
                     .snapshot_ids
                     .last()
-                    .map_or(self.setup.source(), PathBuf::from);
+                    .map_or(self.source.clone(), PathBuf::from);
                 transfer.arg("restore").arg(backup).arg(target)
             }
         };
@@ -283,8 +334,8 @@ impl<'a> Repository<'a> {
     }
 }
 
-fn source() -> Value {
-    json!({ "username": "policy", "hostname": "namespace", "path": "/data" })
+fn source(namespace: &str) -> Value {
+    json!({ "username": "policy", "hostname": namespace, "path": "/data" })
 }
 
 /// A backup request for the mover. Like the operator's, it has the tag that makes the mover scan the files' owners.
@@ -292,7 +343,9 @@ pub fn backup_item(uid: &str, read_from: &Path) -> Value {
     let mut metadata = BackupMetadata::new("data", BackupUser::default());
     metadata.read = Some(VolumeRead::Live);
     let tags: Value = [metadata.tag()].into_iter().collect();
-    json!({ "uid": uid, "source": source(), "readFrom": read_from, "tags": tags })
+    let options =
+        json!({ "ignore": system_directory_rules(), "ignoreCacheDirs": false, "compressor": COMPRESSOR });
+    json!({ "uid": uid, "source": source(NAMESPACE), "readFrom": read_from, "tags": tags, "options": options })
 }
 
 /// A command that keeps its configuration, cache and temporary files in `home`.
