@@ -8,7 +8,7 @@ use anyhow::{Context as _, Result, ensure};
 use crate::output;
 
 /// The pages whose `sh` and `console` blocks all run on a cluster.
-const CLUSTER_PAGES: [&str; 2] = ["README.md", "docs/tutorial.md"];
+const CLUSTER_PAGES: [&str; 4] = ["README.md", "docs/teams.md", "docs/tutorial.md", "docs/velero.md"];
 
 /// The root of the repository.
 ///

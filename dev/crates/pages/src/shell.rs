@@ -32,6 +32,9 @@ const PATIENCE_OF_UPDATE: Duration = Duration::from_secs(30);
 const RUN_SCRIPT: &str =
     "bash -eo pipefail .script > .output 2>&1; code=$?; while read -r -t 0.05; do :; done; exit $code";
 
+/// A file in the working directory. While it exists, commands use it instead of the administrator's kubeconfig.
+pub(crate) const READER_KUBECONFIG: &str = ".kubeconfig";
+
 /// More than any command of an `sh` block asks.
 const MAX_QUESTIONS: usize = 8;
 
@@ -65,6 +68,11 @@ impl Shell {
     /// Uses another bucket than `my-bucket`.
     pub fn use_bucket(&mut self, bucket: &str) {
         self.replacements.push(("my-bucket", bucket.to_owned()));
+    }
+
+    /// Sends notifications to another URL than that of a public ntfy topic.
+    pub fn use_webhook(&mut self, url: &str) {
+        self.replacements.push(("https://ntfy.sh/TOPIC", url.to_owned()));
     }
 
     /// Uses another image for the sample application.
@@ -149,6 +157,8 @@ impl Shell {
         )?;
         fs::write(file(".script"), self.localize(script))?;
 
+        let kubeconfig = Some(file(READER_KUBECONFIG)).filter(|path| path.exists());
+
         // Only the input is a terminal, so that the plugin asks its questions but draws no spinners.
         let status = process::Command::new("timeout")
             .args(["10m", "script", "--quiet", "--return", "--command"])
@@ -157,6 +167,7 @@ impl Shell {
             .current_dir(self.directory.path())
             .env("KUBECACHEDIR", file(".cache"))
             .envs(self.variables.iter().cloned())
+            .envs(kubeconfig.map(|path| ("KUBECONFIG", path)))
             .stdin(fs::File::open(file(".answers"))?)
             .stdout(process::Stdio::null())
             .status()

@@ -3,6 +3,7 @@
 use anyhow::{Result, bail};
 
 use crate::Shell;
+use crate::shell::READER_KUBECONFIG;
 
 /// Prints the owner and the checksum of each file.
 const LIST_FILES: &str =
@@ -43,6 +44,13 @@ pub fn arrange(shell: &Shell, situation: &str) -> Result<()> {
             shell.run(BACK_UP)?;
             arrange(shell, "the quota has its usage")
         }
+        "the reader is a member of shop-team" => impersonate(shell, "shop-team"),
+        "home.md is overwritten" => {
+            shell.run(&format!("{} > shop.files", in_wiki("shop", LIST_FILES)))?;
+            shell.run(&in_wiki("shop", "echo defaced > home.md; sync"))
+        }
+        "the wiki is protected, and has a restore test, a Restore and a deleted backup" => use_for_a_while(shell),
+        "shop is deleted" => shell.run("kubectl delete namespace shop"),
         _ => bail!("the situation is unknown: add it to {}", file!()),
     }
 }
@@ -59,6 +67,28 @@ fn protect(shell: &Shell, script: &str) -> Result<()> {
     shell.run(&in_wiki("shop", script))?;
     shell.run(
         "kubectl holdfast init s3://my-bucket/shop -n shop; kubectl holdfast protect deployment/wiki -n shop",
+    )
+}
+
+/// Runs all later commands as a user who has only the permissions of `group`.
+fn impersonate(shell: &Shell, group: &str) -> Result<()> {
+    shell.run(&format!(
+        r"kubectl config view --minify --flatten | sed 's/^  user:$/&\n    as: alice\n    as-groups: [{group}]/' > {READER_KUBECONFIG}"
+    ))?;
+    shell.run("kubectl auth whoami | grep alice")
+}
+
+/// Protects the wiki, and leaves objects in `shop` that Velero must not restore.
+fn use_for_a_while(shell: &Shell) -> Result<()> {
+    deploy(shell, "shop")?;
+    add_files(shell, "shop")?;
+    shell.run(
+        "kubectl holdfast init s3://my-bucket/shop -n shop
+        kubectl holdfast protect deployment/wiki --test 'grep -q welcome /wiki/home.md' -n shop
+        first=$(kubectl get kopiasnap -n shop -o name)
+        kubectl holdfast rollback wiki -n shop
+        kubectl holdfast backup wiki -n shop
+        kubectl delete $first -n shop",
     )
 }
 
@@ -111,5 +141,37 @@ impl Shell {
             ))?;
         }
         Ok(())
+    }
+
+    /// Follows the guide for several teams, and checks that the team gets its data back but cannot weaken its protection.
+    ///
+    /// # Errors
+    /// As [`Self::follow`], or if a check fails.
+    pub fn follow_teams(&self) -> Result<()> {
+        self.follow("docs/teams.md")?;
+
+        self.run("grep -x welcome home.md; test -s shop-password.txt")?;
+        compare_files(self, "shop")?;
+        for request in ["patch kopiarepo", "acknowledge kopiarepo", "patch quota"] {
+            self.run(&format!(
+                r#"test "$(kubectl auth can-i {request} -n shop 2> /dev/null)" = no"#
+            ))?;
+        }
+        Ok(())
+    }
+
+    /// Follows the guide for Velero, and checks that the files and the protection are back. Velero must be running.
+    ///
+    /// # Errors
+    /// As [`Self::follow`], or if the recovery is incomplete.
+    pub fn follow_velero(&self) -> Result<()> {
+        self.follow("docs/velero.md")?;
+
+        // Velero's commands exit with 0 even if the operation fails.
+        self.run("kubectl wait backups.velero.io,restores.velero.io --all -A --for=jsonpath={.status.phase}=Completed")?;
+        compare_files(self, "shop")?;
+        self.run("kubectl get kopiasched/wiki cronjob/wiki-restore-test -n shop")?;
+        self.run(BACK_UP)?;
+        self.run("kubectl holdfast verify wiki -n shop")
     }
 }

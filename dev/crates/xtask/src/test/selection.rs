@@ -38,6 +38,7 @@ pub enum Need {
     S3Servers,
     ControlPlane,
     Cozystack,
+    Velero,
     Cluster,
     LocalCluster,
     Csi,
@@ -81,6 +82,10 @@ impl Need {
                 std::env::var_os("HOLDFAST_E2E_COZYSTACK").is_some(),
                 "needs HOLDFAST_E2E_COZYSTACK",
             ),
+            Self::Velero => unless(
+                std::env::var_os("HOLDFAST_E2E_VELERO").is_some(),
+                "needs HOLDFAST_E2E_VELERO",
+            ),
             Self::Cluster => unless(external || node(), "needs a node or --kubeconfig"),
             Self::LocalCluster => unless(!external && node(), "needs a local node"),
             Self::ControlPlane => unless(!external, "needs a local control plane (no --kubeconfig)"),
@@ -119,6 +124,7 @@ impl Need {
             | Self::Xfs
             | Self::Btrfs
             | Self::Cozystack
+            | Self::Velero
             | Self::Cluster
             | Self::LocalCluster
             | Self::Csi

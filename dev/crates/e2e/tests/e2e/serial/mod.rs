@@ -12,4 +12,5 @@ mod quota_concurrency;
 mod quota_outage;
 mod sigkill;
 mod uninstall;
+mod velero;
 mod whole_cluster;

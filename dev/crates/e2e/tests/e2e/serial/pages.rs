@@ -8,6 +8,7 @@ use holdfast_e2e::scenario::{Scenario, suffix};
 use holdfast_e2e::{Lab, objects, testkit};
 use holdfast_pages::Shell;
 
+use super::velero::{self, Velero};
 use crate::reader::Reader;
 
 /// Keeps only the images of the saved values.
@@ -18,6 +19,7 @@ const INSTALL_DEFAULTS: &str = "awk '/^[^ ]/ { keep = /^image:/ } keep' values.y
 fn shell(lab: &Lab, endpoint: &str) -> Result<Shell> {
     let programs = [crate::cli::plugin()?, lab.kubeconfig.clone()];
     let directories = programs.iter().filter_map(|path| Some(path.parent()?.to_owned()));
+    let directories = directories.chain(velero::directory());
     let inherited = std::env::var_os("PATH").context("PATH is not set")?;
     let path = std::env::join_paths(directories.chain(std::env::split_paths(&inherited)))?;
 
@@ -30,6 +32,7 @@ fn shell(lab: &Lab, endpoint: &str) -> Result<Shell> {
     ]);
     shell.init_flags = format!("--endpoint=http://{endpoint} --engine={:?}", objects::engine());
     shell.use_bucket(testkit::BUCKET);
+    shell.use_webhook("http://127.0.0.1:1/unreachable");
     shell.use_image(&lab.tools_image)?;
     Ok(shell)
 }
@@ -54,7 +57,7 @@ async fn with_shell(follow: fn(&Shell) -> Result<()>) -> Result<()> {
     let clean_up = format!(
         "kubectl label pvc --all -A {UNPROTECTED_LABEL}-
         kubectl delete --ignore-not-found namespace shop blog {store}
-        kubectl delete --ignore-not-found -n {OPERATOR_NAMESPACE} kopiacrepo/shared secret/shared-password secret/shared-credentials
+        kubectl delete --ignore-not-found -n {OPERATOR_NAMESPACE} kopiacrepo/shared secret/shared-password secret/shared-credentials secret/holdfast-notify
         kubectl holdfast quota write-off --all --yes --namespace shop || true"
     );
 
@@ -89,4 +92,18 @@ async fn browsing_works_as_written() -> Result<()> {
 #[ignore = "slow, needs cluster, local-cluster, kopia, helm"]
 async fn example_of_sizes_works_as_written() -> Result<()> {
     with_shell(|shell| shell.follow("docs/storage.md")).await
+}
+
+#[tokio::test]
+#[ignore = "slow, needs cluster, local-cluster, kopia, helm"]
+async fn team_protects_and_restores_with_only_its_role() -> Result<()> {
+    with_shell(Shell::follow_teams).await
+}
+
+#[tokio::test]
+#[ignore = "slow, needs cluster, local-cluster, kopia, helm, velero"]
+async fn velero_and_holdfast_recover_a_namespace() -> Result<()> {
+    let velero = Velero::start(&Lab::for_test().await?).await?;
+    let followed = with_shell(Shell::follow_velero).await;
+    followed.and(velero.stop().await)
 }
