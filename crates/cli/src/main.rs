@@ -32,6 +32,7 @@ use std::process::ExitCode;
 use anyhow::{Context as _, Result};
 use clap::{ArgMatches, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
+use crate::backups::selection;
 use crate::client::{connect, failure};
 use crate::commands::{
     accept, approve, backup, browse, completion, deletions, doctor, forecast, init, logs, notify, protect,
@@ -120,6 +121,7 @@ fn main() -> Result<ExitCode> {
         output::set_structured();
     }
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+    explain_dates(&matches);
 
     client::set_warning_handler(transcript::warn);
     client::tls::install_provider();
@@ -138,6 +140,20 @@ fn is_structured(matches: &ArgMatches) -> bool {
         || matches
             .subcommand()
             .is_some_and(|(_, inner)| is_structured(inner))
+}
+
+/// Says which instant a date stands for, as the value of `--at` or as the other backup of `diff`.
+fn explain_dates(matches: &ArgMatches) {
+    let Some((_, command)) = matches.subcommand() else {
+        return;
+    };
+
+    for id in ["at", "other"] {
+        let values = command.try_get_raw(id).ok().flatten().into_iter().flatten();
+        for explanation in values.filter_map(|value| selection::explain_date(value.to_str()?)) {
+            transcript::tell!("{explanation}");
+        }
+    }
 }
 
 /// Runs a command, prints its output or error, and returns the exit code.

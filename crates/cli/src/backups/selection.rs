@@ -24,8 +24,8 @@ use crate::client::clock;
 use crate::client::connect::Connection;
 use crate::client::text::printable;
 use crate::client::{arguments, objects};
-use crate::terminal::transcript::tell;
 
+const DATE_FORMAT: &str = "%Y-%m-%d";
 /// The last nanosecond of a second.
 const END_OF_SECOND: i32 = 999_999_999;
 
@@ -499,7 +499,7 @@ fn mover_for_restore(mut mover: MoverSpec) -> MoverSpec {
     mover
 }
 
-/// Parses the value of `--at`. For a date, tells the user which instant it stands for.
+/// Parses the value of `--at`.
 pub fn parse_at(text: &str) -> Result<Timestamp> {
     parse_time(text, clock::now())
 }
@@ -516,7 +516,7 @@ fn parse_time(text: &str, now: Timestamp) -> Result<Timestamp> {
     }
 
     // `Date::from_str` would ignore a time after the date.
-    if let Ok(date) = Date::strptime("%Y-%m-%d", text) {
+    if let Ok(date) = Date::strptime(DATE_FORMAT, text) {
         return end_of_date(date, TimeZone::system());
     }
 
@@ -534,14 +534,19 @@ fn end_of_date(date: Date, local: TimeZone) -> Result<Timestamp> {
     let utc_midnight = next.to_zoned(TimeZone::UTC)?.timestamp();
 
     let midnight = local_midnight.min(utc_midnight);
-    let end = midnight.checked_sub(SignedDuration::from_nanos(1))?;
-    let zone = if local_midnight < utc_midnight {
-        "your time zone"
-    } else {
-        "UTC"
-    };
-    tell!("The date {date} stands for {end:.0}, the end of that day in {zone}.");
-    Ok(end)
+    Ok(midnight.checked_sub(SignedDuration::from_nanos(1))?)
+}
+
+/// Says which instant a value of `--at` stands for. `None` unless it is a date.
+pub fn explain_date(text: &str) -> Option<String> {
+    let date = Date::strptime(DATE_FORMAT, text).ok()?;
+    let end = end_of_date(date, TimeZone::system()).ok()?;
+    let is_local = end < end_of_date(date, TimeZone::UTC).ok()?;
+
+    let zone = if is_local { "your time zone" } else { "UTC" };
+    Some(format!(
+        "The date {date} stands for {end:.0}, the end of that day in {zone}."
+    ))
 }
 
 #[cfg(test)]
