@@ -101,7 +101,8 @@ fn size(spec: &SnapshotPolicySpec, objects: &[&AnyObject]) -> String {
     cache_pvc_size(&settings(spec, first))
 }
 
-/// The bytes that the cache PVCs of a policy with this many `volumes` request. A volume has one for each Kopia repository.
+/// The total requested size, in bytes, of the cache PVCs of a policy that backs up `volumes` PVCs. Each of those PVCs gets
+/// one cache PVC for each Kopia repository.
 pub fn total_bytes(spec: &SnapshotPolicySpec, objects: &[&AnyObject], volumes: usize) -> i64 {
     let repositories = spec.repository_refs().filter_map(|to| find(objects, to));
     let per_volume = repositories

@@ -22,10 +22,10 @@ const MAX_TAG_BYTES: usize = 8 << 10;
 /// After this time, kopia measures the added bytes instead.
 const MEASUREMENT_TIMEOUT: Duration = Duration::from_mins(30);
 
-/// A source's policy as kopia has shown it, with all that it depends on.
+/// A source's effective kopia policy as `kopia policy show` reported it, and digests of the inputs that it is valid for.
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct Confirmation {
-    /// As [`SourceState::policies`], from before kopia showed the policy. `None` if the reader could not tell.
+    /// The [`policies_digest`] from before `kopia policy show` ran. `None` if the reader could not read the policies.
     policies: Option<String>,
     /// A digest of the requested options, which the policy satisfied.
     options: String,
@@ -46,11 +46,11 @@ impl Confirmation {
 /// What the listing before a backup has learned about the policy of its source.
 #[derive(Default)]
 pub(super) struct KnownPolicy {
-    /// As [`SourceState::policies`].
+    /// The current [`policies_digest`]. `None` if the reader could not read the policies.
     policies: Option<String>,
-    /// That of the previous backup, if no policy has changed since.
+    /// The previous backup's confirmation, if no policy has changed since that backup.
     confirmation: Option<Confirmation>,
-    /// What kopia showed after `policies` was read.
+    /// The result of `kopia policy show`, if it ran after `policies` was computed.
     pub(super) current: Option<policy::Current>,
 }
 
@@ -71,7 +71,7 @@ impl SourceState {
 }
 
 impl Connection {
-    /// Like [`Self::read_source_state`], if the reader assists this backup.
+    /// Like [`Self::read_source_state`], but `None` unless the backup shares kopia's cache with the reader.
     fn source_state(&self, source: &SourceId) -> Option<SourceState> {
         self.shares_cache.then(|| self.read_source_state(source))?
     }
@@ -223,8 +223,8 @@ fn may_apply_to(source: &SourceId, policy: &Labels) -> bool {
         && (own_path.starts_with(&path) || path.starts_with(&own_path))
 }
 
-/// Covers the policies' contents. Their IDs would not do, because each `snapshot create --override-source` saves the source's
-/// policy again, to turn off kopia's own schedule.
+/// A digest of the policies' contents, except their schedules. It does not use their IDs, because each
+/// `snapshot create --override-source` turns off the schedule of the source's policy, which gives that policy a new ID.
 fn policies_digest(mut policies: Vec<Manifest>) -> String {
     // The newest of two policies for the same target wins.
     policies.sort_by_key(|policy| (policy.labels.clone(), policy.modified));

@@ -1,6 +1,7 @@
-//! Tells a backup that waits for quota what makes room (`docs/design/quota.md#the-verdict`).
+//! Builds the advice in the message of a Snapshot that waits for quota (`docs/design/quota.md#the-verdict`).
 //!
-//! This module collects the facts for [`Outlook::verdict`], and puts its result into words.
+//! [`Outlook::verdict`] chooses a remedy, called the verdict. This module reads the namespace's backups, policies and limits
+//! for that decision, and formats the result.
 
 use crate::cache::keys::ObjectKey;
 use crate::cache::retention::{backup_interval, completed, counts, is_recent_safety_backup, keep};
@@ -32,7 +33,7 @@ const MAX_NAMES: usize = 30;
 /// Maximum groups of unmanaged backups that a message describes.
 const MAX_GROUPS: usize = 3;
 
-/// The last verdict of a namespace. Its waiting backups share it, because reaching one reads the whole namespace.
+/// The last verdict of a namespace. Its waiting backups share it, because computing one reads all its Snapshots.
 pub struct LastVerdict {
     text: String,
     reached_at: Timestamp,
@@ -166,7 +167,7 @@ impl Facts<'_> {
         purgeable
     }
 
-    /// The sources that the policy backs up, and those of which it only has backups. `views` are its Snapshots.
+    /// The policy's current sources, and its former sources that still have backups. `views` are the policy's Snapshots.
     fn sources(&self, policy: &Arc<SnapshotPolicy>, views: &[&SnapshotView]) -> Vec<Source> {
         let mut histories = BTreeMap::<_, Vec<&SnapshotView>>::new();
         // Recent safety backups have an allowance of their own.
