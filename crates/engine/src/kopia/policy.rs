@@ -12,6 +12,7 @@ use super::output;
 use crate::{BackupOptions, EngineError, ErrorClass, SourceId};
 use holdfast_core::restore::system_directory_rules;
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 
@@ -56,6 +57,7 @@ struct EffectivePolicy {
 struct DefinedPolicy {
     target: Target,
     retention: Retention,
+    files: Value,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -115,6 +117,8 @@ pub(super) struct Files {
     pub(super) ignore_dot_files: Vec<String>,
     /// In bytes; 0 means no limit.
     pub(super) max_file_size: u64,
+    /// The [`directories_with_rules`] of the source, which are no part of its effective policy.
+    pub(super) directories_with_rules: Vec<String>,
 }
 
 impl Files {
@@ -317,6 +321,40 @@ fn effective(
     Err(output::unsupported_version(context, why))
 }
 
+fn list(session: &Session, context: &str) -> Result<Vec<DefinedPolicy>, EngineError> {
+    let call = Call::new(context, Access::ReadOnly, ["policy", "list", "--json"]);
+    output::parse(context, &session.run_checked(&call)?.stdout)
+}
+
+/// The directories below `source`, relative to it, whose own policies may exclude files. `policies` are the paths and the
+/// fields `files` of the policies of its `user@host`.
+pub(super) fn directories_with_rules<'a>(
+    source: &SourceId,
+    policies: impl Iterator<Item = (&'a str, &'a Value)>,
+) -> Vec<String> {
+    policies
+        .filter(|(_, files)| files.as_object().is_some_and(|rules| !rules.is_empty()))
+        .filter_map(|(path, _)| path_below(path, &source.path))
+        .map(str::to_owned)
+        .collect()
+}
+
+/// Asks kopia for the [`directories_with_rules`] of `source`.
+///
+/// # Errors
+/// If kopia fails.
+pub(super) fn list_directories_with_rules(
+    session: &Session,
+    source: &SourceId,
+) -> Result<Vec<String>, EngineError> {
+    let defined = list(session, "cannot read the repository's kopia policies")?;
+    let own = defined
+        .iter()
+        .filter(|policy| policy.target.user_name == source.username && policy.target.host == source.hostname)
+        .map(|policy| (policy.target.path.as_str(), &policy.files));
+    Ok(directories_with_rules(source, own))
+}
+
 /// The sources whose effective policy expires snapshots. Source names are untrusted; names that kopia would
 /// misparse are skipped.
 ///
@@ -326,8 +364,7 @@ pub(super) fn expiring(session: &Session, sources: &[SourceId]) -> Result<Vec<So
     const CONTEXT: &str = "cannot read the repository's kopia retention policies";
 
     // Resolving an effective policy scans all manifests. One listing finds the sources that still have Holdfast's policy.
-    let call = Call::new(CONTEXT, Access::ReadOnly, ["policy", "list", "--json"]);
-    let defined: Vec<DefinedPolicy> = output::parse(CONTEXT, &session.run_checked(&call)?.stdout)?;
+    let defined = list(session, CONTEXT)?;
     let keeping: BTreeSet<_> = defined
         .iter()
         .filter(|policy| {
@@ -424,7 +461,7 @@ fn paths_with_policies(session: &Session, source: &SourceId) -> Result<Vec<Strin
 fn reject_overlap(source: &SourceId, paths: &[String]) -> Result<(), EngineError> {
     let Some(path) = paths
         .iter()
-        .find(|path| is_below(path, &source.path) || is_below(&source.path, path))
+        .find(|path| path_below(path, &source.path).is_some() || path_below(&source.path, path).is_some())
     else {
         return Ok(());
     };
@@ -441,11 +478,12 @@ fn reject_overlap(source: &SourceId, paths: &[String]) -> Result<(), EngineError
     ))
 }
 
-fn is_below(path: &str, parent: &str) -> bool {
+/// `path` relative to `parent`. `None` unless it is below `parent`.
+fn path_below<'a>(path: &'a str, parent: &str) -> Option<&'a str> {
     // kopia accepts both on every platform.
     const SEPARATORS: [char; 2] = ['/', '\\'];
-    let rest = path.strip_prefix(parent.trim_end_matches(SEPARATORS));
-    path != parent && rest.is_some_and(|rest| rest.starts_with(SEPARATORS))
+    let rest = path.strip_prefix(parent.trim_end_matches(SEPARATORS))?;
+    rest.strip_prefix(SEPARATORS).filter(|_| path != parent)
 }
 
 /// The effective policies of a source and of its `user@host`.

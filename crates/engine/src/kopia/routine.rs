@@ -59,6 +59,8 @@ struct SourceState {
     snapshots: Manifests,
     /// The [`policies_digest`] of the policies that may apply.
     policies: String,
+    /// See [`policy::directories_with_rules`].
+    directories_with_rules: Vec<String>,
 }
 
 impl SourceState {
@@ -94,8 +96,15 @@ impl Connection {
         let rows: Option<_> = snapshots.into_iter().map(Manifest::into_snapshot).collect();
         let snapshots = output::from_rows("cannot list backups", rows?, "").ok()?;
 
+        let by_path = policies.iter().filter_map(|policy| {
+            let path = policy.labels.as_ref()?.path.as_deref()?;
+            Some((path, &policy.data["files"]))
+        });
+        let directories_with_rules = policy::directories_with_rules(source, by_path);
+
         snapshots.listing.unreadable.is_empty().then(|| SourceState {
             snapshots,
+            directories_with_rules,
             policies: policies_digest(policies),
         })
     }
@@ -123,9 +132,22 @@ impl Connection {
     /// As for [`policy::read`].
     pub(super) fn files_of_safety_backup(&self, source: &SourceId) -> Result<policy::Files, EngineError> {
         let state = self.read_source_state(source);
-        match state.and_then(|state| state.confirmation(source)) {
-            Some(recorded) => Ok(recorded.files.of_safety_backup(recorded.inherited)),
-            None => Ok(policy::read(&self.session, source)?.files_of_safety_backup()),
+        if let Some(recorded) = state.and_then(|state| state.confirmation(source)) {
+            return Ok(recorded.files.of_safety_backup(recorded.inherited));
+        }
+
+        let mut files = policy::read(&self.session, source)?.files_of_safety_backup();
+        files.directories_with_rules = self.directories_with_rules(source)?;
+        Ok(files)
+    }
+
+    /// See [`policy::directories_with_rules`].
+    fn directories_with_rules(&self, source: &SourceId) -> Result<Vec<String>, EngineError> {
+        match self.read_source_state(source) {
+            Some(state) => Ok(state.directories_with_rules),
+            // A central mover rejects a source that has any policy below it.
+            None if self.settings.central => Ok(Vec::new()),
+            None => policy::list_directories_with_rules(&self.session, source),
         }
     }
 
@@ -160,7 +182,8 @@ impl Connection {
         let inherited = current.inherited_rules();
         let mut policies = known.policies;
         let mut read_again = || policies = self.source_state(source).map(|state| state.policies);
-        let files = apply(&self.session, source, &request.options, current, &mut read_again)?;
+        let mut files = apply(&self.session, source, &request.options, current, &mut read_again)?;
+        files.directories_with_rules = self.directories_with_rules(source)?;
         Ok(Confirmation {
             policies,
             options,

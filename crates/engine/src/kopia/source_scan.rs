@@ -235,7 +235,9 @@ impl Scan<'_> {
             return Ok(found);
         }
 
-        let given: &[String] = if path == root { &self.policy.ignore } else { &[] };
+        let is_root = path == root;
+        let is_in_system = self.is_system(path);
+        let given: &[String] = if is_root { &self.policy.ignore } else { &[] };
         directory.add_rules(given, &self.policy.ignore_dot_files);
 
         let mut entries = 0;
@@ -243,7 +245,8 @@ impl Scan<'_> {
             entries += 1;
             let path = entry.path();
             let is_dir = entry.file_type().is_ok_and(|kind| kind.is_dir());
-            let is_system = self.is_system(&path);
+            // Comparing every path with the system directories would take a tenth of the scan's time.
+            let is_system = is_in_system || (is_root && self.is_system(&path));
             if !is_system {
                 self.check.check_name(&path)?;
             }
@@ -271,6 +274,9 @@ impl Scan<'_> {
             }
         }
 
+        if entries > 0 && !is_in_system {
+            self.inspect_own_policy(&directory.path, &mut found);
+        }
         if self.source_use == SourceUse::Live && entries > ENTRIES_PER_READ && is_btrfs(&directory.path) {
             found.note(REPLACED_ON_BTRFS, root, &directory.path);
         }
@@ -309,6 +315,23 @@ impl Scan<'_> {
             }
         }
         Ok(())
+    }
+
+    /// The scan does not know the rules of a directory that has its own kopia policy, so they may exclude anything in it.
+    fn inspect_own_policy(&self, directory: &Path, found: &mut Findings) {
+        let mut with_rules = self.policy.directories_with_rules.iter();
+        if with_rules.any(|path| self.root.join(path) == directory) {
+            found.note(
+                "matches of the repository's own rules for a directory",
+                self.root,
+                directory,
+            );
+            let matches = format!(
+                "whatever the kopia policy for {} matches",
+                display(self.root, directory)
+            );
+            found.excluded.get_or_insert(matches);
+        }
     }
 
     /// Inspects any entry other than a directory.

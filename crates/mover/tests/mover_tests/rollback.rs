@@ -203,6 +203,48 @@ fn dry_run_is_refused_by_a_global_kopia_rule_before_and_after_a_backup_has_recor
     assert_refused();
 }
 
+#[test]
+#[ignore = "needs kopia"]
+fn kopia_rule_for_a_subdirectory_is_reported_and_stops_a_rollback() {
+    assert_rule_for_a_subdirectory_is_found(&Fixture::with(EngineKind::Kopia));
+}
+
+#[test]
+#[ignore = "slow, needs kopia"]
+fn kopia_rule_for_a_subdirectory_is_found_without_the_reader() {
+    assert_rule_for_a_subdirectory_is_found(&Fixture::through_kopia());
+}
+
+fn assert_rule_for_a_subdirectory_is_found(fixture: &Fixture) {
+    let chosen = take(fixture, backup(fixture, "first"));
+    crate::kopia::connect(fixture);
+    let set_policy = |path: &str, flag| {
+        let target = format!("{}/{path}", crate::support::source());
+        crate::kopia::kopia(fixture, &["policy", "set", &target, flag]);
+    };
+
+    // Neither policy can exclude a file.
+    fs::create_dir(fixture.path("source/empty")).unwrap();
+    set_policy("empty", "--add-ignore=*");
+    set_policy("sub", "--keep-daily=1");
+    assert_eq!(take(fixture, backup(fixture, "complete")).omitted, None);
+    succeeded(fixture.run(dry_run(fixture, &chosen)));
+
+    set_policy("sub", "--add-ignore=*");
+    for uid in ["changed", "routine"] {
+        for run in [dry_run(fixture, &chosen), safety_backup(fixture, &chosen)] {
+            let message = fixture.run(run).message;
+            assert!(message.contains("the kopia policy for sub matches"), "{message}");
+        }
+
+        let omitted = take(fixture, backup(fixture, uid)).omitted.unwrap();
+        assert!(omitted.contains("for a directory (1, such as sub)"), "{omitted}");
+    }
+
+    set_policy("sub", "--clear-ignore");
+    succeeded(fixture.run(dry_run(fixture, &chosen)));
+}
+
 fn corrupt_data_that_only_the_safety_backup_needs_is_found(engine: EngineKind) {
     let fixture = Fixture::with(engine);
     for number in 0..60 {
