@@ -6,6 +6,7 @@
 use crate::keys::SEAL_BYTES;
 use crate::repository::hash_in_name;
 use crate::{Blob, Keys};
+use std::collections::HashSet;
 use std::fs::{self, File};
 use std::io::{self, Read as _, Write as _};
 use std::ops::Range;
@@ -20,7 +21,7 @@ const PACKS: &str = "metadata";
 /// The name prefix of the pack blobs that store directory listings, chunk lists and manifests.
 pub const METADATA_PACK: char = 'q';
 
-/// kopia's copies of blobs. Only kopia prunes them.
+/// kopia's copies of blobs. Only kopia evicts them to make room.
 pub struct LocalCache {
     directory: PathBuf,
     /// The bytes of packs that may still be added. `None` unless the cache is [`Self::shared`].
@@ -38,11 +39,10 @@ impl LocalCache {
     }
 
     /// A cache that also supplies metadata packs, and receives the downloads, so that kopia does not repeat them. No pack is
-    /// added beyond `max_pack_bytes` in all. A cached pack can hide that the storage has lost it.
+    /// added beyond `max_pack_bytes` in all.
     #[must_use]
     pub fn shared(directory: &Path, max_pack_bytes: u64) -> Self {
-        let shards = entries(&directory.join(PACKS));
-        let used = total_bytes(shards.flat_map(|shard| entries(&shard.path())));
+        let used = total_bytes(packs(directory));
 
         Self {
             directory: directory.to_owned(),
@@ -70,6 +70,22 @@ impl LocalCache {
             }
         }
         Ok(())
+    }
+
+    /// Removes the copies of all metadata packs but the `stored` ones, so that no copy hides that the storage has lost a pack.
+    ///
+    /// # Errors
+    /// If such a copy cannot be removed.
+    pub fn remove_lost_packs(&self, stored: &[Blob]) -> io::Result<()> {
+        let kept: HashSet<PathBuf> = stored
+            .iter()
+            .filter_map(|blob| pack_path(&self.directory, &blob.name))
+            .collect();
+
+        packs(&self.directory)
+            .map(|file| file.path())
+            .filter(|path| !kept.contains(path))
+            .try_for_each(fs::remove_file)
     }
 
     /// The plaintext of `blob`. `None` unless its copy is authentic and has the listed size.
@@ -124,10 +140,19 @@ impl LocalCache {
     /// `None` if the cache does not hold such a pack.
     fn pack_path(&self, name: &str) -> Option<PathBuf> {
         self.room.as_ref()?;
-        let (shard, rest) = name.strip_prefix(METADATA_PACK)?.split_at_checked(2)?;
-        let name = format!("{rest}{METADATA_PACK}.f");
-        Some(self.directory.join(PACKS).join(shard).join(name))
+        pack_path(&self.directory, name)
     }
+}
+
+/// Where the cache in `directory` keeps a metadata pack. `None` for any other blob.
+fn pack_path(directory: &Path, name: &str) -> Option<PathBuf> {
+    let (shard, rest) = name.strip_prefix(METADATA_PACK)?.split_at_checked(2)?;
+    let name = format!("{rest}{METADATA_PACK}.f");
+    Some(directory.join(PACKS).join(shard).join(name))
+}
+
+fn packs(directory: &Path) -> impl Iterator<Item = fs::DirEntry> + use<> {
+    entries(&directory.join(PACKS)).flat_map(|shard| entries(&shard.path()))
 }
 
 fn entries(directory: &Path) -> impl Iterator<Item = fs::DirEntry> + use<> {

@@ -74,17 +74,24 @@ impl Connection {
         })
     }
 
-    /// Removes the corrupt index blobs from a persistent cache. kopia would report the packs that they name as missing.
-    /// Does nothing for an unusual format, whose hash only kopia computes.
-    pub(super) fn clean_index_cache(&self, context: &str) -> Result<(), EngineError> {
-        let Ok(keys) = self.keys() else {
-            return Ok(());
+    /// Removes the copies from a persistent cache that would mislead kopia. It would report the packs that a corrupt index
+    /// blob names as missing, and would not notice that the storage has lost a cached pack.
+    ///
+    /// The index blobs stay if only kopia computes the format's hash, and the packs if only kopia can list the storage.
+    pub(super) fn clean_cache(&self, context: &str) -> Result<(), EngineError> {
+        let cache = self.local_cache();
+        let not_removed = |cause: io::Error| {
+            let why = format!("an invalid file cannot be removed from the cache ({cause})");
+            EngineError::new(ErrorClass::Failed, context, why, "Delete the Job's cache PVC")
         };
 
-        self.local_cache().remove_corrupt_indexes(&keys).map_err(|cause| {
-            let why = format!("a corrupt file cannot be removed from the cache ({cause})");
-            EngineError::new(ErrorClass::Failed, context, why, "Delete the Job's cache PVC")
-        })
+        if let Ok(keys) = self.keys() {
+            cache.remove_corrupt_indexes(&keys).map_err(not_removed)?;
+        }
+        if let Some(stored) = self.list_metadata_packs() {
+            cache.remove_lost_packs(&stored).map_err(not_removed)?;
+        }
+        Ok(())
     }
 
     /// The hard limit of the cache for the contents of files.

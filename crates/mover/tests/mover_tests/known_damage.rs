@@ -253,7 +253,7 @@ fn kopia_persistent_cache_does_not_hide_a_corrupt_directory() {
 
 #[test]
 #[ignore = "needs kopia"]
-fn kopia_lost_list_of_snapshots_is_damage_for_jobs_without_a_persistent_cache() {
+fn kopia_lost_list_of_snapshots_is_damage_even_if_a_persistent_cache_has_it() {
     let fixture = Fixture::with(EngineKind::Kopia);
     assert_eq!(back_up_with_cache(&fixture, fixture.item("first")).class(), None);
     let packs = walk(&fixture.path("repository/q"))
@@ -261,8 +261,8 @@ fn kopia_lost_list_of_snapshots_is_damage_for_jobs_without_a_persistent_cache() 
         .filter(|path| path.is_file());
     let newest = packs.max_by_key(|path| path.metadata().unwrap().modified().unwrap());
     fs::remove_file(newest.unwrap()).unwrap();
-    assert_eq!(back_up_with_cache(&fixture, fixture.item("cached")).class(), None);
     for run in [
+        back_up_with_cache(&fixture, fixture.item("cached")),
         back_up(&fixture, fixture.item("new")),
         fixture.run(Operation::Bootstrap { create: false }),
     ] {

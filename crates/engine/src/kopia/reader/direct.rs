@@ -7,7 +7,7 @@ use crate::kopia::Connection;
 use crate::kopia::output::Manifest;
 use crate::outage::Outage;
 use crate::{EngineError, Listing};
-use holdfast_kopia_format::{Error, Keys, Repository};
+use holdfast_kopia_format::{Blob, Error, Keys, METADATA_PACK, Repository};
 use holdfast_protocol::ids::SnapshotId;
 use parking_lot::Mutex;
 use serde_json::Value;
@@ -93,6 +93,13 @@ impl Connection {
     pub(in crate::kopia) fn keys(&self) -> Result<Keys, Error> {
         let unlock = || Keys::unlock(&self.format_blob, self.password.expose());
         self.keys.get_or_init(unlock).clone()
+    }
+
+    /// The metadata packs in the storage. `None` after any error, and if only kopia can read the storage.
+    pub(in crate::kopia) fn list_metadata_packs(&self) -> Option<Vec<Blob>> {
+        let no_limit = Arc::new(DownloadLimit::new(None));
+        let storage = storage::open(self, &no_limit).ok()??;
+        storage.list(&METADATA_PACK.to_string()).ok()
     }
 
     /// Loads the index, unless an earlier call has succeeded.
