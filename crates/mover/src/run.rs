@@ -3,7 +3,6 @@
 //! Only a bootstrap without a recorded unique id may create a repository. Every other operation that opens
 //! the repository first checks its unique id.
 
-use crate::backup::checked_backup;
 use crate::bootstrap::Origin;
 use crate::failure::{Failed, failure};
 use crate::job::location;
@@ -168,14 +167,6 @@ fn storage_timeouts(spec: &MoverJobSpec, configured: outage::Timeouts) -> outage
     }
 }
 
-/// Whether the operation looks for damage in the repository.
-fn checks_data(operation: &Operation) -> bool {
-    if let Operation::Backup { items } = operation {
-        return items.iter().any(checked_backup::applies);
-    }
-    matches!(operation, Operation::Verify { .. } | Operation::Replicate(_))
-}
-
 /// Whether the Job should start as few kopia processes as possible. The others run `repository connect`, which also proves
 /// that kopia can open the repository.
 fn connects_on_demand(spec: &MoverJobSpec) -> bool {
@@ -185,12 +176,7 @@ fn connects_on_demand(spec: &MoverJobSpec) -> bool {
 
 fn configure_engine(spec: &MoverJobSpec, settings: &Settings) -> Box<dyn Engine> {
     let repository = &spec.repository;
-    // An intact copy in a persistent cache would hide damage in the repository.
-    let cache = if checks_data(&spec.operation) {
-        None
-    } else {
-        repository.cache
-    };
+    let cache = repository.cache.filter(|_| !spec.operation.checks_data());
 
     // Without an fsGroup, only root may be able to write to a new cache PVC. kopia then uses /tmp, as it does if
     // the volume is full.

@@ -4,6 +4,7 @@
 
 use crate::backend::BackendAccess;
 use crate::ids::{RepositoryId, SnapshotId};
+use crate::metadata::BackupMetadata;
 use crate::restore::{RestoreItem, SnapshotQuery};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -274,6 +275,18 @@ pub enum Operation {
     },
 }
 
+impl Operation {
+    /// Whether the operation looks for damage in the repository. It uses no cache volume, because an intact copy there would
+    /// hide the damage.
+    #[must_use]
+    pub fn checks_data(&self) -> bool {
+        if let Self::Backup { items } = self {
+            return items.iter().any(BackupItem::is_checked);
+        }
+        matches!(self, Self::Verify { .. } | Self::Replicate(_))
+    }
+}
+
 /// Selects the incomplete snapshots of this cluster that no backup writes or resumes from. Only Kopia has any.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
@@ -342,6 +355,14 @@ pub struct BackupItem {
     /// Whether to fail if `read_from` was mounted without replaying its file system's journal.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub check_journal_replay: bool,
+}
+
+impl BackupItem {
+    /// Whether the mover checks the data of the backup. A safety backup is about to become the only copy of its files.
+    #[must_use]
+    pub fn is_checked(&self) -> bool {
+        self.check.is_some() || BackupMetadata::from_tags(&self.tags).is_some_and(|tag| tag.safety)
+    }
 }
 
 /// Lets a Restic backup skip the snapshot files of other sources (`docs/design/engines.md#performance`).

@@ -10,8 +10,6 @@ use holdfast_engine::{
     BackupRequest, Damage, DataToRead, EngineError, ErrorClass, Listing, RepairScope, Repository,
     SnapshotInfo,
 };
-use holdfast_protocol::metadata::BackupMetadata;
-use holdfast_protocol::work::BackupItem;
 
 /// How much of the new snapshot is downloaded. All of its data must exist in either case.
 #[derive(Clone, Copy)]
@@ -21,11 +19,6 @@ pub(crate) enum Reading<'a> {
     SampleExcept(Option<&'a SnapshotInfo>),
     /// Everything that this intact snapshot, if any, does not have.
     AllExcept(Option<&'a SnapshotInfo>),
-}
-
-/// Whether the backup must be checked. A safety backup is about to become the only copy of its files.
-pub(crate) fn applies(item: &BackupItem) -> bool {
-    item.check.is_some() || BackupMetadata::from_tags(&item.tags).is_some_and(|tag| tag.safety)
 }
 
 /// Returns a snapshot that can be restored, which may be that of an `earlier` attempt.

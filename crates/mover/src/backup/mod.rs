@@ -59,7 +59,7 @@ pub(crate) fn run(
         let pending = Pending::new(cluster, item)?;
         // An earlier attempt may have ended before it could check or delete its snapshot.
         let is_saved = !checked_backup::saved_for(&pending.request, &before).is_empty();
-        if is_saved || checked_backup::applies(item) {
+        if is_saved || item.is_checked() {
             plan.checked.push(pending);
         } else {
             plan.unchecked.push(pending);

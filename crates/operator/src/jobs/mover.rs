@@ -460,11 +460,11 @@ impl Mover {
         }
     }
 
-    /// The cache settings, if the engine uses a local cache.
+    /// The cache settings, if the engine and the operation use a cache volume.
     pub(crate) fn cache(&self) -> Option<&MoverCache> {
         match self.document.repository.engine {
-            EngineKind::Kopia => self.settings.cache.as_ref(),
-            EngineKind::Restic => None,
+            EngineKind::Kopia if !self.document.operation.checks_data() => self.settings.cache.as_ref(),
+            EngineKind::Kopia | EngineKind::Restic => None,
         }
     }
 }

@@ -215,9 +215,6 @@ impl BackupVolume {
         }
 
         mover.allowed_fs_group = AllowedFsGroup::None;
-        if view.is_safety_backup() {
-            avoid_cache_pvc(mover);
-        }
         if let Some(cause) = unavoidable_fs_group(mover) {
             let message = format!(
                 "Cannot back up PVC {pvc} with copyMethod Direct and readOnly: false, because an fsGroup would change the \
@@ -228,16 +225,6 @@ impl BackupVolume {
 
         share_selinux_level(workloads, mover, pvc).await?;
         Ok(())
-    }
-}
-
-/// Moves the cache to an `emptyDir`, because only root can write to a new PVC without an `fsGroup`.
-fn avoid_cache_pvc(mover: &mut Mover) {
-    if !mover.privileged
-        && let Some(cache) = &mut mover.settings.cache
-    {
-        cache.mode = None;
-        cache.storage_class_name = None;
     }
 }
 

@@ -670,6 +670,18 @@ async fn safety_backup_leaves_the_file_system_writable_for_an_application_that_s
 }
 
 #[tokio::test]
+async fn safety_backup_does_not_wait_for_a_cache_pvc() {
+    let mut fixture = on_nfs(json!({ "mover": { "cache": { "mode": "Persistent" } } }));
+    // A pod that keeps its fsGroup could write to that PVC.
+    fixture.ctx.settings.openshift = true;
+    mark_as_safety_backup(&fixture);
+    advance(&fixture).await;
+
+    let job = fixture.job_of("a").unwrap();
+    assert!(!job.to_string().contains(names::CACHE_PREFIX), "{job}");
+}
+
+#[tokio::test]
 async fn safety_backup_that_needs_an_fs_group_mounts_the_volume_read_only() {
     let mut openshift = on_nfs(json!({}));
     openshift.ctx.settings.openshift = true;
