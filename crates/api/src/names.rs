@@ -284,7 +284,8 @@ pub const STOP_ACCEPTED: &str = "kopiur.home-operations.com/stop-accepted";
 /// Annotation on a SnapshotPolicy: `"true"` if `restore --all` created it. A repeated command may add the PVCs and the
 /// recorded settings that were left out.
 pub const RECOVERED: &str = "kopiur.home-operations.com/recovered";
-/// Annotation on a PVC that names a volume populator: the PVC whose backup it receives, if that has another name.
+/// Annotation on a PVC that names a volume populator: the PVC whose backup it receives, if that has another name. On a
+/// cache PVC: the PVC whose backups use the cache.
 pub const SOURCE_PVC: &str = "kopiur.home-operations.com/source-pvc";
 /// Name suffix of a restore test's temporary PVCs. Their volumes are deleted even if the StorageClass retains volumes.
 pub const TEST_COPY_SUFFIX: &str = "-holdfast-test-copy";

@@ -2,6 +2,7 @@
 //! starting (`docs/design/movers.md#persistent-cache`).
 
 use super::cache_volume::{VOLUME, empty_dir, pvc_name, pvc_spec};
+use crate::cache::keys::ObjectKey;
 use crate::context::{Context, Error};
 use crate::jobs::driver::events;
 use crate::jobs::driver::output::pods;
@@ -10,15 +11,18 @@ use crate::jobs::pod::colocation::SELECTED_NODE;
 use crate::jobs::{Mover, MoverJob, managed_metadata};
 use holdfast_api::mounts;
 use holdfast_api::names;
-use holdfast_runtime::read::find;
+
+use holdfast_protocol::metadata::BackupMetadata;
+use holdfast_protocol::work::Operation;
+use holdfast_runtime::read::{find, list};
 use holdfast_runtime::write::WriteError;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, PodTemplateSpec, Volume};
 use k8s_openapi::api::storage::v1::StorageClass;
 use kube::ResourceExt as _;
-use kube::api::{Api, PropagationPolicy};
+use kube::api::{Api, ListParams, PropagationPolicy};
 use parking_lot::Mutex;
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 
 /// How long a pod waits for its cache to be provisioned, attached and mounted.
 const MOUNT_TIMEOUT: SignedDuration = SignedDuration::from_mins(1);
@@ -71,7 +75,9 @@ pub(crate) async fn provide(
     let mut metadata = managed_metadata(&owner.key.namespace, &name);
     mover.pod_labels().add_to(&mut metadata);
     metadata.owner_references = Some(vec![owner.reference()]);
-    metadata.annotations = Some([(names::CACHE_CREATED_FOR.to_owned(), mover.owner.uid.clone())].into());
+    let annotations = metadata.annotations.insert(BTreeMap::new());
+    annotations.insert(names::CACHE_CREATED_FOR.to_owned(), mover.owner.uid.clone());
+    annotations.extend(source_pvc(mover).map(|source| (names::SOURCE_PVC.to_owned(), source)));
     let pvc = PersistentVolumeClaim {
         metadata,
         spec: Some(pvc_spec(cache)),
@@ -99,6 +105,35 @@ pub(crate) async fn provide(
     Ok(())
 }
 
+/// The name of the application's PVC, if the mover backs one up.
+fn source_pvc(mover: &Mover) -> Option<String> {
+    let Operation::Backup { items } = &mover.document.operation else {
+        return None;
+    };
+    BackupMetadata::from_tags(&items.first()?.tags)?.pvc
+}
+
+/// Deletes the namespace's caches whose source PVC is gone. Otherwise a policy would keep a cache for every PVC that its
+/// selector has ever matched.
+async fn delete_unused(ctx: &Context, namespace: &str) -> Result<(), Error> {
+    let api = ctx.api::<PersistentVolumeClaim>(namespace);
+    let managed = format!("{}={}", names::MANAGED_BY_LABEL, names::MANAGED_BY);
+
+    for pvc in list(&api, &ListParams::default().labels(&managed)).await? {
+        let name = pvc.name_any();
+        if name.starts_with(names::CACHE_PREFIX)
+            && let Some(source) = pvc.annotations().get(names::SOURCE_PVC)
+            && ctx.cache.pvc(&ObjectKey::new(namespace, source)).is_none()
+            && let Some(uid) = pvc.uid()
+        {
+            ctx.writer
+                .delete(&api, &name, &uid, None, PropagationPolicy::Background)
+                .await?;
+        }
+    }
+    Ok(())
+}
+
 /// Creates the PVC unless it exists. Returns whether a new pod can refer to it.
 async fn ensure_pvc(ctx: &Context, pvc: &PersistentVolumeClaim) -> Result<bool, Error> {
     let namespace = pvc.namespace().unwrap_or_default();
@@ -106,6 +141,10 @@ async fn ensure_pvc(ctx: &Context, pvc: &PersistentVolumeClaim) -> Result<bool, 
     let api = ctx.api::<PersistentVolumeClaim>(&namespace);
     if let Some(existing) = find(&api, &name).await? {
         return Ok(existing.metadata.deletion_timestamp.is_none());
+    }
+
+    if let Err(error) = delete_unused(ctx, &namespace).await {
+        tracing::warn!(namespace, %error, "cannot delete the unused cache PVCs");
     }
 
     match ctx.writer.create(&api, pvc).await {

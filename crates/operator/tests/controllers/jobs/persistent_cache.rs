@@ -1,6 +1,7 @@
 //! Tests that a backup runs without a persistent cache that keeps its pod from starting.
 
 use super::colocation::{ago, start_pod, unschedulable};
+use super::projection::policy_path;
 use crate::fixture::{Fixture, repository_path, settle};
 use serde_json::{Value, json};
 
@@ -143,5 +144,29 @@ async fn next_backup_gets_a_new_cache_unless_the_last_one_never_worked() {
         fixture.run("next");
         fixture.runs("next").await;
         assert_eq!(cache_of(&fixture, "next").is_some(), has_worked);
+    }
+}
+
+#[tokio::test]
+async fn new_cache_replaces_the_caches_of_deleted_pvcs() {
+    for is_deleted in [true, false] {
+        let (fixture, first_cache) = start(&json!({})).await;
+        fixture.complete_backup("a").await;
+
+        fixture.run("b");
+        let pvcs = format!("{NAMESPACE}/persistentvolumeclaims");
+        fixture
+            .server
+            .put(&format!("{pvcs}/next"), json!({ "metadata": { "name": "next" } }));
+        fixture.server.edit(&policy_path(), |policy| {
+            policy["spec"]["sources"] = json!([{ "pvc": { "name": "next" } }]);
+        });
+        if is_deleted {
+            fixture.server.remove(&format!("{pvcs}/data"));
+        }
+        fixture.runs("b").await;
+
+        assert!(cache_of(&fixture, "b").is_some_and(|cache| cache != first_cache));
+        assert_eq!(fixture.server.get(&first_cache).is_none(), is_deleted);
     }
 }
