@@ -3,7 +3,8 @@
 
 use crate::catalog::ALL_NAMESPACES;
 use crate::conditions::{self, Reason};
-use crate::repository::{RepositoryPhase, RepositoryStatus};
+use crate::mover::MoverCache;
+use crate::repository::{Engine, RepositoryPhase, RepositorySpec, RepositoryStatus};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -32,8 +33,33 @@ pub struct UsableRepository {
     /// Its `spec.moverDefaults.podLabels`, which the namespace's restore tests need.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub pod_labels: BTreeMap<String, String>,
+    /// What decides whether a new policy gets a persistent cache.
+    pub cache: RepositoryCache,
     /// Whether the namespace's backups all have Snapshots.
     pub listing: Listing,
+}
+
+/// The settings of a repository that decide whether its backups gain from a persistent cache, and how large that is
+/// (`docs/design/movers.md#persistent-cache`).
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RepositoryCache {
+    /// Only Kopia uses a cache.
+    pub engine: Engine,
+    /// Whether the storage is remote, and not a volume.
+    pub remote: bool,
+    /// The repository's `spec.moverDefaults.cache`.
+    pub defaults: MoverCache,
+}
+
+impl From<&RepositorySpec> for RepositoryCache {
+    fn from(spec: &RepositorySpec) -> Self {
+        let defaults = spec.mover_defaults.as_ref();
+        Self {
+            engine: spec.engine,
+            remote: spec.backend.storage().remote().is_some(),
+            defaults: defaults.and_then(|mover| mover.cache.clone()).unwrap_or_default(),
+        }
+    }
 }
 
 impl Listing {

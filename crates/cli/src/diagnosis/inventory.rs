@@ -38,6 +38,7 @@ use crate::client::object_name::ObjectName;
 use crate::client::objects::{self, Object, Scope};
 use crate::client::pages::Pages;
 use crate::client::text::{printable, word};
+use crate::protection::persistent_cache::KnownRepositories;
 use crate::protection::restore_test::{self, RestoreTest};
 use crate::protection::schedule::schedules;
 use crate::rollbacks::rollback_state::{self, Unfinished};
@@ -677,6 +678,14 @@ impl Inventory {
     /// The names of the ClusterRepositories that have central movers.
     pub fn central_repositories(&self) -> BTreeSet<String> {
         catalog::central_repositories(self.all_objects(), self.usable_repositories.as_deref())
+    }
+
+    /// The repositories from which a policy's cache is chosen.
+    pub fn known_repositories(&self) -> KnownRepositories<'_> {
+        KnownRepositories {
+            objects: self.all_objects(),
+            recorded: self.usable_repositories.as_deref(),
+        }
     }
 
     /// The policies and the repositories that decide whose a backup is.

@@ -2,7 +2,8 @@
 //! indexes of every namespace (`docs/design/movers.md#persistent-cache`).
 
 use holdfast_api::SnapshotPolicySpec;
-use holdfast_api::mover::{CacheMode, MoverCache};
+use holdfast_api::listing::{RepositoryCache, UsableRepository};
+use holdfast_api::mover::{CacheMode, MoverCache, MoverDefaults};
 use holdfast_api::policy::CopyMethod;
 use holdfast_api::repository::Engine;
 use holdfast_api::shared::{RepositoryKind, RepositoryRef};
@@ -15,41 +16,74 @@ use crate::client::any_object::AnyObject;
 use crate::protection::schedule::is_more_than_daily;
 use crate::workloads::pvc_group::{backs_up, requested_bytes};
 
+/// What the user can learn about the repositories of a namespace.
+pub struct KnownRepositories<'a> {
+    /// The objects that the user may read.
+    pub objects: Vec<&'a AnyObject>,
+    /// The operator's record of the ClusterRepositories, if the user may not read them.
+    pub recorded: Option<&'a [UsableRepository]>,
+}
+
+/// A repository, as far as it concerns the cache.
+struct Found {
+    cache: RepositoryCache,
+    has_central_movers: bool,
+}
+
+impl KnownRepositories<'_> {
+    fn find(&self, reference: &RepositoryRef) -> Option<Found> {
+        let RepositoryRef { kind, name, .. } = reference;
+        let mut objects = self.objects.iter();
+        if let Some(object) =
+            objects.find(|object| object.kind.name == kind.as_str() && object.name_any() == *name)
+        {
+            return Some(Found {
+                cache: RepositoryCache::from(object.repository_spec()?),
+                has_central_movers: object.has_central_movers(),
+            });
+        }
+
+        let mut recorded = self.recorded?.iter();
+        let usable =
+            recorded.find(|usable| *kind == RepositoryKind::ClusterRepository && usable.name == *name)?;
+        Some(Found {
+            cache: usable.cache.clone(),
+            has_central_movers: usable.central_movers,
+        })
+    }
+}
+
 /// Sets `spec.mover.cache.mode` if a policy gains from it, because `cron` runs more often than daily or a repository is
-/// shared, and neither the policy nor a repository sets a mode. `objects`, `quotas` and `pvcs` are those of its namespace.
+/// shared, and neither the policy nor a repository sets a mode. `quotas` and `pvcs` are those of its namespace.
 ///
-/// Returns the choice in words. `None` if there is nothing to choose.
+/// Returns the choice in words. `None` if there is nothing to choose, or if a repository is unknown.
 pub fn choose(
     spec: &mut SnapshotPolicySpec,
     cron: &str,
-    objects: &[&AnyObject],
+    repositories: &KnownRepositories<'_>,
     quotas: &[ResourceQuota],
     pvcs: &[PersistentVolumeClaim],
 ) -> Option<String> {
     let is_frequent = is_more_than_daily(cron);
     let is_costly = |to: &RepositoryRef| is_frequent || to.kind == RepositoryKind::ClusterRepository;
     let own_cache = spec.mover.as_ref().and_then(|mover| mover.own.cache.as_ref());
-    if !spec.repository_refs().any(is_costly) || has_mode(own_cache) {
+    if !spec.repository_refs().any(is_costly) || own_cache.is_some_and(|cache| cache.mode.is_some()) {
         return None;
     }
 
     let mut is_useful = false;
     for reference in spec.repository_refs() {
-        let name = &reference.name;
-        let found = find(objects, reference);
-        let Some(repository) = found.and_then(AnyObject::repository_spec) else {
-            return Some(format!(
-                "not chosen, because the engine and storage of repository {name} are unknown. An administrator can set \
-                 spec.moverDefaults.cache.mode on the repository"
-            ));
-        };
-        let defaults = repository.mover_defaults.as_ref();
-        if has_mode(defaults.and_then(|defaults| defaults.cache.as_ref())) {
+        let Found {
+            cache,
+            has_central_movers,
+        } = repositories.find(reference)?;
+        if cache.defaults.mode.is_some() {
             return None;
         }
 
-        let downloads = repository.engine == Engine::Kopia && repository.backend.storage().remote().is_some();
-        if downloads && found.is_some_and(AnyObject::has_central_movers) {
+        let downloads = cache.engine == Engine::Kopia && cache.remote;
+        if downloads && has_central_movers {
+            let name = &reference.name;
             return Some(format!("none, because repository {name} uses central movers"));
         }
         is_useful |= downloads && is_costly(reference);
@@ -70,7 +104,7 @@ pub fn choose(
         ));
     }
 
-    let size = size(spec, objects);
+    let size = size(spec, repositories);
     let volumes: Vec<_> = pvcs.iter().filter(|pvc| backs_up(spec, pvc)).collect();
     let largest = volumes.iter().copied().filter_map(requested_bytes).max();
     if largest.is_some_and(|largest| amount::units(&size).is_ok_and(|bytes| largest < bytes)) {
@@ -82,56 +116,41 @@ pub fn choose(
     let mover = spec.mover.get_or_insert_default();
     mover.own.cache.get_or_insert_default().mode = Some(CacheMode::Persistent);
 
-    let total = amount::rounded_bytes(total_bytes(spec, objects, volumes.len()));
+    let total = amount::rounded_bytes(total_bytes(spec, repositories, volumes.len()));
     Some(format!(
         "persistent, on a PVC of {size} for each volume ({total} in all), so that backups download little"
     ))
 }
 
-fn has_mode(cache: Option<&MoverCache>) -> bool {
-    cache.is_some_and(|cache| cache.mode.is_some())
-}
-
 /// The size of each cache PVC for the policy's first repository, as a Kubernetes quantity.
-fn size(spec: &SnapshotPolicySpec, objects: &[&AnyObject]) -> String {
-    let first = spec
-        .repository_refs()
-        .next()
-        .and_then(|first| find(objects, first));
-    cache_pvc_size(&settings(spec, first))
+fn size(spec: &SnapshotPolicySpec, repositories: &KnownRepositories<'_>) -> String {
+    let first = spec.repository_refs().find_map(|to| repositories.find(to));
+    let defaults = first.map(|found| found.cache.defaults).unwrap_or_default();
+    cache_pvc_size(&settings(spec, defaults))
 }
 
 /// The total requested size, in bytes, of the cache PVCs of a policy that backs up `volumes` PVCs. Each of those PVCs gets
 /// one cache PVC for each Kopia repository.
-pub fn total_bytes(spec: &SnapshotPolicySpec, objects: &[&AnyObject], volumes: usize) -> i64 {
-    let repositories = spec.repository_refs().filter_map(|to| find(objects, to));
-    let per_volume = repositories
-        .filter(|found| {
-            found
-                .repository_spec()
-                .is_some_and(|spec| spec.engine == Engine::Kopia)
-        })
-        .filter(|found| !found.has_central_movers())
-        .map(|found| settings(spec, Some(found)))
+pub fn total_bytes(spec: &SnapshotPolicySpec, repositories: &KnownRepositories<'_>, volumes: usize) -> i64 {
+    let per_volume = spec
+        .repository_refs()
+        .filter_map(|to| repositories.find(to))
+        .filter(|found| found.cache.engine == Engine::Kopia && !found.has_central_movers)
+        .map(|found| settings(spec, found.cache.defaults))
         .filter(|cache| cache.mode == Some(CacheMode::Persistent))
         .flat_map(|cache| amount::units(&cache_pvc_size(&cache)))
         .fold(0, i64::saturating_add);
     per_volume.saturating_mul(volumes.try_into().unwrap_or(i64::MAX))
 }
 
-/// The policy's cache settings, with the defaults of `repository`.
-fn settings(spec: &SnapshotPolicySpec, repository: Option<&AnyObject>) -> MoverCache {
-    let defaults = repository.and_then(|found| found.repository_spec()?.mover_defaults.clone());
+/// The policy's cache settings, with the `defaults` of a repository.
+fn settings(spec: &SnapshotPolicySpec, defaults: MoverCache) -> MoverCache {
+    let defaults = MoverDefaults {
+        cache: Some(defaults),
+        ..MoverDefaults::default()
+    };
     let mover = spec.mover.clone().unwrap_or_default();
-    mover
-        .over(&defaults.unwrap_or_default())
-        .cache
-        .unwrap_or_default()
-}
-
-fn find<'a>(objects: &[&'a AnyObject], reference: &RepositoryRef) -> Option<&'a AnyObject> {
-    let mut all = objects.iter().copied();
-    all.find(|object| object.kind.name == reference.kind.as_str() && object.name_any() == reference.name)
+    mover.over(&defaults).cache.unwrap_or_default()
 }
 
 /// Whether the quota limits the number or the size of PVCs, of any or of one StorageClass.

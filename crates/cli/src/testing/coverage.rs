@@ -339,6 +339,51 @@ async fn tenant_protects_its_first_pvc_in_a_shared_repository_without_flags() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn tenant_who_cannot_read_the_cluster_repository_gets_the_cache_that_an_administrator_gets() {
+    let env = TestEnv::unprotected(&["shop"], &["data"]).await;
+    env.confine_to("shop");
+
+    for (name, defaults, expected) in [
+        (
+            "plain",
+            Value::Null,
+            Some("persistent, on a PVC of 3471Mi for each volume (3.4Gi in all)"),
+        ),
+        (
+            "small",
+            json!({ "capacity": "2Gi" }),
+            Some("persistent, on a PVC of 2Gi"),
+        ),
+        (
+            "large",
+            json!({ "capacity": "20Gi" }),
+            Some("none, because its PVC of 20Gi"),
+        ),
+        ("declined", json!({ "capacity": null, "mode": "Ephemeral" }), None),
+    ] {
+        let patch = json!({ "spec": { "moverDefaults": { "cache": defaults } } });
+        env.put("clusterrepositories/nas", patch);
+        env.add_application("shop", name, &[name]).await;
+        env.settle().await;
+
+        let output = env.ok(&format!("protect deployment/{name}")).await;
+        match expected {
+            Some(choice) => {
+                output.assert_has(&format!("Cache: {choice}"));
+            }
+            None => assert!(!output.text.contains("Cache:"), "{output}"),
+        }
+
+        let policy = env.get(&format!("snapshotpolicies/{name}"));
+        assert_eq!(
+            policy["spec"]["mover"]["cache"]["mode"] == "Persistent",
+            expected.is_some_and(|choice| choice.starts_with("persistent")),
+            "{policy}"
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn protecting_everything_keeps_the_settings_of_a_workload() {
     let env = protected(&["data"]).await;
     let assert_settings = |name: &str| {

@@ -5,7 +5,7 @@ use crate::cache::CachedNamespace;
 use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};
 use futures::StreamExt as _;
-use holdfast_api::listing::{Listing, UsableRepository};
+use holdfast_api::listing::{Listing, RepositoryCache, UsableRepository};
 use holdfast_api::names::{MANAGED_BY, MANAGED_BY_LABEL, REPOSITORIES_CONFIG_MAP, REPOSITORIES_KEY};
 use holdfast_runtime::queue::Next;
 use holdfast_runtime::read::find;
@@ -62,6 +62,7 @@ fn describe(view: &RepositoryView, namespace: &str) -> UsableRepository {
         writable: !view.is_read_only(),
         central_movers: view.central,
         pod_labels: view.mover_defaults().pod_labels.unwrap_or_default(),
+        cache: RepositoryCache::from(&view.spec),
         listing: Listing::of(&view.status, namespace),
     }
 }

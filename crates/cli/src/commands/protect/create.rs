@@ -134,7 +134,7 @@ pub fn cache_line(state: &NamespaceState, spec: &mut SnapshotPolicySpec, cron: &
     let choice = persistent_cache::choose(
         spec,
         cron,
-        &state.inventory.all_objects(),
+        &state.inventory.known_repositories(),
         &state.inventory.quotas,
         &state.inventory.pvcs,
     );

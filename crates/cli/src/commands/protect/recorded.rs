@@ -311,7 +311,7 @@ fn policy(
             persistent_cache::choose(
                 &mut policy.spec,
                 &recorded.cron,
-                &inventory.all_objects(),
+                &inventory.known_repositories(),
                 &inventory.quotas,
                 &inventory.pvcs,
             );

@@ -347,9 +347,9 @@ pub fn describe(namespaces: &[NamespacePlan], output: Output) -> String {
     let mut remarks = BTreeMap::<&str, Vec<String>>::new();
     let mut all_caches = 0_i64;
     for plan in namespaces {
-        let objects = plan.state.inventory.all_objects();
+        let repositories = plan.state.inventory.known_repositories();
         for policy in &plan.policies {
-            let cache = persistent_cache::total_bytes(&policy.policy.object.spec, &objects, 1);
+            let cache = persistent_cache::total_bytes(&policy.policy.object.spec, &repositories, 1);
             for pvc in &policy.pvcs {
                 rows.push(row(&plan.state, policy, pvc, cache));
                 all_caches = all_caches.saturating_add(cache);

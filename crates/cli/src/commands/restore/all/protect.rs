@@ -17,7 +17,7 @@ use crate::backups::snapshots;
 use crate::client::connect::Connection;
 use crate::client::text::word;
 use crate::client::{objects, operator};
-use crate::protection::persistent_cache;
+use crate::protection::persistent_cache::{self, KnownRepositories};
 use crate::recovery::choice::Choice;
 use crate::recovery::namespace::NamespaceObjects;
 use crate::recovery::plan::Plan;
@@ -267,12 +267,16 @@ fn add_local_settings(
         .values()
         .next()
         .and_then(|backup| recovery.backups.repository_of(backup));
+    let repositories = KnownRepositories {
+        objects: repository.into_iter().collect(),
+        recorded: recovery.backups.hidden.as_deref(),
+    };
 
     let spec = &mut policy.spec;
     spec.copy_method = recovery.storage.copy_method(spec.copy_method, pvcs);
     let pvcs: Vec<_> = pvcs.iter().copied().cloned().collect();
     for schedule in &lost.record.schedules {
-        persistent_cache::choose(spec, &schedule.cron, repository.as_slice(), quotas, &pvcs);
+        persistent_cache::choose(spec, &schedule.cron, &repositories, quotas, &pvcs);
     }
 }
 

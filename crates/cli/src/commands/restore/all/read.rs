@@ -50,7 +50,7 @@ pub struct Backups {
     scope: Option<String>,
     pub repositories: Vec<AnyObject>,
     /// The ClusterRepositories that the user may not read. `None` if the operator has not published their names.
-    hidden: Option<Vec<UsableRepository>>,
+    pub hidden: Option<Vec<UsableRepository>>,
     /// The Snapshots by namespace.
     pub snapshots: BTreeMap<String, Vec<Snapshot>>,
     /// The start of the oldest usable backup of each PVC, by namespace and name.

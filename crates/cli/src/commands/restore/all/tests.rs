@@ -159,6 +159,8 @@ async fn tenant_recovers_from_a_cluster_repository_that_they_cannot_read() {
     let discovered = env.names("snapshots").remove(0);
     env.ok(RECOVER).await;
     env.ok("backup wiki").await;
+    let policy = env.get("snapshotpolicies/wiki");
+    assert_eq!(policy["spec"]["mover"]["cache"]["mode"], "Persistent");
 
     // A command or a manifest from before the adoption still finds its backup.
     env.advance("2m").await;
