@@ -209,7 +209,11 @@ impl Cache {
     /// The policies that reference this physical repository and whose namespace may use it.
     #[must_use]
     pub fn policies_of(&self, queue: &QueueKey) -> Vec<Arc<SnapshotPolicy>> {
-        let policies = self.read().policies_of(queue);
+        self.count_reads(self.read().policies_of(queue))
+    }
+
+    /// Adds the result of a lookup to [`Self::reads`].
+    fn count_reads(&self, policies: Vec<Arc<SnapshotPolicy>>) -> Vec<Arc<SnapshotPolicy>> {
         self.policy_reads.fetch_add(policies.len(), Ordering::Relaxed);
         policies
     }
@@ -608,8 +612,8 @@ impl Cache {
         self.snapshots_with([Term::Namespace(namespace)])
     }
 
-    /// How many Snapshots all lookups have visited, and how many policies [`Self::policies_of`] has returned. Tests
-    /// compare these numbers between clusters of different sizes.
+    /// How many Snapshots all lookups have visited, and how many policies [`Self::policies_of`] and
+    /// [`Self::policies_with_identity`] have returned. Tests compare these numbers between clusters of different sizes.
     #[must_use]
     pub fn reads(&self) -> (usize, usize) {
         let snapshots = self.read().snapshots.reads.load(Ordering::Relaxed);

@@ -127,6 +127,6 @@ impl Cache {
         let state = self.read();
         let identity = (username.to_owned(), hostname.to_owned());
         let keys = state.policies_by_identity.get(&identity).into_iter().flatten();
-        keys.filter_map(|key| state.policies.get(key).cloned()).collect()
+        self.count_reads(keys.filter_map(|key| state.policies.get(key).cloned()).collect())
     }
 }

@@ -1,10 +1,12 @@
 //! Counts what the operator reads from its cache and writes to the API server, in a small and a large cluster. The
 //! counts must grow at most linearly (`docs/design/runtime.md#cost`).
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use holdfast_api::names::{LOSS_ACCEPTED, QUOTA_COUNT};
+use holdfast_api::names::{LEDGER_MARKER, LOSS_ACCEPTED, OP_LABEL, QUOTA_COUNT};
 use holdfast_fakecluster::StoredBackup;
+use holdfast_fakecluster::api::path::ApiPath;
 use http::Method;
 use jiff::SignedDuration;
 use serde_json::{Value, json};
@@ -14,8 +16,6 @@ use super::{TestEnv, quota};
 
 /// How many times larger the large cluster is. A quadratic step then costs 16 times as much.
 const SCALE: usize = 4;
-/// Periodic work can add a few writes to either measurement.
-const UNRELATED_WRITES: usize = 3;
 const POLICY: &str = "snapshotpolicies/wiki";
 /// The PVC in `shop` that has the real backup.
 const PVC: &str = "original";
@@ -110,41 +110,39 @@ impl Fleet {
         wait(env).await;
 
         env.stop_operator().await;
-        let snapshot_writes = writes(env, "/snapshots/");
         let before = Cost {
-            writes: writes(env, ""),
+            writes: writes(env),
             ..Cost::default()
         };
         env.start_operator().await;
         env.settle().await;
-        let restart = Cost::since(env, before);
-        assert_eq!(
-            writes(env, "/snapshots/"),
-            snapshot_writes,
-            "a restart writes no Snapshot"
+        let restart = Cost::since(env, &before);
+        assert!(
+            restart.writes.keys().all(|kind| !kind.contains(" snapshots")),
+            "a restart writes no Snapshot: {restart:?}"
         );
 
         // A scan that the restart has scheduled is no part of the backup.
         wait(env).await;
         let before = Cost::total(env);
         assert_eq!(back_up(env, "second").await["phase"], "Succeeded");
-        let backup = Cost::since(env, before);
+        let backup = Cost::since(env, &before);
 
-        let limit = json!({ "spec": { "hard": { QUOTA_COUNT: "1" } } });
-        env.put("resourcequotas/backups", limit);
-        env.settle().await;
-        let status = back_up(env, "third").await;
-        assert!(status.to_string().contains("QuotaExceeded"), "{status}");
-        wait(env).await;
-        let before = Cost::total(env);
-        tokio::time::sleep(Duration::from_mins(2)).await;
+        exhaust_quota(env).await;
+        back_up(env, "third").await;
 
         Costs {
             restart,
             backup,
-            waiting: Cost::since(env, before),
+            waiting: Cost::of_waiting(env, &["third".to_owned()]).await,
         }
     }
+}
+
+async fn exhaust_quota(env: &TestEnv) {
+    let limit = json!({ "spec": { "hard": { QUOTA_COUNT: "1" } } });
+    env.put("resourcequotas/backups", limit);
+    env.settle().await;
 }
 
 /// Requests a backup of [`PVC`], and returns the Snapshot's status once the cluster has settled.
@@ -156,20 +154,32 @@ async fn back_up(env: &TestEnv, name: &str) -> Value {
     env.get(&key)["status"].take()
 }
 
-/// The number of write requests whose path contains `part`.
-fn writes(env: &TestEnv, part: &str) -> usize {
-    let methods = [Method::POST, Method::PUT, Method::PATCH, Method::DELETE];
-    methods
-        .iter()
-        .map(|method| env.server.writes(method, part).len())
-        .sum()
+/// The number of write requests so far, by their verb, their resource, and their subresource or a new Job's operation.
+fn writes(env: &TestEnv) -> BTreeMap<String, usize> {
+    let mut counts = BTreeMap::new();
+    for method in [Method::POST, Method::PUT, Method::PATCH, Method::DELETE] {
+        for write in env.server.writes(&method, "") {
+            let path = ApiPath::parse(&write.path).unwrap();
+            // The operator throttles this ConfigMap by the real clock, so its writes depend on the speed of the machine.
+            if path.name == Some(LEDGER_MARKER) {
+                continue;
+            }
+
+            let operation = write.body["metadata"]["labels"][OP_LABEL].as_str();
+            let detail = path.sub.or(operation).unwrap_or_default();
+            let kind = format!("{method} {} {detail}", path.plural);
+            *counts.entry(kind.trim_end().to_owned()).or_default() += 1;
+        }
+    }
+    counts
 }
 
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Default)]
 struct Cost {
     snapshot_reads: usize,
     policy_reads: usize,
-    writes: usize,
+    /// See [`writes`].
+    writes: BTreeMap<String, usize>,
 }
 
 impl Cost {
@@ -179,17 +189,44 @@ impl Cost {
         Self {
             snapshot_reads,
             policy_reads,
-            writes: writes(env, ""),
+            writes: writes(env),
         }
     }
 
-    fn since(env: &TestEnv, before: Self) -> Self {
-        let total = Self::total(env);
-        Self {
-            snapshot_reads: total.snapshot_reads - before.snapshot_reads,
-            policy_reads: total.policy_reads - before.policy_reads,
-            writes: total.writes - before.writes,
+    fn since(env: &TestEnv, before: &Self) -> Self {
+        let mut cost = Self::total(env);
+        cost.snapshot_reads -= before.snapshot_reads;
+        cost.policy_reads -= before.policy_reads;
+        cost.writes.retain(|kind, count| {
+            *count -= before.writes.get(kind).unwrap_or(&0);
+            *count > 0
+        });
+        cost
+    }
+
+    /// The cost of two minutes in which nothing happens, except that the Snapshots with these names wait for quota.
+    async fn of_waiting(env: &TestEnv, names: &[String]) -> Self {
+        wait(env).await;
+        let before = Self::total(env);
+        tokio::time::sleep(Duration::from_mins(2)).await;
+
+        for name in names {
+            let status = env.get(&format!("snapshots/{name}"))["status"].to_string();
+            assert!(status.contains("QuotaExceeded"), "{status}");
         }
+        Self::since(env, &before)
+    }
+
+    /// Asserts that the `large` cluster reads at most `reads` times as much, and writes at most `writes` times as much.
+    fn assert_growth(&self, large: &Self, reads: usize, writes: usize, situation: &str) {
+        // The order of events decides how many of them share a reconcile.
+        let is_within = |small: usize, large: usize, growth: usize| large <= small * growth * 5 / 4;
+        assert!(
+            is_within(self.snapshot_reads, large.snapshot_reads, reads)
+                && is_within(self.policy_reads, large.policy_reads, reads)
+                && is_within(self.writes.values().sum(), large.writes.values().sum(), writes),
+            "{situation}: {self:#?} grows to {large:#?}"
+        );
     }
 }
 
@@ -205,21 +242,15 @@ struct Costs {
 /// times as much, and may not write more.
 fn assert_growth(small: &Costs, large: &Costs, backup_growth: usize) {
     std::eprintln!("small: {small:?}\nlarge: {large:?}");
-    // The order of events decides how many of them share a reconcile.
-    let is_within = |small: usize, large: usize, growth: usize| large <= small * growth * 5 / 4;
-
-    for (name, small, large, reads, writes) in [
-        ("restart", small.restart, large.restart, SCALE, SCALE),
-        ("backup", small.backup, large.backup, backup_growth, 1),
-        ("waiting backup", small.waiting, large.waiting, backup_growth, 1),
-    ] {
-        assert!(
-            is_within(small.snapshot_reads, large.snapshot_reads, reads)
-                && is_within(small.policy_reads, large.policy_reads, reads)
-                && is_within(small.writes + UNRELATED_WRITES, large.writes, writes),
-            "{name}: {small:?} grows to {large:?}"
-        );
-    }
+    small
+        .restart
+        .assert_growth(&large.restart, SCALE, SCALE, "restart");
+    small
+        .backup
+        .assert_growth(&large.backup, backup_growth, 1, "backup");
+    small
+        .waiting
+        .assert_growth(&large.waiting, backup_growth, 1, "waiting backup");
 }
 
 #[tokio::test(start_paused = true)]
@@ -261,16 +292,6 @@ async fn costs_with_policies(count: usize) -> Costs {
 #[tokio::test(start_paused = true)]
 async fn backup_costs_the_same_however_many_policies_share_its_cluster_repository() {
     assert_growth(
-        &costs_with_policies(10).await,
-        &costs_with_policies(10 * SCALE).await,
-        1,
-    );
-}
-
-#[tokio::test(start_paused = true)]
-#[ignore = "slow"]
-async fn backup_costs_the_same_among_a_thousand_policies() {
-    assert_growth(
         &costs_with_policies(1_000 / SCALE).await,
         &costs_with_policies(1_000).await,
         1,
@@ -296,4 +317,56 @@ async fn cost_of_a_retired_pvc_is_linear_in_its_backups() {
     }
 
     assert_growth(&costs(15).await, &costs(15 * SCALE).await, SCALE);
+}
+
+#[tokio::test(start_paused = true)]
+async fn cost_of_waiting_for_quota_is_linear_in_the_policies_of_a_namespace() {
+    async fn cost(count: usize) -> Cost {
+        let fleet = Fleet::new().await;
+        let env = &fleet.env;
+        let names: Vec<_> = (0..count).map(|number| format!("data{number}")).collect();
+        let mut spec = env.get(POLICY)["spec"].take();
+        for name in &names {
+            fleet.copy_pvc("shop", name);
+            spec["sources"] = json!([{ "pvc": { "name": name } }]);
+            env.put(&format!("snapshotpolicies/{name}"), json!({ "spec": spec }));
+        }
+        env.start_operator().await;
+        exhaust_quota(env).await;
+
+        for name in &names {
+            let spec = json!({ "policyRef": { "name": name }, "pvc": { "name": name } });
+            env.put(&format!("snapshots/{name}"), json!({ "spec": spec }));
+        }
+        Cost::of_waiting(env, &names).await
+    }
+
+    let (small, large) = (cost(10).await, cost(10 * SCALE).await);
+    small.assert_growth(&large, SCALE, 1, "waiting backups");
+}
+
+#[tokio::test(start_paused = true)]
+async fn cost_of_waiting_for_quota_is_linear_in_the_pvcs_of_a_policy() {
+    async fn cost(count: usize) -> Cost {
+        let mut fleet = Fleet::new().await;
+        let pvcs: Vec<_> = (0..count).map(|number| format!("data{number}")).collect();
+        for pvc in &pvcs {
+            fleet.copy_pvc("shop", pvc);
+            fleet.copy_backup("shop", pvc, 0);
+        }
+        fleet.add_sources(&pvcs);
+
+        let env = &fleet.env;
+        env.start_operator().await;
+        exhaust_quota(env).await;
+
+        for pvc in &pvcs {
+            let spec = json!({ "policyRef": { "name": "wiki" }, "pvc": { "name": pvc } });
+            env.put(&format!("snapshots/{pvc}"), json!({ "spec": spec }));
+        }
+        Cost::of_waiting(env, &pvcs).await
+    }
+
+    let (small, large) = (cost(5).await, cost(5 * SCALE).await);
+    small.assert_growth(&large, SCALE, 1, "waiting backups");
 }

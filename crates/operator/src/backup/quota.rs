@@ -6,18 +6,20 @@
 
 use super::observe::BackupInputs;
 use super::verdict;
-use crate::cache::keys;
 use crate::cache::views::{RepositoryView, SnapshotView};
+use crate::cache::{Term, keys};
 use crate::context::Context;
 use crate::identity;
 use crate::jobs::{StartError, blocked};
 use crate::repository_state::{scan, usage};
 use crate::retention::decide;
+use crate::targets;
 use holdfast_api::names;
 use holdfast_api::shared::Identity;
 use holdfast_api::snapshot::{RecordedSnapshot, Resolved, SnapshotPhase, Timing};
 use holdfast_core::command::Command;
 use holdfast_core::reasons::Reason;
+use holdfast_protocol::work::SourceId;
 use holdfast_quota_core::Location;
 use holdfast_quota_core::admission::{Decision, RejectReason};
 use holdfast_quota_core::snapshots::Run;
@@ -134,15 +136,25 @@ fn predecessors(ctx: &Context, view: &SnapshotView, inputs: &BackupInputs) -> Pr
         return Predecessors::default();
     };
 
+    // Retention treats each source separately, and all PVCs of a policy may be waiting.
+    let pvc = inputs.source.pvc();
+    let targets = targets::of_pvc(&policy, pvc);
+    let source = identity::source_of(&inputs.identity, &inputs.policy);
+    let mut related = ctx.cache.snapshots_with([
+        Term::Source([&key.namespace, &source.username, &source.hostname, &source.path]),
+        Term::Pvc(&key.namespace, pvc),
+    ]);
+    related.retain(|other| other.policy().as_ref() == Some(&key));
+
     let now = ctx.clock.now();
-    let mut facts = decide::observe(&ctx.cache, &key, policy);
+    let mut facts = decide::observe_targets(&ctx.cache, &key, policy, targets, related);
     let before = decide::decide(&facts, now);
     let due: BTreeSet<&str> = before.prune.iter().map(|prune| prune.view.uid()).collect();
     facts
         .snapshots
         .retain(|other| other.uid() != view.uid() && !due.contains(other.uid()));
 
-    let next = succeeded(view, inputs, now);
+    let next = succeeded(view, inputs, source, now);
     let previous = facts
         .snapshots
         .iter()
@@ -169,8 +181,7 @@ fn predecessors(ctx: &Context, view: &SnapshotView, inputs: &BackupInputs) -> Pr
 }
 
 /// The Snapshot as retention would see it if the backup succeeded now.
-fn succeeded(view: &SnapshotView, inputs: &BackupInputs, now: Timestamp) -> SnapshotView {
-    let source = identity::source_of(&inputs.identity, &inputs.policy);
+fn succeeded(view: &SnapshotView, inputs: &BackupInputs, source: SourceId, now: Timestamp) -> SnapshotView {
     let mut succeeded = view.clone();
     let status = succeeded.status.get_or_insert_default();
     status.phase = Some(SnapshotPhase::Succeeded);

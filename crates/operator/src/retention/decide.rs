@@ -165,22 +165,40 @@ pub fn observe(cache: &Cache, key: &ObjectKey, policy: Arc<SnapshotPolicy>) -> P
         selection_problem = targets::selection_problem(cache, &policy);
     }
 
-    let volumes = all.iter().map(Target::pvc_name).filter_map(|pvc| {
-        let state = cache.pvc(&ObjectKey::new(&key.namespace, pvc))?;
-        Some((pvc.to_owned(), state))
-    });
     let binned = cache.bin_entries_of_policy(key);
     PolicyFacts {
         selection_problem,
         awaiting_adoption: returns::awaiting_adoption(cache, &policy, &binned),
         binned,
+        ..observe_targets(cache, key, policy, all, cache.snapshots_of_policy(key))
+    }
+}
+
+/// Collects only what [`decide`] needs to find the prunes of some targets, whose Snapshots are `snapshots`.
+#[must_use]
+pub fn observe_targets(
+    cache: &Cache,
+    key: &ObjectKey,
+    policy: Arc<SnapshotPolicy>,
+    targets: Vec<Target>,
+    snapshots: Vec<Arc<SnapshotView>>,
+) -> PolicyFacts {
+    let volumes = targets.iter().map(Target::pvc_name).filter_map(|pvc| {
+        let state = cache.pvc(&ObjectKey::new(&key.namespace, pvc))?;
+        Some((pvc.to_owned(), state))
+    });
+
+    PolicyFacts {
+        policy,
         volumes: volumes.collect(),
-        targets: all
+        targets: targets
             .into_iter()
             .map(|target| TargetFacts::observe(cache, key, target))
             .collect(),
-        snapshots: cache.snapshots_of_policy(key),
-        policy,
+        snapshots,
+        selection_problem: None,
+        binned: Vec::new(),
+        awaiting_adoption: Vec::new(),
     }
 }
 

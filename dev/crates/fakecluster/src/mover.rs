@@ -281,25 +281,31 @@ impl Mover<'_> {
             }
         }
 
-        let body = Value::from(rows).to_string();
-        let digest = chunks::digest([body.as_bytes()]);
+        let rows: Vec<_> = serde_json::from_value(rows.into()).unwrap();
+        let bodies = chunks::split(&rows, chunks::CHUNK_LIMIT).unwrap();
+        let digest = chunks::digest(bodies.iter().map(Vec::as_slice));
         if let Some((results, endpoint)) = self.results.zip(self.spec.results.as_ref()) {
             let token = format!(
                 "Bearer system:serviceaccount:{}:{MOVER_SERVICE_ACCOUNT}",
                 self.namespace
             );
-            let request = Request::post(chunks::path(&endpoint.scan, 0)).header("authorization", token);
-            let upload = results.router().oneshot(request.body(Body::from(body)).unwrap());
-            // The operator notices a rejected upload by the digest.
-            let _ = tokio::task::unconstrained(upload)
-                .now_or_never()
-                .expect("an upload in memory does not wait");
+            for (number, body) in (0..).zip(&bodies) {
+                let request =
+                    Request::post(chunks::path(&endpoint.scan, number)).header("authorization", &token);
+                let upload = results
+                    .router()
+                    .oneshot(request.body(Body::from(body.clone())).unwrap());
+                // The operator notices a rejected upload by the digest.
+                let _ = tokio::task::unconstrained(upload)
+                    .now_or_never()
+                    .expect("an upload in memory does not wait");
+            }
         }
         let measures_size = matches!(self.spec.operation, Operation::List { size: true, .. });
         let stored = measures_size.then(|| backups.iter().map(StoredBackup::size).sum::<u64>());
         success(
             "listed",
-            json!({ "snapshots": backups.len(), "chunks": 1, "digest": digest, "storedBytes": stored }),
+            json!({ "snapshots": backups.len(), "chunks": bodies.len(), "digest": digest, "storedBytes": stored }),
         )
     }
 
