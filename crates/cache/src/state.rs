@@ -202,7 +202,8 @@ impl AnyKey {
 pub struct State {
     /// The kinds whose initial list has completed.
     pub(super) synced: HashSet<Kind>,
-    /// For each kind that is being listed, the objects received so far.
+    /// For each kind that is being listed, the cached objects that the list has not had yet. Collecting the received objects
+    /// instead would need a copy of every key even during the first list.
     pub(super) listing: HashMap<Kind, HashSet<AnyKey>>,
     pub(super) repositories: BTreeMap<RepositoryKey, Arc<RepositoryView>>,
     pub(super) policies: BTreeMap<ObjectKey, Arc<SnapshotPolicy>>,
@@ -311,30 +312,30 @@ impl State {
         let mut dirty = BTreeSet::new();
         match change {
             Change::Set(observed) => {
-                let key = Self::any_key(&observed);
-                if let Some(seen) = self.listing.get_mut(&key.kind()) {
-                    seen.insert(key);
-                }
+                self.mark_as_listed(&Self::any_key(&observed));
                 self.set(observed, now, &mut dirty);
             }
             Change::Gone(observed) => self.remove(&Self::any_key(&observed), &mut dirty),
             Change::Unreadable(kind, metadata) => self.set_undecodable(kind, *metadata, now, &mut dirty),
             Change::GoneUnreadable(kind, key) => self.remove(&Self::key_of(kind, key), &mut dirty),
             Change::ListBegins(kind) => {
-                self.listing.insert(kind, HashSet::new());
+                self.listing.insert(kind, self.cached_keys(kind));
             }
             Change::ListEnds(kind) => self.end_list(kind, &mut dirty),
         }
         dirty
     }
 
+    fn mark_as_listed(&mut self, key: &AnyKey) {
+        if let Some(missing) = self.listing.get_mut(&key.kind()) {
+            missing.remove(key);
+        }
+    }
+
     /// Removes the objects that the list did not have, and marks the kind as synced.
     fn end_list(&mut self, kind: Kind, dirty: &mut BTreeSet<Dirty>) {
-        let seen = self.listing.remove(&kind).unwrap_or_default();
-        for key in self.cached_keys(kind) {
-            if !seen.contains(&key) {
-                self.remove(&key, dirty);
-            }
+        for key in self.listing.remove(&kind).unwrap_or_default() {
+            self.remove(&key, dirty);
         }
 
         // Decisions made before this kind was synced may be out of date.
@@ -355,9 +356,7 @@ impl State {
             metadata.namespace.as_deref().unwrap_or_default(),
             metadata.name.as_deref().unwrap_or_default(),
         );
-        if let Some(seen) = self.listing.get_mut(&kind) {
-            seen.insert(Self::key_of(kind, key.clone()));
-        }
+        self.mark_as_listed(&Self::key_of(kind, key.clone()));
 
         if kind == Kind::DeletedSnapshot {
             self.remove(&AnyKey::DeletedSnapshot(key.clone()), dirty);
@@ -419,7 +418,7 @@ impl State {
         }
     }
 
-    fn cached_keys(&self, kind: Kind) -> Vec<AnyKey> {
+    fn cached_keys(&self, kind: Kind) -> HashSet<AnyKey> {
         match kind {
             Kind::Repository | Kind::ClusterRepository => {
                 let keys = self.repositories.keys().cloned().map(AnyKey::Repository);
