@@ -314,6 +314,10 @@ impl Facts<'_> {
                 "Backups that no policy manages take the room, and may still be needed.",
                 format!(" {}", self.describe_unmanaged().trim_end()),
             ),
+            Obstacle::Shared => (
+                "The policies fit the limit, but other tenants or Cozystack applications that share it take the room.",
+                String::new(),
+            ),
         }
     }
 

@@ -93,6 +93,8 @@ pub enum Obstacle {
     Bin,
     /// Only a user can tell whether the remaining backups that no policy manages are still needed.
     Unmanaged,
+    /// The policies would fit, but the limit also covers other namespaces or Cozystack applications.
+    Shared,
 }
 
 /// A remedy to simulate.
@@ -107,6 +109,8 @@ struct Change<'a> {
 struct Need {
     dimension: Dimension,
     limit: i64,
+    /// For everything that retention will ever keep, if nothing else counted against the limit.
+    alone: i64,
     /// For everything that retention will ever keep.
     lasting: i64,
     /// For the next runs, if the recycle bin were empty.
@@ -156,6 +160,8 @@ impl Outlook {
             });
             let obstacle = if fits(&without_unmanaged, |need| need.lasting) {
                 Obstacle::Unmanaged
+            } else if fits(&without_unmanaged, |need| need.alone) {
+                Obstacle::Shared
             } else {
                 Obstacle::Retention
             };
@@ -258,6 +264,7 @@ impl Outlook {
             Need {
                 dimension,
                 limit: usage.limit,
+                alone: margin.saturating_add(lasting.get(dimension)),
                 lasting: others.saturating_add(lasting.get(dimension)),
                 without_bin: regular,
                 with_bin: usage.lowest_limit_for(regular, newly_binned),

@@ -1,8 +1,11 @@
 //! Tests that the backups of child tenants and deleted tenant namespaces count against their ancestor's limits.
 
 use crate::support::*;
+use holdfast_core::retention::Keep;
 use holdfast_quota_core::Dimension::{Count, Size};
 use holdfast_quota_core::Ledger;
+use holdfast_quota_core::snapshots::LimitUsage;
+use holdfast_quota_core::snapshots::verdict::{Obstacle, Outlook, Source, Verdict};
 use holdfast_quota_core::tenancy::{Tenants, inherited, nearest_existing_ancestor};
 use std::collections::BTreeSet;
 
@@ -89,5 +92,38 @@ fn child_tenant_shares_each_ancestor_that_limits_a_dimension_that_it_lacks() {
     for (name, _, charged) in rows {
         assert_eq!(tenants.charged(&ledger, name).used_size(), charged, "{name}");
         assert_eq!(tenants.is_limited(name), name != "tenant-ab", "{name}");
+    }
+}
+
+#[test]
+fn verdict_under_a_shared_limit_blames_the_policies_only_if_they_alone_exceed_it() {
+    // Other tenants have used up the limit before this one's first backup.
+    let usage = LimitUsage {
+        limit: 10,
+        used: 10,
+        binned: 0,
+        safety: 0,
+    };
+    for (kept, is_blamed) in [(10, false), (11, true)] {
+        let source = Source {
+            keep: Some(Keep {
+                latest: Some(kept),
+                ..Keep::default()
+            }),
+            interval: Some(jiff::SignedDuration::from_hours(24)),
+            unfinished: 1,
+            ..Source::default()
+        };
+        let outlook = Outlook {
+            limits: vec![(Count, usage)],
+            sources: vec![source],
+            ..Outlook::default()
+        };
+
+        let Verdict::Reconfigure { obstacle, limits, .. } = outlook.verdict() else {
+            panic!("{:?}", outlook.verdict());
+        };
+        assert_eq!(obstacle == Obstacle::Retention, is_blamed, "{kept}: {obstacle:?}");
+        assert_eq!(limits, [(Count, 10 + i64::from(kept))]);
     }
 }

@@ -376,7 +376,9 @@ fn follow_verdict(scenario: &Scenario) -> &'static str {
             match obstacle {
                 Obstacle::Retention | Obstacle::NoRetention => "retention",
                 Obstacle::Deletion | Obstacle::Bin => "recycle bin",
-                Obstacle::Unmanaged => panic!("every backup has a policy"),
+                Obstacle::Unmanaged | Obstacle::Shared => {
+                    panic!("every backup has a policy in this namespace")
+                }
             }
         }
     }
