@@ -1,12 +1,11 @@
 //! Finds the backup quotas that are used up, and the count limits that retention will reach.
 
-use holdfast_api::{Snapshot, SnapshotPolicy};
+use holdfast_api::SnapshotPolicy;
 use holdfast_core::command::Command;
 use holdfast_core::reasons::Reason;
 use k8s_openapi::api::core::v1::ResourceQuota;
 
 use crate::backups::quota::Limit;
-use crate::backups::runs;
 use crate::client::object_name::ObjectName;
 use crate::diagnosis::Severity::{Error, Warning};
 use crate::diagnosis::inventory::Inventory;
@@ -38,7 +37,7 @@ pub fn findings(inventory: &Inventory) -> Vec<Finding> {
         }));
 
         let object = ObjectName::new::<ResourceQuota>(Some(&limit.namespace), &limit.name);
-        if is_used_up(&limit) {
+        if limit.is_reached() {
             findings.push(finding(inventory, &limit, &object).explain(warning));
         } else if let Some(message) = warning {
             let raise = kubectl::edit(&object, "as an administrator, to raise the limit");
@@ -48,31 +47,20 @@ pub fn findings(inventory: &Inventory) -> Vec<Finding> {
     findings
 }
 
-/// Unlike [`Limit::is_reached`], this counts the recycle bin, as the ResourceQuota's status does.
-fn is_used_up(limit: &Limit) -> bool {
-    limit.used.is_some_and(|used| used >= limit.hard)
-}
-
 fn finding(inventory: &Inventory, limit: &Limit, object: &ObjectName) -> Finding {
     let has_policy = inventory
         .iter::<SnapshotPolicy>()
         .any(|policy| policy.metadata.namespace == object.namespace);
-    let has_waiting_backup = inventory
-        .iter::<Snapshot>()
-        .any(|snapshot| snapshot.metadata.namespace == object.namespace && runs::needs_quota(snapshot));
 
     let (severity, effect) = match inventory.operator.enforces_quota {
         Some(false) => (
             Warning,
             "Backups still run, because the Helm value quota.enforcement is false.",
         ),
-        Some(true) | None if has_waiting_backup => {
-            (Warning, "The message of the waiting backup says what makes room.")
-        }
         // Retention can keep a policy running at the limit. A PVC whose backups are blocked has an error of its own.
         Some(true) | None if has_policy => (
             Warning,
-            "Backups still run if retention prunes an older backup in exchange, or if they fit without the recycle bin.",
+            "Backups still run if retention prunes an older backup in exchange. A backup that has to wait says what makes room.",
         ),
         Some(true) => (
             Error,

@@ -240,6 +240,27 @@ fn usage_above_the_limit_before_a_prune_is_a_warning() {
 }
 
 #[test]
+fn recycle_bin_exceeds_the_quota_only_once_it_stops_backups() {
+    // Admission ignores at most one limit's worth of the bin.
+    for (used, binned, is_reported) in [(5, 3, false), (6, 4, true)] {
+        let mut inventory = Inventory::default();
+        let spec = json!({ "hard": { names::QUOTA_COUNT: "3" } });
+        let status = json!({ "used": { names::QUOTA_COUNT: used.to_string() } });
+        inventory.insert("ResourceQuota", "q", 1, spec, status);
+        let breakdown = json!({ "binnedCount": binned }).to_string();
+        inventory.quotas[0]
+            .annotations_mut()
+            .insert(names::BREAKDOWN.to_owned(), breakdown);
+
+        let found = all(&inventory, now());
+        let is_exceeded = found
+            .iter()
+            .any(|finding| finding.reason.is(Reason::QuotaExceeded));
+        assert_eq!(is_exceeded, is_reported, "{found:?}");
+    }
+}
+
+#[test]
 fn undecodable_object_is_reported_with_its_conditions_and_hides_no_other() {
     let mut inventory = Inventory::default();
     // The API server accepts this count, which does not fit the Rust type.
