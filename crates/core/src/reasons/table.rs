@@ -99,7 +99,7 @@ reasons! {
         NamespaceNotAllowed: Error, FixRepositoryRef, "A Repository serves only its own namespace, and a ClusterRepository only those in `spec.allowedNamespaces`. A Maintenance must be in the namespace of the repository's Jobs.";
         FeatureDisabled: Error, EnableFeature, "The Helm value `features.hooks`, `features.kopiaUi` or `features.centralMovers` does not allow the requested feature.";
         StatusRejected: Error, ReadOperatorLogs, "The API server rejects updates of the repository's status, so lost data and other problems may go unreported. The operator's log has the cause.";
-        ApiRequestRejected: Error, inspect_first(&CHECK_NAMESPACE, &Edit(Repository, "only if a rule requires a label: add it to spec.moverDefaults.podLabels")),
+        ApiRequestRejected: Error, inspect_first(&CHECK_NAMESPACE, &Edit(Repository, "only if the message is about labels, a PriorityClass or another pod setting: correct spec.moverDefaults")),
             "The API server rejected a Job, its pod or another object that the operator writes, for example because of a ResourceQuota or an admission policy. The operator retries.";
         NameConflict: Error, FreeName, "An unrelated object has the name of a Job, Secret or other object that the operator must create. Delete that object.";
         ClusterStateUnknown: Transient, ReadOperatorLogs, "The operator has not synced its cache yet, or cannot read an object that the decision depends on. The operator retries.";

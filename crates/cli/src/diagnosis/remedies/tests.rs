@@ -63,6 +63,25 @@ fn each_referenced_secret_gets_a_command() {
     }
 }
 
+#[test]
+fn missing_priority_class_gets_a_remedy_that_applies_to_it() {
+    let message = r#"pods "x" is forbidden: no PriorityClass with name backups was found"#;
+    let found = remedy(
+        "Snapshot",
+        Reason::ApiRequestRejected,
+        message,
+        json!({}),
+        json!({}),
+    )
+    .join("\n");
+    assert!(
+        found.contains("PriorityClass")
+            && found.contains("spec.moverDefaults")
+            && !found.contains("podLabels"),
+        "{found}"
+    );
+}
+
 fn commands(kind: &str, reason: Reason, spec: Value) -> Vec<String> {
     remedy(kind, reason, "", spec, json!({}))
 }
