@@ -68,6 +68,8 @@ async fn tenant_gets_the_labels_of_a_cluster_repository_without_losing_those_of_
     ] {
         let labels = &object["metadata"]["labels"];
         assert!(labels["team"] == "docs" && labels[TRACKING].is_null(), "{labels}");
+        // The guide for Velero excludes them by this label.
+        assert_eq!(labels[names::RESTORE_TEST_LABEL], "wiki-restore-test");
     }
 }
 

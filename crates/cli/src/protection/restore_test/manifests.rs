@@ -187,13 +187,14 @@ fn job_template(
     // Admission rules may also demand the labels on the Job and the copies, which a GitOps tool must not prune.
     let mut labels = of_repository.clone();
     labels.retain(|key, _| !names::is_pruned_by(key));
+    labels.extend(own.clone());
+
     let mut pod = pod.clone();
     let volumes = pod.volumes.iter_mut().flatten();
     for copy in volumes.filter_map(|volume| volume.ephemeral.as_mut()?.volume_claim_template.as_mut()) {
-        copy.metadata.get_or_insert_default().labels = (!labels.is_empty()).then(|| labels.clone());
+        copy.metadata.get_or_insert_default().labels = Some(labels.clone());
     }
 
-    labels.extend(own.clone());
     let metadata = ObjectMeta {
         labels: Some(labels),
         ..ObjectMeta::default()

@@ -72,7 +72,11 @@ pub fn empty_dir(size_limit: Option<String>) -> Volume {
 pub fn ephemeral(size: String, class: Option<String>) -> Volume {
     let mut volume = Volume::default();
     let template = &mut volume.ephemeral.get_or_insert_default().volume_claim_template;
-    template.get_or_insert_default().spec = claim(size, class);
+    let template = template.get_or_insert_default();
+    template.spec = claim(size, class);
+    // Other backup tools exclude Holdfast's objects by this label (`docs/velero.md#what-velero-must-exclude`).
+    template.metadata.get_or_insert_default().labels =
+        Some([(names::MANAGED_BY_LABEL.to_owned(), names::MANAGED_BY.to_owned())].into());
     volume
 }
 

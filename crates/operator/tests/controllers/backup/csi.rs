@@ -468,6 +468,8 @@ async fn temporary_objects_get_the_pod_labels_that_no_gitops_tool_prunes_by() {
             .keys()
             .filter(|key| found.get(key).is_some());
         assert_eq!(copied.collect::<Vec<_>>(), ["team"], "{object}");
+        // The guide for Velero excludes them by this label.
+        assert_eq!(found["app.kubernetes.io/managed-by"], "holdfast", "{object}");
     }
 
     let metadata = serde_json::from_value(pvc["metadata"].clone()).unwrap();
