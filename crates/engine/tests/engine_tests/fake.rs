@@ -86,6 +86,7 @@ impl FakeKopia {
             "policy-show",
             &[policy(r#"{"retention":{"keepLatest":2147483647}}"#)],
         );
+        fake.responses("policy-list", &[success("[]")]);
         fake
     }
 

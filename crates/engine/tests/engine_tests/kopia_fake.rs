@@ -280,7 +280,7 @@ fn unchanged_backup_shares_processes_between_its_checks() {
             .len(),
         5
     );
-    assert_eq!(fake.calls().len(), 5, "{:#?}", fake.calls());
+    assert_eq!(fake.calls().len(), 6, "{:#?}", fake.calls());
     for call in fake.called("snapshot list") {
         assert!(call.ends_with(" wiki@apps:/data"), "{call}");
     }

@@ -99,7 +99,13 @@ impl Connection {
     pub(in crate::kopia) fn list_metadata_packs(&self) -> Option<Vec<Blob>> {
         let no_limit = Arc::new(DownloadLimit::new(None));
         let storage = storage::open(self, &no_limit).ok()??;
-        storage.list(&METADATA_PACK.to_string()).ok()
+
+        let listed = storage.list(&METADATA_PACK.to_string());
+        if let Err(why) = &listed {
+            let why = self.session.redact(&why.to_string());
+            eprintln!("cannot compare the cache with the storage: {why}");
+        }
+        listed.ok()
     }
 
     /// Loads the index, unless an earlier call has succeeded.
