@@ -1,5 +1,5 @@
-//! Tells each namespace, in a ConfigMap, which ClusterRepositories it may use and whether their backups all have
-//! Snapshots (`docs/design/history.md#complete-lists`). No decision of the operator depends on the ConfigMap.
+//! Tells each namespace, in a ConfigMap, which ClusterRepositories it may use, the settings that the plugin needs, and whether
+//! their backups all have Snapshots (`docs/design/history.md#complete-lists`). No decision of the operator depends on the ConfigMap.
 
 use crate::cache::CachedNamespace;
 use crate::cache::views::RepositoryView;

@@ -11,7 +11,6 @@ use crate::jobs::pod::colocation::SELECTED_NODE;
 use crate::jobs::{Mover, MoverJob, managed_metadata};
 use holdfast_api::mounts;
 use holdfast_api::names;
-
 use holdfast_protocol::metadata::BackupMetadata;
 use holdfast_protocol::work::Operation;
 use holdfast_runtime::read::{find, list};

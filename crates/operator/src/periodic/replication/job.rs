@@ -57,7 +57,6 @@ pub async fn mover(
     mover.configure(settings.as_ref(), None, None);
     // The operator retries with an up-to-date list of deletions.
     mover.run_once();
-    mover.settings.cache = None;
     mover.extra_mounts.push(mount);
     if let Some(name) = storage.service_account() {
         mover.service_account = Some(name.to_owned());
