@@ -102,14 +102,17 @@ fn decide(facts: &RestoreFacts, access: RepositoryAccess, now: Timestamp) -> Ses
             ),
         },
         Some(_) if access == RepositoryAccess::Denied => SessionStep::Delete,
-        Some(_) | None => {
-            let step = restore::decide(facts, now);
-            if matches!(&step, RestoreStep::Select(snapshot) if snapshot.resolution == Resolution::Snapshot) {
+        Some(_) | None => match (restore::decide(facts, now), &facts.repository) {
+            (RestoreStep::Select(snapshot), _) if snapshot.resolution == Resolution::Snapshot => {
                 let message = "The Snapshot does not record its source, so it cannot be browsed. Name its policy instead.";
-                return fail(RestoreReason::RestoreFailed, message);
+                fail(RestoreReason::RestoreFailed, message)
             }
-            SessionStep::Restore(step)
-        }
+            // A restore waits until someone repairs the repository, which would leave the user's command hanging.
+            (RestoreStep::Wait(..), Some(Err(blocked))) => {
+                fail(RestoreReason::RestoreFailed, &blocked.message)
+            }
+            (step, _) => SessionStep::Restore(step),
+        },
     }
 }
 

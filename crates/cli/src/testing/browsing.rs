@@ -171,6 +171,26 @@ async fn find_explains_that_a_path_is_not_that_of_the_container() {
     assert_eq!(output.assert_has("relative to the volume's root").code, 1);
 }
 
+#[tokio::test(start_paused = true)]
+async fn session_fails_instead_of_waiting_for_an_unusable_repository() {
+    for source in ["wiki", "snapshot/wiki-00001"] {
+        let env = TestEnv::protected().await;
+        KEYS.set(Some(Keys::default()));
+        env.delete("secrets/shop/keys");
+        env.settle().await;
+
+        let output = env.run(&format!("ls {source} --timeout 10m")).await;
+        assert_eq!(
+            output
+                .assert_has("cannot open the backup")
+                .assert_has("Secret")
+                .code,
+            1
+        );
+        assert_eq!(env.names("restores"), [""; 0]);
+    }
+}
+
 fn change_keys(change: impl FnOnce(&mut Keys)) {
     KEYS.with_borrow_mut(|keys| change(keys.get_or_insert_default()));
 }
