@@ -104,10 +104,11 @@ pub fn choose(
         ));
     }
 
-    let size = size(spec, repositories);
+    let bytes = size_bytes(spec, repositories)?;
+    let size = amount::rounded_bytes(bytes);
     let volumes: Vec<_> = pvcs.iter().filter(|pvc| backs_up(spec, pvc)).collect();
     let largest = volumes.iter().copied().filter_map(requested_bytes).max();
-    if largest.is_some_and(|largest| amount::units(&size).is_ok_and(|bytes| largest < bytes)) {
+    if largest.is_some_and(|largest| largest < bytes) {
         return Some(format!(
             "none, because its PVC of {size} would be larger than the volume"
         ));
@@ -122,11 +123,11 @@ pub fn choose(
     ))
 }
 
-/// The size of each cache PVC for the policy's first repository, as a Kubernetes quantity.
-fn size(spec: &SnapshotPolicySpec, repositories: &KnownRepositories<'_>) -> String {
+/// The size of each cache PVC for the policy's first repository, in bytes. `None` if the capacity is not a quantity.
+fn size_bytes(spec: &SnapshotPolicySpec, repositories: &KnownRepositories<'_>) -> Option<i64> {
     let first = spec.repository_refs().find_map(|to| repositories.find(to));
     let defaults = first.map(|found| found.cache.defaults).unwrap_or_default();
-    cache_pvc_size(&settings(spec, defaults))
+    amount::units(&cache_pvc_size(&settings(spec, defaults))).ok()
 }
 
 /// The total requested size, in bytes, of the cache PVCs of a policy that backs up `volumes` PVCs. Each of those PVCs gets

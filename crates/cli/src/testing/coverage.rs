@@ -347,7 +347,7 @@ async fn tenant_who_cannot_read_the_cluster_repository_gets_the_cache_that_an_ad
         (
             "plain",
             Value::Null,
-            Some("persistent, on a PVC of 3471Mi for each volume (3.4Gi in all)"),
+            Some("persistent, on a PVC of 3.4Gi for each volume (3.4Gi in all)"),
         ),
         (
             "small",

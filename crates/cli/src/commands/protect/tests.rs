@@ -273,7 +273,7 @@ fn frequent_kopia_backups_to_remote_storage_get_a_persistent_cache() {
         let plan = plan_photos(state, flags).unwrap();
         let is_set = spec(&plan.policy)["mover"] == json!({ "cache": { "mode": "Persistent" } });
         assert_eq!(
-            plan.summary.contains("Cache: persistent, on a PVC of 3471Mi"),
+            plan.summary.contains("Cache: persistent, on a PVC of 3.4Gi"),
             is_set,
             "{}",
             plan.summary
@@ -334,7 +334,7 @@ fn frequent_kopia_backups_to_remote_storage_get_a_persistent_cache() {
 fn nightly_backups_to_a_shared_repository_get_a_persistent_cache_with_the_same_exceptions() {
     let bucket = json!({ "s3": { "bucket": "b", "auth": { "secretRef": { "name": "keys" } } } });
     let volume = json!({ "filesystem": { "volume": { "pvc": { "name": "vault" } } } });
-    let chosen = "Cache: persistent, on a PVC of 3471Mi for each volume (6.8Gi in all)";
+    let chosen = "Cache: persistent, on a PVC of 3.4Gi for each volume (6.8Gi in all)";
 
     for (field, value, expected) in [
         ("engine", json!("Kopia"), chosen),
