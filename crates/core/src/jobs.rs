@@ -20,8 +20,9 @@ pub fn central_job_name(namespace: &str, name: &str, owner_uid: &str) -> String 
     with_hash(&format!("{namespace}-{name}"), &hash)
 }
 
-/// `<prefix>-<hash>`, with the prefix truncated so that the name fits.
-fn with_hash(prefix: &str, hash: &str) -> String {
+/// `<prefix>-<hash>`, with the prefix truncated so that the name has at most 63 characters.
+#[must_use]
+pub fn with_hash(prefix: &str, hash: &str) -> String {
     let prefix: String = prefix.chars().take(MAX_NAME - 1 - hash.len()).collect();
     format!("{}-{hash}", prefix.trim_end_matches(['-', '.']))
 }

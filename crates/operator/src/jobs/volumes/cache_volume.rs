@@ -4,9 +4,10 @@
 //! limit.
 
 use crate::cache::views::cache_pvc_size;
-use crate::jobs::{Mover, job_name, short_hash};
+use crate::jobs::{Mover, short_hash};
 use holdfast_api::mover::{CacheMode, MoverCache};
 use holdfast_api::names;
+use holdfast_core::jobs::with_hash;
 use holdfast_protocol::work::{CacheSizes, Operation};
 use holdfast_quota_core::amount;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaimSpec, Volume, VolumeResourceRequirements};
@@ -96,8 +97,8 @@ pub(super) fn pvc_spec(cache: &MoverCache) -> PersistentVolumeClaimSpec {
     claim(cache_pvc_size(cache), cache.storage_class_name.clone())
 }
 
-/// The name of the persistent cache PVC, if the mover uses one. A cache cannot be reused with another repository,
-/// user or volume spec, so each combination gets its own PVC.
+/// The name of the persistent cache PVC, if the mover uses one. It ends in two hashes. The first identifies the owner,
+/// repository and source. The second covers the user and the volume spec, because a change of either needs a new PVC.
 pub(super) fn pvc_name(mover: &Mover) -> Option<String> {
     let cache = mover.cache().filter(|c| c.mode == Some(CacheMode::Persistent))?;
     let owner = mover.cache_owner.as_ref()?;
@@ -107,21 +108,19 @@ pub(super) fn pvc_name(mover: &Mover) -> Option<String> {
         None
     };
 
-    let inputs = json!([
-        owner.uid,
-        mover.repository.unique_id(),
-        mover.settings.user(),
-        mover.privileged,
-        // The sources of a policy are backed up concurrently, possibly on different nodes.
-        source_path,
-        pvc_spec(cache),
-    ]);
-    let hash = short_hash(&inputs.to_string());
-    Some(job_name(&format!(
-        "{}{}-{hash}",
-        names::CACHE_PREFIX,
-        owner.key.name
-    )))
+    // The sources of a policy are backed up concurrently, possibly on different nodes.
+    let purpose = json!([owner.uid, mover.repository.unique_id(), source_path]);
+    let settings = json!([mover.settings.user(), mover.privileged, pvc_spec(cache)]);
+    let hashes = [purpose, settings].map(|inputs| short_hash(&inputs.to_string()));
+
+    let prefix = format!("{}{}", names::CACHE_PREFIX, owner.key.name);
+    Some(with_hash(&prefix, &hashes.join("-")))
+}
+
+/// Whether two results of [`pvc_name`] differ only in their settings, so that the `new` cache replaces the `old` one.
+pub(super) fn replaces(new: &str, old: &str) -> bool {
+    let [new_purpose, old_purpose] = [new, old].map(|name| name.rsplit_once('-').map(|(purpose, _)| purpose));
+    new != old && new_purpose == old_purpose
 }
 
 /// Returns the mover's persistent cache PVC, or else an ephemeral volume.

@@ -1,7 +1,7 @@
 //! Creates the PVC that keeps kopia's cache between Jobs, and lets a Job run without that PVC if it keeps the pod from
 //! starting (`docs/design/movers.md#persistent-cache`).
 
-use super::cache_volume::{VOLUME, empty_dir, pvc_name, pvc_spec};
+use super::cache_volume::{VOLUME, empty_dir, pvc_name, pvc_spec, replaces};
 use crate::cache::keys::ObjectKey;
 use crate::context::{Context, Error};
 use crate::jobs::driver::events;
@@ -112,17 +112,20 @@ fn source_pvc(mover: &Mover) -> Option<String> {
     BackupMetadata::from_tags(&items.first()?.tags)?.pvc
 }
 
-/// Deletes the namespace's caches whose source PVC is gone. Otherwise a policy would keep a cache for every PVC that its
-/// selector has ever matched.
-async fn delete_unused(ctx: &Context, namespace: &str) -> Result<(), Error> {
+/// Deletes the namespace's caches that the cache named `new` replaces, or whose source PVC is gone. Otherwise a policy would
+/// keep a cache for each of its earlier settings, and for every PVC that its selector has ever matched.
+async fn delete_unused(ctx: &Context, namespace: &str, new: &str) -> Result<(), Error> {
     let api = ctx.api::<PersistentVolumeClaim>(namespace);
     let managed = format!("{}={}", names::MANAGED_BY_LABEL, names::MANAGED_BY);
 
     for pvc in list(&api, &ListParams::default().labels(&managed)).await? {
         let name = pvc.name_any();
+        let source = pvc.annotations().get(names::SOURCE_PVC);
+        let is_source_gone =
+            source.is_some_and(|source| ctx.cache.pvc(&ObjectKey::new(namespace, source)).is_none());
+
         if name.starts_with(names::CACHE_PREFIX)
-            && let Some(source) = pvc.annotations().get(names::SOURCE_PVC)
-            && ctx.cache.pvc(&ObjectKey::new(namespace, source)).is_none()
+            && (is_source_gone || replaces(new, &name))
             && let Some(uid) = pvc.uid()
         {
             ctx.writer
@@ -142,7 +145,7 @@ async fn ensure_pvc(ctx: &Context, pvc: &PersistentVolumeClaim) -> Result<bool, 
         return Ok(existing.metadata.deletion_timestamp.is_none());
     }
 
-    if let Err(error) = delete_unused(ctx, &namespace).await {
+    if let Err(error) = delete_unused(ctx, &namespace, &name).await {
         tracing::warn!(namespace, %error, "cannot delete the unused cache PVCs");
     }
 

@@ -170,3 +170,25 @@ async fn new_cache_replaces_the_caches_of_deleted_pvcs() {
         assert_eq!(fixture.server.get(&first_cache).is_none(), is_deleted);
     }
 }
+
+#[tokio::test]
+async fn new_cache_replaces_the_cache_with_earlier_settings() {
+    for mover in [
+        json!({ "securityContext": { "runAsUser": 1001 } }),
+        json!({ "cache": { "capacity": "8Gi" } }),
+    ] {
+        let (fixture, first_cache) = start(&json!({})).await;
+        fixture.complete_backup("a").await;
+
+        fixture.run("b");
+        fixture
+            .server
+            .edit(&policy_path(), |policy| policy["spec"]["mover"] = mover.clone());
+        fixture.runs("b").await;
+
+        let cache = cache_of(&fixture, "b").unwrap();
+        assert_ne!(cache, first_cache, "{mover}");
+        assert!(fixture.server.get(&cache).is_some(), "{mover}");
+        assert_eq!(fixture.server.get(&first_cache), None, "{mover}");
+    }
+}
