@@ -123,7 +123,7 @@ pub(super) fn scan(
         return Err(EngineError::explained(
             ErrorClass::Failed,
             format!("the rollback could delete {path}, but a safety backup would not contain it"),
-            "a .kopiaignore file or the repository's own kopia policy excludes it",
+            "a .kopiaignore file or the repository's own kopia policy (see `kopia policy list`) excludes it",
             "Remove that rule",
         ));
     }
