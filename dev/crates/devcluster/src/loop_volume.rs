@@ -27,7 +27,7 @@ pub enum FileSystem {
 
 impl FileSystem {
     /// A size at which every file system can be formatted.
-    pub const SMALL_MIB: u64 = 64;
+    pub const SMALL_MIB: u64 = 128;
 
     /// Whether this process can format and mount the file system. The first call installs the tools and tries.
     pub fn can_mount(self) -> bool {
@@ -45,9 +45,11 @@ impl FileSystem {
         let (package, program, options) = match self {
             Self::Ext4 => ("e2fsprogs", "mkfs.ext4", "-b 4096 -I 256"),
             Self::Ext4SmallBlocks => ("e2fsprogs", "mkfs.ext4", "-b 1024 -I 256"),
-            // The last option of each allows an image that is small enough to fill quickly.
+            // The last option allows an image that is small enough to fill quickly.
             Self::Xfs => ("xfsprogs", "mkfs.xfs", "-m reflink=1 --unsupported"),
-            Self::Btrfs => ("btrfs-progs", "mkfs.btrfs", "-m single"),
+            // This profile starts with 32 MiB for metadata. `single` starts with 8 MiB, most of which the kernel reserves,
+            // so every write would fail once the rest of the image is allocated to data.
+            Self::Btrfs => ("btrfs-progs", "mkfs.btrfs", "-m dup"),
         };
         if !available(program) {
             packages::install(&[package])?;

@@ -6,7 +6,7 @@ mod volume;
 use super::succeeded;
 use crate::restores::result;
 use crate::support::{Fixture, Run, on_both_engines, random_bytes};
-use holdfast_devcluster::loop_volume::FileSystem::{Btrfs, Ext4, Ext4SmallBlocks, Xfs};
+use holdfast_devcluster::loop_volume::FileSystem::{self, Btrfs, Ext4, Ext4SmallBlocks, Xfs};
 use holdfast_protocol::restore::{Rejection, RestoreResult};
 use holdfast_protocol::work::EngineKind;
 use rustix::fs::{XattrFlags, getxattr, setxattr};
@@ -342,8 +342,9 @@ fn small_files_fit_where_they_were_backed_up(engine: EngineKind) {
 fn empty_volume_is_refused_only_if_the_data_cannot_fit(engine: EngineKind) {
     let volume = Volume::new(engine, Btrfs, 16 * MIB);
     volume.write("text", &vec![b'x'; 12 << 20]);
-    for copy in ["1", "2", "3"] {
-        volume.clone_file("text", copy);
+    // btrfs also counts the room for metadata as free blocks, so the copies exceed the whole image.
+    for copy in 0..FileSystem::SMALL_MIB / 12 {
+        volume.clone_file("text", &copy.to_string());
     }
     let backup = volume.back_up();
     volume.clear();
