@@ -20,7 +20,7 @@ pub fn central_job_name(namespace: &str, name: &str, owner_uid: &str) -> String 
     with_hash(&format!("{namespace}-{name}"), &hash)
 }
 
-/// `<prefix>-<hash>`, with the prefix truncated so that the name has at most 63 characters.
+/// Returns the object name `<prefix>-<hash>`. The prefix is truncated so that the name has at most 63 characters.
 #[must_use]
 pub fn with_hash(prefix: &str, hash: &str) -> String {
     let prefix: String = prefix.chars().take(MAX_NAME - 1 - hash.len()).collect();

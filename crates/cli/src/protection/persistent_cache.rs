@@ -123,7 +123,8 @@ pub fn choose(
     ))
 }
 
-/// The size of each cache PVC for the policy's first repository, in bytes. `None` if the capacity is not a quantity.
+/// The storage request of one cache PVC, in bytes, with the cache defaults of the policy's first repository. Returns `None` if
+/// `cache.capacity` is not a valid Kubernetes quantity.
 fn size_bytes(spec: &SnapshotPolicySpec, repositories: &KnownRepositories<'_>) -> Option<i64> {
     let first = spec.repository_refs().find_map(|to| repositories.find(to));
     let defaults = first.map(|found| found.cache.defaults).unwrap_or_default();

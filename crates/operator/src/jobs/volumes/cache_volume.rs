@@ -97,8 +97,11 @@ pub(super) fn pvc_spec(cache: &MoverCache) -> PersistentVolumeClaimSpec {
     claim(cache_pvc_size(cache), cache.storage_class_name.clone())
 }
 
-/// The name of the persistent cache PVC, if the mover uses one. It ends in two hashes. The first identifies the owner,
-/// repository and source. The second covers the user and the volume spec, because a change of either needs a new PVC.
+/// The name of the persistent cache PVC, if the mover uses one: `holdfast-cache-<owner>-<purpose>-<settings>`.
+///
+/// - `<owner>` is the name of the SnapshotPolicy or Maintenance, truncated if necessary.
+/// - `<purpose>` is a hash of that object's UID, the repository's ID and the path that is backed up.
+/// - `<settings>` is a hash of the mover's user and privileges, and of the PVC's spec. A change of these needs a new PVC.
 pub(super) fn pvc_name(mover: &Mover) -> Option<String> {
     let cache = mover.cache().filter(|c| c.mode == Some(CacheMode::Persistent))?;
     let owner = mover.cache_owner.as_ref()?;
@@ -117,7 +120,8 @@ pub(super) fn pvc_name(mover: &Mover) -> Option<String> {
     Some(with_hash(&prefix, &hashes.join("-")))
 }
 
-/// Whether two results of [`pvc_name`] differ only in their settings, so that the `new` cache replaces the `old` one.
+/// Whether the cache PVC named `new` replaces the one named `old`. It does if the names differ only in their last part,
+/// the `<settings>` hash of [`pvc_name`].
 pub(super) fn replaces(new: &str, old: &str) -> bool {
     let [new_purpose, old_purpose] = [new, old].map(|name| name.rsplit_once('-').map(|(purpose, _)| purpose));
     new != old && new_purpose == old_purpose

@@ -112,8 +112,8 @@ fn source_pvc(mover: &Mover) -> Option<String> {
     BackupMetadata::from_tags(&items.first()?.tags)?.pvc
 }
 
-/// Deletes the namespace's caches that the cache named `new` replaces, or whose source PVC is gone. Otherwise a policy would
-/// keep a cache for each of its earlier settings, and for every PVC that its selector has ever matched.
+/// Deletes the cache PVCs in the namespace that no Job will mount again: those that the PVC named `new` [`replaces`], and
+/// those whose application PVC was deleted. Garbage collection would delete them only together with their owner.
 async fn delete_unused(ctx: &Context, namespace: &str, new: &str) -> Result<(), Error> {
     let api = ctx.api::<PersistentVolumeClaim>(namespace);
     let managed = format!("{}={}", names::MANAGED_BY_LABEL, names::MANAGED_BY);
