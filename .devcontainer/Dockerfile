@@ -5,6 +5,4 @@ RUN rustup component add clippy rustfmt
 # conda-forge lacks some programs for arm64, which are then built with Go.
 COPY --from=docker.io/library/golang:1.26-bookworm /usr/local/go /usr/local/go
 COPY --from=docker.io/mambaorg/micromamba:2 /bin/micromamba /usr/local/bin/micromamba
-# Use the same version as ../Dockerfile.
-COPY --from=docker.io/kopia/kopia:0.23.1 /bin/kopia /usr/local/bin/kopia
 ENV PATH=/usr/local/go/bin:$PATH

@@ -1,4 +1,4 @@
-# Runs the default test tier, or one stage of the full tier, on a local cluster with kopia.
+# Runs the default test tier, or one stage of the full tier, on a local cluster.
 name: Test
 
 on:
@@ -25,10 +25,6 @@ jobs:
           go-version: "1.26"
           cache-dependency-path: dev/csi/go.sum
       - uses: mamba-org/setup-micromamba@v2
-      - name: Take kopia from the image that the Dockerfile pins
-        run: |
-          docker build --target kopia --tag kopia .
-          docker cp "$(docker create kopia):/bin/kopia" "$RUNNER_TEMP/kopia"
       # The local cluster needs root, cgroups and loop devices.
       - name: Run the tests
         env:
@@ -38,7 +34,6 @@ jobs:
           docker run --rm --init --privileged --cgroupns=host --workdir /holdfast \
             --volume "$PWD:/holdfast" --volume /var/lib/holdfast --volume /dev:/dev \
             --volume "$(go env GOROOT):/usr/local/go:ro" --volume "$MAMBA_EXE:/usr/local/bin/micromamba:ro" \
-            --volume "$RUNNER_TEMP/kopia:/usr/local/bin/kopia:ro" \
             --env GOFLAGS=-buildvcs=false --env STAGE toolchain sh -ec '
               ln -s /usr/local/go/bin/go /usr/local/bin/
               rustup component add clippy rustfmt

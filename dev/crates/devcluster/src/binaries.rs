@@ -4,15 +4,17 @@
 //! Binaries are cached per version outside the checkout. Cache entries are locked and renamed into place, so
 //! concurrent commands never see a partial file.
 
+use std::fmt;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use anyhow::{Context, Result, bail};
 use sha2::{Digest as _, Sha256};
 
 use crate::progress::ProgressStep;
 use crate::sh::{available, cmd, run, run_streaming, which};
-use crate::{conda, packages, paths};
+use crate::{conda, go, packages, paths};
 
 /// Supported Kubernetes minor versions, newest first.
 pub const MINORS: [&str; 6] = ["1.37", "1.36", "1.35", "1.34", "1.33", "1.32"];
@@ -28,6 +30,9 @@ const MINIO: &str = "2025.01.20.14.49.07";
 const MINIO_CLIENT: &str = "2025.08.13.08.35.41";
 const AZURITE: &str = "3.35.0";
 const FAKE_GCS_SERVER: &str = "1.56.1";
+
+const KOPIA: &str = "github.com/kopia/kopia";
+const KOPIA_MODULE: &str = "dev/kopia";
 
 const CONTROL_PLANE: [&str; 4] = [
     "kube-apiserver",
@@ -48,7 +53,7 @@ pub struct Kubernetes {
 }
 
 /// The version of Kubernetes `minor` that conda-forge provides, if any.
-pub fn prebuilt(minor: &str) -> Option<&'static str> {
+fn prebuilt(minor: &str) -> Option<&'static str> {
     let prefix = format!("{minor}.");
     PREBUILT_KUBERNETES
         .into_iter()
@@ -184,9 +189,29 @@ pub fn kro(workspace: &Path) -> Result<PathBuf> {
     Ok(dir.join("kro"))
 }
 
+/// Builds kopia with the compiler's and the linker's options of its releases.
+pub fn kopia(workspace: &Path) -> Result<PathBuf> {
+    let version = kopia_version(workspace)?;
+    let flags = format!("-X {KOPIA}/repo.BuildVersion={version}");
+    let module = workspace.join(KOPIA_MODULE);
+    let dir = build(
+        "kopia",
+        &version,
+        &module,
+        Flags::Link(&flags),
+        &[KOPIA.to_owned()],
+    )?;
+    Ok(dir.join(binary_name(KOPIA)))
+}
+
+/// The version of kopia that `dev/kopia/go.mod` pins, as in `0.23.1`.
+pub fn kopia_version(workspace: &Path) -> Result<String> {
+    required(&workspace.join(KOPIA_MODULE), KOPIA)
+}
+
 /// Downloads a dependency of the Go module in `module`, and returns the directory of its source.
 fn module_source(module: &Path, dependency: &str) -> Result<String> {
-    let mut download = cmd("go", ["mod", "download", "-json", dependency]);
+    let mut download = go::command(["mod", "download", "-json", dependency])?;
     let output = run(&format!("download {dependency}"), download.current_dir(module))?;
     let info: serde_json::Value = serde_json::from_str(&output)?;
     Ok(info["Dir"]
@@ -304,15 +329,11 @@ fn fake_gcs_server() -> Result<PathBuf> {
     let dir = component_dir(NAME, FAKE_GCS_SERVER)?;
     populate(&dir, &[NAME], |staging| {
         let step = ProgressStep::start(format!("building {NAME} {FAKE_GCS_SERVER}"));
-        let mut command = cmd("go", ["install", "-trimpath", "-gcflags=all=-N -l -dwarf=false"]);
+        let mut command = go::command(["install", "-trimpath", "-gcflags=all=-N -l -dwarf=false"])?;
         command
             .arg(format!("github.com/fsouza/{NAME}@v{FAKE_GCS_SERVER}"))
-            .env("GOBIN", staging)
-            .env("CGO_ENABLED", "0");
-        run(
-            "build fake-gcs-server, which needs Go 1.26 or newer",
-            &mut command,
-        )?;
+            .env("GOBIN", staging);
+        run("build fake-gcs-server", &mut command)?;
         step.done("built");
         Ok(())
     })?;
@@ -355,6 +376,23 @@ pub fn populate(dir: &Path, files: &[&str], fill: impl FnOnce(&Path) -> Result<(
     Ok(())
 }
 
+/// The error of a build whose modules, or Go itself, could not be downloaded.
+#[derive(Clone, Debug)]
+pub struct DownloadFailed {
+    /// The program and its version, as in `kopia 0.23.1`.
+    pub program: String,
+    /// Why the download failed and what to check, in one line.
+    pub cause: String,
+}
+
+impl fmt::Display for DownloadFailed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} could not be downloaded: {}", self.program, self.cause)
+    }
+}
+
+impl std::error::Error for DownloadFailed {}
+
 /// Options of `go build`.
 #[derive(Clone, Copy)]
 enum Flags<'a> {
@@ -380,43 +418,59 @@ fn build(
         return Ok(dir);
     }
     let names: Vec<&str> = missing.iter().map(|package| binary_name(package)).collect();
-    if !available("go") {
-        bail!(
-            "{component} {version} is built from its Go module and there is no `go` on PATH: install Go 1.26 or newer"
-        );
-    }
-    let step = ProgressStep::start(format!("building {component} {version}"));
+    let program = format!("{component} {version}");
+    let download_failed = |cause| DownloadFailed {
+        program: program.clone(),
+        cause,
+    };
+    let go_build = go_build_command(module, flags).map_err(|error| download_failed(format!("{error:#}")))?;
+
+    let step = ProgressStep::start(format!("building {program}"));
     step.note("waiting for a concurrent build");
     populate(&dir, &names, |temporary| {
         step.note("downloading its modules");
-        go_build(&step, module, flags, &missing, temporary).with_context(|| {
-            format!(
-                "cannot build {component} {version} from {}; rerun the command to resume from Go's \
-                 build cache",
-                module.display()
-            )
-        })
+        let Err(error) = compile(&step, go_build, &missing, temporary) else {
+            return Ok(());
+        };
+
+        if is_download_failure(&error, module, &missing)? {
+            let message = error.to_string();
+            let last_line = message.lines().last().unwrap_or_default().trim();
+            bail!(download_failed(format!(
+                "{last_line}. Check the network and GOPROXY"
+            )));
+        }
+        Err(error.context(format!("cannot build {program} from {}", module.display())))
     })?;
     step.done("built");
     Ok(dir)
+}
+
+/// Whether a build failed with `error` because a module is unreachable, and not because of what was downloaded.
+fn is_download_failure(error: &anyhow::Error, module: &Path, packages: &[&String]) -> Result<bool> {
+    // Go's words for a module that does not match go.sum.
+    if error.to_string().contains("SECURITY ERROR") {
+        return Ok(false);
+    }
+
+    // Each proxy and network fails with other words, so ask Go whether its cache still lacks something.
+    let mut list = go::command(["list", "-mod=readonly", "-deps"])?;
+    let output = list
+        .args(packages)
+        .current_dir(module)
+        .env("GOPROXY", "off")
+        .output()?;
+    let diagnostics = String::from_utf8_lossy(&output.stderr);
+    Ok(diagnostics.contains("GOPROXY=off") || diagnostics.contains("toolchain not available"))
 }
 
 fn binary_name(package: &str) -> &str {
     package.rsplit('/').next().unwrap_or(package)
 }
 
-fn go_build(
-    step: &ProgressStep,
-    module: &Path,
-    flags: Flags,
-    packages: &[&String],
-    out: &Path,
-) -> Result<()> {
+fn go_build_command(module: &Path, flags: Flags) -> Result<Command> {
     // -v prints each compiled package, which serves as progress.
-    let mut command = cmd(
-        "go",
-        ["build", "-mod=readonly", "-trimpath", "-buildvcs=false", "-v"],
-    );
+    let mut command = go::command(["build", "-mod=readonly", "-trimpath", "-buildvcs=false", "-v"])?;
     command
         .args(match flags {
             Flags::Link(flags) => vec![format!("-ldflags=-s -w {flags}")],
@@ -425,12 +479,17 @@ fn go_build(
                 "-gcflags=all=-N -l -dwarf=false".to_owned(),
             ],
         })
+        .current_dir(module);
+    Ok(command)
+}
+
+/// Runs the `command` of [`go_build_command`], which writes the programs of `packages` to the directory `out`.
+fn compile(step: &ProgressStep, mut command: Command, packages: &[&String], out: &Path) -> Result<()> {
+    command
         .arg("-o")
         .arg(format!("{}/", out.display()))
-        .args(packages)
-        .current_dir(module)
-        .env("CGO_ENABLED", "0")
-        .env("GOWORK", "off");
+        .args(packages);
+
     let mut compiled = 0_usize;
     run_streaming("build it", &mut command, |line| {
         if line.contains(' ') {

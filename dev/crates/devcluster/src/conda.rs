@@ -45,15 +45,26 @@ pub fn fetch(
     packages: &[&str],
     binaries: &[&str],
 ) -> Result<Option<PathBuf>> {
+    fetch_from("bin", component, version, packages, binaries)
+}
+
+/// Like [`fetch`], for the files or directories `entries` in the directory `parent` of the packages.
+pub fn fetch_from(
+    parent: &str,
+    component: &str,
+    version: &str,
+    packages: &[&str],
+    entries: &[&str],
+) -> Result<Option<PathBuf>> {
     let dir = component_dir(component, version)?;
-    if binaries.iter().all(|binary| dir.join(binary).exists()) {
+    if entries.iter().all(|entry| dir.join(entry).exists()) {
         return Ok(Some(dir));
     }
     let Some(micromamba) = micromamba() else {
         return Ok(None);
     };
     let step = ProgressStep::start(format!("{component} {version}"));
-    let download = populate(&dir, binaries, |staging| {
+    let download = populate(&dir, entries, |staging| {
         let prefix = staging.join("prefix");
         // These binaries link only against system libraries.
         let mut command = cmd(&micromamba, ["create", "--yes", "--no-deps"]);
@@ -64,9 +75,9 @@ pub fn fetch(
             .arg("--prefix")
             .arg(&prefix);
         run(&format!("download {component} from conda-forge"), &mut command)?;
-        binaries.iter().try_for_each(|binary| {
-            fs::rename(prefix.join("bin").join(binary), staging.join(binary))
-                .with_context(|| format!("the conda-forge package of {component} does not contain {binary}"))
+        entries.iter().try_for_each(|entry| {
+            fs::rename(prefix.join(parent).join(entry), staging.join(entry))
+                .with_context(|| format!("the conda-forge package of {component} does not contain {entry}"))
         })
     });
     if let Err(error) = download {

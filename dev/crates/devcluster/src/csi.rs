@@ -20,7 +20,7 @@ const CLASS: &str = "holdfast-csi";
 const POOL_BYTES: u64 = 8 << 30;
 
 /// Starts the CSI components, unless they are running, and waits until the driver is registered.
-/// Requires Go, loop devices and btrfs support in the kernel.
+/// Requires loop devices and btrfs support in the kernel.
 pub fn enable(cluster: &mut Running) -> Result<()> {
     let _lock = up::lock(&cluster.paths)?;
     if succeeds(&mut cluster.kubectl(["get", "volumesnapshotclass", CLASS])) {

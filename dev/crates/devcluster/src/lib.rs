@@ -12,6 +12,7 @@ mod conda;
 mod control_plane;
 pub mod csi;
 mod down;
+mod go;
 pub mod image;
 mod ip_family;
 pub mod loop_volume;
@@ -42,9 +43,11 @@ use anyhow::{Context, Result, bail};
 use clap::Subcommand;
 
 pub use self::binaries::{
-    DEFAULT_MINOR, MINORS, flux, helm, kro, nextest, s3_servers, storage_servers, weed,
+    DEFAULT_MINOR, DownloadFailed, MINORS, flux, helm, kopia_version, kro, nextest, s3_servers,
+    storage_servers, weed,
 };
 pub use self::conda::{INSTALL as INSTALL_MICROMAMBA, is_available as has_micromamba};
+pub use self::go::is_available as has_go;
 pub use self::ip_family::IpFamily;
 use self::node::Node;
 pub use self::packages::{chromium, e2fsprogs, lua, promtool, restic, sqlite, tinyproxy};
@@ -106,7 +109,7 @@ enum Action {
         /// Only the control plane: no node, no pods.
         #[arg(long)]
         control_plane_only: bool,
-        /// Add a CSI driver with snapshots and clones (StorageClasses holdfast-csi and holdfast-ext4). Needs Go.
+        /// Add a CSI driver with snapshots and clones (StorageClasses holdfast-csi and holdfast-ext4).
         #[arg(long, conflicts_with = "control_plane_only")]
         csi: bool,
         /// Number of nodes. With two, --csi also adds node-local volumes (StorageClass holdfast-csi-local).
@@ -171,7 +174,7 @@ pub fn run(args: Args) -> Result<()> {
                 preflight::require_node("a cluster with --csi, --ipv6 or --nodes")?;
             }
             let mode = Mode::choose(rootless);
-            preflight::check(&workspace, mode, kubernetes.as_deref(), rootless::LEFT_OUT)?;
+            preflight::check(&workspace, mode, rootless::LEFT_OUT)?;
             let mut cluster = up(&Options {
                 workspace,
                 name,

@@ -11,8 +11,8 @@ use rustix::thread::{CapabilitySet, capabilities};
 
 use crate::paths::{self, ClusterPaths, DATA_ROOT, RUN_ROOT};
 use crate::progress::print_line;
-use crate::sh::{available, cmd, run, succeeds};
-use crate::{DEFAULT_MINOR, Mode, binaries, conda, packages};
+use crate::sh::{available, cmd, succeeds};
+use crate::{Mode, conda, go, packages};
 
 /// Free space required on each file system that holds build output, tools or cluster data.
 const MIN_FREE_GIB: u64 = 5;
@@ -47,15 +47,6 @@ pub fn can_install() -> bool {
         && rustix::fs::access("/var/lib/dpkg", rustix::fs::Access::WRITE_OK).is_ok()
 }
 
-/// Whether Go is installed, and either is new enough for the modules in `dev/` or can download a version that is.
-pub fn has_go() -> bool {
-    static GO: LazyLock<bool> = LazyLock::new(|| {
-        run("query Go", &mut cmd("go", ["env", "GOVERSION", "GOTOOLCHAIN"]))
-            .is_ok_and(|env| is_usable_go(&env))
-    });
-    *GO
-}
-
 /// Why this process cannot run a node, if so.
 pub fn node_obstacle() -> Option<&'static str> {
     static OBSTACLE: LazyLock<Option<String>> = LazyLock::new(|| {
@@ -86,11 +77,11 @@ pub fn require_node(purpose: &str) -> Result<()> {
     }
 }
 
-/// Prints the mode, checks the prerequisites of Kubernetes `minor` (default: [`DEFAULT_MINOR`]), and prints the changes
-/// that a cluster makes to the host. `left_out` is what the command cannot do in [`Mode::Rootless`].
+/// Prints the mode, checks the prerequisites, and prints the changes that a cluster makes to the host.
+/// `left_out` is what the command cannot do in [`Mode::Rootless`].
 ///
 /// Changes nothing. The error lists every unmet prerequisite.
-pub fn check(workspace: &Path, mode: Mode, minor: Option<&str>, left_out: &str) -> Result<()> {
+pub fn check(workspace: &Path, mode: Mode, left_out: &str) -> Result<()> {
     match mode {
         Mode::Privileged => {
             print_line("Mode: privileged. The local cluster has a node that runs containers.")
@@ -102,7 +93,7 @@ pub fn check(workspace: &Path, mode: Mode, minor: Option<&str>, left_out: &str) 
         )),
     }
     let cache = paths::cache()?;
-    let mut problems = missing_programs(mode, minor.unwrap_or(DEFAULT_MINOR));
+    let mut problems = missing_programs(mode);
     for path in [workspace, &cache, &paths::data_root(mode)?] {
         let free = free_gib(path)?;
         if free < MIN_FREE_GIB {
@@ -141,29 +132,18 @@ pub fn check_existing(workspace: &Path, name: &str, mode: Mode) -> Result<()> {
     Ok(())
 }
 
-fn missing_programs(mode: Mode, minor: &str) -> Vec<String> {
-    const GO: &str = "Go 1.26 or newer (https://go.dev/doc/install)";
+fn missing_programs(mode: Mode) -> Vec<String> {
     let (micromamba, apt) = (conda::is_available(), available("apt-get"));
     let mut problems = Vec::new();
     if !available("setsid") {
         problems.push("setsid is missing: run `apt-get install util-linux`".to_owned());
     }
-    let needs_go = if binaries::prebuilt(minor).is_none() {
-        Some(format!("Kubernetes {minor} is built from source: install {GO}"))
-    } else if !micromamba {
-        Some(format!(
-            "Kubernetes comes from micromamba, or is built with {GO}. To install micromamba, run: {}",
+    if !go::is_available() {
+        problems.push(format!(
+            "Kubernetes comes from micromamba, or is built with Go 1.26 or newer (https://go.dev/doc/install). To \
+             install micromamba, run: {}",
             conda::INSTALL
-        ))
-    } else if mode == Mode::Privileged && !apt {
-        Some(format!(
-            "without apt-get, containerd is built from source: install {GO}"
-        ))
-    } else {
-        None
-    };
-    if needs_go.is_some() && !has_go() {
-        problems.extend(needs_go);
+        ));
     }
     if !apt && !micromamba && !available("etcd") {
         problems.push(format!(
@@ -206,18 +186,6 @@ fn maps_every_user(uid_map: &str) -> bool {
     uid_map.split_ascii_whitespace().eq(["0", "0", "4294967295"])
 }
 
-/// `env` has the values of `GOVERSION` and `GOTOOLCHAIN`. The latter is empty before Go 1.21.
-fn is_usable_go(env: &str) -> bool {
-    let minor = env
-        .split(|c: char| !c.is_ascii_digit())
-        .filter(|part| !part.is_empty())
-        .nth(1);
-    minor
-        .and_then(|minor| minor.parse::<u32>().ok())
-        .is_some_and(|minor| minor >= 26)
-        || env.trim_end().ends_with("auto")
-}
-
 fn has_writable_cgroups(mounts: &str) -> bool {
     mounts.lines().any(|line| {
         let fields: Vec<&str> = line.split(' ').collect();
@@ -252,11 +220,5 @@ mod tests {
     fn root_of_a_user_namespace_is_not_the_hosts_root() {
         assert!(maps_every_user("         0          0 4294967295\n"));
         assert!(!maps_every_user("0 1000 1\n1 100000 65536\n"));
-    }
-
-    #[test]
-    fn old_go_is_usable_only_if_it_downloads_toolchains() {
-        assert!(is_usable_go("go1.26.8\nlocal\n") && is_usable_go("go1.22.2\nauto\n"));
-        assert!(!is_usable_go("go1.19.8\n\n") && !is_usable_go("go1.24.4\nlocal\n"));
     }
 }

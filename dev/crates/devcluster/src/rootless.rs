@@ -97,7 +97,7 @@ pub fn start(running: &mut Running, namespace: &str, operator: &Path, mover: &Pa
     ensure!(left.is_empty(), "cannot kill {left:?}");
 
     install(&running.paths, mover, MOVER)?;
-    if let Ok(kopia) = tools::kopia() {
+    if let Ok(kopia) = tools::try_kopia()? {
         install(&running.paths, &kopia, KOPIA)?;
     }
     route_webhooks(running)?;

@@ -59,7 +59,7 @@ enum Name {
     /// Memory and log output that unauthenticated requests cause on each of the operator's ports.
     Requests,
     /// Backup and restore of 100,000 small files and of a 2 GiB file, compared with the restic and kopia CLIs, and the
-    /// time of the plugin's commands. Needs 9 GiB of disk, and kopia for the parts that include Kopia.
+    /// time of the plugin's commands. Needs 9 GiB of disk.
     DataPath,
 }
 

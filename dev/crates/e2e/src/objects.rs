@@ -42,7 +42,7 @@ pub fn set_engine(engine: Engine) {
 }
 
 /// The engine of test repositories: the override, else `HOLDFAST_E2E_ENGINE`, else Restic. Panics on an
-/// unknown name. Kopia requires images built with `KOPIA_BIN`.
+/// unknown name.
 pub fn engine() -> Engine {
     let chosen = *CHOSEN.lock().unwrap_or_else(PoisonError::into_inner);
     chosen.unwrap_or_else(|| match std::env::var("HOLDFAST_E2E_ENGINE").as_deref() {

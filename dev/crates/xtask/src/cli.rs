@@ -34,7 +34,7 @@ pub fn run() -> ExitCode {
     }
     exit_code(match Command::parse() {
         Command::Cluster(args) => cluster::run(args),
-        Command::Demo(demo) => demo.check().and_then(|()| demo::exec(&args)),
+        Command::Demo(demo) => demo::exec(&demo, &args),
         Command::Deploy(args) => deploy::run(&args),
         Command::Dist(args) => dist::run(&args),
         // Print no error after the summary line.

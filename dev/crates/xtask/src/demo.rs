@@ -2,12 +2,13 @@
 //! devtools.
 
 use std::ffi::OsString;
+use std::fmt;
 use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
 
 use anyhow::{Context as _, Result};
 
-use crate::cluster::{Mode, preflight, rootless, tools};
+use crate::cluster::{DownloadFailed, Mode, preflight, rootless, tools};
 use crate::paths::{self, DEFAULT_CLUSTER};
 use crate::progress::{ProgressStep, log_details_to, print_line};
 use crate::test::Engine;
@@ -16,13 +17,18 @@ use crate::{cargo, sh};
 /// The log of the demo's build, set-up and waits, relative to the workspace.
 pub const LOG: &str = "target/demo.log";
 
-/// Builds devtools with Cargo's output in a new [`LOG`], and replaces this process with it.
-pub(crate) fn exec(args: &[OsString]) -> Result<()> {
+/// Checks the prerequisites, builds kopia and devtools with their output in a new [`LOG`], and replaces this process
+/// with devtools. `demo` is the parsed form of `args`.
+pub(crate) fn exec(demo: &Args, args: &[OsString]) -> Result<()> {
+    demo.check()?;
+
     let workspace = paths::workspace()?;
     std::fs::create_dir_all(workspace.join("target"))?;
     std::fs::write(workspace.join(LOG), "")?;
     log_details_to(&workspace.join(LOG))?;
     print_line(format!("The details of each step are in {LOG}."));
+    print_line(demo.choose_engine()?.to_string());
+
     let step = ProgressStep::start("building the demo");
     let devtools = cargo::build(&workspace, &step, &[cargo::DEVTOOLS], &[])?.remove(0);
     step.done("built");
@@ -47,7 +53,7 @@ pub struct Args {
     /// Use new namespaces instead of deleting the previous run's.
     #[arg(long)]
     pub keep: bool,
-    /// Repository engine. Default: Kopia if it is installed, and otherwise Restic.
+    /// Repository engine. Default: Kopia, or Restic if kopia cannot be downloaded.
     #[arg(long, ignore_case = true)]
     engine: Option<Engine>,
     /// Number of backups in the mass deletion, up to the 200 that one Job deletes. Default: 200, or 100 with Kopia.
@@ -61,14 +67,31 @@ impl Args {
         Mode::choose(self.rootless)
     }
 
-    pub fn engine(&self) -> Engine {
-        let default = tools::kopia().map_or(Engine::Restic, |_| Engine::Kopia);
-        self.engine.unwrap_or(default)
+    /// Chooses the engine, which builds kopia unless `--engine` asks for Restic.
+    ///
+    /// # Errors
+    /// If kopia does not compile, or `--engine` asks for Kopia and kopia cannot be downloaded.
+    pub fn choose_engine(&self) -> Result<EngineChoice> {
+        let chosen = |engine| EngineChoice {
+            engine,
+            kopia_failure: None,
+        };
+        Ok(match self.engine {
+            Some(Engine::Restic) => chosen(Engine::Restic),
+            Some(Engine::Kopia) => tools::kopia().map(|_| chosen(Engine::Kopia))?,
+            None => match tools::try_kopia()? {
+                Ok(_) => chosen(Engine::Kopia),
+                Err(failure) => EngineChoice {
+                    engine: Engine::Restic,
+                    kopia_failure: Some(failure),
+                },
+            },
+        })
     }
 
     /// The number of backups in the mass deletion.
-    pub fn objects(&self) -> usize {
-        let default = match self.engine() {
+    pub fn backups(&self, engine: Engine) -> usize {
+        let default = match engine {
             // Each backup costs two kopia processes.
             Engine::Kopia => 100,
             Engine::Restic => 200,
@@ -76,24 +99,31 @@ impl Args {
         self.objects.unwrap_or(default).into()
     }
 
-    /// Prints the mode and the engine.
+    /// Prints the mode.
     ///
     /// # Errors
     /// If a prerequisite is missing, or the cluster exists in the other mode.
-    pub(crate) fn check(&self) -> Result<()> {
+    fn check(&self) -> Result<()> {
         if self.kubeconfig.is_none() {
             let workspace = paths::workspace()?;
-            preflight::check(&workspace, self.mode(), None, rootless::LEFT_OUT)?;
+            preflight::check(&workspace, self.mode(), rootless::LEFT_OUT)?;
             preflight::check_existing(&workspace, &self.name, self.mode())?;
         }
-        match (self.engine(), self.engine) {
-            (Engine::Kopia, _) => {
-                tools::kopia()?;
-                print_line("Engine: Kopia.");
-            }
-            (Engine::Restic, Some(_)) => print_line("Engine: Restic."),
-            (Engine::Restic, None) => print_line("Engine: Restic, because kopia is not in PATH."),
-        }
         Ok(())
+    }
+}
+
+/// The engine of a demo. It is displayed as a sentence, with the reason if Restic replaces Kopia.
+pub struct EngineChoice {
+    pub engine: Engine,
+    kopia_failure: Option<DownloadFailed>,
+}
+
+impl fmt::Display for EngineChoice {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.kopia_failure {
+            Some(failure) => write!(f, "Engine: {:?}, because {failure}.", self.engine),
+            None => write!(f, "Engine: {:?}.", self.engine),
+        }
     }
 }

@@ -59,7 +59,7 @@ pub fn run(args: &Args) -> Result<()> {
     }
     // Detect a missing cluster before the build.
     let mut running = Running::open(&workspace, &args.name)?;
-    warn_without_kopia();
+    provide_kopia()?;
     deploy_local(&mut running, &args.set)
 }
 
@@ -105,7 +105,7 @@ fn deploy_external(workspace: &Path, kubeconfig: &Path, prefix: &str, set: &[Str
         ["list", "--namespace", NAMESPACE, "--kubeconfig"],
     );
     sh::run("reach the cluster", list.arg(kubeconfig))?;
-    warn_without_kopia();
+    provide_kopia()?;
     print_line(format!(
         "The images run only on {} nodes.",
         std::env::consts::ARCH
@@ -120,14 +120,15 @@ fn deploy_external(workspace: &Path, kubeconfig: &Path, prefix: &str, set: &[Str
     Ok(())
 }
 
-/// Warns if the image for backup Jobs would not contain kopia.
-pub fn warn_without_kopia() {
-    if cluster::tools::kopia().is_err() {
-        print_line(
-            "warning: kopia is not in PATH, so the mover image will not contain it. Only repositories with \
-             `engine: Restic` will work; the default engine is Kopia.",
-        );
+/// Builds kopia, or warns that the image for backup Jobs will not contain it.
+fn provide_kopia() -> Result<()> {
+    if let Err(failure) = cluster::tools::try_kopia()? {
+        print_line(format!(
+            "warning: {failure}.\nThe mover image will not contain kopia. Only repositories with `engine: Restic` \
+             will work; the default engine is Kopia."
+        ));
     }
+    Ok(())
 }
 
 /// Pushes an image to the registry in its reference.
@@ -143,7 +144,7 @@ pub fn push(image: &Image) -> Result<()> {
     Ok(())
 }
 
-/// Builds the images `<prefix>/holdfast-{operator,mover}`. The mover includes kopia, if it is installed.
+/// Builds the images `<prefix>/holdfast-{operator,mover}`. The mover includes kopia, unless it cannot be downloaded.
 pub fn build_images(workspace: &Path, prefix: &str) -> Result<Images> {
     build_images_as(workspace, prefix, &[])
 }
@@ -173,7 +174,7 @@ fn package_images(directory: &Path, prefix: &str, programs: &[PathBuf]) -> Resul
             content.add_program(plugin, "usr/bin/kubectl-holdfast")?;
         }
         if package == "holdfast-mover"
-            && let Ok(kopia) = cluster::tools::kopia()
+            && let Ok(kopia) = cluster::tools::try_kopia()?
         {
             content.add_program(&kopia, "usr/bin/kopia")?;
         }

@@ -4,8 +4,8 @@
 //! `N passed, N failed, N skipped`, and the exit code is 0 only if something ran and nothing failed.
 
 mod control_planes;
-mod fast_kopia;
 mod interrupt;
+mod kopia_copy;
 mod report;
 mod results;
 mod runner;
@@ -41,8 +41,8 @@ pub struct Args {
     /// Run only these stages, from any tier.
     #[arg(long, value_name = "STAGE", value_delimiter = ',')]
     only: Vec<Stage>,
-    /// Skip the tests that need the other engine. Default: scenarios run on Kopia if it is installed and otherwise on
-    /// Restic; with --full, on both.
+    /// Skip the tests that need the other engine. Default: scenarios run on Kopia, and a few also on Restic; with
+    /// --full, all run on both. If kopia cannot be downloaded, they run on Restic.
     #[arg(long, ignore_case = true)]
     engine: Option<Engine>,
     /// Run only the tests and checks whose name contains one of these strings, including slow tests.
@@ -96,17 +96,44 @@ impl Args {
         self.filter.is_empty() || self.filter.iter().any(|part| name.contains(part))
     }
 
-    /// Whether `engine` is installed and `--engine` does not exclude it.
+    /// Whether `engine` is available and `--engine` does not exclude it.
     fn allows(&self, engine: Engine) -> bool {
         self.engine.is_none_or(|only| only == engine)
             && (engine == Engine::Restic || cluster::tools::kopia().is_ok())
     }
 
-    /// The engines for the scenarios that work with either.
+    /// Builds kopia if a selected stage can use it. Returns a warning if those stages must do without it.
+    fn provide_kopia(&self) -> Result<Option<String>> {
+        let stages = [
+            Stage::Unit,
+            Stage::Model,
+            Stage::E2e,
+            Stage::Backends,
+            Stage::TwoNodes,
+            Stage::Ipv6,
+            Stage::Drills,
+        ];
+        if !stages.into_iter().any(|stage| self.runs(stage)) {
+            return Ok(None);
+        }
+
+        let cause = match self.engine {
+            Some(Engine::Kopia) => cluster::tools::kopia().map(|_| None)?,
+            Some(Engine::Restic) => Some("--engine excludes it".to_owned()),
+            None => cluster::tools::try_kopia()?
+                .err()
+                .map(|failure| failure.to_string()),
+        };
+        Ok(cause.map(|cause| {
+            format!("WARNING: This run tests Restic, but not Kopia, the default engine, because {cause}.")
+        }))
+    }
+
+    /// The engines that this run can test, in order of preference.
     fn engines(&self) -> Vec<Engine> {
-        let allowed = Engine::ALL.into_iter().filter(|engine| self.allows(*engine));
-        allowed
-            .take(if self.full { Engine::ALL.len() } else { 1 })
+        Engine::ALL
+            .into_iter()
+            .filter(|engine| self.allows(*engine))
             .collect()
     }
 
@@ -150,12 +177,9 @@ impl Args {
         if self.require_node && self.kubeconfig.is_none() {
             preflight::require_node("this run (--require-node)")?;
         }
-        if self.engine == Some(Engine::Kopia) {
-            cluster::tools::kopia()?;
-        }
         let stages = Stage::value_variants();
         if stages.iter().any(|stage| self.starts_cluster(*stage)) {
-            preflight::check(workspace, self.mode(), Some(self.minor()), LEFT_OUT)?;
+            preflight::check(workspace, self.mode(), LEFT_OUT)?;
         }
         if !preflight::is_privileged() {
             print_line(
@@ -199,8 +223,8 @@ struct Context<'a> {
 /// Runs `cargo xtask test`.
 ///
 /// # Errors
-/// If a prerequisite of the local cluster is missing, the requested engine is not installed or `target/test` is not writable. A failed
-/// test changes only the exit code.
+/// If a prerequisite of the local cluster is missing, kopia does not compile, the requested engine is unavailable or
+/// `target/test` is not writable. A failed test changes only the exit code.
 pub fn run(args: &Args) -> Result<ExitCode> {
     let started = Instant::now();
     let workspace = paths::workspace()?;
@@ -212,6 +236,11 @@ pub fn run(args: &Args) -> Result<ExitCode> {
         report: Mutex::default(),
     };
     args.check(&context.workspace)?;
+    let warning = args.provide_kopia()?;
+    if let Some(warning) = &warning {
+        print_line(warning);
+    }
+
     std::fs::create_dir_all(&context.logs)?;
     let clusters = args.temporary_clusters();
     interrupt::watch(context.workspace.clone(), clusters.clone())?;
@@ -219,10 +248,7 @@ pub fn run(args: &Args) -> Result<ExitCode> {
 
     let report = context.report();
     std::fs::write(context.logs.join("results.tsv"), report.to_tsv())?;
-    let warning = (!args.allows(Engine::Kopia)).then_some(
-        "WARNING: Kopia, the default engine, was not tested. Add kopia to PATH, and omit --engine.",
-    );
-    print!("\n{}", report.render(started.elapsed(), warning));
+    print!("\n{}", report.render(started.elapsed(), warning.as_deref()));
     Ok(if report.succeeded() {
         ExitCode::SUCCESS
     } else {
@@ -294,7 +320,7 @@ impl Context<'_> {
             let name = format!("{} {}", test.binary, test.name);
             if test.stage() == stage && self.args.matches(&test.name) {
                 match test.skip_reason(self.args) {
-                    Some(reason) => self.skip(stage, &name, reason),
+                    Some(reason) => self.skip(stage, &name, &reason),
                     None => selected.push(test),
                 }
             }

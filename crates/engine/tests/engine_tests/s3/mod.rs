@@ -68,12 +68,15 @@ fn with_tls(inner: SocketAddr) -> (SocketAddr, String) {
 
 /// Runs the current test again in a process that has only these environment variables.
 pub fn run_in_child(variables: &[(&str, &str)]) {
+    let tool_cache = holdfast_devcluster::paths::cache().unwrap();
     let child = std::process::Command::new(std::env::current_exe().unwrap())
         .args(["--include-ignored", "--nocapture", "--exact"])
         // The test harness names the thread after the test.
         .arg(std::thread::current().name().unwrap())
         .env_clear()
-        .envs(holdfast_devcluster::tools::kopia().map(|binary| ("KOPIA_BIN", binary)))
+        // With these two, a test that needs kopia finds it, and no other test builds it.
+        .envs(std::env::var_os("KOPIA_BIN").map(|binary| ("KOPIA_BIN", binary)))
+        .env("XDG_CACHE_HOME", tool_cache.parent().unwrap())
         .envs(variables.iter().copied())
         .output()
         .unwrap();

@@ -22,7 +22,6 @@ use serde::Deserialize;
 use super::harness::Harness;
 use super::report::{Goal, Metric, Report};
 use crate::cluster;
-use crate::progress::print_line;
 use latency::Data;
 use repository::{Client, Operation, PASSWORD, Repository, Setup};
 
@@ -90,36 +89,36 @@ pub struct Args {
     scratch: PathBuf,
 }
 
-/// Runs the selected parts. The Kopia parts need kopia.
+/// Runs the selected parts.
 pub fn run(harness: &Harness, limits: &Limits, args: &Args) -> Result<()> {
     let fixtures = Fixtures {
         harness,
         scratch: std::path::absolute(&args.scratch)?,
     };
-    let part = |name: &str, engine, measure: &dyn Fn() -> Result<Report>| {
+    let part = |name: &str, measure: &dyn Fn() -> Result<Report>| {
         let name = format!("data-path/{name}");
-        if fixtures.should_run(&name, engine) {
+        if harness.selected(&name) {
             harness.finish(&name, measure());
         }
     };
     let runs = harness.runs;
     for (name, engine) in ENGINES {
-        part(&format!("small-s3-{name}"), engine, &|| {
+        part(&format!("small-s3-{name}"), &|| {
             small_files(&fixtures.on_s3(engine)?, args.files, runs, limits)
         });
-        part(&format!("unchanged-s3-{name}"), engine, &|| {
+        part(&format!("unchanged-s3-{name}"), &|| {
             unchanged_files(&fixtures.on_s3(engine)?, args.files, runs, limits)
         });
-        part(&format!("large-{name}"), engine, &|| {
+        part(&format!("large-{name}"), &|| {
             let setup = fixtures.in_directory(engine, &harness.workspace.join("target"))?;
             large_file(&setup, args.large, runs, limits)
         });
-        part(&format!("changed-chunks-{name}"), engine, &|| {
+        part(&format!("changed-chunks-{name}"), &|| {
             rollback_jobs::changed_chunks(&fixtures.on_s3(engine)?, runs, limits)
         });
     }
     for case in latency_cases(limits) {
-        part(&format!("latency-{}", case.name), case.engine, &|| {
+        part(&format!("latency-{}", case.name), &|| {
             let setup = Setup {
                 format: case.format.clone(),
                 ..fixtures.on_s3(case.engine)?
@@ -130,31 +129,31 @@ pub fn run(harness: &Harness, limits: &Limits, args: &Args) -> Result<()> {
     pack_order::run(&fixtures, args.files, limits);
 
     let kopia = EngineKind::Kopia;
-    part("restore-memory-kopia", kopia, &|| {
+    part("restore-memory-kopia", &|| {
         restore_memory(&fixtures.in_scratch(kopia)?, args.files, runs, limits)
     });
-    part("everyday-backup", kopia, &|| {
+    part("everyday-backup", &|| {
         everyday::small_backup(fixtures.on_s3(kopia)?, runs, limits)
     });
-    part("everyday-rollback", kopia, &|| {
+    part("everyday-rollback", &|| {
         everyday::rollback(fixtures.on_s3(kopia)?, runs, limits)
     });
-    part("everyday-shared", kopia, &|| {
+    part("everyday-shared", &|| {
         everyday::shared_repository(&fixtures.on_s3(kopia)?, runs, limits)
     });
 
     // Each of these parts runs both engines on one cluster.
     let runtime = tokio::runtime::Runtime::new()?;
-    part("rollback-one-file", kopia, &|| {
+    part("rollback-one-file", &|| {
         runtime.block_on(Box::pin(rollback::one_file(&fixtures, limits)))
     });
-    part("rollback-deep-tree", kopia, &|| {
+    part("rollback-deep-tree", &|| {
         runtime.block_on(Box::pin(rollback::deep_tree(&fixtures, limits)))
     });
-    part("downtime", kopia, &|| {
+    part("downtime", &|| {
         runtime.block_on(Box::pin(rollback::slow_link(&fixtures, limits)))
     });
-    part("commands", kopia, &|| {
+    part("commands", &|| {
         runtime.block_on(Box::pin(commands::measure(&fixtures)))
     });
     Ok(())
@@ -233,18 +232,6 @@ struct Fixtures<'a> {
 }
 
 impl Fixtures<'_> {
-    /// Whether the part is selected and its engine is installed.
-    fn should_run(&self, part: &str, engine: EngineKind) -> bool {
-        if !self.harness.selected(part) {
-            return false;
-        }
-        let is_installed = engine != EngineKind::Kopia || cluster::tools::kopia().is_ok();
-        if !is_installed {
-            print_line(format!("{part} is skipped: kopia is not in PATH"));
-        }
-        is_installed
-    }
-
     /// Each part has its own S3 server, so that the scratch directory holds the data of only one part.
     fn start_s3(&self) -> Result<Seaweed> {
         let weed = cluster::weed()?.context("cannot download SeaweedFS; install micromamba")?;

@@ -14,7 +14,7 @@ use anyhow::{Context, Result};
 use holdfast_api::repository::Engine;
 use holdfast_e2e::scenario::suffix;
 use holdfast_e2e::{Lab, lab, objects};
-use xtask::demo::{Args, LOG};
+use xtask::demo::{Args, EngineChoice, LOG};
 
 use self::application::Wiki;
 use self::incident::{Incident, OnScheduleDelete};
@@ -81,7 +81,8 @@ impl Namespaces {
 pub fn run(args: &Args) -> Result<()> {
     let workspace = paths::workspace()?;
     log_details_to(&workspace.join(LOG))?;
-    objects::set_engine(match args.engine() {
+    let choice = args.choose_engine()?;
+    objects::set_engine(match choice.engine {
         xtask::test::Engine::Kopia => Engine::Kopia,
         xtask::test::Engine::Restic => Engine::Restic,
     });
@@ -96,7 +97,7 @@ pub fn run(args: &Args) -> Result<()> {
     let start = std::env::current_dir()?;
     let directory = tempfile::tempdir()?;
     std::env::set_current_dir(&directory)?;
-    runtime.block_on(Box::pin(play(&target, &namespaces, args)))?;
+    runtime.block_on(Box::pin(play(&target, &namespaces, args, &choice)))?;
     print_next_steps(args, &target, &namespaces, &start)
 }
 
@@ -160,7 +161,8 @@ fn settings() -> [String; 1] {
     ["quota.enforcement=true".to_owned()]
 }
 
-async fn play(target: &Target, namespaces: &Namespaces, args: &Args) -> Result<()> {
+async fn play(target: &Target, namespaces: &Namespaces, args: &Args, choice: &EngineChoice) -> Result<()> {
+    let held_backups = args.backups(choice.engine);
     let mut lab = Lab::open(&target.kubeconfig, &target.tools_image).await?;
     lab.rootless_logs.clone_from(&target.rootless_logs);
     let terminal = &Terminal {
@@ -170,7 +172,7 @@ async fn play(target: &Target, namespaces: &Namespaces, args: &Args) -> Result<(
 
     let step = ProgressStep::start(format!(
         "preparing a wiki and {} backups",
-        RETAINED_BACKUPS + args.objects()
+        RETAINED_BACKUPS + held_backups
     ));
     let wiki = Wiki {
         terminal,
@@ -188,12 +190,7 @@ async fn play(target: &Target, namespaces: &Namespaces, args: &Args) -> Result<(
             OnScheduleDelete::Unset,
             RETAINED_BACKUPS
         ),
-        Incident::prepare(
-            terminal,
-            &namespaces.held,
-            OnScheduleDelete::Delete,
-            args.objects()
-        )
+        Incident::prepare(terminal, &namespaces.held, OnScheduleDelete::Delete, held_backups)
     )?;
     step.done("ready");
 
@@ -216,6 +213,7 @@ async fn play(target: &Target, namespaces: &Namespaces, args: &Args) -> Result<(
         "All checks passed. The steps took {}.",
         seconds(started.elapsed())
     ));
+    print_line(choice.to_string());
     Ok(())
 }
 

@@ -162,12 +162,15 @@ fn start_cluster(context: &Context, name: &str, ip_family: IpFamily) -> Result<R
 }
 
 fn run(context: &Context, label: &str, tests: &[&Test], env: &Env) -> Outcome {
-    let selected = context.args.engines();
+    let allowed = context.args.engines();
     let mut outcome = Outcome::default();
     for engine in Engine::ALL {
         let name = format!("{engine:?}");
         let mut tests = tests.to_vec();
-        tests.retain(|test| test.runs_on(engine, &selected));
+        tests.retain(|test| test.runs_on(engine, &allowed, context.args.full));
+        if tests.is_empty() {
+            continue;
+        }
         // Scenarios mostly wait for the cluster, but slow ones move more data, and every kopia command derives a key.
         let threads = match engine {
             _ if tests.iter().any(|test| test.slow) => "6",
@@ -177,6 +180,12 @@ fn run(context: &Context, label: &str, tests: &[&Test], env: &Env) -> Outcome {
         let mut env = env.clone();
         env.push(("NEXTEST_TEST_THREADS", threads.into()));
         env.push(("HOLDFAST_E2E_ENGINE", name.as_str().into()));
+        if engine == Engine::Kopia
+            && let Ok(kopia) = cluster::tools::kopia()
+        {
+            // A scenario that works with either engine does not declare kopia, but counts snapshots with it.
+            env.push(("KOPIA_BIN", kopia.into()));
+        }
         let label = format!("{label}-{}", name.to_lowercase());
         let result = context
             .runner()

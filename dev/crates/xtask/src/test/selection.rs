@@ -10,9 +10,9 @@ use clap::ValueEnum;
 
 use super::stages::Stage;
 use super::{Args, Engine};
-use crate::cluster::Mode;
 use crate::cluster::loop_volume::FileSystem;
-use crate::cluster::preflight::{self, can_install, has_go};
+use crate::cluster::preflight::{self, can_install};
+use crate::cluster::{Mode, has_go};
 use crate::{cluster, sh};
 
 /// The modules, at any depth, whose tests belong to [`Stage::Model`].
@@ -65,12 +65,9 @@ impl Need {
             Self::Sqlite => unless(any(&["sqlite3"]) || can_install(), "needs sqlite3"),
             Self::Weed => unless(any(&["weed"]) || micromamba(), "needs SeaweedFS or micromamba"),
             Self::S3Servers => unless(micromamba(), "needs micromamba"),
-            Self::Helm => unless(
-                any(&["helm"]) || micromamba() || has_go(),
-                "needs helm, micromamba or Go",
-            ),
-            Self::Flux => unless(has_go(), "needs Go, which builds Flux"),
-            Self::Kro => unless(has_go(), "needs Go, which builds kro"),
+            Self::Helm => unless(any(&["helm"]) || has_go(), "needs helm, micromamba or Go"),
+            Self::Flux => unless(has_go(), "needs Go or micromamba to build Flux"),
+            Self::Kro => unless(has_go(), "needs Go or micromamba to build kro"),
             Self::Lua => unless(any(&["lua5.1"]) || can_install(), "needs lua5.1"),
             Self::Root => unless(preflight::is_privileged(), "needs root with all capabilities"),
             Self::Xfs => unless(FileSystem::Xfs.can_mount(), "needs to format and mount XFS"),
@@ -100,13 +97,14 @@ impl Need {
             )),
             Self::Csi | Self::TwoNodes => Self::LocalCluster
                 .unmet(args)
-                .or_else(|| unless(has_go(), "needs Go, which builds the CSI driver")),
+                .or_else(|| unless(has_go(), "needs Go or micromamba to build the CSI driver")),
         }
     }
 
     /// Installs the prerequisite if it is a program, and returns the programs to add to `PATH`.
     pub fn install(self, workspace: &Path) -> Result<Vec<PathBuf>> {
         Ok(match self {
+            Self::Kopia => vec![cluster::tools::kopia()?],
             Self::Restic => vec![cluster::restic()?],
             Self::Tinyproxy => vec![cluster::tinyproxy()?],
             Self::Flux => vec![cluster::flux(workspace)?],
@@ -119,8 +117,7 @@ impl Need {
             Self::StorageServers => cluster::storage_servers()?,
             Self::S3Servers => cluster::s3_servers()?,
             Self::Chromium => cluster::chromium().map(|_| Vec::new())?,
-            Self::Kopia
-            | Self::Root
+            Self::Root
             | Self::Xfs
             | Self::Btrfs
             | Self::Cozystack
@@ -137,14 +134,11 @@ impl Need {
 
 /// For each missing program that tests of the default tier need, a line that says how to install it.
 pub fn installation_hints(args: &Args) -> Vec<String> {
-    let mut hints = vec![
+    let hints = [
         (Need::Sqlite, "apt-get install sqlite3"),
         (Need::Lua, "apt-get install lua5.1"),
         (Need::Weed, cluster::INSTALL_MICROMAMBA),
     ];
-    if args.engine.is_none() {
-        hints.push((Need::Kopia, "see https://kopia.io/docs/installation"));
-    }
     let describe = |(need, remedy): (Need, &str)| {
         Some(format!(
             "Every test that {} is skipped. To install it: {remedy}",
@@ -163,6 +157,8 @@ pub struct Test {
     pub needs: Vec<Need>,
     /// Whether the test runs only with `--full` or a name filter.
     pub slow: bool,
+    /// Whether a scenario runs on both engines even without `--full`.
+    pub both_engines: bool,
 }
 
 impl Test {
@@ -177,10 +173,11 @@ impl Test {
             binary: binary.to_owned(),
             name: name.to_owned(),
             needs: words()
-                .filter(|word| !["", "slow", "needs"].contains(word))
+                .filter(|word| !["", "slow", "both-engines", "needs"].contains(word))
                 .map(need)
                 .collect::<Result<_>>()?,
             slow: words().any(|word| word == "slow"),
+            both_engines: words().any(|word| word == "both-engines"),
         })
     }
 
@@ -209,21 +206,27 @@ impl Test {
         self.binary.split("::").chain(modules).any(|part| part == module)
     }
 
-    pub fn skip_reason(&self, args: &Args) -> Option<&'static str> {
-        if self.slow && !args.full && args.filter.is_empty() {
-            return Some("only with --full");
+    /// Why this run skips the test, if so. A missing prerequisite is named even if the test is also slow.
+    pub fn skip_reason(&self, args: &Args) -> Option<String> {
+        let is_too_slow = self.slow && !args.full && args.filter.is_empty();
+        let unmet = self.needs.iter().find_map(|need| need.unmet(args));
+        match (is_too_slow, unmet) {
+            (false, unmet) => unmet.map(str::to_owned),
+            (true, None) => Some("slow, only with --full".to_owned()),
+            (true, Some(unmet)) => Some(format!("slow, and {unmet}")),
         }
-        self.needs.iter().find_map(|need| need.unmet(args))
     }
 
-    /// Whether a scenario runs on `engine`. One that needs no particular engine runs on those in `selected`.
-    pub fn runs_on(&self, engine: Engine, selected: &[Engine]) -> bool {
+    /// Whether a scenario runs on `engine`. `allowed` has the engines of this run, in order of preference.
+    pub fn runs_on(&self, engine: Engine, allowed: &[Engine], full: bool) -> bool {
         if self.needs.contains(&Need::Kopia) {
             engine == Engine::Kopia
         } else if self.needs.contains(&Need::Restic) {
             engine == Engine::Restic
+        } else if self.both_engines || full {
+            allowed.contains(&engine)
         } else {
-            selected.contains(&engine)
+            allowed.first() == Some(&engine)
         }
     }
 }
@@ -266,16 +269,32 @@ mod tests {
     }
 
     #[test]
-    fn scenario_for_one_engine_runs_only_there() -> Result<()> {
-        for (declaration, expected) in [
-            ("needs cluster", [true, false]),
-            ("needs cluster, restic", [false, true]),
+    fn slow_test_does_not_hide_a_missing_prerequisite() -> Result<()> {
+        let args = Args {
+            engine: Some(Engine::Restic),
+            ..Args::default()
+        };
+        let test = Test::new("binary", "test", "slow, needs kopia")?;
+        assert_eq!(test.skip_reason(&args).as_deref(), Some("slow, and needs kopia"));
+        Ok(())
+    }
+
+    #[test]
+    fn declaration_and_tier_decide_the_engines_of_a_scenario() -> Result<()> {
+        let both = &Engine::ALL[..];
+        let restic = &[Engine::Restic][..];
+        for (declaration, allowed, full, expected) in [
+            ("needs cluster", both, false, &[Engine::Kopia][..]),
+            ("needs cluster", both, true, both),
+            ("needs cluster", restic, false, restic),
+            ("needs cluster, restic", both, true, restic),
+            ("both-engines, needs cluster", both, false, both),
+            ("both-engines, needs cluster", restic, false, restic),
         ] {
             let test = Test::new("binary", "test", declaration)?;
-            assert_eq!(
-                Engine::ALL.map(|engine| test.runs_on(engine, &[Engine::Kopia])),
-                expected
-            );
+            let mut engines = Engine::ALL.to_vec();
+            engines.retain(|engine| test.runs_on(*engine, allowed, full));
+            assert_eq!(engines, expected, "{declaration}");
         }
         Ok(())
     }

@@ -6,7 +6,7 @@ use std::process::Command;
 use anyhow::{Context as _, Result, ensure};
 use clap::ValueEnum;
 
-use super::fast_kopia::FastKopia;
+use super::kopia_copy::{self, KopiaCopy};
 use super::report::Outcome;
 use super::runner::{self, Env};
 use super::selection::{Need, Test};
@@ -96,6 +96,7 @@ pub fn lint(context: &Context) -> Result<Outcome> {
     all.run("chunker-is-patched", None, || {
         checks::chunker_is_patched(workspace)
     });
+    all.run("kopia-version", None, || checks::kopia_has_one_version(workspace));
     all.run("links", None, || checks::links_resolve(workspace));
     all.run("commands", None, || checks::commands_are_unambiguous(workspace));
     all.run("generated", Need::Helm.unmet(context.args), || {
@@ -154,16 +155,16 @@ pub fn tests(context: &Context, stage: Stage) -> Result<Outcome> {
     run_isolated(context, stage, &context.select(stage)?, Env::new())
 }
 
-/// Runs each test in its own process, with [`FastKopia`] except in the full tier.
+/// Runs each test in its own process, with a [`KopiaCopy`] if one of them needs kopia.
 fn run_isolated(context: &Context, stage: Stage, tests: &[&Test], mut env: Env) -> Result<Outcome> {
     let needs_kopia = tests.iter().any(|test| test.needs.contains(&Need::Kopia));
-    let fast_kopia = if needs_kopia && !context.args.full {
-        copy_kopia()?
+    let kopia = if needs_kopia {
+        Some(copy_kopia(context)?)
     } else {
         None
     };
 
-    if let Some(kopia) = &fast_kopia {
+    if let Some(kopia) = &kopia {
         env.push(("KOPIA_BIN", kopia.path().into()));
     }
 
@@ -171,23 +172,36 @@ fn run_isolated(context: &Context, stage: Stage, tests: &[&Test], mut env: Env) 
     context.runner()?.nextest(context, &name, &name, tests, env)
 }
 
-/// Makes a [`FastKopia`] if possible, and prints which kopia the tests use.
-fn copy_kopia() -> Result<Option<FastKopia>> {
-    let copy = FastKopia::copy_of(&cluster::tools::kopia()?)?;
-    print_line(match copy {
-        Some(_) => "These tests use a copy of kopia with a cheap key derivation; --full uses the original.",
-        None => {
-            "warning: this build of kopia is not recognized, so its tests use the full key derivation and take \
-                 several times as long."
+/// Copies kopia, with a cheap key derivation except in the full tier.
+fn copy_kopia(context: &Context) -> Result<KopiaCopy> {
+    let original = cluster::tools::kopia()?;
+    let program = std::fs::read(&original).with_context(|| format!("cannot read {}", original.display()))?;
+    if context.args.full {
+        return KopiaCopy::new(&program);
+    }
+
+    match kopia_copy::with_test_cost(&program) {
+        Some(cheap) => {
+            print_line(
+                "These tests use a copy of kopia with a cheap key derivation; --full uses the original.",
+            );
+            KopiaCopy::new(&cheap)
         }
-    });
-    Ok(copy)
+        None => {
+            print_line(
+                "warning: this build of kopia is not recognized, so its tests use the full key derivation and take \
+                 several times as long.",
+            );
+            KopiaCopy::new(&program)
+        }
+    }
 }
 
 pub fn drills(context: &Context) -> Result<Outcome> {
     let args = context.args;
     let mut all = Checks::new(context);
-    for engine in args.engines() {
+    let engines = args.engines().into_iter();
+    for engine in engines.take(if args.full { Engine::ALL.len() } else { 1 }) {
         for (mode, need) in [
             (Mode::Privileged, Need::LocalCluster),
             (Mode::Rootless, Need::ControlPlane),

@@ -33,7 +33,7 @@ struct Case {
 pub(super) fn run(fixtures: &Fixtures<'_>, files: u32, limits: &Limits) {
     let part = |name: &str, case: Case, format: Option<KopiaFormat>| {
         let name = format!("data-path/pack-order-{name}-kopia");
-        if fixtures.should_run(&name, EngineKind::Kopia) {
+        if fixtures.harness.selected(&name) {
             let setup = fixtures.on_s3(EngineKind::Kopia);
             let report = setup
                 .and_then(|setup| measure(&Setup { format, ..setup }, case, fixtures.harness.runs, limits));

@@ -1,14 +1,15 @@
-//! Makes a temporary copy of kopia that derives keys quickly, for the tests that need no cluster.
+//! Makes a temporary copy of kopia for the tests that need no cluster. Unlike the tool cache, the copy is open to the other
+//! users as which some tests run, and it can derive keys quickly.
 //!
 //! Every kopia process derives the repository's key with scrypt, which is nine tenths of its work in a small repository.
-//! kopia knows only one cost, and no flag lowers it. The copy differs from the installed kopia in that number and in the
+//! kopia knows only one cost, and no flag lowers it. The copy differs from the original in that number and in the
 //! algorithm's name, so neither can open the other's repositories. Holdfast's reader takes the cost from the name.
 //!
-//! The scenarios, the full tier and every image use the installed kopia.
+//! The scenarios, the full tier and every image use the original cost.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use anyhow::{Context as _, Result};
 use tempfile::TempDir;
@@ -18,31 +19,25 @@ const PRODUCTION_COST: u32 = 65_536;
 const TEST_COST: u32 = 16;
 
 /// The copy, which is deleted when this value is dropped.
-pub struct FastKopia {
+pub struct KopiaCopy {
     directory: TempDir,
 }
 
-impl FastKopia {
-    /// Copies the program `installed`. Returns `None` if its code is not recognized, as on processors other than x86-64.
+impl KopiaCopy {
+    /// Writes `program` to a directory that every user can read.
     ///
     /// # Errors
-    /// If the program cannot be read or the temporary directory is not writable.
-    pub fn copy_of(installed: &Path) -> Result<Option<Self>> {
-        let program = fs::read(installed).with_context(|| format!("cannot read {}", installed.display()))?;
-        let Some(program) = with_test_cost(program) else {
-            return Ok(None);
-        };
-
+    /// If the temporary directory is not writable.
+    pub fn new(program: &[u8]) -> Result<Self> {
         let directory = tempfile::tempdir().context("cannot create a directory for a copy of kopia")?;
         let copy = Self { directory };
         let path = copy.path();
         fs::write(&path, program).with_context(|| format!("cannot write {}", path.display()))?;
 
-        // Some tests run kopia as another user.
         for path in [copy.directory.path(), path.as_path()] {
             fs::set_permissions(path, Permissions::from_mode(0o755))?;
         }
-        Ok(Some(copy))
+        Ok(copy)
     }
 
     pub fn path(&self) -> PathBuf {
@@ -50,7 +45,9 @@ impl FastKopia {
     }
 }
 
-fn with_test_cost(mut program: Vec<u8>) -> Option<Vec<u8>> {
+/// Lowers the cost in `program`. Returns `None` if its code is not recognized, as on processors other than x86-64.
+pub fn with_test_cost(program: &[u8]) -> Option<Vec<u8>> {
+    let mut program = program.to_vec();
     for encode in [scrypt_parameters, algorithm_name] {
         let original = encode(PRODUCTION_COST);
         let start = program
@@ -91,19 +88,15 @@ mod tests {
     }
 
     #[test]
-    fn only_the_cost_in_the_copy_changes() -> Result<()> {
-        let installed = tempfile::NamedTempFile::new()?;
-        fs::write(&installed, program(PRODUCTION_COST))?;
-
-        let copy = FastKopia::copy_of(installed.path())?.context("the code is not recognized")?;
-
-        assert_eq!(fs::read(copy.path())?, program(TEST_COST));
-        assert_eq!(fs::read(&installed)?, program(PRODUCTION_COST));
-        Ok(())
+    fn only_the_cost_changes() {
+        assert_eq!(
+            with_test_cost(&program(PRODUCTION_COST)),
+            Some(program(TEST_COST))
+        );
     }
 
     #[test]
     fn other_code_is_not_recognized() {
-        assert_eq!(with_test_cost(program(2 * PRODUCTION_COST)), None);
+        assert_eq!(with_test_cost(&program(2 * PRODUCTION_COST)), None);
     }
 }
