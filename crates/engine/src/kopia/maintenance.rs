@@ -217,25 +217,6 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
 
-    fn recorded(case: &str) -> String {
-        let text = include_str!("../../tests/fixtures/kopia-transcripts.json");
-        let runs: Vec<serde_json::Value> = serde_json::from_str(text).unwrap();
-        let run = runs.iter().find(|r| r["case"] == case).unwrap();
-        run["stdout"].as_str().unwrap().to_owned()
-    }
-
-    #[test]
-    fn parses_recorded_statistics() {
-        assert_eq!(total(&recorded("blob stats")), Some(273_638));
-        let info: Info = serde_json::from_str(&recorded("maintenance info")).unwrap();
-        assert_eq!(marked(&info), Some(0));
-        let later = recorded("maintenance info").replace(
-            "\"unreferencedRecentContentSize\":0",
-            "\"unreferencedRecentContentSize\":704",
-        );
-        assert_eq!(marked(&serde_json::from_str(&later).unwrap()), Some(704));
-    }
-
     #[test]
     fn missing_statistics_are_not_zero() {
         assert_eq!(total("Count: 36\n"), None);

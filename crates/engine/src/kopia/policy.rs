@@ -588,12 +588,6 @@ pub(super) fn apply_to_device(
     apply(session, source, &options, current, changed)
 }
 
-/// Whether this output of `policy show --json` keeps every snapshot.
-#[cfg(test)]
-pub(super) fn keeps_all(displayed: &[u8]) -> bool {
-    serde_json::from_slice::<EffectivePolicy>(displayed).is_ok_and(|policy| policy.keeps_all())
-}
-
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]

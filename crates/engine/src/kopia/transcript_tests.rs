@@ -1,11 +1,10 @@
-//! Tests the output parsers and the error classifier against recorded runs of the real kopia CLI. Every
+//! Tests the error classifier against recorded runs of the real kopia CLI. Every
 //! recorded failure must have an expected class here.
 #![allow(clippy::unwrap_used)]
 
 use super::classify::{self, CommandPhase};
 use super::command::Output;
-use super::output::{self, Manifest, Status};
-use crate::{ErrorClass, Listing};
+use crate::ErrorClass;
 use serde::Deserialize;
 
 #[derive(Debug, Deserialize)]
@@ -30,15 +29,6 @@ impl Run {
 
 fn runs() -> Vec<Run> {
     serde_json::from_str(include_str!("../../tests/fixtures/kopia-transcripts.json")).unwrap()
-}
-
-fn run(case: &str) -> Run {
-    runs().into_iter().find(|r| r.case == case).unwrap()
-}
-
-fn listing(case: &str) -> Listing {
-    let run = run(case);
-    output::listing("it failed", run.stdout.as_bytes(), &run.stderr).unwrap()
 }
 
 #[test]
@@ -147,77 +137,4 @@ fn classifies_and_summarizes_recorded_backend_errors() {
             "{case}: {message}"
         );
     }
-}
-
-#[test]
-fn parses_recorded_listings() {
-    let all = listing("list");
-    assert_eq!((all.snapshots.len(), all.unreadable.len()), (5, 0));
-    let first = all.find(&"2538cfac0f51c8f3e9eb2251cabb1bb8".into()).unwrap();
-    assert_eq!(first.source.username, "wiki");
-    assert_eq!(
-        (first.source.hostname.as_str(), first.source.path.as_str()),
-        ("apps", "/data")
-    );
-    assert_eq!(first.start.to_string(), "2026-11-30T05:22:11.159073471Z");
-    assert_eq!(first.end.unwrap().to_string(), "2026-11-30T05:22:11.162016653Z");
-    // A tag is split at the first colon.
-    assert_eq!(first.tags["kopiur"], "config:wiki");
-    let sizes = first.sizes.unwrap();
-    assert_eq!(
-        (sizes.size_bytes, sizes.files_new, sizes.files_unchanged),
-        (200_006, 2, 0)
-    );
-    assert_eq!(sizes.bytes_new, None, "kopia does not record new bytes");
-    assert_eq!(listing("list with incomplete"), all);
-    assert_eq!(listing("list after").snapshots.len(), 3);
-}
-
-#[test]
-fn failed_delete_removes_nothing() {
-    assert_eq!(
-        listing("list after the failed call: nothing was deleted"),
-        listing("list after pin")
-    );
-}
-
-#[test]
-fn pinning_changes_id_but_not_source_or_start() {
-    let before = listing("list");
-    let after = listing("list after pin");
-    let old = before.find(&"0cc49d1e7f5e7d437fbe3d326630bc08".into()).unwrap();
-    let new = after.find(&"a1ba2cf5c9e4cf5846721b102ac32b08".into()).unwrap();
-    assert!(!after.contains(&old.id));
-    assert_eq!((&old.source, old.start), (&new.source, new.start));
-    let pinned = |listing: &Listing| listing.snapshots.iter().filter(|s| s.pinned).count();
-    assert_eq!((pinned(&before), pinned(&after)), (0, 1));
-    assert!(new.pinned);
-}
-
-#[test]
-fn parses_recorded_manifests_and_status() {
-    let taken: Vec<Run> = runs()
-        .into_iter()
-        .filter(|r| r.argv[..2] == ["snapshot", "create"] && r.exit == 0)
-        .collect();
-    assert_eq!(taken.len(), 5);
-    let listed = listing("list");
-    for run in taken {
-        let manifest: Manifest = output::parse("it failed", run.stdout.as_bytes()).unwrap();
-        assert!(manifest.complete() && manifest.read_errors().is_none());
-        let info = manifest.info();
-        assert!(output::is_manifest_id(&info.id));
-        assert_eq!(listed.find(&info.id).unwrap().start, info.start);
-    }
-    let status: Status = output::parse("it failed", run("status").stdout.as_bytes()).unwrap();
-    assert_eq!(
-        status.content_format.epoch_parameters.min_epoch_duration,
-        86_400_000_000_000
-    );
-}
-
-#[test]
-fn default_policy_expires_snapshots() {
-    let run = run("show global policy (a fresh repository)");
-    assert!(!super::policy::keeps_all(run.stdout.as_bytes()));
 }

@@ -4,7 +4,7 @@ use crate::conformance::InDirectory;
 use crate::repository_ext::RepositoryExt as _;
 use holdfast_engine::kopia::Kopia;
 use holdfast_engine::{
-    BackupOptions, BackupRequest, Engine, EngineError, Location, Password, Repository, SnapshotInfo, SourceId,
+    BackupOptions, BackupRequest, EngineError, Password, Repository, SnapshotInfo, SourceId,
 };
 use serde::Deserialize;
 use std::collections::BTreeMap;
@@ -27,7 +27,6 @@ number=$((number + 1))
 while [ $number -gt 1 ] && [ ! -e "$here/$name.$number.exit" ]; do number=$((number - 1)); done
 echo $number > "$here/$name.count"
 [ "$name" = repository-connect ] && echo '{"readonly":true}' > "$KOPIA_CONFIG_PATH"
-[ "$name" = repository-create ] && echo '{}' > "$KOPIA_CONFIG_PATH"
 cat "$here/$name.$number.out"
 cat "$here/$name.$number.err" >&2
 exit "$(cat "$here/$name.$number.exit")"
@@ -51,7 +50,7 @@ pub struct Response {
 }
 
 /// All recorded runs, in order.
-pub fn runs() -> Vec<Response> {
+fn runs() -> Vec<Response> {
     serde_json::from_str(include_str!("../fixtures/kopia-transcripts.json")).unwrap()
 }
 
@@ -112,12 +111,6 @@ impl FakeKopia {
     pub fn connect(&self) -> Result<Box<dyn Repository>, EngineError> {
         self.engine()
             .connect(&self.repository(), &Password::new("open sesame"))
-    }
-
-    pub fn create(&self) -> Result<Box<dyn Repository>, EngineError> {
-        let free = self.dir.path().join("free");
-        self.engine()
-            .initialize(&Location::Directory(free), &Password::new("open sesame"))
     }
 
     pub fn engine(&self) -> Kopia {

@@ -309,7 +309,7 @@ fn applies_format_and_parameters() {
 }
 
 #[test]
-#[ignore = "slow, needs kopia"]
+#[ignore = "needs kopia"]
 fn foreign_pin_is_listed_and_does_not_block_deletion() {
     let binary = binary();
     let (fixture, mut repository) = create();

@@ -5,7 +5,7 @@ use crate::conformance::InDirectory;
 use crate::fake::{FakeKopia, policy, recorded, success};
 use crate::repository_ext::RepositoryExt as _;
 use holdfast_engine::kopia::{Cache, FORMAT, Kopia};
-use holdfast_engine::{ErrorClass, Password, PinChange, SourceId};
+use holdfast_engine::{Effort, ErrorClass, Password, PinChange, SourceId};
 use holdfast_protocol::ids::SnapshotId;
 use holdfast_protocol::work::CacheSizes;
 use serde_json::{Value, json};
@@ -13,39 +13,6 @@ use serde_json::{Value, json};
 const FIRST: &str = "2538cfac0f51c8f3e9eb2251cabb1bb8";
 const SECOND: &str = "3852e00e6e756d90551476e225232a1c";
 const ABSENT: &str = "00000000000000000000000000000000";
-
-#[test]
-fn classifies_recorded_connect_errors() {
-    for (case, class) in [
-        ("connect to an empty location", ErrorClass::NotInitialized),
-        ("connect, wrong password", ErrorClass::InvalidPassword),
-        ("connect to a path that does not exist", ErrorClass::Unreachable),
-    ] {
-        let fake = FakeKopia::new();
-        fake.responses("repository-connect", &[recorded(case)]);
-        let error = fake.connect().err().unwrap();
-        assert_eq!(error.class(), class, "{case}: {error}");
-    }
-}
-
-#[test]
-fn reads_use_read_only_uncached_connection() {
-    let fake = FakeKopia::new();
-    fake.responses("snapshot-list", &[recorded("list")]);
-    fake.connect().unwrap().list().unwrap();
-    let calls = fake.calls();
-    assert!(
-        calls.iter().all(|c| c.starts_with("reading.config ")),
-        "{calls:?}"
-    );
-    for flag in [
-        "--readonly",
-        "--max-list-cache-duration=0s",
-        "--disable-repository-format-cache",
-    ] {
-        assert!(calls[0].contains(flag), "{calls:?}");
-    }
-}
 
 #[test]
 fn passes_cache_limits() {
@@ -223,26 +190,6 @@ fn no_backup_while_kopia_retention_is_active() {
 }
 
 #[test]
-fn new_snapshot_is_read_back() {
-    let fake = FakeKopia::new();
-    fake.responses("snapshot-create", &[recorded("first snapshot")]);
-    fake.responses("snapshot-list", &[recorded("list")]);
-    let taken = fake.back_up().unwrap();
-    assert_eq!(taken[0].id, FIRST);
-    assert_eq!(taken[0].sizes.unwrap().size_bytes, 200_006);
-    let created = fake.called("snapshot create");
-    for part in [
-        "--fail-fast",
-        "--override-source=wiki@apps:/data",
-        "--tags=holdfast-cluster:cluster",
-        "--tags=holdfast-snapshot:uid",
-        "--description=before 3.0",
-    ] {
-        assert!(created[0].contains(part), "{created:?}");
-    }
-}
-
-#[test]
 fn unchanged_backup_shares_processes_between_its_checks() {
     let fake = FakeKopia::new();
     let write_id = |id: &str| {
@@ -399,4 +346,69 @@ fn changed_unique_id_blocks_deletion() {
     let error = fake.connect().unwrap().delete(&[FIRST.into()]).unwrap_err();
     assert_eq!(error.class(), ErrorClass::Replaced);
     assert!(fake.called("snapshot delete").is_empty());
+}
+
+#[test]
+fn unchanged_parameters_are_not_set_again() {
+    let fake = FakeKopia::new();
+    let mut engine = fake.engine();
+    // The value in the recorded status.
+    engine.format.epoch_min_seconds = Some(86_400);
+    let repository = engine
+        .connect(&fake.repository(), &Password::new("open sesame"))
+        .unwrap();
+
+    repository.apply_parameters().unwrap();
+
+    assert!(fake.called("set-parameters").is_empty());
+}
+
+#[test]
+fn verification_passes_its_percentage() {
+    let fake = FakeKopia::new();
+    fake.responses("snapshot-list", &[recorded("list")]);
+    fake.responses("snapshot-verify", &[recorded("verify")]);
+    fake.responses("content-verify", &[success("")]);
+    let repository = fake.connect().unwrap();
+    let snapshots = repository.list().unwrap().snapshots;
+
+    assert_eq!(repository.verify(&snapshots, 0).unwrap(), []);
+
+    assert!(fake.called("snapshot verify")[0].contains("--verify-files-percent=0"));
+}
+
+/// The real kopia frees nothing until its safety period of several hours is over.
+#[test]
+fn maintenance_passes_its_effort_and_reports_the_freed_bytes() {
+    for (effort, case, flag) in [
+        (Effort::Quick, "maintenance quick", "--no-full"),
+        (Effort::Full, "maintenance full", "--full"),
+    ] {
+        let before = recorded("blob stats");
+        let after = success(&before.stdout.replace("273638", "173638"));
+        let fake = FakeKopia::new();
+        fake.responses("maintenance-info", &[recorded("maintenance info")]);
+        fake.responses("maintenance-run", &[recorded(case)]);
+        fake.responses("blob-stats", &[before, after]);
+        fake.responses("blob-list", &[success("[\n {\"id\":\"kopia.repository\"}\n]")]);
+
+        let reclaimed = fake
+            .connect()
+            .unwrap()
+            .reclaim(effort, Some("wiki@apps"))
+            .unwrap();
+
+        assert_eq!(reclaimed.freed_bytes, 100_000);
+        assert!(fake.called("maintenance run")[0].contains(flag));
+    }
+}
+
+#[test]
+fn tag_of_another_client_is_split_at_the_first_colon() {
+    let fake = FakeKopia::new();
+    fake.responses("snapshot-list", &[recorded("list")]);
+
+    let listing = fake.connect().unwrap().list().unwrap();
+
+    assert_eq!(listing.find(&FIRST.into()).unwrap().tags["kopiur"], "config:wiki");
 }

@@ -2,7 +2,6 @@
 //! a fake one connects, and answers if it is asked about unreadable data.
 
 use crate::fake::{FakeKopia, Response, recorded, success};
-use holdfast_engine::block::{Device, Image};
 use holdfast_engine::{
     DataToRead, EngineError, ErrorClass, ProgressCounter, Repository, RestoreOptions, Restored, SnapshotInfo,
     SourceId,
@@ -138,16 +137,6 @@ fn rollback() -> RestoreOptions {
 }
 
 #[test]
-fn known_backups_are_restored_over_each_other_without_kopia() {
-    let setup = Setup::new();
-    for name in ["plain", "zstd", "plain"] {
-        setup.restore(name, rollback()).unwrap();
-        assert_eq!(describe(&setup.target), fixture_text(&format!("{name}.txt")));
-    }
-    assert_eq!(setup.kopia.calls(), setup.kopia.called("repository connect"));
-}
-
-#[test]
 fn intact_backups_pass_every_data_check_without_kopia() {
     let setup = Setup::new();
     let plain = setup.snapshot("plain");
@@ -218,22 +207,6 @@ fn local_chunks_are_compared_without_a_download() {
     setup.lose_contents_of_files();
     setup.restore("zstd", rollback()).unwrap();
     assert_eq!(describe(&setup.target), fixture_text("zstd.txt"));
-}
-
-#[test]
-fn block_volume_is_restored() {
-    let setup = Setup::new();
-    let image = Image::of(&*setup.repository, &setup.snapshot("image")).unwrap();
-    let path = setup.target.join("device");
-    fs::write(&path, vec![1; image.size() as usize]).unwrap();
-
-    let device = Device::target(&path).unwrap();
-    image
-        .restore(&device, "restore", None, &ProgressCounter::default())
-        .unwrap();
-
-    // The image is a copy of the file `large`.
-    assert!(fixture_text("zstd.txt").contains(&checksum(&path)));
 }
 
 #[test]

@@ -13,7 +13,6 @@ mod kopia_fixture;
 mod kopia_listings;
 mod kopia_race;
 mod kopia_source;
-mod kopia_transcripts;
 mod measure;
 mod network;
 mod repository_ext;
