@@ -19,6 +19,7 @@ mod backend;
 pub mod backup;
 pub mod block;
 mod check;
+pub mod database_logs;
 mod diagnosis;
 mod disk_cache;
 mod encoding;
@@ -348,7 +349,7 @@ pub trait Repository: Send {
     ///
     /// Each request is first passed to `prepare` with a survey of its source. `prepare` may add tags and set
     /// `force_hash_percent`. An engine that walks the source for its own checks surveys it meanwhile. The snapshot of a
-    /// live volume records a [database that changed](backup::databases) while it was read.
+    /// live volume records a database that changed while it was read.
     ///
     /// # Errors
     /// [`ErrorClass::SourceUnreadable`] if part of a source is unreadable. No snapshot of that source is

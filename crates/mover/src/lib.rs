@@ -28,7 +28,6 @@ mod verify;
 mod watchdog;
 
 use holdfast_engine::Repository;
-use holdfast_engine::backup::databases::READER_ARGUMENT;
 use holdfast_protocol::outcome::Outcome;
 use job::settings::Settings;
 use permissions::privileged;
@@ -81,7 +80,6 @@ pub fn main() -> ExitCode {
             eprintln!("the Job's process does not respond");
             ExitCode::FAILURE
         }
-        [READER_ARGUMENT, database] => backup::sqlite_reader::main(database.as_ref()),
         ["--help" | "-h"] => {
             print!("{HELP}");
             ExitCode::SUCCESS

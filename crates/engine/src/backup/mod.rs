@@ -1,6 +1,6 @@
 //! The steps of a backup that both engines share: validating the request, and inspecting the volume before it is read.
 
-pub mod databases;
+pub(crate) mod databases;
 pub(crate) mod exclusions;
 pub(crate) mod read_error;
 pub(crate) mod request;

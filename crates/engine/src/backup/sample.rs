@@ -139,8 +139,9 @@ impl Sample {
 ///
 /// # Errors
 /// If the file is unreadable or a symlink.
-pub fn open(path: &Path) -> io::Result<File> {
-    let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK;
+pub(crate) fn open(path: &Path) -> io::Result<File> {
+    // If kopia inherited the descriptor, the locks on a database could not be released.
+    let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
     Ok(rustix::fs::open(path, flags, Mode::empty())?.into())
 }
 

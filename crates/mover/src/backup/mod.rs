@@ -7,7 +7,6 @@
 pub(crate) mod checked_backup;
 mod journal_replay;
 mod reread;
-pub(crate) mod sqlite_reader;
 mod unreadable;
 
 use crate::failure::{Failed, failure, failure_of};

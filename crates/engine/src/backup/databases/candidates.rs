@@ -1,17 +1,15 @@
 //! Selects the files that may be databases during the scan of a source, by their sizes and names alone.
 
+use super::locks::SHM_SUFFIX;
+use crate::database_logs::{JOURNAL_SUFFIX, WAL_SUFFIX, with_suffix};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::Metadata;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-/// Added to the name of an SQLite database for its write-ahead log.
-pub const WAL_SUFFIX: &str = "-wal";
-/// Added to the name of an SQLite database for the file that has the log's index and locks.
-pub const SHM_SUFFIX: &str = "-shm";
 /// The endings of files that are overwritten beside a database. Readers also write to the shared-memory and lock files.
-const COMPANIONS: [&str; 5] = [WAL_SUFFIX, "-journal", SHM_SUFFIX, "-lock", "/lock.mdb"];
+const COMPANIONS: [&str; 5] = [WAL_SUFFIX, JOURNAL_SUFFIX, SHM_SUFFIX, "-lock", "/lock.mdb"];
 /// SQLite's smallest page, in bytes.
 const MIN_PAGE: u64 = 512;
 /// The most files that a backup watches, which bounds its memory and its requests to the volume.
@@ -72,14 +70,6 @@ impl PagedFiles {
         candidates.sort_by_key(|candidate| Reverse(candidate.modified));
         candidates
     }
-}
-
-/// The path of a file that SQLite keeps beside `database`.
-#[must_use]
-pub fn with_suffix(database: &Path, suffix: &str) -> PathBuf {
-    let mut path = database.as_os_str().to_owned();
-    path.push(suffix);
-    path.into()
 }
 
 pub(super) fn ends_with(path: &Path, ending: &str) -> bool {

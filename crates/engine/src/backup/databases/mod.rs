@@ -4,20 +4,19 @@
 //! A database is a file of whole pages that is overwritten in place, or any file with SQLite's header.
 
 mod candidates;
-mod reader;
+mod locks;
 
 pub(crate) use candidates::PagedFiles;
-pub use candidates::{SHM_SUFFIX, WAL_SUFFIX, with_suffix};
-pub use reader::READER_ARGUMENT;
+pub(crate) use locks::has_connection;
 
 use super::sample::{PAGE, checksum, open};
 use super::survey::{Survey, display};
+use crate::database_logs::{SQLITE_HEADER, WAL_SUFFIX, with_suffix};
 use crate::{BackupRequest, EngineError, SnapshotInfo};
 use candidates::{Candidate, ends_with};
 use holdfast_protocol::metadata::{BackupMetadata, VolumeRead};
 use holdfast_protocol::work::EngineKind;
 use rayon::prelude::*;
-use reader::Readers;
 use std::collections::BTreeMap;
 use std::fs::{File, Metadata};
 use std::io::{self, Read as _};
@@ -25,7 +24,6 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
-const SQLITE_HEADER: &[u8] = b"SQLite format 3\0";
 /// The header of a write-ahead log changes whenever SQLite begins to overwrite the log.
 const WAL_HEADER_BYTES: u64 = 32;
 /// The most files whose contents are compared.
@@ -46,23 +44,17 @@ pub(crate) fn watch<T>(
         return Ok((read()?, None));
     }
 
-    // The header of a log counts only while the transaction lasts, so the states are read within it.
     let candidates = files.candidates();
-    let readers = Readers::start(&candidates);
-    let mut watched: Vec<_> = candidates.par_iter().filter_map(WatchedFile::new).collect();
-    add_checksums(&mut watched);
+    locks::hold_during(&candidates, || {
+        let mut watched: Vec<_> = candidates.par_iter().filter_map(WatchedFile::new).collect();
+        add_checksums(&mut watched);
 
-    let result = read()?;
+        let result = read()?;
 
-    let states: Vec<_> = watched.par_iter().map(|file| State::read(file.path)).collect();
-    let protected = readers.finish();
-
-    let changed = watched.iter().zip(states).filter_map(|(file, after)| {
-        let is_protected = protected.contains(&file.path);
-        file.has_changed(&after?, is_protected).then_some(file)
-    });
-    let largest = changed.max_by_key(|file| file.before.file.len());
-    Ok((result, largest.map(|file| display(&request.read_from, file.path))))
+        let changed = watched.par_iter().filter(|file| file.has_changed());
+        let largest = changed.max_by_key(|file| file.before.file.len());
+        Ok((result, largest.map(|file| display(&request.read_from, file.path))))
+    })
 }
 
 /// Shares [`CHECKSUM_BYTES`] among the first files that SQLite's own rules do not cover.
@@ -101,8 +93,8 @@ pub(crate) fn changed_since(
     Some(display(&request.read_from, changed.path))
 }
 
-/// Ends the open file `path` at its current size if it is a write-ahead log. During a read transaction, the application
-/// can append to the log faster than an engine reads it.
+/// Ends the open file `path` at its current size if it is a write-ahead log. While checkpoints are postponed, the
+/// application can append to the log faster than an engine reads it.
 pub(crate) fn limit_wal(path: &Path, file: File) -> io::Result<io::Take<File>> {
     if !ends_with(path, WAL_SUFFIX) {
         return Ok(file.take(u64::MAX));
@@ -132,7 +124,7 @@ fn has_pages(file: &Metadata) -> bool {
     file.len().is_multiple_of(PAGE)
 }
 
-fn is_sqlite(path: &Path) -> bool {
+pub(crate) fn is_sqlite(path: &Path) -> bool {
     first_bytes(path, SQLITE_HEADER.len() as u64).is_ok_and(|start| start == SQLITE_HEADER)
 }
 
@@ -164,27 +156,35 @@ impl<'a> WatchedFile<'a> {
         })
     }
 
-    /// Whether the copy may be inconsistent. A read transaction keeps overwritten pages in the log.
-    fn has_changed(&self, after: &State, is_protected: bool) -> bool {
+    /// Whether the copy may be inconsistent. This does not depend on whether the file was locked.
+    fn has_changed(&self) -> bool {
         let before = &self.before;
+        let had_wal = self.includes_wal || !before.wal_header.is_empty();
+        let Some(after) = State::read(self.path) else {
+            return had_wal;
+        };
 
         // SQLite resets a log only after a checkpoint, so one that was empty at first matters only if pages have changed.
         let is_reset = after.wal_header != before.wal_header;
-        let lacks_wal = !before.wal_header.is_empty() && (is_reset || !self.includes_wal);
-
-        lacks_wal || (!is_protected && self.is_overwritten(&after.file))
-    }
-
-    fn is_overwritten(&self, after: &Metadata) -> bool {
-        let before = &self.before.file;
-
-        // The engine reads a replaced file in one of its versions. File systems reuse the numbers of deleted inodes.
-        if after.ino() != before.ino() || after.created().ok() != before.created().ok() {
-            return false;
+        if !before.wal_header.is_empty() && (is_reset || !self.includes_wal) {
+            return true;
         }
 
+        // The engine reads a replaced file in one of its versions, but may read the log of the other. File systems reuse
+        // the numbers of deleted inodes.
+        let has_wal = had_wal || !after.wal_header.is_empty();
+        if after.file.ino() != before.file.ino() || after.file.created().ok() != before.file.created().ok() {
+            return has_wal;
+        }
+        self.is_overwritten(&after.file, has_wal)
+    }
+
+    fn is_overwritten(&self, after: &Metadata, has_wal: bool) -> bool {
+        let before = &self.before.file;
+
+        // An encrypted SQLite database lacks the header.
         let is_written = after.len() != before.len() || after.modified().ok() != before.modified().ok();
-        if is_written && is_sqlite(self.path) {
+        if is_written && (has_wal || is_sqlite(self.path)) {
             return true;
         }
         if !has_pages(before) || !has_pages(after) {

@@ -13,8 +13,9 @@ use std::{fs, thread};
 
 on_both_engines! {
     |engine| &Fixture::with(engine);
+    busy_database_is_backed_up_without_a_warning: "slow, needs root, sqlite", "needs kopia, root, sqlite";
     most_backups_of_a_busy_database_are_consistent: "slow, needs root, sqlite", "slow, needs kopia, root, sqlite";
-    without_a_transaction_backups_are_corrupt_and_reported: "slow, needs sqlite", "slow, needs kopia, sqlite";
+    without_locks_backups_are_corrupt_and_reported: "slow, needs sqlite", "slow, needs kopia, sqlite";
     backups_beside_a_killed_writer: "slow, needs root, sqlite", "slow, needs kopia, root, sqlite";
     backups_beside_a_restarting_writer: "slow, needs root, sqlite", "slow, needs kopia, root, sqlite";
     backups_beside_a_truncating_writer: "slow, needs root, sqlite", "slow, needs kopia, root, sqlite";
@@ -42,7 +43,7 @@ enum Writer {
 #[derive(Clone, Copy)]
 enum Mount {
     ReadOnly,
-    /// The mover then opens no database.
+    /// The mover then takes no locks.
     Writable,
 }
 
@@ -52,36 +53,41 @@ struct Tally {
     corrupt: usize,
 }
 
+fn busy_database_is_backed_up_without_a_warning(fixture: &Fixture) {
+    let tally = back_up_beside(fixture, Writer::Continues, Mount::ReadOnly, 2);
+    assert!(tally.reported < 2, "{tally:?}");
+}
+
 fn most_backups_of_a_busy_database_are_consistent(fixture: &Fixture) {
-    let tally = back_up_beside(fixture, Writer::Continues, Mount::ReadOnly);
+    let tally = back_up_beside(fixture, Writer::Continues, Mount::ReadOnly, BACKUPS);
     assert!(tally.reported < BACKUPS / 2, "{tally:?}");
 }
 
-fn without_a_transaction_backups_are_corrupt_and_reported(fixture: &Fixture) {
-    let tally = back_up_beside(fixture, Writer::Continues, Mount::Writable);
+fn without_locks_backups_are_corrupt_and_reported(fixture: &Fixture) {
+    let tally = back_up_beside(fixture, Writer::Continues, Mount::Writable, BACKUPS);
     assert!(tally.corrupt > 0, "{tally:?}");
 }
 
 fn backups_beside_a_killed_writer(fixture: &Fixture) {
-    back_up_beside(fixture, Writer::IsKilled, Mount::ReadOnly);
+    back_up_beside(fixture, Writer::IsKilled, Mount::ReadOnly, BACKUPS);
 }
 
 fn backups_beside_a_restarting_writer(fixture: &Fixture) {
-    back_up_beside(fixture, Writer::Restarts, Mount::ReadOnly);
+    back_up_beside(fixture, Writer::Restarts, Mount::ReadOnly, BACKUPS);
 }
 
 fn backups_beside_a_truncating_writer(fixture: &Fixture) {
-    back_up_beside(fixture, Writer::TruncatesLog, Mount::ReadOnly);
+    back_up_beside(fixture, Writer::TruncatesLog, Mount::ReadOnly, BACKUPS);
 }
 
 /// Asserts that the application sees no error, and that every backup without a warning is sound and current.
-fn back_up_beside(fixture: &Fixture, writer: Writer, mount: Mount) -> Tally {
+fn back_up_beside(fixture: &Fixture, writer: Writer, mount: Mount, count: usize) -> Tally {
     let database = fixture.path("source/app.db");
     create(&database, fixture.engine);
 
     let commits = AtomicU64::new(0);
     let backups = thread::scope(|scope| {
-        let backups = scope.spawn(|| take_backups(fixture, mount, &commits));
+        let backups = scope.spawn(|| take_backups(fixture, mount, count, &commits));
         write(&database, writer, &commits, || backups.is_finished());
         backups.join().unwrap()
     });
@@ -126,9 +132,14 @@ fn create(database: &Path, engine: EngineKind) {
 }
 
 /// Returns each backup with the number of transactions that were committed before it began.
-fn take_backups(fixture: &Fixture, mount: Mount, commits: &AtomicU64) -> Vec<(TakenSnapshot, u64)> {
+fn take_backups(
+    fixture: &Fixture,
+    mount: Mount,
+    count: usize,
+    commits: &AtomicU64,
+) -> Vec<(TakenSnapshot, u64)> {
     let mut backups = Vec::new();
-    while backups.len() < BACKUPS {
+    while backups.len() < count {
         let items = vec![live_item(fixture, &format!("uid-{}", backups.len()))];
         let command = fixture.command(&fixture.spec(Operation::Backup { items }));
 

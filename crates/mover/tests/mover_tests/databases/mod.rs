@@ -1,8 +1,8 @@
-//! Tests backups of live volumes that have databases.
+//! Tests backups of live volumes that have databases, and restores of databases.
 
 mod busy;
 mod detection;
-mod reader;
+mod locks;
 mod sqlite;
 
 use crate::bucket::Bucket;

@@ -1,26 +1,27 @@
-//! Tests when a read transaction protects an SQLite database in a backup, by changing the database at a known point.
+//! Tests when the locks protect an SQLite database in a backup, by changing the database at a known point.
 
-use super::{Application, backup_command, finding, in_pod, live_item, with_read_only_mount};
+use super::{Application, backup_command, finding, in_pod, live_item};
 use crate::bucket::Bucket;
-use crate::support::{on_both_engines, wait_until};
+use crate::support::on_both_engines;
 use holdfast_protocol::work::{BackupItem, EngineKind};
 use rustix::fs::{CWD, Mode, mkfifoat};
-use rustix::process::{Pid, Signal, kill_process};
-use std::cell::RefCell;
 use std::fs;
+use std::time::Duration;
 
 on_both_engines! {
     |engine| &Bucket::new(engine);
     database_is_protected_by_an_unprivileged_mover_in_another_pod: "needs root, sqlite", "needs kopia, root, sqlite";
-    transaction_that_has_ended_protects_nothing: "needs root, sqlite", "slow, needs kopia, root, sqlite";
+    checkpoint_that_ends_the_locks_is_reported: "needs root, sqlite", "slow, needs kopia, root, sqlite";
     database_whose_log_is_excluded_is_reported: "needs root, sqlite", "slow, needs kopia, root, sqlite";
-    log_that_is_reset_during_the_transaction_is_reported: "slow, needs root, sqlite", "slow, needs kopia, root, sqlite";
-    without_a_transaction_only_a_checkpoint_is_reported: "needs sqlite", "slow, needs kopia, sqlite";
+    log_that_is_fully_checkpointed_is_not_reset: "slow, needs root, sqlite", "slow, needs kopia, root, sqlite";
+    log_that_is_reset_is_reported: "needs sqlite", "slow, needs kopia, sqlite";
+    database_that_is_replaced_while_it_has_a_log_is_reported: "needs sqlite", "needs kopia, sqlite";
+    quiet_application_beside_a_long_reader_gets_no_warning: "needs root, sqlite", "slow, needs kopia, root, sqlite";
+    without_locks_only_a_checkpoint_is_reported: "needs sqlite", "slow, needs kopia, sqlite";
     hostile_databases_do_not_fail_the_backup: "slow, needs root, sqlite", "slow, needs kopia, root, sqlite";
 }
 
-/// Has the characters that are special in an SQLite URI.
-const NAME: &str = "app?#%41.db";
+const NAME: &str = "app.db";
 const USER: u32 = 1000;
 
 fn application(bucket: &Bucket) -> Application {
@@ -45,13 +46,13 @@ fn database_is_protected_by_an_unprivileged_mover_in_another_pod(bucket: &Bucket
     });
 
     assert_eq!(found, None);
-    assert!(application.write_and_checkpoint(), "the transaction has ended");
+    assert!(application.write_and_checkpoint(), "the locks have ended");
 }
 
-fn transaction_that_has_ended_protects_nothing(bucket: &Bucket) {
+fn checkpoint_that_ends_the_locks_is_reported(bucket: &Bucket) {
     let mut application = application(bucket);
 
-    // This checkpoint waits for the reader, and leaves the log's header alone.
+    // This checkpoint waits for the locks, and leaves the log's header alone.
     let found = back_up(bucket, item(bucket), || {
         let result =
             application.run(".timeout 300000\nINSERT INTO t VALUES(2); PRAGMA wal_checkpoint(FULL);");
@@ -68,12 +69,14 @@ fn database_whose_log_is_excluded_is_reported(bucket: &Bucket) {
 
     // Only the log has this transaction.
     assert_eq!(application.run("INSERT INTO t VALUES(2);"), "");
-    let found = back_up(bucket, item, || {});
+    let found = back_up(bucket, item, || {
+        assert!(application.write_and_checkpoint(), "the database is not locked");
+    });
 
     assert_eq!(found.as_deref(), Some(NAME));
 }
 
-fn log_that_is_reset_during_the_transaction_is_reported(bucket: &Bucket) {
+fn log_that_is_fully_checkpointed_is_not_reset(bucket: &Bucket) {
     let mut application = application(bucket);
     assert!(application.write_and_checkpoint());
 
@@ -81,10 +84,68 @@ fn log_that_is_reset_during_the_transaction_is_reported(bucket: &Bucket) {
         assert!(!application.write_and_checkpoint())
     });
 
+    assert_eq!(found, None);
+}
+
+/// Takes a backup through a writable mount, which takes no locks.
+fn back_up_without_locks(bucket: &Bucket, change: impl FnOnce()) -> Option<String> {
+    finding(
+        bucket,
+        &bucket.pause_backup(backup_command(bucket, item(bucket)), change),
+    )
+}
+
+fn log_that_is_reset_is_reported(bucket: &Bucket) {
+    let mut application = application(bucket);
+    assert!(application.write_and_checkpoint());
+
+    let found = back_up_without_locks(bucket, || {
+        assert_eq!(application.run("INSERT INTO t VALUES(2);"), "")
+    });
+
     assert_eq!(found.as_deref(), Some(NAME));
 }
 
-fn without_a_transaction_only_a_checkpoint_is_reported(bucket: &Bucket) {
+fn database_that_is_replaced_while_it_has_a_log_is_reported(bucket: &Bucket) {
+    let path = bucket.fixture.path("source").join(NAME);
+    let compact = bucket.fixture.path("compact");
+    let mut application = application(bucket);
+    assert_eq!(application.run("PRAGMA wal_checkpoint(TRUNCATE);"), "0|0|0");
+
+    let mut restarted = None;
+    let found = back_up_without_locks(bucket, || {
+        assert_eq!(
+            application.run(&format!("VACUUM INTO '{}';", compact.display())),
+            ""
+        );
+        application.close();
+        fs::rename(&compact, &path).unwrap();
+
+        let application = restarted.insert(Application::open(&path));
+        assert_eq!(
+            application.run("PRAGMA journal_mode=WAL; INSERT INTO t VALUES(2);"),
+            "wal"
+        );
+    });
+
+    assert_eq!(found.as_deref(), Some(NAME));
+}
+
+/// Litestream always has such a read transaction.
+fn quiet_application_beside_a_long_reader_gets_no_warning(bucket: &Bucket) {
+    let mut application = application(bucket);
+    let mut reader = Application::open(&bucket.fixture.path("source").join(NAME));
+    assert_eq!(reader.run("BEGIN; SELECT count(*) FROM t;"), "1");
+
+    let found = back_up(bucket, item(bucket), || {
+        std::thread::sleep(Duration::from_secs(2));
+        application.write_and_checkpoint();
+    });
+
+    assert_eq!(found, None);
+}
+
+fn without_locks_only_a_checkpoint_is_reported(bucket: &Bucket) {
     let mut application = application(bucket);
 
     for (sql, expected) in [
@@ -101,7 +162,7 @@ fn hostile_databases_do_not_fail_the_backup(bucket: &Bucket) {
     let path = |name: &str| bucket.fixture.path("source").join(name);
     let _applications = ["garbage", "blocked", "truncated"].map(|name| Application::create(&path(name)));
 
-    // The applications keep their locks, so that the readers try to open each database.
+    // The applications keep their locks, so that the backup tries to lock each database.
     fs::write(path("garbage-wal"), [0xff; 5000]).unwrap();
     fs::write(path("garbage"), [0xff; 4096]).unwrap();
     fs::write(path("truncated-shm"), []).unwrap();
@@ -129,27 +190,4 @@ fn at_most_sixteen_databases_are_protected() {
     });
 
     assert!(found.is_some());
-}
-
-#[test]
-#[ignore = "needs root, sqlite"]
-fn reader_does_not_outlive_a_killed_mover() {
-    let bucket = &Bucket::new(EngineKind::Restic);
-    let application = RefCell::new(application(bucket));
-
-    // Without a PID namespace, whose end would kill the reader.
-    let pid_file = bucket.fixture.path("pid");
-    let write_pid = format!(r#"sh -c 'echo $$ > {} && exec "$0"'"#, pid_file.display());
-    let command = backup_command(bucket, item(bucket));
-    let command = with_read_only_mount(&command, &bucket.fixture.path("source"), &write_pid);
-
-    let killed = bucket.pause_backup(command, || {
-        assert!(!application.borrow_mut().write_and_checkpoint());
-        let pid = fs::read_to_string(&pid_file).unwrap().trim().parse().unwrap();
-        kill_process(Pid::from_raw(pid).unwrap(), Signal::KILL).unwrap();
-        wait_until("the reader ends", || {
-            application.borrow_mut().write_and_checkpoint()
-        });
-    });
-    assert_eq!(killed.code, None);
 }

@@ -43,7 +43,7 @@ async fn backups_of_a_busy_database_on_a_live_volume_pass_its_integrity_check() 
         let restored = reader
             .run(&format!("kubectl holdfast restore notes --to {copy} -n shop"))
             .await?;
-        // The log can be reset during a backup, which Holdfast then cannot vouch for.
+        // The locks can end early, and Holdfast then cannot vouch for the backup.
         if restored.contains("may be inconsistent") {
             continue;
         }
