@@ -113,7 +113,7 @@ impl<'a, S: Inventory> ChunkWalk<'a, S> {
             });
         };
 
-        select_entries(selection, directory, &mut entries);
+        select_entries(self.source, selection, directory, &mut entries)?;
         for entry in entries {
             if let Some((shown, error)) = find_problem(directory, &entry) {
                 return Err(error.checking(&shown));

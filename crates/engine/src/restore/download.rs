@@ -394,14 +394,15 @@ pub(crate) fn copy_contents(
 
     let mut group = Vec::new();
     let mut bytes = 0;
-    for Extent { chunk, .. } in files.iter().map_while(|file| file.as_ref().ok()).flatten() {
+    for Extent { chunk, offset } in files.iter().map_while(|file| file.as_ref().ok()).flatten() {
         if chunk.length > MAX_CHUNK_BYTES {
             return Err(EngineError::invalid("a chunk is too long"));
         }
 
         group.push(chunk);
         bytes += chunk.length;
-        if bytes >= ORDERED_BYTES {
+        // The reader of a single file may need only its header.
+        if bytes >= ORDERED_BYTES || (files.len() == 1 && *offset == 0) {
             copy_chunks(&downloader, &std::mem::take(&mut group), to)?;
             bytes = 0;
         }

@@ -137,7 +137,7 @@ pub struct RestoreOptions {
     pub skip_permissions: bool,
     /// Write every file under a temporary name and rename it.
     pub atomic: bool,
-    /// Files or directories to restore, relative to the snapshot's root. Empty restores everything.
+    /// Files or directories to restore, relative to the snapshot's root. A database includes its logs. Empty restores everything.
     pub paths: Vec<String>,
     /// A backup of the target. Its files may be patched, and Kopia uses it to prove which are unchanged.
     pub safety_backup: Option<SnapshotInfo>,

@@ -3,8 +3,9 @@
 use super::loss::{Loss, ValueOrLoss};
 use super::source::Source;
 use super::{PlanError, Skipped};
+use crate::database_logs::find_pairs;
 use crate::files::{Entry, FileKind, MAX_PATH_BYTES, keep_newest_entries};
-use crate::selection::Selection;
+use crate::selection::{Selection, rejected};
 use crate::{EngineError, is_in_system_directory};
 use std::collections::HashSet;
 use std::path::{Path, PathBuf};
@@ -95,7 +96,7 @@ impl Walk<'_> {
         subdirectories: &mut Vec<Directory>,
         visit: Visitor<'_>,
     ) -> Result<(), PlanError> {
-        select_entries(self.selection, directory, &mut entries);
+        select_entries(self.source, self.selection, directory, &mut entries)?;
         if self.skips_system_directories && directory == Path::new("") {
             entries.retain(|entry| !is_in_system_directory(&entry.name));
         }
@@ -174,11 +175,39 @@ fn list(source: &dyn Source, directory: &Entry) -> Result<Vec<Entry>, EngineErro
 }
 
 /// Reduces the stored entries of `directory` to those that a restore of `selection` visits, sorted by their unique names.
-pub(crate) fn select_entries(selection: &Selection, directory: &Path, entries: &mut Vec<Entry>) {
-    if !selection.includes(directory) {
-        entries.retain(|entry| selection.leads_through(&directory.join(&entry.name)));
-    }
+/// A selected database also selects its logs.
+///
+/// # Errors
+/// If a log is selected without its database, or the repository is unreachable.
+pub(crate) fn select_entries(
+    source: &dyn Source,
+    selection: &Selection,
+    directory: &Path,
+    entries: &mut Vec<Entry>,
+) -> Result<(), EngineError> {
     keep_newest_entries(entries);
+    if selection.includes(directory) {
+        return Ok(());
+    }
+
+    let is_selected = |entry: &Entry| selection.leads_through(&directory.join(&entry.name));
+    let mut logs = Vec::new();
+    for (database, log) in find_pairs(source, entries, |database, log| {
+        is_selected(database) != is_selected(log)
+    })? {
+        if is_selected(log) {
+            let why = "is the log of a database, and can corrupt any other version of that database";
+            let remedy = format!(
+                "Select {:?}, which includes its log",
+                directory.join(&database.name)
+            );
+            return Err(rejected(&directory.join(&log.name), why, &remedy));
+        }
+        logs.push(log.name.clone());
+    }
+
+    entries.retain(|entry| is_selected(entry) || logs.contains(&entry.name));
+    Ok(())
 }
 
 /// If an entry of `directory` cannot be restored: its path with the name in quotes, and the reason.

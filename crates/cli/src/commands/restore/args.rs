@@ -55,7 +55,7 @@ pub struct Args {
     #[arg(long, value_name = "[NAMESPACE/]PVC")]
     pub to: Option<String>,
     /// Restore only this file or directory, relative to the volume's root, as `ls` shows it. No wildcards.
-    /// Can be repeated.
+    /// An SQLite database is restored with its log. Can be repeated.
     #[arg(long)]
     pub path: Vec<String>,
     /// Merge the backup into a PVC that has data: overwrite files, and keep those that are not in the backup. This can
@@ -65,7 +65,8 @@ pub struct Args {
     /// Merge the backup into a PVC that has data, and write only the missing files.
     #[arg(long, conflicts_with = "delete_extra")]
     pub skip_existing: bool,
-    /// Overwrite files, and delete those that are not in the backup. With --path, only inside those directories.
+    /// Overwrite files, and delete those that are not in the backup. With --path, only inside those directories, and the
+    /// logs of those databases.
     #[arg(long)]
     pub delete_extra: bool,
     /// Size of a new PVC, such as 10Gi. Defaults to the size of the original PVC.

@@ -139,7 +139,7 @@ impl Checks<'_> {
         ) {
             (Change::Step(step), parent) => self.check_step(&step, parent.as_ref()),
             (Change::Delete(name), Some(parent)) => self.check_deletion(path.join(name), parent),
-            (Change::Delete(_), None) => Ok(()),
+            (Change::Delete(_), None) | (Change::Skip(_), _) => Ok(()),
         })?;
         self.room.check_directories(&self.request.volume)
     }

@@ -34,7 +34,7 @@ pub(in crate::restore) struct Step {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::restore) enum Action {
-    /// The target has the directory, or an entry that `skipExisting` keeps.
+    /// The target has the directory, or an entry that `skipExisting` keeps, or the database of this log.
     Nothing,
     CreateDirectory,
     Update(Update),

@@ -2,6 +2,7 @@
 //!
 //! An entry that disappears meanwhile counts as absent, because the application may be running.
 
+use super::databases;
 use super::decide::{self, Action, Method, OldFile, Step, Update};
 use super::links::{Inode, LinkGroup, inode};
 use super::{Request, Summary};
@@ -11,7 +12,7 @@ use crate::restore::local::{has_size_and_time, has_time, has_type};
 use crate::restore::target::{
     Handle, TEMPORARY_PREFIX, fold_case, is_denied, temporary_name, temporary_prefix,
 };
-use crate::restore::{EarlierAttempt, Existing, PlanError};
+use crate::restore::{EarlierAttempt, Existing, PlanError, Skipped};
 use crate::selection::rejected;
 use crate::{is_in_system_directory, is_marker};
 use holdfast_protocol::restore::Rejection;
@@ -115,6 +116,8 @@ pub(in crate::restore) enum Change {
     /// Deletes the entry with this name, with its contents.
     Delete(OsString),
     Step(Box<Step>),
+    /// Leaves out a file under `ignoreErrors`.
+    Skip(Skipped),
 }
 
 /// What a comparison knows about the whole restore. That decides how files are written.
@@ -184,6 +187,27 @@ impl<'a> Comparison<'a> {
             entries.retain(|entry| entry.name != marker.as_os_str());
         }
 
+        let exceptions = match directory {
+            Some(handle) => databases::Directory {
+                request,
+                stage: self.stage,
+                path: parent,
+                handle,
+                names: &listing.names,
+                entries: &entries,
+            }
+            .exceptions()?,
+            None => databases::Exceptions::default(),
+        };
+        for name in exceptions.deleted {
+            listing.names.remove(&name);
+            visit(Change::Delete(name))?;
+        }
+        for skipped in exceptions.skipped {
+            entries.retain(|entry| !skipped.path.ends_with(&entry.name));
+            visit(Change::Skip(skipped))?;
+        }
+
         let is_listed: Vec<_> = entries
             .iter()
             .map(|entry| listing.names.remove(&entry.name))
@@ -217,7 +241,9 @@ impl<'a> Comparison<'a> {
             }
 
             let mut step = Step::new(path, entry, found);
-            self.decide(&mut step, directory, &listing);
+            if !exceptions.unwritten.contains(&step.entry.name) {
+                self.decide(&mut step, directory, &listing);
+            }
             if continued.contains(&step.entry.name) {
                 match &mut step.action {
                     Action::Update(update) => update.has_temporary = true,

@@ -2,6 +2,7 @@
 //! (`docs/design/writer.md#plan`). Planning changes nothing.
 
 mod check;
+mod databases;
 mod decide;
 mod directory;
 mod expected;

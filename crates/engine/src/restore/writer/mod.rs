@@ -166,6 +166,7 @@ impl Writer<'_> {
                         comparison.changes(path, &directory, entries, &mut |change| match change {
                             Change::Delete(name) => Ok(self.delete(&path.join(name))?),
                             Change::Step(step) => Ok(visit(&directory, *step)?),
+                            Change::Skip(Skipped { path, error }) => Ok(self.skip(&path, &error)?),
                         })
                     }
                     Visit::Skip(Skipped { path, error }) => {

@@ -3,6 +3,7 @@
 mod busy;
 mod detection;
 mod locks;
+mod restores;
 mod sqlite;
 
 use crate::bucket::Bucket;
