@@ -153,7 +153,17 @@ async fn read_file(
     params: &Params,
 ) -> Result<Page> {
     let path = format!("/{}", params.path());
-    let versions = client.find(&path).await?;
+    let mut versions = client.find(&path).await?;
+    // Only a listing names the log of a database.
+    for (version, file) in &mut versions.found {
+        if version == backup && file.kind == Kind::File {
+            file.log = client
+                .list(backup, &path, Depth::Children)
+                .await?
+                .pop()
+                .and_then(|file| file.log);
+        }
+    }
     let current = versions.found.iter().find(|(version, _)| version == backup);
     let contents = preview(client, current, &path).await?;
 
@@ -299,6 +309,7 @@ fn file_row(file: &File) -> Value {
         "size": file.size,
         "modified": file.modified,
         "target": file.target,
+        "log": file.log,
         "exact": file.raw_path.is_none(),
         "permissions": format!("{:04o} {}:{}", file.mode, file.uid, file.gid),
     })

@@ -568,6 +568,7 @@ async fn error_links_back_only_to_a_page_of_the_console() {
 async fn hostile_names_and_contents_are_escaped() {
     let file: File = serde_json::from_value(json!({
         "path": HOSTILE, "type": "file", "size": 1, "mode": 0, "uid": 0, "gid": 0, "fingerprint": "f", "target": HOSTILE,
+        "log": HOSTILE,
     }))
     .unwrap();
     let backup = Backup {
@@ -630,6 +631,11 @@ async fn hostile_names_and_contents_are_escaped() {
         assert_eq!(
             text.contains("<title>Files"),
             text.contains("Only 1 of 3 matches"),
+            "{text}"
+        );
+        assert_eq!(
+            text.contains("<title>Files") || text.contains("<title>Versions"),
+            text.contains("without its log"),
             "{text}"
         );
         assert_eq!(

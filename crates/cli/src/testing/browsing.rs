@@ -98,7 +98,7 @@ async fn serve(stream: DuplexStream, has_access: bool) -> std::io::Result<()> {
     Ok(())
 }
 
-/// Selects, lists and searches the backups of one identity.
+/// Selects, lists, reads and searches the backups of one identity.
 async fn serve_files(stream: DuplexStream, backups: Vec<(Backup, File)>) -> std::io::Result<()> {
     let mut requests = BufReader::new(stream).lines();
     while let Some(line) = requests.next_line().await? {
@@ -109,6 +109,10 @@ async fn serve_files(stream: DuplexStream, backups: Vec<(Backup, File)>) -> std:
                 send(&mut answer, &Response::Backup(backup))?;
             } else if matches!(&request, Request::List { backup: id, .. } if *id == backup.id) {
                 send(&mut answer, &Response::File(file))?;
+            } else if matches!(&request, Request::Read { backup: id, .. } if *id == backup.id) {
+                send(&mut answer, &Response::File(file))?;
+                send(&mut answer, &Response::Data(1))?;
+                answer.push(b'\n');
             } else if matches!(&request, Request::Search { .. }) {
                 send(&mut answer, &Response::Version(backup, file))?;
             }
@@ -161,6 +165,32 @@ async fn diff_and_find_span_a_rename_with_one_session_for_each_identity() {
     let found = env.ok("find docs 'v*'").await;
     found.assert_has("v1").assert_has("v2").assert_has("policy wiki");
     assert_eq!(env.names("restores").len(), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn download_and_cat_print_the_command_for_the_log_of_a_database() {
+    let env = protected().await;
+    env.set_files("data", &[("app.db", 2 << 20)]);
+    env.ok("backup wiki --name nightly").await;
+    simulate_sessions(&env);
+    let directory = tempfile::tempdir().unwrap();
+    let copy = |name| directory.path().join(name).display().to_string();
+
+    let output = env.ok(&format!("download wiki app.db {}", copy("plain"))).await;
+    assert!(!output.text.contains("warning"), "{output}");
+
+    BACKUPS.with_borrow_mut(|all| {
+        for (_, file) in all.values_mut().flatten() {
+            file.log = Some("app.db-wal".to_owned());
+        }
+    });
+    let command = "kubectl holdfast download snapshot/nightly /app.db-wal";
+    env.ok(&format!("download wiki app.db {}", copy("old.db")))
+        .await
+        .assert_has(&format!("{command} {} -n shop", copy("old.db-wal")));
+    env.ok("cat wiki app.db")
+        .await
+        .assert_has(&format!("{command} app.db-wal -n shop"));
 }
 
 #[tokio::test(start_paused = true)]

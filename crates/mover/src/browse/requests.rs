@@ -3,6 +3,7 @@
 use super::search;
 use crate::resolve::resolve_in;
 use crate::tree::{self, Pair};
+use holdfast_engine::database_logs::find_pairs;
 use holdfast_engine::files::{Entry, FileKind, OwnerAndMode, Reader};
 use holdfast_engine::{EngineError, ErrorClass, Listing, SnapshotInfo};
 use holdfast_protocol::browse::{
@@ -10,9 +11,10 @@ use holdfast_protocol::browse::{
 };
 use holdfast_protocol::ids::SnapshotId;
 use holdfast_protocol::restore::{Lookup, SnapshotQuery};
+use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::io::{self, Write};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// The number of files whose contents are requested from the engine at once.
 const FILES_PER_READ: usize = 1_000;
@@ -83,6 +85,35 @@ impl View<'_> {
         tree::look_up(&*self.reader, &[snapshot], path).remove(0)
     }
 
+    /// The paths of the non-empty logs of the file `top` at `path`, or of the files in that directory, by their databases.
+    fn logs(
+        &self,
+        id: &SnapshotId,
+        path: &Path,
+        top: &Entry,
+    ) -> Result<BTreeMap<PathBuf, String>, EngineError> {
+        let (parent, directory) = match path.parent() {
+            Some(parent) if !top.is_directory() => (parent, self.entry(id, parent)?),
+            Some(_) | None => (path, Some(top.clone())),
+        };
+
+        let mut logs = BTreeMap::new();
+        self.reader
+            .directories(directory.as_ref().as_slice(), &mut |_, entries| {
+                let is_wanted = |database: &Entry, log: &Entry| {
+                    log.size > 0 && (top.is_directory() || database.name == top.name)
+                };
+                for (database, log) in find_pairs(&*self.reader, &entries, is_wanted)? {
+                    logs.insert(
+                        parent.join(&database.name),
+                        parent.join(&log.name).display().to_string(),
+                    );
+                }
+                Ok(())
+            })?;
+        Ok(logs)
+    }
+
     fn missing_response(&self, path: &Path) -> Response {
         let all: Vec<_> = self.listing.snapshots.iter().collect();
         Response::Missing(tree::newest_with(&*self.reader, &all, path).map(backup))
@@ -117,6 +148,8 @@ impl View<'_> {
             return Ok(self.missing_response(start));
         };
 
+        let mut logs = self.logs(id, start, &top)?;
+
         // The walk visits `top` first, and a directory's listing omits the directory itself.
         let mut skip_top = top.is_directory();
         let mut links = Vec::new();
@@ -128,7 +161,9 @@ impl View<'_> {
             if entry.info.kind == FileKind::Symlink && entry.size <= MAX_TARGET_BYTES {
                 links.push(PendingFile::new(path, entry));
             } else {
-                emit(output, &Response::File(describe(path, entry)))?;
+                let mut file = describe(path, entry);
+                file.log = logs.remove(path);
+                emit(output, &Response::File(file))?;
             }
 
             if links.len() >= FILES_PER_READ {
@@ -163,10 +198,19 @@ impl View<'_> {
             return Ok(self.missing_response(start));
         };
 
+        // A directory is read with its logs.
+        let mut log = if top.is_file() {
+            self.logs(id, start, &top)?.remove(start)
+        } else {
+            None
+        };
+
         let mut pending = Vec::new();
         tree::walk(&*self.reader, start, top, |path, entry| {
             if entry.size > 0 {
-                pending.push(PendingFile::new(path, entry));
+                let mut next = PendingFile::new(path, entry);
+                next.file.log = log.take();
+                pending.push(next);
             } else {
                 emit(output, &Response::File(describe(path, entry)))?;
             }
@@ -348,6 +392,7 @@ fn describe(path: &Path, entry: &Entry) -> File {
         },
         size: entry.size,
         target: None,
+        log: None,
         mode,
         uid,
         gid,

@@ -64,7 +64,9 @@ fn ask(stream: &mut BufReader<TcpStream>, ids: &[&str], request: &Request) -> St
                 return format!("missing {:?}", newest.map(|backup| number(&backup.id)));
             }
             Response::Backup(backup) => format!(" {}", number(&backup.id)),
-            Response::File(file) => format!(" {}:{}", file.path, file.target.unwrap_or_default()),
+            Response::File(file) => {
+                format!(" {}:{}", file.path, file.target.or(file.log).unwrap_or_default())
+            }
             Response::Version(backup, file) => format!(" {}={}", number(&backup.id), file.size),
             Response::Change(change) => match (change.before, change.after) {
                 (Some(_), Some(file)) => format!(" ~{}", file.path),
@@ -206,6 +208,59 @@ fn serves_only_its_source_to_the_token_holder(engine: EngineKind) {
     mover.process.kill().unwrap();
     let log = mover.remaining_log();
     assert!(!log.contains("secret-name"), "{log}");
+}
+
+fn database_is_served_with_the_path_of_its_log(engine: EngineKind) {
+    const HEADER: &str = "SQLite format 3\0";
+    let fixture = Fixture::with(engine);
+    fixture.directory("source/db", 0o755);
+    for (name, contents) in [
+        ("a", "A"),
+        ("a-wal", "log"),
+        ("b", HEADER),
+        ("b-journal", "log"),
+        ("c", HEADER),
+        ("c-wal", ""),
+        ("diary", "no database, but a long text"),
+        ("diary-journal", "text"),
+    ] {
+        fs::write(fixture.path("source/db").join(name), contents).unwrap();
+    }
+    let id = fixture.back_up(0..1).remove(0).snapshot_id;
+
+    let mover = Mover::start(&fixture, session(3600));
+    let mut stream = BufReader::new(TcpStream::connect(&mover.address).unwrap());
+    let list = |path: &str| Request::List {
+        backup: id.clone(),
+        path: path.into(),
+        recursive: false,
+    };
+    let read = |path: &str| Request::Read {
+        backup: id.clone(),
+        path: path.into(),
+    };
+    for (request, expected) in [
+        (
+            Request::Open {
+                token: "token".into(),
+            },
+            "",
+        ),
+        (read("db/a"), "db/a:db/a-walA"),
+        (read("db/a-wal"), "db/a-wal:log"),
+        (list("/db/b"), "db/b:db/b-journal"),
+        (
+            list("db"),
+            "db/a:db/a-wal db/a-wal: db/b:db/b-journal db/b-journal: db/c: db/c-wal: db/diary: db/diary-journal:",
+        ),
+    ] {
+        assert_eq!(ask(&mut stream, &[], &request), expected, "{request:?}");
+    }
+}
+
+crate::support::on_both_engines! {
+    |engine| engine;
+    database_is_served_with_the_path_of_its_log, "needs kopia";
 }
 
 #[test]

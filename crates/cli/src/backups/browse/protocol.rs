@@ -173,8 +173,14 @@ impl Client {
         Ok(changes)
     }
 
-    /// Streams a path and everything below it, parents first. The last entry is complete only on success.
-    pub async fn read(&mut self, backup: &Backup, path: &str, sink: &mut impl Sink) -> Result<()> {
+    /// Streams a path and everything below it, parents first. The last entry is complete only on success. Returns
+    /// the [`File::log`] of a single file.
+    pub async fn read(
+        &mut self,
+        backup: &Backup,
+        path: &str,
+        sink: &mut impl Sink,
+    ) -> Result<Option<String>> {
         const WRONG_SIZE: &str = "the session sent a file whose size differs from the backup's";
 
         let backup = backup.id.clone();
@@ -182,11 +188,13 @@ impl Client {
         self.request(&Request::Read { backup, path }).await?;
 
         let mut left = 0_u64;
+        let mut log = None;
         let mut buffer = Vec::new();
         while let Some(response) = self.next_response().await? {
             if let Response::File(file) = &response {
                 ensure!(left == 0, WRONG_SIZE);
                 left = file.size;
+                log.clone_from(&file.log);
                 sink.begin(file)?;
             } else if let Response::Data(length) = response {
                 ensure!(length <= FRAME_LIMIT && length as u64 <= left, WRONG_SIZE);
@@ -198,7 +206,7 @@ impl Client {
         }
 
         ensure!(left == 0, WRONG_SIZE);
-        Ok(())
+        Ok(log)
     }
 
     async fn request(&mut self, request: &Request) -> Result<()> {

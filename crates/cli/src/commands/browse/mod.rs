@@ -30,7 +30,7 @@ use crate::client::text::printable;
 use crate::terminal::choose::{self, Access, Request, Scans};
 use crate::terminal::output::{Output, note, print};
 use crate::terminal::style::bytes;
-use crate::terminal::{spinner, submit};
+use crate::terminal::{spinner, submit, transcript};
 use render::Version;
 
 const EXAMPLES: &str = "Starts a read-only pod, which later commands reuse until it has been idle for a few minutes. Needs permission to \
@@ -179,13 +179,38 @@ impl OpenSession {
             None => Err(no_backup(connection, &mut self.client, &self.source.description).await),
         }
     }
+
+    /// Says that the `copy` of a database lacks the commits in its `log`, and prints the command that downloads the log.
+    fn warn_about_log(&self, connection: &Connection, log: &str, copy: &Path) {
+        let suffix = log.rsplit('-').next().unwrap_or_default();
+        let backup = &self.source.selection;
+        let command = Command::new("download")
+            .arg(&backup.source)
+            .arg(format!("/{log}"))
+            .arg(format!("{}-{suffix}", copy.display()))
+            .options("--pvc", &backup.pvc)
+            .options("--repository", &backup.repository)
+            .options("--at", backup.at)
+            .namespace(&connection.namespace);
+        transcript::warn(&format!(
+            "the backup also has the log {log:?}. Without it, this database can lack commits or be corrupt. Before you open \
+             the database, put the log beside it:\n    {}",
+            printable(&command.to_string())
+        ));
+    }
 }
 
 /// Reads `path` into the sink. If the backup lacks it, and `find` resolves it as a file name to one path, replaces `path`
-/// and reads that instead.
-async fn read(client: &mut Client, backup: &Backup, path: &mut String, sink: &mut impl Sink) -> Result<()> {
-    let Err(error) = client.read(backup, path, sink).await else {
-        return Ok(());
+/// and reads that instead. Returns the [`File::log`] of a single file.
+async fn read(
+    client: &mut Client,
+    backup: &Backup,
+    path: &mut String,
+    sink: &mut impl Sink,
+) -> Result<Option<String>> {
+    let error = match client.read(backup, path, sink).await {
+        Ok(log) => return Ok(log),
+        Err(error) => error,
     };
     let is_name = !path.contains('/');
     let is_in_no_backup = matches!(error.downcast_ref(), Some(Missing(None)));
@@ -326,8 +351,11 @@ pub async fn cat(connection: &Connection, args: &CatArgs) -> Result<String> {
     let result = read(&mut opened.client, &backup, &mut path, &mut sink).await;
 
     // A closed pipe, as with `head`, is not an error.
-    if !sink.pipe_closed {
-        explain_missing_path(connection, &args.common.backup, &path, result).await?;
+    if !sink.pipe_closed
+        && let Some(log) = explain_missing_path(connection, &args.common.backup, &path, result).await?
+    {
+        let name = Path::new(&path).file_name().unwrap_or_default();
+        opened.warn_about_log(connection, &log, name.as_ref());
     }
     Ok(String::new())
 }
@@ -362,11 +390,14 @@ pub async fn download(connection: &Connection, args: &DownloadArgs) -> Result<St
 
     let written = explain_missing_path(connection, &args.common.backup, &path, result)
         .await
-        .and_then(|()| sink.finish());
+        .and_then(|log| Ok((sink.finish()?, log)));
     if written.is_err() && destination.is_dir() {
         note!("warning: {shown} is incomplete");
     }
-    let summary = written?;
+    let (summary, log) = written?;
+    if let Some(log) = log {
+        opened.warn_about_log(connection, &log, &destination);
+    }
     if summary.skipped > 0 {
         note!("warning: skipped {} devices, sockets or pipes", summary.skipped);
     }

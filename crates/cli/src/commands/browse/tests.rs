@@ -24,6 +24,7 @@ fn file(path: &str, kind: Kind, contents: &str) -> File {
         kind,
         size: contents.len() as u64,
         target: (kind == Kind::Symlink).then(|| contents.to_owned()),
+        log: None,
         mode: 0o4777,
         uid: 0,
         gid: 0,
