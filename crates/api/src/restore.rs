@@ -237,7 +237,8 @@ pub struct Populator {}
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct RestoreOptions {
-    /// Delete files in the target that are not in the backup.
+    /// Delete files in the target that are not in the backup. With a selection, only those in the selected directories, and the
+    /// logs of the selected databases.
     #[serde(default)]
     pub enable_file_deletion: bool,
     /// Overwrite files that already exist in the target.
@@ -492,7 +493,8 @@ pub struct ResolvedRestore {
     pub application_access: Option<String>,
     /// What the backup did not store although the policy did not exclude it, such as hard links.
     pub omitted: Option<String>,
-    /// A database file that changed while the backup read the live volume, so that the backup may be inconsistent.
+    /// A database file that changed while the backup read the live volume, or whose log was excluded, so that the backup may be
+    /// inconsistent.
     pub changed_database: Option<String>,
     /// The most common owners and groups of the files to restore, if they are known.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -522,8 +524,8 @@ impl ResolvedRestore {
     #[must_use]
     pub fn inconsistency(&self) -> Option<String> {
         Some(format!(
-            "The backup may be inconsistent, because the database file {} changed while it was read. Check the restored \
-             database before you rely on it.",
+            "The backup may be inconsistent, because the database file {} changed during the backup or its log was \
+             excluded. Check the restored database before you rely on it.",
             self.changed_database.as_ref()?
         ))
     }

@@ -344,7 +344,8 @@ pub struct Stats {
     /// The bytes that a restore needs, if they exceed the source volume only because hard links become copies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expanded_bytes: Option<i64>,
-    /// A database file that changed while the backup read the live volume, so that the backup may be inconsistent.
+    /// A database file that changed while the backup read the live volume, or whose log was excluded, so that the backup may be
+    /// inconsistent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub changed_database: Option<String>,
 }

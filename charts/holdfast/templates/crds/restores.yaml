@@ -699,7 +699,9 @@ spec:
                     type: boolean
                   enableFileDeletion:
                     default: false
-                    description: Delete files in the target that are not in the backup.
+                    description: >-
+                      Delete files in the target that are not in the backup. With a selection, only
+                      those in the selected directories, and the logs of the selected databases.
                     type: boolean
                   ignoreErrors:
                     description: >-
@@ -1435,8 +1437,8 @@ spec:
                     type: object
                   changedDatabase:
                     description: >-
-                      A database file that changed while the backup read the live volume, so that the
-                      backup may be inconsistent.
+                      A database file that changed while the backup read the live volume, or whose
+                      log was excluded, so that the backup may be inconsistent.
                     nullable: true
                     type: string
                   dataTime:

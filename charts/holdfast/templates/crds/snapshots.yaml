@@ -1166,8 +1166,8 @@ spec:
                     type: integer
                   changedDatabase:
                     description: >-
-                      A database file that changed while the backup read the live volume, so that the
-                      backup may be inconsistent.
+                      A database file that changed while the backup read the live volume, or whose
+                      log was excluded, so that the backup may be inconsistent.
                     nullable: true
                     type: string
                   expandedBytes:

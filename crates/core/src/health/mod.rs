@@ -242,12 +242,12 @@ impl Problem {
     }
 }
 
-/// One sentence that says that the database `file` changed during the newest backup of `pvc`, and what to do.
+/// One sentence that says why the newest backup of `pvc` may have an inconsistent database `file`, and what to do.
 #[must_use]
 pub fn inconsistency_warning(pvc: &str, file: &str) -> String {
     format!(
-        "The newest backup of PVC {pvc} may be inconsistent because the database file {file} changed while it was read, \
-         so back up a dump or a VolumeSnapshot instead (see docs/database.md)."
+        "The newest backup of PVC {pvc} may be inconsistent because the database file {file} changed during the backup \
+         or its log is excluded, so include the log, or back up a dump or a VolumeSnapshot instead (see docs/database.md)."
     )
 }
 

@@ -18,7 +18,7 @@ use crate::protection::new_policy::{fixed_settings, sources};
 use crate::protection::{persistent_cache, schedule};
 use crate::workloads::pvc_group::Group;
 
-pub const LIVE_COPY_WARNING: &str = "Files that change during a backup can be inconsistent. A database needs a snapshot or a dump, unless it is SQLite in WAL mode.";
+pub const LIVE_COPY_WARNING: &str = "Files that change during a backup can be inconsistent. A database needs a snapshot or a dump, unless it is SQLite in WAL mode that stays open.";
 const UNSYNCED_WRITES_WARNING: &str =
     "As after a power failure, a backup can lack recent writes that the application has not synced.";
 
