@@ -281,7 +281,7 @@ proptest! {
     })]
 
     #[test]
-    #[ignore = "slow, needs kopia"]
+    #[ignore = "needs kopia"]
     fn reader_agrees_with_kopia(steps in history()) {
         let mut kopia = Kopia::create();
         let reader = open(kopia.storage(), &unlock(&kopia.storage()))?;

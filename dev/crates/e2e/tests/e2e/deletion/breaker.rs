@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 #[tokio::test]
-#[ignore = "needs cluster"]
+#[ignore = "both-engines, needs cluster"]
 async fn deletions_are_held_until_acknowledged() -> Result<()> {
     let lab = Lab::for_test().await?;
     let scenario = Scenario::with_repository(&lab, "holds", Some(3)).await?;

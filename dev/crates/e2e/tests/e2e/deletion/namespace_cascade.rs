@@ -59,7 +59,7 @@ async fn tear_down(lab: &Lab, name: &str) -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "slow, needs cluster"]
+#[ignore = "needs cluster"]
 async fn cascade_to_cluster_repository_is_opt_in() -> Result<()> {
     let lab = Lab::for_test().await?;
     let location = Location {

@@ -71,7 +71,7 @@ async fn with_shell(follow: fn(&Shell) -> Result<()>) -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs cluster, local-cluster, helm"]
+#[ignore = "both-engines, needs cluster, local-cluster, helm"]
 async fn readme_works_from_init_to_the_recovery_of_deleted_namespaces() -> Result<()> {
     with_shell(Shell::follow_readme).await
 }

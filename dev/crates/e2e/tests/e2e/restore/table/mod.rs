@@ -64,7 +64,7 @@ rows! {
 }
 
 #[tokio::test]
-#[ignore = "needs cluster, csi"]
+#[ignore = "both-engines, needs cluster, csi"]
 async fn refused_rollback_succeeds_with_its_remedy() -> Result<()> {
     row(Layout::SeveralUsers, false, &[Way::Rollback]).await
 }
