@@ -139,8 +139,7 @@ pub struct File {
     pub size: u64,
     /// The target of a link, in the reply to [`Request::List`]. Bytes that are not UTF-8 are replaced.
     pub target: Option<String>,
-    /// The path of a non-empty log of this database file. The replies to [`Request::List`] and [`Request::Read`] have it for
-    /// the requested file, and the first also for the files directly in the requested directory.
+    /// The path of a non-empty log of this database, in the reply to [`Request::List`] of the file or its directory.
     pub log: Option<String>,
     /// POSIX permission bits.
     pub mode: u32,

@@ -98,7 +98,7 @@ async fn send_contents(
                 note!("warning: a download failed: {error:#}");
                 Err(io::Error::other(error.to_string()))
             }
-            Some(Ok(_)) | None => Ok(buffer.take()),
+            Some(Ok(())) | None => Ok(buffer.take()),
         };
         if sender.send(part).await.is_err() || ended.is_some() {
             break;

@@ -157,11 +157,7 @@ async fn read_file(
     // Only a listing names the log of a database.
     for (version, file) in &mut versions.found {
         if version == backup && file.kind == Kind::File {
-            file.log = client
-                .list(backup, &path, Depth::Children)
-                .await?
-                .pop()
-                .and_then(|file| file.log);
+            file.log = client.log(backup, &path).await?;
         }
     }
     let current = versions.found.iter().find(|(version, _)| version == backup);

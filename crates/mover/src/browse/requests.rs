@@ -198,19 +198,10 @@ impl View<'_> {
             return Ok(self.missing_response(start));
         };
 
-        // A directory is read with its logs.
-        let mut log = if top.is_file() {
-            self.logs(id, start, &top)?.remove(start)
-        } else {
-            None
-        };
-
         let mut pending = Vec::new();
         tree::walk(&*self.reader, start, top, |path, entry| {
             if entry.size > 0 {
-                let mut next = PendingFile::new(path, entry);
-                next.file.log = log.take();
-                pending.push(next);
+                pending.push(PendingFile::new(path, entry));
             } else {
                 emit(output, &Response::File(describe(path, entry)))?;
             }

@@ -210,7 +210,7 @@ fn serves_only_its_source_to_the_token_holder(engine: EngineKind) {
     assert!(!log.contains("secret-name"), "{log}");
 }
 
-fn database_is_served_with_the_path_of_its_log(engine: EngineKind) {
+fn database_is_listed_with_the_path_of_its_log(engine: EngineKind) {
     const HEADER: &str = "SQLite format 3\0";
     let fixture = Fixture::with(engine);
     fixture.directory("source/db", 0o755);
@@ -235,10 +235,6 @@ fn database_is_served_with_the_path_of_its_log(engine: EngineKind) {
         path: path.into(),
         recursive: false,
     };
-    let read = |path: &str| Request::Read {
-        backup: id.clone(),
-        path: path.into(),
-    };
     for (request, expected) in [
         (
             Request::Open {
@@ -246,8 +242,8 @@ fn database_is_served_with_the_path_of_its_log(engine: EngineKind) {
             },
             "",
         ),
-        (read("db/a"), "db/a:db/a-walA"),
-        (read("db/a-wal"), "db/a-wal:log"),
+        (list("db/a"), "db/a:db/a-wal"),
+        (list("db/a-wal"), "db/a-wal:"),
         (list("/db/b"), "db/b:db/b-journal"),
         (
             list("db"),
@@ -260,7 +256,7 @@ fn database_is_served_with_the_path_of_its_log(engine: EngineKind) {
 
 crate::support::on_both_engines! {
     |engine| engine;
-    database_is_served_with_the_path_of_its_log, "needs kopia";
+    database_is_listed_with_the_path_of_its_log, "needs kopia";
 }
 
 #[test]

@@ -123,6 +123,12 @@ impl Client {
         Ok(files)
     }
 
+    /// The [`File::log`] of the file at `path`.
+    pub async fn log(&mut self, backup: &Backup, path: &str) -> Result<Option<String>> {
+        let mut files = self.list(backup, path, Depth::Children).await?;
+        Ok(files.pop().and_then(|file| file.log))
+    }
+
     /// Searches every backup of the source for a path.
     pub async fn find(&mut self, path: &str) -> Result<Versions> {
         let path = path.to_owned();
@@ -173,14 +179,8 @@ impl Client {
         Ok(changes)
     }
 
-    /// Streams a path and everything below it, parents first. The last entry is complete only on success. Returns
-    /// the [`File::log`] of a single file.
-    pub async fn read(
-        &mut self,
-        backup: &Backup,
-        path: &str,
-        sink: &mut impl Sink,
-    ) -> Result<Option<String>> {
+    /// Streams a path and everything below it, parents first. The last entry is complete only on success.
+    pub async fn read(&mut self, backup: &Backup, path: &str, sink: &mut impl Sink) -> Result<()> {
         const WRONG_SIZE: &str = "the session sent a file whose size differs from the backup's";
 
         let backup = backup.id.clone();
@@ -188,13 +188,11 @@ impl Client {
         self.request(&Request::Read { backup, path }).await?;
 
         let mut left = 0_u64;
-        let mut log = None;
         let mut buffer = Vec::new();
         while let Some(response) = self.next_response().await? {
             if let Response::File(file) = &response {
                 ensure!(left == 0, WRONG_SIZE);
                 left = file.size;
-                log.clone_from(&file.log);
                 sink.begin(file)?;
             } else if let Response::Data(length) = response {
                 ensure!(length <= FRAME_LIMIT && length as u64 <= left, WRONG_SIZE);
@@ -206,7 +204,7 @@ impl Client {
         }
 
         ensure!(left == 0, WRONG_SIZE);
-        Ok(log)
+        Ok(())
     }
 
     async fn request(&mut self, request: &Request) -> Result<()> {

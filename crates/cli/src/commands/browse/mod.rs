@@ -180,37 +180,37 @@ impl OpenSession {
         }
     }
 
-    /// Says that the `copy` of a database lacks the commits in its `log`, and prints the command that downloads the log.
-    fn warn_about_log(&self, connection: &Connection, log: &str, copy: &Path) {
+    /// If the file at `path` has a log, warns that its `copy` is incomplete, and prints the command that downloads the log.
+    async fn warn_about_log(&mut self, connection: &Connection, path: &str, copy: &Path) -> Result<()> {
+        let backup = self.backup(connection).await?;
+        let Some(log) = self.client.log(&backup, path).await? else {
+            return Ok(());
+        };
+
         let suffix = log.rsplit('-').next().unwrap_or_default();
-        let backup = &self.source.selection;
+        let selection = &self.source.selection;
         let command = Command::new("download")
-            .arg(&backup.source)
+            .arg(&selection.source)
             .arg(format!("/{log}"))
             .arg(format!("{}-{suffix}", copy.display()))
-            .options("--pvc", &backup.pvc)
-            .options("--repository", &backup.repository)
-            .options("--at", backup.at)
+            .options("--pvc", &selection.pvc)
+            .options("--repository", &selection.repository)
+            .options("--at", selection.at)
             .namespace(&connection.namespace);
         transcript::warn(&format!(
             "the backup also has the log {log:?}. Without it, this database can lack commits or be corrupt. Before you open \
              the database, put the log beside it:\n    {}",
             printable(&command.to_string())
         ));
+        Ok(())
     }
 }
 
 /// Reads `path` into the sink. If the backup lacks it, and `find` resolves it as a file name to one path, replaces `path`
-/// and reads that instead. Returns the [`File::log`] of a single file.
-async fn read(
-    client: &mut Client,
-    backup: &Backup,
-    path: &mut String,
-    sink: &mut impl Sink,
-) -> Result<Option<String>> {
-    let error = match client.read(backup, path, sink).await {
-        Ok(log) => return Ok(log),
-        Err(error) => error,
+/// and reads that instead.
+async fn read(client: &mut Client, backup: &Backup, path: &mut String, sink: &mut impl Sink) -> Result<()> {
+    let Err(error) = client.read(backup, path, sink).await else {
+        return Ok(());
     };
     let is_name = !path.contains('/');
     let is_in_no_backup = matches!(error.downcast_ref(), Some(Missing(None)));
@@ -351,11 +351,10 @@ pub async fn cat(connection: &Connection, args: &CatArgs) -> Result<String> {
     let result = read(&mut opened.client, &backup, &mut path, &mut sink).await;
 
     // A closed pipe, as with `head`, is not an error.
-    if !sink.pipe_closed
-        && let Some(log) = explain_missing_path(connection, &args.common.backup, &path, result).await?
-    {
+    if !sink.pipe_closed {
+        explain_missing_path(connection, &args.common.backup, &path, result).await?;
         let name = Path::new(&path).file_name().unwrap_or_default();
-        opened.warn_about_log(connection, &log, name.as_ref());
+        opened.warn_about_log(connection, &path, name.as_ref()).await?;
     }
     Ok(String::new())
 }
@@ -390,13 +389,13 @@ pub async fn download(connection: &Connection, args: &DownloadArgs) -> Result<St
 
     let written = explain_missing_path(connection, &args.common.backup, &path, result)
         .await
-        .and_then(|log| Ok((sink.finish()?, log)));
+        .and_then(|()| sink.finish());
     if written.is_err() && destination.is_dir() {
         note!("warning: {shown} is incomplete");
     }
-    let (summary, log) = written?;
-    if let Some(log) = log {
-        opened.warn_about_log(connection, &log, &destination);
+    let summary = written?;
+    if !destination.is_dir() {
+        opened.warn_about_log(connection, &path, &destination).await?;
     }
     if summary.skipped > 0 {
         note!("warning: skipped {} devices, sockets or pipes", summary.skipped);
