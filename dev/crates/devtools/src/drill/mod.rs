@@ -1,7 +1,7 @@
 //! `cargo xtask drill`: rehearses disaster recovery, a migration from Kopiur, faults, and file servers.
 //!
 //! Each drill except `nfs` starts its own local clusters, drives them with kubectl and Helm as a user would, and checks
-//! the repository with the kopia CLI. Requires root, Go and kopia.
+//! the repository with the kopia CLI. Requires root.
 
 mod disaster;
 mod faults;
