@@ -247,7 +247,7 @@ impl Problem {
 pub fn inconsistency_warning(pvc: &str, file: &str) -> String {
     format!(
         "The newest backup of PVC {pvc} may be inconsistent because the database file {file} changed during the backup \
-         or its log is excluded, so include the log, or back up a dump or a VolumeSnapshot instead (see docs/database.md)."
+         or its log is excluded, so back up a dump or a VolumeSnapshot instead, or include an excluded log (see docs/database.md)."
     )
 }
 

@@ -194,7 +194,7 @@ reasons! {
         BackupBlocked: Error, CHECK_BACKUPS, "The backups of a PVC cannot start. The problem's `cause` names the obstacle, such as `QuotaExceeded`.";
         BackupFailed: Error, CHECK_BACKUPS, "The last backup failed. A schedule continues, and stays `Ready`.";
         BackupsStopped: Error, Run(&["kubectl holdfast protect --all -n {namespace}"]), "A PVC that had scheduled backups has had no valid schedule or no policy for 15 minutes, or its backups have been suspended for a week. This is a warning until then, and while no workload uses the PVC.";
-        DatabaseChanged: Warning, NoCommand, "A database file changed while the PVC's newest backup read the live volume, or the backup excludes its log, so that backup may be inconsistent. Include the log, [back up a dump or a VolumeSnapshot](../database.md), or accept the warning.";
+        DatabaseChanged: Warning, NoCommand, "A database file changed while the PVC's newest backup read the live volume, or the backup excludes its log, so that backup may be inconsistent. [Back up a dump or a VolumeSnapshot](../database.md), include an excluded log, or accept the warning.";
         BackupsOverdue: Error, CHECK_BACKUPS, "A PVC has had no successful backup for two scheduled runs and 15 minutes. Check its latest Snapshot.";
     }
     "Backups" {

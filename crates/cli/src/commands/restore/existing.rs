@@ -54,11 +54,15 @@ impl WriteMode {
         options
     }
 
-    fn effect(self, pvc: &PersistentVolumeClaim) -> &'static str {
+    fn effect(self, pvc: &PersistentVolumeClaim, paths: &[String]) -> &'static str {
         match self {
             Self::SkipExisting => "Only missing files are written.",
             Self::Overwrite | Self::DeleteExtra if is_block(pvc) => "The whole block volume is OVERWRITTEN.",
             Self::Overwrite => "Existing files with the same names are OVERWRITTEN, and other files stay.",
+            Self::DeleteExtra if !paths.is_empty() => {
+                "Existing files are OVERWRITTEN. Files in these directories, and the logs of these databases with their \
+                 commits, are DELETED if they are not in the backup."
+            }
             Self::DeleteExtra => {
                 "Existing files are OVERWRITTEN, and files that are not in the backup are DELETED."
             }
@@ -203,7 +207,7 @@ impl ExistingPvc<'_> {
              NEW-PVC.",
             self.source.description,
             self.connection.namespace,
-            mode.effect(&self.pvc)
+            mode.effect(&self.pvc, &self.args.path)
         );
         if let Some(pod) = pods.first() {
             tell!(

@@ -88,8 +88,7 @@ impl Directory<'_> {
         // The operator keeps a whole volume from being restored while a pod uses it.
         if !self.request.selection.is_everything() && has_connection(&self.handle.child(name)) {
             let problem = format!("an application has the database {} open", self.shown(name));
-            let remedy = "Stop the application first, or use `kubectl holdfast rollback`, which stops it";
-            return Err(PlanError::rejected(Rejection::TargetUnsuitable, problem, remedy));
+            return Err(refusal(problem, "Stop the application, and restore again"));
         }
 
         match (old_log_bytes, new_log) {
@@ -166,12 +165,18 @@ impl Directory<'_> {
             self.shown(database),
             self.shown(log)
         );
-        let remedy = "Use `kubectl holdfast rollback`. Or stop the application, and restore the database with --path and \
-                      --delete-extra (spec.options.enableFileDeletion), which deletes the volume's log and its commits";
-        PlanError::rejected(Rejection::TargetUnsuitable, problem, remedy)
+        let remedy = "Stop the application, and restore the database with --path and --delete-extra \
+                      (spec.options.enableFileDeletion), which deletes the volume's log and its commits";
+        refusal(problem, remedy)
     }
 
     fn shown(&self, name: &OsStr) -> String {
         format!("/{}", self.path.join(name).display())
     }
+}
+
+fn refusal(problem: String, remedy: &str) -> PlanError {
+    let remedy =
+        format!("{remedy}. To replace the whole volume instead, use `kubectl holdfast rollback SOURCE`");
+    PlanError::rejected(Rejection::TargetUnsuitable, problem, remedy)
 }
