@@ -27,7 +27,7 @@ pub(crate) fn database_name(log: &OsStr) -> Option<&OsStr> {
         .map(OsStr::from_bytes)
 }
 
-/// Whether the name `log` is enough to make a file a log. Ordinary files also have names that end in `-journal`.
+/// Whether `log` is the name or path of a write-ahead log. Unlike for a rollback journal, the name alone decides.
 pub(crate) fn is_wal(log: &OsStr) -> bool {
     log.as_bytes().ends_with(WAL_SUFFIX.as_bytes())
 }

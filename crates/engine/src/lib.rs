@@ -25,7 +25,7 @@ mod disk_cache;
 mod encoding;
 mod error;
 pub mod files;
-pub mod fs_type;
+mod fs_type;
 pub mod kopia;
 pub mod outage;
 pub mod restic;

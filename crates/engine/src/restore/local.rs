@@ -124,6 +124,21 @@ impl LocalFile {
             .is_some_and(|bytes| source.matches(&extent.chunk, &bytes))
     }
 
+    /// Whether the file has every chunk of `entry`. False if the list of those chunks is lost.
+    ///
+    /// # Errors
+    /// If the repository is unreachable.
+    pub(super) fn has_all_chunks(
+        &self,
+        downloader: &Downloader<'_>,
+        entry: &Entry,
+    ) -> Result<bool, EngineError> {
+        let Some(Ok(extents)) = downloader.extents(&[entry])?.pop() else {
+            return Ok(false);
+        };
+        Ok(!self.compare(downloader.source, &extents).contains(&false))
+    }
+
     /// Whether the file has each of the `extents` on its storage.
     pub(super) fn compare(&self, source: &dyn Source, extents: &[Extent]) -> Vec<bool> {
         // Linux keeps a page that it has failed to store, and never tries again. This drops such pages, also for the reads

@@ -1,7 +1,7 @@
 //! Selects the files that may be databases during the scan of a source, by their sizes and names alone.
 
 use super::locks::SHM_SUFFIX;
-use crate::database_logs::{JOURNAL_SUFFIX, WAL_SUFFIX, with_suffix};
+use crate::database_logs::{JOURNAL_SUFFIX, WAL_SUFFIX, is_wal, with_suffix};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::Metadata;
@@ -32,7 +32,7 @@ impl PagedFiles {
     /// Adds a regular file that the backup includes, if it has a matching size or name.
     pub(crate) fn add(&mut self, path: &Path, file: &Metadata) {
         let has_pages = file.len() > 0 && file.len().is_multiple_of(MIN_PAGE);
-        if (has_pages || ends_with(path, WAL_SUFFIX))
+        if (has_pages || is_wal(path.as_os_str()))
             && let Ok(modified) = file.modified()
         {
             self.0.insert((modified, path.to_owned()));
@@ -72,7 +72,7 @@ impl PagedFiles {
     }
 }
 
-pub(super) fn ends_with(path: &Path, ending: &str) -> bool {
+fn ends_with(path: &Path, ending: &str) -> bool {
     path.as_os_str().as_encoded_bytes().ends_with(ending.as_bytes())
 }
 

@@ -24,7 +24,8 @@ pub(super) const SHM_SUFFIX: &str = "-shm";
 // The bytes of that file which SQLite locks (https://sqlite.org/walformat.html#wal_locks).
 const WRITE_LOCK: i64 = 120;
 const CHECKPOINT_LOCK: i64 = 121;
-/// A checkpoint needs the first read lock to write to the database, and a reset of the log needs the last.
+/// The first and the last of SQLite's five read locks. SQLite locks the first exclusively to copy the log into the database
+/// (a checkpoint), and the last to reuse the log from its start. Shared locks on them prevent both.
 const READ_LOCKS: [i64; 2] = [123, 127];
 /// Every connection holds this lock. If a backup held it, a starting application would trust a stale index.
 const CONNECTION_LOCK: i64 = 128;
@@ -80,7 +81,7 @@ pub(crate) fn has_connection(path: &Path) -> bool {
     open(&with_suffix(path, SHM_SUFFIX)).is_ok_and(|shm| is_locked(&shm, CONNECTION_LOCK))
 }
 
-/// Whether a process holds a lock on this `byte`. That needs no shared PID namespace.
+/// Whether another process, which can be in another pod, holds a lock on this `byte` of the `-shm` file.
 fn is_locked(shm: &File, byte: i64) -> bool {
     let mut query = lock_request(F_WRLCK, byte);
     fcntl(shm, FcntlArg::F_OFD_GETLK(&mut query)).is_ok() && c_int::from(query.l_type) != F_UNLCK
@@ -165,7 +166,7 @@ impl Database {
         Ok(())
     }
 
-    /// Measures the log. Fails unless an application is connected and the index is initialized.
+    /// Returns the size of the log. Fails if no application has the database open, or SQLite has to rebuild the `-shm` file.
     fn observe(&self) -> io::Result<LogSize> {
         if !is_locked(&self.shm, CONNECTION_LOCK) {
             return Err(io::Error::other("no application has the database open"));

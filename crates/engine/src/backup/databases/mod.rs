@@ -11,9 +11,9 @@ pub(crate) use locks::has_connection;
 
 use super::sample::{PAGE, checksum, open};
 use super::survey::{Survey, display};
-use crate::database_logs::{SQLITE_HEADER, WAL_SUFFIX, with_suffix};
+use crate::database_logs::{SQLITE_HEADER, WAL_SUFFIX, is_wal, with_suffix};
 use crate::{BackupRequest, EngineError, SnapshotInfo};
-use candidates::{Candidate, ends_with};
+use candidates::Candidate;
 use holdfast_protocol::metadata::{BackupMetadata, VolumeRead};
 use holdfast_protocol::work::EngineKind;
 use rayon::prelude::*;
@@ -96,7 +96,7 @@ pub(crate) fn changed_since(
 /// Ends the open file `path` at its current size if it is a write-ahead log. While checkpoints are postponed, the
 /// application can append to the log faster than an engine reads it.
 pub(crate) fn limit_wal(path: &Path, file: File) -> io::Result<io::Take<File>> {
-    if !ends_with(path, WAL_SUFFIX) {
+    if !is_wal(path.as_os_str()) {
         return Ok(file.take(u64::MAX));
     }
     let bytes = file.metadata()?.len();

@@ -229,10 +229,7 @@ impl Checks<'_> {
         if self.request.options.earlier != EarlierAttempt::None && step.looks_unchanged() {
             return Ok(true);
         }
-        let Some(Ok(extents)) = self.downloader.extents(&[entry])?.pop() else {
-            return Ok(false);
-        };
-        Ok(!local.compare(self.downloader.source, &extents).contains(&false))
+        Ok(local.has_all_chunks(&self.downloader, entry)?)
     }
 
     /// Checks the deletion of `path` and of its contents.

@@ -123,7 +123,7 @@ impl Directory<'_> {
         }
     }
 
-    /// Whether the backup has the `file`, and the target's file of that name is equal.
+    /// Whether the target already has an identical copy of the backup's `file`. `None` means that the backup has no such file.
     fn is_in_target(&self, file: Option<&Entry>) -> Result<bool, EngineError> {
         let local = file.and_then(|file| LocalFile::open(self.handle, &file.name, file));
         let Some((file, local)) = file
@@ -138,8 +138,7 @@ impl Directory<'_> {
         if !source.capabilities().can_compare {
             return Ok(has_time(&local.metadata, file));
         }
-        let extents = Downloader::new(source, None, self.request.options.loss()).extents(&[file])?;
-        Ok(matches!(&extents[..], [Ok(extents)] if !local.compare(source, extents).contains(&false)))
+        local.has_all_chunks(&Downloader::new(source, None, self.request.options.loss()), file)
     }
 
     /// With `ignoreErrors`, skips both `files` if either is lost. The writer would find that only after replacing the other.
