@@ -35,6 +35,7 @@ use std::collections::BTreeMap;
     printcolumn = r#"{"name":"Losses","type":"string","jsonPath":".status.pvcHealth.summary"}"#,
     printcolumn = r#"{"name":"Backend","type":"string","jsonPath":".status.backend"}"#,
     printcolumn = r#"{"name":"Held","type":"string","jsonPath":".status.conditions[?(@.type=='MassDeletionHeld')].status"}"#,
+    printcolumn = r#"{"name":"Expiry-Held","type":"string","jsonPath":".status.conditions[?(@.type=='ExpiryHeld')].status"}"#,
     printcolumn = r#"{"name":"Snapshots","type":"integer","priority":1,"jsonPath":".status.storageStats.snapshotCount"}"#,
     printcolumn = r#"{"name":"Age","type":"date","jsonPath":".metadata.creationTimestamp"}"#
 )]
@@ -101,6 +102,7 @@ pub struct RepositorySpec {
     printcolumn = r#"{"name":"Backend","type":"string","jsonPath":".status.backend"}"#,
     printcolumn = r#"{"name":"Namespaces","type":"integer","jsonPath":".status.allowedNamespaceCount"}"#,
     printcolumn = r#"{"name":"Held","type":"string","jsonPath":".status.conditions[?(@.type=='MassDeletionHeld')].status"}"#,
+    printcolumn = r#"{"name":"Expiry-Held","type":"string","jsonPath":".status.conditions[?(@.type=='ExpiryHeld')].status"}"#,
     printcolumn = r#"{"name":"Age","type":"date","jsonPath":".metadata.creationTimestamp"}"#
 )]
 #[serde(rename_all = "camelCase")]

@@ -29,6 +29,7 @@ use std::collections::BTreeMap;
     derive = "PartialEq",
     printcolumn = r#"{"name":"Policy","type":"string","jsonPath":".spec.policyRef.name"}"#,
     printcolumn = r#"{"name":"Phase","type":"string","jsonPath":".status.phase"}"#,
+    printcolumn = r#"{"name":"Held","type":"string","jsonPath":".status.conditions[?(@.type=='DeletionHeld')].status"}"#,
     printcolumn = r#"{"name":"Origin","type":"string","jsonPath":".status.origin"}"#,
     // A column shows the first match, so Snapshots that predate `status.display` show the raw values.
     printcolumn = r#"{"name":"Size","type":"string","jsonPath":".status['display.size','stats.sizeBytes']"}"#,
@@ -36,7 +37,6 @@ use std::collections::BTreeMap;
     printcolumn = r#"{"name":"ID","type":"string","jsonPath":".status['display.id','snapshot.kopiaSnapshotID']"}"#,
     printcolumn = r#"{"name":"Snapshot","type":"string","priority":1,"jsonPath":".status.snapshot.kopiaSnapshotID"}"#,
     printcolumn = r#"{"name":"Bytes","type":"integer","priority":1,"jsonPath":".status.stats.sizeBytes"}"#,
-    printcolumn = r#"{"name":"Held","type":"string","priority":1,"jsonPath":".status.conditions[?(@.type=='DeletionHeld')].status"}"#,
     printcolumn = r#"{"name":"Age","type":"date","jsonPath":".metadata.creationTimestamp"}"#
 )]
 #[serde(rename_all = "camelCase")]

@@ -40,6 +40,9 @@ spec:
     - jsonPath: .status.conditions[?(@.type=='MassDeletionHeld')].status
       name: Held
       type: string
+    - jsonPath: .status.conditions[?(@.type=='ExpiryHeld')].status
+      name: Expiry-Held
+      type: string
     - jsonPath: .metadata.creationTimestamp
       name: Age
       type: date

@@ -39,6 +39,9 @@ spec:
     - jsonPath: .status.conditions[?(@.type=='MassDeletionHeld')].status
       name: Held
       type: string
+    - jsonPath: .status.conditions[?(@.type=='ExpiryHeld')].status
+      name: Expiry-Held
+      type: string
     - jsonPath: .status.storageStats.snapshotCount
       name: Snapshots
       priority: 1

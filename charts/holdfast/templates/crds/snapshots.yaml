@@ -30,6 +30,9 @@ spec:
     - jsonPath: .status.phase
       name: Phase
       type: string
+    - jsonPath: .status.conditions[?(@.type=='DeletionHeld')].status
+      name: Held
+      type: string
     - jsonPath: .status.origin
       name: Origin
       type: string
@@ -50,10 +53,6 @@ spec:
       name: Bytes
       priority: 1
       type: integer
-    - jsonPath: .status.conditions[?(@.type=='DeletionHeld')].status
-      name: Held
-      priority: 1
-      type: string
     - jsonPath: .metadata.creationTimestamp
       name: Age
       type: date
