@@ -51,7 +51,7 @@ pub fn explain(doubt: &Doubt, namespace: &str) -> String {
             format!("The newer backups of PVC {pvc} are much smaller, so they may lack earlier data.")
         }
         (DoubtKind::Deleted, _) => format!(
-            "The newer {backup} is in the recycle bin or awaits deletion. To keep it, run `{}`.",
+            "The latest matching backup, {backup}, is intact, but its Snapshot was deleted. To keep it, run `{}`.",
             Command::new("undelete")
                 .arg(backup.argument())
                 .namespace(namespace)

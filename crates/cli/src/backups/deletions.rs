@@ -11,6 +11,7 @@ use holdfast_api::{DeletedSnapshot, Snapshot, SnapshotSchedule, conditions, name
 pub use holdfast_cache::history::pvc_of_deleted as pvc_of;
 use holdfast_cache::keys::{ObjectKey, resolve};
 use holdfast_core::deletion::RepositoryKey;
+use holdfast_core::units;
 use jiff::Timestamp;
 use kube::{Resource as _, ResourceExt as _};
 use serde::{Serialize, Serializer};
@@ -89,6 +90,12 @@ pub struct Deletion {
     pub expires_at: Option<Timestamp>,
     /// When the hold on a snapshot in the bin began.
     pub held_since: Option<Timestamp>,
+    /// The storage has lost the data, although Holdfast did not delete it.
+    #[serde(skip)]
+    pub is_vanished: bool,
+    /// The backup is neither a safety backup nor possibly inconsistent.
+    #[serde(skip)]
+    pub is_regular: bool,
 }
 
 fn as_text<S: Serializer>(key: &Option<RepositoryKey>, serializer: S) -> Result<S::Ok, S::Error> {
@@ -135,6 +142,8 @@ impl Deletion {
             deleted_at: snapshot.metadata.deletion_timestamp.as_ref().map(|time| time.0),
             expires_at: None,
             held_since: None,
+            is_vanished: conditions::is_true(snapshot.conditions(), conditions::VANISHED),
+            is_regular: !snapshots::is_safety_backup(snapshot) && !snapshots::is_inconsistent(snapshot),
             namespace,
         }
     }
@@ -173,6 +182,8 @@ impl Deletion {
             deleted_at: Some(binned.deleted_at),
             expires_at: Some(entry.spec.expires_at),
             held_since: entry.hold().map(|hold| hold.since),
+            is_vanished: false,
+            is_regular: entry.start_if_usable().is_some(),
         }
     }
 
@@ -259,6 +270,17 @@ impl Listing {
     }
 }
 
+/// The sentences with which each view of a hold begins. `None` if no deletion is held.
+pub fn summarize_holds(holder: &str, deletions: &[Deletion]) -> Option<String> {
+    let held = || deletions.iter().filter(|deletion| deletion.state.is_held());
+    let is_intact = held().all(|deletion| !deletion.is_vanished);
+    let intact = if is_intact { "The backups are intact. " } else { "" };
+    let count = units::count(held().count(), "backup");
+
+    let summary = format!("{intact}{holder} holds the deletion of {count} until you decide.");
+    held().next().is_some().then_some(summary)
+}
+
 /// For each repository with held Snapshots, a paragraph that says what happened and what an approval does.
 pub fn explain_holds<'a>(
     snapshots: impl IntoIterator<Item = &'a Snapshot>,
@@ -305,7 +327,7 @@ pub fn explain_holds<'a>(
             let others = sentences.split_off(MAX_CAUSES - 1).len();
             sentences.push(format!("{others} other causes are not shown."));
         }
-        sentences.push("An approval deletes the backups at once and permanently.".to_owned());
+        sentences.push("Only an approval deletes the backups, at once and permanently.".to_owned());
         (repository, sentences.join(" "))
     });
     paragraphs.collect()

@@ -377,7 +377,7 @@ impl Selection {
             "To list all backups, including safety backups and inconsistent ones, run `{list}`"
         ));
         bail!(
-            "{} has no backup to use{}. {}",
+            "cannot choose a backup of {}{}. {}",
             self.source,
             self.describe_time(),
             proposal.notes.join(" ")

@@ -10,7 +10,7 @@ use holdfast_core::deletion::RepositoryKey;
 use jiff::Timestamp;
 use serde_json::json;
 
-use crate::backups::deletions::{Deletion, Listing, State};
+use crate::backups::deletions::{Deletion, Listing, State, summarize_holds};
 use crate::backups::selected_policy::BackupFilter;
 use crate::client::clock;
 use crate::client::connect::Connection;
@@ -68,7 +68,8 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
     let holds = listing.explain_holds(connection, namespace).await;
 
     let table = list(&all, namespace, rows, args.output, clock::now(), style);
-    Ok(table + &decisions(&all, &holds, namespace, style))
+    let summary = summarize_holds("Holdfast", &all).map(|text| style.strong(&text) + "\n\n");
+    Ok(summary.unwrap_or_default() + &table + &decisions(&all, &holds, namespace, style))
 }
 
 /// What a row of the table stands for.

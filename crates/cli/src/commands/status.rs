@@ -4,6 +4,7 @@ use anyhow::Result;
 use holdfast_core::command::Command;
 use jiff::Timestamp;
 
+use crate::backups::deletions::{Listing, summarize_holds};
 use crate::backups::quota::Limit;
 use crate::backups::running::Running;
 use crate::client::clock;
@@ -52,7 +53,10 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
     let pvcs = layout
         .pvcs(&report.pvcs)
         .unwrap_or_else(|| format!("No PVC is protected {}.\n", args.scope.describe_empty(connection)));
+    let (snapshots, entries) = (inventory.typed(), inventory.typed());
+    let deletions = Listing { snapshots, entries }.deletions();
     let sections = [
+        summarize_holds("Holdfast", &deletions).map(|text| style.strong(&text) + "\n"),
         layout.repositories(&report.repositories),
         Some(pvcs),
         layout.quotas(&report.quotas),
@@ -144,6 +148,7 @@ impl Layout {
                 self.when(row.next),
                 if_final(match row.held.len() {
                     0 => format!("{}{footnote}", row.backups.len()),
+                    held if row.backups.is_empty() => format!("{held} held"),
                     held => format!("{}{footnote} + {held} held", row.backups.len()),
                 }),
                 if_final(row.discovered.to_string()),

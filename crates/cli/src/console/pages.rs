@@ -18,7 +18,7 @@ use super::data::Data;
 use super::http::Params;
 use super::render::{PAGE_SIZE, Page, paged};
 use super::{Console, actions, approval, plot};
-use crate::backups::deletions::{Deletion, State, explain_holds};
+use crate::backups::deletions::{Deletion, State, explain_holds, summarize_holds};
 use crate::backups::history;
 use crate::backups::retention::{self, SAFETY_BACKUP_RETENTION};
 use crate::backups::runs::{self, Outcome, Run as _};
@@ -192,36 +192,37 @@ fn is_missing(row: &PvcRow) -> bool {
     })
 }
 
-/// The repositories, each with its number of backups and the logical size of the newest backup of each source.
-fn repository_rows(data: &Data) -> Vec<Value> {
-    let mut contents = BTreeMap::<String, Vec<&Snapshot>>::new();
-    for snapshot in data
-        .listing
-        .snapshots
-        .iter()
-        .filter(|s| snapshots::is_restore_point(s))
-    {
-        if let Some(key) = Deletion::of_snapshot(snapshot).repository {
+/// The repositories, each with its numbers of backups and held backups, and the logical size of the newest backup of each
+/// source.
+fn repository_rows(data: &Data, deletions: &[Deletion]) -> Vec<Value> {
+    let snapshots = data.listing.snapshots.iter();
+    let live = snapshots.filter(|s| snapshots::is_restore_point(s));
+    let held = deletions.iter().filter(|d| d.state.is_held() && !d.is_vanished);
+
+    let mut contents = BTreeMap::<String, Vec<Deletion>>::new();
+    for backup in live.map(Deletion::of_snapshot).chain(held.rev().cloned()) {
+        if let Some(key) = &backup.repository {
             let key = [key.kind(), key.namespace().unwrap_or_default(), key.name()].join("/");
-            contents.entry(key).or_default().push(snapshot);
+            contents.entry(key).or_default().push(backup);
         }
     }
 
     let rows = data.status.repositories.iter().take(PAGE_SIZE).map(|row| {
         let key = [&row.kind, row.namespace.as_deref().unwrap_or_default(), &row.name].join("/");
         let backups = contents.remove(&key).unwrap_or_default();
+        let held = backups.iter().filter(|backup| backup.state.is_held()).count();
 
-        // The backups are sorted newest first, so the first of each PVC is its newest.
+        // The backups are sorted newest first, with the held ones last.
         let mut seen = BTreeSet::new();
         let newest = backups
             .iter()
-            .copied()
-            .filter(|&s| !snapshots::is_safety_backup(s) && seen.insert((s.namespace(), snapshots::pvc(s))));
+            .filter(|backup| backup.is_regular && seen.insert((&backup.snapshot_namespace, &backup.pvc)));
         json!({
             "status": row,
             "location": data.locations.get(&key),
-            "backups": backups.len(),
-            "size": newest.filter_map(size).reduce(i64::saturating_add),
+            "backups": backups.len() - held,
+            "held": held,
+            "size": newest.map(|backup| backup.size_bytes).reduce(i64::saturating_add),
         })
     });
     rows.collect()
@@ -263,18 +264,17 @@ pub fn overview(data: &Data, params: &Params) -> Page {
     let volumes = paged(&rows, params, |row| volume_row(data, row));
 
     let deletions = data.listing.deletions();
-    let held = deletions
-        .iter()
-        .filter(|deletion| deletion.state.is_held())
-        .count();
+    let holds = summarize_holds("Holdfast", &deletions);
+    let causes = explain_holds(&data.listing.snapshots, &data.schedules);
 
     let mut problems: Vec<_> = status.problems.iter().collect();
     // The table offers to protect each PVC.
     problems
         .retain(|finding| !finding.reason.is(Reason::PvcNotProtected) || finding.severity == Severity::Error);
     // The banner about held deletions leads to a page that explains them.
-    problems
-        .retain(|finding| held == 0 || finding.cause.map(Reason::remedy) != Some(Remedy::DecideDeletions));
+    problems.retain(|finding| {
+        holds.is_none() || finding.cause.map(Reason::remedy) != Some(Remedy::DecideDeletions)
+    });
 
     let unmanaged = data.unmanaged.iter().take(PAGE_SIZE).map(|group| {
         json!({ "namespace": group.namespace, "text": group.to_string(), "advice": group.brief_advice() })
@@ -289,11 +289,11 @@ pub fn overview(data: &Data, params: &Params) -> Page {
             "notes": status.notes,
             "problems": first_problems(&problems),
             "problem_count": problems.len(),
-            "repositories": repository_rows(data),
+            "repositories": repository_rows(data, &deletions),
             "repository_count": status.repositories.len(),
             "running": status.running.iter().take(PAGE_SIZE).collect::<Vec<_>>(),
-            "held": held,
-            "holds": explain_holds(&data.listing.snapshots, &data.schedules).into_values().take(MAX_PROBLEMS).collect::<Vec<_>>(),
+            "holds": holds,
+            "cause": causes.values().next().map(|text| first_sentence(text).0),
             "binned": deletions.iter().filter(|deletion| deletion.is_in_bin()).count(),
             "unmanaged": unmanaged.collect::<Vec<_>>(),
         }),
@@ -342,6 +342,8 @@ pub fn history(data: &Data, params: &Params) -> Result<Page> {
     let details = policy.map(|policy| policy_details(data, policy, row));
     let restored = last_restore(data, pvc);
     let mut deleted = data.listing.deletions();
+    let mut of_this_pvc = deleted.clone();
+    of_this_pvc.retain(|deletion| deletion.pvc.as_deref() == pvc);
     deleted.retain(|deletion| {
         policy_name.is_some() && deletion.policy.as_deref() == policy_name && can_undelete(deletion)
     });
@@ -350,6 +352,8 @@ pub fn history(data: &Data, params: &Params) -> Result<Page> {
         "history.html",
         json!({
             "deleted": deleted.len(),
+            "holds": summarize_holds("Holdfast", &of_this_pvc),
+            "held": row.map_or(0, |row| row.held.len()),
             "restored": restored,
             "state": row.map(|row| &row.state),
             "missing": row.is_some_and(is_missing),
@@ -562,10 +566,9 @@ pub fn deletions(data: &Data, params: &Params) -> Page {
     let holds = held.iter().take(MAX_PROBLEMS).map(|(key, group)| {
         json!({
             "object": format!("{}/{}", key.kind().to_lowercase(), key.name()),
-            "name": key.name(),
+            "summary": summarize_holds(&format!("Repository {}", key.name()), group),
             "namespace": key.namespace().or(data.namespace.as_deref()),
             "explanation": explanations.get(*key),
-            "count": group.len(),
             "empties_pvc": !approval::loss(group, &data.listing, 0)["warning"].is_null(),
         })
     });
@@ -592,6 +595,8 @@ pub fn deletions(data: &Data, params: &Params) -> Page {
             "hold_count": held.len(),
             "groups": groups.collect::<Vec<_>>(),
             "undeletable": all.iter().any(can_undelete),
+            "has_routine": all.iter().any(|deletion| deletion.is_routine() && !deletion.state.is_held()),
+            "has_causes": all.iter().any(|deletion| deletion.state != State::Held),
             "group_count": policies.len(),
             "legend": table::legend(&all).lines().collect::<Vec<_>>(),
             "deleted": rows,

@@ -127,7 +127,7 @@ async fn read(response: Response) -> (u16, HeaderMap, String) {
     (head.status.as_u16(), head.headers, text.replace("&#x2f;", "/"))
 }
 
-/// The scene of the README's first picture. Saves the page to the file `SAVE_CONSOLE_PAGE`, if that is set.
+/// The scene of `docs/held-deletion.png`. Saves the page to the file `SAVE_CONSOLE_PAGE`, if that is set.
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn deleting_a_schedule_with_four_weeks_of_backups_is_held() {
@@ -850,7 +850,7 @@ async fn hold_has_the_words_groups_and_counts_of_the_plugin() {
     env.ok("status -o wide").await.assert_has("1 + 3 held");
     let plugin = lines(&env.ok("deletions").await.stdout);
     assert!(
-        plugin[1].starts_with("wiki data 3 ") && plugin[1].ends_with("Held on approval"),
+        plugin[3].starts_with("wiki data 3 ") && plugin[3].ends_with("Held on approval"),
         "{plugin:#?}"
     );
 
@@ -861,7 +861,7 @@ async fn hold_has_the_words_groups_and_counts_of_the_plugin() {
     let overview = browser.get("?ns=shop").await;
     for expected in [
         cause,
-        "The deletion of 3 backups is held",
+        "holds the deletion of 3 backups",
         "1</b>PVC backed up",
         "1 + 3 held",
     ] {
@@ -875,6 +875,116 @@ async fn hold_has_the_words_groups_and_counts_of_the_plugin() {
             "{html}"
         );
         assert_eq!(html.matches(">on approval<").count(), rows, "{html}");
+    }
+}
+
+const INTACT: &str = "The backups are intact.";
+
+/// Deletes the Snapshots of `wiki`, which has four backups.
+async fn delete_all_snapshots(threshold: u8) -> TestEnv {
+    let env = other_controllers::with_scheduled_backups().await;
+    let protection = json!({ "deletionProtection": { "threshold": threshold } });
+    env.put("repositories/nas", json!({ "spec": protection }));
+    env.settle().await;
+
+    for name in env.names("snapshots") {
+        env.delete(&format!("snapshots/{name}"));
+    }
+    env.settle().await;
+    env
+}
+
+/// Asserts that each view begins with the safety of the backups, and shows the `held` ones as backups of their PVC.
+async fn assert_hold_looks_safe(env: TestEnv, held: &str) {
+    for command in ["status", "deletions", "deletions wiki"] {
+        let text = env.ok(command).await.stdout;
+        assert!(text.starts_with(INTACT), "{command}: {text}");
+    }
+
+    let status = lines(&env.ok("status -o wide").await.stdout);
+    let row = status.iter().find(|line| line.starts_with("data wiki")).unwrap();
+    assert!(
+        row.contains(&format!(" {held} ")) && !row.contains("0 +"),
+        "{row}"
+    );
+    assert!(
+        row.contains("Deletion held") && row.contains("min ago 1.0 GiB"),
+        "{row}"
+    );
+
+    for command in ["doctor", "download wiki v1 --timeout 1s", "cat pvc/data v1"] {
+        let text = env.run(command).await.text;
+        assert!(
+            !text.contains("no backup") && !text.contains("newer"),
+            "{command}: {text}"
+        );
+    }
+
+    let console = Rc::new(Console::new(env.connection(), Vec::new()).await.unwrap());
+    let browser = Browser { console, env };
+    for page in ["?ns=shop", "deletions?ns=shop", "history?ns=shop&policy=wiki"] {
+        let html = browser.get(page).await;
+        let (before, _) = html.split_once(INTACT).expect(&html);
+        assert!(!before.contains("<p>") && !before.contains("problem"), "{html}");
+
+        for none in [
+            "\"Backups\">0",
+            ">0 backups",
+            "No backup",
+            "no backup,",
+            "routine prunes",
+        ] {
+            assert!(!html.contains(none), "{none}: {html}");
+        }
+    }
+
+    let overview = browser.get("?ns=shop").await;
+    assert_eq!(overview.matches(&format!(">{held}<")).count(), 2, "{overview}");
+    assert!(!overview.contains("permanently"), "{overview}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn held_wave_of_all_backups_looks_safe() {
+    assert_hold_looks_safe(delete_all_snapshots(2).await, "4 held").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn held_expiry_of_the_last_backup_looks_safe() {
+    assert_hold_looks_safe(delete_all_snapshots(10).await, "1 held").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn held_backups_of_a_deleted_policy_stay_in_the_row_of_their_pvc() {
+    let env = other_controllers::with_scheduled_backups().await;
+    let deletion = json!({ "deletion": { "onPolicyDelete": "Delete" } });
+    env.put("snapshotpolicies/wiki", json!({ "spec": deletion }));
+    env.settle().await;
+    env.delete("snapshotpolicies/wiki");
+    env.settle().await;
+    env.ok("status -o wide").await.assert_has(" 4 held ");
+
+    let console = Rc::new(Console::new(env.connection(), Vec::new()).await.unwrap());
+    let overview = Browser { console, env }.get("?ns=shop").await;
+    assert_eq!(overview.matches(">4 held<").count(), 2, "{overview}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn held_backup_that_has_vanished_is_not_called_intact() {
+    let env = delete_all_snapshots(2).await;
+    let key = format!("snapshots/{}", env.names("snapshots")[0]);
+    let mut conditions = env.get(&key)["status"]["conditions"].take();
+    conditions.as_array_mut().unwrap().push(json!({
+        "type": "Vanished", "status": "True", "reason": "SnapshotVanished", "message": "",
+        "lastTransitionTime": env.now(),
+    }));
+    env.put(&key, json!({ "status": { "conditions": conditions } }));
+
+    for command in ["status", "deletions"] {
+        let text = env.ok(command).await.stdout;
+        assert!(
+            text.starts_with("Holdfast holds the deletion of 4 backups"),
+            "{text}"
+        );
     }
 }
 

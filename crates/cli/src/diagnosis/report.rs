@@ -24,6 +24,7 @@ use crate::backups::running::Running;
 use crate::backups::snapshots;
 use crate::backups::stored_size::Growth;
 use crate::client::any_object::AnyObject;
+use crate::client::object_name::ObjectName;
 use crate::protection::restore_test::RestoreTest;
 use crate::protection::schedule;
 
@@ -74,6 +75,9 @@ impl Report {
             let first = names.partition_point(|other| Some(other) < name.as_ref());
             let end = names.partition_point(|other| Some(other) <= name.as_ref());
             add_history(&mut pvcs[first..end], &history, &live);
+        }
+        for (row, pvc) in pvcs.iter_mut().zip(&names) {
+            add_held(row, pvc, &index);
         }
 
         Self {
@@ -173,7 +177,7 @@ pub struct PvcRow {
     pub is_being_listed: bool,
     /// The open problems, as the operator last published them.
     pub problems: Vec<Problem>,
-    /// The data time and the logical size of the last good backup.
+    /// The data time and the logical size of the last good backup or, without one, of the newest held backup.
     pub last_good: Option<Timestamp>,
     pub size_bytes: Option<i64>,
     pub last_verified: Option<Timestamp>,
@@ -237,6 +241,7 @@ fn add_history(rows: &mut [PvcRow], history: &[&AnyObject], live: &LiveObjects) 
             continue;
         };
 
+        let is_held = conditions::is_true(object.conditions(), conditions::DELETION_HELD);
         let policy = live.policy_of(&view);
         let repository = snapshots::repository(snapshot);
         let nearness = |row: &PvcRow| (row.policy == policy, repository == Some(row.repository.as_str()));
@@ -247,9 +252,7 @@ fn add_history(rows: &mut [PvcRow], history: &[&AnyObject], live: &LiveObjects) 
                 row.backups.push(view.data_time());
                 row.discovered += usize::from(view.policy().is_none());
                 row.by_others += usize::from(is_of_other_policy || snapshots::cluster(snapshot).is_some());
-            } else if conditions::is_true(object.conditions(), conditions::DELETION_HELD) {
-                row.held.push(view.data_time());
-            } else if object.has_failed() || object.failure().is_some() {
+            } else if !is_held && (object.has_failed() || object.failure().is_some()) {
                 row.failures.extend(object.started());
             }
         }
@@ -257,6 +260,26 @@ fn add_history(rows: &mut [PvcRow], history: &[&AnyObject], live: &LiveObjects) 
 
     for row in rows {
         row.backups.sort();
+    }
+}
+
+/// Adds the backups that a hold keeps in the row's repository, except those of another policy that still exists.
+fn add_held(row: &mut PvcRow, pvc: &ObjectName, index: &Index<'_>) {
+    let policy = |name: &str| index.get(&ObjectName::new::<SnapshotPolicy>(Some(&row.namespace), name));
+    let mut held = index.unusual_deletions_of(pvc);
+    held.retain(|backup| backup.state.is_held() && !backup.is_vanished);
+    held.retain(|backup| backup.repository.iter().any(|key| key.name() == row.repository));
+    held.retain(|backup| backup.policy == row.policy || backup.policy.as_deref().and_then(policy).is_none());
+    row.held = held.iter().filter_map(|backup| backup.started_at).collect();
+
+    let regular = held.iter().filter(|backup| backup.is_regular);
+    if row.last_good.is_none()
+        && let Some(newest) = regular.max_by_key(|backup| backup.started_at)
+    {
+        (row.last_good, row.size_bytes) = (newest.started_at, Some(newest.size_bytes));
+    }
+    if !held.is_empty() && (row.state.state == Reason::NoBackup || row.state.state == "Pending") {
+        "Deletion held".clone_into(&mut row.state.label);
     }
 }
 

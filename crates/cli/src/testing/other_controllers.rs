@@ -273,7 +273,7 @@ pub async fn with_scheduled_backups() -> TestEnv {
 
 async fn assert_explained(env: &TestEnv, cause: &str) {
     env.settle().await;
-    let explanation = format!("{cause} An approval deletes the backups at once and permanently.");
+    let explanation = format!("{cause} Only an approval deletes the backups, at once and permanently.");
     for command in ["deletions", "doctor", "approve"] {
         env.run(command).await.assert_has(&explanation);
     }

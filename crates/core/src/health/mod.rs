@@ -203,7 +203,7 @@ impl Problem {
                 ),
                 None => format!("The backups of PVC {pvc} shrank, so data may be missing."),
             },
-            (Kind::Held, _) => format!("Backups of PVC {pvc} were deleted, and the deletion is held."),
+            (Kind::Held, _) => format!("Backups of PVC {pvc} are kept, because their deletion is held."),
             (Kind::Damaged, _) => format!("Backups of PVC {pvc} are damaged."),
             (Kind::Blocked, Some(Reason::QuotaExceeded)) => {
                 format!("Backups of PVC {pvc} are blocked by quota.")

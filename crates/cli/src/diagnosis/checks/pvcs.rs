@@ -144,8 +144,11 @@ fn finding(index: &Index<'_>, volume: &Volume<'_>, problem: &Problem) -> Finding
     if matches!(finding.cause, Some(Reason::NoBackup | Reason::SourcePvcMissing))
         && let Some(deletion) = undoable_deletion(index, volume)
     {
+        if finding.cause == Some(Reason::NoBackup) {
+            finding.message = format!("PVC {} has only deleted backups.", volume.health.pvc);
+        }
         finding.cause = Some(deletion);
-        finding = finding.explain(["Its backups were deleted, but their data still exists."]);
+        finding = finding.explain(["Its backups are intact, and can be undeleted."]);
     }
 
     let owner = finding
