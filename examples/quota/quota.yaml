@@ -1,9 +1,7 @@
 apiVersion: v1
 kind: ResourceQuota
-metadata:
-  name: backups
-  namespace: holdfast-example
+metadata: {name: backups}
 spec:
   hard:
-    backups.cozystack.io/size: 100Gi
-    backups.cozystack.io/count: "50"
+    backups.cozystack.io/size: 5Gi
+    backups.cozystack.io/count: "10"

@@ -168,7 +168,7 @@ pub(crate) fn load_into(cluster: &Running, node: Node, image: &Image) -> Result<
     Ok(())
 }
 
-/// The images every node has: pause, and busybox for tests.
+/// The images every node has: pause, and busybox for tests and examples.
 pub fn node_images(paths: &ClusterPaths) -> Result<Vec<Image>> {
     let directory = paths.data.join("images");
     let mut pause = Content::program(&packages::busybox()?)?;
@@ -178,6 +178,8 @@ pub fn node_images(paths: &ClusterPaths) -> Result<Vec<Image>> {
     Ok(vec![
         build(&directory, "localhost/holdfast-pause", Some("dev"), &pause)?,
         tools(&directory, "localhost")?,
+        // The node cannot pull images, and the manifests in `examples/` must work unchanged.
+        build(&directory, "busybox", Some("1.37"), &shell()?)?,
     ])
 }
 

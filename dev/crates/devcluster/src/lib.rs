@@ -52,7 +52,7 @@ pub use self::ip_family::IpFamily;
 use self::node::Node;
 pub use self::packages::{chromium, e2fsprogs, lua, promtool, restic, sqlite, tinyproxy};
 use self::processes::Namespaces;
-pub use self::processes::Process;
+pub use self::processes::{Process, link};
 use self::state::State;
 pub use self::up::{Options, up, up_with};
 use crate::paths::{ClusterPaths, DEFAULT_CLUSTER};

@@ -8,7 +8,14 @@ use anyhow::{Context as _, Result, ensure};
 use crate::output;
 
 /// The pages whose `sh` and `console` blocks all run on a cluster.
-const CLUSTER_PAGES: [&str; 4] = ["README.md", "docs/teams.md", "docs/tutorial.md", "docs/velero.md"];
+const CLUSTER_PAGES: [&str; 6] = [
+    "README.md",
+    "docs/teams.md",
+    "docs/tutorial.md",
+    "docs/velero.md",
+    "examples/mass-deletion/README.md",
+    "examples/quota/README.md",
+];
 
 /// The root of the repository.
 ///

@@ -11,9 +11,6 @@ use crate::page::{Block, Command, Page, Place, checkout};
 use crate::replay::{Replay, Step, is_updating};
 use crate::{output, situations};
 
-/// The image of the sample application.
-const EXAMPLE_IMAGE: &str = "busybox:1.37";
-
 /// Commands that only read what the operator updates in the background. They are repeated until the page is right.
 const REPEATED: [&str; 7] = [
     "kubectl describe ",
@@ -38,7 +35,7 @@ pub(crate) const READER_KUBECONFIG: &str = ".kubeconfig";
 /// More than any command of an `sh` block asks.
 const MAX_QUESTIONS: usize = 8;
 
-/// A working directory with the chart and the examples, from which commands reach the cluster.
+/// A working directory with the chart, the examples and `dev`, from which commands reach the cluster.
 ///
 /// The cluster must be disposable. The pages use the namespaces `shop` and `blog`, and change Helm values.
 pub struct Shell {
@@ -61,7 +58,7 @@ impl Shell {
             init_flags: String::new(),
             replacements: Vec::new(),
         };
-        shell.run(r#"cp -r "$CHECKOUT/charts" "$CHECKOUT/examples" ."#)?;
+        shell.run(r#"cp -r "$CHECKOUT/charts" "$CHECKOUT/examples" .; ln -s "$CHECKOUT/dev" ."#)?;
         Ok(shell)
     }
 
@@ -73,19 +70,6 @@ impl Shell {
     /// Sends notifications to another URL than that of a public ntfy topic.
     pub fn use_webhook(&mut self, url: &str) {
         self.replacements.push(("https://ntfy.sh/TOPIC", url.to_owned()));
-    }
-
-    /// Uses another image for the sample application.
-    ///
-    /// # Errors
-    /// If the example cannot be changed.
-    pub fn use_image(&mut self, image: &str) -> Result<()> {
-        self.replacements.push((EXAMPLE_IMAGE, image.to_owned()));
-        let path = self.directory.path().join("examples/wiki/wiki.yaml");
-        Ok(fs::write(
-            &path,
-            fs::read_to_string(&path)?.replace(EXAMPLE_IMAGE, image),
-        )?)
     }
 
     /// Runs the blocks that the page at `path` has for a cluster.
@@ -185,7 +169,7 @@ impl Shell {
         Ok((printed, exit_code.unwrap_or(u8::MAX)))
     }
 
-    /// Adapts a script to this cluster's bucket and images.
+    /// Adapts a script to this cluster's bucket.
     fn localize(&self, script: &str) -> String {
         // The environment has the keys, for which the pages have placeholders.
         if script.starts_with("export AWS_") {

@@ -72,6 +72,9 @@ pub fn deploy_local(running: &mut Running, set: &[String]) -> Result<()> {
             running.paths.name
         );
     }
+    // The guides change Helm values, so their reader needs helm beside kubectl.
+    cluster::link(&cluster::helm(workspace)?, &running.paths.out.join("helm"))?;
+
     match running.paths.mode {
         Mode::Privileged => {
             let images = build_images(workspace, "localhost")?;

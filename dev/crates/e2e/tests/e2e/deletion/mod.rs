@@ -21,6 +21,7 @@ mod schedule_replaced;
 mod single;
 mod skip_cleanup;
 mod unschedulable_job;
+mod walk_through;
 
 use anyhow::Result;
 use holdfast_e2e::jobs::Watch;

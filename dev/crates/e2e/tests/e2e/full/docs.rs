@@ -24,19 +24,17 @@ async fn run(lab: &Lab, script: &str) -> Result<String> {
 }
 
 /// The examples that other scenarios apply.
-const TESTED_ELSEWHERE: [&str; 4] = ["populator", "quota", "tutorial", "wiki"];
+const TESTED_ELSEWHERE: [&str; 5] = ["mass-deletion", "populator", "quota", "tutorial", "wiki"];
 
 #[tokio::test]
 #[ignore = "slow, needs cluster, kopia"]
-async fn nightly_example_is_backed_up_restored_and_charged() -> Result<()> {
+async fn nightly_example_is_backed_up_and_restored() -> Result<()> {
     let lab = Lab::for_test().await?;
     remove_namespace(&lab, "holdfast-example").await?;
     let script = r"kubectl apply -f examples/
         kubectl -n holdfast-example wait kopiasnap/photos-by-hand --for=condition=Ready --timeout=5m
-        kubectl apply -f examples/populator/ -f examples/quota/
+        kubectl apply -f examples/populator/
         kubectl -n holdfast-example wait kopiarestore/photos-restored --for=condition=Ready --timeout=5m
-        kubectl -n holdfast-example wait resourcequota/backups --timeout=5m \
-          --for=jsonpath='{.status.used.backups\.cozystack\.io/count}'
         kubectl delete namespace holdfast-example";
     run(&lab, script).await.map(drop)
 }

@@ -6,7 +6,7 @@ mod deletion_race;
 mod job_limit;
 mod mass_prune;
 mod notifications;
-mod pages;
+pub mod pages;
 mod proxy;
 mod quota_concurrency;
 mod quota_outage;

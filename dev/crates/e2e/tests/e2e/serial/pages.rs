@@ -1,6 +1,6 @@
 //! Runs the blocks of the documentation that need a cluster, and compares their output (`CONTRIBUTING.md#pages`).
 //!
-//! The pages all use the namespace `shop`, and start from the chart's default values.
+//! The pages start from the chart's default values.
 
 use anyhow::{Context as _, Result};
 use holdfast_api::names::{OPERATOR_NAMESPACE, UNPROTECTED_LABEL};
@@ -15,8 +15,8 @@ use crate::reader::Reader;
 const INSTALL_DEFAULTS: &str = "awk '/^[^ ]/ { keep = /^image:/ } keep' values.yaml |
     helm upgrade holdfast charts/holdfast -n holdfast-system --reset-values -f - --wait";
 
-/// A shell that reaches the cluster, and a bucket at `endpoint`.
-fn shell(lab: &Lab, endpoint: &str) -> Result<Shell> {
+/// A shell that reaches the cluster.
+pub fn shell(lab: &Lab) -> Result<Shell> {
     let programs = [crate::cli::plugin()?, lab.kubeconfig.clone()];
     let directories = programs.iter().filter_map(|path| Some(path.parent()?.to_owned()));
     let directories = directories.chain(velero::directory());
@@ -24,16 +24,22 @@ fn shell(lab: &Lab, endpoint: &str) -> Result<Shell> {
     let path = std::env::join_paths(directories.chain(std::env::split_paths(&inherited)))?;
 
     let mut shell = Shell::new()?;
+    shell
+        .variables
+        .extend([("PATH", path), ("KUBECONFIG", lab.kubeconfig.clone().into())]);
+    Ok(shell)
+}
+
+/// A shell that reaches the cluster, and a bucket at `endpoint`.
+fn shell_with_bucket(lab: &Lab, endpoint: &str) -> Result<Shell> {
+    let mut shell = shell(lab)?;
     shell.variables.extend([
-        ("PATH", path),
-        ("KUBECONFIG", lab.kubeconfig.clone().into()),
         ("AWS_ACCESS_KEY_ID", testkit::KEYS.0.into()),
         ("AWS_SECRET_ACCESS_KEY", testkit::KEYS.1.into()),
     ]);
     shell.init_flags = format!("--endpoint=http://{endpoint} --engine={:?}", objects::engine());
     shell.use_bucket(testkit::BUCKET);
     shell.use_webhook("http://127.0.0.1:1/unreachable");
-    shell.use_image(&lab.tools_image)?;
     Ok(shell)
 }
 
@@ -41,7 +47,7 @@ fn shell(lab: &Lab, endpoint: &str) -> Result<Shell> {
 async fn with_shell(follow: fn(&Shell) -> Result<()>) -> Result<()> {
     let lab = Lab::for_test().await?;
     let store = format!("pages-{}", suffix());
-    let shell = shell(&lab, &testkit::s3(&lab, &store).await?)?;
+    let shell = shell_with_bucket(&lab, &testkit::s3(&lab, &store).await?)?;
     let reader = Reader::new(Scenario {
         lab: lab.clone(),
         namespace: store.clone(),
@@ -74,6 +80,21 @@ async fn with_shell(follow: fn(&Shell) -> Result<()>) -> Result<()> {
 #[ignore = "both-engines, needs cluster, local-cluster, helm"]
 async fn readme_works_from_init_to_the_recovery_of_deleted_namespaces() -> Result<()> {
     with_shell(Shell::follow_readme).await
+}
+
+#[tokio::test]
+#[ignore = "needs cluster, local-cluster, helm"]
+async fn quota_walk_through_works_as_written() -> Result<()> {
+    with_shell(|shell| {
+        // Other scenarios install Cozystack's CRDs, and a failed run leaves its objects behind.
+        shell.run(
+            "kubectl delete --ignore-not-found namespace/quota-example backupstore/quota-example
+            kubectl delete --ignore-not-found -f dev/cozystack/crds
+            kubectl holdfast quota write-off --all --yes --namespace quota-example || true",
+        )?;
+        shell.follow("examples/quota/README.md")
+    })
+    .await
 }
 
 #[tokio::test]
