@@ -76,6 +76,17 @@ pub fn completed(view: &SnapshotView, now: Timestamp) -> Option<Completed> {
     })
 }
 
+/// Like [`completed`], but a backup also counts as pinned if its policy keeps it for a loss, or if its deletion would
+/// keep the data. Retention frees the quota of neither.
+#[must_use]
+pub fn charged(policy: &SnapshotPolicy, view: &SnapshotView, now: Timestamp) -> Option<Completed> {
+    let mut backup = completed(view, now)?;
+    let mut retention = policy.status.iter().flat_map(|status| &status.retention);
+    backup.pinned |=
+        retention.any(|status| status.exempt_backups.contains(&backup.id)) || !view.deletes_data();
+    Some(backup)
+}
+
 /// Converts an entry of the recycle bin, as retention would see it once it is undeleted. Its UID is that of the deleted
 /// Snapshot. `None` for a failed backup, which retention ignores.
 #[must_use]

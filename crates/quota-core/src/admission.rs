@@ -141,13 +141,16 @@ impl Limit<'_> {
         }
     }
 
-    /// The usage and the limit, such as `2 of 2 backups`.
-    fn summary(&self, used: Totals, running: Totals) -> String {
+    /// For example, `allows 2 backups, and the usage is 4, with 2 in the recycle bin`.
+    fn summary(&self, usage: &Usage, running: Totals) -> String {
+        let (limit, used) = (self.hard_text(), self.used_text(usage.used(), running));
+        let binned = self.used_text(usage.in_bin(), Totals::default());
         let unit = match self.dimension {
+            Dimension::Count if limit == "1" => " backup",
             Dimension::Count => " backups",
             Dimension::Size => "",
         };
-        format!("{} of {}{unit}", self.used_text(used, running), self.hard_text())
+        format!("allows {limit}{unit}, and the usage is {used}, with {binned} in the recycle bin")
     }
 }
 
@@ -552,7 +555,7 @@ fn check_limits(
             return Decision::Reject {
                 reason: RejectReason::ExceededQuota,
                 // The figures are those in the ResourceQuota's status.
-                message: exceeded_message(request, quota, &exceeded, usage.used(), running),
+                message: exceeded_message(request, quota, &exceeded, usage, running),
                 quota: quota.name.clone(),
             };
         }
@@ -592,12 +595,12 @@ fn reject_unknown_size(
 }
 
 /// Formats `exceeded quota: NAME, requested: …, used: …, limited: …`, with running backups in parentheses. A Snapshot
-/// waits instead of getting an API error, so its message is for people: `exceeded quota: NAME, with 2 of 2 backups used`.
+/// waits instead of getting an API error, so its message is a sentence, without the full stop.
 fn exceeded_message(
     request: &Request,
     quota: &Quota,
     exceeded: &[Limit<'_>],
-    used: Totals,
+    usage: &Usage,
     running: Totals,
 ) -> String {
     let name = &quota.name;
@@ -606,13 +609,13 @@ fn exceeded_message(
     if is_snapshot {
         let amounts: Vec<String> = exceeded
             .iter()
-            .map(|limit| limit.summary(used, running))
+            .map(|limit| limit.summary(usage, running))
             .collect();
-        return format!("exceeded quota: {name}, with {} used", amounts.join(" and "));
+        return format!("ResourceQuota {name} {}", amounts.join(". It also "));
     }
 
     let requested = key_values(exceeded, |limit| limit.requested_text());
-    let used = key_values(exceeded, |limit| limit.used_text(used, running));
+    let used = key_values(exceeded, |limit| limit.used_text(usage.used(), running));
     let limited = key_values(exceeded, |limit| limit.hard_text());
     format!("exceeded quota: {name}, requested: {requested}, used: {used}, limited: {limited}")
 }

@@ -55,6 +55,9 @@ pub trait SnapshotQuota: Send + Sync {
     /// See [`holdfast_quota_core::snapshots::Limits::usage`].
     fn limits(&self, namespace: &str) -> Vec<(Dimension, LimitUsage)>;
 
+    /// The number of the namespace's backups that were admitted and have no result yet.
+    fn running(&self, namespace: &str) -> usize;
+
     /// Whether the namespace has a backup limit or shares an ancestor's; `None` until the cache has synced.
     fn is_limited(&self, namespace: &str) -> Option<bool>;
 

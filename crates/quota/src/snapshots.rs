@@ -333,6 +333,12 @@ impl SnapshotQuota for QuotaContext {
             .read(|ledger| limits(self, ledger, namespace, &all).usage())
     }
 
+    fn running(&self, namespace: &str) -> usize {
+        let all = self.snapshots.lock();
+        all.get(namespace)
+            .map_or(0, |pending| pending.runs.names().count())
+    }
+
     fn is_limited(&self, namespace: &str) -> Option<bool> {
         self.cache
             .is_synced(&Kind::Quota)

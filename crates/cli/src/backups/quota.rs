@@ -1,15 +1,20 @@
 //! Reads backup limits and their published usage from ResourceQuotas.
 
+use std::collections::BTreeMap;
+
 use anyhow::Result;
-use holdfast_api::{SnapshotPolicy, SnapshotSchedule, names};
-use holdfast_cache::retention::{backup_interval, keep};
+use holdfast_api::{Snapshot, SnapshotPolicy, SnapshotSchedule, names};
+use holdfast_cache::retention::{backup_interval, charged, counts, is_recent_safety_backup, keep};
 use holdfast_quota_core::amount;
 use holdfast_quota_core::snapshots::LimitUsage;
+use holdfast_quota_core::snapshots::verdict::{Backup, Source};
+use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ResourceQuota;
 use kube::ResourceExt as _;
 use serde::Serialize;
 use serde_json::Value;
 
+use crate::backups::snapshots;
 use crate::client::connect::Connection;
 use crate::client::objects;
 
@@ -119,34 +124,74 @@ impl Limit {
                 .is_some_and(|usage| usage.checked().saturating_add(added) > self.hard)
     }
 
-    /// A warning if this is a count limit below the number of backups that the policies will keep. Each of the namespace's
-    /// `policies` comes with the number of its PVCs and with its schedules.
+    /// A warning if this is a count limit below the number of backups that the namespace will have. Each of its `policies`
+    /// comes with its PVCs and its schedules.
     pub fn retention_warning<'a>(
         &self,
-        policies: impl IntoIterator<Item = (&'a SnapshotPolicy, usize, Vec<&'a SnapshotSchedule>)>,
+        policies: impl IntoIterator<Item = (&'a SnapshotPolicy, Vec<&'a str>, Vec<&'a SnapshotSchedule>)>,
+        snapshots: impl IntoIterator<Item = &'a Snapshot>,
+        now: Timestamp,
     ) -> Option<String> {
         if self.resource != names::QUOTA_COUNT {
             return None;
         }
 
-        let mut total = Some(0_i64);
-        for (policy, pvcs, schedules) in policies.into_iter().filter(|(_, pvcs, _)| *pvcs > 0) {
-            let histories = i64::try_from(pvcs * policy.spec.repository_refs().count()).ok()?;
-            let rules = policy.spec.retention.as_ref().map(keep).unwrap_or_default();
-            let kept = rules.most_kept(backup_interval(schedules));
-            total = total
-                .zip(kept)
-                .map(|(total, kept)| total.saturating_add(kept.saturating_mul(histories)));
+        let mut by_source = BTreeMap::<_, Vec<_>>::new();
+        for snapshot in snapshots {
+            if snapshot.metadata.namespace.as_ref() == Some(&self.namespace)
+                && let Ok(view) = snapshots::view_of(snapshot)
+                && (counts(&view) && !is_recent_safety_backup(&view, now) || view.unmanaged().is_some())
+            {
+                let policy = view
+                    .policy()
+                    .map(|key| key.name)
+                    .or_else(|| snapshots::taken_by(snapshot));
+                let source = (policy, snapshots::pvc(snapshot), snapshots::repository(snapshot));
+                by_source.entry(source).or_default().push(view);
+            }
         }
 
+        let mut sources = Vec::new();
+        for (policy, pvcs, schedules) in policies {
+            let interval = backup_interval(schedules);
+            for repository in policy.spec.repository_refs() {
+                for pvc in &pvcs {
+                    let views =
+                        by_source.remove(&(Some(policy.name_any()), Some(pvc), Some(&repository.name)));
+                    let backups = views
+                        .iter()
+                        .flatten()
+                        .filter_map(|view| charged(policy, view, now));
+                    let source = Source {
+                        backups: backups
+                            .map(|completed| Backup {
+                                completed,
+                                bytes: 0,
+                                is_last_good: false,
+                            })
+                            .collect(),
+                        keep: policy.spec.retention.as_ref().map(keep),
+                        interval: Some(interval),
+                        unfinished: 0,
+                    };
+                    sources.push(source.pruned());
+                }
+            }
+        }
+
+        // No new backup replaces the remaining ones.
+        let remaining = i64::try_from(by_source.values().flatten().count()).ok()?;
+        let kept = sources.iter().map(|source| source.most_backups(now));
+        let total: Option<i64> = kept.chain([Some(remaining)]).sum();
+
         let kept = match total {
-            Some(total) if total <= self.hard => return None,
+            Some(total) if total <= self.hard || sources.is_empty() => return None,
             Some(total) => format!("up to {total} backups"),
             None => "every backup of a policy without retention rules".to_owned(),
         };
         Some(format!(
-            "Retention in namespace {} will keep {kept}, but its quota {} allows {}. Backups will stop at that limit, \
-             unless you shorten the retention or an administrator raises the limit.",
+            "Namespace {} will keep {kept}, but its quota {} allows {}. Backups will stop at that limit, unless you keep \
+             fewer or an administrator raises the limit.",
             self.namespace, self.resource, self.hard
         ))
     }

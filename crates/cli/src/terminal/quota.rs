@@ -11,7 +11,7 @@ use kube::ResourceExt as _;
 use crate::backups::quota::{self, Limit};
 use crate::backups::snapshots;
 use crate::client::connect::Connection;
-use crate::client::objects;
+use crate::client::{clock, objects};
 use crate::protection::schedule::schedules;
 use crate::terminal::transcript;
 use crate::workloads::pvc_group::{backs_up, requested_bytes};
@@ -74,17 +74,17 @@ async fn retention_warning(
             .all(|new| new.metadata.name != policy.metadata.name)
     });
 
-    Ok(
-        limit.retention_warning(policies.iter().chain(&others).map(|policy| {
-            let sources = pvcs.iter().filter(|pvc| backs_up(&policy.spec, pvc));
-            let all = planned.iter().copied().chain(&stored);
-            (
-                policy,
-                sources.count(),
-                all.filter(|schedule| schedules(schedule, policy)).collect(),
-            )
-        })),
-    )
+    let backups: Vec<Snapshot> = objects::list(connection, Some(namespace), None).await?;
+    let described = policies.iter().chain(&others).map(|policy| {
+        let sources = pvcs.iter().filter(|pvc| backs_up(&policy.spec, pvc));
+        let all = planned.iter().copied().chain(&stored);
+        (
+            policy,
+            sources.filter_map(|pvc| pvc.metadata.name.as_deref()).collect(),
+            all.filter(|schedule| schedules(schedule, policy)).collect(),
+        )
+    });
+    Ok(limit.retention_warning(described, &backups, clock::now()))
 }
 
 async fn warnings(

@@ -170,26 +170,28 @@ async fn set_count_limit(env: &TestEnv, count: u32) {
     env.advance("2m").await;
 }
 
-/// Asserts that the waiting backups start, and those of the next seven nights too.
-async fn assert_backups_run_for_a_week(env: &TestEnv) {
-    let assert_none_waits = async || {
-        let listed = env.ok("snapshots").await;
-        assert!(!listed.text.contains("Pending"), "{listed}");
-    };
+/// Asserts that the waiting backups start.
+async fn assert_none_waits(env: &TestEnv) {
     env.settle().await;
     env.advance("2m").await;
-    assert_none_waits().await;
+    let listed = env.ok("snapshots").await;
+    assert!(!listed.text.contains("Pending"), "{listed}");
+}
+
+/// Asserts that the waiting backups start, and those of the next seven nights too.
+async fn assert_backups_run_for_a_week(env: &TestEnv) {
+    assert_none_waits(env).await;
 
     for _ in 0..7 {
         let before = env.names("snapshots");
         env.advance("1d").await;
         assert_ne!(env.names("snapshots"), before);
-        assert_none_waits().await;
+        assert_none_waits(env).await;
     }
 }
 
 /// The Snapshots that the printed `kubectl delete` command names.
-pub fn advised_deletions(output: &Output) -> Vec<String> {
+fn advised_deletions(output: &Output) -> Vec<String> {
     let (_, command) = output
         .text
         .split_once("`kubectl delete kopiasnap ")
@@ -226,7 +228,7 @@ async fn limit_below_what_retention_keeps_gets_one_verdict_that_advises_no_delet
     let (quota, doctor) = (env.ok("quota").await, env.run("doctor").await);
     for output in [&backup, &quota, &doctor] {
         output.assert_has(
-            "with 8 of 5 backups used. The policies keep more than the limit allows, so deleting backups would not help for \
+            "allows 5 backups, and the usage is 8, with 0 in the recycle bin. The policies keep more than the limit allows, so deleting backups would not help for \
              long. An administrator can raise the limit to 50 backups. Or make `keepDaily: 2` the only retention rule",
         );
     }
@@ -320,6 +322,154 @@ async fn verdict_names_only_as_many_unmanaged_backups_as_must_go() {
 
     cleanup::follow(&env, &backup.command("purge")).await;
     assert_backups_run_for_a_week(&env).await;
+}
+
+/// Requests a backup that has to wait, and returns the output of `quota`.
+async fn blocked_backup(env: &TestEnv, policy: &str) -> Output {
+    env.ok(&format!("backup {policy} --wait=false")).await;
+    env.settle().await;
+    env.advance("5m").await;
+    env.ok("quota").await
+}
+
+async fn set_retention(env: &TestEnv, retention: Value) {
+    env.put(POLICY, json!({ "spec": { "retention": null } }));
+    env.put(POLICY, json!({ "spec": { "retention": retention } }));
+    env.settle().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn verdict_at_a_size_limit_names_neither_a_managed_backup_nor_a_sufficient_limit() {
+    let env = protected(&[("v0", 6 * MIB)]).await;
+    for version in 1..6 {
+        env.set_files("data", &[(&format!("v{version}"), 6 * MIB)]);
+        env.ok("backup wiki").await;
+    }
+    let backups = env.names("snapshots");
+
+    // With 18Mi, deleted backups would overfill the recycle bin. With 5Mi, the newest backup alone is too large.
+    for (limit, makes_room) in [("24Mi", true), ("18Mi", false), ("5Mi", false)] {
+        set_limit(&env, limit).await;
+        let advice = blocked_backup(&env, "wiki").await;
+
+        advice
+            .assert_has(&format!(
+                "allows {limit}, and the usage is 36Mi, with 0 in the recycle bin."
+            ))
+            .assert_has("An administrator can raise the limit.");
+        assert_eq!(advice.text.contains("shorter retention"), makes_room, "{advice}");
+        assert!(!advice.text.contains("kubectl"), "{advice}");
+    }
+    assert!(backups.iter().all(|name| env.names("snapshots").contains(name)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn backup_is_not_told_to_wait_for_a_prune_that_only_it_would_cause() {
+    let env = protected(&[("v1", 8 * MIB)]).await;
+    set_retention(&env, json!({ "keepLatest": 3 })).await;
+    env.set_files("data", &[("v2", 8 * MIB)]);
+    for _ in 0..2 {
+        env.ok("backup wiki").await;
+    }
+    set_limit(&env, "12Mi").await;
+
+    let advice = blocked_backup(&env, "wiki").await;
+    advice
+        .assert_has("An administrator can raise the limit.")
+        .assert_has("shorter retention");
+
+    set_retention(&env, json!({ "keepLatest": 2 })).await;
+    assert_none_waits(&env).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn verdict_promises_no_size_limit_while_prunes_fill_the_recycle_bin() {
+    let env = protected(&[("dump-0", 4 * MIB)]).await;
+    set_retention(&env, json!({ "keepLatest": 3 })).await;
+    for hour in 1..7 {
+        env.set_files("data", &[(&format!("dump-{hour}"), 4 * MIB)]);
+        env.ok("backup wiki").await;
+    }
+    set_limit(&env, "13Mi").await;
+
+    blocked_backup(&env, "wiki")
+        .await
+        .assert_has("allows 13Mi, and the usage is 28Mi, with 16Mi in the recycle bin.")
+        .assert_has("An administrator can raise the limit.");
+}
+
+#[tokio::test(start_paused = true)]
+async fn verdict_and_forecast_make_room_for_everything_that_a_young_policy_will_keep() {
+    let env = protected(&[("v1", MIB)]).await;
+    for _ in 0..8 {
+        env.ok("backup wiki").await;
+    }
+    env.delete(POLICY);
+    cleanup::wait(&env).await;
+    env.add_application("shop", "blog", &["posts"]).await;
+    env.ok("protect deployment/blog --keep latest=0,daily=12").await;
+    env.ok("backup blog --pin").await;
+    for _ in 0..4 {
+        env.advance("1d").await;
+    }
+    set_count_limit(&env, 14).await;
+
+    // 9 unmanaged backups, 12 daily ones and a pinned one.
+    env.run("doctor -o wide").await.assert_has("up to 22 backups");
+    env.advance("1d").await;
+    env.advance("1d").await;
+    let advice = env.ok("quota").await;
+    advice
+        .assert_has("limit to 22 backups")
+        .assert_has("8 backups must go");
+
+    cleanup::follow(&env, &advice.command("purge")).await;
+    assert_backups_run_for_a_week(&env).await;
+    assert_backups_run_for_a_week(&env).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn backup_that_waits_for_a_running_one_is_an_error_only_after_half_an_hour() {
+    let env = protected(&[("v1", MIB)]).await;
+    set_retention(&env, json!({ "keepLatest": 2 })).await;
+    env.ok("backup wiki").await;
+    set_count_limit(&env, 2).await;
+
+    env.set_fault(Op::Backup, Fault::Stall);
+    for _ in 0..2 {
+        env.ok("backup wiki --wait=false").await;
+        env.advance("1m").await;
+    }
+    env.ok("doctor").await;
+
+    env.advance("40m").await;
+    env.run("doctor")
+        .await
+        .assert_has("BackupBlocked")
+        .assert_has("Delete nothing");
+    env.clear_faults();
+    assert_none_waits(&env).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn quota_counts_the_backups_in_the_recycle_bin_and_gives_no_advice_far_below_a_limit() {
+    let env = protected(&[("v1", MIB)]).await;
+    for _ in 0..3 {
+        env.ok("backup wiki").await;
+    }
+    set_count_limit(&env, 100).await;
+    for name in &env.names("snapshots")[..2] {
+        env.delete(&format!("snapshots/{name}"));
+    }
+    env.delete(POLICY);
+    cleanup::wait(&env).await;
+
+    let report = env.ok("quota").await;
+    report.assert_has("The recycle bin holds 2 backups");
+    assert!(!report.text.contains("How to free quota"), "{report}");
+
+    set_count_limit(&env, 5).await;
+    env.ok("quota").await.assert_has("How to free quota");
 }
 
 #[tokio::test(start_paused = true)]

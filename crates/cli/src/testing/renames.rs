@@ -222,13 +222,9 @@ async fn replaced_pvc_that_fills_the_quota_needs_no_approver() {
     .await;
 
     let advice = blocked_backup(&env, "wiki").await;
-    assert!(
-        !advice.assert_has("about 1.1 MiB must go").text.contains("purge"),
-        "{advice}"
-    );
-    for name in quota::advised_deletions(&advice) {
-        env.delete(&format!("snapshots/{name}"));
-    }
+    advice.assert_has("you can delete its older Snapshots");
+    assert!(!advice.text.contains("purge"), "{advice}");
+    env.delete(&format!("snapshots/{}", env.names("snapshots")[0]));
     assert_backups_run(&env).await;
 
     recover_namespace(&env).await;

@@ -18,11 +18,13 @@ use holdfast_api::names;
 use holdfast_api::shared::Identity;
 use holdfast_api::snapshot::{RecordedSnapshot, Resolved, SnapshotPhase, Timing};
 use holdfast_core::command::Command;
+use holdfast_core::health::MAX_WAIT;
 use holdfast_core::reasons::Reason;
 use holdfast_protocol::work::SourceId;
 use holdfast_quota_core::Location;
 use holdfast_quota_core::admission::{Decision, RejectReason};
 use holdfast_quota_core::snapshots::Run;
+use holdfast_quota_core::snapshots::verdict::Verdict;
 use jiff::{SignedDuration, Timestamp};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -33,7 +35,8 @@ const SCAN_INTERVAL: SignedDuration = SignedDuration::from_hours(24);
 /// Reserves quota for the backup, unless no limit is enforced or the backup is already running.
 ///
 /// # Errors
-/// Blocks with `QuotaExceeded` at a limit, and with `QuotaUnknown` while the usage or the limit is unknown.
+/// Blocks with `QuotaExceeded` at a limit, and with `QuotaUnknown` while the usage or the limit is unknown, or
+/// while something unfinished is about to make room.
 pub async fn admit(ctx: &Context, view: &SnapshotView, inputs: &BackupInputs) -> Result<(), StartError> {
     let Some(quota) = ctx.quota.get() else {
         return Ok(());
@@ -69,11 +72,13 @@ pub async fn admit(ctx: &Context, view: &SnapshotView, inputs: &BackupInputs) ->
     match decision {
         Decision::Admit(_) | Decision::AlreadyExists => Ok(()),
         Decision::Reject { reason, message, .. } if exceeds_quota => {
-            if let Some(created) = &view.metadata.creation_timestamp {
+            let created = view.metadata.creation_timestamp.as_ref().map(|time| time.0);
+            if let Some(created) = created {
                 // The usage may be an estimate that a measurement lowers.
-                request_scan(ctx, &inputs.repository, created.0).await;
+                request_scan(ctx, &inputs.repository, created).await;
             }
 
+            let mut cause = Reason::QuotaExceeded;
             // Nobody should delete data because of a charge that may be too high.
             let verdict = if reason == RejectReason::UsageEstimated {
                 format!(
@@ -86,10 +91,14 @@ pub async fn admit(ctx: &Context, view: &SnapshotView, inputs: &BackupInputs) ->
                  raise the limit."
                     .to_owned()
             } else {
-                verdict::of(ctx, quota.as_ref(), view, &inputs.repository)
+                let (verdict, text) = verdict::of(ctx, quota.as_ref(), view, &inputs.repository);
+                if verdict == Verdict::Wait && created > Some(ctx.clock.now() - MAX_WAIT) {
+                    cause = Reason::QuotaUnknown;
+                }
+                text
             };
-            let message = format!("The backup is waiting for quota: {message}. {verdict}");
-            Err(blocked(Reason::QuotaExceeded, message))
+            let message = format!("The backup is waiting for quota. {message}. {verdict}");
+            Err(blocked(cause, message))
         }
         Decision::Reject { message, .. } => Err(blocked(
             Reason::QuotaUnknown,

@@ -4,11 +4,12 @@
 //! for that decision, and formats the result.
 
 use crate::cache::keys::ObjectKey;
-use crate::cache::retention::{backup_interval, completed, counts, is_recent_safety_backup, keep};
+use crate::cache::retention::{backup_interval, charged, counts, is_recent_safety_backup, keep};
 use crate::cache::unmanaged::{self, Advice, Selector};
 use crate::cache::views::{RepositoryView, SnapshotView};
 use crate::context::Context;
 use crate::repository_state::usage;
+use crate::retention::decide;
 use crate::targets;
 use holdfast_api::shared::{DeletionPolicy, LabelSelector};
 use holdfast_api::snapshot::SnapshotPhase;
@@ -18,7 +19,7 @@ use holdfast_core::deletion::breaker;
 use holdfast_core::units;
 use holdfast_quota::snapshot_quota::SnapshotQuota;
 use holdfast_quota_core::snapshots::LimitUsage;
-use holdfast_quota_core::snapshots::verdict::{Backup, Obstacle, Outlook, RUNS, Source, Verdict};
+use holdfast_quota_core::snapshots::verdict::{Backup, Obstacle, Outlook, Remedies, Source, Verdict};
 use holdfast_quota_core::usage::Totals;
 use holdfast_quota_core::{Dimension, Location, Record};
 use jiff::{SignedDuration, Timestamp};
@@ -35,33 +36,36 @@ const MAX_GROUPS: usize = 3;
 
 /// The last verdict of a namespace. Its waiting backups share it, because computing one reads all its Snapshots.
 pub struct LastVerdict {
+    verdict: Verdict,
     text: String,
     reached_at: Timestamp,
     limits: Vec<(Dimension, LimitUsage)>,
+    is_running: bool,
     policies: Vec<Arc<SnapshotPolicy>>,
     /// The UIDs of the unfinished Snapshots that it makes room for.
     unfinished: BTreeSet<String>,
 }
 
-/// The verdict for a backup that admission has rejected at a limit, as sentences.
+/// The verdict for a backup that admission has rejected at a limit, and the same as sentences.
 pub fn of(
     ctx: &Context,
     quota: &dyn SnapshotQuota,
     view: &SnapshotView,
     repository: &RepositoryView,
-) -> String {
+) -> (Verdict, String) {
     let now = ctx.clock.now();
     let namespace = view.key().namespace;
     let limits = quota.limits(&namespace);
+    let is_running = quota.running(&namespace) > 0;
     let policies = ctx.cache.policies_selected(&namespace, &LabelSelector::default());
 
     let is_fresh = |last: &LastVerdict| now.duration_since(last.reached_at).abs() < MAX_AGE;
     if let Some(last) = ctx.quota_verdicts.lock().get(&namespace)
         && is_fresh(last)
         && last.unfinished.contains(view.uid())
-        && (&last.limits, &last.policies) == (&limits, &policies)
+        && (&last.limits, &last.policies, last.is_running) == (&limits, &policies, is_running)
     {
-        return last.text.clone();
+        return (last.verdict.clone(), last.text.clone());
     }
 
     let records = quota.charges(&namespace).into_iter();
@@ -75,20 +79,23 @@ pub fn of(
             .collect(),
         now,
     };
-    let text = facts.describe(facts.outlook(&limits, &policies).verdict());
+    let verdict = facts.outlook(&limits, &policies, is_running).verdict();
+    let text = facts.describe(&verdict);
 
     let unfinished = facts.snapshots.iter().filter(|view| is_unfinished(view));
     let last = LastVerdict {
+        verdict: verdict.clone(),
         text: text.clone(),
         reached_at: now,
         limits,
+        is_running,
         policies,
         unfinished: unfinished.map(|view| view.uid().to_owned()).collect(),
     };
     let mut verdicts = ctx.quota_verdicts.lock();
     verdicts.retain(|_, last| is_fresh(last));
     verdicts.insert(namespace.clone(), last);
-    text
+    (verdict, text)
 }
 
 fn is_unfinished(view: &SnapshotView) -> bool {
@@ -116,9 +123,24 @@ impl Facts<'_> {
         self.records.get(&usage::stored(&self.ctx.cache, view)?.at)
     }
 
-    fn outlook(&self, limits: &[(Dimension, LimitUsage)], policies: &[Arc<SnapshotPolicy>]) -> Outlook {
+    fn outlook(
+        &self,
+        limits: &[(Dimension, LimitUsage)],
+        policies: &[Arc<SnapshotPolicy>],
+        is_running: bool,
+    ) -> Outlook {
+        let mut due = BTreeSet::new();
+        for policy in policies {
+            let facts = decide::observe(&self.ctx.cache, &ObjectKey::of(&**policy), policy.clone());
+            let prunes = decide::decide(&facts, self.now).prune;
+            due.extend(prunes.iter().map(|prune| prune.view.uid().to_owned()));
+        }
+        let (leaving, staying): (Vec<_>, Vec<_>) = self.snapshots.iter().partition(|view| {
+            view.deletes_data() && (view.is_pending_deletion() || due.contains(view.uid()))
+        });
+
         let mut by_policy = BTreeMap::<_, Vec<&SnapshotView>>::new();
-        for view in self.snapshots.iter().filter(|view| view.unmanaged().is_none()) {
+        for view in staying.into_iter().filter(|view| view.unmanaged().is_none()) {
             by_policy.entry(view.policy()).or_default().push(view);
         }
         let sources = policies.iter().flat_map(|policy| {
@@ -126,10 +148,8 @@ impl Facts<'_> {
             self.sources(policy, &views.unwrap_or_default())
         });
 
-        let terminating = self
-            .snapshots
-            .iter()
-            .filter(|view| view.is_pending_deletion() && view.deletes_data())
+        let leaving = leaving
+            .into_iter()
             .filter_map(|view| self.record(view))
             .filter(|record| !record.is_unmanaged() && !record.is_binned());
         Outlook {
@@ -137,7 +157,8 @@ impl Facts<'_> {
             sources: sources.collect(),
             unmanaged: charges(self.records.values().filter(|record| record.is_unmanaged())),
             purgeable: self.purgeable(),
-            terminating: charges(terminating),
+            leaving: charges(leaving),
+            is_running,
             has_bin: self.repository.protection().recovery_window.is_some(),
             now: self.now,
         }
@@ -212,19 +233,13 @@ impl Facts<'_> {
         let last_good = history
             .iter()
             .rposition(|view| view.is_usable() && !view.is_partial());
-        let retention = policy
-            .status
-            .as_ref()
-            .and_then(|status| status.retention.as_ref());
-        let kept_for_loss = retention.map_or(&[][..], |retention| &retention.exempt_backups);
 
         let mut backups = Vec::new();
         for (index, view) in history.iter().enumerate() {
-            if let Some(mut completed) = completed(view, self.now)
+            if let Some(mut completed) = charged(policy, view, self.now)
                 && let Some(record) = self.record(view)
             {
                 completed.uid = view.name_any();
-                completed.pinned |= kept_for_loss.contains(&completed.id) || !view.deletes_data();
                 backups.push(Backup {
                     completed,
                     bytes: record.size.bytes.unwrap_or(0),
@@ -233,61 +248,63 @@ impl Facts<'_> {
             }
         }
 
-        // The first backup of a source adds all of its data.
-        let later = history.iter().skip(1).filter_map(|view| self.record(view));
-        let mut added: Vec<i64> = later
-            .filter_map(|record| record.snapshot.as_ref()?.added_bytes)
-            .collect();
-        added.sort_unstable();
-
         let frees_quota = !policy.spec.suspend
             && !self.ctx.settings.deletions_paused
             && policy.spec.default_deletion_policy == DeletionPolicy::Delete;
         Source {
             backups,
             keep: frees_quota.then(|| policy.spec.retention.as_ref().map(keep).unwrap_or_default()),
-            added_bytes: added.get(added.len().saturating_sub(1) / 2).copied().unwrap_or(0),
             ..Source::default()
         }
     }
 
-    fn describe(&self, verdict: Verdict) -> String {
-        match verdict {
-            Verdict::Wait => format!(
-                "No further backup has to be deleted. The backup starts once the running backups and the requested deletions \
-                 have finished. To see whether those need approval, run `{}`.",
+    fn describe(&self, verdict: &Verdict) -> String {
+        let Verdict::Act(remedies) = verdict else {
+            return format!(
+                "Delete nothing yet, because running backups or deletions in progress take the room. To see whether \
+                 deletions need approval, run `{}`.",
                 Command::new("deletions").namespace(self.namespace)
-            ),
-            Verdict::Remove {
-                excess,
-                purged,
-                snapshots,
-            } => {
-                format!(
-                    "For the next {RUNS} scheduled runs to start, {} must go. An administrator can raise the limit instead.{}{}",
-                    amounts(&excess),
-                    self.describe_purge(&purged),
-                    self.describe_deletion(&snapshots)
-                )
-            }
-            Verdict::Reconfigure {
-                obstacle,
-                limits,
-                keep_daily,
-            } => {
-                let (cause, details) = self.describe_obstacle(obstacle);
-                let shorter = keep_daily.map_or_else(String::new, |days| {
-                    format!(
-                        " Or make `keepDaily: {days}` the only retention rule of each policy, as `protect --keep \
-                         daily={days},latest=0` does. That prunes the other backups, and their expiry may need approval."
-                    )
-                });
-                format!(
-                    "{cause} An administrator can raise the limit to {}.{shorter}{details}",
-                    amounts(&limits)
-                )
-            }
+            );
+        };
+        let Remedies {
+            obstacle,
+            limit,
+            keep_daily,
+            can_keep_fewer,
+            purged,
+            snapshots,
+        } = remedies;
+
+        let (cause, details) = obstacle
+            .map(|obstacle| self.describe_obstacle(obstacle))
+            .unwrap_or_default();
+        let mut text = format!("{cause} An administrator can raise the limit");
+        text += &limit.map_or_else(
+            || ".".to_owned(),
+            |limit| format!(" to {}.", units::count(limit, "backup")),
+        );
+
+        if let Some(days) = keep_daily {
+            text += &format!(
+                " Or make `keepDaily: {days}` the only retention rule of each policy, as `protect --keep \
+                 daily={days},latest=0` does. That prunes the other backups, and their expiry may need approval."
+            );
         }
+        if *can_keep_fewer {
+            text += " Or keep fewer backups with a shorter retention. If a PVC is no longer backed up, you can delete its \
+                     older Snapshots instead.";
+        }
+
+        let removed = purged.len() + snapshots.len();
+        if limit.is_some() && removed > 0 {
+            text += &format!(
+                " Otherwise {} must go, so that all that retention will keep fits.",
+                units::count(removed, "backup")
+            );
+        }
+        text += &self.describe_purge(purged);
+        text += &self.describe_deletion(snapshots);
+        (text + &details).trim_start().to_owned()
     }
 
     /// The verdict's first sentence, and further ones that each begin with a space.
@@ -299,12 +316,11 @@ impl Facts<'_> {
             ),
             Obstacle::NoRetention => (
                 "No limit fits for long, because a policy has no retention rules, or does not delete the data that it prunes.",
-                format!(" The higher limit lasts for {RUNS} scheduled runs."),
+                String::new(),
             ),
             Obstacle::Deletion => (
-                "Deleting backups would not let the next runs start, because too much would still count, also in the \
-                 recycle bin.",
-                String::new(),
+                "Deleting backups would not help, because too much would still count, also in the recycle bin.",
+                self.describe_pins(),
             ),
             Obstacle::Bin => (
                 "The recycle bin and recent safety backups take the room, so deleting more backups would not help.",
@@ -441,14 +457,4 @@ impl Facts<'_> {
 fn charges<'a>(records: impl Iterator<Item = &'a Record>) -> Totals {
     let all = records.map(|record| Totals::one(record.size.bytes.unwrap_or(0)));
     all.fold(Totals::default(), Totals::plus)
-}
-
-/// For example, `3 backups and about 1.5 GiB`.
-fn amounts(amounts: &[(Dimension, i64)]) -> String {
-    let describe = |&(dimension, amount): &(Dimension, i64)| match dimension {
-        Dimension::Count => units::count(amount, "backup"),
-        // The margin keeps the rounding from making the amount too low.
-        Dimension::Size => format!("about {}", units::bytes(amount.saturating_add(amount / 10))),
-    };
-    amounts.iter().map(describe).collect::<Vec<_>>().join(" and ")
 }

@@ -1,7 +1,7 @@
 //! Decides what makes room for a namespace's backups at a limit (`docs/design/quota.md#the-verdict`).
 //!
-//! A remedy that admits only the waiting backup is no help. Each remedy is therefore tried on a simulation of the next
-//! runs, with the rules of retention and admission.
+//! The rules of retention determine how many backups a namespace will have, so a remedy for a count limit must last.
+//! Nothing determines the size of future backups, so a verdict for a size limit uses only the present charges.
 
 use super::LimitUsage;
 use crate::Dimension;
@@ -10,11 +10,10 @@ use holdfast_core::retention::{Completed, Keep, retain};
 use jiff::{SignedDuration, Timestamp};
 use std::collections::BTreeSet;
 
-/// How many scheduled runs of each source a remedy must let start.
-pub const RUNS: i32 = 7;
 /// The longest `keepDaily` that a verdict suggests.
 const MAX_KEEP_DAILY: u32 = 31;
-const DAY: SignedDuration = SignedDuration::from_hours(24);
+/// Stands for the number of backups of a source whose retention frees no quota.
+const ENDLESS: i64 = 1 << 40;
 
 /// A charged backup that a policy manages.
 #[derive(Debug, Clone)]
@@ -37,8 +36,6 @@ pub struct Source {
     pub interval: Option<SignedDuration>,
     /// The number of backups that are waiting or running.
     pub unfinished: usize,
-    /// The bytes that a typical backup adds.
-    pub added_bytes: i64,
 }
 
 /// The facts about a namespace in which a backup waits for quota.
@@ -51,41 +48,46 @@ pub struct Outlook {
     pub unmanaged: Totals,
     /// The Snapshot names and bytes of those among them that a verdict may name, oldest first.
     pub purgeable: Vec<(String, i64)>,
-    /// The charges of the backups whose deletion is requested, but that are not in the recycle bin yet.
-    pub terminating: Totals,
+    /// The charges of the backups whose deletion is requested or whose prune is due. `sources` omits them.
+    pub leaving: Totals,
+    /// Whether a backup is running.
+    pub is_running: bool,
     /// Whether deleted backups move to the recycle bin.
     pub has_bin: bool,
     pub now: Timestamp,
 }
 
-/// What lets the waiting backups and the next [`RUNS`] runs start.
+/// What lets the waiting backups start.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Verdict {
-    /// Nothing but the end of the running backups and the requested deletions.
+    /// The end of the running backups, deletions and prunes.
     Wait,
-    /// The removal of backups.
-    Remove {
-        /// By how much the backups exceed each limit that they exceed.
-        excess: Vec<(Dimension, i64)>,
-        /// The Snapshots to purge, which no policy manages.
-        purged: Vec<String>,
-        /// The Snapshots to delete besides those.
-        snapshots: Vec<String>,
-    },
-    /// Higher limits or, if there is a `keep_daily`, that rule as the only one of every policy.
-    Reconfigure {
-        obstacle: Obstacle,
-        limits: Vec<(Dimension, i64)>,
-        keep_daily: Option<u32>,
-    },
+    /// A higher limit, or any other of these remedies.
+    Act(Remedies),
 }
 
-/// Why deleting backups would not help.
+/// Each remedy lasts at a count limit. At a size limit, it may only end the present wait.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Remedies {
+    pub obstacle: Option<Obstacle>,
+    /// A count limit that suffices. `None` at a size limit, or if the number of backups grows forever.
+    pub limit: Option<i64>,
+    /// At a count limit, a `keepDaily` that fits as the only rule of every policy.
+    pub keep_daily: Option<u32>,
+    /// At a size limit, whether a shorter retention or the deletion of older backups can make room.
+    pub can_keep_fewer: bool,
+    /// The Snapshots to purge, which no policy manages.
+    pub purged: Vec<String>,
+    /// At a count limit, the Snapshots to delete besides those.
+    pub snapshots: Vec<String>,
+}
+
+/// Why deleting backups would not help, or should not be necessary.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Obstacle {
     /// The policies keep more than the limit allows.
     Retention,
-    /// A policy never frees quota, so the higher limits last only for [`RUNS`] runs.
+    /// A policy never frees quota.
     NoRetention,
     /// The deleted backups would exceed the allowance of the recycle bin, or too few may be deleted.
     Deletion,
@@ -97,272 +99,285 @@ pub enum Obstacle {
     Shared,
 }
 
-/// A remedy to simulate.
-#[derive(Default)]
-struct Change<'a> {
-    deleted: BTreeSet<&'a str>,
+/// The effect of a remedy.
+#[derive(Clone, Copy, Default)]
+struct Plan {
+    /// What the sources need afterwards.
+    kept: Totals,
+    deleted: Totals,
     purged: Totals,
-    keep: Option<Keep>,
 }
 
-/// The lowest values of one limit that would suffice after a [`Change`].
-struct Need {
-    dimension: Dimension,
-    limit: i64,
-    /// For everything that retention will ever keep, if nothing else counted against the limit.
-    alone: i64,
-    /// For everything that retention will ever keep.
-    lasting: i64,
-    /// For the next runs, if the recycle bin were empty.
-    without_bin: i64,
-    /// For the next runs.
-    with_bin: i64,
+impl Plan {
+    fn deleting(self, deleted: Totals) -> Self {
+        let kept = self.kept.minus(deleted);
+        Self {
+            kept,
+            deleted,
+            ..self
+        }
+    }
+
+    fn purging(self, purged: Totals) -> Self {
+        Self { purged, ..self }
+    }
 }
 
-fn fits(needs: &[Need], needed: impl Fn(&Need) -> i64) -> bool {
-    needs.iter().all(|need| needed(need) <= need.limit)
-}
-
-/// The `needed` values that exceed their limit.
-fn exceeding(needs: &[Need], needed: impl Fn(&Need) -> i64) -> impl Iterator<Item = (&Need, i64)> {
-    let all = needs.iter().map(move |need| (need, needed(need)));
-    all.filter(|(need, needed)| *needed > need.limit)
+/// What counts against a limit.
+#[derive(Clone, Copy)]
+enum Counted {
+    /// Only the backups of the namespace's policies.
+    Alone,
+    /// Everything but the recycle bin and recent safety backups.
+    WithoutBin,
+    /// What admission counts. The recycle bin is taken not to empty, because its expiry can be held.
+    All,
 }
 
 impl Outlook {
-    /// Finds the remedy that deletes the least. Amounts in bytes are estimates.
+    /// Finds the remedies that delete the least.
     #[must_use]
     pub fn verdict(&self) -> Verdict {
-        let candidates = self.candidates();
-        let total = self.purgeable.len() + candidates.len();
-        let first = |count: usize| {
-            let purged = &self.purgeable[..count.min(self.purgeable.len())];
-            (purged, &candidates[..count - purged.len()])
-        };
-        let change = |count| {
-            let (purged, deleted) = first(count);
-            Change {
-                deleted: deleted.iter().copied().collect(),
-                purged: sum(purged.iter().map(|(_, bytes)| Totals::one(*bytes))),
-                keep: None,
-            }
-        };
-        let after_deleting = |count| self.needs(&change(count));
-        let unchanged = self.needs(&Change::default());
-
-        if fits(&unchanged, |need| need.with_bin) {
-            return Verdict::Wait;
-        }
-        if !fits(&after_deleting(total), |need| need.lasting) {
-            let without_unmanaged = self.needs(&Change {
-                purged: self.unmanaged,
-                ..change(total)
-            });
-            let obstacle = if fits(&without_unmanaged, |need| need.lasting) {
-                Obstacle::Unmanaged
-            } else if fits(&without_unmanaged, |need| need.alone) {
-                Obstacle::Shared
-            } else {
-                Obstacle::Retention
-            };
-            return self.reconfigure(obstacle, &unchanged);
-        }
-        if fits(&unchanged, |need| need.without_bin) {
-            return self.reconfigure(Obstacle::Bin, &unchanged);
-        }
-
-        // Further deletions only add to the bin, so the bin is checked for the fewest that suffice without it.
-        let counts: Vec<usize> = (0..total).collect();
-        let count = counts.partition_point(|count| !fits(&after_deleting(*count), |need| need.without_bin));
-        if !fits(&after_deleting(count), |need| need.with_bin) {
-            return self.reconfigure(Obstacle::Deletion, &unchanged);
-        }
-
-        let (purged, deleted) = first(count);
-        let excess = exceeding(&unchanged, |need| need.without_bin);
-        Verdict::Remove {
-            excess: excess
-                .map(|(need, needed)| (need.dimension, needed - need.limit))
-                .collect(),
-            purged: purged.iter().map(|(name, _)| name.clone()).collect(),
-            snapshots: deleted.iter().map(ToString::to_string).collect(),
-        }
-    }
-
-    /// The Snapshots that a verdict may name, oldest first. Those of sources that are no longer backed up lead, because
-    /// new backups would take the place of the others.
-    fn candidates(&self) -> Vec<&str> {
-        let mut candidates = Vec::new();
-        for source in &self.sources {
-            for backup in &source.backups {
-                let Completed { uid, ended_at, .. } = &backup.completed;
-                if !backup.completed.pinned && !backup.is_last_good {
-                    candidates.push((source.interval.is_some(), *ended_at, uid.as_str()));
-                }
-            }
-        }
-
-        candidates.sort_unstable();
-        candidates.into_iter().map(|(_, _, name)| name).collect()
-    }
-
-    fn reconfigure(&self, obstacle: Obstacle, unchanged: &[Need]) -> Verdict {
-        let for_good = |need: &Need| need.with_bin.max(need.lasting);
-        let days: Vec<u32> = (1..=MAX_KEEP_DAILY).collect();
-        let fitting = days.partition_point(|days| {
-            let keep = Keep {
-                daily: Some(*days),
-                ..Keep::default()
-            };
-            let change = Change {
-                keep: Some(keep),
-                ..Change::default()
-            };
-            fits(&self.needs(&change), for_good)
+        let present = self.plan(|source| {
+            let finished = source.charges().count + count(source.unfinished);
+            source
+                .most_backups(self.now)
+                .map_or(finished, |most| most.min(finished))
         });
 
-        let is_endless = obstacle == Obstacle::Retention && self.sources.iter().any(Source::grows_forever);
-        let needed = |need: &Need| if is_endless { need.with_bin } else { for_good(need) };
-        Verdict::Reconfigure {
-            obstacle: if is_endless {
-                Obstacle::NoRetention
-            } else {
-                obstacle
-            },
-            limits: exceeding(unchanged, needed)
-                .map(|(need, needed)| (need.dimension, needed))
-                .collect(),
-            keep_daily: days[..fitting].last().copied(),
+        let exceeded = self.exceeded(present, Counted::All);
+        if exceeded
+            .iter()
+            .any(|(dimension, _)| *dimension == Dimension::Size)
+        {
+            return Verdict::Act(self.at_size_limit(present));
+        }
+        if !exceeded.is_empty() {
+            return Verdict::Act(self.at_count_limit());
+        }
+
+        // Below every limit, only a backup that is running elsewhere or is not charged yet can be in the way.
+        let reached = self.limits.iter().filter(|(_, usage)| usage.is_reached());
+        match reached.map(|(_, usage)| usage.used).max() {
+            // Retention keeps more than its rules count, for example beside a partial backup.
+            Some(used) if !self.is_running && self.leaving.count == 0 => Verdict::Act(Remedies {
+                obstacle: Some(Obstacle::Retention),
+                limit: Some(used + count(self.sources.iter().map(|source| source.unfinished).sum())),
+                ..Remedies::default()
+            }),
+            Some(_) | None => Verdict::Wait,
         }
     }
 
-    /// Simulates the change, the unfinished backups and the next runs.
-    fn needs(&self, change: &Change<'_>) -> Vec<Need> {
-        let mut sources = self.sources.clone();
-        for source in &mut sources {
-            source.keep = source.keep.map(|keep| change.keep.unwrap_or(keep));
-            source
-                .backups
-                .retain(|backup| !change.deleted.contains(backup.completed.uid.as_str()));
-            source.prune();
-        }
+    fn at_size_limit(&self, present: Plan) -> Remedies {
+        let older = self.sources.iter().flat_map(Source::dispensable);
+        let newest_only = present.deleting(sum(older.map(|backup| Totals::one(backup.bytes))));
+        let can_keep_fewer = self.fits(newest_only, Counted::All);
 
-        // The amounts below cover only the sources. `present` is the part of the usage that they replace.
-        let stored = sum(self.sources.iter().map(Source::charges)).plus(self.terminating);
-        let present = stored.plus(change.purged);
-        let deleted = stored.minus(sum(sources.iter().map(Source::charges)));
-        let lasting = sum(sources.iter().map(Source::lasting_charges));
-        let peak = self.peak(sources);
+        let suffices = |count| self.fits(present.purging(self.oldest_purgeable(count).1), Counted::All);
+        let (purged, _) = self.oldest_purgeable(fewest(self.purgeable.len(), suffices).unwrap_or(0));
 
-        let need = |&(dimension, usage): &(Dimension, LimitUsage)| {
-            // A size limit must not be reached, while a count limit may be.
-            let margin = i64::from(dimension == Dimension::Size);
-            let others = usage.used - usage.binned - usage.safety - present.get(dimension) + margin;
-            let regular = others.saturating_add(peak.get(dimension));
-            let newly_binned = if self.has_bin { deleted.get(dimension) } else { 0 };
-
-            Need {
-                dimension,
-                limit: usage.limit,
-                alone: margin.saturating_add(lasting.get(dimension)),
-                lasting: others.saturating_add(lasting.get(dimension)),
-                without_bin: regular,
-                with_bin: usage.lowest_limit_for(regular, newly_binned),
-            }
+        let obstacle = if self.fits(present, Counted::WithoutBin) {
+            Some(Obstacle::Bin)
+        } else if self.is_shared(present) {
+            Some(Obstacle::Shared)
+        } else if can_keep_fewer || !purged.is_empty() {
+            None
+        } else if self.fits(newest_only.purging(self.unmanaged), Counted::All) {
+            Some(Obstacle::Unmanaged)
+        } else {
+            Some(Obstacle::Deletion)
         };
-        self.limits.iter().map(need).collect()
+        Remedies {
+            obstacle,
+            can_keep_fewer,
+            purged,
+            ..Remedies::default()
+        }
     }
 
-    /// The highest charges of the sources after any of their next backups. Routine prunes are taken to free quota at once.
-    fn peak(&self, mut sources: Vec<Source>) -> Totals {
-        let mut charges = sum(sources.iter().map(Source::charges));
-        let mut peak = Totals::default();
+    fn at_count_limit(&self) -> Remedies {
+        let lasting = self.plan(|source| source.most_backups(self.now).unwrap_or(ENDLESS));
+        let is_endless = lasting.kept.count >= ENDLESS;
+        let needed = self
+            .exceeded(lasting, Counted::All)
+            .into_iter()
+            .map(|(_, needed)| needed);
+        let mut remedies = Remedies {
+            limit: if is_endless { None } else { needed.max() },
+            ..Remedies::default()
+        };
 
-        for run in 0..=RUNS {
-            let mut changes: Vec<Totals> = sources
-                .iter_mut()
-                .filter_map(|source| source.run(run, self.now))
-                .collect();
-            // A backup that frees quota does not have to wait for one that needs it.
-            changes.sort_by_key(|change| (change.count, change.bytes));
+        // New backups would take the place of those of a source that is still backed up.
+        let former = self.sources.iter().filter(|source| source.interval.is_none());
+        let mut candidates: Vec<_> = former
+            .flat_map(Source::dispensable)
+            .map(|backup| &backup.completed)
+            .collect();
+        candidates.sort_by_key(|backup| backup.ended_at);
 
-            for change in changes {
-                charges = charges.plus(change);
-                peak.bytes = peak.bytes.max(charges.bytes);
-                peak.count = peak.count.max(charges.count);
+        let total = self.purgeable.len() + candidates.len();
+        let deleted = |removed: usize| &candidates[..removed.saturating_sub(self.purgeable.len())];
+        let removing = |removed| {
+            let deleted = sum(deleted(removed).iter().map(|_| Totals::one(0)));
+            lasting
+                .deleting(deleted)
+                .purging(self.oldest_purgeable(removed).1)
+        };
+
+        // Further deletions only add to the bin, so the bin is checked for the fewest that suffice without it.
+        remedies.obstacle = Some(
+            match fewest(total, |removed| self.fits(removing(removed), Counted::WithoutBin)) {
+                Some(0) => Obstacle::Bin,
+                Some(removed) if self.fits(removing(removed), Counted::All) => {
+                    remedies.purged = self.oldest_purgeable(removed).0;
+                    remedies.snapshots = deleted(removed).iter().map(|backup| backup.uid.clone()).collect();
+                    return remedies;
+                }
+                Some(_) => Obstacle::Deletion,
+                None if is_endless => Obstacle::NoRetention,
+                None if self.fits(removing(total).purging(self.unmanaged), Counted::WithoutBin) => {
+                    Obstacle::Unmanaged
+                }
+                None if self.is_shared(removing(total)) => Obstacle::Shared,
+                None => Obstacle::Retention,
+            },
+        );
+
+        let days: Vec<u32> = (1..=MAX_KEEP_DAILY).collect();
+        let fitting = days.partition_point(|days| self.fits(self.keeping_daily(*days), Counted::All));
+        remedies.keep_daily = days[..fitting].last().copied();
+        remedies
+    }
+
+    /// The names and the charges of the oldest purgeable backups.
+    fn oldest_purgeable(&self, count: usize) -> (Vec<String>, Totals) {
+        let oldest = self.purgeable.iter().take(count);
+        let charges = sum(oldest.clone().map(|(_, bytes)| Totals::one(*bytes)));
+        (oldest.map(|(name, _)| name.clone()).collect(), charges)
+    }
+
+    /// The plan that removes nothing, and has room for this number of each source's backups.
+    fn plan(&self, backups: impl Fn(&Source) -> i64) -> Plan {
+        let kept = Totals {
+            // A size limit must not be reached, while a count limit may be.
+            bytes: sum(self.sources.iter().map(Source::charges))
+                .bytes
+                .saturating_add(1),
+            count: self.sources.iter().map(backups).sum(),
+        };
+        Plan {
+            kept,
+            ..Plan::default()
+        }
+    }
+
+    /// The plan in which `keepDaily` is the only rule of every policy.
+    fn keeping_daily(&self, days: u32) -> Plan {
+        let keep = Keep {
+            daily: Some(days),
+            ..Keep::default()
+        };
+        let mut plan = Plan::default();
+        for source in &self.sources {
+            let shortened = Source {
+                keep: source.keep.and(Some(keep)),
+                ..source.clone()
+            }
+            .pruned();
+            plan.kept.count += shortened.most_backups(self.now).unwrap_or(ENDLESS);
+            plan.deleted.count += source.charges().count - shortened.charges().count;
+        }
+        plan
+    }
+
+    /// Whether other namespaces or applications, and not the policies or unmanaged backups, cause a shortage.
+    fn is_shared(&self, plan: Plan) -> bool {
+        self.fits(plan, Counted::Alone) && !self.fits(plan.purging(self.unmanaged), Counted::WithoutBin)
+    }
+
+    fn fits(&self, plan: Plan, counted: Counted) -> bool {
+        self.exceeded(plan, counted).is_empty()
+    }
+
+    /// The lowest value that would suffice for each limit that is too low for the plan.
+    fn exceeded(&self, plan: Plan, counted: Counted) -> Vec<(Dimension, i64)> {
+        let replaced = sum(self.sources.iter().map(Source::charges))
+            .plus(self.leaving)
+            .plus(plan.purged);
+        let binned = if self.has_bin {
+            plan.deleted.plus(self.leaving)
+        } else {
+            Totals::default()
+        };
+
+        let mut exceeded = Vec::new();
+        for &(dimension, usage) in &self.limits {
+            let alone = plan.kept.get(dimension);
+            let regular =
+                alone.saturating_add(usage.used - usage.binned - usage.safety - replaced.get(dimension));
+            let needed = match counted {
+                Counted::Alone => alone,
+                Counted::WithoutBin => regular,
+                Counted::All => usage.lowest_limit_for(regular, binned.get(dimension)),
+            };
+            if needed > usage.limit {
+                exceeded.push((dimension, needed));
             }
         }
-        peak
+        exceeded
     }
+}
+
+/// The lowest number up to `most` that `suffices`, provided that every higher one does too.
+fn fewest(most: usize, suffices: impl Fn(usize) -> bool) -> Option<usize> {
+    let counts: Vec<usize> = (0..=most).collect();
+    counts
+        .get(counts.partition_point(|count| !suffices(*count)))
+        .copied()
 }
 
 fn sum(all: impl Iterator<Item = Totals>) -> Totals {
     all.fold(Totals::default(), Totals::plus)
 }
 
+fn count(number: usize) -> i64 {
+    i64::try_from(number).unwrap_or(i64::MAX)
+}
+
 impl Source {
-    fn charges(&self) -> Totals {
-        sum(self.backups.iter().map(|backup| Totals::one(backup.bytes)))
-    }
-
-    fn grows_forever(&self) -> bool {
-        self.interval.is_some() && self.keep.is_none_or(|keep| keep.is_empty())
-    }
-
-    /// The charges once the rules keep as many backups as they can.
-    fn lasting_charges(&self) -> Totals {
+    /// The most backups that the source will have from `now` on, if all further ones are scheduled. `None` if their number
+    /// grows forever.
+    #[must_use]
+    pub fn most_backups(&self, now: Timestamp) -> Option<i64> {
+        let present = count(self.backups.len());
         let Some(interval) = self.interval else {
-            return self.charges();
+            return Some(present);
         };
+        let keep = self.keep?;
 
-        let count = self.keep.and_then(|keep| keep.most_kept(interval));
-        let count = count.unwrap_or(i64::from(u32::MAX));
-        let newest = self.backups.last().map_or(0, |backup| backup.bytes);
-        let bytes = self.added_bytes.saturating_mul(count - 1).saturating_add(newest);
+        let unpinned = self.backups.iter().filter(|backup| !backup.completed.pinned);
+        let mut times: Vec<_> = unpinned.map(|backup| backup.completed.ended_at).collect();
+        let pinned = present - count(times.len());
+        times.extend(std::iter::repeat_n(now, self.unfinished));
+        let runs: BTreeSet<_> = times
+            .iter()
+            .map(|time| time.as_second() / interval.as_secs().max(1))
+            .collect();
 
-        let pinned = self.backups.iter().filter(|backup| backup.completed.pinned);
-        sum(pinned.map(|backup| Totals::one(backup.bytes))).plus(Totals { bytes, count })
+        // A backup between two runs adds to the scheduled ones, but only within the rules, and until later runs displace it.
+        let scheduled = keep.most_kept(interval)?;
+        let displacing_runs = i64::from(keep.latest.max(keep.hourly).unwrap_or(0));
+        let with_manual = (scheduled + count(times.len() - runs.len()))
+            .min(keep.most_kept(SignedDuration::ZERO)?)
+            .min(count(times.len()) + displacing_runs);
+
+        Some(present.max(pinned + scheduled.max(with_manual)))
     }
 
-    /// Takes the unfinished backups for run 0, and otherwise a scheduled one. Returns the change of the charges, or
-    /// `None` if there is no backup to take.
-    fn run(&mut self, run: i32, now: Timestamp) -> Option<Totals> {
-        let ended_at = now
-            .checked_add(self.interval?.max(DAY).saturating_mul(run))
-            .ok()?;
-        let count = if run == 0 { self.unfinished } else { 1 };
-        let before = self.charges();
-
-        for index in 0..count {
-            // No Snapshot has a slash in its name.
-            let uid = format!("{run}/{index}");
-            let newest = self.backups.last_mut();
-            let completed = Completed {
-                id: uid.as_str().into(),
-                uid,
-                group: newest
-                    .as_ref()
-                    .map(|old| old.completed.group.clone())
-                    .unwrap_or_default(),
-                ended_at,
-                pinned: false,
-                supplementary: false,
-                vanished: false,
-            };
-            // The newest backup is charged for the data that it shares with older ones.
-            let bytes = newest.map_or(0, |old| std::mem::replace(&mut old.bytes, self.added_bytes));
-            self.backups.push(Backup {
-                completed,
-                bytes,
-                is_last_good: false,
-            });
-        }
-
-        self.prune();
-        (count > 0).then(|| self.charges().minus(before))
-    }
-
-    fn prune(&mut self) {
+    /// The source without the backups that its rules do not keep.
+    #[must_use]
+    pub fn pruned(mut self) -> Self {
         let completed: Vec<_> = self
             .backups
             .iter()
@@ -371,5 +386,17 @@ impl Source {
         let kept = retain(&completed, self.keep.as_ref()).why;
         self.backups
             .retain(|backup| kept.contains_key(&backup.completed.uid));
+        self
+    }
+
+    fn charges(&self) -> Totals {
+        sum(self.backups.iter().map(|backup| Totals::one(backup.bytes)))
+    }
+
+    /// The backups whose deletion a verdict may offer.
+    fn dispensable(&self) -> impl Iterator<Item = &Backup> {
+        self.backups
+            .iter()
+            .filter(|backup| !backup.completed.pinned && !backup.is_last_good)
     }
 }

@@ -120,10 +120,15 @@ fn verdict_under_a_shared_limit_blames_the_policies_only_if_they_alone_exceed_it
             ..Outlook::default()
         };
 
-        let Verdict::Reconfigure { obstacle, limits, .. } = outlook.verdict() else {
-            panic!("{:?}", outlook.verdict());
+        let Verdict::Act(remedies) = outlook.verdict() else {
+            panic!("there is nothing to wait for");
         };
-        assert_eq!(obstacle == Obstacle::Retention, is_blamed, "{kept}: {obstacle:?}");
-        assert_eq!(limits, [(Count, 10 + i64::from(kept))]);
+        let expected = if is_blamed {
+            Obstacle::Retention
+        } else {
+            Obstacle::Shared
+        };
+        assert_eq!(remedies.obstacle, Some(expected), "{kept}");
+        assert_eq!(remedies.limit, Some(10 + i64::from(kept)));
     }
 }

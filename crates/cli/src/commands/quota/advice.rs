@@ -16,8 +16,10 @@ use super::report::Namespace;
 use crate::backups::{runs, snapshots, unmanaged};
 use crate::client::MANAGER;
 
-const AWAITS_LISTINGS: &str = "Cozystack applications: deleted data counts until two listings of its bucket in a row miss \
-    it, which takes 6 to 12 hours by default. An administrator can request each listing at once.";
+const AWAITS_LISTINGS: &str = "Cozystack applications: if a BackupStore lists the bucket, deleted data counts until two \
+    listings in a row miss it, which takes 6 to 12 hours by default. An administrator can request each listing at once.";
+const NO_STORE: &str = "Cozystack applications: deleted data still counts, because no BackupStore lists its bucket. An \
+    administrator can create one (see docs/quota.md).";
 /// Cozystack's tenants may not delete Backups or bucket objects, so the advice names who can act.
 const COZYSTACK: &str = "If you need more room, shorten the application's backup retention if it has one, or ask an \
     administrator to delete old data from the bucket.";
@@ -47,8 +49,7 @@ pub fn of(namespace: &Namespace, cluster: &Cluster) -> Vec<String> {
         advice.extend(for_snapshots(namespace, cluster));
     }
     if has_cozystack_backups {
-        let stores = cluster.stores.as_deref().unwrap_or_default();
-        advice.extend(for_cozystack(namespace, cluster.ledger.as_ref(), stores));
+        advice.extend(for_cozystack(namespace, cluster));
         advice.push(ADMINISTRATOR.to_owned());
     }
     advice
@@ -86,12 +87,21 @@ fn for_snapshots(namespace: &Namespace, cluster: &Cluster) -> Vec<String> {
 }
 
 /// How to free the quota that the backups of Cozystack applications use.
-fn for_cozystack(namespace: &Namespace, ledger: Option<&Ledger>, stores: &[BackupStore]) -> Vec<String> {
+fn for_cozystack(namespace: &Namespace, cluster: &Cluster) -> Vec<String> {
+    let stores = match cluster.stores.as_deref() {
+        Some([]) => return vec![NO_STORE.to_owned()],
+        stores => stores.unwrap_or_default(),
+    };
+
     let mut advice = vec![AWAITS_LISTINGS.to_owned()];
     advice.extend(stores.iter().map(request_listing));
     advice.push(COZYSTACK.to_owned());
 
-    match ledger.map(|ledger| undeclared_drivers(ledger, &namespace.namespace, stores)) {
+    match cluster
+        .ledger
+        .as_ref()
+        .map(|ledger| undeclared_drivers(ledger, &namespace.namespace, stores))
+    {
         Some(drivers) if drivers.is_empty() => {}
         Some(drivers) => {
             advice.push(format!(

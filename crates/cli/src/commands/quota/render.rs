@@ -187,9 +187,10 @@ fn usage(namespace: &Namespace, output: Output, style: Style) -> String {
             bytes(namespace.parts.logical)
         ));
     }
-    if namespace.parts.binned > 0 {
+    if namespace.parts.binned > 0 || namespace.parts.binned_count > 0 {
         text.push_str(&format!(
-            "\nThe recycle bin holds {} of the usage.\n",
+            "\nThe recycle bin holds {} and {} of the usage.\n",
+            holdfast_core::units::count(namespace.parts.binned_count, "backup"),
             bytes(namespace.parts.binned)
         ));
     }

@@ -220,12 +220,22 @@ pub fn report(cluster: &Cluster, only: Option<&str>) -> Report {
         names = tenants.shared_limits(only).into_iter().chain([only]).collect();
     }
 
-    let namespaces = names
+    let mut namespaces: Vec<_> = names
         .into_iter()
-        .map(|name| namespace(cluster, &tenants, name, unaccounted.of_namespace(name)));
+        .map(|name| namespace(cluster, &tenants, name, unaccounted.of_namespace(name)))
+        .collect();
+
+    let near_limit = namespaces.iter().filter(|row| row.is_near_limit());
+    let near_limit: BTreeSet<_> = near_limit.map(|row| row.namespace.clone()).collect();
+    for row in &mut namespaces {
+        if row.is_near_limit() || row.shares_limits_of.iter().any(|name| near_limit.contains(name)) {
+            row.advice = super::advice::of(row, cluster);
+        }
+    }
+
     Report {
         enforced: cluster.quotas.iter().find_map(|(_, quota)| is_enforced(quota)),
-        namespaces: namespaces.collect(),
+        namespaces,
         stores: cluster.stores.iter().flatten().map(store).collect(),
         notes: cluster.notes.clone(),
     }
@@ -277,7 +287,6 @@ fn namespace(cluster: &Cluster, tenants: &Tenants, name: &str, unaccounted: Opti
     // Admission also counts the running backups, so a backup can wait before the usage shows why.
     report.limit_reached =
         cluster.waiting_backup(name).is_some() || report.limits().into_iter().any(LimitUsage::is_reached);
-    report.advice = super::advice::of(&report, cluster);
     report
 }
 
@@ -303,6 +312,15 @@ impl Namespace {
             safety: self.parts.safety_count,
         };
         [size, count]
+    }
+
+    /// Whether a backup has to wait, or the usage is at 80% of a limit, at which the alert `BackupStorageNearLimit` fires.
+    fn is_near_limit(&self) -> bool {
+        self.limit_reached
+            || self
+                .limits()
+                .iter()
+                .any(|usage| usage.used >= usage.limit - usage.limit / 5)
     }
 
     fn fill_from_ledger(&mut self, ledger: &Ledger, tenants: &Tenants, unaccounted: Option<i64>) {

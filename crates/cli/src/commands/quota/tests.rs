@@ -321,13 +321,27 @@ fn deleted_backup_is_explained_before_any_advice_to_delete_more() {
 }
 
 #[test]
+fn no_listing_is_promised_without_a_backup_store() {
+    let cluster = Cluster {
+        stores: Some(Vec::new()),
+        ..cluster()
+    };
+    let advice = report(&cluster, Some("tenant-a")).namespaces[0].advice.concat();
+
+    assert!(
+        advice.contains("no BackupStore") && !advice.contains("hours"),
+        "{advice}"
+    );
+}
+
+#[test]
 fn deleted_run_of_an_undeclared_driver_names_strategy_kinds() {
     let mut stuck = json!(artifact(
         "job-1",
         "tenant-a",
         "Retained",
         "NoBackupRecorded",
-        None
+        Some(40 * MIB)
     ));
     stuck["spec"]["strategy"]["kind"] = json!("Job");
     stuck["spec"]["baseUri"] = json!("job://tenant-a");

@@ -58,7 +58,7 @@ pub fn all(inventory: &Inventory, now: Timestamp) -> Vec<Finding> {
             .filter_map(|volume| other_clusters::finding(&index, volume, now))
             .collect(),
         metadata::findings(&index),
-        quota::findings(inventory),
+        quota::findings(inventory, now),
     ];
 
     let mut findings: Vec<_> = checks.into_iter().flatten().collect();

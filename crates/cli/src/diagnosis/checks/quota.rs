@@ -3,6 +3,7 @@
 use holdfast_api::SnapshotPolicy;
 use holdfast_core::command::Command;
 use holdfast_core::reasons::Reason;
+use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ResourceQuota;
 
 use crate::backups::quota::Limit;
@@ -14,7 +15,7 @@ use crate::diagnosis::{Finding, Step};
 use crate::protection::schedule::schedules;
 
 /// One finding for each limit that is used up, or that is lower than what retention will keep.
-pub fn findings(inventory: &Inventory) -> Vec<Finding> {
+pub fn findings(inventory: &Inventory, now: Timestamp) -> Vec<Finding> {
     let policies: Vec<&SnapshotPolicy> = inventory.iter().collect();
     let all_schedules: Vec<_> = inventory.iter().collect();
 
@@ -24,7 +25,7 @@ pub fn findings(inventory: &Inventory) -> Vec<Finding> {
             .iter()
             .copied()
             .filter(|policy| policy.metadata.namespace.as_ref() == Some(&limit.namespace));
-        let warning = limit.retention_warning(local.map(|policy| {
+        let described = local.map(|policy| {
             let pvcs = policy
                 .reported_pvcs()
                 .into_iter()
@@ -33,8 +34,9 @@ pub fn findings(inventory: &Inventory) -> Vec<Finding> {
                 .iter()
                 .copied()
                 .filter(|schedule| schedules(schedule, policy));
-            (policy, pvcs.count(), own.collect())
-        }));
+            (policy, pvcs.collect(), own.collect())
+        });
+        let warning = limit.retention_warning(described, inventory.iter(), now);
 
         let object = ObjectName::new::<ResourceQuota>(Some(&limit.namespace), &limit.name);
         if limit.is_reached() {

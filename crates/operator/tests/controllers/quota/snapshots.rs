@@ -275,6 +275,20 @@ async fn policy_that_exactly_fits_keeps_running() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn backup_that_waits_for_a_due_prune_reports_no_error() {
+    let cluster = Cluster::new(2, json!({ QUOTA_COUNT: "2" })).await;
+    assert_eq!(cluster.request("a").await, "Running");
+    cluster.succeed("a").await;
+    assert_eq!(cluster.used().await, (300, 3));
+    assert_eq!(cluster.request("b").await, "QuotaUnknown");
+
+    cluster.fixture.retention().await;
+    cluster.run_delete_job("D").await;
+    cluster.used().await;
+    assert_eq!(cluster.reconcile("b").await, "Running");
+}
+
+#[tokio::test(start_paused = true)]
 async fn size_limit_binds_with_keep_latest_one_and_the_waiting_backup_requests_a_measurement() {
     let cluster = Cluster::new(1, json!({ QUOTA_SIZE: "99" })).await;
     let server = &cluster.fixture.server;
@@ -375,7 +389,7 @@ async fn backup_that_waits_for_the_recycle_bin_names_it_with_the_date_and_who_ca
     cluster.fixture.set_window("48h");
     assert_eq!(cluster.request("a").await, "QuotaExceeded");
     let message = cluster.message("a");
-    assert!(message.contains("deleting backups would not help"), "{message}");
+    assert!(message.contains("Deleting backups would not help"), "{message}");
 
     cluster.delete("s0");
     cluster.fixture.reconcile().await;
@@ -385,7 +399,7 @@ async fn backup_that_waits_for_the_recycle_bin_names_it_with_the_date_and_who_ca
     let message = cluster.message("a");
     for part in [
         "The recycle bin and recent safety backups take the room",
-        "with 100 of ",
+        "the usage is 100, with 100 in the recycle bin",
         "One waiting backup starts at 20",
         "holdfast-approver",
         "kubectl holdfast purge s0-",
@@ -405,7 +419,7 @@ async fn backup_that_waits_because_of_a_pin_says_so_and_starts_after_unpinning()
     assert_eq!(cluster.request("a").await, "QuotaExceeded");
     let message = cluster.message("a");
     for part in [
-        "with 4 of 3 backups used",
+        "allows 3 backups, and the usage is 4",
         "limit to 4 backups",
         "1 pinned Snapshot",
     ] {
@@ -486,7 +500,7 @@ async fn backup_that_waits_for_quota_gets_one_warning_event_and_can_be_followed_
         "created resource=artifacts",
         "object=backup/a condition=Ready status=False reason=QuotaExceeded",
     ]);
-    log.assert_has(&["exceeded quota: cap"]);
+    log.assert_has(&["ResourceQuota cap allows 0 backups"]);
 
     let log = Log::capture(Level::INFO);
     assert_eq!(cluster.reconcile("a").await, "QuotaExceeded");
@@ -500,7 +514,8 @@ async fn backup_that_waits_for_quota_gets_one_warning_event_and_can_be_followed_
 async fn running_backup_reserves_quota_across_a_restart() {
     let cluster = Cluster::new(2, json!({ QUOTA_COUNT: "2" })).await;
     assert_eq!(cluster.request("a").await, "Running");
-    assert_eq!(cluster.request("b").await, "QuotaExceeded");
+    assert_eq!(cluster.request("b").await, "QuotaUnknown");
+    cluster.fixture.server.set_created(&snapshot_path("b"), ago(31));
     let cluster = cluster.restarted();
     assert_eq!(cluster.used().await, (200, 2));
     assert_eq!(cluster.reconcile("b").await, "QuotaExceeded");
@@ -514,6 +529,7 @@ async fn running_backup_reserves_quota_across_a_restart() {
             .text()
             .contains(r#"waiting_snapshots{namespace="backup"} 1"#)
     };
+    cluster.used().await;
     assert!(alerts());
     cluster.limit(json!({ QUOTA_COUNT: "3" })).await;
     assert_eq!(cluster.reconcile("b").await, "Running");
@@ -772,6 +788,7 @@ async fn finished_backup_counts_before_its_artifact_is_written() {
     cluster.keep = 9;
     assert_eq!(cluster.request("a").await, "Running");
     cluster.succeed("a").await;
-    assert_eq!(cluster.request("b").await, "QuotaExceeded");
+    assert_eq!(cluster.request("b").await, "QuotaUnknown");
+    assert!(cluster.message("b").contains("the usage is 2"));
     assert_eq!(cluster.quota.usage("backup").used_count(), 1);
 }

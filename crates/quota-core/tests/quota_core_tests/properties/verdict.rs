@@ -1,14 +1,15 @@
 //! Introduces a count limit to a namespace that has backups, follows the verdict, and lets the real admission, retention
-//! and ledger take the next nightly runs.
+//! and ledger take nightly runs until retention is stable.
 
 use crate::support::{DIMENSIONS, NS, apply, t};
 use holdfast_core::recycle_bin::{self, Class, DEFAULT_WINDOW};
 use holdfast_core::retention::{Completed, Keep, retain};
 use holdfast_quota_core::admission::{Decision, LedgerState, NamespaceState, Quota};
-use holdfast_quota_core::snapshots::verdict::{Backup, Obstacle, Outlook, Source, Verdict};
+use holdfast_quota_core::snapshots::verdict::{Backup, Obstacle, Outlook, Remedies, Source, Verdict};
 use holdfast_quota_core::snapshots::{
     self, Limits, Run, Runs, SnapshotFact, Stage, Stored, Tenant, entry, location,
 };
+use holdfast_quota_core::usage::Totals;
 use holdfast_quota_core::{Ledger, Location};
 use jiff::{SignedDuration, Timestamp};
 use proptest::prelude::*;
@@ -17,6 +18,8 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 
 const DAY: i64 = 86_400;
+/// After this many nights, the longest rule has replaced every earlier backup, and each weekday has passed since.
+const NIGHTS_UNTIL_STABLE: usize = 30;
 
 #[derive(Debug, Clone)]
 struct Policy {
@@ -29,7 +32,10 @@ struct Policy {
 #[derive(Debug, Clone)]
 struct Scenario {
     policies: Vec<Policy>,
+    /// Whether a deleted policy has left its backups.
+    has_unmanaged: bool,
     nights: usize,
+    /// Runs on the day of the last nightly one. The last of them is the one that waits.
     manual_runs: usize,
     /// Positions among the live backups.
     pinned: Vec<usize>,
@@ -39,7 +45,7 @@ struct Scenario {
 }
 
 fn scenario() -> impl Strategy<Value = Scenario> {
-    let policy = (0..5_u32, 0..6_u32, 0..3_u32, 1..3_usize, 0..3_usize).prop_map(
+    let policy = (0..5_u32, 0..6_u32, 0..4_u32, 1..3_usize, 0..3_usize).prop_map(
         |(latest, daily, weekly, replicas, former_replicas)| Policy {
             keep: Keep {
                 latest: Some(latest),
@@ -55,15 +61,17 @@ fn scenario() -> impl Strategy<Value = Scenario> {
 
     (
         prop::collection::vec(policy, 1..3),
-        1..12_usize,
-        0..3_usize,
+        any::<bool>(),
+        1..16_usize,
+        prop_oneof![Just(0), 1..4_usize],
         positions(3),
         positions(8),
         0..10_usize,
     )
         .prop_map(
-            |(policies, nights, manual_runs, pinned, deleted, shortfall)| Scenario {
+            |(policies, has_unmanaged, nights, manual_runs, pinned, deleted, shortfall)| Scenario {
                 policies,
+                has_unmanaged,
                 nights,
                 manual_runs,
                 pinned,
@@ -110,12 +118,16 @@ fn tenant(snapshots: &[SnapshotFact]) -> Tenant<'_> {
 struct World {
     /// The rules of each PVC, and whether it is still backed up.
     sources: Vec<(Keep, bool)>,
+    /// The source that no policy manages.
+    unmanaged: Option<usize>,
     /// Oldest first.
     repository: Vec<Taken>,
     /// The sources whose backup waits.
     waiting: Vec<usize>,
     ledger: Ledger,
     limit: i64,
+    /// The most backups that were outside the recycle bin after a nightly run under the limit.
+    peak: usize,
     now: i64,
 }
 
@@ -130,12 +142,19 @@ impl World {
                 .extend(all.map(|replica| (policy.keep, replica < policy.replicas)));
         }
 
-        for run in 0..scenario.nights + scenario.manual_runs {
+        if scenario.has_unmanaged {
+            world.unmanaged = Some(world.sources.len());
+            world.sources.push((Keep::default(), false));
+        }
+
+        let earlier_runs = scenario.nights + scenario.manual_runs.saturating_sub(1);
+        for run in 0..earlier_runs {
             world.now += if run < scenario.nights { DAY } else { 60 };
             for source in 0..world.sources.len() {
                 world.take(source);
             }
         }
+        world.now += if scenario.manual_runs == 0 { DAY } else { 60 };
         world.repository.retain(|taken| taken.binned.is_none());
 
         let count = world.repository.len();
@@ -147,16 +166,16 @@ impl World {
             world.repository[position % count].completed.pinned = true;
         }
 
-        let live = world
-            .repository
-            .iter()
-            .filter(|taken| taken.binned.is_none())
-            .count();
-        world.limit = live.saturating_sub(scenario.shortfall).max(1) as i64;
+        world.limit = world.live_count().saturating_sub(scenario.shortfall).max(1) as i64;
 
         world.request_run();
         world.start_waiting();
         world
+    }
+
+    fn live_count(&self) -> usize {
+        let all = self.repository.iter();
+        all.filter(|taken| taken.binned.is_none()).count()
     }
 
     fn live(&self, source: usize) -> Vec<Completed> {
@@ -204,6 +223,14 @@ impl World {
         }
     }
 
+    fn purge(&mut self, names: &[String]) {
+        for taken in &mut self.repository {
+            if names.contains(&taken.completed.uid) {
+                taken.binned = Some((Class::Unusual, t(self.now)));
+            }
+        }
+    }
+
     /// Empties the expired part of the bin, updates the ledger, and returns the objects.
     fn sync(&mut self) -> Vec<SnapshotFact> {
         let now = t(self.now);
@@ -218,6 +245,7 @@ impl World {
                 uid, group, ended_at, ..
             } = &taken.completed;
             let stage = match taken.binned {
+                None if self.unmanaged == Some(taken.source) => Stage::Discovered,
                 None => Stage::Owns,
                 Some((Class::Routine, _)) => Stage::Pruned,
                 Some(_) => Stage::Binned,
@@ -289,14 +317,24 @@ impl World {
         }
     }
 
-    /// Whether the waiting backups start at once, and those of the next seven nights too.
-    fn runs_for_a_week(mut self) -> bool {
+    /// Whether the waiting backups start at once, and no later one waits.
+    fn runs_until_stable(&mut self) -> bool {
         self.start_waiting()
-            && (0..7).all(|_| {
+            && (0..NIGHTS_UNTIL_STABLE).all(|_| {
                 self.now += DAY;
                 self.request_run();
-                self.start_waiting()
+                let has_started = self.start_waiting();
+                self.peak = self.peak.max(self.live_count());
+                has_started
             })
+    }
+
+    /// The backups of a source that a verdict may name, oldest first.
+    fn dispensable(&self, source: usize) -> Vec<String> {
+        let mut live = self.live(source);
+        live.pop();
+        live.retain(|backup| !backup.pinned);
+        live.into_iter().map(|backup| backup.uid).collect()
     }
 
     fn verdict(&self) -> Verdict {
@@ -312,13 +350,22 @@ impl World {
                 keep: Some(*keep),
                 interval: is_active.then_some(SignedDuration::from_secs(DAY)),
                 unfinished: usize::from(self.waiting.contains(&source)),
-                added_bytes: 1,
             }
         };
 
+        let mut managed: Vec<_> = self.sources.iter().enumerate().collect();
+        managed.retain(|(source, _)| self.unmanaged != Some(*source));
+        let unmanaged = self.unmanaged.map_or(0, |source| self.live(source).len()) as i64;
+        let purgeable = self.unmanaged.iter().flat_map(|source| self.dispensable(*source));
+
         let outlook = Outlook {
             limits: self.limits().usage(),
-            sources: self.sources.iter().enumerate().map(describe).collect(),
+            sources: managed.into_iter().map(describe).collect(),
+            unmanaged: Totals {
+                bytes: unmanaged,
+                count: unmanaged,
+            },
+            purgeable: purgeable.map(|name| (name, 1)).collect(),
             has_bin: true,
             now: t(self.now),
             ..Outlook::default()
@@ -333,37 +380,70 @@ fn follow_verdict(scenario: &Scenario) -> &'static str {
     if world.waiting.is_empty() {
         return "no backup waits";
     }
-    let helps = |remedy: &dyn Fn(&mut World)| {
+    // Returns the peak, or `None` if a backup waits.
+    let peak_after = |remedy: &dyn Fn(&mut World)| {
         let mut world = World::at_the_limit(scenario);
         remedy(&mut world);
-        world.runs_for_a_week()
+        world.runs_until_stable().then_some(world.peak as i64)
     };
+    let helps = |remedy: &dyn Fn(&mut World)| peak_after(remedy).is_some();
 
     match world.verdict() {
         Verdict::Wait => panic!("there is nothing to wait for"),
-        Verdict::Remove { snapshots, .. } => {
-            for source in 0..world.sources.len() {
-                let live = world.live(source);
-                let mut protected = live.iter().filter(|backup| backup.pinned).chain(live.last());
-                assert!(protected.all(|backup| !snapshots.contains(&backup.uid)));
+        Verdict::Act(Remedies {
+            obstacle: None,
+            limit,
+            purged,
+            snapshots,
+            ..
+        }) => {
+            assert!(helps(&|world| world.limit = limit.unwrap()), "{limit:?}");
+
+            let sources = 0..world.sources.len();
+            let dispensable: Vec<_> = sources.flat_map(|source| world.dispensable(source)).collect();
+            assert!(
+                purged
+                    .iter()
+                    .chain(&snapshots)
+                    .all(|name| dispensable.contains(name))
+            );
+            if let Some(source) = world.unmanaged
+                && !snapshots.is_empty()
+            {
+                assert_eq!(purged, world.dispensable(source), "unmanaged backups go first");
             }
 
-            assert!(helps(&|world| world.delete(&snapshots, Class::Unusual)));
-            let fewer = &snapshots[..snapshots.len() - 1];
+            let peak = peak_after(&|world| {
+                world.purge(&purged);
+                world.delete(&snapshots, Class::Unusual);
+            });
             assert!(
-                !helps(&|world| world.delete(fewer, Class::Unusual)),
-                "{fewer:?} suffice"
+                peak.is_some(),
+                "a backup waits after {purged:?} and {snapshots:?} are gone"
             );
-            "deletion"
+            // The verdict knows only an upper bound for the effect of manual backups.
+            if scenario.manual_runs == 0 {
+                assert_eq!(peak, Some(world.limit), "fewer deletions suffice");
+            }
+
+            if purged.is_empty() { "deletion" } else { "purge" }
         }
-        Verdict::Reconfigure {
-            obstacle,
-            limits,
+        Verdict::Act(Remedies {
+            obstacle: Some(obstacle),
+            limit,
             keep_daily,
-        } => {
-            assert!(helps(&|world| world.limit = limits[0].1), "{limits:?}");
+            purged,
+            snapshots,
+            ..
+        }) => {
+            assert!(purged.is_empty() && snapshots.is_empty());
+            assert!(
+                obstacle == Obstacle::NoRetention || helps(&|world| world.limit = limit.unwrap()),
+                "{limit:?}"
+            );
             let shorten = |world: &mut World| {
-                for source in 0..world.sources.len() {
+                let managed = world.unmanaged.unwrap_or(world.sources.len());
+                for source in 0..managed {
                     world.sources[source].0 = Keep {
                         daily: keep_daily,
                         ..Keep::default()
@@ -376,16 +456,15 @@ fn follow_verdict(scenario: &Scenario) -> &'static str {
             match obstacle {
                 Obstacle::Retention | Obstacle::NoRetention => "retention",
                 Obstacle::Deletion | Obstacle::Bin => "recycle bin",
-                Obstacle::Unmanaged | Obstacle::Shared => {
-                    panic!("every backup has a policy in this namespace")
-                }
+                Obstacle::Unmanaged => "unmanaged backups",
+                Obstacle::Shared => panic!("the namespace shares no limit"),
             }
         }
     }
 }
 
 #[test]
-fn following_the_verdict_lets_seven_nightly_runs_start_and_deletes_no_more_than_that_needs() {
+fn following_the_verdict_at_a_count_limit_lets_every_later_backup_start() {
     let config = ProptestConfig {
         cases: 300,
         failure_persistence: None,
@@ -401,7 +480,7 @@ fn following_the_verdict_lets_seven_nightly_runs_start_and_deletes_no_more_than_
         .unwrap();
 
     let kinds = kinds.into_inner();
-    for kind in ["deletion", "retention", "recycle bin"] {
+    for kind in ["purge", "deletion", "retention", "recycle bin"] {
         assert!(kinds.contains_key(kind), "no scenario leads to {kind}: {kinds:?}");
     }
 }
