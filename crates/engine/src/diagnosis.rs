@@ -7,6 +7,7 @@ use crate::ErrorClass::{
     self, CredentialsRefused, Failed, InvalidPassword, NotInitialized, RepositoryFull, Unreachable,
 };
 use crate::backend::auth;
+use crate::error::NO_REPOSITORY_ADVICE;
 pub(crate) use response::Response;
 
 /// The advice for a storage error whose cause is unknown.
@@ -50,7 +51,7 @@ const KNOWN: &[KnownFailure] = &[
         patterns: &["repository not initialized in the provided storage"],
         // When it connects, kopia reports a missing bucket like an empty one.
         cause: "the storage contains no repository, or the bucket does not exist",
-        fix: "Check spec.backend, or set spec.create.enabled to create a repository",
+        fix: NO_REPOSITORY_ADVICE,
     },
     KnownFailure {
         class: CredentialsRefused,

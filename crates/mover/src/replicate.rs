@@ -161,8 +161,8 @@ fn check_copy(replica: &Replica<'_>, listing: &Listing, expected: &[SnapshotInfo
 
     let message = format!(
         "the repository's copy is incomplete ({problem}). A concurrent backup can cause this once. If it \
-         persists, delete the named object from the destination so that it is copied again, or replicate to an \
-         empty destination"
+         persists, delete the named object from the destination so that it is copied again. Keep the rest, \
+         which may hold backups that the source has lost"
     );
     Err(operation_failed(message).into())
 }

@@ -25,8 +25,8 @@ use std::path::Path;
 
 /// The message for a repository that was connected before and is absent now.
 const REPOSITORY_LOST: &str = "The backups are gone: the storage no longer contains the repository. If its volume is not mounted, \
-    or spec.backend or spec.engine was changed, correct that. Otherwise restore the repository from a copy. To start \
-    again instead, run the commands that `kubectl holdfast doctor` prints.";
+    or spec.backend or spec.engine was changed, correct that. Otherwise, an off-site copy may hold the backups. If \
+    there is none, run the commands that `kubectl holdfast doctor` prints.";
 
 /// A cache volume is full if both its free share and its free bytes are below these limits.
 const MIN_FREE_CACHE_PERCENT: u64 = 5;

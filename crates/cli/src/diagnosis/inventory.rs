@@ -47,8 +47,8 @@ use crate::workloads::volumes::ReleasedVolumes;
 
 /// Maximum concurrent requests for password Secrets.
 const CONCURRENT_GETS: usize = 16;
-/// How long a report says that a PVC started empty.
-const EMPTY_START_NOTICE: SignedDuration = SignedDuration::from_hours(7 * 24);
+/// How long a report says that a PVC or a replicated repository started empty.
+pub const EMPTY_START_NOTICE: SignedDuration = SignedDuration::from_hours(7 * 24);
 
 /// The objects in the selected namespaces.
 #[derive(Debug, Default)]

@@ -20,6 +20,7 @@ mod long_backups;
 mod lost_disks;
 mod moved_workloads;
 mod moves;
+mod off_site_copies;
 mod one_history;
 pub mod other_controllers;
 mod output;

@@ -140,8 +140,8 @@ reasons! {
         CredentialsRefused: Error, EditCredentials,
             "The storage rejected the credentials or denied access. Correct the Secret or the permissions. A backup fails after four consecutive attempts.";
         RepositoryNotInitialized: Error, CreateRepository,
-            "The storage location contains no repository. Set `spec.create.enabled: true` to create one. If the object has connected before, its backups are gone and Holdfast never recreates the repository: restore the data, or re-create the object to start again.";
-        RepositoryReplaced: Error, inspect_first(&CHECK_REPOSITORY, &Edit(Repository, "point spec.backend at the original repository")),
+            "The storage location contains no repository. If it was lost, an [off-site copy](../replication.md#restore-from-the-copy) may hold the backups. For a new repository, set `spec.create.enabled: true`, and re-create the object if it has connected before.";
+        RepositoryReplaced: Error, inspect_first(&CHECK_REPOSITORY, &Edit(Repository, "point spec.backend at the original repository. The other one, such as an off-site copy, needs its own object")),
             "The storage location now contains a different repository, which was not modified. Restore the original, or create a new object for the new repository.";
         BackendUnreachable: Error, CHECK_BACKEND, "The storage does not respond, lacks the bucket, fails the TLS handshake, is not writable or cannot be mounted. The message says which. Work resumes once a health probe succeeds.";
         RepositoryFull: Error, CHECK_BACKEND, "The repository's volume or bucket, or the Job's cache, has no space left. Enlarge it: deletions and maintenance also need some free space. A backup fails after four consecutive attempts.";

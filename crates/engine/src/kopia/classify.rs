@@ -6,7 +6,7 @@
 //! or the repository was replaced.
 
 use super::command::Output;
-use crate::error::{DAMAGED_ADVICE, TARGET_ADVICE};
+use crate::error::{DAMAGED_ADVICE, NO_REPOSITORY_ADVICE, TARGET_ADVICE};
 use crate::{EngineError, ErrorClass, diagnosis};
 
 /// Maximum number of bytes of kopia's output quoted in an error.
@@ -270,7 +270,7 @@ pub(super) fn failed(context: &str, phase: CommandPhase, result: &Output) -> Eng
 pub(super) fn advice(class: ErrorClass) -> &'static str {
     match class {
         ErrorClass::InvalidPassword => "Check the Secret and key named in spec.encryption.passwordSecretRef",
-        ErrorClass::NotInitialized => "Check spec.backend, or set spec.create.enabled to create a repository",
+        ErrorClass::NotInitialized => NO_REPOSITORY_ADVICE,
         ErrorClass::Replaced => {
             "Put the original repository back, or create a new Repository object for this one"
         }

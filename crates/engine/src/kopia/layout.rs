@@ -3,6 +3,7 @@
 //! kopia would create a repository among unrelated files, create a missing directory, and retry for minutes
 //! on a path that is a file. Creation is allowed only in an empty directory or over an interrupted creation.
 
+use crate::error::NOT_EMPTY_ADVICE;
 use crate::{EngineError, ErrorClass, Location, SYSTEM_DIRECTORIES};
 use std::fs;
 use std::io;
@@ -138,7 +139,7 @@ pub(super) fn prepare(root: &Path) -> Result<(), EngineError> {
         Contents::Foreign(name) => {
             return rejected(
                 format!("the directory is not empty (it has `{name}`)"),
-                "Set the repository's path to an empty directory",
+                NOT_EMPTY_ADVICE,
             );
         }
     }

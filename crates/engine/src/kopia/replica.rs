@@ -17,6 +17,10 @@ use std::{fs, io};
 
 const CONTEXT: &str = "cannot replicate to the destination";
 
+/// The advice for a destination that has, or may have, a repository other than the source.
+const KEEP_DESTINATION: &str = "Keep the destination: if the source was lost and created again, it may hold the only backups \
+    (docs/replication.md#restore-from-the-copy). Otherwise, correct spec.destination";
+
 /// kopia stores blobs in directories that are named after the first characters of their IDs.
 const MAX_SHARD_NAME_BYTES: usize = 3;
 
@@ -122,7 +126,9 @@ impl<'a> Replica<'a> {
                 foreign_entry(root, has_repository).map_err(|cause| EngineError::unreadable(root, &cause))?
             }
             None if has_repository || probed == Probed::Empty => None,
-            None if probed == Probed::HasBlobs => return Err(occupied(at, "objects but no repository")),
+            None if probed == Probed::HasBlobs => {
+                return Err(occupied(at, "objects but no repository", KEEP_DESTINATION));
+            }
             None => at
                 .any_object()
                 .map_err(|cause| EngineError::storage(CONTEXT, cause))?,
@@ -142,7 +148,12 @@ impl<'a> Replica<'a> {
         let foreign_blob = self.extra.iter().find(|id| !is_repository_blob(id));
         if let Some(name) = foreign.as_ref().or(foreign_blob) {
             let content = format!("`{name}`, which is not part of the repository");
-            return Err(occupied(at, &content));
+            let advice = if has_repository {
+                "Move that entry out of the copy"
+            } else {
+                KEEP_DESTINATION
+            };
+            return Err(occupied(at, &content, advice));
         }
         Ok(())
     }
@@ -154,9 +165,7 @@ impl<'a> Replica<'a> {
             Ok(()) => Ok(true),
             Err(error) if error.class() == ErrorClass::NotInitialized => Ok(false),
             Err(error) if error.class() == ErrorClass::InvalidPassword => Err(other_password(copy)),
-            Err(error) if error.class() == ErrorClass::Replaced => {
-                Err(occupied(&copy.at, "another repository"))
-            }
+            Err(error) if error.class() == ErrorClass::Replaced => Err(other_repository(&copy.at)),
             Err(error) => Err(error),
         }
     }
@@ -237,28 +246,24 @@ impl<'a> Replica<'a> {
 /// Explains why the source's password does not open `copy`. The unique ID is not encrypted.
 fn other_password(copy: &Connection) -> EngineError {
     let content = match format_blob::unique_id(&copy.at) {
-        Some(id) if id != copy.unique_id => return occupied(&copy.at, "another repository"),
+        Some(id) if id != copy.unique_id => return other_repository(&copy.at),
         Some(_) => "a copy with another password than the source",
-        None => "a copy with another password than the source, or an unrelated repository",
+        None => "a copy with another password than the source, or another repository",
     };
 
-    EngineError::new(
-        ErrorClass::Failed,
-        CONTEXT,
-        format!("{} contains {content}", copy.at),
-        "Nothing was changed. If you changed the source's password, connect kopia to the copy with the old password \
-         and run `kopia repository change-password`",
-    )
+    let advice = "Keep the destination. If you changed the source's password, connect kopia to the copy with the old \
+        password and run `kopia repository change-password`";
+    occupied(&copy.at, content, advice)
 }
 
-fn occupied(at: &Location, content: &str) -> EngineError {
-    let advice = "Nothing was changed. Set spec.destination to an empty directory or prefix";
-    EngineError::new(
-        ErrorClass::Failed,
-        CONTEXT,
-        format!("{at} contains {content}"),
-        advice,
-    )
+fn other_repository(at: &Location) -> EngineError {
+    occupied(at, "another repository", KEEP_DESTINATION)
+}
+
+fn occupied(at: &Location, content: &str, advice: &str) -> EngineError {
+    let why = format!("{at} contains {content}");
+    let advice = format!("Nothing was changed. {advice}");
+    EngineError::new(ErrorClass::Failed, CONTEXT, why, &advice)
 }
 
 /// A top-level entry that kopia did not create. kopia's own listing shows only files that end in `.f`.

@@ -3,6 +3,7 @@
 //! Creation may replace leftovers of an interrupted creation, but never unrelated files or a repository that
 //! lost its config.
 
+use crate::error::NOT_EMPTY_ADVICE;
 use crate::{EngineError, ErrorClass, SYSTEM_DIRECTORIES};
 use std::fs;
 use std::io;
@@ -101,7 +102,7 @@ pub(super) fn require_empty(found: Contents, location: impl std::fmt::Display) -
         ),
         Contents::Foreign(name) => rejected(
             format!("the location is not empty (it has `{name}`)"),
-            "Set the repository's path or prefix to an empty location",
+            NOT_EMPTY_ADVICE,
         ),
     }
 }

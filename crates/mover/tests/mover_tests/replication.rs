@@ -276,7 +276,7 @@ fn kopia_occupied_destination_is_rejected_unchanged() {
     replicate(&fixture, None);
     for name in ["copy/notes.f", "copy/notes/a.txt"] {
         write(&fixture, name);
-        assert_rejected("`notes`");
+        assert_rejected("`notes`, which is not part of the repository. Nothing was changed. Move");
         fs::remove_file(fixture.path(name)).unwrap();
     }
 
@@ -287,6 +287,26 @@ fn kopia_occupied_destination_is_rejected_unchanged() {
     )
     .unwrap();
     assert_rejected("another repository");
+}
+
+#[test]
+#[ignore = "slow, needs kopia"]
+fn kopia_copy_of_a_lost_repository_is_said_to_hold_the_backups() {
+    let (lost, taken) = with_backup();
+    replicate(&lost, None);
+    let new = Fixture::with(EngineKind::Kopia);
+
+    let run = run_with(&new, |request| {
+        request.mount = lost.path("copy").display().to_string();
+        request.destination = lost.backend("copy");
+    });
+
+    let cause = run.cause();
+    assert!(
+        cause.contains("may hold the only backups") && !cause.contains("empty"),
+        "{cause}"
+    );
+    assert_copy_restores(&lost, &taken);
 }
 
 #[test]
@@ -341,4 +361,21 @@ fn kopia_copy_honors_must_exist_and_times() {
         run_with(&fixture, |request| request.must_exist = true).class(),
         None
     );
+}
+
+#[test]
+#[ignore = "slow, needs kopia"]
+fn repository_of_the_other_engine_is_not_taken_for_unrelated_files() {
+    for (existing, configured) in [
+        (EngineKind::Kopia, EngineKind::Restic),
+        (EngineKind::Restic, EngineKind::Kopia),
+    ] {
+        let mut fixture = Fixture::with(existing);
+        fixture.engine = configured;
+        fixture.unique_id = None;
+
+        let run = fixture.run(Operation::Bootstrap { create: true });
+
+        assert!(run.cause().contains("spec.engine"), "{}", run.message);
+    }
 }

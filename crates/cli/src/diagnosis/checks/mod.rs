@@ -11,7 +11,7 @@ pub mod other_clusters;
 mod pruned_history;
 mod pvcs;
 mod quota;
-mod repositories;
+pub mod repositories;
 mod restore_tests;
 mod rollbacks;
 mod stopped;

@@ -2,11 +2,13 @@
 
 use holdfast_api::conditions::{self, PARAMETERS_REJECTED, READY};
 use holdfast_core::reasons::Reason;
+use jiff::Timestamp;
+use kube::ResourceExt as _;
 
 use crate::client::any_object::AnyObject;
 use crate::client::text::word;
-use crate::diagnosis::inventory::{Inventory, MissingPassword};
-use crate::diagnosis::remedies::kubectl;
+use crate::diagnosis::inventory::{EMPTY_START_NOTICE, Inventory, MissingPassword};
+use crate::diagnosis::remedies::{COPY_ADVICE, kubectl, unconnected_copy};
 use crate::diagnosis::{Finding, Severity, Step};
 
 /// The findings for deleted password Secrets, failed scans and lock settings that are not applied yet.
@@ -16,6 +18,21 @@ pub fn findings(inventory: &Inventory) -> Vec<Finding> {
         .chain(inventory.objects.iter().filter_map(failed_scan))
         .chain(inventory.objects.iter().filter_map(pending_lock))
         .collect()
+}
+
+/// A notice for each new repository that has not been replicated yet. It is no finding, because only the replication's first
+/// run shows whether the destination has the copy of an earlier repository.
+pub fn notices(inventory: &Inventory, now: Timestamp) -> impl Iterator<Item = String> {
+    inventory.objects.iter().filter_map(move |repository| {
+        repository.repository_status()?.unique_id.as_ref()?;
+        let created = repository.creation_timestamp()?.0;
+        let status = unconnected_copy(inventory, repository)?.status.as_ref();
+        let is_copied = status.and_then(|status| status.last_replicated) > Some(created);
+
+        let name = repository.name_any();
+        let notice = format!("Repository {name} is new. If it replaces a lost one, {COPY_ADVICE}.");
+        (!is_copied && now.duration_since(created) < EMPTY_START_NOTICE).then_some(notice)
+    })
 }
 
 fn missing_password(missing: &MissingPassword) -> Finding {

@@ -22,7 +22,7 @@ use kube::Resource;
 
 pub use self::decisions::{back_up_as_root, reconnect, resume_deletions};
 use self::kubectl::{describe, edit};
-pub use self::repository::{take_over, unverified_policies};
+pub use self::repository::{COPY_ADVICE, take_over, unconnected_copy, unverified_policies};
 use self::runs::RestoreAs;
 use super::index::Index;
 use super::{Finding, Step};

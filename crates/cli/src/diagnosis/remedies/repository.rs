@@ -5,7 +5,9 @@ use holdfast_api::maintenance::{RepositoryMaintenance, TakeoverPolicy};
 use holdfast_api::repository::Mode;
 use holdfast_api::shared::RepositoryRef;
 use holdfast_api::snapshot::SnapshotPhase;
-use holdfast_api::{Maintenance, MaintenanceSpec, RepositorySpec, Snapshot, SnapshotPolicy};
+use holdfast_api::{
+    Maintenance, MaintenanceSpec, RepositoryReplication, RepositorySpec, Snapshot, SnapshotPolicy,
+};
 use holdfast_api::{conditions as c, names};
 use holdfast_core::command::Command;
 use holdfast_core::reasons::Reason;
@@ -22,6 +24,8 @@ use crate::diagnosis::Step;
 use crate::diagnosis::inventory::Inventory;
 
 const TAKEOVER_NOTE: &str = "only if the other client no longer exists";
+pub const COPY_ADVICE: &str = "the off-site copy may hold the backups; see docs/replication.md";
+const CHECK_STORAGE_NOTE: &str = "first check that spec.backend is right, and that the storage is mounted";
 /// How many characters of a damaged repository's unique ID are in the name and location of its replacement.
 const SUFFIX_LENGTH: usize = 6;
 
@@ -59,6 +63,15 @@ fn uses(policy: &AnyObject, repository: &AnyObject) -> bool {
         .into_iter()
         .flat_map(|policy| policy.spec.repository_refs());
     references.any(|reference| refers_to(reference, namespace, repository))
+}
+
+/// A replication of `source` whose destination no repository object uses.
+pub fn unconnected_copy<'a>(all: &'a Inventory, source: &AnyObject) -> Option<&'a RepositoryReplication> {
+    all.iter::<RepositoryReplication>().find(|copy| {
+        let mut repositories = all.objects.iter().filter_map(AnyObject::repository_spec);
+        refers_to(&copy.spec.source_ref, copy.namespace().as_deref(), source)
+            && !repositories.any(|spec| spec.backend.storage().overlaps(copy.spec.destination.storage()))
+    })
 }
 
 fn verify(policy: &AnyObject, note: &str) -> Step {
@@ -160,9 +173,19 @@ impl Context<'_> {
         patch(maintenance.object_name(), &force, TAKEOVER_NOTE)
     }
 
-    /// Only the repository's own finding offers to start again, because the storage may be back since a run failed.
+    /// Only the repository's own finding offers to start again, because the storage may be back since a run failed. It does
+    /// not while a copy may have the backups.
     pub(super) fn create_repository(&self) -> Vec<Step> {
         let repository = &self.repository;
+        if let Some(copy) = unconnected_copy(self.index.inventory, self.object) {
+            let show = describe(ObjectName::of(copy), COPY_ADVICE);
+            let switch = edit(
+                repository,
+                "set spec.backend to that destination, if it has backups",
+            );
+            return vec![describe(repository, CHECK_STORAGE_NOTE), show, switch];
+        }
+
         let status = self.repository_object().and_then(AnyObject::repository_status);
         let Some(unique_id) = status.and_then(|status| status.unique_id.as_ref()) else {
             let note = "correct spec.engine or spec.backend, or set spec.create.enabled for a new repository";
@@ -184,13 +207,10 @@ impl Context<'_> {
         );
 
         vec![
-            describe(
-                repository,
-                "first check that spec.backend is right, and that the storage is mounted",
-            ),
+            describe(repository, CHECK_STORAGE_NOTE),
             Step::new(
                 format!("{lost} kubectl patch kopiasnap --type=merge -p '{keep}'"),
-                "only if the backups are gone for good",
+                "only if the backups are gone for good, and no off-site copy has them",
             ),
             Step::new(
                 format!("{lost} kubectl delete kopiasnap"),
