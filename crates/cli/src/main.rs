@@ -266,6 +266,12 @@ mod tests {
     }
 
     #[test]
+    fn restore_names_the_flag_for_a_path_after_its_source() {
+        let error = Cli::try_parse_from(["kubectl-holdfast", "restore", "wiki", "home.md"]).unwrap_err();
+        assert!(error.to_string().contains("--path home.md"), "{error}");
+    }
+
+    #[test]
     fn only_all_can_cover_every_namespace() {
         for command in ["protect", "restore"] {
             for (line, is_valid) in [

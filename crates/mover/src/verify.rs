@@ -12,6 +12,9 @@ use holdfast_protocol::work::{SourceId, VerifyTuning};
 use std::cmp::Reverse;
 use std::path::Path;
 
+const SCRATCH_FAILED: &str = "cannot write the newest backup to the temporary volume. If it is too small, raise \
+    spec.verification.deep.capacity or, with central movers, the repository's spec.moverDefaults.scratch.capacity";
+
 pub(crate) fn run(
     repository: &mut dyn Repository,
     source: &SourceId,
@@ -57,6 +60,10 @@ pub(crate) fn run(
             Ok(restored) => {
                 result.files = restored.files;
                 result.bytes = restored.bytes;
+            }
+            Err(error) if error.class() == ErrorClass::TargetUnwritable => {
+                log(&format!("details: {}", error.why()));
+                return Err(operation_failed(SCRATCH_FAILED).into());
             }
             Err(error) => {
                 if error.class() == ErrorClass::Damaged {

@@ -178,8 +178,9 @@ impl Storage {
             && let Some(new) = capacity(new)
         {
             sentences.push(format!(
-                "The capacity changes from {old} to {new}, because the volume was static or its data does not fit. To \
-                 choose it, first restore the PVC on its own with --size."
+                "The capacity changes from {old} to {new}, because the volume was static or its data does not fit. A \
+                 manifest that requests {old} no longer applies. To keep that size, first restore the PVC on its own with \
+                 --size {old}."
             ));
         }
 

@@ -105,9 +105,10 @@ fn remedy(denied: &[Denied], user: u32, owners: &[u32]) -> String {
         Some(owner) if !owners.contains(&user) => format!(
             "To back up as the owner, set spec.mover.securityContext.runAsUser: {owner} in the SnapshotPolicy"
         ),
-        Some(_) | None => {
-            "To back up as root, set spec.mover.privilegedMode: true in the SnapshotPolicy".to_owned()
-        }
+        Some(_) | None => format!(
+            "Let user {user} read the files, with chmod or chown. Or, to back up as root, set \
+             spec.mover.privilegedMode: true in the SnapshotPolicy"
+        ),
     }
 }
 
@@ -160,5 +161,20 @@ mod tests {
                 "{text}"
             );
         }
+    }
+
+    #[test]
+    fn private_file_of_root_can_be_made_readable_instead_of_backing_up_as_root() {
+        let file = Denied {
+            path: "dump.sql".to_owned(),
+            uid: 0,
+            gid: 0,
+            mode: 0o600,
+        };
+        let text = remedy(&[file], 1000, &[1000, 0]);
+        assert!(
+            text.contains("chmod") && text.contains("privilegedMode"),
+            "{text}"
+        );
     }
 }

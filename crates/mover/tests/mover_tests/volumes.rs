@@ -1,7 +1,7 @@
 //! Tests non-root movers on volumes with root-owned directories or unfinished restores, on both engines.
 
 use crate::restores::{restore_item, result};
-use crate::support::{Fixture, Run, batch, member};
+use crate::support::{Fixture, Run, batch, member, source};
 use holdfast_protocol::outcome::{FailureClass, OperationResult, TakenSnapshot};
 use holdfast_protocol::restore::{Existing, Rejection, RestoreItem, RestoreResult};
 use holdfast_protocol::work::{Effort, EngineKind, Operation, Ownership};
@@ -54,6 +54,7 @@ on_both_engines!(
     unwritable_directory_is_reported_before_writing,
     unreadable_repository_is_reported_before_writing,
     merge_that_does_not_fit_is_refused,
+    deep_check_that_does_not_fit_names_its_capacity,
     restore_needs_the_inodes_that_it_does_not_free,
     directory_in_place_of_a_file_is_refused,
     skip_existing_is_rejected_until_an_unfinished_restore_is_replaced,
@@ -293,6 +294,26 @@ fn rollback_fits_a_full_volume(fixture: &Fixture, _: &TakenSnapshot) {
     let run = fixture.run_as(1000, replacing(fixture, &taken, true));
     assert_eq!((run.code, run.class()), (Some(0), None), "{}", run.message);
     assert!(fs::read(fixture.path("target/large")).unwrap() == vec![7; 3 << 20]);
+}
+
+fn deep_check_that_does_not_fit_names_its_capacity(fixture: &Fixture, _: &TakenSnapshot) {
+    let (volume, _) = SmallVolume::mount(fixture);
+    volume.resize("1m");
+    let check = Operation::Verify {
+        source: source(),
+        read_percent: 0,
+        restore_to: Some(fixture.path("target").display().to_string()),
+        tuning: Default::default(),
+    };
+
+    let run = fixture.run_as(1000, check);
+
+    let cause = run.cause();
+    assert!(
+        cause.contains("spec.verification.deep.capacity") && !cause.contains("--size"),
+        "{}",
+        run.message
+    );
 }
 
 fn skip_existing_is_completed_after_the_volume_filled_up(fixture: &Fixture, _: &TakenSnapshot) {

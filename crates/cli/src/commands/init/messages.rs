@@ -18,7 +18,7 @@ use crate::client::text::printable;
 use crate::protection::mover_resources;
 use crate::{diagnosis, recovery};
 
-/// The errors of these servers look like any other, so every error of an S3 server can have this cause.
+/// These servers answer as if the credentials were wrong.
 const UNSUPPORTED_SERVERS: &str = "\nHoldfast does not support a server that accepts only virtual-hosted requests, or a \
     bucket that demands an encryption header. In those cases, use other storage, or the bucket's default encryption.";
 
@@ -74,10 +74,7 @@ pub fn failure(repository: &Repository, password_file: Option<&Path>, quotas: &[
         if s3.endpoint.is_none() {
             text.push_str(" If the bucket is not on AWS, add --endpoint URL.");
         }
-        if matches!(
-            reason,
-            Some(Reason::CredentialsRefused | Reason::BackendUnreachable)
-        ) {
+        if reason == Some(Reason::CredentialsRefused) {
             text.push_str(UNSUPPORTED_SERVERS);
         }
     }

@@ -778,12 +778,12 @@ mod tests {
     }
 
     #[test]
-    fn failure_of_an_s3_server_names_the_servers_that_no_repetition_fixes() {
+    fn unsupported_s3_servers_are_named_only_if_the_server_has_answered() {
         use crate::diagnosis::inventory::tests::condition;
 
         for (url, reason, is_named) in [
             ("s3://b/shop", "CredentialsRefused", true),
-            ("s3://b/shop", "BackendUnreachable", true),
+            ("s3://b/shop", "BackendUnreachable", false),
             ("s3://b/shop", "RepositoryFull", false),
             ("gs://b/shop", "CredentialsRefused", false),
         ] {

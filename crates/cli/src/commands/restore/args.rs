@@ -18,7 +18,7 @@ const EXAMPLES: &str = "Examples:
   kubectl holdfast restore snapshot/wiki-x7k2p --to wiki-copy --dry-run -o yaml";
 
 #[derive(Debug, clap::Args)]
-#[command(after_help = EXAMPLES, mut_arg("source", optional_with_all))]
+#[command(after_help = EXAMPLES, mut_arg("source", optional_with_all), arg = misplaced_path())]
 pub struct Args {
     #[command(flatten)]
     pub backup: Selection,
@@ -99,6 +99,13 @@ impl Args {
             .flag_if("--yes", self.yes);
         self.user.add_to(command)
     }
+}
+
+/// `download` takes a path after its source, so users try the same here.
+fn misplaced_path() -> clap::Arg {
+    let reject =
+        |path: &str| Err::<String, _>(format!("to restore a file or directory, write --path {path}"));
+    clap::Arg::new("PATH").hide(true).value_parser(reject)
 }
 
 fn optional_with_all(source: clap::Arg) -> clap::Arg {

@@ -152,8 +152,9 @@ fn of_test(inventory: &Inventory, test: &RestoreTest, now: Timestamp) -> Vec<Fin
         findings.push(finding.with([kubectl::describe(&cron_job, ""), run_now(&policy)]));
     }
 
-    if let Some(image) = changed_image(inventory, test, pvc) {
-        let message = format!("Restore test {name} does not use the application's current image, {image}.");
+    if let Some(image) = outdated_image(inventory, test, pvc) {
+        let message =
+            format!("Restore test {name} uses the image {image}, which the application has replaced.");
         let finding = Finding::new(Warning, &policy, Reason::RestoreTestOutdated, &message);
         findings.push(finding.with([update_test(&policy, pvc)]));
     }
@@ -178,24 +179,26 @@ fn next_due(test: &RestoreTest) -> Option<Timestamp> {
     timetable.next_after(since).ok()
 }
 
-/// The image of the tested container in the application that mounts `pvc`, if the test has another image.
-fn changed_image(inventory: &Inventory, test: &RestoreTest, pvc: &str) -> Option<String> {
+/// The test's image, if the tested container of the application that mounts `pvc` has another one.
+fn outdated_image(inventory: &Inventory, test: &RestoreTest, pvc: &str) -> Option<String> {
     let tested = test.container()?;
 
     let local = inventory
         .applications
         .iter()
         .filter(|application| application.namespace == test.restore.metadata.namespace);
-    let containers = local
+    let mut containers: Vec<_> = local
         .filter_map(|application| application.pod_with(pvc))
-        .flat_map(|pod| pod.containers);
-    let mut images: Vec<_> = containers
-        .filter(|container| container.name == tested.name)
-        .map(|container| container.image)
+        .flat_map(|pod| pod.containers)
         .collect();
+    // After a rename, any container can be the tested one.
+    if containers.iter().any(|container| container.name == tested.name) {
+        containers.retain(|container| container.name == tested.name);
+    }
 
-    if images.contains(&tested.image) {
+    let is_current = containers.iter().any(|container| container.image == tested.image);
+    if is_current || containers.is_empty() {
         return None;
     }
-    images.pop()?
+    tested.image.clone()
 }

@@ -258,6 +258,25 @@ fn doctor_reports_overdue_and_outdated_tests() {
 }
 
 #[test]
+fn test_of_a_renamed_container_is_outdated_once_its_image_changes() {
+    for (image, is_outdated) in [("wiki:1", false), ("wiki:2", true)] {
+        let mut state = tested();
+        let mut pod = simple_pod(image);
+        pod["containers"][1]["name"] = json!("server");
+        deploy(&mut state, &pod);
+
+        let found = checks::all(&state.inventory, now());
+
+        let mut reasons = found.iter().map(|finding| finding.reason.to_string());
+        assert_eq!(
+            reasons.any(|reason| reason == "RestoreTestOutdated"),
+            is_outdated,
+            "{image}"
+        );
+    }
+}
+
+#[test]
 fn copy_never_takes_a_static_volume() {
     for (is_provisioned, class) in [(true, json!("disks")), (false, Value::Null)] {
         let mut state = fixture::state();

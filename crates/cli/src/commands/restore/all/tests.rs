@@ -646,3 +646,16 @@ async fn pvc_that_fills_up_is_recovered_with_the_printed_size() {
     assert_eq!(files(&env, "data"), "v1");
     assert_eq!(env.names("snapshotpolicies"), ["wiki"]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn plan_says_that_a_larger_pvc_rejects_the_manifest_and_how_to_keep_the_size() {
+    let old = TestEnv::protected().await;
+    old.set_files("data", &[("v2", 20 << 30)]);
+    old.ok("backup wiki").await;
+    let env = rebuild(&old, "").await;
+
+    let plan = env.ok("restore --all --dry-run").await;
+
+    plan.assert_has("A manifest that requests 10Gi no longer applies")
+        .assert_has("--size 10Gi");
+}
