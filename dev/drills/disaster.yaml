@@ -72,7 +72,10 @@ spec:
             - -ec
             - |
               cd /data
-              if [ ! -e app.db ] && [ -e app.db.backup ]; then cp app.db.backup app.db.new; mv app.db.new app.db; fi
+              if [ ! -e app.db ] && [ -e app.db.backup ]; then
+                rm -f app.db-wal app.db-journal   # the log of another version would corrupt the copy
+                cp app.db.backup app.db.new; mv app.db.new app.db
+              fi
           volumeMounts: [{name: data, mountPath: /data}]
       containers:
         - name: sqlite
