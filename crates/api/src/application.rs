@@ -4,6 +4,7 @@ use crate::health::RecordedMount;
 use crate::workload::{is_from_claim_template, uses_pvc, volumes_of};
 use k8s_openapi::api::apps::v1::{Deployment, StatefulSet};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaimVolumeSource, Pod, PodSpec, PodTemplateSpec, Volume};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::ResourceExt as _;
 use kube::core::ObjectMeta;
 
@@ -19,6 +20,8 @@ pub struct Application {
     pub namespace: Option<String>,
     /// Name of the object.
     pub name: String,
+    /// When the object was created.
+    pub created_at: Option<Time>,
     /// The name of the main container, if the pod declares one.
     pub default_container: Option<String>,
     pod: PodSpec,
@@ -32,6 +35,7 @@ impl Application {
             kind,
             namespace: owner.namespace,
             name: owner.name.unwrap_or_default(),
+            created_at: owner.creation_timestamp,
             default_container: template
                 .metadata
                 .and_then(|pod| pod.annotations?.remove(DEFAULT_CONTAINER)),

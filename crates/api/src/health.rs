@@ -25,7 +25,7 @@ pub struct PolicyHealth {
     /// Settings of at most 8 schedules that run the policy or, if none does, that last ran it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub schedules: Vec<crate::protection::RecordedSchedule>,
-    /// Where a workload first used each PVC in `pvcs`, by the name of the PVC. An entry outlasts its PVC.
+    /// Where a workload first used each current or former PVC, by its name. An entry outlasts its PVC.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub mounts: BTreeMap<String, RecordedMount>,
     /// Generation of the policy that was evaluated.

@@ -20,7 +20,9 @@ pub struct ProtectedPvcs {
 /// A workload, and the protected PVC that it has left.
 pub struct Move<'a> {
     pub workload: &'a Application,
-    pub former_pvc: &'a str,
+    pub former_pvc: String,
+    /// Whether the new PVC is mounted where the former one was.
+    pub has_same_path: bool,
 }
 
 impl ProtectedPvcs {
@@ -45,9 +47,11 @@ impl ProtectedPvcs {
         !self.mounts.is_empty()
     }
 
-    /// The moves to the unprotected `pvc`. `workloads` are all Deployments and StatefulSets of the namespace.
+    /// The moves to `pvc`. `workloads` are all Deployments and StatefulSets of the namespace. If `pvc` was added as
+    /// protected, it only replaces a PVC of the same workload and path.
     #[must_use]
-    pub fn moves_to<'a>(&'a self, pvc: &str, workloads: &[&'a Application]) -> Vec<Move<'a>> {
+    pub fn moves_to<'a>(&self, pvc: &str, workloads: &[&'a Application]) -> Vec<Move<'a>> {
+        let is_protected = self.existing.iter().any(|other| other == pvc);
         let mut moves = Vec::new();
 
         for &workload in workloads {
@@ -60,23 +64,39 @@ impl ProtectedPvcs {
                 .any(|other| workload.mount_of(other).is_some());
 
             for (former_pvc, old) in &self.mounts {
+                let has_same_path = old.path == new.path;
                 let has_moved = if old.workload == new.workload {
                     let has_left = workload
                         .mount_of(former_pvc)
                         .is_none_or(|current| current.path != old.path);
-                    has_left && (old.path == new.path || !has_protected_pvc)
+                    has_left && (has_same_path || !has_protected_pvc)
                 } else {
-                    old.image == new.image && old.path == new.path && is_abandoned(former_pvc, old, workloads)
+                    let is_alike = old.image == new.image && has_same_path;
+                    is_alike && !is_protected && is_abandoned(former_pvc, old, workloads)
                 };
 
-                if has_moved {
-                    moves.push(Move { workload, former_pvc });
+                if has_moved && !is_of_other_replica(workload, pvc, former_pvc) {
+                    moves.push(Move {
+                        workload,
+                        former_pvc: former_pvc.clone(),
+                        has_same_path,
+                    });
                 }
             }
         }
 
+        if moves.iter().any(|found| found.has_same_path) {
+            moves.retain(|found| found.has_same_path);
+        }
         moves
     }
+}
+
+/// Whether the workload is a StatefulSet, and the names of the PVCs end in different ordinals.
+fn is_of_other_replica(workload: &Application, pvc: &str, former_pvc: &str) -> bool {
+    let ordinal = |name: &str| name.rsplit_once('-')?.1.parse::<u32>().ok();
+    let ordinals = ordinal(pvc).zip(ordinal(former_pvc));
+    workload.kind == "statefulset" && ordinals.is_some_and(|(new, old)| new != old)
 }
 
 /// Whether the PVC's workload is gone, as after a rename, and no other workload uses the PVC.

@@ -1763,8 +1763,8 @@ spec:
                       - workload
                       type: object
                     description: >-
-                      Where a workload first used each PVC in `pvcs`, by the name of the PVC. An
-                      entry outlasts its PVC.
+                      Where a workload first used each current or former PVC, by its name. An entry
+                      outlasts its PVC.
                     type: object
                   observedGeneration:
                     description: Generation of the policy that was evaluated.

@@ -307,6 +307,10 @@ impl<'a> Subject<'a> {
                 facts.extend(self.reported_by_owners(Reason::RepositoryNotInitialized));
                 facts.extend(self.reported_by_owners(Reason::RepositoryReplaced));
             }
+            // The finding of the PVC that this one replaces has the steps for both.
+            Some(Reason::PvcNotProtected) if let Some(former) = &related.pvc => {
+                facts.push(Fact::Reports(former, Reason::PvcMissing.into()))
+            }
             Some(Reason::PolicyNotReady) => facts.extend(policy.map(Fact::NotReady)),
             Some(Reason::RepositoryNotReady | Reason::MaintenancePending | Reason::SnapshotVanished) => {
                 facts.extend(repository.map(Fact::NotReady))

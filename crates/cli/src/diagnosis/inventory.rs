@@ -16,6 +16,7 @@ use holdfast_api::shared::RepositoryKind;
 use holdfast_api::workload::{populator, was_provisioned_directly};
 use holdfast_api::{ClusterRepository, RepositoryReplication, Snapshot, SnapshotPolicy, conditions, names};
 use holdfast_cache::history::LiveObjects;
+use holdfast_core::reasons::Reason;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::apps::v1::{Deployment, StatefulSet};
 use k8s_openapi::api::core::v1::{Namespace, PersistentVolumeClaim, ResourceQuota, Secret};
@@ -75,8 +76,8 @@ pub struct Inventory {
     pub released: ReleasedVolumes,
     /// The policies of all namespaces. [`Self::read_for_report`] reads them if a PVC started empty and the user may.
     pub all_policies: Option<Vec<SnapshotPolicy>>,
-    /// The Deployments and StatefulSets. Across all namespaces, only those that a restore test, a rollback or an
-    /// unprotected PVC may concern.
+    /// The Deployments and StatefulSets. Across all namespaces, only those that a restore test, a rollback, or an
+    /// unprotected or missing PVC may concern.
     pub applications: Vec<Application>,
     pub restore_tests: Vec<RestoreTest>,
     /// The workloads whose rollback is unfinished. [`Self::read_for_report`] omits those whose command is known to run.
@@ -332,11 +333,18 @@ impl Inventory {
         scope: &Scope,
         replicas: fn(&K) -> Option<i32>,
     ) -> Result<()> {
+        let with_missing_pvc = self.iter::<SnapshotPolicy>().filter(|policy| {
+            let mut pvcs = health::of_policy(policy)
+                .into_iter()
+                .flat_map(|health| &health.pvcs);
+            pvcs.any(|pvc| pvc.problem(Reason::PvcMissing).is_some())
+        });
         let concerned: BTreeSet<_> = self
             .restore_tests
             .iter()
             .map(|test| test.restore.namespace())
             .chain(self.pvcs_without_policy().iter().map(|pvc| pvc.namespace()))
+            .chain(with_missing_pvc.map(|policy| policy.namespace()))
             .collect();
         let is_needed = |workload: &K| {
             let has_rollback = rollback_state::annotation(workload.meta()).is_some();

@@ -75,6 +75,11 @@ impl RollbackRun {
         self.flags.push("--allow-attribute-loss".to_owned());
     }
 
+    /// Records that the run writes to another PVC than the one that was backed up.
+    pub fn write_to(&mut self, pvc: &str) {
+        self.flags.push(format!("--to={pvc}"));
+    }
+
     /// Adds the backup that was chosen for one PVC. Only the single backup of a run can have flags.
     pub fn with_backup(mut self, backup: &Selection) -> Self {
         self.sources.push(backup.source.clone());
@@ -97,6 +102,7 @@ impl RollbackRun {
             .options("--pvc", self.flag_values("--pvc"))
             .options("--repository", self.flag_values("--repository"))
             .options("--at", self.flag_values("--at"))
+            .options("--to", self.flag_values("--to"))
             .options("--user", self.flag_values("--user"))
             .flag_if("--privileged", self.has_flag("--privileged"))
             .flag_if("--no-safety-backup", self.has_flag("--no-safety-backup"))

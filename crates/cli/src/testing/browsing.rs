@@ -28,7 +28,7 @@ struct Keys {
 
 thread_local! {
     static KEYS: RefCell<Option<Keys>> = const { RefCell::new(None) };
-    /// The backups that sessions serve, by username. Each has one file.
+    /// The backups that sessions serve, by username and source path. Each has one file.
     static BACKUPS: RefCell<BTreeMap<String, Vec<(Backup, File)>>> = const { RefCell::new(BTreeMap::new()) };
 }
 
@@ -68,7 +68,12 @@ impl Pods {
             .get(&name)
             .await
             .ok()?;
-        BACKUPS.with_borrow(|all| all.get(snapshots::owner(&snapshot).username).cloned())
+        let source = format!(
+            "{}:{}",
+            snapshots::owner(&snapshot).username,
+            snapshots::path(&snapshot)?
+        );
+        BACKUPS.with_borrow(|all| all.get(&source).cloned())
     }
 }
 
@@ -126,15 +131,17 @@ async fn serve_files(stream: DuplexStream, backups: Vec<(Backup, File)>) -> std:
 /// Makes sessions serve the first file of each stored backup.
 pub(super) fn simulate_sessions(env: &TestEnv) {
     KEYS.set(Some(Keys::default()));
+    BACKUPS.take();
     env.edit_backups(|stored| {
         let backup = Backup {
             id: stored.id.as_str().into(),
             started: stored.start,
         };
-        let path = stored.files.keys().next();
+        let path = stored.files.keys().next().map_or("", String::as_str);
         let file = json!({ "path": path, "type": "file", "size": 1, "mode": 0, "uid": 0, "gid": 0, "fingerprint": path });
         let version = (backup, serde_json::from_value(file).unwrap());
-        BACKUPS.with_borrow_mut(|all| all.entry(stored.source.username.clone()).or_default().push(version));
+        let source = format!("{}:{}", stored.source.username, stored.source.path);
+        BACKUPS.with_borrow_mut(|all| all.entry(source).or_default().push(version));
     });
 }
 

@@ -33,6 +33,7 @@ mod published_health;
 mod quota;
 mod reapply;
 mod recreated_objects;
+mod renamed_pvcs;
 mod renames;
 mod restore_tests;
 mod restores;

@@ -7,7 +7,7 @@ use holdfast_api::SnapshotPolicySpec;
 use holdfast_api::workload::{is_from_claim_template, selectable};
 use holdfast_quota_core::amount;
 use k8s_openapi::api::apps::v1::{DaemonSet, Deployment, StatefulSet};
-use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, PodSpec};
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, PodSpec, Volume};
 use kube::ResourceExt as _;
 
 use crate::client::arguments;
@@ -37,6 +37,8 @@ pub struct Group {
     pub is_workload: bool,
     /// The labels that a StatefulSet gives to the PVCs of its present and future replicas.
     pub labels: Option<BTreeMap<String, String>>,
+    /// A sentence for each hostPath or NFS volume of the workload.
+    pub other_volumes: Vec<String>,
 }
 
 impl Group {
@@ -47,6 +49,7 @@ impl Group {
             pvcs: vec![name.to_owned()],
             is_workload: false,
             labels: None,
+            other_volumes: Vec::new(),
         }
     }
 
@@ -55,17 +58,20 @@ impl Group {
         self.pvcs.extend(other.pvcs);
         self.is_workload |= other.is_workload;
         self.labels = self.labels.or(other.labels);
+        self.other_volumes.extend(other.other_volumes);
         self
     }
 
     fn of_pod(name: &str, pod: Option<PodSpec>) -> Self {
-        let volumes = pod.and_then(|pod| pod.volumes).unwrap_or_default().into_iter();
-        let pvcs = volumes.filter_map(|volume| Some(volume.persistent_volume_claim?.claim_name));
+        let volumes = pod.and_then(|pod| pod.volumes).unwrap_or_default();
+        let others = volumes.iter().filter_map(|volume| other_volume(name, volume));
+        let claims = volumes.iter().flat_map(|volume| &volume.persistent_volume_claim);
         Self {
             name: name.to_owned(),
-            pvcs: pvcs.collect(),
+            pvcs: claims.map(|claim| claim.claim_name.clone()).collect(),
             is_workload: true,
             labels: None,
+            other_volumes: others.collect(),
         }
     }
 
@@ -87,6 +93,19 @@ impl Group {
         }
         group
     }
+}
+
+/// Says that the volume gets no backups, if it can have lasting data but is not a PVC.
+fn other_volume(workload: &str, volume: &Volume) -> Option<String> {
+    let kind = match (&volume.host_path, &volume.nfs) {
+        (Some(_), _) => "hostPath",
+        (None, Some(_)) => "NFS",
+        (None, None) => return None,
+    };
+    let name = &volume.name;
+    Some(format!(
+        "The {kind} volume {name} of {workload} gets no backups, because it is not a PVC."
+    ))
 }
 
 /// The PVCs of each StatefulSet, Deployment and DaemonSet of the namespace. `all` are the PVCs of the namespace.
@@ -170,7 +189,7 @@ pub async fn find_group(
 
     ensure!(
         !group.pvcs.is_empty(),
-        "{kind}/{name} has no PVC, so there is nothing to back up"
+        "{kind}/{name} has no PVC, and Holdfast backs up no hostPath or NFS volume"
     );
     Ok(Some(group))
 }

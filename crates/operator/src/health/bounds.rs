@@ -8,7 +8,7 @@ use std::cmp::Reverse;
 use std::collections::HashMap;
 
 /// The most PVCs without a policy that one status lists.
-const MAX_PVCS: usize = 100;
+pub const MAX_PVCS: usize = 100;
 
 /// The most bytes of one list whose names tenants choose (`docs/design/health.md#where-health-is-published`).
 const MAX_BYTES: usize = 96 << 10;

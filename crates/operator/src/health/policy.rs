@@ -68,12 +68,9 @@ pub async fn reconcile(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
         health.recheck_by(stops.check_policy(policy, entry).await);
     }
 
+    let backed_up: BTreeSet<_> = snapshots.iter().filter_map(|view| view.pvc()).collect();
     let mut former = Vec::new();
-    for name in snapshots
-        .iter()
-        .filter_map(|view| view.pvc())
-        .collect::<BTreeSet<_>>()
-    {
+    for name in &backed_up {
         former.extend(of_former_pvc(ctx, policy, name, now).await?);
     }
 
@@ -95,7 +92,7 @@ pub async fn reconcile(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
             bounds::summary(entries, &[]).unwrap_or_else(|| "Healthy".to_owned())
         },
         schedules: stopped::schedules(&ctx.cache, policy, &pvcs),
-        mounts: mounts(ctx, policy, &pvcs),
+        mounts: mounts(ctx, policy, &pvcs, backed_up),
         pvcs,
         omitted_pvcs,
         observed_generation: policy.metadata.generation,
@@ -106,14 +103,22 @@ pub async fn reconcile(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
     Ok(recheck_at.map_or(Next::AwaitChange, |at| at.duration_since(now).into()))
 }
 
-/// Copies each PVC's record of its workload, so that a move is still detected once the PVC is deleted.
-fn mounts(ctx: &Context, policy: &SnapshotPolicy, pvcs: &[PvcHealth]) -> BTreeMap<String, RecordedMount> {
-    let mounts = pvcs.iter().filter_map(|entry| {
-        let mount = match ctx.cache.pvc(&ObjectKey::new(&entry.namespace, &entry.pvc)) {
+/// Copies each PVC's record of its workload, so that a move is still detected once the PVC is deleted. A PVC can leave the
+/// policy first, so the `backed_up` PVCs count too.
+fn mounts(
+    ctx: &Context,
+    policy: &SnapshotPolicy,
+    pvcs: &[PvcHealth],
+    backed_up: BTreeSet<&str>,
+) -> BTreeMap<String, RecordedMount> {
+    let listed = pvcs.iter().map(|entry| entry.pvc.as_str());
+    let all = listed.chain(backed_up.into_iter().take(bounds::MAX_PVCS));
+    let mounts = all.filter_map(|name| {
+        let mount = match ctx.cache.pvc(&ObjectKey::new(policy.namespace()?, name)) {
             Some(pvc) => pvc.scheduled_backups.as_ref()?.mount.clone()?,
-            None => published(policy)?.mounts.get(&entry.pvc)?.clone(),
+            None => published(policy)?.mounts.get(name)?.clone(),
         };
-        Some((entry.pvc.clone(), mount))
+        Some((name.to_owned(), mount))
     });
     mounts.collect()
 }

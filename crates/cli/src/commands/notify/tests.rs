@@ -420,6 +420,30 @@ async fn move_to_an_unprotected_pvc_is_sent_by_the_next_check() {
     assert!(text.contains("NEW [shop] PvcNotProtected: pvc/moved"), "{text}");
 }
 
+#[tokio::test(start_paused = true)]
+async fn later_pvc_of_a_protected_workload_is_sent_until_it_is_accepted() {
+    let env = TestEnv::protected().await;
+    let mut state = State::default();
+    env.advance("2h").await;
+    env.add_application("shop", "wiki", &["data", "uploads"]).await;
+    assert_eq!(sent(&env, &mut state).await, ["PvcNotProtected: pvc/uploads"]);
+
+    env.ok("accept pvc/uploads").await;
+    assert!(sent(&env, &mut state).await.is_empty() && state.errors.is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn renamed_pvc_is_sent_as_one_error() {
+    let env = TestEnv::protected().await;
+    env.advance("2h").await;
+    env.add_application("shop", "wiki", &["moved"]).await;
+    env.put("deployments/wiki", json!({ "spec": { "replicas": 0 } }));
+    env.settle().await;
+    env.delete("persistentvolumeclaims/data");
+
+    assert_eq!(sent(&env, &mut State::default()).await, ["PvcMissing: pvc/data"]);
+}
+
 /// Runs the CronJob's command, and returns whether it sent a heartbeat. The webhook responds with the given status.
 async fn sends_heartbeat(env: &TestEnv, webhook: Option<StatusCode>) -> bool {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();

@@ -148,6 +148,7 @@ pub fn for_groups(state: &NamespaceState, args: &Args, groups: &[Group]) -> Resu
 
     for group in groups {
         let pvcs = new_pvcs(state, args, group, &mut unprotected, &mut notes)?;
+        notes.extend(group.other_volumes.clone());
         let existing = if pvcs.is_empty() {
             policies_to_update(state, args, group)?
         } else {

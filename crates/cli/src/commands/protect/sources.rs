@@ -35,8 +35,8 @@ fn is_in_use(state: &NamespaceState, pvc: &str) -> bool {
 }
 
 impl SourceChanges {
-    /// Adds the group's new PVCs. A workload also drops the retired PVCs and, unless `--yes` skips the confirmation,
-    /// those that its new PVCs replace.
+    /// Adds the group's new PVCs. A workload also drops the retired PVCs, and those that its new PVCs replace. If
+    /// `--yes` skips the confirmation, a replaced PVC that exists stays.
     pub fn add_group(
         &mut self,
         state: &NamespaceState,
@@ -62,7 +62,7 @@ impl SourceChanges {
             let is_unused = !group.pvcs.contains(pvc) && !is_in_use(state, pvc);
             let is_replaced = is_unused && adds_pvcs;
 
-            if (is_deleted && policy.is_retired(pvc)) || (is_replaced && !args.yes) {
+            if (is_deleted && policy.is_retired(pvc)) || (is_replaced && (is_deleted || !args.yes)) {
                 self.dropped.push(pvc.clone());
             } else if is_replaced || (is_deleted && is_unused) {
                 self.unused.push(pvc.clone());

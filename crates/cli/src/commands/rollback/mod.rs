@@ -55,6 +55,9 @@ pub struct Args {
     /// The backups of further PVCs, which are rolled back in the same stop.
     #[arg(value_name = "SNAPSHOT", conflicts_with_all = ["at", "pvc", "repository"])]
     others: Vec<String>,
+    /// Replace the files of this existing PVC instead of the one that was backed up, as after a PVC was renamed.
+    #[arg(long, value_name = "PVC", conflicts_with = "others")]
+    to: Option<String>,
     /// Do not back up the current files first. The rollback then cannot be undone, and files that backups exclude are
     /// lost for good.
     #[arg(long)]
@@ -146,6 +149,9 @@ pub async fn plan<'a>(
     }
     if options.allow_attribute_loss {
         run.allow_attribute_loss();
+    }
+    if let Some(pvc) = volumes.iter().find_map(Volume::other_target) {
+        run.write_to(pvc);
     }
 
     permissions::check_rbac(connection, options).await?;
@@ -330,6 +336,7 @@ impl Planned<'_> {
             .options("--pvc", &backup.pvc)
             .options("--repository", &backup.repository)
             .options("--at", backup.at)
+            .options("--to", plan.volume.other_target())
             .option("--path", "FILE");
         let command = user.add_to(command).namespace(&self.connection.namespace);
         tell!(
@@ -376,6 +383,8 @@ fn other_pvcs(plans: &[VolumePlan], workloads: &[Workload], policies: &[Snapshot
     for policy in plans.iter().filter_map(|plan| plan.volume.source.policy.as_ref()) {
         others.extend(policy.active_pvcs());
     }
-    others.retain(|pvc| plans.iter().all(|plan| plan.volume.pvc != *pvc));
+    for Volume { pvc, source, .. } in plans.iter().map(|plan| &plan.volume) {
+        others.retain(|other| other != pvc && source.pvc.as_deref() != Some(*other));
+    }
     others.into_iter().map(str::to_owned).collect()
 }

@@ -34,6 +34,13 @@ pub struct Volume {
     pub source: SelectedBackup,
 }
 
+impl Volume {
+    /// The PVC, if the backup is of another one.
+    pub fn other_target(&self) -> Option<&str> {
+        (self.source.pvc.as_ref() != Some(&self.pvc)).then_some(self.pvc.as_str())
+    }
+}
+
 /// A policy selects all its current PVCs, unless `--pvc` names one, and a workload those of all its policies. A Snapshot
 /// selects its own PVC, and a safety backup all PVCs of its rollback.
 ///
@@ -77,29 +84,34 @@ pub async fn volumes(connection: &Connection, args: &Args) -> Result<Vec<Volume>
             .iter()
             .for_each(|source| warn_about_member(source, selection.at));
     }
-    distinct_volumes(connection, sources).await
+    distinct_volumes(connection, sources, args.to.as_deref()).await
 }
 
 /// The command that rolls back to these `backups`.
 fn command_for(args: &Args, backups: &[String]) -> Command {
     let command = Command::new("rollback")
         .args(backups)
+        .options("--to", &args.to)
         .flag_if("--no-safety-backup", args.no_safety_backup)
         .flag_if("--allow-attribute-loss", args.allow_attribute_loss)
         .flag_if("--yes", args.yes);
     args.user.add_to(command)
 }
 
-/// Looks up the PVC of each backup. Fails if two different backups are of the same PVC.
-async fn distinct_volumes(connection: &Connection, sources: Vec<SelectedBackup>) -> Result<Vec<Volume>> {
+/// Looks up the PVC of each backup. Fails if two different backups are for the same PVC.
+async fn distinct_volumes(
+    connection: &Connection,
+    sources: Vec<SelectedBackup>,
+    to: Option<&str>,
+) -> Result<Vec<Volume>> {
     let mut volumes: Vec<Volume> = Vec::new();
     for source in sources {
-        let volume = volume(connection, source).await?;
+        let volume = volume(connection, source, to).await?;
         match volumes.iter().find(|other| other.pvc == volume.pvc) {
             // Each safety backup of a rollback selects the others too.
             Some(other) => ensure!(
                 other.source.spec.source == volume.source.spec.source,
-                "two of the backups are of PVC {}. Nothing was changed: name one backup for each PVC",
+                "two of the backups are for PVC {}. Nothing was changed: name one backup for each PVC",
                 volume.pvc
             ),
             None => volumes.push(volume),
@@ -108,12 +120,12 @@ async fn distinct_volumes(connection: &Connection, sources: Vec<SelectedBackup>)
     Ok(volumes)
 }
 
-/// Looks up the PVC that the backup is of. Fails if it is missing or being deleted.
-pub async fn volume(connection: &Connection, source: SelectedBackup) -> Result<Volume> {
-    let pvc = source
-        .pvc
-        .clone()
-        .context("the Snapshot does not record its PVC: use `restore --to PVC`")?;
+/// Looks up the PVC `to`, or else the one that the backup is of. Fails if it is missing or being deleted.
+pub async fn volume(connection: &Connection, source: SelectedBackup, to: Option<&str>) -> Result<Volume> {
+    let pvc = to
+        .or(source.pvc.as_deref())
+        .context("the Snapshot does not record its PVC: choose one with --to")?
+        .to_owned();
 
     let claim = objects::find::<PersistentVolumeClaim>(connection, &pvc).await?;
     ensure_not_terminating(&claim)?;

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use holdfast_api::SnapshotPolicy;
+use holdfast_api::{SnapshotPolicy, provenance};
 use holdfast_core::command::Command;
 use holdfast_core::reasons::Reason;
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Namespace, PersistentVolumeClaim};
 use kube::{Resource as _, ResourceExt as _};
 
@@ -22,6 +22,10 @@ use crate::protection::schedule;
 
 /// Maximum PVCs that a message names.
 const MAX_NAMED_PVCS: usize = 4;
+/// A PVC that is created this soon after its workload or policy may have been left out on purpose.
+const SETUP_TIME: SignedDuration = SignedDuration::from_hours(1);
+/// How long a later PVC may wait for its policy to follow.
+const MAX_UNPROTECTED: SignedDuration = SignedDuration::from_mins(15);
 
 /// The findings for unscheduled policies, and then those for unprotected PVCs.
 pub fn findings(index: &Index<'_>, volumes: &[Volume<'_>], now: Timestamp) -> Vec<Finding> {
@@ -101,7 +105,22 @@ fn protect_target(inventory: &Inventory, pvc: &ObjectName) -> String {
     }
 }
 
-/// A finding for one PVC, if automatic protection has left it out or if its workload has a policy that it can join.
+/// Whether a protected workload has gained the PVC since its setup, and its policy has had time to follow.
+fn was_added_later(inventory: &Inventory, pvc: &PersistentVolumeClaim, now: Timestamp) -> bool {
+    let created = pvc.creation_timestamp().map_or(now, |time| time.0);
+    let mut setups = inventory.applications.iter().filter_map(|workload| {
+        if workload.namespace != pvc.metadata.namespace || workload.pod_with(&pvc.name_any()).is_none() {
+            return None;
+        }
+        let policy = inventory.policy_of_workload(workload.namespace.as_ref()?, &workload.name)?;
+        policy.creation_timestamp().max(workload.created_at.clone())
+    });
+
+    let is_due = provenance::volume_name(pvc).is_some() && now.duration_since(created) >= MAX_UNPROTECTED;
+    is_due && setups.any(|time| created.duration_since(time.0) > SETUP_TIME)
+}
+
+/// A finding for one PVC, if it is an error or if its workload has a policy that it can join.
 fn separate_finding(inventory: &Inventory, pvc: &PersistentVolumeClaim, now: Timestamp) -> Option<Finding> {
     let object = ObjectName::of(pvc);
     let namespace = pvc.metadata.namespace.as_ref()?;
@@ -115,18 +134,22 @@ fn separate_finding(inventory: &Inventory, pvc: &PersistentVolumeClaim, now: Tim
         .namespace(namespace);
 
     let overdue = auto_protect::overdue(inventory, pvc, now);
+    let is_error = overdue.is_some() || was_added_later(inventory, pvc, now);
     let step = if can_join_policy {
         Step::new(protect, "adds it to the workload's policy")
-    } else {
-        let settings = overdue.as_ref()?;
+    } else if let Some(settings) = &overdue {
         protect
             .option("--repository", settings.repository_argument())
             .options("--schedule", &settings.schedule)
             .options("--keep", keep_arguments(&settings.retention))
             .into()
+    } else if is_error {
+        protect.into()
+    } else {
+        return None;
     };
 
-    let severity = if overdue.is_some() { Error } else { Warning };
+    let severity = if is_error { Error } else { Warning };
     let cause = overdue.map(
         |_| "It was not protected automatically, for example because it needs hooks or has earlier backups.",
     );

@@ -4,13 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use holdfast_api::health::{Problem, PvcHealth};
 use holdfast_api::{Restore, Snapshot, conditions as c};
+use holdfast_cache::moves::Move;
 use holdfast_core::command::Command;
 use holdfast_core::health::Kind;
 use holdfast_core::reasons::Reason;
 use holdfast_core::units;
 use k8s_openapi::api::core::v1::Namespace;
 
-use super::{conditions, restore_tests, rollbacks};
+use super::{conditions, moves, restore_tests, rollbacks};
 use crate::backups::{catalog, history, snapshots};
 use crate::client::any_object::AnyObject;
 use crate::client::object_name::ObjectName;
@@ -163,6 +164,10 @@ fn finding(index: &Index<'_>, volume: &Volume<'_>, problem: &Problem) -> Finding
         Some(Kind::Missing) if let Some(restore) = index.awaited_restores.get(&volume.pvc()) => {
             point_to_restore(index, finding, restore)
         }
+        Some(Kind::Missing) if let Some((pvc, found)) = moves::successor(index, volume) => finding
+            .explain(last_good(volume))
+            .explain([format!("Its workload now uses PVC {} instead.", pvc.name)])
+            .with(follow_move(index, volume, &pvc, &found)),
         Some(Kind::Missing) => finding
             .explain(had_populator(index, volume).then_some(APPLY_MANIFESTS))
             .explain(last_good(volume))
@@ -172,7 +177,7 @@ fn finding(index: &Index<'_>, volume: &Volume<'_>, problem: &Problem) -> Finding
             ]),
         Some(kind @ (Kind::Recreated | Kind::Shrunk)) => finding
             .explain(last_good(volume))
-            .with(compare_and_decide(index, volume, kind)),
+            .with(compare_and_decide(index, volume, kind, &volume.pvc())),
         Some(Kind::HalfRestored) => match run {
             // A Restore that is being retried continues once its obstacle is gone.
             Some(restore) if !restore.has_failed() => {
@@ -182,11 +187,13 @@ fn finding(index: &Index<'_>, volume: &Volume<'_>, problem: &Problem) -> Finding
                 let again = rollbacks::repeat(index.inventory, restore);
                 finding
                     .explain(explanation)
-                    .with([again.unwrap_or_else(|| bring_back(index, volume, Kind::HalfRestored))])
+                    .with([again.unwrap_or_else(|| bring_back(index, volume, Kind::HalfRestored, None))])
             }
-            None => finding
-                .explain(last_good(volume))
-                .with([bring_back(index, volume, Kind::HalfRestored)]),
+            None => {
+                finding
+                    .explain(last_good(volume))
+                    .with([bring_back(index, volume, Kind::HalfRestored, None)])
+            }
         },
         Some(Kind::Held) => with_remedy(index, finding.explain([conditions::DATA_IS_KEPT]), source),
         Some(Kind::TestFailing) => restore_tests::explain_failure(index.inventory, finding, problem),
@@ -220,6 +227,20 @@ fn finding(index: &Index<'_>, volume: &Volume<'_>, problem: &Problem) -> Finding
             .explain(["Upgrade the plugin to get the remedy."])
             .with(owner.map(|owner| kubectl::describe(owner, ""))),
     }
+}
+
+/// The commands for a missing PVC whose workload has moved to `pvc` (`docs/design/health.md#moved-workloads`).
+fn follow_move(index: &Index<'_>, volume: &Volume<'_>, pvc: &ObjectName, found: &Move<'_>) -> Vec<Step> {
+    let mut steps = compare_and_decide(index, volume, Kind::Missing, pvc);
+    steps.push(Step::new(Command::new("backup").object(pvc), "after a rollback"));
+
+    // The policy comes before the rollback, so that the safety backup has its settings and its retention.
+    let namespace = &volume.health.namespace;
+    if index.inventory.policy_of(namespace, &pvc.name).is_none() {
+        steps.insert(1, moves::protect(found, volume.policy));
+        steps[1].note.insert_str(0, "in either case: ");
+    }
+    steps
 }
 
 /// Completes the finding of a PVC that is being deleted. It offers no restore, which would return older data.
@@ -259,7 +280,7 @@ fn offer_released(finding: Finding, released: &[ReleasedVolume]) -> Finding {
     let steps = released.iter().map(|volume| {
         Step::new(
             volume.rebind_command(),
-            "to keep its data; then re-create the PVC instead of restoring",
+            "to keep its data instead of restoring; then re-create the PVC and make the workload use it",
         )
     });
     finding
@@ -355,9 +376,10 @@ fn last_good(volume: &Volume<'_>) -> Option<String> {
 }
 
 /// The commands for an existing PVC that may lack data. Holdfast cannot tell a loss from a compaction, or from files
-/// that were copied back, so the comparison is first and the overwrite is last.
-fn compare_and_decide(index: &Index<'_>, volume: &Volume<'_>, kind: Kind) -> Vec<Step> {
-    let mut restore = bring_back(index, volume, kind);
+/// that were copied back, so the comparison is first and the overwrite is last. `pvc` is the volume's PVC or its successor.
+fn compare_and_decide(index: &Index<'_>, volume: &Volume<'_>, kind: Kind, pvc: &ObjectName) -> Vec<Step> {
+    let to = (kind == Kind::Missing).then_some(pvc.name.as_str());
+    let mut restore = bring_back(index, volume, kind, to);
 
     // A tenant cannot browse these backups, and their restore overwrites nothing.
     if has_central_movers(index, volume) {
@@ -365,10 +387,11 @@ fn compare_and_decide(index: &Index<'_>, volume: &Volume<'_>, kind: Kind) -> Vec
     }
 
     restore.note = format!("only if the application lacks data: {}", restore.note);
-    [vec![compare(index, volume)], accept(volume, kind), vec![restore]].concat()
+    let compare = compare(index, volume, pvc);
+    [vec![compare], accept(volume, kind), vec![restore]].concat()
 }
 
-fn compare(index: &Index<'_>, volume: &Volume<'_>) -> Step {
+fn compare(index: &Index<'_>, volume: &Volume<'_>, pvc: &ObjectName) -> Step {
     let backups = index.backups_of(&volume.pvc());
     let name = volume.health.last_good_backup.as_ref().map(|good| &good.snapshot);
 
@@ -377,7 +400,7 @@ fn compare(index: &Index<'_>, volume: &Volume<'_>) -> Step {
         .find(|backup| backup.metadata.name.as_ref() == name)
     {
         Some(earlier) => Step::new(
-            history::compare(earlier, backups.iter().copied()),
+            history::compare(earlier, index.backups_of(pvc).iter().copied()),
             "first compare the earlier files with the current ones",
         ),
         None => Step::new(
@@ -396,7 +419,7 @@ fn has_central_movers(index: &Index<'_>, volume: &Volume<'_>) -> bool {
 }
 
 /// The command that gives an existing PVC its data back. A rollback can be undone, because it takes a safety backup.
-fn bring_back(index: &Index<'_>, volume: &Volume<'_>, kind: Kind) -> Step {
+fn bring_back(index: &Index<'_>, volume: &Volume<'_>, kind: Kind, to: Option<&str>) -> Step {
     let namespace = &volume.health.namespace;
     match &volume.health.last_good_backup {
         Some(backup) => {
@@ -416,7 +439,7 @@ fn bring_back(index: &Index<'_>, volume: &Volume<'_>, kind: Kind) -> Step {
                 return restore_all(Some(namespace));
             }
             Step::new(
-                Command::new("rollback").object(&backup),
+                Command::new("rollback").object(&backup).options("--to", to),
                 "saves the current files, then restores the last good backup",
             )
         }
@@ -443,6 +466,10 @@ fn accept(volume: &Volume<'_>, kind: Kind) -> Vec<Step> {
     let once = Command::new("accept")
         .object(&volume.pvc())
         .flag_if("--loss", is_ambiguous);
+    if kind == Kind::Missing {
+        let note = "once the application has its data: now, or after you have restored it";
+        return vec![Step::new(once, note)];
+    }
     if kind != Kind::Shrunk {
         return vec![Step::new(
             once,

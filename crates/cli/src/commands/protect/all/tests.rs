@@ -18,6 +18,7 @@ fn workload(name: &str, pvcs: &[&str]) -> Group {
         pvcs: pvcs.iter().map(|pvc| (*pvc).to_owned()).collect(),
         is_workload: true,
         labels: None,
+        other_volumes: Vec::new(),
     }
 }
 

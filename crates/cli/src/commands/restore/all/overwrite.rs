@@ -77,7 +77,7 @@ pub async fn roll_back(
             policy.metadata.namespace = Some(plan.name().to_owned());
             source.policy = Some(policy);
         }
-        volumes.push(rollback::select::volume(connection, source).await?);
+        volumes.push(rollback::select::volume(connection, source, None).await?);
     }
 
     let options = rollback::Options {

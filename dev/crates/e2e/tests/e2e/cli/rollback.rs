@@ -1,6 +1,7 @@
 //! Tests `rollback` and `restore` on the volumes of a running Deployment.
 
 mod lost_disk;
+mod renamed_pvc;
 mod scale_up;
 
 use std::path::PathBuf;
