@@ -21,6 +21,7 @@ use holdfast_protocol::ids::RepositoryId;
 use holdfast_protocol::outcome::{Failure, FailureClass, OperationResult, Outcome};
 use holdfast_protocol::result_codes::{self, ResultCode};
 use holdfast_protocol::work::{EngineKind, MoverJobSpec, Operation};
+use std::fs;
 use std::path::Path;
 
 /// The message for a repository that was connected before and is absent now.
@@ -28,9 +29,13 @@ const REPOSITORY_LOST: &str = "The backups are gone: the storage no longer conta
     or spec.backend or spec.engine was changed, correct that. Otherwise, an off-site copy may hold the backups. If \
     there is none, run the commands that `kubectl holdfast doctor` prints.";
 
-/// A cache volume is full if both its free share and its free bytes are below these limits.
-const MIN_FREE_CACHE_PERCENT: u64 = 5;
-const MIN_FREE_CACHE_BYTES: u64 = 256 << 20;
+/// The failures that a cache volume can cause. kopia reports an error of that volume like one of the storage.
+const CACHE_FAILURES: [FailureClass; 4] = [
+    FailureClass::SnapshotsDamaged,
+    FailureClass::OperationFailed,
+    FailureClass::BackendUnreachable,
+    FailureClass::RepositoryFull,
+];
 
 /// Replaces the message with the engine's details, except for a central mover, whose tenants must not read them.
 fn disclose(mut failed: Failed, spec: &MoverJobSpec) -> Failed {
@@ -64,7 +69,6 @@ fn try_perform(
     storage_timeouts(spec, settings.storage_timeouts).install();
 
     let password = read_password(&settings.secrets, &spec.repository.password_key)?;
-    let engine = configure_engine(spec, settings);
     let repository = &spec.repository;
     let volume = Path::new(holdfast_protocol::REPOSITORY_DIR);
     let at = location::resolve(&repository.backend, repository.engine, volume, &settings.backend)?;
@@ -76,7 +80,7 @@ fn try_perform(
     std::thread::sleep(settings.connect_delay);
 
     if spec.operation == Operation::Probe {
-        let fingerprint = engine.fingerprint(&at);
+        let fingerprint = configure_engine(spec, settings).fingerprint(&at);
         return Ok(OperationResult::Probed { fingerprint });
     }
     if let Operation::Restore { item } = &spec.operation
@@ -85,7 +89,8 @@ fn try_perform(
         access::check_repository(directory, item)?;
     }
 
-    let mut run = || open_and_dispatch(&*engine, &at, &password, spec, settings, unique_id);
+    let attempt = |spec: &MoverJobSpec| open_and_dispatch(&at, &password, spec, settings, unique_id);
+    let run = || retry_without_cache(spec, settings, attempt);
     if let Operation::Backup { items } = &spec.operation
         && let [item] = items.as_slice()
     {
@@ -94,8 +99,46 @@ fn try_perform(
     run()
 }
 
+/// Repeats a backup or maintenance run with a temporary cache if its cache volume may have made it fail. If that succeeds,
+/// empties the volume (`docs/design/movers.md#persistent-cache`).
+fn retry_without_cache(
+    spec: &MoverJobSpec,
+    settings: &Settings,
+    mut attempt: impl FnMut(&MoverJobSpec) -> Result<OperationResult, Failed>,
+) -> Result<OperationResult, Failed> {
+    let may_keep_cache = matches!(
+        spec.operation,
+        Operation::Backup { .. } | Operation::Maintain { .. }
+    );
+    let has_cache = may_keep_cache && uses_cache_volume(spec, settings);
+    let Failed { failure, result } = match attempt(spec) {
+        Err(failed) if has_cache && CACHE_FAILURES.contains(&failed.failure.class) => failed,
+        done => return done,
+    };
+
+    let mut uncached = spec.clone();
+    uncached.repository.cache = None;
+    // The first attempt may have deleted a damaged snapshot, whose data an unchecked backup would reuse.
+    if failure.class == FailureClass::SnapshotsDamaged
+        && *result != OperationResult::None
+        && let Operation::Backup { items } = &mut uncached.operation
+    {
+        for item in items {
+            item.check.get_or_insert_default();
+        }
+    }
+
+    log("trying again with a temporary cache");
+    let done = attempt(&uncached)?;
+
+    // A file that remains costs the next Job only another attempt.
+    for entry in fs::read_dir(&settings.cache).into_iter().flatten().flatten() {
+        let _ = fs::remove_dir_all(entry.path()).or_else(|_| fs::remove_file(entry.path()));
+    }
+    Ok(done)
+}
+
 fn open_and_dispatch(
-    engine: &dyn Engine,
     at: &Location,
     password: &Password,
     spec: &MoverJobSpec,
@@ -103,6 +146,7 @@ fn open_and_dispatch(
     unique_id: &mut Option<RepositoryId>,
 ) -> Result<OperationResult, Failed> {
     outage::probe("cannot open the repository", at)?;
+    let engine = configure_engine(spec, settings);
 
     // A Kopia backup waits only in its check, and only a new pod can mount a volume again.
     let is_backup = matches!(spec.operation, Operation::Backup { .. });
@@ -130,18 +174,6 @@ fn open_and_dispatch(
         return Err(failure(FailureClass::RepositoryNotInitialized, REPOSITORY_LOST).into());
     }
     Err(error.into())
-}
-
-/// Whether the cache volume is too full to use. kopia's cache limits do not apply to indexes, and a backup fails if it
-/// cannot store them.
-fn is_full(cache: &Path) -> bool {
-    let Ok(volume) = rustix::fs::statvfs(cache) else {
-        return false;
-    };
-
-    let min_free_blocks = volume.f_blocks.saturating_mul(MIN_FREE_CACHE_PERCENT) / 100;
-    let free_bytes = volume.f_bavail.saturating_mul(volume.f_frsize);
-    volume.f_bavail < min_free_blocks && free_bytes < MIN_FREE_CACHE_BYTES
 }
 
 /// An operation waits for an outage if it takes, restores or checks a backup, unless a user is waiting for its answer.
@@ -174,19 +206,20 @@ fn connects_on_demand(spec: &MoverJobSpec) -> bool {
     (is_backup && !spec.central) || matches!(spec.operation, Operation::Restore { .. })
 }
 
+/// Without an fsGroup, only root may be able to write to a new cache PVC. kopia then uses /tmp.
+fn uses_cache_volume(spec: &MoverJobSpec, settings: &Settings) -> bool {
+    spec.repository.cache.is_some() && !spec.operation.checks_data() && access::is_writable(&settings.cache)
+}
+
 fn configure_engine(spec: &MoverJobSpec, settings: &Settings) -> Box<dyn Engine> {
     let repository = &spec.repository;
     let cache = repository.cache.filter(|_| !spec.operation.checks_data());
-
-    // Without an fsGroup, only root may be able to write to a new cache PVC. kopia then uses /tmp, as it does if
-    // the volume is full.
-    let directory = Some(&settings.cache).filter(|path| access::is_writable(path) && !is_full(path));
 
     match repository.engine {
         EngineKind::Kopia => Box::new(Kopia {
             binary: None,
             cache: Some(Cache {
-                directory: cache.and(directory.cloned()),
+                directory: uses_cache_volume(spec, settings).then(|| settings.cache.clone()),
                 sizes: cache.unwrap_or_default(),
             }),
             format: repository.kopia.clone().unwrap_or_default(),
@@ -329,8 +362,8 @@ fn read_password(secrets: &Path, key: &str) -> Result<Password, Failure> {
         return Err(unreadable_password(key, "invalid Secret key name"));
     }
 
-    let bytes = std::fs::read(secrets.join(key))
-        .map_err(|cause| unreadable_password(key, &cause.kind().to_string()))?;
+    let bytes =
+        fs::read(secrets.join(key)).map_err(|cause| unreadable_password(key, &cause.kind().to_string()))?;
     let text = String::from_utf8(bytes).map_err(|_| unreadable_password(key, "the value is not UTF-8"))?;
 
     // Secrets created from files usually end with an unintended newline.

@@ -46,6 +46,11 @@ impl Cache {
     }
 }
 
+fn not_removed(cause: io::Error) -> EngineError {
+    let advice = "Check the Job's cache volume";
+    EngineError::new(ErrorClass::Failed, "cannot clear the cache", cause, advice)
+}
+
 impl Connection {
     pub(super) fn local_cache(&self) -> LocalCache {
         if !self.shares_cache {
@@ -78,13 +83,8 @@ impl Connection {
     /// blob names as missing, and would not notice that the storage has lost a cached pack.
     ///
     /// The index blobs stay if only kopia computes the format's hash, and the packs if only kopia can list the storage.
-    pub(super) fn clean_cache(&self, context: &str) -> Result<(), EngineError> {
+    pub(super) fn clean_cache(&self) -> Result<(), EngineError> {
         let cache = self.local_cache();
-        let not_removed = |cause: io::Error| {
-            let why = format!("an invalid file cannot be removed from the cache ({cause})");
-            EngineError::new(ErrorClass::Failed, context, why, "Delete the Job's cache PVC")
-        };
-
         if let Ok(keys) = self.keys() {
             cache.remove_corrupt_indexes(&keys).map_err(not_removed)?;
         }
@@ -120,11 +120,7 @@ impl Connection {
     pub(super) fn clear_cache(&self) -> Result<(), EngineError> {
         for part in ["contents", "metadata", "indexes", "index-blobs"] {
             match fs::remove_dir_all(self.session.cache.join(part)) {
-                Err(cause) if cause.kind() != io::ErrorKind::NotFound => {
-                    let context = "cannot clear the cache";
-                    let advice = "Check the Job's cache volume";
-                    return Err(EngineError::new(ErrorClass::Failed, context, cause, advice));
-                }
+                Err(cause) if cause.kind() != io::ErrorKind::NotFound => return Err(not_removed(cause)),
                 Ok(()) | Err(_) => {}
             }
         }

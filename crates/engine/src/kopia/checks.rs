@@ -78,16 +78,16 @@ impl Connection {
         let context = format!("cannot read the new backup {id} back");
         let list = || self.list_snapshots(&context, &[source.as_str()]);
         let measure =
-            || self.list_snapshots(&context, &[source.as_str(), "--storage-stats", "--max-results=2"]);
+            |limit: &str| self.list_snapshots(&context, &[source.as_str(), "--storage-stats", limit]);
 
-        // Measuring the added bytes walks this snapshot and the previous one.
+        // Measuring the added bytes walks every listed snapshot.
         let (after, measured) = if before.is_some_and(|before| is_unchanged(created, before)) {
             (list(), Ok(Listing::default()))
         } else if before.is_some_and(|before| before.snapshots.is_empty()) {
-            // The measurement of a first backup is a complete listing.
-            (measure(), Ok(Listing::default()))
+            // Only simultaneous first backups can have added other snapshots, so one process lists and measures all.
+            (measure("--max-results=0"), Ok(Listing::default()))
         } else {
-            memory::join(list, measure)
+            memory::join(list, || measure("--max-results=2"))
         };
         let after = after?;
         let measured = measured?;

@@ -165,7 +165,7 @@ impl Engine for Kopia {
         }
 
         if has_earlier_cache {
-            connection.clean_cache(OPEN_CONTEXT)?;
+            connection.clean_cache()?;
         }
         Ok(Box::new(connection))
     }

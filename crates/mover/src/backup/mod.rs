@@ -75,10 +75,18 @@ pub(crate) fn run(
         plan.execute(repository, &before, &prepare, &mut report)
     });
 
+    let after = list_again(repository, items);
+    if let (Some(first), Some(after)) = (&mut report.first, &after) {
+        // A simultaneous backup may have saved an earlier snapshot, whose data the added bytes omit.
+        let is_earlier =
+            |other: &SnapshotInfo| other.source == items[0].source && other.start < first.start_time;
+        first.first_of_source &= !after.snapshots.iter().any(is_earlier);
+    }
+
     let result = OperationResult::BackedUp {
         taken: report.taken,
         first: report.first,
-        vanished: find_vanished(repository, items, &before),
+        vanished: after.map_or_else(Vec::new, |after| report_vanished(items, &before, &after)),
     };
     match done {
         Ok(()) => Ok(result),
@@ -192,24 +200,24 @@ pub(crate) fn check_safety_backup(
     })
 }
 
-/// Lists the repository again, and returns the short IDs of up to [`MISSING_LIMIT`] snapshots that have disappeared.
-fn find_vanished(repository: &mut dyn Repository, items: &[BackupItem], before: &Listing) -> Vec<String> {
+/// Lists the items' snapshots after the backup. They are committed, so an error must not fail the backup.
+fn list_again(repository: &mut dyn Repository, items: &[BackupItem]) -> Option<Listing> {
     let after = match common_source(items) {
         Some(source) => repository.list_after_backup(source),
         None => repository.list(),
     };
 
-    // The snapshots are committed, so a failed listing must not fail the backup.
-    let ids = match after {
-        Ok(after) => vanished(items, before, &after),
-        Err(error) => {
-            log(&format!(
-                "cannot check whether older backups disappeared during this one: {error}"
-            ));
-            return Vec::new();
-        }
-    };
+    if let Err(error) = &after {
+        log(&format!(
+            "cannot check whether older backups disappeared during this one: {error}"
+        ));
+    }
+    after.ok()
+}
 
+/// Returns the short IDs of up to [`MISSING_LIMIT`] snapshots that have disappeared.
+fn report_vanished(items: &[BackupItem], before: &Listing, after: &Listing) -> Vec<String> {
+    let ids = vanished(items, before, after);
     if let Some(first) = ids.first() {
         log(&format!(
             "{} older backups of these sources disappeared during this one (first: {first}); this Job \

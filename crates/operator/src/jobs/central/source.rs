@@ -9,7 +9,7 @@ use crate::context::{Context, Error};
 use crate::jobs::owner::controlling_job;
 use crate::jobs::pod::colocation;
 use crate::jobs::pod::source::use_copy;
-use crate::jobs::volumes::staging;
+use crate::jobs::volumes::{persistent_cache, staging};
 use crate::jobs::{BackupVolume, Mover, StartError, Workloads, blocked, managed_metadata};
 use holdfast_api::names;
 use holdfast_api::policy::CopyMethod;
@@ -257,6 +257,7 @@ async fn create(ctx: &Context, api: &Api<DynamicObject>, object: &DynamicObject)
     if !error.is_rejection() {
         return Err(error.into());
     }
+    Box::pin(persistent_cache::free_quota(ctx, &ctx.settings.namespace, &error)).await?;
 
     let message = format!("Cannot create the central copy {}: {error}", object.name_any());
     Err(blocked(Reason::ApiRequestRejected, message))

@@ -1,5 +1,5 @@
-//! Creates the PVC that keeps kopia's cache between Jobs, and lets a Job run without that PVC if it keeps the pod from
-//! starting (`docs/design/movers.md#persistent-cache`).
+//! Creates the PVC that keeps kopia's cache between Jobs, and deletes that PVC if it keeps a pod from starting or takes the
+//! quota for a backup's copy (`docs/design/movers.md#persistent-cache`).
 
 use super::cache_volume::{VOLUME, empty_dir, pvc_name, pvc_spec, replaces};
 use crate::cache::keys::ObjectKey;
@@ -8,14 +8,16 @@ use crate::jobs::driver::events;
 use crate::jobs::driver::output::pods;
 use crate::jobs::pod::application::phase;
 use crate::jobs::pod::colocation::SELECTED_NODE;
-use crate::jobs::{Mover, MoverJob, managed_metadata};
-use holdfast_api::mounts;
-use holdfast_api::names;
+use crate::jobs::{Mover, MoverJob, StartError, blocked, managed_metadata};
+use holdfast_api::workload::uses_pvc;
+use holdfast_api::{mounts, names};
+use holdfast_core::reasons::Reason;
 use holdfast_protocol::metadata::BackupMetadata;
 use holdfast_protocol::work::Operation;
 use holdfast_runtime::read::{find, list};
 use holdfast_runtime::write::WriteError;
 use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, PodTemplateSpec, Volume};
 use k8s_openapi::api::storage::v1::StorageClass;
 use kube::ResourceExt as _;
@@ -112,28 +114,46 @@ fn source_pvc(mover: &Mover) -> Option<String> {
     BackupMetadata::from_tags(&items.first()?.tags)?.pvc
 }
 
-/// Deletes the cache PVCs in the namespace that no Job will mount again: those that the PVC named `new` [`replaces`], and
-/// those whose application PVC was deleted. Garbage collection would delete them only together with their owner.
-async fn delete_unused(ctx: &Context, namespace: &str, new: &str) -> Result<(), Error> {
+/// Deletes the namespace's cache PVCs that match. Returns whether there are any, including those that are terminating.
+async fn delete_caches(
+    ctx: &Context,
+    namespace: &str,
+    matches: impl Fn(&PersistentVolumeClaim) -> bool,
+) -> Result<bool, Error> {
     let api = ctx.api::<PersistentVolumeClaim>(namespace);
     let managed = format!("{}={}", names::MANAGED_BY_LABEL, names::MANAGED_BY);
+    let mut caches = list(&api, &ListParams::default().labels(&managed)).await?;
+    caches.retain(|pvc| pvc.name_any().starts_with(names::CACHE_PREFIX) && matches(pvc));
 
-    for pvc in list(&api, &ListParams::default().labels(&managed)).await? {
-        let name = pvc.name_any();
-        let source = pvc.annotations().get(names::SOURCE_PVC);
-        let is_source_gone =
-            source.is_some_and(|source| ctx.cache.pvc(&ObjectKey::new(namespace, source)).is_none());
-
-        if name.starts_with(names::CACHE_PREFIX)
-            && (is_source_gone || replaces(new, &name))
-            && let Some(uid) = pvc.uid()
-        {
-            ctx.writer
-                .delete(&api, &name, &uid, None, PropagationPolicy::Background)
-                .await?;
-        }
+    for pvc in &caches {
+        let uid = pvc.uid().unwrap_or_default();
+        ctx.writer
+            .delete(&api, &pvc.name_any(), &uid, None, PropagationPolicy::Background)
+            .await?;
     }
-    Ok(())
+    Ok(!caches.is_empty())
+}
+
+/// Deletes the namespace's idle caches if `rejection` says that a PVC exceeds a ResourceQuota. Blocks until they are gone.
+pub(crate) async fn free_quota(ctx: &Context, namespace: &str, rejection: &Error) -> Result<(), StartError> {
+    let rejection = rejection.to_string();
+    if !rejection.contains("persistentvolumeclaims") || !rejection.contains("exceeded quota") {
+        return Ok(());
+    }
+
+    // A Job needs its cache until its result is recorded, which sets the TTL.
+    let movers = ListParams::default().labels(names::OP_LABEL);
+    let jobs: Vec<Job> = list(&ctx.api(namespace), &movers).await?;
+    let specs = jobs.into_iter().filter_map(|job| job.spec);
+    let unfinished = specs.filter(|job| job.ttl_seconds_after_finished.is_none());
+    let pods: Vec<_> = unfinished.filter_map(|job| job.template.spec).collect();
+
+    let is_idle = |pvc: &PersistentVolumeClaim| !pods.iter().any(|pod| uses_pvc(pod, &pvc.name_any()));
+    if !delete_caches(ctx, namespace, is_idle).await? {
+        return Ok(());
+    }
+    let message = "Waiting for the deletion of idle cache PVCs, to make room in the ResourceQuota.";
+    Err(blocked(Reason::WaitingForVolume, message))
 }
 
 /// Creates the PVC unless it exists. Returns whether a new pod can refer to it.
@@ -145,7 +165,13 @@ async fn ensure_pvc(ctx: &Context, pvc: &PersistentVolumeClaim) -> Result<bool, 
         return Ok(existing.metadata.deletion_timestamp.is_none());
     }
 
-    if let Err(error) = delete_unused(ctx, &namespace, &name).await {
+    // Garbage collection would delete an unused cache only together with its owner.
+    let is_unused = |old: &PersistentVolumeClaim| {
+        let source = old.annotations().get(names::SOURCE_PVC);
+        source.is_some_and(|source| ctx.cache.pvc(&ObjectKey::new(&namespace, source)).is_none())
+            || replaces(&name, &old.name_any())
+    };
+    if let Err(error) = delete_caches(ctx, &namespace, is_unused).await {
         tracing::warn!(namespace, %error, "cannot delete the unused cache PVCs");
     }
 

@@ -3,6 +3,7 @@
 //! The objects are named after the Snapshot's UID and owned by it, so a restarted operator finds them and the garbage
 //! collector deletes them at the latest. Objects with another owner are never used or deleted.
 
+use super::persistent_cache::free_quota;
 use crate::cache::ResolvedTo;
 use crate::context::{Context, Error};
 use crate::jobs::admission::{self, PodLabels};
@@ -330,6 +331,7 @@ async fn ensure(
                     if let Some(denial) = admission::denial(&format!("{} {name}", resource.kind), &error) {
                         return Err(denial);
                     }
+                    Box::pin(free_quota(ctx, &owner.key.namespace, &error)).await?;
                     error.to_string()
                 }
                 created => return Ok(created?),

@@ -1,8 +1,10 @@
-//! Tests that a backup runs without a persistent cache that keeps its pod from starting.
+//! Tests that a backup runs without a persistent cache that keeps its pod from starting, or takes the quota for its copy.
 
 use super::colocation::{ago, start_pod, unschedulable};
 use super::projection::policy_path;
-use crate::fixture::{Fixture, repository_path, settle};
+use crate::backup::csi::{self, advance};
+use crate::fixture::{Fixture, JOBS, repository_path, settle, snapshot_path};
+use holdfast_api::names;
 use serde_json::{Value, json};
 
 const NAMESPACE: &str = "/api/v1/namespaces/backup";
@@ -191,4 +193,74 @@ async fn new_cache_replaces_the_cache_with_earlier_settings() {
         assert!(fixture.server.get(&cache).is_some(), "{mover}");
         assert_eq!(fixture.server.get(&first_cache), None, "{mover}");
     }
+}
+
+/// A pending backup `a` of a CSI volume, and the path of the cache PVC of another backup, whose Job is `other`.
+fn with_cache_of_other_backup() -> (Fixture, String) {
+    let fixture = csi::csi(json!({ "mover": { "cache": { "mode": "Persistent" } } }));
+    fixture.server.edit(&repository_path(), |repository| {
+        repository["spec"]["engine"] = json!("Kopia");
+    });
+
+    let name = "holdfast-cache-other";
+    let path = format!("{NAMESPACE}/persistentvolumeclaims/{name}");
+    let labels = json!({ names::MANAGED_BY_LABEL: names::MANAGED_BY });
+    fixture
+        .server
+        .put(&path, json!({ "metadata": { "name": name, "labels": labels } }));
+
+    let volume = json!({ "name": "cache", "persistentVolumeClaim": { "claimName": name } });
+    let job = json!({
+        "metadata": { "name": "other", "labels": { names::OP_LABEL: names::OP_BACKUP } },
+        "spec": { "template": { "spec": { "containers": [], "volumes": [volume] } } },
+    });
+    fixture.server.put(&format!("{JOBS}/other"), job);
+    (fixture, path)
+}
+
+fn record_result_of_other_backup(fixture: &Fixture) {
+    fixture.server.edit(&format!("{JOBS}/other"), |job| {
+        job["spec"]["ttlSecondsAfterFinished"] = json!(3600);
+    });
+}
+
+fn reason(fixture: &Fixture) -> String {
+    let snapshot = fixture.server.get(&snapshot_path("a")).unwrap();
+    fixture.condition(&snapshot, "Ready").1
+}
+
+#[tokio::test]
+async fn cache_gives_its_quota_to_a_temporary_pvc_once_it_is_idle() {
+    let (fixture, cache) = with_cache_of_other_backup();
+    fixture.server.edit(&cache, |pvc| {
+        pvc["metadata"]["finalizers"] = json!(["kubernetes.io/pvc-protection"]);
+    });
+    let is_deleted = || fixture.server.get(&cache).unwrap()["metadata"]["deletionTimestamp"].is_string();
+    // The source and the repository have a PVC too.
+    fixture.server.limit_pvcs(3);
+
+    advance(&fixture).await;
+    assert!(!is_deleted());
+
+    record_result_of_other_backup(&fixture);
+    advance(&fixture).await;
+    assert!(is_deleted());
+    assert_eq!(reason(&fixture), "WaitingForVolume");
+
+    fixture.server.remove(&cache);
+    advance(&fixture).await;
+    assert!(fixture.server.get(csi::PVC).is_some());
+    assert_eq!(cache_of(&fixture, "a"), None);
+}
+
+#[tokio::test]
+async fn quota_that_no_cache_can_free_is_reported() {
+    let (fixture, _) = with_cache_of_other_backup();
+    record_result_of_other_backup(&fixture);
+    fixture.server.limit_pvcs(2);
+
+    advance(&fixture).await;
+
+    assert_eq!(reason(&fixture), "StagingFailed");
+    assert!(fixture.server.get(csi::SOURCE).is_some());
 }

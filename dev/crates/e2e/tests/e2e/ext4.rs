@@ -155,6 +155,65 @@ async fn clone_is_complete_and_keeps_modes_with_a_cache_on_a_fresh_pvc() -> Resu
 }
 
 #[tokio::test]
+#[ignore = "slow, needs cluster, csi, kopia"]
+async fn cache_gives_its_quota_to_the_temporary_pvc() -> Result<()> {
+    let app = App::start("cache-quota", &[]).await?;
+    let scenario = &app.scenario;
+    let class = &scenario.namespace;
+    let cache = json!({ "mode": "Persistent", "storageClassName": class, "capacity": "1Gi" });
+    app.configure(json!({ "mover": { "cache": cache } })).await?;
+    app.exec(WRITE_KEY).await?;
+
+    let of_class = format!("{class}.storageclass.storage.k8s.io/requests.storage");
+    let resources = ["persistentvolumeclaims", "requests.storage", &of_class];
+    for (number, resource) in resources.into_iter().enumerate() {
+        scenario.back_up(&format!("cached-{number}"), "app").await?;
+        let pvcs = eventually("the temporary copy to be deleted", || async {
+            let pvcs = scenario.kubectl("get pvc -o name").await?;
+            ensure!(!pvcs.contains(names::STAGE_PREFIX), "{pvcs}");
+            Ok(pvcs)
+        })
+        .await?;
+        assert!(pvcs.contains(names::CACHE_PREFIX), "{pvcs}");
+
+        limit_to_usage(scenario, resource).await?;
+        scenario.back_up(&format!("limited-{number}"), "app").await?;
+
+        let pvcs = scenario.kubectl("get pvc -o name").await?;
+        assert!(!pvcs.contains(names::CACHE_PREFIX), "{resource}: {pvcs}");
+        scenario.kubectl("delete quota full").await?;
+    }
+
+    assert_eq!(restored(scenario, "limited-2", READ_KEY).await?, KEY);
+    app.end().await
+}
+
+/// Creates the ResourceQuota `full`, which allows as much of `resource` as the namespace uses.
+async fn limit_to_usage(scenario: &Scenario, resource: &str) -> Result<()> {
+    scenario
+        .kubectl(&format!("create quota full --hard={resource}=0"))
+        .await?;
+    let status_of = async |field: &str| -> Result<Value> {
+        let quota: Value = serde_json::from_str(&scenario.kubectl("get quota full -o json").await?)?;
+        let amounts = &quota["status"][field];
+        ensure!(amounts[resource].is_string(), "{quota}");
+        Ok(amounts.clone())
+    };
+
+    let used = eventually("the quota's usage", || status_of("used")).await?;
+    let patch = json!({ "spec": { "hard": used } });
+    scenario
+        .kubectl(&format!("patch quota full --type=merge -p '{patch}'"))
+        .await?;
+
+    eventually("the new limit", || async {
+        ensure!(status_of("hard").await? == used);
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test]
 #[ignore = "slow, needs cluster, csi"]
 async fn refused_read_only_mount_leaves_no_pod_and_its_remedy_changes_no_file() -> Result<()> {
     const LIST: &str = r#"stat -c "%n %a %u %g %Z" . key"#;

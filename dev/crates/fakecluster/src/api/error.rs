@@ -158,6 +158,15 @@ impl ApiError {
         Self::plain(StatusCode::UNPROCESSABLE_ENTITY, "Invalid", &message)
     }
 
+    /// The rejection of a PVC by a ResourceQuota.
+    pub fn exceeds_pvc_quota(name: &Value, used: usize, limit: usize) -> Self {
+        let message = format!(
+            "persistentvolumeclaims {name} is forbidden: exceeded quota: cap, requested: persistentvolumeclaims=1, \
+             used: persistentvolumeclaims={used}, limited: persistentvolumeclaims={limit}"
+        );
+        Self::plain(StatusCode::FORBIDDEN, "Forbidden", &message)
+    }
+
     /// An error injected by a test.
     pub fn injected(code: StatusCode) -> Self {
         let reason = match code {

@@ -79,6 +79,7 @@ struct Inner {
     hook: Mutex<Option<Hook>>,
     after: Mutex<Option<After>>,
     required_label: Mutex<Option<&'static str>>,
+    max_pvcs: Mutex<Option<usize>>,
     cache: Option<Arc<Cache>>,
     /// Changes to Snapshots do not reach `cache`.
     stalled: AtomicBool,
@@ -117,6 +118,7 @@ impl Server {
             hook: Mutex::default(),
             after: Mutex::default(),
             required_label: Mutex::default(),
+            max_pvcs: Mutex::default(),
             cache,
             stalled: AtomicBool::new(false),
             changed: watch::Sender::new(()),
@@ -162,6 +164,21 @@ impl Server {
         let is_matched = ["jobs", "persistentvolumeclaims", "volumesnapshots", "secrets"].contains(&plural);
         (is_matched && write.method == Method::POST && metadata["labels"][label].is_null())
             .then(|| ApiError::lacks_label(plural, &metadata["name"], label))
+    }
+
+    /// Simulates a ResourceQuota for the number of PVCs in each namespace.
+    pub fn limit_pvcs(&self, max: usize) {
+        *self.0.max_pvcs.lock().unwrap() = Some(max);
+    }
+
+    fn quota_rejection(&self, write: &Write) -> Option<ApiError> {
+        let max = (*self.0.max_pvcs.lock().unwrap())?;
+        if write.method != Method::POST || !write.path.ends_with("/persistentvolumeclaims") {
+            return None;
+        }
+
+        let used = self.under(&write.path).len();
+        (used >= max).then(|| ApiError::exceeds_pvc_quota(&write.body["metadata"]["name"], used, max))
     }
 
     /// Sets a hook that runs after each successful write.
@@ -357,7 +374,7 @@ impl Server {
             path,
             body: serde_json::from_slice(&bytes).unwrap_or(Value::Null),
         };
-        if let Some(denial) = self.denial(&write) {
+        if let Some(denial) = self.denial(&write).or_else(|| self.quota_rejection(&write)) {
             return denial.into_response();
         }
         if let Some(hook) = self.0.hook.lock().unwrap().as_mut() {

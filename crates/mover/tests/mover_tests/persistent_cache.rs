@@ -1,0 +1,218 @@
+//! Tests that a damaged or full cache volume fails no Job, and that the attempt without it hides no damage.
+
+use crate::known_damage::{assert_restorable, back_up_with_cache, with_large_file};
+use crate::kopia::{connect, manifests, program};
+use crate::privileged::walk;
+use crate::support::{Fixture, Run};
+use crate::volumes::SmallVolume;
+use holdfast_protocol::outcome::FailureClass;
+use holdfast_protocol::work::{CacheSizes, Effort, EngineKind, Operation, Ownership};
+use std::fs;
+use std::path::{Path, PathBuf};
+
+const RETRY: &str = "trying again with a temporary cache";
+
+/// Runs the operation with the cache volume, and with a kopia that first runs the shell commands `first`.
+fn run_with_cache(fixture: &Fixture, first: &str, operation: Operation) -> Run {
+    let mut spec = fixture.spec(operation);
+    spec.repository.cache = Some(CacheSizes::default());
+
+    let mut command = fixture.command(&spec);
+    command.env("HOLDFAST_CACHE_DIR", fixture.path("cache"));
+    command.env("KOPIA_BIN", program(fixture, first));
+    fixture.finish(command)
+}
+
+/// Changes the source, and backs it up with the cache volume.
+fn back_up(fixture: &Fixture, uid: &str) -> Run {
+    fs::write(fixture.path("source/a"), uid).unwrap();
+    back_up_with_cache(fixture, fixture.item_of_copy(uid))
+}
+
+/// A repository with two backups, which have filled the cache.
+fn with_warm_cache() -> Fixture {
+    let fixture = Fixture::with(EngineKind::Kopia);
+    for uid in ["first", "second"] {
+        assert_eq!(back_up(&fixture, uid).class(), None);
+    }
+    fixture
+}
+
+/// The endings of the names of cached files.
+const PACK: &str = "q.f";
+const INDEX: &str = ".sndx";
+const ANY: &str = "";
+
+fn cached_files(fixture: &Fixture, ending: &str) -> Vec<PathBuf> {
+    let mut files = walk(&fixture.path("cache"));
+    files.retain(|path| path.is_file() && path.to_string_lossy().ends_with(ending));
+    assert!(!files.is_empty(), "the cache has no file *{ending}");
+    files
+}
+
+fn fill_with_zeros(file: &Path) {
+    fs::write(file, vec![0; fs::read(file).unwrap().len()]).unwrap();
+}
+
+fn truncate(file: &Path) {
+    let bytes = fs::read(file).unwrap();
+    fs::write(file, &bytes[..bytes.len() / 4]).unwrap();
+}
+
+/// A link to itself is unreadable even for root.
+fn make_unreadable(file: &Path) {
+    fs::remove_file(file).unwrap();
+    std::os::unix::fs::symlink(file, file).unwrap();
+}
+
+fn snapshot_count(fixture: &Fixture) -> usize {
+    connect(fixture);
+    manifests(fixture).len()
+}
+
+/// Asserts that the next backup adds one intact snapshot, and that the one after it can use the cache.
+#[track_caller]
+fn assert_recovers(fixture: &Fixture) {
+    assert_restorable(fixture, &back_up(fixture, "third"));
+
+    let next = back_up(fixture, "fourth");
+    assert_eq!(next.class(), None, "{}", next.message);
+    assert!(!next.stdout.contains(RETRY), "{}", next.stdout);
+    cached_files(fixture, INDEX);
+    assert_eq!(snapshot_count(fixture), 4);
+}
+
+fn recovers_from(ending: &str, damage: fn(&Path)) {
+    let fixture = with_warm_cache();
+    cached_files(&fixture, ending)
+        .iter()
+        .for_each(|file| damage(file));
+    assert_recovers(&fixture);
+}
+
+#[test]
+#[ignore = "needs kopia"]
+fn backup_recovers_from_cached_packs_of_zeros() {
+    recovers_from(PACK, fill_with_zeros);
+}
+
+#[test]
+#[ignore = "slow, needs kopia"]
+fn backup_recovers_from_truncated_cached_packs() {
+    recovers_from(PACK, truncate);
+}
+
+#[test]
+#[ignore = "slow, needs kopia"]
+fn backup_recovers_from_damaged_cached_indexes() {
+    recovers_from(INDEX, fill_with_zeros);
+    recovers_from(INDEX, truncate);
+}
+
+#[test]
+#[ignore = "slow, needs kopia"]
+fn backup_recovers_if_every_cached_file_is_zeros_or_unreadable() {
+    recovers_from(ANY, fill_with_zeros);
+    recovers_from(ANY, make_unreadable);
+}
+
+#[test]
+#[ignore = "slow, needs kopia"]
+fn backup_recovers_from_files_in_place_of_the_directories_and_format_blob_of_the_cache() {
+    let fixture = with_warm_cache();
+    for name in ["indexes", "metadata", "kopia.repository", "kopia.blobcfg"] {
+        let path = fixture.path("cache").join(name);
+        let _ = fs::remove_dir_all(&path);
+        fs::write(path, [0; 100]).unwrap();
+    }
+    assert_recovers(&fixture);
+}
+
+#[test]
+#[ignore = "slow, needs kopia, root"]
+fn backup_recovers_from_a_full_cache() {
+    let fixture = Fixture::with(EngineKind::Kopia);
+    fixture.directory("cache", 0o777);
+    let _volume = SmallVolume::at(fixture.path("cache"));
+    for uid in ["first", "second"] {
+        assert_eq!(back_up(&fixture, uid).class(), None);
+    }
+
+    fs::write(fixture.path("cache/filler"), vec![1; 4 << 20]).unwrap_err();
+    assert_recovers(&fixture);
+    assert!(!fixture.path("cache/filler").exists());
+}
+
+#[test]
+#[ignore = "slow, needs kopia"]
+fn maintenance_recovers_from_cached_packs_of_zeros() {
+    let fixture = with_warm_cache();
+    for pack in cached_files(&fixture, PACK) {
+        fill_with_zeros(&pack);
+    }
+
+    let maintain = Operation::Maintain {
+        effort: Effort::Full,
+        ownership: Ownership {
+            owner: "ours@cluster".to_owned(),
+            take_over: true,
+            predecessors: Vec::new(),
+        },
+        abandoned: None,
+    };
+    let run = run_with_cache(&fixture, "", maintain);
+    assert_eq!(run.class(), None, "{}", run.message);
+}
+
+#[test]
+#[ignore = "needs kopia"]
+fn second_attempt_reports_the_snapshot_that_the_first_has_saved() {
+    let fixture = Fixture::with(EngineKind::Kopia);
+    fixture.directory("cache", 0o777);
+    let fail_to_read_back = format!(
+        r#"case "$KOPIA_CACHE_DIRECTORY $*" in '{}'*--storage-stats*) echo 'panic: cache' >&2; exit 2; esac"#,
+        fixture.path("cache").display()
+    );
+
+    let items = vec![fixture.item("first")];
+    let run = run_with_cache(&fixture, &fail_to_read_back, Operation::Backup { items });
+
+    let taken = assert_restorable(&fixture, &run);
+    assert_eq!(snapshot_count(&fixture), 1);
+    assert_eq!(manifests(&fixture)[0]["id"], taken.snapshot_id.as_str());
+    assert_eq!(fs::read_dir(fixture.path("cache")).unwrap().count(), 0);
+}
+
+#[test]
+#[ignore = "slow, needs kopia"]
+fn second_attempt_does_not_reuse_data_that_the_first_could_not_repair() {
+    let (fixture, _, pack) = with_large_file(EngineKind::Kopia);
+    fs::remove_file(pack).unwrap();
+    fixture.directory("cache", 0o777);
+    let prevent_repair = r#"case "$*" in *'content delete'*) exit 0; esac"#;
+
+    // The first attempt checks and deletes the snapshot of an earlier pod.
+    let items = vec![fixture.item("uid-0")];
+    let run = run_with_cache(&fixture, prevent_repair, Operation::Backup { items });
+
+    assert_eq!(
+        run.class(),
+        Some(FailureClass::SnapshotsDamaged),
+        "{}",
+        run.stdout
+    );
+    assert_eq!(snapshot_count(&fixture), 0);
+}
+
+#[test]
+#[ignore = "slow, needs kopia"]
+fn unreadable_source_is_not_tried_again_and_keeps_the_cache() {
+    let fixture = with_warm_cache();
+    fs::remove_dir_all(fixture.path("source")).unwrap();
+
+    let run = back_up_with_cache(&fixture, fixture.item("third"));
+
+    assert_eq!(run.class(), Some(FailureClass::SourceUnreadable));
+    assert!(!run.stdout.contains(RETRY), "{}", run.stdout);
+    cached_files(&fixture, INDEX);
+}
