@@ -288,7 +288,6 @@ reasons! {
         MaintainedElsewhere: Normal, NoCommand, "Another client owns maintenance and `ownership.takeoverPolicy` is Never, so Holdfast skips it. Ownership is checked again at each scheduled run.";
         TakeoverRequired: Error, inspect_first(&FIND_OTHER_CLIENTS, &ForceTakeover),
             "Another client owns maintenance, and either has not run it for two weeks or `takeoverPolicy` is PromptCondition. If that client is no longer in use, set `takeoverPolicy` to Force in the repository's `spec.maintenance`, or in your own Maintenance's `spec.ownership`.";
-        MassDeletionHeld: Normal, NoCommand, "A mass deletion is awaiting approval on this repository. To keep accidentally deleted data recoverable, maintenance that reclaims space waits until the deletion is approved or rejected.";
         SourceSnapshotsMissing: Error, DecideReplication, "Replication is stopped, because the source lost backups that Holdfast did not delete. The destination still has them.";
         DeleteExtraSkipped: Warning, NoCommand, "New data was replicated, but nothing was deleted from the destination. The message gives the cause.";
     }

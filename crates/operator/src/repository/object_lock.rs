@@ -1,6 +1,6 @@
 //! Decides when a repository's S3 object locks are extended, and records how long its data is protected.
 //!
-//! The health probe Job extends the locks, so extension continues while deletions are held or maintenance is
+//! The health probe Job extends the locks, so extension continues while deletions are paused or maintenance is
 //! blocked (`docs/design/engines.md#object-lock`).
 
 use crate::cache::views::RepositoryView;

@@ -8,7 +8,7 @@ use crate::repository_state::{access, lock, long_backups};
 use holdfast_api::repository::Engine;
 use holdfast_api::{Maintenance, conditions, validate};
 use holdfast_core::periodic::Recurrence;
-use holdfast_core::periodic::maintenance::{DeletedData, Effort, RepositoryActivity, wait};
+use holdfast_core::periodic::maintenance::Effort;
 use holdfast_core::reasons::Reason;
 use jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt;
@@ -115,30 +115,30 @@ fn creation_order(maintenance: &Maintenance) -> (Timestamp, ObjectKey) {
     (created, ObjectKey::of(maintenance))
 }
 
-/// Applies [`wait`] to the deletions of all objects that share the physical repository.
+/// Blocks any run while a delete Job is active or waits for exclusive access, and a run that frees storage while
+/// deletions are paused. A held deletion blocks nothing, because its backup still has its manifest.
 pub async fn check_deletions(
     ctx: &Context,
     repository: &RepositoryView,
     effort: Effort,
 ) -> Result<(), StartError> {
-    let deleting = lock::is_deleting(ctx, repository.unique_id().unwrap_or_default()).await?;
-    let objects = ctx.cache.repositories_of(&ctx.cache.queue_of(&repository.key));
-    let activity = RepositoryActivity {
-        deletions_paused: ctx.settings.deletions_paused,
-        mass_deletion_held: objects.iter().any(|view| view.holds_mass_deletion()),
-        deleting,
-    };
-
-    match wait(activity, deleted_data(repository, effort)) {
-        Some(cause) => Err(blocked(cause.reason(), cause.message())),
-        None => Ok(()),
+    // Data that was deleted by accident is recoverable until maintenance removes it.
+    if ctx.settings.deletions_paused && frees_storage(repository, effort) {
+        return Err(Blocked::because(Reason::DeletionsPaused).into());
     }
+
+    if lock::is_deleting(ctx, repository.unique_id().unwrap_or_default()).await? {
+        let message = "Maintenance waits for a delete Job that is running or pending.";
+        return Err(blocked(Reason::RepositoryBusy, message));
+    }
+    Ok(())
 }
 
-fn deleted_data(repository: &RepositoryView, effort: Effort) -> DeletedData {
+/// Whether the run removes the data of deleted snapshots.
+fn frees_storage(repository: &RepositoryView, effort: Effort) -> bool {
     match repository.spec.engine {
-        Engine::Kopia if effort == Effort::Quick => DeletedData::Kept,
-        Engine::Kopia | Engine::Restic | Engine::Unknown => DeletedData::Removed,
+        Engine::Kopia => effort == Effort::Full,
+        Engine::Restic | Engine::Unknown => true,
     }
 }
 
@@ -152,7 +152,7 @@ pub fn check_backups(
 ) -> Result<(), Blocked> {
     let mut problems = repository.status.conditions.iter();
     let is_full = problems.any(|condition| condition.reason == Reason::RepositoryFull);
-    if is_full || recurrence.is_requested() || deleted_data(repository, *effort) == DeletedData::Kept {
+    if is_full || recurrence.is_requested() || !frees_storage(repository, *effort) {
         return Ok(());
     }
 
@@ -190,7 +190,7 @@ fn last_reclaiming_run(maintenance: &Maintenance, repository: &RepositoryView) -
     let status = maintenance.status.as_ref()?;
     [(Effort::Quick, &status.quick), (Effort::Full, &status.full)]
         .into_iter()
-        .filter(|(effort, _)| deleted_data(repository, *effort) == DeletedData::Removed)
+        .filter(|(effort, _)| frees_storage(repository, *effort))
         .filter_map(|(_, run)| run.as_ref()?.last_run_at)
         .max()
 }

@@ -4,6 +4,7 @@
 use crate::fake_api::Server;
 use crate::fixture::{Fixture, JOBS, repository_path, settle, snapshot_path};
 use axum::http::Method;
+use holdfast_api::names::{ALLOW_MASS_DELETION, RUN_MODE};
 use holdfast_operator::cache::keys::ObjectKey;
 use holdfast_operator::periodic::maintenance;
 use jiff::Timestamp;
@@ -158,15 +159,48 @@ async fn maintenance_waits_for_active_or_pending_delete_job() {
 }
 
 #[tokio::test]
-async fn maintenance_waits_while_wave_is_held() {
-    let fixture = Fixture::new(1);
-    fixture.snapshot("a", json!({}));
-    fixture.reconcile().await;
-    assert!(fixture.job().is_none(), "held");
-    request_run(&fixture, |_| {});
-    reconcile(&fixture).await;
-    assert!(run(&fixture.server).is_none());
-    assert_eq!(ready(&fixture), ("False".into(), "MassDeletionHeld".into()));
+async fn maintenance_runs_while_a_wave_is_held_and_the_approved_batch_waits_for_it() {
+    for engine in ["Kopia", "Restic"] {
+        let fixture = Fixture::new(1);
+        fixture
+            .server
+            .edit(&repository_path(), |r| r["spec"]["engine"] = json!(engine));
+        fixture.snapshot("a", json!({}));
+        fixture.reconcile().await;
+        assert!(fixture.job().is_none(), "held");
+
+        request_run(&fixture, |_| {});
+        reconcile(&fixture).await;
+        assert!(run(&fixture.server).is_some(), "{engine}: {:?}", ready(&fixture));
+
+        fixture.server.edit(&repository_path(), |r| {
+            r["metadata"]["annotations"][ALLOW_MASS_DELETION] = json!(Timestamp::now())
+        });
+        settle(&fixture, async || fixture.reconcile().await).await;
+        assert_deletion_waits(&fixture);
+    }
+}
+
+#[tokio::test]
+async fn paused_deletions_stop_only_maintenance_that_frees_storage() {
+    for (engine, mode, runs) in [
+        ("Kopia", "full", false),
+        ("Kopia", "quick", true),
+        ("Restic", "quick", false),
+    ] {
+        let mut fixture = Fixture::new(10);
+        fixture.ctx.settings.deletions_paused = true;
+        fixture
+            .server
+            .edit(&repository_path(), |r| r["spec"]["engine"] = json!(engine));
+
+        request_run(&fixture, |object| {
+            object["metadata"]["annotations"][RUN_MODE] = json!(mode)
+        });
+        reconcile(&fixture).await;
+        assert_eq!(run(&fixture.server).is_some(), runs, "{engine} {mode}");
+        assert_eq!(ready(&fixture).1 == "DeletionsPaused", !runs, "{engine} {mode}");
+    }
 }
 
 #[tokio::test]

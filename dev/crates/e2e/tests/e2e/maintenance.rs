@@ -2,9 +2,11 @@
 
 use anyhow::{Context, Result};
 use holdfast_api::maintenance::{Maintenance, MaintenanceStatus};
-use holdfast_api::{conditions, names};
-use holdfast_e2e::scenario::{POLICY, REPOSITORY, Scenario, describe_condition};
-use holdfast_e2e::{Lab, Poll, TIMEOUT, until};
+use holdfast_api::{Snapshot, conditions, names};
+use holdfast_e2e::restores::{completed, content, restore};
+use holdfast_e2e::scenario::{DATA_PVC, POLICY, REPOSITORY, Scenario, describe_condition};
+use holdfast_e2e::seed::Member;
+use holdfast_e2e::{Lab, Poll, TIMEOUT, objects, until};
 use kube::api::{Api, DeleteParams, Patch, PatchParams};
 use serde_json::{Value, json};
 
@@ -107,6 +109,56 @@ async fn full_maintenance_marks_unused_data() -> Result<()> {
         .status
         .and_then(|status| status.stored_size);
     assert!(size.is_some_and(|size| size.bytes > 15_000), "{size:?}");
+    scenario.end().await
+}
+
+#[tokio::test]
+#[ignore = "slow, both-engines, needs cluster"]
+async fn held_backup_can_be_restored_after_full_maintenance() -> Result<()> {
+    let lab = Lab::for_test().await?;
+    let scenario = Scenario::with_protection(&lab, "held", json!({ "threshold": 2 })).await?;
+    let ns = &scenario.namespace;
+    lab.create(maintenance(ns, NOT_NOW, Value::Null)).await?;
+
+    // Each backup has a random file that no other has.
+    let original = content(&lab, ns, DATA_PVC).await?;
+    let mut deleted = Vec::new();
+    for name in ["one", "two"] {
+        let snapshot = scenario.back_up(name, POLICY).await?;
+        deleted.push(Member {
+            name: name.to_owned(),
+            uid: snapshot.metadata.uid.unwrap_or_default(),
+        });
+        Scenario::fill(&lab, ns, DATA_PVC).await?;
+    }
+    scenario.back_up("kept", POLICY).await?;
+    scenario.delete_each(&deleted).await?;
+    scenario.held(&deleted).await?;
+
+    let status = wait_for_run(&scenario, &request_run(&scenario, "full").await?).await?;
+    let run = status.manual_run.context("the run")?;
+    assert!(run.succeeded, "{}", run.message);
+    // Both engines keep unused data for a day, so a restore alone would not show that the data counts as used.
+    let full = status.full.context("status.full")?;
+    assert!(
+        full.pending_reclaim_bytes.is_some_and(|bytes| bytes < 15_000),
+        "{full:?}"
+    );
+    scenario.held(&deleted).await?;
+
+    let undelete = Patch::Merge(json!({ "metadata": { "annotations": { names::UNDELETE: "true" } } }));
+    let api: Api<Snapshot> = lab.api(ns);
+    api.patch("one", &PatchParams::default(), &undelete).await?;
+    scenario.managed(2).await?;
+
+    lab.create(objects::pvc(ns, "back")).await?;
+    let source = json!({ "snapshotRef": { "name": "one" } });
+    let target = json!({ "pvcRef": { "name": "back" } });
+    lab.create(restore(ns, "back", source, target)).await?;
+    completed(&lab, ns, "back").await?;
+    assert_eq!(content(&lab, ns, "back").await?.entries, original.entries);
+
+    scenario.skip("two").await?;
     scenario.end().await
 }
 
