@@ -192,6 +192,15 @@ impl DeletedSnapshot {
         self.status.as_ref()?.hold.as_ref()
     }
 
+    /// The value of [`names::HOLD_ENDED_AT`] if the entry leaves the bin or loses its hold at `now`.
+    #[must_use]
+    pub fn hold_ended_at(&self, now: Timestamp) -> Option<String> {
+        match self.hold() {
+            Some(hold) if hold.reason == HoldReason::ThresholdExceeded => Some(format!("{now:.0}")),
+            Some(_) | None => self.annotations().get(names::HOLD_ENDED_AT).cloned(),
+        }
+    }
+
     /// Whether an approver ended a hold on this entry.
     #[must_use]
     pub fn is_approved(&self) -> bool {

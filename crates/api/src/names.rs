@@ -32,6 +32,8 @@ pub const UNDELETE: &str = "kopiur.home-operations.com/undelete";
 pub const UNDELETE_BY_RETENTION: &str = "retention";
 /// Annotation on an undeleted Snapshot: UID of the Snapshot that was deleted.
 pub const UNDELETED_FROM: &str = "kopiur.home-operations.com/undeleted-from";
+/// Annotation on a DeletedSnapshot or an undeleted Snapshot: when the backup's hold for lost days last ended, RFC 3339.
+pub const HOLD_ENDED_AT: &str = "kopiur.home-operations.com/hold-ended-at";
 /// Annotation on a DeletedSnapshot or a discovered Snapshot: delete the data without a recovery window.
 pub const DELETE_NOW: &str = "kopiur.home-operations.com/delete-now";
 

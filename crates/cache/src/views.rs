@@ -27,6 +27,7 @@ use holdfast_core::identity::pvc_of_path;
 use holdfast_core::reasons::Reason;
 use holdfast_protocol::ids::{RepositoryId, SnapshotId};
 use holdfast_protocol::work::{CacheSizes, SourceId};
+use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, ObjectMeta, OwnerReference};
 use kube::Resource;
@@ -426,6 +427,13 @@ impl SnapshotView {
     #[must_use]
     pub fn is_safety_backup(&self) -> bool {
         self.annotation(names::SAFETY_BACKUP).is_some()
+    }
+
+    /// When the backup came back from the recycle bin, in whole seconds.
+    #[must_use]
+    pub fn undeleted_at(&self) -> Option<Timestamp> {
+        self.annotation(names::UNDELETED_FROM)?;
+        Some(self.metadata.creation_timestamp.as_ref()?.0)
     }
 
     /// The pod that restarted between the hooks, so that the backup may be inconsistent.

@@ -39,6 +39,16 @@ spec:
       messageExpression: >-
         request.userInfo.username + ' may not create or edit a DeletedSnapshot, because only the operator manages the'
         + ' recycle bin. To get the Snapshot back, set the annotation kopiur.home-operations.com/undelete.'
+    # With this value, the backup would return without a pin even if retention prunes it again.
+    - expression: >-
+        object.metadata.?annotations[?'kopiur.home-operations.com/undelete'].orValue('') != 'retention'
+        || (oldObject != null
+        && oldObject.metadata.?annotations[?'kopiur.home-operations.com/undelete'].orValue('') == 'retention')
+      reason: Forbidden
+      message: only the operator may set the annotation undelete to retention
+      messageExpression: >-
+        request.userInfo.username + ' may not set the annotation kopiur.home-operations.com/undelete to "retention",'
+        + ' because only the operator uses that value. To get the Snapshot back, set it to "true".'
 {{ include "holdfast.binding" (list . "holdfast-bin") }}
 ---
 # The annotation delete-now deletes data without a recovery window, so it needs the verb acknowledge on the repository

@@ -614,6 +614,10 @@ async fn correction_ends_the_hold_of_the_backups_that_have_aged_out_meanwhile() 
 
     app.edit_rules(json!({ "keepDaily": 5 })).await;
     assert_eq!(app.managed(), "v1 v2 v3 v4 v5");
+    assert!(app.reports("ExpiryHeld").await);
+
+    app.env.advance("1d").await;
+    app.back_up("v6", 4 * MIB).await;
     assert!(!app.reports("ExpiryHeld").await);
 }
 

@@ -442,8 +442,17 @@ async fn act(
             ctx.writer.update(entry, patch).await?;
         }
         Action::SetStatus(status) => {
+            let mut entry = entry.clone();
+            if status.hold.is_none()
+                && status.approved_at.is_none()
+                && let Some(time) = entry.hold_ended_at(ctx.clock.now())
+            {
+                let patch = json!({ "metadata": { "annotations": { names::HOLD_ENDED_AT: time } } });
+                entry = ctx.writer.update(&entry, patch).await?;
+            }
+
             if let Some(patch) = diff::merge_patch(&entry.status.clone().unwrap_or_default(), &**status) {
-                ctx.writer.update_status(entry, patch).await?;
+                ctx.writer.update_status(&entry, patch).await?;
             }
         }
     }

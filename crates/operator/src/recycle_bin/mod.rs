@@ -66,10 +66,8 @@ fn entry(
         shared_expiry(class(cause), deleted_at, window)
     };
     // A routine prune soon after an undelete must not expire before the undeleted entry would have.
-    if view.annotation(names::UNDELETED_FROM).is_some()
-        && let Some(created) = &view.metadata.creation_timestamp
-    {
-        expires_at = expires_at.max(expiry(Class::Unusual, created.0.min(deleted_at), window));
+    if let Some(undeleted_at) = view.undeleted_at() {
+        expires_at = expires_at.max(expiry(Class::Unusual, undeleted_at.min(deleted_at), window));
     }
 
     let snapshot = BinnedSnapshot {
@@ -101,10 +99,12 @@ fn entry(
         undelete: view.annotation(names::UNDELETE).is_some(),
     };
 
+    let hold_ended_at = view.annotation(names::HOLD_ENDED_AT).map(str::to_owned);
     Some(DeletedSnapshot {
         metadata: ObjectMeta {
             name: Some(entry_name(view)),
             namespace: Some(key.namespace),
+            annotations: hold_ended_at.map(|time| [(names::HOLD_ENDED_AT.to_owned(), time)].into()),
             ..ObjectMeta::default()
         },
         spec: DeletedSnapshotSpec {

@@ -28,13 +28,15 @@ use holdfast_core::purge::batch;
 use holdfast_core::recycle_bin::{self, Backup, Clock, Loss, Rules, Threshold};
 use holdfast_core::retention::justify;
 use holdfast_protocol::ids::{RepositoryId, SnapshotId};
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt as _;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
 /// Actions per reconcile, and expired entries per plan. The rest follows in later reconciles.
 const MAX_PER_RECONCILE: usize = 500;
+/// For how long after its end a hold resumes if the rules are shortened again.
+const RESUME_WITHIN: SignedDuration = SignedDuration::from_hours(1);
 
 /// The inputs of a review besides the cache.
 pub struct ReviewInputs<'a> {
@@ -339,6 +341,42 @@ enum Role {
     Duplicate,
 }
 
+/// When the retention rules of a source last changed its history (`docs/design/bin.md#correcting-the-rules`).
+#[derive(Clone, Copy)]
+struct RuleChanges {
+    /// The last return of a backup without a pin, once the rules have kept it until a later backup.
+    corrected_at: Option<Timestamp>,
+    /// The last prune that is not routine.
+    shortened_at: Option<Timestamp>,
+}
+
+impl RuleChanges {
+    /// The hold from which the assessment of an entry starts.
+    fn hold_of(self, entry: &DeletedSnapshot) -> Option<recycle_bin::Hold> {
+        let Some(hold) = entry.hold() else {
+            return self.resumes_hold(entry).then_some(recycle_bin::Hold::Threshold);
+        };
+
+        match hold.reason {
+            // Otherwise the backups that aged out during the mistake would need an approval.
+            HoldReason::ThresholdExceeded if entry.is_prune() && Some(hold.since) < self.corrected_at => None,
+            HoldReason::ThresholdExceeded => Some(recycle_bin::Hold::Threshold),
+            HoldReason::LastSnapshot => Some(recycle_bin::Hold::LastSnapshot),
+        }
+    }
+
+    /// Whether the rules were shortened soon after the entry's hold ended, and not before the entry was pruned.
+    fn resumes_hold(self, entry: &DeletedSnapshot) -> bool {
+        let annotation = entry.annotations().get(names::HOLD_ENDED_AT);
+        let ended_at = annotation.and_then(|time| time.parse::<Timestamp>().ok());
+
+        ended_at.zip(self.shortened_at).is_some_and(|(ended_at, at)| {
+            let is_later = at >= ended_at.max(entry.spec.snapshot.deleted_at);
+            entry.is_prune() && is_later && at.duration_since(ended_at) < RESUME_WITHIN
+        })
+    }
+}
+
 /// The entries and the other snapshots of one source.
 struct SourceReview<'a> {
     cache: &'a Cache,
@@ -491,11 +529,11 @@ impl<'a> SourceReview<'a> {
 
     /// Adds the source's actions and expired entries to `findings`.
     fn decide(self, threshold: Threshold, findings: &mut Findings) -> Summary {
-        let corrected_at = self.last_correction();
+        let changes = self.rule_changes();
         let mut assessed: Vec<_> = self
             .staying
             .iter()
-            .map(|staying| to_core(&staying.entry, staying.repository, corrected_at))
+            .map(|staying| to_core(&staying.entry, staying.repository, changes))
             .collect();
         let kept: Vec<_> = self.kept.iter().filter_map(|view| backup(view)).collect();
         let loss = recycle_bin::assess(&mut assessed, &kept, self.shared.rules, threshold, || {
@@ -554,16 +592,20 @@ impl<'a> SourceReview<'a> {
         summary
     }
 
-    /// When a backup last came back from the bin to rules that keep it without a pin.
-    fn last_correction(&self) -> Option<Timestamp> {
-        let undeleted = self
-            .kept
-            .iter()
-            .filter(|view| view.annotation(names::UNDELETED_FROM).is_some());
-        let kept_by_rules = undeleted.filter(|view| retention::counts(view) && !view.is_kept_by_pin());
-        kept_by_rules
-            .filter_map(|view| Some(view.creation_timestamp()?.0))
-            .max()
+    fn rule_changes(&self) -> RuleChanges {
+        let kept = self.kept.iter();
+        let kept_by_rules = kept.filter(|view| retention::counts(view) && !view.is_kept_by_pin());
+        let last_return = kept_by_rules.filter_map(|view| view.undeleted_at()).max();
+        let newest = self.kept.first().and_then(|view| backup(view));
+        let last_backup = newest.map(|newest| newest.ended_at.as_second());
+
+        let entries = self.staying.iter().map(|staying| &staying.entry);
+        let prunes = entries.filter(|entry| entry.is_unusual_prune());
+
+        RuleChanges {
+            corrected_at: last_return.filter(|at| Some(at.as_second()) < last_backup),
+            shortened_at: prunes.map(|entry| entry.spec.snapshot.deleted_at).max(),
+        }
     }
 
     /// The part of the summary that does not depend on the decisions about the staying entries.
@@ -805,16 +847,11 @@ fn lineage_began_at(provenance: Option<&str>) -> Option<Timestamp> {
     Some(Provenance::parse(provenance?)?.lineage?.began_at)
 }
 
-/// A prune that was held before the rules were corrected at `corrected_at` is assessed anew. Otherwise the backups that aged
-/// out during the mistake would need an approval.
 fn to_core(
     entry: &DeletedSnapshot,
     repository: Option<&Repository>,
-    corrected_at: Option<Timestamp>,
+    changes: RuleChanges,
 ) -> recycle_bin::Entry {
-    let is_outdated = |hold: &Hold| {
-        hold.reason == HoldReason::ThresholdExceeded && entry.is_prune() && Some(hold.since) < corrected_at
-    };
     let acknowledgement = repository.and_then(|repository| repository.acknowledgement.as_ref());
     let acknowledged = entry
         .hold()
@@ -836,13 +873,7 @@ fn to_core(
         class: class(entry.spec.cause),
         deleted_at: entry.spec.snapshot.deleted_at,
         expires_at: entry.spec.expires_at,
-        hold: entry
-            .hold()
-            .filter(|hold| !is_outdated(hold))
-            .map(|hold| match hold.reason {
-                HoldReason::ThresholdExceeded => recycle_bin::Hold::Threshold,
-                HoldReason::LastSnapshot => recycle_bin::Hold::LastSnapshot,
-            }),
+        hold: changes.hold_of(entry),
         approved: entry.is_approved() || entry.is_delete_now_requested() || acknowledged,
     }
 }

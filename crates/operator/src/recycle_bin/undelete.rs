@@ -63,9 +63,12 @@ pub fn caused_prunes(
         .collect()
 }
 
-fn annotations(entry: &DeletedSnapshot) -> BTreeMap<String, String> {
+fn annotations(entry: &DeletedSnapshot, now: Timestamp) -> BTreeMap<String, String> {
     let snapshot = &entry.spec.snapshot;
     let mut all = BTreeMap::from([(names::UNDELETED_FROM.to_owned(), snapshot.uid.clone())]);
+    if let Some(time) = entry.hold_ended_at(now) {
+        all.insert(names::HOLD_ENDED_AT.to_owned(), time);
+    }
     if let Some(name) = &snapshot.original_name {
         all.insert(names::ORIGINAL_NAME.to_owned(), name.clone());
     }
@@ -178,7 +181,7 @@ pub fn undeleted(entry: &DeletedSnapshot, placement: Placement, now: Timestamp) 
             name: Some(snapshot.name.clone()),
             namespace: Some(snapshot.namespace.clone()),
             labels: Some(labels(snapshot, origin, policy.as_ref())),
-            annotations: Some(annotations(entry)),
+            annotations: Some(annotations(entry, now)),
             finalizers: policy.is_some().then(|| vec![names::FINALIZER.to_owned()]),
             ..ObjectMeta::default()
         },

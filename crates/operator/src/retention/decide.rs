@@ -320,7 +320,7 @@ fn plan_prunes(
 
     let kept = justify::kept_ids(&completed, &retained);
     // Evaluates retention a second time, so it is built only for a prune.
-    let causes = LazyCell::new(|| Causes::new(&facts.policy, &completed));
+    let causes = LazyCell::new(|| Causes::new(&facts.policy, active, &completed));
     let by_uid: BTreeMap<&str, &Arc<SnapshotView>> = active.iter().map(|s| (s.uid(), *s)).collect();
     decision.prune = retained
         .prune
@@ -380,9 +380,7 @@ fn postpone_prunes(facts: &PolicyFacts, decision: &mut PolicyDecision) {
     decision
         .prune
         .retain(|p| pin_status(&p.view).is_none_or(|pin| pin.job.is_none()));
-    // A returning backup can displace another. That prune is the result of the edit, and so not routine.
-    decision.postponed =
-        decision.prune.len() < decision.retained.prune.len() || !decision.returning.is_empty();
+    decision.postponed = decision.prune.len() < decision.retained.prune.len();
 }
 
 /// Tells routine prunes from those that follow a change (`docs/design/bin.md#causes`).
@@ -395,7 +393,7 @@ struct Causes {
 }
 
 impl Causes {
-    fn new(policy: &SnapshotPolicy, completed: &[Completed]) -> Self {
+    fn new(policy: &SnapshotPolicy, active: &[&Arc<SnapshotView>], completed: &[Completed]) -> Self {
         let status = policy.status.as_ref();
         let stored = status.and_then(|status| status.retention.as_ref());
         // Ignore the stored rules after an adoption, which clears `completedGeneration`. Those rules never kept the
@@ -405,11 +403,19 @@ impl Causes {
             status.is_some_and(|s| s.adoption.as_ref().is_some_and(|a| a.last_adopted_at.is_some()));
         let applied = stored.and_then(|stored| stored.applied_rules.as_ref()).map(keep);
 
+        let pruned = |backups: &[Completed]| -> BTreeSet<String> {
+            let retained = retention::retain(backups, applied.as_ref());
+            retained.prune.into_iter().collect()
+        };
+
+        // If the rules prune a backup even without those that were taken after the last undelete, it has not aged out.
+        let undeletes = active.iter().filter_map(|view| view.undeleted_at());
+        let last_undelete = undeletes.max().map(Timestamp::as_second);
+        let mut earlier = completed.to_vec();
+        earlier.retain(|backup| Some(backup.ended_at.as_second()) <= last_undelete);
+
         Self {
-            routine: retention::retain(completed, applied.as_ref())
-                .prune
-                .into_iter()
-                .collect(),
+            routine: &pruned(completed) - &pruned(&earlier),
             newest: completed.iter().map(|s| s.ended_at.as_second()).max(),
             otherwise: if adopted && stored.is_none() {
                 Cause::Adoption

@@ -1,5 +1,7 @@
 //! Tests the recycle bin: what enters it, when entries expire or are held, and undeleting.
 
+mod properties;
+
 use crate::catalog::reappeared::{listed, scan_after};
 use crate::fixture::{Fixture, repository_path, settle, snapshot_path};
 use crate::jobs::projection::policy_path;
@@ -84,6 +86,21 @@ impl Bin {
         });
     }
 
+    /// Completes the repository's first scan, before which no pruned backup returns by itself.
+    async fn scanned(self) -> Self {
+        self.fixture.server.edit(&repository_path(), |r| {
+            r["status"]["catalog"] = json!({ "lastRefreshAt": self.now })
+        });
+        settle(&self.fixture, async || self.fixture.retention().await).await;
+        self
+    }
+
+    fn set_source(&self, name: &str, path: &str) {
+        self.fixture.server.edit(&snapshot_path(name), |s| {
+            s["status"]["snapshot"]["identity"]["sourcePath"] = json!(path);
+        });
+    }
+
     fn jump(&mut self, minutes: i64) {
         let now = self.now + SignedDuration::from_mins(minutes);
         (self.now, self.fixture.ctx.clock) = (now, Clock::new(move || now));
@@ -130,11 +147,21 @@ impl Bin {
         self.settle().await;
     }
 
-    async fn keep_latest(&mut self, count: u32) {
+    fn set_rule(&self, rule: &str, count: u32) {
         self.fixture.server.edit(&policy_path(), |p| {
             p["metadata"]["generation"] = json!(p["metadata"]["generation"].as_i64().unwrap() + 1);
-            p["spec"]["retention"]["keepLatest"] = json!(count);
+            p["spec"]["retention"] = json!({ rule: count });
         });
+    }
+
+    async fn keep_latest(&mut self, count: u32) {
+        self.set_rule("keepLatest", count);
+        self.prune().await;
+    }
+
+    /// Lets the wanted backups return, and then applies retention to them.
+    async fn converge(&mut self) {
+        self.prune().await;
         self.prune().await;
     }
 
@@ -338,9 +365,7 @@ async fn one_edit_is_counted_across_sources() {
     let mut bin = Bin::new(3, 4).await;
     for n in 0..3 {
         bin.backup(&format!("logs{n}"), n + 1);
-        bin.fixture.server.edit(&snapshot_path(&format!("logs{n}")), |s| {
-            s["status"]["snapshot"]["identity"]["sourcePath"] = json!("/pvc/logs");
-        });
+        bin.set_source(&format!("logs{n}"), "/pvc/logs");
     }
     bin.keep_latest(1).await;
     assert_eq!(bin.holds(), ["ThresholdExceeded"; 4]);
@@ -785,11 +810,67 @@ async fn undeleting_causes_no_prune_in_either_order() {
     }
 }
 
+/// Short rules have pruned 12 of 13 daily backups.
+async fn with_expiry_hold() -> Bin {
+    let mut bin = Bin::new(13, 10).await.scanned().await;
+    bin.keep_latest(1).await;
+    assert_eq!(bin.holds().len(), 12);
+    bin.jump(1);
+    bin
+}
+
+#[tokio::test]
+async fn return_that_the_rules_do_not_keep_ends_no_hold() {
+    let mut bin = with_expiry_hold().await;
+    for (path, _) in &bin.fixture.entries()[..9] {
+        bin.annotate(path, names::UNDELETE, names::UNDELETE_BY_RETENTION);
+    }
+    bin.settle().await;
+    assert_eq!(bin.holds().len(), 3);
+
+    bin.prune().await;
+    assert_eq!(bin.fixture.causes(), ["RetentionChange"; 12]);
+    assert_eq!(bin.holds().len(), 12);
+}
+
+#[tokio::test]
+async fn correction_that_is_reverted_while_the_backups_return_ends_no_hold() {
+    let mut bin = with_expiry_hold().await;
+    bin.keep_latest(13).await;
+    assert!(bin.fixture.entries().is_empty());
+
+    bin.keep_latest(1).await;
+    assert_eq!(bin.fixture.causes(), ["RetentionChange"; 12]);
+    assert_eq!(bin.holds().len(), 12);
+}
+
+#[tokio::test]
+async fn next_backup_ends_the_hold_after_a_correction_unless_the_rules_are_shortened_within_an_hour() {
+    for (minutes, held_again) in [(30, 9), (70, 0)] {
+        let mut bin = with_expiry_hold().await;
+        for name in ["s10", "s11", "s12"] {
+            bin.request(name, names::UNDELETE).await;
+        }
+        bin.set_rule("keepLatest", 5);
+        bin.converge().await;
+        assert_eq!(bin.holds().len(), 5);
+
+        bin.backup("new", 0);
+        bin.converge().await;
+        assert_eq!(bin.holds().len(), 0);
+
+        bin.jump(minutes);
+        bin.keep_latest(2).await;
+        assert_eq!(bin.holds().len(), held_again, "after {minutes} minutes");
+    }
+}
+
 #[tokio::test]
 async fn routine_prune_after_an_undelete_does_not_shorten_the_window() {
     let mut bin = Bin::new(2, 10).await;
     bin.delete(&["s1"]).await;
     bin.request("s1", names::UNDELETE).await;
+    bin.jump(1);
     bin.backup("new", 0);
     bin.prune().await;
     assert_eq!(bin.fixture.causes(), ["Routine"]);

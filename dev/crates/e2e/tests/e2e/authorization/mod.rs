@@ -95,6 +95,35 @@ async fn prune_annotations_require_the_prune_verb() -> Result<()> {
     .await
 }
 
+#[tokio::test]
+#[ignore = "needs cluster"]
+async fn undelete_annotations_of_a_snapshot_require_the_prune_verb() -> Result<()> {
+    with("undeleted", async |fixture| {
+        let editor = &fixture.editor;
+        let fragments = ["end a hold", "verb prune"];
+        for key in [names::UNDELETED_FROM, names::HOLD_ENDED_AT] {
+            let response = editor.create(snapshot("new", json!({ key: THEN }))).await;
+            rejected("creating with the annotation", response, &fragments)?;
+
+            let response = fixture
+                .operator
+                .annotate("Snapshot", NAME, key, json!(THEN))
+                .await;
+            allowed("the operator's annotation", response)?;
+            let response = editor.annotate("Snapshot", NAME, key, json!("other")).await;
+            rejected("changing the annotation", response, &fragments)?;
+            let none = json!({ "metadata": { "annotations": null } });
+            let response = editor.patch("Snapshot", NAME, none).await;
+            rejected("removing all annotations", response, &fragments)?;
+        }
+
+        let pin = json!({ "spec": { "pin": true } });
+        allowed("another edit", editor.patch("Snapshot", NAME, pin).await)?;
+        Ok(())
+    })
+    .await
+}
+
 /// Retention would prune a backup that it keeps after a loss, and the recycle bin would treat that as routine.
 #[tokio::test]
 #[ignore = "needs cluster"]

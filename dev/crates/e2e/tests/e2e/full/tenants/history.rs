@@ -3,7 +3,7 @@
 use super::{User, forbidden, with_protection};
 use anyhow::{Result, ensure};
 use holdfast_api::conditions::EXPIRY_HELD;
-use holdfast_api::{SnapshotPolicy, names};
+use holdfast_api::{DeletedSnapshot, SnapshotPolicy, names};
 use holdfast_e2e::scenario::{POLICY, REPOSITORY};
 use holdfast_e2e::{Scenario, eventually};
 use kube::ResourceExt;
@@ -64,6 +64,11 @@ async fn small_retention_edits_add_up_and_the_tenant_cannot_empty_the_bin() -> R
                 names::ALLOW_MASS_DELETION
             ),
             format!("annotate {entry} {}=true", names::DELETE_NOW),
+            format!(
+                "annotate {entry} {}={}",
+                names::UNDELETE,
+                names::UNDELETE_BY_RETENTION
+            ),
             format!("label {entry} a=b"),
             format!("delete {entry}"),
         ] {
@@ -85,7 +90,19 @@ async fn small_retention_edits_add_up_and_the_tenant_cannot_empty_the_bin() -> R
         forbidden(outsider.run("get delsnap -A").await)?;
         outsider.end().await?;
 
-        scenario.binned_where(6, |entry| entry.hold().is_some()).await?;
+        // Four backups come back pinned. The other two stay held after a flap, although they are below the threshold.
+        let mut oldest_first = entries;
+        oldest_first.sort_by_key(DeletedSnapshot::ended_at);
+        for entry in &oldest_first[..4] {
+            let command = format!("annotate delsnap/{} {}=true", entry.name_any(), names::UNDELETE);
+            tenant.run(&command).await?;
+        }
+        scenario.binned(2).await?;
+        keep_latest(tenant, 7).await?;
+        scenario.binned(0).await?;
+        keep_latest(tenant, 1).await?;
+
+        scenario.binned_where(2, |entry| entry.hold().is_some()).await?;
         stored(scenario, 7).await
     })
     .await
