@@ -294,7 +294,7 @@ reasons! {
     "Quota" {
         QuotaExceeded: Error, Run(&["kubectl holdfast quota -n {namespace}  # shows how to free space"]),
             "The namespace's backup quota is used up, so Snapshots wait and BackupJobs are rejected. A Snapshot's message says what makes room.";
-        QuotaUnknown: Transient, ReadOperatorLogs, "The operator is still computing usage, or its watches or writes are behind. Retry, and check the operator's log if this persists.";
+        QuotaUnknown: Transient, ReadOperatorLogs, "Running backups or deletions are about to change the usage, the operator is still computing it, or its watches or writes are behind. Retry, and check the operator's log if this persists.";
         LeaderChanged: Normal, NoCommand, "A new leader rejects BackupJobs for one minute, until those that the previous leader admitted are visible.";
         InvalidQuota: Warning, NoCommand, "A backup limit is not a usable quantity, has a wrong key, or is in a scoped ResourceQuota. `kubectl holdfast doctor` also reports a count limit that is lower than what retention will keep. The message names the key and the fix.";
         QuotaUsageOverwritten: Warning, NoCommand, "Another client changed the backup usage in the ResourceQuota, and the operator restored it.";
