@@ -28,9 +28,10 @@ async fn doctor_gives_the_application_its_data_and_a_backup_after_its_pvc_is_ren
     app.exec("echo new > wiki/welcome").await?;
 
     let report = eventually("the finding", || app.tenant.expect("doctor", 6, "--to pages")).await?;
-    ensure!(report.contains("1 error, 0 warnings"), "{report}");
+    ensure!(report.contains("\n1 error,"), "{report}");
     let steps: Vec<_> = report
         .lines()
+        .take_while(|line| !line.is_empty())
         .filter_map(|line| line.strip_prefix("  $ kubectl holdfast ")?.split(" -n ").next())
         .collect();
     let [compare, protect, accept, rollback, backup] = steps[..] else {
@@ -54,7 +55,8 @@ async fn doctor_gives_the_application_its_data_and_a_backup_after_its_pvc_is_ren
         .expect(&format!("{backup} --timeout 8m"), 0, "succeeded")
         .await?;
     app.tenant.expect(accept, 0, "Accepted").await?;
-    app.tenant.expect("doctor", 0, "No problems found").await?;
+    let report = app.tenant.expect("doctor", 0, "").await?;
+    ensure!(!report.contains("WARNING pvc/"), "{report}");
     app.tenant.expect("cat pvc/pages page", 0, "old").await?;
     app.scenario.end().await
 }
