@@ -338,6 +338,24 @@ async fn new_pvc_of_a_protected_workload_gets_its_settings_and_is_rolled_back_wi
 }
 
 #[tokio::test(start_paused = true)]
+async fn later_pvc_of_a_protected_workload_is_no_error_during_the_grace_period() {
+    let env = enabled().await;
+    env.ok("protect deployment/wiki").await;
+    run_after(&env, "2h").await;
+    super::renamed_pvcs::add_pvc(&env, "uploads").await;
+
+    run_after(&env, "50m").await.assert_has("grace period");
+    env.ok("doctor -A").await;
+
+    env.advance("30m").await;
+    assert!(
+        env.findings("-A")
+            .await
+            .contains(&"Error PvcNotProtected".to_owned())
+    );
+}
+
+#[tokio::test(start_paused = true)]
 async fn new_pvc_of_a_workload_with_hooks_is_left_to_the_user() {
     let env = enabled().await;
     env.ok("protect deployment/wiki").await;

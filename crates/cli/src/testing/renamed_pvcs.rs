@@ -352,7 +352,7 @@ async fn add_volume(env: &TestEnv, volume: Value) {
     .await;
 }
 
-async fn add_pvc(env: &TestEnv, pvc: &str) {
+pub async fn add_pvc(env: &TestEnv, pvc: &str) {
     create_pvc(env, pvc, json!({}));
     add_volume(
         env,

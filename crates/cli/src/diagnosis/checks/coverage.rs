@@ -116,7 +116,14 @@ fn was_added_later(inventory: &Inventory, pvc: &PersistentVolumeClaim, now: Time
         policy.creation_timestamp().max(workload.created_at.clone())
     });
 
-    let is_due = provenance::volume_name(pvc).is_some() && now.duration_since(created) >= MAX_UNPROTECTED;
+    // Automatic protection leaves a PVC that it selects alone at first.
+    let automatic = auto_protect::overdue(inventory, pvc, Timestamp::MAX);
+    let grace_period = automatic
+        .map(|settings| settings.grace_period)
+        .unwrap_or_default();
+    let limit = grace_period.saturating_add(MAX_UNPROTECTED);
+
+    let is_due = provenance::volume_name(pvc).is_some() && now.duration_since(created) >= limit;
     is_due && setups.any(|time| created.duration_since(time.0) > SETUP_TIME)
 }
 
