@@ -298,7 +298,7 @@ impl Facts<'_> {
         let removed = purged.len() + snapshots.len();
         if limit.is_some() && removed > 0 {
             text += &format!(
-                " Otherwise {} must go, so that all that retention will keep fits.",
+                " Otherwise {} must go, to make room for those that retention will keep.",
                 units::count(removed, "backup")
             );
         }
