@@ -89,7 +89,7 @@ enum Data {
     Migrated,
 }
 
-/// Runs the commands of the first finding whose notes apply, and confirms each question.
+/// Runs the commands of the first finding whose notes apply, in their order, and confirms each question.
 async fn follow_doctor(env: &TestEnv, data: Data) {
     let report = env.run("doctor -A").await;
     let steps = steps(&report);
@@ -98,7 +98,6 @@ async fn follow_doctor(env: &TestEnv, data: Data) {
 
     for step in steps {
         let answers: &[&str] = match step.split(' ').nth(2).unwrap() {
-            "accept" => continue,
             "rollback" | "backup" if data == Data::Migrated => continue,
             "protect" | "rollback" => &["yes"],
             _ => &[],
@@ -106,7 +105,6 @@ async fn follow_doctor(env: &TestEnv, data: Data) {
         let output = env.answer(step, answers).await;
         assert_eq!(output.code, 0, "{output}");
     }
-    env.ok(&report.command("accept")).await;
 }
 
 /// The files of the newest backup of the PVC.

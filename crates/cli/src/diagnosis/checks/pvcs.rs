@@ -175,9 +175,9 @@ fn finding(index: &Index<'_>, volume: &Volume<'_>, problem: &Problem) -> Finding
                 restore_all(Some(&volume.health.namespace)),
                 accept_loss(&volume.pvc()),
             ]),
-        Some(kind @ (Kind::Recreated | Kind::Shrunk)) => finding
-            .explain(last_good(volume))
-            .with(compare_and_decide(index, volume, kind, &volume.pvc())),
+        Some(kind @ (Kind::Recreated | Kind::Shrunk)) => finding.explain(last_good(volume)).with(
+            compare_and_decide(index, volume, kind, &volume.pvc(), accept(volume, kind)),
+        ),
         Some(Kind::HalfRestored) => match run {
             // A Restore that is being retried continues once its obstacle is gone.
             Some(restore) if !restore.has_failed() => {
@@ -231,8 +231,10 @@ fn finding(index: &Index<'_>, volume: &Volume<'_>, problem: &Problem) -> Finding
 
 /// The commands for a missing PVC whose workload has moved to `pvc` (`docs/design/health.md#moved-workloads`).
 fn follow_move(index: &Index<'_>, volume: &Volume<'_>, pvc: &ObjectName, found: &Move<'_>) -> Vec<Step> {
-    let mut steps = compare_and_decide(index, volume, Kind::Missing, pvc);
+    let mut steps = compare_and_decide(index, volume, Kind::Missing, pvc, Vec::new());
     steps.push(Step::new(Command::new("backup").object(pvc), "after a rollback"));
+    // Accepting ends the finding, and with it the offer of a rollback.
+    steps.extend(accept(volume, Kind::Missing));
 
     // The policy comes before the rollback, so that the safety backup has its settings and its retention.
     let namespace = &volume.health.namespace;
@@ -377,18 +379,24 @@ fn last_good(volume: &Volume<'_>) -> Option<String> {
 
 /// The commands for an existing PVC that may lack data. Holdfast cannot tell a loss from a compaction, or from files
 /// that were copied back, so the comparison is first and the overwrite is last. `pvc` is the volume's PVC or its successor.
-fn compare_and_decide(index: &Index<'_>, volume: &Volume<'_>, kind: Kind, pvc: &ObjectName) -> Vec<Step> {
+fn compare_and_decide(
+    index: &Index<'_>,
+    volume: &Volume<'_>,
+    kind: Kind,
+    pvc: &ObjectName,
+    accept: Vec<Step>,
+) -> Vec<Step> {
     let to = (kind == Kind::Missing).then_some(pvc.name.as_str());
     let mut restore = bring_back(index, volume, kind, to);
 
     // A tenant cannot browse these backups, and their restore overwrites nothing.
     if has_central_movers(index, volume) {
-        return [vec![restore], accept(volume, kind)].concat();
+        return [vec![restore], accept].concat();
     }
 
     restore.note = format!("only if the application lacks data: {}", restore.note);
     let compare = compare(index, volume, pvc);
-    [vec![compare], accept(volume, kind), vec![restore]].concat()
+    [vec![compare], accept, vec![restore]].concat()
 }
 
 fn compare(index: &Index<'_>, volume: &Volume<'_>, pvc: &ObjectName) -> Step {
@@ -467,8 +475,10 @@ fn accept(volume: &Volume<'_>, kind: Kind) -> Vec<Step> {
         .object(&volume.pvc())
         .flag_if("--loss", is_ambiguous);
     if kind == Kind::Missing {
-        let note = "once the application has its data: now, or after you have restored it";
-        return vec![Step::new(once, note)];
+        return vec![Step::new(
+            once,
+            "in either case, once the application has its data",
+        )];
     }
     if kind != Kind::Shrunk {
         return vec![Step::new(

@@ -34,7 +34,7 @@ async fn doctor_gives_the_application_its_data_and_a_backup_after_its_pvc_is_ren
         .take_while(|line| !line.is_empty())
         .filter_map(|line| line.strip_prefix("  $ kubectl holdfast ")?.split(" -n ").next())
         .collect();
-    let [compare, protect, accept, rollback, backup] = steps[..] else {
+    let [compare, protect, rollback, backup, accept] = steps[..] else {
         bail!("expected five commands: {report}");
     };
 
