@@ -91,7 +91,7 @@ pub fn mass_deletion(keys: AnnotationKeys<'_>, repository: &RepositoryPlan) -> O
     };
 
     Some(format!(
-        "{}. {} held for approval since {}, in namespaces: {}. To get them back: {}. An approval is \
+        "{}. {} held for approval since {}, in namespaces: {}. Their data is kept. To get them back: {}. An approval is \
          permanent. To delete all of them: {}. To remove a Snapshot but keep its data, annotate it with {}.",
         hold_cause(repository),
         hold.held,
