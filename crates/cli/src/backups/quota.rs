@@ -167,11 +167,12 @@ impl Limit {
                             .map(|completed| Backup {
                                 completed,
                                 bytes: 0,
+                                logical_bytes: 0,
                                 is_last_good: false,
                             })
                             .collect(),
                         keep: policy.spec.retention.as_ref().map(keep),
-                        interval: Some(interval),
+                        interval: (!policy.spec.suspend).then_some(interval),
                         unfinished: 0,
                     };
                     sources.push(source.pruned());

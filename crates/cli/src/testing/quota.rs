@@ -285,6 +285,8 @@ async fn verdict_names_the_fewest_backups_to_delete_and_says_if_that_is_held() {
     );
     assert_eq!(advised_deletions(&backup), oldest_first[1..4]);
 
+    env.run("doctor -o wide").await.assert_has("up to 8 backups");
+
     let set_threshold = |count: u32| {
         env.put(
             "repositories/nas",
@@ -361,6 +363,49 @@ async fn verdict_at_a_size_limit_names_neither_a_managed_backup_nor_a_sufficient
         assert!(!advice.text.contains("kubectl"), "{advice}");
     }
     assert!(backups.iter().all(|name| env.names("snapshots").contains(name)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn verdict_offers_no_removal_of_data_that_a_pinned_backup_also_has() {
+    let env = protected(&[("v1", 4 * MIB)]).await;
+    env.ok("backup wiki --pin").await;
+    env.ok("backup wiki").await;
+    env.set_files("data", &[("v2", 4 * MIB)]);
+    env.ok("backup wiki").await;
+    set_limit(&env, "5Mi").await;
+
+    let advice = blocked_backup(&env, "wiki").await;
+    advice.assert_has("1 pinned Snapshot");
+    assert!(!advice.text.contains("shorter retention"), "{advice}");
+
+    // The charge for the pinned data moves to the recycle bin, which admits one more backup.
+    env.set_files("data", &[("v3", 4 * MIB)]);
+    set_retention(&env, json!({ "keepLatest": 1 })).await;
+    assert_none_waits(&env).await;
+    let advice = blocked_backup(&env, "wiki").await;
+    advice
+        .assert_has("with 8Mi in the recycle bin")
+        .assert_has("1 pinned Snapshot");
+    assert!(!advice.text.contains("purge"), "{advice}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn backup_that_waits_for_a_held_deletion_says_so_at_once() {
+    let env = protected(&[("v1", MIB)]).await;
+    env.put(
+        "repositories/nas",
+        json!({ "spec": { "deletionProtection": { "threshold": 2 } } }),
+    );
+    for _ in 0..2 {
+        env.ok("backup wiki").await;
+    }
+    set_count_limit(&env, 3).await;
+    for name in &env.names("snapshots")[..2] {
+        env.delete(&format!("snapshots/{name}"));
+    }
+    env.settle().await;
+
+    blocked_backup(&env, "wiki").await.assert_has("need approval");
 }
 
 #[tokio::test(start_paused = true)]

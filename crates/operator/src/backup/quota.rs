@@ -92,7 +92,8 @@ pub async fn admit(ctx: &Context, view: &SnapshotView, inputs: &BackupInputs) ->
                     .to_owned()
             } else {
                 let (verdict, text) = verdict::of(ctx, quota.as_ref(), view, &inputs.repository);
-                if verdict == Verdict::Wait && created > Some(ctx.clock.now() - MAX_WAIT) {
+                let is_recent = created > Some(ctx.clock.now() - MAX_WAIT);
+                if verdict == Verdict::Wait && is_recent && !inputs.repository.holds_mass_deletion() {
                     cause = Reason::QuotaUnknown;
                 }
                 text

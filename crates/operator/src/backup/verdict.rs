@@ -243,6 +243,11 @@ impl Facts<'_> {
                 backups.push(Backup {
                     completed,
                     bytes: record.size.bytes.unwrap_or(0),
+                    logical_bytes: record
+                        .snapshot
+                        .as_ref()
+                        .and_then(|entry| entry.logical_bytes)
+                        .unwrap_or(0),
                     is_last_good: last_good == Some(index) || index + 1 == history.len(),
                 });
             }
@@ -319,7 +324,7 @@ impl Facts<'_> {
                 String::new(),
             ),
             Obstacle::Deletion => (
-                "Deleting backups would not help, because too much would still count, also in the recycle bin.",
+                "Deleting older backups may not help, because too much could still count, also in the recycle bin.",
                 self.describe_pins(),
             ),
             Obstacle::Bin => (
@@ -432,7 +437,10 @@ impl Facts<'_> {
         entries.retain(|entry| !entry.is_pinned());
         let (action, command) = if (1..=MAX_NAMES).contains(&entries.len()) {
             let names = entries.iter().map(|entry| entry.name_any());
-            ("delete their data now", Command::new("purge").args(names))
+            (
+                "delete the data of some or all of them now",
+                Command::new("purge").args(names),
+            )
         } else {
             ("purge them now. To list them", Command::new("deletions -o wide"))
         };

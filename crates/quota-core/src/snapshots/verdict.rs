@@ -20,8 +20,10 @@ const ENDLESS: i64 = 1 << 40;
 pub struct Backup {
     /// `uid` is the Snapshot's name. `pinned` is also set if the backup is kept for a loss, or if its deletion frees nothing.
     pub completed: Completed,
-    /// The charge.
+    /// The charge. Data that several backups share is charged to the newest of them.
     pub bytes: i64,
+    /// The size of its files.
+    pub logical_bytes: i64,
     pub is_last_good: bool,
 }
 
@@ -171,23 +173,36 @@ impl Outlook {
 
     fn at_size_limit(&self, present: Plan) -> Remedies {
         let older = self.sources.iter().flat_map(Source::dispensable);
-        let newest_only = present.deleting(sum(older.map(|backup| Totals::one(backup.bytes))));
+        let older = sum(older.map(|backup| Totals::one(backup.bytes)));
+
+        // A backup that must stay takes over the charge for the data that it shares with removed ones.
+        let sizes = self
+            .limits
+            .iter()
+            .filter(|(dimension, _)| *dimension == Dimension::Size);
+        let binned = sizes.map(|(_, usage)| usage.binned).min();
+        let removed = older.bytes.saturating_add(binned.unwrap_or(0));
+        let mut newest_only = present.deleting(older);
+        newest_only.kept.bytes += sum(self.sources.iter().map(Source::most_taken_over))
+            .bytes
+            .min(removed);
         let can_keep_fewer = self.fits(newest_only, Counted::All);
 
         let suffices = |count| self.fits(present.purging(self.oldest_purgeable(count).1), Counted::All);
         let (purged, _) = self.oldest_purgeable(fewest(self.purgeable.len(), suffices).unwrap_or(0));
 
-        let obstacle = if self.fits(present, Counted::WithoutBin) {
-            Some(Obstacle::Bin)
-        } else if self.is_shared(present) {
-            Some(Obstacle::Shared)
-        } else if can_keep_fewer || !purged.is_empty() {
-            None
-        } else if self.fits(newest_only.purging(self.unmanaged), Counted::All) {
-            Some(Obstacle::Unmanaged)
-        } else {
-            Some(Obstacle::Deletion)
-        };
+        let obstacle =
+            if self.fits(present, Counted::WithoutBin) && self.fits(newest_only, Counted::WithoutBin) {
+                Some(Obstacle::Bin)
+            } else if self.is_shared(present) {
+                Some(Obstacle::Shared)
+            } else if can_keep_fewer || !purged.is_empty() {
+                None
+            } else if self.fits(newest_only.purging(self.unmanaged), Counted::All) {
+                Some(Obstacle::Unmanaged)
+            } else {
+                Some(Obstacle::Deletion)
+            };
         Remedies {
             obstacle,
             can_keep_fewer,
@@ -345,6 +360,12 @@ fn count(number: usize) -> i64 {
     i64::try_from(number).unwrap_or(i64::MAX)
 }
 
+impl Backup {
+    fn is_dispensable(&self) -> bool {
+        !self.completed.pinned && !self.is_last_good
+    }
+}
+
 impl Source {
     /// The most backups that the source will have from `now` on, if all further ones are scheduled. `None` if their number
     /// grows forever.
@@ -393,10 +414,15 @@ impl Source {
         sum(self.backups.iter().map(|backup| Totals::one(backup.bytes)))
     }
 
+    /// The most that the charges of the backups which must stay can grow if newer ones are removed.
+    fn most_taken_over(&self) -> Totals {
+        let older = self.backups.iter().rev().skip(1);
+        let staying = older.filter(|backup| !backup.is_dispensable());
+        sum(staying.map(|backup| Totals::one((backup.logical_bytes - backup.bytes).max(0))))
+    }
+
     /// The backups whose deletion a verdict may offer.
     fn dispensable(&self) -> impl Iterator<Item = &Backup> {
-        self.backups
-            .iter()
-            .filter(|backup| !backup.completed.pinned && !backup.is_last_good)
+        self.backups.iter().filter(|backup| backup.is_dispensable())
     }
 }

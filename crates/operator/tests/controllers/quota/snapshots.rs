@@ -389,7 +389,10 @@ async fn backup_that_waits_for_the_recycle_bin_names_it_with_the_date_and_who_ca
     cluster.fixture.set_window("48h");
     assert_eq!(cluster.request("a").await, "QuotaExceeded");
     let message = cluster.message("a");
-    assert!(message.contains("Deleting backups would not help"), "{message}");
+    assert!(
+        message.contains("Deleting older backups may not help"),
+        "{message}"
+    );
 
     cluster.delete("s0");
     cluster.fixture.reconcile().await;

@@ -343,6 +343,7 @@ impl World {
             let backups = live.iter().map(|completed| Backup {
                 completed: completed.clone(),
                 bytes: 1,
+                logical_bytes: 1,
                 is_last_good: Some(completed) == live.last(),
             });
             Source {
