@@ -171,38 +171,41 @@ impl Outlook {
         }
     }
 
-    fn at_size_limit(&self, present: Plan) -> Remedies {
+    /// The plan that deletes every managed backup that may go.
+    fn newest_only(&self, present: Plan) -> Plan {
         let older = self.sources.iter().flat_map(Source::dispensable);
-        let older = sum(older.map(|backup| Totals::one(backup.bytes)));
+        let mut plan = present.deleting(sum(older.map(|backup| Totals::one(backup.bytes))));
 
         // A backup that must stay takes over the charge for the data that it shares with removed ones.
-        let sizes = self
-            .limits
-            .iter()
-            .filter(|(dimension, _)| *dimension == Dimension::Size);
-        let binned = sizes.map(|(_, usage)| usage.binned).min();
-        let removed = older.bytes.saturating_add(binned.unwrap_or(0));
-        let mut newest_only = present.deleting(older);
-        newest_only.kept.bytes += sum(self.sources.iter().map(Source::most_taken_over))
-            .bytes
-            .min(removed);
+        let mut limits = self.limits.iter();
+        let size = limits.find(|(dimension, _)| *dimension == Dimension::Size);
+        let binned = size.map_or(0, |(_, usage)| usage.binned);
+        let shared = sum(self.sources.iter().map(Source::most_taken_over)).bytes;
+        let taken_over = shared.min(plan.deleted.bytes.saturating_add(binned));
+
+        plan.kept.bytes = plan.kept.bytes.saturating_add(taken_over);
+        plan
+    }
+
+    fn at_size_limit(&self, present: Plan) -> Remedies {
+        let newest_only = self.newest_only(present);
         let can_keep_fewer = self.fits(newest_only, Counted::All);
 
         let suffices = |count| self.fits(present.purging(self.oldest_purgeable(count).1), Counted::All);
         let (purged, _) = self.oldest_purgeable(fewest(self.purgeable.len(), suffices).unwrap_or(0));
 
-        let obstacle =
-            if self.fits(present, Counted::WithoutBin) && self.fits(newest_only, Counted::WithoutBin) {
-                Some(Obstacle::Bin)
-            } else if self.is_shared(present) {
-                Some(Obstacle::Shared)
-            } else if can_keep_fewer || !purged.is_empty() {
-                None
-            } else if self.fits(newest_only.purging(self.unmanaged), Counted::All) {
-                Some(Obstacle::Unmanaged)
-            } else {
-                Some(Obstacle::Deletion)
-            };
+        let fits_without_bin = |plan| self.fits(plan, Counted::WithoutBin);
+        let obstacle = if fits_without_bin(present) && fits_without_bin(newest_only) {
+            Some(Obstacle::Bin)
+        } else if self.is_shared(present) {
+            Some(Obstacle::Shared)
+        } else if can_keep_fewer || !purged.is_empty() {
+            None
+        } else if self.fits(newest_only.purging(self.unmanaged), Counted::All) {
+            Some(Obstacle::Unmanaged)
+        } else {
+            Some(Obstacle::Deletion)
+        };
         Remedies {
             obstacle,
             can_keep_fewer,
