@@ -24,7 +24,6 @@ use holdfast_protocol::work::SourceId;
 use holdfast_quota_core::Location;
 use holdfast_quota_core::admission::{Decision, RejectReason};
 use holdfast_quota_core::snapshots::Run;
-use holdfast_quota_core::snapshots::verdict::Verdict;
 use jiff::{SignedDuration, Timestamp};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -36,7 +35,7 @@ const SCAN_INTERVAL: SignedDuration = SignedDuration::from_hours(24);
 ///
 /// # Errors
 /// Blocks with `QuotaExceeded` at a limit, and with `QuotaUnknown` while the usage or the limit is unknown, or
-/// while something unfinished is about to make room.
+/// for up to 30 minutes while a running backup, a deletion or a prune is about to make room.
 pub async fn admit(ctx: &Context, view: &SnapshotView, inputs: &BackupInputs) -> Result<(), StartError> {
     let Some(quota) = ctx.quota.get() else {
         return Ok(());
@@ -91,12 +90,12 @@ pub async fn admit(ctx: &Context, view: &SnapshotView, inputs: &BackupInputs) ->
                  raise the limit."
                     .to_owned()
             } else {
-                let (verdict, text) = verdict::of(ctx, quota.as_ref(), view, &inputs.repository);
+                let explanation = verdict::of(ctx, quota.as_ref(), view, &inputs.repository);
                 let is_recent = created > Some(ctx.clock.now() - MAX_WAIT);
-                if verdict == Verdict::Wait && is_recent && !inputs.repository.holds_mass_deletion() {
+                if explanation.is_wait && is_recent && !inputs.repository.holds_mass_deletion() {
                     cause = Reason::QuotaUnknown;
                 }
-                text
+                explanation.text
             };
             let message = format!("The backup is waiting for quota. {message}. {verdict}");
             Err(blocked(cause, message))

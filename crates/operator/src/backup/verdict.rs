@@ -34,10 +34,17 @@ const MAX_NAMES: usize = 30;
 /// Maximum groups of unmanaged backups that a message describes.
 const MAX_GROUPS: usize = 3;
 
+/// A verdict as the condition of a Snapshot reports it.
+#[derive(Clone)]
+pub struct Explanation {
+    pub text: String,
+    /// Whether the verdict is [`Verdict::Wait`].
+    pub is_wait: bool,
+}
+
 /// The last verdict of a namespace. Its waiting backups share it, because computing one reads all its Snapshots.
 pub struct LastVerdict {
-    verdict: Verdict,
-    text: String,
+    explanation: Explanation,
     reached_at: Timestamp,
     limits: Vec<(Dimension, LimitUsage)>,
     is_running: bool,
@@ -46,13 +53,13 @@ pub struct LastVerdict {
     unfinished: BTreeSet<String>,
 }
 
-/// The verdict for a backup that admission has rejected at a limit, and the same as sentences.
+/// Explains what makes room for a backup that admission has rejected at a limit.
 pub fn of(
     ctx: &Context,
     quota: &dyn SnapshotQuota,
     view: &SnapshotView,
     repository: &RepositoryView,
-) -> (Verdict, String) {
+) -> Explanation {
     let now = ctx.clock.now();
     let namespace = view.key().namespace;
     let limits = quota.limits(&namespace);
@@ -65,7 +72,7 @@ pub fn of(
         && last.unfinished.contains(view.uid())
         && (&last.limits, &last.policies, last.is_running) == (&limits, &policies, is_running)
     {
-        return (last.verdict.clone(), last.text.clone());
+        return last.explanation.clone();
     }
 
     let records = quota.charges(&namespace).into_iter();
@@ -80,12 +87,14 @@ pub fn of(
         now,
     };
     let verdict = facts.outlook(&limits, &policies, is_running).verdict();
-    let text = facts.describe(&verdict);
+    let explanation = Explanation {
+        text: facts.describe(&verdict),
+        is_wait: verdict == Verdict::Wait,
+    };
 
     let unfinished = facts.snapshots.iter().filter(|view| is_unfinished(view));
     let last = LastVerdict {
-        verdict: verdict.clone(),
-        text: text.clone(),
+        explanation: explanation.clone(),
         reached_at: now,
         limits,
         is_running,
@@ -95,7 +104,7 @@ pub fn of(
     let mut verdicts = ctx.quota_verdicts.lock();
     verdicts.retain(|_, last| is_fresh(last));
     verdicts.insert(namespace.clone(), last);
-    (verdict, text)
+    explanation
 }
 
 fn is_unfinished(view: &SnapshotView) -> bool {

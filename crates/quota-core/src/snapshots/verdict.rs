@@ -191,8 +191,8 @@ impl Outlook {
         let newest_only = self.newest_only(present);
         let can_keep_fewer = self.fits(newest_only, Counted::All);
 
-        let suffices = |count| self.fits(present.purging(self.oldest_purgeable(count).1), Counted::All);
-        let (purged, _) = self.oldest_purgeable(fewest(self.purgeable.len(), suffices).unwrap_or(0));
+        let suffices = |count| self.fits(present.purging(self.purged_charges(count)), Counted::All);
+        let purged = self.purged_names(fewest(self.purgeable.len(), suffices).unwrap_or(0));
 
         let fits_without_bin = |plan| self.fits(plan, Counted::WithoutBin);
         let obstacle = if fits_without_bin(present) && fits_without_bin(newest_only) {
@@ -238,9 +238,7 @@ impl Outlook {
         let deleted = |removed: usize| &candidates[..removed.saturating_sub(self.purgeable.len())];
         let removing = |removed| {
             let deleted = sum(deleted(removed).iter().map(|_| Totals::one(0)));
-            lasting
-                .deleting(deleted)
-                .purging(self.oldest_purgeable(removed).1)
+            lasting.deleting(deleted).purging(self.purged_charges(removed))
         };
 
         // Further deletions only add to the bin, so the bin is checked for the fewest that suffice without it.
@@ -248,7 +246,7 @@ impl Outlook {
             match fewest(total, |removed| self.fits(removing(removed), Counted::WithoutBin)) {
                 Some(0) => Obstacle::Bin,
                 Some(removed) if self.fits(removing(removed), Counted::All) => {
-                    remedies.purged = self.oldest_purgeable(removed).0;
+                    remedies.purged = self.purged_names(removed);
                     remedies.snapshots = deleted(removed).iter().map(|backup| backup.uid.clone()).collect();
                     return remedies;
                 }
@@ -268,11 +266,15 @@ impl Outlook {
         remedies
     }
 
-    /// The names and the charges of the oldest purgeable backups.
-    fn oldest_purgeable(&self, count: usize) -> (Vec<String>, Totals) {
+    /// The charges of the `count` oldest purgeable backups.
+    fn purged_charges(&self, count: usize) -> Totals {
         let oldest = self.purgeable.iter().take(count);
-        let charges = sum(oldest.clone().map(|(_, bytes)| Totals::one(*bytes)));
-        (oldest.map(|(name, _)| name.clone()).collect(), charges)
+        sum(oldest.map(|(_, bytes)| Totals::one(*bytes)))
+    }
+
+    fn purged_names(&self, count: usize) -> Vec<String> {
+        let oldest = self.purgeable.iter().take(count);
+        oldest.map(|(name, _)| name.clone()).collect()
     }
 
     /// The plan that removes nothing, and has room for this number of each source's backups.
