@@ -192,7 +192,8 @@ impl DeletedSnapshot {
         self.status.as_ref()?.hold.as_ref()
     }
 
-    /// The value of [`names::HOLD_ENDED_AT`] if the entry leaves the bin or loses its hold at `now`.
+    /// The time to record in the annotation [`names::HOLD_ENDED_AT`] when this backup is undeleted or its hold is lifted.
+    /// That is `now` if it is held as `ThresholdExceeded`, and otherwise the annotation's present value.
     #[must_use]
     pub fn hold_ended_at(&self, now: Timestamp) -> Option<String> {
         match self.hold() {

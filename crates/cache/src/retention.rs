@@ -76,8 +76,8 @@ pub fn completed(view: &SnapshotView, now: Timestamp) -> Option<Completed> {
     })
 }
 
-/// Like [`completed`], but a backup also counts as pinned if its policy keeps it for a loss, or if its deletion would
-/// keep the data. Retention frees the quota of neither.
+/// Like [`completed`], but also marks a backup as pinned if retention cannot free its quota: the policy keeps it because
+/// its PVC has lost data, or its `deletionPolicy` leaves the data in the repository.
 #[must_use]
 pub fn charged(policy: &SnapshotPolicy, view: &SnapshotView, now: Timestamp) -> Option<Completed> {
     let mut backup = completed(view, now)?;

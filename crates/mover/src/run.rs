@@ -206,7 +206,8 @@ fn connects_on_demand(spec: &MoverJobSpec) -> bool {
     (is_backup && !spec.central) || matches!(spec.operation, Operation::Restore { .. })
 }
 
-/// Without an fsGroup, only root may be able to write to a new cache PVC. kopia then uses /tmp.
+/// Whether kopia keeps its cache on the Job's cache volume instead of in /tmp. If the pod has no `fsGroup`, a new PVC can be
+/// writable only by root.
 fn uses_cache_volume(spec: &MoverJobSpec, settings: &Settings) -> bool {
     spec.repository.cache.is_some() && !spec.operation.checks_data() && access::is_writable(&settings.cache)
 }

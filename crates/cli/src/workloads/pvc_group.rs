@@ -37,7 +37,7 @@ pub struct Group {
     pub is_workload: bool,
     /// The labels that a StatefulSet gives to the PVCs of its present and future replicas.
     pub labels: Option<BTreeMap<String, String>>,
-    /// A sentence for each hostPath or NFS volume of the workload.
+    /// The notes that `protect` prints about the workload's hostPath and NFS volumes, which it cannot back up.
     pub other_volumes: Vec<String>,
 }
 
@@ -95,7 +95,7 @@ impl Group {
     }
 }
 
-/// Says that the volume gets no backups, if it can have lasting data but is not a PVC.
+/// For a hostPath or NFS volume, a note that it gets no backups. `None` for any other type of volume.
 fn other_volume(workload: &str, volume: &Volume) -> Option<String> {
     let kind = match (&volume.host_path, &volume.nfs) {
         (Some(_), _) => "hostPath",

@@ -103,8 +103,9 @@ pub async fn reconcile(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
     Ok(recheck_at.map_or(Next::AwaitChange, |at| at.duration_since(now).into()))
 }
 
-/// Copies each PVC's record of its workload, so that a move is still detected once the PVC is deleted. A PVC can leave the
-/// policy first, so the `backed_up` PVCs count too.
+/// Computes `status.health.mounts`: the workload and mount path of each PVC, copied from the PVC's annotation. `doctor` uses
+/// them to find the replacement of a deleted PVC. A user can remove a PVC from the policy before deleting it, so the
+/// result also covers `backed_up`, the PVCs of which the policy has backups.
 fn mounts(
     ctx: &Context,
     policy: &SnapshotPolicy,

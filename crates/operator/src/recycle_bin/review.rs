@@ -344,9 +344,9 @@ enum Role {
 /// When the retention rules of a source last changed its history (`docs/design/bin.md#correcting-the-rules`).
 #[derive(Clone, Copy)]
 struct RuleChanges {
-    /// The last return of a backup without a pin, once the rules have kept it until a later backup.
+    /// When a backup that the rules keep without a pin was last undeleted. `None` until a new backup has followed.
     corrected_at: Option<Timestamp>,
-    /// The last prune that is not routine.
+    /// When retention last pruned a backup for a cause other than `Routine`.
     shortened_at: Option<Timestamp>,
 }
 

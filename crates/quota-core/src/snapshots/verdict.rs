@@ -59,22 +59,23 @@ pub struct Outlook {
     pub now: Timestamp,
 }
 
-/// What lets the waiting backups start.
+/// What a user must do so that the backups which wait for quota can start.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Verdict {
-    /// The end of the running backups, deletions and prunes.
+    /// Nothing. They start once the running backups, deletions and prunes have finished.
     Wait,
-    /// A higher limit, or any other of these remedies.
+    /// Have the limit raised, or apply one of the other remedies.
     Act(Remedies),
 }
 
-/// Each remedy lasts at a count limit. At a size limit, it may only end the present wait.
+/// The ways to make room. At a count limit, each also makes room for all later scheduled backups. At a size limit, it may
+/// only let the waiting backup start.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Remedies {
     pub obstacle: Option<Obstacle>,
     /// A count limit that suffices. `None` at a size limit, or if the number of backups grows forever.
     pub limit: Option<i64>,
-    /// At a count limit, a `keepDaily` that fits as the only rule of every policy.
+    /// If every policy had only the rule `keepDaily`, the highest value that fits a count limit. `None` at a size limit.
     pub keep_daily: Option<u32>,
     /// At a size limit, whether a shorter retention or the deletion of older backups can make room.
     pub can_keep_fewer: bool,
@@ -104,7 +105,7 @@ pub enum Obstacle {
 /// The effect of a remedy.
 #[derive(Clone, Copy, Default)]
 struct Plan {
-    /// What the sources need afterwards.
+    /// The quota that the policies' backups use afterwards.
     kept: Totals,
     deleted: Totals,
     purged: Totals,

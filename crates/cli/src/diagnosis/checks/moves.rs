@@ -1,4 +1,5 @@
-//! Reports the workloads that have left a protected PVC for another one (`docs/design/health.md#moved-workloads`).
+//! Reports workloads that now mount another PVC instead of the one that a policy backed up
+//! (`docs/design/health.md#moved-workloads`).
 
 use holdfast_api::protection::Manager;
 use holdfast_api::{SnapshotPolicy, provenance};
