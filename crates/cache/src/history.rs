@@ -10,9 +10,10 @@ use crate::health::{self, PvcState};
 use crate::keys::ObjectKey;
 use crate::retention;
 use crate::views::SnapshotView;
-use holdfast_api::SnapshotPolicy;
 use holdfast_api::snapshot::SnapshotPhase;
+use holdfast_api::{DeletedSnapshot, SnapshotPolicy};
 use holdfast_core::history::{Backup, History, Origin, Provenance, Sizes};
+use holdfast_core::retention::ended;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
@@ -71,7 +72,7 @@ pub fn backup(view: &SnapshotView, now: Timestamp) -> Option<Backup> {
     let stats = view.status.as_ref()?.stats.as_ref();
     let series = view
         .source()
-        .map(|source| format!("{}:{}", source.username, source.path));
+        .map(|source| series_of(&source.username, &source.path));
 
     Some(Backup {
         name: view.name_any(),
@@ -84,6 +85,30 @@ pub fn backup(view: &SnapshotView, now: Timestamp) -> Option<Backup> {
         origin: view.backup_origin(),
         provenance: view.provenance(),
     })
+}
+
+/// Converts an entry of the recycle bin. `None` if its backup is not [usable](DeletedSnapshot::start_if_usable). Only a
+/// Snapshot that a policy managed enters the bin, so the origin is this cluster.
+#[must_use]
+pub fn deleted_backup(deleted: &DeletedSnapshot, now: Timestamp) -> Option<Backup> {
+    let binned = &deleted.spec.snapshot;
+    let stats = binned.stats.as_ref();
+
+    Some(Backup {
+        name: deleted.name_any(),
+        id: binned.id.clone(),
+        series: series_of(&binned.identity.username, &binned.identity.source_path),
+        started_at: deleted.start_if_usable()?,
+        ended_at: ended::known(deleted.ended_at(), now),
+        data_time: binned.data_time,
+        bytes: stats.and_then(|stats| stats.size_bytes.try_into().ok()),
+        origin: Origin::ThisCluster,
+        provenance: binned.provenance.as_deref().and_then(Provenance::parse),
+    })
+}
+
+fn series_of(username: &str, path: &str) -> String {
+    format!("{username}:{path}")
 }
 
 /// Whether `other` has the name of `policy` in another namespace, and backs up a PVC named `pvc`. If both use the same

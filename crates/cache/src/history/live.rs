@@ -6,7 +6,7 @@ use holdfast_api::conditions::{self, HasConditions as _};
 use holdfast_api::policy::PolicyResolved;
 use holdfast_api::shared::Identity;
 use holdfast_api::{DeletedSnapshot, SnapshotPolicy, names};
-use holdfast_core::history::{Backup, Entry, Origin, Provenance, PvcHistory, State};
+use holdfast_core::history::{Entry, Origin, PvcHistory, State};
 use holdfast_core::identity::pvc_of_path;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
@@ -112,7 +112,7 @@ impl LiveObjects {
             .iter()
             .filter_map(|view| self.entry(view, now))
             .collect();
-        entries.extend(deleted.iter().copied().filter_map(deleted_entry));
+        entries.extend(deleted.iter().filter_map(|deleted| deleted_entry(deleted, now)));
         entries.sort_by(|a, b| (a.started_at(), &a.backup.id).cmp(&(b.started_at(), &b.backup.id)));
 
         let mut snapshots = snapshots.to_vec();
@@ -177,26 +177,11 @@ impl LiveObjects {
     }
 }
 
-/// Only a Snapshot that a policy managed enters the recycle bin, so the origin is this cluster.
-fn deleted_entry(deleted: &DeletedSnapshot) -> Option<Entry> {
+fn deleted_entry(deleted: &DeletedSnapshot, now: Timestamp) -> Option<Entry> {
     let binned = &deleted.spec.snapshot;
-    let started_at = deleted.start_if_usable()?;
-    let backup = Backup {
-        name: deleted.name_any(),
-        id: binned.id.clone(),
-        started_at,
-        ended_at: started_at,
-        data_time: binned.data_time,
-        bytes: binned
-            .stats
-            .as_ref()
-            .and_then(|stats| stats.size_bytes.try_into().ok()),
-        provenance: binned.provenance.as_deref().and_then(Provenance::parse),
-        ..Backup::default()
-    };
 
     Some(Entry {
-        backup,
+        backup: super::deleted_backup(deleted, now)?,
         pvc: pvc_of_deleted(deleted)?.to_owned(),
         state: State::InBin,
         policy: binned

@@ -270,6 +270,15 @@ impl App {
         .collect()
     }
 
+    /// Does not wait.
+    fn purge(&self, file: &str) {
+        let (_, entry) = self.entries().into_iter().find(|(has, _)| has == file).unwrap();
+        let key = format!("deletedsnapshots/{}", entry["metadata"]["name"].as_str().unwrap());
+        let annotations = json!({ names::DELETE_NOW: "true" });
+        self.env
+            .put(&key, json!({ "metadata": { "annotations": annotations } }));
+    }
+
     /// The backups in the recycle bin, as in `v0:Routine v1:External`.
     fn bin(&self) -> String {
         let all = self.entries().into_iter();
@@ -544,14 +553,7 @@ async fn deleted_and_purged_backups_do_not_return() {
 
     // The data of a purged backup stays until a Job has deleted it.
     app.env.stop_operator().await;
-    let (_, purged) = app.entries().into_iter().find(|(file, _)| file == "v1").unwrap();
-    app.env.put(
-        &format!(
-            "deletedsnapshots/{}",
-            purged["metadata"]["name"].as_str().unwrap()
-        ),
-        json!({ "metadata": { "annotations": { names::DELETE_NOW: "true" } } }),
-    );
+    app.purge("v1");
     app.edit_rules(latest(9)).await;
     app.env.start_operator().await;
     wait(&app.env).await;
@@ -622,13 +624,28 @@ async fn correction_ends_the_hold_of_the_backups_that_have_aged_out_meanwhile() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn backup_that_was_pruned_by_mistake_before_a_loss_becomes_exempt() {
-    let mut app = App::new(Scope::Namespace, latest(9)).await;
+async fn backup_that_was_pruned_by_mistake_before_a_loss_returns_and_is_exempt() {
+    let mut app = App::new(Scope::Namespace, latest(2)).await;
     app.back_up("v1", MIB).await;
     app.edit_rules(latest(1)).await;
     app.back_up("v2", KIB).await;
 
-    app.edit_rules(latest(9)).await;
-    app.edit_rules(latest(1)).await;
+    app.edit_rules(latest(2)).await;
     assert_eq!(app.managed(), "v0 v1 v2");
+}
+
+#[tokio::test(start_paused = true)]
+async fn deleting_an_exempt_snapshot_brings_no_prune_back() {
+    let app = with_backups(Scope::Namespace, latest(1), 1).await;
+    app.recreate_pvc().await;
+    app.back_up("v2", MIB).await;
+
+    app.env.delete(&app.snapshot("v1").unwrap());
+    app.back_up("v3", MIB).await;
+    assert_eq!(app.managed(), "v3");
+
+    app.purge("v1");
+    wait(&app.env).await;
+    app.back_up("v4", MIB).await;
+    assert_eq!(app.bin(), "v0:Routine v2:Routine v3:Routine");
 }

@@ -119,9 +119,14 @@ impl SizeHistory {
         }
 
         // Keep only the largest earlier exemption, so that a source whose size alternates cannot disable retention.
-        let earlier = self.exempt.drain(..).filter(|e| e.backup.is_among(existing));
-        let largest = earlier.max_by_key(|e| e.backup.bytes);
-        self.exempt.extend(largest);
+        // Backups that may be waiting for their adoption have places of their own.
+        let earlier = self.exempt.iter().map(|e| &e.backup);
+        let present = earlier.clone().filter(|old| old.is_among(existing));
+        let absent = earlier.filter(|old| !old.is_among(existing));
+        let mut kept: Vec<_> = largest_and_newest(absent).into_iter().flatten().collect();
+        kept.extend(present.max_by_key(|old| old.bytes).cloned());
+
+        self.exempt.retain(|e| e.backup.is_among(&kept));
         self.exempt(backup);
         true
     }
@@ -178,7 +183,7 @@ impl SizeHistory {
             self.exempt_if_newer(newest, existing);
         }
 
-        // A backup may only be waiting for its adoption, or for the correction of the rules that pruned it.
+        // A backup may only be waiting for its adoption, or a user may undelete it.
         for backup in largest_and_newest(larger.iter()).into_iter().flatten() {
             if !backup.is_among(existing) {
                 self.exempt(backup);

@@ -334,7 +334,7 @@ fn plan_prunes(
         })
         .collect();
     decision.inherited_prunes = inherited_prunes(facts, &completed, keep.as_ref(), now);
-    decision.returning = returns::decide(facts, &completed, keep.as_ref(), now);
+    decision.returning = returns::decide(facts, &completed, keep.as_ref(), &decision.exempt_backups, now);
     // If the rules keep an adopted backup, its earlier prune says nothing about the next one.
     let readopted = active.iter().filter(|view| was_routine_prune(view));
     decision

@@ -3,14 +3,15 @@
 //! when the policy is deleted.
 
 use super::decide::{PolicyDecision, PolicyFacts};
-use crate::cache::retention::{counts, group, stored_sizes, unique_id_of};
+use crate::cache::retention::{counts, group, stored_sizes, undeleted, unique_id_of};
 use crate::cache::views::SnapshotView;
 use crate::cache::{health, history};
 use crate::repository_state::journal::{Entry, NewEntry};
 use holdfast_api::SnapshotPolicy;
+use holdfast_api::names::PRUNED_BY;
 use holdfast_api::policy::{BackupSize, SourceSizes};
-use holdfast_core::history::{Facts, History};
-use holdfast_core::retention::shrink::{Backup, SizeHistory};
+use holdfast_core::history::{Backup, Facts, History};
+use holdfast_core::retention::shrink::{self, SizeHistory};
 use jiff::{SignedDuration, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,8 +19,8 @@ use std::sync::Arc;
 /// How long after its last backup the sizes of a lineage without Snapshots and exemptions are stored.
 const ABSENT_SIZES_RETENTION: SignedDuration = SignedDuration::from_hours(7 * 24);
 
-fn size_status(backup: Backup, recovered_at: Option<Timestamp>) -> BackupSize {
-    let Backup { id, ended_at, bytes } = backup;
+fn size_status(backup: shrink::Backup, recovered_at: Option<Timestamp>) -> BackupSize {
+    let shrink::Backup { id, ended_at, bytes } = backup;
     BackupSize {
         id,
         ended_at,
@@ -57,12 +58,14 @@ pub(super) fn decide(facts: &PolicyFacts, decision: &mut PolicyDecision, now: Ti
             .push(Arc::clone(view));
     }
 
+    let mut pruned = returnable(facts, now);
     let stored = std::mem::take(&mut decision.sizes);
     decision.exempt_backups.clear();
     let mut uids = BTreeSet::new();
     let mut names = BTreeSet::new();
     for (source, views) in groups {
-        let history = history_of(facts, &source, &views, now);
+        let pruned = pruned.remove(&source).unwrap_or_default();
+        let history = history_of(facts, &source, &views, pruned, now);
         let exemptions = history.exemptions();
         for backup in exemptions.backups {
             let exempt = views.iter().filter(|view| view.snapshot_id() == Some(&backup.id));
@@ -133,20 +136,64 @@ pub(super) fn amendments(policy: &SnapshotPolicy, now: Timestamp) -> Vec<NewEntr
     amendments
 }
 
-/// The history of the retention group `source`, whose Snapshots are `views`.
-fn history_of(facts: &PolicyFacts, source: &str, views: &[Arc<SnapshotView>], now: Timestamp) -> History {
+/// The pruned backups that return from the recycle bin if they become exempt, by retention group.
+fn returnable(facts: &PolicyFacts, now: Timestamp) -> BTreeMap<String, Vec<Backup>> {
+    let prunes = facts.binned.iter().filter(|entry| entry.is_prune());
+    let with_snapshot: BTreeSet<_> = facts
+        .snapshots
+        .iter()
+        .filter(|view| view.metadata.deletion_timestamp.is_none() || view.annotation(PRUNED_BY).is_some())
+        .filter_map(|view| view.snapshot_id())
+        .collect();
+    let in_bin: BTreeSet<_> = prunes.clone().map(|entry| &entry.spec.snapshot.id).collect();
+
+    let mut groups: BTreeMap<String, Vec<Backup>> = BTreeMap::new();
+    for entry in prunes {
+        if let Some(completed) = undeleted(entry, now)
+            && let Some(mut backup) = history::deleted_backup(entry, now)
+        {
+            backup.name.clone_from(&entry.spec.snapshot.name);
+            groups.entry(completed.group).or_default().push(backup);
+        }
+    }
+
+    // A user ends an exemption by deleting its Snapshot, and expects no earlier prune to take its place.
+    for (source, backups) in &mut groups {
+        let sizes = stored_sizes(&facts.policy, source);
+        let last_removed = sizes
+            .values()
+            .flat_map(|sizes| sizes.recent.iter().chain(sizes.exempt.iter().map(|e| &e.backup)))
+            .filter(|known| !with_snapshot.contains(&known.id) && !in_bin.contains(&known.id))
+            .map(|known| known.ended_at)
+            .max();
+        backups.retain(|backup| Some(backup.ended_at) > last_removed);
+    }
+    groups
+}
+
+/// The history of the retention group `source`, whose Snapshots are `views`. It includes the `pruned` backups, because an
+/// adoption or a correction of the rules brings those back, and must not change the exemptions.
+fn history_of(
+    facts: &PolicyFacts,
+    source: &str,
+    views: &[Arc<SnapshotView>],
+    pruned: Vec<Backup>,
+    now: Timestamp,
+) -> History {
     // With `sourcePathOverride`, the group can continue with another PVC.
     let newest = views.iter().max_by_key(|view| view.started_at());
     let pvc = newest
         .and_then(|view| facts.volumes.get(view.recorded_pvc()?))
         .map(Arc::as_ref);
 
+    // A backup that leaves the bin has two objects for a moment.
+    let managed: BTreeSet<_> = views.iter().filter_map(|view| view.snapshot_id()).collect();
+    let pruned = pruned.into_iter().filter(|backup| !managed.contains(&backup.id));
+    let backups = views.iter().filter_map(|view| history::backup(view, now));
+
     let inputs = Facts {
         volume: pvc.map(|pvc| pvc.volume.clone()),
-        backups: views
-            .iter()
-            .filter_map(|view| history::backup(view, now))
-            .collect(),
+        backups: backups.chain(pruned).collect(),
         sizes: stored_sizes(&facts.policy, source),
         accepted_before: health::acceptance(pvc, views, now),
     };

@@ -1,4 +1,4 @@
-//! Decides which pruned backups return from the recycle bin, because the policy's present rules keep them
+//! Decides which pruned backups return from the recycle bin, because the policy's present rules or an exemption keep them
 //! (`docs/design/bin.md#correcting-the-rules`).
 
 use super::decide::PolicyFacts;
@@ -9,6 +9,7 @@ use crate::repository_state::binned::storage_id;
 use holdfast_api::listing::Listing;
 use holdfast_api::{DeletedSnapshot, SnapshotPolicy};
 use holdfast_core::retention::{Completed, Keep, retain};
+use holdfast_protocol::ids::SnapshotId;
 use jiff::Timestamp;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -39,11 +40,13 @@ pub(super) fn awaiting_adoption(
     views
 }
 
-/// The entries that `keep` keeps among the `managed` and the pruned backups, including those that are already returning.
+/// The entries that are `exempt`, or that `keep` keeps among the `managed` and the pruned backups. Includes those that are
+/// already returning.
 pub(super) fn decide(
     facts: &PolicyFacts,
     managed: &[Completed],
     keep: Option<&Keep>,
+    exempt: &[SnapshotId],
     now: Timestamp,
 ) -> Vec<Arc<DeletedSnapshot>> {
     let prunes = facts
@@ -81,6 +84,10 @@ pub(super) fn decide(
     // Retention never prunes the last backup of a source, so a user has deleted the history of one that has none.
     let groups: BTreeSet<_> = managed.iter().map(|backup| &backup.group).collect();
     all.retain(|backup| groups.contains(&backup.group));
+
+    for backup in &mut all {
+        backup.pinned |= exempt.contains(&backup.id);
+    }
 
     let kept = retain(&all, keep).why;
     prunes

@@ -303,6 +303,34 @@ fn deleting_and_applying_objects_again_loses_no_backup_and_ends_no_loss() {
 }
 
 #[test]
+fn pruned_backup_that_is_adopted_again_displaces_no_exempt_one() {
+    let events = [
+        (Event::None, MIB),
+        (Event::None, KIB),
+        (Event::RecreatePvc, 4 * MIB),
+        (Event::None, KIB),
+        (Event::Pin, 4 * MIB),
+    ];
+    let mut periods = events.map(|(event, bytes)| Period {
+        event,
+        bytes,
+        disturbance: None,
+    });
+    periods[3].disturbance = Some(Disturbance {
+        objects: vec![Object::Schedule, Object::Namespace],
+        is_unobserved: false,
+        is_late: false,
+        mistake: None,
+    });
+
+    check(&History {
+        scope: Scope::Namespace,
+        rules: json!({ "keepLatest": 1 }),
+        periods: periods.into(),
+    });
+}
+
+#[test]
 #[ignore = "slow"]
 fn deleting_and_applying_objects_again_loses_nothing_in_many_histories() {
     check_histories(60);

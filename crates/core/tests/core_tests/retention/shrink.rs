@@ -114,6 +114,19 @@ fn backup_that_was_in_the_recycle_bin_when_the_source_shrank_is_exempt_once_unde
 }
 
 #[test]
+fn exemption_of_a_backup_that_awaits_its_adoption_outlasts_a_second_loss() {
+    let mut source = Source::new();
+    (0..11).for_each(|_| source.backup(1, 0));
+    let awaiting = source.snapshots.remove(0);
+    source.backup(1, 300);
+    source.backup(1, 0);
+
+    source.snapshots.insert(0, awaiting);
+    source.reconcile();
+    assert_eq!(source.exempt(), [1000, 300]);
+}
+
+#[test]
 fn second_loss_exempts_the_backup_before_it() {
     for (sizes, exempt) in [([0, 0, 300, 0], [1000, 300]), ([50, 50, 50, 0], [1000, 50])] {
         let mut source = Source::new();
