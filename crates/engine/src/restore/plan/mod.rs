@@ -25,9 +25,11 @@ use super::{EarlierAttempt, PlanError, ProgressCounter, RestoreOptions, Restored
 use crate::selection::Selection;
 use crate::{EngineError, SnapshotInfo};
 use holdfast_protocol::restore::ExpectedChanges;
+use rustix::fs::syncfs;
 use rustix::process::geteuid;
 use rustix::thread::{CapabilitySet, capabilities};
 use std::collections::HashSet;
+use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -70,6 +72,19 @@ impl Request<'_> {
     pub(super) fn failed(&self, path: &Path, cause: io::Error) -> EngineError {
         self.shortage.record_failure(path, &cause);
         EngineError::target(&self.to.join(path), cause)
+    }
+
+    /// Makes a `change` to a link, a name or an attribute. If it lacks room, flushes the volume and repeats it once.
+    ///
+    /// XFS reserves too many blocks for each file that is not on the disk yet (`docs/design/writer.md#full-volumes`).
+    pub(super) fn flush_if_full(&self, change: impl Fn() -> io::Result<()>) -> io::Result<()> {
+        match change() {
+            Err(cause) if is_out_of_room(&cause) && self.volume.reserved_while_writing() > 0 => {
+                syncfs(File::open(&self.to)?)?;
+                change()
+            }
+            result => result,
+        }
     }
 
     /// Makes this the request of a later attempt, which knows nothing about the target except its original `links`.

@@ -147,7 +147,9 @@ impl Writer<'_> {
             return Ok(());
         }
 
-        fs::hard_link(original, directory.child(&self.request.temporary_name(name)))?;
+        let temporary = directory.child(&self.request.temporary_name(name));
+        self.request
+            .flush_if_full(|| fs::hard_link(&original, &temporary))?;
         let renamed = self.rename_into_place(&directory, step);
         // Renaming does nothing if both names are the same file, which the inodes of a file server may not show.
         renamed.and(self.remove_temporary(step))

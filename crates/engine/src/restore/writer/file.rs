@@ -351,10 +351,9 @@ impl<'a> PendingFile<'a> {
         let name = self.written_name();
 
         if entry.info.kind == FileKind::Symlink {
-            symlink(
-                OsStr::from_bytes(&self.state.lock().link_target),
-                directory.child(&name),
-            )?;
+            let target = &self.state.lock().link_target;
+            let create = || symlink(OsStr::from_bytes(target), directory.child(&name));
+            self.writer.request.flush_if_full(create)?;
         } else {
             let mode = Mode::from_raw_mode(OWNER_READ_WRITE);
             let is_created = entry.special.is_some_and(|special| {

@@ -34,9 +34,9 @@ pub(super) fn restore(request: &Request<'_>, handle: &Handle, entry: &Entry) -> 
         set_owner_or_group(handle, &before, access);
     }
     if request.layout.stores_attributes {
-        remove_other_attributes(handle, entry, options);
+        remove_other_attributes(request, handle, entry);
     }
-    let unset = set_attributes(handle, missing_attributes(request, handle, entry), options);
+    let unset = set_attributes(request, handle, missing_attributes(request, handle, entry));
 
     let restores_mode = !options.skip_permissions && !before.is_symlink();
     if restores_mode {
@@ -101,14 +101,15 @@ pub(super) fn set_mode(
 }
 
 /// Removes the extended attributes that `entry` lacks.
-fn remove_other_attributes(handle: &Handle, entry: &Entry, options: &RestoreOptions) {
+fn remove_other_attributes(request: &Request<'_>, handle: &Handle, entry: &Entry) {
+    let options = &request.options;
     let path = handle.path();
     for name in attributes::own_names_behind(&path).unwrap_or_default() {
         let is_skipped = options.skip_permissions && attributes::is_acl(&name);
         if !is_skipped && !entry.has_attribute(&name) {
             allow_attribute_change(handle, options);
             // An attribute that cannot be removed is one that the filesystem gives to every new file.
-            let _ = xattr::remove_deref(&path, name);
+            let _ = request.flush_if_full(|| xattr::remove_deref(&path, &name));
         }
     }
 }
@@ -133,19 +134,20 @@ fn missing_attributes<'a>(
 
 /// Sets the `missing` attributes, and returns those that are still missing.
 fn set_attributes<'a>(
+    request: &Request<'_>,
     handle: &Handle,
     mut missing: Vec<&'a ExtendedAttribute>,
-    options: &RestoreOptions,
 ) -> Vec<&'a ExtendedAttribute> {
     // An ACL can take away the write permission that the other attributes need.
     missing.sort_by_key(|wanted| attributes::is_acl(&wanted.name));
     if !missing.is_empty() {
-        allow_attribute_change(handle, options);
+        allow_attribute_change(handle, &request.options);
     }
 
     missing.retain(|wanted| {
         let path = handle.path();
-        xattr::set_deref(&path, &wanted.name, &wanted.value).is_err() || !wanted.is_set_on(&path)
+        let set = || xattr::set_deref(&path, &wanted.name, &wanted.value);
+        request.flush_if_full(set).is_err() || !wanted.is_set_on(&path)
     });
     missing
 }
@@ -182,14 +184,14 @@ pub(super) fn restore_root(request: &Request<'_>, root: &Handle) -> io::Result<V
     let is_owner_set = options.owners && set_owner(root, access).is_ok();
     // The root of a new volume keeps what the provisioner gave it.
     if is_owner_set && layout.stores_attributes && options.delete_extra {
-        remove_other_attributes(root, &layout.root, options);
+        remove_other_attributes(request, root, &layout.root);
     }
 
     let (settable, mut unset): (Vec<_>, Vec<_>) = missing_attributes(request, root, &layout.root)
         .into_iter()
         .filter(|wanted| wanted.name != attributes::SELINUX_LABEL)
         .partition(|wanted| is_owner_set || !attributes::is_acl(&wanted.name));
-    unset.extend(set_attributes(root, settable, options));
+    unset.extend(set_attributes(request, root, settable));
 
     if is_owner_set && !options.skip_permissions {
         // The root stays writable, so that the mover can remove its marker file.

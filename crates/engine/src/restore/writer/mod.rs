@@ -382,6 +382,10 @@ impl Writer<'_> {
     /// Gives the complete temporary file of `step` its real name. Only [`Existing::Replace`] overwrites an entry that the
     /// application has created meanwhile.
     fn rename_into_place(&self, directory: &Handle, step: &Step) -> io::Result<()> {
+        self.request.flush_if_full(|| self.rename(directory, step))
+    }
+
+    fn rename(&self, directory: &Handle, step: &Step) -> io::Result<()> {
         let existing = self.request.options.existing;
         let name = &step.entry.name;
         let temporary = self.request.temporary_name(name);

@@ -11,7 +11,8 @@ use holdfast_protocol::restore::{Rejection, RestoreResult};
 use holdfast_protocol::work::EngineKind;
 use rustix::fs::{XattrFlags, getxattr, setxattr};
 use std::fs::{self, File};
-use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::fs::{MetadataExt as _, symlink};
+use std::path::Path;
 use std::process::Command;
 use volume::{ATTRIBUTE, BALLAST, Backup, KIB, MIB, Volume, succeed};
 
@@ -330,10 +331,38 @@ fn small_files_fit_where_they_were_backed_up(engine: EngineKind) {
         for number in 0..300 {
             volume.write(&format!("{number}/file"), &random(500));
         }
+        volume.remount();
+        for number in 0..300 {
+            symlink("file", volume.path(&format!("{number}/symlink"))).unwrap();
+        }
         volume.leave_free(BALLAST, 400 * KIB);
         let backup = volume.back_up();
 
         volume.assert_restores(volume.rollback_item(&backup), &backup);
+        volume.clear();
+        volume.assert_restores(volume.restore_item(&backup), &backup);
+    }
+}
+
+/// XFS reserves about 20 KiB too much for each file until it has written the file to the disk. These reservations take
+/// all of the spare room when the last file is written.
+#[test]
+#[ignore = "needs xfs"]
+fn attributes_and_hard_links_fit_beside_unflushed_files() {
+    let set_attribute: fn(&Path) = |path| setxattr(path, ATTRIBUTE, b"1", XattrFlags::empty()).unwrap();
+    let link: fn(&Path) = |path| fs::hard_link(path, path.with_extension("x".repeat(200))).unwrap();
+
+    for change in [link, set_attribute] {
+        let volume = Volume::new(EngineKind::Restic, Xfs, 6 * MIB);
+        for number in 0..16 {
+            let name = number.to_string();
+            volume.write(&name, &random(200 * KIB));
+            change(&volume.path(&name));
+        }
+        volume.remount();
+        volume.leave_free(BALLAST, 340 * KIB);
+        let backup = volume.back_up();
+
         volume.clear();
         volume.assert_restores(volume.restore_item(&backup), &backup);
     }

@@ -130,11 +130,6 @@ fn change_files(volume: &Volume, runner: &mut TestRunner) {
     }
 }
 
-fn create_and_back_up(volume: &Volume, runner: &mut TestRunner) -> Backup {
-    create_files(volume, runner);
-    volume.back_up()
-}
-
 fn create_files(volume: &Volume, runner: &mut TestRunner) {
     volume.write("log", b"started");
     for number in 0..FILES {
@@ -149,7 +144,8 @@ fn rollback_passes_its_dry_run_and_finishes((engine, file_system): (EngineKind, 
     for user in [0, 1000] {
         let mut volume = Volume::new(engine, file_system, VOLUME_BYTES);
         volume.user = user;
-        let backup = create_and_back_up(&volume, runner);
+        create_files(&volume, runner);
+        let backup = volume.back_up();
 
         for room in [Room::Ample, Room::NoInodes, Room::NoBlocks, Room::Little] {
             eprintln!("user {user}, {room:?}");
@@ -234,7 +230,10 @@ fn change_and_fill(volume: &Volume, room: Room, runner: &mut TestRunner) {
 
 fn backup_fits_wherever_the_cli_fits_it((engine, file_system): (EngineKind, FileSystem)) {
     let volume = Volume::new(engine, file_system, VOLUME_BYTES);
-    let backup = create_and_back_up(&volume, &mut TestRunner::default());
+    create_files(&volume, &mut TestRunner::default());
+    // The blocks that XFS preallocates for a changed clone count as the file's own, so a backup would miss its holes.
+    volume.remount();
+    let backup = volume.back_up();
     if engine == EngineKind::Kopia {
         crate::kopia::connect(&volume.fixture);
     }
@@ -257,7 +256,8 @@ fn backup_fits_wherever_the_cli_fits_it((engine, file_system): (EngineKind, File
     volume.assert_restores(volume.restore_item(&backup), &backup);
 }
 
-/// Whether the engine's CLI restores the backup into the emptied volume, and leaves room for a marker file.
+/// Whether the engine's CLI restores the backup into the emptied volume, and leaves room for a marker file and an empty
+/// file. XFS needs free blocks to create even that, and the last entry that Holdfast writes can be empty.
 fn cli_restores(volume: &Volume, backup: &Backup) -> bool {
     let fixture = &volume.fixture;
     let id = backup.taken.snapshot_id.to_string();
@@ -280,5 +280,7 @@ fn cli_restores(volume: &Volume, backup: &Backup) -> bool {
     }
 
     let output = command.arg(volume.root()).output().unwrap();
-    output.status.success() && fs::write(volume.path("marker"), random(200)).is_ok()
+    output.status.success()
+        && fs::write(volume.path("marker"), random(200)).is_ok()
+        && fs::write(volume.path("empty"), b"").is_ok()
 }
