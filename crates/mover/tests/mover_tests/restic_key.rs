@@ -41,8 +41,27 @@ fn write_key_and_config(repository: &Path, key_path: &Path, unique_id: &str) {
     let id = Id::new(Sha256::digest(&bytes).into());
     fs::rename(key_path, key_path.with_file_name(id.to_hex().as_str())).unwrap();
 
+    write_config(repository, master, unique_id, json!({}));
+}
+
+/// Gives the repository chunks of 8 KiB and packs of 128 KiB, so that a backup reads little ahead of its uploads.
+pub fn use_small_packs(repository: &Path, unique_id: &str) {
+    let settings = json!({
+        "chunker": "FixedSize",
+        "chunk_size": 8 << 10,
+        "datapack_size": 128 << 10,
+        "datapack_growfactor": 0,
+    });
+    write_config(repository, read_master_key(repository), unique_id, settings);
+}
+
+/// Adds the required fields to the optional ones in `config`, and writes it.
+fn write_config(repository: &Path, master: MasterKey, unique_id: &str, mut config: Value) {
+    config["version"] = json!(2);
+    config["id"] = json!(unique_id);
     // Any irreducible polynomial of degree 53 is valid.
-    let config = json!({ "version": 2, "id": unique_id, "chunker_polynomial": "3da3358b4dc173" });
+    config["chunker_polynomial"] = json!("3da3358b4dc173");
+
     let config = encrypt([master.encrypt, master.mac.k, master.mac.r], &config);
     fs::write(repository.join("config"), config).unwrap();
 }

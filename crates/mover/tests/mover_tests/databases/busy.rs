@@ -1,6 +1,8 @@
 //! Takes many backups beside an application that writes to an SQLite database all the time, and restores each of them.
 
-use super::{Application, changed_database, in_pod, list, live_item, taken};
+use super::{Application, backup_command, changed_database, finding, in_pod, list, live_item, taken};
+use crate::bucket::Bucket;
+use crate::restic_key::use_small_packs;
 use crate::restores::restore_item;
 use crate::support::{Fixture, on_both_engines};
 use holdfast_protocol::outcome::{FailureClass, TakenSnapshot};
@@ -15,10 +17,14 @@ on_both_engines! {
     |engine| &Fixture::with(engine);
     busy_database_is_backed_up_without_a_warning: "slow, needs root, sqlite", "needs kopia, root, sqlite";
     most_backups_of_a_busy_database_are_consistent: "slow, needs root, sqlite", "slow, needs kopia, root, sqlite";
-    without_locks_backups_are_corrupt_and_reported: "slow, needs sqlite", "slow, needs kopia, sqlite";
     backups_beside_a_killed_writer: "slow, needs root, sqlite", "slow, needs kopia, root, sqlite";
     backups_beside_a_restarting_writer: "slow, needs root, sqlite", "slow, needs kopia, root, sqlite";
     backups_beside_a_truncating_writer: "slow, needs root, sqlite", "slow, needs kopia, root, sqlite";
+}
+
+on_both_engines! {
+    |engine| &Bucket::new(engine);
+    without_locks_backups_are_corrupt_and_reported: "slow, needs sqlite", "slow, needs kopia, sqlite";
 }
 
 const BACKUPS: usize = 20;
@@ -40,61 +46,77 @@ enum Writer {
     TruncatesLog,
 }
 
-#[derive(Clone, Copy)]
-enum Mount {
-    ReadOnly,
-    /// The mover then takes no locks.
-    Writable,
-}
-
-#[derive(Debug, Default)]
-struct Tally {
-    reported: usize,
-    corrupt: usize,
-}
-
 fn busy_database_is_backed_up_without_a_warning(fixture: &Fixture) {
-    let tally = back_up_beside(fixture, Writer::Continues, Mount::ReadOnly, 2);
-    assert!(tally.reported < 2, "{tally:?}");
+    let reported = back_up_beside(fixture, Writer::Continues, 2);
+    assert!(reported < 2, "{reported}");
 }
 
 fn most_backups_of_a_busy_database_are_consistent(fixture: &Fixture) {
-    let tally = back_up_beside(fixture, Writer::Continues, Mount::ReadOnly, BACKUPS);
-    assert!(tally.reported < BACKUPS / 2, "{tally:?}");
-}
-
-fn without_locks_backups_are_corrupt_and_reported(fixture: &Fixture) {
-    let tally = back_up_beside(fixture, Writer::Continues, Mount::Writable, BACKUPS);
-    assert!(tally.corrupt > 0, "{tally:?}");
+    let reported = back_up_beside(fixture, Writer::Continues, BACKUPS);
+    assert!(reported < BACKUPS / 2, "{reported}");
 }
 
 fn backups_beside_a_killed_writer(fixture: &Fixture) {
-    back_up_beside(fixture, Writer::IsKilled, Mount::ReadOnly, BACKUPS);
+    back_up_beside(fixture, Writer::IsKilled, BACKUPS);
 }
 
 fn backups_beside_a_restarting_writer(fixture: &Fixture) {
-    back_up_beside(fixture, Writer::Restarts, Mount::ReadOnly, BACKUPS);
+    back_up_beside(fixture, Writer::Restarts, BACKUPS);
 }
 
 fn backups_beside_a_truncating_writer(fixture: &Fixture) {
-    back_up_beside(fixture, Writer::TruncatesLog, Mount::ReadOnly, BACKUPS);
+    back_up_beside(fixture, Writer::TruncatesLog, BACKUPS);
 }
 
-/// Asserts that the application sees no error, and that every backup without a warning is sound and current.
-fn back_up_beside(fixture: &Fixture, writer: Writer, mount: Mount, count: usize) -> Tally {
+/// The database is larger than what an engine reads ahead of its uploads. While the first upload waits, the engine has
+/// therefore read the database's start, and cannot read its end.
+fn without_locks_backups_are_corrupt_and_reported(bucket: &Bucket) {
+    let fixture = &bucket.fixture;
+    if fixture.engine == EngineKind::Restic {
+        use_small_packs(&fixture.path("repository"), fixture.unique_id.as_ref().unwrap());
+    }
     let database = fixture.path("source/app.db");
-    create(&database, fixture.engine);
+    create(&database, fixture.engine, "randomblob(480)");
+    let mut application = connect(&database);
 
+    // The mover takes no locks through a writable mount.
+    let command = backup_command(bucket, live_item(fixture, "uid"));
+    let run = bucket.pause_backup(command, || {
+        // The engine may read the log at any time, but the log never has both changes.
+        for order in ["ASC", "DESC"] {
+            let rows = format!("SELECT id FROM t ORDER BY id {order} LIMIT 100");
+            let update = format!("UPDATE t SET k = random() WHERE id IN ({rows});");
+            assert_eq!(application.run(&update), "");
+            assert_eq!(application.run("PRAGMA wal_checkpoint(TRUNCATE);"), "0|0|0");
+        }
+    });
+    assert_eq!(finding(bucket, &run).as_deref(), Some("app.db"));
+
+    fixture.directory("target", 0o755);
+    let item = restore_item(fixture, &taken(&run), Existing::Reject);
+    bucket.run(Operation::Restore { item });
+    assert_eq!(sound_commits(&fixture.path("target/app.db")), None);
+    assert_eq!(sound_commits(&database), Some(0));
+}
+
+/// Asserts that the application sees no error, and that every backup without a warning is sound and current. Returns the
+/// number of backups with a warning.
+fn back_up_beside(fixture: &Fixture, writer: Writer, count: usize) -> usize {
+    let database = fixture.path("source/app.db");
+    create(&database, fixture.engine, "zeroblob(480)");
+
+    // A backup cannot lock a database that the application opens later.
+    let application = connect(&database);
     let commits = AtomicU64::new(0);
     let backups = thread::scope(|scope| {
-        let backups = scope.spawn(|| take_backups(fixture, mount, count, &commits));
-        write(&database, writer, &commits, || backups.is_finished());
+        let backups = scope.spawn(|| take_backups(fixture, count, &commits));
+        write(application, &database, writer, &commits, || backups.is_finished());
         backups.join().unwrap()
     });
     assert_eq!(sound_commits(&database), Some(commits.into_inner()));
 
     let listed = list(fixture, &fixture.backend("repository"));
-    let mut tally = Tally::default();
+    let mut reported = 0;
     for (backup, earlier_commits) in backups {
         let snapshot = listed.iter().find(|snapshot| snapshot.id == backup.snapshot_id);
         let is_reported = changed_database(snapshot.unwrap()).is_some();
@@ -105,15 +127,14 @@ fn back_up_beside(fixture: &Fixture, writer: Writer, mount: Mount, count: usize)
             backup.uid
         );
 
-        tally.reported += usize::from(is_reported);
-        tally.corrupt += usize::from(!is_sound);
+        reported += usize::from(is_reported);
     }
-    println!("{tally:?}");
-    tally
+    println!("{reported} of {count} backups have a warning");
+    reported
 }
 
-/// Creates a table with an index, and a counter of the committed transactions.
-fn create(database: &Path, engine: EngineKind) {
+/// Creates a table with an index, and a counter of the committed transactions. The SQL expression `padding` fills each row.
+fn create(database: &Path, engine: EngineKind, padding: &str) {
     // The engine must read the database for long enough. Unoptimized, the Restic engine is much slower than kopia.
     let rows = match engine {
         EngineKind::Kopia => 100_000,
@@ -122,7 +143,7 @@ fn create(database: &Path, engine: EngineKind) {
     let schema = format!(
         "PRAGMA journal_mode=WAL;
         CREATE TABLE t(id INTEGER PRIMARY KEY, k, v); CREATE INDEX i ON t(k);
-        INSERT INTO t SELECT value, random(), zeroblob(480) FROM generate_series(1, {rows});
+        INSERT INTO t SELECT value, random(), {padding} FROM generate_series(1, {rows});
         CREATE TABLE commits(n); INSERT INTO commits VALUES(0);"
     );
 
@@ -132,22 +153,14 @@ fn create(database: &Path, engine: EngineKind) {
 }
 
 /// Returns each backup with the number of transactions that were committed before it began.
-fn take_backups(
-    fixture: &Fixture,
-    mount: Mount,
-    count: usize,
-    commits: &AtomicU64,
-) -> Vec<(TakenSnapshot, u64)> {
+fn take_backups(fixture: &Fixture, count: usize, commits: &AtomicU64) -> Vec<(TakenSnapshot, u64)> {
     let mut backups = Vec::new();
     while backups.len() < count {
         let items = vec![live_item(fixture, &format!("uid-{}", backups.len()))];
         let command = fixture.command(&fixture.spec(Operation::Backup { items }));
 
         let earlier_commits = commits.load(Ordering::SeqCst);
-        let run = fixture.finish(match mount {
-            Mount::ReadOnly => in_pod(fixture, &command, 0),
-            Mount::Writable => command,
-        });
+        let run = fixture.finish(in_pod(fixture, &command, 0));
 
         // The operator retries a Kopia backup from which the application has deleted a file, such as its log.
         if run.class() != Some(FailureClass::SourceChanged) {
@@ -157,17 +170,23 @@ fn take_backups(
     backups
 }
 
-fn write(database: &Path, writer: Writer, commits: &AtomicU64, is_done: impl Fn() -> bool) {
-    let connect = || {
-        let mut application = Application::open(database);
-        assert_eq!(
-            application.run(&format!(".timeout 60000\n{SETTINGS}")),
-            "300\n1048576"
-        );
-        application
-    };
+/// Returns a connection that has read the database, and so has created its log.
+fn connect(database: &Path) -> Application {
+    let mut application = Application::open(database);
+    assert_eq!(
+        application.run(&format!(".timeout 60000\n{SETTINGS}")),
+        "300\n1048576"
+    );
+    application
+}
 
-    let mut application = connect();
+fn write(
+    mut application: Application,
+    database: &Path,
+    writer: Writer,
+    commits: &AtomicU64,
+    is_done: impl Fn() -> bool,
+) {
     while !is_done() {
         let result = application.run(TRANSACTION);
         let count: u64 = result.parse().unwrap_or_else(|_| panic!("{result}"));
@@ -179,11 +198,11 @@ fn write(database: &Path, writer: Writer, commits: &AtomicU64, is_done: impl Fn(
             Writer::Continues => {}
             Writer::IsKilled => {
                 drop(application);
-                application = connect();
+                application = connect(database);
             }
             Writer::Restarts => {
                 application.close();
-                application = connect();
+                application = connect(database);
             }
             Writer::TruncatesLog => assert_eq!(application.run("PRAGMA wal_checkpoint(TRUNCATE);"), "0|0|0"),
         }
