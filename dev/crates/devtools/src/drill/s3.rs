@@ -10,7 +10,7 @@ use holdfast_e2e::{objects, testkit::KEYS};
 use serde_json::Value;
 
 use super::site::Site;
-use super::{Context, eventually};
+use super::{Context, eventually, text};
 use crate::{s3_proxy, sh};
 
 /// The environment, and the Secret data, that open every repository of a drill.
@@ -87,7 +87,8 @@ impl S3 {
         format!("{}.default.svc:9000", self.service)
     }
 
-    /// Creates a Service that leads to the server through the host's end of the cluster's private link.
+    /// Creates a Service that leads to the server through the host's end of the cluster's private link, and waits until
+    /// it accepts connections.
     pub(super) fn expose(&self, site: &Site<'_>) -> Result<()> {
         self.expose_through(site, self.address)
     }
@@ -103,7 +104,15 @@ impl S3 {
                 let _ = forward(client, server);
             }
         });
-        site.apply(&s3_proxy::service(self.service, address))
+        site.apply(&s3_proxy::service(self.service, address))?;
+
+        // kube-proxy rejects connections to a new Service until its next sync, and `init` fails at the first rejection.
+        let service = site.get("default", &format!("service/{}", self.service))?;
+        let connect = format!(": </dev/tcp/{}/9000", text(&service["spec"]["clusterIP"]));
+        eventually("the Service leads to the S3 server", || {
+            let mut shell = site.running.inside(Path::new("bash"));
+            sh::run("connect to the Service", shell.args(["-c", &connect])).map(drop)
+        })
     }
 }
 
