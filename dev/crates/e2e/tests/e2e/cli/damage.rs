@@ -114,7 +114,7 @@ async fn doctor_repairs_missing_data_and_else_starts_a_new_repository() -> Resul
 #[ignore = "slow, needs cluster"]
 async fn doctor_starts_again_after_the_repository_was_emptied() -> Result<()> {
     let reader = protected("emptied").await?;
-    on_pvc(&reader, "vault", "find repository -mindepth 1 -delete").await?;
+    on_pvc(&reader, "vault", "cd repository && ls -A | xargs rm -r").await?;
     let failure = reader.run(&format!("! {BACKUP}")).await?;
     ensure!(failure.contains("The backups are gone"), "{failure}");
     reader

@@ -51,7 +51,8 @@ async fn two_commands_protect_an_application() -> Result<()> {
 
     kubectl("rollout status deployment/wiki --timeout=5m").await?;
     kubectl("exec deployment/wiki -- sh -c 'umask 077 && echo private > /volumes/pages/home'").await?;
-    user.expect("doctor", 0, "kubectl holdfast protect pages").await?;
+    user.expect("doctor", 0, "kubectl holdfast protect deployment/wiki")
+        .await?;
     user.expect(
         "protect --all --schedule @yearly --dry-run=server -o yaml",
         0,
