@@ -35,12 +35,14 @@ pub struct Batch {
     pub removed: Option<Instant>,
     /// Whether the Job has had a pod.
     pub started: bool,
+    /// Whether the Job is terminating, and has no active pod.
+    stopped: bool,
 }
 
 impl Batch {
-    /// Neither ended nor removed.
+    /// Neither ended, stopped nor removed.
     pub fn is_alive(&self) -> bool {
-        self.ended.is_none() && self.removed.is_none()
+        self.ended.is_none() && !self.stopped && self.removed.is_none()
     }
 }
 
@@ -209,6 +211,7 @@ impl Observed {
                 succeeded: false,
                 removed: None,
                 started: false,
+                stopped: false,
             });
         if has("Complete") || has("Failed") {
             batch.ended.get_or_insert_with(Instant::now);
@@ -217,6 +220,9 @@ impl Observed {
         }
         let pods = status.active.unwrap_or(0) + status.succeeded.unwrap_or(0) + status.failed.unwrap_or(0);
         batch.started |= pods > 0;
+
+        // The operator deletes a restore's Job once the mover has reported its result, so the Job may never complete.
+        batch.stopped = metadata.deletion_timestamp.is_some() && status.active.unwrap_or(0) == 0;
     }
 
     fn count(&mut self) {
