@@ -155,14 +155,15 @@ impl Engine for InBuckets<'_> {
     }
 }
 
-/// Runs the conformance cases that depend on the storage in a bucket. With Kopia, most test only kopia's own S3 client.
+/// Runs the conformance cases that depend on the storage in a bucket. With Kopia, most would test only kopia's own S3
+/// client, so [`seaweed`] runs those against a real server instead.
 macro_rules! conforms {
-    (default: $($both:ident),*; slow_with_kopia: $($restic:ident),* $(,)?) => {
+    (both: $($both:ident),*; only_restic: $($restic:ident),* $(,)?) => {
         mod restic {
             conforms!(super::Restic; $([] $both)* $([] $restic)*);
         }
         mod kopia {
-            conforms!(crate::cli::kopia(); $(["needs kopia"] $both)* $(["slow, needs kopia"] $restic)*);
+            conforms!(crate::cli::kopia(); $(["needs kopia"] $both)*);
         }
     };
     ($engine:expr; $([$($needs:literal)?] $name:ident)*) => {$(
@@ -175,10 +176,10 @@ macro_rules! conforms {
 }
 
 conforms!(
-    default:
+    both:
     create_never_overwrites,
     replaced_repository_is_detected;
-    slow_with_kopia:
+    only_restic:
     unique_id_is_stable,
     wrong_password_is_classified,
     listing_matches_backup_result,

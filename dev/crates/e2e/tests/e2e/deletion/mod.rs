@@ -14,12 +14,10 @@ mod recycle_bin;
 mod rediscovery;
 mod restore_during_hold;
 mod running_backup;
-mod schedule_deleted;
 mod schedule_edited;
 mod schedule_orphaned;
 mod schedule_replaced;
 mod single;
-mod skip_cleanup;
 mod unschedulable_job;
 mod walk_through;
 

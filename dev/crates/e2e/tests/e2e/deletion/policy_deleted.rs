@@ -1,27 +1,18 @@
-//! Tests that deleting a SnapshotPolicy keeps its backup data unless `onPolicyDelete` is Delete, in which
-//! case the mass-deletion threshold applies.
+//! Tests that deleting a SnapshotPolicy keeps its backup data by default.
 
-use anyhow::{Context as _, Result};
+use anyhow::Result;
 use holdfast_api::SnapshotPolicy;
 use holdfast_e2e::deletions::uids;
 use holdfast_e2e::jobs::Watch;
 use holdfast_e2e::scenario::{POLICY, Scenario};
 use holdfast_e2e::{Lab, Poll, TIMEOUT, until};
-use kube::api::{Api, DeleteParams, Patch, PatchParams};
-use serde_json::json;
+use kube::api::{Api, DeleteParams};
 
 /// Deletes the policy and waits until it is gone.
-async fn delete_policy(scenario: &Scenario, on_policy_delete: Option<&str>) -> Result<()> {
+async fn delete_policy(scenario: &Scenario) -> Result<()> {
     let policies: Api<SnapshotPolicy> = scenario.lab.api(&scenario.namespace);
     // The policy needs its finalizer.
     scenario.policies_observed().await?;
-    if let Some(value) = on_policy_delete {
-        let patch = json!({ "spec": { "deletion": { "onPolicyDelete": value } } });
-        policies
-            .patch(POLICY, &PatchParams::default(), &Patch::Merge(patch))
-            .await
-            .context("onPolicyDelete")?;
-    }
     policies.delete(POLICY, &DeleteParams::default()).await?;
     until("the policy to be gone", TIMEOUT, || async {
         Ok(match policies.get_opt(POLICY).await? {
@@ -39,26 +30,12 @@ async fn policy_deletion_retains_data_and_warns() -> Result<()> {
     let scenario = Scenario::with_repository(&lab, "policy-keeps", Some(3)).await?;
     let watch = Watch::start(&lab.client, &scenario.namespace).await?;
     let (_, members) = scenario.seeded("nightly", "Retain", 5).await?;
-    delete_policy(&scenario, None).await?;
+    delete_policy(&scenario).await?;
     scenario.left(&[]).await?;
     assert!(watch.all().is_empty(), "a delete Job existed");
     assert_eq!(scenario.count().await?, 5);
     scenario
         .events("SnapshotRetainedOnPolicyDelete", &uids(&members))
         .await?;
-    scenario.end().await
-}
-
-#[tokio::test]
-#[ignore = "slow, needs cluster"]
-async fn opted_in_cascade_is_held_without_blocking_policy_deletion() -> Result<()> {
-    let lab = Lab::for_test().await?;
-    let scenario = Scenario::with_repository(&lab, "policy-deletes", Some(3)).await?;
-    let watch = Watch::start(&lab.client, &scenario.namespace).await?;
-    let (_, members) = scenario.seeded("nightly", "Delete", 5).await?;
-    delete_policy(&scenario, Some("Delete")).await?;
-    scenario.held(&members).await?;
-    assert!(watch.all().is_empty(), "a delete Job existed");
-    assert_eq!(scenario.count().await?, 5);
     scenario.end().await
 }

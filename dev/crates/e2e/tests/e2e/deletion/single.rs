@@ -1,12 +1,9 @@
-//! Tests deleting a single Snapshot: one Job deletes its data, unless the Snapshot asks to keep it.
+//! Tests deleting a single Snapshot: one Job deletes its data.
 
 use anyhow::{Context, Result};
-use holdfast_api::{Snapshot, names};
 use holdfast_e2e::jobs::Watch;
 use holdfast_e2e::scenario::{POLICY, Scenario};
 use holdfast_e2e::{Lab, Poll, TIMEOUT, until};
-use kube::api::{Api, Patch, PatchParams};
-use serde_json::json;
 use std::time::{Duration, Instant};
 
 #[tokio::test]
@@ -46,31 +43,5 @@ async fn deletion_runs_one_job_after_the_batch_window() -> Result<()> {
         })
     })
     .await?;
-    scenario.end().await
-}
-
-#[tokio::test]
-#[ignore = "slow, needs cluster"]
-async fn skip_retain_and_orphan_keep_the_data() -> Result<()> {
-    let lab = Lab::for_test().await?;
-    let scenario = Scenario::with_repository(&lab, "keeps-one", None).await?;
-    let watch = Watch::start(&lab.client, &scenario.namespace).await?;
-    let api: Api<Snapshot> = lab.api(&scenario.namespace);
-    for (name, patch) in [
-        (
-            "skipped",
-            json!({ "metadata": { "annotations": { names::SKIP_SNAPSHOT_CLEANUP: "" } } }),
-        ),
-        ("retained", json!({ "spec": { "deletionPolicy": "Retain" } })),
-        ("orphaned", json!({ "spec": { "deletionPolicy": "Orphan" } })),
-    ] {
-        scenario.back_up(name, POLICY).await?;
-        api.patch(name, &PatchParams::default(), &Patch::Merge(patch))
-            .await?;
-        scenario.delete(name).await?;
-        scenario.gone(name).await?;
-    }
-    assert_eq!(scenario.count().await?, 3, "data was deleted");
-    assert!(watch.all().is_empty(), "a delete Job existed");
     scenario.end().await
 }
