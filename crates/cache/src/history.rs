@@ -87,8 +87,9 @@ pub fn backup(view: &SnapshotView, now: Timestamp) -> Option<Backup> {
     })
 }
 
-/// Converts an entry of the recycle bin. `None` if its backup is not [usable](DeletedSnapshot::start_if_usable). Only a
-/// Snapshot that a policy managed enters the bin, so the origin is this cluster.
+/// Converts a DeletedSnapshot. `None` if its backup is not [usable](DeletedSnapshot::start_if_usable).
+///
+/// The backup counts as taken by this cluster, because only Snapshots of this cluster's policies enter the recycle bin.
 #[must_use]
 pub fn deleted_backup(deleted: &DeletedSnapshot, now: Timestamp) -> Option<Backup> {
     let binned = &deleted.spec.snapshot;

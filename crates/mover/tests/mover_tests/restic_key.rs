@@ -55,7 +55,7 @@ pub fn use_small_packs(repository: &Path, unique_id: &str) {
     write_config(repository, read_master_key(repository), unique_id, settings);
 }
 
-/// Adds the required fields to the optional ones in `config`, and writes it.
+/// Writes the repository's encrypted `config` file. `config` is a JSON object with optional settings, such as the pack size.
 fn write_config(repository: &Path, master: MasterKey, unique_id: &str, mut config: Value) {
     config["version"] = json!(2);
     config["id"] = json!(unique_id);

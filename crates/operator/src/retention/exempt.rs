@@ -136,7 +136,8 @@ pub(super) fn amendments(policy: &SnapshotPolicy, now: Timestamp) -> Vec<NewEntr
     amendments
 }
 
-/// The pruned backups that return from the recycle bin if they become exempt, by retention group.
+/// The pruned backups in the recycle bin that retention undeletes if it exempts them from the policy's rules. The key is
+/// the [`group`], which identifies a repository and a source path.
 fn returnable(facts: &PolicyFacts, now: Timestamp) -> BTreeMap<String, Vec<Backup>> {
     let prunes = facts.binned.iter().filter(|entry| entry.is_prune());
     let with_snapshot: BTreeSet<_> = facts
@@ -171,8 +172,10 @@ fn returnable(facts: &PolicyFacts, now: Timestamp) -> BTreeMap<String, Vec<Backu
     groups
 }
 
-/// The history of the retention group `source`, whose Snapshots are `views`. It includes the `pruned` backups, because an
-/// adoption or a correction of the rules brings those back, and must not change the exemptions.
+/// Builds the backup history of one [`group`], `source`, from its Snapshots and its `pruned` backups in the recycle bin.
+///
+/// A pruned backup gets a Snapshot again if a user re-creates the namespace or lengthens the retention. Counting it
+/// beforehand keeps it from displacing an exempt backup then.
 fn history_of(
     facts: &PolicyFacts,
     source: &str,

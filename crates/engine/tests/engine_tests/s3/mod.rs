@@ -155,8 +155,8 @@ impl Engine for InBuckets<'_> {
     }
 }
 
-/// Runs the conformance cases that depend on the storage in a bucket. With Kopia, most would test only kopia's own S3
-/// client, so [`seaweed`] runs those against a real server instead.
+/// Defines a test against the S3 test server for each named function of [`conformance`]. For Kopia, the `only_restic`
+/// cases mostly exercise kopia's own S3 client, so [`seaweed`] runs them against SeaweedFS instead.
 macro_rules! conforms {
     (both: $($both:ident),*; only_restic: $($restic:ident),* $(,)?) => {
         mod restic {

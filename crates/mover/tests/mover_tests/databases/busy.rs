@@ -99,8 +99,8 @@ fn without_locks_backups_are_corrupt_and_reported(bucket: &Bucket) {
     assert_eq!(sound_commits(&database), Some(0));
 }
 
-/// Asserts that the application sees no error, and that every backup without a warning is sound and current. Returns the
-/// number of backups with a warning.
+/// Takes `count` backups while an application writes to the database, and returns how many warn that the database changed.
+/// Asserts that the application sees no error, and that every other backup has an intact database with all earlier commits.
 fn back_up_beside(fixture: &Fixture, writer: Writer, count: usize) -> usize {
     let database = fixture.path("source/app.db");
     create(&database, fixture.engine, "zeroblob(480)");
