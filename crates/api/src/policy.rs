@@ -552,7 +552,7 @@ pub struct RetentionStatus {
     /// Recent backup sizes of each source, from which retention detects that a source shrank.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub sizes: Vec<SourceSizes>,
-    /// IDs of the backups that are kept because their PVC has lost their data. At most three for each PVC and repository.
+    /// IDs of the backups that are kept because their PVC has lost their data.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(with = "Vec<String>")]
     pub exempt_backups: Vec<SnapshotId>,
@@ -594,6 +594,8 @@ pub struct BackupSize {
     pub ended_at: Timestamp,
     /// Logical size in bytes.
     pub bytes: i64,
+    /// For an exempt backup, the end of the last backup before the drop in size.
+    pub dropped_after: Option<Timestamp>,
     /// For an exempt backup, since when later backups have been at least half its size.
     pub recovered_at: Option<Timestamp>,
 }

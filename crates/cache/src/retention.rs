@@ -214,6 +214,7 @@ fn without_repository_name(group: &str) -> Option<&str> {
 fn size_history(stored: &SourceSizes) -> SizeHistory {
     let exempt = stored.exempt.iter().map(|size| Exemption {
         backup: backup(size),
+        dropped_after: size.dropped_after.unwrap_or(size.ended_at),
         recovered_at: size.recovered_at,
     });
     SizeHistory {

@@ -2174,9 +2174,7 @@ spec:
                     nullable: true
                     type: integer
                   exemptBackups:
-                    description: >-
-                      IDs of the backups that are kept because their PVC has lost their data. At most
-                      three for each PVC and repository.
+                    description: IDs of the backups that are kept because their PVC has lost their data.
                     items:
                       type: string
                     type: array
@@ -2227,6 +2225,11 @@ spec:
                                 description: Logical size in bytes.
                                 format: int64
                                 type: integer
+                              droppedAfter:
+                                description: For an exempt backup, the end of the last backup before the drop in size.
+                                format: date-time
+                                nullable: true
+                                type: string
                               endedAt:
                                 description: End of the backup.
                                 format: date-time
@@ -2258,6 +2261,11 @@ spec:
                                 description: Logical size in bytes.
                                 format: int64
                                 type: integer
+                              droppedAfter:
+                                description: For an exempt backup, the end of the last backup before the drop in size.
+                                format: date-time
+                                nullable: true
+                                type: string
                               endedAt:
                                 description: End of the backup.
                                 format: date-time

@@ -379,6 +379,11 @@ spec:
                               description: Logical size in bytes.
                               format: int64
                               type: integer
+                            droppedAfter:
+                              description: For an exempt backup, the end of the last backup before the drop in size.
+                              format: date-time
+                              nullable: true
+                              type: string
                             endedAt:
                               description: End of the backup.
                               format: date-time
@@ -410,6 +415,11 @@ spec:
                               description: Logical size in bytes.
                               format: int64
                               type: integer
+                            droppedAfter:
+                              description: For an exempt backup, the end of the last backup before the drop in size.
+                              format: date-time
+                              nullable: true
+                              type: string
                             endedAt:
                               description: End of the backup.
                               format: date-time

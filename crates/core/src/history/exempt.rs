@@ -2,61 +2,74 @@
 
 use super::lineages::{LineageBackups, sized};
 use super::{Backup, History, Sizes};
-use crate::retention::shrink::{Exemption, RECOVERY, SizeHistory};
+use crate::ids::SnapshotId;
+use crate::retention::shrink::{RECOVERY, SizeHistory};
+use std::collections::{BTreeMap, BTreeSet};
 
-/// Maximum number of exempt backups, so that neither repeated losses nor forged lineages disable retention.
-const MAX_EXEMPT: usize = 3;
+/// Maximum number of lineages with exempt backups, so that neither repeated losses nor forged lineages disable retention.
+/// The size rule limits the exemptions within a lineage.
+const MAX_LINEAGES: usize = 3;
 
 /// The result of [`History::exemptions`].
 #[derive(Debug)]
 pub struct Exemptions<'a> {
-    /// At most three backups.
+    /// Backups of at most three lineages.
     pub backups: Vec<&'a Backup>,
     /// What retention must store, and pass to the next evaluation.
     pub sizes: Sizes,
 }
 
 impl History {
-    /// The backups of the oldest, the largest and the newest open loss. Losses that have ended get the remaining places.
+    /// The backups from before each loss, in the lineages of the oldest, the largest and the newest open loss. Lineages
+    /// whose losses have ended get the remaining places.
     #[must_use]
     pub fn exemptions(&self) -> Exemptions<'_> {
         let mut ranked = self.ranked_by_open_loss();
 
-        let mut updated = Vec::new();
+        let mut to_store = Sizes::new();
         for lineage in self.lineages.iter().rev() {
             let mut sizes = lineage.sizes.clone();
             sizes.update(lineage.backups.iter().filter_map(sized).collect(), self.now);
             ranked.extend(self.kept_after_loss(lineage, &sizes));
-            updated.push((lineage, sizes));
+            to_store.insert(lineage.lineage.id.clone(), sizes);
         }
 
         let mut backups = Vec::new();
+        let mut kept_lineages = BTreeSet::new();
+        let lineage_ids = self.lineage_ids();
         for backup in ranked {
-            if backups.len() < MAX_EXEMPT && !backups.contains(&backup) {
+            let lineage_id = lineage_ids[&backup.id];
+            if kept_lineages.len() < MAX_LINEAGES {
+                kept_lineages.insert(lineage_id);
+            }
+            if kept_lineages.contains(lineage_id) && !backups.contains(&backup) {
                 backups.push(backup);
             }
         }
 
-        let mut to_store = Sizes::new();
-        for (lineage, mut sizes) in updated {
-            let kept: Vec<_> = lineage
-                .backups
-                .iter()
-                .filter(|backup| backups.contains(backup))
-                .collect();
-            limit_to(&mut sizes, &kept, &lineage.backups);
-
-            let id = &lineage.lineage.id;
-            let is_needed = *id == self.current.id || !kept.is_empty();
-            if is_needed && !sizes.recent.is_empty() {
-                to_store.insert(id.clone(), sizes);
-            }
-        }
+        to_store.retain(|id, sizes| {
+            let is_needed = *id == self.current.id || kept_lineages.contains(id);
+            is_needed && !sizes.recent.is_empty()
+        });
 
         Exemptions {
             sizes: to_store,
             backups,
         }
+    }
+
+    /// The ID of each backup's lineage.
+    fn lineage_ids(&self) -> BTreeMap<&SnapshotId, &String> {
+        let mut ids = BTreeMap::new();
+        for lineage in &self.lineages {
+            ids.extend(
+                lineage
+                    .backups
+                    .iter()
+                    .map(|backup| (&backup.id, &lineage.lineage.id)),
+            );
+        }
+        ids
     }
 
     /// The backups of the open losses and of a recent restore, most important first. A backup can occur repeatedly.
@@ -101,25 +114,4 @@ impl History {
             Some(_) => Vec::new(),
         }
     }
-}
-
-/// Moves each size exemption that exceeds [`MAX_EXEMPT`] to the next backup that is `kept`, so that its loss stays open.
-/// The exemption of a backup that is not among the `existing` ones takes no place, and stays as it is.
-fn limit_to(sizes: &mut SizeHistory, kept: &[&Backup], existing: &[Backup]) {
-    let moved = sizes.exempt.drain(..).filter_map(|exemption| {
-        if existing.iter().all(|backup| backup.id != exemption.backup.id) {
-            return Some(exemption);
-        }
-
-        let next = kept
-            .iter()
-            .find(|backup| backup.ended_at >= exemption.backup.ended_at)?;
-        Some(Exemption {
-            backup: sized(next)?,
-            ..exemption
-        })
-    });
-
-    sizes.exempt = moved.collect();
-    sizes.exempt.dedup_by(|a, b| a.backup == b.backup);
 }

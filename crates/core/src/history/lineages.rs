@@ -218,10 +218,8 @@ impl LineageBackups {
         };
 
         // A backup that was given up must not take the exemption of a later one that is a little smaller.
-        let series = self
-            .backups
-            .iter()
-            .filter(|backup| is_comparable(backup, newest) && !self.is_given_up(backup));
+        let is_counted = |backup: &Backup| is_comparable(backup, newest) && !self.is_given_up(backup);
+        let series = self.backups.iter().filter(|backup| is_counted(backup));
 
         // Retention may not have seen the newest backups yet, and never sees those without a policy.
         let mut sizes = self.sizes.clone();
@@ -232,20 +230,37 @@ impl LineageBackups {
         sizes.update(series.clone().filter_map(sized).collect(), now);
         sizes.exempt.retain(|exemption| exemption.recovered_at.is_none());
 
-        let larger = series.clone().filter(|old| {
-            sizes.is_exempt(&old.id)
-                && !is_as_large(newest.bytes, old.bytes)
-                && !self.was_rolled_back(old, newest)
-        });
+        // A pruned backup counts too, so that adopting it again changes no loss.
+        let larger = sizes
+            .exempt
+            .iter()
+            .map(|exemption| self.listed_or_pruned(&exemption.backup, &newest.series))
+            .filter(|old| {
+                is_counted(old) && !is_as_large(newest.bytes, old.bytes) && !self.was_rolled_back(old, newest)
+            });
 
         // The size rule exempts the largest backup. A later one of a similar size has newer data.
-        larger
+        let mut lost: Vec<_> = larger
             .filter_map(|old| {
-                series
+                let mut later = series
                     .clone()
-                    .rfind(|backup| is_as_large(backup.bytes, old.bytes))
+                    .filter(|backup| backup.started_at >= old.started_at);
+                later.rfind(|backup| is_as_large(backup.bytes, old.bytes))
             })
-            .collect()
+            .collect();
+        lost.sort_by_key(|backup| backup.started_at);
+        lost
+    }
+
+    /// The backup whose size was stored. If it no longer exists, the result has only its size, its time and `series`.
+    fn listed_or_pruned(&self, stored: &shrink::Backup, series: &str) -> Backup {
+        let listed = self.backups.iter().find(|backup| backup.id == stored.id);
+        listed.cloned().unwrap_or_else(|| Backup {
+            series: series.to_owned(),
+            started_at: stored.ended_at,
+            bytes: Some(stored.bytes),
+            ..Backup::default()
+        })
     }
 
     /// Whether `newest` is smaller than `old` because a user restored an earlier, smaller backup.

@@ -57,6 +57,8 @@ impl Backup {
 pub struct Exemption {
     /// The larger backup.
     pub backup: Backup,
+    /// The end of the last backup before the drop in size. The exemptions of one drop have the same time.
+    pub dropped_after: Timestamp,
     /// Since when the source [has recovered](has_recovered).
     pub recovered_at: Option<Timestamp>,
 }
@@ -66,8 +68,8 @@ pub struct Exemption {
 pub struct SizeHistory {
     /// The last backups, oldest first, including pruned ones.
     pub recent: Vec<Backup>,
-    /// At most two of existing backups: the largest and the most recent. The others take effect if their backup comes
-    /// back, by an adoption or from the recycle bin.
+    /// The backups from before the largest and the most recent drop in size. The exemption of a backup that does not
+    /// exist takes effect if the backup is adopted or undeleted.
     pub exempt: Vec<Exemption>,
 }
 
@@ -81,10 +83,13 @@ impl SizeHistory {
 
         earlier.recent.retain(|backup| !backup.is_among(&self.recent));
         self.recent.append(&mut earlier.recent);
-        self.trim_recent();
+        self.recent.sort_by_key(|backup| backup.ended_at);
+        self.recent = lookback(&self.recent).to_vec();
     }
 
-    /// Processes the backups in `existing` that are new since the last call.
+    /// Adds the backups in `existing` to the recent ones, and updates the exemptions.
+    ///
+    /// Every call compares all recent backups again, so the order in which they became known does not matter.
     pub fn update(&mut self, mut existing: Vec<Backup>, now: Timestamp) {
         existing.sort_by(|a, b| (a.ended_at, &a.id).cmp(&(b.ended_at, &b.id)));
 
@@ -94,69 +99,24 @@ impl SizeHistory {
             // After the clock is set back, new backups must still count as newer.
             known.ended_at = known.ended_at.min(now);
         }
+        for exemption in &mut self.exempt {
+            exemption.dropped_after = exemption.dropped_after.min(now);
+        }
 
-        let oldest = self.recent.iter().map(|backup| backup.ended_at).min();
-        for backup in &existing {
-            if oldest.is_none_or(|oldest| oldest < backup.ended_at) && !backup.is_among(&self.recent) {
-                self.add(backup, &existing);
-            }
+        let added = existing.iter().filter(|backup| self.is_new(backup));
+        let mut series: Vec<_> = self.recent.iter().chain(added).cloned().collect();
+        series.sort_by_key(|backup| backup.ended_at);
+
+        for (index, backup) in series.iter().enumerate() {
+            self.track_recovery(backup);
+            self.record_drop(&much_larger(&series[..index], backup), &existing);
+        }
+        if let Some((newest, earlier)) = series.split_last() {
+            self.exempt_substitute(&much_larger(earlier, newest), &existing);
         }
 
         self.expire(now);
-        if !existing.iter().any(|backup| self.is_exempt(&backup.id)) {
-            self.exempt_returned(&existing);
-        }
-    }
-
-    /// Exempts `backup` if it exists and is newer than those that are exempt. Returns whether it did.
-    fn exempt_if_newer(&mut self, backup: Backup, existing: &[Backup]) -> bool {
-        let has_later = self
-            .exempt
-            .iter()
-            .any(|e| e.backup.is_among(existing) && e.backup.ended_at >= backup.ended_at);
-        if has_later || !backup.is_among(existing) {
-            return false;
-        }
-
-        // Keep only the largest earlier exemption, so that a source whose size alternates cannot disable retention.
-        // Backups that may be waiting for their adoption have places of their own.
-        let earlier = self.exempt.iter().map(|e| &e.backup);
-        let present = earlier.clone().filter(|old| old.is_among(existing));
-        let absent = earlier.filter(|old| !old.is_among(existing));
-        let mut kept: Vec<_> = largest_and_newest(absent).into_iter().flatten().collect();
-        kept.extend(present.max_by_key(|old| old.bytes).cloned());
-
-        self.exempt.retain(|e| e.backup.is_among(&kept));
-        self.exempt(backup);
-        true
-    }
-
-    fn exempt(&mut self, backup: Backup) {
-        if !self.is_exempt(&backup.id) {
-            self.exempt.push(Exemption {
-                backup,
-                recovered_at: None,
-            });
-        }
-    }
-
-    /// Compares the newest backup again, because a larger one may have been undeleted or adopted since it was added.
-    fn exempt_returned(&mut self, existing: &[Backup]) {
-        let Some((newest, earlier)) = existing.split_last() else {
-            return;
-        };
-
-        let larger = earlier[earlier.len().saturating_sub(LOOKBACK)..]
-            .iter()
-            .filter(|old| self.is_recent(old) && shrank(old.bytes, newest.bytes));
-        if let Some(backup) = larger.max_by_key(|old| old.bytes).cloned() {
-            self.exempt(backup);
-        }
-    }
-
-    /// Whether a backup lies in the window of [`Self::recent`], which reaches back to the first backup until it is full.
-    fn is_recent(&self, backup: &Backup) -> bool {
-        self.recent.len() != LOOKBACK || self.recent[0].ended_at <= backup.ended_at
+        self.recent = lookback(&series).to_vec();
     }
 
     /// Whether retention must keep the snapshot with this ID.
@@ -165,38 +125,84 @@ impl SizeHistory {
         self.exempt.iter().any(|exemption| exemption.backup.id == *id)
     }
 
-    /// Records a new backup. It can start or reset the recovery of each exemption, and exempts the largest recent
-    /// backup that is more than ten times its size. If that is of an earlier loss, it exempts the newest such backup.
-    fn add(&mut self, new: &Backup, existing: &[Backup]) {
-        for Exemption { backup, recovered_at } in &mut self.exempt {
-            let recovered = has_recovered(backup.bytes, new.bytes);
-            *recovered_at = recovered.then(|| recovered_at.unwrap_or(new.ended_at));
-        }
-        self.expire(new.ended_at);
-
-        let mut larger = self.recent.clone();
-        larger.retain(|old| old.ended_at <= new.ended_at && shrank(old.bytes, new.bytes));
-        let present = larger.iter().filter(|old| old.is_among(existing));
-        if let Some([largest, newest]) = largest_and_newest(present)
-            && !self.exempt_if_newer(largest, existing)
-        {
-            self.exempt_if_newer(newest, existing);
-        }
-
-        // A backup may only be waiting for its adoption, or a user may undelete it.
-        for backup in largest_and_newest(larger.iter()).into_iter().flatten() {
-            if !backup.is_among(existing) {
-                self.exempt(backup);
-            }
-        }
-
-        self.recent.push(new.clone());
-        self.trim_recent();
+    /// Whether a backup is missing from [`Self::recent`], which reaches back to the first backup until it is full.
+    fn is_new(&self, backup: &Backup) -> bool {
+        let is_in_window = self.recent.len() < LOOKBACK || self.recent[0].ended_at < backup.ended_at;
+        is_in_window && !backup.is_among(&self.recent)
     }
 
-    fn trim_recent(&mut self) {
-        self.recent.sort_by_key(|backup| backup.ended_at);
-        self.recent.drain(..self.recent.len().saturating_sub(LOOKBACK));
+    /// Starts or resets the recovery of each exempt backup that precedes `new`.
+    fn track_recovery(&mut self, new: &Backup) {
+        self.expire(new.ended_at);
+
+        for exemption in &mut self.exempt {
+            if exemption.backup.ended_at < new.ended_at {
+                let since = exemption.recovered_at.unwrap_or(new.ended_at);
+                exemption.recovered_at = has_recovered(exemption.backup.bytes, new.bytes).then_some(since);
+            }
+        }
+    }
+
+    /// Exempts up to three of the [`much_larger`] backups, unless their drop is already recorded: the largest, the last
+    /// that has at least half its size, and the last.
+    ///
+    /// The choice ignores which backups exist. Otherwise a pruned backup that is adopted again would displace another one.
+    fn record_drop(&mut self, larger: &[&Backup], existing: &[Backup]) {
+        let largest = larger.iter().max_by_key(|backup| backup.bytes);
+        let Some((largest, last)) = largest.zip(larger.last()) else {
+            return;
+        };
+        if self.exempt.iter().any(|e| e.dropped_after >= last.ended_at) {
+            return;
+        }
+
+        self.keep_largest_drop(existing);
+
+        let last_similar = larger
+            .iter()
+            .rfind(|backup| has_recovered(largest.bytes, backup.bytes));
+        for backup in [largest].into_iter().chain(last_similar).chain([last]) {
+            self.exempt(backup, last.ended_at);
+        }
+    }
+
+    /// Discards all drops but the largest, so that a source whose size alternates cannot disable retention. If no backup
+    /// of that drop exists, they may be waiting for their adoption, and the largest drop that has a backup stays too.
+    fn keep_largest_drop(&mut self, existing: &[Backup]) {
+        let present = self.exempt.iter().filter(|e| e.backup.is_among(existing));
+        let drops_with_backup: Vec<_> = present.map(|e| e.dropped_after).collect();
+
+        // Among equal sizes, the exemption that was recorded first has priority.
+        let newest_first = self.exempt.iter().rev();
+        let largest = newest_first.clone().max_by_key(|e| e.backup.bytes);
+        let largest_with_backup = newest_first
+            .filter(|e| drops_with_backup.contains(&e.dropped_after))
+            .max_by_key(|e| e.backup.bytes);
+
+        let kept = [largest, largest_with_backup].map(|e| e.map(|e| e.dropped_after));
+        self.exempt.retain(|e| kept.contains(&Some(e.dropped_after)));
+    }
+
+    /// Exempts the largest existing one of the [`much_larger`] backups, if those that their drop exempts were deleted.
+    fn exempt_substitute(&mut self, larger: &[&Backup], existing: &[Backup]) {
+        let present = larger.iter().filter(|backup| backup.is_among(existing));
+        if present.clone().any(|backup| self.is_exempt(&backup.id)) {
+            return;
+        }
+
+        if let Some((substitute, last)) = present.max_by_key(|backup| backup.bytes).zip(larger.last()) {
+            self.exempt(substitute, last.ended_at);
+        }
+    }
+
+    fn exempt(&mut self, backup: &Backup, dropped_after: Timestamp) {
+        if !self.is_exempt(&backup.id) {
+            self.exempt.push(Exemption {
+                backup: backup.clone(),
+                dropped_after,
+                recovered_at: None,
+            });
+        }
     }
 
     fn expire(&mut self, now: Timestamp) {
@@ -205,8 +211,13 @@ impl SizeHistory {
     }
 }
 
-/// `backups` must be oldest first.
-fn largest_and_newest<'a>(backups: impl Iterator<Item = &'a Backup> + Clone) -> Option<[Backup; 2]> {
-    let largest = backups.clone().max_by_key(|backup| backup.bytes)?;
-    Some([largest.clone(), backups.last()?.clone()])
+/// The last [`LOOKBACK`] of `backups`.
+fn lookback(backups: &[Backup]) -> &[Backup] {
+    &backups[backups.len().saturating_sub(LOOKBACK)..]
+}
+
+/// The backups in the [`lookback`] of `earlier` that are more than ten times the size of `new`, oldest first.
+fn much_larger<'a>(earlier: &'a [Backup], new: &Backup) -> Vec<&'a Backup> {
+    let recent = lookback(earlier).iter();
+    recent.filter(|old| shrank(old.bytes, new.bytes)).collect()
 }

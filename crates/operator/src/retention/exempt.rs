@@ -11,7 +11,7 @@ use holdfast_api::SnapshotPolicy;
 use holdfast_api::names::PRUNED_BY;
 use holdfast_api::policy::{BackupSize, SourceSizes};
 use holdfast_core::history::{Backup, Facts, History};
-use holdfast_core::retention::shrink::{self, SizeHistory};
+use holdfast_core::retention::shrink::{self, Exemption, SizeHistory};
 use jiff::{SignedDuration, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,30 +19,32 @@ use std::sync::Arc;
 /// How long after its last backup the sizes of a lineage without Snapshots and exemptions are stored.
 const ABSENT_SIZES_RETENTION: SignedDuration = SignedDuration::from_hours(7 * 24);
 
-fn size_status(backup: shrink::Backup, recovered_at: Option<Timestamp>) -> BackupSize {
+fn size_status(backup: shrink::Backup) -> BackupSize {
     let shrink::Backup { id, ended_at, bytes } = backup;
     BackupSize {
         id,
         ended_at,
         bytes: bytes.try_into().unwrap_or(i64::MAX),
-        recovered_at,
+        dropped_after: None,
+        recovered_at: None,
+    }
+}
+
+fn exemption_status(exemption: Exemption) -> BackupSize {
+    BackupSize {
+        dropped_after: Some(exemption.dropped_after),
+        recovered_at: exemption.recovered_at,
+        ..size_status(exemption.backup)
     }
 }
 
 /// Converts the sizes of one lineage to an entry of `status.retention.sizes`.
 fn history_status(source: &str, lineage: String, history: SizeHistory) -> SourceSizes {
-    let exempt = history.exempt.into_iter();
     SourceSizes {
         source: source.to_owned(),
         lineage,
-        recent: history
-            .recent
-            .into_iter()
-            .map(|backup| size_status(backup, None))
-            .collect(),
-        exempt: exempt
-            .map(|exempt| size_status(exempt.backup, exempt.recovered_at))
-            .collect(),
+        recent: history.recent.into_iter().map(size_status).collect(),
+        exempt: history.exempt.into_iter().map(exemption_status).collect(),
     }
 }
 

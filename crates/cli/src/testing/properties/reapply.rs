@@ -331,6 +331,32 @@ fn pruned_backup_that_is_adopted_again_displaces_no_exempt_one() {
 }
 
 #[test]
+fn last_backup_before_a_drop_is_kept_although_a_larger_one_stayed_in_the_bin_for_longer() {
+    let sizes = [MIB, MIB, MIB, MIB, MIB, KIB, 4 * MIB, MIB, MIB, MIB, KIB];
+    let mut periods = sizes.map(|bytes| Period {
+        event: Event::None,
+        bytes,
+        disturbance: None,
+    });
+
+    // Each adoption of the first backup starts its time in the recycle bin again.
+    for (index, object) in [(0, Object::Policy), (4, Object::Namespace)] {
+        periods[index].disturbance = Some(Disturbance {
+            objects: vec![Object::Repository, Object::Namespace],
+            is_unobserved: true,
+            is_late: true,
+            mistake: Some(Correction::Reapply(object)),
+        });
+    }
+
+    check(&History {
+        scope: Scope::Cluster,
+        rules: json!({ "keepLatest": 1 }),
+        periods: periods.into(),
+    });
+}
+
+#[test]
 #[ignore = "slow"]
 fn deleting_and_applying_objects_again_loses_nothing_in_many_histories() {
     check_histories(60);

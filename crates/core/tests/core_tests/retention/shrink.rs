@@ -127,6 +127,36 @@ fn exemption_of_a_backup_that_awaits_its_adoption_outlasts_a_second_loss() {
 }
 
 #[test]
+fn drop_exempts_the_same_backups_whether_or_not_a_pruned_one_has_returned() {
+    for has_returned in [false, true] {
+        let mut source = Source::new();
+        let pruned = source.snapshots[0].clone();
+        source.backup(1, 300);
+        if has_returned {
+            source.snapshots.insert(0, pruned);
+        }
+
+        for bytes in [0, 900, 0] {
+            source.backup(1, bytes);
+        }
+        assert!(source.exempt().ends_with(&[300, 900]), "{:?}", source.exempt());
+    }
+}
+
+#[test]
+fn deleted_backup_of_a_larger_drop_displaces_no_existing_one() {
+    let mut source = Source::new();
+    (0..11).for_each(|_| source.backup(1, 0));
+    source.snapshots.remove(0);
+
+    for peak in [300, 200] {
+        source.backup(1, peak);
+        (0..11).for_each(|_| source.backup(1, 0));
+    }
+    assert_eq!(source.exempt(), [300, 200]);
+}
+
+#[test]
 fn second_loss_exempts_the_backup_before_it() {
     for (sizes, exempt) in [([0, 0, 300, 0], [1000, 300]), ([50, 50, 50, 0], [1000, 50])] {
         let mut source = Source::new();
