@@ -76,9 +76,9 @@ async fn local_kopia(
         "--path={}",
         directory.context("the volume is not on this machine")?.display()
     );
+    let program = holdfast_devcluster::tools::kopia()?;
     let run = async |arguments: &[&str]| {
-        let program = std::env::var_os("KOPIA_BIN").filter(|program| !program.is_empty());
-        let output = tokio::process::Command::new(program.unwrap_or_else(|| "kopia".into()))
+        let output = tokio::process::Command::new(&program)
             .args(arguments)
             .env("KOPIA_PASSWORD", objects::PASSWORD)
             .env("KOPIA_CONFIG_PATH", home.join("config"))
