@@ -132,6 +132,7 @@ impl Fixture {
     }
 
     /// Changes the quota's hard limits.
+    #[allow(dead_code, reason = "only the target quota uses this")]
     pub async fn merge_hard(&self, name: &str, hard: Value) {
         let patch = Patch::Merge(json!({ "spec": { "hard": hard } }));
         self.quotas()

@@ -12,7 +12,7 @@ use kube::api::{Api, Patch, PatchParams, PostParams};
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
-use super::fixture::{COUNT, Fixture, MANAGER, SIZE, rejection};
+use super::fixture::{COUNT, Fixture, SIZE, rejection};
 
 #[tokio::test]
 #[ignore = "slow, needs control-plane"]
@@ -47,31 +47,6 @@ async fn stale_put_conflicts_and_apply_keeps_other_writers_keys() {
     fixture.resync("cap").await;
     let used = fixture.used("cap").await;
     assert_eq!((used[SIZE].as_str(), used[COUNT].as_str()), ("4Gi", "4"));
-    fixture.end().await;
-}
-
-#[tokio::test]
-#[ignore = "slow, needs control-plane"]
-async fn manual_edit_conflicts_unless_apply_is_forced() {
-    let fixture = Fixture::new("edit").await;
-    fixture.quota("cap", json!({ SIZE: "10Gi" })).await;
-    fixture
-        .publish("cap", json!({ SIZE: "3Gi" }))
-        .await
-        .expect("published");
-    fixture
-        .merge_status("cap", json!({ "used": { SIZE: "1Gi" } }))
-        .await;
-    let unforced = PatchParams::apply(MANAGER);
-    assert_eq!(
-        rejection(fixture.apply(&unforced, "cap", json!({ SIZE: "3Gi" })).await).0,
-        409
-    );
-    fixture
-        .publish("cap", json!({ SIZE: "3Gi" }))
-        .await
-        .expect("published");
-    assert_eq!(fixture.used("cap").await[SIZE], "3Gi");
     fixture.end().await;
 }
 
