@@ -562,12 +562,7 @@ async fn retry(
     flags: &Flags,
 ) -> Result<Repository> {
     let name = old.name_any();
-    let mut current = target.get(connection, &name).await?;
-    if !has_connected(&current) {
-        // The operator may connect meanwhile, and the storage must not change after that.
-        let patch = correction(&current, wanted).if_unchanged(&current.metadata);
-        current = target.patch(connection, &name, &patch).await?;
-    }
+    let mut current = correct(connection, target, &name, wanted).await?;
 
     // Any change of a Secret ends the operator's backoff.
     let touch = MergePatch::annotation(names::REVERIFY_REQUESTED_AT, clock::now());
@@ -586,6 +581,37 @@ async fn retry(
         tokio::time::sleep(Duration::from_secs(1)).await;
         current = target.get(connection, &name).await?;
     }
+    Ok(current)
+}
+
+/// Applies the [`correction`] to a Repository that has never connected, and returns the Repository.
+///
+/// # Errors
+/// If a request fails, or the Repository has connected to other storage than the `wanted` one.
+async fn correct(
+    connection: &Connection,
+    target: &Target,
+    name: &str,
+    wanted: &Repository,
+) -> Result<Repository> {
+    let mut current = target.get(connection, name).await?;
+    while !has_connected(&current) {
+        // The operator may connect meanwhile, and the storage must not change after that.
+        let patch = correction(&current, wanted).if_unchanged(&current.metadata);
+        let error = match target.patch(connection, name, &patch).await {
+            Ok(corrected) => return Ok(corrected),
+            Err(error) => error,
+        };
+
+        // Each status that the operator writes while it connects causes a conflict.
+        let latest = target.get(connection, name).await?;
+        if latest.resource_version() == current.resource_version() {
+            return Err(error);
+        }
+        current = latest;
+    }
+
+    ensure_same_storage(&current, &wanted.spec)?;
     Ok(current)
 }
 
@@ -660,6 +686,44 @@ mod tests {
             !output.assert_has(&flag).text.contains("Secret old-password"),
             "{output}"
         );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn status_written_during_a_correction_fails_init_only_if_the_old_storage_has_connected() {
+        use crate::testing::{Fault, Op, TestEnv};
+        use holdfast_protocol::outcome::FailureClass;
+
+        for (status, expected) in [
+            (json!({ "observedGeneration": 0 }), "is ready: s3://backups/right"),
+            (
+                json!({ "uniqueId": "id" }),
+                "already stores backups at s3://backups/typo",
+            ),
+        ] {
+            let env = TestEnv::new().await;
+            env.init("").await;
+            env.set_fault(Op::Connect, Fault::Fail(FailureClass::InvalidPassword, "invalid"));
+            env.run("init s3://backups/typo --name new --credentials-secret keys")
+                .await;
+            env.clear_faults();
+
+            let mut status = Some(status);
+            env.server.on_write(move |write, objects| {
+                if write.path.ends_with("/repositories/new")
+                    && let Some(status) = status.take()
+                {
+                    objects.edit(&write.path, |stored| {
+                        json_patch::merge(&mut stored["status"], &status)
+                    });
+                }
+                None
+            });
+
+            let output = env
+                .run("init s3://backups/right --name new --credentials-secret keys")
+                .await;
+            output.assert_has(expected);
+        }
     }
 
     #[test]
