@@ -105,6 +105,8 @@ pub(super) struct Room {
     unchanged: Amount,
     /// What those files occupy.
     unchanged_allocated: Amount,
+    /// An upper bound of the holes that are counted twice, because the backup stores a hard link as a separate copy.
+    holes_of_links: Amount,
     /// The number of entries that are new or changed.
     inodes: u64,
     new_directories: u64,
@@ -152,11 +154,16 @@ impl Room {
             self.allocates = true;
             self.metadata += metadata_bytes(&step.entry, volume.block_bytes);
         }
+
+        let size = volume.size_of(step.entry.info.kind);
         if matches!(step.action, Action::Link(_)) {
+            if step.entry.info.hard_link.is_none() {
+                let unchanged = step.found.as_ref().filter(|_| step.looks_unchanged());
+                self.holes_of_links += size.saturating_sub(unchanged.map_or(0, allocated));
+            }
             return;
         }
 
-        let size = volume.size_of(step.entry.info.kind);
         self.written += size;
         if let Some(old) = &step.found
             && step.looks_unchanged()
@@ -241,7 +248,8 @@ impl Room {
                 && options.existing != Existing::Keep
             {
                 // Zeros become holes even if the backup's source had stored them.
-                savings.holes = savings.holes.max(measure::zero_bytes(request)?);
+                let zeros = measure::zero_bytes(request)?.saturating_sub(self.holes_of_links.0);
+                savings.holes = savings.holes.max(zeros);
                 demand = self.choose(request, savings);
             }
 
@@ -344,7 +352,7 @@ impl Room {
                 .holes
                 .saturating_sub(total.saturating_sub(self.written.0))
         } else {
-            recorded.holes
+            recorded.holes.saturating_sub(self.holes_of_links.0)
         };
 
         let compresses = match compression {

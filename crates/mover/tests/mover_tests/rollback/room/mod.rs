@@ -35,6 +35,7 @@ on_both_engines! {
     empty_volume_is_refused_only_if_the_data_cannot_fit: "slow, needs btrfs", "slow, needs kopia, btrfs";
     stored_zeros_need_no_room: "slow, needs xfs", "slow, needs kopia, xfs";
     sparse_file_on_xfs_occupies_only_its_data: "slow, needs xfs", "slow, needs kopia, xfs";
+    holes_of_a_file_with_hard_links_count_once: "slow, needs root", "needs kopia, root";
 }
 
 fn random(bytes: u64) -> Vec<u8> {
@@ -410,4 +411,28 @@ fn sparse_file_on_xfs_occupies_only_its_data(engine: EngineKind) {
     volume.assert_restores(volume.restore_item(&backup), &backup);
     let allocated = volume.path("image").metadata().unwrap().blocks() * 512;
     assert!(allocated <= 4 * MIB + 8 * KIB, "{allocated}");
+}
+
+/// A Kopia backup records the holes of each name, but a rollback restores one file for the names that are still linked.
+fn holes_of_a_file_with_hard_links_count_once(engine: EngineKind) {
+    for is_changed in [false, true] {
+        let mut volume = Volume::new(engine, Ext4, 4 * MIB);
+        volume.user = 1000;
+        volume.open("image").set_len(16 * MIB).unwrap();
+        fs::hard_link(volume.path("image"), volume.path("link")).unwrap();
+        volume.write("log", &random(MIB));
+        let backup = volume.back_up();
+
+        volume.write("log", b"");
+        if is_changed {
+            volume.write_at("image", 0, b"changed");
+        }
+        volume.leave_free(BALLAST, 1280 * KIB);
+        let last_ballast = format!("{BALLAST}-last");
+        volume.leave_free(&last_ballast, 512 * KIB);
+        assert!(volume.roll_back_unless_refused(&backup).is_none());
+
+        fs::remove_file(volume.path(&last_ballast)).unwrap();
+        volume.roll_back(&backup);
+    }
 }
