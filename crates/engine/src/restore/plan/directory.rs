@@ -393,7 +393,7 @@ impl<'a> Comparison<'a> {
             Stage::Checking => &self.request.earlier_links,
             Stage::Writing(summary) => &summary.links,
         };
-        if let Some(group) = known.group_of_replaced(&step.path) {
+        if let Some(group) = known.group_at(&step.path) {
             return Some(group);
         }
 

@@ -9,7 +9,10 @@ use std::collections::HashMap;
 use std::fmt::Debug;
 use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
+
+/// The first half of a SHA-256 digest.
+type ShortDigest = [u8; 16];
 
 /// The device and the inode number of an existing file.
 pub(super) type Inode = (u64, u64);
@@ -21,7 +24,7 @@ pub(super) fn inode(found: &Metadata) -> Inode {
 /// Identifies names that share an inode, and to which the backup gives equal contents, time, owner and mode. The inode
 /// alone is not enough, because a filesystem can reuse its number during a backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub(in crate::restore) struct LinkGroup([u8; 16]);
+pub(in crate::restore) struct LinkGroup(ShortDigest);
 
 impl LinkGroup {
     /// The group of `entry`, if the backup records that it has other names.
@@ -50,8 +53,9 @@ impl LinkGroup {
 pub(super) struct ExistingLinks {
     /// How many names of an inode number are in a group.
     counts: HashMap<(u64, LinkGroup), u64>,
-    /// The groups that only the target shows, for the names that may be deleted to make room.
-    replaced: HashMap<PathBuf, LinkGroup>,
+    /// The groups that only the target shows, until their names are deleted or replaced. That also happens to a file that
+    /// looks unchanged but differs. The key is a digest of the relative path, because a volume can have millions of links.
+    in_target: HashMap<ShortDigest, LinkGroup>,
 }
 
 impl ExistingLinks {
@@ -59,7 +63,7 @@ impl ExistingLinks {
     pub(super) fn without_counts(&self) -> Self {
         Self {
             counts: HashMap::new(),
-            replaced: self.replaced.clone(),
+            in_target: self.in_target.clone(),
         }
     }
 
@@ -69,8 +73,8 @@ impl ExistingLinks {
         };
 
         *self.counts.entry((found.ino(), group)).or_default() += 1;
-        if step.entry.info.hard_link.is_none() && !step.looks_unchanged() {
-            self.replaced.insert(step.path.clone(), group);
+        if step.entry.info.hard_link.is_none() {
+            self.in_target.insert(digest_of_path(&step.path), group);
         }
     }
 
@@ -79,8 +83,13 @@ impl ExistingLinks {
         self.counts.get(&(found.ino(), group)) == Some(&found.nlink())
     }
 
-    /// The group that the checks have found for the changed file at `path`.
-    pub(super) fn group_of_replaced(&self, path: &Path) -> Option<LinkGroup> {
-        self.replaced.get(path).copied()
+    /// The group that the checks have found for the file at the relative `path`.
+    pub(super) fn group_at(&self, path: &Path) -> Option<LinkGroup> {
+        self.in_target.get(&digest_of_path(path)).copied()
     }
+}
+
+fn digest_of_path(path: &Path) -> ShortDigest {
+    let digest = Sha256::digest(path.as_os_str().as_encoded_bytes());
+    std::array::from_fn(|index| digest[index])
 }

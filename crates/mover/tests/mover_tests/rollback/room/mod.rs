@@ -3,7 +3,7 @@
 mod properties;
 mod volume;
 
-use super::succeeded;
+use super::{edit_in_place, succeeded};
 use crate::restores::result;
 use crate::support::{Fixture, Run, on_both_engines, random_bytes};
 use holdfast_devcluster::loop_volume::FileSystem::{self, Btrfs, Ext4, Ext4SmallBlocks, Xfs};
@@ -36,6 +36,7 @@ on_both_engines! {
     stored_zeros_need_no_room: "slow, needs xfs", "slow, needs kopia, xfs";
     sparse_file_on_xfs_occupies_only_its_data: "slow, needs xfs", "slow, needs kopia, xfs";
     holes_of_a_file_with_hard_links_count_once: "slow, needs root", "needs kopia, root";
+    hard_link_to_a_file_that_only_looks_unchanged_frees_its_room: "slow, needs root", "needs kopia, root";
 }
 
 fn random(bytes: u64) -> Vec<u8> {
@@ -435,4 +436,21 @@ fn holes_of_a_file_with_hard_links_count_once(engine: EngineKind) {
         fs::remove_file(volume.path(&last_ballast)).unwrap();
         volume.roll_back(&backup);
     }
+}
+
+/// The plan expects to keep the file. Once the writer has replaced it, the other name still holds the old contents.
+fn hard_link_to_a_file_that_only_looks_unchanged_frees_its_room(engine: EngineKind) {
+    let mut volume = Volume::new(engine, Ext4, 4 * MIB);
+    volume.user = 1000;
+    volume.write("data", &vec![b'a'; MIB as usize]);
+    fs::hard_link(volume.path("data"), volume.path("link")).unwrap();
+    volume.write("log", &random(MIB));
+    let backup = volume.back_up();
+
+    edit_in_place(&volume.path("data"), b'b').unwrap();
+    volume.write("log", b"");
+    volume.leave_free(BALLAST, 1280 * KIB);
+    volume.roll_back(&backup);
+
+    assert_eq!(volume.path("link").metadata().unwrap().nlink(), 2);
 }
