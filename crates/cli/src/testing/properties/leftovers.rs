@@ -154,7 +154,9 @@ impl World {
 
     fn groups(&self) -> Vec<Group> {
         let all = self.env.list("snapshots").into_iter();
-        let all: Vec<Snapshot> = all.map(|found| serde_json::from_value(found).unwrap()).collect();
+        let mut all: Vec<Snapshot> = all.map(|found| serde_json::from_value(found).unwrap()).collect();
+        // A command names the Snapshots in the order in which the API server lists them.
+        all.sort_by(|a, b| a.metadata.name.cmp(&b.metadata.name));
         unmanaged::groups(&all, &[])
     }
 
