@@ -67,7 +67,9 @@ pub(super) fn run(request: &Request<'_>, snapshot: &SnapshotInfo) -> Result<Summ
     request
         .selection
         .require_all(|path| checks.selected.contains(path))?;
-    let budget = checks.room.budget(request, snapshot, is_empty)?;
+    let budget = checks
+        .room
+        .budget(request, snapshot, &checks.summary.links, is_empty)?;
     let mut expected = checks.prediction.finish()?;
     expected.undo_needs_room = checks.room.undo_needs_room(&request.volume);
     Ok(Summary {

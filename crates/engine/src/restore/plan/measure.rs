@@ -2,6 +2,7 @@
 //! (`docs/design/writer.md#room`).
 
 use super::Request;
+use super::links::{ExistingLinks, LinkGroup};
 use crate::restore::PlanError;
 use crate::restore::download::Downloader;
 use crate::restore::source::{Chunk, MAX_CHUNK_BYTES, Source};
@@ -19,25 +20,29 @@ const MIN_CHUNKED_FILE_BYTES: u64 = 1 << 20;
 /// Bounds the memory for heavily fragmented files.
 const MAX_SHARED_RANGES: usize = 1 << 20;
 
-/// The bytes of the selected files that are in runs of chunks with only zeros. Downloads only lists of chunks.
+/// The bytes of the selected files that are in runs of chunks with only zeros. A file with hard links, in the
+/// backup or among the existing `links`, counts once. Downloads only lists of chunks.
 ///
 /// # Errors
 /// If the repository is unreachable, or a directory cannot be read.
-pub(super) fn zero_bytes(request: &Request<'_>) -> Result<u64, PlanError> {
+pub(super) fn zero_bytes(request: &Request<'_>, links: &ExistingLinks) -> Result<u64, PlanError> {
     let source = &*request.source;
     let downloader = Downloader::new(source, request.options.parallel, request.options.loss());
     let mut is_zero = HashMap::new();
-    let mut links = HashSet::new();
+    let mut groups = HashSet::new();
     let mut bytes = 0_u64;
 
     request
         .walk(&HashSet::new())
         .run(MANY_DIRECTORIES, &mut |visit| {
-            let Visit::Enter(_, mut entries) = visit else {
+            let Visit::Enter(path, mut entries) = visit else {
                 return Ok(());
             };
             entries.retain(|entry| entry.is_file() && entry.size >= MIN_CHUNKED_FILE_BYTES);
-            entries.retain(|entry| entry.info.hard_link.is_none_or(|link| links.insert(link)));
+            entries.retain(|entry| {
+                let group = LinkGroup::in_backup(entry).or_else(|| links.group_at(&path.join(&entry.name)));
+                group.is_none_or(|group| groups.insert(group))
+            });
             let files: Vec<_> = entries.iter().collect();
 
             for extents in downloader.extents(&files)?.into_iter().flatten() {

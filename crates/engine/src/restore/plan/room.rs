@@ -1,6 +1,7 @@
 //! Adds up the bytes and inodes that a restore needs and frees (`docs/design/writer.md#room`).
 
 use super::decide::{Action, Step};
+use super::links::ExistingLinks;
 use super::volume::{Compression, Volume};
 use super::{Request, measure};
 use crate::SnapshotInfo;
@@ -211,6 +212,7 @@ impl Room {
         &mut self,
         request: &Request<'_>,
         snapshot: &SnapshotInfo,
+        links: &ExistingLinks,
         is_empty: bool,
     ) -> Result<Budget, PlanError> {
         let Request { options, volume, .. } = request;
@@ -248,8 +250,7 @@ impl Room {
                 && options.existing != Existing::Keep
             {
                 // Zeros become holes even if the backup's source had stored them.
-                let zeros = measure::zero_bytes(request)?.saturating_sub(self.holes_of_links.0);
-                savings.holes = savings.holes.max(zeros);
+                savings.holes = savings.holes.max(measure::zero_bytes(request, links)?);
                 demand = self.choose(request, savings);
             }
 

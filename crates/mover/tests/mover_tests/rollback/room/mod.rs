@@ -36,6 +36,7 @@ on_both_engines! {
     stored_zeros_need_no_room: "slow, needs xfs", "slow, needs kopia, xfs";
     sparse_file_on_xfs_occupies_only_its_data: "slow, needs xfs", "slow, needs kopia, xfs";
     holes_of_a_file_with_hard_links_count_once: "slow, needs root", "needs kopia, root";
+    hard_link_without_holes_takes_none_from_a_sparse_file: "slow, needs root", "slow, needs kopia, root";
     hard_link_to_a_file_that_only_looks_unchanged_frees_its_room: "slow, needs root", "needs kopia, root";
 }
 
@@ -436,6 +437,20 @@ fn holes_of_a_file_with_hard_links_count_once(engine: EngineKind) {
         fs::remove_file(volume.path(&last_ballast)).unwrap();
         volume.roll_back(&backup);
     }
+}
+
+/// The backup does not say that the holes belong to the other file, so only a measurement shows that the rollback fits.
+fn hard_link_without_holes_takes_none_from_a_sparse_file(engine: EngineKind) {
+    let volume = Volume::new(engine, Ext4, 4 * MIB);
+    volume.write("data", &random(2 * MIB));
+    fs::hard_link(volume.path("data"), volume.path("link")).unwrap();
+    volume.open("image").set_len(32 * MIB).unwrap();
+    let backup = volume.back_up();
+
+    volume.write_at("data", 0, b"changed");
+    volume.write_at("image", 0, b"changed");
+    volume.leave_free(BALLAST, 512 * KIB);
+    volume.roll_back(&backup);
 }
 
 /// The plan expects to keep the file. Once the writer has replaced it, the other name still holds the old contents.
