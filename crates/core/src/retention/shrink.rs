@@ -68,7 +68,7 @@ pub struct Exemption {
 pub struct SizeHistory {
     /// The last backups, oldest first, including pruned ones.
     pub recent: Vec<Backup>,
-    /// The backups from before the largest and the most recent drop in size. The exemption of a backup that does not
+    /// The backups from before the drops in size that still count. The exemption of a backup that does not
     /// exist takes effect if the backup is adopted or undeleted.
     pub exempt: Vec<Exemption>,
 }
@@ -156,7 +156,7 @@ impl SizeHistory {
             return;
         }
 
-        self.keep_largest_drop(existing);
+        self.discard_earlier_drops(last, existing);
 
         let last_similar = larger
             .iter()
@@ -166,9 +166,12 @@ impl SizeHistory {
         }
     }
 
-    /// Discards all drops but the largest, so that a source whose size alternates cannot disable retention. If no backup
-    /// of that drop exists, they may be waiting for their adoption, and the largest drop that has a backup stays too.
-    fn keep_largest_drop(&mut self, existing: &[Backup]) {
+    /// Discards the earlier drops, so that a source whose size alternates cannot disable retention. These stay:
+    ///
+    /// - The largest drop. If none of its backups exists, they may be waiting for their adoption, and the largest drop that
+    ///   has a backup stays too.
+    /// - Each drop whose last backup is more than ten times the size of `last`, the last backup before the new drop.
+    fn discard_earlier_drops(&mut self, last: &Backup, existing: &[Backup]) {
         let present = self.exempt.iter().filter(|e| e.backup.is_among(existing));
         let drops_with_backup: Vec<_> = present.map(|e| e.dropped_after).collect();
 
@@ -179,8 +182,14 @@ impl SizeHistory {
             .filter(|e| drops_with_backup.contains(&e.dropped_after))
             .max_by_key(|e| e.backup.bytes);
 
-        let kept = [largest, largest_with_backup].map(|e| e.map(|e| e.dropped_after));
-        self.exempt.retain(|e| kept.contains(&Some(e.dropped_after)));
+        let much_larger = self
+            .exempt
+            .iter()
+            .filter(|e| e.backup.ended_at == e.dropped_after && shrank(e.backup.bytes, last.bytes));
+
+        let kept = much_larger.chain(largest).chain(largest_with_backup);
+        let kept: Vec<_> = kept.map(|e| e.dropped_after).collect();
+        self.exempt.retain(|e| kept.contains(&e.dropped_after));
     }
 
     /// Exempts the largest existing one of the [`much_larger`] backups, if those that their drop exempts were deleted.

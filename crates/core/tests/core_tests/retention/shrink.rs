@@ -98,6 +98,18 @@ fn only_the_largest_and_the_most_recent_stay_exempt() {
 }
 
 #[test]
+fn drop_does_not_displace_one_that_is_more_than_ten_times_as_large() {
+    for empty_backups in [1, 11] {
+        let mut source = Source::new();
+        for peak in [0, 300, 20, 10] {
+            source.backup(1, peak);
+            (0..empty_backups).for_each(|_| source.backup(1, 0));
+        }
+        assert_eq!(source.exempt(), [1000, 300, 10]);
+    }
+}
+
+#[test]
 fn backup_that_was_in_the_recycle_bin_when_the_source_shrank_is_exempt_once_undeleted() {
     // The operator discards the sizes of a source that has no Snapshots.
     for sizes in [Source::new().sizes, SizeHistory::default()] {
