@@ -68,8 +68,8 @@ pub struct Exemption {
 pub struct SizeHistory {
     /// The last backups, oldest first, including pruned ones.
     pub recent: Vec<Backup>,
-    /// The backups from before the drops in size that still count. The exemption of a backup that does not
-    /// exist takes effect if the backup is adopted or undeleted.
+    /// The backups that retention must keep because a later backup was much smaller. The exemption of a backup that does
+    /// not exist takes effect if the backup is adopted or undeleted.
     pub exempt: Vec<Exemption>,
 }
 
@@ -166,11 +166,15 @@ impl SizeHistory {
         }
     }
 
-    /// Discards the earlier drops, so that a source whose size alternates cannot disable retention. These stay:
+    /// Ends the exemptions from earlier drops in size, so that a source whose size alternates cannot disable retention.
+    /// `last` is the last backup before the new drop.
     ///
-    /// - The largest drop. If none of its backups exists, they may be waiting for their adoption, and the largest drop that
-    ///   has a backup stays too.
-    /// - Each drop whose last backup is more than ten times the size of `last`, the last backup before the new drop.
+    /// An earlier drop keeps its exemptions in these cases:
+    ///
+    /// - It exempts the largest backup.
+    /// - It exempts the largest backup among the drops that have a backup in `existing`. The backups of a larger drop may
+    ///   have been deleted, or may not be adopted yet.
+    /// - The last backup before it is more than ten times the size of `last`.
     fn discard_earlier_drops(&mut self, last: &Backup, existing: &[Backup]) {
         let present = self.exempt.iter().filter(|e| e.backup.is_among(existing));
         let drops_with_backup: Vec<_> = present.map(|e| e.dropped_after).collect();
@@ -182,12 +186,12 @@ impl SizeHistory {
             .filter(|e| drops_with_backup.contains(&e.dropped_after))
             .max_by_key(|e| e.backup.bytes);
 
-        let much_larger = self
+        let much_larger_drops = self
             .exempt
             .iter()
             .filter(|e| e.backup.ended_at == e.dropped_after && shrank(e.backup.bytes, last.bytes));
 
-        let kept = much_larger.chain(largest).chain(largest_with_backup);
+        let kept = much_larger_drops.chain(largest).chain(largest_with_backup);
         let kept: Vec<_> = kept.map(|e| e.dropped_after).collect();
         self.exempt.retain(|e| kept.contains(&e.dropped_after));
     }

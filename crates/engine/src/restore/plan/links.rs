@@ -40,11 +40,10 @@ impl LinkGroup {
     }
 
     fn new(inode: impl Debug, entry: &Entry) -> Self {
-        let digest = Sha256::new()
+        let hasher = Sha256::new()
             .chain_update(format!("{inode:?} {:?}\0", entry.info))
-            .chain_update(entry.object.as_encoded_bytes())
-            .finalize();
-        Self(std::array::from_fn(|index| digest[index]))
+            .chain_update(entry.object.as_encoded_bytes());
+        Self(short_digest(hasher))
     }
 }
 
@@ -53,8 +52,9 @@ impl LinkGroup {
 pub(super) struct ExistingLinks {
     /// How many names of an inode number are in a group.
     counts: HashMap<(u64, LinkGroup), u64>,
-    /// The groups that only the target shows, until their names are deleted or replaced. That also happens to a file that
-    /// looks unchanged but differs. The key is a digest of the relative path, because a volume can have millions of links.
+    /// The hard links in the target volume that the backup does not record, as with Kopia. The restore needs this record
+    /// to create a link again after it has deleted or replaced the file. The key is a digest of the relative path, which
+    /// saves memory on a volume with millions of links.
     in_target: HashMap<ShortDigest, LinkGroup>,
 }
 
@@ -83,13 +83,21 @@ impl ExistingLinks {
         self.counts.get(&(found.ino(), group)) == Some(&found.nlink())
     }
 
-    /// The group that the checks have found for the file at the relative `path`.
+    /// The group of hard links that the relative `path` belonged to before the restore, unless the backup records it.
     pub(super) fn group_at(&self, path: &Path) -> Option<LinkGroup> {
+        // A restore calls this for every file, and most volumes have no hard links.
+        if self.in_target.is_empty() {
+            return None;
+        }
         self.in_target.get(&digest_of_path(path)).copied()
     }
 }
 
 fn digest_of_path(path: &Path) -> ShortDigest {
-    let digest = Sha256::digest(path.as_os_str().as_encoded_bytes());
+    short_digest(Sha256::new().chain_update(path.as_os_str().as_encoded_bytes()))
+}
+
+fn short_digest(hasher: Sha256) -> ShortDigest {
+    let digest = hasher.finalize();
     std::array::from_fn(|index| digest[index])
 }

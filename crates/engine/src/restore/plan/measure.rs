@@ -20,8 +20,10 @@ const MIN_CHUNKED_FILE_BYTES: u64 = 1 << 20;
 /// Bounds the memory for heavily fragmented files.
 const MAX_SHARED_RANGES: usize = 1 << 20;
 
-/// The bytes of the selected files that are in runs of chunks with only zeros. A file with hard links, in the
-/// backup or among the existing `links`, counts once. Downloads only lists of chunks.
+/// Returns how many bytes of the selected files are in consecutive all-zero chunks, which a restore writes as holes.
+///
+/// A file with several hard links counts once. `links` has the target volume's hard links, which a Kopia backup does not
+/// record. This function downloads the lists of chunks, but no file contents.
 ///
 /// # Errors
 /// If the repository is unreachable, or a directory cannot be read.

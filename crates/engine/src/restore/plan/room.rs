@@ -106,7 +106,8 @@ pub(super) struct Room {
     unchanged: Amount,
     /// What those files occupy.
     unchanged_allocated: Amount,
-    /// An upper bound of the holes that are counted twice, because the backup stores a hard link as a separate copy.
+    /// The most bytes by which the backup overstates its holes. Kopia counts the holes of a sparse file once for each hard
+    /// link, but the restore writes the file only once.
     holes_of_links: Amount,
     /// The number of entries that are new or changed.
     inodes: u64,

@@ -415,7 +415,8 @@ fn sparse_file_on_xfs_occupies_only_its_data(engine: EngineKind) {
     assert!(allocated <= 4 * MIB + 8 * KIB, "{allocated}");
 }
 
-/// A Kopia backup records the holes of each name, but a rollback restores one file for the names that are still linked.
+/// Kopia backs up each hard link as a separate file, and so counts the holes of a sparse file twice. The rollback writes
+/// the file once, and must be refused if the other files do not fit.
 fn holes_of_a_file_with_hard_links_count_once(engine: EngineKind) {
     for is_changed in [false, true] {
         let mut volume = Volume::new(engine, Ext4, 4 * MIB);
@@ -439,7 +440,8 @@ fn holes_of_a_file_with_hard_links_count_once(engine: EngineKind) {
     }
 }
 
-/// The backup does not say that the holes belong to the other file, so only a measurement shows that the rollback fits.
+/// A backup records only the total size of its holes. The rollback fits, because the holes are in `image` and not in the
+/// hard-linked `data`. The mover must measure the zeros in the backup to find that out.
 fn hard_link_without_holes_takes_none_from_a_sparse_file(engine: EngineKind) {
     let volume = Volume::new(engine, Ext4, 4 * MIB);
     volume.write("data", &random(2 * MIB));
@@ -453,7 +455,8 @@ fn hard_link_without_holes_takes_none_from_a_sparse_file(engine: EngineKind) {
     volume.roll_back(&backup);
 }
 
-/// The plan expects to keep the file. Once the writer has replaced it, the other name still holds the old contents.
+/// `data` has the size and modification time of the backup, but other contents. After the rollback has replaced it, the
+/// old contents still occupy disk space until the rollback also deletes the hard link `link`.
 fn hard_link_to_a_file_that_only_looks_unchanged_frees_its_room(engine: EngineKind) {
     let mut volume = Volume::new(engine, Ext4, 4 * MIB);
     volume.user = 1000;
