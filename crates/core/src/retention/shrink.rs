@@ -68,8 +68,8 @@ pub struct Exemption {
 pub struct SizeHistory {
     /// The last backups, oldest first, including pruned ones.
     pub recent: Vec<Backup>,
-    /// The backups that retention must keep because a later backup was much smaller. The exemption of a backup that does
-    /// not exist takes effect if the backup is adopted or undeleted.
+    /// The backups that retention must keep because a later backup was much smaller. The list can include a backup that
+    /// has no Snapshot object. Retention keeps that backup once it is adopted or undeleted.
     pub exempt: Vec<Exemption>,
 }
 
@@ -169,12 +169,12 @@ impl SizeHistory {
     /// Ends the exemptions from earlier drops in size, so that a source whose size alternates cannot disable retention.
     /// `last` is the last backup before the new drop.
     ///
-    /// An earlier drop keeps its exemptions in these cases:
+    /// The backups from before an earlier drop stay exempt in these cases:
     ///
-    /// - It exempts the largest backup.
-    /// - It exempts the largest backup among the drops that have a backup in `existing`. The backups of a larger drop may
-    ///   have been deleted, or may not be adopted yet.
-    /// - The last backup before it is more than ten times the size of `last`.
+    /// - One of them is the largest exempt backup.
+    /// - One of them is the largest exempt backup when drops with no backup in `existing` are ignored. The backups of those
+    ///   drops may have been deleted, or may not be adopted yet.
+    /// - The last backup before that drop is more than ten times the size of `last`.
     fn discard_earlier_drops(&mut self, last: &Backup, existing: &[Backup]) {
         let present = self.exempt.iter().filter(|e| e.backup.is_among(existing));
         let drops_with_backup: Vec<_> = present.map(|e| e.dropped_after).collect();

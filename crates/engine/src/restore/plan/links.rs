@@ -83,7 +83,10 @@ impl ExistingLinks {
         self.counts.get(&(found.ino(), group)) == Some(&found.nlink())
     }
 
-    /// The group of hard links that the relative `path` belonged to before the restore, unless the backup records it.
+    /// Identifies the hard-linked file that the relative `path` named in the target volume before the restore.
+    ///
+    /// Returns `None` if the file had no other hard link, or if the backup records its hard links. For those, use
+    /// [`LinkGroup::in_backup`].
     pub(super) fn group_at(&self, path: &Path) -> Option<LinkGroup> {
         // A restore calls this for every file, and most volumes have no hard links.
         if self.in_target.is_empty() {

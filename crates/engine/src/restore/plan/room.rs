@@ -106,8 +106,8 @@ pub(super) struct Room {
     unchanged: Amount,
     /// What those files occupy.
     unchanged_allocated: Amount,
-    /// The most bytes by which the backup overstates its holes. Kopia counts the holes of a sparse file once for each hard
-    /// link, but the restore writes the file only once.
+    /// An upper bound, in bytes, of the holes in sparse files that the backup counts more than once. A Kopia backup counts
+    /// a file's holes once for each hard link, but the restore writes the file only once.
     holes_of_links: Amount,
     /// The number of entries that are new or changed.
     inodes: u64,
