@@ -66,7 +66,7 @@ impl LocalCache {
             if let Some(hash) = name.strip_suffix(INDEX_SUFFIX).and_then(hash_in_name)
                 && !File::open(file.path()).is_ok_and(|copy| keys.has_hash(copy, &hash))
             {
-                fs::remove_file(file.path())?;
+                remove(&file.path())?;
             }
         }
         Ok(())
@@ -85,7 +85,7 @@ impl LocalCache {
         packs(&self.directory)
             .map(|file| file.path())
             .filter(|path| !kept.contains(path))
-            .try_for_each(fs::remove_file)
+            .try_for_each(|path| remove(&path))
     }
 
     /// The plaintext of `blob`. `None` unless its copy is authentic and has the listed size.
@@ -167,6 +167,14 @@ fn total_bytes(files: impl Iterator<Item = fs::DirEntry>) -> u64 {
         .flat_map(|file| file.metadata())
         .map(|file| file.len())
         .sum()
+}
+
+/// Removes a file that was listed. Another Job with the same cache may have removed or renamed it since.
+fn remove(path: &Path) -> io::Result<()> {
+    match fs::remove_file(path) {
+        Err(cause) if cause.kind() == io::ErrorKind::NotFound => Ok(()),
+        result => result,
+    }
 }
 
 /// Creates a file in one step. A failure costs only another download, and is ignored.

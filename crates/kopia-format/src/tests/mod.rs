@@ -4,13 +4,15 @@
 mod differential;
 mod fuzz;
 
-use crate::{Blob, DirectoryStorage, Error, FORMAT_BLOB, Keys, ObjectId, Repository, Storage, read_objects};
+use crate::{
+    Blob, DirectoryStorage, Error, FORMAT_BLOB, Keys, LocalCache, ObjectId, Repository, Storage, read_objects,
+};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::sync::LazyLock;
+use std::sync::{Barrier, LazyLock};
 
 const PASSWORD: &str = "open sesame";
 
@@ -130,7 +132,7 @@ fn index_blob_is_downloaded_unless_kopia_has_an_authentic_copy() {
         std::fs::write(cache.path().join(format!("indexes/{}.sndx", blob.name)), copy).unwrap();
     }
 
-    let copies = crate::LocalCache::new(cache.path());
+    let copies = LocalCache::new(cache.path());
     let storage = Tampered(|name: &str, _: &mut Vec<u8>| DOWNLOADED.lock().push(name.to_owned()));
     let repository = Repository::open(Box::new(storage), KEYS.clone(), cache.path(), Some(copies)).unwrap();
 
@@ -140,6 +142,40 @@ fn index_blob_is_downloaded_unless_kopia_has_an_authentic_copy() {
         .collect();
     assert_eq!(was_downloaded[..3], [true, true, false]);
     read_files(&repository, &fixture_snapshot("/plain")).unwrap();
+}
+
+/// Fills a part of a cache with useless files, and runs `clean` in two threads at once, like two Jobs with one cache volume.
+/// Both threads list the same files, and only one of them can remove each file.
+fn clean_twice_at_once(part: &str, suffix: &str, clean: impl Fn(&LocalCache) -> std::io::Result<()> + Sync) {
+    let cache = tempfile::tempdir().unwrap();
+    let part = cache.path().join(part);
+    std::fs::create_dir_all(&part).unwrap();
+    for number in 0..1000 {
+        std::fs::write(part.join(format!("{number:032x}{suffix}")), "").unwrap();
+    }
+
+    let start = Barrier::new(2);
+    let job = || {
+        start.wait();
+        clean(&LocalCache::new(cache.path())).unwrap();
+    };
+    std::thread::scope(|scope| {
+        scope.spawn(job);
+        job();
+    });
+
+    assert_eq!(std::fs::read_dir(part).unwrap().count(), 0);
+}
+
+#[test]
+fn simultaneous_jobs_remove_the_same_lost_packs() {
+    clean_twice_at_once("metadata/00", "q.f", |cache| cache.remove_lost_packs(&[]));
+}
+
+#[test]
+fn simultaneous_jobs_remove_the_same_corrupt_indexes() {
+    let keys = &*KEYS;
+    clean_twice_at_once("indexes", ".sndx", |cache| cache.remove_corrupt_indexes(keys));
 }
 
 #[test]
