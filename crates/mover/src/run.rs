@@ -131,11 +131,21 @@ fn retry_without_cache(
     log("trying again with a temporary cache");
     let done = attempt(&uncached)?;
 
-    // A file that remains costs the next Job only another attempt.
-    for entry in fs::read_dir(&settings.cache).into_iter().flatten().flatten() {
-        let _ = fs::remove_dir_all(entry.path()).or_else(|_| fs::remove_file(entry.path()));
-    }
+    empty_cache(&settings.cache);
     Ok(done)
+}
+
+/// Removes the files of a cache volume. A file that remains costs the next Job only another attempt.
+fn empty_cache(volume: &Path) {
+    for entry in fs::read_dir(volume).into_iter().flatten().flatten() {
+        let path = entry.path();
+        if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+            // Another Job may be using the volume, and its kopia would wait forever for a missing directory.
+            let _ = fs::remove_dir_all(&path).and_then(|()| fs::create_dir(&path));
+        } else {
+            let _ = fs::remove_file(&path);
+        }
+    }
 }
 
 fn open_and_dispatch(

@@ -1,10 +1,12 @@
 //! Tests that a damaged or full cache volume fails no Job, and that the attempt without it hides no damage.
 
+use crate::bucket::Bucket;
 use crate::known_damage::{assert_restorable, back_up_with_cache, with_large_file};
 use crate::kopia::{connect, manifests, program};
 use crate::privileged::walk;
 use crate::support::{Fixture, Run};
 use crate::volumes::SmallVolume;
+use holdfast_protocol::PROGRESS_DEADLINE;
 use holdfast_protocol::outcome::FailureClass;
 use holdfast_protocol::work::{CacheSizes, Effort, EngineKind, Operation, Ownership};
 use std::fs;
@@ -180,7 +182,38 @@ fn second_attempt_reports_the_snapshot_that_the_first_has_saved() {
     let taken = assert_restorable(&fixture, &run);
     assert_eq!(snapshot_count(&fixture), 1);
     assert_eq!(manifests(&fixture)[0]["id"], taken.snapshot_id.as_str());
-    assert_eq!(fs::read_dir(fixture.path("cache")).unwrap().count(), 0);
+    assert!(walk(&fixture.path("cache")).iter().all(|path| path.is_dir()));
+}
+
+#[test]
+#[ignore = "needs kopia"]
+fn running_backup_finishes_after_another_job_has_emptied_the_cache() {
+    let bucket = Bucket::new(EngineKind::Kopia);
+    // A paused bucket answers no request, so the other Job needs a repository of its own.
+    let other = Fixture::with(EngineKind::Kopia);
+    other.directory("cache", 0o777);
+    let cache = other.path("cache");
+    let fail_with_the_cache = format!(
+        r#"[ "$KOPIA_CACHE_DIRECTORY" = '{}' ] && echo 'panic: cache' >&2 && exit 2"#,
+        cache.display()
+    );
+
+    let items = vec![bucket.fixture.item("running")];
+    let mut spec = bucket.fixture.spec(Operation::Backup { items });
+    spec.repository.cache = Some(CacheSizes::default());
+    let mut command = bucket.command(spec);
+    command.env("HOLDFAST_CACHE_DIR", cache);
+    // With the default deadline, a stall would fail this test only after half an hour.
+    command.env(PROGRESS_DEADLINE, "60");
+
+    let running = bucket.pause_backup(command, || {
+        let items = vec![other.item("other")];
+        let run = run_with_cache(&other, &fail_with_the_cache, Operation::Backup { items });
+        assert_eq!(run.class(), None, "{}", run.message);
+        assert!(run.stdout.contains(RETRY), "{}", run.stdout);
+    });
+
+    assert_eq!(running.class(), None, "{}", running.message);
 }
 
 #[test]
