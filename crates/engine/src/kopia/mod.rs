@@ -553,7 +553,11 @@ impl Connection {
         }
         stale::check(self, &mut request, risk, &recent);
         if stale::applies(&request.tags) {
-            request.tags.extend(parents.tag());
+            match parents.tag() {
+                Some(tag) => request.tags.extend([tag]),
+                // A first backup reads every file anyway, and must not reuse those of a simultaneous backup.
+                None => request.options.force_hash_percent = Some(100),
+            }
         }
 
         let create = |connection: &mut Self, request: &BackupRequest| {
@@ -577,9 +581,18 @@ impl Connection {
         }
 
         eprintln!("reading every file, because another backup of this source was saved or deleted meanwhile");
-        self.delete_manifests(context, &[created.id])?;
+        let unchecked = std::slice::from_ref(&created.id);
+        self.delete_manifests(context, unchecked)?;
         request.options.force_hash_percent = Some(100);
-        create(self, &request)
+        let (replacement, after) = create(self, &request)?;
+
+        // A concurrent writer can undo a deletion. The replacement is saved, so an error must not fail the backup.
+        if after.contains(&created.id)
+            && let Err(not_deleted) = self.delete_manifests("cannot delete the replaced backup", unchecked)
+        {
+            eprintln!("{not_deleted}");
+        }
+        Ok((replacement, after))
     }
 
     /// Checks the output of `snapshot create`. A partial snapshot is deleted, because no Snapshot would own its data.

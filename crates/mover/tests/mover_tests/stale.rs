@@ -25,6 +25,9 @@ on_both_engines! {
 
 const BLOCK: usize = 4096;
 const TABLE: &str = "base/1/table";
+/// A script that makes every `snapshot delete` fail.
+const FAILING_DELETION: &str =
+    r#"case "$*" in *'snapshot delete'*) echo 'connection refused' >&2; exit 1; esac"#;
 
 /// An ext4 volume whose [`TABLE`] was overwritten in place from `A` to `B`, and two unfrozen copies of it.
 struct Volume {
@@ -238,16 +241,37 @@ fn other_client(fixture: &Fixture, volume: &Volume) -> String {
 
 #[test]
 #[ignore = "needs kopia, root"]
-fn parent_that_appears_just_before_kopia_starts_is_not_reused() {
+fn first_backup_is_taken_once_although_a_parent_appears() {
     let fixture = &Fixture::with(EngineKind::Kopia);
     let volume = Volume::new(fixture, None);
 
+    let script = format!("{FAILING_DELETION}\n{}", other_client(fixture, &volume));
     let operation = backup(fixture, "synced", volume.synced.path(), &metadata(volume.copied));
-    let synced = fixture.run_wrapped(&other_client(fixture, &volume), operation);
+    let synced = fixture.run_wrapped(&script, operation);
+
+    assert_eq!(synced.code, Some(0), "{}", synced.message);
+    assert_eq!(restored_letter(fixture, &synced), 'B');
+}
+
+#[test]
+#[ignore = "needs kopia, root"]
+fn parent_that_appears_just_before_kopia_starts_is_not_reused() {
+    let fixture = &Fixture::with(EngineKind::Kopia);
+    let volume = Volume::new(fixture, None);
+    back_up(fixture, "complete", &fixture.path("source"), VolumeRead::Live);
+
+    // The other client can undo a deletion, although kopia has reported its success.
+    let lost_deletion = format!(
+        r#"case "$*" in *'snapshot delete'*) mkdir '{}' 2>/dev/null && exit 0; esac"#,
+        fixture.path("lost").display()
+    );
+    let script = format!("{lost_deletion}\n{}", other_client(fixture, &volume));
+    let operation = backup(fixture, "synced", volume.synced.path(), &metadata(volume.copied));
+    let synced = fixture.run_wrapped(&script, operation);
     assert_eq!(restored_letter(fixture, &synced), 'B');
 
     connect(fixture);
-    assert_eq!(manifests(fixture).len(), 2);
+    assert_eq!(manifests(fixture).len(), 3);
 }
 
 #[test]
@@ -255,9 +279,9 @@ fn parent_that_appears_just_before_kopia_starts_is_not_reused() {
 fn retry_does_not_report_a_snapshot_of_an_unchecked_parent() {
     let fixture = &Fixture::with(EngineKind::Kopia);
     let volume = Volume::new(fixture, None);
+    back_up(fixture, "complete", &fixture.path("source"), VolumeRead::Live);
 
-    let outage = r#"case "$*" in *'snapshot delete'*) echo 'connection refused' >&2; exit 1; esac"#;
-    let script = format!("{outage}\n{}", other_client(fixture, &volume));
+    let script = format!("{FAILING_DELETION}\n{}", other_client(fixture, &volume));
     let attempt = backup(fixture, "live", volume.live.path(), &metadata(VolumeRead::Live));
     let failed = fixture.run_wrapped(&script, attempt);
     assert_eq!(failed.code, Some(1), "{}", failed.message);
@@ -266,5 +290,5 @@ fn retry_does_not_report_a_snapshot_of_an_unchecked_parent() {
     assert_eq!(restored_letter(fixture, &retried), 'B');
 
     connect(fixture);
-    assert_eq!(manifests(fixture).len(), 3, "the retry deletes nothing");
+    assert_eq!(manifests(fixture).len(), 4, "the retry deletes nothing");
 }
