@@ -156,7 +156,7 @@ impl SizeHistory {
             return;
         }
 
-        self.discard_earlier_drops(last, existing);
+        self.discard_earlier_drops(largest, last, existing);
 
         let last_similar = larger
             .iter()
@@ -167,15 +167,17 @@ impl SizeHistory {
     }
 
     /// Ends the exemptions from earlier drops in size, so that a source whose size alternates cannot disable retention.
-    /// `last` is the last backup before the new drop.
+    /// `new_largest` is the largest backup before the new drop, and `last` is the last one.
     ///
     /// The backups from before an earlier drop stay exempt in these cases:
     ///
     /// - One of them is the largest exempt backup.
     /// - One of them is the largest exempt backup when drops with no backup in `existing` are ignored. The backups of those
     ///   drops may have been deleted, or may not be adopted yet.
+    /// - One of them is the last backup with at least half the size of such a largest one. A loss names it as the last
+    ///   good backup.
     /// - The last backup before that drop is more than ten times the size of `last`.
-    fn discard_earlier_drops(&mut self, last: &Backup, existing: &[Backup]) {
+    fn discard_earlier_drops(&mut self, new_largest: &Backup, last: &Backup, existing: &[Backup]) {
         let present = self.exempt.iter().filter(|e| e.backup.is_among(existing));
         let drops_with_backup: Vec<_> = present.map(|e| e.dropped_after).collect();
 
@@ -186,12 +188,24 @@ impl SizeHistory {
             .filter(|e| drops_with_backup.contains(&e.dropped_after))
             .max_by_key(|e| e.backup.bytes);
 
+        let largest = largest.into_iter().chain(largest_with_backup);
+        let last_similar = largest
+            .clone()
+            .filter(|old| !has_recovered(old.backup.bytes, new_largest.bytes))
+            .filter_map(|old| {
+                let is_similar = |e: &&Exemption| has_recovered(old.backup.bytes, e.backup.bytes);
+                self.exempt
+                    .iter()
+                    .filter(is_similar)
+                    .max_by_key(|e| e.backup.ended_at)
+            });
+
         let much_larger_drops = self
             .exempt
             .iter()
             .filter(|e| e.backup.ended_at == e.dropped_after && shrank(e.backup.bytes, last.bytes));
 
-        let kept = much_larger_drops.chain(largest).chain(largest_with_backup);
+        let kept = much_larger_drops.chain(largest).chain(last_similar);
         let kept: Vec<_> = kept.map(|e| e.dropped_after).collect();
         self.exempt.retain(|e| kept.contains(&e.dropped_after));
     }

@@ -109,6 +109,22 @@ fn drop_does_not_displace_one_that_is_more_than_ten_times_as_large() {
     }
 }
 
+/// The loss names that backup as the last good one, and `accept` promises to keep it.
+#[test]
+fn smaller_drop_does_not_displace_the_last_backup_of_about_the_largest_size() {
+    let mut source = Source::new();
+    source.keep.latest = Some(3);
+    for bytes in [1, 800, 1, 900, 150].into_iter().chain([1; 10]).chain([200, 1]) {
+        source.backup(1, bytes);
+    }
+    assert_eq!(source.exempt(), [1000, 900, 150, 200]);
+
+    for bytes in [1; 10].into_iter().chain([700, 1]) {
+        source.backup(1, bytes);
+    }
+    assert_eq!(source.exempt(), [1000, 700]);
+}
+
 #[test]
 fn backup_that_was_in_the_recycle_bin_when_the_source_shrank_is_exempt_once_undeleted() {
     // The operator discards the sizes of a source that has no Snapshots.
