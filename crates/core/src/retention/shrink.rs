@@ -4,9 +4,12 @@
 
 use crate::ids::SnapshotId;
 use jiff::{SignedDuration, Timestamp};
+use std::cmp::Reverse;
 
 /// Number of earlier backups that a new backup is compared with.
 const LOOKBACK: usize = 10;
+/// Number of backups whose drop outlasts a smaller one. It bounds the stored state of a source whose drops keep getting smaller.
+const MAX_UNRECOVERED: usize = 8;
 /// How long the source must be back to half its size before an exemption ends.
 pub(crate) const RECOVERY: SignedDuration = SignedDuration::from_hours(7 * 24);
 
@@ -143,41 +146,49 @@ impl SizeHistory {
         }
     }
 
-    /// Exempts up to three of the [`much_larger`] backups, unless their drop is already recorded: the largest, the last
-    /// that has at least half its size, and the last.
+    /// Exempts some of the [`much_larger`] backups, unless their drop is already recorded: the largest, the largest since the
+    /// previous drop, the last that has at least half the size of either, and the last.
     ///
     /// The choice ignores which backups exist. Otherwise a pruned backup that is adopted again would displace another one.
     fn record_drop(&mut self, larger: &[&Backup], existing: &[Backup]) {
-        let largest = larger.iter().max_by_key(|backup| backup.bytes);
-        let Some((largest, last)) = largest.zip(larger.last()) else {
+        let previous_drop = self.exempt.iter().map(|e| e.dropped_after).max();
+        let new = larger
+            .iter()
+            .filter(|backup| Some(backup.ended_at) > previous_drop);
+        let Some((new_largest, last)) = new.max_by_key(|backup| backup.bytes).zip(larger.last()) else {
             return;
         };
-        if self.exempt.iter().any(|e| e.dropped_after >= last.ended_at) {
-            return;
-        }
 
-        self.discard_earlier_drops(largest, last, existing);
+        self.discard_earlier_drops(new_largest, existing);
 
-        let last_similar = larger
-            .iter()
-            .rfind(|backup| has_recovered(largest.bytes, backup.bytes));
-        for backup in [largest].into_iter().chain(last_similar).chain([last]) {
-            self.exempt(backup, last.ended_at);
+        let largest = larger.iter().max_by_key(|backup| backup.bytes);
+        for peak in largest.into_iter().chain([new_largest]) {
+            let last_similar = larger
+                .iter()
+                .rfind(|backup| has_recovered(peak.bytes, backup.bytes));
+            for backup in [peak].into_iter().chain(last_similar) {
+                self.exempt(backup, last.ended_at);
+            }
         }
+        self.exempt(last, last.ended_at);
     }
 
     /// Ends the exemptions from earlier drops in size, so that a source whose size alternates cannot disable retention.
-    /// `new_largest` is the largest backup before the new drop, and `last` is the last one.
+    /// `new_largest` is the largest backup between the previous drop and the new one.
     ///
-    /// The backups from before an earlier drop stay exempt in these cases:
+    /// The backups from before an earlier drop stay exempt if one of them is:
     ///
-    /// - One of them is the largest exempt backup.
-    /// - One of them is the largest exempt backup when drops with no backup in `existing` are ignored. The backups of those
-    ///   drops may have been deleted, or may not be adopted yet.
-    /// - One of them is the last backup with at least half the size of such a largest one. A loss names it as the last
-    ///   good backup.
-    /// - The last backup before that drop is more than ten times the size of `last`.
-    fn discard_earlier_drops(&mut self, new_largest: &Backup, last: &Backup, existing: &[Backup]) {
+    /// - More than twice the size of `new_largest`, so that its loss has not ended. Only the [`MAX_UNRECOVERED`] largest count.
+    /// - The largest exempt backup.
+    /// - The largest exempt backup when drops with no backup in `existing` are ignored. The backups of those drops may have
+    ///   been deleted, or may not be adopted yet.
+    /// - The last backup with at least half the size of such a largest one. A loss names it as the last good backup.
+    fn discard_earlier_drops(&mut self, new_largest: &Backup, existing: &[Backup]) {
+        let is_unrecovered = |e: &&Exemption| !has_recovered(e.backup.bytes, new_largest.bytes);
+        let mut unrecovered: Vec<_> = self.exempt.iter().filter(is_unrecovered).collect();
+        unrecovered.sort_by_key(|e| Reverse(e.backup.bytes));
+        unrecovered.truncate(MAX_UNRECOVERED);
+
         let present = self.exempt.iter().filter(|e| e.backup.is_among(existing));
         let drops_with_backup: Vec<_> = present.map(|e| e.dropped_after).collect();
 
@@ -189,23 +200,13 @@ impl SizeHistory {
             .max_by_key(|e| e.backup.bytes);
 
         let largest = largest.into_iter().chain(largest_with_backup);
-        let last_similar = largest
-            .clone()
-            .filter(|old| !has_recovered(old.backup.bytes, new_largest.bytes))
-            .filter_map(|old| {
-                let is_similar = |e: &&Exemption| has_recovered(old.backup.bytes, e.backup.bytes);
-                self.exempt
-                    .iter()
-                    .filter(is_similar)
-                    .max_by_key(|e| e.backup.ended_at)
-            });
+        let last_similar = largest.clone().filter(is_unrecovered).filter_map(|old| {
+            let all = self.exempt.iter();
+            all.filter(|e| has_recovered(old.backup.bytes, e.backup.bytes))
+                .max_by_key(|e| e.backup.ended_at)
+        });
 
-        let much_larger_drops = self
-            .exempt
-            .iter()
-            .filter(|e| e.backup.ended_at == e.dropped_after && shrank(e.backup.bytes, last.bytes));
-
-        let kept = much_larger_drops.chain(largest).chain(last_similar);
+        let kept = unrecovered.into_iter().chain(largest).chain(last_similar);
         let kept: Vec<_> = kept.map(|e| e.dropped_after).collect();
         self.exempt.retain(|e| kept.contains(&e.dropped_after));
     }

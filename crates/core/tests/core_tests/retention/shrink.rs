@@ -98,15 +98,36 @@ fn only_the_largest_and_the_most_recent_stay_exempt() {
 }
 
 #[test]
-fn drop_does_not_displace_one_that_is_more_than_ten_times_as_large() {
+fn drop_does_not_displace_one_that_is_more_than_twice_as_large() {
     for empty_backups in [1, 11] {
         let mut source = Source::new();
-        for peak in [0, 300, 20, 10] {
+        for peak in [0, 400, 50, 25] {
             source.backup(1, peak);
             (0..empty_backups).for_each(|_| source.backup(1, 0));
         }
-        assert_eq!(source.exempt(), [1000, 300, 10]);
+        assert_eq!(source.exempt(), [1000, 400, 25]);
     }
+}
+
+#[test]
+fn drop_exempts_the_largest_backup_since_the_previous_drop() {
+    let mut source = Source::new();
+    source.keep.latest = Some(3);
+    for bytes in [1, 400, 120, 1] {
+        source.backup(1, bytes);
+    }
+    assert_eq!(source.exempt(), [1000, 400, 120]);
+}
+
+#[test]
+fn ever_smaller_drops_keep_only_the_largest_and_the_most_recent() {
+    let mut source = Source::new();
+    let peaks: Vec<_> = (10..30).rev().map(|exponent| 3_u64.pow(exponent)).collect();
+    for &peak in &peaks {
+        source.backup(1, peak);
+        source.backup(1, 0);
+    }
+    assert_eq!(source.exempt(), [&peaks[..8], &peaks[19..]].concat());
 }
 
 /// The loss names that backup as the last good one, and `accept` promises to keep it.
@@ -114,10 +135,10 @@ fn drop_does_not_displace_one_that_is_more_than_ten_times_as_large() {
 fn smaller_drop_does_not_displace_the_last_backup_of_about_the_largest_size() {
     let mut source = Source::new();
     source.keep.latest = Some(3);
-    for bytes in [1, 800, 1, 900, 150].into_iter().chain([1; 10]).chain([200, 1]) {
+    for bytes in [1, 800, 1, 900, 150].into_iter().chain([1; 10]).chain([480, 1]) {
         source.backup(1, bytes);
     }
-    assert_eq!(source.exempt(), [1000, 900, 150, 200]);
+    assert_eq!(source.exempt(), [1000, 900, 150, 480]);
 
     for bytes in [1; 10].into_iter().chain([700, 1]) {
         source.backup(1, bytes);
