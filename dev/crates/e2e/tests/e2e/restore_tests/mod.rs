@@ -96,6 +96,10 @@ async fn command_runs_on_a_copy_with_config_maps_and_without_secrets() -> Result
     deployment["spec"]["template"]["spec"]["containers"][0]["envFrom"] =
         json!([{ "configMapRef": { "name": "wiki" } }, { "secretRef": { "name": "wiki" } }]);
     scenario.lab.create(deployment).await?;
+    scenario
+        .kubectl("rollout status deployment/wiki --timeout=5m")
+        .await?;
+
     let protect = r#"kubectl holdfast protect deployment/wiki --schedule @yearly -n shop --test '
         test "$COLOR,$TOKEN" = red,; test ! -e /var/run/secrets; test $$ = 1
         cd /volumes/data; test -O blob; seq 2 400 | cmp - notes/2.txt; rm blob'"#;
