@@ -1,6 +1,8 @@
 //! Exempts a snapshot from retention when a later backup of the same source is less than a tenth of its size,
 //! so that backups of an accidentally emptied volume cannot displace the last snapshot with data
 //! (`docs/design/history.md#retention`).
+//!
+//! Such a decrease in size is called a *drop*. A drop exempts some of the backups that preceded it.
 
 use crate::ids::SnapshotId;
 use jiff::{SignedDuration, Timestamp};
@@ -8,7 +10,8 @@ use std::cmp::Reverse;
 
 /// Number of earlier backups that a new backup is compared with.
 const LOOKBACK: usize = 10;
-/// Number of backups whose drop outlasts a smaller one. It bounds the stored state of a source whose drops keep getting smaller.
+/// Maximum number of earlier backups that stay exempt only because the source has not regained half their size. The limit
+/// bounds the list of exemptions in the SnapshotPolicy's status.
 const MAX_UNRECOVERED: usize = 8;
 /// How long the source must be back to half its size before an exemption ends.
 pub(crate) const RECOVERY: SignedDuration = SignedDuration::from_hours(7 * 24);
@@ -146,8 +149,13 @@ impl SizeHistory {
         }
     }
 
-    /// Exempts some of the [`much_larger`] backups, unless their drop is already recorded: the largest, the largest since the
-    /// previous drop, the last that has at least half the size of either, and the last.
+    /// Records a drop in size, unless it is already recorded. `larger` is the result of [`much_larger`].
+    ///
+    /// These backups in `larger` become exempt:
+    ///
+    /// - The largest backup, and the largest backup that was taken after the previous drop.
+    /// - For each of those two, the newest backup that has at least half its size.
+    /// - The newest backup.
     ///
     /// The choice ignores which backups exist. Otherwise a pruned backup that is adopted again would displace another one.
     fn record_drop(&mut self, larger: &[&Backup], existing: &[Backup]) {
@@ -174,15 +182,17 @@ impl SizeHistory {
     }
 
     /// Ends the exemptions from earlier drops in size, so that a source whose size alternates cannot disable retention.
-    /// `new_largest` is the largest backup between the previous drop and the new one.
+    /// `new_largest` is the largest backup that was taken after the previous drop and before the new one.
     ///
-    /// The backups from before an earlier drop stay exempt if one of them is:
+    /// The exemptions of one drop end together. They all stay if they include any of these backups:
     ///
-    /// - More than twice the size of `new_largest`, so that its loss has not ended. Only the [`MAX_UNRECOVERED`] largest count.
-    /// - The largest exempt backup.
-    /// - The largest exempt backup when drops with no backup in `existing` are ignored. The backups of those drops may have
-    ///   been deleted, or may not be adopted yet.
-    /// - The last backup with at least half the size of such a largest one. A loss names it as the last good backup.
+    /// 1. A backup that is more than twice the size of `new_largest`, because the source has not regained its data. This
+    ///    applies to the largest [`MAX_UNRECOVERED`] such backups.
+    /// 2. The largest exempt backup.
+    /// 3. The largest exempt backup among the drops that still have a backup in `existing`. This differs from 2 if a user
+    ///    has deleted the larger backups, or if the policy has not adopted them yet.
+    /// 4. The newest backup that has at least half the size of the backup in 2 or 3. `kubectl holdfast doctor` reports it as
+    ///    the last good backup.
     fn discard_earlier_drops(&mut self, new_largest: &Backup, existing: &[Backup]) {
         let is_unrecovered = |e: &&Exemption| !has_recovered(e.backup.bytes, new_largest.bytes);
         let mut unrecovered: Vec<_> = self.exempt.iter().filter(is_unrecovered).collect();

@@ -144,8 +144,8 @@ fn index_blob_is_downloaded_unless_kopia_has_an_authentic_copy() {
     read_files(&repository, &fixture_snapshot("/plain")).unwrap();
 }
 
-/// Fills a part of a cache with useless files, and runs `clean` in two threads at once, like two Jobs with one cache volume.
-/// Both threads list the same files, and only one of them can remove each file.
+/// Simulates two Jobs that clean one cache volume at the same time, and asserts that both succeed. The cache's subdirectory
+/// `part` is first filled with empty files whose names end in `suffix`, all of which `clean` must remove.
 fn clean_twice_at_once(part: &str, suffix: &str, clean: impl Fn(&LocalCache) -> std::io::Result<()> + Sync) {
     let cache = tempfile::tempdir().unwrap();
     let part = cache.path().join(part);

@@ -130,7 +130,7 @@ fn ever_smaller_drops_keep_only_the_largest_and_the_most_recent() {
     assert_eq!(source.exempt(), [&peaks[..8], &peaks[19..]].concat());
 }
 
-/// The loss names that backup as the last good one, and `accept` promises to keep it.
+/// `kubectl holdfast doctor` reports the backup of 900 bytes as the last good one, so retention must not prune it.
 #[test]
 fn smaller_drop_does_not_displace_the_last_backup_of_about_the_largest_size() {
     let mut source = Source::new();

@@ -106,8 +106,8 @@ pub(super) struct Room {
     unchanged: Amount,
     /// What those files occupy.
     unchanged_allocated: Amount,
-    /// An upper bound, in bytes, of the holes in sparse files that the backup counts more than once. A Kopia backup counts
-    /// a file's holes once for each hard link, but the restore writes the file only once.
+    /// An upper bound, in bytes, on the unallocated space of sparse files that the backup's metadata counts more than once.
+    /// A Kopia backup counts that space once for each hard link to a file, but the restore writes the file only once.
     holes_of_links: Amount,
     /// The number of entries that are new or changed.
     inodes: u64,
