@@ -65,6 +65,10 @@ webhook:
 
 rbac:
   secrets: []
+  pluginUsers:
+    - apiGroup: rbac.authorization.k8s.io
+      kind: Group
+      name: system:authenticated
 
 features:
   centralMovers:

@@ -127,3 +127,9 @@ spec:
   policyName: {{ $name }}
   validationActions: [Deny]
 {{- end }}
+
+{{- /* rbac.pluginUsers as YAML, or nothing if the list is empty. `helm upgrade --reuse-values` can leave the value unset. */}}
+{{- define "holdfast.pluginUsers" -}}
+{{- $everyone := dict "apiGroup" "rbac.authorization.k8s.io" "kind" "Group" "name" "system:authenticated" }}
+{{- with dig "pluginUsers" (list $everyone) .Values.rbac }}{{ toYaml . }}{{ end }}
+{{- end }}

@@ -136,10 +136,10 @@ rules:
     resources: [volumesnapshotcontents]
     verbs: [create]
   {{- end }}
-  # Read volumeBindingMode and the provisioner.
+  # Read volumeBindingMode, the provisioner and its parameters, and find the default class.
   - apiGroups: [storage.k8s.io]
     resources: [storageclasses]
-    verbs: [get]
+    verbs: [get, list]
   # Create the movers' ServiceAccount in each namespace. It has no permissions.
   - apiGroups: [""]
     resources: [serviceaccounts]
@@ -295,10 +295,14 @@ rules:
   - apiGroups: [discovery.k8s.io]
     resources: [endpointslices]
     verbs: [get, create, patch, delete]
+  - apiGroups: [""]
+    resources: [endpoints]
+    resourceNames: [holdfast]
+    verbs: [get, create, patch]
   {{- if .Values.openshift }}
-  # OpenShift requires this permission for an EndpointSlice with the address of a pod.
-  - apiGroups: [discovery.k8s.io]
-    resources: [endpointslices/restricted]
+  # OpenShift requires this permission for endpoints with the address of a pod.
+  - apiGroups: ["", discovery.k8s.io]
+    resources: [endpoints/restricted, endpointslices/restricted]
     verbs: [create]
   {{- end }}
   - apiGroups: [""]
@@ -370,19 +374,19 @@ rules:
     resources: [leases]
     resourceNames: [holdfast-leader]
     verbs: [get]
+{{- with include "holdfast.pluginUsers" . }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata:
   name: holdfast-liveness
-  namespace: {{ .Release.Namespace }}
+  namespace: {{ $.Release.Namespace }}
   labels:
-    {{- include "holdfast.labels" . | nindent 4 }}
+    {{- include "holdfast.labels" $ | nindent 4 }}
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
   name: holdfast-liveness
 subjects:
-  - apiGroup: rbac.authorization.k8s.io
-    kind: Group
-    name: system:authenticated
+  {{- . | nindent 2 }}
+{{- end }}

@@ -66,19 +66,22 @@ rules:
   - apiGroups: [snapshot.storage.k8s.io]
     resources: [volumesnapshotclasses]
     verbs: [list]
+  - apiGroups: [storage.k8s.io]
+    resources: [storageclasses]
+    verbs: [get, list]
+{{- with include "holdfast.pluginUsers" . }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
 metadata:
   name: holdfast-snapshot-classes
   labels:
-    {{- include "holdfast.labels" . | nindent 4 }}
+    {{- include "holdfast.labels" $ | nindent 4 }}
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: ClusterRole
   name: holdfast-snapshot-classes
 subjects:
-  - apiGroup: rbac.authorization.k8s.io
-    kind: Group
-    name: system:authenticated
+  {{- . | nindent 2 }}
+{{- end }}
 {{- end }}

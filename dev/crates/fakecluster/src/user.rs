@@ -27,8 +27,9 @@ impl Restrictions {
     fn allow(&self, verb: &str, plural: &str, namespace: Option<&str>) -> bool {
         !self.forbidden.contains(&(verb.to_owned(), plural.to_owned()))
             && (self.namespace.is_none()
-                // The chart grants this to every user.
-                || (verb, plural) == ("list", "volumesnapshotclasses") || self.namespace.as_deref() == namespace)
+                // By default, the chart grants this to every user.
+                || matches!((verb, plural), ("list", "volumesnapshotclasses") | ("get" | "list", "storageclasses"))
+                || self.namespace.as_deref() == namespace)
     }
 }
 
