@@ -47,8 +47,8 @@ pub use pod::application::Workloads;
 pub use pod::backend::second_storage;
 pub use pod::{Mount, TOKEN_VOLUME};
 pub use volumes::cache_volume::{empty_dir, ephemeral};
+pub use volumes::reclaim::reclaim_staged_volumes;
 pub use volumes::source::BackupVolume;
-pub use volumes::staging::reclaim_staged_volumes;
 pub use volumes::terminating_pvcs::{release_pvcs, release_terminating_pvcs};
 
 use holdfast_api::names;

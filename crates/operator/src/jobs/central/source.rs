@@ -9,7 +9,7 @@ use crate::context::{Context, Error};
 use crate::jobs::owner::controlling_job;
 use crate::jobs::pod::colocation;
 use crate::jobs::pod::source::use_copy;
-use crate::jobs::volumes::{persistent_cache, staging};
+use crate::jobs::volumes::{persistent_cache, reclaim, staging};
 use crate::jobs::{BackupVolume, Mover, StartError, Workloads, blocked, managed_metadata};
 use holdfast_api::names;
 use holdfast_api::policy::CopyMethod;
@@ -286,7 +286,7 @@ pub(super) async fn delete(ctx: &Context, name: &str) -> Result<(), Error> {
         if let Some(volume) = object.data["spec"]["volumeName"].as_str()
             && let Some(volume) = find(&Api::<PersistentVolume>::all(ctx.client.clone()), volume).await?
         {
-            staging::stop_retaining(ctx, &volume).await?;
+            reclaim::stop_retaining(ctx, &volume).await?;
         }
 
         if object.metadata.deletion_timestamp.is_none() {

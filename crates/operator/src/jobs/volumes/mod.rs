@@ -3,6 +3,7 @@
 pub mod block;
 pub(super) mod cache_volume;
 pub mod persistent_cache;
+pub(crate) mod reclaim;
 pub(crate) mod recorded;
 pub(super) mod source;
 pub(crate) mod staging;

@@ -4,6 +4,7 @@
 //! collector deletes them at the latest. Objects with another owner are never used or deleted.
 
 use super::persistent_cache::free_quota;
+use super::reclaim::{stop_retaining, stop_retaining_content_of};
 use crate::cache::ResolvedTo;
 use crate::context::{Context, Error};
 use crate::jobs::admission::{self, PodLabels};
@@ -16,7 +17,6 @@ use holdfast_core::reasons::Reason;
 use holdfast_protocol::metadata::BackupMetadata;
 use holdfast_protocol::work::Operation;
 use holdfast_runtime::read::{find, list};
-use holdfast_runtime::write::ignore_gone;
 use jiff::SignedDuration;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
@@ -429,127 +429,6 @@ pub async fn cleanup(ctx: &Context, owner: &Owner) -> Result<(), Error> {
                 .delete(&api, &name, &uid, None, PropagationPolicy::Background)
                 .await?;
         }
-    }
-    Ok(())
-}
-
-/// Reclaims the retained PersistentVolumes and VolumeSnapshotContents of temporary copies that were garbage-collected,
-/// or deleted during provisioning, and the volumes that a populator never handed over.
-pub async fn reclaim_staged_volumes(ctx: &Context) -> Result<(), Error> {
-    let volumes = Api::<PersistentVolume>::all(ctx.client.clone());
-    for volume in list(&volumes, &ListParams::default()).await? {
-        stop_retaining(ctx, &volume).await?;
-    }
-
-    let all = match list(&contents(ctx), &ListParams::default()).await {
-        Err(kube::Error::Api(status)) if status.code == 404 => return Ok(()),
-        other => other?,
-    };
-    for content in all {
-        reclaim_content(ctx, &content).await?;
-    }
-    Ok(())
-}
-
-/// Deletes a temporary VolumeSnapshot that has lost its owner, or its content if the VolumeSnapshot is gone.
-async fn reclaim_content(ctx: &Context, content: &DynamicObject) -> Result<(), Error> {
-    let Some(SnapshotReference { namespace, name, uid }) = temporary_snapshot_of(content) else {
-        return Ok(());
-    };
-    stop_retaining_content(ctx, content).await?;
-
-    let snapshots = api(ctx, namespace, &volume_snapshots());
-    let found = find(&snapshots, name).await?;
-    match found.filter(|snapshot| snapshot.uid().as_deref() == Some(uid)) {
-        Some(snapshot) if is_orphaned(&snapshot) => {
-            ctx.writer
-                .delete(&snapshots, name, uid, None, PropagationPolicy::Background)
-                .await?;
-        }
-        Some(_) => {}
-        None => {
-            let name = content.name_any();
-            let uid = content.uid().unwrap_or_default();
-            ctx.writer
-                .delete(&contents(ctx), &name, &uid, None, PropagationPolicy::Background)
-                .await?;
-        }
-    }
-    Ok(())
-}
-
-/// `kubectl delete --cascade=orphan` leaves a VolumeSnapshot that no quota covers and the tenant may not delete.
-fn is_orphaned(snapshot: &DynamicObject) -> bool {
-    snapshot.labels().get(names::MANAGED_BY_LABEL).map(String::as_str) == Some(names::MANAGED_BY)
-        && snapshot.owner_references().is_empty()
-        && snapshot.metadata.deletion_timestamp.is_none()
-}
-
-/// The `volumeSnapshotRef` of a VolumeSnapshotContent.
-struct SnapshotReference<'a> {
-    namespace: &'a str,
-    name: &'a str,
-    uid: &'a str,
-}
-
-/// The temporary VolumeSnapshot that a VolumeSnapshotContent was provisioned for. Such a content is named after the
-/// VolumeSnapshot's UID, unlike an existing content that a look-alike VolumeSnapshot was bound to.
-fn temporary_snapshot_of(content: &DynamicObject) -> Option<SnapshotReference<'_>> {
-    let reference = &content.data["spec"]["volumeSnapshotRef"];
-    let namespace = reference["namespace"].as_str()?;
-    let name = reference["name"].as_str()?;
-    let uid = reference["uid"].as_str()?;
-
-    let is_temporary = is_copy_name(name) && content.name_any() == format!("snapcontent-{uid}");
-    is_temporary.then_some(SnapshotReference { namespace, name, uid })
-}
-
-async fn stop_retaining_content_of(ctx: &Context, snapshot: &DynamicObject) -> Result<(), Error> {
-    if let Some(name) = snapshot.data["status"]["boundVolumeSnapshotContentName"].as_str()
-        && let Some(content) = find(&contents(ctx), name).await?
-    {
-        stop_retaining_content(ctx, &content).await?;
-    }
-    Ok(())
-}
-
-/// Changes the deletion policy of a temporary VolumeSnapshotContent from Retain to Delete.
-async fn stop_retaining_content(ctx: &Context, content: &DynamicObject) -> Result<(), Error> {
-    if temporary_snapshot_of(content).is_some() && content.data["spec"]["deletionPolicy"] == "Retain" {
-        let name = content.name_any();
-        let version = content.resource_version().unwrap_or_default();
-        let patch = json!({ "spec": { "deletionPolicy": "Delete" } });
-        ignore_gone(ctx.writer.patch(&contents(ctx), &name, &version, patch).await)?;
-    }
-    Ok(())
-}
-
-/// Changes the reclaim policy from Retain to Delete if the volume was provisioned for a temporary PVC. Such a volume
-/// is named after the PVC's UID, so a tenant cannot get an existing volume deleted by binding a look-alike PVC to it.
-pub(crate) async fn stop_retaining(ctx: &Context, volume: &PersistentVolume) -> Result<(), Error> {
-    let name = volume.name_any();
-    let spec = volume.spec.clone().unwrap_or_default();
-    let pvc = spec.claim_ref.unwrap_or_default();
-
-    // A populator's volume keeps its policy while it can still be rebound to the target PVC.
-    let is_released = volume
-        .status
-        .iter()
-        .any(|status| status.phase.as_deref() == Some("Released"));
-    let pvc_name = pvc.name.unwrap_or_default();
-    let is_temporary = is_copy_name(&pvc_name)
-        || pvc_name.ends_with(names::TEST_COPY_SUFFIX)
-        || (is_released && pvc_name.starts_with(names::PRIME_PREFIX));
-    let is_provisioned_for_pvc = pvc.uid.is_some_and(|uid| name.ends_with(&format!("-{uid}")));
-
-    if is_temporary
-        && is_provisioned_for_pvc
-        && spec.persistent_volume_reclaim_policy.as_deref() == Some("Retain")
-    {
-        let api = Api::<PersistentVolume>::all(ctx.client.clone());
-        let version = volume.resource_version().unwrap_or_default();
-        let patch = json!({ "spec": { "persistentVolumeReclaimPolicy": "Delete" } });
-        ignore_gone(ctx.writer.patch(&api, &name, &version, patch).await)?;
     }
     Ok(())
 }
