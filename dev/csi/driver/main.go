@@ -1,5 +1,5 @@
 // A CSI driver for tests: a volume is a btrfs subvolume, a snapshot a read-only btrfs snapshot.
-// Only block and ext4 volumes enforce their sizes. All state is under -root.
+// Only block and ext4 volumes enforce their sizes. All state is under -root, except for the directories of folders.go.
 package main
 
 import (
@@ -35,7 +35,7 @@ type driver struct {
 	csi.UnimplementedNodeServer
 }
 
-func subvolumePath(id string) string { return filepath.Join(*root, "v-"+filepath.Base(id)) }
+func subvolumePath(id string) string { return filepath.Join(*root, "v-"+volumeName(id)) }
 func exists(id string) bool          { _, err := os.Stat(subvolumePath(id)); return err == nil }
 
 func run(program string, args ...string) error {
@@ -55,6 +55,10 @@ func size(id string) int64 {
 	return n
 }
 
+func setSize(id string, bytes int64) error {
+	return os.WriteFile(subvolumePath(id)+".size", []byte(strconv.FormatInt(bytes, 10)), 0o600)
+}
+
 // create creates the subvolume id, empty or as a snapshot of source, unless it exists.
 func create(id, source string, bytes int64, flags ...string) error {
 	if exists(id) {
@@ -63,17 +67,24 @@ func create(id, source string, bytes int64, flags ...string) error {
 	if source != "" && !exists(source) {
 		return status.Error(codes.NotFound, source)
 	}
-	if err := os.WriteFile(subvolumePath(id)+".size", []byte(strconv.FormatInt(bytes, 10)), 0o600); err != nil {
+	if err := setSize(id, bytes); err != nil {
 		return err
 	}
 	if source == "" {
 		return subvolume("create", subvolumePath(id))
 	}
+	if folderOf(source) != "" {
+		return errors.Join(subvolume("create", subvolumePath(id)), copyFiles(source, id))
+	}
 	return subvolume(slices.Concat([]string{"snapshot"}, flags, []string{subvolumePath(source), subvolumePath(id)})...)
 }
 
 func remove(id string) error {
-	if exists(id) {
+	if folderOf(id) != "" {
+		if err := removeFolder(id); err != nil {
+			return err
+		}
+	} else if exists(id) {
 		if err := subvolume("delete", subvolumePath(id)); err != nil {
 			return err
 		}
@@ -118,7 +129,12 @@ func (driver) CreateVolume(_ context.Context, r *csi.CreateVolumeRequest) (*csi.
 	}
 
 	from := r.VolumeContentSource
-	err := create(r.Name, from.GetSnapshot().GetSnapshotId()+from.GetVolume().GetVolumeId(), r.CapacityRange.GetRequiredBytes())
+	source := from.GetSnapshot().GetSnapshotId() + from.GetVolume().GetVolumeId()
+	if r.Parameters[folderParameter] != "" {
+		return createFolder(r, source)
+	}
+
+	err := create(r.Name, source, r.CapacityRange.GetRequiredBytes())
 	if err == nil {
 		err = sizeImage(r)
 	}

@@ -31,7 +31,7 @@ type attachment struct {
 
 var attachments = map[string]*attachment{}
 
-func nodeFile(id string) string { return filepath.Join(*root, "node-"+filepath.Base(id)) }
+func nodeFile(id string) string { return filepath.Join(*root, "node-"+volumeName(id)) }
 
 // nodeOf returns the node of a local volume or snapshot, and "" for any other.
 func nodeOf(id string) string {

@@ -189,6 +189,16 @@ pub fn kro(workspace: &Path) -> Result<PathBuf> {
     Ok(dir.join("kro"))
 }
 
+/// Builds the local-path provisioner, which is the default storage of k3s and kind.
+pub fn local_path(workspace: &Path) -> Result<PathBuf> {
+    const MODULE: &str = "github.com/rancher/local-path-provisioner";
+    let module = workspace.join("dev/local-path");
+    let version = required(&module, MODULE)?;
+    let packages = [MODULE.to_owned()];
+    let dir = build("local-path", &version, &module, Flags::Unoptimized, &packages)?;
+    Ok(dir.join(binary_name(MODULE)))
+}
+
 /// Builds kopia with the compiler's and the linker's options of its releases.
 pub fn kopia(workspace: &Path) -> Result<PathBuf> {
     let version = kopia_version(workspace)?;

@@ -133,6 +133,8 @@ fn start_components(cluster: &mut Running, node: Node, binaries: &Path, pool: &P
     );
     // With the default backoff, a delayed copy could take twice its delay.
     let retry_interval = "--retry-interval-max=5s".to_owned();
+    // For the driver's directory templates.
+    let pvc_names = "--extra-create-metadata".to_owned();
 
     for (name, args) in [
         (
@@ -147,7 +149,7 @@ fn start_components(cluster: &mut Running, node: Node, binaries: &Path, pool: &P
         ("snapshot-controller", vec![kubeconfig.clone()]),
         (
             "csi-provisioner",
-            vec![address.clone(), kubeconfig.clone(), retry_interval],
+            vec![address.clone(), kubeconfig.clone(), retry_interval, pvc_names],
         ),
         ("csi-snapshotter", vec![address.clone(), kubeconfig]),
         (

@@ -43,7 +43,7 @@ use anyhow::{Context, Result, bail};
 use clap::Subcommand;
 
 pub use self::binaries::{
-    DEFAULT_MINOR, DownloadFailed, MINORS, flux, helm, kopia_version, kro, nextest, s3_servers,
+    DEFAULT_MINOR, DownloadFailed, MINORS, flux, helm, kopia_version, kro, local_path, nextest, s3_servers,
     storage_servers, weed,
 };
 pub use self::conda::{INSTALL as INSTALL_MICROMAMBA, is_available as has_micromamba};

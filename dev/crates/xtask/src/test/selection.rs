@@ -29,6 +29,7 @@ pub enum Need {
     Helm,
     Flux,
     Kro,
+    LocalPath,
     Lua,
     Root,
     Xfs,
@@ -95,6 +96,9 @@ impl Need {
                 Path::new("/proc/sys/net/ipv6").exists(),
                 "needs a kernel with IPv6",
             )),
+            Self::LocalPath => Self::LocalCluster
+                .unmet(args)
+                .or_else(|| unless(has_go(), "needs Go or micromamba to build local-path")),
             Self::Csi | Self::TwoNodes => Self::LocalCluster
                 .unmet(args)
                 .or_else(|| unless(has_go(), "needs Go or micromamba to build the CSI driver")),
@@ -109,6 +113,7 @@ impl Need {
             Self::Tinyproxy => vec![cluster::tinyproxy()?],
             Self::Flux => vec![cluster::flux(workspace)?],
             Self::Kro => vec![cluster::kro(workspace)?],
+            Self::LocalPath => vec![cluster::local_path(workspace)?],
             Self::Lua => vec![cluster::lua()?],
             Self::Sqlite => cluster::sqlite().map(|()| Vec::new())?,
             Self::Weed => cluster::weed()?.into_iter().collect(),
