@@ -176,6 +176,9 @@ pub enum HoldReason {
     LastSnapshot,
     /// Emptying the bin would leave too many days without a backup.
     ThresholdExceeded,
+    /// A reason from a newer release. Only an approval ends the hold.
+    #[serde(other)]
+    Unknown,
 }
 
 impl DeletedSnapshot {

@@ -7,7 +7,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ManagedFieldsEntry, ObjectM
 use kube::Resource;
 use serde::de::{DeserializeOwned, DeserializeSeed, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
-use serde_json::{Map, Value, json};
+use serde_json::{Map, Value};
 use std::borrow::Cow;
 use std::fmt;
 
@@ -60,9 +60,8 @@ impl<'de, K: DeserializeOwned> Deserialize<'de> for Decoded<K> {
 }
 
 fn salvage(metadata: &Value) -> ObjectMeta {
-    let mut fields = metadata.as_object().cloned().unwrap_or_default();
-    fields.retain(|name, value| ObjectMeta::deserialize(&json!({ name: value })).is_ok());
-    ObjectMeta::deserialize(&Value::Object(fields)).unwrap_or_default()
+    let read = holdfast_core::lenient::read(&metadata.to_string(), &[], |_| true);
+    read.map(|(metadata, _)| metadata).unwrap_or_default()
 }
 
 /// Reads JSON, skipping `fieldsV1` and anything below the given depth. Skipping does not recurse.
@@ -158,6 +157,7 @@ mod tests {
     use k8s_openapi::api::coordination::v1::Lease;
     use kube::core::{ObjectList, WatchEvent};
     use proptest::{collection, prelude::*};
+    use serde_json::json;
 
     /// Decodes `item` as a watch event and in a list, and checks that the next list item is unaffected.
     fn decode(item: &str) -> Decoded<Lease> {

@@ -156,9 +156,11 @@ impl RecordedClocks {
             .annotations
             .as_ref()
             .and_then(|all| all.get(names::OVERDUE_CLOCKS));
-        let mut recorded: Self = text
+        let entries: Vec<serde_json::Value> = text
             .and_then(|text| serde_json::from_str(text).ok())
             .unwrap_or_default();
+        let entries = entries.iter().flat_map(RecordedClock::deserialize).collect();
+        let mut recorded = Self { entries };
 
         let created_at = pvc
             .creation_timestamp
@@ -365,8 +367,8 @@ impl ScheduledBackups {
     /// Reads the record of this PVC. `None` if it is missing or malformed.
     #[must_use]
     pub fn of(pvc: &ObjectMeta) -> Option<Self> {
-        let record: Self =
-            serde_json::from_str(pvc.annotations.as_ref()?.get(names::SCHEDULED_BACKUPS)?).ok()?;
+        let text = pvc.annotations.as_ref()?.get(names::SCHEDULED_BACKUPS)?;
+        let (record, _) = holdfast_core::lenient::read::<Self>(text, &["pvcUid", "repository"], |_| true)?;
         let has_valid_names = std::iter::once(&record.repository.name)
             .chain(&record.repository.namespace)
             .chain(&record.policy)

@@ -17,6 +17,9 @@ pub enum Listing {
     Pending(BTreeSet<String>),
     /// The list stays incomplete until someone acts. The message says nothing about other namespaces.
     Failed(String),
+    /// A state that only a newer release knows.
+    #[serde(untagged)]
+    Unknown(serde_json::Value),
 }
 
 /// A ClusterRepository that a namespace may use, as [`crate::names::REPOSITORIES_CONFIG_MAP`] shows it. A tenant can
@@ -110,7 +113,7 @@ impl Listing {
         match self {
             Self::Complete => false,
             Self::Pending(pvcs) => pvcs.is_empty() || pvcs.contains(pvc),
-            Self::Failed(_) => true,
+            Self::Failed(_) | Self::Unknown(_) => true,
         }
     }
 
@@ -123,6 +126,7 @@ impl Listing {
                 Some("The backups were kept and are being listed, which usually takes minutes.")
             }
             Self::Failed(message) => Some(message),
+            Self::Unknown(_) => Some("The operator is newer than the plugin. Upgrade the plugin."),
         }
     }
 }

@@ -12,6 +12,7 @@ use k8s_openapi::api::core::v1::PodSpec;
 use kube::core::ObjectMeta;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 use serde_with::skip_serializing_none;
 
 /// Maximum size of a record in bytes of JSON.
@@ -40,6 +41,9 @@ pub enum Manager {
     Helm,
     /// An instance of a kro ResourceGraphDefinition.
     Kro,
+    /// A tool that only a newer release knows.
+    #[serde(other)]
+    Unknown,
 }
 
 impl Manager {
@@ -60,6 +64,7 @@ impl Manager {
             Self::ArgoCd => "Argo CD",
             Self::Helm => "Helm",
             Self::Kro => "kro",
+            Self::Unknown => "a deployment tool",
         }
     }
 }
@@ -172,20 +177,47 @@ impl RecordedProtection {
         text
     }
 
-    /// Reads a record. Returns `None` if it is malformed, exceeds a limit or has an invalid policy name.
+    /// Reads a record, and adds the settings that have unknown values to [`Self::unrecorded`]. Returns `None` if it is
+    /// malformed, exceeds [`SIZE_LIMIT`] or has an invalid policy name.
     #[must_use]
     pub fn decode(text: &str) -> Option<Self> {
         if text.len() > SIZE_LIMIT {
             return None;
         }
 
-        let mut record: Self = serde_json::from_str(text).ok()?;
+        let (mut record, mut lost) = holdfast_core::lenient::read(text, &["policy"], Self::is_valid)?;
         record.user = record.user.map(|user| user.identity_only());
 
-        let is_valid = crate::reference::is_name(&record.policy)
-            && record.schedules.len() <= SCHEDULES_LIMIT
-            && record.copy_method != CopyMethod::Unknown;
-        is_valid.then_some(record)
+        // Without one of its rules, retention would prune backups that the policy kept.
+        let json: Value = serde_json::from_str(text).ok()?;
+        let mut rules = json["retention"].as_object().into_iter().flatten();
+        let known = Retention::default().counts().map(|(name, _)| name);
+        if rules.any(|(name, _)| !known.contains(&name.as_str())) {
+            record.retention = None;
+            lost.insert("retention".to_owned(), Value::Null);
+        }
+        if lost.contains_key("deletionPolicy") {
+            record.deletion_policy = Some(DeletionPolicy::Retain);
+        }
+        if lost.contains_key("adoption") {
+            record.adoption = Some(AdoptionMode::Ignore);
+        }
+        record.unrecorded.extend(lost.keys().cloned());
+        Some(record)
+    }
+
+    fn is_valid(&self) -> bool {
+        let mut hooks = self
+            .hooks
+            .iter()
+            .flat_map(|all| all.before_snapshot.iter().chain(&all.after_snapshot));
+
+        crate::reference::is_name(&self.policy)
+            && self.schedules.len() <= SCHEDULES_LIMIT
+            && self.copy_method != CopyMethod::Unknown
+            && self.deletion_policy != Some(DeletionPolicy::Unknown)
+            && self.adoption != Some(AdoptionMode::Unknown)
+            && hooks.all(|hook| hook.workload_exec.is_some())
     }
 
     /// Whether the backups ran as root or with the group 0.

@@ -35,4 +35,4 @@ pub mod schedule;
 pub mod server;
 pub mod units;
 
-pub use holdfast_protocol::ids;
+pub use holdfast_protocol::{ids, lenient};

@@ -46,6 +46,8 @@ pub enum Hold {
     /// The source would have no snapshot left. Also ends with the next backup, unless the source shrank or was
     /// re-created.
     LastSnapshot,
+    /// A newer release set the hold. Lasts until the entry is approved or undeleted.
+    Unknown,
 }
 
 /// A snapshot in the repository.
@@ -274,6 +276,8 @@ pub fn assess(
 
         entry.hold = if entry.approved {
             None
+        } else if entry.hold == Some(Hold::Unknown) {
+            entry.hold
         } else if exceeded || latched {
             Some(Hold::Threshold)
         } else {

@@ -7,6 +7,7 @@ use crate::ids::SnapshotId;
 use jiff::Timestamp;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 use serde_with::skip_serializing_none;
 use sha2::{Digest as _, Sha256};
 use std::io::{self, BufRead, Write};
@@ -36,7 +37,7 @@ pub struct Session {
 
 /// A question to a session. `backup`, `from` and `to` are snapshot IDs, and paths are relative to the volume's root.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[serde(rename_all = "camelCase")]
 #[allow(missing_docs)]
 pub enum Request {
     /// Authenticates the connection and reads the list of snapshots, which all later requests use.
@@ -64,9 +65,31 @@ pub enum Request {
     },
 }
 
+impl Request {
+    /// Reads a request, which a newer plugin may have sent. Unknown options that are `null` or `false` are ignored.
+    ///
+    /// # Errors
+    /// A message for the user if the request is unknown or sets an unknown option, without which the answer could be wrong.
+    pub fn decode(json: &Value) -> Result<Self, String> {
+        let unsupported =
+            |cause| format!("the operator is older than the plugin ({cause}): upgrade Holdfast");
+        let request = Self::deserialize(json).map_err(|error| unsupported(error.to_string()))?;
+
+        let known = serde_json::json!(request);
+        for (kind, options) in json.as_object().into_iter().flatten() {
+            for (name, value) in options.as_object().into_iter().flatten() {
+                if known[kind].get(name).is_none() && !value.is_null() && *value != false {
+                    return Err(unsupported(format!("unknown option `{name}`")));
+                }
+            }
+        }
+        Ok(request)
+    }
+}
+
 /// Selects a backup as a Restore does.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[serde(rename_all = "camelCase")]
 pub struct Wanted {
     /// Selects this snapshot. Otherwise the newest is selected.
     pub id: Option<SnapshotId>,
@@ -119,7 +142,8 @@ pub enum Kind {
     Directory,
     /// A symbolic link.
     Symlink,
-    /// A device, socket or pipe.
+    /// A device, socket or pipe, or a type that only a newer mover knows.
+    #[serde(other)]
     Special,
 }
 

@@ -33,6 +33,7 @@ pub struct ListedSnapshot {
     /// Full snapshot id.
     pub snapshot_id: SnapshotId,
     /// Identity of the source.
+    #[serde(deserialize_with = "crate::work::LenientSourceId::deserialize")]
     pub source: SourceId,
     /// Start of the backup.
     pub start_time: Timestamp,
@@ -89,12 +90,15 @@ pub struct ListedMetadata {
     pub run: Option<String>,
     /// The backup was taken before a rollback.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
+    #[serde(deserialize_with = "crate::lenient::mark")]
     pub safety: bool,
     /// The safety backup is of a volume whose restore was unfinished.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
+    #[serde(deserialize_with = "crate::lenient::mark")]
     pub incomplete: bool,
     /// The application restarted between the hooks.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
+    #[serde(deserialize_with = "crate::lenient::mark")]
     pub inconsistent: bool,
     /// See [`BackupMetadata::changed_database`].
     pub changed_database: Option<String>,

@@ -13,6 +13,7 @@ pub mod backend;
 pub mod browse;
 pub mod chunks;
 pub mod ids;
+pub mod lenient;
 pub mod metadata;
 pub mod outcome;
 pub mod progress;

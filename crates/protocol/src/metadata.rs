@@ -3,8 +3,10 @@
 //! The format is Kopiur's, with additional keys. Any client of the repository can write the tag, so its values are
 //! untrusted.
 
+use crate::lenient;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
 use serde_with::skip_serializing_none;
 use std::collections::BTreeMap;
 
@@ -183,13 +185,16 @@ pub struct BackupMetadata {
     pub run: Option<String>,
     /// The backup was taken before a rollback, so only its ID selects it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[serde(deserialize_with = "crate::lenient::mark")]
     pub safety: bool,
     /// The safety backup is of a volume whose restore was unfinished. Set by the mover.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[serde(deserialize_with = "crate::lenient::mark")]
     pub incomplete: bool,
     /// The application restarted between the hooks, so only the ID selects the backup. A restart while the Job runs
     /// is known too late for this tag.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[serde(deserialize_with = "crate::lenient::mark")]
     pub inconsistent: bool,
     /// A database file that changed while the backup read the live volume, so that its copy may be inconsistent. The
     /// path is relative to the volume's root. Set by the mover. [`Self::from_tags`] makes it short and printable.
@@ -252,12 +257,38 @@ impl BackupMetadata {
         (TAG.to_owned(), serde_json::json!(self).to_string())
     }
 
-    /// Reads the tag. `None` if it is absent, malformed or of an unknown version.
+    /// Reads the tag, without the fields that have unknown values. `None` if it is absent or malformed.
     #[must_use]
     pub fn from_tags(tags: &BTreeMap<String, String>) -> Option<Self> {
-        let mut metadata: Self = serde_json::from_str(tags.get(TAG)?).ok()?;
-        metadata.changed_database = metadata.changed_database.as_deref().map(printable_path);
-        metadata.is_valid().then_some(metadata)
+        let text = tags.get(TAG)?;
+        let Some((mut tag, lost)) = lenient::read(text, &["schema"], Self::is_valid) else {
+            return Self::marks_only(text);
+        };
+
+        // The other settings say whether the backup is of a block volume.
+        if let Some(volume) = lost.get("volume") {
+            let volume = lenient::read(&volume.to_string(), &[], SourceVolume::is_valid);
+            tag.volume = volume
+                .map(|(volume, _)| volume.truncated())
+                .filter(SourceVolume::is_valid);
+        }
+        let unknown_database = lost.get("changedDatabase").map(Value::to_string);
+        tag.changed_database = tag
+            .changed_database
+            .or(unknown_database)
+            .as_deref()
+            .map(printable_path);
+        Some(tag)
+    }
+
+    /// Reads a tag with another schema, in which any field may have another meaning. Only its marks are safe to follow.
+    fn marks_only(text: &str) -> Option<Self> {
+        let mut fields: Map<String, Value> = serde_json::from_str(text).ok()?;
+        fields.retain(|key, _| ["safety", "incomplete", "inconsistent"].contains(&key.as_str()));
+        fields.insert("schema".to_owned(), SCHEMA.into());
+        Self::deserialize(fields)
+            .ok()
+            .filter(|tag| tag.safety || tag.incomplete || tag.inconsistent)
     }
 
     fn is_valid(&self) -> bool {
@@ -290,7 +321,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_valid_tags_are_read() {
+    fn only_valid_values_are_read() {
         let user = BackupUser {
             uid: Some(568),
             gid: None,
@@ -304,17 +335,21 @@ mod tests {
             ),
             (r#"{"schema":1,"uid":568,"fsGroup":5,"new":[]}"#, Some(user)),
             (r#"{"schema":2,"uid":568}"#, None),
-            (r#"{"schema":1,"uid":-1}"#, None),
-            (r#"{"schema":1,"uid":4294967296}"#, None),
-            (r#"{"schema":1,"application":{"supplementalGroups":[-1]}}"#, None),
-            (
-                r#"{"schema":1,"volume":{"accessModes":["a","b","c","d","e"]}}"#,
-                None,
-            ),
             ("568", None),
         ] {
             let read = BackupMetadata::from_tags(&[(TAG.to_owned(), value.to_owned())].into());
             assert_eq!(read.map(|metadata| metadata.user), expected, "{value}");
+        }
+
+        for field in [
+            r#""uid":-1"#,
+            r#""uid":4294967296"#,
+            r#""application":{"supplementalGroups":[-1]}"#,
+            r#""volume":{"accessModes":["a","b","c","d","e"]}"#,
+        ] {
+            let tags = [(TAG.to_owned(), format!(r#"{{"schema":1,{field}}}"#))].into();
+            let read = BackupMetadata::from_tags(&tags).expect("a tag");
+            assert!(read.is_valid() && read.user.uid.is_none(), "{field}");
         }
     }
 }

@@ -307,6 +307,7 @@ pub struct TakenSnapshot {
     pub files_failed: u64,
     /// The snapshot is a safety backup of a volume whose restore was unfinished.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[serde(deserialize_with = "crate::lenient::mark")]
     pub incomplete: bool,
     /// Summary of the source data that the engine did not store although the policy does not exclude it.
     pub omitted: Option<String>,
@@ -362,14 +363,23 @@ impl Outcome {
         }
     }
 
-    /// Decodes a termination message.
+    /// Decodes a termination message. A failure with an unknown result has [`OperationResult::None`].
     ///
     /// # Errors
-    /// If the message is empty, truncated, not an outcome, or of another version.
+    /// If the message is empty, truncated, not an outcome, of another version, or a success with an unknown result.
     pub fn decode(text: &str) -> Result<Self, OutcomeError> {
-        let outcome: Outcome =
-            serde_json::from_str(text.trim()).map_err(|e| OutcomeError::Malformed(e.to_string()))?;
+        let malformed = |error: serde_json::Error| OutcomeError::Malformed(error.to_string());
+        let mut json: serde_json::Value = serde_json::from_str(text.trim()).map_err(malformed)?;
 
+        if json["error"].is_object() && OperationResult::deserialize(&json["result"]).is_err() {
+            // The result may say that the target is partly written, so the class must not lead to a retry.
+            if json["result"].get("restore").is_some() {
+                json["error"]["class"] = serde_json::json!(FailureClass::Unknown);
+            }
+            json["result"] = serde_json::json!(OperationResult::None);
+        }
+
+        let outcome = Self::deserialize(json).map_err(malformed)?;
         if outcome.version != crate::VERSION {
             return Err(OutcomeError::Malformed(format!(
                 "version {} instead of {}",

@@ -346,6 +346,7 @@ pub struct ResolvedSnapshot {
     /// Full snapshot id.
     pub snapshot_id: SnapshotId,
     /// Identity of the source.
+    #[serde(deserialize_with = "crate::work::LenientSourceId::deserialize")]
     pub source: SourceId,
     /// Start of the backup.
     pub start_time: Timestamp,

@@ -1,7 +1,7 @@
 //! Per-snapshot results of a delete Job, encoded as one character each to fit the pod's termination message
 //! (`docs/design/deletion.md#results`).
 //!
-//! A string of the wrong length or with an unknown character confirms no deletion.
+//! A string of the wrong length confirms no deletion.
 
 /// The result of one deletion in a batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -60,10 +60,13 @@ impl ResultCode {
         }
     }
 
-    /// Decodes one character; `None` if unknown.
+    /// Decodes one character. One from a newer mover counts as [`Self::Failed`].
     #[must_use]
-    pub fn from_char(c: char) -> Option<Self> {
-        Self::ALL.into_iter().find(|code| code.to_char() == c)
+    pub fn from_char(c: char) -> Self {
+        Self::ALL
+            .into_iter()
+            .find(|code| code.to_char() == c)
+            .unwrap_or(Self::Failed)
     }
 
     /// Whether the snapshot is confirmed absent, so that the finalizer can be removed.
@@ -106,11 +109,11 @@ pub fn write(codes: &[ResultCode]) -> String {
     codes.iter().map(|code| code.to_char()).collect()
 }
 
-/// Decodes exactly `members` codes; `None` if the length differs or a character is unknown.
+/// Decodes exactly `members` codes; `None` if the length differs.
 #[must_use]
 pub fn read(text: &str, members: usize) -> Option<Vec<ResultCode>> {
-    let codes: Option<Vec<ResultCode>> = text.chars().map(ResultCode::from_char).collect();
-    codes.filter(|codes| codes.len() == members)
+    let codes: Vec<ResultCode> = text.chars().map(ResultCode::from_char).collect();
+    (codes.len() == members).then_some(codes)
 }
 
 #[cfg(test)]
@@ -126,11 +129,6 @@ mod tests {
             read("DAF", 3),
             Some(vec![ResultCode::Deleted, ResultCode::Absent, ResultCode::Failed])
         );
-    }
-
-    #[test]
-    fn unknown_code_is_rejected() {
-        assert_eq!(read("DXD", 3), None);
     }
 
     #[test]

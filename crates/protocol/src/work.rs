@@ -425,6 +425,15 @@ pub struct SourceId {
     pub path: String,
 }
 
+/// Reads a [`SourceId`] in a result or a stored record, where unknown keys are ignored.
+#[derive(Debug, Deserialize)]
+#[serde(remote = "SourceId")]
+pub struct LenientSourceId {
+    username: String,
+    hostname: String,
+    path: String,
+}
+
 impl SourceId {
     /// A hash of [`KEPT_ID_LENGTH`] characters, so that tenants' long paths cannot fill a job spec.
     #[must_use]

@@ -25,6 +25,7 @@ pub fn scope(store: &BackupStore) -> Result<Scope, LayoutError> {
         prefix: store.spec.prefix.clone(),
         layout: match layout.preset {
             Some(LayoutPreset::Cozystack) => parsed.with_cozystack_preset(),
+            Some(LayoutPreset::Unknown) => return Err(LayoutError::UnknownPreset),
             None => parsed,
         },
         namespaces: BTreeSet::new(),
@@ -73,6 +74,8 @@ mod tests {
         assert_eq!(covered.prefix, "tenants/");
         assert_eq!(covered.layout.namespace_of("tenant-a/x.db"), Some("tenant-a"));
         assert!(covered.strategy_kinds.contains("Etcd"));
+        store.spec.layout.preset = serde_json::from_value(json!("Newer")).unwrap();
+        assert_eq!(scope(&store), Err(LayoutError::UnknownPreset));
         store.spec.layout.path = "{namespace}".to_owned();
         assert_eq!(scope(&store), Err(LayoutError::MissingArtifact));
     }

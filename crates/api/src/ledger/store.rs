@@ -91,6 +91,10 @@ impl BackupStoreSpec {
 pub enum LayoutPreset {
     /// Cozystack's shared backup bucket.
     Cozystack,
+    /// A value from a newer release. The bucket is not listed.
+    #[serde(other)]
+    #[schemars(skip)]
+    Unknown,
 }
 
 fn default_path() -> String {

@@ -2,4 +2,5 @@
 #![allow(clippy::unwrap_used)]
 
 mod cozystack;
+mod newer_values;
 mod validation;

@@ -77,10 +77,10 @@ pub struct Provenance {
 }
 
 impl Provenance {
-    /// Reads the text that `to_string` returns. `None` if it is malformed or exceeds a limit. Unknown keys are ignored.
+    /// Reads the text that `to_string` returns. `None` if its PVC or lineage is malformed.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
-        serde_json::from_str::<Self>(text).ok().filter(Self::is_valid)
+        crate::lenient::read(text, &["pvcUid", "lineage"], Self::is_valid).map(|(record, _)| record)
     }
 
     fn is_valid(&self) -> bool {

@@ -367,12 +367,16 @@ fn malformed_or_oversized_record_is_not_read() {
         "",
         r#"{"volumeUid":"a"}"#,
         r#"{"pvcUid":"$(reboot)"}"#,
-        r#"{"pvcUid":"a","policy":"$(reboot)"}"#,
         r#"{"pvcUid":"a","lineage":{"id":"b"}}"#,
         &format!(r#"{{"pvcUid":"{:064}"}}"#, 0),
-        &many.to_string(),
     ] {
         assert_eq!(Provenance::parse(text), None, "{text}");
     }
-    assert!(Provenance::parse(r#"{"pvcUid":"a","future":1}"#).is_some());
+    for text in [
+        r#"{"pvcUid":"a","future":1}"#,
+        r#"{"pvcUid":"a","policy":"$(reboot)"}"#,
+        &many.to_string(),
+    ] {
+        assert_eq!(Provenance::parse(text).unwrap().to_string(), r#"{"pvcUid":"a"}"#);
+    }
 }

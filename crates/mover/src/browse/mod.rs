@@ -150,9 +150,11 @@ fn serve(
             return Ok(());
         }
 
-        let request: Request = receive(&mut input)?;
-        response = view
-            .answer(&request, &mut output)
-            .unwrap_or_else(|error| Response::Error(error.to_string()));
+        response = Request::decode(&receive(&mut input)?)
+            .and_then(|request| {
+                view.answer(&request, &mut output)
+                    .map_err(|error| error.to_string())
+            })
+            .unwrap_or_else(Response::Error);
     }
 }

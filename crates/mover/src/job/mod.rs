@@ -90,7 +90,7 @@ fn confirms_all_deletions(result: &OperationResult) -> bool {
     };
     result_codes
         .chars()
-        .all(|code| ResultCode::from_char(code).is_some_and(ResultCode::confirms))
+        .all(|code| ResultCode::from_char(code).confirms())
 }
 
 /// Writes the outcome and turns it into an exit code. If the operation and the watchdog both call this, the second call

@@ -5,6 +5,7 @@ use crate::support::{Fixture, source};
 use holdfast_protocol::browse::{Request, Response, Session, Wanted, digest, receive, send};
 use holdfast_protocol::restore::SnapshotQuery;
 use holdfast_protocol::work::{EngineKind, Operation, short_id};
+use serde_json::json;
 use std::fs;
 use std::io::{BufRead as _, BufReader, Read as _};
 use std::net::TcpStream;
@@ -52,7 +53,7 @@ impl Drop for Mover {
 }
 
 /// The answer in words, with the backups numbered by their position in `ids`.
-fn ask(stream: &mut BufReader<TcpStream>, ids: &[&str], request: &Request) -> String {
+fn ask(stream: &mut BufReader<TcpStream>, ids: &[&str], request: &impl serde::Serialize) -> String {
     send(stream.get_mut(), request).unwrap();
     let number = |id: &str| ids.iter().position(|known| *known == id).unwrap();
     let mut text = String::new();
@@ -125,6 +126,30 @@ fn session(idle_seconds: u64) -> Operation {
             idle_seconds,
             other_clusters: false,
         },
+    }
+}
+
+#[test]
+fn newer_plugin_is_refused_only_what_the_session_cannot_answer() {
+    let fixture = Fixture::with(EngineKind::Restic);
+    let taken = fixture.back_up(0..1);
+    let ids = [taken[0].snapshot_id.as_str()];
+    let mover = Mover::start(&fixture, session(3600));
+    let answer = |request| {
+        let mut stream = BufReader::new(TcpStream::connect(&mover.address).unwrap());
+        let open = json!({ "open": { "token": "token", "version": 2 } });
+        assert_eq!(ask(&mut stream, &ids, &open), "");
+        ask(&mut stream, &ids, &request)
+    };
+    let select = |pinned| json!({ "select": { "binned": [], "run": null, "pinned": pinned } });
+
+    assert_eq!(answer(select(false)), "0");
+    for (request, cause) in [(select(true), "`pinned`"), (json!({ "grep": {} }), "`grep`")] {
+        let refusal = answer(request);
+        assert!(
+            refusal.starts_with("error: the operator is older") && refusal.contains(cause),
+            "{refusal}"
+        );
     }
 }
 

@@ -362,6 +362,7 @@ impl RuleChanges {
             HoldReason::ThresholdExceeded if entry.is_prune() && Some(hold.since) < self.corrected_at => None,
             HoldReason::ThresholdExceeded => Some(recycle_bin::Hold::Threshold),
             HoldReason::LastSnapshot => Some(recycle_bin::Hold::LastSnapshot),
+            HoldReason::Unknown => Some(recycle_bin::Hold::Unknown),
         }
     }
 
@@ -745,6 +746,7 @@ impl<'a> SourceReview<'a> {
             reason: match hold {
                 recycle_bin::Hold::Threshold => HoldReason::ThresholdExceeded,
                 recycle_bin::Hold::LastSnapshot => HoldReason::LastSnapshot,
+                recycle_bin::Hold::Unknown => HoldReason::Unknown,
             },
             since,
         });

@@ -32,6 +32,7 @@ pub struct LogEntry {
     /// The snapshot's ID in the repository.
     pub snapshot: SnapshotId,
     /// The user, host and path that were backed up.
+    #[serde(deserialize_with = "holdfast_protocol::work::LenientSourceId::deserialize")]
     pub source: SourceId,
     /// When the backup started.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -381,6 +381,23 @@ async fn one_edit_is_counted_across_sources() {
 }
 
 #[tokio::test]
+async fn hold_for_an_unknown_reason_ends_only_by_approval() {
+    let mut bin = Bin::new(3, 0).await;
+    bin.delete(&["s2"]).await;
+    let hold = json!({ "reason": "LegalHold", "since": bin.now });
+    let (path, _) = bin.entry("s2");
+    bin.fixture
+        .server
+        .edit(&path, |entry| entry["status"]["hold"] = hold);
+
+    bin.pass(80).await;
+    assert_eq!((bin.destroyed.len(), bin.holds().len()), (0, 1));
+    bin.approve().await;
+    bin.pass(2).await;
+    assert_eq!(bin.destroyed, ["s2"]);
+}
+
+#[tokio::test]
 async fn last_snapshot_stays_until_the_next_backup() {
     let mut bin = Bin::new(3, 10).await;
     bin.delete(&["s0", "s1", "s2"]).await;

@@ -56,6 +56,9 @@ pub enum LayoutError {
          namespace field"
     )]
     Namespace,
+    /// A listing without the preset's patterns would miss data, and release its charges.
+    #[error("spec.layout.preset is from a newer version of Holdfast: upgrade Holdfast, or remove the field")]
+    UnknownPreset,
 }
 
 impl Layout {

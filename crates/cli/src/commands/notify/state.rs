@@ -36,7 +36,7 @@ impl State {
         let data = patch(connection, None).await?.data.unwrap_or_default();
         Ok(data
             .get(KEY)
-            .and_then(|text| serde_json::from_str(text).ok())
+            .and_then(|text| Some(holdfast_core::lenient::read(text, &["errors"], |_| true)?.0))
             .unwrap_or_default())
     }
 

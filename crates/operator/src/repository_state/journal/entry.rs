@@ -378,6 +378,16 @@ mod tests {
     }
 
     #[test]
+    fn entry_from_a_newer_version_keeps_its_data_and_pin() {
+        let stored =
+            json!({ "policy": "Archive", "binned": "Audit", "pinned": true, "snapshotUid": "s", "new": 1 });
+        let entry = serde_json::from_value::<Entry>(stored)
+            .unwrap()
+            .merge(Entry::default());
+        assert_eq!((entry.policy, entry.pinned), (DeletionPolicy::Unknown, true));
+    }
+
+    #[test]
     fn stricter_entry_wins() {
         let entry = |policy, pinned, policy_uid: &str, at: i64| Entry {
             policy,
