@@ -167,7 +167,7 @@ pub fn build_images_as(workspace: &Path, prefix: &str, cargo_args: &[&str]) -> R
 }
 
 /// Writes the images to `directory`, given the binaries of [`PACKAGES`] followed by the plugin.
-fn package_images(directory: &Path, prefix: &str, programs: &[PathBuf]) -> Result<Images> {
+pub(crate) fn package_images(directory: &Path, prefix: &str, programs: &[PathBuf]) -> Result<Images> {
     let mut images = Vec::new();
     for (package, program) in PACKAGES.into_iter().zip(programs) {
         let mut content = Content::program(program)?;

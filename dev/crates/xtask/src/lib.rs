@@ -6,6 +6,7 @@
 
 mod checks;
 pub mod cli;
+pub mod commit;
 pub mod demo;
 pub mod deploy;
 pub mod dist;
