@@ -19,6 +19,7 @@ pub mod conditions;
 pub mod crd;
 pub mod decode;
 pub mod diff;
+pub mod drivers;
 pub mod events;
 pub mod format;
 pub mod health;
