@@ -129,7 +129,7 @@ rules:
     verbs: [delete]
   - apiGroups: [""]
     resources: [persistentvolumes]
-    verbs: [list]
+    verbs: [list, watch]
   {{- if .Values.features.centralMovers.enabled }}
   # Import a tenant's CSI snapshot into this namespace. Restricted by policies/central.yaml.
   - apiGroups: [snapshot.storage.k8s.io]
