@@ -308,6 +308,11 @@ pub const CACHE_PREFIX: &str = "holdfast-cache-";
 /// Annotation on a cache PVC: the UID of the Snapshot or Maintenance whose Job needed it first.
 pub const CACHE_CREATED_FOR: &str = "kopiur.home-operations.com/created-for";
 
+/// Annotation on a PersistentVolume that was provisioned for Holdfast: why its directory has other data, and is retained.
+pub const SHARED_DIRECTORY: &str = "kopiur.home-operations.com/shared-directory";
+/// Annotation on a restore Job whose target was provisioned for its Restore.
+pub const NEW_TARGET: &str = "kopiur.home-operations.com/new-target";
+
 /// Job annotation: seconds within which the pod must start.
 pub const POD_STARTUP_SECONDS: &str = "kopiur.home-operations.com/pod-startup-seconds";
 /// Job annotation: seconds that the CSI driver may take to copy the source, before [`POD_STARTUP_SECONDS`] begin.

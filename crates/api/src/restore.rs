@@ -395,6 +395,16 @@ impl RestoreStatus {
         let changes = owners.iter().any(|owner| owner.uid != Some(uid));
         changes.then(|| format!("Owners change: user {uid} gets all restored files."))
     }
+
+    /// Sentences that say where the files are, if the StorageClass names directories after PVCs.
+    #[must_use]
+    pub fn directory_change(&self) -> Option<String> {
+        let name = self.target.as_ref()?.directory_name.as_ref()?;
+        Some(format!(
+            "The StorageClass names directories after PVCs, and the files are in that of {name}. If you delete the PVC and \
+             create it again, it gets the directory with its own name, which may have old files."
+        ))
+    }
 }
 
 /// What a restore would do to the files that its target has now.
@@ -601,6 +611,9 @@ pub struct RecordedVolume {
     /// The PVC had the selector `holdfast: none`, which makes every provisioner wait for the populator.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub populator_selector: bool,
+    /// Annotations of the PVC that choose a kind of volume, such as `volumeType`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub annotations: BTreeMap<String, String>,
     /// Labels of the PVC.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,
@@ -649,6 +662,8 @@ pub struct TargetStatus {
     pub pvc_prime: Option<String>,
     /// Populated PersistentVolume, recorded before it is rebound.
     pub volume: Option<String>,
+    /// Temporary PVC whose name the volume's directory has, if the StorageClass names directories after PVCs.
+    pub directory_name: Option<String>,
     /// The Job writes directly to the PVC of `spec.target.pvc`, because a ResourceQuota has no room for a temporary PVC.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub in_place: bool,

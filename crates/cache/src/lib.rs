@@ -23,6 +23,7 @@ mod store;
 mod tests;
 pub mod unmanaged;
 pub mod views;
+pub mod volumes;
 
 use holdfast_api::shared::LabelSelector;
 use holdfast_api::{Maintenance, RepositoryReplication, Restore, SnapshotPolicy, SnapshotSchedule, names};

@@ -14,6 +14,7 @@ use crate::health::PvcState;
 use crate::keys::{ObjectKey, QueueKey, RepositoryKey, TargetKey};
 use crate::store::{Store, Stored};
 use crate::views::{JobView, RepositoryView, SnapshotView, allows};
+use crate::volumes::{self, VolumeView};
 use crate::{Dirty, Pending, recycle_bin, selection};
 use holdfast_api::repository::AllowedNamespaces;
 use holdfast_api::snapshot::SnapshotPhase;
@@ -47,10 +48,11 @@ pub enum Kind {
     Job,
     Namespace,
     Pvc,
+    Volume,
 }
 
 impl Kind {
-    pub const ALL: [Kind; 12] = [
+    pub const ALL: [Kind; 13] = [
         Kind::Repository,
         Kind::ClusterRepository,
         Kind::Policy,
@@ -63,6 +65,7 @@ impl Kind {
         Kind::Job,
         Kind::Namespace,
         Kind::Pvc,
+        Kind::Volume,
     ];
 }
 
@@ -87,6 +90,7 @@ pub enum Observed {
     Pvc(ObjectKey, PvcView),
     /// A PVC that has a deletion timestamp, and the name of its volume if it is bound.
     TerminatingPvc(ObjectKey, Option<String>),
+    Volume(VolumeView),
 }
 
 impl Observed {
@@ -176,6 +180,7 @@ pub(super) enum AnyKey {
     Job(ObjectKey),
     Namespace(String),
     Pvc(ObjectKey),
+    Volume(String),
 }
 
 impl AnyKey {
@@ -193,6 +198,7 @@ impl AnyKey {
             Self::Job(_) => Kind::Job,
             Self::Namespace(_) => Kind::Namespace,
             Self::Pvc(_) => Kind::Pvc,
+            Self::Volume(_) => Kind::Volume,
         }
     }
 }
@@ -225,6 +231,7 @@ pub struct State {
     /// The PVCs that are being deleted, with the names of their volumes.
     pub(super) terminating_pvcs: BTreeMap<ObjectKey, Option<String>>,
     pub(super) deleted_temporary_pvcs: u64,
+    pub(super) volumes: volumes::Index,
     /// The PVCs that are not being deleted.
     pub(super) pvcs: HashMap<ObjectKey, Arc<PvcState>>,
     /// The PVCs whose health each repository has yet to evaluate again.
@@ -397,6 +404,7 @@ impl State {
             Observed::Job(j) => AnyKey::Job(j.key()),
             Observed::Namespace(name, _) => AnyKey::Namespace(name.clone()),
             Observed::Pvc(key, _) | Observed::TerminatingPvc(key, _) => AnyKey::Pvc(key.clone()),
+            Observed::Volume(volume) => AnyKey::Volume(volume.name.clone()),
         }
     }
 
@@ -415,6 +423,7 @@ impl State {
             Kind::Job => AnyKey::Job(key),
             Kind::Namespace => AnyKey::Namespace(name),
             Kind::Pvc => AnyKey::Pvc(key),
+            Kind::Volume => AnyKey::Volume(name),
         }
     }
 
@@ -457,6 +466,7 @@ impl State {
                 .cloned()
                 .map(AnyKey::Pvc)
                 .collect(),
+            Kind::Volume => self.volumes.by_name.keys().cloned().map(AnyKey::Volume).collect(),
         }
     }
 
@@ -486,6 +496,7 @@ impl State {
                 self.set_pvc(&key, None, None, dirty);
                 self.terminating_pvcs.insert(key, volume);
             }
+            Observed::Volume(new) => self.set_volume(new, dirty),
             Observed::Job(new) => self.set_job(Arc::new(*new), dirty),
             Observed::Namespace(name, view) => {
                 let before = self.namespaces.insert(name.clone(), view.clone());
@@ -564,6 +575,7 @@ impl State {
                     self.deleted_temporary_pvcs += 1;
                 }
             }
+            AnyKey::Volume(name) => self.volumes.remove(name),
             AnyKey::Namespace(name) => {
                 if self.namespaces.remove(name).is_some() {
                     self.namespace_changed(name, dirty);
@@ -585,6 +597,18 @@ impl State {
             .created_by
             .and_then(|uid| self.restores_by_uid.get(&uid).cloned());
         dirty.extend(populator.into_iter().chain(creator).map(Dirty::Restore));
+    }
+
+    fn set_volume(&mut self, new: VolumeView, dirty: &mut BTreeSet<Dirty>) {
+        // A Job for which the volume was provisioned has to be stopped before its pod starts.
+        if self.volumes.within(&new).is_some() {
+            let keys = self
+                .unfinished_jobs
+                .iter()
+                .filter(|key| key.namespace == new.claim.namespace);
+            keys.for_each(|key| self.job_changed(&self.jobs[key], dirty));
+        }
+        self.volumes.insert(new);
     }
 
     fn set_restore(&mut self, new: Restore, dirty: &mut BTreeSet<Dirty>) {

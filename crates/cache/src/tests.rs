@@ -126,6 +126,7 @@ fn cache() -> std::sync::Arc<Cache> {
             | Kind::Replication
             | Kind::Job
             | Kind::Pvc
+            | Kind::Volume
             | Kind::Namespace => None,
         };
         if let Some(object) = object {

@@ -9,6 +9,7 @@ mod bootstrap;
 mod browse;
 mod delete;
 mod failure;
+mod foreign;
 mod job;
 mod list;
 mod log;

@@ -12,7 +12,8 @@ use crate::job::{outcome, read_spec};
 use crate::log::log;
 use crate::permissions::access;
 use crate::{
-    backup, bootstrap, browse, delete, list, maintain, pin, replicate, resolve, restore, serve, verify,
+    backup, bootstrap, browse, delete, foreign, list, maintain, pin, replicate, resolve, restore, serve,
+    verify,
 };
 use holdfast_engine::kopia::{Cache, Connection, Kopia};
 use holdfast_engine::restic::Restic;
@@ -66,6 +67,7 @@ fn try_perform(
     settings: &Settings,
     unique_id: &mut Option<RepositoryId>,
 ) -> Result<OperationResult, Failed> {
+    foreign::check(spec, &settings.cache)?;
     storage_timeouts(spec, settings.storage_timeouts).install();
 
     let password = read_password(&settings.secrets, &spec.repository.password_key)?;
@@ -137,7 +139,8 @@ fn retry_without_cache(
 
 /// Removes the files of a cache volume. A file that remains costs the next Job only another attempt.
 fn empty_cache(volume: &Path) {
-    for entry in fs::read_dir(volume).into_iter().flatten().flatten() {
+    let entries = fs::read_dir(volume).into_iter().flatten().flatten();
+    for entry in entries.filter(|entry| Cache::has_entry(&entry.file_name())) {
         let path = entry.path();
         if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
             // Another Job may be using the volume, and its kopia would wait forever for a missing directory.

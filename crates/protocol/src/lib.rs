@@ -58,6 +58,12 @@ pub const REPOSITORY_DIR: &str = "/repository";
 /// Mount path of the optional cache volume.
 pub const CACHE_DIR: &str = "/cache";
 
+/// Name of the pod's volume that is mounted at [`CACHE_DIR`].
+pub const CACHE_VOLUME: &str = "cache";
+
+/// Name of the pod's volume that is mounted at [`RESTORE_DIR`].
+pub const TARGET_VOLUME: &str = "target";
+
 /// The directory under which a backup mover has its source volume, read-only.
 pub const SOURCE_DIR: &str = "/data";
 

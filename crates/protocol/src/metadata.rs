@@ -95,6 +95,9 @@ pub struct SourceVolume {
     /// The PVC had the selector `holdfast: none`, which makes every provisioner wait for the populator.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub populator_selector: bool,
+    /// The annotations of the PVC that choose a kind of volume.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub annotations: BTreeMap<String, String>,
     /// The labels of the PVC, as far as they fit.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,

@@ -129,6 +129,11 @@ pub const MISSING_LIMIT: usize = 64;
 pub enum OperationResult {
     /// Nothing beyond the error.
     None,
+    /// Nothing was written, because volumes that were created for the Job have files of someone else.
+    ForeignFiles {
+        /// [`crate::TARGET_VOLUME`], [`crate::CACHE_VOLUME`] or both.
+        volumes: Vec<String>,
+    },
     /// Connected to the repository.
     #[serde(rename_all = "camelCase")]
     Bootstrapped {
@@ -409,6 +414,7 @@ impl Outcome {
             | OperationResult::Verified(_)
             | OperationResult::Replicated(_)
             | OperationResult::NeedsUser { .. }
+            | OperationResult::ForeignFiles { .. }
             | OperationResult::NotOwner { .. } => None,
         }
     }

@@ -128,6 +128,10 @@ pub struct RestoreItem {
     /// A dry run has the value of the restore that it stands for.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub exclusive: bool,
+    /// The target was provisioned for this restore, so any files without its marker are someone else's. See
+    /// [`crate::outcome::OperationResult::ForeignFiles`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub new_volume: bool,
     /// The ID of the snapshot that a rollback has just taken of the target. The mover checks whether it still describes the
     /// target (`docs/design/writer.md#unchanged-files`).
     pub safety_backup: Option<SnapshotId>,

@@ -2,7 +2,7 @@
 # The operator patches a restored PersistentVolume to rebind it from a temporary PVC to the target PVC. This
 # policy limits the operator's patch permission to those volumes, within one namespace, and to reclaiming the volumes
 # that were provisioned for the temporary PVCs of backups, restore tests and abandoned restores. On any other volume, the
-# operator can change only the annotation `provenance`.
+# operator can change only the annotation `provenance`, or set Retain together with the annotation `shared-directory`.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
@@ -35,13 +35,18 @@ spec:
         && object.spec.claimRef == oldObject.spec.claimRef && has(object.spec.claimRef.uid)
         && object.metadata.name.endsWith('-' + object.spec.claimRef.uid)
         && object.spec.persistentVolumeReclaimPolicy == 'Delete'
+    - name: retains
+      expression: >-
+        object.spec.persistentVolumeReclaimPolicy == 'Retain'
+        && 'kopiur.home-operations.com/shared-directory' in object.metadata.?annotations.orValue({})
     - name: onlyRecords
       expression: >-
-        dyn(object).spec == dyn(oldObject).spec
+        [dyn(object), dyn(oldObject)].all(version, version.spec.all(key, key == 'persistentVolumeReclaimPolicy'
+        || dyn(object).spec[?key] == dyn(oldObject).spec[?key]))
         && ['labels', 'finalizers', 'ownerReferences'].all(field,
         dyn(object).metadata[?field].orValue(null) == dyn(oldObject).metadata[?field].orValue(null))
         && [dyn(object), dyn(oldObject)].all(version, version.metadata.?annotations.orValue({}).all(key,
-        key == 'kopiur.home-operations.com/provenance'
+        key == 'kopiur.home-operations.com/provenance' || (variables.retains && key == 'kopiur.home-operations.com/shared-directory')
         || dyn(object).metadata.?annotations[?key] == dyn(oldObject).metadata.?annotations[?key]))
     - name: becomesTestCopy
       expression: >-
@@ -68,7 +73,7 @@ spec:
         + ': the operator may only rebind volumes of PVCs named holdfast-prime-*, within their namespace. Report '
         + 'this as a Holdfast bug.'
     - expression: >-
-        (variables.reclaimsCopy || variables.becomesTestCopy
+        (variables.reclaimsCopy || variables.becomesTestCopy || variables.retains
         || object.spec.persistentVolumeReclaimPolicy == oldObject.spec.persistentVolumeReclaimPolicy)
         && object.spec.accessModes == oldObject.spec.accessModes
       reason: Forbidden

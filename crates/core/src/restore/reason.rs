@@ -58,6 +58,8 @@ crate::causes! {
         TargetIsRepository => TargetNotUsable,
         /// The target has the wrong volume mode, has too little room, or has a conflicting file.
         TargetUnsuitable => TargetNotUsable,
+        /// The new volume could get, or has got, a directory with other data.
+        VolumeShared => VolumeShared,
         /// A dry run could not mount the target while another pod used it.
         TargetNotShareable => TargetInUse,
         /// The Job's user may not write to the target.
@@ -111,6 +113,7 @@ impl RestoreReason {
             | Self::TargetNotEmpty
             | Self::TargetIsRepository
             | Self::TargetUnsuitable
+            | Self::VolumeShared
             | Self::TargetNotShareable
             | Self::TargetDenied
             | Self::RepositoryReplaced

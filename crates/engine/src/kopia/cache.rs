@@ -8,7 +8,7 @@ use crate::{EngineError, ErrorClass};
 use holdfast_kopia_format::LocalCache;
 use holdfast_protocol::work::CacheSizes;
 use serde_json::{Value, json};
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::path::PathBuf;
 use std::{fs, io};
 
@@ -30,6 +30,26 @@ pub struct Cache {
 }
 
 impl Cache {
+    /// Whether kopia or Holdfast creates an entry of this name in the cache directory (kopia's `repo/content` and
+    /// `repo/format`). An NFS client renames a deleted file to `.nfs*` while it is open.
+    #[must_use]
+    pub fn has_entry(name: &OsStr) -> bool {
+        let name = name.to_string_lossy();
+        let names = [
+            "contents",
+            "metadata",
+            "indexes",
+            "index-blobs",
+            "own-writes",
+            "blob-list",
+            "CACHEDIR.TAG",
+        ];
+        names.contains(&&*name)
+            || ["kopia.", ".tmp", ".nfs"]
+                .iter()
+                .any(|prefix| name.starts_with(prefix))
+    }
+
     /// Arguments of `repository connect` and `repository create`.
     pub(super) fn arguments(&self) -> impl Iterator<Item = OsString> {
         let [contents_soft, contents_hard] = self.sizes.contents;

@@ -181,6 +181,7 @@ fn run_batch(fake: &Fake, count: usize) -> (Option<Vec<ResultCode>>, Option<Stri
         | OperationResult::Verified(_)
         | OperationResult::Replicated(_)
         | OperationResult::NeedsUser { .. }
+        | OperationResult::ForeignFiles { .. }
         | OperationResult::NotOwner { .. } => None,
     };
     (result_codes, message)

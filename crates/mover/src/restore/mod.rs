@@ -736,6 +736,7 @@ mod tests {
     fn item(id: &str, start: Option<i64>) -> RestoreItem {
         RestoreItem {
             check_repository: false,
+            new_volume: false,
             repository_group: None,
             fs_group: None,
             users: Vec::new(),

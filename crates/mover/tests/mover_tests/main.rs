@@ -12,6 +12,7 @@ mod ext4;
 mod failed_backups;
 mod faults;
 mod file_servers;
+mod foreign_files;
 mod known_damage;
 mod kopia;
 mod kopia_commands;

@@ -140,9 +140,9 @@ fn backup_recovers_from_a_full_cache() {
         assert_eq!(back_up(&fixture, uid).class(), None);
     }
 
-    fs::write(fixture.path("cache/filler"), vec![1; 4 << 20]).unwrap_err();
+    fs::write(fixture.path("cache/metadata/filler"), vec![1; 4 << 20]).unwrap_err();
     assert_recovers(&fixture);
-    assert!(!fixture.path("cache/filler").exists());
+    assert!(!fixture.path("cache/metadata/filler").exists());
 }
 
 #[test]

@@ -49,6 +49,7 @@ impl Fixture {
 pub fn restore_item(fixture: &Fixture, taken: &TakenSnapshot, existing: Existing) -> RestoreItem {
     RestoreItem {
         check_repository: false,
+        new_volume: false,
         repository_group: None,
         fs_group: None,
         users: Vec::new(),

@@ -1,8 +1,9 @@
-//! Watches the backup custom resources, Holdfast's Jobs, Namespaces and PVCs, and keeps the cache up to date.
+//! Watches the backup custom resources, Holdfast's Jobs, Namespaces, PVCs and PersistentVolumes, and keeps the cache up to date.
 
 use crate::cache::foreign_writes;
 use crate::cache::keys::ObjectKey;
 use crate::cache::views::RepositoryView;
+use crate::cache::volumes::VolumeView;
 use crate::cache::{Change, Dirty, Kind, NamespaceView, Observed};
 use crate::context::Context;
 use futures::StreamExt;
@@ -12,7 +13,7 @@ use holdfast_api::names;
 use holdfast_runtime::supervisor::Tasks;
 use holdfast_runtime::write::Object;
 use holdfast_runtime::{read, watch};
-use k8s_openapi::api::core::v1::{Namespace, PersistentVolumeClaim};
+use k8s_openapi::api::core::v1::{Namespace, PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kube::core::PartialObjectMeta;
 use kube::runtime::watcher::Event;
@@ -54,6 +55,8 @@ pub fn start(ctx: &Arc<Context>, sink: Sink) -> Tasks {
     feed(Kind::Pvc).start::<PersistentVolumeClaim>(&mut tasks, |object| {
         Observed::pvc(ObjectKey::of(&*object), &object)
     });
+    feed(Kind::Volume)
+        .start::<PersistentVolume>(&mut tasks, |object| Observed::Volume(VolumeView::of(&object)));
 
     let watch = crate::backup::hooks::watch_volume_snapshots(Arc::clone(ctx));
     tasks.service("VolumeSnapshot watch", watch);

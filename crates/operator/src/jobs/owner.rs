@@ -7,8 +7,10 @@ use super::{MoverJob, name_repository, observe};
 use crate::cache::keys::ObjectKey;
 use crate::cache::views::{JobView, RepositoryView};
 use crate::context::{Context, Error};
+use holdfast_api::events::{self, Subject};
 use holdfast_api::names;
 use k8s_openapi::api::batch::v1::Job;
+use k8s_openapi::api::core::v1::ObjectReference;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::{Resource, ResourceExt};
 use std::sync::Arc;
@@ -22,6 +24,14 @@ pub struct Owner {
     pub(crate) uid: String,
     /// Value of the `job-owner` annotation, which routes Job events to the object.
     pub(crate) works_for: String,
+}
+
+impl Subject for Owner {
+    fn reference(&self) -> ObjectReference {
+        let mut metadata = super::managed_metadata(&self.key.namespace, &self.key.name);
+        metadata.uid = Some(self.uid.clone());
+        events::reference(&self.kind, &metadata)
+    }
 }
 
 impl Owner {

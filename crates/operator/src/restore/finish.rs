@@ -251,13 +251,16 @@ pub fn summary(facts: &RestoreFacts, status: &RestoreStatus) -> String {
     let owners = status
         .owner_change()
         .map_or_else(String::new, |sentence| format!(" {sentence}"));
+    let directory = status
+        .directory_change()
+        .map_or_else(String::new, |text| format!(" {text}"));
     let caveat = status
         .not_restored
         .as_ref()
         .map_or_else(String::new, metadata_caveat);
 
     format!(
-        "Restored {restored} ({}){unchanged}.{database}{newer}{loss}{owners}{caveat}",
+        "Restored {restored} ({}){unchanged}.{database}{newer}{loss}{owners}{directory}{caveat}",
         units::bytes(progress.bytes_restored)
     )
 }

@@ -79,6 +79,7 @@ impl Pvc {
             }),
             storage_class_name: annotated.or(spec.storage_class_name),
             volume_mode: spec.volume_mode,
+            volume_attributes_class_name: spec.volume_attributes_class_name,
             ..PersistentVolumeClaimSpec::default()
         }
     }

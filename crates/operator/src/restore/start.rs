@@ -12,6 +12,7 @@ use crate::context::{Context, Error};
 use crate::jobs::driver::limits;
 use crate::jobs::{self, Mover, StartError, Workloads};
 use holdfast_api::restore::{ResolvedRestore, RestoreStatus};
+use holdfast_core::reasons::Reason;
 use holdfast_core::restore::RestoreReason;
 use holdfast_protocol::work::Operation;
 use holdfast_runtime::queue::Next;
@@ -166,6 +167,17 @@ pub async fn report_if_blocked(
 ) -> Result<Next, Error> {
     match result {
         Ok(next) => Ok(next),
+        // The class of a PVC cannot change, so waiting would not help.
+        Err(StartError::Blocked(blocked)) if blocked.reason == Reason::VolumeShared => {
+            Box::pin(finish::end(
+                ctx,
+                facts,
+                RestoreReason::VolumeShared,
+                &blocked.message,
+                now,
+            ))
+            .await
+        }
         Err(StartError::Blocked(blocked)) => {
             let object = Dirty::Restore(facts.key());
             if let Some(next) = limits::postpone_report(ctx, &object, blocked.reason) {

@@ -96,6 +96,9 @@ impl RestoreStep {
         let failure = match job.output.outcome().map(|outcome| outcome.error.clone()) {
             Ok(Some(failure)) => failure,
             Ok(None) => return Self::Fail(RestoreReason::RestoreFailed, UNEXPECTED_RESULT.to_owned()),
+            Err(cause @ NoResult::VolumeShared { is_cache: true, .. }) => {
+                return Self::Retry(RestoreReason::JobInterrupted, cause.to_string(), None);
+            }
             Err(cause @ NoResult::DeadlineExceeded(_)) => {
                 let message = format!(
                     "The restore was stopped: {cause}. The target may be partially restored. {RAISE_DEADLINE}"

@@ -118,6 +118,9 @@ fn ignore_other_pvcs(facts: &mut RestoreFacts, run: &Run) {
 
 /// Deletes the Job of a run. Garbage collection then deletes its pod and PVCs.
 async fn delete_job(ctx: &Context, job: &Job) -> Result<(), Error> {
+    // A provisioner may have ignored the selector of a PVC, and given it a volume that no restore has checked.
+    crate::jobs::volumes::shared::keep_all(ctx).await?;
+
     let api = ctx.api::<Job>(&job.namespace().unwrap_or_default());
     let uid = job.uid().unwrap_or_default();
     ctx.writer

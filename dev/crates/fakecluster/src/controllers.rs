@@ -111,7 +111,7 @@ fn provision(objects: &mut Objects, claim: &Value) {
     let source = spec["dataSourceRef"]["kind"].as_str();
     let is_provisioned = matches!(source, None | Some("PersistentVolumeClaim" | "VolumeSnapshot"));
     if is_provisioned && spec["volumeName"].is_null() {
-        let volume = json!({
+        let mut volume = json!({
             "metadata": { "annotations": { "pv.kubernetes.io/provisioned-by": class["provisioner"] } },
             "spec": {
                 "capacity": spec["resources"]["requests"],
@@ -120,6 +120,9 @@ fn provision(objects: &mut Objects, claim: &Value) {
                 "claimRef": claim_ref(claim),
             },
         });
+        if let Some(path) = class["parameters"]["fixedDirectory"].as_str() {
+            volume["spec"]["hostPath"] = json!({ "path": path });
+        }
         objects.merge(
             &format!("persistentvolumes/pvc-{}", text(&metadata["uid"])),
             &volume,

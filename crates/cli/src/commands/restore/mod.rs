@@ -231,7 +231,9 @@ async fn fail_if_refused(
     let is_unchanged = !restore_check::may_have_written(restore);
     let is_unusable = runs::has_reason(restore, &[Reason::TargetNotUsable]);
     let has_no_backup = restore.outcome().is_some() && runs::has_reason(restore, &[Reason::SnapshotNotFound]);
-    let is_refused = is_unchanged && (is_unusable || has_no_backup || restore_check::needs_user(restore));
+    let is_shared = runs::has_reason(restore, &[Reason::VolumeShared]);
+    let is_refused =
+        is_unchanged && (is_unusable || is_shared || has_no_backup || restore_check::needs_user(restore));
     if !is_refused {
         return Ok(());
     }

@@ -557,6 +557,13 @@ async fn next_attempt(
         Some(_) if output.is_refused_mount() => Obstacle::RefusedMount,
         Some(_) if output.reports(FailureClass::SourceChanged) => Obstacle::DeletedFile,
         Some(obstacle) => obstacle,
+        None if matches!(
+            output,
+            Output::Missing(super::NoResult::VolumeShared { is_cache: true, .. })
+        ) =>
+        {
+            Obstacle::RefusedMount
+        }
         None => return Ok(None),
     };
     let failed = FailedAttempt {
@@ -683,6 +690,7 @@ fn parse_result(uid: &str, output: &Output) -> Result<TakenSnapshot, Failure> {
             super::driver::output::failure_reason(failure.class),
             failure.message.clone(),
         ),
+        Err(cause @ super::NoResult::VolumeShared { .. }) => (Reason::VolumeShared, format!("{cause}.")),
         Err(cause) if output.is_failed_start() => {
             (Reason::PodNotStarted, format!("The backup Job failed: {cause}."))
         }

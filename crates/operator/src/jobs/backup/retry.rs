@@ -20,7 +20,8 @@ pub enum Obstacle {
     Refusal,
     /// The pod did not start before its deadline.
     StartupTimeout,
-    /// The node refused the pod the application's volume. The cause may be temporary, but the pod must not wait.
+    /// The node refused the pod the application's volume, or its cache has other data. The pod must not wait, but the next
+    /// one may start.
     RefusedMount,
     /// The pod was evicted, or lost with its node.
     Eviction,

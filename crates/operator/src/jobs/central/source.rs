@@ -9,7 +9,7 @@ use crate::context::{Context, Error};
 use crate::jobs::owner::controlling_job;
 use crate::jobs::pod::colocation;
 use crate::jobs::pod::source::use_copy;
-use crate::jobs::volumes::{persistent_cache, reclaim, staging};
+use crate::jobs::volumes::{persistent_cache, reclaim, shared, staging};
 use crate::jobs::{BackupVolume, Mover, StartError, Workloads, blocked, managed_metadata};
 use holdfast_api::names;
 use holdfast_api::policy::CopyMethod;
@@ -94,6 +94,14 @@ pub(in crate::jobs) async fn prepare(
     let owner = mover.owner.clone();
     let volume = check(ctx, &owner.key.namespace, source.pvc()).await?;
     let mut claim = copy.claim_spec(ctx, &owner).await?;
+    let remedy = "Set staging.storageClassName in the SnapshotPolicy to another class.";
+    shared::check_class(
+        ctx,
+        &ctx.settings.namespace,
+        claim["storageClassName"].as_str(),
+        remedy,
+    )
+    .await?;
     let content = verified_content(ctx, mover, &volume).await?;
     colocation::follow_volume(workloads, mover, source.pvc(), &volume).await?;
 

@@ -92,6 +92,7 @@ pub async fn pod_template(ctx: &Context, mover: &Mover) -> Result<PodTemplateSpe
     ensure_service_account(ctx, mover).await?;
 
     let mut template = mover.job()?.spec.unwrap_or_default().template;
+    Box::pin(persistent_cache::provide(ctx, mover, &mut template)).await?;
     Box::pin(ca_bundle::provide(ctx, mover, &mut template)).await?;
     Ok(template)
 }

@@ -10,6 +10,7 @@ use crate::context::{Context, Error};
 use crate::jobs::admission::suggest_exemption;
 use crate::jobs::pod::application::phase;
 use crate::jobs::pod::{CONTAINER, fs_group};
+use crate::jobs::volumes::shared;
 pub use crate::repository_state::lock::pods;
 use holdfast_api::mounts;
 use holdfast_api::names;
@@ -71,7 +72,11 @@ impl Output {
 
     /// Whether the operator no longer waits for the pod to start.
     pub(crate) fn is_failed_start(&self) -> bool {
-        self.is_refused_mount() || matches!(self, Self::Missing(NoResult::StartupTimeout(..)))
+        self.is_refused_mount()
+            || matches!(
+                self,
+                Self::Missing(NoResult::StartupTimeout(..) | NoResult::VolumeShared { .. })
+            )
     }
 
     /// Whether the Job failed because stored data is missing or corrupt.
@@ -103,6 +108,9 @@ pub enum NoResult {
         label = names::OP_LABEL
     )]
     FsGroupAdded,
+    /// A volume that was created for the Job has other data. The next Job does not use a cache of that class.
+    #[error("{cause}")]
+    VolumeShared { cause: String, is_cache: bool },
     /// The kubelet is mounting volumes, setting up the network or pulling the image.
     #[error("the container has not started: ContainerCreating")]
     Creating,
@@ -348,6 +356,7 @@ pub async fn diagnose(ctx: &Context, job: Arc<JobView>, pods: Vec<Pod>) -> Resul
     let state = job.state();
     let output = attribute_to_deadline(&job, newest_output(pods.clone()));
     let mut observed = MoverJob { job, state, output };
+    Box::pin(shared::check_job(ctx, &mut observed, &pods)).await?;
 
     if !observed.is_finished()
         && observed.is_past_startup(ctx.clock.now())

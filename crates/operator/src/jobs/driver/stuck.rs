@@ -65,6 +65,16 @@ pub(super) fn mark_completing(observed: &mut MoverJob) {
     mark_finished(observed, Ending::Complete, completion::COMPLETING);
 }
 
+/// Fails a Job that was given a volume with other data. A shared cache does not hide a shared target or copy.
+pub(in crate::jobs) fn mark_volume_shared(observed: &mut MoverJob, cause: String, is_cache: bool) {
+    if !is_cache || !matches!(observed.output, Output::Missing(NoResult::VolumeShared { .. })) {
+        observed.output = Output::Missing(NoResult::VolumeShared { cause, is_cache });
+    }
+    if is_active(&observed.job) {
+        mark_finished(observed, Ending::Failed, ENDED_EARLY);
+    }
+}
+
 /// Marks an unfinished Job as finished if its mount was refused, only sidecars are left, its node is lost or its
 /// startup deadline has passed.
 pub fn detect(observed: &mut MoverJob, pods: &[Pod], startup: Startup, now: Timestamp) {

@@ -8,14 +8,13 @@ use crate::jobs::{Mover, short_hash};
 use holdfast_api::mover::{CacheMode, MoverCache};
 use holdfast_api::names;
 use holdfast_core::jobs::with_hash;
+pub(crate) use holdfast_protocol::CACHE_VOLUME as VOLUME;
 use holdfast_protocol::work::{CacheSizes, Operation};
 use holdfast_quota_core::amount;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaimSpec, Volume, VolumeResourceRequirements};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use serde_json::json;
 
-/// The name of the volume in the pod.
-pub(crate) const VOLUME: &str = "cache";
 const MIB: u64 = 1024 * 1024;
 
 /// Returns the `[soft, hard]` cache limits in MiB. The hard limit is twice the soft limit, reduced to fit the

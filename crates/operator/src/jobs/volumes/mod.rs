@@ -5,6 +5,7 @@ pub(super) mod cache_volume;
 pub mod persistent_cache;
 pub(crate) mod reclaim;
 pub(crate) mod recorded;
+pub(crate) mod shared;
 pub(super) mod source;
 pub(crate) mod staging;
 pub(super) mod terminating_pvcs;

@@ -2,13 +2,15 @@
 //! quota for a backup's copy (`docs/design/movers.md#persistent-cache`).
 
 use super::cache_volume::{VOLUME, empty_dir, pvc_name, pvc_spec, replaces};
+use super::shared;
 use crate::cache::keys::ObjectKey;
 use crate::context::{Context, Error};
 use crate::jobs::driver::events;
 use crate::jobs::driver::output::pods;
 use crate::jobs::pod::application::phase;
 use crate::jobs::pod::colocation::SELECTED_NODE;
-use crate::jobs::{Mover, MoverJob, StartError, blocked, managed_metadata};
+use crate::jobs::{Blocked, Mover, MoverJob, Owner, StartError, blocked, managed_metadata};
+use holdfast_api::mover::MoverCache;
 use holdfast_api::workload::uses_pvc;
 use holdfast_api::{mounts, names};
 use holdfast_core::reasons::Reason;
@@ -56,23 +58,62 @@ impl SkippedCaches {
     }
 }
 
-/// Creates the persistent cache PVC if the mover needs one. It is garbage-collected with its owner. If the PVC is
-/// skipped, terminating or rejected, `template` gets an `emptyDir` instead.
+/// Creates the persistent cache PVC if the mover needs one. If the cache cannot have a PVC, persistent or ephemeral,
+/// `template` gets an `emptyDir` instead.
 pub(crate) async fn provide(
     ctx: &Context,
     mover: &Mover,
     template: &mut PodTemplateSpec,
 ) -> Result<(), Error> {
-    let Some(name) = pvc_name(mover) else {
-        return Ok(());
-    };
     let Some(cache) = mover.cache() else {
         return Ok(());
     };
-    let Some(owner) = &mover.cache_owner else {
-        return Ok(());
+
+    let has_pvc = match pvc_name(mover).zip(mover.cache_owner.as_ref()) {
+        Some((name, owner)) => Box::pin(provide_pvc(ctx, mover, cache, name, owner)).await?,
+        // No Job runs the web UI, so nothing would check its volume.
+        None if matches!(mover.document.operation, Operation::Serve { .. }) => false,
+        None => cache.storage_class_name.is_some() && has_safe_class(ctx, mover).await?,
     };
 
+    let mut volumes = template
+        .spec
+        .iter_mut()
+        .flat_map(|spec| spec.volumes.iter_mut().flatten());
+    if !has_pvc && let Some(volume) = volumes.find(|volume| volume.name == VOLUME) {
+        // The replacement avoids the cache's StorageClass, which may be the obstacle.
+        *volume = Volume {
+            name: VOLUME.to_owned(),
+            ..empty_dir(cache.capacity.clone())
+        };
+    }
+    Ok(())
+}
+
+/// Whether a new cache PVC gets a directory of its own. Publishes an event otherwise.
+async fn has_safe_class(ctx: &Context, mover: &Mover) -> Result<bool, Error> {
+    let class = mover
+        .cache()
+        .and_then(|cache| cache.storage_class_name.as_deref());
+    let remedy = "The Job runs without a cache PVC. Set cache.storageClassName in the mover settings to another class.";
+    match shared::check_class(ctx, &mover.key().namespace, class, remedy).await {
+        Ok(()) => Ok(true),
+        Err(StartError::Blocked(Blocked { reason, message })) => {
+            ctx.events.warn(&mover.owner, reason, &message, "FixSpec").await;
+            Ok(false)
+        }
+        Err(StartError::Failed(error)) => Err(error),
+    }
+}
+
+/// Returns whether the pod can use the PVC `name`, which is garbage-collected with its `owner`.
+async fn provide_pvc(
+    ctx: &Context,
+    mover: &Mover,
+    cache: &MoverCache,
+    name: String,
+    owner: &Owner,
+) -> Result<bool, Error> {
     let mut metadata = managed_metadata(&owner.key.namespace, &name);
     mover.pod_labels().add_to(&mut metadata);
     metadata.owner_references = Some(vec![owner.reference()]);
@@ -88,22 +129,7 @@ pub(crate) async fn provide(
     let scopes = [Scope::Owner(mover.owner.uid.clone()), Scope::Pvc(name)];
     let now = ctx.clock.now();
     let is_skipped = scopes.iter().any(|scope| ctx.skipped_caches.has(scope, now));
-    if !is_skipped && ensure_pvc(ctx, &pvc).await? {
-        return Ok(());
-    }
-
-    let mut volumes = template
-        .spec
-        .iter_mut()
-        .flat_map(|spec| spec.volumes.iter_mut().flatten());
-    if let Some(volume) = volumes.find(|volume| volume.name == VOLUME) {
-        // The replacement avoids the cache's StorageClass, which may be the obstacle.
-        *volume = Volume {
-            name: VOLUME.to_owned(),
-            ..empty_dir(cache.capacity.clone())
-        };
-    }
-    Ok(())
+    Ok(!is_skipped && ensure_pvc(ctx, mover, &pvc).await?)
 }
 
 /// The name of the application's PVC, if the mover backs one up.
@@ -125,6 +151,7 @@ async fn delete_caches(
     let mut caches = list(&api, &ListParams::default().labels(&managed)).await?;
     caches.retain(|pvc| pvc.name_any().starts_with(names::CACHE_PREFIX) && matches(pvc));
 
+    shared::keep_all(ctx).await?;
     for pvc in &caches {
         let uid = pvc.uid().unwrap_or_default();
         ctx.writer
@@ -157,12 +184,25 @@ pub(crate) async fn free_quota(ctx: &Context, namespace: &str, rejection: &Error
 }
 
 /// Creates the PVC unless it exists. Returns whether a new pod can refer to it.
-async fn ensure_pvc(ctx: &Context, pvc: &PersistentVolumeClaim) -> Result<bool, Error> {
+async fn ensure_pvc(ctx: &Context, mover: &Mover, pvc: &PersistentVolumeClaim) -> Result<bool, Error> {
     let namespace = pvc.namespace().unwrap_or_default();
     let name = pvc.name_any();
     let api = ctx.api::<PersistentVolumeClaim>(&namespace);
     if let Some(existing) = find(&api, &name).await? {
-        return Ok(existing.metadata.deletion_timestamp.is_none());
+        let key = ObjectKey::of(&existing);
+        if ctx
+            .cache
+            .volumes(|volume| volume.claim == key && volume.is_kept)
+            .is_empty()
+        {
+            return Ok(existing.metadata.deletion_timestamp.is_none());
+        }
+        // The PVC would keep an administrator from deleting its retained volume.
+        delete_caches(ctx, &namespace, |cache| cache.name_any() == name).await?;
+        return Ok(false);
+    }
+    if !has_safe_class(ctx, mover).await? {
+        return Ok(false);
     }
 
     // Garbage collection would delete an unused cache only together with its owner.

@@ -1,8 +1,10 @@
 //! Has the storage of temporary PVCs and VolumeSnapshots deleted, even if their class retains it.
 
+use super::shared;
 use super::staging::{api, contents, is_copy_name, volume_snapshots};
+use crate::cache::volumes::VolumeView;
 use crate::context::{Context, Error};
-use holdfast_api::names;
+use holdfast_api::{drivers, names};
 use holdfast_runtime::read::{find, list};
 use holdfast_runtime::write::ignore_gone;
 use k8s_openapi::api::core::v1::PersistentVolume;
@@ -13,6 +15,11 @@ use serde_json::json;
 /// Reclaims the retained PersistentVolumes and VolumeSnapshotContents of temporary copies that were garbage-collected,
 /// or deleted during provisioning, and the volumes that a populator never handed over.
 pub async fn reclaim_staged_volumes(ctx: &Context) -> Result<(), Error> {
+    // Only all volumes together show which of them share a directory.
+    if !ctx.cache.is_synced() {
+        return Ok(());
+    }
+
     let volumes = Api::<PersistentVolume>::all(ctx.client.clone());
     for volume in list(&volumes, &ListParams::default()).await? {
         stop_retaining(ctx, &volume).await?;
@@ -103,6 +110,7 @@ async fn stop_retaining_content(ctx: &Context, content: &DynamicObject) -> Resul
 
 /// Changes the reclaim policy from Retain to Delete if the volume was provisioned for a temporary PVC. Such a volume
 /// is named after the PVC's UID, so a tenant cannot get an existing volume deleted by binding a look-alike PVC to it.
+/// The name says nothing about the directory, so a volume that may have other data is retained.
 pub(crate) async fn stop_retaining(ctx: &Context, volume: &PersistentVolume) -> Result<(), Error> {
     let name = volume.name_any();
     let spec = volume.spec.clone().unwrap_or_default();
@@ -119,10 +127,16 @@ pub(crate) async fn stop_retaining(ctx: &Context, volume: &PersistentVolume) -> 
         || (is_released && pvc_name.starts_with(names::PRIME_PREFIX));
     let is_provisioned_for_pvc = pvc.uid.is_some_and(|uid| name.ends_with(&format!("-{uid}")));
 
-    if is_temporary
-        && is_provisioned_for_pvc
-        && spec.persistent_volume_reclaim_policy.as_deref() == Some("Retain")
+    if !is_temporary
+        || shared::keep(ctx, &VolumeView::of(volume), false).await?.is_some()
+        || !is_provisioned_for_pvc
+        || spec.persistent_volume_reclaim_policy.as_deref() != Some("Retain")
     {
+        return Ok(());
+    }
+
+    let class = shared::class_of(ctx, Some(&spec.storage_class_name.unwrap_or_default())).await?;
+    if class.as_ref().and_then(drivers::shared_directory).is_none() {
         let api = Api::<PersistentVolume>::all(ctx.client.clone());
         let version = volume.resource_version().unwrap_or_default();
         let patch = json!({ "spec": { "persistentVolumeReclaimPolicy": "Delete" } });

@@ -2,12 +2,12 @@
 //! (`docs/design/restores.md#new-pvcs`).
 //!
 //! Any client of the repository can forge the record. Annotations can instruct Kubernetes and storage drivers, so only
-//! Helm's are restored.
+//! Helm's and those that choose a kind of volume are restored.
 
 use crate::jobs::pod::colocation::SELECTED_NODE;
 use holdfast_api::reference::is_name;
 use holdfast_api::restore::{RecordedSource, RecordedUser, RecordedVolume};
-use holdfast_api::{Restore, names, workload};
+use holdfast_api::{Restore, drivers, names, workload};
 use holdfast_protocol::chunks::ListedMetadata;
 use holdfast_protocol::metadata::{BackupUser, SourceVolume, is_label_value};
 use holdfast_protocol::restore::ResolvedSnapshot;
@@ -15,6 +15,7 @@ use k8s_openapi::api::core::v1::{PersistentVolumeClaim, TypedObjectReference};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use kube::Resource as _;
 use kube::api::ObjectMeta;
+use std::collections::BTreeMap;
 
 const HELM_RELEASE: &str = "meta.helm.sh/release-name";
 const HELM_NAMESPACE: &str = "meta.helm.sh/release-namespace";
@@ -38,9 +39,19 @@ pub fn record(pvc: PersistentVolumeClaim) -> SourceVolume {
         helm_release: annotations.remove(HELM_RELEASE).filter(|name| is_name(name)),
         populator: populator.filter(|name| is_name(name)),
         populator_selector: spec.selector == Some(populator_selector()),
+        annotations: kind_annotations(&annotations),
         labels: pvc.metadata.labels.unwrap_or_default(),
     };
     volume.truncated()
+}
+
+/// Those of a PVC's annotations that choose a kind of volume. Any other could choose an existing directory.
+pub fn kind_annotations(all: &BTreeMap<String, String>) -> BTreeMap<String, String> {
+    let mut known = all.clone();
+    known.retain(|key, value| {
+        drivers::VOLUME_KIND_ANNOTATIONS.contains(&key.as_str()) && is_label_value(value)
+    });
+    known
 }
 
 /// Converts what a mover has read from a snapshot's tag.
@@ -62,6 +73,7 @@ pub fn source(found: &ResolvedSnapshot) -> RecordedSource {
             helm_release: volume.helm_release,
             populator: volume.populator,
             populator_selector: volume.populator_selector,
+            annotations: volume.annotations,
             labels: volume.labels,
         }),
     }
@@ -97,6 +109,9 @@ pub fn metadata(recorded: Option<&RecordedVolume>, namespace: &str, name: &str) 
     let mut metadata = ObjectMeta {
         name: Some(name.to_owned()),
         namespace: Some(namespace.to_owned()),
+        annotations: recorded
+            .map(|recorded| kind_annotations(&recorded.annotations))
+            .filter(|known| !known.is_empty()),
         ..ObjectMeta::default()
     };
     let Some(recorded) = recorded.filter(|recorded| recorded.name.as_deref() == Some(name)) else {

@@ -31,10 +31,14 @@ pub async fn release_terminating_pvcs(ctx: Arc<Context>, end: CancellationToken)
         .await
         .is_some()
     {
-        if !ctx.leadership.is_leader() || ctx.foreign.alive().is_some() {
+        if !ctx.leadership.is_leader() || ctx.foreign.alive().is_some() || !ctx.cache.is_synced() {
             continue;
         }
 
+        if let Err(error) = super::shared::keep_all(&ctx).await {
+            tracing::warn!(%error, "cannot retain the volumes that share a directory; retrying");
+            continue;
+        }
         if let Err(error) = release_pvcs(&ctx).await {
             tracing::warn!(%error, "cannot delete the finished Jobs of terminating PVCs; retrying");
         }

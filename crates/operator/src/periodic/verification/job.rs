@@ -79,7 +79,7 @@ pub(super) async fn mover(
     mover.annotate(names::VERIFICATION_TARGET, target.id());
     mover.annotate(names::RUN_MODE, mode.as_str());
     if mode == Mode::Deep {
-        mover.scratch = Some(Box::new(scratch_volume(ctx, policy, spec, &repository).await));
+        mover.scratch = Some(Box::new(scratch_volume(ctx, policy, spec, &mover).await?));
     }
     Ok(mover)
 }
@@ -148,8 +148,9 @@ async fn scratch_volume(
     ctx: &Context,
     policy: &SnapshotPolicy,
     spec: &Verification,
-    repository: &RepositoryView,
-) -> Volume {
+    mover: &Mover,
+) -> Result<Volume, StartError> {
+    let repository = &mover.repository;
     let DeepVerification {
         mut capacity,
         mut storage_class_name,
@@ -181,8 +182,13 @@ async fn scratch_volume(
                     .warn(policy, Reason::StorageClassIgnored, note, "FixSpec")
                     .await;
             }
-            jobs::empty_dir(None)
+            Ok(jobs::empty_dir(None))
         }
-        (Some(capacity), class) => jobs::ephemeral(capacity, class),
+        (Some(capacity), class) => {
+            let remedy = "Set storageClassName in spec.verification.deep, or in the repository's moverDefaults.scratch, to \
+                another class.";
+            jobs::volumes::shared::check_class(ctx, &mover.key().namespace, class.as_deref(), remedy).await?;
+            Ok(jobs::ephemeral(capacity, class))
+        }
     }
 }

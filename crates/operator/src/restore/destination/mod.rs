@@ -26,6 +26,7 @@ use crate::cache::views::JobView;
 use crate::context::{Context, Error};
 use crate::jobs::pod::colocation;
 use crate::jobs::pod::selinux::share_selinux_level;
+use crate::jobs::volumes::shared;
 use crate::jobs::{Mover, StartError, Workloads, blocked};
 use holdfast_api::restore::{NewPvc, PvcIdentity, PvcRef, RestoreTarget, TargetStatus};
 use holdfast_api::terminating::TerminatingPvc;
@@ -175,6 +176,25 @@ impl<'a> Target<'a> {
             Self::Populator => "Re-create the target PVC.",
             Self::NewPvc(_) | Self::NewPvcInPlace(_) | Self::ExistingPvc(_) | Self::None => {
                 "Create a new Restore."
+            }
+        }
+    }
+
+    /// Tells the user how to get the data without a PVC that Holdfast creates in the target's StorageClass.
+    #[must_use]
+    pub fn how_to_avoid_class(self, restore: &Restore) -> &'static str {
+        match self {
+            Self::Populator if restore.is_test() => {
+                "In the test's CronJob, set another storageClassName, or remove the test with `protect --no-test`."
+            }
+            Self::Populator => {
+                "Re-create the PVC with another storageClassName. Or re-create it without dataSourceRef and selector, and \
+                 fill it with `kubectl holdfast rollback POLICY`."
+            }
+            Self::NewPvc(_) | Self::NewPvcInPlace(_) | Self::ExistingPvc(_) | Self::None => {
+                "Repeat the command with --storage-class and another class. Or create the PVC from your own manifest, and \
+                 repeat the command, which then offers to write into it. In a Restore, set spec.target.pvc.storageClassName or \
+                 spec.target.pvcRef."
             }
         }
     }
@@ -359,22 +379,38 @@ impl Target<'_> {
     /// The target PVC, or else the PVC that the API server would create now.
     ///
     /// # Errors
-    /// Blocks if the API server rejects the PVC, for example because of a ResourceQuota.
+    /// Blocks if the API server rejects the PVC, for example because of a ResourceQuota, or if a new volume of its class may
+    /// get the directory of another PVC.
     pub async fn admitted_pvc(self, ctx: &Context, facts: &RestoreFacts) -> Result<Pvc, StartError> {
-        match (facts.target_pvc(), self) {
-            (Some(pvc), _) => Ok(pvc.clone()),
-            (None, Self::NewPvc(new) | Self::NewPvcInPlace(new)) => new_pvc::dry_run(ctx, facts, new).await,
-            (None, Self::ExistingPvc(_) | Self::Populator | Self::None) => Err(blocked(
-                Reason::PvcNotFound,
-                "The target PVC does not exist. Create it.",
-            )),
+        let pvc = match (facts.target_pvc(), self) {
+            (Some(pvc), _) => pvc.clone(),
+            (None, Self::NewPvc(new) | Self::NewPvcInPlace(new)) => new_pvc::dry_run(ctx, facts, new).await?,
+            (None, Self::ExistingPvc(_) | Self::Populator | Self::None) => {
+                return Err(blocked(
+                    Reason::PvcNotFound,
+                    "The target PVC does not exist. Create it.",
+                ));
+            }
+        };
+
+        if self.is_new_volume() {
+            let class = pvc.storage().storage_class_name;
+            let remedy = self.how_to_avoid_class(&facts.restore);
+            shared::check_class(ctx, facts.job_namespace(), class.as_deref(), remedy).await?;
         }
+        Ok(pvc)
     }
 
     /// Creates the target PVC, if the Restore is the one that creates it.
     pub async fn create_pvc(self, ctx: &Context, facts: &RestoreFacts) -> Result<(), StartError> {
         match self {
-            Self::NewPvc(new) | Self::NewPvcInPlace(new) => new_pvc::create(ctx, facts, new).await,
+            Self::NewPvc(new) | Self::NewPvcInPlace(new) => {
+                // A reservation gets the volume of the prime PVC. Any other PVC is provisioned.
+                if facts.prime_pvc.is_none() {
+                    self.admitted_pvc(ctx, facts).await?;
+                }
+                new_pvc::create(ctx, facts, new).await
+            }
             Self::ExistingPvc(_) | Self::Populator | Self::None => Ok(()),
         }
     }

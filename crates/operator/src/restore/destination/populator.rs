@@ -133,10 +133,15 @@ fn nothing_to_fill(facts: &RestoreFacts) -> RestoreStep {
 
 /// Fails a populator whose PVC got a volume from elsewhere.
 fn bound_elsewhere(pvc: &Pvc) -> RestoreStep {
+    let alternative = if pvc.object.spec.iter().any(|spec| spec.selector.is_some()) {
+        ""
+    } else {
+        ", or re-create it with `selector: {matchLabels: {holdfast: none}}` in its spec, which makes provisioners such as \
+         local-path wait"
+    };
     let message = format!(
         "PVC {} was bound to volume {} without the restored data, because its storage ignores dataSourceRef. Fill it \
-         with `kubectl holdfast rollback POLICY`, or re-create it with `selector: {{matchLabels: {{holdfast: none}}}}` in its spec, \
-         which makes provisioners such as local-path wait.",
+         with `kubectl holdfast rollback POLICY`{alternative}.",
         pvc.name,
         pvc.volume.clone().unwrap_or_default()
     );

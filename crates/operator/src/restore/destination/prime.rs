@@ -6,13 +6,15 @@
 
 use super::new_pvc;
 use crate::cache::views::JobView;
+use crate::cache::volumes::VolumeView;
 use crate::context::{Context, Error};
+use crate::jobs::volumes::{recorded, shared};
 use crate::jobs::{StartError, job_reference, managed_metadata};
 use crate::restore::facts::RestoreFacts;
 use crate::restore::pvcs::Pvc;
 use crate::restore::step::{POLL_INTERVAL, RestoreStep};
 use crate::restore::{job, status};
-use holdfast_api::names;
+use holdfast_api::{drivers, names};
 use holdfast_core::restore::RestoreReason;
 use holdfast_runtime::queue::Next;
 use holdfast_runtime::read::find;
@@ -121,6 +123,9 @@ pub(super) fn manifest(facts: &RestoreFacts, target: &Pvc) -> PersistentVolumeCl
     prime
         .annotations_mut()
         .insert(names::CREATED_BY_RESTORE.into(), uid);
+    prime
+        .annotations_mut()
+        .extend(recorded::kind_annotations(target.object.annotations()));
 
     // The node of a reservation belongs to an earlier prime PVC.
     if !facts.created(target) {
@@ -146,8 +151,12 @@ pub async fn rebind(
     now: Timestamp,
 ) -> Result<Rebind, Error> {
     if facts.recorded_volume() != Some(volume) {
+        let class = shared::class_of(ctx, pvc.storage().storage_class_name.as_deref()).await?;
+        let is_named = class.is_some_and(|class| drivers::names_directory_after_pvc(&class));
         status::update(ctx, facts, |status| {
-            status.target.get_or_insert_default().volume = Some(volume.to_owned());
+            let target = status.target.get_or_insert_default();
+            target.volume = Some(volume.to_owned());
+            target.directory_name = is_named.then(|| job::prime_name(facts));
         })
         .await?;
         return Ok(Rebind::Pending(Next::AwaitChange));
@@ -176,6 +185,11 @@ pub async fn rebind(
     if reference.uid.as_deref() != Some(prime.uid.as_str()) {
         let message = format!("The restored PersistentVolume {volume} is now bound to an unrelated PVC.");
         return Ok(Rebind::Failed(RestoreReason::PopulateHijacked, message));
+    }
+
+    // No Job has checked a volume that stays empty.
+    if let Some(cause) = shared::keep(ctx, &VolumeView::of(&found), false).await? {
+        return Ok(Rebind::Failed(RestoreReason::VolumeShared, format!("{cause}.")));
     }
 
     new_pvc::disown(ctx, facts).await?;

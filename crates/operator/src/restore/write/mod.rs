@@ -39,6 +39,11 @@ pub fn decide(facts: &RestoreFacts, snapshot: &ResolvedRestore, now: Timestamp) 
         return step;
     }
 
+    if let Output::Missing(cause @ NoResult::VolumeShared { is_cache: false, .. }) = &job.output {
+        let remedy = target.how_to_avoid_class(&facts.restore);
+        return RestoreStep::Fail(RestoreReason::VolumeShared, format!("{cause}. {remedy}"));
+    }
+
     let error = job::error_message(job);
     match job::result(job) {
         // A rejection is final, so the Job's retries are not awaited.

@@ -48,6 +48,9 @@ pub fn mover(
 
     let mut mover = job::mover(ctx, facts, repository, Operation::Restore { item });
     mover.target = target.pvc_to_write(facts);
+    if target.is_new_volume() {
+        mover.annotate(names::NEW_TARGET, true);
+    }
     if facts.restore.spec.dry_run {
         // A user waits for the answer, and the application may keep the pod from ever mounting the volume.
         mover.startup_seconds.get_or_insert(jobs::DEFAULT_STARTUP_SECONDS);
@@ -158,6 +161,10 @@ pub fn item(facts: &RestoreFacts, resolved: &ResolvedRestore) -> RestoreItem {
         data_check: None,
         safety_backup: None,
         attribute_loss: None,
+        // An attempt that has reported progress may have finished, and removed its marker.
+        new_volume: Target::of(restore).is_new_volume()
+            && !facts.targets_block_volume()
+            && facts.status().progress.is_none(),
         dry_run: restore.spec.dry_run,
         rollback: restore.labels().contains_key(names::ROLLBACK),
         check_safety_backup: restore.annotations().contains_key(names::SAFETY_BACKUP),

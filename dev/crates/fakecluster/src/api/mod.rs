@@ -18,6 +18,7 @@ use error::ApiError;
 use holdfast_api::decode::Decoded;
 use holdfast_cache::keys::ObjectKey;
 use holdfast_cache::views::{JobView, RepositoryView, SnapshotView};
+use holdfast_cache::volumes::VolumeView;
 use holdfast_cache::{Cache, Change as CacheChange, Kind, NamespaceView, Observed};
 use holdfast_runtime::clock::Clock;
 use jiff::{SignedDuration, Timestamp};
@@ -507,6 +508,7 @@ fn observe(path: &str, object: &Value) -> Option<Observed> {
             ObjectKey::new(parts[parts.len() - 3], parts[parts.len() - 1]),
             &serde_json::from_value(object).ok()?,
         ),
+        "persistentvolumes" => Observed::Volume(VolumeView::of(&serde_json::from_value(object).ok()?)),
         "namespaces" => Observed::Namespace(
             parts[parts.len() - 1].to_owned(),
             NamespaceView::of(&serde_json::from_value(object["metadata"].clone()).unwrap()),

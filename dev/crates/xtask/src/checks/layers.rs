@@ -134,6 +134,7 @@ const MOVER_LAYERS: &[&str] = &[
     "watchdog",
     "tree",
     "marker",
+    "foreign",
     "resolve",
     "backup",
     "bootstrap",

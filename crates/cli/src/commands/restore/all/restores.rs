@@ -4,6 +4,7 @@
 
 use anyhow::Result;
 use holdfast_api::Restore;
+use holdfast_api::restore::RestoreStatus;
 use holdfast_protocol::browse::digest;
 use kube::ResourceExt as _;
 
@@ -47,6 +48,7 @@ pub fn warn_about_differences(restore: &Restore, pvc: &str) {
         restore_check::inconsistency(restore),
         restore_check::omissions(restore),
         restore_check::owner_change(restore),
+        restore.status.as_ref().and_then(RestoreStatus::directory_change),
     ];
     for sentence in sentences.into_iter().flatten() {
         transcript::warn(&format!("PVC {pvc}: {sentence}"));

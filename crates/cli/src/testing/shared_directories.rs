@@ -1,0 +1,298 @@
+//! Tests that Holdfast's PVCs stay away from an application's directory, if a StorageClass can give it to them.
+
+use holdfast_api::names;
+use serde_json::{Value, json};
+
+use super::{Fault, Op, TestEnv};
+
+const CLASS: &str = "storageclasses/standard";
+const KEPT: &str = "kopiur.home-operations.com/shared-directory";
+
+fn set_template(env: &TestEnv, template: &str) {
+    let class = json!({ "provisioner": "nfs.csi.k8s.io", "parameters": { "subDir": template } });
+    env.put(CLASS, class);
+}
+
+/// Gives every new volume the directory that contains the application's, under a parameter that Holdfast does not know.
+fn share_parent_directory(env: &TestEnv) {
+    let volume = format!("persistentvolumes/{}", env.names("persistentvolumes")[0]);
+    env.put(
+        &volume,
+        json!({ "spec": { "hostPath": { "path": "/volumes/shop/wiki" } } }),
+    );
+    env.put(
+        CLASS,
+        json!({ "parameters": { "fixedDirectory": "/volumes/shop" } }),
+    );
+}
+
+fn report_foreign_files(env: &TestEnv, op: Op, result: &str, volume: &str) {
+    let outcome = json!({
+        "error": { "class": "OperationFailed", "message": "foreign files" },
+        "result": { result: null, "foreignFiles": { "volumes": [volume] } },
+    });
+    env.set_fault(op, Fault::Report(outcome));
+}
+
+/// The PVC names of the volumes that the operator has retained.
+fn kept(env: &TestEnv) -> Vec<String> {
+    let mut volumes = env.list("persistentvolumes");
+    volumes.retain(|volume| volume["metadata"]["annotations"][KEPT].is_string());
+    let claims = volumes.iter().map(|volume| {
+        assert_eq!(volume["spec"]["persistentVolumeReclaimPolicy"], "Retain");
+        volume["spec"]["claimRef"]["name"].as_str().unwrap().to_owned()
+    });
+    claims.collect()
+}
+
+async fn lose_application(env: &TestEnv) {
+    env.delete("deployments/wiki");
+    env.delete("persistentvolumeclaims/data");
+    env.settle().await;
+}
+
+async fn populate(env: &TestEnv, pvc: &str, mut object: Value) {
+    let spec = json!({ "source": { "fromPolicy": { "name": "wiki" } }, "target": { "populator": {} } });
+    env.put("restores/fill", json!({ "spec": spec }));
+    let spec = json!({ "spec": {
+        "accessModes": ["ReadWriteOnce"], "resources": { "requests": { "storage": "10Gi" } },
+        "dataSourceRef": { "apiGroup": names::GROUP, "kind": "Restore", "name": "fill" },
+    } });
+    json_patch::merge(&mut object, &spec);
+    env.put(&format!("persistentvolumeclaims/{pvc}"), object);
+    env.settle().await;
+}
+
+fn use_cache(env: &TestEnv, cache: Value) {
+    env.put(
+        "snapshotpolicies/wiki",
+        json!({ "spec": { "mover": { "cache": cache } } }),
+    );
+}
+
+fn caches() -> [Value; 2] {
+    [
+        json!({ "mode": "Persistent" }),
+        json!({ "storageClassName": "standard" }),
+    ]
+}
+
+#[tokio::test(start_paused = true)]
+async fn known_template_gets_no_restore_target_and_the_printed_steps_work() {
+    let env = TestEnv::protected().await;
+    set_template(&env, "${pvc.metadata.namespace}");
+
+    let refused = env.run("restore wiki --to copy").await;
+    assert_eq!(refused.code, 1, "{refused}");
+    refused.assert_has("subDir").assert_has("--storage-class");
+    assert_eq!(env.findings("").await, [""; 0]);
+    assert_eq!(env.names("persistentvolumes").len(), 1);
+
+    env.put(
+        "storageclasses/other",
+        json!({ "provisioner": "example.com/disk" }),
+    );
+    env.ok("restore wiki --to copy --storage-class other").await;
+
+    lose_application(&env).await;
+    let refused = env.run("restore --all --yes").await;
+    refused.assert_has("subDir").assert_has("your own manifest");
+    assert_eq!(env.names("persistentvolumeclaims"), ["copy"]);
+
+    env.add_application("shop", "wiki", &["data"]).await;
+    env.set_files("data", &[]);
+    let offer = env.run("restore --all --yes").await;
+    offer.assert_has("--overwrite-pvc");
+    env.ok("restore --all --yes --overwrite-pvc data").await;
+    assert!(env.files("data").contains_key("v1"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn known_template_gets_no_prime_pvc_cache_or_scratch_volume() {
+    let env = TestEnv::protected().await;
+    set_template(&env, "${pvc.metadata.namespace}");
+
+    for cache in caches() {
+        use_cache(&env, Value::Null);
+        use_cache(&env, cache);
+        env.ok("backup wiki").await;
+        assert_eq!(env.names("persistentvolumeclaims"), ["data"]);
+    }
+
+    let deep = json!({ "deep": { "schedule": { "cron": "0 0 * * *" }, "capacity": "5Gi" } });
+    env.put(
+        "snapshotpolicies/wiki",
+        json!({ "spec": { "verification": deep } }),
+    );
+    env.advance("25h").await;
+    env.run("doctor")
+        .await
+        .assert_has("subDir")
+        .assert_has("spec.verification.deep");
+
+    populate(&env, "filled", json!({})).await;
+    assert_eq!(
+        env.get("restores/fill")["status"]["failure"]["class"],
+        "VolumeShared"
+    );
+    assert_eq!(env.names("persistentvolumes").len(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn restore_target_that_contains_another_volume_is_retained_and_its_class_avoided() {
+    let env = TestEnv::protected().await;
+    share_parent_directory(&env);
+
+    for _ in 0..2 {
+        let failed = env.run("restore wiki --to copy").await;
+        assert_eq!(failed.code, 1, "{failed}");
+        failed.assert_has("a directory with other data");
+        env.advance("2h").await;
+        assert!(matches!(&kept(&env)[..], [pvc] if pvc.starts_with(names::PRIME_PREFIX)));
+        assert_eq!(env.names("persistentvolumeclaims"), ["data"]);
+    }
+
+    env.put(CLASS, json!({ "parameters": null }));
+    env.delete(&format!(
+        "persistentvolumes/{}",
+        env.names("persistentvolumes")[1]
+    ));
+    env.ok("restore wiki --to copy").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn volume_with_foreign_files_is_retained() {
+    let env = TestEnv::protected().await;
+    report_foreign_files(&env, Op::Restore, "restore", "target");
+    env.run("restore wiki --to copy")
+        .await
+        .assert_has("a directory with other data");
+    env.advance("2h").await;
+    assert_eq!(kept(&env).len(), 1);
+
+    let env = TestEnv::protected().await;
+    report_foreign_files(&env, Op::Verify, "verified", "target");
+    let deep = json!({ "deep": { "schedule": { "cron": "0 0 * * *" }, "capacity": "5Gi" } });
+    env.put(
+        "snapshotpolicies/wiki",
+        json!({ "spec": { "verification": deep } }),
+    );
+    env.advance("25h").await;
+    env.advance("25h").await;
+    assert!(
+        matches!(&kept(&env)[..], [pvc] if pvc.ends_with("-target")),
+        "{:?}",
+        kept(&env)
+    );
+    env.run("doctor").await.assert_has("a directory with other data");
+}
+
+#[tokio::test(start_paused = true)]
+async fn shared_cache_is_retained_and_fails_no_backup() {
+    for cache in caches() {
+        let env = TestEnv::protected().await;
+        share_parent_directory(&env);
+        use_cache(&env, cache);
+
+        for _ in 0..2 {
+            env.ok("backup wiki").await;
+            env.advance("2h").await;
+        }
+        assert_eq!(kept(&env).len(), 1);
+        assert_eq!(env.names("persistentvolumeclaims"), ["data"]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn idle_cache_is_retained_once_an_application_gets_a_directory_inside_it() {
+    let env = TestEnv::protected().await;
+    env.put(
+        CLASS,
+        json!({ "parameters": { "fixedDirectory": "/volumes/shop" } }),
+    );
+    use_cache(&env, json!({ "mode": "Persistent" }));
+    env.ok("backup wiki").await;
+    env.settle().await;
+    assert_eq!(kept(&env), [""; 0]);
+
+    env.put(
+        CLASS,
+        json!({ "parameters": { "fixedDirectory": "/volumes/shop/blog" } }),
+    );
+    env.add_application("shop", "blog", &["posts"]).await;
+    env.settle().await;
+
+    assert!(matches!(&kept(&env)[..], [pvc] if pvc.starts_with(names::CACHE_PREFIX)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn recovery_names_the_directory_if_the_class_names_it_after_the_pvc() {
+    let env = TestEnv::protected().await;
+    set_template(&env, "${pvc.metadata.namespace}/${pvc.metadata.name}");
+    lose_application(&env).await;
+
+    let output = env.ok("restore --all --yes").await;
+
+    output
+        .assert_has(names::PRIME_PREFIX)
+        .assert_has("may have old files");
+    assert!(env.files("data").contains_key("v1"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn recovered_pvc_gets_the_kind_of_volume_but_not_the_directory() {
+    let env = TestEnv::protected().await;
+    let annotations = json!({ "volumeType": "local", "path": "wiki" });
+    env.put(
+        "persistentvolumeclaims/data",
+        json!({ "metadata": { "annotations": annotations } }),
+    );
+    env.ok("backup wiki").await;
+    lose_application(&env).await;
+
+    env.set_fault(Op::Restore, Fault::Stall);
+    env.ok("restore --all --yes --wait=false").await;
+    let spec = json!({ "volumeAttributesClassName": "fast" });
+    populate(
+        &env,
+        "filled",
+        json!({ "metadata": { "annotations": annotations }, "spec": spec }),
+    )
+    .await;
+
+    let pvcs = env.list("persistentvolumeclaims");
+    assert_eq!(pvcs.len(), 4, "two targets and their prime PVCs");
+    for pvc in pvcs.iter().filter(|pvc| pvc["metadata"]["name"] != "filled") {
+        let annotations = &pvc["metadata"]["annotations"];
+        assert_eq!(
+            json!([annotations["volumeType"], annotations["path"]]),
+            json!(["local", null])
+        );
+    }
+    let with_class = pvcs
+        .iter()
+        .filter(|pvc| pvc["spec"]["volumeAttributesClassName"] == "fast");
+    assert_eq!(with_class.count(), 2, "Kubernetes binds only equal classes");
+}
+
+#[tokio::test(start_paused = true)]
+async fn pvc_that_was_bound_despite_its_selector_is_not_told_to_add_one() {
+    for (selector, is_advised) in [
+        (json!({ "matchLabels": { "holdfast": "none" } }), false),
+        (Value::Null, true),
+    ] {
+        let env = TestEnv::protected().await;
+        env.set_fault(Op::Restore, Fault::Stall);
+        populate(&env, "filled", json!({ "spec": { "selector": selector } })).await;
+
+        env.put(
+            "persistentvolumeclaims/filled",
+            json!({ "spec": { "volumeName": "empty" } }),
+        );
+        env.settle().await;
+
+        let message = env.get("restores/fill")["status"]["failure"]["message"].to_string();
+        assert!(message.contains("rollback"), "{message}");
+        assert_eq!(message.contains("selector"), is_advised, "{message}");
+    }
+}
