@@ -26,7 +26,7 @@ enum Command {
     Bench(bench::Args),
     /// Build the documentation site.
     Docs,
-    /// Rehearse disaster recovery, a migration, faults, or backups on file servers.
+    /// Rehearse disaster recovery, a migration, an upgrade, faults, or backups on file servers.
     #[command(subcommand)]
     Drill(drill::Drill),
     /// Generate the CRDs, the chart's README and snapshots, and the reference pages.

@@ -25,7 +25,7 @@ pub const DEVTOOLS_COMMANDS: [(&str, &str); 4] = [
     ("docs", "Build the documentation site"),
     (
         "drill",
-        "Rehearse disaster recovery, a migration, faults, or backups on file servers",
+        "Rehearse disaster recovery, a migration, an upgrade, faults, or backups on file servers",
     ),
     (
         "generate",

@@ -1,4 +1,4 @@
-//! `cargo xtask drill`: rehearses disaster recovery, a migration from Kopiur, faults, and file servers.
+//! `cargo xtask drill`: rehearses disaster recovery, a migration from Kopiur, upgrades, faults, and file servers.
 //!
 //! Each drill except `nfs` starts its own local clusters, drives them with kubectl and Helm as a user would, and checks
 //! the repository with the kopia CLI. Requires root.
@@ -34,6 +34,12 @@ pub enum Drill {
     },
     /// Take over a repository and objects as Kopiur leaves them.
     Migration,
+    /// Upgrade an earlier commit to this checkout while its Jobs run, and roll back.
+    Upgrade {
+        /// The commit to start from.
+        #[arg(long, default_value = xtask::commit::FORMAT_1)]
+        from: String,
+    },
     /// Back up and restore on NFS and SMB servers in a virtual machine.
     Nfs {
         /// Run only the cases whose names contain one of these, such as smb or kopia.
@@ -94,6 +100,7 @@ pub fn run(drill: &Drill) -> Result<()> {
     match drill {
         Drill::Disaster { part } => disaster::run(&Context::build()?, *part),
         Drill::Migration => migration::run(&Context::build()?),
+        Drill::Upgrade { from } => faults::upgrade::run(&Context::build()?, from),
         Drill::Nfs { names } => exec_nfs_drill(names),
         Drill::Faults { names, keep } => faults::run(&Context::build()?, names, *keep),
         Drill::Soak { seed, minutes, keep } => faults::soak::run(&Context::build()?, *seed, *minutes, *keep),

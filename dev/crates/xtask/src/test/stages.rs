@@ -38,7 +38,7 @@ pub enum Stage {
     TwoNodes,
     /// Scenarios on a cluster whose pods and Services have only IPv6 addresses.
     Ipv6,
-    /// The demo, disaster recovery, migration, faults and file servers.
+    /// The demo, disaster recovery, migration, upgrades, faults and file servers.
     Drills,
     /// The release files, doctests, and each crate on its own.
     Release,
@@ -211,7 +211,11 @@ pub fn drills(context: &Context) -> Result<Outcome> {
         }
     }
     let unmet = Need::Kopia.unmet(args).or(Need::Csi.unmet(args));
-    for (name, missing) in [("disaster", Need::Databases.unmet(args)), ("migration", None)] {
+    for (name, missing) in [
+        ("disaster", Need::Databases.unmet(args)),
+        ("migration", None),
+        ("upgrade", None),
+    ] {
         all.run(name, unmet.or(missing), || devtools(context, &["drill", name]));
     }
     // The soak includes everything that `cargo xtask drill faults` checks.

@@ -29,8 +29,6 @@ const OUTAGE: Duration = Duration::from_secs(20);
 /// A fault that the drill can inject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Fault {
-    /// `helm upgrade` replaces the operator's pods with those of the same build.
-    Upgrade,
     /// The API server is down for two minutes.
     ApiServerDown,
     /// etcd discards history that the operator's watches have not received.
@@ -70,7 +68,6 @@ impl Fault {
 
     pub(super) fn injection(self) -> Injection {
         Injection::Workload(match self {
-            Self::Upgrade => upgrade,
             Self::ApiServerDown => |workload| stop_api_server(workload.env),
             Self::EtcdCompaction => |workload| compact_etcd(workload.env),
             Self::LeaderPaused => |workload| pause_leader(workload.env),
@@ -104,7 +101,7 @@ impl Drop for Paused {
 }
 
 /// The pod that holds the leader Lease.
-fn leader(env: &Environment<'_>) -> Result<Value> {
+pub(super) fn leader(env: &Environment<'_>) -> Result<Value> {
     let lease = env
         .site
         .get(deploy::NAMESPACE, &format!("lease/{}", names::LEADER_LEASE))?;
@@ -114,26 +111,6 @@ fn leader(env: &Environment<'_>) -> Result<Value> {
         .into_iter()
         .find(|pod| holder.starts_with(name(pod)));
     pod.with_context(|| format!("no pod matches the Lease holder {holder:?}"))
-}
-
-fn upgrade(workload: &Workload<'_>) -> Result<()> {
-    let env = workload.env;
-    let old = env.operator_pods()?;
-    let is_old = |pod: &Value| old.iter().any(|old| name(old) == name(pod));
-    env.install("upgraded")?;
-    eventually("a new replica leads", || {
-        ensure!(
-            !env.operator_pods()?.iter().any(is_old),
-            "an old replica is still running"
-        );
-        leader(env)
-    })?;
-    let is_deletion = |pod: &Value| pod["metadata"]["labels"][names::OP_LABEL] == names::OP_DELETE_BATCH;
-    ensure!(
-        workload.movers()?.iter().any(is_deletion),
-        "the delete Job ended before the upgrade did"
-    );
-    Ok(())
 }
 
 fn stop_api_server(env: &Environment<'_>) -> Result<()> {

@@ -6,6 +6,7 @@ mod invariants;
 mod repository;
 mod restores;
 pub(super) mod soak;
+pub(super) mod upgrade;
 mod workload;
 
 use std::net::Ipv4Addr;
@@ -34,17 +35,16 @@ use crate::s3_proxy::{Mode, Proxy};
 
 const CLUSTER: &str = "drill-faults";
 
-/// Runs the faults in order, or all faults if none is named. The upgrade always comes first.
+/// Runs the faults in order, or all faults if none is named.
 pub(super) fn run(context: &Context, named: &[Fault], keep: bool) -> Result<()> {
     let faults = if named.is_empty() {
         Fault::value_variants()
     } else {
         named
     };
-    let upgrade = faults.contains(&Fault::Upgrade);
     let env = Environment::start(context, keep)?;
-    let mut run = Run::start(&env, upgrade)?;
-    for &fault in faults.iter().filter(|fault| **fault != Fault::Upgrade) {
+    let mut run = Run::start(&env)?;
+    for &fault in faults {
         run.round(fault);
     }
     run.finish()
@@ -64,26 +64,14 @@ struct Environment<'a> {
 impl<'a> Environment<'a> {
     /// Installs the chart in the drill's cluster, which is reused if it is running.
     fn start(context: &'a Context, keep: bool) -> Result<Self> {
-        let audit = context.workspace.join("target/drill-faults-audit");
-        let mut flags = audit::flags(&audit)?;
-        // The watch cache would hide a compaction from the operator.
-        flags.extend(["--watch-cache=false", "--etcd-compaction-interval=0"].map(str::to_owned));
-        let step = ProgressStep::start("building the plugin");
-        let plugin = deploy::build_binaries(&context.workspace, &step, &["kubectl-holdfast"], &[])?.remove(0);
-        step.done("built");
-        let env = Self {
-            plugin,
-            context,
-            site: Site::open(context, CLUSTER, &flags, keep)?,
-            storage: S3::start(context, false)?,
-            proxy: Proxy::default(),
-            audit,
-        };
-        env.storage.expose_through(
-            &env.site,
-            env.proxy.listen(Ipv4Addr::LOCALHOST, env.storage.address)?,
+        let env = Self::open(context, CLUSTER, keep)?;
+        let values = [super::site::NO_BIN.to_owned()];
+        deploy::install(
+            &context.workspace,
+            &env.site.running.kubeconfig(),
+            &context.images,
+            &values,
         )?;
-        env.install("installed")?;
         env.site.kubectl(
             "default",
             &[
@@ -96,17 +84,28 @@ impl<'a> Environment<'a> {
         Ok(env)
     }
 
-    /// Installs or upgrades the chart. A new `revision` replaces the operator's pods.
-    fn install(&self, revision: &str) -> Result<()> {
-        deploy::install(
-            &self.context.workspace,
-            &self.site.running.kubeconfig(),
-            &self.context.images,
-            &[
-                super::site::NO_BIN.to_owned(),
-                format!("podAnnotations.revision={revision}"),
-            ],
-        )
+    /// Starts the cluster and the storage, without installing Holdfast.
+    fn open(context: &'a Context, cluster: &'a str, keep: bool) -> Result<Self> {
+        let audit = context.workspace.join(format!("target/{cluster}-audit"));
+        let mut flags = audit::flags(&audit)?;
+        // The watch cache would hide a compaction from the operator.
+        flags.extend(["--watch-cache=false", "--etcd-compaction-interval=0"].map(str::to_owned));
+        let step = ProgressStep::start("building the plugin");
+        let plugin = deploy::build_binaries(&context.workspace, &step, &["kubectl-holdfast"], &[])?.remove(0);
+        step.done("built");
+        let env = Self {
+            plugin,
+            context,
+            site: Site::open(context, cluster, &flags, keep)?,
+            storage: S3::start(context, false)?,
+            proxy: Proxy::default(),
+            audit,
+        };
+        env.storage.expose_through(
+            &env.site,
+            env.proxy.listen(Ipv4Addr::LOCALHOST, env.storage.address)?,
+        )?;
+        Ok(env)
     }
 
     /// Creates a bucket, and returns a Repository in it. Only the Repository named [`KOPIA`] uses that engine.
@@ -173,18 +172,13 @@ struct Run<'a> {
 }
 
 impl<'a> Run<'a> {
-    fn start(env: &'a Environment<'a>, upgrade: bool) -> Result<Self> {
-        let mut run = Self {
+    fn start(env: &'a Environment<'a>) -> Result<Self> {
+        Ok(Self {
             workload: Workload::create(env)?,
             applications: None,
-            operators: Vec::new(),
+            operators: env.operators()?,
             failures: Vec::new(),
-        };
-        if upgrade {
-            run.round(Fault::Upgrade);
-        }
-        run.operators = env.operators()?;
-        Ok(run)
+        })
     }
 
     fn round(&mut self, fault: Fault) {

@@ -22,14 +22,14 @@ const MAX_GROWTH_DESCRIPTORS: f64 = 8.0;
 pub(in crate::drill) fn run(context: &Context, seed: u64, minutes: u64, keep: bool) -> Result<()> {
     print_line(format!("soaking for {minutes} minutes with --seed {seed}"));
     let env = Environment::start(context, keep)?;
-    let mut run = Run::start(&env, true)?;
+    let mut run = Run::start(&env)?;
     let started = Instant::now();
     let mut memory = Vec::new();
     let mut descriptors = Vec::new();
     let min_rounds = if minutes < EVERY_FAULT_MINUTES {
         3
     } else {
-        repeatable().len()
+        Fault::value_variants().len()
     };
     for fault in sequence(seed) {
         run.round(fault);
@@ -52,16 +52,10 @@ pub(in crate::drill) fn run(context: &Context, seed: u64, minutes: u64, keep: bo
     run.finish()
 }
 
-fn repeatable() -> Vec<Fault> {
-    let mut faults = Fault::value_variants().to_vec();
-    faults.retain(|fault| *fault != Fault::Upgrade);
-    faults
-}
-
-/// Endless shuffles of the faults that can be repeated.
+/// Endless shuffles of the faults.
 fn sequence(seed: u64) -> impl Iterator<Item = Fault> {
     (0_u64..).flat_map(move |pass| {
-        let mut faults = repeatable();
+        let mut faults = Fault::value_variants().to_vec();
         faults.sort_by_key(|fault| {
             BuildHasherDefault::<DefaultHasher>::new().hash_one((seed, pass, *fault as u8))
         });

@@ -180,7 +180,18 @@ impl<'a> Workload<'a> {
     }
 
     /// Writes new source data and creates one Snapshot per entry.
-    fn start_backups(&mut self, repositories: &[&'static str]) -> Result<Vec<String>> {
+    pub fn start_backups(&mut self, repositories: &[&'static str]) -> Result<Vec<String>> {
+        let planned = self.plan_backups(repositories)?;
+        let snapshots: Vec<_> = planned
+            .iter()
+            .map(|(name, policy)| objects::snapshot(&self.namespace, name, policy))
+            .collect();
+        self.env.site.apply(&snapshots)?;
+        Ok(planned.into_iter().map(|(name, _)| name).collect())
+    }
+
+    /// Writes new source data, and returns for each entry the name and policy of a Snapshot that the caller must create.
+    pub fn plan_backups(&mut self, repositories: &[&'static str]) -> Result<Vec<(String, String)>> {
         let mut content = vec![0; 1 << 20];
         File::open("/dev/urandom")?.read_exact(&mut content)?;
         let file = self.env.volume(&self.namespace, APP)?.join("file");
@@ -191,7 +202,7 @@ impl<'a> Workload<'a> {
             self.created += 1;
             let name = format!("{repository}-{}", self.created);
             let policy = format!("{repository}-{}", self.created % WAVE);
-            snapshots.push(objects::snapshot(&self.namespace, &name, &policy));
+            snapshots.push((name.clone(), policy));
             self.backups.insert(
                 name,
                 Backup {
@@ -200,11 +211,10 @@ impl<'a> Workload<'a> {
                 },
             );
         }
-        self.env.site.apply(&snapshots)?;
-        Ok(snapshots.iter().map(|s| name(s).to_owned()).collect())
+        Ok(snapshots)
     }
 
-    fn finish_backups(&mut self, snapshots: &[String], may_fail: bool) -> Result<()> {
+    pub fn finish_backups(&mut self, snapshots: &[String], may_fail: bool) -> Result<()> {
         let mut failures = Vec::new();
         for name in snapshots {
             let ended = |status: &Value| ["Succeeded", "Failed"].contains(&text(&status["phase"]));
