@@ -2845,6 +2845,11 @@ spec:
                               items:
                                 type: string
                               type: array
+                            annotations:
+                              additionalProperties:
+                                type: string
+                              description: Annotations of the PVC that choose a kind of volume, such as `volumeType`.
+                              type: object
                             capacity:
                               description: Requested size, such as `5Gi`.
                               nullable: true

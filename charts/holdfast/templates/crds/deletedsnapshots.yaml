@@ -394,6 +394,7 @@ spec:
                     enum:
                     - LastSnapshot
                     - ThresholdExceeded
+                    - Unknown
                     type: string
                   since:
                     description: >-

@@ -1596,6 +1596,11 @@ spec:
                         items:
                           type: string
                         type: array
+                      annotations:
+                        additionalProperties:
+                          type: string
+                        description: Annotations of the PVC that choose a kind of volume, such as `volumeType`.
+                        type: object
                       capacity:
                         description: Requested size, such as `5Gi`.
                         nullable: true
@@ -1671,6 +1676,12 @@ spec:
                 description: PVC being restored.
                 nullable: true
                 properties:
+                  directoryName:
+                    description: >-
+                      Temporary PVC whose name the volume's directory has, if the StorageClass names
+                      directories after PVCs.
+                    nullable: true
+                    type: string
                   inPlace:
                     description: >-
                       The Job writes directly to the PVC of `spec.target.pvc`, because a

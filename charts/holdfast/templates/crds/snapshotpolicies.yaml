@@ -1940,6 +1940,7 @@ spec:
                           - ArgoCd
                           - Helm
                           - Kro
+                          - Unknown
                           nullable: true
                           type: string
                         suspend:

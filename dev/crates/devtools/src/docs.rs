@@ -3,7 +3,7 @@
 //! The pages are copied with the repository's layout, so the same relative links work on the site and in a
 //! checkout. `docs/book/contents.txt` orders the pages.
 
-mod reference;
+pub mod reference;
 
 use std::fs;
 use std::path::{Path, PathBuf};

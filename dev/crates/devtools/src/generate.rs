@@ -1,11 +1,12 @@
-//! `cargo xtask generate` writes the chart's CRDs, README and snapshots and the pages in `docs/reference/` from
-//! their sources. With `--check` it only verifies that they are up to date.
+//! `cargo xtask generate` writes the chart's CRDs, README and snapshots, the pages in `docs/reference/` and the list of
+//! stable names from their sources. With `--check` it only verifies that they are up to date.
 
 mod crds;
 mod fields;
 pub mod monitoring;
 mod quota;
 mod reasons;
+mod stable;
 mod values;
 
 use std::fs;
@@ -40,7 +41,8 @@ pub struct Generated {
 /// Runs `cargo xtask generate`.
 ///
 /// # Errors
-/// If a source is invalid, helm is unavailable, or `--check` finds a file that is out of date.
+/// If a source is invalid, helm is unavailable, a stable name has disappeared unannounced, or `--check` finds a file
+/// that is out of date.
 pub fn run(args: &Args) -> Result<()> {
     let workspace = paths::workspace()?;
     let mut changed = obsolete_files(&workspace)?;
@@ -58,6 +60,7 @@ pub fn run(args: &Args) -> Result<()> {
         content: chart::snapshots::render(&workspace)?,
     };
     changed.extend(update(&workspace, snapshots, args)?);
+    changed.extend(update(&workspace, stable::list(&workspace)?, args)?);
 
     let names = changed
         .iter()

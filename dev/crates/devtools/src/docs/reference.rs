@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use crate::sh::{self, cmd};
 
 /// Fields of Kubernetes' own types, whose children Kubernetes documents.
-const STANDARD_TYPES: [&str; 4] = [
+pub const STANDARD_TYPES: [&str; 4] = [
     "conditions",
     "podSecurityContext",
     "securityContext",
@@ -18,24 +18,28 @@ const STANDARD_TYPES: [&str; 4] = [
 
 /// A page with the `--help` of every command.
 pub fn cli(plugin: &Path) -> Result<String> {
-    help(plugin, &[])
+    let sections = help_texts(plugin, "")?.into_iter().map(|(command, text)| {
+        if command.is_empty() {
+            format!("# kubectl holdfast\n\n```text\n{text}\n```\n\n")
+        } else {
+            format!("## {command}\n\n```text\n{text}\n```\n\n")
+        }
+    });
+    Ok(sections.collect())
 }
 
-fn help(plugin: &Path, command: &[&str]) -> Result<String> {
-    let text = sh::run("read the plugin's help", cmd(plugin, command).arg("--help"))?;
-    let heading = if command.is_empty() {
-        "# kubectl holdfast".to_owned()
-    } else {
-        format!("## {}", command.join(" "))
-    };
-    let description = text
+/// The name and `--help` of a command and of those below it. Only the plugin itself, whose name is empty, has the global options.
+pub fn help_texts(plugin: &Path, command: &str) -> Result<Vec<(String, String)>> {
+    let text = sh::run(
+        "read the plugin's help",
+        cmd(plugin, command.split_whitespace()).arg("--help"),
+    )?;
+    let own = text
         .trim()
         .split("\n\n")
         .filter(|part| command.is_empty() || !part.starts_with("Connection options:"));
-    let mut page = format!(
-        "{heading}\n\n```text\n{}\n```\n\n",
-        description.collect::<Vec<_>>().join("\n\n")
-    );
+    let mut all = vec![(command.to_owned(), own.collect::<Vec<_>>().join("\n\n"))];
+
     let lists = text
         .split("\n\n")
         .filter_map(|part| part.split_once("Commands:\n"));
@@ -43,9 +47,9 @@ fn help(plugin: &Path, command: &[&str]) -> Result<String> {
         .flat_map(|(_, rows)| rows.lines())
         .filter_map(|row| row.split_whitespace().next());
     for name in names.filter(|name| *name != "help") {
-        page.push_str(&help(plugin, &[command, &[name]].concat())?);
+        all.extend(help_texts(plugin, format!("{command} {name}").trim())?);
     }
-    Ok(page)
+    Ok(all)
 }
 
 /// A page with every supported field of a CRD.

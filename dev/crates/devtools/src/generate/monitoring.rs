@@ -36,6 +36,13 @@ fn groups(workspace: &Path) -> Result<Vec<Group>> {
     Ok(groups)
 }
 
+pub fn alert_names(workspace: &Path) -> Result<Vec<String>> {
+    let rules = groups(workspace)?.into_iter().flat_map(|group| group.rules);
+    Ok(rules
+        .filter_map(|rule| rule["alert"].as_str().map(str::to_owned))
+        .collect())
+}
+
 /// `docs/reference/alerts.md`.
 pub fn page(workspace: &Path) -> Result<Generated> {
     let mut content = format!(

@@ -14,16 +14,23 @@ pub fn page() -> Generated {
 Conditions, events and metric labels of all kinds share these reasons. Causes with the same remedy share a reason, and
 the message has the details. `kubectl holdfast doctor` lists the current errors and warnings with a command for each.
 
-## What is stable
+The conditions and reasons on this page are [stable](../compatibility.md#what-is-stable). A later version may add more, so never treat an
+unknown reason as healthy.
 
-From the first release on, scripts and alerts can rely on the following. A release may add values, so never treat an unknown reason as healthy.
+## Stable status fields
 
-- The condition types and reasons on this page, and the names and labels of [metrics](metrics.md).
-- `status.phase`, `status.conditions` and `status.observedGeneration`, in each kind that has them.
-- A Snapshot's `status.snapshot`, `status.stats` and `status.timing`, a repository's `status.uniqueId`, and `status.progress`.
-- The backup keys in a ResourceQuota's `status.used`, and the plugin's exit codes.
-
-Messages, the plugin's tables and all other status fields can change in any release.
+| Kind | Fields below `status` |
+|---|---|
+| Each that has them | `phase`, `conditions`, `observedGeneration`, `progress` |
+| Snapshot | `snapshot`, `stats`, `timing`, `deletion.lastError`, `deletion.nextAttemptAt`, `resolved.repository.name` |
+| SnapshotPolicy | `resolved.identity`, `retention.activeSnapshotCount` |
+| Repository, ClusterRepository | `uniqueId`, `catalog.otherClusters`, `deletionProtection.latestHeldDeletionAt`, `blobRetention.protectedUntil` |
+| Restore | `approvalToken` |
+| Maintenance | `quick`, `full` |
+| RepositoryReplication | `lastReplicated` |
+| Artifact | `state`, `reason` |
+| BackupStore | `lastCompleteListing.objects`, `lastError`, `unaccounted` |
+| ResourceQuota | The backup keys in `used` |
 
 ## Conditions
 
