@@ -86,7 +86,7 @@ pub const TOKEN_PATH: &str = "/var/run/secrets/holdfast/token";
 /// Audience of that token (checked by TokenReview).
 pub const TOKEN_AUDIENCE: &str = "holdfast-results";
 
-/// Maximum termination message size in bytes. The kubelet truncates at 4,096.
+/// Maximum termination message size in bytes. The kubelet keeps at most 4,096, and 12 KiB for all containers of a pod.
 pub const MESSAGE_LIMIT: usize = 3_500;
 
 /// Maximum job spec size in bytes. Delete batches are split to fit (`docs/design/deletion.md#batches`).

@@ -1,7 +1,6 @@
 //! The result that a Job reports to the operator in its container's termination message.
 //!
-//! Only the error's log and text are truncated to fit [`crate::MESSAGE_LIMIT`]. A truncated, empty or unrelated message
-//! fails to decode and confirms nothing.
+//! The result comes first, as JSON. If that is truncated, empty or unrelated, it fails to decode and confirms nothing.
 
 use crate::ids::{RepositoryId, SnapshotId};
 use crate::restore::RestoreResult;
@@ -52,12 +51,6 @@ impl Failure {
             details: self.details.map(reword),
             ..self
         }
-    }
-
-    /// The details, or the message once no details are left.
-    fn text_to_shorten(&mut self) -> Option<&mut String> {
-        let mut texts = self.details.iter_mut().chain([&mut self.message]);
-        texts.find(|text| !text.is_empty())
     }
 }
 
@@ -325,9 +318,12 @@ pub struct TakenSnapshot {
     /// Only root can restore the files so that the application keeps its access to them.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub restore_needs_root: bool,
-    /// What a lookup of this snapshot would report. Left out if the outcome would not fit the termination message.
+    /// What a lookup of this snapshot would report. Left out if it does not fit the termination message.
     pub resolved: Option<Box<crate::restore::ResolvedSnapshot>>,
 }
+
+/// Precedes each part of a termination message that follows the JSON. JSON never contains it unescaped.
+const SEPARATOR: char = '\u{1e}';
 
 /// Why a termination message could not be decoded.
 #[derive(Debug, thiserror::Error)]
@@ -338,41 +334,57 @@ pub enum OutcomeError {
 }
 
 impl Outcome {
-    /// Encodes as JSON. To fit [`crate::MESSAGE_LIMIT`], drops the oldest lines of [`Failure::log`], then
-    /// [`TakenSnapshot::resolved`], and then truncates the error text.
+    /// Encodes as JSON, followed by what can be lost: the error's message and details, [`TakenSnapshot::resolved`], and
+    /// the log, newest line first. The kubelet cuts the end off, by more the more containers the pod has.
     #[must_use]
     pub fn encode(&self) -> String {
-        let mut shortened = self.clone();
-        loop {
-            let text = serde_json::to_string(&shortened).unwrap_or_default();
-            if text.len() <= crate::MESSAGE_LIMIT {
-                return text;
-            }
+        let mut essential = self.clone();
+        let resolved = essential.taken().and_then(|taken| taken.resolved.take());
+        let resolved = resolved.and_then(|resolved| serde_json::to_string(&resolved).ok());
+        let mut parts = vec![String::new(), String::new(), resolved.unwrap_or_default()];
+        if let Some(failure) = &mut essential.error {
+            parts[0] = std::mem::take(&mut failure.message);
+            parts[1] = failure.details.take().unwrap_or_default();
+            parts.extend(failure.log.drain(..).rev());
+        }
 
-            if let Some(failure) = shortened.error.as_mut().filter(|failure| !failure.log.is_empty()) {
-                failure.log.remove(0);
-                continue;
-            }
-            if let OperationResult::BackedUp {
-                first: Some(taken), ..
-            } = &mut shortened.result
-                && taken.resolved.take().is_some()
-            {
-                continue;
-            }
+        let mut text = serde_json::to_string(&essential).unwrap_or_default();
+        let limit = crate::MESSAGE_LIMIT.max(text.len());
+        for part in parts {
+            text.push(SEPARATOR);
+            text.push_str(&part.replace(SEPARATOR, " "));
+        }
+        text.truncate(text.floor_char_boundary(limit));
+        text.trim_end_matches(SEPARATOR).to_owned()
+    }
 
-            let Some(error_text) = shortened.error.as_mut().and_then(Failure::text_to_shorten) else {
-                return text;
-            };
-            shorten(error_text, text.len() - crate::MESSAGE_LIMIT);
+    fn taken(&mut self) -> Option<&mut TakenSnapshot> {
+        let OperationResult::BackedUp { first, .. } = &mut self.result else {
+            return None;
+        };
+        first.as_mut()
+    }
+
+    /// Puts back the parts that [`Self::encode`] has moved behind the JSON. The last one may be cut.
+    fn add_parts(&mut self, parts: &str) {
+        let mut parts = parts.split(SEPARATOR);
+        let [message, details, resolved] = [(); 3].map(|()| parts.next().unwrap_or_default());
+        if let Some(taken) = self.taken() {
+            taken.resolved = serde_json::from_str(resolved).ok();
+        }
+        if let Some(failure) = &mut self.error {
+            failure.message = message.to_owned();
+            failure.details = (!details.is_empty()).then(|| details.to_owned());
+            failure.log = parts.rev().map(str::to_owned).collect();
         }
     }
 
     /// Decodes a termination message. A failure with an unknown result has [`OperationResult::None`].
     ///
     /// # Errors
-    /// If the message is empty, truncated, not an outcome, of another version, or a success with an unknown result.
+    /// If the JSON is empty, truncated, not an outcome, of another version, or a success with an unknown result.
     pub fn decode(text: &str) -> Result<Self, OutcomeError> {
+        let (text, parts) = text.split_once(SEPARATOR).unwrap_or((text, ""));
         let malformed = |error: serde_json::Error| OutcomeError::Malformed(error.to_string());
         let mut json: serde_json::Value = serde_json::from_str(text.trim()).map_err(malformed)?;
 
@@ -384,13 +396,16 @@ impl Outcome {
             json["result"] = serde_json::json!(OperationResult::None);
         }
 
-        let outcome = Self::deserialize(json).map_err(malformed)?;
+        let mut outcome = Self::deserialize(json).map_err(malformed)?;
         if outcome.version != crate::VERSION {
             return Err(OutcomeError::Malformed(format!(
                 "version {} instead of {}",
                 outcome.version,
                 crate::VERSION
             )));
+        }
+        if !parts.is_empty() {
+            outcome.add_parts(parts);
         }
         Ok(outcome)
     }
@@ -417,16 +432,6 @@ impl Outcome {
             | OperationResult::ForeignFiles { .. }
             | OperationResult::NotOwner { .. } => None,
         }
-    }
-}
-
-/// Makes `text` at least `excess` bytes shorter, or empty. An ellipsis marks the cut.
-fn shorten(text: &mut String, excess: usize) {
-    let length = text.len().saturating_sub(excess + '…'.len_utf8());
-    text.truncate(text.floor_char_boundary(length));
-
-    if !text.is_empty() {
-        text.push('…');
     }
 }
 
@@ -464,10 +469,37 @@ mod tests {
             panic!("a batch");
         };
         assert_eq!(missing.len(), MISSING_LIMIT);
-        assert!(
-            text.ends_with(&format!("{}\"}}}}}}", "D".repeat(200))),
-            "result codes come last"
+    }
+
+    /// The kubelet keeps the start of each message, and divides 12 KiB among all containers, including init containers.
+    fn kept_by_kubelet(text: &str, containers: usize) -> String {
+        String::from_utf8_lossy(&text.as_bytes()[..text.len().min(12 * 1024 / containers)]).into_owned()
+    }
+
+    #[test]
+    fn result_and_the_start_of_the_error_survive_injected_containers() {
+        let outcome = batch(&"D".repeat(200), &format!("the cause\n{}", "ä".repeat(5000)));
+        for containers in 1..=7 {
+            let back = Outcome::decode(&kept_by_kubelet(&outcome.encode(), containers)).expect("decodes");
+            assert_eq!(back.result, outcome.result);
+            assert!(back.error.expect("an error").message.starts_with("the cause\n"));
+        }
+    }
+
+    #[test]
+    fn error_text_cannot_reach_another_field() {
+        let mut outcome = batch("D", "a\u{1e}b\u{1e}c\u{1e}d");
+        outcome.error.as_mut().expect("an error").log.clear();
+
+        let back = Outcome::decode(&outcome.encode())
+            .expect("decodes")
+            .error
+            .expect("an error");
+        assert_eq!(
+            (back.message.as_str(), back.details.as_deref()),
+            ("a b c d", Some("a b c d"))
         );
+        assert!(back.log.is_empty());
     }
 
     #[test]
@@ -478,7 +510,8 @@ mod tests {
 
         let kept = Outcome::decode(&text).expect("decodes").error.expect("an error");
         assert_eq!(kept.message, "the cause");
-        assert!(!kept.log.is_empty() && outcome.error.expect("an error").log.ends_with(&kept.log));
+        // The oldest line that is left can be cut.
+        assert!(kept.log.len() > 1 && outcome.error.expect("an error").log.ends_with(&kept.log[1..]));
     }
 
     #[test]
@@ -509,7 +542,8 @@ mod tests {
     #[test]
     fn truncated_message_is_rejected() {
         let text = batch(&"D".repeat(200), "").encode();
-        assert!(Outcome::decode(&text[..text.len() - 1]).is_err());
+        let json = text.split(SEPARATOR).next().expect("a first part");
+        assert!(Outcome::decode(&json[..json.len() - 1]).is_err());
         assert!(Outcome::decode("").is_err());
     }
 

@@ -422,17 +422,16 @@ impl Unrestored {
     }
 }
 
-/// Formats `path: attribute` in at most [`EXAMPLE_LENGTH`] characters.
+/// Formats `path: attribute` in about [`EXAMPLE_LENGTH`] bytes at most.
 #[must_use]
 pub fn example(path: &str, attribute: &str) -> String {
-    let available = EXAMPLE_LENGTH.saturating_sub(attribute.chars().count() + ": ".len());
-    let length = path.chars().count();
-    if length <= available {
+    let available = EXAMPLE_LENGTH.saturating_sub(attribute.len() + ": ".len());
+    if path.len() <= available {
         return format!("{path}: {attribute}");
     }
 
     // The end of a path is the most informative part.
-    let end: String = path.chars().skip(length - available.saturating_sub(1)).collect();
+    let end = &path[path.ceil_char_boundary(path.len() + 1 - available)..];
     format!("…{end}: {attribute}")
 }
 
@@ -443,7 +442,7 @@ mod tests {
 
     #[test]
     fn largest_restore_result_fits() {
-        let long = "ä".repeat(5_000);
+        let long = "文".repeat(5_000);
         let answer = RestoreResult::Restored {
             snapshot_id: "f".repeat(64).into(),
             files: u64::MAX,
@@ -466,7 +465,11 @@ mod tests {
             result: OperationResult::Restore(answer),
         };
         let text = outcome.encode();
-        assert!(text.len() <= crate::MESSAGE_LIMIT, "{}", text.len());
+        assert!(
+            text.len() <= 12 * 1024 / 6,
+            "a pod with six containers keeps less than {}",
+            text.len()
+        );
         assert_eq!(Outcome::decode(&text).expect("decodes"), outcome);
     }
 
