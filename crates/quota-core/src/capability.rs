@@ -50,7 +50,7 @@ pub struct KnownDriver {
     pub kind: &'static str,
     /// How the driver treats stored data.
     pub capabilities: Capabilities,
-    /// Minutes after its start at which Cozystack fails a run; `None` if there is no timeout.
+    /// Minutes after its start at which Cozystack fails a run; `None` if a run that is writing data can have no timeout.
     pub deadline_minutes: Option<i64>,
     /// The object that Cozystack creates to perform a run. It carries the BackupJob's name in a label.
     pub resource: Resource,
@@ -83,18 +83,18 @@ const fn driver(
     }
 }
 
-/// The known drivers, from Cozystack's `internal/backupcontroller`.
+/// The known drivers, from Cozystack's `internal/backupcontroller`. MongoDB deletes data only with `useSystemBucket`.
 #[rustfmt::skip]
 pub const KNOWN_DRIVERS: &[KnownDriver] = &[
     driver("Altinity", KEEPS, None, JOBS),
-    driver("Bucket", KEEPS, None, JOBS),
-    driver("CNPG", PRUNES, Some(30), resource("postgresql.cnpg.io", "v1", "backups")),
+    driver("Bucket", DELETES, None, JOBS),
+    driver("CNPG", PRUNES, None, resource("postgresql.cnpg.io", "v1", "backups")),
     driver("Etcd", KEEPS, Some(20), resource("etcd-operator.cozystack.io", "v1alpha2", "etcdsnapshots")),
     driver(FOUNDATIONDB, KEEPS, Some(45), resource("apps.foundationdb.org", "v1beta2", "foundationdbbackups")),
     driver("Job", KEEPS, None, JOBS),
     driver("Kafka", DELETES, None, JOBS),
     driver(MARIADB, PRUNES, Some(30), resource("k8s.mariadb.com", "v1alpha1", "backups")),
-    driver("MongoDB", KEEPS, Some(30), resource("psmdb.percona.com", "v1", "perconaservermongodbbackups")),
+    driver("MongoDB", KEEPS, None, resource("psmdb.percona.com", "v1", "perconaservermongodbbackups")),
     driver("Rabbitmq", DELETES, None, JOBS),
     driver("Redis", DELETES, None, JOBS),
     driver(VELERO, DELETES, None, VELERO_BACKUPS),

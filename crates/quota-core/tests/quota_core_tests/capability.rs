@@ -16,6 +16,11 @@ fn each_cozystack_strategy_has_one_row() {
 }
 
 #[test]
+fn bucket_driver_deletes_its_data() {
+    assert!(effective(&strategy("Bucket"), None).capabilities.deletes_data);
+}
+
+#[test]
 fn unknown_kind_or_group_has_no_capabilities() {
     let foreign = StrategyKind {
         group: "strategies.vendor.example".into(),

@@ -373,9 +373,9 @@ fn unstarted_job_stops_counting_after_a_day() {
 #[test]
 fn run_ends_at_driver_deadline_or_after_a_day() {
     for (kind, seconds) in [
-        ("CNPG", 1800),
+        ("CNPG", 86_400),
         ("MariaDB", 1800),
-        ("MongoDB", 1800),
+        ("MongoDB", 86_400),
         ("Etcd", 1200),
         ("FoundationDB", 2700),
         ("Velero", 86_400),

@@ -342,7 +342,6 @@ impl Simulation {
         let second = |at: Option<jiff::Timestamp>| at.map(|at| at.as_second() - t(0).as_second());
         let deadline = match run.fact.strategy.as_ref().unwrap().kind.as_str() {
             "Etcd" => 1200,
-            "CNPG" => 1800,
             _ => 86_400,
         };
         match second(run.fact.started_at) {
