@@ -13,7 +13,7 @@ use holdfast_runtime::lease_store::KubeLease;
 use holdfast_runtime::review::{Authentication, KubeReviewer, Reviewer};
 use k8s_openapi::api::authentication::v1::{TokenRequest, TokenRequestSpec};
 use k8s_openapi::api::coordination::v1::Lease;
-use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Pod, Secret, ServiceAccount};
+use k8s_openapi::api::core::v1::{ConfigMap, Endpoints, Namespace, Pod, Secret, ServiceAccount};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::api::{Api, DeleteParams, ListParams, ObjectMeta, Patch, PatchParams, PostParams};
 use kube::config::{KubeConfigOptions, Kubeconfig};
@@ -159,9 +159,10 @@ async fn certificates_are_issued_once_and_served_by_both_replicas() {
 
 #[tokio::test]
 #[ignore = "needs cluster"]
-async fn leader_replaces_endpoint_slice_address() {
+async fn leader_replaces_the_address_in_the_endpoint_slice_and_the_endpoints() {
     let (client, namespace) = cluster("slice").await;
     let slices: Api<EndpointSlice> = Api::namespaced(client.clone(), &namespace);
+    let lists: Api<Endpoints> = Api::namespaced(client.clone(), &namespace);
     for ip in ["10.1.2.3", "10.1.2.4", "fd00::7"] {
         let here = Replica {
             namespace: namespace.clone(),
@@ -180,8 +181,10 @@ async fn leader_replaces_endpoint_slice_address() {
         let seen = async {
             loop {
                 let slice = slices.get_opt(certs::SERVICE).await.expect("read");
+                let list = serde_json::json!(lists.get_opt(certs::SERVICE).await.expect("read"));
                 if slice
                     .is_some_and(|slice| slice.endpoints.len() == 1 && slice.endpoints[0].addresses == [ip])
+                    && list["subsets"][0]["addresses"] == serde_json::json!([{ "ip": ip }])
                 {
                     return;
                 }

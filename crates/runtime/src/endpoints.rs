@@ -1,16 +1,15 @@
 //! Routes the selectorless `holdfast` Service to the leader replica by writing the leader's pod IP to its
-//! EndpointSlice.
+//! EndpointSlice and its Endpoints. With `--enable-aggregator-routing`, an API server before 1.34 reads only the latter.
 //!
-//! The leader reads the slice every minute and undoes external edits. The Service, which the Helm chart
-//! creates, owns the slice.
+//! The leader reads both every minute and undoes external edits. The Service, which the Helm chart creates, owns them.
 
 use super::certs::SERVICE;
 use super::leader::{Leadership, Role};
 use anyhow::Context as _;
 use holdfast_api::names::{FIELD_MANAGER, MANAGED_BY, MANAGED_BY_LABEL};
-use k8s_openapi::api::core::v1::Service;
+use k8s_openapi::api::core::v1::{Endpoints, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
-use kube::api::{Api, DeleteParams, Patch, PatchParams};
+use kube::api::{Api, ApiResource, DeleteParams, DynamicObject, Patch, PatchParams};
 use serde_json::{Value, json};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -37,7 +36,7 @@ pub struct Replica {
     pub webhook_port: u16,
 }
 
-/// Maintains the EndpointSlice while this replica is the leader, until `end`.
+/// Maintains the endpoints while this replica is the leader, until `end`.
 pub async fn run(client: kube::Client, replica: Replica, leadership: Leadership, end: CancellationToken) {
     let mut role = leadership.changed();
     let mut announced = None;
@@ -54,11 +53,11 @@ pub async fn run(client: kube::Client, replica: Replica, leadership: Leadership,
                     RESYNC_INTERVAL
                 }
                 Ok(Err(error)) => {
-                    tracing::warn!(%error, service = SERVICE, "cannot write the EndpointSlice; retrying");
+                    tracing::warn!(%error, service = SERVICE, "cannot write the endpoints; retrying");
                     RETRY_INTERVAL
                 }
                 Err(_) => {
-                    tracing::warn!(service = SERVICE, "timed out writing the EndpointSlice; retrying");
+                    tracing::warn!(service = SERVICE, "timed out writing the endpoints; retrying");
                     RETRY_INTERVAL
                 }
             }
@@ -82,33 +81,39 @@ async fn write(client: &kube::Client, replica: &Replica, leadership: &Leadership
     let services: Api<Service> = Api::namespaced(client.clone(), &replica.namespace);
     let service = services.get_opt(SERVICE).await?.unwrap_or_default();
 
-    let slices: Api<EndpointSlice> = Api::namespaced(client.clone(), &replica.namespace);
     let slice = slice(replica, &service)?;
-    if let Some(existing) = slices.get_opt(SERVICE).await?
-        && is_current(&serde_json::to_value(existing)?, &slice)
-    {
+    let endpoints = endpoints(&slice);
+
+    for (resource, desired) in [
+        (ApiResource::erase::<EndpointSlice>(&()), slice),
+        (ApiResource::erase::<Endpoints>(&()), endpoints),
+    ] {
+        let api = Api::namespaced_with(client.clone(), &replica.namespace, &resource);
+        update(&api, &desired, leadership).await?;
+    }
+    Ok(())
+}
+
+async fn update(api: &Api<DynamicObject>, desired: &Value, leadership: &Leadership) -> anyhow::Result<()> {
+    if is_current(&json!(api.get_opt(SERVICE).await?), desired) {
         return Ok(());
     }
 
+    let (parameters, patch) = (PatchParams::apply(FIELD_MANAGER).force(), Patch::Apply(desired));
     leadership.guard()?;
-    match apply(&slices, &slice).await {
+    match api.patch(SERVICE, &parameters, &patch).await {
         Ok(_) => Ok(()),
         // `addressType` is immutable, so a leader with another IP family needs a new slice.
-        Err(kube::Error::Api(status)) if status.code == 422 => {
+        Err(kube::Error::Api(status)) if status.code == 422 && desired["addressType"].is_string() => {
             tracing::warn!(reason = status.message, "re-creating the EndpointSlice");
             leadership.guard()?;
-            slices.delete(SERVICE, &DeleteParams::default()).await?;
+            api.delete(SERVICE, &DeleteParams::default()).await?;
             leadership.guard()?;
-            apply(&slices, &slice).await?;
+            api.patch(SERVICE, &parameters, &patch).await?;
             Ok(())
         }
         Err(error) => Err(error.into()),
     }
-}
-
-async fn apply(slices: &Api<EndpointSlice>, slice: &Value) -> kube::Result<EndpointSlice> {
-    let parameters = PatchParams::apply(FIELD_MANAGER).force();
-    slices.patch(SERVICE, &parameters, &Patch::Apply(slice)).await
 }
 
 /// Whether `existing` already has every field of `desired`. An idle operator writes only Leases.
@@ -171,6 +176,20 @@ fn slice(replica: &Replica, service: &Service) -> anyhow::Result<Value> {
             { "name": "webhook", "port": replica.webhook_port, "protocol": "TCP" },
         ],
     }))
+}
+
+/// The Endpoints with the address and ports of `slice`. The label keeps Kubernetes from deriving a second slice from them.
+fn endpoints(slice: &Value) -> Value {
+    json!({
+        "apiVersion": "v1",
+        "kind": "Endpoints",
+        "metadata": {
+            "name": SERVICE,
+            "labels": { "endpointslice.kubernetes.io/skip-mirror": "true", MANAGED_BY_LABEL: MANAGED_BY },
+            "ownerReferences": slice["metadata"]["ownerReferences"],
+        },
+        "subsets": [{ "addresses": [{ "ip": slice["endpoints"][0]["addresses"][0] }], "ports": slice["ports"] }],
+    })
 }
 
 #[cfg(test)]
