@@ -56,8 +56,8 @@ pub struct Mover {
     /// The PVC to back up.
     pub(crate) source: Option<Source>,
     pub(crate) allowed_fs_group: AllowedFsGroup,
-    /// The SELinux level that keeps a live volume accessible to its application.
-    pub(crate) selinux_level: Option<String>,
+    /// The SELinux label with which the pod can share a live volume with its application.
+    pub(crate) selinux_label: Option<pod::selinux::Label>,
     /// Whether the source or target is a block volume. Set by [`super::volumes::block`].
     pub(crate) block: bool,
     /// Further volumes.
@@ -168,7 +168,7 @@ impl Mover {
             scratch: None,
             source: None,
             allowed_fs_group: AllowedFsGroup::Any,
-            selinux_level: None,
+            selinux_label: None,
             block: false,
             extra_mounts: Vec::new(),
             service_account: repository.storage().service_account().map(str::to_owned),
@@ -321,7 +321,7 @@ impl Mover {
         let mut pod_annotations = self.settings.pod_annotations.clone().unwrap_or_default();
         if [names::OP_BACKUP, names::OP_RESTORE].contains(&self.profile.label) {
             // Only a default, because these pods keep a node from being scaled down.
-            for (key, value) in names::DO_NOT_EVICT {
+            for (key, value) in pod::colocation::eviction_annotations(&self.settings) {
                 pod_annotations.entry(key.into()).or_insert_with(|| value.into());
             }
         }

@@ -178,6 +178,23 @@ fn require_node(settings: &mut MoverDefaults, holder: &Holder) {
     require_node_terms(settings, &json!([node_term(&holder.node)]));
 }
 
+/// The annotations that ask node autoscalers not to evict the pod.
+///
+/// cluster-autoscaler keeps the node of a pinned pod anyway. For its annotation, GKE Autopilot would add a node selector
+/// term, which is an alternative to the pin.
+pub(crate) fn eviction_annotations(settings: &MoverDefaults) -> Vec<(&'static str, &'static str)> {
+    let required =
+        &json!(settings.affinity)["nodeAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"];
+    let fields = elements(&required["nodeSelectorTerms"][0]["matchFields"]);
+    let [cluster_autoscaler, karpenter] = names::DO_NOT_EVICT;
+
+    if fields.iter().any(|field| field["operator"] == "In") {
+        vec![karpenter]
+    } else {
+        vec![cluster_autoscaler, karpenter]
+    }
+}
+
 /// The node selector term that matches only `node`.
 pub(crate) fn node_term(node: &str) -> Value {
     json!({ "matchFields": [{ "key": "metadata.name", "operator": "In", "values": [node] }] })

@@ -18,6 +18,7 @@ use crate::jobs::volumes::cache_volume;
 use crate::jobs::{BuildError, Mover};
 use holdfast_api::mover::MoverDefaults;
 use holdfast_api::names;
+pub(crate) use holdfast_protocol::TARGET_VOLUME;
 use holdfast_protocol::work::Operation;
 use holdfast_protocol::{
     CACHE_DIR, JOB_SPEC_ANNOTATION, PROBE_ARGUMENT, RESTORE_DIR, SECRET_DIR, TOKEN_AUDIENCE, TOKEN_PATH,
@@ -38,8 +39,6 @@ use std::collections::BTreeMap;
 pub(crate) const CONTAINER: &str = "mover";
 /// The name of the volume with the token for the operator's endpoint.
 pub const TOKEN_VOLUME: &str = "token";
-/// The name of the volume that a restore writes to.
-pub(crate) const TARGET_VOLUME: &str = "target";
 /// Without an `fsGroup`, secret files belong to root's group. Only the mover's container mounts them.
 const SECRET_MODE: Option<i32> = Some(0o444);
 const TERMINATION_GRACE_SECONDS: i64 = 10;
@@ -232,8 +231,8 @@ pub(crate) fn spec(mover: &Mover) -> Result<PodSpec, BuildError> {
     } = mover.settings.clone();
 
     let mut pod_context = pod_security_context(&mover.settings, groups);
-    if let Some(level) = &mover.selinux_level {
-        selinux::set_level(&mut pod_context, level);
+    if let Some(label) = mover.selinux_label.clone() {
+        selinux::set_label(&mut pod_context, label);
     }
     let mut context = container_security_context(&mover.settings);
     if mover.privileged {

@@ -210,6 +210,7 @@ impl BackupVolume {
             path: source_dir(&ctx.cluster),
             mode,
         });
+        share_selinux_level(workloads, mover, pvc).await?;
         if mode == MountMode::ReadOnly {
             return Ok(());
         }
@@ -222,8 +223,6 @@ impl BackupVolume {
             );
             return Err(blocked(Reason::PolicyNotReady, message));
         }
-
-        share_selinux_level(workloads, mover, pvc).await?;
         Ok(())
     }
 }

@@ -571,6 +571,31 @@ async fn writable_live_volume_stays_accessible_to_an_application_without_an_seli
     assert_eq!(security_context(&job)["seLinuxOptions"], json!({ "level": "s0" }));
 }
 
+/// With SELinuxMount, the kubelet starts a pod only if it would mount the volume with the label that the volume has.
+#[tokio::test]
+async fn live_volume_is_mounted_with_the_selinux_label_of_the_application() {
+    let read_only = json!({ "copyMethod": "Direct" });
+    let level = json!({ "level": "s0:c1,c2" });
+    for (spec, options, policy) in [
+        (read_only.clone(), level.clone(), Value::Null),
+        (read_only.clone(), level.clone(), json!("Recursive")),
+        (read_only, Value::Null, Value::Null),
+        (writable_live_volume(), level, json!("Recursive")),
+        (writable_live_volume(), json!({ "level": "s0" }), Value::Null),
+    ] {
+        let fixture = on_nfs(spec);
+        run_application(
+            &fixture,
+            json!({ "seLinuxOptions": options, "seLinuxChangePolicy": policy }),
+        );
+        advance(&fixture).await;
+
+        let job = fixture.job_of("a").unwrap();
+        assert_eq!(security_context(&job)["seLinuxOptions"], options);
+        assert_eq!(security_context(&job)["seLinuxChangePolicy"], policy);
+    }
+}
+
 /// Whether the backup ends when its container exits, while its Job is still active.
 async fn has_early_result(fixture: &Fixture) -> bool {
     advance(fixture).await;

@@ -77,6 +77,22 @@ async fn node_affinity_and_tolerations_merge_with_policy() {
     assert_eq!(mover["tolerations"], json!([has("own"), has("there")]));
 }
 
+/// For that annotation, GKE Autopilot adds a node selector term, which is an alternative to the pin.
+#[tokio::test]
+async fn only_a_pod_that_can_use_another_node_is_marked_as_not_safe_to_evict() {
+    for (mode, expected) in [
+        ("ReadWriteOnce", json!([null, "true"])),
+        ("ReadWriteMany", json!(["false", "true"])),
+    ] {
+        let fixture = with_access_mode(mode);
+        fixture.runs("a").await;
+
+        let pod = fixture.job_of("a").unwrap()["spec"]["template"]["metadata"].take();
+        let found = holdfast_api::names::DO_NOT_EVICT.map(|(key, _)| &pod["annotations"][key]);
+        assert_eq!(json!(found), expected, "{mode}");
+    }
+}
+
 #[tokio::test]
 async fn rwx_or_unused_pvc_needs_no_affinity() {
     assert!(mover(&with_access_mode("ReadWriteMany")).await["affinity"].is_null());
