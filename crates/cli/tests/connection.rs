@@ -11,9 +11,11 @@ use rustls::client::danger::HandshakeSignatureValid;
 use rustls::crypto::{aws_lc_rs, verify_tls13_signature_with_raw_key};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, SubjectPublicKeyInfoDer, UnixTime};
+use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{
-    DigitallySignedStruct, DistinguishedName, ServerConfig, ServerConnection, SignatureScheme, StreamOwned,
+    DigitallySignedStruct, DistinguishedName, RootCertStore, ServerConfig, ServerConnection, SignatureScheme,
+    StreamOwned,
 };
 use serde_json::{Value, json};
 
@@ -31,6 +33,15 @@ fn read_field(stream: &mut impl Read, offset: usize) -> Result<String> {
 
 /// Accepts any tunnel, answers every request with an object, and logs the handshakes and request headers.
 fn serve(stream: impl Read + Write, log: &Sender<String>) -> Result<()> {
+    serve_with_status(stream, log, || Ok(200))
+}
+
+/// Like [`serve`]. `status` chooses the code of each response, or closes the connection with an error.
+fn serve_with_status(
+    stream: impl Read + Write,
+    log: &Sender<String>,
+    status: impl Fn() -> Result<u16>,
+) -> Result<()> {
     let mut reader = BufReader::new(stream);
     // SOCKS 5 with a password: RFC 1928 and RFC 1929.
     if reader.fill_buf()?.first() == Some(&5) {
@@ -57,7 +68,11 @@ fn serve(stream: impl Read + Write, log: &Sender<String>) -> Result<()> {
             "HTTP/1.1 200 OK\r\n\r\n".to_owned()
         } else {
             let body = json!({ "metadata": { "name": "p", "namespace": "shop" } }).to_string();
-            format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{body}", body.len())
+            format!(
+                "HTTP/1.1 {} -\r\ncontent-length: {}\r\n\r\n{body}",
+                status()?,
+                body.len()
+            )
         };
         log.send(head)?;
         reader.get_mut().write_all(response.as_bytes())?;
@@ -193,6 +208,76 @@ fn version_1_client_certificate_is_sent_to_a_trusted_server_only() -> Result<()>
     let error = run_suspend(&cluster, &user, &[]).expect_err("the server is not trusted");
     assert!(error.to_string().contains("invalid peer certificate"), "{error}");
     Ok(())
+}
+
+/// Runs `suspend` with a credential plugin whose certificate is replaced after the first request. The server answers
+/// the old one with the code `rejection`, or else closes the connection, as a proxy can.
+fn suspend_with_short_lived_certificate(expiry: Option<&str>, rejection: Option<u16>) -> Result<()> {
+    let generate = || rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]);
+    let (server, old, new) = (generate()?, generate()?, generate()?);
+    let credential = |identity: &rcgen::CertifiedKey<rcgen::KeyPair>, expiry: Option<&str>| {
+        let status = json!({
+            "clientCertificateData": identity.cert.pem(),
+            "clientKeyData": identity.signing_key.serialize_pem(),
+            "expirationTimestamp": expiry,
+        });
+        json!({ "status": status }).to_string()
+    };
+    let file = tempfile::NamedTempFile::new()?;
+    std::fs::write(&file, credential(&old, expiry))?;
+
+    let provider = Arc::new(aws_lc_rs::default_provider());
+    let mut clients = RootCertStore::empty();
+    clients.add_parsable_certificates([old.cert.der().clone(), new.cert.der().clone()]);
+    let verifier = WebPkiClientVerifier::builder_with_provider(clients.into(), provider.clone()).build()?;
+    let server_key = PrivateKeyDer::Pkcs8(server.signing_key.serialize_der().into());
+    let config = ServerConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()?
+        .with_client_cert_verifier(verifier)
+        .with_single_cert(vec![server.cert.der().clone()], server_key)?;
+
+    let listener = TcpListener::bind("127.0.0.1:0")?;
+    let url = format!("https://{}", listener.local_addr()?);
+    let (log, received) = channel();
+    let (path, renewed) = (file.path().to_owned(), credential(&new, None));
+    let handle = Arc::new(move |mut stream: std::net::TcpStream| {
+        let mut connection = ServerConnection::new(Arc::new(config.clone()))?;
+        connection.complete_io(&mut stream)?;
+        let is_new = connection.peer_certificates() == Some(std::slice::from_ref(new.cert.der()));
+
+        serve_with_status(StreamOwned::new(connection, stream), &log, || {
+            if is_new {
+                log.send("renewed".to_owned())?;
+            } else if std::fs::read_to_string(&path)? == renewed {
+                return rejection.ok_or_else(|| anyhow::anyhow!("the certificate has expired"));
+            } else {
+                std::fs::write(&path, &renewed)?;
+            }
+            Ok(200)
+        })
+    });
+    std::thread::spawn(move || {
+        for stream in listener.incoming().flatten() {
+            let handle = handle.clone();
+            std::thread::spawn(move || handle(stream));
+        }
+    });
+
+    let cluster = json!({ "server": url, "insecure-skip-tls-verify": true });
+    let user = json!({ "exec": { "command": "/bin/cat", "args": [file.path()] } });
+    run_suspend(&cluster, &user, &[])?;
+    ensure!(received.try_iter().any(|line| line == "renewed"));
+    Ok(())
+}
+
+#[test]
+fn certificate_of_a_credential_plugin_is_renewed_when_it_expires() -> Result<()> {
+    suspend_with_short_lived_certificate(Some("2020-01-01T00:00:00Z"), None)
+}
+
+#[test]
+fn certificate_of_a_credential_plugin_is_renewed_when_the_server_rejects_it() -> Result<()> {
+    suspend_with_short_lived_certificate(None, Some(401))
 }
 
 #[test]

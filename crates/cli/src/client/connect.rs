@@ -15,7 +15,7 @@ use serde::de::DeserializeOwned;
 
 use crate::client::failure::{Code, failure};
 use crate::client::pages::Pages;
-use crate::client::{MANAGER, kubeconfig, proxy};
+use crate::client::{MANAGER, credentials, kubeconfig};
 
 /// Parts of the messages with which admission, as opposed to RBAC, answers 403 Forbidden.
 const ADMISSION_DENIALS: [&str; 4] = [
@@ -148,7 +148,7 @@ impl Args {
             .clone()
             .unwrap_or_else(|| config.default_namespace.clone());
         let client =
-            proxy::client(config).context("cannot create a Kubernetes client from the kubeconfig")?;
+            credentials::client(config).context("cannot create a Kubernetes client from the kubeconfig")?;
         Ok(Connection { client, namespace })
     }
 }
@@ -244,6 +244,9 @@ impl<'a> RequestInfo<'a> {
         match (self.verb, self.namespace) {
             ("get" | "list", Some(_)) => {
                 "ask an administrator for the ClusterRole view, or choose another namespace with -n"
+            }
+            ("get" | "list", None) if matches!(self.plural, "storageclasses" | "volumesnapshotclasses") => {
+                "ask an administrator to add you to the Helm value rbac.pluginUsers"
             }
             ("get" | "list", None) => "ask an administrator for the ClusterRole holdfast-view",
             ("create" | "update", _) if is_repository => "ask a cluster administrator to run this command",

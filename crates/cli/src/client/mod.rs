@@ -5,6 +5,7 @@ pub mod arguments;
 pub mod budget;
 pub mod clock;
 pub mod connect;
+mod credentials;
 pub mod failure;
 pub mod kinds;
 mod kubeconfig;

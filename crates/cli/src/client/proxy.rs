@@ -115,13 +115,14 @@ fn normalize(url: &str) -> Option<Uri> {
 
 /// Builds a client that sends every request, including a port-forward, through `config.proxy_url`.
 pub fn client(config: Config) -> Result<Client> {
+    let standard = Client::try_from(config.clone())?;
     let socks = config
         .proxy_url
         .as_ref()
         .filter(|url| url.scheme_str() == Some("socks5"));
     let credentials = socks.and_then(|url| Some(url.authority()?.as_str().split_once('@')?.0));
     let Some((url, credentials)) = socks.zip(credentials) else {
-        return Ok(Client::try_from(config)?);
+        return Ok(standard);
     };
 
     // kube's own connector does not authenticate to a SOCKS proxy.
@@ -139,7 +140,7 @@ pub fn client(config: Config) -> Result<Client> {
         .layer(config.extra_headers_layer()?)
         .map_err(BoxError::from)
         .service(hyper_util::client::legacy::Client::builder(TokioExecutor::new()).build(connector));
-    Ok(Client::new(service, config.default_namespace))
+    Ok(Client::new(service, config.default_namespace).with_valid_until(*standard.valid_until()))
 }
 
 #[cfg(test)]
