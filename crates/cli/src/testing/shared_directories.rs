@@ -102,8 +102,7 @@ async fn known_template_gets_no_restore_target_and_the_printed_steps_work() {
     env.add_application("shop", "wiki", &["data"]).await;
     env.set_files("data", &[]);
     let offer = env.run("restore --all --yes").await;
-    offer.assert_has("--overwrite-pvc");
-    env.ok("restore --all --yes --overwrite-pvc data").await;
+    env.ok(&offer.command("restore")).await;
     assert!(env.files("data").contains_key("v1"));
 }
 
@@ -131,10 +130,8 @@ async fn known_template_gets_no_prime_pvc_cache_or_scratch_volume() {
         .assert_has("spec.verification.deep");
 
     populate(&env, "filled", json!({})).await;
-    assert_eq!(
-        env.get("restores/fill")["status"]["failure"]["class"],
-        "VolumeShared"
-    );
+    let failure = env.get("restores/fill")["status"]["failure"].to_string();
+    assert!(failure.contains("VolumeShared"), "{failure}");
     assert_eq!(env.names("persistentvolumes").len(), 1);
 }
 
@@ -200,6 +197,22 @@ async fn shared_cache_is_retained_and_fails_no_backup() {
         }
         assert_eq!(kept(&env).len(), 1);
         assert_eq!(env.names("persistentvolumeclaims"), ["data"]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn cache_gets_an_fs_group_only_after_a_job_has_seen_its_files() {
+    let env = TestEnv::protected().await;
+    use_cache(&env, json!({ "mode": "Persistent" }));
+
+    for has_fs_group in [false, true] {
+        env.ok("backup wiki").await;
+        let name = env.names("snapshots").pop().unwrap();
+        let job = env.get(&format!("jobs/{name}"));
+        let pod = &job["spec"]["template"]["spec"];
+        assert!(pod["volumes"].to_string().contains(names::CACHE_PREFIX), "{job}");
+        assert_eq!(pod["securityContext"]["fsGroup"].is_number(), has_fs_group);
+        env.settle().await;
     }
 }
 

@@ -2,7 +2,7 @@
 //! quota for a backup's copy (`docs/design/movers.md#persistent-cache`).
 
 use super::cache_volume::{VOLUME, empty_dir, pvc_name, pvc_spec, replaces};
-use super::shared;
+use super::{shared, staging};
 use crate::cache::keys::ObjectKey;
 use crate::context::{Context, Error};
 use crate::jobs::driver::events;
@@ -70,7 +70,14 @@ pub(crate) async fn provide(
     };
 
     let has_pvc = match pvc_name(mover).zip(mover.cache_owner.as_ref()) {
-        Some((name, owner)) => Box::pin(provide_pvc(ctx, mover, cache, name, owner)).await?,
+        Some((name, owner)) => {
+            let known = ctx.cache.pvc(&ObjectKey::new(&owner.key.namespace, &name));
+            let has_pvc = Box::pin(provide_pvc(ctx, mover, cache, name, owner)).await?;
+            if has_pvc && known.is_none_or(|pvc| !pvc.is_bound) {
+                avoid_fs_group(mover, template);
+            }
+            has_pvc
+        }
         // No Job runs the web UI, so nothing would check its volume.
         None if matches!(mover.document.operation, Operation::Serve { .. }) => false,
         None => cache.storage_class_name.is_some() && has_safe_class(ctx, mover).await?,
@@ -88,6 +95,24 @@ pub(crate) async fn provide(
         };
     }
     Ok(())
+}
+
+/// Keeps the kubelet from changing the groups and modes in a new volume, whose files may be an application's. If the mover
+/// then cannot write to it, only the next Job fills the cache. A temporary copy may be readable only with the `fsGroup`.
+fn avoid_fs_group(mover: &Mover, template: &mut PodTemplateSpec) {
+    let pod = template
+        .spec
+        .as_mut()
+        .and_then(|pod| pod.security_context.as_mut());
+    if let Some(pod) = pod
+        && !mover
+            .source
+            .iter()
+            .any(|source| staging::is_copy_name(&source.pvc))
+        && let Some(group) = pod.fs_group.take()
+    {
+        pod.supplemental_groups.get_or_insert_default().push(group);
+    }
 }
 
 /// Whether a new cache PVC gets a directory of its own. Publishes an event otherwise.
