@@ -179,6 +179,9 @@ pub struct BackupMetadata {
     pub volume: Option<SourceVolume>,
     /// Whether the backup read the PVC or a copy. `None` if that is unknown, as in Kopiur's backups.
     pub read: Option<VolumeRead>,
+    /// The driver made the copy file by file while the application ran, so it is no point in time.
+    #[serde(default, rename = "fileByFile", skip_serializing_if = "std::ops::Not::not")]
+    pub file_by_file: bool,
     /// Name of the Snapshot that took the backup.
     pub name: Option<String>,
     /// The `creationTime` of the VolumeSnapshot that the backup read. Read it with [`Self::data_time`].
@@ -225,6 +228,7 @@ impl BackupMetadata {
             owners: Vec::new(),
             volume: None,
             read: Some(VolumeRead::Live),
+            file_by_file: false,
             name: None,
             data_time: None,
             run: None,

@@ -462,6 +462,11 @@ async fn describe_job(
     metadata.inconsistent = view.restarted_pod().is_some();
     metadata.provenance = provenance;
     metadata.read = volume_read(view, &inputs.source);
+    // The `afterSnapshot` hooks resume the application only when the copy is complete.
+    metadata.file_by_file = policy.hooks.iter().all(|hooks| hooks.after_snapshot.is_empty())
+        && claim
+            .iter()
+            .any(|claim| holdfast_api::drivers::is_file_by_file(claim, policy.copy_method));
     metadata.volume = claim.map(|claim| jobs::volumes::recorded::record(*claim));
 
     let protection =

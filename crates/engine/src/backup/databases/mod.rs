@@ -16,6 +16,7 @@ use crate::{BackupRequest, EngineError, SnapshotInfo};
 use candidates::Candidate;
 use holdfast_protocol::metadata::{BackupMetadata, VolumeRead};
 use holdfast_protocol::work::EngineKind;
+use jiff::Timestamp;
 use rayon::prelude::*;
 use std::collections::BTreeMap;
 use std::fs::{File, Metadata};
@@ -34,14 +35,18 @@ const CHECKSUM_BYTES: u64 = 32 << 20;
 const MODIFICATION_LAG: Duration = Duration::from_secs(60);
 
 /// Runs `read`, in which an engine lists and reads the files of the request. Returns its result with the name of the
-/// largest database whose copy may be inconsistent. Protects and checks the databases only on a live volume.
+/// largest database whose copy may be inconsistent. Protects the databases only on a live volume.
 pub(crate) fn watch<T>(
     request: &BackupRequest,
     files: &PagedFiles,
     read: impl FnOnce() -> Result<T, EngineError>,
 ) -> Result<(T, Option<String>), EngineError> {
     if !is_live(&request.tags) {
-        return Ok((read()?, None));
+        let copied = file_copy_start(&request.tags);
+        return Ok((
+            read()?,
+            copied.and_then(|start| written_since(request, files, start)),
+        ));
     }
 
     let candidates = files.candidates();
@@ -79,13 +84,28 @@ pub(crate) fn changed_since(
     snapshot: &SnapshotInfo,
     engine: EngineKind,
 ) -> Option<String> {
-    if !is_live(&snapshot.tags) || recorded(&snapshot.tags).is_some() {
+    if recorded(&snapshot.tags).is_some() {
         return None;
     }
 
-    let since = SystemTime::from(snapshot.start).checked_sub(MODIFICATION_LAG)?;
+    let start = file_copy_start(&snapshot.tags).or(is_live(&snapshot.tags).then_some(snapshot.start))?;
     let survey = Survey::of(&request.read_from, &request.options, engine);
-    let candidates = survey.paged_files.candidates();
+    written_since(request, &survey.paged_files, start)
+}
+
+/// The earliest time at which a driver began to copy the live files one by one, if the backup reads such a copy.
+fn file_copy_start(tags: &BTreeMap<String, String>) -> Option<Timestamp> {
+    let tag = BackupMetadata::from_tags(tags).filter(|tag| tag.file_by_file)?;
+    match tag.read? {
+        VolumeRead::CopiedAfter(time) => Some(time),
+        VolumeRead::Live => None,
+    }
+}
+
+/// Names a database that was in use at `start` or later, when nothing watched it.
+fn written_since(request: &BackupRequest, files: &PagedFiles, start: Timestamp) -> Option<String> {
+    let since = SystemTime::from(start).checked_sub(MODIFICATION_LAG)?;
+    let candidates = files.candidates();
 
     let changed = candidates.iter().find(|Candidate { path, modified, .. }| {
         *modified >= since && (path.symlink_metadata().is_ok_and(|file| has_pages(&file)) || is_sqlite(path))

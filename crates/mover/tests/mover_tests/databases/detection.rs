@@ -4,7 +4,7 @@ use super::{Application, backup_command, changed_database, finding, list, live_i
 use crate::bucket::Bucket;
 use crate::restores::restore_item;
 use crate::support::{batch, member, on_both_engines, random_bytes, source};
-use holdfast_protocol::metadata::BackupMetadata;
+use holdfast_protocol::metadata::{BackupMetadata, VolumeRead};
 use holdfast_protocol::restore::Existing;
 use holdfast_protocol::work::{BackupItem, EngineKind, Operation, PinItem};
 use std::fs::{self, File};
@@ -18,6 +18,7 @@ on_both_engines! {
     other_changes_are_not_reported, "slow, needs kopia";
     file_of_whole_pages_is_reported_at_any_size: "slow", "slow, needs kopia";
     copy_of_the_volume_reports_nothing, "slow, needs kopia";
+    copy_made_file_by_file_reports_a_database_that_was_in_use, "needs kopia";
     safety_backup_records_a_changed_database, "slow, needs kopia";
     next_backup_does_not_reuse_a_copy_that_lacks_a_write_to_mapped_memory, "needs kopia";
     sqlite_is_recognized_by_its_header: "needs sqlite", "slow, needs kopia, sqlite";
@@ -133,6 +134,22 @@ fn copy_of_the_volume_reports_nothing(bucket: &Bucket) {
     let table = create(bucket, "table", PAGE);
     let item = bucket.fixture.item_of_copy("uid");
     assert_eq!(back_up(bucket, item, || write_page(&table, 0)), None);
+}
+
+fn copy_made_file_by_file_reports_a_database_that_was_in_use(bucket: &Bucket) {
+    let table = create(bucket, "table", PAGE);
+    let back_up_copy = |uid| {
+        let mut item = live_item(&bucket.fixture, uid);
+        let mut metadata = BackupMetadata::from_tags(&item.tags).unwrap();
+        metadata.read = Some(VolumeRead::CopiedAfter(jiff::Timestamp::now()));
+        metadata.file_by_file = true;
+        item.tags.extend([metadata.tag()]);
+        back_up(bucket, item, || ())
+    };
+
+    assert_eq!(back_up_copy("idle"), None);
+    write_page(&table, 0);
+    assert_eq!(back_up_copy("busy").as_deref(), Some("table"));
 }
 
 fn safety_backup_records_a_changed_database(bucket: &Bucket) {
