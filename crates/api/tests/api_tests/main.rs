@@ -2,5 +2,6 @@
 #![allow(clippy::unwrap_used)]
 
 mod cozystack;
+mod drivers;
 mod newer_values;
 mod validation;

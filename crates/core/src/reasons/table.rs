@@ -212,7 +212,7 @@ reasons! {
         ConsistencyNotGuaranteed: Warning, NoCommand, "A hook was skipped because it selects no running replica that mounts the PVC, or the PVC was captured later than others that share its hooks.";
         HookFailed: Error, inspect_first(&DESCRIBE, &Edit(Policy, "correct the command or timeout in spec.hooks")), "A hook failed or timed out, or its pod restarted between the hooks, so that the backup may be inconsistent. The message names the pod.";
         WaitingForVolumeSnapshot: Normal, NoCommand, "The CSI driver is creating the VolumeSnapshot or the temporary copy, which can take hours for a large volume.";
-        SourceStaged: Normal, NoCommand, "The backup uses a point-in-time copy of the source PVC.";
+        SourceStaged: Normal, NoCommand, "The backup uses a temporary copy of the source PVC.";
         StagingFailed: Error, inspect_first(&CHECK_EVENTS, &ReadLiveVolume),
             "The cluster cannot snapshot or clone the source PVC. The operator retries. Fix the cause in the message, or set `copyMethod: Direct`.";
         VolumeShared: Error, Run(&["kubectl get storageclass  # choose another class, as the message says"]),
@@ -315,6 +315,7 @@ reasons! {
         RestoreTestOverdue: Error, NoCommand, "A restore test has no result a day after its scheduled time.";
         RestoreTestOutdated: Warning, NoCommand, "The application has a new image, or a PVC that its restore tests do not cover. Update the test with `kubectl holdfast protect --test`.";
         MetadataNotBackedUp: Warning, NoCommand, "The PVC has extended attributes or ACLs, which Kopia does not store, or hard links whose copies would not fit it. [Put a Restic repository first](../sources.md#extended-attributes-acls-and-hard-links), or accept the warning.";
+        SnapshotClassUnsuitable: Warning, NoCommand, "The policy's VolumeSnapshotClass makes the driver's own backups, and leaves snapshots behind. Add a class with the [parameter that the driver needs](../sources.md#common-storage).";
         NoSchedule: Warning, NoCommand, "No SnapshotSchedule runs this policy. Create one, or back up manually.";
         CheckFailed: Error, Run(&["kubectl holdfast doctor {scope}"]), "The [notification Job](../notifications.md) cannot read the cluster, or a namespace has too many objects to check.";
     }

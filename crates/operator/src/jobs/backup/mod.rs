@@ -421,7 +421,7 @@ fn set_succeeded(
 
 /// Reports that the temporary copy of the source was created.
 pub fn set_staged(list: &mut ConditionSet<'_>) {
-    let message = "The backup uses a point-in-time copy of the source PVC.";
+    let message = "The backup uses a temporary copy of the source PVC.";
     list.set(
         conditions::SOURCE_STAGED,
         ConditionStatus::True,

@@ -112,10 +112,9 @@ pub(in crate::jobs) async fn prepare(
 
     // The size in the tenant's VolumeSnapshot is not trusted.
     let capacity = json!(volume.spec)["capacity"]["storage"].clone();
-    claim["resources"]["requests"]["storage"] = match content.data["status"]["restoreSize"].as_i64() {
-        Some(bytes) if bytes > 0 => json!(bytes.to_string()),
-        Some(_) | None => capacity,
-    };
+    let bytes = content.data["status"]["restoreSize"].as_i64();
+    let restore_size = json!(bytes.map(|bytes| bytes.to_string()));
+    claim["resources"]["requests"]["storage"] = staging::largest_size(&[&restore_size, &capacity]);
 
     let plan = ImportPlan {
         content: imported_spec(&content, &ctx.settings.namespace, &name),

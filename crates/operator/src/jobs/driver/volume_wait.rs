@@ -10,6 +10,7 @@ use crate::context::{Context, Error};
 use crate::jobs::central;
 use crate::jobs::pod::{TARGET_VOLUME, source};
 use crate::jobs::volumes::{cache_volume, staging};
+use holdfast_api::drivers::{self, Fact};
 use holdfast_api::mounts::{self, FAILED_ATTACH, FAILED_MOUNT, LostDisk, message, quote, reason};
 use holdfast_api::names;
 use holdfast_api::policy::CopyMethod;
@@ -20,10 +21,11 @@ use kube::api::Api;
 use kube::{Resource, ResourceExt as _};
 use serde_json::json;
 
-/// Kubernetes sets this annotation on a PVC when it asks the driver for a volume.
-const PROVISIONER: &str = "volume.kubernetes.io/storage-provisioner";
 /// The gRPC codes after which Kubernetes' CSI provisioner assumes that the driver continues in the background.
 const UNFINISHED_CODES: [&str; 4] = ["Aborted", "DeadlineExceeded", "Unavailable", "Canceled"];
+/// A StorageClass can name a Secret after each PVC, such as the key of an encrypted Longhorn volume.
+const COPY_LACKS_SECRET: &str = "If the StorageClass names a Secret after each PVC, the temporary copy has none. Set \
+    staging.storageClassName in the SnapshotPolicy to a class that names the source's Secret, or set copyMethod: Direct";
 
 /// A volume that Kubernetes cannot attach or mount.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -159,16 +161,25 @@ async fn provisioning_failures(ctx: &Context, pvc: &impl Resource) -> Result<Vec
 
 /// The state of a copy that has no volume. `None` if the driver has not been asked yet, as for an unschedulable pod.
 async fn provisioning(ctx: &Context, pvc: &PersistentVolumeClaim) -> Result<Option<NoResult>, Error> {
-    if !pvc.annotations().contains_key(PROVISIONER) {
+    let driver = drivers::provisioner(pvc);
+    if driver.is_empty() {
         return Ok(None);
     }
 
     let errors = provisioning_failures(ctx, pvc).await?;
+    let queues_copies = drivers::facts(driver).contains(&Fact::QueuesCopies);
+    let is_unfinished = |event| {
+        UNFINISHED_CODES.iter().any(|code| has_code(event, code))
+            || (queues_copies && has_code(event, "ResourceExhausted"))
+    };
 
     // Any recent sign of progress counts, so that one temporary error does not discard hours of copying.
     Ok(Some(match errors.last() {
         None => NoResult::Copying(format!("PVC {} is pending", pvc.name_any())),
         Some(newest) if errors.iter().any(is_unfinished) => NoResult::Copying(quote(newest)),
+        Some(newest) if names_secret(newest) => {
+            NoResult::Pending(format!("{}. {COPY_LACKS_SECRET}", quote(newest)))
+        }
         Some(newest) => NoResult::Pending(quote(newest)),
     }))
 }
@@ -210,6 +221,8 @@ async fn explain(
     if reason(event) == FAILED_MOUNT && live_mount::is_shared(ctx, pod, &pvc).await? {
         failure.remedy = remedy_for_shared(ctx, job, claim);
         failure.shared = Some(claim.role);
+    } else if claim.is_copy() && names_secret(event) {
+        COPY_LACKS_SECRET.clone_into(&mut failure.remedy);
     } else if !claim.is_temporary()
         && let Some(disk) = LostDisk::of(&claim.pvc)
     {
@@ -277,6 +290,6 @@ fn has_code(event: &Event, grpc_code: &str) -> bool {
     message(event).contains(&format!("code = {grpc_code}"))
 }
 
-fn is_unfinished(event: &Event) -> bool {
-    UNFINISHED_CODES.iter().any(|code| has_code(event, code))
+fn names_secret(event: &Event) -> bool {
+    message(event).contains("secret")
 }

@@ -11,11 +11,12 @@ use crate::jobs::admission::{self, PodLabels};
 use crate::jobs::driver::volume_wait::provisioning_error;
 use crate::jobs::operation::DEFAULT_STARTUP_SECONDS;
 use crate::jobs::{Mover, Owner, StartError, blocked, managed_metadata};
-use holdfast_api::names;
 use holdfast_api::policy::{CopyMethod, Staging};
+use holdfast_api::{drivers, names};
 use holdfast_core::reasons::Reason;
 use holdfast_protocol::metadata::BackupMetadata;
 use holdfast_protocol::work::Operation;
+use holdfast_quota_core::amount;
 use holdfast_runtime::read::{find, list};
 use jiff::SignedDuration;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
@@ -25,7 +26,6 @@ use kube::api::{Api, ApiResource, DynamicObject, GroupVersionKind, ListParams, P
 use serde_json::{Value, json};
 
 const GROUP: &str = "snapshot.storage.k8s.io";
-const DEFAULT_CLASS: &str = "snapshot.storage.kubernetes.io/is-default-class";
 const DEFAULT_TIMEOUT: SignedDuration = SignedDuration::from_mins(10);
 /// The default while the driver uploads a VolumeSnapshot that has been taken, or copies data into the temporary PVC.
 pub(crate) const DEFAULT_TRANSFER_TIMEOUT: SignedDuration = SignedDuration::from_hours(24);
@@ -163,6 +163,9 @@ impl CsiCopy {
             return Err(blocked(Reason::StagedClassMismatch, message));
         }
 
+        let remedy = "In the SnapshotPolicy, set copyMethod: Direct, or set staging.storageClassName to another class.";
+        super::shared::check_class(ctx, namespace, Some(class), remedy).await?;
+
         let snapshot_class = if self.method == CopyMethod::Clone {
             None
         } else {
@@ -174,35 +177,22 @@ impl CsiCopy {
         })
     }
 
-    /// The configured class, else the driver's only class, else its default class.
     async fn choose_snapshot_class(&self, ctx: &Context, driver: &str) -> Result<String, StartError> {
         let resource = snapshot_resource("VolumeSnapshotClass", "volumesnapshotclasses");
         let api = Api::<DynamicObject>::all_with(ctx.client.clone(), &resource);
-        let mut classes = match list(&api, &ListParams::default()).await {
+        let classes = match list(&api, &ListParams::default()).await {
             Err(kube::Error::Api(status)) if status.code == 404 => {
                 return Err(self.unsupported("the VolumeSnapshot CRDs are not installed"));
             }
             other => other?,
         };
 
-        classes.retain(|class| class.data["driver"] == driver);
-        if let Some(name) = &self.snapshot_class {
-            classes.retain(|class| class.name_any() == *name);
-        } else if classes.len() > 1 {
-            classes.retain(|class| {
-                class
-                    .annotations()
-                    .get(DEFAULT_CLASS)
-                    .is_some_and(|v| v == "true")
-            });
-        }
-
-        let problem = match (classes.as_slice(), &self.snapshot_class) {
-            ([class], _) => return Ok(class.name_any()),
-            (_, Some(name)) => format!("no VolumeSnapshotClass {name}"),
-            (_, None) => "no single default VolumeSnapshotClass; set volumeSnapshotClassName".to_owned(),
-        };
-        Err(self.unsupported(&format!("CSI driver {driver} has {problem}")))
+        let class = drivers::snapshot_class(&classes, driver, self.snapshot_class.as_deref());
+        class.map(ResourceExt::name_any).map_err(|lacks| {
+            self.unsupported(&format!(
+                "CSI driver {driver} has {lacks}. Set volumeSnapshotClassName to one of its classes"
+            ))
+        })
     }
 
     /// Creates the temporary PVC and returns its spec. It may be unbound, because its StorageClass can wait for a pod.
@@ -226,6 +216,14 @@ impl CsiCopy {
         if source["spec"]["volumeMode"] == "Block" {
             spec["volumeMode"] = json!("Block");
         }
+        // A requested change of the class may be impossible, and must not stop the backups.
+        let attributes = match source["status"]["modifyVolumeStatus"].as_object() {
+            Some(_) => &source["status"]["currentVolumeAttributesClassName"],
+            None => &source["spec"]["volumeAttributesClassName"],
+        };
+        if attributes.is_string() {
+            spec["volumeAttributesClassName"] = attributes.clone();
+        }
 
         let mut restore_size = Value::Null;
         if let Some(class) = snapshot_class {
@@ -233,16 +231,11 @@ impl CsiCopy {
             spec["dataSource"] = json!({ "apiGroup": GROUP, "kind": "VolumeSnapshot", "name": name(owner) });
         }
 
-        // A PVC smaller than its data source never binds, and a volume can be larger than its PVC requested.
-        let sizes = [
+        let size = largest_size(&[
             &restore_size,
             &source["status"]["capacity"]["storage"],
             &source["spec"]["resources"]["requests"]["storage"],
-        ];
-        let size = sizes
-            .into_iter()
-            .filter_map(Value::as_str)
-            .find(|size| *size != "0");
+        ]);
         spec["resources"] = json!({ "requests": { "storage": size } });
 
         let Staging {
@@ -299,6 +292,13 @@ impl CsiCopy {
         let message = format!("Waiting for VolumeSnapshot {name} to become ready.{error}");
         Err(blocked(Reason::WaitingForVolumeSnapshot, message))
     }
+}
+
+/// The request of a copy, from these quantities. A PVC smaller than its data source never binds, a volume can be larger
+/// than its PVC requested, and some drivers report only the bytes in use as a snapshot's `restoreSize`.
+pub(crate) fn largest_size(sizes: &[&Value]) -> Value {
+    let known = sizes.iter().filter_map(|size| size.as_str());
+    json!(known.max_by_key(|size| amount::units(size).ok()))
 }
 
 /// Returns the owner's object of this kind, creating it if necessary.

@@ -3,6 +3,7 @@
 pub mod block;
 pub mod concurrency;
 pub mod csi;
+mod drivers;
 pub mod hooks;
 pub mod identity;
 pub mod identity_migration;

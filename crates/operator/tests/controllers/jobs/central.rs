@@ -742,3 +742,18 @@ async fn restore_starts_no_writing_job_for_an_existing_pvc_or_without_quota() {
         assert_clean(&fixture, reason);
     }
 }
+
+#[tokio::test]
+async fn copy_is_as_large_as_the_volume_although_its_snapshot_is_smaller() {
+    let fixture = backup(json!({}));
+    fixture.server.edit(&format!("{VOLUMES}/v"), |volume| {
+        volume["spec"]["capacity"] = json!({ "storage": "2Gi" })
+    });
+    start(&fixture, names::OP_BACKUP).await;
+
+    let mut pvcs = fixture.server.under(CENTRAL_PVCS).into_iter();
+    let (_, copy) = pvcs
+        .find(|(path, _)| path.contains(names::CENTRAL_STAGE_PREFIX))
+        .unwrap();
+    assert_eq!(copy["spec"]["resources"]["requests"]["storage"], "2Gi");
+}
