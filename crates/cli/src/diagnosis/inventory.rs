@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::{Result, bail};
 use futures::StreamExt as _;
 use holdfast_api::application::Application;
+use holdfast_api::drivers::{self, Fact};
 use holdfast_api::health::ScheduledBackups;
 use holdfast_api::listing::{Listing, UsableRepository};
 use holdfast_api::protection::Manager;
@@ -39,6 +40,7 @@ use crate::client::object_name::ObjectName;
 use crate::client::objects::{self, Object, Scope};
 use crate::client::pages::Pages;
 use crate::client::text::{printable, word};
+use crate::protection::classes::Classes;
 use crate::protection::persistent_cache::KnownRepositories;
 use crate::protection::restore_test::{self, RestoreTest};
 use crate::protection::schedule::schedules;
@@ -85,6 +87,8 @@ pub struct Inventory {
     /// The password Secrets that [`Self::read_for_report`] found missing.
     pub missing_passwords: Vec<MissingPassword>,
     pub quotas: Vec<ResourceQuota>,
+    /// [`Self::read_for_report`] reads these if the driver of a PVC needs a particular VolumeSnapshotClass.
+    pub classes: Classes,
     pub operator: Operator,
     /// Messages about objects that could not be read.
     pub notes: Vec<String>,
@@ -140,6 +144,13 @@ impl Inventory {
         }
         if this.empty_starts(clock::now()).next().is_some() {
             this.all_policies = objects::list(connection, None, None).await.ok();
+        }
+        let mut facts = this
+            .pvcs
+            .iter()
+            .flat_map(|pvc| drivers::facts(drivers::provisioner(pvc)));
+        if facts.any(|fact| matches!(fact, Fact::SnapshotClassNeeds(..))) {
+            this.classes = Classes::read(connection).await?;
         }
         this.operator = Operator::read(connection, operator_namespace).await?;
         Ok(this)

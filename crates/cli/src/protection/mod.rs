@@ -1,6 +1,7 @@
 //! Builds new policies, schedules, restore tests and caches.
 
 pub mod auto;
+pub mod classes;
 pub mod copy_method;
 pub mod mover_resources;
 pub mod new_policy;

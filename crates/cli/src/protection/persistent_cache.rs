@@ -13,6 +13,7 @@ use k8s_openapi::api::core::v1::{PersistentVolumeClaim, ResourceQuota};
 use kube::ResourceExt as _;
 
 use crate::client::any_object::AnyObject;
+use crate::protection::classes::Classes;
 use crate::protection::schedule::is_more_than_daily;
 use crate::workloads::pvc_group::{backs_up, requested_bytes};
 
@@ -63,6 +64,7 @@ pub fn choose(
     repositories: &KnownRepositories<'_>,
     quotas: &[ResourceQuota],
     pvcs: &[PersistentVolumeClaim],
+    classes: &Classes,
 ) -> Option<String> {
     let is_frequent = is_more_than_daily(cron);
     let is_costly = |to: &RepositoryRef| is_frequent || to.kind == RepositoryKind::ClusterRepository;
@@ -72,6 +74,7 @@ pub fn choose(
     }
 
     let mut is_useful = false;
+    let mut shared = None;
     for reference in spec.repository_refs() {
         let Found {
             cache,
@@ -87,11 +90,16 @@ pub fn choose(
             return Some(format!("none, because repository {name} uses central movers"));
         }
         is_useful |= downloads && is_costly(reference);
+        let class = settings(spec, cache.defaults).storage_class_name;
+        shared = shared.or_else(|| classes.shared_directory(class.as_deref()));
     }
     if !is_useful {
         return None;
     }
 
+    if let Some(cause) = shared {
+        return Some(format!("none, because {cause}"));
+    }
     if spec.copy_method == CopyMethod::Direct && spec.sources.iter().any(|source| !source.read_only) {
         return Some(
             "none, because its fsGroup would change the live volume, which has readOnly: false".to_owned(),

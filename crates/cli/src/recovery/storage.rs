@@ -10,15 +10,13 @@ use holdfast_core::units;
 use holdfast_quota_core::amount;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, ResourceQuota};
 use k8s_openapi::api::storage::v1::StorageClass;
-use kube::api::DynamicObject;
-use kube::{Api, ResourceExt as _};
+use kube::ResourceExt as _;
 
-use crate::client::connect::{self, Connection, RequestInfo};
+use crate::client::connect::Connection;
 use crate::client::objects;
+use crate::protection::classes::Classes;
 use crate::protection::copy_method;
 use crate::workloads::volumes::{APPLY_MANIFESTS, ReleasedVolumes};
-
-const DEFAULT_CLASS: &str = "storageclass.kubernetes.io/is-default-class";
 
 /// The flags that choose the storage of a new PVC.
 #[derive(Debug, Clone, Default, clap::Args)]
@@ -46,11 +44,10 @@ impl StorageFlags {
     }
 }
 
-/// The cluster's storage. Each list is `None` if the user may not read it.
+/// The cluster's storage.
 pub struct Storage {
     flags: StorageFlags,
-    classes: Option<Vec<StorageClass>>,
-    snapshot_classes: Option<Vec<DynamicObject>>,
+    pub classes: Classes,
     /// The namespaces in which a ResourceQuota limits PVCs.
     limited_namespaces: BTreeSet<String>,
     pub released: ReleasedVolumes,
@@ -59,12 +56,6 @@ pub struct Storage {
 impl Storage {
     /// Lists the StorageClasses, VolumeSnapshotClasses, quotas and released volumes. A missing permission is not an error.
     pub async fn read(connection: &Connection, flags: StorageFlags) -> Result<Self> {
-        let classes = match connect::list(&Api::<StorageClass>::all(connection.client.clone())).await {
-            Ok(classes) => Some(classes),
-            Err(error) if RequestInfo::forbidden(&error) => None,
-            Err(error) => return Err(objects::failed("list", "storageclasses", None, error)),
-        };
-
         let mut quotas = objects::list::<ResourceQuota>(connection, None, None).await;
         if quotas.is_err() {
             quotas = objects::list(connection, Some(&connection.namespace), None).await;
@@ -74,17 +65,13 @@ impl Storage {
         Ok(Self {
             limited_namespaces: limiting.filter_map(|quota| quota.namespace()).collect(),
             flags,
-            classes,
-            snapshot_classes: copy_method::snapshot_classes(connection).await?,
+            classes: Classes::read(connection).await?,
             released: ReleasedVolumes::read(connection).await,
         })
     }
 
     fn class(&self, name: Option<&str>) -> Option<&StorageClass> {
-        self.classes
-            .iter()
-            .flatten()
-            .find(|class| class.metadata.name.as_deref() == name)
+        self.classes.get(Some(name?))
     }
 
     /// The PVC that a Restore creates for a backup of `bytes`. If the classes are unknown, the recorded one is assumed.
@@ -92,7 +79,7 @@ impl Storage {
         // The PVC's name does not affect its storage.
         let request = self.flags.request("", recorded);
         let recorded = recorded.cloned().unwrap_or_default();
-        let assumed = (self.classes.is_none() && recorded.provisioned).then(StorageClass::default);
+        let assumed = (self.classes.storage.is_none() && recorded.provisioned).then(StorageClass::default);
         let class = self
             .class(recorded.storage_class_name.as_deref())
             .or(assumed.as_ref());
@@ -100,28 +87,15 @@ impl Storage {
             amount::units(size).ok()
         });
 
-        new.storage_class_name = new.storage_class_name.or_else(|| self.default_class());
+        new.storage_class_name = new
+            .storage_class_name
+            .or_else(|| Some(self.classes.get(None)?.name_any()));
         new
-    }
-
-    /// The name of the default StorageClass. Kubernetes uses the newest of several.
-    fn default_class(&self) -> Option<String> {
-        self.classes
-            .iter()
-            .flatten()
-            .filter(|class| {
-                class
-                    .annotations()
-                    .get(DEFAULT_CLASS)
-                    .is_some_and(|value| value == "true")
-            })
-            .max_by_key(|class| class.creation_timestamp())
-            .map(|class| class.name_any())
     }
 
     /// Says how the StorageClass of the `new` PVC differs from the original's, or why it is in doubt.
     fn class_difference(&self, recorded: Option<&RecordedVolume>, new: &NewPvc) -> Option<String> {
-        if self.classes.is_none() && self.flags.storage_class.is_none() {
+        if self.classes.storage.is_none() && self.flags.storage_class.is_none() {
             return Some(
                 "You may not list StorageClasses. If the original class is gone, the default class is used"
                     .to_owned(),
@@ -137,9 +111,7 @@ impl Storage {
             None => Some(
                 "The original StorageClass is unavailable, and the cluster has no default class".to_owned(),
             ),
-            Some(name) if self.classes.is_some() && self.class(class).is_none() => {
-                Some(format!("StorageClass {name} does not exist"))
-            }
+            Some(name) if self.classes.lacks(name) => Some(format!("StorageClass {name} does not exist")),
             Some(name) => (recorded.is_some() && class != old_class).then(|| {
                 format!(
                     "The StorageClass changes from {} to {name}",
@@ -160,6 +132,11 @@ impl Storage {
         let mut sentences = Vec::new();
         if let Some(difference) = self.class_difference(recorded, new) {
             sentences.push(format!("{difference}. To choose one, use --storage-class."));
+        }
+        if let Some(cause) = self.classes.shared_directory(new.storage_class_name.as_deref()) {
+            sentences.push(format!(
+                "{cause}. Choose another class with --storage-class, or deploy the application first and repeat this command."
+            ));
         }
         let Some(recorded) = recorded else {
             return sentences;
@@ -214,16 +191,16 @@ impl Storage {
         let mut pvc = PersistentVolumeClaim::default();
         pvc.annotations_mut()
             .insert(names::STORAGE_PROVISIONER.to_owned(), provisioner);
+        pvc.spec
+            .get_or_insert_default()
+            .storage_class_name
+            .clone_from(&new.storage_class_name);
         Some(pvc)
     }
 
     /// The recorded copy method, or `Direct` if the storage of the PVCs is known not to support it.
     pub fn copy_method(&self, recorded: CopyMethod, pvcs: &[&PersistentVolumeClaim]) -> CopyMethod {
-        let is_possible = match recorded {
-            CopyMethod::Snapshot => copy_method::may_have_snapshots(pvcs, self.snapshot_classes.as_deref()),
-            CopyMethod::Clone => pvcs.iter().all(|pvc| copy_method::may_be_csi(pvc)),
-            CopyMethod::Direct | CopyMethod::Unknown => true,
-        };
+        let is_possible = copy_method::may_work(recorded, pvcs, &self.classes);
         if is_possible { recorded } else { CopyMethod::Direct }
     }
 }

@@ -42,11 +42,19 @@ pub fn plan(
     let keeps = choose::describe_retention(&retention);
     let gap = choose::gap_note(&retention, cron);
 
-    let copy_method::Choice { method, reads } = match args.copy_method() {
-        Some(requested) => requested,
-        None => copy_method::choose(pvcs, state.classes.as_deref())?,
-    };
     let reference = state.repository(args.repository.as_deref())?;
+    // Central movers can read nothing else, so they use even a VolumeSnapshot that has drawbacks.
+    let needs_snapshot = has_central_movers(state, &reference)
+        && copy_method::may_work(CopyMethod::Snapshot, pvcs, &state.classes);
+    let copy_method::Choice {
+        method,
+        reads,
+        is_point_in_time,
+    } = match args.copy_method() {
+        Some(requested) => copy_method::Choice::of(requested, pvcs),
+        None if needs_snapshot => copy_method::Choice::of(CopyMethod::Snapshot, pvcs),
+        None => copy_method::choose(pvcs, &state.classes)?,
+    };
     check_central_movers(state, &reference, &pvc_names, method, &reads)?;
 
     let selector = group.labels.clone().map(|match_labels| LabelSelector {
@@ -74,7 +82,7 @@ pub fn plan(
         .timezone
         .as_deref()
         .or_else(|| default_timezone(state, &reference));
-    let remarks = format!("{gap}{}", consistency_notes(method, pvcs.len()));
+    let remarks = format!("{gap}{}", consistency_notes(is_point_in_time, pvcs.len()));
 
     Ok(PolicyPlan {
         summary: format!(
@@ -137,6 +145,7 @@ pub fn cache_line(state: &NamespaceState, spec: &mut SnapshotPolicySpec, cron: &
         &state.inventory.known_repositories(),
         &state.inventory.quotas,
         &state.inventory.pvcs,
+        &state.classes,
     );
     choice
         .map(|text| format!("\n  Cache: {text}"))
@@ -197,11 +206,11 @@ pub fn schedule(
     PlannedObject::new(new)
 }
 
-fn consistency_notes(method: CopyMethod, volumes: usize) -> String {
-    let warning = if method == CopyMethod::Direct {
-        LIVE_COPY_WARNING
-    } else {
+fn consistency_notes(is_point_in_time: bool, volumes: usize) -> String {
+    let warning = if is_point_in_time {
         UNSYNCED_WRITES_WARNING
+    } else {
+        LIVE_COPY_WARNING
     };
 
     let mut notes = format!("{warning}\n");

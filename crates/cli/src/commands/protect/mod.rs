@@ -6,6 +6,8 @@
 mod all;
 mod choose;
 mod create;
+#[cfg(test)]
+mod driver_tests;
 mod manifests;
 mod plan;
 mod recorded;
@@ -33,7 +35,6 @@ use crate::client::patch::RequestMode;
 use crate::diagnosis::index::Index;
 use crate::diagnosis::{checks, health};
 use crate::protection::auto::AutoProtect;
-use crate::protection::copy_method;
 use crate::protection::schedule::{NIGHTLY, describe_schedule};
 use crate::terminal::backup::{BackupOptions, back_up};
 use crate::terminal::namespaces::NamespaceFlags;
@@ -93,7 +94,7 @@ pub struct Args {
     /// latest backups are kept unless you add latest=0.
     #[arg(long, value_name = "PERIOD=COUNT", value_delimiter = ',')]
     keep: Vec<String>,
-    /// How to read the volume. Defaults to snapshot if its storage supports that, and else direct.
+    /// How to read the volume. Defaults to snapshot if its storage can capture a point in time, and else direct.
     #[arg(long, value_name = "METHOD", value_enum, ignore_case = true)]
     copy_method: Option<CopyMethodArg>,
     /// Whether to back up as root, which the namespace must allow. Defaults to true if the application may need it.
@@ -128,16 +129,12 @@ impl Args {
             || self.test.is_set()
     }
 
-    /// The value of `--copy-method`, and what a backup then reads.
-    fn copy_method(&self) -> Option<copy_method::Choice> {
-        let (method, reads) = match self.copy_method? {
-            CopyMethodArg::Snapshot => (CopyMethod::Snapshot, "a point-in-time VolumeSnapshot"),
-            CopyMethodArg::Clone => (CopyMethod::Clone, "a clone of the volume"),
-            CopyMethodArg::Direct => (CopyMethod::Direct, "the live volume"),
-        };
-        Some(copy_method::Choice {
-            method,
-            reads: reads.to_owned(),
+    /// The value of `--copy-method`.
+    fn copy_method(&self) -> Option<CopyMethod> {
+        Some(match self.copy_method? {
+            CopyMethodArg::Snapshot => CopyMethod::Snapshot,
+            CopyMethodArg::Clone => CopyMethod::Clone,
+            CopyMethodArg::Direct => CopyMethod::Direct,
         })
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use holdfast_api::policy::CopyMethod;
 use holdfast_api::shared::RepositoryRef;
 use holdfast_api::{SnapshotPolicy, SnapshotSchedule, names};
@@ -21,6 +21,7 @@ use crate::client::manifest::Manifest;
 use crate::client::objects::{self, Object};
 use crate::client::patch::{MergePatch, RequestMode};
 use crate::diagnosis::inventory;
+use crate::protection::copy_method;
 use crate::workloads::pvc_group::{Group, backs_up};
 
 /// An object as it will be after the command.
@@ -101,8 +102,19 @@ impl PolicyPlan {
 
     /// Fails if no backup of one of the PVCs could ever start.
     fn check_readable(&self, state: &NamespaceState) -> Result<()> {
-        if self.policy.object.spec.copy_method == CopyMethod::Direct {
-            state.check_live_read(&self.pvcs)?;
+        let spec = &self.policy.object.spec;
+        if spec.copy_method == CopyMethod::Direct {
+            return state.check_live_read(&self.pvcs);
+        }
+
+        let mut classes = self
+            .pvcs
+            .iter()
+            .filter_map(|pvc| copy_method::copy_class(spec, state.pvc(pvc)?));
+        if let Some(cause) = classes.find_map(|class| state.classes.shared_directory(Some(class))) {
+            bail!(
+                "a temporary copy could overwrite live data: {cause}. Nothing was changed. Use --copy-method direct"
+            );
         }
         Ok(())
     }

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
+use holdfast_api::policy::CopyMethod;
 use holdfast_api::protection::{Manager, RecordedProtection};
 use holdfast_api::{Snapshot, SnapshotPolicy, SnapshotSchedule};
 use holdfast_core::reasons::Reason;
@@ -155,6 +156,13 @@ fn plan<'a>(
         .find(|policy| policy.name_any() == record.policy);
     if let Some(test) = &mut record.test {
         review::restrict(test, backups.keys().copied());
+    }
+
+    let mut classes = backups
+        .keys()
+        .filter_map(|pvc| state.pvc(pvc)?.spec.as_ref()?.storage_class_name.as_deref());
+    if classes.any(|class| state.classes.shared_directory(Some(class)).is_some()) {
+        record.copy_method = CopyMethod::Direct;
     }
 
     let pruned = protection::pruned_by(&record, &backups, inventory.iter());
@@ -314,6 +322,7 @@ fn policy(
                 &inventory.known_repositories(),
                 &inventory.quotas,
                 &inventory.pvcs,
+                &state.classes,
             );
         }
     }

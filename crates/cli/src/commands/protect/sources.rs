@@ -85,12 +85,12 @@ impl SourceChanges {
         policy: &SnapshotPolicySpec,
     ) -> Result<Option<String>> {
         let added: Vec<_> = self.added.iter().filter_map(|name| state.pvc(name)).collect();
-        let classes = state.classes.as_deref();
+        let classes = &state.classes;
         if args.copy_method.is_some() || copy_method::can_read(policy, &added, classes) {
             return Ok(None);
         }
 
-        let copy_method::Choice { method, reads } = copy_method::choose(&added, classes)?;
+        let copy_method::Choice { method, reads, .. } = copy_method::choose(&added, classes)?;
         for repository in policy.repository_refs() {
             create::check_central_movers(state, repository, &self.added, method, &reads)?;
         }

@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 
 use anyhow::{Result, bail};
 use holdfast_api::health::ScheduledBackups;
+use holdfast_api::policy::CopyMethod;
 use holdfast_api::repository::CatalogStatus;
 use holdfast_api::shared::{RepositoryKind, RepositoryRef};
 use holdfast_api::snapshot::SnapshotPhase;
 use holdfast_api::{ClusterRepository, Repository, Snapshot, SnapshotPolicy, SnapshotSchedule, names};
 use holdfast_core::command::Command;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
-use kube::api::DynamicObject;
 use kube::{Resource, ResourceExt as _};
 
 use super::choose;
@@ -21,6 +21,7 @@ use crate::client::connect::Connection;
 use crate::client::kinds::Kind;
 use crate::client::objects::{self, Scope};
 use crate::diagnosis::inventory::Inventory;
+use crate::protection::classes::Classes;
 use crate::protection::copy_method;
 use crate::workloads::pods::has_volume;
 
@@ -31,8 +32,7 @@ pub struct NamespaceState {
     pub inventory: Inventory,
     /// The namespace's pods, except those of mover Jobs and restore tests.
     pub pods: Vec<Pod>,
-    /// The VolumeSnapshotClasses; `None` if the user may not list them.
-    pub classes: Option<Vec<DynamicObject>>,
+    pub classes: Classes,
     pub allows_root: bool,
     /// Whether the user has declined to allow root, or may not allow it.
     pub avoids_root: bool,
@@ -51,7 +51,7 @@ impl NamespaceState {
             inventory.pvcs = objects::list(connection, Some(namespace), None).await?;
         }
 
-        let classes = copy_method::snapshot_classes(connection).await?;
+        let classes = Classes::read(connection).await?;
         let pod_selector = format!("!{},!{}", names::OP_LABEL, names::RESTORE_TEST_LABEL);
         Ok(Self {
             namespace: namespace.to_owned(),
@@ -149,7 +149,7 @@ impl NamespaceState {
                 continue;
             };
 
-            let remedy = if copy_method::may_have_snapshots(&[pvc], self.classes.as_deref()) {
+            let remedy = if copy_method::may_work(CopyMethod::Snapshot, &[pvc], &self.classes) {
                 "Use --copy-method snapshot"
             } else {
                 "Create a default VolumeSnapshotClass for its CSI driver and use --copy-method snapshot, or use \

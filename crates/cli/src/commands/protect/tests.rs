@@ -18,7 +18,10 @@ pub struct Line {
 pub fn state() -> NamespaceState {
     let mut state = NamespaceState {
         namespace: "shop".to_owned(),
-        classes: Some(Vec::new()),
+        classes: crate::protection::classes::Classes {
+            storage: None,
+            snapshot: Some(Vec::new()),
+        },
         ..NamespaceState::default()
     };
     let backend = json!({ "backend": { "filesystem": { "volume": { "pvc": { "name": "vault" } } } } });

@@ -234,7 +234,7 @@ fn with_flags(state: &NamespaceState, args: &Args, current: &SnapshotPolicy) -> 
         set_repository(state, argument, &mut policy)?;
     }
     if let Some(requested) = args.copy_method() {
-        set_copy_method(&mut policy.spec, requested.method);
+        set_copy_method(&mut policy.spec, requested);
     }
 
     let rules = current.spec.retention.as_ref();

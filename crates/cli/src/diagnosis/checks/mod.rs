@@ -14,6 +14,7 @@ mod quota;
 pub mod repositories;
 mod restore_tests;
 mod rollbacks;
+mod snapshot_classes;
 mod stopped;
 #[cfg(test)]
 mod tests;
@@ -58,6 +59,10 @@ pub fn all(inventory: &Inventory, now: Timestamp) -> Vec<Finding> {
             .filter_map(|volume| other_clusters::finding(&index, volume, now))
             .collect(),
         metadata::findings(&index),
+        inventory
+            .iter()
+            .filter_map(|policy| snapshot_classes::finding(inventory, policy))
+            .collect(),
         quota::findings(inventory, now),
     ];
 

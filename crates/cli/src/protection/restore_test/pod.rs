@@ -2,6 +2,7 @@
 //!
 //! Only the fields named here are copied, so that the test gets no access to Secrets, the API, the node or live data.
 
+use holdfast_api::drivers::VOLUME_KIND_ANNOTATIONS;
 use holdfast_api::{Restore, names};
 use holdfast_core::command::quote;
 use k8s_openapi::api::core::v1::{
@@ -112,7 +113,7 @@ pub fn remove_own_settings(pod: &mut PodSpec) {
     pod.volumes.take_if(|volumes| volumes.is_empty());
 }
 
-/// The pod of the test named `test`. The copies keep the StorageClasses that they have in the `current` test.
+/// The pod of the test named `test`. By default, the copies keep the StorageClasses that they have in the `current` test.
 pub fn build(
     subject: &Subject<'_>,
     test: &str,
@@ -125,7 +126,7 @@ pub fn build(
     let mut volumes = Vec::new();
     for volume in source.volumes.iter().flatten() {
         let replacement = match subject.protected.get(&volume.name) {
-            Some(pvc) => restored_copy(pvc, test, current),
+            Some(pvc) => restored_copy(subject, pvc, test, current),
             None => substitute(volume),
         };
         if attach(&mut container, subject, volume, &replacement) && !volumes.contains(&replacement) {
@@ -270,7 +271,12 @@ pub fn may_run_as_root(pod: &PodSpec) -> bool {
 }
 
 /// A generic ephemeral volume that the test's Restore fills with the newest backup of `pvc`.
-fn restored_copy(pvc: &PersistentVolumeClaim, test: &str, current: Option<&RestoreTest>) -> Volume {
+fn restored_copy(
+    subject: &Subject<'_>,
+    pvc: &PersistentVolumeClaim,
+    test: &str,
+    current: Option<&RestoreTest>,
+) -> Volume {
     let name = pvc.name_any();
     let spec = pvc.spec.clone().unwrap_or_default();
     let chosen_class = current.and_then(|current| {
@@ -281,6 +287,14 @@ fn restored_copy(pvc: &PersistentVolumeClaim, test: &str, current: Option<&Resto
             .storage_class_name
             .clone()
     });
+    let chosen_class = subject.storage_class.clone().or(chosen_class);
+
+    // Another class may lack the PVC's access modes, and only one pod uses the copy.
+    let access_modes = if chosen_class.is_some() && chosen_class != spec.storage_class_name {
+        Some(vec!["ReadWriteOnce".to_owned()])
+    } else {
+        spec.access_modes
+    };
 
     // The copy of a static volume gets the default class, so that it does not use up another static volume.
     let is_provisioned = pvc.annotations().contains_key(names::STORAGE_PROVISIONER);
@@ -290,13 +304,17 @@ fn restored_copy(pvc: &PersistentVolumeClaim, test: &str, current: Option<&Resto
         None
     };
 
+    let mut annotations = pvc.annotations().clone();
+    annotations.retain(|key, _| VOLUME_KIND_ANNOTATIONS.contains(&key.as_str()));
+    annotations.insert(names::SOURCE_PVC.to_owned(), name.clone());
+
     let template = PersistentVolumeClaimTemplate {
         metadata: Some(ObjectMeta {
-            annotations: Some([(names::SOURCE_PVC.to_owned(), name.clone())].into()),
+            annotations: Some(annotations),
             ..ObjectMeta::default()
         }),
         spec: PersistentVolumeClaimSpec {
-            access_modes: spec.access_modes,
+            access_modes,
             resources: spec.resources.map(|resources| VolumeResourceRequirements {
                 limits: None,
                 ..resources

@@ -12,6 +12,8 @@ pub struct Subject<'a> {
     pub pod: PodSpec,
     /// The pod's PVCs that the policy backs up, by volume name.
     pub protected: BTreeMap<String, &'a PersistentVolumeClaim>,
+    /// The StorageClass that the user has chosen for the copies.
+    pub storage_class: Option<String>,
     default_container: Option<String>,
 }
 
@@ -31,6 +33,7 @@ impl<'a> Subject<'a> {
         (!protected.is_empty()).then_some(Self {
             pod,
             protected,
+            storage_class: None,
             default_container,
         })
     }

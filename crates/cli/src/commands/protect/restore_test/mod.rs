@@ -10,7 +10,7 @@ use anyhow::{Context as _, Result, bail};
 use holdfast_api::protection::{Manager, RecordedTest, SIZE_LIMIT};
 use holdfast_api::{Restore, SnapshotPolicy};
 use k8s_openapi::api::batch::v1::CronJob;
-use k8s_openapi::api::core::v1::ServiceAccount;
+use k8s_openapi::api::core::v1::{PodSpec, ServiceAccount};
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use kube::ResourceExt as _;
 
@@ -35,6 +35,9 @@ pub struct TestArgs {
     /// The container to test. Defaults to the pod's default container, or the first that writes to a protected PVC.
     #[arg(long, value_name = "NAME", requires = "test")]
     test_container: Option<String>,
+    /// StorageClass of the test's temporary volumes. Defaults to that of each PVC.
+    #[arg(long, value_name = "NAME", requires = "test")]
+    test_storage_class: Option<String>,
     /// Remove the restore test.
     #[arg(long, conflicts_with_all = ["test", "all"])]
     no_test: bool,
@@ -163,8 +166,10 @@ impl TestPlan {
                 previous.map(|container| container.name.as_str()),
             )?;
             subject.inherit_pull_secrets(accounts);
+            subject.storage_class.clone_from(&args.test.test_storage_class);
 
             let pod = pod::build(&subject, &name, &command, current);
+            check_classes(state, args, &pod)?;
             self.tests.push(PlannedTest::new(
                 &plan.policy.object,
                 &name,
@@ -240,4 +245,26 @@ impl TestPlan {
         }
         Ok(())
     }
+}
+
+/// Fails unless Holdfast may create the temporary volumes of the test's pod.
+fn check_classes(state: &NamespaceState, args: &Args, pod: &PodSpec) -> Result<()> {
+    if let Some(name) = &args.test.test_storage_class
+        && state.classes.lacks(name)
+    {
+        bail!("there is no StorageClass {name}: list them with `kubectl get storageclasses`");
+    }
+
+    for (pvc, copy) in holdfast_api::restore_test::copies(pod) {
+        if let Some(cause) = state
+            .classes
+            .shared_directory(copy.spec.storage_class_name.as_deref())
+        {
+            bail!(
+                "a restore test of PVC {pvc} could delete live data: {cause}. Nothing was changed. Use --test with \
+                 --test-storage-class and a class that gives each volume its own directory, or use --no-test"
+            );
+        }
+    }
+    Ok(())
 }

@@ -276,7 +276,14 @@ fn add_local_settings(
     spec.copy_method = recovery.storage.copy_method(spec.copy_method, pvcs);
     let pvcs: Vec<_> = pvcs.iter().copied().cloned().collect();
     for schedule in &lost.record.schedules {
-        persistent_cache::choose(spec, &schedule.cron, &repositories, quotas, &pvcs);
+        persistent_cache::choose(
+            spec,
+            &schedule.cron,
+            &repositories,
+            quotas,
+            &pvcs,
+            &recovery.storage.classes,
+        );
     }
 }
 

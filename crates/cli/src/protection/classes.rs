@@ -1,0 +1,60 @@
+//! Reads the cluster's StorageClasses and VolumeSnapshotClasses, as far as the user may.
+
+use anyhow::Result;
+use holdfast_api::drivers;
+use http::StatusCode;
+use k8s_openapi::api::storage::v1::StorageClass;
+use kube::api::{ApiResource, DynamicObject, GroupVersionKind};
+use kube::{Api, ResourceExt as _};
+
+use crate::client::connect::{self, Connection, RequestInfo};
+use crate::client::objects;
+
+/// Each list is `None` if the user may not read it.
+#[derive(Debug, Default)]
+pub struct Classes {
+    pub storage: Option<Vec<StorageClass>>,
+    pub snapshot: Option<Vec<DynamicObject>>,
+}
+
+impl Classes {
+    pub async fn read(connection: &Connection) -> Result<Self> {
+        let storage = match connect::list(&Api::<StorageClass>::all(connection.client.clone())).await {
+            Ok(classes) => Some(classes),
+            Err(error) if RequestInfo::forbidden(&error) => None,
+            Err(error) => return Err(objects::failed("list", "storageclasses", None, error)),
+        };
+
+        let kind = GroupVersionKind::gvk("snapshot.storage.k8s.io", "v1", "VolumeSnapshotClass");
+        let resource = ApiResource::from_gvk_with_plural(&kind, "volumesnapshotclasses");
+        let api = Api::<DynamicObject>::all_with(connection.client.clone(), &resource);
+        let snapshot = match connect::list(&api).await {
+            Ok(classes) => Some(classes),
+            // The CRD is not installed.
+            Err(kube::Error::Api(status)) if status.code == StatusCode::NOT_FOUND => Some(Vec::new()),
+            Err(error) if RequestInfo::forbidden(&error) => None,
+            Err(error) => return Err(objects::failed("list", &resource.plural, None, error)),
+        };
+        Ok(Self { storage, snapshot })
+    }
+
+    /// The class of a new PVC with this `storageClassName`.
+    pub fn get(&self, name: Option<&str>) -> Option<&StorageClass> {
+        let all = self.storage.as_ref()?;
+        match name {
+            Some(name) => all.iter().find(|class| class.name_any() == name),
+            None => drivers::default_class(all),
+        }
+    }
+
+    /// Whether the class is known not to exist.
+    pub fn lacks(&self, name: &str) -> bool {
+        self.storage.is_some() && self.get(Some(name)).is_none()
+    }
+
+    /// Why Holdfast must create no PVC with this `storageClassName`. The operator also enforces this for users who
+    /// cannot see it.
+    pub fn shared_directory(&self, name: Option<&str>) -> Option<String> {
+        drivers::shared_directory(self.get(name)?)
+    }
+}
