@@ -11,6 +11,7 @@ mod cli;
 mod credential_projection;
 mod csi;
 mod deletion;
+mod directories;
 mod ext4;
 mod full;
 mod gitops;

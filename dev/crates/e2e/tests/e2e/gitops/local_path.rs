@@ -1,59 +1,19 @@
-//! Tests the manifests that `protect` prints on storage like that of k3s and kind, whose provisioner ignores
+//! Tests the manifests that `protect` prints on the local-path provisioner of k3s and kind, which ignores
 //! `dataSourceRef`.
 
 use std::fs;
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
-use std::time::Duration;
 
 use anyhow::Result;
 use holdfast_e2e::scenario::Scenario;
 use holdfast_e2e::{Lab, objects};
-use k8s_openapi::api::core::v1::PersistentVolumeClaim;
-use kube::ResourceExt as _;
 use serde_json::json;
 
 use super::advised_pvc_edit;
 use crate::cli::User;
+use crate::directories::storage::{Provisioner, Reclaim, Storage, Template};
 
-/// Provisions the namespace's PVCs of the class that has the namespace's name, by the rules of local-path: it waits for
-/// a node, refuses a PVC with a selector, and ignores the data source. Returns only on an error.
-async fn provision(scenario: &Scenario, root: &Path) -> Result<()> {
-    let Scenario { lab, namespace } = scenario;
-    loop {
-        for pvc in lab
-            .api::<PersistentVolumeClaim>(namespace)
-            .list(&Default::default())
-            .await?
-        {
-            let spec = pvc.spec.clone().unwrap_or_default();
-            let name = format!("pvc-{}", pvc.uid().unwrap_or_default());
-            let path = root.join(&name);
-            let is_wanted = spec.storage_class_name.as_ref() == Some(namespace)
-                && pvc
-                    .annotations()
-                    .contains_key("volume.kubernetes.io/selected-node")
-                && spec.selector.is_none();
-            if !is_wanted || path.exists() {
-                continue;
-            }
-            fs::create_dir(&path)?;
-            fs::set_permissions(&path, fs::Permissions::from_mode(0o777))?;
-            lab.create(json!({
-                "apiVersion": "v1", "kind": "PersistentVolume", "metadata": { "name": name, "labels": { "test": namespace } },
-                "spec": {
-                    "storageClassName": namespace, "accessModes": spec.access_modes, "hostPath": { "path": path },
-                    "capacity": spec.resources.and_then(|resources| resources.requests),
-                    "claimRef": { "namespace": namespace, "name": pvc.name_any(), "uid": pvc.uid() },
-                },
-            }))
-            .await?;
-        }
-        tokio::time::sleep(Duration::from_millis(200)).await;
-    }
-}
-
-async fn install_prune_and_install_again(scenario: &Scenario, git: &Path) -> Result<()> {
+async fn install_prune_and_install_again(scenario: &Scenario, class: &str, git: &Path) -> Result<()> {
     let Scenario { lab, namespace } = scenario;
     let user = User::new(scenario)?;
     let apply = format!("apply -f {}", git.display());
@@ -67,7 +27,7 @@ async fn install_prune_and_install_again(scenario: &Scenario, git: &Path) -> Res
     };
     let completed = "wait kopiarestore/wiki --for=jsonpath={.status.phase}=Completed --timeout=2m";
     let mut pvc = objects::pvc(namespace, "pages");
-    pvc["spec"]["storageClassName"] = json!(namespace);
+    pvc["spec"]["storageClassName"] = json!(class);
     fs::write(git.join("pvc.json"), pvc.to_string())?;
     let deployment = objects::idle_deployment(namespace, "wiki", &lab.tools_image, "pages");
     fs::write(git.join("deployment.json"), deployment.to_string())?;
@@ -100,26 +60,27 @@ async fn install_prune_and_install_again(scenario: &Scenario, git: &Path) -> Res
 }
 
 #[tokio::test]
-#[ignore = "slow, needs cluster, local-cluster"]
+#[ignore = "slow, needs cluster, local-path"]
 async fn first_install_is_empty_and_a_pruned_application_gets_its_data() -> Result<()> {
     let lab = Lab::for_test().await?;
-    let scenario = Scenario::bare(&lab, "local-path").await?;
-    let class = scenario.namespace.clone();
-    lab.create(json!({
-        "apiVersion": "storage.k8s.io/v1", "kind": "StorageClass", "metadata": { "name": class, "labels": { "test": class } },
-        "provisioner": "example.com/local-path", "volumeBindingMode": "WaitForFirstConsumer",
-    }))
+    let scenario = Scenario::bare(&lab, "pruned").await?;
+    let names = ["class".into()];
+    let storage = Storage::start(
+        &scenario,
+        Provisioner::LocalPath,
+        Template::Default,
+        Reclaim::Delete,
+        &names,
+    )
     .await?;
     let git = tempfile::tempdir()?;
-    // The node shares this directory with the machine.
-    let volumes = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR"))?;
-    let result = tokio::select! {
-        failed = provision(&scenario, volumes.path()) => failed,
-        finished = Box::pin(install_prune_and_install_again(&scenario, git.path())) => finished,
-    };
-    scenario
-        .kubectl(&format!("delete storageclass,pv -l test={class} --wait=false"))
-        .await?;
-    result?;
-    scenario.end().await
+    Box::pin(install_prune_and_install_again(
+        &scenario,
+        &storage.classes[0].name,
+        git.path(),
+    ))
+    .await?;
+
+    assert_eq!(storage.settled_volumes().await?.len(), 1);
+    storage.end().await
 }
