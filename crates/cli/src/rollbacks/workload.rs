@@ -14,7 +14,7 @@ use kube::{Api, ResourceExt as _};
 
 use crate::client::connect::Connection;
 use crate::client::patch::{MergePatch, RequestMode};
-use crate::client::{MANAGER, objects};
+use crate::client::{self, MANAGER, objects};
 use crate::rollbacks::rollback_state::{self, RollbackState};
 use crate::workloads::pods::has_volume;
 
@@ -197,12 +197,32 @@ impl Workload {
         Api::namespaced_with(connection.client.clone(), &connection.namespace, &self.resource)
     }
 
+    /// Patches the workload, and then returns the changed fields to their earlier managers. Otherwise a server-side
+    /// apply with other replicas, such as that of Helm 4, would conflict with the plugin.
     async fn patch(&self, connection: &Connection, patch: MergePatch, mode: RequestMode) -> Result<()> {
-        let namespace = connection.namespace.as_str();
-        let patched = patch.send(&self.api(connection), &self.name, mode).await;
-        patched
-            .map(drop)
-            .map_err(|error| objects::failed("patch", &self.resource.plural, Some(namespace), error))
+        let (api, namespace) = (self.api(connection), connection.namespace.as_str());
+        let earlier = self.managed_fields(connection).await;
+        let patched = patch.send(&api, &self.name, mode).await;
+        let patched = patched
+            .map_err(|error| objects::failed("patch", &self.resource.plural, Some(namespace), error))?;
+
+        let mut managers = earlier.or(patched.metadata.managed_fields).unwrap_or_default();
+        managers.retain(|entry| entry.manager.as_deref() != Some(MANAGER));
+        if mode.is_dry_run() || managers.is_empty() {
+            return Ok(());
+        }
+
+        let release = MergePatch::of(&Deployment::default(), |workload| {
+            workload.metadata.managed_fields = Some(managers);
+        });
+        if let Err(error) = release.send(&api, &self.name, mode).await {
+            client::warn(&format!(
+                "cannot return the replicas of {} to their field manager: {error}. If `helm upgrade` reports a \
+                 conflict, add --force-conflicts.",
+                self.title()
+            ));
+        }
+        Ok(())
     }
 }
 

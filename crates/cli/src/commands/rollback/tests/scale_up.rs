@@ -36,6 +36,21 @@ async fn scale_up_repeatedly(env: &TestEnv) {
     }
 }
 
+/// The fake API server does not track ownership, so the workload starts with the plugin's claim.
+#[tokio::test(start_paused = true)]
+async fn rollback_keeps_no_field_ownership_even_if_it_is_killed() {
+    let helm = json!({ "manager": "helm", "fieldsV1": { "f:spec": { "f:template": {} } } });
+    let plugin = json!({ "manager": "holdfast-cli", "fieldsV1": { "f:spec": { "f:replicas": {} } } });
+    let env = changed().await;
+    env.put(
+        WORKLOAD,
+        json!({ "metadata": { "managedFields": [helm, plugin] } }),
+    );
+
+    kill_during(&env, "restore").await;
+    assert_eq!(env.get(WORKLOAD)["metadata"]["managedFields"], json!([helm]));
+}
+
 #[tokio::test(start_paused = true)]
 async fn scale_up_during_the_safety_backup_ends_the_rollback_without_a_change() {
     let env = changed().await;

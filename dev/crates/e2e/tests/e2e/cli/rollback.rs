@@ -781,3 +781,35 @@ async fn lost_data_is_an_error_until_it_is_rolled_back_or_accepted() -> Result<(
     ensure!(!findings.contains("PvcMissing"), "{findings}");
     app.scenario.end().await
 }
+
+/// Helm 4 applies on the server without forcing conflicts.
+#[tokio::test]
+#[ignore = "slow, needs cluster"]
+async fn rollback_leaves_no_conflict_for_server_side_apply() -> Result<()> {
+    let app = App::new("rollback-apply", &["data"]).await?;
+    let apply = |replicas: u8, flags: &str| {
+        let object = json!({
+            "apiVersion": "apps/v1", "kind": "Deployment", "metadata": { "name": "app" },
+            "spec": { "replicas": replicas, "selector": { "matchLabels": { "app": "app" } }, "template": app.template },
+        });
+        format!("apply --server-side --field-manager=helm {flags} -f - <<'END'\n{object}\nEND")
+    };
+    app.kubectl("delete deployment/app --cascade=foreground").await?;
+    app.kubectl(&apply(1, "")).await?;
+    app.exec("echo old > data/page").await?;
+    app.back_up().await?;
+
+    let safety_backups = format!("kopiasnap -l {}", holdfast_api::names::ROLLBACK);
+    drop(app.run_until(ROLL_BACK, &safety_backups).await?);
+    app.kubectl(&apply(2, "--dry-run=server")).await?;
+
+    app.tenant.expect(ROLL_BACK, 0, "was rolled back").await?;
+    app.kubectl(&apply(2, "--dry-run=server")).await?;
+
+    // The plugin relies on this owner to recognize a workload that Flux would start again.
+    let owners =
+        "get deployment/app -o jsonpath='{.metadata.managedFields[?(@.manager==\"helm\")].fieldsV1}'";
+    let owned = app.kubectl(owners).await?;
+    ensure!(owned.contains("f:replicas"), "{owned}");
+    Ok(())
+}
