@@ -59,7 +59,7 @@ impl Default for Operator {
 }
 
 impl Operator {
-    /// Gets the Deployment, the CronJob and the leader's Lease in `namespace`. The chart lets every user get the Lease.
+    /// Gets the Deployment, the CronJob and the leader's Lease in `namespace`. By default, every user may get the Lease.
     ///
     /// # Errors
     /// If a request fails for another reason than a missing permission.

@@ -54,7 +54,8 @@ fn of_deployment(operator: &Operator) -> Option<Finding> {
         ),
         Liveness::Unknown => (
             Warning,
-            "You may not check whether the operator is running, so every status may be out of date",
+            "You may not check whether the operator is running, so every status may be out of date: ask to be \
+             added to the Helm value rbac.pluginUsers, which lets you get its Lease",
         ),
         Liveness::Running if operator.pauses_deletions => {
             let paused = Finding::new(

@@ -60,6 +60,43 @@ fn automatic_protection_reads_no_secrets_and_only_creates_policies_and_schedules
     Ok(())
 }
 
+#[test]
+#[ignore = "needs helm"]
+fn plugin_users_are_the_subjects_of_both_bindings() -> Result<()> {
+    let group =
+        |name: &str| json!([{ "apiGroup": "rbac.authorization.k8s.io", "kind": "Group", "name": name }]);
+    let staff = "rbac.pluginUsers[0].apiGroup=rbac.authorization.k8s.io,rbac.pluginUsers[0].kind=Group,\
+                 rbac.pluginUsers[0].name=staff";
+
+    // An upgrade with --reuse-values can leave the value unset.
+    for (setting, name) in [
+        (staff, "staff"),
+        ("rbac.pluginUsers=null", "system:authenticated"),
+    ] {
+        let objects = chart()?.render(&[setting])?;
+        let bound: Vec<_> = objects
+            .iter()
+            .filter(|object| object["subjects"] == group(name))
+            .map(|binding| &binding["roleRef"]["name"])
+            .collect();
+        assert_eq!(
+            json!(bound),
+            json!(["holdfast-snapshot-classes", "holdfast-liveness"])
+        );
+    }
+
+    let mut helm = chart()?.helm("template", &[]);
+    let text = crate::sh::run("render the chart", helm.arg("--set-json=rbac.pluginUsers=[]"))?;
+    assert!(!text.contains("system:authenticated"));
+    assert_eq!(
+        text.matches("name: holdfast-liveness").count(),
+        1,
+        "only the Role is left"
+    );
+    assert_eq!(text.matches("name: holdfast-snapshot-classes").count(), 1);
+    Ok(())
+}
+
 /// No wildcards, no listing of Secrets and no privilege escalation.
 fn least_privilege(objects: &[Value]) -> Result<()> {
     let mut rules = 0;
