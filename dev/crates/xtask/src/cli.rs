@@ -7,7 +7,9 @@ use std::process::ExitCode;
 use anyhow::{Context as _, Result};
 use clap::Parser;
 
-use crate::{DEVTOOLS_COMMANDS, cargo, cluster, demo, deploy, dist, exit_code, paths, sh, test};
+use crate::{
+    DEVTOOLS_COMMANDS, cargo, cluster, demo, deploy, dist, exit_code, paths, record_format, sh, test,
+};
 
 /// Development commands of Holdfast.
 #[derive(Debug, Parser)]
@@ -22,6 +24,8 @@ enum Command {
     Deploy(deploy::Args),
     /// Build the release files: images, chart, plugin and checksums.
     Dist(dist::Args),
+    /// Record what a commit stores, for the tests of later versions.
+    RecordFormat(record_format::Args),
     /// Run lints and tests.
     Test(test::Args),
 }
@@ -37,6 +41,7 @@ pub fn run() -> ExitCode {
         Command::Demo(demo) => demo::exec(&demo, &args),
         Command::Deploy(args) => deploy::run(&args),
         Command::Dist(args) => dist::run(&args),
+        Command::RecordFormat(args) => record_format::run(&args),
         // Print no error after the summary line.
         Command::Test(args) => match test::run(&args) {
             Ok(code) => return code,
