@@ -113,3 +113,28 @@ pub fn lines(text: &str) -> Vec<String> {
         .map(|line| line.split_whitespace().collect::<Vec<_>>().join(" "))
         .collect()
 }
+
+/// The object with this kind and name in each recorded format (`dev/README.md#recorded-formats`).
+pub fn recorded(kind: &str, name: &str) -> Vec<Value> {
+    let formats = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../../dev/formats")).unwrap();
+    let directories = formats
+        .map(|entry| entry.unwrap().path())
+        .filter(|path| path.is_dir());
+    let find = |directory: std::path::PathBuf| {
+        let lines = std::fs::read_to_string(directory.join("objects.jsonl")).unwrap();
+        let mut objects = lines
+            .lines()
+            .map(|line| serde_json::from_str::<Value>(line).unwrap());
+        objects
+            .find(|object| object["kind"] == kind && object["metadata"]["name"] == name)
+            .expect(name)
+    };
+    directories.map(find).collect()
+}
+
+/// Asserts that `encoded` has each key of `stored`, with the same value.
+pub fn assert_keeps(stored: &str, encoded: &Value) {
+    let changes = json_patch::diff(&serde_json::from_str(stored).unwrap(), encoded);
+    let is_addition = |change| matches!(change, &json_patch::PatchOperation::Add(_));
+    assert!(changes.iter().all(is_addition), "{changes}");
+}

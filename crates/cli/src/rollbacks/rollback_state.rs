@@ -164,6 +164,22 @@ impl Unfinished {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::fixtures::{assert_keeps, recorded};
+
+    #[test]
+    fn recorded_formats_keep_every_key() {
+        for workload in recorded("Deployment", "uploads") {
+            let metadata = serde_json::from_value(workload["metadata"].clone()).unwrap();
+            let stored = annotation(&metadata).unwrap();
+            let state: RollbackState = serde_json::from_str(stored).unwrap();
+            assert_keeps(stored, &serde_json::json!(state));
+            assert_eq!(state.replicas, 1);
+            assert_eq!(
+                state.run.command("restic"),
+                "kubectl holdfast rollback snapshot/uploads-2 --allow-attribute-loss -n restic"
+            );
+        }
+    }
 
     #[test]
     fn forged_annotation_adds_nothing_to_the_command() {

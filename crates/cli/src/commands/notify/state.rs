@@ -60,3 +60,23 @@ async fn patch(connection: &Connection, data: Option<BTreeMap<String, String>>) 
     };
     response.with_context(advice)?.with_context(advice)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::{assert_keeps, recorded};
+
+    #[test]
+    fn recorded_formats_keep_every_key() {
+        for map in recorded("ConfigMap", NOTIFY_CONFIG_MAP) {
+            let stored = map["data"][KEY].as_str().unwrap();
+            let state: State = serde_json::from_str(stored).unwrap();
+            assert_keeps(stored, &serde_json::json!(state));
+            assert!(state.sent_at.is_some());
+            assert!(state.errors.contains(&ErrorKey {
+                namespace: Some("kopia".to_owned()),
+                title: "SourceShrank: pvc/photos".to_owned(),
+            }));
+        }
+    }
+}
