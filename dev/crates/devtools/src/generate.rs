@@ -2,6 +2,7 @@
 //! stable names from their sources. With `--check` it only verifies that they are up to date.
 
 mod crds;
+mod drivers;
 mod fields;
 pub mod monitoring;
 mod quota;
@@ -93,6 +94,7 @@ fn update(workspace: &Path, file: Generated, args: &Args) -> Result<Option<PathB
 fn all(workspace: &Path) -> Result<Vec<Generated>> {
     let mut files = crds::files()?;
     files.push(values::readme(workspace)?);
+    files.push(drivers::page(workspace)?);
     files.push(fields::page());
     files.push(reasons::page());
     files.push(quota::page());
