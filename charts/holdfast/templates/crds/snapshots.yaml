@@ -751,12 +751,6 @@ spec:
                 - jobUid
                 - nextAttemptAt
                 type: object
-              isPinned:
-                description: >-
-                  Whether the backup is pinned in the repository, by any client. Retention never
-                  prunes a pinned backup.
-                nullable: true
-                type: boolean
               job:
                 description: Job that runs the backup.
                 nullable: true
@@ -840,6 +834,12 @@ spec:
                       pin.
                     type: boolean
                 type: object
+              pinned:
+                description: >-
+                  Whether the backup is pinned in the repository, by any client. Retention never
+                  prunes a pinned backup.
+                nullable: true
+                type: boolean
               progress:
                 description: Progress of the backup. Set only while it runs.
                 nullable: true
