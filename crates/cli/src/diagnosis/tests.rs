@@ -1,7 +1,5 @@
 //! Runs `status`, `doctor` and `accept` together with the operator. The sessions in `snapshots/` show what a user sees.
 
-mod json_output;
-
 use holdfast_api::names;
 use holdfast_protocol::outcome::FailureClass;
 use insta::assert_snapshot;

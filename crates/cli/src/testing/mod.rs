@@ -15,6 +15,7 @@ mod data_time;
 mod databases;
 mod former_names;
 mod history;
+mod json_output;
 mod listing;
 mod long_backups;
 mod lost_disks;

@@ -7,6 +7,7 @@ use holdfast_core::reasons::Reason;
 use jiff::Timestamp;
 use serde_json::{Value, from_value, json};
 
+use super::TestEnv;
 use crate::backups::progress::Progress;
 use crate::backups::quota::Limit;
 use crate::backups::running::Running;
@@ -14,9 +15,8 @@ use crate::client::object_name::ObjectName;
 use crate::diagnosis::health::{State, Tone};
 use crate::diagnosis::report::{PvcRow, Report, RepositoryRow};
 use crate::diagnosis::{Finding, Related, Severity, Step};
-use crate::testing::TestEnv;
 
-const PAGE: &str = include_str!("../../../../../docs/reference/json-output.md");
+const PAGE: &str = include_str!("../../../../docs/reference/json-output.md");
 const TIME: Timestamp = Timestamp::UNIX_EPOCH;
 
 /// The fields in the first column of the table under `heading`.
