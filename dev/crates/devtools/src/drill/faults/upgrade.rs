@@ -1,10 +1,12 @@
-//! Upgrades an earlier commit to this checkout with the commands of `docs/install.md#upgrade`, and rolls back, while
-//! Jobs of the replaced version are running. `dev/README.md#upgrades` lists the checks.
+//! Upgrades an earlier commit to this checkout while its Jobs are running, and rolls back, with the commands of
+//! `docs/install.md#upgrade`. `dev/README.md#upgrades` lists the checks.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
+use holdfast_api::names;
 use holdfast_pages::Page;
 use serde_json::{Value, json};
 use xtask::commit::Commit;
@@ -69,33 +71,38 @@ impl Upgrade<'_> {
     fn upgrade_and_roll_back(&self, workload: &mut Workload<'_>, engine: &'static str) -> Result<()> {
         print_line(format!("== Upgrade, {engine}"));
         let round = workload.start_round()?;
-        self.replace_operator(workload, "helm upgrade", &self.env.context.images)?;
+        let (stalled, earlier) = (workload.movers()?, backup_pods(workload)?);
+        self.replace_operator("helm upgrade", &self.env.context.images)?;
+
+        let running = workload.movers()?;
+        for pod in &stalled {
+            ensure!(
+                image(pod) == self.old_images.mover.reference
+                    && running.iter().any(|other| name(other) == name(pod)),
+                "pod {} is not a running Job of the old version",
+                name(pod)
+            );
+        }
+        self.env.proxy.set(Mode::Healthy);
         workload.finish_round(&round, false)?;
-        use_plugin(workload, self.old_plugin, engine)?;
+        // A second attempt would hide that the new operator could not read a result.
+        let repeated = &backup_pods(workload)? - &earlier;
+        ensure!(repeated.is_empty(), "backups were repeated by {repeated:?}");
+
+        let newer = [use_plugin(workload, self.old_plugin, engine)?];
         invariants::check(workload)?;
 
         print_line(format!("== Rollback, {engine}"));
-        self.env.proxy.set(Mode::Stalled);
-        let backups = workload.start_backups(&[engine])?;
-        eventually("the backup is in flight", || {
-            ensure!(!workload.movers()?.is_empty(), "no Job is running");
-            Ok(())
-        })?;
-        self.replace_operator(workload, "helm rollback", self.old_images)?;
-        workload.finish_backups(&backups, false)?;
+        self.replace_operator("helm rollback", self.old_images)?;
+        workload.start_restores(&newer)?;
+        workload.finish_restores(&newer)?;
         use_plugin(workload, &self.env.plugin, engine)?;
         invariants::check(workload)
     }
 
-    /// Runs the guide's command that starts with `command`, and lets the stalled Jobs continue once `images` lead.
-    fn replace_operator(
-        &self,
-        workload: &Workload<'_>,
-        command: &str,
-        images: &deploy::Images,
-    ) -> Result<()> {
+    /// Runs the guide's command that starts with `command`, and waits until an operator with these `images` leads.
+    fn replace_operator(&self, command: &str, images: &deploy::Images) -> Result<()> {
         let env = self.env;
-        let jobs = workload.movers()?;
         let script = guide_command(command, &env.context.images)?;
         print_line(&script);
         sh::run("follow the guide", &mut shell(env, &script)?)?;
@@ -118,20 +125,16 @@ impl Upgrade<'_> {
                     name(&pod)
                 );
             }
-            leader(env)
-        })?;
-
-        let running = workload.movers()?;
-        for pod in &jobs {
-            ensure!(
-                image(pod) != images.mover.reference && running.iter().any(|other| name(other) == name(pod)),
-                "pod {} is not a running Job of the replaced version",
-                name(pod)
-            );
-        }
-        env.proxy.set(Mode::Healthy);
-        Ok(())
+            leader(env).map(drop)
+        })
     }
+}
+
+/// The names of the pods of running and finished backups.
+fn backup_pods(workload: &Workload<'_>) -> Result<BTreeSet<String>> {
+    let mut pods = workload.list("pods")?;
+    pods.retain(|pod| pod["metadata"]["labels"][names::OP_LABEL] == names::OP_BACKUP);
+    Ok(pods.iter().map(|pod| name(pod).to_owned()).collect())
 }
 
 fn image(pod: &Value) -> &str {
@@ -172,8 +175,9 @@ fn values(env: &Environment<'_>) -> Result<Value> {
     )?)?)
 }
 
-/// Backs up, reads a file, restores and diagnoses with a `plugin` of another version than the operator's.
-fn use_plugin(workload: &mut Workload<'_>, plugin: &Path, engine: &'static str) -> Result<()> {
+/// Backs up, reads a file, restores and diagnoses with a `plugin` of another version than the operator's. Returns the
+/// name of the new Snapshot.
+fn use_plugin(workload: &mut Workload<'_>, plugin: &Path, engine: &'static str) -> Result<String> {
     let env = workload.env;
     let namespace = workload.namespace.clone();
     let run = |line: &str, exit_code: i32| {
@@ -229,7 +233,7 @@ fn use_plugin(workload: &mut Workload<'_>, plugin: &Path, engine: &'static str) 
         items(&doctor["findings"]).iter().any(is_hold),
         "doctor lacks the hold: {doctor}"
     );
-    Ok(())
+    Ok(snapshot.clone())
 }
 
 #[cfg(test)]
