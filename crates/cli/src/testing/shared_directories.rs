@@ -201,6 +201,32 @@ async fn shared_cache_is_retained_and_fails_no_backup() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn job_with_a_shared_volume_stays_until_its_other_volumes_are_checked() {
+    let env = TestEnv::protected().await;
+    share_parent_directory(&env);
+    let defaults = json!({ "cache": { "storageClassName": "slow" } });
+    env.put(
+        "repositories/nas",
+        json!({ "spec": { "moverDefaults": defaults } }),
+    );
+
+    env.ok("restore wiki --to copy --wait=false").await;
+    env.settle().await;
+    assert_eq!(kept(&env).len(), 1);
+
+    let class = json!({ "provisioner": "example.com/slow", "parameters": env.get(CLASS)["parameters"] });
+    env.put("storageclasses/slow", class);
+    env.settle().await;
+    let kept = kept(&env);
+    assert!(
+        kept.iter()
+            .any(|pvc| pvc.starts_with("copy-") && pvc.ends_with("-cache")),
+        "{kept:?}"
+    );
+    assert_eq!(env.list("restores")[0]["status"]["phase"], "Failed");
+}
+
+#[tokio::test(start_paused = true)]
 async fn cache_gets_an_fs_group_only_after_a_job_has_seen_its_files() {
     let env = TestEnv::protected().await;
     use_cache(&env, json!({ "mode": "Persistent" }));

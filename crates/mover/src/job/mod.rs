@@ -75,6 +75,8 @@ pub(crate) fn needs_no_retry(outcome: &Outcome) -> bool {
             RestoreResult::Restored { .. } | RestoreResult::Incomplete | RestoreResult::NeedsGroup { .. }
         ) | OperationResult::Verified(_)
             | OperationResult::NeedsUser { .. }
+            // Another pod would get another ephemeral volume on the same files, which could be deleted unchecked.
+            | OperationResult::ForeignFiles { .. }
     );
     let class = outcome.error.as_ref().map(|error| error.class);
     let is_beyond_repair = matches!(outcome.result, OperationResult::BackedUp { .. })

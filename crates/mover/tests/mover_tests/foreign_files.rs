@@ -20,6 +20,7 @@ fn assert_left_alone(fixture: &Fixture, volume: &str, run: impl FnOnce() -> Run)
 
     assert_eq!(walk(&fixture.path(volume)), before);
     assert_eq!(fs::read(&file).unwrap(), b"live");
+    assert_eq!(run.code, Some(0), "the Job must not start another pod");
     let volumes = vec![volume.to_owned()];
     assert_eq!(run.outcome().result, OperationResult::ForeignFiles { volumes });
     fs::remove_file(file).unwrap();

@@ -65,11 +65,9 @@ pub(super) fn mark_completing(observed: &mut MoverJob) {
     mark_finished(observed, Ending::Complete, completion::COMPLETING);
 }
 
-/// Fails a Job that was given a volume with other data. A shared cache does not hide a shared target or copy.
+/// Fails a Job that was given a volume with other data.
 pub(in crate::jobs) fn mark_volume_shared(observed: &mut MoverJob, cause: String, is_cache: bool) {
-    if !is_cache || !matches!(observed.output, Output::Missing(NoResult::VolumeShared { .. })) {
-        observed.output = Output::Missing(NoResult::VolumeShared { cause, is_cache });
-    }
+    observed.output = Output::Missing(NoResult::VolumeShared { cause, is_cache });
     if is_active(&observed.job) {
         mark_finished(observed, Ending::Failed, ENDED_EARLY);
     }

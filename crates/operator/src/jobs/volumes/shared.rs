@@ -115,6 +115,8 @@ pub(in crate::jobs) async fn check_job(
     // A cache does not affect the result, and some operations must not be abandoned while they run.
     let has_started = pods.iter().any(|pod| phase(pod) != "Pending");
 
+    let mut shared = Vec::new();
+    let mut is_provisioning = false;
     for pod in pods {
         for mounted in pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()) {
             let is_new_target = has_new_target && mounted.name == TARGET_VOLUME;
@@ -135,15 +137,23 @@ pub(in crate::jobs) async fn check_job(
                 return Err(Error::Conflict);
             }
 
+            is_provisioning |= volumes.is_empty() && phase(pod) == "Pending";
             let is_cache = mounted.name == CACHE_VOLUME;
             for volume in volumes {
                 if let Some(cause) = keep(ctx, &volume, has_foreign_files).await?
                     && (has_foreign_files || !has_started || !is_cache)
                 {
-                    stuck::mark_volume_shared(observed, cause, is_cache);
+                    shared.push((is_cache, cause));
                 }
             }
         }
+    }
+
+    // A volume that is provisioned after its PVC's deletion is deleted at once. The pod waits for it anyway.
+    if let Some((is_cache, cause)) = shared.into_iter().min()
+        && !is_provisioning
+    {
+        stuck::mark_volume_shared(observed, cause, is_cache);
     }
     Ok(())
 }
