@@ -57,8 +57,14 @@ impl Case {
 
         let applications = try_join_all(this.classes().map(|(kind, class)| this.install(kind, class)));
         this.live = tokio::try_join!(applications, scenario.back_up(POLICY, POLICY))?.0;
-        let faults = join_all(this.classes().map(|(kind, class)| this.operate(kind, class))).await;
-        this.faults.extend(faults.into_iter().flatten());
+        // A recovery is incomplete if a PVC gets its first backup meanwhile.
+        for is_recovery in [false, true] {
+            let batch = this
+                .classes()
+                .filter(|(kind, _)| (*kind == Kind::Recovery) == is_recovery);
+            let faults = join_all(batch.map(|(kind, class)| this.operate(kind, class))).await;
+            this.faults.extend(faults.into_iter().flatten());
+        }
 
         // An operation that waits keeps its PVCs.
         scenario
@@ -144,11 +150,9 @@ impl Case {
             (true, _) if kind == Kind::Copy => Some("copyMethod: Direct"),
             (_, true) => None,
             (true, false) => Some("pathPattern"),
-            // The plugin prints only the message.
-            (false, false) if [Kind::Recovery, Kind::Test, Kind::Scratch].contains(&kind) => {
-                Some("with other data")
-            }
-            (false, false) => Some("VolumeShared"),
+            (false, false) if [Kind::Restore, Kind::Populator].contains(&kind) => Some("VolumeShared"),
+            // The plugin prints no reason, and all failed backups have the same one.
+            (false, false) => Some("a directory with other data"),
         }
     }
 

@@ -12,11 +12,12 @@ use futures::future::join_all;
 use case::Case;
 use storage::{Provisioner, Reclaim, Template};
 
-/// Runs a [`Case`] for each reclaim policy.
-async fn run(provisioner: Provisioner, template: Template) -> Result<()> {
-    let cases =
-        [Reclaim::Retain, Reclaim::Delete].map(|reclaim| Box::pin(Case::run(provisioner, template, reclaim)));
-    let results = join_all(cases).await;
+/// Runs the cases concurrently, and fails with the faults of all.
+async fn run_cases(cases: &[(Provisioner, Template, Reclaim)]) -> Result<()> {
+    let runs = cases
+        .iter()
+        .map(|&(provisioner, template, reclaim)| Box::pin(Case::run(provisioner, template, reclaim)));
+    let results = join_all(runs).await;
 
     let errors: Vec<_> = results
         .into_iter()
@@ -27,28 +28,34 @@ async fn run(provisioner: Provisioner, template: Template) -> Result<()> {
     Ok(())
 }
 
+/// Runs a case for each reclaim policy.
+async fn run(provisioner: Provisioner, template: Template) -> Result<()> {
+    run_cases(&[Reclaim::Retain, Reclaim::Delete].map(|reclaim| (provisioner, template, reclaim))).await
+}
+
+/// Has each template, each reclaim policy and each kind of handle. The slow scenarios have the other combinations.
 #[tokio::test]
 #[ignore = "needs cluster, csi, kopia"]
-async fn unknown_shared_template_loses_no_files() -> Result<()> {
-    run(Provisioner::Unknown, Template::Shared).await
+async fn unknown_templates_lose_no_files() -> Result<()> {
+    run_cases(&[
+        (Provisioner::Unknown, Template::Shared, Reclaim::Retain),
+        (Provisioner::Unknown, Template::Nested, Reclaim::Delete),
+        (Provisioner::Unknown, Template::Named, Reclaim::Retain),
+        (Provisioner::Opaque, Template::Shared, Reclaim::Delete),
+    ])
+    .await
 }
 
 #[tokio::test]
-#[ignore = "needs cluster, csi, kopia"]
-async fn unknown_nested_template_loses_no_files() -> Result<()> {
-    run(Provisioner::Unknown, Template::Nested).await
-}
-
-#[tokio::test]
-#[ignore = "needs cluster, csi, kopia"]
-async fn unknown_named_template_works_and_leaks_nothing() -> Result<()> {
-    run(Provisioner::Unknown, Template::Named).await
-}
-
-#[tokio::test]
-#[ignore = "needs cluster, csi, kopia"]
-async fn opaque_shared_template_loses_no_files() -> Result<()> {
-    run(Provisioner::Opaque, Template::Shared).await
+#[ignore = "slow, needs cluster, csi, kopia"]
+async fn unknown_templates_lose_no_files_with_the_other_reclaim_policy() -> Result<()> {
+    run_cases(&[
+        (Provisioner::Unknown, Template::Shared, Reclaim::Delete),
+        (Provisioner::Unknown, Template::Nested, Reclaim::Retain),
+        (Provisioner::Unknown, Template::Named, Reclaim::Delete),
+        (Provisioner::Opaque, Template::Shared, Reclaim::Retain),
+    ])
+    .await
 }
 
 #[tokio::test]

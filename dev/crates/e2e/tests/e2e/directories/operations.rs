@@ -267,7 +267,7 @@ impl Operation<'_> {
         let name = self.kind.name();
         let spec = json!({ "mover": { "cache": { "mode": mode, "storageClassName": self.class.name } } });
         start_backup(scenario, &name, &self.live_pvc(), spec).await?;
-        self.outcome::<Snapshot>().await?;
+        scenario.succeeded(&name).await?;
         if self.kind == Kind::EphemeralCache || self.refusal.is_some() {
             return Ok(());
         }
