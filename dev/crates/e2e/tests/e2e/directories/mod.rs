@@ -4,6 +4,7 @@
 mod case;
 mod local_path;
 mod operations;
+mod serial;
 pub mod storage;
 
 use anyhow::{Result, ensure};
@@ -31,31 +32,6 @@ async fn run_cases(cases: &[(Provisioner, Template, Reclaim)]) -> Result<()> {
 /// Runs a case for each reclaim policy.
 async fn run(provisioner: Provisioner, template: Template) -> Result<()> {
     run_cases(&[Reclaim::Retain, Reclaim::Delete].map(|reclaim| (provisioner, template, reclaim))).await
-}
-
-/// Has each template, each reclaim policy and each kind of handle. The slow scenarios have the other combinations.
-#[tokio::test]
-#[ignore = "needs cluster, csi, kopia"]
-async fn unknown_templates_lose_no_files() -> Result<()> {
-    run_cases(&[
-        (Provisioner::Unknown, Template::Shared, Reclaim::Retain),
-        (Provisioner::Unknown, Template::Nested, Reclaim::Delete),
-        (Provisioner::Unknown, Template::Named, Reclaim::Retain),
-        (Provisioner::Opaque, Template::Shared, Reclaim::Delete),
-    ])
-    .await
-}
-
-#[tokio::test]
-#[ignore = "slow, needs cluster, csi, kopia"]
-async fn unknown_templates_lose_no_files_with_the_other_reclaim_policy() -> Result<()> {
-    run_cases(&[
-        (Provisioner::Unknown, Template::Shared, Reclaim::Delete),
-        (Provisioner::Unknown, Template::Nested, Reclaim::Retain),
-        (Provisioner::Unknown, Template::Named, Reclaim::Delete),
-        (Provisioner::Opaque, Template::Shared, Reclaim::Retain),
-    ])
-    .await
 }
 
 #[tokio::test]

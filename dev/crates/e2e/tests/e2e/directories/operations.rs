@@ -231,7 +231,11 @@ impl Operation<'_> {
         } else {
             scenario.lab.create(self.storage.pvc(self.class, "lost")).await?;
             self.storage.volume("app-lost").await?;
-            plugin(scenario, &format!("{RECOVER} --overwrite-pvc app-lost")).await?;
+            plugin(
+                scenario,
+                &format!("{RECOVER} --original-gone --overwrite-pvc app-lost"),
+            )
+            .await?;
         }
         page(&self.storage.directory(self.class, "app-lost").await?, "app-lost").map(drop)
     }
