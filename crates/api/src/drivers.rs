@@ -223,7 +223,10 @@ fn prints(template: &str, token: &str) -> bool {
         .filter_map(|rest| rest.split_once("}}"));
     actions.any(|(action, _)| {
         let mut words = action.split(|c: char| !c.is_alphanumeric() && c != '.');
-        words.clone().any(|word| word == token) && !words.any(|word| ["if", "slice", "len"].contains(&word))
+        // `printf` cuts a value with a verb such as `%.8s`.
+        words.clone().any(|word| word == token)
+            && !action.contains("%.")
+            && !words.any(|word| ["if", "slice", "len"].contains(&word))
     })
 }
 

@@ -48,6 +48,7 @@ fn template_is_safe_only_with_a_name_in_the_syntax_of_its_driver() {
         (LOCAL, "pathPattern", r#"{{ .PVC.Namespace }}/{{ index .PVC.Annotations "path" }}"#, "shared"),
         (LOCAL, "pathPattern", "{{ .PVC.Namespace }}/.PVC.Name", "shared"),
         (LOCAL, "pathPattern", "{{ slice .PVC.Name 0 4 }}", "shared"),
+        (LOCAL, "pathPattern", r#"{{ printf "%.8s" .PVC.Name }}"#, "shared"),
         (LOCAL, "pathPattern", r#"{{ if eq .PVC.Name "a" }}a{{ else }}b{{ end }}"#, "shared"),
         (LOCAL, "pathPattern", "${.PVC.name}", "shared"),
         (LOCAL, "pathPattern", "{{ .PVC.Namespace }}/{{ .PVC.Name }}/", "named"),

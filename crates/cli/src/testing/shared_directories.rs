@@ -85,6 +85,10 @@ async fn known_template_gets_no_restore_target_and_the_printed_steps_work() {
     let refused = env.run("restore wiki --to copy").await;
     assert_eq!(refused.code, 1, "{refused}");
     refused.assert_has("subDir").assert_has("--storage-class");
+    assert!(
+        !refused.to_string().contains("your own"),
+        "that PVC could get the application's directory"
+    );
     assert_eq!(env.findings("").await, [""; 0]);
     assert_eq!(env.names("persistentvolumes").len(), 1);
 

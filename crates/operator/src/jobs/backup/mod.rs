@@ -690,7 +690,14 @@ fn parse_result(uid: &str, output: &Output) -> Result<TakenSnapshot, Failure> {
             super::driver::output::failure_reason(failure.class),
             failure.message.clone(),
         ),
-        Err(cause @ super::NoResult::VolumeShared { .. }) => (Reason::VolumeShared, format!("{cause}.")),
+        Err(super::NoResult::VolumeShared { cause, is_cache }) => {
+            let remedy = if *is_cache {
+                "The next attempt has no cache PVC."
+            } else {
+                "Set copyMethod: Direct in the SnapshotPolicy, as `protect --copy-method direct` does."
+            };
+            (Reason::VolumeShared, format!("{cause}. {remedy}"))
+        }
         Err(cause) if output.is_failed_start() => {
             (Reason::PodNotStarted, format!("The backup Job failed: {cause}."))
         }

@@ -58,7 +58,8 @@ pub async fn check_class(
 fn explain(kept: &VolumeView) -> String {
     format!(
         "StorageClass {} gave PVC {} a directory with other data, so its PersistentVolume {} is retained. Holdfast creates no \
-         PVC of that class in this namespace until an administrator deletes that PersistentVolume, which leaves its files",
+         PVC of that class in this namespace until an administrator corrects the class and deletes that PersistentVolume, \
+         which leaves its files",
         kept.class, kept.claim.name, kept.name
     )
 }

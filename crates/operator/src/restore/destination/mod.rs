@@ -182,10 +182,19 @@ impl<'a> Target<'a> {
 
     /// Tells the user how to get the data without a PVC that Holdfast creates in the target's StorageClass.
     #[must_use]
-    pub fn how_to_avoid_class(self, restore: &Restore) -> &'static str {
+    pub fn how_to_avoid_class(self, facts: &RestoreFacts) -> &'static str {
+        let original = facts
+            .resolved()
+            .and_then(|backup| backup.volume.as_ref()?.name.as_deref());
+        // Any other PVC that the user creates in that class could get the original's directory too.
+        let is_original = original == self.pvc_name(facts) && facts.source_namespace() == facts.namespace();
         match self {
-            Self::Populator if restore.is_test() => {
-                "In the test's CronJob, set another storageClassName, or remove the test with `protect --no-test`."
+            Self::Populator if facts.restore.is_test() => {
+                "Choose another class with `protect --test --test-storage-class`, or remove the test with `protect --no-test`."
+            }
+            Self::Populator if !is_original => "Re-create the PVC with another storageClassName.",
+            _ if !is_original => {
+                "Repeat the command with --storage-class and another class. In a Restore, set spec.target.pvc.storageClassName."
             }
             Self::Populator => {
                 "Re-create the PVC with another storageClassName. Or re-create it without dataSourceRef and selector, and \
@@ -193,7 +202,7 @@ impl<'a> Target<'a> {
             }
             Self::NewPvc(_) | Self::NewPvcInPlace(_) | Self::ExistingPvc(_) | Self::None => {
                 "Repeat the command with --storage-class and another class. Or create the PVC from your own manifest, and \
-                 repeat the command, which then offers to write into it. In a Restore, set spec.target.pvc.storageClassName or \
+                 repeat the command, which then says how to write into it. In a Restore, set spec.target.pvc.storageClassName or \
                  spec.target.pvcRef."
             }
         }
@@ -395,7 +404,7 @@ impl Target<'_> {
 
         if self.is_new_volume() {
             let class = pvc.storage().storage_class_name;
-            let remedy = self.how_to_avoid_class(&facts.restore);
+            let remedy = self.how_to_avoid_class(facts);
             shared::check_class(ctx, facts.job_namespace(), class.as_deref(), remedy).await?;
         }
         Ok(pvc)

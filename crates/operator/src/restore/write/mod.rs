@@ -40,7 +40,7 @@ pub fn decide(facts: &RestoreFacts, snapshot: &ResolvedRestore, now: Timestamp) 
     }
 
     if let Output::Missing(cause @ NoResult::VolumeShared { is_cache: false, .. }) = &job.output {
-        let remedy = target.how_to_avoid_class(&facts.restore);
+        let remedy = target.how_to_avoid_class(facts);
         return RestoreStep::Fail(RestoreReason::VolumeShared, format!("{cause}. {remedy}"));
     }
 
