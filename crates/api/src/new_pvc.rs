@@ -5,6 +5,14 @@ use crate::restore::{NewPvc, RecordedVolume};
 use holdfast_core::restore::pvc_size_for;
 use k8s_openapi::api::storage::v1::StorageClass;
 
+/// A backup from a newer cluster can record another mode, for which the API server would reject the PVC.
+const ACCESS_MODES: [&str; 4] = [
+    "ReadWriteOnce",
+    "ReadWriteOncePod",
+    "ReadWriteMany",
+    "ReadOnlyMany",
+];
+
 impl RecordedVolume {
     /// Whether the PVC had `volumeMode: Block`.
     #[must_use]
@@ -57,7 +65,11 @@ impl NewPvc {
                 .access_modes
                 .iter()
                 .any(|mode| mode.starts_with("ReadWrite"));
-            new.access_modes = if is_same_class && is_writable {
+            let are_known = recorded
+                .access_modes
+                .iter()
+                .all(|mode| ACCESS_MODES.contains(&mode.as_str()));
+            new.access_modes = if is_same_class && is_writable && are_known {
                 recorded.access_modes.clone()
             } else {
                 vec!["ReadWriteOnce".to_owned()]

@@ -196,6 +196,10 @@ impl RecordedProtection {
             record.retention = None;
             lost.insert("retention".to_owned(), Value::Null);
         }
+        if let Some(Value::Array(schedules)) = lost.get("schedules") {
+            let known = schedules.iter().flat_map(RecordedSchedule::deserialize);
+            record.schedules = known.take(SCHEDULES_LIMIT).collect();
+        }
         if lost.contains_key("deletionPolicy") {
             record.deletion_policy = Some(DeletionPolicy::Retain);
         }

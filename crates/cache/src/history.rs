@@ -139,7 +139,7 @@ impl SnapshotView {
     /// Whether the backup has succeeded, and is neither missing nor possibly inconsistent.
     fn is_intact(&self) -> bool {
         self.snapshot_id().is_some()
-            && self.phase() != Some(SnapshotPhase::Failed)
+            && !matches!(self.phase(), Some(SnapshotPhase::Failed | SnapshotPhase::Unknown))
             && !self.is_vanished()
             && !self.is_inconsistent()
     }

@@ -124,3 +124,30 @@ fn health_annotations_keep_their_other_fields() {
     let recorded = RecordedClocks::of(&pvc(names::OVERDUE_CLOCKS, &clocks));
     assert_eq!(json!(recorded), json!([clocks[1]]));
 }
+
+#[test]
+fn unknown_value_in_a_schedule_costs_no_other_schedule() {
+    let schedules = json!([{ "cron": "H 3 * * *" }, { "cron": "H 5 * * *", "suspend": "untilMonday" }]);
+    let text = json!({ "policy": "wiki", "schedules": schedules }).to_string();
+
+    let record = RecordedProtection::decode(&text).unwrap();
+
+    assert_eq!(json!(record.schedules), json!([{ "cron": "H 3 * * *" }]));
+    assert_eq!(record.unrecorded, ["schedules"]);
+}
+
+#[test]
+fn unknown_access_mode_is_not_requested() {
+    let recorded = json!({ "storageClassName": "fast", "accessModes": ["ReadWriteOncePerZone"] });
+    let recorded = serde_json::from_value(recorded).unwrap();
+
+    let new = holdfast_api::restore::NewPvc::default().with_defaults(
+        &recorded,
+        Some(&Default::default()),
+        1,
+        |_| None,
+    );
+
+    assert_eq!(new.storage_class_name.as_deref(), Some("fast"));
+    assert_eq!(new.access_modes, ["ReadWriteOnce"]);
+}

@@ -427,3 +427,22 @@ async fn recovery_does_not_warn_that_retention_would_delete_a_pinned_backup() {
         3
     );
 }
+
+#[tokio::test(start_paused = true)]
+async fn backup_with_a_phase_of_a_newer_version_is_not_chosen() {
+    let env = TestEnv::protected().await;
+    env.advance("1h").await;
+    env.set_files("data", &[("v2", 1 << 30)]);
+    env.ok("backup wiki").await;
+    env.settle().await;
+    let newest = env.names("snapshots").pop().unwrap();
+    env.put(
+        &format!("snapshots/{newest}"),
+        json!({ "status": { "phase": "Quarantined" } }),
+    );
+    env.settle().await;
+
+    env.ok("restore wiki --to copy --yes").await;
+
+    assert!(env.files("copy").contains_key("v1"));
+}

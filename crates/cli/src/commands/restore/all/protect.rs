@@ -47,9 +47,7 @@ impl State {
             Self::Suspended(command) => format!(
                 "The schedule is suspended, as before, so no backups run. To resume it:\n    {command}"
             ),
-            Self::Unscheduled => {
-                "There is no schedule, as before, so backups run only on request.".to_owned()
-            }
+            Self::Unscheduled => "There is no schedule, so backups run only on request.".to_owned(),
             Self::LeftTo(tool) => format!("Backups start once {tool} has applied its manifests."),
             Self::ReadsLiveVolume => protection::LIVE_VOLUME.to_owned(),
             Self::Lacks(Setting::Hooks) => {
