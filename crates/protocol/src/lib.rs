@@ -16,10 +16,12 @@ pub mod ids;
 pub mod lenient;
 pub mod metadata;
 pub mod outcome;
+pub mod password;
 pub mod progress;
 pub mod replication;
 pub mod restore;
 pub mod result_codes;
+pub mod text;
 pub mod work;
 
 /// Version of the job spec and the outcome.

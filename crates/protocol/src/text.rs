@@ -1,0 +1,42 @@
+//! Turns the files and Secret values that users write into the text that they see.
+
+use icu_properties::CodePointSetData;
+use icu_properties::props::DefaultIgnorableCodePoint;
+use std::io;
+
+/// Decodes UTF-8, or the encoding that a byte-order mark names. The result has no mark.
+///
+/// # Errors
+/// If the bytes are invalid in that encoding.
+pub fn decode(bytes: &[u8]) -> io::Result<String> {
+    match encoding_rs::UTF_8.decode(bytes) {
+        (text, _, false) => Ok(text.into_owned()),
+        (_, _, true) => Err(io::Error::other("the text is not UTF-8: save it as UTF-8")),
+    }
+}
+
+/// Checks that `text` neither starts nor ends with an invisible character.
+///
+/// # Errors
+/// With a sentence that starts with `subject` and names the character.
+pub fn check_ends(subject: &str, text: &str) -> Result<(), String> {
+    let ignorable = CodePointSetData::new::<DefaultIgnorableCodePoint>();
+    let is_invisible = |c: &char| c.is_whitespace() || c.is_control() || ignorable.contains(*c);
+    let (place, found) = match [text.chars().next(), text.chars().last()].map(|c| c.filter(is_invisible)) {
+        [Some(first), _] => ("starts", first),
+        [None, Some(last)] => ("ends", last),
+        [None, None] => return Ok(()),
+    };
+
+    let name = match found {
+        '\0' => "a null character, as in UTF-16 without a byte-order mark",
+        ' ' => "a space",
+        '\t' => "a tab",
+        '\n' | '\r' => "a line break",
+        '\u{a0}' => "a no-break space",
+        '\u{200b}' => "a zero-width space",
+        '\u{feff}' => "a byte-order mark",
+        _ => "an invisible character",
+    };
+    Err(format!("{subject} {place} with {name} (U+{:04X})", found as u32))
+}
