@@ -7,4 +7,5 @@ pub(crate) mod request;
 pub mod sample;
 pub mod savings;
 pub(crate) mod stale;
+pub(crate) mod stored;
 pub mod survey;

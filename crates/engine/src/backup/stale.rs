@@ -5,17 +5,13 @@
 //! file in every later backup, so the files that changed shortly before the copy are compared with the parent. The same
 //! holds for a database that was written through mapped memory while the parent read the live volume.
 
-use crate::backup::databases;
-use crate::files::{Entry, FileKind, Reader, failed};
-use crate::restore::have_chunks;
-use crate::source::Source;
+use crate::backup::{databases, stored};
+use crate::files::{Entry, FileKind};
 use crate::{BackupRequest, EngineError, Repository, SnapshotInfo};
 use holdfast_protocol::metadata::{BackupMetadata, VolumeRead};
 use jiff::{SignedDuration, Timestamp};
-use sha2::{Digest as _, Sha256};
-use std::collections::{BTreeMap, HashSet};
+use std::collections::BTreeMap;
 use std::fs::Metadata;
-use std::io::{self, Read as _, Write};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
@@ -158,96 +154,18 @@ fn is_current(
     }
 
     let reader = repository.reader()?;
-    let files = unchanged_files(reader.as_ref(), parent, root, recent)?;
+    let paths = recent.0.iter().map(PathBuf::as_path);
+    let mut files = stored::entries(reader.as_ref(), parent, root, paths)?;
+    files.retain(|(path, stored)| has_size_and_time(path, stored));
     eprintln!(
         "comparing {} recently written files with the previous backup",
         files.len()
     );
-    have_same_contents(reader.as_ref(), &files)
-}
-
-/// A file of the source, and the parent's entry at its path.
-struct UnchangedFile<'a> {
-    path: &'a Path,
-    stored: Entry,
-}
-
-/// Looks up the `recent` files in `parent`, one level at a time, and reads only the directories that lead to them.
-fn unchanged_files<'a>(
-    reader: &dyn Reader,
-    parent: &SnapshotInfo,
-    root: &Path,
-    recent: &'a RecentFiles,
-) -> Result<Vec<UnchangedFile<'a>>, EngineError> {
-    // The parent's names are untrusted. They only select paths that the survey has found, and each at most once.
-    let mut files: HashSet<&Path> = recent.0.iter().map(PathBuf::as_path).collect();
-    let mut directories: HashSet<&Path> = files
-        .iter()
-        .copied()
-        .flat_map(|path| path.ancestors().skip(1))
-        .collect();
-
-    let mut unchanged = Vec::new();
-    let mut level = vec![(root.to_owned(), reader.root(parent))];
-    while !level.is_empty() {
-        let mut next = Vec::new();
-        let entries: Vec<&Entry> = level.iter().map(|(_, entry)| entry).collect();
-        reader.directories(&entries, &mut |index, children| {
-            let (directory, _) = &level[index];
-            for stored in children {
-                let path = directory.join(&stored.name);
-                if stored.is_directory() && directories.remove(path.as_path()) {
-                    next.push((path, stored));
-                } else if let Some(path) = files.take(path.as_path())
-                    && has_size_and_time(path, &stored)
-                {
-                    unchanged.push(UnchangedFile { path, stored });
-                }
-            }
-            Ok(())
-        })?;
-        level = next;
-    }
-    Ok(unchanged)
+    stored::have_contents(reader.as_ref(), &files)
 }
 
 fn has_size_and_time(path: &Path, stored: &Entry) -> bool {
     path.symlink_metadata().is_ok_and(|file| {
         stored.info.kind == FileKind::File(file.len()) && stored.info.modified == modified(&file)
     })
-}
-
-/// Whether every local file equals the parent's entry. Downloads the files only if the source cannot compare chunks.
-fn have_same_contents(source: &dyn Source, files: &[UnchangedFile<'_>]) -> Result<bool, EngineError> {
-    let entries: Vec<&Entry> = files.iter().map(|file| &file.stored).collect();
-    if source.capabilities().can_compare {
-        let paths: Vec<_> = files.iter().map(|file| file.path).collect();
-        return have_chunks(source, &paths, &entries);
-    }
-
-    let mut local = Checksum::default();
-    for file in files {
-        crate::backup::sample::open(file.path)
-            .and_then(|opened| io::copy(&mut opened.take(file.stored.size), &mut local))
-            .map_err(|cause| failed(&format!("{:?}: {cause}", file.path)))?;
-    }
-
-    let mut stored = Checksum::default();
-    source.contents(&entries, &mut stored)?;
-
-    Ok(local.0.finalize() == stored.0.finalize())
-}
-
-#[derive(Default)]
-struct Checksum(Sha256);
-
-impl Write for Checksum {
-    fn write(&mut self, data: &[u8]) -> io::Result<usize> {
-        self.0.update(data);
-        Ok(data.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
 }

@@ -3,9 +3,10 @@
 //! kopia saves a complete snapshot whenever its input ends. After a read error, the pipe therefore stays open until
 //! kopia has been killed.
 
+use super::Connection;
+use super::backup::{BackupInput, create_arguments};
 use super::command::Output;
 use super::output::TAG_DEVICE_SIZE;
-use super::{BackupInput, Connection, create_arguments};
 use crate::block::{self, CHUNK, Device, IMAGE};
 use crate::{BackupRequest, EngineError, ErrorClass, SnapshotInfo};
 use std::io::{self, PipeWriter, Read as _, Write as _};
