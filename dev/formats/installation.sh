@@ -248,7 +248,7 @@ maintenance() {
 unfinished_rollback() {
   application uploads
   k patch "$(k get pods -l app=uploads -o name)" --patch='{"metadata": {"finalizers": ["example.com/wait"]}}'
-  kubectl-holdfast --namespace "$engine" rollback uploads-2 --yes --allow-attribute-loss &
+  kubectl-holdfast --namespace "$engine" rollback uploads-2 --yes &
   local plugin=$!
   await deployment/uploads --for=jsonpath='{.spec.replicas}'=0
   kill -KILL $plugin

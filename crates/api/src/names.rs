@@ -263,10 +263,8 @@ pub const ORIGINAL_NAME: &str = "kopiur.home-operations.com/original-name";
 /// restores. On a dry run, it lists the policy of each safety backup that must fit the quota, comma-separated.
 pub const SAFETY_BACKUP: &str = "kopiur.home-operations.com/safety-backup";
 /// Annotation on a rollback's Restore and its dry run: the `spec.repository` of the safety backup, JSON. That repository's
-/// engine determines what an undo can bring back.
+/// engine determines what could be missing from that backup.
 pub const SAFETY_REPOSITORY: &str = "kopiur.home-operations.com/safety-repository";
-/// Label on a PVC: if `true`, the user accepts that its backups lack extended attributes, ACLs and hard links.
-pub const METADATA_OPTIONAL_LABEL: &str = "kopiur.home-operations.com/metadata-optional";
 /// Label on a PVC: if `true`, the user accepts that a database changes while its backups read it.
 pub const CONSISTENCY_OPTIONAL_LABEL: &str = "kopiur.home-operations.com/consistency-optional";
 /// Annotation of a Deployment or StatefulSet that `kubectl holdfast rollback` has stopped: what is needed to start it

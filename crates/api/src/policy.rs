@@ -87,7 +87,7 @@ pub struct SnapshotPolicySpec {
     pub error_handling: Option<ErrorHandling>,
     /// How files are read and checked for changes.
     pub upload: Option<Upload>,
-    /// Scheduled checks that the backups are readable. Off by default.
+    /// Checks that the backups are readable. Defaults to a weekly quick check, which `{}` turns off.
     pub verification: Option<Verification>,
     /// Not supported yet.
     pub preflight: Option<UnsupportedValue>,

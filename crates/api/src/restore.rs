@@ -269,9 +269,6 @@ pub struct RestoreOptions {
     /// Restore every readable file of a damaged backup. If any file is skipped, the Restore ends as Failed
     /// and names it. Cannot be combined with `enableFileDeletion`.
     pub ignore_errors: Option<bool>,
-    /// Let a rollback replace or delete files whose extended attributes or ACLs its safety backup cannot store. Only the
-    /// Restores of `kubectl holdfast rollback` need this.
-    pub allow_attribute_loss: Option<bool>,
 }
 
 impl Default for RestoreOptions {
@@ -291,7 +288,6 @@ impl Default for RestoreOptions {
             overwrite_directories: None,
             overwrite_symlinks: None,
             ignore_errors: None,
-            allow_attribute_loss: None,
         }
     }
 }
@@ -430,23 +426,6 @@ pub struct ExpectedChanges {
     /// The volume is so full that undoing the restore needs a larger PVC.
     #[serde(default)]
     pub undo_needs_room: bool,
-    /// Files and directories that lose extended attributes or ACLs which a rollback's safety backup cannot store.
-    pub lost_attributes: Option<AffectedFiles>,
-    /// Files that lose hard links which a rollback's safety backup cannot store.
-    pub lost_hard_links: Option<AffectedFiles>,
-    /// Named pipes and devices that are removed, and that a rollback's safety backup cannot store.
-    pub lost_special_files: Option<AffectedFiles>,
-}
-
-/// Some files of a volume.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
-pub struct AffectedFiles {
-    /// Number of files.
-    #[serde(default)]
-    pub count: i64,
-    /// Path of one of them, possibly shortened.
-    #[serde(default)]
-    pub example: String,
 }
 
 /// Phase of a Restore.
@@ -501,7 +480,7 @@ pub struct ResolvedRestore {
     pub application_user: Option<RecordedUser>,
     /// How the application got access to the files, if the backup records it: OneUser, Root or ByOwner.
     pub application_access: Option<String>,
-    /// What the backup did not store although the policy did not exclude it, such as hard links.
+    /// What the backup did not store although the policy did not exclude it.
     pub omitted: Option<String>,
     /// A database file that changed while the backup read the live volume, or whose log was excluded, so that the backup may be
     /// inconsistent.
@@ -574,7 +553,7 @@ pub struct RecordedSource {
     pub application_user: Option<RecordedUser>,
     /// How the application got access to the files: OneUser, Root or ByOwner.
     pub application_access: Option<String>,
-    /// What the backup did not store although the policy did not exclude it, such as hard links.
+    /// What the backup did not store although the policy did not exclude it.
     pub omitted: Option<String>,
     /// The most common owners and groups of the files.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

@@ -338,12 +338,9 @@ pub struct Stats {
     /// Only root can restore the files so that the application keeps its access to them.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub restore_needs_root: bool,
-    /// Number of files and directories whose extended attributes or ACLs the engine did not store.
+    /// The first few `.kopiaignore` files whose rules the backup did not apply, comma-separated.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub attributes_omitted: Option<i64>,
-    /// The bytes that a restore needs, if they exceed the source volume only because hard links become copies.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub expanded_bytes: Option<i64>,
+    pub unapplied_ignore_files: Option<String>,
     /// A database file that changed while the backup read the live volume, or whose log was excluded, so that the backup may be
     /// inconsistent.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -34,8 +34,7 @@ pub struct Files {
     /// `/.snapshot` and `/.zfs`.
     #[schemars(length(max = 100), inner(length(min = 1, max = 1024)))]
     pub ignore_rules: Option<Vec<String>>,
-    /// Exclude directories marked with `CACHEDIR.TAG`. Defaults to the repository's kopia policy (initially
-    /// true), and to false for Restic.
+    /// Exclude directories marked with `CACHEDIR.TAG`. Defaults to false.
     pub ignore_cache_dirs: Option<bool>,
     /// No effect: an unchanged backup is still saved, and takes no extra space.
     pub ignore_identical_snapshots: Option<bool>,

@@ -25,6 +25,24 @@ pub struct Verification {
     pub success_expr: Option<String>,
 }
 
+impl Verification {
+    /// The default: a weekly quick check, after the default time of the backup. Each policy gets its own day and minute.
+    #[must_use]
+    pub fn weekly() -> Self {
+        let quick = QuickVerification {
+            schedule: Some(PeriodicSchedule {
+                cron: "H 5 * * H".to_owned(),
+                ..PeriodicSchedule::default()
+            }),
+            ..QuickVerification::default()
+        };
+        Self {
+            quick: Some(quick),
+            ..Self::default()
+        }
+    }
+}
+
 /// A check with sampled reads.
 #[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]

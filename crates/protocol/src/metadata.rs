@@ -166,12 +166,9 @@ pub struct BackupMetadata {
     pub unallocated: Option<u64>,
     /// The bytes that the source's filesystem saved by compressing the files. Set by the mover.
     pub compressed: Option<u64>,
-    /// Number of files and directories whose extended attributes or ACLs the engine did not store. Set by the mover.
-    #[serde(rename = "attributesOmitted")]
-    pub attributes_omitted: Option<u64>,
-    /// The bytes that a restore needs, if they exceed the source volume only because hard links become copies. Set by the mover.
-    #[serde(rename = "expandedBytes")]
-    pub expanded_bytes: Option<u64>,
+    /// The first few `.kopiaignore` files whose rules the backup did not apply, comma-separated. Set by the mover.
+    #[serde(rename = "unappliedIgnoreFiles")]
+    pub unapplied_ignore_files: Option<String>,
     /// The owners and groups of the files, the most common first. Set by the mover.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub owners: Vec<BackupUser>,
@@ -223,8 +220,7 @@ impl BackupMetadata {
             access: None,
             unallocated: None,
             compressed: None,
-            attributes_omitted: None,
-            expanded_bytes: None,
+            unapplied_ignore_files: None,
             owners: Vec::new(),
             volume: None,
             read: Some(VolumeRead::Live),

@@ -309,10 +309,8 @@ pub struct TakenSnapshot {
     pub incomplete: bool,
     /// Summary of the source data that the engine did not store although the policy does not exclude it.
     pub omitted: Option<String>,
-    /// See [`crate::metadata::BackupMetadata::attributes_omitted`].
-    pub attributes_omitted: Option<u64>,
-    /// See [`crate::metadata::BackupMetadata::expanded_bytes`].
-    pub expanded_bytes: Option<u64>,
+    /// See [`crate::metadata::BackupMetadata::unapplied_ignore_files`].
+    pub unapplied_ignore_files: Option<String>,
     /// See [`crate::metadata::BackupMetadata::changed_database`].
     pub changed_database: Option<String>,
     /// Only root can restore the files so that the application keeps its access to them.

@@ -114,8 +114,6 @@ pub struct RestoreItem {
     /// In a dry run, also check that a safety backup of the target would hold every file.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub check_safety_backup: bool,
-    /// Set if the restore belongs to a rollback whose safety backup stores no extended attributes, ACLs or hard links.
-    pub attribute_loss: Option<AttributeLoss>,
     /// In a dry run, check only the snapshot, because the target is not mounted.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub skip_target: bool,
@@ -135,16 +133,6 @@ pub struct RestoreItem {
     /// The ID of the snapshot that a rollback has just taken of the target. The mover checks whether it still describes the
     /// target (`docs/design/writer.md#unchanged-files`).
     pub safety_backup: Option<SnapshotId>,
-}
-
-/// Whether a rollback may destroy extended attributes and ACLs that its undo cannot bring back
-/// (`docs/design/writer.md#what-an-undo-cannot-bring-back`).
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum AttributeLoss {
-    /// A dry run reports the loss in [`ExpectedChanges::losses`].
-    Allow,
-    /// A loss results in [`Rejection::TargetUnsuitable`].
-    Reject,
 }
 
 /// An exception to the check of a snapshot's data (`docs/design/engines.md#data-check`).
@@ -297,29 +285,6 @@ pub struct ExpectedChanges {
     pub replaced_files: u64,
     /// The volume is so full that a rollback to its current files would be refused.
     pub undo_needs_room: bool,
-    /// Empty without [`RestoreItem::attribute_loss`].
-    pub losses: Losses,
-}
-
-/// The entries that a restore replaces or deletes, by what a Kopia backup of them lacks.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-pub struct Losses {
-    /// Entries with extended attributes or ACLs that a new file would not get.
-    pub attributes: AffectedFiles,
-    /// Names of files that have several.
-    pub hard_links: AffectedFiles,
-    /// Named pipes and devices.
-    pub special_files: AffectedFiles,
-}
-
-/// Some entries of a volume.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct AffectedFiles {
-    /// Number of entries.
-    pub count: u64,
-    /// The path of one, escaped and shortened. Empty if there are none.
-    pub example: String,
 }
 
 /// Why nothing was written.

@@ -391,7 +391,7 @@ pub struct BackupCheck {
 pub struct BackupOptions {
     /// Exclusions in `.gitignore` syntax, without negations. They add to the repository's global rules.
     pub ignore: Option<Vec<String>>,
-    /// Skip directories with a `CACHEDIR.TAG`. If absent, Kopia follows its policy and Restic includes them.
+    /// Skip directories with a `CACHEDIR.TAG`. If absent, they are stored, whatever kopia's own policy says.
     pub ignore_cache_dirs: Option<bool>,
     /// Skip and count unreadable files. Kopia only.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]

@@ -4,7 +4,7 @@
 
 use std::borrow::Cow;
 
-use holdfast_api::repository::{Engine, ExecutionMode, RepositoryPhase, RepositoryStatus};
+use holdfast_api::repository::{ExecutionMode, RepositoryPhase, RepositoryStatus};
 use holdfast_api::restore::RestorePhase;
 use holdfast_api::shared::RepositoryRef;
 use holdfast_api::snapshot::{JobStatus, RunFailure, SnapshotPhase, Timing};
@@ -311,12 +311,6 @@ impl AnyObject {
     pub fn repository_spec(&self) -> Option<&RepositorySpec> {
         let namespaced = self.get::<Repository>().map(|object| &object.spec);
         namespaced.or_else(|| Some(&self.get::<ClusterRepository>()?.spec.repository))
-    }
-
-    /// Whether this is a repository with the Restic engine.
-    pub fn is_restic(&self) -> bool {
-        self.repository_spec()
-            .is_some_and(|spec| spec.engine == Engine::Restic)
     }
 
     /// The status of a Repository or ClusterRepository.

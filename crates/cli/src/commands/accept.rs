@@ -22,9 +22,9 @@ use crate::client::connect::{Connection, list_matching};
 use crate::client::kinds::Kind;
 use crate::client::objects::{self, Scope};
 use crate::client::patch::{MergePatch, RequestMode};
+use crate::diagnosis::health;
 use crate::diagnosis::index::Index;
 use crate::diagnosis::inventory::Inventory;
-use crate::diagnosis::{checks, health};
 use crate::terminal::output::print;
 use crate::terminal::spinner;
 use crate::workloads::pvc_group;
@@ -40,7 +40,6 @@ Examples:
   kubectl holdfast accept pvc/spool --always  # is often nearly empty
   kubectl holdfast accept pvc/old-name        # was renamed or removed
   kubectl holdfast accept pvc/scratch         # has no policy, and needs none
-  kubectl holdfast accept pvc/wiki            # does not need its extended attributes, ACLs or hard links
   kubectl holdfast accept pvc/cache --inconsistent  # has a database that you do not need
   kubectl holdfast accept policy/wiki         # is suspended or has no schedule on purpose
   kubectl holdfast accept namespace/staging   # was deleted; needs write access to the ClusterRepository";
@@ -284,14 +283,6 @@ impl Observed {
         all.any(|health| health.problem(Reason::DatabaseChanged).is_some())
     }
 
-    /// Whether `doctor` warns that the PVC's backups lack attributes or hard links.
-    fn lacks_metadata(&self) -> bool {
-        let findings = checks::metadata::findings(&Index::new(&self.inventory));
-        findings
-            .iter()
-            .any(|finding| finding.object.name == self.key.name)
-    }
-
     /// Whether the PVC could be deleted now without causing an error.
     fn allows_deletion(&self) -> bool {
         snapshots::health(&self.key, None, self.backups(), clock::now())
@@ -354,12 +345,7 @@ async fn accept_pvc(connection: &Connection, name: &str, args: &Args) -> Result<
             text += &accept_lack_of_backups(connection, &observed, pvc).await?;
         }
 
-        // These labels are permanent, so they must not be a side effect of accepting something else.
-        if text.is_empty() && !args.loss && observed.lacks_metadata() {
-            let effect = "needs no backups of its extended attributes, ACLs and hard links. A rollback still asks before \
-                it destroys attributes or ACLs";
-            text += &label(connection, pvc, names::METADATA_OPTIONAL_LABEL, effect).await?;
-        }
+        // This label is permanent, so it must not be a side effect of accepting something else.
         if text.is_empty() && !args.loss && observed.may_be_inconsistent() {
             text += &accept_inconsistency(connection, name).await?;
         }

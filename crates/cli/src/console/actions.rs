@@ -111,9 +111,6 @@ async fn command_line(connection: &Connection, params: &Params) -> Result<Vec<St
         "rollback" => {
             params.confirmed()?;
             words.push("--yes".to_owned());
-            if params.get("allow-attribute-loss") == Some("yes") {
-                words.push("--allow-attribute-loss".to_owned());
-            }
         }
         "restore" if is_for_all => words.push("--yes".to_owned()),
         "restore" => {
@@ -163,9 +160,10 @@ pub async fn launch(
     });
     if !is_running {
         // This action answers an open confirmation, or can make it outdated.
-        console.actions.borrow_mut().retain(|action| {
-            action.namespace != namespace || action.task.transcript().confirmation.is_none()
-        });
+        console
+            .actions
+            .borrow_mut()
+            .retain(|action| action.namespace != namespace || !action.task.transcript().needs_confirmation);
 
         let task = Task::start(work);
         console.actions.borrow_mut().push(Action {
@@ -226,7 +224,7 @@ fn action_row(action: &Action) -> Value {
     let result = action.task.result();
     let (state, output) = match (result, &action.namespace) {
         (None, _) => ("Running", String::new()),
-        (Some(_), _) if transcript.confirmation.is_some() => ("Waiting", String::new()),
+        (Some(_), _) if transcript.needs_confirmation => ("Waiting", String::new()),
         (Some(Ok(output)), _) => ("Succeeded", output),
         (Some(Err(error)), None) => ("Failed", error.to_string()),
         (Some(Err(error)), Some(namespace)) => {
@@ -238,7 +236,7 @@ fn action_row(action: &Action) -> Value {
         "policy": action.policy,
         "pvc": action.pvc,
         "undo": transcript.undo_snapshot,
-        "confirmation": transcript.confirmation,
+        "confirmation": transcript.needs_confirmation,
         "needs_quota": transcript.needs_quota,
         "warnings": transcript.warnings,
         "words": action.words,

@@ -360,7 +360,7 @@ async fn approval_covers_only_what_the_page_showed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn rollback_is_confirmed_after_its_check_and_attribute_loss_separately() {
+async fn rollback_is_confirmed_after_its_check() {
     let env = TestEnv::protected().await;
     let action = format!(
         "/TOKEN/rollback?ns=shop&source=snapshot/{}",
@@ -380,28 +380,17 @@ async fn rollback_is_confirmed_after_its_check_and_attribute_loss_separately() {
         tasks.await;
         browser.get("activity?ns=shop").await
     };
-    let checkbox = r#"name="allow-attribute-loss""#;
 
     let page = submit("check=yes").await;
     assert!(
         page.contains("no file to delete or replace") && page.contains(r#"name="confirm""#),
         "{page}"
     );
-    assert!(!page.contains(checkbox), "{page}");
 
-    browser.env.set_files("data", &[("new.xattr", 1)]);
+    assert_eq!(browser.env.take_steps(), "check");
+
     let page = submit("confirm=yes").await;
-    assert!(
-        page.contains(checkbox) && page.contains("such as new.xattr"),
-        "{page}"
-    );
-    assert_eq!(browser.env.take_steps(), "check, check");
-
-    let page = submit("confirm=yes&allow-attribute-loss=yes").await;
-    assert!(
-        page.contains("was rolled back") && !page.contains(checkbox),
-        "{page}"
-    );
+    assert!(page.contains("was rolled back"), "{page}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -3,9 +3,9 @@
 use anyhow::Result;
 use holdfast_api::policy::{PolicySource, PvcSelector, Retention};
 use holdfast_api::restore::{FromPolicy, Populator};
-use holdfast_api::shared::{LabelSelector, LocalRef, PeriodicSchedule};
+use holdfast_api::shared::{LabelSelector, LocalRef};
 use holdfast_api::source_options::{Compression, Files};
-use holdfast_api::verification::{QuickVerification, Verification};
+use holdfast_api::verification::Verification;
 use holdfast_api::{Restore, RestoreSpec, SnapshotPolicy, SnapshotPolicySpec};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
@@ -14,33 +14,19 @@ use crate::backups::retention::short_name;
 use crate::backups::runs;
 use crate::client::objects;
 
-/// Weekly, after the default time of the backup. Each policy gets its own day and minute.
-const VERIFICATION_SCHEDULE: &str = "H 5 * * H";
-
 /// The settings of a new policy that no flag changes.
 pub fn fixed_settings() -> SnapshotPolicySpec {
-    let quick = QuickVerification {
-        schedule: Some(PeriodicSchedule {
-            cron: VERIFICATION_SCHEDULE.to_owned(),
-            ..PeriodicSchedule::default()
-        }),
-        ..QuickVerification::default()
-    };
-
     SnapshotPolicySpec {
         compression: Some(Compression {
             compressor: Some("zstd".to_owned()),
             ..Compression::default()
         }),
-        // Kopia would omit directories such as `.venv`, and a rollback would then empty them.
+        // Kopiur and older operators would omit directories such as `.venv`.
         files: Some(Files {
             ignore_cache_dirs: Some(false),
             ..Files::default()
         }),
-        verification: Some(Verification {
-            quick: Some(quick),
-            ..Verification::default()
-        }),
+        verification: Some(Verification::weekly()),
         ..SnapshotPolicySpec::default()
     }
 }

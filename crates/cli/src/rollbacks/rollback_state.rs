@@ -70,11 +70,6 @@ impl RollbackRun {
         self.flags.push("--no-safety-backup".to_owned());
     }
 
-    /// Records that the run may destroy attributes that its safety backup cannot store.
-    pub fn allow_attribute_loss(&mut self) {
-        self.flags.push("--allow-attribute-loss".to_owned());
-    }
-
     /// Records that the run writes to another PVC than the one that was backed up.
     pub fn write_to(&mut self, pvc: &str) {
         self.flags.push(format!("--to={pvc}"));
@@ -106,7 +101,6 @@ impl RollbackRun {
             .options("--user", self.flag_values("--user"))
             .flag_if("--privileged", self.has_flag("--privileged"))
             .flag_if("--no-safety-backup", self.has_flag("--no-safety-backup"))
-            .flag_if("--allow-attribute-loss", self.has_flag("--allow-attribute-loss"))
             .namespace(namespace)
             .into()
     }
@@ -176,7 +170,7 @@ mod tests {
             assert_eq!(state.replicas, 1);
             assert_eq!(
                 state.run.command("restic"),
-                "kubectl holdfast rollback snapshot/uploads-2 --allow-attribute-loss -n restic"
+                "kubectl holdfast rollback snapshot/uploads-2 -n restic"
             );
         }
     }

@@ -24,16 +24,8 @@ pub struct Transcript {
     pub estimate: String,
     /// The Snapshot that undoes a rollback.
     pub undo_snapshot: Option<String>,
-    /// Set if a rollback has passed its checks, and ended only because it needs this confirmation.
-    pub confirmation: Option<Confirmation>,
-}
-
-/// What the user has to agree to before a rollback starts.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize)]
-pub enum Confirmation {
-    Rollback,
-    /// The rollback, and the loss of extended attributes or ACLs.
-    AttributeLoss,
+    /// Whether a rollback has passed its checks, and ended only because it needs a confirmation.
+    pub needs_confirmation: bool,
 }
 
 /// A transcript that the console reads while the command writes it.

@@ -5,7 +5,6 @@
 #[macro_use]
 pub mod terminal;
 mod accidents;
-mod attributes;
 mod auto_protect;
 pub mod browsing;
 mod cleanup;
@@ -13,6 +12,7 @@ mod closer_matches;
 mod coverage;
 mod data_time;
 mod databases;
+mod exclusions;
 mod former_names;
 mod history;
 mod json_output;

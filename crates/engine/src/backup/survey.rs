@@ -85,10 +85,8 @@ pub struct Survey {
     /// The logical size of the files in bytes.
     pub bytes: u64,
     pub savings: Savings,
-    /// See [`holdfast_protocol::metadata::BackupMetadata::attributes_omitted`]. Only Kopia's scan sets this.
-    pub attributes_omitted: Option<u64>,
-    /// See [`holdfast_protocol::metadata::BackupMetadata::expanded_bytes`]. Only Kopia's scan sets this.
-    pub expanded_bytes: Option<u64>,
+    /// See [`holdfast_protocol::metadata::BackupMetadata::unapplied_ignore_files`]. Only Kopia's scan sets this.
+    pub unapplied_ignore_files: Option<String>,
 }
 
 impl Survey {

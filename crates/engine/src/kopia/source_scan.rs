@@ -9,7 +9,7 @@ use super::policy::Files;
 use super::source_check::SourceCheck;
 use crate::backup::exclusions::{Directory, is_cache};
 use crate::backup::stale::Risk;
-use crate::backup::survey::{Survey, allocated, display};
+use crate::backup::survey::{Survey, display};
 use crate::fs_type::BTRFS;
 use crate::{BackupOptions, EngineError, ErrorClass, is_in_system_directory};
 use holdfast_protocol::metadata::{BackupMetadata, VolumeRead};
@@ -128,9 +128,6 @@ pub(super) fn scan(
         ));
     }
 
-    found.survey.attributes_omitted = (found.with_attributes > 0).then_some(found.with_attributes);
-    found.survey.expanded_bytes = found.expanded_bytes(root);
-
     let parts: Vec<String> = found
         .omitted
         .iter()
@@ -154,12 +151,6 @@ struct Findings {
     survey: Survey,
     /// By a description of the kind.
     omitted: BTreeMap<&'static str, Omission>,
-    /// The number of entries below the root that have attributes or ACLs of their own.
-    with_attributes: u64,
-    /// The bytes that the files occupy if each name is a copy.
-    bytes_as_copies: u64,
-    /// The bytes that the files occupy with their hard links.
-    bytes_as_links: u64,
     /// The first entry that a rule or the size limit excludes, other than a system directory.
     excluded: Option<String>,
     /// The paths whose names kopia cannot store.
@@ -177,22 +168,6 @@ impl Findings {
         omission.count += 1;
     }
 
-    /// The room that a restore needs, if a volume like the one at `root` is too small only for the copies of hard links.
-    /// A PVC's capacity would not show that: it includes the filesystem's overhead, and some storage does not enforce it.
-    fn expanded_bytes(&self, root: &Path) -> Option<u64> {
-        let usage = rustix::fs::statvfs(root).ok()?;
-        let reserved = usage.f_bfree.saturating_sub(usage.f_bavail);
-        let usable = usage
-            .f_blocks
-            .saturating_sub(reserved)
-            .saturating_mul(usage.f_frsize);
-        let total = usage.f_blocks.saturating_mul(usage.f_frsize);
-
-        let has_links = self.bytes_as_copies > self.bytes_as_links;
-        (has_links && self.bytes_as_links <= total && self.bytes_as_copies > usable)
-            .then_some(self.bytes_as_copies)
-    }
-
     fn merge(&mut self, other: Self) {
         for (kind, Omission { count, example }) in other.omitted {
             self.omitted
@@ -201,9 +176,6 @@ impl Findings {
                 .count += count;
         }
         self.survey.merge(other.survey);
-        self.with_attributes += other.with_attributes;
-        self.bytes_as_copies = self.bytes_as_copies.saturating_add(other.bytes_as_copies);
-        self.bytes_as_links = self.bytes_as_links.saturating_add(other.bytes_as_links);
         self.excluded = self.excluded.take().or(other.excluded);
         self.invalid.extend(other.invalid);
         self.subdirectories.extend(other.subdirectories);
@@ -351,20 +323,12 @@ impl Scan<'_> {
             );
         }
 
-        let bytes = allocated(metadata);
-        found.bytes_as_copies = found.bytes_as_copies.saturating_add(bytes);
-        found.bytes_as_links = found
-            .bytes_as_links
-            .saturating_add(bytes / metadata.nlink().max(1));
-
         self.inspect_attributes(path, found);
     }
 
     fn inspect_attributes(&self, path: &Path, found: &mut Findings) {
         if !crate::attributes::explicit::names(path).is_empty() {
             found.note("extended attributes and ACLs", self.root, path);
-            // The root's attributes usually come from the provisioner, and no restore changes them.
-            found.with_attributes += u64::from(path != self.root);
         }
     }
 }

@@ -26,7 +26,7 @@ use crate::error::TARGET_ADVICE;
 use crate::files::OwnerAndMode;
 use crate::{EngineError, ErrorClass, SnapshotInfo};
 pub use holdfast_protocol::restore::Existing;
-use holdfast_protocol::restore::{AttributeLoss, Rejection};
+use holdfast_protocol::restore::Rejection;
 use jiff::Timestamp;
 use rustix::process::geteuid;
 use std::path::{Path, PathBuf};
@@ -141,8 +141,6 @@ pub struct RestoreOptions {
     pub paths: Vec<String>,
     /// A backup of the target. Its files may be patched, and Kopia uses it to prove which are unchanged.
     pub safety_backup: Option<SnapshotInfo>,
-    /// Whether the restore may destroy attributes and ACLs. Set only if its safety backup cannot store them.
-    pub attribute_loss: Option<AttributeLoss>,
 }
 
 impl RestoreOptions {
@@ -211,7 +209,6 @@ impl Default for RestoreOptions {
             atomic: false,
             paths: Vec::new(),
             safety_backup: None,
-            attribute_loss: None,
         }
     }
 }

@@ -323,8 +323,7 @@ fn record_survey(
         metadata.owners = survey.owners.most_common();
         metadata.unallocated = Some(survey.savings.holes);
         metadata.compressed = Some(survey.savings.compressed);
-        metadata.attributes_omitted = survey.attributes_omitted;
-        metadata.expanded_bytes = survey.expanded_bytes;
+        metadata.unapplied_ignore_files = survey.unapplied_ignore_files;
         request.tags.extend([metadata.tag()]);
         reread::if_stale(request, survey.candidates, parent, engine);
     }
@@ -374,8 +373,9 @@ impl Report {
             files_failed: sizes.files_failed,
             incomplete: metadata.as_ref().is_some_and(|tag| tag.incomplete),
             omitted: info.tags.get(TAG_OMITTED).cloned(),
-            attributes_omitted: metadata.as_ref().and_then(|tag| tag.attributes_omitted),
-            expanded_bytes: metadata.as_ref().and_then(|tag| tag.expanded_bytes),
+            unapplied_ignore_files: metadata
+                .as_ref()
+                .and_then(|tag| tag.unapplied_ignore_files.clone()),
             changed_database: metadata.as_ref().and_then(|tag| tag.changed_database.clone()),
             restore_needs_root: metadata.is_some_and(restore_needs_root),
             resolved: Some(Box::new(crate::resolve::describe(info))),

@@ -466,7 +466,6 @@ fn engine_options(item: &RestoreItem, earlier: Option<&Marker>) -> RestoreOption
         paths: item.paths.clone(),
         safety_backup: None,
         has_other_marker: false,
-        attribute_loss: item.attribute_loss,
     }
 }
 
@@ -743,7 +742,6 @@ mod tests {
             dry_run: false,
             rollback: false,
             check_safety_backup: false,
-            attribute_loss: None,
             skip_target: false,
             data_check: None,
             exclusive: false,

@@ -56,7 +56,6 @@ pub fn restore_item(fixture: &Fixture, taken: &TakenSnapshot, existing: Existing
         dry_run: false,
         rollback: false,
         check_safety_backup: false,
-        attribute_loss: None,
         skip_target: false,
         data_check: None,
         exclusive: false,

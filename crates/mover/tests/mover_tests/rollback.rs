@@ -1,7 +1,6 @@
 //! Tests that a rollback writes only what differs, and that neither it nor its undo loses a file. The volume is the
 //! fixture's directory `source`.
 
-mod consent;
 mod cost;
 mod damage;
 mod limits;
@@ -18,7 +17,7 @@ use crate::support::{Fixture, Run, on_both_engines, random_bytes};
 use holdfast_core::restore::{SYSTEM_DIRECTORIES, system_directory_rules};
 use holdfast_protocol::metadata::{BackupMetadata, BackupUser};
 use holdfast_protocol::outcome::{FailureClass, TakenSnapshot};
-use holdfast_protocol::restore::{AttributeLoss, DataCheck, Existing, RestoreItem};
+use holdfast_protocol::restore::{DataCheck, Existing, RestoreItem};
 use holdfast_protocol::work::{BackupItem, EngineKind, Operation};
 use rustix::fs::{XattrFlags, getxattr, setxattr};
 use std::fs::{self, File};
@@ -60,7 +59,6 @@ fn dry_run(fixture: &Fixture, chosen: &TakenSnapshot) -> Operation {
     item.exclusive = true;
     if fixture.engine == EngineKind::Kopia {
         item.check_safety_backup = true;
-        item.attribute_loss = Some(AttributeLoss::Reject);
     }
     Operation::Restore { item }
 }

@@ -8,7 +8,7 @@ use super::{record, status, write};
 use crate::context::{Context, Error};
 use crate::jobs::{self, Owner};
 use crate::metrics::BackupResult;
-use holdfast_api::restore::{AffectedFiles, ExpectedChanges, NotRestored, RestoreProgress, RestoreStatus};
+use holdfast_api::restore::{ExpectedChanges, NotRestored, RestoreProgress, RestoreStatus};
 use holdfast_api::snapshot::RunFailure;
 use holdfast_core::restore::{ReasonClass, RestoreReason};
 use holdfast_core::units;
@@ -87,13 +87,6 @@ pub async fn checked(
 }
 
 fn expected_changes(changes: &protocol::ExpectedChanges) -> ExpectedChanges {
-    let affected = |files: &protocol::AffectedFiles| {
-        (files.count > 0).then(|| AffectedFiles {
-            count: signed(files.count),
-            example: files.example.clone(),
-        })
-    };
-
     ExpectedChanges {
         current_bytes: signed(changes.current_bytes),
         deleted_files: signed(changes.deleted_files),
@@ -101,9 +94,6 @@ fn expected_changes(changes: &protocol::ExpectedChanges) -> ExpectedChanges {
         deleted_examples: changes.deleted_examples.clone(),
         replaced_files: signed(changes.replaced_files),
         undo_needs_room: changes.undo_needs_room,
-        lost_attributes: affected(&changes.losses.attributes),
-        lost_hard_links: affected(&changes.losses.hard_links),
-        lost_special_files: affected(&changes.losses.special_files),
     }
 }
 
@@ -275,7 +265,7 @@ fn kept_caveat(not_set: &Unrestored) -> String {
     if not_set.kept_attributes > 0 {
         let paths = units::count(signed(not_set.kept_attributes), "path");
         caveat += &format!(
-            " The extended attributes and ACLs of {paths} were kept and not rolled back, because Kopia does not store them."
+            " The extended attributes and ACLs of {paths} were kept and not rolled back, because this backup does not have them."
         );
     }
     caveat

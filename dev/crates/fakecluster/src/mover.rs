@@ -12,9 +12,9 @@ use holdfast_protocol::chunks::{self, ListedMetadata};
 use holdfast_protocol::metadata::{BackupMetadata, PROTECTION_TAG, VolumeRead};
 use holdfast_protocol::outcome::{FailureClass, Outcome};
 use holdfast_protocol::restore::{
-    AttributeLoss, DELETED_EXAMPLES_LIMIT, Existing, ExpectedChanges, RestoreItem, SnapshotQuery,
+    DELETED_EXAMPLES_LIMIT, Existing, ExpectedChanges, RestoreItem, SnapshotQuery,
 };
-use holdfast_protocol::work::{BackupItem, EngineKind, MoverJobSpec, Operation, SourceId, short_id};
+use holdfast_protocol::work::{BackupItem, MoverJobSpec, Operation, SourceId, short_id};
 use holdfast_runtime::results::Results;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
@@ -28,9 +28,6 @@ pub type Storage = BTreeMap<String, Vec<StoredBackup>>;
 
 /// Followed by a restore's UID, names the file that marks that restore as unfinished.
 const MARKER: &str = ".holdfast-restore-";
-
-/// A file whose name has this suffix has an extended attribute.
-const ATTRIBUTE_SUFFIX: &str = ".xattr";
 
 /// A file whose name has this suffix is a database that changes during every backup of the live volume.
 const BUSY_SUFFIX: &str = ".busy";
@@ -138,7 +135,6 @@ impl StoredBackup {
             "dataTime": self.data_time(), "changedDatabase": tag["changedDatabase"],
             "backupUser": self.metadata().map(|tag| tag.user), "applicationUser": tag["application"],
             "provenance": self.provenance().map(|record| record.lineage_only().to_string()),
-            "omitted": tag["attributesOmitted"].as_u64().map(|_| "extended attributes and ACLs"),
             "applicationAccess": tag["access"], "volume": tag["volume"], "owners": crate::keys::items(&tag["owners"]),
         })
     }
@@ -318,14 +314,6 @@ impl Mover<'_> {
                 "a restore into the source volume is unfinished",
             );
         }
-        let with_attributes = self
-            .files
-            .keys()
-            .filter(|name| name.ends_with(ATTRIBUTE_SUFFIX))
-            .count();
-        if self.spec.repository.engine == EngineKind::Kopia && with_attributes > 0 {
-            tag.attributes_omitted = Some(with_attributes as u64);
-        }
         if tag.read == Some(VolumeRead::Live) {
             tag.changed_database = self
                 .files
@@ -352,7 +340,7 @@ impl Mover<'_> {
             "filesNew": backup.files.len(), "filesModified": 0, "filesUnchanged": 0,
             "firstOfSource": backups.iter().all(|other| other.source != backup.source),
             "changedDatabase": tag.changed_database,
-            "incomplete": tag.incomplete, "attributesOmitted": tag.attributes_omitted, "resolved": backup.resolved(),
+            "incomplete": tag.incomplete, "resolved": backup.resolved(),
         });
         backups.push(backup);
         success("backedUp", json!({ "taken": 1, "first": taken }))
@@ -415,7 +403,7 @@ impl Mover<'_> {
         success("restore", result)
     }
 
-    fn expected_changes(&self, backup: &StoredBackup, item: &RestoreItem) -> ExpectedChanges {
+    fn expected_changes(&self, backup: &StoredBackup) -> ExpectedChanges {
         let mut changes = ExpectedChanges::default();
         for (name, size) in self.files.iter() {
             let stored = backup.files.get(name);
@@ -426,10 +414,6 @@ impl Mover<'_> {
                 changes.deleted_bytes += size;
                 changes.deleted_examples.push(name.clone());
                 changes.deleted_examples.truncate(DELETED_EXAMPLES_LIMIT);
-            }
-            if item.attribute_loss.is_some() && name.ends_with(ATTRIBUTE_SUFFIX) && stored != Some(size) {
-                changes.losses.attributes.count += 1;
-                changes.losses.attributes.example.clone_from(name);
             }
         }
         changes
@@ -460,11 +444,7 @@ impl Mover<'_> {
                 "the target volume is not empty",
             );
         }
-        let changes = self.expected_changes(backup, item);
-        if item.attribute_loss == Some(AttributeLoss::Reject) && changes.losses.attributes.count > 0 {
-            let message = "files would lose extended attributes: add --allow-attribute-loss";
-            return rejection(FailureClass::OperationFailed, "TargetUnsuitable", message);
-        }
+        let changes = self.expected_changes(backup);
         if item.dry_run {
             let is_block = backup
                 .metadata()

@@ -30,10 +30,9 @@ use kube::ResourceExt as _;
 use crate::client::any_object::AnyObject;
 use crate::client::clock;
 use crate::client::connect::Connection;
-use crate::client::object_name::ObjectName;
 use crate::client::patch::RequestMode;
+use crate::diagnosis::health;
 use crate::diagnosis::index::Index;
-use crate::diagnosis::{checks, health};
 use crate::protection::auto::AutoProtect;
 use crate::protection::schedule::{NIGHTLY, describe_schedule};
 use crate::terminal::backup::{BackupOptions, back_up};
@@ -426,31 +425,12 @@ async fn take_backups(connection: &Connection, policies: &[SnapshotPolicy], flag
         let warnings = [
             root::restore_warning(&state, policies),
             loss_warning(&state, policies),
-            metadata_warning(&state, policies),
         ];
         for warning in warnings.iter().flatten() {
             flags.say(warning)?;
         }
     }
     result
-}
-
-/// The warnings of `doctor` about the extended attributes, ACLs and hard links that the backups of the `policies` lack.
-fn metadata_warning(state: &NamespaceState, policies: &[SnapshotPolicy]) -> Option<String> {
-    let names: Vec<_> = policies.iter().map(ObjectName::of).collect();
-
-    let mut lines = Vec::new();
-    for finding in checks::metadata::findings(&Index::new(&state.inventory)) {
-        if finding
-            .related
-            .policy
-            .is_some_and(|policy| names.contains(&policy))
-        {
-            lines.push(format!("Warning: {}", finding.message));
-            lines.extend(finding.commands.iter().map(|step| format!("    {step}")));
-        }
-    }
-    (!lines.is_empty()).then(|| lines.join("\n"))
 }
 
 /// Names the re-created PVCs of the `policies`, because their successful backup does not have the earlier data.

@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use anyhow::{Result, bail, ensure};
 use holdfast_api::policy::{CopyMethod, SnapshotPolicySpec};
 use holdfast_api::protection::Manager;
-use holdfast_api::shared::RepositoryRef;
 use holdfast_api::{SnapshotPolicy, SnapshotSchedule};
 use holdfast_core::command::Command;
 use holdfast_core::units;
@@ -17,11 +16,10 @@ use super::sources::SourceChanges;
 use super::state::NamespaceState;
 use super::{Args, NIGHTLY, choose, create, describe_schedule};
 use crate::backups::retention;
-use crate::client::any_object::AnyObject;
 use crate::client::clock;
 use crate::client::objects::{self, Object};
 use crate::client::patch::MergePatch;
-use crate::protection::repositories::{self, Position};
+use crate::protection::repositories;
 use crate::protection::schedule;
 
 /// Plans the update of an existing policy. Only its sources and the settings that the flags name are changed.
@@ -281,22 +279,10 @@ fn set_repository(state: &NamespaceState, argument: &str, policy: &mut SnapshotP
         return Ok(());
     }
 
-    // A rollback uses the first repository, and only Restic restores attributes and hard links.
-    let is_restic =
-        |reference: &RepositoryRef| state.find_repository(reference).is_some_and(AnyObject::is_restic);
-    let (position, purpose) = if is_restic(&wanted) && !all.first().is_some_and(is_restic) {
-        (
-            Position::First,
-            "To back up there too, and restore from there by default",
-        )
-    } else {
-        (Position::Last, "To back up there too")
-    };
-
     let command =
         |patch: MergePatch| format!("kubectl patch kopiasp/{name} -n {namespace} --type=merge -p '{patch}'");
-    let both = match repositories::add(&policy.spec, &wanted, position) {
-        Some(patch) => format!("{purpose}:\n    {}", command(patch)),
+    let both = match repositories::add(&policy.spec, &wanted) {
+        Some(patch) => format!("To back up there too:\n    {}", command(patch)),
         None => format!(
             "A policy with hooks has one repository. To back up there too, create a copy of it:\n    \
              kubectl get kopiasp/{name} -n {namespace} -o yaml"

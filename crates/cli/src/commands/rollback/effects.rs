@@ -1,6 +1,6 @@
 //! Puts into words what the dry run of a rollback has found in the live volume.
 
-use holdfast_api::restore::{AffectedFiles, ExpectedChanges};
+use holdfast_api::restore::ExpectedChanges;
 use holdfast_core::command::Command;
 use holdfast_core::units;
 
@@ -8,7 +8,7 @@ use super::plan::VolumePlan;
 use crate::backups::snapshots;
 use crate::client::clock;
 use crate::client::text::printable;
-use crate::terminal::transcript::{self, tell};
+use crate::terminal::transcript::tell;
 use crate::terminal::{restore_check, style};
 
 /// Prints the backup that one PVC gets, and the current data that it loses.
@@ -36,7 +36,7 @@ pub fn describe(plan: &VolumePlan, namespace: &str) {
         None if plan.volume.is_block => tell!("  The whole block volume is OVERWRITTEN."),
         None => tell!(
             "  The check could not inspect the volume while it is in use. How many files the rollback DELETES and \
-             REPLACES, and what an undo cannot bring back, is unknown."
+             REPLACES is unknown."
         ),
     }
 }
@@ -68,37 +68,6 @@ fn name_deleted_files(changes: &ExpectedChanges) -> String {
     match total.saturating_sub(changes.deleted_examples.len()) {
         0 => names,
         others => format!("{names} and {others} more"),
-    }
-}
-
-/// Warns of everything that the rollback of `pvc` destroys and its safety backup cannot store.
-pub fn warn_of_losses(pvc: &str, changes: &ExpectedChanges) {
-    let kinds = [
-        (
-            &changes.lost_attributes,
-            "with extended attributes or ACLs",
-            "cannot bring those back",
-        ),
-        (
-            &changes.lost_hard_links,
-            "with hard links",
-            "may bring them back as separate copies",
-        ),
-        (
-            &changes.lost_special_files,
-            "of a special type (named pipe or device)",
-            "cannot bring them back",
-        ),
-    ];
-
-    for (files, property, consequence) in kinds {
-        if let Some(AffectedFiles { count, example }) = files {
-            transcript::warn(&format!(
-                "PVC {pvc}: The rollback changes or deletes {} {property}, such as {}. An undo {consequence}.",
-                units::count(*count, "file"),
-                printable(example)
-            ));
-        }
     }
 }
 

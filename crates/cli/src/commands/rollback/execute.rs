@@ -184,7 +184,6 @@ impl<'a> Rollback<'a> {
         self.wait_until_unused().await?;
         self.check_exclusive_volumes().await?;
         let safety_backups = self.back_up().await?;
-        self.check_attributes(&safety_backups).await?;
 
         self.keep_stopped().await?;
         self.check_other_pods().await?;
@@ -234,35 +233,16 @@ impl<'a> Rollback<'a> {
         owner.is_some() && self.plans.iter().any(|plan| plan.check_uid.as_ref() == owner)
     }
 
-    /// Repeats the dry runs that could not mount their volume.
+    /// Repeats the dry runs that could not mount their volume, so that no PVC is restored if another is refused. A single
+    /// Restore checks its volume itself before it writes.
     async fn check_exclusive_volumes(&self) -> Result<(), Halt> {
-        let exclusive = self.plans.iter().filter(|plan| plan.volume.is_exclusive);
-        let requests = exclusive.map(|plan| plan.dry_run(self.connection, self.plans));
-        self.check_again(requests.collect()).await
-    }
-
-    /// Repeats the dry runs of the volumes whose safety backups lack attributes, because the application has written to them
-    /// since the confirmation.
-    async fn check_attributes(&self, safety_backups: &[Snapshot]) -> Result<(), Halt> {
-        let mut requests = Vec::new();
-        for (plan, backup) in self.plans.iter().zip(safety_backups) {
-            let lacks_attributes =
-                snapshots::stats(backup).is_some_and(|stats| stats.attributes_omitted.is_some());
-            if lacks_attributes && !plan.allows_attribute_loss() && !plan.volume.is_exclusive {
-                requests.push(restore_check::dry_run_of(self.connection, &plan.restore));
-            }
-        }
-        self.check_again(requests).await
-    }
-
-    /// Runs dry runs on the stopped volumes, so that no PVC is restored if another is refused. A single Restore checks its
-    /// volume itself before it writes.
-    async fn check_again(&self, requests: Vec<Restore>) -> Result<(), Halt> {
         if self.plans.len() == 1 {
             return Ok(());
         }
 
-        let checks = restore_check::run(self.connection, requests, self.deadline).await?;
+        let exclusive = self.plans.iter().filter(|plan| plan.volume.is_exclusive);
+        let requests = exclusive.map(|plan| plan.dry_run(self.connection, self.plans));
+        let checks = restore_check::run(self.connection, requests.collect(), self.deadline).await?;
         let refusal = checks
             .iter()
             .find_map(|check| restore_check::refusal(check, &check.spec.target.pvc_ref.as_ref()?.name));

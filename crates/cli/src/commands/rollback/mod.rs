@@ -38,7 +38,7 @@ use crate::client::failure::{Code, failure};
 use crate::client::objects;
 use crate::rollbacks::rollback_state::RollbackRun;
 use crate::rollbacks::workload::{self, Workload};
-use crate::terminal::transcript::{self, Confirmation, tell};
+use crate::terminal::transcript::{self, tell};
 use crate::terminal::{prompt, restore_check, submit};
 
 const EXAMPLES: &str = "Examples:
@@ -62,10 +62,6 @@ pub struct Args {
     /// lost for good.
     #[arg(long)]
     no_safety_backup: bool,
-    /// Replace or delete files even if the safety backup cannot store their extended attributes or ACLs. --yes does not
-    /// imply this.
-    #[arg(long)]
-    allow_attribute_loss: bool,
     #[command(flatten)]
     user: RestoreUser,
     /// How long to wait in all, such as 30m. Unlimited by default. After a timeout, the workload stays stopped.
@@ -85,13 +81,12 @@ pub struct Args {
 pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     let options = Options {
         no_safety_backup: args.no_safety_backup,
-        allow_attribute_loss: args.allow_attribute_loss,
         user: &args.user,
         yes: args.yes,
         deadline: args.timeout.and_then(submit::deadline),
     };
     let volumes = select::volumes(connection, args).await?;
-    let mut planned = plan(connection, &options, volumes).await?;
+    let planned = plan(connection, &options, volumes).await?;
 
     if args.backup.at.is_none() {
         planned.check_newest_backup(&args.backup.source)?;
@@ -99,7 +94,6 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
 
     planned.describe();
     planned.suggest_single_files(&args.user);
-    planned.confirm_attribute_loss(args.yes)?;
 
     let pvcs = execute::pvcs(&planned.plans).join(", ");
     let question = match planned.other_pvcs.as_slice() {
@@ -110,7 +104,7 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
         ),
     };
     prompt::confirm(&question, args.yes).inspect_err(|_| {
-        transcript::update(|transcript| transcript.confirmation = Some(Confirmation::Rollback));
+        transcript::update(|transcript| transcript.needs_confirmation = true);
     })?;
     planned.execute().await
 }
@@ -118,7 +112,6 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
 /// How to roll back, apart from the choice of backups.
 pub struct Options<'a> {
     pub no_safety_backup: bool,
-    pub allow_attribute_loss: bool,
     pub user: &'a RestoreUser,
     /// Whether the rollback runs without a question, so that nobody reads its warnings first.
     pub yes: bool,
@@ -146,9 +139,6 @@ pub async fn plan<'a>(
     let mut run = RollbackRun::new(options.user);
     if options.no_safety_backup {
         run.skip_safety_backup();
-    }
-    if options.allow_attribute_loss {
-        run.allow_attribute_loss();
     }
     if let Some(pvc) = volumes.iter().find_map(Volume::other_target) {
         run.write_to(pvc);
@@ -212,50 +202,8 @@ impl Planned<'_> {
         Ok(())
     }
 
-    /// Asks a separate question for each PVC that would lose attributes for good. `yes` does not answer it.
-    fn confirm_attribute_loss(&mut self, yes: bool) -> Result<()> {
-        if yes || !prompt::is_possible() {
-            return self.check_attribute_loss().inspect_err(|_| {
-                transcript::update(|transcript| transcript.confirmation = Some(Confirmation::AttributeLoss));
-            });
-        }
-
-        for plan in self.plans.iter_mut().filter(|plan| plan.lacks_consent()) {
-            let pvc = &plan.volume.pvc;
-            prompt::confirm(
-                &format!("Lose those extended attributes and ACLs of PVC {pvc} for good?"),
-                false,
-            )?;
-            plan::allow_attribute_loss(&mut plan.restore.spec);
-        }
-        Ok(())
-    }
-
-    /// Fails if a PVC would lose attributes for good, and the user has not agreed to that.
-    fn check_attribute_loss(&self) -> Result<()> {
-        let Some(plan) = self.plans.iter().find(|plan| plan.lacks_consent()) else {
-            return Ok(());
-        };
-
-        let pvc = &plan.volume.pvc;
-        let namespace = &self.connection.namespace;
-        let mut allowed = self.run.clone();
-        allowed.allow_attribute_loss();
-        let message = format!(
-            "files of PVC {pvc} would lose extended attributes or ACLs that a Kopia safety backup cannot store, so nothing \
-             was changed. To lose them for good, run:\n    {}\n\
-             To keep them in the safety backup, create a repository with `init URL --engine restic --name restic`, put it \
-             first in the policy (`protect {pvc} --repository restic` prints the patch), and run:\n    {}",
-            allowed.command(namespace),
-            self.run.command(namespace)
-        );
-        Err(failure(Code::NotConfirmed, message))
-    }
-
     /// Stops the workloads, takes the safety backups, restores the PVCs and starts the workloads. Fails as [`run`] does.
     pub async fn execute(mut self) -> Result<String> {
-        self.check_attribute_loss()?;
-
         let result = self.lock_and_run().await;
         self.lock.release().await;
         result

@@ -2,8 +2,8 @@
 
 use anyhow::{Context as _, Result, bail, ensure};
 use holdfast_api::reference::is_name;
-use holdfast_api::repository::{Engine, Mode, RepositorySpec};
-use holdfast_api::restore::{ExpectedChanges, PvcRef, RestoreSpec};
+use holdfast_api::repository::Mode;
+use holdfast_api::restore::{ExpectedChanges, PvcRef};
 use holdfast_api::shared::{LocalRef, PolicyRef, RepositoryRef};
 use holdfast_api::snapshot::{FailurePolicy, SnapshotSpec};
 use holdfast_api::{Restore, Snapshot, SnapshotPolicy, names};
@@ -16,7 +16,7 @@ use kube::api::ObjectMeta;
 use serde_json::json;
 
 use super::select::Volume;
-use super::{Options, conflicts, effects};
+use super::{Options, conflicts};
 use crate::backups::{catalog, runs, snapshots};
 use crate::client::connect::Connection;
 use crate::client::objects;
@@ -88,14 +88,10 @@ pub async fn volumes(
         });
     }
 
-    let mut requests: Vec<_> = plans
+    let requests = plans
         .iter()
         .map(|plan| plan.dry_run(connection, &plans))
         .collect();
-    for request in &mut requests {
-        // The dry run then reports a loss instead of failing, so that the user can decide.
-        allow_attribute_loss(&mut request.spec);
-    }
     let checks = restore_check::run(connection, requests, options.deadline).await?;
     for (plan, check) in plans.iter_mut().zip(checks) {
         plan.apply_dry_run(connection, check, workloads)?;
@@ -117,9 +113,6 @@ fn restore(
         namespace: None,
     });
     spec.options.get_or_insert_default().enable_file_deletion = true;
-    if options.allow_attribute_loss {
-        allow_attribute_loss(&mut spec);
-    }
 
     let mut restore = Restore {
         metadata,
@@ -135,24 +128,7 @@ fn restore(
     restore
 }
 
-/// Lets the Restore destroy attributes that the safety backup cannot store.
-pub fn allow_attribute_loss(spec: &mut RestoreSpec) {
-    spec.options.get_or_insert_default().allow_attribute_loss = Some(true);
-}
-
 impl VolumePlan {
-    /// Whether the user has agreed to lose the attributes that the safety backup cannot store.
-    pub fn allows_attribute_loss(&self) -> bool {
-        let options = self.restore.spec.options.as_ref();
-        options.is_some_and(|options| options.allow_attribute_loss == Some(true))
-    }
-
-    /// Whether the dry run has found such a loss, and the user has not agreed to it.
-    pub fn lacks_consent(&self) -> bool {
-        let changes = self.changes.as_ref();
-        changes.is_some_and(|changes| changes.lost_attributes.is_some()) && !self.allows_attribute_loss()
-    }
-
     /// The dry run that predicts whether the safety backup and the Restore work. The safety backups of `all` plans of the
     /// rollback share the quota.
     pub fn dry_run(&self, connection: &Connection, all: &[Self]) -> Restore {
@@ -211,9 +187,6 @@ impl VolumePlan {
         }
 
         self.changes = status.expected_changes;
-        if let Some(changes) = &self.changes {
-            effects::warn_of_losses(pvc, changes);
-        }
 
         let resolved = status.resolved.context("the Restore selected no backup")?;
         choose::review_lookup(source, &resolved, choose::Access::Overwrite)?;
@@ -272,9 +245,10 @@ async fn destination(connection: &Connection, volume: &Volume, run: &str) -> Res
                 .arg(policy.name_any())
                 .namespace(&connection.namespace)
         );
+        let first = policy.spec.repository_refs().next();
         return Ok(Destination {
             policy: policy.name_any(),
-            repository: repository_of(connection, policy, repository).await?.clone(),
+            repository: first.context("the SnapshotPolicy has no repository")?.clone(),
         });
     }
 
@@ -334,38 +308,13 @@ async fn safety_backup(connection: &Connection, volume: &Volume, name: &str, run
     Ok(snapshot)
 }
 
-/// The policy's first repository, unless the backup to restore is in one of its Restic repositories. Such a rollback
-/// restores attributes and hard links, so its undo has to restore them too.
-async fn repository_of<'a>(
-    connection: &Connection,
-    policy: &'a SnapshotPolicy,
-    restored_from: Option<&RepositoryRef>,
-) -> Result<&'a RepositoryRef> {
-    let mut all = policy.spec.repository_refs();
-    let first = all.next().context("the SnapshotPolicy has no repository")?;
-
-    if let Some(source) = restored_from
-        && let Some(same) = all.find(|other| other.kind == source.kind && other.name == source.name)
-        && let Some(spec) = catalog::repository_spec(connection, same).await
-        && spec.engine == Engine::Restic
-        && takes_backups(&spec)
-    {
-        return Ok(same);
-    }
-    Ok(first)
-}
-
-fn takes_backups(spec: &RepositorySpec) -> bool {
-    !spec.suspend && spec.mode != Mode::ReadOnly
-}
-
 /// Fails if the repository serves restores but takes no backups.
 async fn check_writable(connection: &Connection, reference: &RepositoryRef) -> Result<()> {
     let name = &reference.name;
     let spec = catalog::repository_spec(connection, reference).await;
 
     ensure!(
-        spec.as_ref().is_none_or(takes_backups),
+        spec.is_none_or(|spec| !spec.suspend && spec.mode != Mode::ReadOnly),
         "repository {name} is suspended or read-only, so it takes no safety backup. Nothing was changed: change its \
          spec.suspend or spec.mode. {SKIP_SAFETY_BACKUP}"
     );

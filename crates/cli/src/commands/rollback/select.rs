@@ -93,7 +93,6 @@ fn command_for(args: &Args, backups: &[String]) -> Command {
         .args(backups)
         .options("--to", &args.to)
         .flag_if("--no-safety-backup", args.no_safety_backup)
-        .flag_if("--allow-attribute-loss", args.allow_attribute_loss)
         .flag_if("--yes", args.yes);
     args.user.add_to(command)
 }

@@ -4,7 +4,7 @@ mod auto_protect;
 mod conditions;
 mod coverage;
 pub mod empty_starts;
-pub mod metadata;
+mod ignore_files;
 mod moves;
 mod operator;
 pub mod other_clusters;
@@ -58,7 +58,7 @@ pub fn all(inventory: &Inventory, now: Timestamp) -> Vec<Finding> {
             .iter()
             .filter_map(|volume| other_clusters::finding(&index, volume, now))
             .collect(),
-        metadata::findings(&index),
+        ignore_files::findings(&index),
         inventory
             .iter()
             .filter_map(|policy| snapshot_classes::finding(inventory, policy))

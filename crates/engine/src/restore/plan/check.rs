@@ -51,7 +51,7 @@ pub(super) fn run(request: &Request<'_>, snapshot: &SnapshotInfo) -> Result<Summ
             .collect(),
         selected: HashSet::new(),
         room: Room::default(),
-        prediction: Prediction::new(request),
+        prediction: Prediction::default(),
         summary: Summary {
             links: request.earlier_links.without_counts(),
             ..Summary::default()
@@ -70,7 +70,7 @@ pub(super) fn run(request: &Request<'_>, snapshot: &SnapshotInfo) -> Result<Summ
     let budget = checks
         .room
         .budget(request, snapshot, &checks.summary.links, is_empty)?;
-    let mut expected = checks.prediction.finish()?;
+    let mut expected = checks.prediction.changes;
     expected.undo_needs_room = checks.room.undo_needs_room(&request.volume);
     Ok(Summary {
         budget,
@@ -159,9 +159,7 @@ impl Checks<'_> {
             self.selected.insert(path.clone());
         }
         self.summary.kept_attributes += u64::from(step.keeps_attributes);
-        if let Some(parent) = parent {
-            self.prediction.add_step(step, parent.handle);
-        }
+        self.prediction.add_step(step);
         if *action == Action::Nothing {
             return Ok(());
         }
@@ -270,7 +268,7 @@ impl Checks<'_> {
         self.check_change(path, Some(&found), parent)?;
 
         self.room.delete(path, &found);
-        self.prediction.add_deletion(path, &found, parent.handle);
+        self.prediction.add_deletion(path, &found);
         self.summary
             .first_changes
             .add(MakeRoom::No, path, &found, Release::Delete);

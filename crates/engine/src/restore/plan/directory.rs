@@ -370,7 +370,7 @@ impl<'a> Comparison<'a> {
     }
 
     /// Adds the attributes of an unchanged file or of a directory to its entry, if the backup could not record them
-    /// (`docs/design/writer.md#what-an-undo-cannot-bring-back`).
+    /// (`docs/design/writer.md#backups-without-metadata`).
     fn keep_attributes(&self, step: &mut Step, directory: &Handle) {
         if let Some(kept) = self.request.shortage.kept_attributes(&step.path) {
             step.entry.attributes = kept;

@@ -182,7 +182,7 @@ impl<'a> RestorePlan<'a> {
     }
 
     /// What the restore does to the target's files. The current size covers the whole volume only if the restore replaces
-    /// it. Losses are counted only with [`RestoreOptions::attribute_loss`].
+    /// it.
     #[must_use]
     pub fn expected_changes(&self) -> &ExpectedChanges {
         &self.summary.expected

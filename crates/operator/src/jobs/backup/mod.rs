@@ -670,8 +670,7 @@ fn stats(taken: &TakenSnapshot) -> Stats {
         files_failed: signed(taken.files_failed),
         incomplete: taken.incomplete,
         restore_needs_root: taken.restore_needs_root,
-        attributes_omitted: taken.attributes_omitted.map(signed),
-        expanded_bytes: taken.expanded_bytes.map(signed),
+        unapplied_ignore_files: taken.unapplied_ignore_files.clone(),
         changed_database: taken.changed_database.clone(),
     }
 }

@@ -15,7 +15,7 @@ use holdfast_api::shared::Identity;
 use holdfast_api::{Restore, names};
 use holdfast_protocol::RESTORE_DIR;
 use holdfast_protocol::ids::SnapshotId;
-use holdfast_protocol::restore::{AttributeLoss, DataCheck, Existing, RestoreItem, WriteOptions};
+use holdfast_protocol::restore::{DataCheck, Existing, RestoreItem, WriteOptions};
 use holdfast_protocol::work::{Operation, SourceId};
 use kube::ResourceExt as _;
 
@@ -36,11 +36,9 @@ pub fn mover(
         item.data_check = Some(DataCheck::Exists);
         item.safety_backup = safety_backup(ctx, facts, run, repository);
     }
-    match safety_engine(ctx, facts) {
-        None => {}
+    if safety_engine(ctx, facts) == Some(Engine::Restic) {
         // The check is for kopia's own exclusions, which do not apply even if the backup to restore is Kopia's.
-        Some(Engine::Restic) => item.check_safety_backup = false,
-        Some(Engine::Kopia | Engine::Unknown) => item.attribute_loss = Some(attribute_loss(&facts.restore)),
+        item.check_safety_backup = false;
     }
     if damage::was_found_in(ctx, &repository.key, facts.source_namespace(), &item.snapshot_id) {
         item.data_check = Some(DataCheck::ReadAll);
@@ -78,14 +76,6 @@ fn safety_engine(ctx: &Context, facts: &RestoreFacts) -> Option<Engine> {
         .and_then(|key| ctx.cache.repository(&key))
         .filter(|view| access::check_namespace(&ctx.cache, view, facts.namespace()).is_ok());
     Some(repository.map_or(Engine::Unknown, |view| view.spec.engine))
-}
-
-fn attribute_loss(restore: &Restore) -> AttributeLoss {
-    let options = restore.spec.options.as_ref();
-    match options.and_then(|options| options.allow_attribute_loss) {
-        Some(true) => AttributeLoss::Allow,
-        Some(false) | None => AttributeLoss::Reject,
-    }
 }
 
 /// The ID of the backup that the rollback `run` has taken of the target PVC, if it is in `repository`.
@@ -160,7 +150,6 @@ pub fn item(facts: &RestoreFacts, resolved: &ResolvedRestore) -> RestoreItem {
         skip_target: false,
         data_check: None,
         safety_backup: None,
-        attribute_loss: None,
         // An attempt that has reported progress may have finished, and removed its marker.
         new_volume: Target::of(restore).is_new_volume()
             && !facts.targets_block_volume()
@@ -205,8 +194,6 @@ pub fn write_options(options: Option<&RestoreOptions>) -> WriteOptions {
         // Validation allows only the values that the other options imply.
         overwrite_directories: _,
         overwrite_symlinks: _,
-        // Read by `attribute_loss`.
-        allow_attribute_loss: _,
     } = *options;
     let existing = if skip_existing == Some(true) {
         Existing::Keep

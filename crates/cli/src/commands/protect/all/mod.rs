@@ -511,12 +511,8 @@ async fn finish(
     {
         last.push_str(&format!("\n{remedy}"));
     }
-    let warnings = [
-        root::restore_warning(&state, &policies),
-        super::metadata_warning(&state, &policies),
-    ];
-    for warning in warnings.iter().flatten() {
-        flags.say(warning)?;
+    if let Some(warning) = root::restore_warning(&state, &policies) {
+        flags.say(&warning)?;
     }
     Ok(())
 }

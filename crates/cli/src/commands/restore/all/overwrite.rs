@@ -82,7 +82,6 @@ pub async fn roll_back(
 
     let options = rollback::Options {
         no_safety_backup: false,
-        allow_attribute_loss: false,
         user: &recovery.args.user,
         yes: recovery.args.yes,
         deadline,
