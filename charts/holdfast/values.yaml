@@ -95,6 +95,7 @@ notifications:
   secretName: ""
 
 monitoring:
+  anonymousMetrics: false
   dashboards:
     enabled: false
     namespace: ""

@@ -137,6 +137,8 @@ spec:
             {{- end }}
             - name: HOLDFAST_QUOTA_STRATEGY_GROUPS
               value: {{ join "," (uniq $groups) | quote }}
+            - name: HOLDFAST_ANONYMOUS_METRICS
+              value: {{ .Values.monitoring.anonymousMetrics | default false | quote }}
             - name: RUST_LOG
               value: {{ .Values.logging.level | quote }}
             - name: KOPIUR_LOG_FORMAT

@@ -19,6 +19,13 @@ rules:
   - apiGroups: [events.k8s.io]
     resources: [events]
     verbs: [create, patch]
+  # Check the tokens of scrapes, and of movers that upload results.
+  - apiGroups: [authentication.k8s.io]
+    resources: [tokenreviews]
+    verbs: [create]
+  - apiGroups: [authorization.k8s.io]
+    resources: [subjectaccessreviews]
+    verbs: [create]
   {{- if .Values.backup.enabled }}
   - apiGroups: [kopiur.home-operations.com]
     resources: [repositories, clusterrepositories, snapshotpolicies, snapshotschedules]
@@ -144,10 +151,6 @@ rules:
   - apiGroups: [""]
     resources: [serviceaccounts]
     verbs: [get, create]
-  # Authenticate movers that upload results.
-  - apiGroups: [authentication.k8s.io]
-    resources: [tokenreviews]
-    verbs: [create]
   # Detect that a CRD is being deleted, so that uninstalling never deletes backups.
   - apiGroups: [apiextensions.k8s.io]
     resources: [customresourcedefinitions]

@@ -15,9 +15,10 @@ use holdfast_runtime::foreign;
 use holdfast_runtime::leader::{Candidate, Leadership};
 use holdfast_runtime::lease_store::KubeLease;
 use holdfast_runtime::supervisor::{Tasks, supervise};
-use holdfast_runtime::{log, server, shutdown, stall, utf8};
-use k8s_openapi::api::core::v1::{Namespace, Service};
+use holdfast_runtime::{log, scrapes, server, shutdown, stall, utf8};
+use k8s_openapi::api::core::v1::{Namespace, Pod, Service};
 use kube::core::PartialObjectMeta;
+use kube::runtime::reflector::ObjectRef;
 use kube::{Api, Client};
 use rustix::process::{Resource, getrlimit, setrlimit};
 use std::sync::Arc;
@@ -118,6 +119,7 @@ async fn run(settings: Settings, reconcilers: &Handle) -> anyhow::Result<()> {
         _ => None,
     };
 
+    serve_probes(&mut tasks, &ctx, &end).await?;
     serve(&mut tasks, &ctx, admission.as_ref(), &end)?;
     if ctx.settings.backup_enabled {
         start_backup(&mut tasks, &ctx, quota_ctx.clone(), reconcilers, &end);
@@ -250,7 +252,7 @@ fn start_webhook(
     admission
 }
 
-/// Starts the HTTP and HTTPS servers, certificate renewal and the EndpointSlice updates.
+/// Starts the HTTPS servers, certificate renewal and the EndpointSlice updates.
 fn serve(
     tasks: &mut Tasks,
     ctx: &Arc<Context>,
@@ -273,11 +275,10 @@ fn serve(
         ),
     }
 
-    serve_probes(tasks, ctx, end)?;
     serve_https(tasks, ctx, admission, certs, end)
 }
 
-fn serve_probes(tasks: &mut Tasks, ctx: &Context, end: &CancellationToken) -> anyhow::Result<()> {
+async fn serve_probes(tasks: &mut Tasks, ctx: &Context, end: &CancellationToken) -> anyhow::Result<()> {
     let (ready, is_ready) = tokio::sync::watch::channel(false);
     let cache = Arc::clone(&ctx.cache);
     let backup_enabled = ctx.settings.backup_enabled;
@@ -294,12 +295,17 @@ fn serve_probes(tasks: &mut Tasks, ctx: &Context, end: &CancellationToken) -> an
     let addresses = &ctx.settings.server;
     let plain =
         server::bind(addresses.http_addr).context("the port for health and metrics cannot be opened")?;
-    let router = server::plain_router(
+    let mut router = server::plain_router(
         is_ready,
         Arc::clone(&ctx.metrics.runtime),
         ctx.leadership.clone(),
         ctx.foreign.clone(),
     );
+    if !addresses.anonymous_metrics {
+        let pod = ObjectRef::<Pod>::new(&ctx.settings.pod_name).within(&ctx.settings.namespace);
+        // With its own client, a review does not wait for the reconcilers' threads.
+        router = scrapes::guard(router, connect().await?, ctx.events.clone(), pod.into());
+    }
     tasks.service(
         "health and metrics server",
         server::serve_plain(plain, router, end.clone()),

@@ -19,6 +19,7 @@ pub mod queue;
 pub mod read;
 pub mod results;
 pub mod review;
+pub mod scrapes;
 pub mod server;
 pub mod shutdown;
 pub mod stall;

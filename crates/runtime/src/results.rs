@@ -8,10 +8,10 @@
 
 use super::leader::{Leadership, NotLeader};
 use super::progress::ProgressTracker;
-use super::review::{Authentication, Reviews};
+use super::review::{Authentication, Reviews, bearer};
 use axum::body::{Body, to_bytes};
 use axum::extract::{DefaultBodyLimit, Path, State};
-use axum::http::{HeaderMap, StatusCode, header};
+use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::routing::post;
 use axum::{Json, Router};
@@ -210,19 +210,13 @@ impl Results {
 
     /// Authenticates a mover and returns its namespace.
     async fn authenticate(&self, headers: &HeaderMap) -> Result<String, Rejection> {
-        let token = headers
-            .get(header::AUTHORIZATION)
-            .and_then(|value| value.to_str().ok())
-            .and_then(|value| value.strip_prefix("Bearer "))
-            .map(str::trim)
-            .filter(|token| !token.is_empty())
-            .ok_or_else(Rejection::no_token)?;
+        let token = bearer(headers).ok_or_else(Rejection::no_token)?;
 
         match self.0.reviews.user(token).await {
             Ok(Authentication::User(user)) => mover_namespace(&user, &self.0.other_accounts)
                 .map(str::to_owned)
                 .ok_or_else(Rejection::no_mover),
-            Ok(Authentication::Refused) => Err(Rejection::bad_token()),
+            Ok(Authentication::Refused | Authentication::Denied(..)) => Err(Rejection::bad_token()),
             Err(error) => Err(Rejection(
                 StatusCode::SERVICE_UNAVAILABLE,
                 format!("{error}; send the chunk again"),

@@ -1,18 +1,17 @@
-//! Authenticates the ServiceAccount tokens of Jobs that upload results, using the TokenReview API.
-//!
-//! Only tokens issued for Holdfast's audience are accepted. Successful reviews are cached for a minute by
-//! token hash; tokens themselves are never stored or logged.
+//! Authenticates bearer tokens with the TokenReview API, and caches the results for a minute by token hash. Tokens
+//! themselves are never stored or logged. A Job that uploads results needs a token for Holdfast's audience.
 
+use axum::http::{HeaderMap, StatusCode, header};
 use futures::future::BoxFuture;
 use holdfast_protocol::TOKEN_AUDIENCE;
 use k8s_openapi::api::authentication::v1::{TokenReview, TokenReviewSpec, TokenReviewStatus};
 use kube::api::{Api, ObjectMeta, PostParams};
-use parking_lot::Mutex;
+use quick_cache::sync::Cache;
+use serde::{Serialize, de::DeserializeOwned};
 use sha2::{Digest, Sha256};
-use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 use tokio::sync::Semaphore;
+use tokio::time::{Duration, Instant};
 
 const CACHE_TTL: Duration = Duration::from_secs(60);
 const CACHE_CAPACITY: usize = 1_024;
@@ -25,8 +24,10 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 pub enum Authentication {
     /// The token is valid and belongs to this user.
     User(String),
-    /// The token is invalid or has another audience.
+    /// The token is invalid or has another audience. This result is not cached, so that a Job's retry can succeed.
     Refused,
+    /// The token gives no access, for this reason.
+    Denied(StatusCode, String),
 }
 
 /// The TokenReview request failed.
@@ -39,22 +40,11 @@ pub trait Reviewer: Send + Sync + 'static {
     fn review<'a>(&'a self, token: &'a str) -> BoxFuture<'a, Result<Authentication, Unavailable>>;
 }
 
-/// A successful review.
-struct CachedReview {
-    user: String,
-    since: Instant,
-}
-
-impl CachedReview {
-    fn is_fresh(&self, now: Instant) -> bool {
-        now.saturating_duration_since(self.since) < CACHE_TTL
-    }
-}
-
 /// A [`Reviewer`] with a cache and a concurrency limit.
 pub struct Reviews {
     reviewer: Arc<dyn Reviewer>,
-    cache: Mutex<HashMap<[u8; 32], CachedReview>>,
+    /// Each result with the start of its review. Tokens that are used only once are evicted first.
+    cache: Cache<[u8; 32], (Authentication, Instant)>,
     slots: Semaphore,
 }
 
@@ -63,7 +53,7 @@ impl Reviews {
     pub fn new(reviewer: Arc<dyn Reviewer>) -> Self {
         Self {
             reviewer,
-            cache: Mutex::default(),
+            cache: Cache::new(CACHE_CAPACITY),
             slots: Semaphore::new(MAX_CONCURRENT_REVIEWS),
         }
     }
@@ -74,8 +64,8 @@ impl Reviews {
     /// If the review fails or times out.
     pub async fn user(&self, token: &str) -> Result<Authentication, Unavailable> {
         let hash: [u8; 32] = Sha256::digest(token.as_bytes()).into();
-        if let Some(user) = self.cached(&hash, Instant::now()) {
-            return Ok(Authentication::User(user));
+        if let Some((result, _)) = self.cache.get(&hash).filter(|(_, at)| at.elapsed() < CACHE_TTL) {
+            return Ok(result);
         }
 
         let request = async {
@@ -90,48 +80,40 @@ impl Reviews {
             Err(_) => return Err(Unavailable("the TokenReview timed out".into())),
         };
 
-        if let Authentication::User(user) = &authentication {
-            self.insert(hash, user, since);
+        if authentication != Authentication::Refused {
+            self.cache.insert(hash, (authentication.clone(), since));
         }
         Ok(authentication)
     }
+}
 
-    fn cached(&self, hash: &[u8; 32], now: Instant) -> Option<String> {
-        let cache = self.cache.lock();
-        let review = cache.get(hash)?;
-        review.is_fresh(now).then(|| review.user.clone())
-    }
+/// The bearer token of a request.
+pub(crate) fn bearer(headers: &HeaderMap) -> Option<&str> {
+    let value = headers.get(header::AUTHORIZATION)?.to_str().ok()?;
+    Some(value.strip_prefix("Bearer ")?.trim()).filter(|token| !token.is_empty())
+}
 
-    fn insert(&self, hash: [u8; 32], user: &str, since: Instant) {
-        let mut cache = self.cache.lock();
-        if cache.len() >= CACHE_CAPACITY {
-            cache.retain(|_, review| review.is_fresh(since));
-        }
-        if cache.len() < CACHE_CAPACITY {
-            cache.insert(
-                hash,
-                CachedReview {
-                    user: user.to_owned(),
-                    since,
-                },
-            );
-        }
-    }
+/// Sends a review to the API server, and returns it with its status.
+pub(crate) async fn submit<K>(client: &kube::Client, review: &K) -> Result<K, Unavailable>
+where
+    K: kube::Resource<DynamicType = ()> + Clone + std::fmt::Debug + Serialize + DeserializeOwned,
+{
+    let api: Api<K> = Api::all(client.clone());
+    api.create(&PostParams::default(), review).await.map_err(|error| {
+        tracing::warn!(%error, "a token could not be reviewed");
+        Unavailable(format!("the {} request failed", K::kind(&())))
+    })
 }
 
 /// Reviews tokens through the API server.
 #[derive(Clone)]
-pub struct KubeReviewer {
-    api: Api<TokenReview>,
-}
+pub struct KubeReviewer(kube::Client);
 
 impl KubeReviewer {
     /// `client` needs permission to create TokenReviews.
     #[must_use]
     pub fn new(client: kube::Client) -> Self {
-        Self {
-            api: Api::all(client),
-        }
+        Self(client)
     }
 }
 
@@ -147,13 +129,8 @@ impl Reviewer for KubeReviewer {
                 status: None,
             };
 
-            match self.api.create(&PostParams::default(), &review).await {
-                Ok(response) => Ok(authentication(response.status.unwrap_or_default())),
-                Err(error) => {
-                    tracing::warn!(%error, "a token could not be reviewed");
-                    Err(Unavailable("the TokenReview request failed".into()))
-                }
-            }
+            let response = submit(&self.0, &review).await?;
+            Ok(authentication(response.status.unwrap_or_default()))
         })
     }
 }
@@ -222,6 +199,8 @@ mod tests {
             Box::pin(async move {
                 Ok(if token == "good" {
                     Authentication::User("user".into())
+                } else if token.starts_with("denied") {
+                    Authentication::Denied(StatusCode::FORBIDDEN, String::new())
                 } else {
                     Authentication::Refused
                 })
@@ -229,7 +208,7 @@ mod tests {
         }
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn only_successful_reviews_are_cached_for_a_minute() {
         let counting = Arc::new(Counting::default());
         let reviews = Reviews::new(counting.clone());
@@ -244,19 +223,24 @@ mod tests {
             assert_eq!(reviews.user("bad").await, Ok(Authentication::Refused));
         }
         assert_eq!(counting.0.load(Ordering::SeqCst), 6);
-        let hash: [u8; 32] = Sha256::digest(b"good").into();
-        assert_eq!(reviews.cached(&hash, Instant::now() + CACHE_TTL), None);
+        tokio::time::advance(CACHE_TTL).await;
+        reviews.user("good").await.unwrap();
+        assert_eq!(counting.0.load(Ordering::SeqCst), 7);
     }
 
-    #[test]
-    fn memory_is_bounded() {
-        let reviews = Reviews::new(Arc::new(Counting::default()));
-        let now = Instant::now();
-        for n in 0..CACHE_CAPACITY * 2 {
-            reviews.insert(Sha256::digest(n.to_string()).into(), "user", now);
+    #[tokio::test(start_paused = true)]
+    async fn flood_of_tokens_is_bounded_and_keeps_a_token_in_use() {
+        let counting = Arc::new(Counting::default());
+        let reviews = Reviews::new(counting.clone());
+        for _ in 0..2 {
+            reviews.user("good").await.unwrap();
         }
-        assert_eq!(reviews.cache.lock().len(), CACHE_CAPACITY);
-        reviews.insert([0; 32], "user", now + CACHE_TTL);
-        assert_eq!(reviews.cache.lock().len(), 1, "expired entries are evicted");
+        let flood = CACHE_CAPACITY * 4;
+        for n in 0..flood {
+            reviews.user(&format!("denied-{n}")).await.unwrap();
+        }
+        assert!(reviews.cache.len() <= CACHE_CAPACITY);
+        reviews.user("good").await.unwrap();
+        assert_eq!(counting.0.load(Ordering::SeqCst), 1 + flood);
     }
 }

@@ -9,13 +9,13 @@
 use super::foreign::Foreign;
 use super::leader::{Leadership, Role};
 use super::metrics::{CONTENT_TYPE, Metrics};
-use axum::Router;
 use axum::body::Bytes;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::middleware::map_response;
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::get;
 use axum::serve::Listener;
+use axum::{Extension, Router};
 use axum_server::accept::Accept as _;
 use axum_server::tls_rustls::{RustlsAcceptor, RustlsConfig};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
@@ -48,6 +48,9 @@ pub struct ServerArgs {
     /// Address of `/healthz`, `/readyz` and `/metrics`.
     #[arg(long, env = "KOPIUR_HTTP_ADDR", default_value = "[::]:8081")]
     pub http_addr: SocketAddr,
+    /// Serves `/metrics` without a token.
+    #[arg(long, env = "HOLDFAST_ANONYMOUS_METRICS")]
+    pub anonymous_metrics: bool,
     /// Address of the HTTPS server for Job results.
     #[arg(long, env = "HOLDFAST_HTTPS_ADDR", default_value = "[::]:8443")]
     pub https_addr: SocketAddr,
@@ -86,7 +89,7 @@ pub async fn serve_https(
     let mut role = leadership.changed();
     let router = close_after_response(router, move || !leadership.is_leader());
     let acceptor = RustlsAcceptor::new(tls).handshake_timeout(HEADER_TIMEOUT);
-    let serve = |stream: TcpStream| {
+    let serve = |stream: TcpStream, _| {
         let handshake = acceptor.accept(stream, ());
         let router = router.clone();
         async move {
@@ -110,7 +113,7 @@ pub async fn serve_https(
 ///
 /// At [`MAX_CONNECTIONS`], a new connection replaces the oldest one of the address that has the most. If it waited
 /// instead, slow callers could shut out all others.
-async fn accept<F>(listener: TcpListener, serve: impl Fn(TcpStream) -> F) -> std::io::Result<()>
+async fn accept<F>(listener: TcpListener, serve: impl Fn(TcpStream, IpAddr) -> F) -> std::io::Result<()>
 where
     F: Future<Output: Send> + Send + 'static,
 {
@@ -135,7 +138,7 @@ where
             tasks.join_next().await;
         }
 
-        let task = tasks.spawn(serve(stream));
+        let task = tasks.spawn(serve(stream, peer.ip().to_canonical()));
         by_address.entry(peer.ip()).or_default().push(task);
     }
 }
@@ -224,7 +227,7 @@ fn readiness(ready: &watch::Receiver<bool>, foreign: &Foreign) -> Response {
     "ok\n".into_response()
 }
 
-/// Serves HTTP until `end`.
+/// Serves HTTP until `end`. Each request has the caller's [`IpAddr`] as an extension.
 ///
 /// # Errors
 /// If the listener fails.
@@ -234,7 +237,8 @@ pub async fn serve_plain(
     end: CancellationToken,
 ) -> std::io::Result<()> {
     let router = close_after_response(router, || true);
-    let serve = |stream| timeout(PLAIN_TIMEOUT, serve_connection(stream, router.clone()));
+    let router = |peer: IpAddr| router.clone().layer(Extension(peer));
+    let serve = |stream, peer| timeout(PLAIN_TIMEOUT, serve_connection(stream, router(peer)));
 
     let failure = end.run_until_cancelled(accept(listener, serve)).await;
     failure.unwrap_or(Ok(()))

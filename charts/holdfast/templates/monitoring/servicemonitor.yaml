@@ -17,6 +17,9 @@ spec:
   endpoints:
     - port: http
       path: /metrics
+      {{- if not .Values.monitoring.anonymousMetrics }}
+      authorization: {credentials: {name: holdfast-metrics, key: token}}
+      {{- end }}
       # Keeps each metric's namespace label, which would otherwise become the operator's namespace.
       honorLabels: true
       interval: {{ .Values.monitoring.serviceMonitor.interval }}

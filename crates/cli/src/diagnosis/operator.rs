@@ -2,13 +2,16 @@
 
 use anyhow::Result;
 use holdfast_api::names;
+use holdfast_core::reasons::Reason;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::batch::v1::CronJob;
 use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
+use k8s_openapi::api::core::v1::Event;
+use kube::api::ListParams;
 
 use crate::client::clock;
-use crate::client::connect::Connection;
+use crate::client::connect::{Connection, list_matching, scoped};
 use crate::client::operator::{DEPLOYMENT, enforces_quota, is_paused};
 use crate::client::{failure, objects};
 
@@ -44,6 +47,8 @@ pub struct Operator {
     pub enforces_quota: Option<bool>,
     /// The CronJob of the Helm values `autoProtect`, if it exists and is readable.
     pub auto_protect: Option<Box<CronJob>>,
+    /// The message of the latest recent event about a refused scrape, if events are readable.
+    pub refused_scrape: Option<String>,
 }
 
 impl Default for Operator {
@@ -54,6 +59,7 @@ impl Default for Operator {
             pauses_deletions: false,
             enforces_quota: None,
             auto_protect: None,
+            refused_scrape: None,
         }
     }
 }
@@ -81,6 +87,7 @@ impl Operator {
             pauses_deletions: deployment.as_ref().is_some_and(is_paused),
             enforces_quota: deployment.as_ref().map(enforces_quota),
             auto_protect: auto_protect.flatten().map(Box::new),
+            refused_scrape: refused_scrape(&connection).await,
         })
     }
 
@@ -88,6 +95,16 @@ impl Operator {
     pub fn may_be_stopped(&self) -> bool {
         matches!(self.liveness, Some(Liveness::Stopped | Liveness::Unknown))
     }
+}
+
+/// Scrapes that are still refused cause an event every five minutes.
+async fn refused_scrape(connection: &Connection) -> Option<String> {
+    let api = scoped::<Event>(connection, Some(&connection.namespace));
+    let params = ListParams::default().fields(&format!("reason={}", Reason::ScrapeRefused));
+    let events = list_matching(&api, params).await.ok()?;
+    let latest = events.into_iter().max_by_key(|event| event.event_time.clone())?;
+    let age = clock::now().duration_since(latest.event_time?.0);
+    (age < SignedDuration::from_mins(10)).then_some(latest.message?)
 }
 
 fn has_available_replica(deployment: &Deployment) -> bool {

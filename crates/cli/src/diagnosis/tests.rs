@@ -364,6 +364,29 @@ async fn status_of_a_stopped_operator_is_not_current() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn refused_scrape_is_a_warning_that_ends() {
+    let env = TestEnv::protected().await;
+    env.advance("1h").await;
+    for (name, reason) in [("a", "ScrapeRefused"), ("b", "ScrapeRefused"), ("c", "Pulled")] {
+        env.advance("1m").await;
+        let event = json!({
+            "reason": reason, "message": format!("Scrape {name}."), "involvedObject": {},
+            "eventTime": format!("{:.6}", env.now()),
+        });
+        env.put(&format!("events/holdfast-system/{name}"), event);
+    }
+    env.ok("doctor -A")
+        .await
+        .assert_has("holdfast-operator -n holdfast-system: ScrapeRefused")
+        .assert_has("Scrape b.");
+
+    env.advance("10m").await;
+    assert_healthy(&env).await;
+    env.forbid("list", "events");
+    assert_healthy(&env).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn unknown_reason_and_missing_health_are_never_healthy() {
     let env = TestEnv::protected().await;
     env.advance("1h").await;

@@ -309,6 +309,7 @@ reasons! {
     }
     "Findings of kubectl holdfast doctor" {
         OperatorUnavailable: Error, NoCommand, "The operator is not running, so no backup or restore starts and every status may be out of date. If it is installed in another namespace, pass `--operator-namespace`.";
+        ScrapeRefused: Warning, NoCommand, "The operator has refused a request for its metrics in the last ten minutes. If it came from your Prometheus, [give it a token](../install.md#set-up-monitoring).";
         DiffersFromKopiur: Warning, NoCommand, "A manifest is valid, but [means something else in Kopiur](kopiur-differences.md).";
         NotReconciled: Error, ReadOperatorLogs, "The operator has not processed this object. Check that the operator is running, that Kopiur is stopped, and the object's events.";
         RollbackUnfinished: Error, NoCommand, "`kubectl holdfast rollback` stopped this workload and has not started it again. Unless that command is still running, run it again.";

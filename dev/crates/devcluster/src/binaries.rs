@@ -24,6 +24,7 @@ pub const DEFAULT_MINOR: &str = "1.34";
 const PREBUILT_KUBERNETES: [&str; 3] = ["1.34.3", "1.33.4", "1.32.3"];
 const PREBUILT_HELM: &str = "4.2.0";
 const NEXTEST: &str = "0.9.132";
+const PROMETHEUS: &str = "2.34.0";
 const SEAWEEDFS: &str = "4.18";
 const GARAGE: &str = "2.2.0";
 const MINIO: &str = "2025.01.20.14.49.07";
@@ -281,6 +282,13 @@ pub fn nextest() -> Result<PathBuf> {
 /// Returns the SeaweedFS binary, an independent S3 server for tests, or `None` without micromamba.
 pub fn weed() -> Result<Option<PathBuf>> {
     Ok(conda::fetch("seaweedfs", SEAWEEDFS, &["seaweedfs"], &["weed"])?.map(|dir| dir.join("weed")))
+}
+
+/// Returns Prometheus from conda-forge, because Debian's build cannot discover targets in Kubernetes.
+pub fn prometheus() -> Result<PathBuf> {
+    conda::fetch("prometheus", PROMETHEUS, &["prometheus"], &["prometheus"])?
+        .map(|dir| dir.join("prometheus"))
+        .context("cannot download Prometheus: check that micromamba works")
 }
 
 /// Returns Garage, MinIO and MinIO's client. Fails if conda-forge cannot provide them.

@@ -43,8 +43,8 @@ use anyhow::{Context, Result, bail};
 use clap::Subcommand;
 
 pub use self::binaries::{
-    DEFAULT_MINOR, DownloadFailed, MINORS, flux, helm, kopia_version, kro, local_path, nextest, s3_servers,
-    storage_servers, weed,
+    DEFAULT_MINOR, DownloadFailed, MINORS, flux, helm, kopia_version, kro, local_path, nextest, prometheus,
+    s3_servers, storage_servers, weed,
 };
 pub use self::conda::{INSTALL as INSTALL_MICROMAMBA, is_available as has_micromamba};
 pub use self::go::is_available as has_go;

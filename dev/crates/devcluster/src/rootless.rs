@@ -1,7 +1,7 @@
 //! Runs Holdfast on a cluster that has no node: the operator as a local process, and its Jobs through the runner in
 //! `devtools addons`.
 //!
-//! The cluster shares the host's network, so every server listens on loopback, and all but the operator's metrics
+//! The cluster shares the host's network, so every server listens on loopback, and all but the operator's probes
 //! require a credential from the cluster's private directory.
 
 use std::fs;

@@ -40,8 +40,17 @@ pub fn findings(inventory: &Inventory, volumes: &[Volume<'_>], now: Timestamp) -
         .map(|finding| finding.with([logs.clone()]));
     of_deployment(&inventory.operator)
         .into_iter()
+        .chain(refused_scrape(&inventory.operator))
         .chain(effects)
         .collect()
+}
+
+/// Only a warning, because any pod can cause it.
+fn refused_scrape(operator: &Operator) -> Option<Finding> {
+    let object = ObjectName::new::<Deployment>(Some(&operator.namespace), DEPLOYMENT);
+    let message = operator.refused_scrape.as_ref()?;
+    let advice = "If that is your Prometheus, see docs/install.md#set-up-monitoring.";
+    Some(Finding::new(Warning, &object, Reason::ScrapeRefused, message).explain([advice]))
 }
 
 fn of_deployment(operator: &Operator) -> Option<Finding> {

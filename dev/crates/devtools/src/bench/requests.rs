@@ -21,7 +21,6 @@ use super::report::{Goal, Report};
 const PART: &str = "requests";
 const REQUESTS: usize = 1_000;
 const AT_A_TIME: usize = 100;
-/// Each namespace with a quota adds to the metrics.
 const NAMESPACES: usize = 100;
 const WEBHOOK: &str = "POST /v1/admission/backupjobs";
 
@@ -115,10 +114,10 @@ struct Load {
 fn loads(ports: Ports) -> [Load; 5] {
     [
         Load {
-            name: "scrapes of the metrics",
+            name: "forged scrapes",
             port: ports.http,
             request: |_| request("GET /metrics", "", 0),
-            expected: "holdfast_leader 1",
+            expected: "its token is not valid",
         },
         Load {
             name: "forged progress reports",

@@ -97,6 +97,50 @@ fn plugin_users_are_the_subjects_of_both_bindings() -> Result<()> {
     Ok(())
 }
 
+#[test]
+#[ignore = "needs helm"]
+fn service_monitor_has_a_token_that_only_reads_metrics() -> Result<()> {
+    const MONITOR: &str = "monitoring.serviceMonitor.enabled=true";
+
+    // An upgrade with --reuse-values leaves the value unset.
+    let objects = chart()?.render(&[MONITOR, "monitoring.anonymousMetrics=null"])?;
+    let endpoint = &of_kind(&objects, "ServiceMonitor")[0]["spec"]["endpoints"][0];
+    let secret = of_kind(&objects, "Secret")[0];
+    assert_eq!(
+        endpoint["authorization"]["credentials"],
+        json!({ "name": secret["metadata"]["name"], "key": "token" })
+    );
+    let account = &secret["metadata"]["annotations"]["kubernetes.io/service-account.name"];
+    let rules: Vec<_> = objects
+        .iter()
+        .filter(|binding| binding["subjects"].to_string().contains(&account.to_string()))
+        .flat_map(|binding| {
+            let roles = of_kind(&objects, "ClusterRole").into_iter();
+            roles.filter(|role| role["metadata"]["name"] == binding["roleRef"]["name"])
+        })
+        .map(|role| &role["rules"])
+        .collect();
+    assert_eq!(json!(rules), json!([[read_metrics()]]));
+
+    for settings in [&[][..], &[MONITOR, "monitoring.anonymousMetrics=true"]] {
+        let objects = chart()?.render(settings)?;
+        assert!(of_kind(&objects, "Secret").is_empty());
+        assert!(
+            !json!(of_kind(&objects, "ServiceMonitor"))
+                .to_string()
+                .contains("credentials")
+        );
+    }
+
+    let quota_only = json!(chart()?.render(&["backup.enabled=false"])?).to_string();
+    assert!(quota_only.contains("tokenreviews") && quota_only.contains("subjectaccessreviews"));
+    Ok(())
+}
+
+fn read_metrics() -> Value {
+    json!({ "nonResourceURLs": ["/metrics"], "verbs": ["get"] })
+}
+
 /// No wildcards, no listing of Secrets and no privilege escalation.
 fn least_privilege(objects: &[Value]) -> Result<()> {
     let mut rules = 0;
@@ -116,6 +160,9 @@ fn least_privilege(objects: &[Value]) -> Result<()> {
 }
 
 fn rule_is_narrow(kind: &str, rule: &Value) -> Result<()> {
+    if *rule == read_metrics() {
+        return Ok(());
+    }
     let strings = |key: &str| -> Vec<&str> {
         rule[key]
             .as_array()

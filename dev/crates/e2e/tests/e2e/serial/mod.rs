@@ -5,6 +5,7 @@ mod auto_protect;
 mod deletion_race;
 mod job_limit;
 mod mass_prune;
+mod metrics;
 mod notifications;
 pub mod pages;
 mod proxy;
