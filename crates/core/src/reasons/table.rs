@@ -315,7 +315,7 @@ reasons! {
         RollbackUnfinished: Error, NoCommand, "`kubectl holdfast rollback` stopped this workload and has not started it again. Unless that command is still running, run it again.";
         RestoreTestOverdue: Error, NoCommand, "A restore test has no result a day after its scheduled time.";
         RestoreTestOutdated: Warning, NoCommand, "The application has a new image, or a PVC that its restore tests do not cover. Update the test with `kubectl holdfast protect --test`.";
-        MetadataNotBackedUp: Warning, NoCommand, "The PVC has extended attributes or ACLs, which Kopia does not store, or hard links whose copies would not fit it. [Put a Restic repository first](../sources.md#extended-attributes-acls-and-hard-links), or accept the warning.";
+        IgnoreFileNotApplied: Warning, NoCommand, "The PVC has a `.kopiaignore` that excludes nothing, usually because it is not in the volume's root. [Move its rules](../sources.md#exclude-files), or delete it.";
         SnapshotClassUnsuitable: Warning, NoCommand, "The policy's VolumeSnapshotClass makes the driver's own backups, and leaves snapshots behind. Add a class with the [parameter that the driver needs](../sources.md#common-storage).";
         NoSchedule: Warning, NoCommand, "No SnapshotSchedule runs this policy. Create one, or back up manually.";
         CheckFailed: Error, Run(&["kubectl holdfast doctor {scope}"]), "The [notification Job](../notifications.md) cannot read the cluster, or a namespace has too many objects to check.";

@@ -30,7 +30,7 @@ fn finding(index: &Index<'_>, pvc: &ObjectName) -> Option<Finding> {
     Some(Finding::new(
         Severity::Warning,
         pvc,
-        Reason::MetadataNotBackedUp,
+        Reason::IgnoreFileNotApplied,
         &message,
     ))
 }
