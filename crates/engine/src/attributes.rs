@@ -6,12 +6,12 @@ use std::io;
 use std::path::Path;
 use xattr::XAttrs;
 
-pub(crate) mod explicit;
-
 const ACCESS_ACL: &str = "system.posix_acl_access";
 const DEFAULT_ACL: &str = "system.posix_acl_default";
 /// The container runtime assigns this label when it mounts the volume.
 pub(crate) const SELINUX_LABEL: &str = "security.selinux";
+/// The starts of the other names that a node's security modules and filesystems maintain.
+const SYSTEM_PREFIXES: [&str; 4] = ["security.SMACK64", "security.ima", "security.evm", "trusted.SGI_"];
 /// An NFSv4 client lists these on every file. The last two repeat the first, and add the server's audit rules.
 const NFS4_ACL: &str = "system.nfs4_acl";
 const NFS4_ACL_VIEWS: [&str; 2] = ["system.nfs4_dacl", "system.nfs4_sacl"];
@@ -35,7 +35,8 @@ pub(crate) fn own_names_behind(path: &Path) -> io::Result<Vec<OsString>> {
 pub(crate) fn read_own(path: &Path) -> Vec<ExtendedAttribute> {
     let read = |name: OsString| {
         let value = xattr::get(path, &name).ok()??;
-        Some(ExtendedAttribute { name, value })
+        // An NFSv3 client can list a POSIX ACL that has no value.
+        (!value.is_empty() || !is_acl(&name)).then_some(ExtendedAttribute { name, value })
     };
     own_names(path).into_iter().flatten().filter_map(read).collect()
 }
@@ -50,7 +51,11 @@ fn without_system_names(
     };
 
     let mut own = Vec::new();
-    for name in names.filter(|name| name != SELINUX_LABEL) {
+    let is_label = |name: &OsStr| {
+        let has_prefix = |prefix: &&str| name.as_encoded_bytes().starts_with(prefix.as_bytes());
+        name == SELINUX_LABEL || SYSTEM_PREFIXES.iter().any(has_prefix)
+    };
+    for name in names.filter(|name| !is_label(name)) {
         let value = if name == NFS4_ACL { read_nfs4_acl()? } else { None };
         if !is_added_by_nfs(&name, &value.unwrap_or_default()) {
             own.push(name);
@@ -87,40 +92,26 @@ pub(crate) fn is_added_by_nfs(name: &OsStr, value: &[u8]) -> bool {
     if name != NFS4_ACL {
         return NFS4_ACL_VIEWS.iter().any(|view| name == *view);
     }
-    nfs4_entries(value).is_some_and(|all| all.iter().all(|entry| MODE_PRINCIPALS.contains(&entry.principal)))
+    nfs4_principals(value).is_some_and(|all| all.iter().all(|principal| MODE_PRINCIPALS.contains(principal)))
 }
 
-/// An `nfsace4` (RFC 7530, section 6.2.1).
-struct Nfs4Entry<'a> {
-    /// Whether the entry allows or denies access.
-    kind: u32,
-    flags: u32,
-    access: u32,
-    principal: &'a [u8],
-}
-
-/// Decodes an NFSv4 ACL. `None` if it is malformed.
-fn nfs4_entries(acl: &[u8]) -> Option<Vec<Nfs4Entry<'_>>> {
+/// The principal of each `nfsace4` (RFC 7530, section 6.2.1) in an NFSv4 ACL. `None` if it is malformed.
+fn nfs4_principals(acl: &[u8]) -> Option<Vec<&[u8]>> {
     const WORD: usize = 4;
 
-    let mut entries = Vec::new();
+    let mut principals = Vec::new();
     // The first word is the number of entries.
     let mut rest = acl.get(WORD..).unwrap_or_default();
     while !rest.is_empty() {
         let (words, _) = rest.as_chunks::<WORD>();
-        let [kind, flags, access, length] = words.first_chunk::<4>()?.map(u32::from_be_bytes);
+        let [_kind, _flags, _access, length] = words.first_chunk::<4>()?.map(u32::from_be_bytes);
         let length = length as usize;
         let text = &rest[4 * WORD..];
 
-        entries.push(Nfs4Entry {
-            kind,
-            flags,
-            access,
-            principal: text.get(..length)?,
-        });
+        principals.push(text.get(..length)?);
         rest = text.get(length.next_multiple_of(WORD)..)?;
     }
-    Some(entries)
+    Some(principals)
 }
 
 #[cfg(test)]

@@ -66,6 +66,9 @@ pub const TAG_PIN: &str = "holdfast-pin";
 /// Tag that summarizes the source data that the engine did not store although no option excluded it.
 pub const TAG_OMITTED: &str = "holdfast-omitted";
 
+/// Tag of a Kopia snapshot that names the snapshot with its metadata (`docs/design/engines.md#metadata`).
+pub const TAG_METADATA: &str = "holdfast-metadata";
+
 /// Tag with the checksums of a few files of the source ([`backup::sample::Sample::tag`]).
 pub const TAG_SAMPLE: &str = "holdfast-sample";
 

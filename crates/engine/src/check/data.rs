@@ -67,7 +67,7 @@ pub(crate) fn check_data(
     let scope = Scope::Restored(&selection);
     let root = restored_root(source, snapshot)?;
     if read == DataToRead::OnlyListings {
-        return ChunkWalk::new(source, scope).visit_new(root, &mut |_, _| Ok(()));
+        return ChunkWalk::new(source, scope).visit_new(snapshot, root, &mut |_, _| Ok(()));
     }
 
     let mut walk = ChunkWalk::new(source, scope);
@@ -84,7 +84,7 @@ pub(crate) fn check_data(
             other_places.insert((path, &chunk.id));
             Ok(())
         };
-        match restored_root(source, other).and_then(|root| other_walk.visit_new(root, &mut record)) {
+        match restored_root(source, other).and_then(|root| other_walk.visit_new(other, root, &mut record)) {
             Err(error) if error.is_outage() => return Err(error),
             Err(error) => eprintln!(
                 "the check reads more, because backup {} is unreadable: {}",
@@ -102,7 +102,7 @@ pub(crate) fn check_data(
     }
 
     let mut offered = Seen::default();
-    walk.visit_new(root, &mut |path, chunk| {
+    walk.visit_new(snapshot, root, &mut |path, chunk| {
         let priority = if !other_walk.has_visited(&chunk) {
             Some(Priority::High)
         } else if compares_paths && !other_places.contains((path, &chunk.id)) {
@@ -152,7 +152,8 @@ pub(crate) fn find_damage<'s>(
             let priority = should_read(&chunk).then_some(Priority::High);
             check.add(path, chunk, priority)
         };
-        let walked = restored_root(source, snapshot).and_then(|root| walk.visit_new(root, &mut add));
+        let walked =
+            restored_root(source, snapshot).and_then(|root| walk.visit_new(snapshot, root, &mut add));
 
         match walked.and_then(|()| check.flush()) {
             Err(error) if error.class() == ErrorClass::Damaged => {

@@ -66,7 +66,7 @@ fn measure_group<S: Inventory>(
             bytes: 0,
             lacks_chunks: false,
         };
-        walk.visit_new(source.stored_root(snapshot)?, &mut |_, chunk| {
+        walk.visit_new(snapshot, source.stored_root(snapshot)?, &mut |_, chunk| {
             match source.position(&chunk)? {
                 Some(range) => measured.bytes += range.length + S::INDEX_BYTES,
                 None => measured.lacks_chunks = true,

@@ -29,6 +29,11 @@ pub(crate) trait Inventory: Source {
     /// The directory or file that the snapshot's record names. It can be above the directory that a restore writes.
     fn stored_root(&self, snapshot: &SnapshotInfo) -> Result<Entry, EngineError>;
 
+    /// The file outside the snapshot that has its metadata, if there is one.
+    fn metadata(&self, _snapshot: &SnapshotInfo) -> Option<Entry> {
+        None
+    }
+
     /// Whether the entry's object is a listing, whatever type the entry records.
     fn has_listing(&self, entry: &Entry) -> bool {
         entry.is_directory()

@@ -3,11 +3,11 @@
 //! Equal directories and files are visited once, so the work depends on the stored data and not on the number of paths.
 
 use super::Inventory;
-use crate::EngineError;
 use crate::files::{Entry, FileKind, MAX_PATH_BYTES, failed};
 use crate::restore::{Loss, MANY_DIRECTORIES, chunk_lists, find_problem, list_directories, select_entries};
 use crate::selection::Selection;
 use crate::source::Chunk;
+use crate::{EngineError, SnapshotInfo};
 use std::collections::HashSet;
 use std::hash::{BuildHasher as _, Hash};
 use std::path::{Path, PathBuf};
@@ -80,11 +80,19 @@ impl<'a, S: Inventory> ChunkWalk<'a, S> {
         self.seen_chunks.contains(&chunk.id)
     }
 
-    /// Visits each chunk under `root` that this walk has not visited yet.
+    /// Visits each chunk under the `root` of `snapshot`, and of its metadata, that this walk has not visited yet.
     ///
     /// # Errors
     /// If `visit` fails, a listing or a chunk list is unreadable or invalid, or the deadline passes. The walk cannot continue.
-    pub(super) fn visit_new(&mut self, root: Entry, visit: Visitor<'_>) -> Result<(), EngineError> {
+    pub(super) fn visit_new(
+        &mut self,
+        snapshot: &SnapshotInfo,
+        root: Entry,
+        visit: Visitor<'_>,
+    ) -> Result<(), EngineError> {
+        if let Some(file) = self.source.metadata(snapshot) {
+            self.add("(attributes, ACLs and hard links)".into(), file, visit)?;
+        }
         self.add(PathBuf::new(), root, visit)?;
 
         while !self.directories.is_empty() {

@@ -6,11 +6,12 @@ use super::output::{self, Manifest};
 use super::parents::{self, Parents};
 use super::source_check::SourceCheck;
 use super::source_scan::{self, Exclusions, Scanned, SourceUse};
-use super::{Connection, policy, unchanged};
+use super::{Connection, late_tags, policy, unchanged};
 use crate::backup::survey::Prepare;
 use crate::backup::{databases, read_error, stale};
 use crate::{
-    BackupRequest, EngineError, ErrorClass, Listing, SnapshotInfo, TAG_CLUSTER, TAG_OMITTED, TAG_SNAPSHOT,
+    BackupRequest, EngineError, ErrorClass, Listing, SnapshotInfo, SourceId, TAG_CLUSTER, TAG_METADATA,
+    TAG_OMITTED, TAG_SNAPSHOT,
 };
 use holdfast_protocol::work::EngineKind;
 use std::ffi::OsString;
@@ -57,8 +58,11 @@ impl Connection {
             Exclusions::Allowed
         };
         let risk = parents.risk();
-        let Scanned { mut survey, omitted } =
-            source_scan::scan(&check, files, &request.options, exclusions, risk, source_use)?;
+        let Scanned {
+            mut survey,
+            omitted,
+            records,
+        } = source_scan::scan(&check, files, &request.options, exclusions, risk, source_use)?;
         let recent = std::mem::take(&mut survey.recent);
         let paged_files = std::mem::take(&mut survey.paged_files);
 
@@ -77,10 +81,13 @@ impl Connection {
         }
 
         let create = |connection: &mut Self, request: &BackupRequest| {
+            let parent = parents.complete.as_ref();
+            let metadata = connection.store_metadata(request, &records, parent)?;
             // The index will lack the new snapshot, and kopia needs its memory.
             connection.direct.take();
 
-            let arguments = create_arguments(request, &read_from, omitted.clone());
+            let mut arguments = create_arguments(request, &read_from, omitted.clone());
+            arguments.push(format!("--tags={TAG_METADATA}:{metadata}").into());
             let read = || connection.run_backup(context, arguments, BackupInput::Directory(&read_from));
             let (result, changed_database) = databases::watch(request, &paged_files, read)?;
 
@@ -89,7 +96,16 @@ impl Connection {
                 .map_err(|error| {
                     explain_source_error(&result.stderr, &read_from, source_use).unwrap_or(error)
                 })?;
-            connection.read_back(&created, changed_database.as_deref(), before)
+
+            let mut pins: Vec<_> = changed_database
+                .map(late_tags::changed_database)
+                .into_iter()
+                .collect();
+            if source_use == SourceUse::Live {
+                let scan = || source_scan::records(&check, files, &request.options);
+                pins.extend(connection.amend_metadata(request, &created, parent, &records, scan)?);
+            }
+            connection.read_back(&created, &pins, before)
         };
         let (created, after) = create(self, &request)?;
         if !parents::reused_unchecked(&created, &after) {
@@ -223,12 +239,8 @@ fn source_unreadable(context: &str, why: String) -> EngineError {
     EngineError::new(ErrorClass::SourceUnreadable, context, why, advice)
 }
 
-/// Arguments of `snapshot create`.
-pub(super) fn create_arguments(
-    request: &BackupRequest,
-    read_from: &Path,
-    omitted: Option<String>,
-) -> Vec<OsString> {
+/// The arguments that every `snapshot create` has.
+pub(super) fn base_arguments(read_from: &Path, source: &SourceId) -> Vec<OsString> {
     let mut arguments: Vec<OsString> = vec!["snapshot".into(), "create".into(), read_from.into()];
     // Without `--fail-fast`, kopia saves a partly read source as a complete snapshot.
     let fixed = [
@@ -240,8 +252,17 @@ pub(super) fn create_arguments(
         "--progress-estimation-type=rough",
     ];
     arguments.extend(fixed.map(Into::into));
-    arguments.push(format!("--override-source={}", request.source).into());
+    arguments.push(format!("--override-source={source}").into());
+    arguments
+}
 
+/// Arguments of `snapshot create` for a backup.
+pub(super) fn create_arguments(
+    request: &BackupRequest,
+    read_from: &Path,
+    omitted: Option<String>,
+) -> Vec<OsString> {
+    let mut arguments = base_arguments(read_from, &request.source);
     let own_tags = [
         (TAG_CLUSTER, &request.cluster),
         (TAG_SNAPSHOT, &request.snapshot_uid),

@@ -3,7 +3,8 @@
 //! Every kopia process spends a third of a second on starting and deriving the key. The checks therefore share their
 //! listings, and independent processes run at the same time. A [routine backup](super::routine) needs none of them.
 
-use super::changed_database::is_recorded_copy;
+use super::late_tags::is_recorded_copy;
+use super::metadata::{self, Stored};
 use super::parents::Parents;
 use super::routine::KnownPolicy;
 use super::{Connection, is_unambiguous, memory, policy};
@@ -50,23 +51,23 @@ impl Connection {
         Ok(manifests.listing)
     }
 
-    /// Records the `changed_database` of a new snapshot, if any, and reads the snapshot back from the storage. Returns
+    /// Adds the [`pins`](super::late_tags) to a new snapshot, and reads the snapshot back from the storage. Returns
     /// it with its final ID and the bytes added since its predecessor, and the snapshots of its source. `before` is a
     /// listing from before the backup.
     pub(super) fn read_back(
         &self,
         created: &SnapshotInfo,
-        changed_database: Option<&str>,
+        pins: &[String],
         before: Option<&Listing>,
     ) -> Result<(SnapshotInfo, Listing), EngineError> {
-        if let Some(name) = changed_database {
-            self.record_changed_database(created, name)?;
+        if !pins.is_empty() {
+            self.add_late_tags(created, pins)?;
         }
 
         let id = &created.id;
-        let is_created = |found: &SnapshotInfo| match changed_database {
-            Some(_) => is_recorded_copy(found, created),
-            None => found.id == *id,
+        let is_created = |found: &SnapshotInfo| match pins {
+            [] => found.id == *id,
+            _ => is_recorded_copy(found, created),
         };
         if let Some(read) =
             before.and_then(|before| self.read_back_directly(&created.source, before, is_created))
@@ -101,10 +102,14 @@ impl Connection {
             return Err(EngineError::new(ErrorClass::Failed, &context, why, advice));
         };
 
-        if is_unchanged(created, &after)
-            && let Some(sizes) = &mut info.sizes
-        {
-            sizes.bytes_new = Some(0);
+        let metadata_bytes = added_metadata(&info, &after);
+        if let Some(sizes) = &mut info.sizes {
+            let bytes = if is_unchanged(created, &after) {
+                Some(0)
+            } else {
+                sizes.bytes_new
+            };
+            sizes.bytes_new = bytes.map(|bytes| bytes + metadata_bytes);
         }
         Ok((info, after))
     }
@@ -114,6 +119,14 @@ impl Connection {
 pub(super) fn is_unchanged(snapshot: &SnapshotInfo, listing: &Listing) -> bool {
     previous(snapshot, listing)
         .is_some_and(|previous| previous.root.is_some() && previous.root == snapshot.root)
+}
+
+/// The bytes of the snapshot's metadata, unless the previous snapshot has the same.
+pub(super) fn added_metadata(snapshot: &SnapshotInfo, listing: &Listing) -> u64 {
+    if previous(snapshot, listing).is_some_and(|previous| metadata::is_shared(previous, snapshot)) {
+        return 0;
+    }
+    Stored::of(snapshot).map_or(0, |stored| stored.bytes)
 }
 
 pub(super) fn previous<'a>(snapshot: &SnapshotInfo, listing: &'a Listing) -> Option<&'a SnapshotInfo> {

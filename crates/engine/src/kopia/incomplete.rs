@@ -1,11 +1,11 @@
 //! Deletes the incomplete snapshots that interrupted backups leave behind.
 //!
 //! kopia saves a checkpoint every 45 minutes, and deletes it only during a later backup of the same source. Until then,
-//! the checkpoint keeps data that no Snapshot owns and no quota counts.
+//! the checkpoint keeps data that no Snapshot owns and no quota counts. So does [`metadata`] that no backup names.
 
-use super::command::{Access, Call};
+use super::command::{Access, Call, FULL_STDERR_LIMIT};
 use super::output::{self, Manifest};
-use super::{Connection, LIST};
+use super::{Connection, LIST, metadata};
 use crate::{EngineError, SnapshotInfo};
 use holdfast_protocol::ids::SnapshotId;
 use holdfast_protocol::work::Abandoned;
@@ -15,9 +15,12 @@ const CONTEXT: &str = "cannot delete incomplete backups";
 
 /// Whether an incomplete snapshot is unpinned, old enough, and of a source that has no running backup.
 fn is_abandoned(info: &SnapshotInfo, abandoned: &Abandoned) -> bool {
+    let source = info.tags.get(metadata::TAG_OWNER).cloned();
     !info.pinned
         && info.end.is_some_and(|end| end < abandoned.saved_before)
-        && !abandoned.active_sources.contains(&info.source.digest())
+        && !abandoned
+            .active_sources
+            .contains(&source.unwrap_or_else(|| info.source.digest()))
 }
 
 impl Connection {
@@ -27,19 +30,30 @@ impl Connection {
     /// # Errors
     /// If the repository cannot be listed or written, or was replaced. Any subset may have been deleted.
     pub fn delete_incomplete(&self, clusters: &[&str], abandoned: &Abandoned) -> Result<usize, EngineError> {
-        let call = Call::new(
+        let mut call = Call::new(
             CONTEXT,
             Access::ReadOnly,
             LIST.into_iter().chain(["--all", "--incomplete"]),
         );
-        let rows: Vec<Value> = output::parse(CONTEXT, &self.session.run_checked(&call)?.stdout)?;
+        call.stderr_limit = FULL_STDERR_LIMIT;
+        let listed = self.session.run_checked(&call)?;
+        let rows: Vec<Value> = output::parse(CONTEXT, &listed.stdout)?;
+
+        let backups = output::manifests(CONTEXT, &listed.stdout, &listed.stderr)?.listing;
+        let named = metadata::named_by(&backups.snapshots);
+        // An unreadable backup may need any metadata.
+        let is_needed = |info: &SnapshotInfo| {
+            info.tags.contains_key(metadata::TAG_OWNER)
+                && (!backups.unreadable.is_empty()
+                    || info.root.as_ref().is_some_and(|root| named.contains(root)))
+        };
 
         let ids: Vec<SnapshotId> = rows
             .into_iter()
             .filter_map(|row| serde_json::from_value::<Manifest>(row).ok())
             .filter(|manifest| !manifest.complete() && clusters.iter().any(|id| manifest.is_from(id)))
             .map(Manifest::info)
-            .filter(|info| is_abandoned(info, abandoned))
+            .filter(|info| is_abandoned(info, abandoned) && !is_needed(info))
             .map(|info| info.id)
             .collect();
 

@@ -11,7 +11,6 @@
 mod backup;
 mod block;
 mod cache;
-mod changed_database;
 mod checks;
 mod classify;
 mod command;
@@ -22,9 +21,11 @@ mod format_blob;
 #[cfg(test)]
 mod fuzz_tests;
 mod incomplete;
+mod late_tags;
 mod layout;
 mod maintenance;
 mod memory;
+mod metadata;
 mod output;
 mod parents;
 mod policy;
@@ -58,6 +59,7 @@ pub use command::BINARY_VARIABLE;
 use command::{Access, Call, Session};
 use holdfast_kopia_format::{FORMAT_BLOB, Keys};
 use holdfast_protocol::ids::{RepositoryId, SnapshotId};
+use holdfast_protocol::metadata::BackupMetadata;
 use holdfast_protocol::work::{EngineKind, KopiaFormat, Throttle, VerifyTuning};
 use jiff::Timestamp;
 use layout::Contents;
@@ -602,7 +604,10 @@ impl Repository for Connection {
         let has_unrecorded_errors = snapshot
             .sizes
             .is_some_and(|sizes| sizes.files_failed > output::MAX_RECORDED_ERRORS);
-        has_unrecorded_errors || parents::reused_unchecked(snapshot, listing)
+        // That attempt may also have ended before it amended the metadata.
+        let is_live = SourceUse::of(BackupMetadata::from_tags(&snapshot.tags).as_ref()) == SourceUse::Live;
+        let may_need_amending = is_live && metadata::Stored::of(snapshot).is_some();
+        has_unrecorded_errors || may_need_amending || parents::reused_unchecked(snapshot, listing)
     }
 
     fn finish_interrupted(
@@ -611,7 +616,9 @@ impl Repository for Connection {
         snapshot: &SnapshotInfo,
     ) -> Result<SnapshotInfo, EngineError> {
         match databases::changed_since(request, snapshot, EngineKind::Kopia) {
-            Some(name) => Ok(self.read_back(snapshot, Some(&name), None)?.0),
+            Some(name) => Ok(self
+                .read_back(snapshot, &[late_tags::changed_database(name)], None)?
+                .0),
             None => Ok(snapshot.clone()),
         }
     }
@@ -690,7 +697,7 @@ impl Repository for Connection {
                 prepare(&mut request, Survey::default(), None);
                 // kopia needs the index's memory.
                 self.direct.take();
-                self.read_back(&self.snapshot_device(&request)?, None, listing.as_ref())?
+                self.read_back(&self.snapshot_device(&request)?, &[], listing.as_ref())?
             } else {
                 self.snapshot_directory(request, &confirmation.files, &parents, listing.as_ref(), prepare)?
             };
@@ -711,10 +718,12 @@ impl Repository for Connection {
         }
 
         // A single absent id makes kopia delete none of the ids.
-        let listing = self.list()?;
-        let present: BTreeSet<&SnapshotId> = ids.iter().filter(|id| listing.contains(id)).collect();
-        let present: Vec<SnapshotId> = present.into_iter().cloned().collect();
-        self.delete_manifests(CONTEXT, &present)
+        let all = self.checked_manifests("--all")?;
+        let present: BTreeSet<&SnapshotId> = ids.iter().filter(|id| all.listing.contains(id)).collect();
+        // The metadata comes last, so that an interruption leaves no backup without it.
+        let metadata = all.metadata_only_of(&present);
+        let ids: Vec<SnapshotId> = present.into_iter().cloned().chain(metadata).collect();
+        self.delete_manifests(CONTEXT, &ids)
     }
 
     fn pin(&self, id: &SnapshotId, change: PinChange) -> Result<(), EngineError> {
@@ -757,7 +766,11 @@ impl Repository for Connection {
     }
 
     fn verify(&self, snapshots: &[SnapshotInfo], read_percent: u8) -> Result<Vec<Damage>, EngineError> {
-        crate::outage::retry(|| self.find_damage(snapshots, read_percent))
+        let mut damage = crate::outage::retry(|| self.find_damage(snapshots, read_percent))?;
+        let mut deleted = crate::outage::retry(|| self.find_deleted_metadata(snapshots))?;
+        deleted.retain(|found| damage.iter().all(|known| known.id != found.id));
+        damage.extend(deleted);
+        Ok(damage)
     }
 
     fn check_data(

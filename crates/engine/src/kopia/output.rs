@@ -1,10 +1,9 @@
 //! Parses the JSON output of the kopia CLI.
 //!
 //! A listed snapshot that cannot be parsed counts as present. Incomplete snapshots (checkpoints, interrupted
-//! runs) are not part of a listing; see [`super::incomplete`].
+//! runs) are not part of a listing; see [`super::incomplete`]. Nor are those that hold a backup's [`metadata`].
 
-use super::changed_database;
-use crate::backup::databases;
+use super::{late_tags, metadata};
 use crate::{
     EngineError, ErrorClass, Listing, PIN, Sizes, SnapshotInfo, SourceId, TAG_CLUSTER, TAG_SNAPSHOT,
 };
@@ -127,7 +126,8 @@ impl Manifest {
     pub(super) fn complete(&self) -> bool {
         let has_failed =
             self.read_errors().is_some() || self.storage_error().is_some() || self.size_mismatch().is_some();
-        self.incomplete.is_empty() && !(has_failed && self.tag(TAG_SNAPSHOT).is_some())
+        let is_metadata = self.tag(metadata::TAG_OWNER).is_some();
+        self.incomplete.is_empty() && !is_metadata && !(has_failed && self.tag(TAG_SNAPSHOT).is_some())
     }
 
     fn tag(&self, key: &str) -> Option<&String> {
@@ -195,13 +195,8 @@ impl Manifest {
             }
         }
 
-        let mut pins = Vec::new();
-        for pin in self.pins.into_iter().flatten() {
-            match pin.strip_prefix(changed_database::PIN_PREFIX) {
-                Some(name) => databases::record(&mut tags, name),
-                None => pins.push(pin),
-            }
-        }
+        let mut pins = self.pins.unwrap_or_default();
+        pins.retain(|pin| !late_tags::apply(&mut tags, pin));
 
         let root = self.root_entry.as_ref().and_then(|root| root.obj.clone());
         let summary = self.root_entry.as_ref().and_then(|root| root.summ.as_ref());
@@ -253,6 +248,7 @@ pub(super) fn unsupported_version(context: &str, why: impl Display) -> EngineErr
 /// The output of `snapshot list --json`, which always includes incomplete snapshots.
 pub(super) struct Manifests {
     pub(super) listing: Listing,
+    /// All snapshots that are not [backups](Manifest::complete).
     pub(super) incomplete: Vec<SnapshotInfo>,
 }
 
@@ -269,12 +265,20 @@ pub(super) fn manifests(context: &str, stdout: &[u8], stderr: &str) -> Result<Ma
 pub(super) fn from_rows(context: &str, rows: Vec<Value>, stderr: &str) -> Result<Manifests, EngineError> {
     let mut incomplete = Vec::new();
     let mut listing = Listing::default();
+    let mut pins = BTreeMap::<_, Vec<String>>::new();
     for row in rows {
         let Some(id) = row.get("id").and_then(Value::as_str).map(SnapshotId::from) else {
             return Err(unsupported_version(context, "a listed backup has no id"));
         };
         match serde_json::from_value::<Manifest>(row) {
-            Ok(manifest) if manifest.complete() => listing.snapshots.push(manifest.info()),
+            Ok(manifest) if manifest.complete() => {
+                let own = manifest.pins.clone().unwrap_or_default();
+                let info = manifest.info();
+                pins.entry((info.start, info.snapshot_uid.clone()))
+                    .or_default()
+                    .extend(own);
+                listing.snapshots.push(info);
+            }
             Ok(manifest) => incomplete.push(manifest.info()),
             Err(_) => listing.unreadable.push(id),
         }
@@ -295,7 +299,12 @@ pub(super) fn from_rows(context: &str, rows: Vec<Value>, stderr: &str) -> Result
         }
     }
 
-    changed_database::share_among_copies(&mut listing.snapshots);
+    // A concurrent writer can bring a manifest back as it was before its late tags.
+    for snapshot in &mut listing.snapshots {
+        for pin in &pins[&(snapshot.start, snapshot.snapshot_uid.clone())] {
+            late_tags::apply(&mut snapshot.tags, pin);
+        }
+    }
     listing.snapshots.sort_by(|a, b| a.id.cmp(&b.id));
     listing.unreadable.sort();
     listing.unreadable.dedup();
@@ -353,6 +362,7 @@ pub(super) struct Row {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+    use crate::backup::databases;
 
     const ROW: &str = r#"{"id":"2538cfac0f51c8f3e9eb2251cabb1bb8","source":{"host":"apps","userName":"wiki","path":"/data"},
         "startTime":"2026-11-30T05:22:11.159073471Z","rootEntry":{"summ":{"size":7}},"stats":{"cachedFiles":1}}"#;

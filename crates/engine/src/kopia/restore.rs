@@ -2,11 +2,13 @@
 
 use super::command::{Access, Call};
 use super::reader::KopiaSource;
-use super::{Connection, check_manifest_ids, entry, memory, output, unchanged};
+use super::{Connection, check_manifest_ids, entry, memory, metadata, output, unchanged};
 use crate::files::{CONTEXT, Entry, Reader};
 use crate::restore::Coverage;
 use crate::source::Layout;
-use crate::{EngineError, PlanError, ProgressCounter, RestoreOptions, RestorePlan, SnapshotInfo, outage};
+use crate::{
+    EngineError, PlanError, ProgressCounter, RestoreOptions, RestorePlan, SnapshotInfo, TAG_METADATA, outage,
+};
 use holdfast_protocol::ids::SnapshotId;
 use serde::Deserialize;
 use std::path::Path;
@@ -35,11 +37,16 @@ impl Connection {
             Ok((source?, root?))
         })?;
 
+        let tag = snapshot.tags.get(TAG_METADATA);
+        let root = outage::retry(|| source.root_with_metadata(snapshot))?;
+        let stores_attributes = root.is_some() || tag.is_some_and(|tag| tag == metadata::NONE);
+
         let mut layout = Layout {
-            root: source.root(snapshot),
+            root: root.unwrap_or_else(|| source.root(snapshot)),
             root_access: None,
             coverage: Coverage::Partial,
-            stores_attributes: false,
+            stores_attributes,
+            is_metadata_lost: tag.is_some() && !stores_attributes,
             proven: outage::retry(|| unchanged::proven_files(&source, to, &options))?,
         };
         if !recorded_root.is_directory() {

@@ -109,6 +109,11 @@ impl Connection {
         })
     }
 
+    /// The snapshots of `source`. `None` if only kopia can list them.
+    pub(super) fn snapshots_without_kopia(&self, source: &SourceId) -> Option<Manifests> {
+        Some(self.read_source_state(source)?.snapshots)
+    }
+
     /// What is known about the policy of `source` without kopia. Also returns the source's snapshots, but only if the
     /// previous backup ran under the same policies.
     pub(super) fn recall_policy(&self, source: &SourceId) -> (Option<Manifests>, KnownPolicy) {
@@ -215,7 +220,7 @@ impl Connection {
         }
 
         let added = if checks::is_unchanged(&created, &after) {
-            0
+            checks::added_metadata(&created, &after)
         } else {
             let previous = checks::previous(&created, &after)?;
             crate::check::added_bytes(&self.open_reader().ok()?, previous, &created, MEASUREMENT_TIMEOUT)?

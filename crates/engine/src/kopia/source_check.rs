@@ -3,9 +3,11 @@
 //! The check of a central mover ignores all exclusions, so it does not depend on which entries kopia reads. Its source is a
 //! private copy, which cannot change afterwards. Other movers check only the directories that [`super::source_scan`] visits.
 
+use super::metadata::stored_name;
 use crate::backup::survey::display;
 use crate::{EngineError, ErrorClass};
 use rayon::prelude::*;
+use std::collections::HashSet;
 use std::path::{Component, Path, PathBuf};
 use std::{fs, io};
 
@@ -27,8 +29,8 @@ impl SourceCheck<'_> {
     /// Checks every directory of a central mover's source.
     ///
     /// # Errors
-    /// [`ErrorClass::Failed`] for a placeholder, an ignore file that links out of the volume, a name that is not
-    /// UTF-8, or an entry that only kopia might be able to read.
+    /// [`ErrorClass::Failed`] for a placeholder, an ignore file that links out of the volume, two names that
+    /// kopia would store as one, or an entry that only kopia might be able to read.
     pub(super) fn run(&self) -> Result<(), EngineError> {
         // One level at a time, because recursion could overflow the stack.
         let mut level = vec![self.root.to_owned()];
@@ -64,11 +66,27 @@ impl SourceCheck<'_> {
         Ok(())
     }
 
+    /// Fails if kopia would store the entry's name like one of the `altered_names` in its directory. kopia itself would
+    /// then restore only one of the two, possibly through the other if that is a symlink.
+    pub(super) fn check_unique(
+        &self,
+        path: &Path,
+        altered_names: &mut HashSet<String>,
+    ) -> Result<(), EngineError> {
+        let name = stored_name(path.file_name().unwrap_or_default());
+        if name.contains(char::REPLACEMENT_CHARACTER) && !altered_names.insert(name) {
+            let problem = "differs from another name only in bytes that are not UTF-8";
+            return Err(self.rejected(path, problem, RENAME_ADVICE));
+        }
+        Ok(())
+    }
+
     /// Checks a directory's entries, and returns its subdirectories.
     fn check_directory(&self, directory: &Path) -> Result<Vec<PathBuf>, EngineError> {
         self.check_ignore_files(directory)?;
 
         let mut subdirectories = Vec::new();
+        let mut altered_names = HashSet::new();
         let entries = self.accessible(directory, fs::read_dir(directory))?;
         for entry in entries.into_iter().flatten() {
             let Some(entry) = self.accessible(directory, entry)? else {
@@ -77,10 +95,7 @@ impl SourceCheck<'_> {
 
             let path = entry.path();
             self.check_name(&path)?;
-            // kopia can store two such names as one, and would then restore a file through a symlink.
-            if entry.file_name().to_str().is_none() {
-                return Err(self.rejected(&path, "has a name that is not UTF-8", RENAME_ADVICE));
-            }
+            self.check_unique(&path, &mut altered_names)?;
 
             let kind = self.accessible(&path, entry.file_type())?;
             if kind.is_some_and(|kind| kind.is_dir()) {
@@ -176,7 +191,7 @@ mod tests {
             (b"d/e/.kopiaignore", true),
             (b".zfs/.kopiaignore", true),
             (b"lost+found/f.kopia-entry", true),
-            (b"d/\xff", true),
+            (b"d/\xff", false),
         ] {
             assert_eq!(
                 is_rejected(path, "/proc/self/environ"),

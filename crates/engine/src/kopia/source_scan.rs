@@ -1,10 +1,10 @@
-//! Scans a source before a Kopia backup for data that kopia would silently change or omit, and takes its [`Survey`].
+//! Scans a source before a Kopia backup for its [`Records`] and its [`Survey`], and for files that kopia would omit.
 //!
-//! A name that kopia would change fails the backup, because files could overwrite each other on restore.
-//! Other omissions are summarized for the Snapshot's status. Read errors are left for kopia to report.
+//! Omissions are summarized for the Snapshot's status. Read errors are left for kopia to report.
 //!
 //! The scan predicts which entries kopia includes, so security must not depend on it: see [`super::source_check`].
 
+use super::metadata::{self, Record, Records};
 use super::policy::Files;
 use super::source_check::SourceCheck;
 use crate::backup::exclusions::{Directory, is_cache};
@@ -16,12 +16,11 @@ use holdfast_protocol::metadata::{BackupMetadata, VolumeRead};
 use holdfast_protocol::work::EngineKind;
 use rayon::prelude::*;
 use rustix::fs::statfs;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
+use std::ffi::OsString;
 use std::fs::{self, Metadata};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
-
-const NAMES_LIMIT: usize = 5;
 
 /// kopia lists this many entries of a directory, and uploads them before it lists more (`fs/localfs`).
 const ENTRIES_PER_READ: usize = 100;
@@ -60,12 +59,13 @@ pub(super) struct Scanned {
     pub(super) survey: Survey,
     /// A summary of the omissions that the backup's options did not request, if there are any.
     pub(super) omitted: Option<String>,
+    pub(super) records: Records,
 }
 
 /// Walks the directories that the effective `policy` includes.
 ///
 /// # Errors
-/// [`ErrorClass::Failed`] if an included entry has a name that kopia cannot store, if `check` rejects an entry, or if
+/// [`ErrorClass::Failed`] if `check` rejects an entry, or if
 /// `exclusions` are forbidden but kopia's policy would exclude a file.
 pub(super) fn scan(
     check: &SourceCheck<'_>,
@@ -82,6 +82,7 @@ pub(super) fn scan(
     let root = check.root;
     let scan = Scan {
         root,
+        device: root.metadata().map_or(0, |found| found.dev()),
         check,
         policy,
         options,
@@ -114,9 +115,6 @@ pub(super) fn scan(
         level = std::mem::take(&mut found.subdirectories);
     }
 
-    if !found.invalid.is_empty() {
-        return Err(invalid_names(&found.invalid));
-    }
     if exclusions == Exclusions::Forbidden
         && let Some(path) = &found.excluded
     {
@@ -135,8 +133,22 @@ pub(super) fn scan(
         .collect();
     Ok(Scanned {
         survey: found.survey,
+        records: found.records,
         omitted: (!parts.is_empty()).then(|| parts.join("; ")),
     })
+}
+
+/// The present records of a live source. `None` if a backup of it would now fail.
+pub(super) fn records(check: &SourceCheck<'_>, policy: &Files, options: &BackupOptions) -> Option<Records> {
+    let scanned = scan(
+        check,
+        policy,
+        options,
+        Exclusions::Allowed,
+        Risk::NoFile,
+        SourceUse::Idle,
+    );
+    Some(scanned.ok()?.records)
 }
 
 /// How often one kind of data is omitted.
@@ -153,8 +165,7 @@ struct Findings {
     omitted: BTreeMap<&'static str, Omission>,
     /// The first entry that a rule or the size limit excludes, other than a system directory.
     excluded: Option<String>,
-    /// The paths whose names kopia cannot store.
-    invalid: Vec<String>,
+    records: Records,
     /// The directories to scan next.
     subdirectories: Vec<Directory>,
 }
@@ -177,13 +188,15 @@ impl Findings {
         }
         self.survey.merge(other.survey);
         self.excluded = self.excluded.take().or(other.excluded);
-        self.invalid.extend(other.invalid);
+        self.records.merge(other.records);
         self.subdirectories.extend(other.subdirectories);
     }
 }
 
 struct Scan<'a> {
     root: &'a Path,
+    /// The device of the root.
+    device: u64,
     check: &'a SourceCheck<'a>,
     policy: &'a Files,
     options: &'a BackupOptions,
@@ -199,7 +212,6 @@ impl Scan<'_> {
         let mut found = Findings::default();
 
         self.inspect_ignore_files(path, &mut found)?;
-        self.inspect_attributes(path, &mut found);
         if self.policy.skips_caches() && is_cache(path) {
             if self.options.ignore_cache_dirs.is_none() {
                 found.note("contents of cache directories", root, path);
@@ -212,6 +224,11 @@ impl Scan<'_> {
         let given: &[String] = if is_root { &self.policy.ignore } else { &[] };
         directory.add_rules(given, &self.policy.ignore_dot_files);
 
+        let mut records = metadata::Directory::new();
+        if is_root && let Ok(metadata) = root.metadata() {
+            self.record(OsString::new(), &root.join(""), &metadata, &mut records);
+        }
+        let mut altered_names = HashSet::new();
         let mut entries = 0;
         for entry in fs::read_dir(&directory.path).into_iter().flatten().flatten() {
             entries += 1;
@@ -230,15 +247,15 @@ impl Scan<'_> {
                 continue;
             }
 
-            if entry.file_name().to_str().is_none() {
-                found.invalid.push(display(root, &path));
-            }
+            self.check.check_unique(&path, &mut altered_names)?;
             if let Ok(metadata) = entry.metadata() {
+                self.record(entry.file_name(), &path, &metadata, &mut records);
                 if !is_system && !self.is_too_large(&metadata) {
                     found.survey.add(&path, &metadata, EngineKind::Kopia, self.risk);
                 }
-                if !is_dir {
-                    self.inspect_file(&path, &metadata, &mut found);
+                if self.is_too_large(&metadata) {
+                    found.note("files over the repository's size limit", root, &path);
+                    found.excluded.get_or_insert_with(|| display(root, &path));
                 }
             }
             if is_dir {
@@ -246,6 +263,8 @@ impl Scan<'_> {
             }
         }
 
+        let relative = directory.path.strip_prefix(root).unwrap_or(&directory.path);
+        found.records.insert(relative, &records);
         if entries > 0 && !is_in_system {
             self.inspect_own_policy(&directory.path, &mut found);
         }
@@ -306,42 +325,14 @@ impl Scan<'_> {
         }
     }
 
-    /// Inspects any entry other than a directory.
-    fn inspect_file(&self, path: &Path, metadata: &Metadata, found: &mut Findings) {
-        if !metadata.is_file() && !metadata.is_symlink() {
-            if self.options.ignore_unknown_types.is_none() {
-                found.note("sockets, pipes and devices", self.root, path);
-            }
-        } else if self.is_too_large(metadata) {
-            found.note("files over the repository's size limit", self.root, path);
-            found.excluded.get_or_insert_with(|| display(self.root, path));
-        } else if metadata.nlink() > 1 {
-            found.note(
-                "hard links, whose files are stored as separate copies",
-                self.root,
-                path,
-            );
-        }
-
-        self.inspect_attributes(path, found);
-    }
-
-    fn inspect_attributes(&self, path: &Path, found: &mut Findings) {
-        if !crate::attributes::explicit::names(path).is_empty() {
-            found.note("extended attributes and ACLs", self.root, path);
+    fn record(&self, name: OsString, path: &Path, found: &Metadata, records: &mut metadata::Directory) {
+        let record = Record::read(path, found, self.device);
+        if record.is_needed(&name) {
+            records.insert(name, record);
         }
     }
 }
 
 fn is_btrfs(path: &Path) -> bool {
     statfs(path).is_ok_and(|found| found.f_type == BTRFS)
-}
-
-fn invalid_names(paths: &[String]) -> EngineError {
-    EngineError::explained(
-        ErrorClass::Failed,
-        format!("kopia cannot store {} names that are not UTF-8", paths.len()),
-        paths[..paths.len().min(NAMES_LIMIT)].join(", "),
-        "No backup was saved. Rename the files, exclude them with spec.files.ignoreRules, or use a Restic repository",
-    )
 }

@@ -8,7 +8,7 @@
 use super::classify::{self, CommandPhase, DAMAGE};
 use super::command::{Access, Call, FULL_STDERR_LIMIT};
 use super::reader::KopiaSource;
-use super::{Connection, output};
+use super::{Connection, metadata, output};
 use crate::check;
 use crate::source::Source as _;
 use crate::{Damage, EngineError, READ_NOTHING, RestoreOptions, SnapshotInfo};
@@ -51,10 +51,8 @@ impl Connection {
         snapshots: &[SnapshotInfo],
         read_percent: u8,
     ) -> Result<Vec<Damage>, EngineError> {
-        let roots: BTreeSet<&str> = snapshots
-            .iter()
-            .filter_map(|snapshot| snapshot.root.as_deref())
-            .collect();
+        let mut roots = metadata::named_by(snapshots);
+        roots.extend(snapshots.iter().filter_map(|snapshot| snapshot.root.clone()));
         if snapshots.is_empty() {
             return Ok(Vec::new());
         }
@@ -102,7 +100,7 @@ impl Connection {
 
     /// kopia's unredacted errors about the directories under `roots`, and about data that is missing. Fails if kopia fails,
     /// and none of them suggests damage.
-    fn verification_errors(&self, roots: &BTreeSet<&str>) -> Result<Vec<String>, EngineError> {
+    fn verification_errors(&self, roots: &BTreeSet<String>) -> Result<Vec<String>, EngineError> {
         // Without arguments, kopia would verify the whole repository.
         if roots.is_empty() {
             return Ok(Vec::new());

@@ -81,6 +81,7 @@ impl<'a> Blobs<'a> {
             root_access: directory.map(|node| files::info(&node).access),
             coverage: root.coverage,
             stores_attributes: true,
+            is_metadata_lost: false,
             proven: ProvenFiles::default(),
         })
     }

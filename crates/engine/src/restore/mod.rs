@@ -310,6 +310,8 @@ pub enum Attribute {
     Special,
     /// The backup lists the name more than once, and the newest entry was restored.
     OlderEntry,
+    /// The metadata of the whole backup is damaged.
+    Lost,
 }
 
 impl Attribute {
@@ -323,6 +325,7 @@ impl Attribute {
             Self::Xattr(name) => format!("extended attribute {name}"),
             Self::Special => "special file".to_owned(),
             Self::OlderEntry => "older entry with the same name".to_owned(),
+            Self::Lost => "all ACLs, attributes and hard links, which are damaged in the backup".to_owned(),
         }
     }
 }

@@ -115,8 +115,10 @@ pub(crate) struct Layout {
     /// The owner and mode of the volume's root, if the snapshot records them.
     pub(crate) root_access: Option<OwnerAndMode>,
     pub(crate) coverage: Coverage,
-    /// Whether the format stores hard links and extended attributes, including ACLs.
+    /// Whether the snapshot has hard links and extended attributes, including ACLs, if its volume had any.
     pub(crate) stores_attributes: bool,
+    /// Whether it had them, but they are damaged.
+    pub(crate) is_metadata_lost: bool,
     pub(crate) proven: ProvenFiles,
 }
 

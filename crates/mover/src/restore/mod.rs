@@ -586,7 +586,7 @@ fn count_mismatches(all: &[Mismatch]) -> Unrestored {
             Attribute::Owner(..) => counted.owners += 1,
             Attribute::Mode(_) => counted.modes += 1,
             Attribute::Time => counted.times += 1,
-            Attribute::Xattr(_) => counted.xattrs += 1,
+            Attribute::Xattr(_) | Attribute::Lost => counted.xattrs += 1,
             Attribute::Special => counted.special_files += 1,
             // The file itself is complete, so this is only an example and fails no strict restore.
             Attribute::OlderEntry => {}

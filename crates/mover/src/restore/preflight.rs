@@ -4,7 +4,7 @@
 use crate::failure::Failed;
 use crate::log::log;
 use crate::permissions::access;
-use holdfast_engine::{DataToRead, Repository, SnapshotInfo, is_in_system_directory};
+use holdfast_engine::{DataToRead, Repository, SnapshotInfo, TAG_METADATA, is_in_system_directory};
 use holdfast_protocol::restore::{DataCheck, RestoreItem};
 use std::path::Path;
 
@@ -46,8 +46,11 @@ pub(crate) fn check_data(
     }
 
     log("checking the backup's data");
+    // A restore reports damaged metadata, and still writes the contents.
+    let mut snapshot = snapshot.clone();
+    snapshot.tags.remove(TAG_METADATA);
     repository
-        .check_data(snapshot, &item.paths, read)
+        .check_data(&snapshot, &item.paths, read)
         .map_err(|error| {
             let mut failed = Failed::from(error);
             crate::failure::reject_if_permanent(&mut failed);

@@ -5,6 +5,7 @@ use super::{KopiaSource, chunk, object_of, pack_range, parse_id};
 use crate::check::{Inventory, PackSizes, StoredChunkVisitor};
 use crate::files::{CONTEXT, Entry, FileKind};
 use crate::kopia::command::{Access, Call};
+use crate::kopia::metadata::Stored;
 use crate::kopia::output;
 use crate::source::{Chunk, PackRange};
 use crate::{EngineError, SnapshotInfo};
@@ -36,6 +37,10 @@ impl Inventory for KopiaSource<'_> {
             root.info.kind = FileKind::File(root.size);
         }
         Ok(root)
+    }
+
+    fn metadata(&self, snapshot: &SnapshotInfo) -> Option<Entry> {
+        Some(Stored::of(snapshot)?.entry())
     }
 
     fn has_listing(&self, entry: &Entry) -> bool {

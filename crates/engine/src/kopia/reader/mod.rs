@@ -4,21 +4,26 @@
 mod chunks;
 mod direct;
 mod inventory;
+mod metadata;
 mod server;
 mod storage;
 mod through_kopia;
 
 use super::entry::parse_listing;
+use super::metadata::{Records, Stored};
 use super::{Connection, output};
 use crate::files::{DirectoryVisitor, Entry, Reader, failed, keep_newest_entries};
 use crate::restore::copy_contents;
 use crate::source::{Capabilities, Chunk, ChunkVisitor, LocatedChunk, PackRange, Source, UnreadablePacks};
-use crate::{EngineError, RestoreOptions, SnapshotInfo};
+use crate::{EngineError, RestoreOptions, SnapshotInfo, TAG_METADATA};
 use chunks::{BytesOrLoss, ChunkReader, Wanted};
 pub(super) use direct::Direct;
 use holdfast_kopia_format::{Index, Location, ObjectId, parse_chunk_list, read_objects};
 use parking_lot::Mutex;
+use std::collections::HashMap;
 use std::io::Write;
+use std::path::Path;
+use std::sync::Arc;
 pub(super) use storage::object_key;
 
 /// The size of the listings or chunk lists that are held in memory together.
@@ -32,6 +37,8 @@ pub(super) struct KopiaSource<'a> {
     ignores_errors: bool,
     /// The root of a snapshot of a single file. It appears as the only entry of the directory without an object ID.
     pub(super) single_file: Option<Entry>,
+    /// By the value of [`TAG_METADATA`].
+    records: Mutex<HashMap<Vec<u8>, Arc<Records>>>,
 }
 
 impl<'a> KopiaSource<'a> {
@@ -40,6 +47,7 @@ impl<'a> KopiaSource<'a> {
             reader: ChunkReader::new(connection, options.parallel)?,
             ignores_errors: options.ignore_errors,
             single_file: None,
+            records: Mutex::default(),
         })
     }
 
@@ -114,7 +122,7 @@ fn parse_id(text: &[u8]) -> Result<ObjectId, EngineError> {
 }
 
 fn object_of(entry: &Entry) -> Result<ObjectId, EngineError> {
-    parse_id(entry.object.as_encoded_bytes())
+    parse_id(metadata::parts(entry).next().unwrap_or_default())
 }
 
 fn chunk(id: ObjectId, length: u64) -> Chunk {
@@ -136,7 +144,11 @@ fn pack_range(index: &Index, location: Location) -> PackRange {
 impl Reader for KopiaSource<'_> {
     fn root(&self, snapshot: &SnapshotInfo) -> Entry {
         let root = snapshot.root.as_deref().filter(|id| output::is_directory_id(id));
-        Entry::root(root.unwrap_or_default())
+        let mut root = Entry::root(root.unwrap_or_default());
+        if Stored::of(snapshot).is_some_and(|stored| stored.changes_listings) {
+            metadata::mark(&mut root, snapshot.tags[TAG_METADATA].as_bytes(), Path::new(""));
+        }
+        root
     }
 
     fn directories(&self, directories: &[&Entry], visit: DirectoryVisitor<'_>) -> Result<(), EngineError> {
@@ -176,7 +188,9 @@ impl Source for KopiaSource<'_> {
             .collect();
         for (index, listing) in self.read_metadata(&ids).enumerate() {
             let entries = parse_listing(&listing?).map_err(EngineError::invalid)?;
-            visit(index, entries.into_iter().map(Entry::from).collect())?;
+            let mut entries = entries.into_iter().map(Entry::from).collect();
+            self.add_metadata(directories[index], &mut entries)?;
+            visit(index, entries)?;
         }
 
         let invalid = directories.get(ids.len());
@@ -214,7 +228,10 @@ impl Source for KopiaSource<'_> {
         files
             .iter()
             .zip(objects)
-            .map(|(file, id)| describe(file, id?))
+            .map(|(file, id)| match file.special {
+                Some(_) => Ok(Vec::new()),
+                None => describe(file, id?),
+            })
             .collect()
     }
 

@@ -403,7 +403,7 @@ impl Room {
         if self.largest_copy > request.volume.free_bytes {
             ". Each file stays until its replacement is complete"
         } else if !request.layout.stores_attributes && self.dense_growth.0 > request.volume.free_bytes {
-            ". Kopia restores each hard link that the volume lacks as a separate copy"
+            ". This backup records no hard links, so each one that the volume lacks becomes a separate copy"
         } else {
             ""
         }

@@ -120,6 +120,7 @@ impl Backup {
             root_access: None,
             coverage: Coverage::Volume,
             stores_attributes: !self.omits_attributes,
+            is_metadata_lost: false,
             proven,
         };
         RestorePlan::new(

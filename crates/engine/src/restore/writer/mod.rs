@@ -123,6 +123,9 @@ impl Writer<'_> {
         let all = self.finish_directories()?;
         self.flush()?;
 
+        if self.request.layout.is_metadata_lost {
+            self.report(Path::new("."), vec![Attribute::Lost]);
+        }
         let mut mismatches = std::mem::take(&mut *self.mismatches.lock());
         mismatches.sort_by(|a, b| a.path.cmp(&b.path));
 

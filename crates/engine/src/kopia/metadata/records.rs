@@ -1,0 +1,187 @@
+//! Records what kopia does not store about the entries of a volume, and adds it to the listings of a backup.
+
+use crate::attributes;
+use crate::files::{Entry, ExtendedAttribute, FileInfo, FileKind, OWNER_ALL, OwnerAndMode, SpecialFile};
+use jiff::Timestamp;
+use rustix::fs::FileType;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, HashMap};
+use std::ffi::{OsStr, OsString};
+use std::fs::Metadata;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+
+/// One entry of a volume. Its fields, and those of their types, are a stored format.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(in crate::kopia) struct Record {
+    /// The device number minus that of the volume's root, which changes with each mount, and the inode number.
+    pub(super) inode: (u64, u64),
+    /// In nanoseconds since 1970. A filesystem reuses inode numbers.
+    pub(super) created: Option<i128>,
+    /// The size of a regular file or 0, and the modification time. `None` describes no entry.
+    pub(super) size_and_time: Option<(u64, i128)>,
+    pub(super) is_linked: bool,
+    pub(super) attributes: Vec<ExtendedAttribute>,
+    /// A pipe or a device, which kopia omits.
+    pub(super) special: Option<(SpecialFile, OwnerAndMode)>,
+}
+
+impl Record {
+    /// Reads the record of the entry `found` at `path`, in a volume whose root is on `device`.
+    pub(in crate::kopia) fn read(path: &Path, found: &Metadata, device: u64) -> Self {
+        let kind = FileType::from_raw_mode(found.mode());
+        let is_special = [FileType::Fifo, FileType::BlockDevice, FileType::CharacterDevice].contains(&kind);
+        let special = SpecialFile {
+            kind,
+            device: found.rdev(),
+        };
+        let created = found
+            .created()
+            .ok()
+            .and_then(|time| Timestamp::try_from(time).ok());
+        let modified = i128::from(found.mtime()) * 1_000_000_000 + i128::from(found.mtime_nsec());
+
+        Self {
+            inode: (found.dev().wrapping_sub(device), found.ino()),
+            created: created.map(Timestamp::as_nanosecond),
+            size_and_time: Some((if found.is_file() { found.len() } else { 0 }, modified)),
+            is_linked: found.is_file() && found.nlink() > 1,
+            attributes: attributes::read_own(path),
+            special: is_special.then(|| (special, OwnerAndMode::of(found))),
+        }
+    }
+
+    /// Whether the entry needs a record. A socket needs none, because its server creates it again.
+    pub(in crate::kopia) fn is_needed(&self, name: &OsStr) -> bool {
+        self.is_linked || !self.attributes.is_empty() || self.changes_listing(name)
+    }
+
+    pub(super) fn changes_listing(&self, name: &OsStr) -> bool {
+        self.special.is_some() || name.to_str().is_none()
+    }
+
+    /// Whether kopia's `entry` has this size and time. kopia keeps only 64 bits of a time.
+    pub(super) fn describes(&self, entry: &Entry) -> bool {
+        let stored = |(size, time): (u64, i128)| (size, time as i64);
+        self.special.is_none() && self.size_and_time.map(stored) == Some(stored(size_and_time(entry)))
+    }
+
+    fn attach(self, entry: &mut Entry) {
+        if self.describes(entry) {
+            entry.info.hard_link = (self.is_linked && entry.is_file()).then_some(self.inode);
+            entry.attributes = self.attributes;
+        } else if self
+            .attributes
+            .iter()
+            .any(|attribute| attributes::is_acl(&attribute.name))
+        {
+            // The entry may have had an ACL too, without which its mode would admit the users that the ACL denied.
+            entry.info.access.mode &= OWNER_ALL;
+        }
+    }
+
+    fn into_special_file(self, name: OsString) -> Option<Entry> {
+        let (special, access) = self.special?;
+        let modified = self
+            .size_and_time
+            .and_then(|(_, time)| Timestamp::from_nanosecond(time).ok());
+        let info = FileInfo {
+            kind: FileKind::Special,
+            access,
+            modified,
+            hard_link: None,
+        };
+        Some(Entry {
+            attributes: self.attributes,
+            special: Some(special),
+            ..Entry::new(name, info, 0, OsString::new())
+        })
+    }
+}
+
+pub(super) fn size_and_time(entry: &Entry) -> (u64, i128) {
+    let size = if entry.is_file() { entry.size } else { 0 };
+    (size, entry.info.modified.unwrap_or_default().as_nanosecond())
+}
+
+/// The name that kopia stores. Go's JSON encoder replaces each byte that is not UTF-8.
+pub(in crate::kopia) fn stored_name(name: &OsStr) -> String {
+    let parts = name.as_encoded_bytes().utf8_chunks();
+    parts
+        .map(|part| part.valid().to_owned() + &"\u{fffd}".repeat(part.invalid().len()))
+        .collect()
+}
+
+/// The records of one directory's entries, by name. The volume's root has the empty name in its own directory.
+pub(in crate::kopia) type Directory = BTreeMap<OsString, Record>;
+
+/// The records of a volume, by the relative path of their directory. Each directory stays encoded, which saves memory.
+#[derive(Default, Clone, PartialEq, Serialize, Deserialize)]
+pub(in crate::kopia) struct Records(pub(super) BTreeMap<OsString, Vec<u8>>);
+
+impl Records {
+    pub(in crate::kopia) fn get(&self, directory: &Path) -> Directory {
+        let encoded = self.0.get(directory.as_os_str());
+        encoded
+            .and_then(|encoded| postcard::from_bytes(encoded).ok())
+            .unwrap_or_default()
+    }
+
+    pub(in crate::kopia) fn insert(&mut self, directory: &Path, records: &Directory) {
+        if !records.is_empty()
+            && let Ok(encoded) = postcard::to_allocvec(records)
+        {
+            self.0.insert(directory.into(), encoded);
+        }
+    }
+
+    pub(in crate::kopia) fn merge(&mut self, other: Self) {
+        self.0.extend(other.0);
+    }
+
+    /// Only the records that add an entry to a listing, or rename one.
+    pub(in crate::kopia) fn of_listings(&self) -> Self {
+        let mut kept = Self::default();
+        for directory in self.0.keys().map(Path::new) {
+            let mut records = self.get(directory);
+            records.retain(|name, record| record.changes_listing(name));
+            kept.insert(directory, &records);
+        }
+        kept
+    }
+
+    /// Whether any entry below `directory` has a record.
+    pub(in crate::kopia) fn covers(&self, directory: &Path) -> bool {
+        let mut following = self.0.range(directory.join("").into_os_string()..);
+        self.0.contains_key(directory.as_os_str())
+            || following
+                .next()
+                .is_some_and(|(next, _)| Path::new(next).starts_with(directory))
+    }
+
+    pub(in crate::kopia) fn root_attributes(&self) -> Vec<ExtendedAttribute> {
+        let root = self.get(Path::new("")).remove(OsStr::new(""));
+        root.map(|record| record.attributes).unwrap_or_default()
+    }
+
+    /// Completes the `entries` that kopia has stored for `directory`. The records are untrusted: like the entries
+    /// themselves, the result is checked by whoever writes it.
+    pub(in crate::kopia) fn complete(&self, directory: &Path, entries: &mut Vec<Entry>) {
+        let records = self.get(directory).into_iter();
+        let records: HashMap<OsString, _> = records
+            .map(|(name, record)| (stored_name(&name).into(), (name, record)))
+            .collect();
+
+        for entry in entries.iter_mut() {
+            if let Some((name, record)) = records.get(&entry.name) {
+                entry.name.clone_from(name);
+                record.clone().attach(entry);
+            }
+        }
+        entries.extend(
+            records
+                .into_values()
+                .filter_map(|(name, record)| record.into_special_file(name)),
+        );
+    }
+}
