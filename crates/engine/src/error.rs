@@ -10,8 +10,8 @@ use std::path::Path;
 pub(crate) const TARGET_ADVICE: &str = "If the volume is full, expand the PVC, or restore into a larger one with \
     --size (spec.target.pvc.capacity). Otherwise check that the Job's user can write to it";
 /// For the Kopia engine, which alone has replication.
-pub(crate) const NO_REPOSITORY_ADVICE: &str = "Check spec.backend. If the repository was lost, the copy of a \
-    RepositoryReplication may hold the backups. For a new repository, set spec.create.enabled";
+pub(crate) const NO_REPOSITORY_ADVICE: &str = "Check spec.backend, including the last slash of a prefix. If the repository was lost, \
+    the copy of a RepositoryReplication may hold the backups. For a new repository, set spec.create.enabled";
 /// For a location that cannot get a new repository. Neither engine recognizes the files of the other.
 pub(crate) const NOT_EMPTY_ADVICE: &str = "Delete nothing: the files may be a repository of another spec.engine. If they \
     are not, give the new repository a path or prefix of its own";

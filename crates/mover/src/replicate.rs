@@ -8,7 +8,7 @@ use crate::failure::{Failed, operation_failed};
 use crate::job::location;
 use crate::log::log;
 use holdfast_engine::kopia::{BlobTimes, Connection, Replica};
-use holdfast_engine::{Listing, Password, READ_NOTHING, Repository, SnapshotInfo};
+use holdfast_engine::{Listing, READ_NOTHING, Repository, SnapshotInfo};
 use holdfast_protocol::outcome::OperationResult;
 use holdfast_protocol::replication::{DeleteExtra, Replicated, Replication, digest, snapshot_key};
 use holdfast_protocol::work::{EngineKind, SourceId};
@@ -16,14 +16,10 @@ use jiff::Timestamp;
 use std::collections::BTreeSet;
 use std::path::Path;
 
-pub(crate) fn run(
-    source: &Connection,
-    request: &Replication,
-    password: &Password,
-) -> Result<OperationResult, Failed> {
+pub(crate) fn run(source: &Connection, request: &Replication) -> Result<OperationResult, Failed> {
     let mount = Path::new(&request.mount);
     let at = location::resolve(&request.destination, EngineKind::Kopia, mount, mount)?;
-    let replica = Replica::open(source, &at, password)?;
+    let replica = Replica::open(source, &at)?;
     if request.must_exist && replica.existing.is_empty() {
         let message = format!("{at} has no repository. Check spec.destination, or unset spec.sync.mustExist");
         return Err(operation_failed(message).into());

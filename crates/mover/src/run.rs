@@ -4,7 +4,7 @@
 //! the repository first checks its unique id.
 
 use crate::bootstrap::Origin;
-use crate::failure::{Failed, failure};
+use crate::failure::{Failed, failure, operation_failed};
 use crate::job::location;
 use crate::job::post::ResultsClient;
 use crate::job::settings::Settings;
@@ -17,11 +17,12 @@ use crate::{
 };
 use holdfast_engine::kopia::{Cache, Connection, Kopia};
 use holdfast_engine::restic::Restic;
-use holdfast_engine::{Engine, ErrorClass, Location, Password, Repository, outage};
+use holdfast_engine::{Engine, EngineError, ErrorClass, Location, Password, Repository, outage};
 use holdfast_protocol::ids::RepositoryId;
 use holdfast_protocol::outcome::{Failure, FailureClass, OperationResult, Outcome};
 use holdfast_protocol::result_codes::{self, ResultCode};
 use holdfast_protocol::work::{EngineKind, MoverJobSpec, Operation};
+use holdfast_protocol::{password, text};
 use std::fs;
 use std::path::Path;
 
@@ -153,20 +154,21 @@ fn empty_cache(volume: &Path) {
 
 fn open_and_dispatch(
     at: &Location,
-    password: &Password,
+    password: &[u8],
     spec: &MoverJobSpec,
     settings: &Settings,
     unique_id: &mut Option<RepositoryId>,
 ) -> Result<OperationResult, Failed> {
     outage::probe("cannot open the repository", at)?;
     let engine = configure_engine(spec, settings);
+    let open = || open_with_any_reading(&*engine, at, password, spec, settings);
 
     // A Kopia backup waits only in its check, and only a new pod can mount a volume again.
     let is_backup = matches!(spec.operation, Operation::Backup { .. });
     let opened = if (is_backup && spec.repository.engine == EngineKind::Kopia) || at.directory().is_some() {
-        engine.open(at, password)
+        open()
     } else {
-        outage::retry(|| engine.open(at, password))
+        outage::retry(open)
     };
 
     let error = match opened {
@@ -178,7 +180,14 @@ fn open_and_dispatch(
 
     let is_absent = error.class() == ErrorClass::NotInitialized;
     if is_absent && may_create(spec) {
-        let mut repository = engine.initialize(at, password)?;
+        let refuse = |why| {
+            operation_failed(format!(
+                "cannot create the repository: {why}. Remove that character"
+            ))
+        };
+        text::check_path("the path in spec.backend", spec.repository.backend.path()).map_err(refuse)?;
+        let password = password::for_new_repository(password).map_err(refuse)?;
+        let mut repository = engine.initialize(at, &Password::new(password))?;
         return dispatch(repository.as_mut(), spec, Origin::Created, settings, unique_id);
     }
 
@@ -187,6 +196,31 @@ fn open_and_dispatch(
         return Err(failure(FailureClass::RepositoryNotInitialized, REPOSITORY_LOST).into());
     }
     Err(error.into())
+}
+
+fn open_with_any_reading(
+    engine: &dyn Engine,
+    at: &Location,
+    password: &[u8],
+    spec: &MoverJobSpec,
+    settings: &Settings,
+) -> Result<Box<dyn Repository>, EngineError> {
+    let is_wrong = |error: &EngineError| error.class() == ErrorClass::InvalidPassword;
+    let mut readings = password::readings(password).unwrap_or_default();
+    if spec.repository.engine == EngineKind::Kopia {
+        // kopia trims a password, and empties its cache after a wrong one.
+        readings.dedup_by(|one, other| one.trim() == other.trim());
+        if readings.len() > 1 && uses_cache_volume(spec, settings) {
+            let open = |reading: &String| Kopia::default().open(at, &Password::new(reading));
+            readings.sort_by_cached_key(|reading| open(reading).is_err_and(|error| is_wrong(&error)));
+        }
+    }
+
+    let last = readings.pop().unwrap_or_default();
+    let open = |reading| engine.open(at, &Password::new(reading));
+    let mut attempts = readings.into_iter().map(open);
+    let opened = attempts.find(|opened| !opened.as_ref().is_err_and(is_wrong));
+    opened.unwrap_or_else(|| open(last))
 }
 
 /// An operation waits for an outage if it takes, restores or checks a backup, unless a user is waiting for its answer.
@@ -305,10 +339,7 @@ fn dispatch(
             restore_to,
             tuning,
         } => verify::run(repository, source, *read_percent, restore_to.as_deref(), *tuning),
-        Operation::Replicate(request) => {
-            let password = read_password(&settings.secrets, &spec.repository.password_key)?;
-            replicate::run(require_kopia(repository)?, request, &password)
-        }
+        Operation::Replicate(request) => replicate::run(require_kopia(repository)?, request),
         Operation::Serve {
             address,
             read_only,
@@ -371,22 +402,15 @@ fn replaced(operation: &Operation, recorded: &str, repository: &dyn Repository) 
     Failed::new(failure, result)
 }
 
-fn read_password(secrets: &Path, key: &str) -> Result<Password, Failure> {
+fn read_password(secrets: &Path, key: &str) -> Result<Vec<u8>, Failure> {
     if key.is_empty() || key.contains('/') || key.starts_with("..") {
         return Err(unreadable_password(key, "invalid Secret key name"));
     }
 
     let bytes =
         fs::read(secrets.join(key)).map_err(|cause| unreadable_password(key, &cause.kind().to_string()))?;
-    let text = String::from_utf8(bytes).map_err(|_| unreadable_password(key, "the value is not UTF-8"))?;
-
-    // Secrets created from files usually end with an unintended newline.
-    let line = text.strip_suffix('\n').unwrap_or(&text);
-    let password = line.strip_suffix('\r').unwrap_or(line);
-    if password.is_empty() {
-        return Err(unreadable_password(key, "the value is empty"));
-    }
-    Ok(Password::new(password))
+    password::readings(&bytes).map_err(|why| unreadable_password(key, &why))?;
+    Ok(bytes)
 }
 
 fn unreadable_password(key: &str, why: &str) -> Failure {

@@ -28,7 +28,8 @@ pub(crate) fn run(
 }
 
 fn read(directory: &str, name: &str) -> Result<String, Failure> {
-    let text = std::fs::read_to_string(Path::new(directory).join(name)).unwrap_or_default();
+    let bytes = std::fs::read(Path::new(directory).join(name)).unwrap_or_default();
+    let text = holdfast_protocol::text::decode(&bytes).unwrap_or_default();
     match text.trim_end_matches(['\n', '\r']) {
         "" => Err(failure(
             FailureClass::InvalidWork,

@@ -50,6 +50,18 @@ pub enum BackendAccess {
     },
 }
 
+impl BackendAccess {
+    /// The directory, prefix or URL.
+    #[must_use]
+    pub fn path(&self) -> &str {
+        match self {
+            Self::Filesystem { path } | Self::Sftp { path, .. } | Self::WebDav { url: path } => path,
+            Self::Azure { prefix, .. } | Self::Gcs { prefix, .. } => prefix,
+            Self::S3(bucket) => &bucket.prefix,
+        }
+    }
+}
+
 /// An S3 bucket.
 #[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

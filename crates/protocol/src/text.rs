@@ -15,6 +15,12 @@ pub fn decode(bytes: &[u8]) -> io::Result<String> {
     }
 }
 
+/// Applies [`check_ends`] to each part between slashes.
+pub fn check_path(subject: &str, path: &str) -> Result<(), String> {
+    let subject = format!("a part of {subject}");
+    path.split('/').try_for_each(|part| check_ends(&subject, part))
+}
+
 /// Checks that `text` neither starts nor ends with an invisible character.
 ///
 /// # Errors

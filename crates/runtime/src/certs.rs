@@ -14,7 +14,6 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::fs::read_to_string;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -92,11 +91,13 @@ impl Certs {
     }
 
     async fn load_directory(&self, directory: &Path) -> anyhow::Result<()> {
-        let chain = read_to_string(directory.join(CERTIFICATE_KEY)).await?;
-        let key = read_to_string(directory.join(PRIVATE_KEY)).await?;
+        let read =
+            async |name| holdfast_protocol::text::decode(&tokio::fs::read(directory.join(name)).await?);
+        let chain = read(CERTIFICATE_KEY).await?;
+        let key = read(PRIVATE_KEY).await?;
         let config = server_config(&chain, &key)?;
 
-        let bundle = read_to_string(directory.join(BUNDLE_KEY)).await?;
+        let bundle = read(BUNDLE_KEY).await?;
         anyhow::ensure!(!bundle.trim().is_empty(), "{BUNDLE_KEY} is empty");
 
         self.serve(config, &bundle);

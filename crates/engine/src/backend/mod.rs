@@ -12,6 +12,7 @@ mod service;
 
 use crate::{EngineError, ErrorClass, Password};
 use holdfast_protocol::backend::BackendAccess;
+use holdfast_protocol::text::decode;
 use jiff::Timestamp;
 use object_store::ObjectStore;
 pub use s3::{Bucket, S3Credentials};
@@ -274,7 +275,7 @@ impl MountedFiles<'_> {
             Err(cause) => return Err(self.invalid(name, &cause.kind().to_string())),
         };
 
-        let text = String::from_utf8(bytes).map_err(|_| self.invalid(name, "the value is not UTF-8"))?;
+        let text = decode(&bytes).map_err(|cause| self.invalid(name, &cause.to_string()))?;
         match text.trim_end_matches(['\n', '\r']) {
             "" => Err(self.invalid(name, "the value is empty")),
             value => Ok(Some(value.to_owned())),

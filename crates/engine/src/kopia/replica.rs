@@ -9,7 +9,7 @@ use super::command::{Access, Call};
 use super::foreign_objects::is_kopia_blob;
 use super::probe::Probed;
 use super::{Connection, IDS_PER_CALL, Kopia, check_directory, format_blob, layout, output};
-use crate::{EngineError, ErrorClass, Listing, Location, Password, Repository, SYSTEM_DIRECTORIES};
+use crate::{EngineError, ErrorClass, Listing, Location, Repository, SYSTEM_DIRECTORIES};
 use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -90,7 +90,7 @@ impl<'a> Replica<'a> {
     ///
     /// # Errors
     /// If the location is unreadable, has another password, or holds another repository or unrelated objects.
-    pub fn open(source: &'a Connection, at: &Location, password: &Password) -> Result<Self, EngineError> {
+    pub fn open(source: &'a Connection, at: &Location) -> Result<Self, EngineError> {
         let cache = source.settings.cache.clone().map(|cache| super::Cache {
             directory: None,
             ..cache
@@ -103,8 +103,8 @@ impl<'a> Replica<'a> {
 
         let mut replica = Self {
             source,
-            copier: Connection::new(&engine, at, password)?,
-            repository: Connection::new(&engine, at, password)?,
+            copier: Connection::new(&engine, at, &source.password)?,
+            repository: Connection::new(&engine, at, &source.password)?,
             existing: Blobs::new(),
             extra: Vec::new(),
         };

@@ -22,6 +22,7 @@ mod listing;
 mod object_lock;
 mod operations;
 mod outages;
+mod passwords;
 mod persistent_cache;
 mod pins;
 mod privileged;

@@ -10,6 +10,7 @@ use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};
 use crate::jobs::{Credentials, StartError};
 use holdfast_api::names;
+use holdfast_protocol::password::is_same;
 use jiff::{SignedDuration, Timestamp};
 
 const RETRY: SignedDuration = SignedDuration::from_mins(1);
@@ -36,7 +37,7 @@ pub async fn check(
     let remote = view.storage().remote();
     for other in ctx.cache.repositories_of(&queue) {
         let same_location = remote.is_some() && remote == other.storage().remote();
-        if same_location || (this_password.is_some() && this_password == password(ctx, &other).await?) {
+        if same_location || is_same(&this_password, &password(ctx, &other).await?) {
             return Ok(step);
         }
     }
@@ -54,13 +55,13 @@ pub async fn check(
     ))
 }
 
-async fn password(ctx: &Context, view: &RepositoryView) -> Result<Option<Vec<u8>>, Error> {
+async fn password(ctx: &Context, view: &RepositoryView) -> Result<Vec<u8>, Error> {
     match Credentials::read(ctx, view, view.job_namespace(&ctx.settings.namespace)).await {
         Ok(credentials) => {
             let password = credentials.data.get(names::PASSWORD_KEY);
-            Ok(password.map(|bytes| bytes.0.trim_ascii_end().to_vec()))
+            Ok(password.map(|bytes| bytes.0.clone()).unwrap_or_default())
         }
-        Err(StartError::Blocked(_)) => Ok(None),
+        Err(StartError::Blocked(_)) => Ok(Vec::new()),
         Err(StartError::Failed(error)) => Err(error),
     }
 }

@@ -47,7 +47,7 @@ pub async fn ca_bundle(ctx: &QuotaContext, spec: &BackupStoreSpec) -> Result<Opt
         name: &bundle.name,
     };
     let object = secret.get(ctx).await?;
-    secret.bytes(&object, &bundle.key).map(Some)
+    Ok(Some(secret.text(&object, &bundle.key)?.into()))
 }
 
 struct SecretRef<'a> {
@@ -103,7 +103,7 @@ impl SecretRef<'_> {
 
     fn text(&self, secret: &Secret, key: &str) -> Result<String, ListingError> {
         let bytes = self.bytes(secret, key)?;
-        String::from_utf8(bytes)
+        holdfast_protocol::text::decode(&bytes)
             .map(|text| text.trim().to_owned())
             .map_err(|_| {
                 self.unusable(

@@ -188,7 +188,7 @@ impl Context<'_> {
 
         let status = self.repository_object().and_then(AnyObject::repository_status);
         let Some(unique_id) = status.and_then(|status| status.unique_id.as_ref()) else {
-            let note = "correct spec.engine or spec.backend, or set spec.create.enabled for a new repository";
+            let note = "correct spec.engine or spec.backend, such as the last slash of a prefix, or set spec.create.enabled for a new repository";
             return vec![edit(repository, note)];
         };
         if !self.object.is_repository() {

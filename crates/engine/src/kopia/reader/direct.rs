@@ -91,7 +91,8 @@ impl Connection {
     /// The encryption keys, which the first call derives from the password. Fails if the password is wrong, or if only
     /// kopia can read the format of the repository.
     pub(in crate::kopia) fn keys(&self) -> Result<Keys, Error> {
-        let unlock = || Keys::unlock(&self.format_blob, self.password.expose());
+        // kopia trims the password (`cli/password.go`).
+        let unlock = || Keys::unlock(&self.format_blob, self.password.expose().trim());
         self.keys.get_or_init(unlock).clone()
     }
 

@@ -101,7 +101,7 @@ fn failures_never_look_empty(server: &mut Server) {
         assert_fails(server, kopia.open(&wrong, &password()), class, says);
         assert_fails(server, kopia.initialize(&wrong, &password()), class, says);
         let source = &*repository.as_kopia().unwrap();
-        assert_fails(server, Replica::open(source, &wrong, &password()), class, says);
+        assert_fails(server, Replica::open(source, &wrong), class, says);
     }
     assert_eq!(repository.list().unwrap().snapshots.len(), 1);
 
@@ -123,28 +123,28 @@ fn replicates_in_both_directions(server: &mut Server) {
     fs::create_dir_all(extra.parent().unwrap()).unwrap();
     fs::write(&extra, "x").unwrap();
     let source = &*local.as_kopia().unwrap();
-    Replica::open(source, &at, &password())
+    Replica::open(source, &at)
         .unwrap()
         .copy(2, BlobTimes::Original)
         .unwrap();
     fs::remove_file(&extra).unwrap();
-    let replica = Replica::open(source, &at, &password()).unwrap();
+    let replica = Replica::open(source, &at).unwrap();
     assert_eq!(replica.extra, [format!("p{}", "0".repeat(32))]);
     assert_eq!(replica.delete_extra().unwrap(), source.list().unwrap());
-    assert!(Replica::open(source, &at, &password()).unwrap().extra.is_empty());
+    assert!(Replica::open(source, &at).unwrap().extra.is_empty());
 
     let occupied = server.location("occupied");
     kopia.initialize(&occupied, &password()).unwrap();
     assert_fails(
         server,
-        Replica::open(source, &occupied, &password()),
+        Replica::open(source, &occupied),
         ErrorClass::Failed,
         "another repository",
     );
 
     let mut remote = kopia.open(&at, &password()).unwrap();
     let back = Location::Directory(fixture.repository().with_extension("back"));
-    let replica = Replica::open(remote.as_kopia().unwrap(), &back, &password()).unwrap();
+    let replica = Replica::open(remote.as_kopia().unwrap(), &back).unwrap();
     replica.copy(1, BlobTimes::Current).unwrap();
     let listing = replica.repository.list().unwrap();
     assert_eq!(conformance::ids(&listing), [taken[0].id.as_str()]);

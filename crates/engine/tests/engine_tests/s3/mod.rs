@@ -667,7 +667,7 @@ fn kopia_replicates_between_servers_with_different_credentials() {
     (copy.keys, copy.ca_bundle, copy.access.disable_tls) = (Some(keys), Some(ca), false);
     let at = Location::S3(copy);
     let source = &*repository.as_kopia().unwrap();
-    let open = || Replica::open(source, &at, &password());
+    let open = || Replica::open(source, &at);
     let assert_foreign_object_is_rejected = || {
         fs::write(objects.join("a-photo.jpg"), "x").unwrap();
         let error = open().err().unwrap();

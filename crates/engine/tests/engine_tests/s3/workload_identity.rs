@@ -118,7 +118,7 @@ fn in_pod(token: &Path, kopia: Option<Kopia>) {
 
     let source = &*repository.as_kopia().unwrap();
     let copy = fixture.repository().with_extension("copy");
-    let replica = Replica::open(source, &copy.as_path().into(), &password()).unwrap();
+    let replica = Replica::open(source, &copy.as_path().into()).unwrap();
     replica.copy(1, BlobTimes::Current).unwrap();
     let copied = kopia.connect(&copy, &password()).unwrap().list().unwrap();
     assert_eq!(copied.snapshots.len(), 1);
