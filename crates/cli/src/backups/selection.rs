@@ -506,13 +506,21 @@ pub fn parse_at(text: &str) -> Result<Timestamp> {
 
 fn parse_time(text: &str, now: Timestamp) -> Result<Timestamp> {
     if let Ok(time) = text.parse::<Timestamp>() {
-        // Listed times are in whole seconds, and must select the backup that they are shown for.
+        // A time must select the backup that it is shown for, so it stands for the end of its second or minute.
+        let clock = text
+            .split(['T', 't', ' ', 'Z', 'z', '+', '-'])
+            .find(|part| part.contains(':'));
+        let rest_of_minute = if clock.is_some_and(|clock| clock.len() == "HH:MM".len()) {
+            59
+        } else {
+            0
+        };
         let nanoseconds = if time.subsec_nanosecond() == 0 {
             END_OF_SECOND
         } else {
             time.subsec_nanosecond()
         };
-        return Ok(Timestamp::new(time.as_second(), nanoseconds)?);
+        return Ok(Timestamp::new(time.as_second() + rest_of_minute, nanoseconds)?);
     }
 
     // `Date::from_str` would ignore a time after the date.
@@ -520,6 +528,11 @@ fn parse_time(text: &str, now: Timestamp) -> Result<Timestamp> {
         return end_of_date(date, TimeZone::system());
     }
 
+    // `Span` would read 11:45:00 as an age.
+    ensure!(
+        !text.contains(':'),
+        "a time needs its date and its time zone, as in 2026-03-01T12:00:00Z"
+    );
     let age: Span = text.parse().ok().context(
         "use a time such as 2026-03-01T12:00:00Z, a date such as 2026-03-01, or an age such as 3h or 2d",
     )?;
@@ -565,6 +578,38 @@ mod tests {
             "2026-03-01T11:00:00.999999999Z"
         );
         parse("2026-03-01 12:00").expect_err("the time zone is ambiguous");
+    }
+
+    #[test]
+    fn time_of_day_is_never_an_age() {
+        for text in [
+            "11:45:00",
+            "11:45",
+            "11:45:00Z",
+            "1d 11:45:00",
+            "11:45:00 ago",
+            "2026-03-01 11:45:00",
+        ] {
+            let error = parse_at(text).expect_err(text).to_string();
+            assert!(error.contains("its date and its time zone"), "{text}: {error}");
+        }
+    }
+
+    #[test]
+    fn time_stands_for_the_end_of_its_last_unit() {
+        for (text, end) in [
+            ("2027-01-05 11:43Z", "11:43:59.999999999"),
+            ("2027-01-05T12:43+01:00", "11:43:59.999999999"),
+            ("2027-01-05 11:43:00Z", "11:43:00.999999999"),
+            ("2027-01-05T06:43:00-05:00", "11:43:00.999999999"),
+            ("2027-01-05T11:43:15.5Z", "11:43:15.5"),
+        ] {
+            assert_eq!(
+                parse_at(text).unwrap().to_string(),
+                format!("2027-01-05T{end}Z"),
+                "{text}"
+            );
+        }
     }
 
     #[test]

@@ -77,7 +77,7 @@ pub fn environment(flags: Vec<String>) -> Result<Environment<'static>> {
     environment.add_filter("shell", shell);
     environment.add_filter("time", |text: String| {
         text.parse::<Timestamp>()
-            .map_or(text, |time| time.strftime("%Y-%m-%d %H:%M:%S").to_string())
+            .map_or(text, |time| time.strftime("%Y-%m-%d %H:%M:%SZ").to_string())
     });
     environment.add_filter("ago", |text: String| {
         text.parse::<Timestamp>()

@@ -132,7 +132,8 @@ pub fn dates<'a>(group: impl Iterator<Item = &'a Deletion>) -> String {
         (Some(first), Some(last)) if minute(first) != minute(last) => {
             format!("{}-{}", first.strftime("%Y-%m-%d %H:%M"), last.strftime("%H:%MZ"))
         }
-        (first, _) => cell(first.map(minute)),
+        (Some(first), Some(last)) if first != last => minute(first),
+        (first, _) => cell(first.map(|time| format!("{time:.0}"))),
     }
 }
 

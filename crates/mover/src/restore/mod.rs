@@ -391,9 +391,10 @@ fn locate_missing(repository: &dyn Repository, id: &SnapshotId, item: &RestoreIt
         .iter()
         .filter(|info| info.source == item.source)
         .collect();
-    let advice = match tree::newest_with(&*reader, &all, &path).map(|info| info.start) {
+    let newest = tree::newest_with(&*reader, &all, &path);
+    let advice = match newest.map(|info| crate::resolve::data_time(info).unwrap_or(info.start)) {
         Some(time) => format!(
-            "The newest backup that has it started at {time:.0}: select it with --at {time:.0}. If it is in the recycle \
+            "The newest backup that has it is of {time:.0}: select it with --at {time:.0}. If it is in the recycle \
              bin, `kubectl holdfast find POLICY PATH` shows its name"
         ),
         None => suggest_paths(&*reader, selected[0], &path)?,
