@@ -262,7 +262,11 @@ impl Wiki {
     async fn type_in(&self, line: &str, command: &Command) -> Output {
         let answers = command.answers();
         let answers: Vec<_> = answers.iter().map(String::as_str).collect();
-        let output = self.env.answer(&self.with_secrets(line), &answers).await;
+        let mut output = self.env.answer(&self.with_secrets(line), &answers).await;
+        let data_dir = crate::commands::init::recovery_tests::data_dir().unwrap();
+        output.text = output
+            .text
+            .replace(data_dir.to_str().unwrap(), "/home/me/.local/share");
         self.env.settle().await;
         output
     }

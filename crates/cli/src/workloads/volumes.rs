@@ -6,7 +6,7 @@ use anyhow::{Result, ensure};
 use holdfast_api::terminating::TerminatingPvc;
 use holdfast_cache::keys::ObjectKey;
 use holdfast_core::command::quote;
-use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, PersistentVolumeSpec};
 use kube::{Api, ResourceExt as _};
 
 use crate::client::connect::{self, Connection, RequestInfo};
@@ -26,7 +26,8 @@ pub fn ensure_not_terminating<'a>(pvcs: impl IntoIterator<Item = &'a PersistentV
 /// A retained PersistentVolume whose PVC is gone.
 #[derive(Debug)]
 pub struct ReleasedVolume {
-    name: String,
+    pub name: String,
+    spec: PersistentVolumeSpec,
 }
 
 impl ReleasedVolume {
@@ -44,6 +45,19 @@ impl ReleasedVolume {
     pub fn rebind_command(&self) -> String {
         let patch = r#"{"spec":{"claimRef":{"uid":null}}}"#;
         format!("kubectl patch pv {} --type=merge -p '{patch}'", quote(&self.name))
+    }
+
+    /// The indented commands that create the PVC again with this volume.
+    pub fn rebind_steps(&self, namespace: &str, pvc: &str) -> String {
+        let claim = serde_json::json!({
+            "apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": { "name": pvc, "namespace": namespace },
+            "spec": {
+                "volumeName": self.name, "storageClassName": self.spec.storage_class_name.as_deref().unwrap_or(""),
+                "accessModes": self.spec.access_modes, "resources": { "requests": self.spec.capacity },
+            },
+        });
+        let (rebind, claim) = (self.rebind_command(), claim.to_string());
+        format!("    {rebind}\n    echo {} | kubectl create -f -", quote(&claim))
     }
 }
 
@@ -78,12 +92,12 @@ impl ReleasedVolumes {
                 released.retained.insert(volume.name_any());
             }
             if let Some(pvc) = former_pvc(volume) {
-                let name = volume.name_any();
+                let (name, spec) = (volume.name_any(), volume.spec.clone().unwrap_or_default());
                 released
                     .by_pvc
                     .entry(pvc)
                     .or_default()
-                    .push(ReleasedVolume { name });
+                    .push(ReleasedVolume { name, spec });
             }
         }
         released

@@ -11,13 +11,18 @@ use anyhow::{Context, Result, bail};
 /// A command for `program` with `args`, ready for [`run`].
 pub fn cmd<S: AsRef<OsStr>>(program: impl AsRef<OsStr>, args: impl IntoIterator<Item = S>) -> Command {
     let mut command = Command::new(program);
-    command.args(args).env("PATH", path()).envs(kubectl_cache());
+    command.args(args).env("PATH", path()).envs(user_directories());
     command
 }
 
-/// The environment variable that keeps kubectl and Helm from writing to `~/.kube`.
-pub fn kubectl_cache() -> Option<(&'static str, PathBuf)> {
-    Some(("KUBECACHEDIR", crate::paths::cache().ok()?.join("kubectl")))
+/// The environment variables that keep kubectl and Helm from writing to `~/.kube`, and `init` from saving passwords among
+/// the user's own.
+pub fn user_directories() -> Vec<(&'static str, PathBuf)> {
+    let cache = crate::paths::cache().unwrap_or_else(|_| std::env::temp_dir());
+    vec![
+        ("KUBECACHEDIR", cache.join("kubectl")),
+        ("XDG_DATA_HOME", cache.join("data")),
+    ]
 }
 
 /// The environment variables that turn off the user's proxy, which kube would also use for a local cluster.

@@ -369,6 +369,7 @@ pub async fn shell(lab: &Lab, line: &str, tools: Option<&std::path::Path>) -> Re
         .args(["-c", line])
         .env("KUBECONFIG", &lab.kubeconfig)
         .env("PATH", path)
+        .envs(holdfast_devcluster::sh::user_directories())
         .output()
         .await
         .context("sh could not be started")?;

@@ -150,6 +150,7 @@ impl Shell {
             .env("SHELL", "/bin/bash")
             .current_dir(self.directory.path())
             .env("KUBECACHEDIR", file(".cache"))
+            .env("XDG_DATA_HOME", file(".data"))
             .envs(self.variables.iter().cloned())
             .envs(kubeconfig.map(|path| ("KUBECONFIG", path)))
             .stdin(fs::File::open(file(".answers"))?)

@@ -63,7 +63,7 @@ fn exec_devtools(args: &[OsString]) -> Result<()> {
         .arg(paths::workspace()?.join("Cargo.toml"))
         .arg("--")
         .args(args)
-        .envs(sh::kubectl_cache())
+        .envs(sh::user_directories())
         .exec();
     Err(error).context("cannot start cargo")
 }

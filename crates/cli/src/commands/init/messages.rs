@@ -1,6 +1,6 @@
 //! Writes what `init` says about the state of a repository. Performs no I/O.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use holdfast_api::backend::Storage;
 use holdfast_api::{Repository, conditions, names};
@@ -120,6 +120,16 @@ pub fn summary(repository: &Repository) -> String {
         target::kind(repository),
         address(&repository.spec)
     )
+}
+
+pub fn saved_password(saved: anyhow::Result<PathBuf>) -> String {
+    match saved {
+        Ok(path) => format!(
+            "The password is saved on this computer. Keep a copy elsewhere too:\n    {}\n",
+            path.display()
+        ),
+        Err(error) => format!("Warning: cannot save the password, so only its Secret has it: {error:#}\n"),
+    }
 }
 
 /// Says how to save the password, whose Secret is in `namespace`.

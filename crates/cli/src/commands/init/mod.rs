@@ -7,10 +7,14 @@
 mod cluster;
 mod messages;
 pub mod offline;
+#[cfg(test)]
+pub mod recovery_tests;
+mod saved_password;
 mod secrets;
 mod target;
 mod unused_password;
 mod url;
+mod volume;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -21,6 +25,7 @@ use holdfast_api::maintenance::RepositoryMaintenance;
 use holdfast_api::repository::{Concurrency, Engine, RepositorySpec};
 use holdfast_api::{Repository, Snapshot, conditions, names};
 use holdfast_core::reasons::Reason;
+use holdfast_protocol::text;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
@@ -35,8 +40,8 @@ use crate::client::patch::{MergePatch, RequestMode};
 use crate::client::text::printable;
 use crate::protection::mover_resources;
 use crate::recovery;
-use crate::terminal::spinner;
 use crate::terminal::submit::{DryRun, Flags};
+use crate::terminal::{spinner, transcript};
 use target::{Found, Target};
 
 /// `protect --all` starts a backup of every PVC at once, and their schedules share one hour.
@@ -48,6 +53,9 @@ const SECRET_NOTICE_SECONDS: u32 = 30;
 
 const CLEAR_TEXT_WARNING: &str = "The Secrets are in clear text: encrypt them before you commit them. Keep a copy of the \
     password outside the cluster, because the backups cannot be read without it.";
+
+const NOT_RETAINED: &str =
+    "Run init again once the PVC is bound, so that its volume outlives the namespace.\n";
 
 const EXAMPLES: &str = "URLs, and the environment variables that hold their credentials:
   s3://BUCKET/PREFIX                AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY
@@ -83,7 +91,7 @@ pub struct Args {
     /// Use the credentials in this existing Secret instead of the environment.
     #[arg(long, value_name = "NAME")]
     credentials_secret: Option<String>,
-    /// Read the password from this file, or - for stdin, instead of generating one.
+    /// Read the password from this file, or - for stdin, instead of generating and saving one.
     #[arg(long, value_name = "FILE")]
     password_file: Option<PathBuf>,
     /// Connect to a repository that already has backups, and never create one.
@@ -93,6 +101,25 @@ pub struct Args {
     cluster: cluster::ClusterFlags,
     #[command(flatten)]
     flags: Flags,
+}
+
+impl Args {
+    fn given_password(&self, is_new: bool) -> Result<Option<Vec<u8>>> {
+        let file = self.password_file.as_deref();
+        file.map(|file| secrets::read_password(file, is_new)).transpose()
+    }
+}
+
+/// Fails if a new repository would get an invisible character. An existing one may have it, so that is a warning.
+fn refuse_if_new<T: Default>(checked: Result<T, String>, is_new: bool) -> Result<T> {
+    checked.or_else(|problem| {
+        ensure!(
+            !is_new,
+            "{problem}: remove it, or add --existing if a repository has it"
+        );
+        transcript::warn(&problem);
+        Ok(T::default())
+    })
 }
 
 #[derive(Debug, Clone, Copy, clap::ValueEnum)]
@@ -142,6 +169,16 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
         return plan.preview(&target, flags);
     }
 
+    if let Some(pvc) = plan.wanted.spec.backend.storage().pvc_name()
+        && !plan.old.as_ref().is_some_and(has_connected)
+    {
+        volume::check_released(connection, pvc).await?;
+    }
+    if let Some(password) = &plan.generated_password {
+        let saved = saved_password::save(&plan.wanted.spec, &connection.namespace, password);
+        flags.say(&messages::saved_password(saved))?;
+    }
+
     let repository = Box::pin(plan.apply(connection, &target, flags)).await?;
     report(connection, &target, args, repository).await
 }
@@ -154,6 +191,8 @@ struct Plan {
     password: PasswordSecret,
     /// A password Secret that was never used, and that `password` replaces.
     replaced_password: Option<Secret>,
+    /// The password to save on this computer. An earlier `init` may have generated it for a mistyped location.
+    generated_password: Option<Vec<u8>>,
     /// The storage credentials to create or update.
     credentials: Option<Secret>,
 }
@@ -184,20 +223,22 @@ impl Plan {
             mover_resources::set_requests(connection, scope.as_deref(), &mut wanted.spec).await?;
         }
 
-        let given_password = args
-            .password_file
-            .as_deref()
-            .map(secrets::read_password)
-            .transpose()?;
-        let replaced_password =
-            unused_password::find(connection, target, old.as_ref(), given_password.as_deref()).await?;
+        let connected = old.as_ref().filter(|old| has_connected(old));
+        let has_backups = args.existing || connected.is_some();
+        let given = args.given_password(!has_backups)?;
+        let saved = saved_password::read(&wanted.spec, &connection.namespace);
+
+        let is_outdated = |stored: &[u8]| match &given {
+            Some(given) => given != stored,
+            None => secrets::is_generated(stored) && saved.as_ref().is_some_and(|saved| saved != stored),
+        };
+        let replaced_password = unused_password::find(connection, target, old.as_ref(), is_outdated).await?;
         if let Some(secret) = &replaced_password {
             wanted.spec.encryption.password_secret_ref.name = unused_password::replacement_name(name, secret);
         }
         target.validate(&wanted)?;
 
         // A repository that has connected keeps its spec.
-        let connected = old.as_ref().filter(|old| has_connected(old));
         if let Some(old) = connected {
             ensure_same_storage(old, &wanted.spec)?;
         }
@@ -205,15 +246,27 @@ impl Plan {
 
         let reference = &spec.encryption.password_secret_ref;
         let existing = objects::find::<Secret>(connection, &reference.name).await?;
-        let has_backups = args.existing || connected.is_some();
+        let stored = existing
+            .as_ref()
+            .map(|secret| secrets::value(secret, &reference.key));
         let choice = secrets::PasswordChoice {
-            stored: existing
-                .as_ref()
-                .map(|secret| secrets::value(secret, &reference.key)),
-            given: given_password,
+            stored,
+            given,
+            saved,
             has_backups,
         };
-        let password = PasswordSecret::choose(choice, &connection.namespace, spec)?;
+        let new = choice.decide(&reference.name, &connection.namespace)?;
+
+        let mut generated_password = new.as_deref().or(stored).map(Vec::from);
+        generated_password.take_if(|value| args.password_file.is_some() || !secrets::is_generated(value));
+        let password = match new {
+            Some(new) => {
+                PasswordSecret::New(secrets::password_secret(&connection.namespace, spec, &new).into())
+            }
+            None => PasswordSecret::Existing {
+                name: reference.name.clone(),
+            },
+        };
 
         // The environment may hold a user's personal keys, which must not replace keys that work.
         let credentials = match spec.backend.storage().secret() {
@@ -227,6 +280,7 @@ impl Plan {
             wanted,
             password,
             replaced_password,
+            generated_password,
             credentials,
         })
     }
@@ -279,16 +333,6 @@ impl Plan {
     }
 }
 
-impl PasswordSecret {
-    fn choose(choice: secrets::PasswordChoice<'_>, namespace: &str, spec: &RepositorySpec) -> Result<Self> {
-        let name = &spec.encryption.password_secret_ref.name;
-        Ok(match choice.decide(name, namespace)? {
-            Some(password) => Self::New(Box::new(secrets::password_secret(namespace, spec, &password))),
-            None => Self::Existing { name: name.clone() },
-        })
-    }
-}
-
 /// The output of `--dry-run`: the new Secrets, followed by the repository.
 fn preview<'a>(
     secrets: impl Iterator<Item = &'a Secret>,
@@ -312,13 +356,25 @@ async fn report(
     mut repository: Repository,
 ) -> Result<String> {
     let flags = &args.flags;
+    // The user may interrupt the wait, but some PVCs are bound only by the Job that connects.
+    let pvc = repository.spec.backend.storage().pvc_name().map(str::to_owned);
+    let retain = async || volume::retain(connection, pvc.as_deref(), flags).await.is_some();
+    let mut is_retained = retain().await;
     if flags.wait {
         repository = wait_until_listed(connection, target, args, repository).await?;
+        is_retained = is_retained || retain().await;
     }
 
     let at_risk = conditions::get(repository.conditions(), conditions::STORAGE_AT_RISK);
-    if let Some(risk) = at_risk.filter(|risk| risk.status == "True") {
-        flags.say(&format!("Warning: {}\n", printable(&risk.message)))?;
+    match at_risk.filter(|risk| risk.status == "True") {
+        // The operator reads the volume again only if the repository changes.
+        Some(_) if is_retained => {
+            let touch = MergePatch::annotation(names::REVERIFY_REQUESTED_AT, clock::now());
+            target.patch(connection, &repository.name_any(), &touch).await?;
+        }
+        Some(risk) => flags.say(&format!("Warning: {}\n", printable(&risk.message)))?,
+        None if pvc.is_some() && !is_retained && !flags.wait => flags.say(NOT_RETAINED)?,
+        None => {}
     }
     let argument = target.object(&repository)?.object_name();
     if let Some(note) = messages::foreign_owner(repository.conditions(), &argument) {
@@ -352,15 +408,8 @@ async fn wait_until_listed(
     let mut repository = target
         .wait_unless(connection, repository, deadline, violates_quota)
         .await?;
-    if args.existing && args.engine.is_none() {
-        repository = Box::pin(try_other_engine(
-            connection,
-            target,
-            repository,
-            &args.flags,
-            deadline,
-        ))
-        .await?;
+    if args.existing && is_absent(&repository) {
+        repository = Box::pin(search(connection, target, repository, args, deadline)).await?;
     }
 
     if !is_ready(&repository) {
@@ -410,34 +459,43 @@ fn is_absent(repository: &Repository) -> bool {
         && obstacle.is_some_and(|ready| ready.reason == Reason::RepositoryNotInitialized)
 }
 
-/// Connects with the other engine if the `first` has found no repository.
-async fn try_other_engine(
+/// Tries the other engine and the other spelling of the location, after the `first` attempt has found no repository.
+async fn search(
     connection: &Connection,
     target: &Target,
     first: Repository,
-    flags: &Flags,
+    args: &Args,
     deadline: Option<tokio::time::Instant>,
 ) -> Result<Repository> {
-    let mut other = first.clone();
-    other.spec.engine = if first.spec.engine == Engine::Kopia {
-        Engine::Restic
-    } else {
-        Engine::Kopia
-    };
-    other.spec.create = None;
-    if !is_absent(&first) || target.validate(&other).is_err() {
-        return Ok(first);
-    }
+    let mut last = first.clone();
+    let spellings = [Some(first.spec.clone()), url::other_spelling(&first.spec)];
+    for spec in spellings.into_iter().flatten() {
+        for engine in [Engine::Kopia, Engine::Restic] {
+            let mut other = first.clone();
+            (other.spec.backend, other.spec.engine, other.spec.create) = (spec.backend.clone(), engine, None);
+            let is_typed = spec.backend == first.spec.backend;
+            let is_excluded = if engine == first.spec.engine {
+                is_typed
+            } else {
+                args.engine.is_some()
+            };
+            if is_excluded || target.validate(&other).is_err() {
+                continue;
+            }
 
-    let other = retry(connection, target, &first, &other, flags).await?;
-    let other = target.wait_unless(connection, other, deadline, |_| false).await?;
-    if !is_absent(&other) {
-        return Ok(other);
+            last = retry(connection, target, &last, &other, &args.flags).await?;
+            last = target.wait_unless(connection, last, deadline, |_| false).await?;
+            // The credentials may be limited to the typed prefix, so other errors prove nothing about another one.
+            let is_found = has_connected(&last) || runs::has_reason(&last, &[Reason::InvalidPassword]);
+            if is_found || (is_typed && !is_absent(&last)) {
+                return Ok(last);
+            }
+        }
     }
 
     // A later `init` creates a repository with the object's engine.
-    let undo = MergePatch::of_spec(&other.spec, |spec| spec.engine = first.spec.engine);
-    target.patch(connection, &other.name_any(), &undo).await?;
+    let undo = MergePatch::of_spec(&last.spec, |spec| spec.clone_from(&first.spec));
+    target.patch(connection, &last.name_any(), &undo).await?;
     Ok(first)
 }
 
@@ -468,6 +526,9 @@ fn wanted_repository(
         Some(EngineArg::Restic) => Engine::Restic,
         None => old.map_or(Engine::Kopia, |old| old.spec.engine),
     };
+
+    let is_new = !args.existing && !old.is_some_and(has_connected);
+    refuse_if_new(text::check_path("the URL", &args.url), is_new)?;
 
     let mut spec = RepositorySpec {
         engine,
@@ -541,9 +602,10 @@ fn address(spec: &RepositorySpec) -> String {
 
 fn ensure_same_storage(old: &Repository, wanted: &RepositorySpec) -> Result<()> {
     let current = address(&old.spec);
+    let other = url::other_spelling(wanted).map(|other| address(&other));
     let wanted = address(wanted);
     ensure!(
-        current == wanted,
+        current == wanted || other.as_ref() == Some(&current),
         "{} {} already stores backups at {current}, so nothing was changed. To add a repository at \
          {wanted}, choose another name with --name.",
         target::kind(old),
@@ -731,7 +793,8 @@ mod tests {
         let choose = |stored: Option<&str>, given: Option<&str>, has_backups| {
             let choice = secrets::PasswordChoice {
                 stored: stored.map(str::as_bytes),
-                given: given.map(str::to_owned),
+                given: given.map(Vec::from),
+                saved: None,
                 has_backups,
             };
             choice.decide("s", "shop")
@@ -740,10 +803,10 @@ mod tests {
         assert_eq!(choose(Some("old\n"), Some("old"), true).unwrap(), None);
         let error = choose(Some("old"), Some("new"), false).unwrap_err().to_string();
         assert!(error.contains("nothing was changed"), "{error}");
-        assert_eq!(choose(None, Some("mine"), true).unwrap().as_deref(), Some("mine"));
+        assert_eq!(choose(None, Some("mine"), true).unwrap(), Some("mine".into()));
         choose(None, None, true).unwrap_err();
         let generated = choose(None, None, false).unwrap();
-        assert_eq!(generated.as_ref().map(String::len), Some(48));
+        assert_eq!(generated.as_ref().map(Vec::len), Some(48));
         assert_ne!(generated, choose(None, None, false).unwrap());
     }
 

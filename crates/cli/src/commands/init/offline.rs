@@ -4,7 +4,7 @@ use anyhow::{Result, bail};
 
 use super::cluster::Mode;
 use super::target::{self, Target};
-use super::{Args, secrets};
+use super::{Args, saved_password, secrets};
 use crate::client::connect;
 use crate::protection::mover_resources;
 use crate::terminal::submit::DryRun;
@@ -40,15 +40,13 @@ pub fn preview(connection: &connect::Args, args: &Args) -> Result<String> {
     target.validate(&repository)?;
     let spec = &repository.spec;
 
-    let given = args
-        .password_file
-        .as_deref()
-        .map(secrets::read_password)
-        .transpose()?;
+    let saved = saved_password::read(spec, namespace);
+    let is_generated = args.password_file.is_none() && saved.is_none();
     let secret_name = &spec.encryption.password_secret_ref.name;
     let choice = secrets::PasswordChoice {
         stored: None,
-        given,
+        given: args.given_password(!args.existing)?,
+        saved,
         has_backups: args.existing,
     };
 
@@ -66,7 +64,7 @@ pub fn preview(connection: &connect::Args, args: &Args) -> Result<String> {
     if let Some(holders) = target.key_holders(&repository, namespace) {
         flags.say(&holders)?;
     }
-    if args.password_file.is_none() {
+    if is_generated {
         flags.say(
             "There is no kubeconfig, so the password is a new one. Do not replace a password that is in use.",
         )?;

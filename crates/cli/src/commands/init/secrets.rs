@@ -1,12 +1,14 @@
 //! Builds and stores the Secrets with a repository's password and storage credentials.
 
 use std::collections::BTreeMap;
+use std::io::Read as _;
 use std::path::Path;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use holdfast_api::backend::BackendSecret;
 use holdfast_api::names::ARGO_CD_NO_PRUNE;
 use holdfast_api::repository::RepositorySpec;
+use holdfast_protocol::password;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
 use kube::ResourceExt as _;
@@ -21,32 +23,40 @@ use crate::terminal::transcript;
 
 /// The random bytes in a generated password.
 const PASSWORD_BYTES: usize = 24;
+const MAX_SECRET_BYTES: u64 = 1 << 20;
 
 const SESSION_TOKEN: &str = "AWS_SESSION_TOKEN";
 const TEMPORARY_KEYS: &str = "AWS_SESSION_TOKEN is set, so the keys are temporary, and backups stop when they expire. \
     Use permanent keys and unset that variable, use workload identity (spec.backend.s3.auth.workloadIdentity), or give \
     --credentials-secret a Secret that another tool renews";
 
-/// Reads the password from a file, or from standard input for `-`. Fails if it is empty.
-pub fn read_password(file: &Path) -> Result<String> {
-    let text = if file == Path::new("-") {
-        std::io::read_to_string(std::io::stdin())
-    } else {
-        std::fs::read_to_string(file)
+/// Reads the value for the Secret from a file, or from standard input for `-`. For an existing repository, that is the
+/// exact bytes, of which a Job tries each reading.
+pub fn read_password(file: &Path, is_new: bool) -> Result<Vec<u8>> {
+    let read = || {
+        let mut bytes = Vec::new();
+        if file == Path::new("-") {
+            std::io::stdin().take(MAX_SECRET_BYTES).read_to_end(&mut bytes)?;
+        } else {
+            std::fs::File::open(file)?
+                .take(MAX_SECRET_BYTES)
+                .read_to_end(&mut bytes)?;
+        }
+        password::readings(&bytes).map_err(anyhow::Error::msg)?;
+
+        let text = password::for_new_repository(&bytes).and_then(|text| match text.contains(['\n', '\r']) {
+            true => Err("the password has a line break before its end".to_owned()),
+            false => Ok(text.into_bytes()),
+        });
+        let text = super::refuse_if_new(text, is_new)?;
+        anyhow::Ok(if is_new { text } else { bytes })
     };
-    let text = text.with_context(|| format!("cannot read the password from {}", file.display()))?;
-    ensure!(!without_newline(&text).is_empty(), "the password file is empty");
-    Ok(without_newline(&text).to_owned())
+    read().with_context(|| format!("cannot use the password in {}", file.display()))
 }
 
-/// Jobs ignore one final line ending of a password.
-fn without_newline(text: &str) -> &str {
-    let text = text.strip_suffix('\n').unwrap_or(text);
-    text.strip_suffix('\r').unwrap_or(text)
-}
-
-pub fn is_same_password(stored: &[u8], given: &str) -> bool {
-    without_newline(&String::from_utf8_lossy(stored)) == given
+/// Whether the password has the form of those that `init` generates. Users keep any other one themselves.
+pub fn is_generated(password: &[u8]) -> bool {
+    password.len() == 2 * PASSWORD_BYTES && password.iter().all(u8::is_ascii_hexdigit)
 }
 
 /// The value of a Secret's key; empty if the key is missing.
@@ -60,7 +70,8 @@ pub struct PasswordChoice<'a> {
     /// The value in the existing Secret.
     pub stored: Option<&'a [u8]>,
     /// The contents of `--password-file`.
-    pub given: Option<String>,
+    pub given: Option<Vec<u8>>,
+    pub saved: Option<Vec<u8>>,
     pub has_backups: bool,
 }
 
@@ -69,14 +80,15 @@ impl PasswordChoice<'_> {
     ///
     /// # Errors
     /// If the given password differs from the stored one, or if there are backups but no password.
-    pub fn decide(self, secret: &str, namespace: &str) -> Result<Option<String>> {
+    pub fn decide(self, secret: &str, namespace: &str) -> Result<Option<Vec<u8>>> {
         match (self.stored, self.given) {
-            (Some(stored), Some(given)) if !is_same_password(stored, &given) => bail!(
+            (Some(stored), Some(given)) if !password::is_same(stored, &given) => bail!(
                 "Secret {secret} already holds another password, so nothing was changed. Omit --password-file to use \
                  it. If no backup was made with it, delete it and try again:\n    kubectl delete secret {secret} -n {namespace}"
             ),
             (Some(_), _) => Ok(None),
             (None, Some(given)) => Ok(Some(given)),
+            (None, None) if self.saved.is_some() => Ok(self.saved),
             (None, None) if self.has_backups => {
                 bail!("an existing repository needs its password: add --password-file FILE")
             }
@@ -85,22 +97,24 @@ impl PasswordChoice<'_> {
     }
 }
 
-fn generate_password() -> Result<String> {
+fn generate_password() -> Result<Vec<u8>> {
     let mut bytes = [0_u8; PASSWORD_BYTES];
     let random = rustls::crypto::aws_lc_rs::default_provider().secure_random;
     random
         .fill(&mut bytes)
         .map_err(|_| anyhow!("cannot generate a password: use --password-file"))?;
-    Ok(bytes.map(|byte| format!("{byte:02x}")).concat())
+    Ok(bytes.map(|byte| format!("{byte:02x}")).concat().into())
 }
 
-pub fn password_secret(namespace: &str, repository: &RepositorySpec, password: &str) -> Secret {
+pub fn password_secret(namespace: &str, repository: &RepositorySpec, password: &[u8]) -> Secret {
     let reference = &repository.encryption.password_secret_ref;
-    let values = [(reference.key.clone(), password.to_owned())];
-    Secret {
-        immutable: Some(true),
-        ..secret(namespace, &reference.name, values.into())
+    let mut secret = secret(namespace, &reference.name, BTreeMap::new());
+    secret.immutable = Some(true);
+    match str::from_utf8(password) {
+        Ok(text) => secret.string_data = Some([(reference.key.clone(), text.to_owned())].into()),
+        Err(_) => secret.data = Some([(reference.key.clone(), ByteString(password.into()))].into()),
     }
+    secret
 }
 
 /// A Secret that Flux, Argo CD and Helm never prune, because the backups outlive the manifests.

@@ -35,23 +35,24 @@ pub fn is_unused(secret: &Secret, all: &[Repository]) -> bool {
     !super::has_connected(only) && recorded.is_some() && recorded == secret.metadata.uid.as_ref()
 }
 
-/// Returns the Repository's password Secret if it is unused and holds another password than `given`.
+/// Returns the Repository's password Secret if it is unused and its value `is_outdated`.
 pub async fn find(
     connection: &Connection,
     target: &Target,
     repository: Option<&Repository>,
-    given: Option<&str>,
+    is_outdated: impl Fn(&[u8]) -> bool,
 ) -> Result<Option<Secret>> {
-    let (Some(repository), Some(given)) = (repository, given) else {
+    let Some(repository) = repository else {
         return Ok(None);
     };
 
     let reference = &repository.spec.encryption.password_secret_ref;
     let secret = objects::find::<Secret>(connection, &reference.name).await?;
     let all = target.secret_users(connection).await?;
-    Ok(secret.filter(|secret| {
-        is_unused(secret, &all) && !secrets::is_same_password(secrets::value(secret, &reference.key), given)
-    }))
+    Ok(
+        secret
+            .filter(|secret| is_unused(secret, &all) && is_outdated(secrets::value(secret, &reference.key))),
+    )
 }
 
 /// The name of the Secret that replaces `old`. The name must change, because a kubelet gives new pods its cached copy

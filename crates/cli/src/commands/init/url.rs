@@ -4,6 +4,7 @@
 //! server follows RFC 3986, with percent-encoding. `s3:ENDPOINT/BUCKET/PREFIX` is restic's syntax.
 
 use anyhow::{Context as _, Result, bail, ensure};
+use holdfast_api::RepositorySpec;
 use holdfast_api::backend::{
     AzureBackend, Backend, CloudAuth, FilesystemBackend, GcsBackend, NfsVolume, RepositoryVolume, S3Auth,
     S3Backend, SecretAuth, SecretRef, SftpBackend, WebDavBackend,
@@ -14,6 +15,8 @@ use url::Url;
 
 const SSH_PORT: u16 = 22;
 const NFS_PORT: u16 = 2049;
+/// Kopia cannot create a repository next to an unreadable `lost+found`, so the default on a PVC is a subdirectory.
+const PVC_PATH: &str = "/repository";
 
 const HAS_CREDENTIALS: &str =
     "the URL must not contain credentials: set the environment variables that --help lists";
@@ -86,7 +89,7 @@ pub fn backend(url: &str, flags: &S3Flags, secret: &str) -> Result<Backend> {
             });
         }
         "nfs" => backend.filesystem = Some(nfs(url)?),
-        "pvc" => backend.filesystem = Some(pvc(address)),
+        "pvc" => backend.filesystem = Some(pvc(host, path)),
         "http" | "https" => bail!(
             "the URL does not say what kind of server that is: for S3, use s3://BUCKET/PREFIX --endpoint {scheme}://{host}"
         ),
@@ -101,6 +104,20 @@ fn prefix(path: &str) -> String {
         "" => String::new(),
         path => format!("{path}/"),
     }
+}
+
+/// The other place that users write with the same URL: a prefix without its last slash, or the root of a PVC.
+pub fn other_spelling(spec: &RepositorySpec) -> Option<RepositorySpec> {
+    let mut other = spec.clone();
+    let at = &mut other.backend;
+    if let Some(directory) = &mut at.filesystem {
+        directory.path = (directory.path == PVC_PATH).then(|| "/".to_owned())?;
+    } else {
+        let s3 = at.s3.as_mut().map(|at| &mut at.prefix);
+        let gcs = at.gcs.as_mut().map(|at| &mut at.prefix);
+        s3.or(gcs).or(at.azure.as_mut().map(|at| &mut at.prefix))?.pop()?;
+    }
+    Some(other)
 }
 
 fn cloud_auth(secret_ref: SecretRef) -> CloudAuth {
@@ -180,10 +197,8 @@ fn nfs(url: &str) -> Result<FilesystemBackend> {
     })
 }
 
-/// `address` is `NAME` or `NAME/PATH`.
-fn pvc(address: &str) -> FilesystemBackend {
-    // Kopia cannot create a repository next to an unreadable `lost+found`, so the default is a subdirectory.
-    let (name, path) = address.split_once('/').unwrap_or((address, "repository"));
+fn pvc(name: &str, path: &str) -> FilesystemBackend {
+    let path = if path.is_empty() { PVC_PATH } else { path };
     FilesystemBackend {
         path: format!("/{}", path.trim_matches('/')),
         volume: RepositoryVolume {

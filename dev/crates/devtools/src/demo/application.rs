@@ -32,8 +32,7 @@ impl Wiki<'_> {
         ] {
             lab.create(object).await?;
         }
-        self.in_volume(&format!("echo {TEXT} > {FILE}")).await?;
-        self.set_reclaim_policy("Retain").await
+        self.in_volume(&format!("echo {TEXT} > {FILE}")).await.map(drop)
     }
 
     pub async fn protect(&self) -> Result<()> {
@@ -50,21 +49,16 @@ impl Wiki<'_> {
         self.check_file().await
     }
 
-    /// Writes `password.txt` to the working directory.
     pub async fn recover(&self) -> Result<()> {
         let (lab, ns) = (&self.terminal.lab, self.namespace);
         heading("7. Someone deletes the wiki's namespace. Recover it.");
-        self.run("get secret backups-password -o jsonpath={.data.KOPIA_PASSWORD} | base64 -d > password.txt")
-            .await?;
         during(
             "deleting the namespace",
             restores::move_pvc(lab, ns, ns, "backups"),
         )
         .await?;
-        self.set_reclaim_policy("Retain").await?;
-        say("All that is left is the password, and the repository's volume in a new, empty namespace.");
-        self.show(&format!("{} --existing --password-file password.txt", init()))
-            .await?;
+        say("All that is left is the saved password, and the repository's volume in a new, empty namespace.");
+        self.show(&format!("{} --existing", init())).await?;
         self.show("holdfast restore --all --yes --original-gone").await?;
         // The next run of the demo deletes the namespace, which must leave no volume behind.
         self.set_reclaim_policy("Delete").await?;

@@ -53,6 +53,8 @@ pub struct User {
     namespace: String,
     /// Deletes a generated kubeconfig when the user is dropped.
     _temporary: Option<tempfile::TempPath>,
+    /// The data directory of the user's computer, where `init` saves passwords.
+    data: tempfile::TempDir,
 }
 
 impl User {
@@ -63,6 +65,7 @@ impl User {
             kubeconfig: scenario.lab.kubeconfig.clone(),
             namespace: scenario.namespace.clone(),
             _temporary: None,
+            data: tempfile::tempdir()?,
         })
     }
 
@@ -99,6 +102,7 @@ impl User {
             kubeconfig: path.to_path_buf(),
             namespace: self.namespace.clone(),
             _temporary: Some(path),
+            data: tempfile::tempdir()?,
         })
     }
 
@@ -108,7 +112,10 @@ impl User {
         let all = format!("{}{}", output.out, output.err);
         ensure!(output.code == Some(1) && all.contains(text), "`{line}`: {all}");
         let plugin = self.plugin.display().to_string();
-        for command in all.lines().filter(|line| line.starts_with("    kubectl ")) {
+        for command in all
+            .lines()
+            .filter(|line| line.starts_with("    kubectl ") || line.starts_with("    echo "))
+        {
             scenario
                 .shell(&command.replace("kubectl holdfast", &plugin))
                 .await?;
@@ -124,6 +131,7 @@ impl User {
             .args(["-n", &self.namespace])
             .arg("--kubeconfig")
             .arg(&self.kubeconfig)
+            .env("XDG_DATA_HOME", self.data.path())
             .stdin(Stdio::null());
         command
     }

@@ -80,7 +80,8 @@ async fn two_commands_protect_an_application() -> Result<()> {
         .await?;
     kubectl("wait kopiasp/wiki --for=condition=SourcesReady --timeout=1m").await?;
 
-    // As in a new cluster: the storage has backups, and at first the user forgets to give their password.
+    // As on another computer: the storage has backups, and at first the user forgets to give their password.
+    let user = User::new(&scenario)?;
     let again = format!("{init} --name recovered");
     user.expect(&again, 1, "--existing --password-file").await?;
     // While a pod mounts the wrong password, as a Job that retries does, the kubelet keeps that Secret cached.

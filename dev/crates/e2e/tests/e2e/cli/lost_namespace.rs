@@ -1,4 +1,4 @@
-//! Tests the recovery of a deleted namespace with only the bucket and the password.
+//! Tests the recovery of a deleted namespace with only the storage and the password.
 
 use super::User;
 use anyhow::{Context as _, Result};
@@ -94,6 +94,69 @@ async fn back_up_and_roll_back(scenario: &Scenario, user: &User) -> Result<()> {
     user.expect("rollback wiki --yes --timeout 8m", 0, "")
         .await
         .map(drop)
+}
+
+/// Protects the application with `init`, loses the namespace, and creates an empty one.
+async fn protect_and_lose(scenario: &Scenario, user: &User, init: &str) -> Result<()> {
+    user.expect(init, 0, "The password is saved").await?;
+    install(scenario, "good").await?;
+    user.expect("protect deployment/wiki", 0, "succeeded").await?;
+    let findings = user.expect("doctor", 0, "").await?;
+    assert!(!findings.contains("StorageAtRisk"), "{findings}");
+
+    remove_namespace(&scenario.lab, &scenario.namespace).await?;
+    create_namespace(scenario).await
+}
+
+async fn recover(scenario: &Scenario, user: &User, init: &str) -> Result<()> {
+    user.expect(init, 0, "restore --all").await?;
+    user.expect("restore --all --yes --timeout 5m", 0, "").await?;
+    start_application(scenario).await?;
+    assert_eq!(read(scenario).await?, "good\ngood");
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "slow, needs cluster"]
+async fn default_setup_in_a_bucket_is_recovered_with_the_saved_password() -> Result<()> {
+    let lab = Lab::for_test().await?;
+    let store = format!("saved-s3-{}", suffix());
+    let endpoint = testkit::s3(&lab, &store).await?;
+    let namespace = format!("saved-{}", suffix());
+    let scenario = Scenario { lab, namespace };
+    let user = User::new(&scenario)?;
+    let init = format!(
+        "init s3://{}/wiki --endpoint http://{} --credentials-secret keys",
+        testkit::BUCKET,
+        endpoint.trim_start_matches("http://"),
+    );
+    create_namespace(&scenario).await?;
+
+    protect_and_lose(&scenario, &user, &init).await?;
+    recover(&scenario, &user, &init).await?;
+
+    remove_namespace(&scenario.lab, &store).await?;
+    scenario.end().await
+}
+
+#[tokio::test]
+#[ignore = "needs cluster"]
+async fn default_setup_on_a_pvc_is_recovered_with_the_printed_steps() -> Result<()> {
+    let lab = Lab::for_test().await?;
+    let namespace = format!("retained-{}", suffix());
+    let scenario = Scenario { lab, namespace };
+    let user = User::new(&scenario)?;
+    create_namespace(&scenario).await?;
+    scenario
+        .lab
+        .create(objects::pvc(&scenario.namespace, "vault"))
+        .await?;
+
+    protect_and_lose(&scenario, &user, "init pvc://vault").await?;
+    let init = "init pvc://vault --existing";
+    user.follow_remedy(&scenario, init, "may hold backups").await?;
+    recover(&scenario, &user, init).await?;
+    scenario.end().await
 }
 
 #[tokio::test]
