@@ -181,7 +181,7 @@ on_both_engines!(
     selection_changes_only_selected_paths,
     invalid_selection_writes_nothing,
     default_omissions_are_reported,
-    non_utf8_names_are_preserved_or_fail_backup,
+    names_are_preserved_unless_kopia_cannot_keep_them_safely,
 );
 
 on_both_engines!(
@@ -365,7 +365,7 @@ fn kopia_stdin_snapshot_restores_as_one_file() {
     setup.assert_deletion_is_rejected(&id);
 }
 
-fn non_utf8_names_are_preserved_or_fail_backup(mut setup: Setup) {
+fn names_are_preserved_unless_kopia_cannot_keep_them_safely(mut setup: Setup) {
     let source = setup.fixture.source();
     let names = [&b"caf\xe9.txt"[..], b"caf\xe8.txt"];
     for name in names {
@@ -378,16 +378,15 @@ fn non_utf8_names_are_preserved_or_fail_backup(mut setup: Setup) {
         let error = setup.back_up(options.clone()).unwrap_err();
         assert_eq!(error.class(), ErrorClass::Failed);
         assert!(setup.repository.list().unwrap().snapshots.is_empty());
-        for name in names {
-            assert!(
-                error.to_string().contains(&name.escape_ascii().to_string()),
-                "{error}"
-            );
-            expected.remove(Path::new(OsStr::from_bytes(name)));
-        }
+        assert!(
+            error.to_string().contains(".txt differs from another name"),
+            "{error}"
+        );
+        expected.remove(Path::new(OsStr::from_bytes(names[1])));
+        std::fs::remove_file(source.join(OsStr::from_bytes(names[1]))).unwrap();
         setup.write("cafe.kopia-entry", "");
         // kopia would still read the placeholder, which can refer to another tenant's data.
-        options.ignore = Some(vec!["*.txt".to_owned(), "*.kopia-entry".to_owned()]);
+        options.ignore = Some(vec!["*.kopia-entry".to_owned()]);
         let error = setup.back_up(options.clone()).unwrap_err();
         assert!(error.to_string().contains("cafe.kopia-entry"), "{error}");
         std::fs::remove_file(source.join("cafe.kopia-entry")).unwrap();
@@ -404,7 +403,7 @@ fn non_utf8_names_are_preserved_or_fail_backup(mut setup: Setup) {
 
 fn braces_in_ignore_rules_are_ordinary_characters(mut setup: Setup) {
     setup.write("x.bak", "kept");
-    setup.write("sub/.kopiaignore", "*.{bak,old}\n*.tmp\n");
+    setup.write(".kopiaignore", "*.{bak,old}\n*.tmp\n");
     let expected = tree(&setup.fixture.source());
     setup.write("x.{bak,old}", "ignored");
     let options = BackupOptions {
@@ -414,8 +413,15 @@ fn braces_in_ignore_rules_are_ordinary_characters(mut setup: Setup) {
     let id = setup.back_up(options.clone()).unwrap().id;
     assert_eq!(tree(&setup.restore_fresh(&id)), expected);
     if setup.kopia.is_some() {
-        setup.write(OsStr::from_bytes(b"sub/caf\xe9.tmp"), "ignored");
-        setup.write(OsStr::from_bytes(b"sub/caf\xe9.bak"), "would be renamed");
+        // The scan rejects two such names only if it predicts that kopia reads them.
+        for name in [
+            &b"caf\xe8.tmp"[..],
+            b"caf\xe9.tmp",
+            b"sub/x\xe8.bak",
+            b"sub/x\xe9.bak",
+        ] {
+            setup.write(OsStr::from_bytes(name), "");
+        }
         let error = setup.back_up(options).unwrap_err().to_string();
         assert!(error.contains(".bak") && !error.contains(".tmp"), "{error}");
     }
@@ -489,13 +495,7 @@ fn default_omissions_are_reported(mut setup: Setup) {
         .remove(holdfast_engine::TAG_OMITTED)
         .unwrap_or_default();
     let target = setup.restore_fresh(&taken.id);
-    for (file, example) in [
-        ("cache/CACHEDIR.TAG", "cache"),
-        ("hidden", ".kopiaignore"),
-        ("pipe", "pipe"),
-        ("x.log", "*.log"),
-        ("large", "large"),
-    ] {
+    for (file, example) in [("hidden", ".kopiaignore"), ("x.log", "*.log"), ("large", "large")] {
         assert_eq!(target.join(file).exists(), !is_kopia, "{file}");
         assert_eq!(
             omitted.contains(&format!("such as {example})")),
@@ -503,8 +503,16 @@ fn default_omissions_are_reported(mut setup: Setup) {
             "{omitted}"
         );
     }
-    assert!(target.join("a").exists());
-    assert_eq!(omitted.contains("extended attributes"), is_kopia && has_xattrs);
+    for kept in ["a", "pipe", "cache/CACHEDIR.TAG"] {
+        assert!(target.join(kept).exists(), "{kept}");
+    }
+    assert_eq!(
+        xattr::get(target.join("a"), "user.colour")
+            .ok()
+            .flatten()
+            .is_some(),
+        has_xattrs
+    );
 }
 
 fn selection_changes_only_selected_paths(mut setup: Setup) {

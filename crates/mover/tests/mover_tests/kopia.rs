@@ -383,10 +383,10 @@ fn failures_are_classified_without_leaking_password() {
 #[ignore = "slow, needs kopia"]
 fn omissions_are_reported_also_by_a_retried_job() {
     let fixture = fixture();
-    fs::hard_link(fixture.path("source/a"), fixture.path("source/link")).unwrap();
+    fs::write(fixture.path("source/.kopiaignore"), "sub").unwrap();
     for _ in 0..2 {
         let omitted = fixture.back_up(0..1).remove(0).omitted.unwrap();
-        assert!(omitted.contains("hard links"), "{omitted}");
+        assert!(omitted.contains(".kopiaignore"), "{omitted}");
     }
 }
 

@@ -2,7 +2,7 @@
 
 use crate::support::{Fixture, source};
 use holdfast_protocol::WORK_LIMIT;
-use holdfast_protocol::chunks::Assembly;
+use holdfast_protocol::chunks::{Assembly, ListedSnapshot};
 use holdfast_protocol::outcome::{FailureClass, OperationResult};
 use holdfast_protocol::work::{MeasureBy, Operation, ResultsEndpoint};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
@@ -171,6 +171,31 @@ fn data_time_and_changed_database_are_reported_within_their_limits() {
         let file = report["changedDatabase"].as_str().unwrap();
         assert!(file.len() <= 120 && file.ends_with("?[2J?app.db"), "{file}");
     }
+}
+
+/// The rows of a scan that measures the backups of each namespace.
+pub fn measured_rows(fixture: &Fixture) -> Vec<ListedSnapshot> {
+    let server = Server::start(&[]);
+    let scan = Operation::List {
+        measure: Some(MeasureBy::Hostname),
+        size: false,
+    };
+    let run = fixture.run_spec(&fixture.with_results(scan, server.endpoint()));
+    let OperationResult::Listed {
+        snapshots,
+        chunks,
+        digest,
+        ..
+    } = &run.outcome().result
+    else {
+        panic!("{}", run.message)
+    };
+
+    let mut assembly = Assembly::default();
+    assembly
+        .push(0, server.requests.try_recv().unwrap().body)
+        .unwrap();
+    assembly.finish(*chunks, *snapshots, digest).unwrap()
 }
 
 #[test]

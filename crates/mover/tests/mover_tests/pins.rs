@@ -4,7 +4,7 @@ use crate::support::{Fixture, batch, source};
 use holdfast_protocol::outcome::{OperationResult, TakenSnapshot};
 use holdfast_protocol::work::{BatchMember, EngineKind, Operation, PinItem};
 
-fn pin(fixture: &Fixture, taken: &TakenSnapshot, on: bool) -> (String, bool, bool) {
+pub fn pin(fixture: &Fixture, taken: &TakenSnapshot, on: bool) -> (String, bool, bool) {
     let item = PinItem {
         uid: taken.uid.clone(),
         snapshot_id: taken.snapshot_id.clone(),

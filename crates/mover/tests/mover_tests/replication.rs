@@ -36,7 +36,7 @@ fn run_with(fixture: &Fixture, change: impl FnOnce(&mut Replication)) -> Run {
     fixture.run(Operation::Replicate(Box::new(request)))
 }
 
-fn replicate(fixture: &Fixture, delete_extra: Option<DeleteExtra>) -> Replicated {
+pub fn replicate(fixture: &Fixture, delete_extra: Option<DeleteExtra>) -> Replicated {
     let run = run(fixture, delete_extra);
     let OperationResult::Replicated(result) = &run.outcome().result else {
         panic!("{}", run.message)

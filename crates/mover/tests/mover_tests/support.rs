@@ -56,6 +56,8 @@ pub struct Fixture {
     pub engine: EngineKind,
     /// Whether a new Kopia repository gets a hash that only kopia computes, so that restores read it through kopia.
     pub is_read_through_kopia: bool,
+    /// Whether Kopia backups name no metadata, like those of Kopiur and of format 1.
+    pub omits_metadata: bool,
     /// UID that the mover switches to.
     pub user: Option<u32>,
     pub central: bool,
@@ -128,6 +130,7 @@ impl Fixture {
             unique_id: None,
             engine: EngineKind::Restic,
             is_read_through_kopia: false,
+            omits_metadata: false,
             user: None,
             central: false,
         }
@@ -281,6 +284,10 @@ impl Fixture {
     fn prepared(&self, spec: &MoverJobSpec, mut command: Command) -> Command {
         fs::write(self.path("work.json"), serde_json::to_string(spec).unwrap()).unwrap();
         let _ = fs::remove_file(self.path("termination"));
+        if self.omits_metadata {
+            let drop_tag = r#"for a; do shift; case "$a" in --tags=holdfast-metadata:*) ;; *) set -- "$@" "$a";; esac; done"#;
+            command.env("KOPIA_BIN", crate::kopia::program(self, drop_tag));
+        }
         command
             .env("HOLDFAST_WORK_PATH", self.path("work.json"))
             .env("HOLDFAST_SECRET_DIR", self.path("secret"))

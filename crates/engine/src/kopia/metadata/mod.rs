@@ -153,10 +153,10 @@ impl Connection {
             .session
             .run_checked(&Call::new(CONTEXT, Access::ReadWrite, arguments).throttled());
         let result = result.map_err(|error| self.session.explain_write(CONTEXT, error))?;
-        let created = output::parse::<Manifest>(CONTEXT, &result.stdout)?.info();
+        let created: Manifest = output::parse(CONTEXT, &result.stdout)?;
         let stored = Stored {
-            object: created.root.unwrap_or_default(),
-            bytes: created.sizes.unwrap_or_default().size_bytes,
+            bytes: created.size_bytes().unwrap_or(0),
+            object: created.info().root.unwrap_or_default(),
             digest,
             changes_listings: !records.of_listings().0.is_empty(),
         };

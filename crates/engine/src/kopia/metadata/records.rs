@@ -2,6 +2,7 @@
 
 use crate::attributes;
 use crate::files::{Entry, ExtendedAttribute, FileInfo, FileKind, OWNER_ALL, OwnerAndMode, SpecialFile};
+use crate::restore::find_problem;
 use jiff::Timestamp;
 use rustix::fs::FileType;
 use serde::{Deserialize, Serialize};
@@ -164,24 +165,111 @@ impl Records {
         root.map(|record| record.attributes).unwrap_or_default()
     }
 
-    /// Completes the `entries` that kopia has stored for `directory`. The records are untrusted: like the entries
-    /// themselves, the result is checked by whoever writes it.
+    /// Completes the `entries` that kopia has stored for `directory`. The records are untrusted, so none displaces an entry
+    /// or adds one that would fail a restore.
     pub(in crate::kopia) fn complete(&self, directory: &Path, entries: &mut Vec<Entry>) {
         let records = self.get(directory).into_iter();
-        let records: HashMap<OsString, _> = records
+        let mut records: HashMap<OsString, _> = records
             .map(|(name, record)| (stored_name(&name).into(), (name, record)))
             .collect();
 
         for entry in entries.iter_mut() {
-            if let Some((name, record)) = records.get(&entry.name) {
+            if let Some((name, record)) = records.get_mut(&entry.name) {
                 entry.name.clone_from(name);
                 record.clone().attach(entry);
+                record.special = None;
             }
         }
-        entries.extend(
-            records
-                .into_values()
-                .filter_map(|(name, record)| record.into_special_file(name)),
+        let special_files = records
+            .into_values()
+            .filter_map(|(name, record)| record.into_special_file(name));
+        entries.extend(special_files.filter(|entry| find_problem(directory, entry).is_none()));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    /// Repositories hold these bytes, so a change of a type that fails this test needs a migration.
+    #[test]
+    fn stored_records_keep_their_meaning() {
+        let file = b"\x00\x01f\x01\x07\x01\x04\x01\x03\x0a\x01\x01\x00\x06user.a\x01x\x00";
+        let pipe = b"\x00\x01\xff\x00\x08\x00\x01\x00\x0c\x00\x00\x01\x80\x20\x00\x01\x02\xa4\x03";
+        let directory = [&b"\x02"[..], file, pipe].concat();
+        let stored = [&b"\x01\x00\x03dir"[..], &[directory.len() as u8], &directory].concat();
+
+        let info = FileInfo {
+            kind: FileKind::File(3),
+            access: OwnerAndMode::owned_by_root(0o644),
+            modified: Timestamp::from_nanosecond(5).ok(),
+            hard_link: None,
+        };
+        let mut entries = vec![Entry::new("f".into(), info, 3, OsString::new())];
+        let records: Records = postcard::from_bytes(&stored).unwrap();
+        records.complete(Path::new("dir"), &mut entries);
+
+        let [file, pipe] = &entries[..] else {
+            panic!("{entries:?}")
+        };
+        let attribute = ExtendedAttribute {
+            name: "user.a".into(),
+            value: b"x".into(),
+        };
+        assert_eq!(
+            (file.info.hard_link, &file.attributes[..]),
+            (Some((1, 7)), &[attribute][..])
         );
+        assert_eq!(pipe.name.as_encoded_bytes(), b"\xff");
+        assert_eq!(
+            pipe.special,
+            Some(SpecialFile {
+                kind: FileType::Fifo,
+                device: 0
+            })
+        );
+        assert_eq!(
+            pipe.info.access,
+            OwnerAndMode {
+                uid: 1,
+                gid: 2,
+                mode: 0o644
+            }
+        );
+        assert_eq!(pipe.info.modified, Timestamp::from_nanosecond(6).ok());
+    }
+
+    #[test]
+    fn forged_special_file_neither_hides_a_file_nor_leaves_its_directory() {
+        let pipe = Record {
+            inode: (0, 1),
+            created: None,
+            size_and_time: Some((0, 0)),
+            is_linked: false,
+            attributes: Vec::new(),
+            special: Some((
+                SpecialFile {
+                    kind: FileType::Fifo,
+                    device: 0,
+                },
+                OwnerAndMode::owned_by_root(0),
+            )),
+        };
+        let mut records = Records::default();
+        records.insert(
+            Path::new(""),
+            &["stored", "..", "../x", ""]
+                .map(|name| (name.into(), pipe.clone()))
+                .into(),
+        );
+
+        let stored = Entry {
+            name: "stored".into(),
+            ..Entry::root("k1")
+        };
+        let mut entries = vec![stored.clone()];
+        records.complete(Path::new(""), &mut entries);
+        assert_eq!(entries, [stored]);
     }
 }

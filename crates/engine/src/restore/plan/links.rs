@@ -52,7 +52,7 @@ impl LinkGroup {
 pub(super) struct ExistingLinks {
     /// How many names of an inode number are in a group.
     counts: HashMap<(u64, LinkGroup), u64>,
-    /// The hard links in the target volume that the backup does not record, as with Kopia. The restore needs this record
+    /// The hard links in the target volume that the backup does not record. The restore needs this record
     /// to create a link again after it has deleted or replaced the file. The key is a digest of the relative path, which
     /// saves memory on a volume with millions of links.
     in_target: HashMap<ShortDigest, LinkGroup>,

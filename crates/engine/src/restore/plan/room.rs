@@ -107,7 +107,7 @@ pub(super) struct Room {
     /// What those files occupy.
     unchanged_allocated: Amount,
     /// An upper bound, in bytes, on the unallocated space of sparse files that the backup's metadata counts more than once.
-    /// A Kopia backup counts that space once for each hard link to a file, but the restore writes the file only once.
+    /// A backup without hard links counts that space once for each name of a file, but the restore writes the file only once.
     holes_of_links: Amount,
     /// The number of entries that are new or changed.
     inodes: u64,

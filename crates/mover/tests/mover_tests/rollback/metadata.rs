@@ -16,13 +16,14 @@ use std::path::Path;
 on_both_engines! {
     |engine| engine;
     rollback_changes_only_the_changed_file, "needs kopia";
+    attributes_of_the_root_are_restored_or_reported, "needs kopia";
     cached_pages_that_the_storage_lacks_are_written_again: "needs root", "needs kopia, root";
 }
 
 const ACCESS_ACL: &str = "system.posix_acl_access";
 
 /// Sets an attribute, and an ACL that gives user 7 more access than the group.
-fn set_attributes(path: &Path) {
+pub(super) fn set_attributes(path: &Path) {
     let tags_and_permissions = [(0x01, 7), (0x02, 7), (0x04, 5), (0x10, 7), (0x20, 0)];
     let entries = tags_and_permissions.map(|(tag, permissions)| [tag, 0, permissions, 0, 7, 0, 0, 0]);
     let acl = [&[2, 0, 0, 0], entries.as_flattened()].concat();
@@ -46,7 +47,18 @@ fn unrestored(run: &Run) -> &Unrestored {
 }
 
 fn rollback_changes_only_the_changed_file(engine: EngineKind) {
-    let fixture = Fixture::with(engine);
+    assert_eq!(kept_attributes_of_rollback(&Fixture::with(engine)), 0);
+}
+
+#[test]
+#[ignore = "needs kopia"]
+fn rollback_to_a_backup_without_metadata_keeps_that_of_unchanged_files() {
+    let mut fixture = Fixture::with(EngineKind::Kopia);
+    fixture.omits_metadata = true;
+    assert_eq!(kept_attributes_of_rollback(&fixture), 3);
+}
+
+fn kept_attributes_of_rollback(fixture: &Fixture) -> u64 {
     let tagged = ["source", "source/sub", "source/sub/b"].map(|name| fixture.path(name));
     for path in &tagged {
         set_attributes(path);
@@ -55,25 +67,22 @@ fn rollback_changes_only_the_changed_file(engine: EngineKind) {
     fs::hard_link(fixture.path("source/one"), fixture.path("source/sub/two")).unwrap();
 
     let state = || {
-        let times = ["source/sub/b", "source/one", "source/sub/two"].map(|name| change_time(&fixture, name));
+        let times = ["source/sub/b", "source/one", "source/sub/two"].map(|name| change_time(fixture, name));
         (times, tagged.each_ref().map(|path| attributes(path)))
     };
     let before = state();
-    let chosen = take(&fixture, backup(&fixture, "first"));
+    let chosen = take(fixture, backup(fixture, "first"));
     fs::write(fixture.path("source/a"), "x").unwrap();
 
-    let safety = take(&fixture, safety_backup(&fixture, &chosen));
-    let run = succeeded(fixture.run(restore(&fixture, &chosen, &safety)));
-    assert_eq!(first_byte(&fixture, "source/a"), 'a');
+    let safety = take(fixture, safety_backup(fixture, &chosen));
+    let run = succeeded(fixture.run(restore(fixture, &chosen, &safety)));
+    assert_eq!(first_byte(fixture, "source/a"), 'a');
     assert_eq!(state(), before);
-
-    let expected = if engine == EngineKind::Kopia { 3 } else { 0 };
-    assert_eq!(unrestored(&run).kept_attributes, expected);
+    unrestored(&run).kept_attributes
 }
 
-#[test]
-fn restic_restores_the_attributes_of_the_root_or_reports_them() {
-    let fixture = Fixture::new();
+fn attributes_of_the_root_are_restored_or_reported(engine: EngineKind) {
+    let fixture = Fixture::with(engine);
     let source = fixture.path("source");
     set_attributes(&source);
     let original = attributes(&source);

@@ -1,14 +1,14 @@
-//! Compares a rollback with the original files and with a full restore, after generated changes to the volume.
+//! Compares restores, a rollback and its undo with the original files, after generated changes to the volume.
 
-use super::{backup, edit_in_place, roll_back, succeeded, take};
-use crate::restores::restore_item;
+use super::faithful::{live, restore_anew};
+use super::metadata::set_attributes;
+use super::{acl, edit_in_place, roll_back, take};
 use crate::support::{Fixture, on_both_engines, random_bytes};
-use holdfast_protocol::restore::Existing;
-use holdfast_protocol::work::{EngineKind, Operation};
+use holdfast_protocol::work::EngineKind;
 use jiff::{SignedDuration, Timestamp};
 use proptest::prelude::*;
 use proptest::sample::select;
-use rustix::fs::{XattrFlags, llistxattr, setxattr};
+use rustix::fs::{CWD, FileType, Mode, XattrFlags, lgetxattr, llistxattr, mknodat, setxattr};
 use sha2::{Digest as _, Sha256};
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -64,6 +64,9 @@ enum Change {
     Owner(u32, u32),
     Mode(u32),
     Attribute,
+    Acl,
+    DefaultAcl,
+    Special(FileType),
 }
 
 /// How the names of [`PATHS`] are spelled in the volume.
@@ -90,11 +93,17 @@ fn times() -> impl Strategy<Value = Timestamp> {
     select(&TIMES[..]).prop_map(|text| text.parse::<Timestamp>().unwrap())
 }
 
-fn changes() -> impl Strategy<Value = Changes> {
+fn changes(has_metadata: bool) -> impl Strategy<Value = Changes> {
     let path = || select(&PATHS[..]);
+    let mut others = vec![Change::Directory, Change::Remove, Change::Attribute];
+    if has_metadata {
+        others.extend([Change::Acl, Change::DefaultAcl]);
+        others.extend([FileType::Fifo, FileType::CharacterDevice].map(Change::Special));
+    }
     let change = prop_oneof![
         (0..3_u8).prop_map(Change::File),
-        select(vec![Change::Directory, Change::Remove, Change::Attribute]),
+        select(others.clone()),
+        select(others),
         path().prop_map(Change::Symlink),
         path().prop_map(Change::HardLink),
         path().prop_map(Change::Rename),
@@ -108,11 +117,10 @@ fn changes() -> impl Strategy<Value = Changes> {
     prop::collection::vec((path(), change), 0..7)
 }
 
-fn histories(engine: EngineKind) -> impl Strategy<Value = History> {
+fn histories(has_metadata: bool) -> impl Strategy<Value = History> {
     let mut suffixes = vec![" *?\"'\\x41\n\t. ".as_bytes(), "é\u{301}\u{fffd}🗄".as_bytes()];
-    if engine == EngineKind::Restic {
-        // Kopia refuses to back up a name that is not UTF-8.
-        suffixes.push(b"\xff");
+    if has_metadata {
+        suffixes.push(b"\xff\xf0\x9f");
     }
     let spelling = prop_oneof![
         Just(Spelling::Plain),
@@ -120,14 +128,14 @@ fn histories(engine: EngineKind) -> impl Strategy<Value = History> {
         select(suffixes).prop_map(Spelling::Suffixed),
     ];
 
-    (spelling, times(), changes(), changes()).prop_map(|(spelling, time, before_backup, after_backup)| {
-        History {
+    (spelling, times(), changes(has_metadata), changes(has_metadata)).prop_map(
+        |(spelling, time, before_backup, after_backup)| History {
             spelling,
             time,
             before_backup,
             after_backup,
-        }
-    })
+        },
+    )
 }
 
 impl History {
@@ -150,11 +158,20 @@ impl History {
     fn apply(&self, directory: &Path, name: &str, change: Change) -> io::Result<()> {
         let path = &directory.join(self.spell(name));
         let remove = || fs::remove_file(path).or_else(|_| fs::remove_dir_all(path));
-        if matches!(
-            change,
-            Change::File(_) | Change::Directory | Change::Symlink(_) | Change::HardLink(_)
-        ) {
-            let _ = remove();
+        let is_special = path
+            .metadata()
+            .is_ok_and(|found| !found.is_file() && !found.is_dir());
+        match change {
+            Change::File(_)
+            | Change::Directory
+            | Change::Symlink(_)
+            | Change::HardLink(_)
+            | Change::Special(_) => _ = remove(),
+            // Opening a pipe would wait for its other end.
+            Change::Edit(_) | Change::Resize(_) | Change::Touch { .. } | Change::Time(_) if is_special => {
+                return Ok(());
+            }
+            _ => {}
         }
 
         match change {
@@ -173,6 +190,23 @@ impl History {
             Change::Owner(uid, gid) => lchown(path, Some(uid), Some(gid)),
             Change::Mode(mode) => fs::set_permissions(path, fs::Permissions::from_mode(mode)),
             Change::Attribute => Ok(setxattr(path, "user.note", b"x", XattrFlags::empty())?),
+            Change::Acl if path.exists() && !is_special => {
+                set_attributes(path);
+                Ok(())
+            }
+            Change::Acl => Ok(setxattr(
+                path,
+                "system.posix_acl_access",
+                &acl(),
+                XattrFlags::empty(),
+            )?),
+            Change::DefaultAcl => Ok(setxattr(
+                path,
+                "system.posix_acl_default",
+                &acl(),
+                XattrFlags::empty(),
+            )?),
+            Change::Special(kind) => Ok(mknodat(CWD, path, kind, Mode::RUSR, rustix::fs::makedev(1, 3))?),
         }
     }
 }
@@ -188,7 +222,7 @@ fn resize_without_holes(path: &Path, bytes: u64) -> io::Result<()> {
     file.set_len(bytes)
 }
 
-/// What both engines store of an entry.
+/// What every backup stores of an entry.
 pub(super) fn stored_properties(path: &Path) -> String {
     let found = path.symlink_metadata().unwrap();
     let contents = if found.is_file() {
@@ -214,15 +248,46 @@ fn time(path: &Path) -> SystemTime {
     path.symlink_metadata().unwrap().modified().unwrap()
 }
 
-fn link_count(path: &Path) -> u64 {
-    path.symlink_metadata().unwrap().nlink()
+/// Also has the entry's device number, attributes and ACLs.
+pub(super) fn all_properties(path: &Path) -> String {
+    let mut names = [0_u8; 200];
+    let length = llistxattr(path, &mut names[..]).unwrap();
+    let mut attributes = BTreeMap::new();
+    for name in std::str::from_utf8(&names[..length])
+        .unwrap()
+        .split_terminator('\0')
+    {
+        let mut value = [0_u8; 200];
+        let length = lgetxattr(path, name, &mut value[..]).unwrap();
+        attributes.insert(name, value[..length].escape_ascii().to_string());
+    }
+
+    let device = path.symlink_metadata().unwrap().rdev();
+    format!("{}, device {device}, {attributes:?}", stored_properties(path))
+}
+
+/// The properties and the time of each entry under `root`, and the first name of each regular file.
+pub(super) fn everything(root: &Path) -> BTreeMap<PathBuf, String> {
+    let mut first_names = BTreeMap::new();
+    let all = describe(root, |path| {
+        (all_properties(path), path.symlink_metadata().unwrap())
+    });
+
+    let described = all.into_iter().map(|(path, (properties, found))| {
+        let first = found
+            .is_file()
+            .then(|| first_names.entry(found.ino()).or_insert(path.clone()));
+        let text = format!("{properties}, {:?}, {first:?}", found.modified().unwrap());
+        (path, text)
+    });
+    described.collect()
 }
 
 fn has_attribute(path: &Path) -> bool {
     llistxattr(path, &mut [0_u8; 100][..]).unwrap() > 0
 }
 
-/// What a Kopia rollback takes from the volume instead of the backup.
+/// What a rollback takes from the volume if the backup has no metadata.
 struct Unrecorded {
     found: Metadata,
     has_attribute: bool,
@@ -294,6 +359,14 @@ fn rollback_through_kopia_is_exact() {
     check_generated_histories(&Fixture::through_kopia(), 0);
 }
 
+#[test]
+#[ignore = "needs kopia, root"]
+fn rollback_to_a_backup_without_metadata_keeps_what_fits() {
+    let mut fixture = Fixture::with(EngineKind::Kopia);
+    fixture.omits_metadata = true;
+    check_generated_histories(&fixture, 0);
+}
+
 fn rollback_that_deletes_files_first_is_exact(engine: EngineKind) {
     check_generated_histories(&Fixture::with(engine), 32 << 20);
 }
@@ -307,7 +380,7 @@ fn check_generated_histories(fixture: &Fixture, hole_bytes: u64) {
         failure_persistence: None,
         ..ProptestConfig::default()
     };
-    proptest!(config, |(generated in prop::collection::vec(histories(fixture.engine), DIRECTORIES))| {
+    proptest!(config, |(generated in prop::collection::vec(histories(!fixture.omits_metadata), DIRECTORIES))| {
         File::create(fixture.path("source/sparse")).unwrap().set_len(hole_bytes).unwrap();
         compare(fixture, &generated);
     });
@@ -315,59 +388,52 @@ fn check_generated_histories(fixture: &Fixture, hole_bytes: u64) {
 
 fn compare(fixture: &Fixture, histories: &[History]) {
     let directory = |root: &str, number: usize| fixture.path(&format!("{root}/{number}"));
-    let mut originals = Vec::new();
+    let numbers = || 0..histories.len();
+    let state = |root: &str| -> Vec<_> {
+        let of = |path: PathBuf| match fixture.omits_metadata {
+            true => describe(&path, |path| {
+                format!("{} {:?}", stored_properties(path), time(path))
+            }),
+            false => everything(&path),
+        };
+        numbers().map(|number| of(directory(root, number))).collect()
+    };
+    let assert_state = |step: &str, root: &str, expected: &[BTreeMap<PathBuf, String>]| {
+        for ((found, expected), history) in state(root).iter().zip(expected).zip(histories) {
+            assert_eq!(found, expected, "{step}: {history:?}");
+        }
+    };
+
     for (number, history) in histories.iter().enumerate() {
         let source = directory("source", number);
         fs::create_dir_all(source.join(history.spell("dir"))).unwrap();
         history.apply_all(&source, &FILES.map(|name| (name, Change::File(1))));
         history.apply_all(&source, &[("link", Change::Symlink("a"))]);
         history.apply_all(&source, &history.before_backup);
-        originals.push(describe(&source, stored_properties));
     }
-    let chosen = take(fixture, backup(fixture, "first"));
-
-    let mut before_rollback = Vec::new();
-    for (number, history) in histories.iter().enumerate() {
-        let source = directory("source", number);
-        history.apply_all(&source, &history.after_backup);
-        before_rollback.push(describe(&source, Unrecorded::of));
-    }
-    roll_back(fixture, &chosen);
-
-    fixture.directory("target", 0o755);
-    let item = restore_item(fixture, &chosen, Existing::Reject);
-    succeeded(fixture.run(Operation::Restore { item }));
+    let original = state("source");
+    let first = take(fixture, live(fixture, "first"));
 
     for (number, history) in histories.iter().enumerate() {
-        let rolled_back = directory("source", number);
-        let restored = directory("target", number);
-        assert_eq!(
-            describe(&rolled_back, stored_properties),
-            originals[number],
-            "{history:?}"
-        );
-        assert_eq!(
-            describe(&restored, stored_properties),
-            originals[number],
-            "{history:?}"
-        );
-        assert_eq!(
-            describe(&rolled_back, time),
-            describe(&restored, time),
-            "{history:?}"
-        );
-
-        match fixture.engine {
-            EngineKind::Kopia => assert_unrecorded_is_kept(&rolled_back, &before_rollback[number], history),
-            EngineKind::Restic => {
-                let links_and_attributes =
-                    |root: &Path| describe(root, |path| (link_count(path), has_attribute(path)));
-                assert_eq!(
-                    links_and_attributes(&rolled_back),
-                    links_and_attributes(&restored),
-                    "{history:?}"
-                );
-            }
-        }
+        history.apply_all(&directory("source", number), &history.after_backup);
     }
+    let changed = state("source");
+    let second = take(fixture, live(fixture, "second"));
+
+    restore_anew(fixture, &first);
+    assert_state("restore of the first backup", "target", &original);
+    restore_anew(fixture, &second);
+    assert_state("restore of the second backup", "target", &changed);
+
+    let before: Vec<_> = numbers()
+        .map(|number| describe(&directory("source", number), Unrecorded::of))
+        .collect();
+    let safety = roll_back(fixture, &first);
+    assert_state("rollback", "source", &original);
+    for number in numbers().filter(|_| fixture.omits_metadata) {
+        assert_unrecorded_is_kept(&directory("source", number), &before[number], &histories[number]);
+    }
+
+    roll_back(fixture, &safety);
+    assert_state("undo", "source", &changed);
 }

@@ -258,8 +258,9 @@ fn roll_back_a_large_change_on_full_btrfs(fixture: Fixture) {
 
 #[test]
 #[ignore = "slow, needs kopia, btrfs"]
-fn second_pass_keeps_the_hard_links_that_kopia_cannot_store() {
-    let volume = Volume::new(EngineKind::Kopia, Btrfs, 4 * MIB);
+fn second_pass_keeps_the_hard_links_that_the_backup_lacks() {
+    let mut volume = Volume::new(EngineKind::Kopia, Btrfs, 4 * MIB);
+    volume.fixture.omits_metadata = true;
     volume.write("database", &random(2 * MIB));
     // An empty file is replaced before any download, and its link is made after all of them.
     volume.write("first", b"");
@@ -276,8 +277,9 @@ fn second_pass_keeps_the_hard_links_that_kopia_cannot_store() {
 
 #[test]
 #[ignore = "slow, needs kopia, btrfs"]
-fn second_pass_keeps_the_attributes_that_kopia_cannot_store() {
-    let volume = Volume::new(EngineKind::Kopia, Btrfs, 4 * MIB);
+fn second_pass_keeps_the_attributes_that_the_backup_lacks() {
+    let mut volume = Volume::new(EngineKind::Kopia, Btrfs, 4 * MIB);
+    volume.fixture.omits_metadata = true;
     let path = volume.path("database");
     volume.write("database", &random(2 * MIB));
     setxattr(&path, ATTRIBUTE, b"1", XattrFlags::empty()).unwrap();
@@ -415,8 +417,7 @@ fn sparse_file_on_xfs_occupies_only_its_data(engine: EngineKind) {
     assert!(allocated <= 4 * MIB + 8 * KIB, "{allocated}");
 }
 
-/// Kopia backs up each hard link as a separate file, and so counts the holes of a sparse file twice. The rollback writes
-/// the file once, and must be refused if the other files do not fit.
+/// The rollback writes a sparse file with two names once, and must be refused if the other files do not fit.
 fn holes_of_a_file_with_hard_links_count_once(engine: EngineKind) {
     for is_changed in [false, true] {
         let mut volume = Volume::new(engine, Ext4, 4 * MIB);
