@@ -1,5 +1,6 @@
 //! Validates the source path and tags of a backup request, for both engines.
 
+use super::changes::TAG_CHANGES;
 use crate::{BackupRequest, EngineError, ErrorClass, TAG_PREFIX, TAG_SAMPLE};
 use holdfast_protocol::ids::SnapshotId;
 use std::fmt::Display;
@@ -44,9 +45,9 @@ pub(crate) fn check(request: &BackupRequest, separator: char) -> Result<(), Engi
     Ok(())
 }
 
-/// The mover itself adds [`TAG_SAMPLE`] to a request's tags.
+/// The mover itself adds [`TAG_SAMPLE`] and [`TAG_CHANGES`] to a request's tags.
 fn is_reserved_tag(key: &str) -> bool {
-    key.starts_with(TAG_PREFIX) && key != TAG_SAMPLE
+    key.starts_with(TAG_PREFIX) && key != TAG_SAMPLE && key != TAG_CHANGES
 }
 
 /// Escapes the braces of an ignore rule. `.gitignore` syntax and kopia take them literally, but the `ignore` crate

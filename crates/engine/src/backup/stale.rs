@@ -1,10 +1,10 @@
-//! Keeps a backup from reusing the outdated contents of a parent that read a copy of the volume
-//! (`docs/design/engines.md#stale-contents-in-a-copy`).
+//! Keeps a backup from reusing the outdated contents of its parent (`docs/design/engines.md#changes-that-an-engine-misses`).
 //!
-//! A copy of a mounted file system can have a file's new size and times with its old contents. An engine would skip that
-//! file in every later backup, so the files that changed shortly before the copy are compared with the parent. The same
-//! holds for a database that was written through mapped memory while the parent read the live volume.
+//! The files with [`Changes`] are compared with the parent. A copy of a mounted file system can even have a file's new
+//! size and times with its old contents, so the files that changed shortly before the parent's copy are compared too. The
+//! same holds for a database that was written through mapped memory while the parent read the live volume.
 
+use super::changes::{Changes, Record, TAG_CHANGES, changed, created, modified};
 use crate::backup::{databases, stored};
 use crate::files::{Entry, FileKind};
 use crate::{BackupRequest, EngineError, Repository, SnapshotInfo};
@@ -12,23 +12,23 @@ use holdfast_protocol::metadata::{BackupMetadata, VolumeRead};
 use jiff::{SignedDuration, Timestamp};
 use std::collections::BTreeMap;
 use std::fs::Metadata;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 /// Covers the time for which a write stays in the page cache, usually less than a minute, and the skew between clocks.
 const MARGIN: SignedDuration = SignedDuration::from_mins(15);
-/// The most files that a backup compares, which bounds its memory. With more, it reads every file.
-const MAX_FILES: usize = 50_000;
+/// The least time between two backups that read every file in place of postponed comparisons.
+const WEEK: SignedDuration = SignedDuration::from_hours(7 * 24);
 
 /// Which files of a backup's parent can have outdated contents.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Risk<'a> {
-    /// There is no parent, or it read the live volume and found no changed database.
+    /// There is no parent.
     NoFile,
-    /// The parent read a copy or a changing database, and has all writes from before `since`.
-    RecentFiles {
+    /// Those with a new ctime. A parent that read a copy or a changing database can also lack the writes after `since`.
+    SomeFiles {
         parent: &'a SnapshotInfo,
-        since: Timestamp,
+        record: Record,
+        since: Option<Timestamp>,
     },
     /// The parent does not record what it read.
     AnyFile,
@@ -39,69 +39,50 @@ impl<'a> Risk<'a> {
         let Some(parent) = parent else {
             return Self::NoFile;
         };
+        let Some(Ok(record)) = parent.tags.get(TAG_CHANGES).map(|tag| serde_json::from_str(tag)) else {
+            return Self::AnyFile;
+        };
 
         let time = match BackupMetadata::from_tags(&parent.tags).and_then(|tag| tag.read) {
-            Some(VolumeRead::Live) if databases::recorded(&parent.tags).is_some() => parent.start,
-            Some(VolumeRead::Live) => return Self::NoFile,
-            Some(VolumeRead::CopiedAfter(time)) => time,
+            Some(VolumeRead::Live) => databases::recorded(&parent.tags).map(|_| parent.start),
+            Some(VolumeRead::CopiedAfter(time)) => Some(time),
             None => return Self::AnyFile,
         };
-        Self::RecentFiles {
+        Self::SomeFiles {
             parent,
-            since: time.checked_sub(MARGIN).unwrap_or(Timestamp::MIN),
+            record,
+            since: time.map(|time| time.checked_sub(MARGIN).unwrap_or(Timestamp::MIN)),
         }
     }
 
-    /// Whether the file may have had unwritten pages when the parent's copy was taken.
-    fn is_recent(self, file: &Metadata) -> bool {
-        let Self::RecentFiles { parent, since } = self else {
-            return false;
+    /// Adds an entry of the source to `changes`.
+    pub(super) fn inspect(self, path: &Path, found: &Metadata, changes: &mut Changes) {
+        let Self::SomeFiles {
+            parent,
+            record,
+            since,
+        } = self
+        else {
+            return changes.add(path, found, None);
         };
-        let ended = parent.end.unwrap_or(parent.start);
-
-        let is_modified =
-            modified(file).is_some_and(|time| time >= since && time.duration_since(ended) <= MARGIN);
-
-        // `cp -p` and `tar` set an old modification time. The other times get no margin at the end, because `fsGroup` and
-        // drivers that copy files renew them in each copy.
-        let mut other_times = changed(file).into_iter().chain(created(file));
-        is_modified || other_times.any(|time| (since..=ended).contains(&time))
-    }
-}
-
-fn modified(file: &Metadata) -> Option<Timestamp> {
-    file.modified().ok()?.try_into().ok()
-}
-
-fn changed(file: &Metadata) -> Option<Timestamp> {
-    Timestamp::new(file.ctime(), file.ctime_nsec().try_into().ok()?).ok()
-}
-
-fn created(file: &Metadata) -> Option<Timestamp> {
-    file.created().ok()?.try_into().ok()
-}
-
-/// The files of a source that changed shortly before the parent's copy. Incomplete if it has more than [`MAX_FILES`].
-#[derive(Debug, Default)]
-pub(crate) struct RecentFiles(Vec<PathBuf>);
-
-impl RecentFiles {
-    /// Adds a regular file if it is at risk.
-    pub(crate) fn add(&mut self, path: &Path, file: &Metadata, risk: Risk<'_>) {
-        if self.is_complete() && file.len() > 0 && risk.is_recent(file) {
-            self.0.push(path.to_owned());
+        changes.add(path, found, Some((parent, record)));
+        if found.is_file() && found.len() > 0 && since.is_some_and(|since| is_recent(found, parent, since)) {
+            changes.recent.add(path, found);
         }
     }
+}
 
-    pub(crate) fn merge(&mut self, other: Self) {
-        if self.is_complete() {
-            self.0.extend(other.0);
-        }
-    }
+/// Whether the file may have had unwritten pages when the parent's copy was taken.
+fn is_recent(file: &Metadata, parent: &SnapshotInfo, since: Timestamp) -> bool {
+    let ended = parent.end.unwrap_or(parent.start);
 
-    fn is_complete(&self) -> bool {
-        self.0.len() <= MAX_FILES
-    }
+    let is_modified =
+        modified(file).is_some_and(|time| time >= since && time.duration_since(ended) <= MARGIN);
+
+    // `cp -p` and `tar` set an old modification time. The other times get no margin at the end, because `fsGroup` and
+    // drivers that copy files renew them in each copy.
+    let mut other_times = changed(file).into_iter().chain(created(file));
+    is_modified || other_times.any(|time| (since..=ended).contains(&time))
 }
 
 /// Whether a backup with these `tags` records what it reads, as every backup of a PVC does. No later backup trusts any other.
@@ -109,63 +90,100 @@ pub(crate) fn applies(tags: &BTreeMap<String, String>) -> bool {
     BackupMetadata::from_tags(tags).is_some()
 }
 
-/// Makes the request read every file, unless the parent is known to have the contents of all files that it would skip.
+/// Makes the request read every file, unless the parent has the contents of all files that it would skip, or their
+/// comparison is postponed. The scan for `changes` has `started` at that time. Returns whether most files have a new ctime.
 pub(crate) fn check(
     repository: &dyn Repository,
     request: &mut BackupRequest,
     risk: Risk<'_>,
-    recent: &RecentFiles,
-) {
-    if !applies(&request.tags) || request.options.force_hash_percent == Some(100) {
-        return;
+    changes: &mut Changes,
+    started: Timestamp,
+) -> bool {
+    let Some(tag) = BackupMetadata::from_tags(&request.tags) else {
+        return false;
+    };
+    let mut own = changes.record(started);
+    if let Some(VolumeRead::CopiedAfter(time)) = tag.read {
+        own = changes.record(time.min(started));
+        // Nothing replaces the files of a copy.
+        changes.names.0.clear();
     }
 
+    let percent = request.options.force_hash_percent;
     let cause = match risk {
-        Risk::NoFile => return,
-        Risk::AnyFile => "the previous backup is unfinished or from another tool".to_owned(),
-        Risk::RecentFiles { .. } if !recent.is_complete() => {
-            format!("more than {MAX_FILES} files changed shortly before the previous backup")
-        }
-        Risk::RecentFiles { parent, .. } => {
-            match is_current(repository, parent, &request.read_from, recent) {
-                Ok(true) => return,
-                Ok(false) => {
-                    "the previous backup lacks writes that left a file's modification time unchanged"
-                        .to_owned()
+        _ if percent == Some(100) => None,
+        Risk::NoFile => None,
+        Risk::AnyFile => Some("the previous backup is unfinished, or from another tool or release".into()),
+        Risk::SomeFiles { parent, record, .. } => {
+            let mut paths = std::mem::take(&mut changes.recent.paths);
+            let mut postponed = record.postponed;
+            for files in [&changes.moved(record), &changes.touched] {
+                if percent == Some(0) || !files.is_complete() || changes.are_most(files) {
+                    postponed = true;
+                } else {
+                    paths.extend_from_slice(&files.paths);
                 }
-                Err(error) => format!("the comparison with the previous backup failed: {}", error.why()),
+            }
+
+            // A rollback destroys the files of its safety backup, and can replace them with others of the same size and time.
+            let is_rollback =
+                tag.safety || BackupMetadata::from_tags(&parent.tags).is_some_and(|tag| tag.safety);
+            let is_due = percent != Some(0) && started.duration_since(record.read_all).abs() >= WEEK;
+            if !changes.recent.is_complete() || (postponed && (is_due || is_rollback)) {
+                Some("too many files may have changed to compare them".into())
+            } else {
+                match is_current(repository, parent, &request.read_from, &paths) {
+                    Ok(true) => {
+                        (own.read_all, own.postponed) = (record.read_all, postponed);
+                        None
+                    }
+                    Ok(false) => Some("a file has changed without a new size or modification time".into()),
+                    Err(error) => Some(format!(
+                        "the comparison with the previous backup failed: {}",
+                        error.why()
+                    )),
+                }
             }
         }
     };
 
-    eprintln!("reading every file, because {cause}");
-    request.options.force_hash_percent = Some(100);
+    if let Some(cause) = cause {
+        eprintln!("reading every file, because {cause}");
+        request.options.force_hash_percent = Some(100);
+    }
+    let own = serde_json::json!(own).to_string();
+    request.tags.insert(TAG_CHANGES.to_owned(), own);
+    percent != Some(0) && changes.are_most(&changes.touched)
 }
 
-/// Whether `parent` has the contents of the `recent` files under `root` whose size and modification time it has.
+/// Whether `parent` has the contents of those `paths` under `root` whose size and modification time it has.
 fn is_current(
     repository: &dyn Repository,
     parent: &SnapshotInfo,
     root: &Path,
-    recent: &RecentFiles,
+    paths: &[PathBuf],
 ) -> Result<bool, EngineError> {
-    if recent.0.is_empty() {
+    if paths.is_empty() {
         return Ok(true);
     }
 
     let reader = repository.reader()?;
-    let paths = recent.0.iter().map(PathBuf::as_path);
-    let mut files = stored::entries(reader.as_ref(), parent, root, paths)?;
-    files.retain(|(path, stored)| has_size_and_time(path, stored));
-    eprintln!(
-        "comparing {} recently written files with the previous backup",
-        files.len()
-    );
-    stored::have_contents(reader.as_ref(), &files)
+    let mut files = stored::entries(reader.as_ref(), parent, root, paths.iter().map(PathBuf::as_path))?;
+    files.retain(looks_unchanged);
+    eprintln!("comparing {} files with the previous backup", files.len());
+    if stored::have_contents(reader.as_ref(), &files)? {
+        return Ok(true);
+    }
+
+    // The application may have written or deleted a file meanwhile.
+    let compared = files.len();
+    files.retain(looks_unchanged);
+    Ok(files.len() < compared && stored::have_contents(reader.as_ref(), &files)?)
 }
 
-fn has_size_and_time(path: &Path, stored: &Entry) -> bool {
-    path.symlink_metadata().is_ok_and(|file| {
-        stored.info.kind == FileKind::File(file.len()) && stored.info.modified == modified(&file)
-    })
+fn looks_unchanged((path, stored): &(&Path, Entry)) -> bool {
+    let has_contents = stored.is_file() || stored.info.kind == FileKind::Symlink;
+    let found = path.symlink_metadata();
+    has_contents
+        && found.is_ok_and(|found| found.len() == stored.size && modified(&found) == stored.info.modified)
 }

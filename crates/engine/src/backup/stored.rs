@@ -31,7 +31,7 @@ pub(crate) fn entries<'a>(
     Ok(found)
 }
 
-/// Whether every local file has the contents of its entry. Downloads the files only if the source cannot compare chunks.
+/// Whether every local file or symlink has the contents of its entry. Downloads the files only if the source cannot compare chunks.
 pub(crate) fn have_contents(source: &dyn Source, files: &[(&Path, Entry)]) -> Result<bool, EngineError> {
     let (paths, entries): (Vec<_>, Vec<_>) = files.iter().map(|(path, entry)| (*path, entry)).unzip();
     if source.capabilities().can_compare {
@@ -40,9 +40,13 @@ pub(crate) fn have_contents(source: &dyn Source, files: &[(&Path, Entry)]) -> Re
 
     let mut local = Checksum::default();
     for (path, entry) in files {
-        crate::backup::sample::open(path)
-            .and_then(|opened| io::copy(&mut opened.take(entry.size), &mut local))
-            .map_err(|cause| failed(&format!("{path:?}: {cause}")))?;
+        let copied = match path.read_link() {
+            Ok(target) => io::copy(&mut target.as_os_str().as_encoded_bytes(), &mut local),
+            Err(_) => {
+                super::sample::open(path).and_then(|file| io::copy(&mut file.take(entry.size), &mut local))
+            }
+        };
+        copied.map_err(|cause| failed(&format!("{path:?}: {cause}")))?;
     }
 
     let mut stored = Checksum::default();

@@ -1,11 +1,12 @@
 //! Scans a source before its backup for what a restore has to know in advance: who owns the files, and how much room
 //! holes and compression save. Read errors are left for the engine to report.
 
+use crate::backup::changes::Changes;
 use crate::backup::databases::PagedFiles;
 use crate::backup::exclusions::{Directory, is_cache};
 use crate::backup::sample::Candidates;
 use crate::backup::savings::Savings;
-use crate::backup::stale::{RecentFiles, Risk};
+use crate::backup::stale::Risk;
 use crate::{BackupOptions, BackupRequest, SnapshotInfo};
 use holdfast_core::restore::system_directory_rules;
 use holdfast_protocol::metadata::{BackupUser, OWNERS_LIMIT};
@@ -79,7 +80,7 @@ pub type Prepare<'a> = &'a dyn Fn(&mut BackupRequest, Survey, Option<&SnapshotIn
 pub struct Survey {
     /// The files to check for changes that keep the modification time.
     pub candidates: Candidates,
-    pub(crate) recent: RecentFiles,
+    pub(crate) changes: Changes,
     pub(crate) paged_files: PagedFiles,
     pub owners: Owners,
     /// The logical size of the files in bytes.
@@ -171,9 +172,9 @@ impl Survey {
             self.owners.add(found.uid(), found.gid(), found.is_dir());
         }
 
+        risk.inspect(path, found, &mut self.changes);
         if found.is_file() {
             self.candidates.add(path, found);
-            self.recent.add(path, found, risk);
             self.paged_files.add(path, found);
             self.bytes = self.bytes.saturating_add(found.len());
             self.savings += Savings::of(path, found, engine);
@@ -187,7 +188,7 @@ impl Survey {
             *self.owners.0.entry(owner).or_default() += count;
         }
         self.candidates.merge(other.candidates);
-        self.recent.merge(other.recent);
+        self.changes.merge(other.changes);
         self.paged_files.merge(other.paged_files);
     }
 }

@@ -7,6 +7,7 @@ use super::parents::{self, Parents};
 use super::source_check::SourceCheck;
 use super::source_scan::{self, Exclusions, Scanned, SourceUse};
 use super::{Connection, late_tags, policy, unchanged};
+use crate::backup::missing::{self, TAG_MISSING};
 use crate::backup::survey::Prepare;
 use crate::backup::{databases, read_error, stale};
 use crate::{
@@ -58,12 +59,13 @@ impl Connection {
             Exclusions::Allowed
         };
         let risk = parents.risk();
+        let started = jiff::Timestamp::now();
         let Scanned {
             mut survey,
             omitted,
             records,
-        } = source_scan::scan(&check, files, &request.options, exclusions, risk, source_use)?;
-        let recent = std::mem::take(&mut survey.recent);
+        } = source_scan::scan(&check, files, &request.options, exclusions, risk)?;
+        let mut changes = std::mem::take(&mut survey.changes);
         let paged_files = std::mem::take(&mut survey.paged_files);
 
         request.read_from.clone_from(&read_from);
@@ -71,9 +73,9 @@ impl Connection {
         if is_safety {
             unchanged::read_every_file(&mut request);
         }
-        stale::check(self, &mut request, risk, &recent);
+        stale::check(self, &mut request, risk, &mut changes, started);
         if stale::applies(&request.tags) {
-            match parents.tag() {
+            match parents.complete.as_ref().map(parents::tag) {
                 Some(tag) => request.tags.extend([tag]),
                 // A first backup reads every file anyway, and must not reuse those of a simultaneous backup.
                 None => request.options.force_hash_percent = Some(100),
@@ -104,27 +106,59 @@ impl Connection {
             if source_use == SourceUse::Live {
                 let scan = || source_scan::records(&check, files, &request.options);
                 pins.extend(connection.amend_metadata(request, &created, parent, &records, scan)?);
+
+                let unknown = &files.directories_with_rules;
+                match missing::count(connection, &created, &read_from, &changes, unknown)? {
+                    0 => {}
+                    count => pins.push(format!("{TAG_MISSING}:{count}")),
+                }
             }
             connection.read_back(&created, &pins, before)
         };
         let (created, after) = create(self, &request)?;
+        if missing::recorded(&created.tags) > 0 && !parents::reused_unchecked(&created, &after) {
+            // The first attempt has made all checks, and is the parent of the second.
+            let mut again = request.clone();
+            again.tags.extend([parents::tag(&created)]);
+            again.options.force_hash_percent = None;
+            match create(self, &again) {
+                Ok(repeated) => return Ok(self.replace(&created, repeated)),
+                Err(error) => eprintln!("cannot repeat the backup: {error}"),
+            }
+        }
         if !parents::reused_unchecked(&created, &after) {
             return Ok((created, after));
         }
 
         eprintln!("reading every file, because another backup of this source was saved or deleted meanwhile");
-        let unchecked = std::slice::from_ref(&created.id);
-        self.delete_manifests(context, unchecked)?;
+        self.delete_manifests(context, std::slice::from_ref(&created.id))?;
         request.options.force_hash_percent = Some(100);
-        let (replacement, after) = create(self, &request)?;
+        let replacement = create(self, &request)?;
+        // A concurrent writer can undo a deletion.
+        Ok(self.replace(&created, replacement))
+    }
 
-        // A concurrent writer can undo a deletion. The replacement is saved, so an error must not fail the backup.
-        if after.contains(&created.id)
-            && let Err(not_deleted) = self.delete_manifests("cannot delete the replaced backup", unchecked)
-        {
-            eprintln!("{not_deleted}");
+    /// Deletes the `first` attempt of a backup, if it is still listed after the second.
+    fn replace(
+        &self,
+        first: &SnapshotInfo,
+        (mut second, mut after): (SnapshotInfo, Listing),
+    ) -> (SnapshotInfo, Listing) {
+        if after.contains(&first.id) {
+            // The replacement is saved, so an error must not fail the backup.
+            let context = "cannot delete the replaced backup";
+            if let Err(not_deleted) = self.delete_manifests(context, std::slice::from_ref(&first.id)) {
+                eprintln!("{not_deleted}");
+            }
+            after.snapshots.retain(|other| other.id != first.id);
+            if let Some((sizes, first)) = second.sizes.as_mut().zip(first.sizes) {
+                sizes.bytes_new = sizes
+                    .bytes_new
+                    .zip(first.bytes_new)
+                    .map(|(own, shared)| own + shared);
+            }
         }
-        Ok((replacement, after))
+        (second, after)
     }
 
     /// Checks the output of `snapshot create`. A partial snapshot is deleted, because no Snapshot would own its data.

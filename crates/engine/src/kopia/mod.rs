@@ -47,7 +47,7 @@ mod verify;
 
 use crate::backup::stale::{self, Risk};
 use crate::backup::survey::{Prepare, Survey};
-use crate::backup::{databases, request};
+use crate::backup::{databases, missing, request};
 use crate::{
     BackupRequest, Damage, Effort, Engine, EngineError, ErrorClass, Listing, Location, Maintainer, PIN,
     Password, PinChange, ProgressCounter, Reclaimed, RepairScope, Repository, RestoreOptions, RestorePlan,
@@ -607,7 +607,11 @@ impl Repository for Connection {
         // That attempt may also have ended before it amended the metadata.
         let is_live = SourceUse::of(BackupMetadata::from_tags(&snapshot.tags).as_ref()) == SourceUse::Live;
         let may_need_amending = is_live && metadata::Stored::of(snapshot).is_some();
-        has_unrecorded_errors || may_need_amending || parents::reused_unchecked(snapshot, listing)
+        let lacks_files = missing::recorded(&snapshot.tags) > 0;
+        has_unrecorded_errors
+            || lacks_files
+            || may_need_amending
+            || parents::reused_unchecked(snapshot, listing)
     }
 
     fn finish_interrupted(
@@ -636,7 +640,6 @@ impl Repository for Connection {
             &crate::BackupOptions::default(),
             Exclusions::Forbidden,
             Risk::NoFile,
-            SourceUse::Idle,
         )
         .map(drop)
     }

@@ -210,7 +210,7 @@ impl Manifest {
             files_new: stats.non_cached_files,
             files_modified: 0,
             files_unchanged: stats.cached_files,
-            files_failed,
+            files_failed: files_failed.saturating_add(crate::backup::missing::recorded(&tags)),
         });
 
         SnapshotInfo {

@@ -36,12 +36,11 @@ impl Parents {
         }
         Risk::of(self.complete.as_ref())
     }
+}
 
-    /// The tag that records the predicted parent in the new snapshot.
-    pub(super) fn tag(&self) -> Option<(String, String)> {
-        let parent = self.complete.as_ref()?;
-        Some((TAG_PARENT.to_owned(), tag_value(parent)))
-    }
+/// The tag that records the predicted `parent` in the new snapshot.
+pub(super) fn tag(parent: &SnapshotInfo) -> (String, String) {
+    (TAG_PARENT.to_owned(), tag_value(parent))
 }
 
 /// Identifies a snapshot by its start, because a pin changes its ID.
@@ -65,7 +64,7 @@ pub(super) fn reused_unchecked(created: &SnapshotInfo, after: &Listing) -> bool 
         .filter(|other| is_checked(other) || other.end.is_none_or(|end| end <= created.start));
 
     let parent = newest(&created.source, earlier);
-    !parent.is_some_and(is_checked) && !matches!(Risk::of(parent), Risk::NoFile)
+    parent.is_some_and(|parent| !is_checked(parent))
 }
 
 fn newest<'a>(

@@ -10,23 +10,15 @@ use super::source_check::SourceCheck;
 use crate::backup::exclusions::{Directory, is_cache};
 use crate::backup::stale::Risk;
 use crate::backup::survey::{Survey, display};
-use crate::fs_type::BTRFS;
 use crate::{BackupOptions, EngineError, ErrorClass, is_in_system_directory};
 use holdfast_protocol::metadata::{BackupMetadata, VolumeRead};
 use holdfast_protocol::work::EngineKind;
 use rayon::prelude::*;
-use rustix::fs::statfs;
 use std::collections::{BTreeMap, HashSet};
 use std::ffi::OsString;
 use std::fs::{self, Metadata};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
-
-/// kopia lists this many entries of a directory, and uploads them before it lists more (`fs/localfs`).
-const ENTRIES_PER_READ: usize = 100;
-/// btrfs does not list an entry that was made after the directory was opened, even if it replaces one that is yet to be listed.
-const REPLACED_ON_BTRFS: &str = "possibly files that were replaced during the backup, which a CSI snapshot or Restic would \
-                                 store, in large btrfs directories";
 
 /// Whether an application may change the source while kopia reads it.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -73,7 +65,6 @@ pub(super) fn scan(
     options: &BackupOptions,
     exclusions: Exclusions,
     risk: Risk<'_>,
-    source_use: SourceUse,
 ) -> Result<Scanned, EngineError> {
     if check.central {
         check.run()?;
@@ -87,7 +78,6 @@ pub(super) fn scan(
         policy,
         options,
         risk,
-        source_use,
     };
 
     let mut found = Findings::default();
@@ -140,14 +130,7 @@ pub(super) fn scan(
 
 /// The present records of a live source. `None` if a backup of it would now fail.
 pub(super) fn records(check: &SourceCheck<'_>, policy: &Files, options: &BackupOptions) -> Option<Records> {
-    let scanned = scan(
-        check,
-        policy,
-        options,
-        Exclusions::Allowed,
-        Risk::NoFile,
-        SourceUse::Idle,
-    );
+    let scanned = scan(check, policy, options, Exclusions::Allowed, Risk::NoFile);
     Some(scanned.ok()?.records)
 }
 
@@ -201,7 +184,6 @@ struct Scan<'a> {
     policy: &'a Files,
     options: &'a BackupOptions,
     risk: Risk<'a>,
-    source_use: SourceUse,
 }
 
 impl Scan<'_> {
@@ -268,9 +250,6 @@ impl Scan<'_> {
         if entries > 0 && !is_in_system {
             self.inspect_own_policy(&directory.path, &mut found);
         }
-        if self.source_use == SourceUse::Live && entries > ENTRIES_PER_READ && is_btrfs(&directory.path) {
-            found.note(REPLACED_ON_BTRFS, root, &directory.path);
-        }
         Ok(found)
     }
 
@@ -331,8 +310,4 @@ impl Scan<'_> {
             records.insert(name, record);
         }
     }
-}
-
-fn is_btrfs(path: &Path) -> bool {
-    statfs(path).is_ok_and(|found| found.f_type == BTRFS)
 }

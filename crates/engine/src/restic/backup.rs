@@ -4,12 +4,13 @@ use super::convert::{self, failed};
 use super::source_errors::WatchedSource;
 use super::writer::Writer;
 use super::{Connection, hex, root_dir};
+use crate::backup::changes::Changes;
 use crate::backup::databases::{self, PagedFiles};
+use crate::backup::missing::{self, TAG_MISSING};
 use crate::backup::stale::{self, Risk};
 use crate::backup::survey::{Prepare, Survey};
 use crate::backup::{read_error, request};
 use crate::{BackupOptions, BackupRequest, EngineError, ErrorClass, Repository as _, SnapshotInfo, SourceId};
-use holdfast_protocol::ids::SnapshotId;
 use holdfast_protocol::work::EngineKind;
 use jiff::Timestamp;
 use rustic_core::repofile::{IndexId, SnapshotFile};
@@ -27,6 +28,13 @@ pub(super) const CONTEXT: &str = "the backup failed";
 
 /// A repository whose index omits the locations of data blobs, which a backup does not need.
 pub(super) type BackupIndex = rustic_core::Repository<IndexedIdsStatus>;
+
+/// The result of [`Connection::survey_source`].
+struct Scan {
+    paged_files: PagedFiles,
+    changes: Changes,
+    parents: ParentOptions,
+}
 
 /// The snapshots among which restic chooses a parent.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -80,10 +88,8 @@ impl Connection {
                 let file = self.back_up_device(writer, &request)?;
                 convert::info(hex(file.id), &file)
             } else {
-                let parent = parents.get(&group);
-                let paged_files = self.survey_source(&mut request, parent, prepare);
-                let parent = parent.map(|parent| &parent.id);
-                self.back_up_with_index(writer, &request, &paged_files, &mut index, parent)?
+                let scan = self.survey_source(&mut request, parents.get(&group), prepare);
+                self.back_up_with_index(writer, &request, &scan, &mut index, true)?
             };
 
             let previous = snapshots
@@ -116,22 +122,44 @@ impl Connection {
         self.measure(&[both], TIMEOUT).remove(&new.id)
     }
 
-    /// Completes the request for a directory, and decides whether it may reuse the files of `parent`. Returns the files
-    /// that may be databases.
+    /// Completes the request for a directory, and decides whether it may reuse the files of `parent`.
     fn survey_source(
         &self,
         request: &mut BackupRequest,
         parent: Option<&SnapshotInfo>,
         prepare: Prepare<'_>,
-    ) -> PagedFiles {
+    ) -> Scan {
+        let started = Timestamp::now();
         let risk = Risk::of(parent);
         let mut survey = Survey::with_risk(&request.read_from, &request.options, EngineKind::Restic, risk);
-        let recent = std::mem::take(&mut survey.recent);
+        let mut changes = std::mem::take(&mut survey.changes);
         let paged_files = std::mem::take(&mut survey.paged_files);
 
         prepare(request, survey, parent);
-        stale::check(self, request, risk, &recent);
-        paged_files
+        // rustic reads a file with a new ctime by itself, unless that is postponed.
+        changes.touched.paths.clear();
+        let is_postponed = stale::check(self, request, risk, &mut changes, started);
+
+        // Without a parent every file is read. rustic cannot do that for only some of the files.
+        let percent = u64::from(request.options.force_hash_percent.unwrap_or(0));
+        let reads_every_file = RandomState::new().hash_one(&request.snapshot_uid) % 100 < percent;
+        let parent = if reads_every_file { None } else { parent };
+
+        // Pass the parent snapshot explicitly, so that rustic does not read every snapshot to find it.
+        let parents = ParentOptions::default()
+            .force(parent.is_none())
+            .ignore_ctime(is_postponed)
+            .parents(
+                parent
+                    .iter()
+                    .map(|parent| parent.id.to_string())
+                    .collect::<Vec<_>>(),
+            );
+        Scan {
+            paged_files,
+            changes,
+            parents,
+        }
     }
 
     /// Backs up a directory. Uses the index in `cached`, if any, and leaves it there if it is still complete.
@@ -139,9 +167,9 @@ impl Connection {
         &self,
         writer: &Arc<Writer>,
         request: &BackupRequest,
-        paged_files: &PagedFiles,
+        scan: &Scan,
         cached: &mut Option<BackupIndex>,
-        parent: Option<&SnapshotId>,
+        may_repeat: bool,
     ) -> Result<SnapshotInfo, EngineError> {
         let was_empty = self
             .opened
@@ -155,12 +183,24 @@ impl Connection {
                 .map_err(|e| convert::index_failed(CONTEXT, &e))?,
         };
 
-        let read = || writer.without_commit(|| back_up_directory(writer, request, &index, parent));
-        let (mut file, changed_database) = databases::watch(request, paged_files, read)?;
+        let read = || writer.without_commit(|| back_up_directory(writer, request, &index, &scan.parents));
+        let (mut file, changed_database) = databases::watch(request, &scan.paged_files, read)?;
         if let Some(name) = changed_database {
             let mut amended = request.clone();
             databases::record(&mut amended.tags, &name);
             file.tags = convert::snapshot_file(&amended, file.time.timestamp())?.tags;
+        }
+
+        let unsaved = convert::info(hex(file.id), &file);
+        let missing = missing::count(self, &unsaved, &request.read_from, &scan.changes, &[])?;
+        if missing > 0 {
+            if may_repeat {
+                match self.back_up_with_index(writer, request, scan, cached, false) {
+                    Ok(repeated) => return Ok(repeated),
+                    Err(error) => eprintln!("cannot repeat the backup: {error}"),
+                }
+            }
+            file.tags.add(format!("{TAG_MISSING}={missing}"));
         }
 
         let file = writer.commit(&index, file).map_err(|e| failed(CONTEXT, &e))?;
@@ -190,7 +230,7 @@ fn back_up_directory(
     writer: &Writer,
     request: &BackupRequest,
     index: &BackupIndex,
-    parent: Option<&SnapshotId>,
+    parents: &ParentOptions,
 ) -> Result<SnapshotFile, EngineError> {
     let displayed = request.read_from.display();
     fs::read_dir(&request.read_from).map_err(|cause| unreadable(format!("{displayed}: {cause}")))?;
@@ -208,19 +248,10 @@ fn back_up_directory(
         source_errors: Arc::clone(&writer.source_errors),
     };
 
-    // Without a parent every file is read. rustic cannot do that for only some of the files.
-    let percent = u64::from(request.options.force_hash_percent.unwrap_or(0));
-    let reads_every_file = RandomState::new().hash_one(&request.snapshot_uid) % 100 < percent;
-    let parent = if reads_every_file { None } else { parent };
-
-    // Pass the parent snapshot explicitly, so that rustic does not read every snapshot to find it.
-    let parents = ParentOptions::default()
-        .force(parent.is_none())
-        .parents(parent.map(String::from).into_iter().collect::<Vec<_>>());
     let options = rustic_core::BackupOptions::default()
         .as_path(Some(PathBuf::from(&request.source.path)))
         .no_scan(true)
-        .parent_opts(parents);
+        .parent_opts(parents.clone());
 
     let done = index.archive(
         &options,

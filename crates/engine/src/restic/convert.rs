@@ -151,15 +151,15 @@ pub(super) fn info(id: SnapshotId, file: &SnapshotFile) -> SnapshotInfo {
         pinned: file.delete == DeleteOption::Never,
         pin_is_ours: file.delete == DeleteOption::Never && pin_is_ours,
         root: Some(file.tree.to_string()),
-        tags,
         sizes: file.summary.as_ref().map(|s| Sizes {
             size_bytes: s.total_bytes_processed,
             bytes_new: None,
             files_new: s.files_new,
             files_modified: s.files_changed,
             files_unchanged: s.files_unmodified,
-            files_failed: 0,
+            files_failed: crate::backup::missing::recorded(&tags),
         }),
+        tags,
     }
 }
 

@@ -7,7 +7,7 @@ use super::target::Handle;
 use crate::EngineError;
 use crate::files::{Entry, FileKind};
 use rayon::prelude::*;
-use rustix::fs::{Advice, OFlags, fadvise, readlinkat};
+use rustix::fs::{Advice, Mode, OFlags, fadvise, open, readlinkat};
 use std::ffi::OsStr;
 use std::fs::{File, Metadata};
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
@@ -24,7 +24,7 @@ pub(super) fn read_extent(file: &File, extent: &Extent) -> Option<Vec<u8>> {
     Some(bytes)
 }
 
-/// Whether each regular file at one of the `paths` has all chunks of the entry at the same index.
+/// Whether each file or symlink at one of the `paths` has all chunks of the entry at the same index.
 ///
 /// # Errors
 /// If a list of chunks cannot be read.
@@ -41,6 +41,14 @@ pub(crate) fn have_chunks(
 
     let has_all = |path: &Path, extents: &[Extent]| {
         let file = crate::backup::sample::open(path)
+            .or_else(|_| {
+                open(
+                    path,
+                    OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC,
+                    Mode::empty(),
+                )
+                .map(File::from)
+            })
             .ok()
             .map(Handle)
             .and_then(LocalFile::new);

@@ -2,11 +2,7 @@
 
 use crate::cli::{KopiaCli, binary};
 use crate::fidelity::{Setup, noise};
-use crate::repository_ext::RepositoryExt as _;
-use holdfast_devcluster::loop_volume::{FileSystem, LoopVolume};
-use holdfast_engine::{Attribute, DataToRead, SnapshotInfo, TAG_OMITTED};
-use holdfast_protocol::metadata::{BackupMetadata, BackupUser, VolumeRead};
-use jiff::Timestamp;
+use holdfast_engine::{Attribute, DataToRead, SnapshotInfo};
 use serde_json::{Value, json};
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
@@ -152,39 +148,4 @@ fn volume_whose_only_file_looks_like_a_stream_is_rolled_back() {
 
     setup.restore(&id, |options| options.delete_extra = true).unwrap();
     assert!(!extra.exists());
-}
-
-#[test]
-#[ignore = "slow, needs kopia, btrfs"]
-fn only_a_live_backup_of_btrfs_reports_that_it_can_miss_replaced_files() {
-    let mut setup = Setup::kopia();
-    let image = setup.target().with_file_name("image");
-    let volume = LoopVolume::format(&image, FileSystem::Btrfs, FileSystem::SMALL_MIB).unwrap();
-    fs::create_dir(volume.path().join("busy")).unwrap();
-    for number in 0..400 {
-        fs::write(volume.path().join(format!("busy/{number}")), "").unwrap();
-    }
-
-    let mut omitted_from = |read| {
-        let mut metadata = BackupMetadata::new("data", BackupUser::default());
-        metadata.read = Some(read);
-        let mut request = setup.fixture.request("uid");
-        request.read_from = volume.path().to_owned();
-        request.tags.extend([metadata.tag()]);
-
-        let mut omitted = None;
-        setup
-            .repository
-            .back_up(&[request], &mut |_, taken| {
-                omitted = taken.tags.get(TAG_OMITTED).cloned()
-            })
-            .unwrap();
-        omitted
-    };
-
-    let live = omitted_from(VolumeRead::Live).unwrap();
-    for expected in ["replaced", "such as busy", "CSI snapshot or Restic"] {
-        assert!(live.contains(expected), "{live}");
-    }
-    assert_eq!(omitted_from(VolumeRead::CopiedAfter(Timestamp::now())), None);
 }

@@ -69,7 +69,7 @@ pub(crate) fn run(
     repository.track_backups(counter.clone());
     let prepare = |request: &mut BackupRequest, survey: Survey, parent: Option<&SnapshotInfo>| {
         counter.add_total(survey.bytes);
-        record_survey(request, survey, parent, engine);
+        record_survey(request, survey, parent);
     };
     let done = with_progress(&counter, client, || {
         plan.execute(repository, &before, &prepare, &mut report)
@@ -313,19 +313,14 @@ fn build_request(cluster: &str, item: &BackupItem) -> Result<BackupRequest, Fail
 }
 
 /// Adds what a restore and the next backup have to know about the source to the request's tags.
-fn record_survey(
-    request: &mut BackupRequest,
-    survey: Survey,
-    parent: Option<&SnapshotInfo>,
-    engine: EngineKind,
-) {
+fn record_survey(request: &mut BackupRequest, survey: Survey, parent: Option<&SnapshotInfo>) {
     if let Some(mut metadata) = BackupMetadata::from_tags(&request.tags) {
         metadata.owners = survey.owners.most_common();
         metadata.unallocated = Some(survey.savings.holes);
         metadata.compressed = Some(survey.savings.compressed);
         metadata.unapplied_ignore_files = survey.unapplied_ignore_files;
         request.tags.extend([metadata.tag()]);
-        reread::if_stale(request, survey.candidates, parent, engine);
+        reread::if_stale(request, survey.candidates, parent);
     }
 }
 

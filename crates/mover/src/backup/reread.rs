@@ -4,30 +4,11 @@
 use crate::log::log;
 use holdfast_engine::backup::sample::Candidates;
 use holdfast_engine::{BackupRequest, SnapshotInfo, TAG_SAMPLE};
-use holdfast_protocol::metadata::BackupMetadata;
-use holdfast_protocol::work::EngineKind;
 
 /// Adds the sample to the request's tags, and sets `force_hash_percent` to 100 if the previous snapshot has a stale file.
 /// Takes no sample if the user chose 0 or 100 percent.
-pub(crate) fn if_stale(
-    request: &mut BackupRequest,
-    candidates: Candidates,
-    previous: Option<&SnapshotInfo>,
-    engine: EngineKind,
-) {
-    let configured = request.options.force_hash_percent;
-
-    // A rollback can bring back other contents with the size and time that its safety backup has. Restic compares the ctime.
-    let follows_rollback = engine == EngineKind::Kopia
-        && previous
-            .and_then(|snapshot| BackupMetadata::from_tags(&snapshot.tags))
-            .is_some_and(|tag| tag.safety);
-    if follows_rollback {
-        log("reading every file, because the previous backup is that of a rollback");
-        request.options.force_hash_percent = Some(100);
-    }
-
-    if matches!(configured, Some(0 | 100)) {
+pub(crate) fn if_stale(request: &mut BackupRequest, candidates: Candidates, previous: Option<&SnapshotInfo>) {
+    if matches!(request.options.force_hash_percent, Some(0 | 100)) {
         return;
     }
     let sample = candidates.read(&request.read_from);

@@ -1,5 +1,7 @@
 //! Tests that a backup never reuses the outdated contents that an earlier backup read from a copy of the volume.
 
+mod changes;
+
 use crate::ext4::{empty_volume, read_at_once};
 use crate::kopia::{connect, manifests};
 use crate::restores::restore_item;
@@ -178,6 +180,8 @@ fn only_files_from_shortly_before_a_copy_are_compared(fixture: &Fixture) {
     let root = fixture.path("source");
     let now = Timestamp::now();
     let copied_in = |minutes| VolumeRead::CopiedAfter(now + SignedDuration::from_mins(minutes));
+    // A change within a clock tick of a backup's start is compared too.
+    std::thread::sleep(Duration::from_millis(60));
     back_up(fixture, "first", &root, VolumeRead::Live);
 
     for (uid, read, compares) in [

@@ -1,0 +1,174 @@
+//! Finds the files that may have changed since the previous backup although they kept their size and modification time
+//! (`docs/design/engines.md#changed-files`).
+
+use super::missing::Names;
+use super::survey::dense_size;
+use crate::SnapshotInfo;
+use jiff::{SignedDuration, Timestamp};
+use serde::{Deserialize, Serialize};
+use std::fs::Metadata;
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+/// Tag with a backup's [`Record`], as JSON.
+pub(super) const TAG_CHANGES: &str = "holdfast-changes";
+/// The most files that a backup compares for one reason, which bounds its memory.
+const MAX_FILES: usize = 50_000;
+/// This many bytes are compared even if they are the whole volume.
+const SMALL_BYTES: u64 = 256 << 20;
+
+/// What a backup tells the next one.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Record {
+    /// The earliest ctime of a change that the backup's scan has not seen.
+    since: Timestamp,
+    /// A digest of the paths and inodes of all directories.
+    directories: u64,
+    /// When a backup last read every file.
+    pub(super) read_all: Timestamp,
+    /// Whether a backup has skipped a comparison since then.
+    pub(super) postponed: bool,
+}
+
+/// Files to compare with the parent.
+#[derive(Debug, Default)]
+pub(crate) struct Files {
+    pub(crate) paths: Vec<PathBuf>,
+    count: usize,
+    bytes: u64,
+}
+
+impl Files {
+    pub(super) fn add(&mut self, path: &Path, file: &Metadata) {
+        self.merge(Self {
+            paths: vec![path.to_owned()],
+            count: 1,
+            bytes: dense_size(file.len()),
+        });
+    }
+
+    fn merge(&mut self, other: Self) {
+        self.count += other.count;
+        self.bytes = self.bytes.saturating_add(other.bytes);
+        if self.is_complete() {
+            self.paths.extend(other.paths);
+        }
+    }
+
+    pub(super) fn is_complete(&self) -> bool {
+        self.count <= MAX_FILES
+    }
+}
+
+/// What a scan has found out about changes.
+#[derive(Debug, Default)]
+pub(crate) struct Changes {
+    /// The files that changed shortly before the parent's copy.
+    pub(super) recent: Files,
+    /// The files with a new ctime, among the `total` that an engine might skip.
+    pub(crate) touched: Files,
+    total: usize,
+    /// A rename gives a directory and its new parent a new ctime, but not the files in it.
+    maybe_renamed: Vec<PathBuf>,
+    /// [`Record::directories`] of all directories, and of those that are older than the parent.
+    digests: (u64, u64),
+    /// The latest ctime.
+    pub(super) newest: Option<Timestamp>,
+    pub(super) names: Names,
+}
+
+impl Changes {
+    pub(super) fn add(&mut self, path: &Path, found: &Metadata, parent: Option<(&SnapshotInfo, Record)>) {
+        let ctime = changed(found).unwrap_or(Timestamp::MAX);
+        let since = parent.map_or(Timestamp::MAX, |(_, record)| record.since);
+        self.newest = self.newest.max(Some(ctime));
+        self.names.add(path);
+
+        // Every engine reads a file whose last change is an ordinary write after the parent.
+        let is_written = |time| parent.is_some_and(|(parent, _)| parent.end < Some(time));
+        let written = modified(found).filter(|time| ctime.duration_since(*time).as_secs() == 0);
+        if found.is_dir() {
+            let digest = BuildHasherDefault::<DefaultHasher>::default().hash_one((path, found.ino()));
+            self.digests.0 ^= digest;
+            if created(found) < Some(since) {
+                self.digests.1 ^= digest;
+            }
+            let is_touched = |path: &Path| path.metadata().is_ok_and(|found| changed(&found) >= Some(since));
+            if ctime >= since && path.parent().is_some_and(is_touched) {
+                self.maybe_renamed.push(path.to_owned());
+            }
+        } else if found.len() > 0 && !written.is_some_and(is_written) {
+            self.total += 1;
+            if ctime >= since {
+                self.touched.add(path, found);
+            }
+        }
+    }
+
+    pub(super) fn merge(&mut self, other: Self) {
+        self.recent.merge(other.recent);
+        self.touched.merge(other.touched);
+        self.total += other.total;
+        self.maybe_renamed.extend(other.maybe_renamed);
+        self.digests = (self.digests.0 ^ other.digests.0, self.digests.1 ^ other.digests.1);
+        self.newest = self.newest.max(other.newest);
+        self.names.0.extend(other.names.0);
+    }
+
+    /// Whether comparing `files` costs about as much as reading a large volume.
+    pub(super) fn are_most(&self, files: &Files) -> bool {
+        files.count > self.total / 2 && (files.bytes > SMALL_BYTES || !files.is_complete())
+    }
+
+    /// The files without a new ctime in the directories that may have been renamed.
+    pub(super) fn moved(&mut self, parent: Record) -> Files {
+        let mut files = Files::default();
+        // New entries renew the same times, so most volumes would otherwise have such directories.
+        if self.digests.1 == parent.directories {
+            return files;
+        }
+
+        self.maybe_renamed.sort();
+        self.maybe_renamed
+            .dedup_by(|inner, outer| inner.starts_with(outer));
+        let walk = |path| ignore::WalkBuilder::new(path).standard_filters(false).build();
+        for entry in self.maybe_renamed.iter().flat_map(walk).flatten() {
+            if let Ok(file) = entry.metadata()
+                && !file.is_dir()
+                && changed(&file) < Some(parent.since)
+            {
+                files.add(entry.path(), &file);
+            }
+        }
+        files
+    }
+
+    /// The record of a backup that reads every file, whose data is from `time` or later.
+    pub(super) fn record(&self, time: Timestamp) -> Record {
+        // A file's times lag by a tick of the kernel's clock, or are rounded to seconds.
+        let newest = self.newest.unwrap_or(time);
+        let lag = SignedDuration::from_millis(if newest.subsec_nanosecond() == 0 { 2000 } else { 50 });
+        // The clock of a file server can be behind, but no later change has an earlier ctime than the newest one.
+        let unseen = newest.checked_add(SignedDuration::from_nanos(1)).unwrap_or(time);
+        Record {
+            since: unseen.min(time.checked_sub(lag).unwrap_or(Timestamp::MIN)),
+            directories: self.digests.0,
+            read_all: Timestamp::now(),
+            postponed: false,
+        }
+    }
+}
+
+pub(super) fn modified(file: &Metadata) -> Option<Timestamp> {
+    file.modified().ok()?.try_into().ok()
+}
+
+pub(super) fn changed(file: &Metadata) -> Option<Timestamp> {
+    Timestamp::new(file.ctime(), file.ctime_nsec().try_into().ok()?).ok()
+}
+
+pub(super) fn created(file: &Metadata) -> Option<Timestamp> {
+    file.created().ok()?.try_into().ok()
+}

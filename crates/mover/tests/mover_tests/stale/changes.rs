@@ -1,0 +1,339 @@
+//! Tests that a backup has the files that changed without a new size or time, and those that were replaced while it ran.
+
+use crate::kopia::{connect, manifests};
+use crate::kopia_commands::run_and_record;
+use crate::restores::restore_item;
+use crate::support::{Fixture, Run, on_both_engines};
+use holdfast_devcluster::loop_volume::{FileSystem, LoopVolume};
+use holdfast_protocol::metadata::BackupMetadata;
+use holdfast_protocol::restore::Existing;
+use holdfast_protocol::work::{BackupItem, EngineKind, Operation};
+use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, utimensat};
+use std::fs::{self, File};
+use std::os::unix::fs::symlink;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+on_both_engines! {
+    |engine| &Fixture::with(engine);
+    edit_that_keeps_size_and_time_is_backed_up, "needs kopia";
+    directories_that_swap_names_are_backed_up, "needs kopia";
+    small_volume_with_new_ctimes_is_compared, "slow, needs kopia";
+    new_entries_cause_no_comparison, "slow, needs kopia";
+    large_volume_with_new_ctimes_is_read_only_around_a_rollback: "slow", "slow, needs kopia";
+    live_btrfs_backup_has_every_replaced_file_or_is_partial: "slow, needs btrfs", "slow, needs kopia, btrfs";
+}
+
+fn item(fixture: &Fixture, uid: &str, safety: bool) -> BackupItem {
+    let mut metadata = BackupMetadata::new("data", Default::default());
+    metadata.safety = safety;
+    BackupItem {
+        tags: [metadata.tag()].into(),
+        ..fixture.item(uid)
+    }
+}
+
+/// Runs the shell commands `first` before each kopia process.
+fn run(fixture: &Fixture, item: BackupItem, first: &str) -> Run {
+    // A change within a clock tick of the backup's start is compared by the next backup too.
+    std::thread::sleep(Duration::from_millis(60));
+    let operation = Operation::Backup { items: vec![item] };
+    let run = match first {
+        "" => fixture.run(operation),
+        script => fixture.run_wrapped(script, operation),
+    };
+    assert_eq!(run.code, Some(0), "{}", run.message);
+    run
+}
+
+fn back_up(fixture: &Fixture, uid: &str) -> Run {
+    run(fixture, item(fixture, uid, false), "")
+}
+
+fn restore(fixture: &Fixture, backup: &Run) -> PathBuf {
+    let _ = fs::remove_dir_all(fixture.path("target"));
+    fixture.directory("target", 0o755);
+    let item = restore_item(fixture, &backup.taken()[0], Existing::Reject);
+    let run = fixture.run(Operation::Restore { item });
+    assert_eq!(run.code, Some(0), "{}", run.message);
+    fixture.path("target")
+}
+
+fn restored(fixture: &Fixture, backup: &Run, name: &str) -> String {
+    fs::read_to_string(restore(fixture, backup).join(name)).unwrap()
+}
+
+/// Sets the same modification time on every call, which renews the ctime.
+fn set_time(path: &Path) {
+    let time = Timespec {
+        tv_sec: 1_000_000,
+        tv_nsec: 0,
+    };
+    let times = Timestamps {
+        last_access: time,
+        last_modification: time,
+    };
+    utimensat(CWD, path, &times, AtFlags::SYMLINK_NOFOLLOW).unwrap();
+}
+
+fn write(fixture: &Fixture, name: &str, contents: &str) {
+    let path = fixture.path("source").join(name);
+    fs::create_dir_all(path.parent().unwrap()).unwrap();
+    fs::write(&path, contents).unwrap();
+    set_time(&path);
+}
+
+/// Gives every file a new ctime, as `fsGroup` does.
+fn touch_all(fixture: &Fixture) {
+    for path in crate::privileged::walk(&fixture.path("source")) {
+        fs::set_permissions(&path, path.metadata().unwrap().permissions()).unwrap();
+    }
+}
+
+/// Makes the volume too large to compare all of it.
+fn enlarge(fixture: &Fixture) {
+    let file = File::create(fixture.path("source/large")).unwrap();
+    file.set_len((256 << 20) + 1).unwrap();
+}
+
+fn edit_that_keeps_size_and_time_is_backed_up(fixture: &Fixture) {
+    let link = fixture.path("source/current");
+    let link_to = |target| {
+        let _ = fs::remove_file(&link);
+        symlink(target, &link).unwrap();
+        set_time(&link);
+    };
+    write(fixture, "song", "old");
+    link_to("v1");
+    back_up(fixture, "first");
+
+    write(fixture, "song", "new");
+    assert_eq!(restored(fixture, &back_up(fixture, "edited"), "song"), "new");
+
+    link_to("v2");
+    let target = restore(fixture, &back_up(fixture, "linked"));
+    assert_eq!(fs::read_link(target.join("current")).unwrap(), Path::new("v2"));
+
+    let idle = back_up(fixture, "idle");
+    assert!(!idle.stderr.contains("comparing"), "{}", idle.stderr);
+    assert_eq!(idle.taken()[0].files_new + idle.taken()[0].files_modified, 0);
+}
+
+fn directories_that_swap_names_are_backed_up(fixture: &Fixture) {
+    write(fixture, "sub/blue/deep/version", "1");
+    write(fixture, "sub/green/deep/version", "2");
+    back_up(fixture, "first");
+
+    let sub = fixture.path("source/sub");
+    for (from, to) in [("blue", "old"), ("green", "blue"), ("old", "green")] {
+        fs::rename(sub.join(from), sub.join(to)).unwrap();
+    }
+    // These hide the renames from the directories' own times.
+    fs::write(sub.join("blue/pid"), "").unwrap();
+    fs::write(sub.join("green/pid"), "").unwrap();
+
+    let swapped = back_up(fixture, "swapped");
+    assert_eq!(restored(fixture, &swapped, "sub/blue/deep/version"), "2");
+}
+
+fn small_volume_with_new_ctimes_is_compared(fixture: &Fixture) {
+    write(fixture, "song", "old");
+    back_up(fixture, "first");
+
+    write(fixture, "song", "new");
+    touch_all(fixture);
+    assert_eq!(restored(fixture, &back_up(fixture, "second"), "song"), "new");
+}
+
+fn new_entries_cause_no_comparison(fixture: &Fixture) {
+    back_up(fixture, "first");
+    fs::create_dir(fixture.path("source/new")).unwrap();
+    for name in ["lock", "sub/mail", "new/mail"] {
+        fs::write(fixture.path("source").join(name), name).unwrap();
+    }
+
+    let second = back_up(fixture, "second");
+    assert!(!second.stderr.contains("comparing"), "{}", second.stderr);
+    assert_eq!(second.taken()[0].files_unchanged, 2);
+}
+
+fn large_volume_with_new_ctimes_is_read_only_around_a_rollback(fixture: &Fixture) {
+    enlarge(fixture);
+    back_up(fixture, "first");
+
+    for (uid, safety, unchanged) in [
+        ("postponed", false, 3),
+        ("safety", true, 0),
+        ("after-rollback", false, 0),
+        ("postponed-again", false, 3),
+    ] {
+        touch_all(fixture);
+        let run = run(fixture, item(fixture, uid, safety), "");
+        assert_eq!(run.taken()[0].files_unchanged, unchanged, "{uid}: {}", run.stderr);
+        assert!(!run.stderr.contains("comparing"), "{uid}: {}", run.stderr);
+    }
+}
+
+#[test]
+#[ignore = "needs kopia"]
+fn change_that_a_postponed_comparison_skipped_is_backed_up_after_a_week() {
+    // Makes the new backup record that the last full read was long ago.
+    const WEEK_PASSES: &str = r#"for argument; do
+        shift
+        set -- "$@" "$(printf %s "$argument" | sed 's/"readAll":"..../"readAll":"2001/')"
+    done"#;
+    let fixture = &Fixture::with(EngineKind::Kopia);
+    enlarge(fixture);
+    write(fixture, "song", "old");
+    back_up(fixture, "first");
+
+    write(fixture, "song", "new");
+    touch_all(fixture);
+    for (uid, script) in [("postponed", ""), ("idle", WEEK_PASSES)] {
+        let run = run(fixture, item(fixture, uid, false), script);
+        assert_eq!(run.taken()[0].files_unchanged, 4, "{uid}: {}", run.stderr);
+    }
+
+    let weekly = run(fixture, item(fixture, "weekly", false), WEEK_PASSES);
+    assert_eq!(restored(fixture, &weekly, "song"), "new");
+    assert_eq!(
+        back_up(fixture, "nothing-postponed").taken()[0].files_unchanged,
+        4
+    );
+}
+
+/// A script that runs `before` and `after` around each `snapshot create`, in the source directory.
+fn around_create(fixture: &Fixture, before: &str, after: &str) -> String {
+    let source = fixture.path("source").display().to_string();
+    format!(
+        r#"case "$*" in *--parallel*) ;; *'snapshot create'*)
+            (cd '{source}'; {before}); "$0" "$@" --parallel=1; status=$?; (cd '{source}'; {after}); exit $status
+        esac"#
+    )
+}
+
+#[test]
+#[ignore = "needs kopia"]
+fn edit_during_the_previous_backup_is_backed_up() {
+    let fixture = &Fixture::with(EngineKind::Kopia);
+    write(fixture, "song", "old");
+    back_up(fixture, "first");
+
+    // The edit follows the scan, and precedes the start that kopia records.
+    let edit = around_create(fixture, "printf new > song; touch -d @1000000 song", ":");
+    run(fixture, item(fixture, "during", false), &edit);
+    assert_eq!(restored(fixture, &back_up(fixture, "next"), "song"), "new");
+}
+
+/// A script after which kopia has not seen `sub/b`, in its first `attempts`.
+fn hiding(fixture: &Fixture, attempts: usize) -> String {
+    let hide = format!("echo >> ../attempts; [ $(wc -l < ../attempts) -gt {attempts} ] || mv sub/b ..");
+    around_create(fixture, &hide, "[ ! -e ../b ] || mv ../b sub")
+}
+
+#[test]
+#[ignore = "needs kopia"]
+fn backup_that_lacks_a_file_is_repeated() {
+    let fixture = &Fixture::with(EngineKind::Kopia);
+    fs::write(fixture.path("source/a"), crate::support::random_bytes(100_000)).unwrap();
+    let repeated = run(fixture, item(fixture, "uid", false), &hiding(fixture, 1));
+
+    let taken = &repeated.taken()[0];
+    assert_eq!((taken.files_failed, taken.files_unchanged), (0, 1));
+    assert!(
+        taken.first_of_source && taken.bytes_new > Some(100_000),
+        "{taken:?}"
+    );
+    restore(fixture, &repeated);
+    fixture.assert_restored("");
+    connect(fixture);
+    assert_eq!(manifests(fixture).len(), 1);
+}
+
+#[test]
+#[ignore = "needs kopia"]
+fn backup_that_lacks_a_file_twice_is_partial() {
+    let fixture = &Fixture::with(EngineKind::Kopia);
+    let partial = run(fixture, item(fixture, "uid", false), &hiding(fixture, 9));
+
+    assert_eq!(partial.taken()[0].files_failed, 1);
+    assert!(partial.stderr.contains("sub/b"), "{}", partial.stderr);
+    assert_eq!(fs::read(fixture.path("attempts")).unwrap().len(), 2);
+    connect(fixture);
+    assert_eq!(manifests(fixture).len(), 1);
+}
+
+#[test]
+#[ignore = "slow, needs kopia"]
+fn first_attempt_is_kept_as_partial_if_the_repetition_fails() {
+    let fixture = &Fixture::with(EngineKind::Kopia);
+    let attempts = fixture.path("attempts").display().to_string();
+    let fail =
+        format!(r#"case "$*" in *--parallel*) ;; *'snapshot create'*) [ -e '{attempts}' ] && exit 1; esac"#);
+    let script = format!("{fail}\n{}", hiding(fixture, 1));
+
+    let partial = run(fixture, item(fixture, "uid", false), &script);
+    assert_eq!(partial.taken()[0].files_failed, 1);
+    assert_eq!(restored(fixture, &partial, "a").len(), 1000);
+
+    // The pod may be lost before the operator has read that result.
+    assert_eq!(back_up(fixture, "uid").taken()[0].files_failed, 0);
+}
+
+#[test]
+#[ignore = "slow, needs kopia"]
+fn deleted_file_is_not_missing() {
+    let fixture = &Fixture::with(EngineKind::Kopia);
+    let items = vec![item(fixture, "uid", false)];
+    let delete = r#"case "$*" in *'snapshot create'*) rm 'SOURCE/sub/b'; esac"#
+        .replace("SOURCE", &fixture.path("source").display().to_string());
+
+    let (run, commands) = run_and_record(fixture, &delete, Operation::Backup { items });
+    assert_eq!(run.taken()[0].files_failed, 0);
+    assert_eq!(commands.matches("snapshot create").count(), 1, "{commands}");
+}
+
+fn live_btrfs_backup_has_every_replaced_file_or_is_partial(fixture: &Fixture) {
+    const FILES: usize = 3000;
+    let volume =
+        LoopVolume::format(&fixture.path("image"), FileSystem::Btrfs, FileSystem::SMALL_MIB).unwrap();
+    let [busy, temporary] = ["busy", "temporary"].map(|name| volume.path().join(name));
+    fs::create_dir(&busy).unwrap();
+    let save = |number: usize| {
+        fs::write(&temporary, "saved").unwrap();
+        fs::rename(&temporary, busy.join((number % FILES).to_string())).unwrap();
+    };
+    (0..FILES).for_each(save);
+
+    let is_done = AtomicBool::new(false);
+    let backups: Vec<_> = std::thread::scope(|scope| {
+        scope.spawn(|| {
+            for number in (0..).take_while(|_| !is_done.load(Ordering::Relaxed)) {
+                save(number * 7);
+                std::thread::sleep(Duration::from_millis(1));
+            }
+        });
+        let backups = ["1", "2", "3", "4"].map(|uid| {
+            let mut item = item(fixture, uid, false);
+            item.read_from = volume.path().display().to_string();
+            item.options.ignore = Some(vec!["temporary".to_owned()]);
+            fixture.run(Operation::Backup { items: vec![item] })
+        });
+        is_done.store(true, Ordering::Relaxed);
+        backups.into()
+    });
+
+    for backup in backups {
+        assert_eq!(backup.code, Some(0), "{}", backup.message);
+        let stored = fs::read_dir(restore(fixture, &backup).join("busy"))
+            .unwrap()
+            .count();
+        let failed = backup.taken()[0].files_failed;
+        println!(
+            "{stored} stored, {failed} missing, repeated: {}",
+            backup.stderr.contains("lacks")
+        );
+        assert_eq!(stored < FILES, failed > 0, "{stored} files: {}", backup.stderr);
+    }
+}
