@@ -1,7 +1,6 @@
 //! Measures why files occupy less room than their size: because of holes, or because the filesystem compresses them.
 
 use crate::backup::survey::{allocated, dense_size};
-use holdfast_protocol::work::EngineKind;
 use rustix::fs::{Mode, OFlags, SeekFrom, seek};
 use std::fs::Metadata;
 use std::ops::AddAssign;
@@ -25,16 +24,16 @@ impl AddAssign for Savings {
 }
 
 impl Savings {
-    /// The savings of the regular file at `path`, if `engine` restores it. An unreadable file has none.
-    pub(crate) fn of(path: &Path, file: &Metadata, engine: EngineKind) -> Self {
+    /// The savings of the regular file at `path`. An unreadable file has none.
+    pub(crate) fn of(path: &Path, file: &Metadata) -> Self {
         match dense_size(file.len()).saturating_sub(allocated(file)) {
             0 => Self::default(),
-            saved => Self::split(saved, path, file, engine).unwrap_or_default(),
+            saved => Self::split(saved, path, file).unwrap_or_default(),
         }
     }
 
     /// Divides the `saved` bytes of a file into holes and compression.
-    fn split(saved: u64, path: &Path, file: &Metadata, engine: EngineKind) -> Option<Self> {
+    fn split(saved: u64, path: &Path, file: &Metadata) -> Option<Self> {
         // The application may have put a symlink or a named pipe in its place.
         let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK;
         let opened = rustix::fs::open(path, flags, Mode::empty()).ok()?;
@@ -52,13 +51,10 @@ impl Savings {
 
         // Preallocated blocks count as allocated, but a restore makes holes of them.
         let compressed = saved.saturating_sub(holes);
-        Some(match engine {
-            EngineKind::Kopia => Self { holes, compressed },
-            // Restic restores one copy for all hard links.
-            EngineKind::Restic => Self {
-                holes: holes / file.nlink().max(1),
-                compressed: compressed / file.nlink().max(1),
-            },
+        // All hard links share one copy.
+        Some(Self {
+            holes: holes / file.nlink().max(1),
+            compressed: compressed / file.nlink().max(1),
         })
     }
 }
@@ -73,17 +69,15 @@ mod tests {
         std::fs::write(&file, vec![7; 2 << 20])?;
         file.as_file().set_len(6 << 20)?;
         let found = file.as_file().metadata()?;
-        for engine in [EngineKind::Kopia, EngineKind::Restic] {
-            // A filesystem that halves the data saves 5 MiB.
-            let savings = Savings::split(5 << 20, file.path(), &found, engine);
-            assert_eq!(
-                savings,
-                Some(Savings {
-                    holes: 4 << 20,
-                    compressed: 1 << 20
-                })
-            );
-        }
+        // A filesystem that halves the data saves 5 MiB.
+        let savings = Savings::split(5 << 20, file.path(), &found);
+        assert_eq!(
+            savings,
+            Some(Savings {
+                holes: 4 << 20,
+                compressed: 1 << 20
+            })
+        );
         Ok(())
     }
 }

@@ -125,7 +125,7 @@ impl Survey {
             let (found, subdirectories) = level
                 .into_par_iter()
                 .filter(|directory| !(skips_caches && is_cache(&directory.path)))
-                .map(|directory| Self::directory(directory, &ignore_files, engine, risk))
+                .map(|directory| Self::directory(directory, &ignore_files, risk))
                 .reduce(
                     Default::default,
                     |(mut all, mut next), (found, subdirectories)| {
@@ -143,7 +143,6 @@ impl Survey {
     fn directory(
         mut directory: Directory,
         ignore_files: &[String],
-        engine: EngineKind,
         risk: Risk<'_>,
     ) -> (Self, Vec<Directory>) {
         directory.add_rules(&[], ignore_files);
@@ -157,7 +156,7 @@ impl Survey {
                 continue;
             }
 
-            survey.add(&path, &found, engine, risk);
+            survey.add(&path, &found, risk);
             if found.is_dir() {
                 subdirectories.push(directory.child(path));
             }
@@ -166,7 +165,7 @@ impl Survey {
     }
 
     /// Counts an entry that the backup includes.
-    pub(crate) fn add(&mut self, path: &Path, found: &Metadata, engine: EngineKind, risk: Risk<'_>) {
+    pub(crate) fn add(&mut self, path: &Path, found: &Metadata, risk: Risk<'_>) {
         // The owner of a symlink or a socket does not affect access to the data.
         if found.is_dir() || found.is_file() {
             self.owners.add(found.uid(), found.gid(), found.is_dir());
@@ -177,7 +176,7 @@ impl Survey {
             self.candidates.add(path, found);
             self.paged_files.add(path, found);
             self.bytes = self.bytes.saturating_add(found.len());
-            self.savings += Savings::of(path, found, engine);
+            self.savings += Savings::of(path, found);
         }
     }
 

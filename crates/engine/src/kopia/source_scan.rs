@@ -12,7 +12,6 @@ use crate::backup::stale::Risk;
 use crate::backup::survey::{Survey, display};
 use crate::{BackupOptions, EngineError, ErrorClass, is_in_system_directory};
 use holdfast_protocol::metadata::{BackupMetadata, VolumeRead};
-use holdfast_protocol::work::EngineKind;
 use rayon::prelude::*;
 use std::collections::{BTreeMap, HashSet};
 use std::ffi::OsString;
@@ -233,7 +232,7 @@ impl Scan<'_> {
             if let Ok(metadata) = entry.metadata() {
                 self.record(entry.file_name(), &path, &metadata, &mut records);
                 if !is_system && !self.is_too_large(&metadata) {
-                    found.survey.add(&path, &metadata, EngineKind::Kopia, self.risk);
+                    found.survey.add(&path, &metadata, self.risk);
                 }
                 if self.is_too_large(&metadata) {
                     found.note("files over the repository's size limit", root, &path);
