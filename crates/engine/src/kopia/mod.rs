@@ -211,8 +211,9 @@ fn prefix_not_empty(context: &str, at: &Location) -> EngineError {
     let prefix = at.prefix();
     let advice = format!(
         "List the objects: if `{prefix}kopia.blobcfg` is the only one, an earlier creation was \
-         interrupted and you can delete it. Otherwise delete nothing: check spec.engine, or restore \
-         `{prefix}kopia.repository` from a copy. Choose another prefix only if the objects are not backups"
+         interrupted and you can delete it. Otherwise delete nothing: check spec.engine and the last slash of \
+         the prefix, or restore `{prefix}kopia.repository` from a copy. Choose another prefix only if the objects \
+         are not backups"
     );
     EngineError::new(ErrorClass::Failed, context, why, &advice)
 }
