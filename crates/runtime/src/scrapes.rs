@@ -42,7 +42,7 @@ async fn check(
         Authentication::Denied(status, why) => (status, why),
     };
 
-    let note = format!("Refused a scrape from {peer}: {why}. Send a token that may get /metrics.");
+    let note = format!("Refused a scrape from {peer}: {why} (see docs/install.md#set-up-monitoring).");
     let period = jiff::Timestamp::now().as_second() / REPORT_PERIOD;
     if reported.swap(period, Ordering::Relaxed) != period {
         let (name, note) = (format!("holdfast-scrape-{period}"), note.clone());
@@ -77,7 +77,7 @@ impl Reviewer for ScrapeReviewer {
 
             Ok(match submit(&self.0, &access).await?.status {
                 Some(status) if status.allowed => Authentication::User(name),
-                _ => Authentication::Denied(StatusCode::FORBIDDEN, format!("{name} lacks permission")),
+                _ => Authentication::Denied(StatusCode::FORBIDDEN, format!("{name} may not get /metrics")),
             })
         })
     }

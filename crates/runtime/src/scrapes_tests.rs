@@ -88,7 +88,7 @@ async fn only_a_permitted_token_reads_metrics_and_probes_need_none() {
         ("/metrics?/healthz", None, 401, "it has no token"),
         ("/metrics", Some(" "), 401, "it has no token"),
         ("/metrics", Some("forged"), 401, "its token is not valid"),
-        ("/metrics", Some("tenant"), 403, "tenant lacks permission"),
+        ("/metrics", Some("tenant"), 403, "tenant may not get"),
         ("/metrics", Some("outage"), 503, "could not be checked"),
         ("/healthz", None, 200, "ok"),
         ("/readyz", Some("outage"), 200, "ok"),
@@ -126,7 +126,7 @@ async fn repeated_scrapes_share_their_reviews_and_events() {
     assert!(events.len() <= 2, "at most one period ends during the test");
     assert_eq!(events[0]["reason"], "ScrapeRefused");
     let note = events[0]["note"].as_str().unwrap();
-    assert!(note.contains("192.0.2.7: tenant lacks permission"), "{note}");
+    assert!(note.contains("192.0.2.7: tenant may not get"), "{note}");
 
     tokio::time::advance(Duration::from_secs(60)).await;
     port.get("/metrics", Some("prometheus")).await;

@@ -49,8 +49,7 @@ pub fn findings(inventory: &Inventory, volumes: &[Volume<'_>], now: Timestamp) -
 fn refused_scrape(operator: &Operator) -> Option<Finding> {
     let object = ObjectName::new::<Deployment>(Some(&operator.namespace), DEPLOYMENT);
     let message = operator.refused_scrape.as_ref()?;
-    let advice = "If that is your Prometheus, see docs/install.md#set-up-monitoring.";
-    Some(Finding::new(Warning, &object, Reason::ScrapeRefused, message).explain([advice]))
+    Some(Finding::new(Warning, &object, Reason::ScrapeRefused, message))
 }
 
 fn of_deployment(operator: &Operator) -> Option<Finding> {
