@@ -1,15 +1,16 @@
-//! Validates a manifest without a cluster, reporting the errors of [`crate::validate`] and any unknown spec
-//! field.
+//! Validates a manifest without a cluster, reporting what its CRD rejects and the errors of [`crate::validate`].
 
-use crate::validate::{self, Violation};
-use crate::{
-    ClusterRepository, Maintenance, Repository, RepositoryReplication, Restore, Snapshot, SnapshotPolicy,
-    SnapshotSchedule, names,
-};
-use parking_lot::Mutex;
-use serde::de::DeserializeOwned;
-use serde_json::{Value, json};
-use std::collections::BTreeMap;
+use crate::validate::{self, SpecSchema, Violation};
+use crate::{crd, names};
+use holdfast_core::schedule::{ScheduleError, zone_name};
+use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
+use serde::Deserialize;
+use serde_json::Value;
+use std::sync::{LazyLock, OnceLock};
+
+/// Generating and compiling a CRD costs far more than a check, and the plugin checks every object of a plan.
+static SCHEMAS: LazyLock<Vec<(CustomResourceDefinition, OnceLock<SpecSchema>)>> =
+    LazyLock::new(|| crd::all().into_iter().map(|crd| (crd, OnceLock::new())).collect());
 
 /// Why a manifest cannot be validated.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -49,62 +50,54 @@ pub fn is_backup_resource(object: &Value) -> bool {
 /// # Errors
 /// If `object` is not a known backup resource or cannot be deserialized.
 pub fn violations(object: &Value) -> Result<Vec<Violation>, ManifestError> {
-    if !is_backup_resource(object) {
-        return Err(ManifestError::OtherApiVersion);
-    }
+    let kind = object["kind"].as_str().unwrap_or_default();
+    let is_of = |crd: &CustomResourceDefinition| {
+        let version = format!("{}/{}", crd.spec.group, crd.spec.versions[0].name);
+        crd.spec.names.kind == kind && object["apiVersion"] == version
+    };
+    let (crd, schema) = match SCHEMAS.iter().find(|(crd, _)| is_of(crd)) {
+        Some(found) => found,
+        None if is_backup_resource(object) => return Err(ManifestError::NoSuchKind(kind.to_owned())),
+        None => return Err(ManifestError::OtherApiVersion),
+    };
 
-    let namespace = object["metadata"]["namespace"].as_str();
-    match object["kind"].as_str().unwrap_or_default() {
-        "Repository" => read::<Repository>(object, |o| validate::repository(&o.spec)),
-        "ClusterRepository" => read::<ClusterRepository>(object, |o| validate::cluster_repository(&o.spec)),
-        "SnapshotPolicy" => read::<SnapshotPolicy>(object, |o| {
-            let mut violations = validate::policy(&o.spec);
-            violations
-                .extend(namespace.and_then(|namespace| validate::selected_namespaces(&o.spec, namespace)));
-            violations.dedup();
-            violations
-        }),
-        "SnapshotSchedule" => read::<SnapshotSchedule>(object, |o| validate::schedule(&o.spec, namespace)),
-        "Snapshot" => read::<Snapshot>(object, |o| validate::snapshot(&o.spec, namespace)),
-        "Maintenance" => read::<Maintenance>(object, |o| validate::maintenance(&o.spec)),
-        "RepositoryReplication" => {
-            read::<RepositoryReplication>(object, |o| validate::replication(&o.spec, namespace))
+    let mut object = object.clone();
+    let schema = schema.get_or_init(|| SpecSchema::compile(crd));
+    let mut violations = schema.check_manifest(kind, &mut object);
+    match check_as_operator(kind, &object) {
+        Ok(mut further) => {
+            further.retain(|violation| !violations.contains(violation));
+            violations.extend(further);
         }
-        "Restore" => read::<Restore>(object, |o| validate::restore(&o.spec, namespace)),
-        other => Err(ManifestError::NoSuchKind(other.to_owned())),
+        Err(error) if violations.is_empty() => return Err(ManifestError::Malformed(error.to_string())),
+        Err(_) => {}
     }
-}
-
-/// Validates `object` as a `K`, and reports the spec fields that its schema does not have.
-fn read<K: DeserializeOwned + kube::CustomResourceExt>(
-    object: &Value,
-    validate: impl Fn(&K) -> Vec<Violation>,
-) -> Result<Vec<Violation>, ManifestError> {
-    // Generating a CRD costs far more than the check, and the plugin checks every object of a plan.
-    static SCHEMAS: Mutex<BTreeMap<&str, Value>> = Mutex::new(BTreeMap::new());
-
-    let typed: K = serde_json::from_value(object.clone())
-        .map_err(|error| ManifestError::Malformed(error.to_string()))?;
-    let mut violations = validate(&typed);
-    check_schedules(object, &mut violations);
-
-    let mut schemas = SCHEMAS.lock();
-    let schema = schemas
-        .entry(K::crd_name())
-        .or_insert_with(|| json!(K::crd().spec.versions[0].schema));
-    for path in unknown_fields(
-        &object["spec"],
-        &schema["openAPIV3Schema"]["properties"]["spec"],
-        "spec",
-    ) {
-        let kind = object["kind"].as_str().unwrap_or_default();
-        violations.push(Violation(format!("{path} is not a field of {kind}")));
-    }
-
+    check_schedules(&object, &mut violations);
     Ok(violations)
 }
 
-/// Parses each cron expression and time zone, which the CRDs cannot do. Skips a schedule that already has a violation.
+fn check_as_operator(kind: &str, object: &Value) -> serde_json::Result<Vec<Violation>> {
+    let (spec, namespace) = (&object["spec"], object["metadata"]["namespace"].as_str());
+    Ok(match kind {
+        "Repository" => validate::repository(&Deserialize::deserialize(spec)?),
+        "ClusterRepository" => validate::cluster_repository(&Deserialize::deserialize(spec)?),
+        "SnapshotPolicy" => {
+            let spec = Deserialize::deserialize(spec)?;
+            let mut violations = validate::policy(&spec);
+            violations
+                .extend(namespace.and_then(|namespace| validate::selected_namespaces(&spec, namespace)));
+            violations
+        }
+        "SnapshotSchedule" => validate::schedule(&Deserialize::deserialize(spec)?, namespace),
+        "Snapshot" => validate::snapshot(&Deserialize::deserialize(spec)?, namespace),
+        "Maintenance" => validate::maintenance(&Deserialize::deserialize(spec)?),
+        "RepositoryReplication" => validate::replication(&Deserialize::deserialize(spec)?, namespace),
+        "Restore" => validate::restore(&Deserialize::deserialize(spec)?, namespace),
+        _ => Vec::new(),
+    })
+}
+
+/// Parses each cron expression and time zone. Skips a schedule that already has a violation.
 fn check_schedules(object: &Value, violations: &mut Vec<Violation>) {
     for path in [
         "spec.schedule",
@@ -129,28 +122,10 @@ fn check_schedules(object: &Value, violations: &mut Vec<Violation>) {
             .and_then(|timetable| timetable.next_after(jiff::Timestamp::UNIX_EPOCH));
         if let Err(error) = first_run {
             violations.push(Violation(error.at(path)));
+        } else if let Some(name) = timezone.filter(|name| zone_name(name).as_deref() != Some(name)) {
+            violations.push(Violation(ScheduleError::TimeZone(name.to_owned()).at(path)));
         }
     }
-}
-
-fn unknown_fields(value: &Value, schema: &Value, path: &str) -> Vec<String> {
-    let mut unknown = Vec::new();
-    if let Some(fields) = value.as_object()
-        && let Some(known) = schema["properties"].as_object()
-    {
-        for (name, field) in fields {
-            let path = format!("{path}.{name}");
-            match known.get(name) {
-                Some(schema) => unknown.extend(unknown_fields(field, schema, &path)),
-                None => unknown.push(path),
-            }
-        }
-    }
-
-    for (n, item) in value.as_array().into_iter().flatten().enumerate() {
-        unknown.extend(unknown_fields(item, &schema["items"], &format!("{path}[{n}]")));
-    }
-    unknown
 }
 
 /// The first path in `original` that is missing or different in `round_trip`.
@@ -176,6 +151,7 @@ pub(crate) fn first_lost_path(original: &Value, round_trip: &Value, path: &str) 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use serde_json::json;
 
     fn policy(spec: Value) -> Vec<String> {
         let object = json!({ "apiVersion": names::API_VERSION, "kind": "SnapshotPolicy",
@@ -209,7 +185,7 @@ mod tests {
             check(names::API_VERSION, "Replication", json!({})),
             Err(ManifestError::NoSuchKind("Replication".into()))
         );
-        let result = check(names::API_VERSION, "SnapshotPolicy", json!({ "sources": 3 }));
-        assert!(matches!(result, Err(ManifestError::Malformed(_))), "{result:?}");
+        let result = check(names::API_VERSION, "SnapshotPolicy", json!({ "sources": 3 })).unwrap();
+        assert_eq!(result[0].0, "spec.sources must be of type array, not integer");
     }
 }

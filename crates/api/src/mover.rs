@@ -144,15 +144,14 @@ impl MoverCache {
 /// Converts a size that the CRDs accept for a cache, rounding up.
 fn mebibytes(size: &str) -> Option<u32> {
     let units = [
-        ("Mi", 1 << 20),
-        ("Gi", 1 << 30),
-        ("M", 1_000_000),
-        ("G", 1_000_000_000),
+        ("Mi", 1.0),
+        ("Gi", 1024.0),
+        ("M", 1e6 / 1_048_576.0),
+        ("G", 1e9 / 1_048_576.0),
     ];
-
-    units.into_iter().find_map(|(suffix, bytes)| {
-        let count: u64 = size.strip_suffix(suffix)?.parse().ok()?;
-        count.checked_mul(bytes)?.div_ceil(1 << 20).try_into().ok()
+    units.into_iter().find_map(|(suffix, mebibytes)| {
+        let count: f64 = size.strip_suffix(suffix)?.parse().ok()?;
+        Some((count * mebibytes).ceil() as u32)
     })
 }
 

@@ -288,5 +288,6 @@ fn check_key(dimensions: Dimensions<'_>, quota: &Quota, key: &str) -> Option<War
 
     let (key_group, _) = key.strip_prefix("limits.").unwrap_or(key).split_once('/')?;
     let message = format!("unknown key; the supported backup limits are {count} and {size}");
-    (key_group == group).then(|| warning(WarningReason::UnknownKey, &message))
+    let is_misspelt = key_group.contains("backup") && key_group.contains("cozy");
+    (key_group == group || is_misspelt).then(|| warning(WarningReason::UnknownKey, &message))
 }

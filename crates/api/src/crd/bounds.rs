@@ -87,7 +87,7 @@ fn name_format(path: &str) -> Option<NameFormat> {
 }
 
 /// Requires valid names in the references at and below `path`, and limits the size of strings, lists and maps.
-pub(super) fn bound_input(node: &mut Value, path: &str) {
+pub(crate) fn bound_input(node: &mut Value, path: &str) {
     if node["description"] == super::NOT_SUPPORTED {
         return;
     }

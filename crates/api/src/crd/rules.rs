@@ -19,8 +19,8 @@ pub const HOSTNAME: &str = "spec.identity.hostname must have 1 to 253 bytes, mus
 pub const OTHER_NAMESPACES: &str = "spec.sources[].pvcSelector.namespaceSelector may name only the policy's own namespace: \
  create a SnapshotPolicy in each namespace";
 
-const CRON: &str =
-    r"self.cron.matches('^(\\S+( +\\S+){4}|@(hourly|daily|midnight|weekly|monthly|yearly|annually))$')";
+/// A positive quantity. The suffix `m` is a mistake for `M`, except where Kubernetes prints 1.2Gi as 1288490188800m.
+const CAPACITY: &str = "!has(self.capacity) || self.capacity.matches('^[+]?((0*[1-9][0-9]*([.][0-9]*)?|0*[.]0*[1-9][0-9]*)([KMGTPE]i|[kMGTPE]|[eE][+]?1?[0-9])?|[1-9][0-9]{9,}m)$')";
 const JITTER: &str = r"!has(self.jitter) || (self.jitter.matches('^([0-9]+(s|m|h))+$') && duration(self.jitter) <= duration('24h'))";
 const HOOK_TIMEOUT: &str = "!has(self.timeout) || duration(self.timeout) <= duration('6h')";
 const VALUES_MATCH_OPERATOR: &str =
@@ -85,7 +85,7 @@ macro_rules! cache_size {
                 $field,
                 "Mb) && self.",
                 $field,
-                ".matches('^[1-9]([0-9]{0,5}M|[0-9]{0,2}G)i?$'))"
+                ".matches('^([1-9][0-9]{0,5}([.][0-9]+)?M|([1-9][0-9]{0,2}([.][0-9]+)?|0?[.]0*[1-9][0-9]*)G)i?$'))"
             ),
             concat!(
                 $at,
@@ -107,11 +107,7 @@ macro_rules! rules {
             $($(rule($path, $rule, $message),)+)+ $($(
             rule($at, no_reserved_keys!("podLabels"), concat!($at, ".podLabels ", reserved_key_message!())),
             rule($at, no_reserved_keys!("podAnnotations"), concat!($at, ".podAnnotations ", reserved_key_message!())),
-            rule(
-                concat!($at, ".cache"),
-                r"!has(self.capacity) || self.capacity.matches('^[1-9][0-9]*(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$')",
-                concat!($at, ".cache.capacity must be a size such as 5Gi"),
-            ),
+            rule(concat!($at, ".cache"), CAPACITY, concat!($at, ".cache.capacity must be a size such as 5Gi")),
             cache_size!($at, "contentCacheSize"),
             cache_size!($at, "metadataCacheSize"),
         )+)?
@@ -170,11 +166,9 @@ pub const REPOSITORY: &[Rule] = rules! {
         JITTER => "spec.scheduleDefaults.jitter must be a duration of at most 24h, such as 90s or 1h30m",
     }
     "spec.maintenance.schedule.quick" {
-        CRON => "spec.maintenance.schedule.quick.cron needs five fields (minute hour day month weekday) or a macro such as @daily",
         JITTER => "spec.maintenance.schedule.quick.jitter must be a duration of at most 24h, such as 90s or 1h30m",
     }
     "spec.maintenance.schedule.full" {
-        CRON => "spec.maintenance.schedule.full.cron needs five fields (minute hour day month weekday) or a macro such as @daily",
         JITTER => "spec.maintenance.schedule.full.jitter must be a duration of at most 24h, such as 90s or 1h30m",
     }
     "spec.identityDefaults" {
@@ -422,7 +416,6 @@ pub const SCHEDULE: &[Rule] = rules! {
             => "spec.policySelector.matchExpressions[].values must be set for In and NotIn, and empty for other operators",
     }
     "spec.schedule" {
-        CRON => "spec.schedule.cron needs five fields (minute hour day month weekday) or a macro such as @daily",
         JITTER => "spec.schedule.jitter must be a duration of at most 24h, such as 90s or 1h30m",
     }
 };
@@ -530,8 +523,7 @@ pub const RESTORE: &[Rule] = rules! {
             => "spec.policy.waitTimeout must be a duration such as 90s or 1h30m",
     }
     "spec.target.pvc" {
-        r"!has(self.capacity) || self.capacity.matches('^[1-9][0-9]*(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$')"
-            => "spec.target.pvc.capacity must be a size such as 5Gi",
+        CAPACITY => "spec.target.pvc.capacity must be a size such as 5Gi",
         "!has(self.accessModes) || self.accessModes.all(m, m in ['ReadWriteOnce', 'ReadWriteMany', 'ReadWriteOncePod'])"
             => "spec.target.pvc.accessModes must be writable: ReadWriteOnce, ReadWriteMany or ReadWriteOncePod",
     }
@@ -554,11 +546,9 @@ pub const MAINTENANCE: &[Rule] = rules! {
             => "spec.repository.namespace is not allowed with kind ClusterRepository: remove it",
     }
     "spec.schedule.quick" {
-        CRON => "spec.schedule.quick.cron needs five fields (minute hour day month weekday) or a macro such as @daily",
         JITTER => "spec.schedule.quick.jitter must be a duration of at most 24h, such as 90s or 1h30m",
     }
     "spec.schedule.full" {
-        CRON => "spec.schedule.full.cron needs five fields (minute hour day month weekday) or a macro such as @daily",
         JITTER => "spec.schedule.full.jitter must be a duration of at most 24h, such as 90s or 1h30m",
     }
     "spec.ownership" {
@@ -605,7 +595,6 @@ pub const REPLICATION: &[Rule] = rules! {
             => "spec.sourceRef.namespace is not allowed with kind ClusterRepository: remove it",
     }
     "spec.schedule" {
-        CRON => "spec.schedule.cron needs five fields (minute hour day month weekday) or a macro such as @daily",
         JITTER => "spec.schedule.jitter must be a duration of at most 24h, such as 90s or 1h30m",
     }
 };

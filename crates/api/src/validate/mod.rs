@@ -6,7 +6,7 @@
 
 mod schema;
 
-use self::schema::SpecSchema;
+pub(crate) use self::schema::SpecSchema;
 use crate::backend::{Backend, Storage};
 use crate::crd::{self, rules};
 use crate::mover::MoverDefaults;

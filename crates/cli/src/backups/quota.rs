@@ -5,11 +5,13 @@ use std::collections::BTreeMap;
 use anyhow::Result;
 use holdfast_api::{Snapshot, SnapshotPolicy, SnapshotSchedule, names};
 use holdfast_cache::retention::{backup_interval, charged, counts, is_recent_safety_backup, keep};
-use holdfast_quota_core::amount;
+use holdfast_quota_core::admission::Quota;
 use holdfast_quota_core::snapshots::LimitUsage;
 use holdfast_quota_core::snapshots::verdict::{Backup, Source};
+use holdfast_quota_core::{Dimensions, amount};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ResourceQuota;
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kube::ResourceExt as _;
 use serde::Serialize;
 use serde_json::Value;
@@ -17,6 +19,45 @@ use serde_json::Value;
 use crate::backups::snapshots;
 use crate::client::connect::Connection;
 use crate::client::objects;
+
+/// The ResourceQuota keys of the two backup limits.
+pub const DIMENSIONS: Dimensions<'static> = Dimensions {
+    size: names::QUOTA_SIZE,
+    count: names::QUOTA_COUNT,
+};
+
+/// Extracts a ResourceQuota's namespace and limits; `None` if it does not affect backups.
+pub fn quota(object: &ResourceQuota) -> Option<(String, Quota)> {
+    let spec = object.spec.as_ref()?;
+    let hard = as_strings(spec.hard.as_ref());
+    // Also finds a misspelt group.
+    if !hard.keys().any(|key| key.contains("cozy")) {
+        return None;
+    }
+
+    let scoped =
+        spec.scopes.as_ref().is_some_and(|scopes| !scopes.is_empty()) || spec.scope_selector.is_some();
+    let annotations = object.metadata.annotations.as_ref();
+    let quota = Quota {
+        name: object.metadata.name.clone().unwrap_or_default(),
+        scoped,
+        hard,
+        used: object
+            .status
+            .as_ref()
+            .map(|status| as_strings(status.used.as_ref()))
+            .unwrap_or_default(),
+        breakdown: annotations.and_then(|all| all.get(names::BREAKDOWN)).cloned(),
+    };
+    Some((object.metadata.namespace.clone().unwrap_or_default(), quota))
+}
+
+fn as_strings(quantities: Option<&BTreeMap<String, Quantity>>) -> BTreeMap<String, String> {
+    let entries = quantities.into_iter().flatten();
+    entries
+        .map(|(key, value)| (key.clone(), value.0.clone()))
+        .collect()
+}
 
 /// The backup limits of one namespace, or of all.
 pub async fn limits(connection: &Connection, namespace: Option<&str>) -> Result<Vec<Limit>> {

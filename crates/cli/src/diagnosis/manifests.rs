@@ -1,6 +1,7 @@
 //! `kubectl holdfast doctor -f`: validates manifest files against the CRDs' rules, without a cluster.
 
 use std::fs;
+use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
@@ -9,12 +10,16 @@ use holdfast_core::command::Command;
 use holdfast_core::reasons::Reason;
 use serde_json::Value;
 
+use super::checks::ignore_rules;
 use super::{Finding, Severity, Step};
 use crate::client::kinds::Kind;
 use crate::client::object_name::ObjectName;
 
 /// The file name of standard input in findings.
 const STDIN: &str = "stdin";
+
+/// The largest file or stream.
+const MAX_MIB: u64 = 64;
 
 const RENDER_FLUX: &str = "kubectl kustomize DIRECTORY | flux envsubst";
 
@@ -62,7 +67,8 @@ impl Checker {
         let unreadable = || format!("cannot read {}", path.display());
 
         if path == Path::new("-") {
-            self.check_text(STDIN, &std::io::read_to_string(std::io::stdin())?);
+            self.check_file(STDIN, std::io::stdin())
+                .with_context(unreadable)?;
         } else if path.is_dir() {
             let mut entries = fs::read_dir(path)
                 .with_context(unreadable)?
@@ -76,42 +82,73 @@ impl Checker {
                 }
             }
         } else {
-            let bytes = fs::read(path).with_context(unreadable)?;
-            self.check_text(&path.display().to_string(), &String::from_utf8_lossy(&bytes));
+            let file = fs::File::open(path).with_context(unreadable)?;
+            self.check_file(&path.display().to_string(), file)
+                .with_context(unreadable)?;
         }
 
         Ok(())
     }
 
-    fn check_text(&mut self, file: &str, text: &str) {
-        // A GitOps repository also has templates that are not valid YAML.
-        if !text.contains(names::GROUP) {
-            return;
-        }
+    fn check_file(&mut self, file: &str, input: impl Read) -> Result<()> {
+        let mut bytes = Vec::new();
+        let size = input.take((MAX_MIB << 20) + 1).read_to_end(&mut bytes)? as u64;
+        ensure!(
+            size <= MAX_MIB << 20,
+            "it is larger than {MAX_MIB} MiB: check it in parts"
+        );
 
-        match serde_saphyr::from_str_multiple::<Value, Vec<Value>>(text) {
-            Ok(documents) => {
-                for document in &documents {
-                    self.check_object(file, document);
-                }
+        match holdfast_protocol::text::decode(&bytes) {
+            // UTF-16 without a byte-order mark is valid UTF-8.
+            Ok(text) if !text.contains('\0') => self.check_text(file, &text),
+            _ if mentions(&String::from_utf8_lossy(&bytes).replace('\0', ""), "") => {
+                self.unreadable(file, "The file is not UTF-8. Save it as UTF-8.");
             }
-            Err(error) => {
-                // Later lines quote the file, which may contain Secrets.
-                let error = error.to_string();
-                let message = format!(
-                    "{}. Render templates first.",
-                    error.lines().next().unwrap_or_default()
-                );
-                let finding = Finding::new(
-                    Severity::Error,
-                    &ObjectName::file(file),
-                    Reason::InvalidSpec,
-                    &message,
-                );
-                let render = check_output("helm template CHART", "if the input is a template");
-                self.findings.push(finding.with(edit(file)).with([render]));
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Parses each document on its own, as kubectl does. A GitOps repository also has templates that are not valid YAML.
+    fn check_text(&mut self, file: &str, text: &str) {
+        let mut next_line = 1;
+        for document in text.split("\n---") {
+            let line = next_line;
+            next_line += document.split('\n').count();
+            if !mentions(document, "") {
+                continue;
+            }
+            // kubectl reads YAML 1.1, and a List can be as large as a stream.
+            let options = serde_saphyr::options! {
+                legacy_octal_numbers: true,
+                non_finite_float_policy: serde_saphyr::NonFiniteFloatPolicy::AsString,
+                budget: serde_saphyr::budget! { max_nodes: 5_000_000, max_events: 10_000_000 },
+            };
+            match serde_saphyr::from_str_multiple_with_options::<Value, Vec<Value>>(document, options) {
+                Ok(objects) => objects.iter().for_each(|object| self.check_object(file, object)),
+                Err(error) if mentions(document, "/v1") => {
+                    // Later lines quote the file, which may contain Secrets.
+                    let error = error.to_string();
+                    let error = error.lines().next().unwrap_or_default();
+                    self.unreadable(
+                        file,
+                        &format!("In the document at line {line}: {error}. Render templates first."),
+                    );
+                }
+                Err(_) => {}
             }
         }
+    }
+
+    fn unreadable(&mut self, file: &str, message: &str) {
+        let finding = Finding::new(
+            Severity::Error,
+            &ObjectName::file(file),
+            Reason::InvalidSpec,
+            message,
+        );
+        let render = check_output("helm template CHART", "if the input is a template");
+        self.findings.push(finding.with(edit(file)).with([render]));
     }
 
     fn check_object(&mut self, file: &str, object: &Value) {
@@ -121,9 +158,12 @@ impl Checker {
             }
             return;
         }
+        // An object without an `apiVersion` probably has a misspelt one.
+        let kind = object["kind"].as_str().unwrap_or("?");
+        let is_ours = |version: &str| mentions(version, "");
         if !object["apiVersion"]
             .as_str()
-            .is_some_and(|version| version.starts_with(names::GROUP))
+            .map_or_else(|| Kind::named(kind).is_ok(), is_ours)
         {
             return;
         }
@@ -134,26 +174,41 @@ impl Checker {
             Err(error) => vec![error.to_string()],
         };
 
-        let kind = object["kind"].as_str().unwrap_or("?");
         let name = object["metadata"]["name"].as_str().unwrap_or("?");
         let location = ObjectName::file(file);
         let steps: Vec<_> = edit(file).into_iter().chain([explain(kind)]).collect();
 
-        let has_variables = object["spec"].to_string().contains("${");
+        let has_variables = object.to_string().contains("${");
         for message in &messages {
-            let render = has_variables
-                .then(|| check_output(RENDER_FLUX, "substitutes the ${...} variables of the spec first"));
+            let render =
+                has_variables.then(|| check_output(RENDER_FLUX, "substitutes the ${...} variables first"));
             let message = format!("{kind} {name}: {message}");
             let finding = Finding::new(Severity::Error, &location, Reason::InvalidSpec, &message);
             self.findings.push(finding.with(render).with(steps.clone()));
         }
 
-        for message in kopiur_differences(kind, &object["spec"]) {
+        let rules = object["spec"]["files"]["ignoreRules"]
+            .as_array()
+            .into_iter()
+            .flatten();
+        let mistakes =
+            rules.filter_map(|rule| Some((Reason::InvalidSpec, ignore_rules::mistake(rule.as_str()?, &[])?)));
+        let differences = kopiur_differences(kind, &object["spec"]).into_iter();
+        for (reason, message) in
+            mistakes.chain(differences.map(|text| (Reason::DiffersFromKopiur, text.into())))
+        {
             let message = format!("{kind} {name}: {message}");
-            let finding = Finding::new(Severity::Warning, &location, Reason::DiffersFromKopiur, &message);
+            let finding = Finding::new(Severity::Warning, &location, reason, &message);
             self.findings.push(finding.with(steps.clone()));
         }
     }
+}
+
+/// Whether `text` has one of Holdfast's API groups, followed by `suffix`.
+fn mentions(text: &str, suffix: &str) -> bool {
+    [names::GROUP, names::LEDGER_GROUP]
+        .iter()
+        .any(|group| text.contains(&format!("{group}{suffix}")))
 }
 
 fn is_manifest(path: &Path) -> bool {
@@ -252,7 +307,7 @@ mod tests {
             ("@daily", "Oslo", Some("spec.schedule.timezone")),
         ] {
             let spec = serde_json::json!({ "policyRef": { "name": "p" }, "schedule": { "cron": cron, "timezone": timezone } });
-            let object = serde_json::json!({ "apiVersion": names::API_VERSION, "kind": "SnapshotSchedule", "metadata": {}, "spec": spec });
+            let object = serde_json::json!({ "apiVersion": names::API_VERSION, "kind": "SnapshotSchedule", "metadata": { "name": "x" }, "spec": spec });
             let mut checker = Checker::default();
             checker.check_object("a.yaml", &object);
             let field = checker
@@ -278,7 +333,7 @@ mod tests {
             object("SnapshotReplication", "{}"),
         );
         let mut checker = Checker::default();
-        checker.check_text("a.yaml", &text);
+        checker.check_text("a.yaml", &("commit: 12e4567\n---\n".repeat(2000) + &text));
         checker.check_text("template.yaml", "{{ unrelated");
         let messages: Vec<_> = checker
             .findings

@@ -40,10 +40,11 @@ pub fn schedules(schedule: &SnapshotSchedule, policy: &SnapshotPolicy) -> bool {
 
 /// Whether the cron expression is valid and can run more than once a day.
 pub fn is_more_than_daily(schedule: &str) -> bool {
-    cron::substitute(schedule, "").is_ok_and(|fields| {
-        let mut minute_and_hour = fields.split(' ').take(2);
-        minute_and_hour.any(|field| field.parse::<u8>().is_err())
-    })
+    cron::interval(schedule).is_some_and(|seconds| seconds < 24 * 3600)
+        || cron::substitute(schedule, "").is_ok_and(|fields| {
+            let mut minute_and_hour = fields.split(' ').take(2);
+            minute_and_hour.any(|field| field.parse::<u8>().is_err())
+        })
 }
 
 /// A new schedule that has the name of its policy, and runs it every night.

@@ -11,6 +11,7 @@ use holdfast_api::shared::{DeletionPolicy, RepositoryRef};
 use holdfast_api::{Snapshot, SnapshotPolicy, SnapshotPolicySpec, SnapshotSchedule, names};
 use holdfast_cache::retention::{SAFETY_BACKUP_RETENTION, keep};
 use holdfast_core::retention::{Completed, retain};
+use holdfast_core::schedule::zone_name;
 use holdfast_core::units;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
@@ -478,7 +479,7 @@ pub fn new_schedule(
     new.metadata.name = Some(name);
     let times = &mut new.spec.schedule;
     times.cron = cron;
-    times.timezone = timezone;
+    times.timezone = timezone.map(|name| zone_name(&name).unwrap_or(name));
     times.jitter = jitter;
     times.suspend = suspend;
     new

@@ -106,6 +106,28 @@ async fn with_adopted_backups() -> TestEnv {
 }
 
 #[tokio::test(start_paused = true)]
+async fn doctor_reports_a_misspelt_key() {
+    let env = TestEnv::protected().await;
+    let hard = json!({ QUOTA_SIZE: "1Ti", "pods": "9", "backup.storageclass.storage.k8s.io/requests.storage": "1Ti" });
+    env.put("resourcequotas/backups", json!({ "spec": { "hard": hard } }));
+    assert_eq!(env.findings("").await, [""; 0]);
+
+    for key in [
+        "backups.cozystack.io/Size",
+        "backups.cozystack.io/storage",
+        "backup.cozystack.io/size",
+    ] {
+        env.delete("resourcequotas/backups");
+        env.put(
+            "resourcequotas/backups",
+            json!({ "spec": { "hard": { key: "1Gi" } } }),
+        );
+        assert_eq!(env.findings("").await, ["Warning InvalidQuota"], "{key}");
+        env.ok("doctor").await.assert_has(key).assert_has(QUOTA_SIZE);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn quota_that_is_added_later_is_measured_although_no_backup_waits() {
     let env = with_adopted_backups().await;
     set_limit(&env, "12Mi").await;

@@ -14,7 +14,7 @@ use std::ops::RangeInclusive;
 pub enum ScheduleError {
     /// Not five fields.
     #[error(
-        "cron needs five fields (minute, hour, day of month, month, day of week) or a macro such as @daily, found {0}"
+        "cron needs five fields (minute, hour, day of month, month, day of week) or a macro such as @daily or @every 6h, found {0}"
     )]
     Fields(usize),
     /// An `H` token is invalid.
@@ -116,6 +116,13 @@ impl fmt::Display for Field {
     }
 }
 
+/// The seconds between the runs of a schedule such as `@every 6h`, and at least 60. `None` for any other pattern.
+#[must_use]
+pub fn interval(pattern: &str) -> Option<i64> {
+    let interval: jiff::SignedDuration = pattern.trim().strip_prefix("@every ")?.parse().ok()?;
+    Some(interval.as_secs().max(60))
+}
+
 /// Parses the cron expression of a schedule. `seed` determines the values of `H`.
 ///
 /// # Errors
@@ -140,7 +147,7 @@ pub fn parse(pattern: &str, seed: &str) -> Result<Cron, ScheduleError> {
 /// # Errors
 /// If there are not exactly five fields or an `H` token is invalid.
 pub fn substitute(pattern: &str, seed: &str) -> Result<String, ScheduleError> {
-    let pattern = match pattern {
+    let pattern = match pattern.trim() {
         "@hourly" => "0 * * * *",
         "@daily" | "@midnight" => "0 0 * * *",
         "@weekly" => "0 0 * * 0",
@@ -157,6 +164,11 @@ pub fn substitute(pattern: &str, seed: &str) -> Result<String, ScheduleError> {
     let hash = fnv1a(seed.bytes());
     let mut plain = Vec::with_capacity(fields.len());
     for (field, text) in Field::ALL.into_iter().zip(fields) {
+        // The library accepts a wildcard only outside a list.
+        let text = text
+            .split(',')
+            .find(|token| ["*", "?"].contains(token))
+            .unwrap_or(text);
         let tokens: Result<Vec<String>, ScheduleError> = text
             .split(',')
             .map(|token| substitute_token(token, field, hash))
@@ -168,7 +180,7 @@ pub fn substitute(pattern: &str, seed: &str) -> Result<String, ScheduleError> {
 
 fn substitute_token(token: &str, field: Field, hash: u64) -> Result<String, ScheduleError> {
     let Some(rest) = token.strip_prefix('H') else {
-        return Ok(token.to_owned());
+        return Ok(token.replace('?', "*"));
     };
 
     let hashed = HashToken::parse(rest, field).ok_or_else(|| ScheduleError::Hash {

@@ -14,4 +14,4 @@ pub mod timetable;
 pub use cron::ScheduleError;
 pub use decide::{Concurrency, MAX_POLICIES, Runs, ScheduleFacts, SchedulePlan, ScheduleWait, Turn, decide};
 pub use naming::{selected_name, snapshot_name, target_name};
-pub use timetable::Timetable;
+pub use timetable::{Timetable, zone_name};

@@ -35,7 +35,8 @@ const SECONDS_PER_HOUR: u64 = 3600;
 /// ```
 #[derive(Debug, Clone)]
 pub struct Timetable {
-    cron: Cron,
+    /// `None` if the pattern is an [interval](cron::interval).
+    cron: Option<Cron>,
     pattern: String,
     timezone: TimeZone,
     jitter_seconds: u64,
@@ -67,9 +68,10 @@ impl Timetable {
                 .map_err(|_| ScheduleError::TimeZone(name.to_owned()))?,
         };
 
-        let cron = cron::parse(pattern, seed)?;
+        let is_cron = cron::interval(pattern).is_none();
+        let cron = is_cron.then(|| cron::parse(pattern, seed)).transpose()?;
         Ok(Self {
-            jitter_seconds: bounded_jitter(&cron, jitter),
+            jitter_seconds: cron.as_ref().map_or(0, |cron| bounded_jitter(cron, jitter)),
             cron,
             pattern: pattern.to_owned(),
             timezone,
@@ -95,6 +97,13 @@ impl Timetable {
     }
 
     fn find_next(&self, after: Timestamp) -> Option<Timestamp> {
+        if let Some(interval) = cron::interval(&self.pattern) {
+            // Like `H`, the seed spreads the runs of different schedules, so they need no jitter.
+            let since_run = after.as_second() - i64::from(fnv1a(self.seed.bytes()) as u32);
+            let wait = interval - since_run.rem_euclid(interval);
+            return Timestamp::from_second(after.as_second().checked_add(wait)?).ok();
+        }
+
         // Jitter can move an earlier cron time past `after`, so start the search that much earlier.
         let max_jitter = SignedDuration::from_secs(i64::try_from(self.jitter_seconds).unwrap_or(0));
         let mut moment = after
@@ -132,7 +141,7 @@ impl Timetable {
         let mut years = CronComponent::new(first, first + SEARCH_YEARS, 0, 0);
         years.parse("*").ok()?;
 
-        let mut cron = self.cron.clone();
+        let mut cron = self.cron.clone()?;
         cron.pattern.years = years;
         Some(cron)
     }
@@ -145,6 +154,18 @@ impl Timetable {
         let drawn = fnv1a(self.seed.bytes().chain(at.as_second().to_le_bytes())) % self.jitter_seconds;
         SignedDuration::from_secs(i64::try_from(drawn).unwrap_or(0))
     }
+}
+
+/// The name of a time zone in the upper and lower case that the API server requires. `None` if the zone is unknown.
+#[must_use]
+pub fn zone_name(name: &str) -> Option<String> {
+    Some(
+        TimeZoneDatabase::bundled()
+            .get(name)
+            .ok()?
+            .iana_name()?
+            .to_owned(),
+    )
 }
 
 /// The jitter in seconds, shortened to the time in which `cron` matches [`MAX_JITTERED_TIMES`] times.

@@ -38,7 +38,7 @@ pub enum Validator {
 pub struct Case {
     pub object: Value,
     /// A part of the error message, or `None` if the object is valid.
-    error: Option<String>,
+    pub error: Option<String>,
 }
 
 /// All cases that apply to `validator`.
@@ -184,6 +184,7 @@ fn large_values() -> [Group; 2] {
         ]),
         invalid: vec![json!(["sources", sources, "more than 100 combinations"])],
         invalid_in_server: vec![
+            json!(["files.ignoreRules", vec!["a"; 101]]),
             json!(["mover.podAnnotations.note", "a".repeat(5000)]),
             json!(["mover.nodeSelector.disk", "a".repeat(64)]),
             json!(["mover.nodeSelector", labels, "nodeSelector: Too many"]),
@@ -207,7 +208,7 @@ fn large_values() -> [Group; 2] {
 }
 
 /// Sets the field at `path`, creating its parents. `[]` is the first item, and a null value removes the field.
-fn set(spec: &mut Value, path: &str, value: Value) {
+pub fn set(spec: &mut Value, path: &str, value: Value) {
     let mut parts: Vec<&str> = path.split('.').collect();
     let field = parts.pop().expect("a field");
     let mut node = spec;

@@ -6,7 +6,7 @@
 #
 #   valid             accepted by both
 #   invalid           rejected by both
-#   invalidInServer   rejected by the API server; the operator leaves types, patterns and upper bounds to it
+#   invalidInServer   rejected by the API server; the operator leaves types, patterns, upper bounds and crd/syntax.rs to it
 #   invalidInOperator accepted by the API server, because a CRD cannot express the rule
 
 bases:
@@ -56,6 +56,7 @@ groups:
       - [concurrency.maxConcurrentDeleteJobs, 2]
       - [moverDefaults.priorityClassName, backups]
       - [moverDefaults.cache, {contentCacheSize: 512Mi, metadataCacheSize: 2G}]
+      - [moverDefaults.cache, {capacity: 2.5Gi, contentCacheSize: 0.5Gi, metadataCacheSize: 1.5G}]
       - [backend, {azure: *azure}]
       - [backend, {gcs: *gcs}]
       - [backend, {sftp: *sftp}]
@@ -87,8 +88,6 @@ groups:
       - [deletionProtection.recoveryWindow, 7d, 168h for 7 days]
       - [health.probe.interval, 29s]
       - [identityDefaults.cluster, Lab.one]
-      - [maintenance.schedule.quick.cron, "0 3 * *"]
-      - [maintenance.schedule.full.cron, "0 3 * *"]
       - [maintenance.schedule.quick, {cron: "0 3 * * *", jitter: 25h}, quick.jitter]
       - [maintenance.schedule.full, {cron: "0 3 * * *", jitter: 25h}, full.jitter]
       - [maintenance.mover.podLabels, {job-name: x}]
@@ -115,6 +114,11 @@ groups:
     invalidInServer:
       - [backend, {ftp: {host: h}}, spec.backend needs exactly one of] # The unknown field is pruned.
       - [backend.filesystem.volume, {nfs: {server: nas, path: relative}}]
+      - [backend, {s3: {bucket: bucket/shop, auth: {secretRef: {name: keys}}}}, put a path in prefix]
+      - [backend, {gcs: {bucket: "gs://bucket", auth: {secretRef: {name: keys}}}}, put a path in prefix]
+      - [maintenance.schedule.quick.cron, "0 3 * *"]
+      - [maintenance.schedule.full.cron, "0 3 * *"]
+      - [scheduleDefaults.timezone, UTC+2]
       - [deletionProtection.threshold, -1]
       - [deletionProtection.recoveryWindow, 7]
       - [encryption.passwordSecretRef.key, ../a]
@@ -268,6 +272,7 @@ groups:
       - ["sources[].sourcePathOverride", /data]
       - ["sources[].sourcePathOverride", /a/.b]
       - [volumeSnapshotClassName, csi]
+      - [files.ignoreRules, ['Photos \[2020', "*.[oa]", "[[:digit:]]*", "a]", ./thumbs, "*.{bak,old}"]]
     invalid:
       - [compression.compressor, zip]
       - [compression.neverCompress, [jpg]]
@@ -304,6 +309,10 @@ groups:
       - ["sources[].sourcePathStrategy", PvcNamespacedName]
     invalidInServer:
       - [defaultDeletionPolicy, Shred]
+      - [files.ignoreRules, ["Photos [2020"], without a]
+      - [files.ignoreRules, [""]]
+      - [sources, []]
+      - [sources, [{pvc: {name: My_PVC}}], "spec.sources[0].pvc.name"]
       - [repository.name, "r?watch=1"]
       - [retention.keepDaily, -1]
       - [volumeSnapshotClassName, a b]
@@ -323,9 +332,35 @@ groups:
 
   # Schedules and Snapshots
   - kinds: [SnapshotSchedule, RepositoryReplication]
+    valid:
+      - [schedule.cron, "@every 24h"]
+      - [schedule.cron, "@every 1h30m"]
+      - [schedule.cron, " 0  3\t* * * "]
+      - [schedule.cron, "? 03 ? jan-Mar mon-FRI"]
+      - [schedule.cron, "H(0-29)/10 9-17,22-23 1-9,L * 7"]
+      - [schedule.cron, "0/15 3 15W,LW * MON-SUN,5L,FRI#2"]
+      - [schedule.timezone, Etc/GMT+2]
+      - [schedule.timezone, America/Argentina/Buenos_Aires]
+      - [schedule.timezone, UTC]
     invalid:
-      - [schedule.cron, "0 3 * *"]
       - [schedule.jitter, 25h]
+    invalidInServer:
+      - [schedule.cron, "0 3 * *"]
+      - [schedule.cron, "0 3 * * "]
+      - [schedule.cron, "0 3 * * FRI-MON"]
+      - [schedule.cron, "0 3 * * Sunday"]
+      - [schedule.cron, "0 22-2 * * *"]
+      - [schedule.cron, "0 18-12 * * *"]
+      - [schedule.cron, "0 24 * * *"]
+      - [schedule.cron, "*/0 3 * * *"]
+      - [schedule.cron, "@every 1d"]
+      - [schedule.cron, "TZ=UTC 0 3 * * *"]
+      - [schedule.timezone, UTC+2]
+      - [schedule.timezone, Local]
+      - [schedule.timezone, ""]
+      - [schedule.timezone, "+02:00"]
+      - [schedule.timezone, Europe/Berln]
+      - [schedule.timezone, europe/berlin]
   - kinds: [SnapshotSchedule]
     valid:
       - [schedule.concurrencyPolicy, Forbid]
@@ -366,6 +401,9 @@ groups:
       - [source, {fromPolicy: {name: a.b, namespace: shop}}]
       - [target, {pvc: {name: data-0, storageClassName: ""}}]
       - [target, {populator: {}}]
+      - [target, {pvc: {name: c, capacity: 1.5Gi}}]
+      - [target, {pvc: {name: c, capacity: "2e9"}}]
+      - [target, {pvc: {name: c, capacity: 1288490188800m}}]
       - [target.pvcRef.namespace, default]
       - [options, {writeSparseFiles: true, writeFilesAtomically: true, overwriteFiles: true}]
       - [options, {writeFilesAtomically: false}]
@@ -385,6 +423,7 @@ groups:
       - [target.populator, {}, spec.target needs exactly one]
       - [target, {pvc: {name: c, capacity: "0"}}, capacity must be a size]
       - [target, {pvc: {name: c, capacity: 5 Gi}}, capacity must be a size]
+      - [target, {pvc: {name: c, capacity: 500m}}, capacity must be a size]
       - [target, {pvc: {name: c, accessModes: [ReadOnlyMany]}}, accessModes must be writable]
     invalidInServer:
       - [source, {fromPolicy: {name: p, namespace: "x;$(id)"}}, spec.source.fromPolicy.namespace]
@@ -414,10 +453,11 @@ groups:
       - [mover.podSecurityContext, {fsGroup: 0}]
       - [ownership.owner, me]
       - [repository, {kind: ClusterRepository, name: r, namespace: x}, namespace is not allowed]
-      - [schedule.quick.cron, "0 3 * *"]
-      - [schedule.full.cron, "0 3 * *"]
       - [schedule.quick.jitter, 25h]
       - [schedule.full.jitter, 25h]
+    invalidInServer:
+      - [schedule.quick.cron, "0 3 * *"]
+      - [schedule.full.cron, "0 3 * *"]
     invalidInOperator:
       - [mover.securityContext, {privileged: true}, elevates privileges]
       - [mover.podSecurityContext, {runAsUser: 0}, elevates privileges]

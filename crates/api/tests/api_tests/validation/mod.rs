@@ -39,6 +39,35 @@ fn every_rule_is_enforced_with_its_message() {
 }
 
 #[test]
+fn manifest_is_rejected_if_the_api_server_or_the_operator_rejects_it() {
+    let mut expected = std::collections::HashMap::<Value, bool>::new();
+    for validator in [cases::Validator::ApiServer, cases::Validator::Operator] {
+        for case in cases::all(validator) {
+            *expected.entry(case.object).or_default() |= case.error.is_some();
+        }
+    }
+
+    let mut problems = Vec::new();
+    for (object, is_rejected) in expected {
+        let answer = holdfast_api::manifest::violations(&object);
+        if (answer != Ok(Vec::new())) != is_rejected {
+            problems.push(format!("{}: {answer:?}", object["spec"]));
+        }
+    }
+    assert!(problems.is_empty(), "{}", problems.join("\n"));
+}
+
+#[test]
+fn cache_size_can_have_a_fraction() {
+    let cache = json!({ "contentCacheSize": "1.5Gi", "metadataCacheSize": "2G" });
+    let cache: holdfast_api::mover::MoverCache = from_value(cache).unwrap();
+    assert_eq!(
+        (cache.content_mib(), cache.metadata_mib()),
+        (Some(1536), Some(1908))
+    );
+}
+
+#[test]
 fn engine_and_ca_bundle_key_have_defaults() {
     let s3 = json!({ "bucket": "b", "tls": { "caBundleRef": { "configMapName": "ca" } }, "auth": { "secretRef": { "name": "keys" } } });
     let spec = json!({ "backend": { "s3": s3 }, "encryption": { "passwordSecretRef": { "name": "s" } } });

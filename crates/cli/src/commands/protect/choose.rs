@@ -4,9 +4,10 @@ use anyhow::{Context as _, Result, ensure};
 use holdfast_api::application::Application;
 use holdfast_api::policy::Retention;
 use holdfast_api::schedule::ScheduleTimes;
+use holdfast_api::shared::timetable;
 use holdfast_api::workload::file_access;
 use holdfast_core::restore::FileAccess;
-use holdfast_core::schedule::cron;
+use holdfast_core::schedule::zone_name;
 use k8s_openapi::api::core::v1::{Pod, PodSpec, PodStatus};
 
 pub use crate::backups::retention::describe as describe_retention;
@@ -58,16 +59,13 @@ fn forbids_root(pod: &PodSpec) -> bool {
 /// Applies `--schedule` and `--timezone`. Fails if either is invalid.
 pub fn set_times(times: &mut ScheduleTimes, schedule: Option<&str>, timezone: Option<&str>) -> Result<()> {
     if let Some(schedule) = schedule {
-        cron::parse(schedule, "").context("--schedule is invalid")?;
+        timetable(schedule, None, None, "").context("--schedule is invalid")?;
         schedule.clone_into(&mut times.cron);
     }
 
     if let Some(zone) = timezone {
-        ensure!(
-            jiff::tz::TimeZone::get(zone).is_ok(),
-            "--timezone {zone} is not a time zone such as Europe/Berlin"
-        );
-        times.timezone = Some(zone.to_owned());
+        let unknown = || format!("--timezone {zone} is not a time zone such as Europe/Berlin");
+        times.timezone = Some(zone_name(zone).with_context(unknown)?);
     }
     Ok(())
 }

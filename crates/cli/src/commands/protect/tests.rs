@@ -4,6 +4,7 @@ use super::plan::PlannedObject;
 use super::*;
 use crate::client::manifest::Manifest;
 use crate::client::objects::Object;
+use crate::testing::TestEnv;
 use clap::Parser;
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -465,4 +466,31 @@ async fn invalid_flag_is_reported_without_waiting_for_a_scan() {
         let output = env.run(&format!("protect data --timeout 10s {flag}")).await;
         output.assert_has(error);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn interval_and_fractional_size_are_accepted() {
+    let env = TestEnv::protected().await;
+    env.ok("protect deployment/wiki --schedule '@every 6h' --timezone europe/berlin")
+        .await
+        .assert_has("24 hourly");
+    assert_eq!(
+        env.get("snapshotschedules/wiki")["spec"]["schedule"]["timezone"],
+        "Europe/Berlin"
+    );
+
+    let last_run = || env.get("snapshotschedules/wiki")["status"]["lastSchedule"]["at"].take();
+    env.advance("6h5m").await;
+    let first: jiff::Timestamp = serde_json::from_value(last_run()).unwrap();
+    env.advance("6h").await;
+    assert_eq!(
+        last_run(),
+        (first + jiff::SignedDuration::from_hours(6)).to_string()
+    );
+
+    env.ok("restore data --to copy --size 10.5Gi").await;
+    assert_eq!(
+        env.get("persistentvolumeclaims/copy")["spec"]["resources"]["requests"]["storage"],
+        "10.5Gi"
+    );
 }

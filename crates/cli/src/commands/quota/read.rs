@@ -2,30 +2,24 @@
 //!
 //! Only permission to list ResourceQuotas is required. Any other missing permission produces a note.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use anyhow::Result;
+use holdfast_api::Snapshot;
 use holdfast_api::ledger::{Artifact, BackupStore};
-use holdfast_api::{Snapshot, names};
+use holdfast_quota_core::Ledger;
 use holdfast_quota_core::admission::Quota;
 use holdfast_quota_core::convert;
 use holdfast_quota_core::tenancy::ancestors;
-use holdfast_quota_core::{Dimensions, Ledger};
 use k8s_openapi::api::core::v1::{Namespace, ResourceQuota};
-use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kube::Api;
 use kube::core::PartialObjectMeta;
 
+use crate::backups::quota::quota;
 use crate::backups::runs;
 use crate::backups::selection::Names;
 use crate::client::any_object::AnyObject;
 use crate::client::connect::{Connection, RequestInfo, list, scoped};
-
-/// The ResourceQuota keys of the two backup limits.
-pub const DIMENSIONS: Dimensions<'static> = Dimensions {
-    size: names::QUOTA_SIZE,
-    count: names::QUOTA_COUNT,
-};
 
 /// The cluster state that the report is built from.
 #[derive(Debug, Default)]
@@ -174,36 +168,4 @@ pub fn list_request(plural: &str) -> RequestInfo<'_> {
         name: None,
         namespace: None,
     }
-}
-
-/// Extracts a ResourceQuota's namespace and limits; `None` if it does not affect backups.
-pub fn quota(object: &ResourceQuota) -> Option<(String, Quota)> {
-    let spec = object.spec.as_ref()?;
-    let hard = as_strings(spec.hard.as_ref());
-    if !hard.keys().any(|key| key.contains(names::BACKUPS_GROUP)) {
-        return None;
-    }
-
-    let scoped =
-        spec.scopes.as_ref().is_some_and(|scopes| !scopes.is_empty()) || spec.scope_selector.is_some();
-    let annotations = object.metadata.annotations.as_ref();
-    let quota = Quota {
-        name: object.metadata.name.clone().unwrap_or_default(),
-        scoped,
-        hard,
-        used: object
-            .status
-            .as_ref()
-            .map(|status| as_strings(status.used.as_ref()))
-            .unwrap_or_default(),
-        breakdown: annotations.and_then(|all| all.get(names::BREAKDOWN)).cloned(),
-    };
-    Some((object.metadata.namespace.clone().unwrap_or_default(), quota))
-}
-
-fn as_strings(quantities: Option<&BTreeMap<String, Quantity>>) -> BTreeMap<String, String> {
-    let entries = quantities.into_iter().flatten();
-    entries
-        .map(|(key, value)| (key.clone(), value.0.clone()))
-        .collect()
 }

@@ -17,7 +17,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use serde_with::skip_serializing_none;
 
-use super::read::{Cluster, DIMENSIONS};
+use super::read::Cluster;
+use crate::backups::quota::DIMENSIONS;
 
 /// Number of largest artifacts shown.
 const LARGEST_SHOWN: usize = 5;

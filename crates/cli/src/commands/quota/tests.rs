@@ -1,7 +1,8 @@
 use super::capabilities::{CapabilitiesReport, Strategy, table};
-use super::read::{Cluster, quota};
+use super::read::Cluster;
 use super::report::{UsageSource, report};
 use super::{permissions, render, write_off};
+use crate::backups::quota::quota;
 use crate::diagnosis::inventory::tests::condition;
 use crate::fixtures::snapshot;
 use crate::terminal::output::Output;

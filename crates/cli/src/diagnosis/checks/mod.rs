@@ -5,6 +5,7 @@ mod conditions;
 mod coverage;
 pub mod empty_starts;
 mod ignore_files;
+pub mod ignore_rules;
 mod moves;
 mod operator;
 pub mod other_clusters;
@@ -63,6 +64,7 @@ pub fn all(inventory: &Inventory, now: Timestamp) -> Vec<Finding> {
             .iter()
             .filter_map(|policy| snapshot_classes::finding(inventory, policy))
             .collect(),
+        ignore_rules::findings(inventory),
         quota::findings(inventory, now),
     ];
 

@@ -1,12 +1,13 @@
-//! Finds the backup quotas that are used up, and the count limits that retention will reach.
+//! Finds the backup quotas that are used up or have a wrong key, and the count limits that retention will reach.
 
 use holdfast_api::SnapshotPolicy;
 use holdfast_core::command::Command;
 use holdfast_core::reasons::Reason;
+use holdfast_quota_core::publish::warnings;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ResourceQuota;
 
-use crate::backups::quota::Limit;
+use crate::backups::quota::{DIMENSIONS, Limit, quota};
 use crate::client::object_name::ObjectName;
 use crate::diagnosis::Severity::{Error, Warning};
 use crate::diagnosis::inventory::Inventory;
@@ -14,12 +15,19 @@ use crate::diagnosis::remedies::kubectl;
 use crate::diagnosis::{Finding, Step};
 use crate::protection::schedule::schedules;
 
-/// One finding for each limit that is used up, or that is lower than what retention will keep.
+/// One finding for each wrong key, and each limit that is used up or that is lower than what retention will keep.
 pub fn findings(inventory: &Inventory, now: Timestamp) -> Vec<Finding> {
     let policies: Vec<&SnapshotPolicy> = inventory.iter().collect();
     let all_schedules: Vec<_> = inventory.iter().collect();
 
     let mut findings = Vec::new();
+    for (namespace, quota) in inventory.quotas.iter().filter_map(quota) {
+        let object = ObjectName::new::<ResourceQuota>(Some(&namespace), &quota.name);
+        findings.extend(warnings(DIMENSIONS, &quota).iter().map(|warning| {
+            let finding = Finding::new(Warning, &object, Reason::InvalidQuota, &warning.message);
+            finding.with([kubectl::edit(&object, "as an administrator")])
+        }));
+    }
     for limit in inventory.limits() {
         let local = policies
             .iter()

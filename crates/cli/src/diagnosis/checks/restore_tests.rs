@@ -4,7 +4,7 @@ use holdfast_api::health::Problem;
 use holdfast_api::{Restore, SnapshotPolicy};
 use holdfast_core::command::Command;
 use holdfast_core::reasons::Reason;
-use holdfast_core::schedule::Timetable;
+use holdfast_core::schedule::{Timetable, cron};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::batch::v1::CronJob;
 use kube::ResourceExt as _;
@@ -168,6 +168,9 @@ fn next_due(test: &RestoreTest) -> Option<Timestamp> {
     let spec = cron_job.spec.as_ref()?;
     let last = test.restore.test_status().last_run.map(|last| last.end_time);
     let since = last.or(cron_job.creation_timestamp().map(|time| time.0))?;
+    if let Some(seconds) = cron::interval(&spec.schedule) {
+        return since.checked_add(SignedDuration::from_secs(seconds)).ok();
+    }
 
     let timetable = Timetable::new(
         &spec.schedule,

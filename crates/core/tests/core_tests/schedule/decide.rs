@@ -142,6 +142,25 @@ fn never_matching_cron_is_an_error() {
 }
 
 #[test]
+fn interval_has_fixed_runs_at_least_a_minute_apart() {
+    for (pattern, seconds) in [("@every 24h", 86_400), (" @every 1.5h ", 5400), ("@every 0s", 60)] {
+        let next = |after| timetable(pattern, None, 600).next_after(after).unwrap();
+        let start = at("2026-01-01T00:00:00.5Z");
+        let first = next(start);
+        assert!(first > start && first.duration_since(start).as_secs() < seconds);
+        assert_eq!(next(first - SignedDuration::from_millis(1)), first);
+        assert_eq!(next(first).duration_since(first).as_secs(), seconds);
+    }
+}
+
+#[test]
+fn spaces_and_question_marks_mean_what_they_do_in_a_cron_job() {
+    for (pattern, expected) in [(" 0\t3 * * * ", "0 3 * * *"), ("0 ?/2 ? 1,* ?", "0 */2 * * *")] {
+        assert_eq!(substitute(pattern, UID).unwrap(), expected);
+    }
+}
+
+#[test]
 fn time_zone_and_jitter_are_checked() {
     let error_for = |zone, jitter| Timetable::new("0 3 * * *", zone, jitter, UID).unwrap_err();
     assert_eq!(
