@@ -297,10 +297,10 @@ mod tests {
             lines(&text)[..5],
             [
                 "POLICY PVC BACKUPS TAKEN CAUSE STATE NEXT EXPIRY",
-                "p data 1 2025-12-04 02:00Z External ExpiryHeld -",
+                "p data 1 2025-12-04T02:00:00Z External ExpiryHeld -",
                 "p data 2 2025-12-01 to 2025-12-02 External Recoverable in 6 d",
-                "p data 1 2025-12-03 02:00Z Routine Recoverable in 6 d",
-                "p db 1 2026-01-01 00:00Z - Held on approval",
+                "p data 1 2025-12-03T02:00:00Z Routine Recoverable in 6 d",
+                "p db 1 2026-01-01T00:00:00Z - Held on approval",
             ]
         );
         assert!(

@@ -207,8 +207,8 @@ mod tests {
         );
         let shown = lines(&render(&review, &key, &listing, Output::Table, Style::PLAIN));
         for line in [
-            "a db 1 2026-01-01 00:00Z 1.0 KiB 0 -",
-            "a data 1 2025-12-04 02:00Z 1.0 KiB 1 2026-01-01 00:00Z",
+            "a db 1 2026-01-01T00:00:00Z 1.0 KiB 0 -",
+            "a data 1 2025-12-04T02:00:00Z 1.0 KiB 1 2026-01-01T00:00:00Z",
         ] {
             assert!(shown.iter().any(|printed| printed == line), "{line}: {shown:#?}");
         }
